@@ -29,6 +29,7 @@ export type Feature =
   | 'zookeeper'
   | 'uml'
   | 'qemu'
+  | 'loop'
   | 'strace'
   | 'cni-plugins'
   | 'mesos'
@@ -71,6 +72,7 @@ const TRIALS: Readonly<Record<Feature, Trial>> = {
   },
   conntrack: async () => existsSync('/usr/sbin/conntrack'),
   zookeeper: async () => ['/usr/bin/java', '/usr/share/java/zookeeper.jar'].every(existsSync),
+  loop: async () => ['/dev/loop-control', '/sbin/mkfs.ext4'].every(existsSync),
   strace: async () => existsSync('/usr/bin/strace'),
   'cni-plugins': async () => ['/usr/lib/cni/bridge', '/usr/sbin/iptables'].every(existsSync),
   mesos: async () =>

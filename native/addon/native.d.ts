@@ -326,6 +326,9 @@ export interface NftElements {
   counts?: Float64Array
 }
 
+/** Sends one assignment, e.g. `READY=1`; does nothing without `NOTIFY_SOCKET`. */
+export declare function notifySystemd(assignment: string): void
+
 /** One operation of a list that the kernel refused. */
 export interface Refusal {
   /** Position in the list. */

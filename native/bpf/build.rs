@@ -16,9 +16,8 @@ fn main() -> ExitCode {
     let output = env::var_os("OUT_DIR")
         .map(PathBuf::from)
         .unwrap_or_default();
-    let architecture = env::var("CARGO_CFG_TARGET_ARCH").unwrap_or_default();
     for program in PROGRAMS {
-        if let Err(problem) = compile(program, &output, &architecture) {
+        if let Err(problem) = compile(program, &output) {
             println!("cargo::error={problem} (Debian: apt install clang libbpf-dev)");
             return ExitCode::FAILURE;
         }
@@ -26,14 +25,15 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// `<asm/types.h>` is where the multi-architecture layout of Debian keeps it, if anywhere.
-fn compile(program: &str, output: &Path, architecture: &str) -> Result<(), String> {
+/// `<asm/types.h>` is where the multi-architecture layout of Debian keeps it, if anywhere. That of the machine
+/// that builds serves every target: the programs are the same on all.
+fn compile(program: &str, output: &Path) -> Result<(), String> {
     let clang = env::var_os("CLANG").unwrap_or_else(|| "clang".into());
     let source = format!("src/{program}.bpf.c");
     let status = Command::new(&clang)
         .args(["-O2", "-g", "-mcpu=v3", "-target", "bpf"])
         .args(["-Wall", "-Wextra", "-Werror"])
-        .arg(format!("-I/usr/include/{architecture}-linux-gnu"))
+        .arg(format!("-I/usr/include/{}-linux-gnu", env::consts::ARCH))
         .args(["-fdebug-compilation-dir=.", "-c", &source, "-o"])
         .arg(output.join(format!("{program}.bpf.o")))
         .status()

@@ -42,6 +42,7 @@ const STATUS_BY_CODE: Partial<Record<ErrorCode, number>> = {
   NETWORK_INVALID: 400,
   NETWORK_IN_USE: 409,
   NETWORK_UNKNOWN: 404,
+  NOT_READY: 503,
   VIP_UNKNOWN: 404,
 }
 

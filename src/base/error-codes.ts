@@ -182,6 +182,10 @@ export const BASE_ERROR_CODES = {
     summary: 'This host is a copy of another one, whose identity it has',
     hint: 'The daemon starts again with an identity of its own; the other host is not touched.',
   },
+  NOT_READY: {
+    summary: 'The daemon is not ready',
+    hint: 'navstar status shows what it waits for.',
+  },
   PLANE_SWITCH_FAILED: {
     summary: 'Another data plane could not take over',
     hint: 'The one before goes on as if nothing had been. `navstar plane` tells what each lacks.',

@@ -31,6 +31,16 @@ export function openLog(level: LogLevel, destination?: DestinationStream): Log {
   return wrap(pino({ level, base: null, timestamp, serializers }, stream))
 }
 
+/** Priorities of syslog by pino's levels. **Source:** sd-daemon(3) */
+const PRIORITIES: Readonly<Record<string, number>> = { 20: 7, 30: 6, 40: 4, 50: 3 }
+
+/** Standard error where it is systemd's journal: lines carry their priority, for `journalctl -p warning`. */
+export function journalStream(): DestinationStream {
+  const stream = pino.destination({ fd: 2, sync: true })
+  const priorityOf = (line: string) => PRIORITIES[/"level":(\d+)/.exec(line)?.[1] ?? 30]
+  return { write: (line) => stream.write(`<${priorityOf(line)}>${line}`) }
+}
+
 /** A log that keeps nothing. */
 export const silentLog: Log = {
   debug: () => undefined,

@@ -11,7 +11,7 @@ export function overview(commands: readonly Command[]): string {
     '',
     ...lines,
     '',
-    'navstar COMMAND --help has the details. Most commands take --json.',
+    'navstar COMMAND --help has the details. Most commands take --json. navstar --version prints the version.',
     'Exit codes: 0 fine, 1 something is wrong, 64 wrong usage or configuration.',
   ].join('\n')
 }

@@ -1,5 +1,6 @@
 /** argv → subcommand → exit code. */
 import { NavstarError, toNavstarError } from '../base/error.ts'
+import { IS_PACKAGED, VERSION } from '../base/program-files.ts'
 import { type Command, EXIT_USAGE, parseFlags } from './command.ts'
 import { commandHelp, overview } from './help.ts'
 
@@ -7,6 +8,7 @@ import { commandHelp, overview } from './help.ts'
 const COMMANDS: ReadonlyMap<string, () => Promise<Command>> = new Map([
   ['agent', async () => (await import('./agent.ts')).agentCommand],
   ['status', async () => (await import('./status.ts')).statusCommand],
+  ['ready', async () => (await import('./ready.ts')).readyCommand],
   ['vips', async () => (await import('./vips.ts')).vipsCommand],
   ['nodes', async () => (await import('./nodes.ts')).nodesCommand],
   ['network', async () => (await import('./network.ts')).networkCommand],
@@ -23,7 +25,9 @@ const COMMANDS: ReadonlyMap<string, () => Promise<Command>> = new Map([
   ['keys', async () => (await import('./keys.ts')).keysCommand],
   ['identity', async () => (await import('./certify.ts')).identityCommand],
   ['certify', async () => (await import('./certify.ts')).certifyCommand],
-  ['demo', async () => (await import('./demo.ts')).demoCommand],
+  IS_PACKAGED
+    ? ['rollback', async () => (await import('./rollback.ts')).rollbackCommand]
+    : ['demo', async () => (await import('./demo.ts')).demoCommand],
 ])
 
 /** Runs what the arguments say. @returns the exit code; errors are printed */
@@ -40,6 +44,10 @@ async function run(argv: readonly string[]): Promise<number> {
   const [name = '--help', ...rest] = argv
   if (['--help', '-h', 'help'].includes(name)) {
     console.log(await overviewOfAll())
+    return 0
+  }
+  if (['--version', 'version'].includes(name)) {
+    console.log(VERSION)
     return 0
   }
   const command = await COMMANDS.get(name)?.()

@@ -127,6 +127,13 @@ export const DNS_OPTIONS: OptionsOf<DnsOptions> = {
     schema: LIST,
     parse: (text) => splitList(text).map(parseCname),
   },
+  serviceDirectory: {
+    name: 'dns-service',
+    placeholder: 'DIRECTORY',
+    help: 'The directory of a navstar-dns that systemd runs, as in a package; default: the daemon starts one',
+    example: '/var/lib/navstar-dns',
+    parse: nonEmpty,
+  },
 }
 
 /** The options of the API. */

@@ -20,6 +20,7 @@ import { type OverlayFacts, overlayModuleResources } from './overlay-module-reso
 import { packetResources } from './packet-explanations.ts'
 import { type PlanReport, problemText } from './plan-report.ts'
 import { planeResources } from './plane-resources.ts'
+import { readinessResources } from './readiness.ts'
 import { explanationResources } from './task-explanations.ts'
 import { vipResources } from './vip-resources.ts'
 
@@ -78,6 +79,7 @@ export function daemonResources(parts: RunningDaemon): Resources {
     ...overlayModuleResources(parts),
     ...explanationResources(parts),
     ...packetResources(parts),
+    ...readinessResources(parts),
   }
 }
 

@@ -15,6 +15,8 @@ export interface DnsOptions {
   readonly upstreams?: readonly Upstream[]
   /** Names below `thisdcos.directory` that lead to others. */
   readonly cnames: readonly Cname[]
+  /** The directory of a `navstar-dns` that runs as a service; absent: the daemon starts one. */
+  readonly serviceDirectory?: string
   /** The file that names the host's own resolvers. */
   readonly resolvConfPath?: string
 }

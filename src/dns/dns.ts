@@ -25,7 +25,7 @@ import {
   type ServerStatus,
 } from './server/control.ts'
 import { problemsOf, tellProblems } from './server/problems.ts'
-import { endServer } from './server/process.ts'
+import { endServer, reportMissingService, startServer } from './server/process.ts'
 import { ServerTarget } from './server/target.ts'
 import { startNames } from './zones/own-names.ts'
 import { startZones } from './zones/zones.ts'
@@ -86,7 +86,7 @@ const BACKOFF = { baseMs: 100, maxMs: 5_000 } as const
 const RESOLVERS_MS = 5_000
 
 /**
- * Keeps a server that answers names on the addresses of the options; without any, one that runs is ended.
+ * Keeps a server that answers names on the addresses of the options; without any, one that a daemon started is ended.
  *
  * @returns once the server knows all that is known now, or could not be told
  * @throws NavstarError `CONFIG_INVALID`
@@ -94,9 +94,14 @@ const RESOLVERS_MS = 5_000
 export async function startDns(parts: DnsParts): Promise<Dns> {
   const { options, names, clock, random, scope, registry } = parts
   const log = parts.log.child('dns')
-  const directory = join(parts.stateDirectory, 'dns')
+  const isService = options.serviceDirectory !== undefined
+  const directory = options.serviceDirectory ?? join(parts.stateDirectory, 'dns')
   const settings = new Table<string, Entry>()
-  const target = new ServerTarget(directory, [names, settings])
+  const target = new ServerTarget(
+    directory,
+    [names, settings],
+    isService ? reportMissingService : startServer,
+  )
   const loop = new Reconciler({
     ...{ target, clock, random, audit: AUDIT, backoff: BACKOFF },
     events: {
@@ -122,13 +127,13 @@ export async function startDns(parts: DnsParts): Promise<Dns> {
     explain: (question) => explainName(directory, question),
     flush: (name) => flushName(directory, name),
   }
-  if (options.listen.length === 0) {
+  if (options.listen.length === 0 && isPointed(await readText(RESOLV_CONF))) {
+    const hint = 'run navstar resolvconf --undo'
+    log.warn('this host asks navstar for names, which answers none', { hint })
+  }
+  if (options.listen.length === 0 && !isService) {
     const server = await ask()
     if (server !== undefined) endServer(server)
-    if (isPointed(await readText(RESOLV_CONF))) {
-      const hint = 'run navstar resolvconf --undo'
-      log.warn('this host asks navstar for names, which answers none', { hint })
-    }
     return dns
   }
   for (const table of [names, settings]) {

@@ -1,7 +1,7 @@
 /** Loads the native addon: the only file that knows that there is one. */
 import { createRequire } from 'node:module'
-import { fileURLToPath } from 'node:url'
 import { NavstarError } from '../base/error.ts'
+import { ADDON_PATH } from '../base/program-files.ts'
 
 /** The addon's classes and functions, as `native/addon/native.d.ts` declares them. */
 export type NativeAddon = typeof import('../../native/addon/native.d.ts')
@@ -11,11 +11,10 @@ let loaded: NativeAddon | undefined
 /** The addon, loaded at the first call. @throws NavstarError `NATIVE_MISSING` */
 export function nativeAddon(): NativeAddon {
   if (loaded !== undefined) return loaded
-  const path = fileURLToPath(new URL('../../native/addon/navstar.node', import.meta.url))
   try {
-    loaded = createRequire(import.meta.url)(path) as NativeAddon
+    loaded = createRequire(import.meta.url)(ADDON_PATH) as NativeAddon
     return loaded
   } catch (cause) {
-    throw new NavstarError('NATIVE_MISSING', { attempt: `load ${path}`, cause })
+    throw new NavstarError('NATIVE_MISSING', { attempt: `load ${ADDON_PATH}`, cause })
   }
 }

@@ -21,5 +21,6 @@ mod operation;
 mod route;
 mod sock_diag;
 mod sysctl;
+mod systemd;
 mod watch;
 mod xfrm;

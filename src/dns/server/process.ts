@@ -3,11 +3,9 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdir, open } from 'node:fs/promises'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { NavstarError } from '../../base/error.ts'
+import { DNS_PATH } from '../../base/program-files.ts'
 import type { ServerStatus } from './control.ts'
-
-const PROGRAM = fileURLToPath(new URL('../../../native/dns/navstar-dns', import.meta.url))
 
 /**
  * Starts a server that stays when this process ends.
@@ -18,11 +16,11 @@ const PROGRAM = fileURLToPath(new URL('../../../native/dns/navstar-dns', import.
  */
 export async function startServer(directory: string): Promise<void> {
   const logPath = join(directory, 'dns.log')
-  const attempt = `start ${PROGRAM}; see ${logPath}`
+  const attempt = `start ${DNS_PATH}; see ${logPath}`
   try {
     await mkdir(directory, { recursive: true, mode: 0o700 })
     await using log = await open(logPath, 'w')
-    const server = spawn(PROGRAM, ['--directory', directory], {
+    const server = spawn(DNS_PATH, ['--directory', directory], {
       env: {}, // what systemd tells the daemon is not for this one
       detached: true,
       stdio: ['ignore', 'pipe', log.fd],
@@ -47,4 +45,10 @@ export function endServer({ pid }: Pick<ServerStatus, 'pid'>): void {
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error // it has ended already
   }
+}
+
+/** In place of {@link startServer} where systemd starts it. @throws NavstarError `DNS_SERVER_FAILED`, always */
+export async function reportMissingService(directory: string): Promise<void> {
+  const hint = 'See systemctl status navstar-dns.'
+  throw new NavstarError('DNS_SERVER_FAILED', { attempt: `reach it in ${directory}`, hint })
 }

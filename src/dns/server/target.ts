@@ -4,7 +4,6 @@ import { NavstarError } from '../../base/error.ts'
 import type { Reconciled } from '../../base/reconcile.ts'
 import type { Table } from '../../base/table.ts'
 import { askServer, converse, type ServerChange } from './control.ts'
-import { startServer } from './process.ts'
 
 /** Changes in one request. */
 const REQUEST_CHANGES = 2000
@@ -25,12 +24,19 @@ export type WantedEntries = readonly Table<string, Entry>[]
 export class ServerTarget implements Reconciled<NameOperation> {
   readonly #directory: string
   readonly #wanted: WantedEntries
+  readonly #start: (directory: string) => Promise<void>
   readonly #present = new Entries<string, Entry>((entry) => [entry])
   /** Keys that may differ; undefined: all may. */
   #due: Set<string> | undefined
   #revision = 0
 
-  constructor(directory: string, wanted: WantedEntries) {
+  /** @param start is called when no server runs in the directory */
+  constructor(
+    directory: string,
+    wanted: WantedEntries,
+    start: (directory: string) => Promise<void>,
+  ) {
+    this.#start = start
     this.#directory = directory
     this.#wanted = wanted
   }
@@ -43,7 +49,7 @@ export class ServerTarget implements Reconciled<NameOperation> {
   async observe(): Promise<void> {
     const entries = await this.#readAll().catch(async (error: unknown) => {
       noneWithoutServer(error)
-      await startServer(this.#directory)
+      await this.#start(this.#directory)
       return this.#readAll()
     })
     this.#present.read(entries)
@@ -90,7 +96,7 @@ export class ServerTarget implements Reconciled<NameOperation> {
 
   /** What would be written or removed now, a line each; everything, while no server runs. */
   async preview(): Promise<readonly string[]> {
-    const fresh = new ServerTarget(this.#directory, this.#wanted)
+    const fresh = new ServerTarget(this.#directory, this.#wanted, this.#start)
     fresh.#present.read(await fresh.#readAll().catch(noneWithoutServer))
     return fresh.plan().map(({ key, entry }) => `${entry ? 'put' : 'remove'} ${key}`)
   }

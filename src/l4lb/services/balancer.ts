@@ -145,6 +145,11 @@ export class Balancer {
     return this.#reconciler.status
   }
 
+  /** As {@link Reconciler.applied}. */
+  applied(): Promise<void> {
+    return this.#reconciler.applied()
+  }
+
   /** The state of a service; undefined when nobody wants it. */
   statusOf(key: ServiceKey): ServiceStatus | undefined {
     const service = this.services.snapshot.rows.get(key)

@@ -15,10 +15,15 @@ export interface SystemdHost {
   close(): Promise<void>
 }
 
-/** Boots one. @throws Error with what its start printed */
-export async function bootSystemd(): Promise<SystemdHost> {
+/**
+ * Boots one.
+ *
+ * @param disk an image of ext4 that keeps what it writes; `close` then is a loss of power
+ * @throws Error with what its start printed
+ */
+export async function bootSystemd(disk = ''): Promise<SystemdHost> {
   const boot = join(import.meta.dirname, 'boot.sh')
-  const child = spawn(boot, [SYSTEMD_PACKAGES, CHECKOUT])
+  const child = spawn(boot, [SYSTEMD_PACKAGES, CHECKOUT, disk])
   const closed = once(child, 'close')
   let complaint = ''
   child.stderr.on('data', (chunk: Buffer) => (complaint += chunk.toString()))
@@ -33,7 +38,8 @@ export async function bootSystemd(): Promise<SystemdHost> {
     run: (command, args, input) => run('nsenter', [...enter, command, ...args], input),
     close: async () => {
       child.stdin.end()
-      await closed
+      const [code] = await closed
+      if (code !== 0) throw new Error(`the host does not end as it should: ${complaint}`)
     },
   }
 }

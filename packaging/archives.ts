@@ -1,0 +1,53 @@
+/** A tree as `.deb`, `.rpm` and tarball. **Source:** nfpm's documentation, "Configuration" */
+import { basename, dirname, join } from 'node:path'
+import { run } from '../src/base/run.ts'
+import { CHECKOUT } from './tree.ts'
+
+/** Where `dev/prepare.sh` installs nfpm. */
+export const NFPM: string = join(CHECKOUT, '.build/nfpm/bin/nfpm')
+
+/** What is packed. */
+export interface Release {
+  readonly tree: string
+  readonly version: string
+  /** As Debian names it: `amd64`, `arm64`. */
+  readonly architecture: string
+  /** The time of all files, e.g. `2026-01-31T12:00:00Z`. */
+  readonly time: string
+}
+
+/** Writes a `.deb` or an `.rpm`, as the path ends. @throws Error of nfpm */
+export async function writePackage(
+  path: string,
+  { tree, version, architecture, time }: Release,
+  compression: 'xz' | 'none' = 'xz',
+): Promise<void> {
+  const script = (name: string) => join(CHECKOUT, 'packaging/scripts', name)
+  const description = {
+    ...{ name: 'navstar', version, version_schema: 'none', arch: architecture, mtime: time },
+    ...{ maintainer: 'The navstar authors', license: 'Apache-2.0', section: 'net' },
+    description: 'Virtual IPs, container networks and names for every node of a cluster',
+    contents: [{ src: tree, dst: '/usr/lib/navstar', type: 'tree' }],
+    scripts: {
+      postinstall: script('after-install'),
+      preremove: script('before-remove'),
+      postremove: script('after-remove'),
+    },
+    overrides: {
+      deb: { depends: ['libc6 (>= 2.28)', 'libstdc++6', 'systemd'] },
+      rpm: { depends: ['glibc >= 2.28', 'libstdc++', 'systemd', 'util-linux', 'findutils'] },
+    },
+    deb: { compression },
+    rpm: { compression, buildhost: 'navstar' },
+  }
+  await run(NFPM, ['package', '--config', '-', '--target', path], JSON.stringify(description))
+}
+
+/** Writes a `.tar.xz` that holds the tree as one folder. @throws Error of tar */
+export async function writeTarball(path: string, { tree, time }: Release): Promise<void> {
+  await run('tar', [
+    ...['--create', `--file=${path}`, '--use-compress-program=xz --threads=1'],
+    ...['--sort=name', `--mtime=${time}`, '--owner=0', '--group=0', '--numeric-owner'],
+    ...[`--directory=${dirname(tree)}`, basename(tree)],
+  ])
+}

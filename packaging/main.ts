@@ -1,0 +1,68 @@
+/** `npm run package [-- amd64|arm64]`: fills `dist/` with a tarball, a `.deb` and an `.rpm` per processor. */
+import '../src/bin/node-version.ts'
+import { createHash } from 'node:crypto'
+import { cp, mkdir, readdir, rm, stat } from 'node:fs/promises'
+import { join } from 'node:path'
+import { VERSION } from '../src/base/program-files.ts'
+import { run } from '../src/base/run.ts'
+import { writePackage, writeTarball } from './archives.ts'
+import { cargoComponents, npmComponents, writeContents } from './contents.ts'
+import { buildNativeParts, PROCESSORS, type Processor, targetOf } from './native-parts.ts'
+import { CHECKOUT, seal, writeTree } from './tree.ts'
+
+const DIST = join(CHECKOUT, 'dist')
+const TREES = join(CHECKOUT, '.build/trees')
+
+const words = process.argv.slice(2)
+const named = PROCESSORS.filter((processor) =>
+  Object.values(processor).some((name) => words.includes(name)),
+)
+if (named.length < words.length) {
+  console.error('usage: npm run package [-- amd64|arm64]')
+  process.exit(64)
+}
+const version = await versionOfCommit()
+const time = new Date(await git('log', '-1', '--format=%cI')).toISOString()
+await rm(DIST, { recursive: true, force: true })
+await mkdir(DIST)
+for (const processor of named.length > 0 ? named : PROCESSORS) await pack(processor)
+await seal(DIST)
+for (const name of await readdir(DIST)) {
+  const { size } = await stat(join(DIST, name))
+  console.log(`${(size / 1e6).toFixed(1).padStart(5)} MB  dist/${name}`)
+}
+
+async function pack(processor: Processor): Promise<void> {
+  const { debian, kernel } = processor
+  console.log(`package: building ${version} for ${debian} (some minutes)`)
+  const name = `navstar-${version}-${kernel}`
+  const tree = join(TREES, name)
+  await rm(TREES, { recursive: true, force: true })
+  const native = await buildNativeParts(processor)
+  const modules = await writeTree(tree, version, native)
+  await writeContents(tree, version, [
+    ...(await npmComponents([native.node, ...modules])),
+    ...(await cargoComponents(targetOf(processor))),
+  ])
+  await seal(tree)
+  const release = { tree, version, architecture: debian, time }
+  await Promise.all([
+    writeTarball(join(DIST, `${name}.tar.xz`), release),
+    writePackage(join(DIST, `navstar_${version}_${debian}.deb`), release),
+    writePackage(join(DIST, `navstar-${version}-1.${kernel}.rpm`), release),
+    cp(join(tree, 'sbom.cdx.json'), join(DIST, `${name}.cdx.json`)),
+  ])
+}
+
+/** Later commits sort later for dpkg and rpm. Uncommitted changes count too: hosts tell versions apart by name. */
+async function versionOfCommit(): Promise<string> {
+  const [count, commit] = [await git('rev-list', '--count', 'HEAD'), await git('rev-parse', 'HEAD')]
+  const changes = await git('diff', 'HEAD')
+  const changed =
+    changes && `.changed${createHash('sha256').update(changes).digest('hex').slice(0, 7)}`
+  return `${VERSION}+${count}.g${commit.slice(0, 7)}${changed}`
+}
+
+async function git(...args: readonly string[]): Promise<string> {
+  return (await run('git', args)).trim()
+}

@@ -1,0 +1,83 @@
+import { Resolver } from 'node:dns/promises'
+import { tryConnect } from '../base/connect.ts'
+import { messageOf } from '../base/error.ts'
+import type { ReadinessView } from '../daemon/readiness.ts'
+import type { StatusView } from '../daemon/resources.ts'
+import type { VipsView, VipView } from '../daemon/vip-resources.ts'
+import { parseEndpoint } from '../model/endpoint.ts'
+import { ADMIN_FLAGS, askDaemon, type Command, columns, type Given, print } from './command.ts'
+
+/** `navstar ready`: whether this node serves, tried as a client would. */
+export const readyCommand: Command = {
+  name: 'ready',
+  summary: 'Test this node as a client: connect to a VIP, resolve a name',
+  description: [
+    'Prints a line per check: those of /readyz, then the cluster, a VIP and a name where this node has any.',
+    'Exits with 1 if one fails. An upgrade is taken back unless all that passed before it pass again.',
+  ].join('\n'),
+  flags: ADMIN_FLAGS,
+  run,
+}
+
+/** `packaging/install` of other versions reads the lines `ok NAME`: names must stay. */
+interface Check {
+  readonly name: string
+  readonly isOk: boolean
+  readonly detail?: string
+}
+
+/** One that answers is enough: a broken service says nothing about this node. */
+const TRIED_VIPS = 8
+const TIMEOUT_MS = 1000
+
+async function run(given: Given): Promise<number> {
+  const [parts, { dns, gossip }, { vips }] = await Promise.all([
+    askDaemon<ReadinessView>(given, 'ready'),
+    askDaemon<StatusView>(given, 'status'),
+    askDaemon<VipsView>(given, 'vips'),
+  ])
+  const checks: readonly Check[] = [
+    { name: 'daemon', isOk: true },
+    ...Object.entries(parts).map(([name, isOk]) => ({ name, isOk })),
+    ...clusterCheck(gossip),
+    ...(await vipCheck(vips)),
+    ...(await nameCheck(dns, vips.find(({ name }) => name)?.name ?? 'ready.spartan')),
+  ]
+  const cells = ({ isOk, name, detail = '' }: Check) => [isOk ? 'ok' : 'failed', name, detail]
+  print(given, checks, (all) => columns(all.map(cells)).join('\n'))
+  return checks.every(({ isOk }) => isOk) ? 0 : 1
+}
+
+function clusterCheck({ members: { alive }, isIsolated }: StatusView['gossip']): Check[] {
+  if (alive <= 1 && !isIsolated) return []
+  return [{ name: 'cluster', isOk: !isIsolated, detail: `${alive} nodes alive` }]
+}
+
+async function vipCheck(vips: readonly VipView[]): Promise<Check[]> {
+  const tried = vips
+    .filter(
+      ({ protocol, backends }) => protocol === 'tcp' && backends.some((one) => one.weight > 0),
+    )
+    .slice(0, TRIED_VIPS)
+  let last: Check[] = []
+  for (const { name, address } of tried) {
+    const endpoint = parseEndpoint(address)
+    const result = endpoint && (await tryConnect(endpoint, TIMEOUT_MS))
+    last = [{ name: 'vip', isOk: result === 'connected', detail: `${name ?? address}: ${result}` }]
+    if (result === 'connected') break
+  }
+  return last
+}
+
+async function nameCheck({ addresses }: StatusView['dns'], asked: string): Promise<Check[]> {
+  if (addresses.length === 0) return []
+  const resolver = new Resolver({ timeout: TIMEOUT_MS, tries: 1 })
+  const listening = addresses.filter(({ state }) => state === 'listening')
+  resolver.setServers(listening.map(({ address }) => address))
+  try {
+    const [address] = await resolver.resolve4(asked).catch(() => resolver.resolve6(asked))
+    return [{ name: 'name', isOk: true, detail: `${asked}: ${address}` }]
+  } catch (error) {
+    return [{ name: 'name', isOk: false, detail: messageOf(error) }]
+  }
+}

@@ -1,0 +1,47 @@
+/** Whether the daemon does its work: for load balancers, upgrades and systemd's watchdog. */
+import type { Resources } from '../admin/admin.ts'
+import { NavstarError } from '../base/error.ts'
+import { notifySystemd } from '../kernel/systemd.ts'
+import type { RunningDaemon } from './resources.ts'
+
+/** The answer of `/v1/navstar/ready`: whether each part is ready, e.g. `{ "plane": true }`. */
+export type ReadinessView = Readonly<Record<string, boolean>>
+
+/** `/readyz`, which fails with 503 and `NOT_READY`, and the same part by part. */
+export function readinessResources(daemon: RunningDaemon): Resources {
+  return {
+    '/v1/navstar/ready': () => readiness(daemon),
+    '/readyz': () => {
+      const late = Object.entries(readiness(daemon)).filter(([, isReady]) => !isReady)
+      if (late.length === 0) return { isReady: true }
+      const attempt = `wait for ${late.map(([part]) => part).join(', ')}`
+      throw new NavstarError('NOT_READY', { attempt })
+    },
+  }
+}
+
+/** Not `isInSync`: in a busy cluster some change is always under way. */
+function readiness({ l4lb, dns, overlay }: RunningDaemon): ReadinessView {
+  return {
+    tasks: l4lb.services.snapshot.isComplete,
+    plane: l4lb.status().lastError === undefined,
+    zones: l4lb.names.snapshot.isComplete && dns.status.lastError === undefined,
+    ...(overlay && { overlay: overlay.problems().length === 0 }),
+  }
+}
+
+/**
+ * Feeds systemd's watchdog as long as the loop that programs the kernel finishes its rounds. A round that fails
+ * counts too: it is logged and retried, and a restart would not help.
+ */
+export async function feedWatchdog(
+  { l4lb, clock }: RunningDaemon,
+  timeoutMs: number,
+  signal: AbortSignal,
+): Promise<void> {
+  for (;;) {
+    await clock.sleep(timeoutMs / 4, { signal })
+    await Promise.allSettled([l4lb.applied()])
+    notifySystemd('WATCHDOG=1')
+  }
+}

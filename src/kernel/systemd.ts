@@ -1,0 +1,12 @@
+import { nativeAddon } from './native.ts'
+
+/**
+ * Reports to systemd, if it started this process as a service of `Type=notify`.
+ *
+ * @throws Error when the message cannot be sent; NavstarError `NATIVE_MISSING`
+ *
+ * **Source:** sd_notify(3)
+ */
+export function notifySystemd(assignment: 'READY=1' | 'WATCHDOG=1' | `STATUS=${string}`): void {
+  nativeAddon().notifySystemd(assignment.replaceAll('\n', ' '))
+}
