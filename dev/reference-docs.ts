@@ -62,7 +62,7 @@ log-level: info
 \`\`\`
 
 The environment (\`NAVSTAR_VIP_RANGE=…\`) goes before the file, a flag (\`--vip-range …\`) before both. Lists are written
-there as \`a,b\`. A daemon reads all of it when it starts.
+there as \`a,b\`. A daemon reads all of it when it starts, and again on SIGHUP.
 
 | | |
 | --- | --- |
