@@ -100,11 +100,16 @@ if [ "$(uname -m)" = x86_64 ] && [ "$purpose" = test ] &&
   installing=$!
 fi
 
-# 4. systemd with what belongs to it, for a host of the tests.
+# 4. systemd with what belongs to it, and Docker, for hosts of the tests.
 recipe=test/e2e/real-systemd/install.sh
 if [ "$purpose" = test ] && ! [ .build/systemd -nt $recipe ]; then
   say 'unpacking systemd for the tests'
   sh $recipe .build/systemd || say 'there will be no systemd'
+fi
+recipe=test/e2e/real-docker/install.sh
+if [ "$purpose" = test ] && ! [ .build/docker -nt $recipe ]; then
+  say 'unpacking Docker for the tests'
+  sh $recipe .build/docker || say 'there will be no Docker'
 fi
 
 # 5. The native addon and its BPF programs, and their tests.

@@ -15,7 +15,10 @@ export const MESOS_PROGRAM: string = join(import.meta.dirname, '../.build/mesos/
 /** systemd with what belongs to it, unpacked there by `dev/prepare.sh`. */
 export const SYSTEMD_PACKAGES: string = join(import.meta.dirname, '../.build/systemd')
 
-/** Where its agent keeps containers: it knows cgroups of version 1 only. */
+/** Docker, unpacked there by `dev/prepare.sh`. */
+export const DOCKER_PACKAGES: string = join(import.meta.dirname, '../.build/docker')
+
+/** Where a Mesos agent keeps containers: it knows cgroups of version 1 only. */
 export const FREEZER = '/sys/fs/cgroup/freezer'
 
 /** Things that not every host has. */
@@ -33,6 +36,7 @@ export type Feature =
   | 'cni-plugins'
   | 'mesos'
   | 'systemd'
+  | 'docker'
   | 'knot'
   | 'dnsperf'
 
@@ -76,6 +80,9 @@ const TRIALS: Readonly<Record<Feature, Trial>> = {
   mesos: async () =>
     [MESOS_PROGRAM, FREEZER].filter((path) => !existsSync(path)).join(' and ') || true,
   systemd: async () => existsSync(SYSTEMD_PACKAGES) || SYSTEMD_PACKAGES,
+  docker: async () =>
+    [DOCKER_PACKAGES, '/usr/sbin/iptables'].filter((path) => !existsSync(path)).join(' and ') ||
+    true,
   knot: async () => existsSync('/usr/sbin/knotd'),
   dnsperf: async () => existsSync('/usr/bin/dnsperf'),
   uml: async () => missingFor('uml').join(', ') || true,

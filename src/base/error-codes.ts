@@ -38,6 +38,10 @@ export const BASE_ERROR_CODES = {
     summary: 'A backend has no address of its VIP’s family',
     hint: 'Give the task an address of the same family as the literal VIP.',
   },
+  BACKEND_UNREACHABLE: {
+    summary: 'Other hosts cannot reach the port of a container',
+    hint: 'Publish it with `docker run -p PORT`, or name another port with a label such as `VIP_0_PORT=8080`.',
+  },
   BPF_LOAD_FAILED: {
     summary: 'The kernel refused the BPF programs',
     hint: 'Run `navstar doctor`; --plane nftables works without BPF.',
@@ -70,6 +74,10 @@ export const BASE_ERROR_CODES = {
   DNS_SILENT: {
     summary: 'No DNS address of navstar answers',
     hint: 'The host asks its own resolvers. Is `navstar agent` running? See `navstar status`.',
+  },
+  DOCKER_UNREACHABLE: {
+    summary: 'Docker does not answer',
+    hint: 'The last known containers are kept. Start Docker; if it is gone for good, set --docker none.',
   },
   FIREWALL_REFUSED: {
     summary:
@@ -198,6 +206,10 @@ export const BASE_ERROR_CODES = {
     summary: 'Backends of a VIP cannot be told to other nodes',
     hint: 'Shorten the VIP label, or spread the tasks over more nodes.',
     effect: 'partial',
+  },
+  SERVICES_INVALID: {
+    summary: 'The services file cannot be used',
+    hint: 'The last good services are kept. Correct the file; `navstar config check` lists its problems.',
   },
   STATE_IN_USE: {
     summary: 'Another daemon uses the state directory',

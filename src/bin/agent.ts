@@ -13,7 +13,7 @@ export const agentCommand: Command = {
   name: 'agent',
   summary: 'Run the daemon of this node',
   description: [
-    'Reads the tasks of the local Mesos agent, serves their VIPs in the kernel and answers their',
+    'Reads tasks from Mesos, Docker and the services file, serves their VIPs and answers their',
     'names. Stopping it, or killing it, leaves the data path as it is; the next start adopts it.',
   ].join('\n'),
   flags: CONFIG_FLAGS,

@@ -1,9 +1,12 @@
 import { NavstarError } from '../base/error.ts'
+import { silentLog } from '../base/log.ts'
 import { composeConfig } from '../config/config.ts'
 import { CONFIG_FILE } from '../config/file.ts'
 import { configSchema } from '../config/schema.ts'
 import { type ShownSetting, showSettings } from '../config/settings.ts'
 import { sourceAddress } from '../daemon/node-address.ts'
+import { findAgent } from '../mesos/mesos.ts'
+import { checkServices } from '../services/services.ts'
 import {
   CONFIG_FLAGS,
   type Command,
@@ -20,7 +23,7 @@ export const configCommand: Command = {
   name: 'config',
   summary: 'Check the configuration file, or show what counts on this host and why',
   description: [
-    'check   Lists every problem of the file, a line each, and exits with 1 if there is any.',
+    'check   Lists every problem of the file, then of the services file; exits with 1 if there is any.',
     'show    Prints each option that counts, and where it comes from.',
     'schema  Prints a JSON schema of the file, for editors.',
     '',
@@ -43,10 +46,12 @@ async function run(given: Given): Promise<number> {
 async function check(given: Given): Promise<number> {
   try {
     const sources = await sourcesOf(given)
-    composeConfig(sources)
+    const { services } = composeConfig(sources)
     const { path } = sources.file ?? {}
     console.log(path ? `${path}: fine` : `There is no ${CONFIG_FILE}: defaults count.`)
-    return 0
+    const problems = services === undefined ? undefined : await checkServices(services)
+    if (problems !== undefined) console.log(problems.join('\n') || `${services}: fine`)
+    return problems?.length ? 1 : 0
   } catch (error) {
     if (!(error instanceof NavstarError && error.code === 'CONFIG_INVALID')) throw error
     console.log(error.cause)
@@ -57,7 +62,8 @@ async function check(given: Given): Promise<number> {
 async function settingsHere(given: Given): Promise<readonly ShownSetting[]> {
   const sources = await hostSourcesOf(given)
   const { nodeIp, mesos, gossip } = composeConfig(sources)
-  const isAsked = nodeIp === undefined && mesos.agentUrl === undefined
+  const agentUrl = mesos.agentUrl === 'auto' ? await findAgent(mesos, silentLog) : mesos.agentUrl
+  const isAsked = nodeIp === undefined && agentUrl === undefined
   const ip = isAsked ? await sourceAddress(gossip.listen.address) : undefined
   return showSettings(ip === undefined ? sources : { ...sources, host: { ip } })
 }

@@ -14,6 +14,7 @@ export const mesosCommand: Command = {
   description: [
     'Asks the running daemon. TASK is an id, <framework id>/<task id>, the name of a task of this node,',
     'or how one of them begins; ask where it runs. Exits with 1 when nothing is known of it.',
+    'Docker containers with VIP labels and the backends of the services file are tasks too.',
   ].join('\n'),
   flags: [{ name: 'explain', placeholder: 'TASK', help: 'The task to explain' }, ...ADMIN_FLAGS],
   run,
@@ -49,7 +50,9 @@ function linesOf(task: TaskExplanation, view: TaskExplanations): string[] {
   const { key, agent, skipped, stated } = task
   return [
     `task ${key}`,
-    ...(agent === undefined ? [absentLine(view.agent)] : agentLines(agent, view.agent)),
+    ...(agent === undefined
+      ? [absentLine(view.agent)]
+      : [headLine(key, agent, view), ...portLines(agent)]),
     ...skipped.map((detail) => `  left out: ${detail}`),
     ...(stated.length === 0 ? ['  no node states a backend'] : stated.map(statedLine)),
     ...(agent === undefined ? elsewhereLines(task) : []),
@@ -60,7 +63,7 @@ function linesOf(task: TaskExplanation, view: TaskExplanations): string[] {
 function absentLine(source: SourceView): string {
   switch (source.state) {
     case 'absent':
-      return '  no agent runs on this node (--mesos none)'
+      return '  no agent runs on this node, and it is no container with a VIP label or listed service here'
     case 'stale':
     case 'searching':
       return unreadLine(source)
@@ -78,22 +81,26 @@ function unreadLine({ state, since }: SourceView): string {
 /** A task without checks is `healthy` too, so only running tasks show their health. */
 const PHASES = { running: 'running', killing: 'being killed', other: 'not running' } as const
 
-function agentLines(agent: AgentFacts, { state, since }: SourceView): string[] {
-  const { name, framework, phase, health, runtime, agentIp, addresses, ports } = agent
+function headLine(key: string, agent: AgentFacts, view: TaskExplanations): string {
+  const { source, from, state, since } =
+    view.sources.find((each) => key.startsWith(`${each.source}/`)) ?? view.agent
+  const { name, framework, phase, health, runtime, agentIp, addresses } = agent
   const own = addresses.length === 0 ? 'no address' : addresses.join(', ')
   const how = phase === 'other' ? PHASES.other : `${PHASES[phase]}, ${health}`
-  const age = state === 'current' ? '' : ` (as it was before ${since}: the agent is not read)`
-  const head = `  agent ${agentIp}: ${name} of ${framework}, ${how}, ${runtime}, ${own}${age}`
-  if (ports.length === 0) return [head, '    no ports']
-  return [
-    head,
-    ...ports.map(({ port, vip, verdict, why, endpoints }) => {
-      const label = vip === undefined ? '' : ` for VIP ${vip}`
-      const where = endpoints.length === 0 ? '' : ` at ${endpoints.join(', ')}`
-      const what = { backend: 'a backend', draining: 'drains', none: 'no backend' }[verdict]
-      return `    port ${port}${label}: ${what}${where}: ${why}`
-    }),
-  ]
+  const what = source === 'agent' ? 'the agent' : from
+  const age = state === 'current' ? '' : ` (as it was before ${since}: ${what} is not read)`
+  if (source !== 'agent') return `  ${source} on ${agentIp}: ${name}, ${how}${age}`
+  return `  agent ${agentIp}: ${name} of ${framework}, ${how}, ${runtime}, ${own}${age}`
+}
+
+function portLines({ ports }: AgentFacts): string[] {
+  if (ports.length === 0) return ['    no ports']
+  return ports.map(({ port, vip, verdict, why, endpoints }) => {
+    const label = vip === undefined ? '' : ` for VIP ${vip}`
+    const where = endpoints.length === 0 ? '' : ` at ${endpoints.join(', ')}`
+    const what = { backend: 'a backend', draining: 'drains', none: 'no backend' }[verdict]
+    return `    port ${port}${label}: ${what}${where}: ${why}`
+  })
 }
 
 /** Only the node that runs a task knows why a port of it is no backend. */

@@ -21,7 +21,7 @@ const AGENT_WORKS = {
 function agentText(view: SourceView): string {
   const { from, state, mayBeAbsent, gone } = view
   if (state === 'current') return from
-  if (state === 'absent') return 'no agent here (--mesos none): this node has no tasks of its own'
+  if (state === 'absent') return 'no Mesos agent runs here'
   if (gone !== undefined) {
     const { agent, by } = gone
     return `${what(view)}: agent ${agent} is gone for good, says ${by}. Its tasks were withdrawn. They come back with an agent that answers.`

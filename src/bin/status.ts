@@ -7,7 +7,7 @@ import { sourceText } from './source-text.ts'
 /** `navstar status`: whether the daemon’s data is current. */
 export const statusCommand: Command = {
   name: 'status',
-  summary: 'Show what data the daemon uses, what of it is stale, and since when',
+  summary: 'Show what this node serves, what is stale, and what is missing to do more',
   description: [
     'Asks the running daemon. Stale data stays in use, and VIPs stay as they were. Exits with 1 when',
     'something is stale, the node is cut off, or the kernel cannot be brought in line.',
@@ -23,8 +23,10 @@ async function run(given: Given): Promise<number> {
 }
 
 /** Whether everything is current and as it should be. */
-export function isWell({ l4lb, gossip, mesos, overlay, dns, state }: StatusView): boolean {
-  const isCurrent = mesos.sources.every(({ state }) => state === 'current' || state === 'absent')
+export function isWell({ l4lb, gossip, mesos, sources, overlay, dns, state }: StatusView): boolean {
+  const isCurrent = [...mesos.sources, ...sources].every(
+    ({ state }) => state === 'current' || state === 'absent',
+  )
   const isServed = l4lb.lastError === undefined && (overlay?.problems.length ?? 0) === 0
   const isWritten = state.problems.length === 0
   return isCurrent && !gossip.isIsolated && isServed && isWritten && nameTrouble(dns) === undefined
@@ -32,18 +34,50 @@ export function isWell({ l4lb, gossip, mesos, overlay, dns, state }: StatusView)
 
 /** The status as text, a line per part. */
 export function statusText(view: StatusView): string {
-  const { plane, l4lb, vips, gossip, mesos, overlay, dns, state } = view
-  const [unwritten] = state.problems
+  const { plane, l4lb, vips, gossip, overlay, dns, state, missing } = view
   const kernel = l4lb.lastError?.message ?? (l4lb.isInSync ? 'as it should be' : 'being changed')
   return columns([
     ['plane', l4lb.lastError === undefined ? 'current' : 'failing', `${plane.kind}: ${kernel}`],
     ['vips', vips.problems === 0 ? 'current' : 'partly', vipsText(vips)],
-    ['gossip', gossip.isIsolated ? 'isolated' : 'current', gossipText(gossip)],
+    gossip.clusterId === undefined
+      ? NO_CLUSTER
+      : ['gossip', gossip.isIsolated ? 'isolated' : 'current', gossipText(gossip)],
     ...(overlay ? [overlayCells(overlay)] : []),
-    ...(dns.addresses.length > 0 || dns.lastError ? [nameCells(dns)] : []),
-    ...mesos.sources.map((view) => [view.source, view.state, sourceText(view)]),
-    ['state', unwritten ? 'failing' : 'current', unwritten?.message ?? state.directory],
+    ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
+    ...(dns.addresses.length > 0 || dns.lastError ? [nameCells(view)] : []),
+    ...sourceRows(view),
+    ...state.problems.map(({ message }) => ['state', 'failing', message]),
   ]).join('\n')
+}
+
+const NO_CLUSTER = [
+  'gossip',
+  'absent',
+  'no cluster: to join one, set cluster-id, gossip-key-file and gossip-seed',
+]
+const NO_OVERLAY = ['overlay', 'absent', 'no container networks: set overlay-store']
+
+/** A row for each source that exists; without any source of tasks, how to get one. */
+function sourceRows({ mesos, sources }: StatusView): string[][] {
+  const rows = [
+    ...mesos.sources.map((view) => [view.source, view.state, sourceText(view)]),
+    ...sources.map((view) => [view.source, view.state, taskSourceText(view)]),
+  ].filter(([, state]) => state !== 'absent')
+  const file = sources.find(({ source, from }) => source === 'services' && from !== 'none')?.from
+  const todo = `no source: start Docker or a Mesos agent, or ${file ? `write ${file}` : 'set services'}`
+  return rows.length > 0 ? rows : [['tasks', 'absent', todo]]
+}
+
+function taskSourceText({
+  source,
+  from,
+  tasks,
+  since,
+  problem,
+}: StatusView['sources'][number]): string {
+  if (problem) return `since ${since}: ${problem.message.replaceAll('\n', '; ')}. ${problem.hint}`
+  const plural = tasks === 1 ? '' : 's'
+  return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels` : `backend${plural}`}`
 }
 
 function vipsText({ count, problems }: StatusView['vips']): string {
@@ -58,11 +92,14 @@ function overlayCells({ networks, nodes, problems }: OverlayStatusView): string[
   return ['overlay', 'current', `${networks} networks, tunnels to ${nodes} nodes`]
 }
 
-function nameCells(dns: StatusView['dns']): string[] {
+function nameCells({ dns, missing }: StatusView): string[] {
   const listening = dns.addresses.filter(({ state }) => state === 'listening')
   const addresses = listening.map(({ address }) => address).join(', ')
   const trouble = nameTrouble(dns)
-  return ['names', trouble ? 'failing' : 'current', trouble ?? `answered at ${addresses}`]
+  const todo = missing.includes('resolver')
+    ? '; this host does not ask there: run navstar setup'
+    : ''
+  return ['names', trouble ? 'failing' : 'current', trouble ?? `answered at ${addresses}${todo}`]
 }
 
 /** Why some names are not answered, or not everywhere. */
@@ -72,7 +109,6 @@ function nameTrouble({ problems, lastError }: StatusView['dns']): string | undef
 
 function gossipText(view: GossipStatusView): string {
   const { clusterId, isComplete, members, missingVersions, note } = view
-  if (clusterId === undefined) return 'no cluster: this node stands alone'
   const states = Object.entries(members).filter(([state, count]) => state === 'alive' || count > 0)
   const counts = states.map(([state, count]) => `${count} ${state}`).join(', ')
   const behind = missingVersions === 0 ? '' : `; newer records known of ${missingVersions}`

@@ -48,7 +48,7 @@ async function watch(given: Given): Promise<number> {
 function vipsText({ plane, isComplete, vips, problems }: VipsView): string {
   const note = isComplete
     ? ''
-    : ' (still learning: the Mesos agent or the cluster has not answered yet)'
+    : ' (still learning: a source of tasks or the cluster has not answered yet)'
   const head = `${vips.length} VIPs on plane ${plane}${note}`
   return [head, ...vips.flatMap(vipLines), ...problems.map(problemLine)].join('\n')
 }

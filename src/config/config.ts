@@ -3,16 +3,25 @@ import { join } from 'node:path'
 import type { LogLevel } from '../base/log.ts'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import { DNS_DEFAULTS, type DnsOptions } from '../dns/config.ts'
+import { DOCKER_API_SOCKET } from '../docker/config.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../gossip/config.ts'
 import { L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import type { MesosOptions } from '../mesos/config.ts'
 import type { Ip } from '../model/ip.ts'
 import type { OverlayOptions } from '../overlay/config.ts'
+import { SERVICES_FILE } from '../services/config.ts'
 import { refuse } from './file.ts'
 import { GOSSIP_NEEDS, GOSSIP_OPTIONS } from './gossip-options.ts'
 import { composeMesos } from './mesos-options.ts'
 import type { OptionsOf, Read } from './option.ts'
-import { ADMIN_LISTEN, ADMIN_OPTIONS, DNS_OPTIONS, L4LB_OPTIONS, NODE_OPTIONS } from './options.ts'
+import {
+  ADMIN_LISTEN,
+  ADMIN_OPTIONS,
+  DNS_OPTIONS,
+  L4LB_OPTIONS,
+  NODE_OPTIONS,
+  SOURCE_OPTIONS,
+} from './options.ts'
 import { CNI_OPTIONS, composeOverlay } from './overlay-options.ts'
 import { type ConfigSources, collectSettings, parseSettings, type Settings } from './settings.ts'
 
@@ -23,6 +32,10 @@ export interface DaemonConfig {
   /** An executable that prints it. */
   readonly ipDetect?: string
   readonly mesos: MesosOptions
+  /** The socket of Docker's API; undefined: turned off. */
+  readonly docker: string | undefined
+  /** The services file; undefined: turned off. */
+  readonly services: string | undefined
   readonly l4lb: L4lbOptions
   readonly overlay: OverlayOptions
   readonly cni: CniOptions
@@ -45,6 +58,7 @@ export function composeConfig(sources: ConfigSources): DaemonConfig {
   const config: DaemonConfig = {
     ...{ logLevel: 'info', ...node },
     mesos: { ...composeMesos(read), ...(node.nodeIp && { agentIp: node.nodeIp }) },
+    ...{ docker: DOCKER_API_SOCKET, services: SERVICES_FILE, ...read(SOURCE_OPTIONS) },
     l4lb: { ...L4LB_DEFAULTS, ...read<L4lbOptions>(L4LB_OPTIONS) },
     overlay: composeOverlay(read),
     dns: { ...DNS_DEFAULTS, ...read<DnsOptions>(DNS_OPTIONS) },

@@ -1,6 +1,7 @@
 /** The configuration file: options by name, in YAML, which JSON is too. */
 import { open } from 'node:fs/promises'
 import { messageOf, NavstarError } from '../base/error.ts'
+import { parseYaml } from '../base/yaml.ts'
 
 /** Read when no other is named. */
 export const CONFIG_FILE = '/etc/navstar/config.yaml'
@@ -34,17 +35,13 @@ export async function readConfigFile(path: string): Promise<ConfigFile> {
 }
 
 async function parseEntries(text: string, path: string): Promise<readonly FileEntry[]> {
-  // Loaded for those who have a file: it takes some memory.
-  const { isMap, isNode, LineCounter, parseDocument } = await import('yaml')
-  const lines = new LineCounter()
-  const document = parseDocument(text, { lineCounter: lines, prettyErrors: false })
-  const placeOf = (offset = 0): string => `${path}:${lines.linePos(offset).line}`
-  const faults = [...document.errors, ...document.warnings]
-  if (faults.length > 0) refuse(faults.map(({ message, pos }) => `${placeOf(pos[0])}: ${message}`))
+  const { isMap, isNode } = await import('yaml')
+  const { document, faults, placeOf } = await parseYaml(text, path)
+  if (faults.length > 0) refuse(faults)
   if (document.contents === null) return []
   if (!isMap(document.contents)) return refuse([`${placeOf()}: expected lines such as plane: auto`])
   return document.contents.items.map(({ key, value }) => {
-    const place = placeOf(isNode(key) ? key.range?.[0] : undefined)
+    const place = placeOf(key)
     try {
       return { name: String(key), value: isNode(value) ? value.toJS(document) : value, place }
     } catch (error) {

@@ -18,8 +18,8 @@ type Credential = NonNullable<MesosOptions['credential']>
 export const MESOS_OPTIONS: OptionsOf<MesosOptions> = {
   agentUrl: {
     name: 'mesos',
-    placeholder: 'URL|none',
-    help: 'The Mesos agent of this node; none: no agent runs here',
+    placeholder: 'auto|URL|none',
+    help: 'The Mesos agent of this node; auto: found when one runs; none: not looked for',
     defaultText: MESOS_DEFAULTS.agentUrl,
     parse: parseAgent,
   },
@@ -96,8 +96,9 @@ export function composeMesos(read: Read): MesosOptions {
 
 function parseAgent(text: string): string | undefined {
   if (text === 'none') return undefined
+  if (text === 'auto') return text
   const isHttp = URL.canParse(text) && /^https?:$/.test(new URL(text).protocol)
-  return isHttp ? text : fail('expected an http:// or https:// URL, or none')
+  return isHttp ? text : fail('expected an http:// or https:// URL, auto or none')
 }
 
 /** A secret is given as it is, or by the path of a file that only its owner can read. */

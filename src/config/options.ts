@@ -7,6 +7,7 @@ import {
   RESOLVER_ADDRESSES,
   type Upstream,
 } from '../dns/config.ts'
+import { DOCKER_API_SOCKET } from '../docker/config.ts'
 import { DEFAULT_RANGES, L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import { type Cidr, parseCidr } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
@@ -14,6 +15,7 @@ import { parseHostName } from '../model/host-port.ts'
 import { familyOf, parseIp } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { parseZone } from '../model/zone.ts'
+import { SERVICES_FILE } from '../services/config.ts'
 import type { DaemonConfig } from './config.ts'
 import { GOSSIP_OPTIONS } from './gossip-options.ts'
 import { CREDENTIAL_OPTIONS, MESOS_OPTIONS } from './mesos-options.ts'
@@ -22,6 +24,24 @@ import { CNI_OPTIONS, OVERLAY_OPTIONS, TUNNEL_OPTIONS } from './overlay-options.
 
 /** Where the API is served by default. **Source:** dcos-net `apps/dcos_rest` */
 export const ADMIN_LISTEN = '127.0.0.1:62080'
+
+/** The sources of tasks other than Mesos. */
+export const SOURCE_OPTIONS: OptionsOf<Pick<DaemonConfig, 'docker' | 'services'>> = {
+  docker: {
+    name: 'docker',
+    placeholder: 'SOCKET|none',
+    help: 'Docker’s API, for containers with VIP labels; Docker may be missing',
+    defaultText: DOCKER_API_SOCKET,
+    parse: (text) => pathOrNone(text.replace(/^unix:\/\//, '')),
+  },
+  services: {
+    name: 'services',
+    placeholder: 'FILE|none',
+    help: 'A YAML file of services and their backends; it may be missing',
+    defaultText: SERVICES_FILE,
+    parse: pathOrNone,
+  },
+}
 
 /** The options of the node itself. */
 export const NODE_OPTIONS: OptionsOf<Pick<DaemonConfig, 'nodeIp' | 'ipDetect' | 'logLevel'>> = {
@@ -144,6 +164,7 @@ export const ADMIN_OPTIONS: OptionsOf<DaemonConfig['admin']> = {
 export const OPTIONS: readonly Option<unknown>[] = [
   MESOS_OPTIONS,
   CREDENTIAL_OPTIONS,
+  SOURCE_OPTIONS,
   NODE_OPTIONS,
   L4LB_OPTIONS,
   OVERLAY_OPTIONS,
@@ -153,6 +174,11 @@ export const OPTIONS: readonly Option<unknown>[] = [
   ADMIN_OPTIONS,
   GOSSIP_OPTIONS,
 ].flatMap((options) => Object.values<Option<unknown>>(options))
+
+function pathOrNone(text: string): string | undefined {
+  if (text.includes('://')) return fail('expected a path, or none')
+  return text === 'none' ? undefined : nonEmpty(text)
+}
 
 function parseEndpoints(text: string): readonly string[] {
   return splitList(text).map((part) => {

@@ -1,9 +1,9 @@
 /** What was given for the options, and where: file < environment < flag. */
 import { messageOf } from '../base/error.ts'
+import { nearest } from '../base/nearest.ts'
 import { whyExposed } from '../base/secret-file.ts'
 import type { ConfigFile } from './file.ts'
 import { textOfValue } from './file-value.ts'
-import { nearest } from './nearest.ts'
 import { fail, type Option, type OptionsOf, TEXT } from './option.ts'
 import { OPTIONS } from './options.ts'
 

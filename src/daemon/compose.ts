@@ -25,13 +25,13 @@ import {
   startPrivateNamespaces,
   startPublishing,
 } from '../l4lb/l4lb.ts'
-import { followMasters, startMesos } from '../mesos/mesos.ts'
+import { followMasters } from '../mesos/mesos.ts'
 import { sourceMetrics } from '../mesos/metrics.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import { forwardNews, hearNews } from './agent-news.ts'
 import { hostRules } from './host-addresses.ts'
-import { followNodeAddress } from './node-address.ts'
 import { startNodeOverlay } from './node-overlay.ts'
+import { startNodeTasks } from './node-tasks.ts'
 import { startOwnNames } from './own-names.ts'
 import { daemonResources, type RunningDaemon } from './resources.ts'
 import { lockState } from './state-lock.ts'
@@ -79,11 +79,11 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
   const selection = await selectPlane(config.l4lb, stateDirectory)
   const { kind, reason, why, note } = selection.choice
   log.info('data plane chosen', { plane: kind, reason, why, ...(note && { note }) })
-  const mesos = startMesos({ ...world, options: config.mesos })
-  const nodeIp = await followNodeAddress(config, mesos, parts)
+  const node = await startNodeTasks({ ...world, config })
+  const { tasks, mesos, nodeIp } = node
   const { ranges, addressDrainMs: drainMs, zone } = config.l4lb
   const { taken, rules } = await hostRules(config.l4lb)
-  const advertising = startAdvertising({ tasks: mesos.tasks, zone, rules, log, scope })
+  const advertising = startAdvertising({ tasks, zone, rules, log, scope })
   const own = advertising.records
   const gossip = await startGossip({ ...world, options: config.gossip, address: nodeIp })
   hearNews(mesos, gossip, scope)
@@ -93,7 +93,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
       ...{ ...world, options: config.mesos },
       onNews: forwardNews(mesos, gossip, scope),
     })
-  sourceMetrics(registry, { agentUrl: config.mesos.agentUrl, mesos, masters, clock })
+  sourceMetrics(registry, { mesos, masters, clock })
   const cluster = startClusterBackends({ ...world, own, gossip, ranges })
   const { addresses, records } = cluster
   const publishing = await startPublishing({
@@ -105,10 +105,10 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
   const sources: { problems(): readonly NavstarError[] }[] = [advertising, cluster, publishing]
   const problems = () => sources.flatMap((source) => source.problems())
   const doubts = startDoubts({ gossip, scope })
-  const networks = await startNodeOverlay({ ...world, config, gossip, masters, nodeIp })
+  const networks = await startNodeOverlay({ ...world, config, gossip, mesos, masters, nodeIp })
   const containers = networks.overlayFacts?.networks
   followTakenAddresses(taken, { ...parts, config, gossip, masters, networks: containers })
-  const names = startOwnNames({ ...parts, config, mesos, masters, nodeIp })
+  const names = startOwnNames({ ...parts, mesos, masters, nodeIp })
   gossip.publish([
     names,
     { kinds: VIP_RECORDS, records: publishing.records },
@@ -139,7 +139,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
   })
   const { overlay, overlayFacts } = networks
   const daemon: RunningDaemon = {
-    ...{ config, clock, state, nodeIp, mesos, masters, gossip, backends: records, problems },
+    ...{ ...node, config, clock, state, masters, gossip, backends: records, problems },
     ...{ l4lb, rules, planeSwitch, dns, overlay, overlayFacts },
   }
   content.resolve({ registry, resources: daemonResources(daemon), log })

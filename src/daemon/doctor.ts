@@ -2,6 +2,7 @@
 import { readFile } from 'node:fs/promises'
 import { fetchAdmin } from '../admin/client.ts'
 import { messageOf, NavstarError } from '../base/error.ts'
+import { silentLog } from '../base/log.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { DNS_PORT, RESOLVER_ADDRESSES } from '../dns/config.ts'
 import { isHostPointed } from '../dns/dns.ts'
@@ -10,6 +11,7 @@ import { openNamespace } from '../kernel/namespace.ts'
 import { nativeAddon } from '../kernel/native.ts'
 import type { Xfrm } from '../kernel/xfrm.ts'
 import { selectPlane } from '../l4lb/l4lb.ts'
+import { findAgent } from '../mesos/mesos.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { type Diagnosis, fail, httpStatusOf, pass, warn, whyNotBindable } from './diagnosis.ts'
 import { checkFirewalls } from './firewall-doctor.ts'
@@ -173,9 +175,11 @@ async function checkResolver({ dns }: DaemonConfig): Promise<Diagnosis[]> {
 
 async function checkMesos({ mesos }: DaemonConfig): Promise<Diagnosis[]> {
   if (mesos.agentUrl === undefined) return [pass('Mesos agent', 'none on this node (--mesos none)')]
-  const check = `Mesos agent at ${mesos.agentUrl}`
+  const url = mesos.agentUrl === 'auto' ? await findAgent(mesos, silentLog) : mesos.agentUrl
+  if (url === undefined) return [pass('Mesos agent', 'none found on this node')]
+  const check = `Mesos agent at ${url}`
   try {
-    const status = await httpStatusOf(mesos.agentUrl, mesos.caPem)
+    const status = await httpStatusOf(url, mesos.caPem)
     return [pass(check, `answers (HTTP ${status})`)]
   } catch (error) {
     const hint = 'Is mesos-agent running? Set --mesos; none where no agent runs by design.'

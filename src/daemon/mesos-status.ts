@@ -1,7 +1,7 @@
 /** How current what is known of Mesos is, source by source. */
 import { wallText } from '../base/clock.ts'
 import { messageOf, type NavstarError, type Problem } from '../base/error.ts'
-import { MESOS_DEFAULTS } from '../mesos/config.ts'
+import { USUAL_AGENT_URL } from '../mesos/config.ts'
 import type { FollowedMasters, MastersStatus, MesosStatus } from '../mesos/mesos.ts'
 
 /** Something that the node reads. */
@@ -63,7 +63,7 @@ export function agentView(url: string | undefined, status: MesosStatus): SourceV
   const from = new URL(url).host
   if (staleSinceWallMs === undefined) return { source: 'agent', from, state: 'current' }
   const isNew = lastSuccessMs === undefined
-  const mayBeAbsent = isNew && url === MESOS_DEFAULTS.agentUrl && isRefused(lastError)
+  const mayBeAbsent = isNew && url === USUAL_AGENT_URL && isRefused(lastError)
   return {
     source: 'agent',
     from,

@@ -18,23 +18,25 @@ const ELSEWHERE = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
 
 /**
  * Follows this node's address: the configured one, or what its Mesos agent says. A node without an agent has
- * the address that it gossips from.
+ * the address that it gossips from. `onLook` is called whenever it may have changed.
  */
 export async function followNodeAddress(
-  { nodeIp, mesos: { agentUrl }, gossip }: DaemonConfig,
-  mesos: Pick<Mesos, 'agentIp'>,
-  { clock, scope }: { readonly clock: Clock; readonly scope: Scope },
+  { nodeIp, gossip }: DaemonConfig,
+  mesos: Pick<Mesos, 'agentIp' | 'tasks'>,
+  { clock, scope, onLook }: { readonly clock: Clock; readonly scope: Scope; onLook(): void },
 ): Promise<() => Ip | undefined> {
-  if (nodeIp !== undefined || agentUrl !== undefined) return () => nodeIp ?? mesos.agentIp()
+  if (nodeIp !== undefined) return () => nodeIp
   const { address: listen } = gossip.listen
   let address = await sourceAddress(listen)
   scope.run(async (signal) => {
     for (;;) {
       await clock.sleep(FOLLOW_MS, { signal })
-      address = (await sourceAddress(listen)) ?? address
+      if (mesos.agentIp() === undefined) address = (await sourceAddress(listen)) ?? address
+      onLook()
     }
   })
-  return () => address
+  // An agent that is being asked may name another address.
+  return () => mesos.agentIp() ?? (mesos.tasks.snapshot.isComplete ? address : undefined)
 }
 
 /**

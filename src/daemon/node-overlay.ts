@@ -8,7 +8,7 @@ import type { StateWriter } from '../base/state-writer.ts'
 import { startCni } from '../cni/cni.ts'
 import { DNS_PORT } from '../dns/config.ts'
 import type { Gossip } from '../gossip/gossip.ts'
-import { type FollowedMasters, followOverlayModules } from '../mesos/mesos.ts'
+import { type FollowedMasters, followOverlayModules, type Mesos } from '../mesos/mesos.ts'
 import { bitsOf } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
@@ -23,6 +23,7 @@ import type { OverlayFacts } from './overlay-module-resources.ts'
 
 interface NodeOverlayParts extends DaemonParts {
   readonly gossip: Gossip
+  readonly mesos: Mesos
   readonly nodeIp: () => Ip | undefined
   readonly registry: Registry
   readonly state: StateWriter
@@ -59,7 +60,10 @@ export async function startNodeOverlay(parts: NodeOverlayParts): Promise<NodeOve
 /** Where DC/OS' modules allocate, Mesos' own plugins attach containers. */
 async function connect(parts: NodeOverlayParts): Promise<NodeOverlay> {
   const { config, masters } = parts
-  const { own, all } = followOverlayModules(masters, { ...parts, options: config.mesos })
+  const { own, all } = followOverlayModules(parts.mesos, masters, {
+    ...parts,
+    options: config.mesos,
+  })
   if (own === undefined) {
     const cause = 'overlay-store mesos needs an agent to ask: set mesos'
     throw new NavstarError('CONFIG_INVALID', { attempt: 'follow DC/OS’ overlay modules', cause })

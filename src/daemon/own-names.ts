@@ -2,7 +2,6 @@
 import { hostname } from 'node:os'
 import type { Clock } from '../base/clock.ts'
 import type { Scope } from '../base/scope.ts'
-import type { DaemonConfig } from '../config/config.ts'
 import { type NamedMasters, startNames } from '../dns/dns.ts'
 import type { FollowedMasters, Mesos } from '../mesos/mesos.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
@@ -10,7 +9,6 @@ import { parsePort } from '../model/port.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 
 interface Sources {
-  readonly config: DaemonConfig
   readonly mesos: Mesos
   readonly masters: FollowedMasters | undefined
   readonly nodeIp: () => Ip | undefined
@@ -19,14 +17,13 @@ interface Sources {
 }
 
 /** Starts to state names. @returns what gossip shall publish */
-export function startOwnNames({ config, mesos, masters, ...parts }: Sources): {
+export function startOwnNames({ mesos, masters, ...parts }: Sources): {
   readonly kinds: readonly number[]
   readonly records: ReturnType<typeof startNames>
 } {
-  const { agentUrl } = config.mesos
   const records = startNames({
     ...{ ...parts, tasks: mesos.tasks, hostName: hostname() },
-    agentPort: agentUrl === undefined ? undefined : portOf(agentUrl),
+    agentPort: () => portOf(mesos.agentUrl()),
     masters: () => masters && namedMasters(masters),
   })
   return { kinds: [RECORD_KINDS.names], records }
@@ -47,7 +44,8 @@ function hostOf(url: string): Ip | undefined {
   return parseIp(new URL(url).hostname.replace(/^\[|\]$/g, ''))
 }
 
-function portOf(url: string): ReturnType<typeof parsePort> {
+function portOf(url: string | undefined): ReturnType<typeof parsePort> {
+  if (url === undefined) return undefined
   const { port, protocol } = new URL(url)
   return parsePort(port || (protocol === 'https:' ? '443' : '80'))
 }

@@ -2,10 +2,9 @@
 import { Registry } from 'prom-client'
 import type { NavstarError } from '../base/error.ts'
 import { planOnce, selectPlane, startAdvertising } from '../l4lb/l4lb.ts'
-import { startMesos } from '../mesos/mesos.ts'
 import type { DaemonParts } from './compose.ts'
 import { hostRules } from './host-addresses.ts'
-import { followNodeAddress } from './node-address.ts'
+import { startNodeTasks } from './node-tasks.ts'
 
 /** What is desired, and what is to do for it, as lines of text. */
 export interface PlanReport {
@@ -16,23 +15,27 @@ export interface PlanReport {
 }
 
 /**
- * Reads Mesos and the kernel once; knows nothing of other nodes.
+ * Reads the sources of tasks and the kernel once; knows nothing of other nodes.
  *
  * @throws NavstarError what stood in the way of either
  */
 export async function reportPlan({ config, ...world }: DaemonParts): Promise<PlanReport> {
   const { choice } = await selectPlane(config.l4lb, config.gossip.stateDirectory)
   const { kind, reason } = choice
-  const mesos = startMesos({ ...world, options: config.mesos, registry: new Registry() })
-  while (!mesos.tasks.snapshot.isComplete) {
+  const { tasks, nodeIp, mesos, docker, services } = await startNodeTasks({
+    ...world,
+    config,
+    registry: new Registry(),
+  })
+  do {
+    await world.clock.sleep(POLL_MS, { signal: world.scope.signal })
     const { lastError } = mesos.status()
     if (lastError !== undefined) throw lastError
-    await world.clock.sleep(POLL_MS, { signal: world.scope.signal })
-  }
-  const nodeIp = await followNodeAddress(config, mesos, world)
+    for (const { status } of [docker, services]) if (status.state === 'stale') throw status.error
+  } while (![mesos, docker, services].every((source) => source.tasks.snapshot.isComplete))
   const options = config.l4lb
   const { rules } = await hostRules(options)
-  const advertising = startAdvertising({ ...world, tasks: mesos.tasks, rules })
+  const advertising = startAdvertising({ ...world, tasks, rules })
   const plan = await planOnce(kind, {
     options,
     rules,

@@ -5,21 +5,22 @@ import type { NavstarError, Problem } from '../base/error.ts'
 import type { StateWriter } from '../base/state-writer.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import type { Dns } from '../dns/dns.ts'
+import { type Dns, isHostPointed } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import { type AddressRules, type L4lb, type PlaneSwitch, planServices } from '../l4lb/l4lb.ts'
-import type { FollowedMasters, Mesos } from '../mesos/mesos.ts'
+import type { FollowedMasters } from '../mesos/mesos.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend-record.ts'
-import type { Ip } from '../model/ip.ts'
 import type { Overlay } from '../overlay/overlay.ts'
 import { type MesosStatusView, mesosStatusView } from './mesos-status.ts'
 import { type NameStatusView, nameResources, nameStatusView } from './name-resources.ts'
 import { networkResources, type OverlayStatusView, overlayStatusView } from './network-resources.ts'
 import { type GossipStatusView, gossipStatusView, nodeResources } from './node-resources.ts'
+import type { NodeTasks } from './node-tasks.ts'
 import { type OverlayFacts, overlayModuleResources } from './overlay-module-resources.ts'
 import { packetResources } from './packet-explanations.ts'
 import { type PlanReport, problemText } from './plan-report.ts'
 import { planeResources } from './plane-resources.ts'
+import { type TaskSourceView, taskSourceViews } from './source-status.ts'
 import { explanationResources } from './task-explanations.ts'
 import { vipResources } from './vip-resources.ts'
 
@@ -34,6 +35,10 @@ export interface StatusView {
   /** Absent where this node allocates no overlay networks. */
   readonly overlay?: OverlayStatusView
   readonly mesos: MesosStatusView
+  /** Docker and the services file. */
+  readonly sources: readonly TaskSourceView[]
+  /** What is not set up: a store for overlay networks; the host's resolver. Neither is a failure. */
+  readonly missing: readonly ('overlay' | 'resolver')[]
   readonly agentIp?: string | undefined
   readonly dns: NameStatusView
   /** What the next start needs to know, and why it is not written. */
@@ -41,10 +46,8 @@ export interface StatusView {
 }
 
 /** The parts of a running daemon. */
-export interface RunningDaemon {
+export interface RunningDaemon extends NodeTasks {
   readonly config: DaemonConfig
-  readonly nodeIp: () => Ip | undefined
-  readonly mesos: Mesos
   /** Undefined without `--masters`. */
   readonly masters: FollowedMasters | undefined
   readonly gossip: Gossip
@@ -105,7 +108,12 @@ async function statusView(parts: RunningDaemon): Promise<StatusView> {
     },
     gossip: gossipStatusView(gossip),
     ...(overlay && { overlay: overlayStatusView(overlay) }),
-    mesos: mesosStatusView(config.mesos.agentUrl, mesos.status(), masters),
+    mesos: mesosStatusView(mesos.agentUrl(), mesos.status(), masters),
+    sources: taskSourceViews(parts),
+    missing: [
+      ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
+      ...((await isHostPointed(config.dns)) ? [] : (['resolver'] as const)),
+    ],
     agentIp: mesos.agentIp(),
     dns: await nameStatusView(dns),
     state: { directory: config.gossip.stateDirectory, problems: state.problems() },

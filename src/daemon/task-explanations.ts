@@ -2,7 +2,6 @@
 import type { Resources } from '../admin/admin.ts'
 import { NavstarError } from '../base/error.ts'
 import type { Table } from '../base/table.ts'
-import type { DaemonConfig } from '../config/config.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import { type AddressRules, explainPorts, type PortVerdict } from '../l4lb/l4lb.ts'
 import type { Mesos } from '../mesos/mesos.ts'
@@ -10,8 +9,9 @@ import type { BackendRecord, BackendRecordKey } from '../model/backend-record.ts
 import type { Task, TaskKey } from '../model/task.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { agentView, type SourceView } from './mesos-status.ts'
+import { type ConfiguredSources, type TaskSourceView, taskSourceViews } from './source-status.ts'
 
-/** What this node's agent says. */
+/** What a source of this node says. */
 export interface AgentFacts extends Pick<Task, 'name' | 'phase' | 'health' | 'runtime'> {
   readonly framework: string
   readonly agentIp: string
@@ -36,7 +36,7 @@ export interface StatedBackend {
 export interface TaskExplanation {
   /** `<framework id>/<task id>`. */
   readonly key: string
-  /** Absent: the agent of this node does not run it. */
+  /** Absent: this node does not run it. */
   readonly agent?: AgentFacts
   /** Parts of the agent's answer that were left out. */
   readonly skipped: readonly string[]
@@ -47,15 +47,17 @@ export interface TaskExplanation {
 export interface TaskExplanations {
   /** How current the agent's facts are. */
   readonly agent: SourceView
+  /** The same of Docker and the services file. */
+  readonly sources: readonly TaskSourceView[]
   /** Keys of tasks that begin so, when none is exactly so and several do; at most 10. */
   readonly candidates: readonly string[]
   readonly tasks: readonly TaskExplanation[]
 }
 
 /** Where the facts are. */
-export interface TaskSources {
-  readonly config: { readonly mesos: Pick<DaemonConfig['mesos'], 'agentUrl'> }
-  readonly mesos: Pick<Mesos, 'tasks' | 'status'>
+export interface TaskSources extends ConfiguredSources {
+  readonly tasks: Table<TaskKey, Task>
+  readonly mesos: Pick<Mesos, 'agentUrl' | 'status'>
   readonly gossip: Pick<Gossip, 'members'>
   readonly rules: AddressRules
   /** Of all nodes. */
@@ -79,14 +81,15 @@ export function explanationResources(parts: TaskSources): Resources {
  * id, key or name begins so.
  */
 export function explainTasks(wanted: string, parts: TaskSources): TaskExplanations {
-  const { config, mesos } = parts
+  const { mesos } = parts
   const known = [...knownTasks(parts)]
   const exact = keysNamed(known, (name) => name === wanted)
   const similar = exact.length > 0 ? [] : keysNamed(known, (name) => name.startsWith(wanted))
   const isClear = similar.length === 1
   const keys = isClear ? similar : exact
   return {
-    agent: agentView(config.mesos.agentUrl, mesos.status()),
+    agent: agentView(mesos.agentUrl(), mesos.status()),
+    sources: taskSourceViews(parts),
     candidates: isClear ? [] : similar.slice(0, MAX_CANDIDATES),
     tasks: keys.map((key) => explain(key as TaskKey, parts)),
   }
@@ -95,8 +98,8 @@ export function explainTasks(wanted: string, parts: TaskSources): TaskExplanatio
 const MAX_CANDIDATES = 10
 
 /** Key and name of each task that anybody knows; several times when several do. */
-function* knownTasks({ mesos, backends }: TaskSources): Generator<Named> {
-  for (const { key, name } of mesos.tasks.snapshot.rows.values()) yield { key, name }
+function* knownTasks({ tasks, mesos, backends }: TaskSources): Generator<Named> {
+  for (const { key, name } of tasks.snapshot.rows.values()) yield { key, name }
   for (const { owner: key } of mesos.status().skipped) yield { key }
   for (const { taskKey: key } of backends.snapshot.rows.values()) yield { key }
 }
@@ -115,8 +118,11 @@ function keysNamed(known: Iterable<Named>, matches: (text: string) => boolean): 
   return [...keys].sort()
 }
 
-function explain(key: TaskKey, { mesos, gossip, backends, rules }: TaskSources): TaskExplanation {
-  const task = mesos.tasks.snapshot.rows.get(key)
+function explain(
+  key: TaskKey,
+  { tasks, mesos, gossip, backends, rules }: TaskSources,
+): TaskExplanation {
+  const task = tasks.snapshot.rows.get(key)
   const skipped = mesos.status().skipped.filter(({ owner }) => owner === key)
   const records = [...backends.snapshot.rows.values()].filter(({ taskKey }) => taskKey === key)
   return {

@@ -1,6 +1,6 @@
 import { lookup } from 'node:dns/promises'
 import { NavstarError } from '../base/error.ts'
-import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
+import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
 import { FieldError, requiredTextAt, textAt } from './state/json-fields.ts'
 import { bodyOf } from './state/state.ts'
 
@@ -72,6 +72,6 @@ export function readAgentIdentity(text: string): AgentIdentity {
  * 127.0.1.1: loopback is taken only when there is nothing else.
  */
 function preferred(addresses: readonly Ip[]): Ip | undefined {
-  const outside = addresses.filter((address) => !address.startsWith('127.') && address !== '::1')
+  const outside = addresses.filter((address) => !isLoopback(address))
   return outside.find(isIpv4) ?? outside[0] ?? addresses.find(isIpv4) ?? addresses[0]
 }

@@ -32,7 +32,7 @@ export type Masters =
 export interface MesosOptions {
   /**
    * Where the agent listens, without a path: `http://127.0.0.1:5051`, `https://agent:5051`;
-   * undefined: none runs here, as on the masters of DC/OS, so the node has no tasks of its own.
+   * `auto`: it is looked for; undefined: none runs here, as on the masters of DC/OS.
    */
   readonly agentUrl: string | undefined
   /** The agent's address for mapped ports; without it the agent is asked (GET_AGENT). */
@@ -55,12 +55,18 @@ export interface MesosOptions {
 
 /** The defaults. */
 export const MESOS_DEFAULTS: MesosOptions & { readonly agentUrl: string } = Object.freeze({
-  agentUrl: 'http://127.0.0.1:5051',
+  agentUrl: 'auto',
   pollIntervalMs: 250,
   maxBackoffMs: 60_000,
   timeoutMs: 10_000,
   maxStateBytes: 256 * 1024 * 1024,
 })
+
+/** The port of an agent that names none. **Source:** Apache Mesos `SlaveInfo.port` */
+export const AGENT_PORT: Port = 5051 as Port
+
+/** Where an agent is expected until it is found. */
+export const USUAL_AGENT_URL: string = `http://127.0.0.1:${AGENT_PORT}`
 
 /** The port of a master that names none. **Source:** Apache Mesos `MasterInfo.port` */
 export const MASTER_PORT: Port = 5050 as Port

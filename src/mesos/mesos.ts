@@ -15,7 +15,8 @@ import type { OverlayNode } from '../model/overlay-node.ts'
 import type { ClusterRecord, ClusterRecordId, OwnRecord, OwnRecordId } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import { AgentNodes } from './agent-records.ts'
-import type { Masters, MesosOptions } from './config.ts'
+import { type Masters, type MesosOptions, USUAL_AGENT_URL } from './config.ts'
+import { findAgent } from './find-agent.ts'
 import type { GoneNotice } from './gone-agent.ts'
 import { MesosClient } from './http.ts'
 import type { AgentNews } from './master/event.ts'
@@ -29,14 +30,17 @@ import {
   followMasterModule,
   type ModuleParts,
 } from './modules/follow-modules.ts'
-import { Poller } from './poller.ts'
+import { type CallAgent, Poller } from './poller.ts'
 import type { Skipped } from './state/skipped.ts'
 
 export type { AgentNews } from './master/event.ts'
+export { findAgent }
 
 /** What {@link startMesos} works with. */
 export interface MesosParts {
   readonly options: MesosOptions
+  /** What the previous daemon knew; used when the agent is down at the start. */
+  readonly lastTasks?: readonly Task[] | undefined
   readonly clock: Clock
   readonly random: Random
   readonly log: Log
@@ -63,10 +67,12 @@ export interface MesosStatus {
 
 /** The running capability. */
 export interface Mesos {
-  /** Launched tasks of the agent; complete after the first successful poll. */
+  /** Launched tasks of the agent; complete once they are known, or known to be none. */
   readonly tasks: Table<TaskKey, Task>
   /** What this node states of its agent, for gossip to follow; complete once the agent told its id. */
   readonly records: Table<OwnRecordId, OwnRecord>
+  /** Where the agent is read; undefined: this host has none, so far. */
+  agentUrl(): string | undefined
   /** Undefined until it is configured or the agent said it. */
   agentIp(): Ip | undefined
   /** The agent has news: it is read at once, or after a short rest; bursts count once. */
@@ -79,18 +85,43 @@ export interface Mesos {
   status(): MesosStatus
 }
 
-/** Starts to poll the agent, if there is one; ends with the scope. */
-export function startMesos(parts: MesosParts): Mesos {
-  const { options, clock, log, scope } = parts
-  const { agentUrl } = options
-  if (agentUrl === undefined) return withoutAgent(options.agentIp)
+/** From one search for an agent to the next. */
+const SEARCH_MS = 3000
+
+/** Starts to poll the agent, as soon as there is one; ends with the scope. */
+export function startMesos(parts: MesosParts, find: typeof findAgent = findAgent): Mesos {
+  const { options, clock, scope } = parts
+  if (options.agentUrl === undefined) return withoutAgent(options.agentIp)
+  const log = parts.log.child('mesos')
+  const isAuto = options.agentUrl === 'auto'
+  const lastTasks = parts.lastTasks ?? (isAuto ? [] : undefined)
+  let url = isAuto ? USUAL_AGENT_URL : options.agentUrl
+  let isAbsent = false
+  const search = async (): Promise<boolean> => {
+    const found = await find(options, log)
+    url = found ?? url
+    return found !== undefined
+  }
   const client = scope.own(new MesosClient(options, clock))
-  const poller = new Poller((type, within) => client.call(agentUrl, type, within), {
-    ...parts,
-    log: log.child('mesos'),
+  const call: CallAgent = async (type, within) => {
+    // It may come back at another address.
+    if (isAuto && type === 'GET_AGENT' && poller.status().lastError) await search()
+    return client.call(url, type, within)
+  }
+  const poller = new Poller(call, { ...parts, lastTasks, log })
+  scope.run(async (signal) => {
+    // An agent that had tasks is down, not absent.
+    while (isAuto && !(await search()) && lastTasks?.length === 0) {
+      isAbsent = true
+      poller.tasks.replace(new Map())
+      poller.records.replace(new Map())
+      await clock.sleep(SEARCH_MS, { signal })
+    }
+    if (isAbsent) log.info('mesos agent found', { url })
+    isAbsent = false
+    await poller.run(signal)
   })
-  scope.run((signal) => poller.run(signal))
-  return poller
+  return Object.assign(poller, { agentUrl: () => (isAbsent ? undefined : url) })
 }
 
 /** A node without an agent: it has no tasks, which is all there is to know. */
@@ -102,6 +133,7 @@ function withoutAgent(agentIp: Ip | undefined): Mesos {
   return {
     tasks,
     records,
+    agentUrl: () => undefined,
     agentIp: () => agentIp,
     pollSoon: () => undefined,
     agentGone: () => undefined,
@@ -138,7 +170,7 @@ export interface FollowedMasters {
 /**
  * Starts to follow the leading master; ends with the scope. What it says of agents, that they have news
  * or are gone for good, only makes nodes look earlier. Masters that ZooKeeper or a master_list names
- * speak TLS when the agent does; where there is none, when certificates are given.
+ * speak TLS when the agent does; where none is named, when certificates are given.
  */
 export function followMasters(
   masters: Masters,
@@ -153,7 +185,7 @@ export function followMasters(
   scope.run((signal) =>
     followLeader(leader, {
       ...{ ...identity, masters, clock, random, signal },
-      isTls: agentUrl?.startsWith('https:') ?? caPem !== undefined,
+      isTls: agentUrl?.startsWith('http') ? agentUrl.startsWith('https:') : caPem !== undefined,
       timing: LEADER_TIMING,
       openSession: openZooKeeperSession,
     }),
@@ -170,13 +202,14 @@ export function followMasters(
  * node, that of the leading master about all. Each is there when it is followed.
  */
 export function followOverlayModules(
+  mesos: Pick<Mesos, 'agentUrl'>,
   masters: FollowedMasters | undefined,
   parts: ModuleParts,
 ): { readonly own?: Table<Ip, OverlayNode>; readonly all?: Table<Ip, OverlayNode> } {
   const { agentUrl } = parts.options
   const leader = () => masters?.status().leader.leader
   return {
-    ...(agentUrl !== undefined && { own: followAgentModule(agentUrl, parts) }),
+    ...(agentUrl !== undefined && { own: followAgentModule(mesos.agentUrl, parts) }),
     ...(masters && { all: followMasterModule(leader, parts) }),
   }
 }

@@ -195,9 +195,7 @@ export function leaderMetrics(registry: Registry): LeaderMetrics {
 
 /** What the node reads of Mesos. */
 export interface MesosSources {
-  /** Undefined: no agent runs here. */
-  readonly agentUrl: string | undefined
-  readonly mesos: Pick<Mesos, 'status'>
+  readonly mesos: Pick<Mesos, 'status' | 'agentUrl'>
   readonly masters: Pick<FollowedMasters, 'status'> | undefined
   readonly clock: Clock
 }
@@ -205,7 +203,7 @@ export interface MesosSources {
 /** Shows how stale each source is; one that a node does without is not shown. */
 export function sourceMetrics(registry: Registry, sources?: MesosSources): void {
   const registers = [registry]
-  const { agentUrl, mesos, masters, clock } = sources ?? {}
+  const { mesos, masters, clock } = sources ?? {}
   const startWallMs = clock?.wallMs()
   const secondsSince = (wallMs: number | undefined): number =>
     clock === undefined || wallMs === undefined ? 0 : Math.max(0, clock.wallMs() - wallMs) / 1000
@@ -215,8 +213,8 @@ export function sourceMetrics(registry: Registry, sources?: MesosSources): void 
     labelNames: ['source'],
     registers,
     collect() {
-      if (agentUrl !== undefined) {
-        this.set({ source: 'agent' }, secondsSince(mesos?.status().staleSinceWallMs))
+      if (mesos?.agentUrl() !== undefined) {
+        this.set({ source: 'agent' }, secondsSince(mesos.status().staleSinceWallMs))
       }
       if (masters === undefined) return
       const { leader, stream } = masters.status()

@@ -32,12 +32,13 @@ const IDENTIFY_MS = 5_000
 /**
  * Reads the agent's state again and again into a table of tasks.
  *
- * The table is complete from the first success on. A failed poll changes nothing: the last known
+ * The table is complete from the first success on, or from the first failure with `lastTasks`.
+ * A failed poll changes nothing: the last known
  * tasks stay, unless the agent is said to be gone for good. An answer that equals the one before,
  * byte by byte as it came (compressed or not), is not even decompressed; this is what an idle agent
  * gives.
  */
-export class Poller implements Mesos {
+export class Poller implements Omit<Mesos, 'agentUrl'> {
   readonly tasks: Table<TaskKey, Task> = new Table<TaskKey, Task>()
   readonly records: Table<OwnRecordId, OwnRecord> = new Table<OwnRecordId, OwnRecord>()
   readonly #call: CallAgent
@@ -76,7 +77,7 @@ export class Poller implements Mesos {
   }
 
   agentIp(): Ip | undefined {
-    return this.#agentIp
+    return this.#agentIp ?? this.tasks.snapshot.rows.values().next().value?.agentIp
   }
 
   status(): MesosStatus {
@@ -230,7 +231,9 @@ export class Poller implements Mesos {
   }
 
   #fail(error: NavstarError): void {
-    const { log, clock } = this.#parts
+    const { log, clock, lastTasks } = this.#parts
+    if (lastTasks !== undefined && !this.tasks.snapshot.isComplete)
+      this.#replaceTasks(new Map(lastTasks.map((task) => [task.key, task])))
     const { lastSuccessMs, staleSinceWallMs, consecutiveFailures, lastError } = this.#status
     const sinceMs = clock.nowMs() - (lastSuccessMs ?? clock.nowMs())
     // Once per kind of failure: an agent that is down for a day is one line.
@@ -247,7 +250,7 @@ export class Poller implements Mesos {
     }
     const gone = this.#gone.onFailure(error)
     // What is not known yet stays unknown.
-    const isNews = lastSuccessMs !== undefined && this.#status.goneAgent === undefined
+    const isNews = this.tasks.snapshot.isComplete && this.#status.goneAgent === undefined
     if (gone === undefined || !isNews) return
     const tasks = this.tasks.snapshot.rows.size
     log.warn('the agent is gone for good: its tasks are withdrawn', { ...gone, tasks })

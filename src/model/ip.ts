@@ -85,3 +85,13 @@ function compress(groups: readonly string[]): string {
   const head = groups.slice(0, best.start).join(':')
   return `${head}::${groups.slice(best.start + best.length).join(':')}`
 }
+
+/** Whether it is in 127.0.0.0/8, or `::1`. */
+export function isLoopback(ip: Ip): boolean {
+  return ip.startsWith('127.') || ip === '::1'
+}
+
+/** Whether it is `0.0.0.0` or `::`, which stand for all addresses of a host. */
+export function isWildcard(ip: Ip): boolean {
+  return ip === '0.0.0.0' || ip === '::'
+}

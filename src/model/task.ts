@@ -33,6 +33,10 @@ export interface TaskPort {
   readonly port?: Port
   /** Where the agent's address serves it, when the port is mapped. */
   readonly hostPort?: Port
+  /** The address that serves `hostPort`, when it is not the agent's. */
+  readonly hostIp?: Ip
+  /** Why it can be no backend, e.g. `port 80 is not published`. */
+  readonly whyUnreachable?: string
   readonly name?: string
   /** Raw VIP label values, e.g. `/web:80`, sorted, without duplicates. */
   readonly vips: readonly string[]
@@ -61,6 +65,9 @@ export interface Task {
   readonly addresses: readonly Ip[]
   readonly ports: readonly TaskPort[]
 }
+
+/** A task from a source that does not know the node's address. */
+export type HostTask = Omit<Task, 'agentIp'>
 
 /** The key of a task. */
 export function taskKeyOf(frameworkId: string, taskId: string): TaskKey {

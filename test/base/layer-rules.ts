@@ -7,6 +7,8 @@ const LAYERS: Readonly<Record<string, number>> = {
   kernel: 2,
   gossip: 3,
   mesos: 3,
+  docker: 3,
+  services: 3,
   l4lb: 3,
   overlay: 3,
   dns: 3,

@@ -31,8 +31,15 @@ describe('navstar config check', () => {
     expect(daemon.stderr).toContain(stdout)
   })
 
+  test('checks the services file too', async () => {
+    const services = await written('# ours', 'services: 5')
+    const path = await written(`services: ${services}`)
+    const stdout = `${path}: fine\n${services}:2: services: expected a list`
+    expect(await navstar('config', 'check', path)).toMatchObject({ status: 1, stdout })
+  })
+
   test('says that a file is fine', async () => {
-    const path = await written('plane: ebpf')
+    const path = await written('plane: ebpf', 'services: none')
     const said = { status: 0, stdout: `${path}: fine`, stderr: '' }
     expect(await navstar('config', 'check', path)).toEqual(said)
   })

@@ -57,7 +57,7 @@ const CASES: readonly (readonly [name: string, views: readonly SourceView[], ...
   [
     'no agent',
     [...mesosStatusView(undefined, { skipped: [] } as unknown as MesosStatus, undefined).sources],
-    'absent: no agent here (--mesos none): this node has no tasks of its own',
+    'absent: no Mesos agent runs here',
   ],
   ['masters that answer', masters({}), LEADS, 'current: 10.0.0.9:5050'],
   [

@@ -22,6 +22,8 @@ const VIEW: StatusView = {
     ],
     skipped: [],
   },
+  sources: [],
+  missing: [],
   dns: {
     isInSync: true,
     addresses: [
@@ -44,7 +46,6 @@ test('a well node has a line per part', () => {
       'names   current  answered at 198.51.100.1:53',
       'agent   current  10.0.0.1:5051',
       'leader  current  10.0.0.9:5050 leads, says zk://a:2181/mesos',
-      'state   current  /var/lib/navstar',
     ].join('\n'),
   )
   expect(isWell(VIEW)).toBe(true)
@@ -75,4 +76,19 @@ test.each<[string, boolean, Partial<StatusView>]>([
   ['a full disk', false, { state: { directory: '/var', problems: [PROBLEM] } }],
 ])('%s is well: %s', (_name, expected, given) => {
   expect(isWell({ ...VIEW, ...given })).toBe(expected)
+})
+
+test('a host without configuration is well, and says what is missing to do more', () => {
+  const { clusterId: _, ...gossip } = VIEW.gossip
+  const view: StatusView = {
+    ...{ ...VIEW, ...mesosWith('absent'), gossip, missing: ['overlay', 'resolver'] },
+    sources: [{ source: 'services', from: '/etc/services.yaml', state: 'absent', tasks: 0 }],
+  }
+  expect(statusText(view).split('\n').slice(2)).toEqual([
+    'gossip   absent   no cluster: to join one, set cluster-id, gossip-key-file and gossip-seed',
+    'overlay  absent   no container networks: set overlay-store',
+    'names    current  answered at 198.51.100.1:53; this host does not ask there: run navstar setup',
+    'tasks    absent   no source: start Docker or a Mesos agent, or write /etc/services.yaml',
+  ])
+  expect(isWell(view)).toBe(true)
 })

@@ -36,8 +36,10 @@ describe('the configuration', () => {
   test('has these defaults', () => {
     expect(compose()).toEqual({
       logLevel: 'info',
+      docker: '/var/run/docker.sock',
+      services: '/etc/navstar/services.yaml',
       mesos: {
-        agentUrl: 'http://127.0.0.1:5051',
+        agentUrl: 'auto',
         pollIntervalMs: 250,
         maxBackoffMs: 60_000,
         timeoutMs: 10_000,
@@ -92,6 +94,9 @@ describe('the configuration', () => {
   test.each([
     ['ip', '10.0.0.7', { nodeIp: '10.0.0.7', mesos: { agentIp: '10.0.0.7' } }],
     ['mesos', 'https://agent:5051', { mesos: { agentUrl: 'https://agent:5051' } }],
+    ['docker', 'unix:///run/d.sock', { docker: '/run/d.sock' }],
+    ['docker', 'none', { docker: undefined }],
+    ['services', 'none', { services: undefined }],
     ['mesos', 'none', { mesos: { agentUrl: undefined } }],
     ['masters', '/etc/master_list', { mesos: { masters: { kind: 'file' } } }],
     [

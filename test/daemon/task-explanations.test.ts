@@ -1,5 +1,8 @@
 import { expect, test } from 'vitest'
+import { systemClock } from '../../src/base/clock.ts'
+import { silentLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
+import { TaskSource } from '../../src/base/task-source.ts'
 import { textOf } from '../../src/bin/mesos.ts'
 import {
   explainTasks,
@@ -20,13 +23,14 @@ const WEB: Task = task({
 const NODE = 'b'.repeat(32) as NodeId
 
 function sourcesOf(given: Partial<TaskSources> = {}): TaskSources {
-  const tasks: TaskSources['mesos']['tasks'] = new Table()
+  const tasks: TaskSources['tasks'] = new Table()
   const backends: TaskSources['backends'] = new Table()
   tasks.replace(new Map([[KEY, WEB]]))
   backends.replace(
     new Map(advertise(WEB, { rules: RULES }).records.map((record) => [record.key, record])),
   )
-  const config = { mesos: { agentUrl: 'http://10.0.0.1:5051' } }
+  const off = new TaskSource(systemClock, silentLog).turnOff()
+  const others = { config: { docker: undefined, services: undefined }, docker: off, services: off }
   const status: TaskSources['mesos']['status'] = () => ({
     lastSuccessMs: 1,
     staleSinceWallMs: undefined,
@@ -36,7 +40,8 @@ function sourcesOf(given: Partial<TaskSources> = {}): TaskSources {
   })
   const members: TaskSources['gossip']['members'] = new Table()
   members.replace(new Map([[NODE, { endpoint: { address: ip('10.0.0.7') } } as Member]]))
-  return { config, mesos: { tasks, status }, gossip: { members }, backends, rules: RULES, ...given }
+  const mesos = { status, agentUrl: () => 'http://10.0.0.1:5051' }
+  return { ...others, tasks, mesos, gossip: { members }, backends, rules: RULES, ...given }
 }
 
 test.for(['web', 'web.1', 'f1/web.1'])('a task is found as %s', (wanted) => {
@@ -65,9 +70,7 @@ test('a task of another node is what that states of it, and where to ask', () =>
       ]),
     ),
   )
-  const { mesos } = sourcesOf()
-  const elsewhere = { tasks: new Table() as typeof mesos.tasks, status: mesos.status }
-  const parts = sourcesOf({ mesos: elsewhere, backends })
+  const parts = sourcesOf({ tasks: new Table(), backends })
   const text = textOf('web.1', explainTasks('web.1', parts))
   expect(text).toContain('this node’s agent does not run it')
   expect(text).toContain('more on its node, 10.0.0.7: navstar mesos --explain f1/web.1')
@@ -93,7 +96,7 @@ test('without a task the question is refused', () => {
 function sourcesWith(...ids: readonly string[]): TaskSources {
   const parts = sourcesOf()
   const all = ids.map((id) => ({ ...WEB, id, name: id, key: taskKeyOf('f1', id) }))
-  parts.mesos.tasks.update(all.map((each) => [each.key, each]))
+  parts.tasks.update(all.map((each) => [each.key, each]))
   return parts
 }
 
@@ -116,7 +119,7 @@ test('a whole id is not taken for the beginning of another', () => {
 test('tasks of two frameworks with one id are both explained; the key names one', () => {
   const parts = sourcesOf()
   const other = { ...WEB, frameworkId: 'f2', key: taskKeyOf('f2', 'web.1') }
-  parts.mesos.tasks.update([[other.key, other]])
+  parts.tasks.update([[other.key, other]])
   expect(explainTasks('web.1', parts).tasks.map(({ key }) => key)).toEqual(['f1/web.1', 'f2/web.1'])
   expect(explainTasks('f2/web.1', parts).tasks).toHaveLength(1)
 })
@@ -140,24 +143,24 @@ test('an agent that is not read is not said to know nothing', () => {
   expect(text(unread(undefined), 'x')).toContain(
     `this node’s agent has not answered yet, since ${SINCE}: it may run what is not known here`,
   )
-  const tasks: TaskSources['mesos']['tasks'] = new Table()
+  const tasks: TaskSources['tasks'] = new Table()
   const parts = unread(5)
-  const empty = { ...parts, mesos: { ...parts.mesos, tasks } }
+  const empty = { ...parts, tasks }
   expect(text(empty, 'web.1')).toContain(`this node’s agent is not read since ${SINCE}`)
-  const none = { ...empty, config: { mesos: { agentUrl: undefined } } }
-  expect(text(none, 'web.1')).toContain('no agent runs on this node (--mesos none)')
+  const none = { ...empty, mesos: { ...parts.mesos, agentUrl: () => undefined } }
+  expect(text(none, 'web.1')).toContain('no agent runs on this node')
 })
 
 test('a task that does not run is not said to be healthy', () => {
   const parts = sourcesOf()
-  parts.mesos.tasks.update([[KEY, { ...WEB, phase: 'other' }]])
+  parts.tasks.update([[KEY, { ...WEB, phase: 'other' }]])
   expect(textOf('web', explainTasks('web', parts))).toContain('web of marathon, not running, mesos')
 })
 
 test('a label that is malformed says what is wrong with it', () => {
   const parts = sourcesOf()
   const ports = [{ protocol: 'tcp', port: port(80), vips: ['/web'] }] as const
-  parts.mesos.tasks.update([[KEY, { ...WEB, ports }]])
+  parts.tasks.update([[KEY, { ...WEB, ports }]])
   expect(textOf('web', explainTasks('web', parts))).toContain(
     'port tcp 80 for VIP /web: no backend: a VIP label is malformed: it has no port',
   )

@@ -34,7 +34,7 @@ test('names are answered while navstar-dns is killed, restarted or hangs, and th
     SERVICE,
     `${CHECKOUT}/native/dns/navstar-dns --directory ${DIRECTORY}/dns`,
   )
-  const daemon = `${CHECKOUT}/navstar agent --mesos none --plane nftables --dns-listen 127.0.0.1:53`
+  const daemon = `${CHECKOUT}/navstar agent --mesos none --docker none --services none --plane nftables --dns-listen 127.0.0.1:53`
   await start('navstar', {}, `${daemon} --state-directory ${DIRECTORY}`)
   await expect.poll(ask, { timeout: 60_000, interval: 200 }).toBe('127.0.0.1\n')
   await host.run('systemctl', ['stop', 'navstar'])

@@ -177,7 +177,8 @@ const OWNERS = [
   ['NetworkManager', `rm /sbin/resolvconf; systemctl start NetworkManager; ${CONNECT}`, CONNECT],
   ['dhclient', DHCLIENT, DHCLIENT],
 ] as const
-const DAEMON = [NAVSTAR, 'agent', '--mesos', 'none', '--plane', 'nftables']
+const NO_TASKS = ['--mesos', 'none', '--docker', 'none', '--services', 'none']
+const DAEMON = [NAVSTAR, 'agent', ...NO_TASKS, '--plane', 'nftables']
 
 /** A network with its DHCP server and resolver behind eth0, and a container behind a bridge. */
 const LAN = `

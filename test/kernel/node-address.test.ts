@@ -24,6 +24,7 @@ test('a node without an agent gossips from the source address of its default rou
   const lines = [
     ...['mesos: none', 'plane: nftables', 'dns-listen: none', 'cluster-id: blue'],
     ...[`gossip-key-file: ${keys}`, `state-directory: ${directory}`],
+    ...['docker: none', 'services: none'],
     `cni-socket: ${directory}/cni.sock`,
   ]
   await writeFile(file, lines.join('\n'))

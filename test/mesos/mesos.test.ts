@@ -91,7 +91,11 @@ describe('followMasters', () => {
         hinted.pollSoon()
       },
     })
-    sourceMetrics(registry, { agentUrl: undefined, masters, mesos: deaf, clock: systemClock })
+    sourceMetrics(registry, {
+      masters,
+      mesos: { status: () => deaf.status(), agentUrl: () => undefined },
+      clock: systemClock,
+    })
     await expect
       .poll(() => masters.status())
       .toMatchObject({ leader: { state: 'current' }, stream: { state: 'current' } })

@@ -25,8 +25,7 @@ test('staleness grows while a source is away, and is nothing while it is current
   }
   const stream = { staleSinceWallMs: startMs, lastEventWallMs: undefined as number | undefined }
   sourceMetrics(registry, {
-    agentUrl: 'http://127.0.0.1:5051',
-    mesos: { status: () => agent as MesosStatus },
+    mesos: { agentUrl: () => 'http://127.0.0.1:5051', status: () => agent as MesosStatus },
     masters: { status: () => ({ leader, stream }) as Status },
     clock,
   })

@@ -147,6 +147,7 @@ export class ClusterHost {
     const { size } = fstatSync(log)
     const options = [
       ...['--config', '/dev/null'], // that of this machine is not for the demo
+      ...['--mesos', 'http://127.0.0.1:5051', '--docker', 'none', '--services', 'none'],
       ...['--plane', this.#options.plane, '--cgroup', this.places.cgroup],
       ...['--pin-directory', this.places.pinDirectory],
       ...['--state-directory', this.statePath],

@@ -27,7 +27,7 @@ export interface NamesParts {
   readonly nodeIp: () => Ip | undefined
   readonly hostName: string
   /** Where the node's Mesos agent listens; undefined: it has none. */
-  readonly agentPort: Port | undefined
+  readonly agentPort: () => Port | undefined
   /** The masters as known now; undefined: this node does not know them. */
   readonly masters: () => NamedMasters | undefined
   readonly clock: Clock
@@ -104,8 +104,8 @@ class Slots {
   }
 }
 
-function nodeOf({ tasks, nodeIp, hostName, agentPort }: NamesParts): NamedNode | undefined {
-  const address = nodeIp()
+function nodeOf({ tasks, nodeIp, hostName, ...node }: NamesParts): NamedNode | undefined {
+  const [address, agentPort] = [nodeIp(), node.agentPort()]
   if (address === undefined) return undefined
   const schedulers = new Map<string, NamedNode['schedulers'][number]>()
   for (const { frameworkName, schedulerIp } of tasks.snapshot.rows.values()) {

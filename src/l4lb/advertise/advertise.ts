@@ -61,9 +61,13 @@ function refuseTaken(label: string, rules: AdvertisingNode['rules']): void {
   throw new NavstarError('VIP_ADDRESS_REFUSED', { attempt: `serve VIP label '${label}'`, cause })
 }
 
-/** @throws NavstarError `LABEL_INVALID`, `BACKEND_FAMILY_MISMATCH` */
+/** @throws NavstarError `LABEL_INVALID`, `BACKEND_UNREACHABLE`, `BACKEND_FAMILY_MISMATCH` */
 function recordsOf(task: Task, port: TaskPort, label: string): BackendRecord[] {
   const { vip, port: vipPort } = parseVipLabel(label, task.frameworkName)
+  if (port.whyUnreachable !== undefined) {
+    const attempt = `serve VIP label '${label}' of ${task.name}`
+    throw new NavstarError('BACKEND_UNREACHABLE', { attempt, cause: port.whyUnreachable })
+  }
   // A literal VIP takes backends of its own family only; a named one has an address per family.
   const endpoints = endpointsOf(task, port).filter(
     ({ address }) => vip.kind === 'named' || familyOf(vip.address) === familyOf(address),
@@ -96,12 +100,12 @@ function drainReasonOf(task: Task): DrainReason | undefined {
  * mapper is a NAT rule that translated packets would not pass a second time, so there the
  * container's own address is used; Docker's own proxy answers locally.
  */
-function endpointsOf(task: Task, { port, hostPort }: TaskPort): Endpoint[] {
+function endpointsOf(task: Task, { port, hostPort, hostIp }: TaskPort): Endpoint[] {
   const { addresses, agentIp } = task
   if (hostPort === undefined) {
     return port === undefined ? [] : addresses.map((address) => ({ address, port }))
   }
-  const outside = { address: agentIp, port: hostPort }
+  const outside = { address: hostIp ?? agentIp, port: hostPort }
   const address = addresses.find((each) => familyOf(each) === familyOf(agentIp))
   const isMapped = port !== undefined && address !== undefined && address !== agentIp
   return isMapped && task.runtime !== 'docker'

@@ -144,7 +144,10 @@ export class HealthWatch {
     }
     this.#tell()
     const witnessed = out.filter((key) => this.engine.isWitnessed(key))
-    const records = [...this.#recordsOf(witnessed).values()].flat()
+    // What several others state, as from a shared services file, says nothing about any of them.
+    const records = [...this.#recordsOf(witnessed).values()]
+      .filter((stated) => new Set(stated.flatMap(({ node }) => node ?? [])).size === 1)
+      .flat()
     for (const node of new Set(records.map((record) => record.node))) {
       if (node !== undefined) onDoubt?.(node)
     }

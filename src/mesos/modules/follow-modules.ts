@@ -36,13 +36,12 @@ const INTERVAL_MS = 30_000
 const BACKOFF: BackoffPolicy = { baseMs: 1_000, maxMs: INTERVAL_MS }
 
 /** What the module of an agent allocated for its node; a row once it did. */
-export function followAgentModule(agentUrl: string, parts: ModuleParts): Table<Ip, OverlayNode> {
-  const url = new URL('/overlay-agent/overlay', agentUrl)
-  return follow(
-    parts,
-    () => url,
-    (json, skip) => [readModuleNode(json, skip)],
-  )
+export function followAgentModule(
+  agentUrl: () => string | undefined,
+  parts: ModuleParts,
+): Table<Ip, OverlayNode> {
+  const url = () => URL.parse('/overlay-agent/overlay', agentUrl()) ?? undefined
+  return follow(parts, url, (json, skip) => [readModuleNode(json, skip)])
 }
 
 /**

@@ -5,6 +5,7 @@
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (handle_task_ports and below)
  */
 import { type Protocol, parseProtocol, toPort } from '../../model/port.ts'
+import { vipsOf } from '../../model/port-labels.ts'
 import type { TaskPort } from '../../model/task.ts'
 import {
   FieldError,
@@ -19,7 +20,6 @@ import {
 import { legacyVipPorts } from './legacy-vips.ts'
 import { mergePorts } from './merge-ports.ts'
 import { quote, type SkipPart } from './skipped.ts'
-import { vipsOf } from './vip-labels.ts'
 
 /** A `network-scope` label that cannot be understood: it voids all ports of its task. */
 class ScopeError extends Error {}

@@ -27,7 +27,7 @@ export class NamingNode {
   constructor(number: number, parts: Partial<NamesParts> = {}) {
     const { tasks, clock, scope } = this
     this.records = startNames({
-      ...{ tasks, clock, scope, masters: () => this.masters, agentPort: port(5051) },
+      ...{ tasks, clock, scope, masters: () => this.masters, agentPort: () => port(5051) },
       ...{ nodeIp: () => ip(`10.0.0.${number}`), hostName: `worker${number}`, ...parts },
     })
   }

@@ -106,6 +106,16 @@ describe('a health watch', () => {
     expect(suspects).toEqual([nodeId(1)])
   })
 
+  test('suspects no node for a backend that several others state', async () => {
+    const shared = record({ ...ENDPOINT, node: nodeId(2) })
+    records.update([[shared.key, shared]])
+    count({})
+    await pass(300)
+    count({ failures: 5 })
+    await pass(300)
+    expect({ seen, suspects }).toEqual({ seen: [[KEY]], suspects: [] })
+  })
+
   test('is not held up by one slow reading', async () => {
     count({})
     readingMs = 300

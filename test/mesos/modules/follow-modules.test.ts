@@ -62,7 +62,8 @@ async function until(condition: () => boolean): Promise<void> {
 test('an agent’s module is asked until it allocated, and what it said stays while it is away', async () => {
   let isRegistered = false
   answer = () => (isRegistered ? AGENT : { ip: '10.0.0.2' })
-  const nodes = followAgentModule(await serve(), parts())
+  const url = await serve()
+  const nodes = followAgentModule(() => url, parts())
   await until(() => asked.length > 1)
   expect(asked[0]).toBe('GET /overlay-agent/overlay')
   expect(nodes.snapshot.isComplete).toBe(false)

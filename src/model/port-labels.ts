@@ -1,5 +1,4 @@
-import type { TaskPort } from '../../model/task.ts'
-import type { JsonObject } from './json-fields.ts'
+import type { TaskPort } from './task.ts'
 
 /** As every VIP ends; also those of which DC/OS says that they are malformed. */
 const ENDS_WITH_PORT = /:\+?\d+$/
@@ -12,7 +11,7 @@ const ENDS_WITH_PORT = /:\+?\d+$/
  * @param skip gets labels whose value is no text
  */
 export function vipsOf(
-  labels: readonly JsonObject[],
+  labels: readonly Readonly<Record<string, unknown>>[],
   skip: (key: string, value: unknown) => void,
 ): Pick<TaskPort, 'vips' | 'vipOptions'> {
   const texts: { readonly key: string; readonly value: string }[] = []
