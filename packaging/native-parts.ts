@@ -51,12 +51,20 @@ export async function buildNativeParts(processor: Processor): Promise<NativePart
     { env, stdio: 'inherit' },
   )
   const built = (name: string) => join(CHECKOUT, 'target', target, 'dist', name)
+  await refuseOpenSymbols(built('libnavstar_addon.so'))
   return {
     node: await fetchNode(processor),
     addon: built('libnavstar_addon.so'),
     cni: built('navstar-cni'),
     dns: built('navstar-dns'),
   }
+}
+
+/** The linker leaves open what a library lacks, for Node to fill: a newer function of glibc would fail on old hosts. */
+async function refuseOpenSymbols(addon: string): Promise<void> {
+  const symbols = await run('readelf', ['--dyn-syms', '--wide', addon])
+  const open = symbols.match(/(?<=GLOBAL +DEFAULT +UND )(?!napi_|uv_)\w+$/gm)
+  if (open !== null) throw new Error(`the addon needs ${open.join(', ')}: not in glibc ${GLIBC}`)
 }
 
 /** The version that runs this, and the tests. */

@@ -287,9 +287,9 @@ pub fn unshare_network() -> Result<(), Errno> {
 
 /// The kernel's id of the calling thread, as in `/proc/self/task/<id>`.
 #[must_use]
-pub fn thread_id() -> i32 {
+pub fn thread_id() -> libc::c_long {
     // SAFETY: takes nothing and cannot fail.
-    unsafe { libc::gettid() }
+    unsafe { libc::syscall(libc::SYS_gettid) } // glibc has a function for it only since 2.30
 }
 
 /// Whether the process runs as root.
