@@ -51,6 +51,10 @@ export const BASE_ERROR_CODES = {
     summary: 'Every other node looks gone',
     hint: 'This node is probably cut off: it keeps all backends until it hears from others again.',
   },
+  BUNDLE_NOT_WRITTEN: {
+    summary: 'The support bundle was not written',
+    hint: 'Run it as root, and give --output a file that does not exist yet.',
+  },
   CONFIG_INVALID: {
     summary: 'The configuration is invalid',
     hint: 'Each problem is listed; `navstar agent --help` names every option.',
@@ -62,6 +66,10 @@ export const BASE_ERROR_CODES = {
   DNS_QUERY_FAILED: {
     summary: 'The name cannot be looked up',
     hint: 'Check the name, and with `navstar status` that DNS listens.',
+  },
+  DAEMON_RUNNING: {
+    summary: 'A daemon runs on this host, and would put everything back',
+    hint: 'Stop it first: systemctl stop navstar navstar-dns',
   },
   DNS_SERVER_FAILED: {
     summary: 'The server of names, navstar-dns, does not start',

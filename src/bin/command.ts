@@ -146,6 +146,14 @@ export function print<View>({ switches }: Given, view: View, textOf: (view: View
   console.log(switches.has('json') ? JSON.stringify(view, null, 2) : textOf(view))
 }
 
+/** Prints errors with their hints. @returns the exit code */
+export function reportAll(errors: readonly NavstarError[]): number {
+  for (const { code, message, hint } of errors)
+    console.error(`error ${code}: ${message}\n  hint: ${hint}`)
+  if (errors.length === 0) return 0
+  return errors.some(({ code }) => code === 'CONFIG_INVALID') ? EXIT_USAGE : 1
+}
+
 /** Says how a command is used. @returns the exit code */
 export function refuseUsage(message: string): number {
   console.error(message)

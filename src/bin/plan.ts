@@ -1,11 +1,13 @@
+import { fetchAdmin } from '../admin/client.ts'
 import { systemClock } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import { silentLog } from '../base/log.ts'
 import { systemRandom } from '../base/random.ts'
 import { Scope } from '../base/scope.ts'
+import type { DaemonConfig } from '../config/config.ts'
 import { type PlanReport, reportPlan } from '../daemon/plan-report.ts'
 import {
-  askDaemon,
+  adminOf,
   CONFIG_FLAGS,
   type Command,
   type Given,
@@ -32,16 +34,21 @@ export const planCommand: Command = {
 }
 
 async function run(given: Given): Promise<number> {
-  const asked = given.switches.has('local') ? undefined : await reportOfDaemon(given)
-  const report = asked ?? (await reportHere(given))
+  const asked = given.switches.has('local') ? undefined : await reportOfDaemon(await adminOf(given))
+  const report = asked ?? (await reportHere(await hostConfigOf(given)))
   print(given, report, planText)
   return report.operations.length === 0 ? 0 : 1
 }
 
+/** The daemon's report, or a local one while it is down. @throws NavstarError of Mesos or the kernel */
+export async function planReportOf(config: DaemonConfig): Promise<PlanReport> {
+  return (await reportOfDaemon(config.admin.listen)) ?? reportHere(config)
+}
+
 /** The running daemon's report; undefined when none runs. */
-async function reportOfDaemon(given: Given): Promise<PlanReport | undefined> {
+async function reportOfDaemon(admin: string): Promise<PlanReport | undefined> {
   try {
-    return await askDaemon<PlanReport>(given, 'plan')
+    return await fetchAdmin<PlanReport>(admin, '/v1/navstar/plan')
   } catch (error) {
     const isAbsent =
       error instanceof NavstarError && ['ADMIN_UNREACHABLE', 'ADMIN_NOT_FOUND'].includes(error.code)
@@ -50,8 +57,7 @@ async function reportOfDaemon(given: Given): Promise<PlanReport | undefined> {
   }
 }
 
-async function reportHere(given: Given): Promise<PlanReport> {
-  const config = await hostConfigOf(given)
+async function reportHere(config: DaemonConfig): Promise<PlanReport> {
   const failed = Promise.withResolvers<never>()
   const scope = new Scope((error) => failed.reject(error))
   try {

@@ -1,6 +1,6 @@
 /** argv → subcommand → exit code. */
 import { NavstarError, toNavstarError } from '../base/error.ts'
-import { type Command, EXIT_USAGE, parseFlags } from './command.ts'
+import { type Command, EXIT_USAGE, parseFlags, reportAll } from './command.ts'
 import { commandHelp, overview } from './help.ts'
 
 /** Each is loaded when it is asked for: a daemon holds no other in memory. */
@@ -19,6 +19,8 @@ const COMMANDS: ReadonlyMap<string, () => Promise<Command>> = new Map([
   ['resolvconf', async () => (await import('./resolvconf.ts')).resolvconfCommand],
   ['config', async () => (await import('./config.ts')).configCommand],
   ['doctor', async () => (await import('./doctor.ts')).doctorCommand],
+  ['support-bundle', async () => (await import('./support-bundle.ts')).supportBundleCommand],
+  ['reset', async () => (await import('./reset.ts')).resetCommand],
   ['leave', async () => (await import('./nodes.ts')).leaveCommand],
   ['keys', async () => (await import('./keys.ts')).keysCommand],
   ['identity', async () => (await import('./certify.ts')).identityCommand],
@@ -32,7 +34,7 @@ export async function runCommand(argv: readonly string[]): Promise<number> {
     return await run(argv)
   } catch (error) {
     if (!(error instanceof NavstarError)) console.error(error)
-    return report(toNavstarError(error, 'run the command'))
+    return reportAll([toNavstarError(error, 'run the command')])
   }
 }
 
@@ -56,9 +58,4 @@ async function run(argv: readonly string[]): Promise<number> {
 
 async function overviewOfAll(): Promise<string> {
   return overview(await Promise.all([...COMMANDS.values()].map((load) => load())))
-}
-
-function report(error: NavstarError): number {
-  console.error(`error ${error.code}: ${error.message}\n  hint: ${error.hint}`)
-  return error.code === 'CONFIG_INVALID' ? EXIT_USAGE : 1
 }

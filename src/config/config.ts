@@ -38,6 +38,12 @@ export interface DaemonConfig {
  */
 export function composeConfig(sources: ConfigSources): DaemonConfig {
   const problems: string[] = []
+  const config = composeValidOptions(sources, problems)
+  return problems.length > 0 ? refuse(problems) : config
+}
+
+/** Composes the configuration with defaults in place of invalid options; what is wrong goes to `problems`. */
+export function composeValidOptions(sources: ConfigSources, problems: string[]): DaemonConfig {
   const settings = collectSettings(sources, problems)
   const read: Read = (options) => parseSettings(options, settings, problems)
   const node = read(NODE_OPTIONS)
@@ -57,7 +63,7 @@ export function composeConfig(sources: ConfigSources): DaemonConfig {
     admin: { listen: ADMIN_LISTEN, ...read(ADMIN_OPTIONS) },
   }
   problems.push(...missingOptions(settings))
-  return problems.length > 0 ? refuse(problems) : freeze(config)
+  return freeze(config)
 }
 
 /**

@@ -110,6 +110,15 @@ export function parseSettings<Part>(
   return Object.fromEntries(parsed)
 }
 
+/** All that was given for these options, unchecked and with secrets; also what another source overrides. */
+export function givenTexts(sources: ConfigSources, names: readonly string[]): readonly string[] {
+  const { file, environment, flags } = sources
+  const inFile = Object.fromEntries(file?.entries.map(({ name, value }) => [name, value]) ?? [])
+  return [inFile, optionsOf(environment, []), flags].flatMap((given) =>
+    names.flatMap((name) => given[name] ?? []).map(String),
+  )
+}
+
 /** An option that counts, as people read it. */
 export interface ShownSetting {
   readonly name: string

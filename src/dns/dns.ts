@@ -9,12 +9,14 @@ import { Reconciler, type ReconcileStatus } from '../base/reconcile.ts'
 import type { Scope } from '../base/scope.ts'
 import { setRows } from '../base/set-rows.ts'
 import { Table } from '../base/table.ts'
+import type { Namespace } from '../kernel/namespace.ts'
+import type { Search } from '../kernel/owned.ts'
 import { type Endpoint, parseEndpoint } from '../model/endpoint.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from './config.ts'
 import { explainName, flushName, type NameExplanation } from './explanation.ts'
 import { dnsMetrics } from './metrics.ts'
-import { startResolverAddresses } from './resolver/addresses.ts'
+import { ownedAddresses, startResolverAddresses } from './resolver/addresses.ts'
 import { hostResolvers, RESOLV_CONF, readText } from './resolver/host-resolvers.ts'
 import { isHostPointed, planPointing, pointHost, releaseHost } from './resolver/pointing.ts'
 import { isPointed } from './resolver/resolv-conf.ts'
@@ -24,6 +26,7 @@ import {
   type NameQuestion,
   type ServerStatus,
 } from './server/control.ts'
+import { ownedServer } from './server/owned.ts'
 import { problemsOf, tellProblems } from './server/problems.ts'
 import { endServer } from './server/process.ts'
 import { ServerTarget } from './server/target.ts'
@@ -145,6 +148,11 @@ export async function startDns(parts: DnsParts): Promise<Dns> {
   await loop.applied().catch(() => undefined) // it was logged
   scope.run((signal) => tellProblems(look, { clock, log, signal }))
   return dns
+}
+
+/** What stays when a daemon ends: the server that it started, and the addresses. */
+export function ownedByDns(host: Namespace, stateDirectory: string, clock: Clock): Search[] {
+  return [ownedServer(join(stateDirectory, 'dns'), clock), ...ownedAddresses(host)]
 }
 
 /** Where questions come in, and who is asked for names of others: the host's own resolvers, as they change. */

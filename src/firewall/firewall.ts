@@ -6,14 +6,16 @@
  * The host's own `iptables` and `nft` read and write them: so the tools of those firewalls can read their tables on.
  */
 import type { Clock } from '../base/clock.ts'
+import { NavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
 import type { Random } from '../base/random.ts'
 import { Reconciler } from '../base/reconcile.ts'
 import { type Run, run as runHere } from '../base/run.ts'
-import { openNamespace } from '../kernel/namespace.ts'
-import { closedGates, OWN_CHAIN } from './foreign-table.ts'
+import { type Namespace, openNamespace } from '../kernel/namespace.ts'
+import { hasNftables, type Search } from '../kernel/owned.ts'
+import { closedGates, OWN_CHAIN, rewritingOf } from './foreign-table.ts'
 import { followNeeds, type NeedsSources } from './needs.ts'
-import { FirewallTarget, readFirewalls } from './target.ts'
+import { FirewallTarget, readFirewalls, rewrite, tryFirewalls } from './target.ts'
 
 /** What {@link startFirewall} works with. */
 export interface FirewallParts extends NeedsSources {
@@ -77,4 +79,21 @@ export async function closedChains(run: Run = runHere): Promise<readonly ClosedC
       ),
     })),
   )
+}
+
+/** Our chain in each firewall, with the rules that call it. */
+export async function* ownedInFirewalls({ nftables }: Namespace): Search {
+  const { firewalls, unread } = await tryFirewalls(runHere)
+  for (const table of firewalls) {
+    const rewriting = rewritingOf(table, [])
+    if (rewriting === undefined) continue
+    yield {
+      name: `chain ${OWN_CHAIN} of ${table.name}`,
+      read: () => table.chains.get(OWN_CHAIN),
+      remove: () => rewrite(runHere, { table, rewriting }),
+    }
+  }
+  // Without nf_tables half of the commands always fail.
+  if (unread !== '' && (await hasNftables(nftables)))
+    throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'read a firewall', cause: unread })
 }

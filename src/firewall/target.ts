@@ -38,16 +38,8 @@ export class FirewallTarget implements Reconciled<FirewallOperation> {
 
   async observe(): Promise<void> {
     this.#generation = await this.#readGeneration() // before the rest: a change meanwhile is seen later
-    let unread = ''
-    const run: Run = async (...call) => {
-      try {
-        return await this.#parts.run(...call)
-      } catch (error) {
-        if (!isMissing(error)) unread = messageOf(error)
-        throw error
-      }
-    }
-    this.#firewalls = await readFirewalls(run).catch(() => []) // the rest is in `unread`
+    const { firewalls, unread } = await tryFirewalls(this.#parts.run)
+    this.#firewalls = firewalls
     if (unread === '' || this.#generation === undefined) return // without nf_tables half of them fail always
     this.#generation = undefined // the next audit looks again
     if (unread !== this.#unread)
@@ -66,16 +58,10 @@ export class FirewallTarget implements Reconciled<FirewallOperation> {
   }
 
   async apply(operations: readonly FirewallOperation[]): Promise<readonly NavstarError[]> {
-    const results = operations.map(async ({ table, rewriting }) => {
-      try {
-        if (table.syntax === 'nft') await writeNft(this.#parts.run, table, rewriting)
-        else await writeIptables(this.#parts.run, table, rewriting)
-        return []
-      } catch (cause) {
-        return [new NavstarError('FIREWALL_REFUSED', { attempt: `change ${table.name}`, cause })]
-      }
-    })
-    const errors = (await Promise.all(results)).flat()
+    const errors: NavstarError[] = []
+    await Promise.all(
+      operations.map((each) => rewrite(this.#parts.run, each).catch((error) => errors.push(error))),
+    )
     await this.observe()
     return errors
   }
@@ -97,6 +83,37 @@ export class FirewallTarget implements Reconciled<FirewallOperation> {
     const texts = names.map((name) => this.#parts.run('cat', [name]).catch(() => '')) // the kernel has none
     return (await Promise.all(texts)).some((text) => text !== '')
   }
+}
+
+/** Writes our rules into one firewall. @throws NavstarError `FIREWALL_REFUSED` */
+export async function rewrite(run: Run, { table, rewriting }: FirewallOperation): Promise<void> {
+  try {
+    if (table.syntax === 'nft') await writeNft(run, table, rewriting)
+    else await writeIptables(run, table, rewriting)
+  } catch (cause) {
+    throw new NavstarError('FIREWALL_REFUSED', { attempt: `change ${table.name}`, cause })
+  }
+}
+
+/**
+ * Reads those that can be read.
+ *
+ * @returns also why a command that is installed failed; empty when none did
+ */
+export async function tryFirewalls(
+  run: Run,
+): Promise<{ readonly firewalls: readonly Firewall[]; readonly unread: string }> {
+  let unread = ''
+  const noting: Run = async (...call) => {
+    try {
+      return await run(...call)
+    } catch (error) {
+      if (!isMissing(error)) unread = messageOf(error)
+      throw error
+    }
+  }
+  const firewalls = await readFirewalls(noting).catch(() => []) // the rest is in `unread`
+  return { firewalls, unread }
 }
 
 /** Reads all that forwarded packets meet. @throws Error when no command is there to ask */

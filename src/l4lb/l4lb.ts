@@ -21,6 +21,7 @@ import { isReachable } from './health/probe.ts'
 import type { PlaneKind } from './plane.ts'
 import { describePlanes } from './planes/describe.ts'
 import { type OpenPlaneOptions, openPlane as open, probePlanes } from './planes/open.ts'
+import { ownedByPlanes } from './planes/owned.ts'
 import { PLANE_ORDER } from './planes/probe.ts'
 import { selectPlane } from './planes/select.ts'
 import { SwitchablePlane } from './planes/switchable.ts'
@@ -39,6 +40,7 @@ export {
   AddressRules,
   describePlanes as tellPlanes,
   explainPorts,
+  ownedByPlanes,
   PLANE_ORDER as planeKinds,
   planOnce,
   planServices,

@@ -15,6 +15,7 @@ import type { AllocationStore, OverlayOptions, VtepRanges } from './config.ts'
 import { type EncryptionSources, startEncryption } from './encryption/encryption.ts'
 import { ownAddresses } from './networks/conflicts.ts'
 import { Networks } from './networks/networks.ts'
+import { ownedByOverlay } from './owned.ts'
 import type { OverlayTables, Surroundings } from './parts.ts'
 import { readBoot } from './parts.ts'
 import { startAgents } from './peers/agents.ts'
@@ -27,6 +28,7 @@ import { ZooKeeperStore } from './store/zookeeper-store.ts'
 import { startTunnel, type Tunnel } from './tunnel/tunnel.ts'
 
 export type { Explanation as PacketExplanation, PacketQuestion } from './policy/explain.ts'
+export { ownedByOverlay }
 
 /** What both ways to connect a node work with. */
 interface CommonParts extends Surroundings, Pick<OverlayTables, 'nodeIp'> {

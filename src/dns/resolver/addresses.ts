@@ -23,6 +23,7 @@ import { type Namespace, openNamespace } from '../../kernel/namespace.ts'
 import type { NftOperation } from '../../kernel/nftables.ts'
 import { familyMatch, loadAddress, type Rule, rangeMatch } from '../../kernel/nftables-rules.ts'
 import { assertApplied, type KernelEvent, type OperationResult } from '../../kernel/operation.ts'
+import { ownedRoutes, ownedTable, type Search } from '../../kernel/owned.ts'
 import type { Route, RouteOperation } from '../../kernel/routes.ts'
 import { bitsOf, type Cidr, formatCidr } from '../../model/cidr.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
@@ -237,6 +238,11 @@ export async function removeResolverAddresses(): Promise<void> {
   } finally {
     kernel.close()
   }
+}
+
+/** The routes and the table, as far as they exist. */
+export function ownedAddresses(host: Namespace): Search[] {
+  return [ownedRoutes(host, ROUTE_PROTOCOL), ownedTable(host, TABLE.name)]
 }
 
 /** The address itself; where all are listened on, those at which every node answers. */

@@ -92,20 +92,9 @@ export class PrivateNamespaces {
   async #wanted(): Promise<ReadonlyMap<string, Wanted>> {
     const { options, l4lb } = this.#parts
     const { kind } = l4lb.plane
-    const wanted = new Map<string, Wanted>()
-    if (kind === 'ebpf') return wanted
-    const directory = options.namespaceDirectory
-    const names = await readdir(directory).catch(() => []) // nobody has made a container yet
-    for (const name of names.filter((each) => !each.startsWith('.'))) {
-      try {
-        const path = (await readFile(join(directory, name), 'utf8')).trim()
-        const { ino } = await stat(path)
-        wanted.set(`${name} ${ino} ${kind}`, { path, kind })
-      } catch {
-        // The container is gone, or its file is being written.
-      }
-    }
-    return wanted
+    if (kind === 'ebpf') return new Map()
+    const named = await namedNamespaces(options.namespaceDirectory)
+    return new Map(named.map(({ identity, path }) => [`${identity} ${kind}`, { path, kind }]))
   }
 
   async #serve(identity: string, { path, kind }: Wanted): Promise<boolean> {
@@ -145,4 +134,21 @@ export class PrivateNamespaces {
       await plane.close()
     }
   }
+}
+
+/** The namespaces that a directory names and that exist. */
+export async function namedNamespaces(
+  directory: string,
+): Promise<readonly { readonly identity: string; readonly path: string }[]> {
+  const named = []
+  const names = await readdir(directory).catch(() => []) // nobody has made a container yet
+  for (const name of names.filter((each) => !each.startsWith('.'))) {
+    try {
+      const path = (await readFile(join(directory, name), 'utf8')).trim()
+      named.push({ identity: `${name} ${(await stat(path)).ino}`, path })
+    } catch {
+      // The container is gone, or its file is being written.
+    }
+  }
+  return named
 }

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { afterEach, expect, test } from 'vitest'
 import { Cluster } from '../../../src/demo/cluster/cluster.ts'
 import { attachContainer } from '../../../src/demo/host/host-overlay.ts'
-import { outputOf, spawnOnHost } from '../../../src/demo/host/host-process.ts'
+import { navstarProgram, outputOf, spawnOnHost } from '../../../src/demo/host/host-process.ts'
 import { type HeldPlaces, holdPlaces } from '../../../src/demo/places/hold.ts'
 import { requireFeature } from '../../feature.ts'
 import { startIn } from './traffic.ts'
@@ -50,6 +50,15 @@ test('a VIP leads to a container of another host, and between the hosts nobody c
   } while (dump.exitCode === null)
   expect(await dumped).toEqual([0, null])
   expect((await readFile(CAPTURE)).includes('h2-sealed')).toBe(false)
+
+  // Only this kernel has IPVS and ESP for a reset to remove.
+  await one.killDaemon()
+  await one.run('ipvsadm -A -t 192.0.2.1:80'.split(' '))
+  const own = ['--state-directory', one.statePath, '--pin-directory', one.places.pinDirectory]
+  const said = await one.run(navstarProgram('reset', '--write', '--config=/dev/null', ...own))
+  expect(said).toMatch(/removed IPVS service.*removed ESP states/s)
+  const left = 'ipvsadm -Sn; ip xfrm state; ip xfrm policy; ip route show table all protocol 118'
+  expect(await one.run(['sh', '-ec', left])).toBe('-A -t 192.0.2.1:80 -s wlc\n')
 })
 
 /** Within the test's time. A shell looks again at less cost than this process, which is large. */

@@ -117,7 +117,7 @@ export class EbpfRemains implements Remains {
   }
 
   async #versions(): Promise<readonly string[]> {
-    return (await list(this.#pinDirectory)).filter((name) => VERSION.test(name))
+    return pinnedVersions(this.#pinDirectory)
   }
 
   async #remove(name: string): Promise<void> {
@@ -128,6 +128,11 @@ export class EbpfRemains implements Remains {
       throw new NavstarError('KERNEL_OPERATION_FAILED', { attempt: `unpin ${path}`, cause })
     }
   }
+}
+
+/** The versions of the layout that have pins, e.g. `v2`. @throws NavstarError `KERNEL_READ_FAILED` */
+export async function pinnedVersions(pinDirectory: string): Promise<readonly string[]> {
+  return (await list(pinDirectory)).filter((name) => VERSION.test(name))
 }
 
 async function list(directory: string): Promise<readonly string[]> {
