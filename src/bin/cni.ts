@@ -1,19 +1,24 @@
 import { join } from 'node:path'
 import { NavstarError } from '../base/error.ts'
-import { installPlugin, uninstallPlugin } from '../cni/cni.ts'
+import { installPlugin, type PluginPlaces, uninstallPlugin } from '../cni/cni.ts'
 import { type NetworkName, parseNetworkName } from '../model/network.ts'
 import { CONFIG_FLAGS, type Command, configOf, type Given, JSON_FLAG, print } from './command.ts'
 
-const CONFIG_DIRECTORY = '/etc/cni/net.d'
-const BINARY_DIRECTORY = '/opt/cni/bin'
-const EXECUTABLE = join(import.meta.dirname, '../../native/cni/navstar-cni')
+/** Where podman and containerd look. */
+export const DEFAULT_PLACES: PluginPlaces = {
+  configDirectory: '/etc/cni/net.d',
+  binaryDirectory: '/opt/cni/bin',
+}
+
+/** What the installed plugin links to. */
+export const EXECUTABLE: string = join(import.meta.dirname, '../../native/cni/navstar-cni')
 
 /** `navstar cni`: the plugin of container runtimes. */
 export const cniCommand: Command = {
   name: 'cni',
   summary: 'Install the plugin that attaches containers to overlay networks',
   description: [
-    'install copies navstar-cni and writes a file for each network, as Mesos wants them; uninstall removes',
+    'install links to navstar-cni and writes a file for each network, as Mesos wants them; uninstall removes',
     'both. For Mesos name the directories of its flags --network_cni_config_dir and',
     '--network_cni_plugins_dir; for podman and containerd say --list. Both can be repeated at any time.',
     'If the daemon has --cni-socket or --state-directory, give the same here.',
@@ -24,13 +29,13 @@ export const cniCommand: Command = {
       name: 'config-directory',
       placeholder: 'DIRECTORY',
       help: 'Where the runtime looks for networks',
-      defaultText: CONFIG_DIRECTORY,
+      defaultText: DEFAULT_PLACES.configDirectory,
     },
     {
       name: 'binary-directory',
       placeholder: 'DIRECTORY',
       help: 'Where the runtime looks for plugins',
-      defaultText: BINARY_DIRECTORY,
+      defaultText: DEFAULT_PLACES.binaryDirectory,
     },
     {
       name: 'network',
@@ -50,8 +55,8 @@ export const cniCommand: Command = {
 async function run(given: Given): Promise<number> {
   const { values, switches, operands } = given
   const places = {
-    configDirectory: values['config-directory'] ?? CONFIG_DIRECTORY,
-    binaryDirectory: values['binary-directory'] ?? BINARY_DIRECTORY,
+    configDirectory: values['config-directory'] ?? DEFAULT_PLACES.configDirectory,
+    binaryDirectory: values['binary-directory'] ?? DEFAULT_PLACES.binaryDirectory,
   }
   const paths = await (operands[0] === 'uninstall'
     ? uninstallPlugin(places)
@@ -66,7 +71,8 @@ async function run(given: Given): Promise<number> {
   return 0
 }
 
-function networksIn(text: string): readonly NetworkName[] {
+/** Parses names such as `dcos,dcos6`. @throws NavstarError `CONFIG_INVALID` */
+export function networksIn(text: string): readonly NetworkName[] {
   return text.split(',').map((name) => {
     const network = parseNetworkName(name)
     if (network === undefined) throw invalid(`${JSON.stringify(name)} cannot be a network's name`)

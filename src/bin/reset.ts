@@ -31,7 +31,8 @@ export const resetCommand: Command = {
 }
 
 async function run(given: Given): Promise<number> {
-  const { config } = await usableConfigOf(given)
+  const { config, sources } = await usableConfigOf(given)
+  if (sources.file === undefined) console.error('No configuration file was read; using defaults.')
   const isWriting = given.switches.has('write')
   const scope = new Scope(console.error)
   try {

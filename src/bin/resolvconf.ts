@@ -1,6 +1,14 @@
 import type { DnsOptions } from '../dns/config.ts'
-import { type FileChange, isHostPointed, planPointing, pointHost, releaseHost } from '../dns/dns.ts'
+import {
+  type FileChange,
+  isHostPointed,
+  keepHostPointed,
+  planPointing,
+  pointHost,
+  releaseHost,
+} from '../dns/dns.ts'
 import { CONFIG_FLAGS, type Command, configOf, type Given, refuseUsage } from './command.ts'
+import { usableConfigOf } from './usable-config.ts'
 
 /** `navstar resolvconf`: makes this host ask navstar for names. */
 export const resolvconfCommand: Command = {
@@ -16,6 +24,7 @@ export const resolvconfCommand: Command = {
   flags: [
     { name: 'write', help: 'Do it' },
     { name: 'undo', help: 'Bring back what was there before' },
+    { name: 'keep', help: 'After --write: repair resolv.conf if somebody rewrote it' },
     {
       name: 'check',
       help: 'Say whether this host asks navstar; exits with 1 if not, or if that does not answer',
@@ -60,10 +69,18 @@ const ACTIONS: Readonly<Record<string, (dns: DnsOptions) => Promise<number>>> = 
 
 async function run(given: Given): Promise<number> {
   const { switches } = given
-  if (switches.size > 1) return refuseUsage('Give one of --write, --undo and --check.')
+  if (switches.size > 1) return refuseUsage('Give one of --write, --undo, --keep and --check.')
+  if (switches.has('keep')) return keep(given)
   const { dns } = await configOf(given)
   const [action = 'show'] = switches
   return ACTIONS[action]?.(dns) ?? 0
+}
+
+/** A mistake in the configuration does not stop a running daemon, so it does not stop the upkeep. */
+async function keep(given: Given): Promise<number> {
+  const changes = await keepHostPointed(async () => (await usableConfigOf(given)).config.dns)
+  for (const { path } of changes) console.log(`wrote ${path}`)
+  return 0
 }
 
 function tell(...lines: readonly string[]): number {
@@ -71,6 +88,7 @@ function tell(...lines: readonly string[]): number {
   return 0
 }
 
-function changeText({ path, text = '' }: FileChange): string {
+/** The path of a file, and its text indented below. */
+export function changeText({ path, text = '' }: FileChange): string {
   return `${path}:\n${text.replaceAll(/^(?=.)/gm, '    ')}`
 }

@@ -14,6 +14,7 @@ const COMMANDS: ReadonlyMap<string, () => Promise<Command>> = new Map([
   ['mesos', async () => (await import('./mesos.ts')).mesosCommand],
   ['plan', async () => (await import('./plan.ts')).planCommand],
   ['plane', async () => (await import('./plane.ts')).planeCommand],
+  ['setup', async () => (await import('./setup.ts')).setupCommand],
   ['cni', async () => (await import('./cni.ts')).cniCommand],
   ['dns', async () => (await import('./dns.ts')).dnsCommand],
   ['resolvconf', async () => (await import('./resolvconf.ts')).resolvconfCommand],

@@ -1,7 +1,6 @@
 /** The configuration for commands that must work on a broken host. */
 import { NavstarError } from '../base/error.ts'
 import { composeValidOptions, type DaemonConfig } from '../config/config.ts'
-import { CONFIG_FILE } from '../config/file.ts'
 import type { ConfigSources } from '../config/settings.ts'
 import { type Given, sourcesOf } from './command.ts'
 
@@ -21,8 +20,6 @@ export async function usableConfigOf(given: Given): Promise<UsableConfig> {
     problems.push(...String(error.cause).split('\n'))
     return { environment: process.env, flags: given.values }
   })
-  if (sources.file === undefined && problems.length === 0)
-    console.error(`There is no ${CONFIG_FILE}; using defaults.`)
   const config = composeValidOptions(sources, problems)
   for (const problem of problems) console.error(`warning: ${problem}; using defaults`)
   return { config, sources, problems }

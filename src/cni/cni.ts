@@ -1,7 +1,7 @@
 /** Attaches containers for runtimes: Mesos, podman, containerd and cnitool by CNI, Docker by its IPAM protocol. */
-import { constants, existsSync } from 'node:fs'
-import { chmod, copyFile, mkdir, readdir, readFile, rename, rm } from 'node:fs/promises'
-import { join } from 'node:path'
+import { constants, existsSync, lstatSync } from 'node:fs'
+import { access, mkdir, readdir, readFile, rename, rm, symlink } from 'node:fs/promises'
+import { join, resolve } from 'node:path'
 import { NavstarError } from '../base/error.ts'
 import { replaceFile } from '../base/replace-file.ts'
 import type { Scope } from '../base/scope.ts'
@@ -49,7 +49,7 @@ export interface PluginPlaces {
 
 /** What is installed. */
 export interface Installation extends PluginPlaces {
-  /** The executable as built. */
+  /** The absolute path of the executable. It is linked, so that the plugin follows upgrades. */
   readonly executable: string
   readonly networks: readonly NetworkName[]
   /**
@@ -64,16 +64,16 @@ export interface Installation extends PluginPlaces {
 const LIST_VERSIONS = ['1.0.0', '1.1.0'] as const
 
 /**
- * Writes the executable and the files; what is there already is replaced as a whole, and only if it is ours.
+ * Writes the link and the files; what is there already is replaced as a whole, and only if it is ours.
  *
  * @returns the paths
  * @throws NavstarError CNI_INSTALL_FAILED
  */
 export async function installPlugin(installation: Installation): Promise<readonly string[]> {
-  const { configDirectory, binaryDirectory, networks, format } = installation
+  const { configDirectory, binaryDirectory, networks } = installation
   return attempting(`install into ${configDirectory} and ${binaryDirectory}`, async () => {
     const files = networks.map((network) => ({
-      path: join(configDirectory, `${network}.${format === 'list' ? 'conflist' : 'conf'}`),
+      path: pathOf(network, installation),
       content: configurationOf(network, installation),
     }))
     await mkdir(configDirectory, { recursive: true })
@@ -84,14 +84,14 @@ export async function installPlugin(installation: Installation): Promise<readonl
     }
     const binary = join(binaryDirectory, PLUGIN_TYPE)
     const draft = `${binary}.draft`
-    await copyFile(installation.executable, draft, constants.COPYFILE_FICLONE)
-    await chmod(draft, 0o755)
-    await rename(draft, binary) // the old one may be running
-    for (const { path, content } of files) {
-      await replaceFile(path, `${JSON.stringify(content, null, 2)}\n`)
-      await chmod(path, 0o644)
-    }
-    return [binary, ...files.map(({ path }) => path)]
+    await access(installation.executable, constants.X_OK)
+    if (resolve(binary) === installation.executable) throw new Error(`${binary} is the original`)
+    await rm(draft, { force: true })
+    await symlink(installation.executable, draft)
+    await rename(draft, binary) // a runtime never finds it missing
+    for (const { path, content } of files)
+      await replaceFile(path, `${JSON.stringify(content, null, 2)}\n`, 0o644)
+    return pluginPaths(installation)
   })
 }
 
@@ -111,10 +111,20 @@ export async function uninstallPlugin(places: PluginPlaces): Promise<readonly st
       if (/\.(conf|conflist)$/.test(name) && (await isOurs(path))) removed.push(path)
     }
     const binary = join(binaryDirectory, PLUGIN_TYPE)
-    if (existsSync(binary)) removed.push(binary)
+    if (lstatSync(binary, { throwIfNoEntry: false })) removed.push(binary) // also a dangling link
     for (const path of removed) await rm(path)
     return removed
   })
+}
+
+/** The paths that {@link installPlugin} writes. */
+export function pluginPaths(installation: Installation): readonly string[] {
+  const { binaryDirectory, networks } = installation
+  return [join(binaryDirectory, PLUGIN_TYPE), ...networks.map((each) => pathOf(each, installation))]
+}
+
+function pathOf(network: NetworkName, { configDirectory, format }: Installation): string {
+  return join(configDirectory, `${network}.${format === 'list' ? 'conflist' : 'conf'}`)
 }
 
 function configurationOf(network: NetworkName, { format, options }: Installation): object {

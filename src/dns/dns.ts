@@ -18,7 +18,14 @@ import { explainName, flushName, type NameExplanation } from './explanation.ts'
 import { dnsMetrics } from './metrics.ts'
 import { ownedAddresses, startResolverAddresses } from './resolver/addresses.ts'
 import { hostResolvers, RESOLV_CONF, readText } from './resolver/host-resolvers.ts'
-import { isHostPointed, planPointing, pointHost, releaseHost } from './resolver/pointing.ts'
+import {
+  isHostPointed,
+  keepHostPointed,
+  planPointing,
+  pointHost,
+  releaseHost,
+  restoreResolver,
+} from './resolver/pointing.ts'
 import { isPointed } from './resolver/resolv-conf.ts'
 import {
   type AddressStatus,
@@ -38,9 +45,11 @@ export type { NamedMasters } from './zones/statement.ts'
 export type { NameExplanation }
 export {
   isHostPointed,
+  keepHostPointed,
   planPointing,
   pointHost,
   releaseHost,
+  restoreResolver,
   startNames,
   startResolverAddresses,
   startZones,

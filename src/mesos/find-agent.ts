@@ -45,7 +45,8 @@ export async function findAgent(
   return place && `${caPem === undefined ? 'http' : 'https'}://${formatEndpoint(place)}`
 }
 
-async function agentSettings(root: string, log: Log): Promise<NodeJS.Dict<string>> {
+/** What the usual files of an agent set, as variables, e.g. `MESOS_PORT`. */
+export async function agentSettings(root: string, log: Log): Promise<NodeJS.Dict<string>> {
   const read = async (path: string) => {
     if (!existsSync(path)) return ''
     return readFile(path, 'utf8').catch((error: unknown) => {
@@ -57,7 +58,7 @@ async function agentSettings(root: string, log: Log): Promise<NodeJS.Dict<string
   for (const file of ENVIRONMENT_FILES)
     Object.assign(settings, parseEnv(await read(join(root, file))))
   for (const folder of FLAG_FOLDERS) {
-    for (const flag of ['ip', 'port']) {
+    for (const flag of ['ip', 'port', 'network_cni_config_dir', 'network_cni_plugins_dir']) {
       const value = (await read(join(root, folder, flag))).trim()
       if (value !== '') settings[`MESOS_${flag.toUpperCase()}`] = value
     }

@@ -15,8 +15,9 @@ import type { OverlayNode } from '../model/overlay-node.ts'
 import type { ClusterRecord, ClusterRecordId, OwnRecord, OwnRecordId } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import { AgentNodes } from './agent-records.ts'
+import { AGENT_UNITS, findAgentUnit } from './agent-unit.ts'
 import { type Masters, type MesosOptions, USUAL_AGENT_URL } from './config.ts'
-import { findAgent } from './find-agent.ts'
+import { agentSettings, findAgent } from './find-agent.ts'
 import type { GoneNotice } from './gone-agent.ts'
 import { MesosClient } from './http.ts'
 import type { AgentNews } from './master/event.ts'
@@ -34,7 +35,7 @@ import { type CallAgent, Poller } from './poller.ts'
 import type { Skipped } from './state/skipped.ts'
 
 export type { AgentNews } from './master/event.ts'
-export { findAgent }
+export { AGENT_UNITS, agentSettings, findAgent, findAgentUnit }
 
 /** What {@link startMesos} works with. */
 export interface MesosParts {

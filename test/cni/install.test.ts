@@ -1,4 +1,4 @@
-import { mkdir, readdir, readFile, stat, writeFile } from 'node:fs/promises'
+import { mkdir, readdir, readFile, readlink, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { type Installation, installPlugin, uninstallPlugin } from '../../src/cni/cni.ts'
@@ -9,7 +9,7 @@ import { ownDirectory } from '../surroundings.ts'
 async function places(): Promise<Installation> {
   const root = ownDirectory()
   const executable = join(root, 'built')
-  await writeFile(executable, 'plugin')
+  await writeFile(executable, 'plugin', { mode: 0o755 })
   return {
     configDirectory: join(root, 'net.d'),
     binaryDirectory: join(root, 'bin'),
@@ -27,6 +27,8 @@ test('writes the plugin and a file per network, any number of times, and removes
   const paths = [binary, ...['dcos.conf', 'dcos6.conf'].map((name) => join(configDirectory, name))]
   for (let time = 0; time < 2; time++) expect(await installPlugin(installation)).toEqual(paths)
   expect((await stat(binary)).mode & 0o777).toBe(0o755)
+  expect(await readlink(binary)).toBe(installation.executable)
+  await rm(installation.executable) // the package goes first
   const file = JSON.parse(await readFile(join(configDirectory, 'dcos.conf'), 'utf8'))
   expect(file).toEqual({ name: 'dcos', type: 'navstar-cni' })
   await writeFile(join(configDirectory, 'other.conf'), '{"name":"lab","type":"bridge"}')

@@ -1,4 +1,4 @@
-/** `navstar resolvconf` on a real host: who owns its resolver configuration, and what its programs find. */
+/** `navstar resolvconf` and `navstar setup` on a real host: who owns its resolver configuration, and what its programs find. */
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import { requireFeature } from '../feature.ts'
@@ -25,7 +25,7 @@ describe('a host', () => {
     for (const feature of ['root', 'nftables', 'systemd'] as const)
       await requireFeature(ctx, feature)
     booting ??= bootSystemd().then(async (host) => {
-      await host.run('sh', ['-e'], LAN)
+      await host.run('sh', ['-e'], `${LAN}${CONFIGURE}`)
       return host
     })
     return testHost(await booting)
@@ -126,6 +126,36 @@ describe('a host', () => {
     await on('umount', ['/etc/resolv.conf'])
   })
 
+  it('is set up for its Mesos agent, kept so, and as before after setup --undo', async (ctx) => {
+    const { on, navstar, files } = await open(ctx)
+    const setup = (...flags: string[]) => on(NAVSTAR, ['setup', ...flags])
+    const agent = (property: string) => on('systemctl', ['show', '-P', property, 'mesos-slave'])
+    await on('sh', ['-e'], AGENT)
+    const [before, pid] = [await files(), await agent('MainPID')]
+    const shown = await setup()
+    await navstar('--keep')
+    expect(await files()).toEqual(before)
+
+    const written = await setup('--write')
+    expect(written.match(/(?<=^wrote ).*/gm)).toEqual(shown.match(/(?<=^would write )[^:\n]*/gm))
+    expect(written).toContain('systemctl restart mesos-slave')
+    expect(await agent('Environment')).toContain('MESOS_NETWORK_CNI_CONFIG_DIR=/etc/navstar/cni')
+    expect(await agent('MainPID')).toBe(pid)
+    expect(await on('ls', ['/etc/navstar/cni'])).toBe('dcos.conf\ndcos6.conf\n')
+
+    expect(await navstar('--keep')).toBe('')
+    await on('cp', ['/etc/resolv.conf.before-navstar', '/etc/resolv.conf'])
+    expect(await navstar('--keep')).toBe('wrote /etc/resolv.conf\n')
+
+    await on('sh', ['-e'], AGENT_WITH_DIRECTORIES)
+    expect(await setup('--write')).toContain('/etc/cni/a/navstar-cni\nwrote /etc/cni/c/dcos.conf')
+    await on(NAVSTAR, ['cni', 'install', '--list'])
+    await on('sh', ['-ec', 'systemctl stop mesos-slave; rm /etc/agent.env'])
+    await setup('--undo', '--config=/nonexistent')
+    expect(await files()).toEqual(before)
+    expect(await setup('--undo')).toBe('Nothing to undo.\n')
+  })
+
   it('gets its own resolvers back when navstar ends, and loses the addresses with --undo', async (ctx) => {
     const { on, navstar } = await open(ctx)
     const before = await on('cat', ['/etc/resolv.conf'])
@@ -180,6 +210,28 @@ const OWNERS = [
 const NO_TASKS = ['--mesos', 'none', '--docker', 'none', '--services', 'none']
 const DAEMON = [NAVSTAR, 'agent', ...NO_TASKS, '--plane', 'nftables']
 
+const CONFIGURE =
+  'echo overlay-store: /tmp/claims.db | install -D /dev/stdin /etc/navstar/config.yaml'
+
+/** Only its unit and its flags count here; test/e2e/mesos.test.ts has a real one use the plugin. */
+const AGENT = `
+cat >/etc/systemd/system/mesos-slave.service <<'X'
+[Service]
+Type=exec
+EnvironmentFile=-/etc/agent.env
+ExecStart=sh -c 'sleep infinity; exit' mesos-slave $FLAGS
+X
+systemctl start mesos-slave
+mkdir -p /etc/cni/c
+echo '{"name":"other","type":"bridge"}' >/etc/cni/c/other.conf
+`
+
+const AGENT_WITH_DIRECTORIES = `
+echo FLAGS=--network_cni_plugins_dir=/etc/cni/a:/etc/cni/b >/etc/agent.env
+echo MESOS_NETWORK_CNI_CONFIG_DIR=/etc/cni/c >>/etc/agent.env
+systemctl restart mesos-slave
+`
+
 /** A network with its DHCP server and resolver behind eth0, and a container behind a bridge. */
 const LAN = `
 ip link add c0 type bridge
@@ -219,6 +271,7 @@ ${CONNECT}
 
 const FILES = `
 cd /etc
-find resolv.conf* systemd NetworkManager/conf.d dhcp ! -type d -printf '%p %l %u %m ' \
+mkdir -p cni navstar /opt/cni
+find resolv.conf* systemd NetworkManager/conf.d dhcp cni navstar /opt/cni ! -type d -printf '%p %l %u %m ' \
   -exec sh -c 'md5sum <"$1"' - {} \\;
 `

@@ -1,5 +1,5 @@
 /** What a support bundle contains. */
-import { constants } from 'node:fs'
+import { constants, existsSync } from 'node:fs'
 import { open, readdir, readFile } from 'node:fs/promises'
 import { arch, hostname, release, uptime } from 'node:os'
 import { join, relative } from 'node:path'
@@ -36,6 +36,7 @@ export async function collectContents(usable: UsableConfig): Promise<Contents> {
   const contents: Contents = { files: new Map(), missing: [] }
   const add = (path: string, read: () => unknown) => collect(contents, path, read)
   const ask = (path: string) => () => fetchAdmin(config.admin.listen, path)
+  const readText = (path: string) => () => readFile(path, 'utf8')
   const resources = [...RESOURCES, ...(config.overlay.store ? ['networks'] : [])]
   // Not the file, and of a problem only the place: a comment or a misspelt line may have a secret.
   const file = sources.file && { ...sources.file, mode: 0o600 }
@@ -46,7 +47,10 @@ export async function collectContents(usable: UsableConfig): Promise<Contents> {
       ...{ hostname: hostname(), kernel: release(), arch: arch() },
       ...{ uptimeSeconds: uptime(), program: process.argv[1] },
     })),
-    add('resolv.conf', () => readFile('/etc/resolv.conf', 'utf8')),
+    add('resolv.conf', readText('/etc/resolv.conf')),
+    config.services &&
+      existsSync(config.services) &&
+      add('services.yaml', readText(config.services)),
     add('state.json', () => addState(contents, config.gossip.stateDirectory)),
     add('metrics.txt', ask('/metrics')),
     ...resources.map((name) => add(`api/${name}.json`, ask(`/v1/navstar/${name}`))),

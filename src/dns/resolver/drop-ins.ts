@@ -64,8 +64,17 @@ const DHCLIENT: DropIn = {
     ),
 }
 
+/** Exists while the host is meant to ask navstar, whoever rewrites resolv.conf. */
+export const POINTED_MARK = '/etc/resolv.conf.by-navstar'
+
+const UPKEEP: DropIn = {
+  path: POINTED_MARK,
+  isNeeded: () => true,
+  text: () => lines('# While this file exists, "--keep" repairs /etc/resolv.conf.'),
+}
+
 /** In the order in which they are written: resolv.conf comes last. */
-export const DROP_INS: readonly DropIn[] = [RESOLVED, NETWORK_MANAGER, DHCLIENT]
+export const DROP_INS: readonly DropIn[] = [RESOLVED, NETWORK_MANAGER, DHCLIENT, UPKEEP]
 
 function lines(...all: readonly string[]): string {
   return ['# Written by "navstar resolvconf"; "--undo" removes it.', ...all, ''].join('\n')

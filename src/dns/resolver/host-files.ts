@@ -9,7 +9,7 @@ import { NavstarError } from '../../base/error.ts'
 import { replaceFile } from '../../base/replace-file.ts'
 import { run } from '../../base/run.ts'
 import type { Ip } from '../../model/ip.ts'
-import { DROP_INS } from './drop-ins.ts'
+import { DROP_INS, POINTED_MARK } from './drop-ins.ts'
 import { formerText, keptPath, RESOLV_CONF, readText } from './host-resolvers.ts'
 import { isPointed, pointedText } from './resolv-conf.ts'
 
@@ -33,11 +33,17 @@ export async function changesToPoint(servers: readonly Ip[]): Promise<readonly F
   return wanted.filter(({ text }, index) => text !== texts[index])
 }
 
-/** What of ours there is to take back; resolv.conf first, so that who owns it may write it anew. */
+/**
+ * What of ours there is to take back. The mark goes first, or the upkeep would point the host again. Then resolv.conf,
+ * so that its owner may write it anew.
+ */
 export async function changesToUndo(): Promise<readonly FileChange[]> {
-  const isOurs = isPointed(await readText(RESOLV_CONF)) || existsSync(keptPath())
+  const isOurs = isPointed(await readText(RESOLV_CONF)) || (await exists(keptPath()))
   const dropIns = DROP_INS.map(({ path }) => path).filter((path) => existsSync(path))
-  return [...(isOurs ? [RESOLV_CONF] : []), ...dropIns].map((path) => ({ path }))
+  const mark = dropIns.filter((path) => path === POINTED_MARK)
+  return [...new Set([...mark, ...(isOurs ? [RESOLV_CONF] : []), ...dropIns])].map((path) => ({
+    path,
+  }))
 }
 
 /** Carries changes out, in order. @throws NavstarError `HOST_RESOLVER_REFUSED` */
@@ -69,8 +75,7 @@ async function point(text: string): Promise<void> {
 
 /** The file or link itself, with owner and times; a copy where it is a mount. */
 async function keep(): Promise<void> {
-  const isThere = await lstat(RESOLV_CONF).then(() => true, isMissing)
-  if (!isThere) return rm(keptPath(), { force: true })
+  if (!(await exists(RESOLV_CONF))) return rm(keptPath(), { force: true })
   const draft = `${keptPath()}.new`
   await rm(draft, { force: true })
   await link(RESOLV_CONF, draft).catch(() => copyFile(RESOLV_CONF, draft))
@@ -80,10 +85,15 @@ async function keep(): Promise<void> {
 async function restore(): Promise<void> {
   // Who has written a newer one meanwhile knows better.
   if (!isPointed(await readText(RESOLV_CONF))) return rm(keptPath())
-  if (!existsSync(keptPath())) return rm(RESOLV_CONF) // there was none
+  if (!(await exists(keptPath()))) return rm(RESOLV_CONF) // there was none
   const text = await readText(keptPath())
   await rename(keptPath(), RESOLV_CONF).catch(unlessMounted(text))
   await rm(keptPath(), { force: true })
+}
+
+/** Also a dangling link, as to the file of a systemd-resolved that is stopped. */
+function exists(path: string): Promise<boolean> {
+  return lstat(path).then(() => true, isMissing)
 }
 
 /** @throws Error any other */

@@ -1,13 +1,15 @@
 /** Points the host at navstar, and back. */
 import { Resolver } from 'node:dns/promises'
+import { existsSync } from 'node:fs'
 import { NavstarError } from '../../base/error.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
 import { removeResolverAddresses, resolverAddressesAt } from './addresses.ts'
+import { POINTED_MARK } from './drop-ins.ts'
 import { changeHost, changesToPoint, changesToUndo, type FileChange } from './host-files.ts'
 import { isStub, RESOLV_CONF, RESOLVED_SERVERS, readText } from './host-resolvers.ts'
-import { parseResolvConf } from './resolv-conf.ts'
+import { isPointed, parseResolvConf } from './resolv-conf.ts'
 
 /** Where navstar answers, and for which zone, as the daemon is told. */
 type DnsPlace = Pick<DnsOptions, 'listen' | 'zone'>
@@ -42,8 +44,35 @@ export async function pointHost(dns: DnsPlace): Promise<Pointing> {
     await changeHost(pointing.changes)
     return pointing
   }
-  await changeHost(await changesToUndo())
+  await restoreResolver()
   throw new NavstarError('DNS_SILENT', { attempt: `ask ${dns.listen.join(', ')}` })
+}
+
+/**
+ * Points a host again whose resolv.conf somebody rewrote. While navstar does not answer, the new file stays.
+ *
+ * @param readPlace called only on a host that was pointed
+ * @returns what was written
+ * @throws NavstarError `HOST_RESOLVER_REFUSED`
+ */
+export async function keepHostPointed(
+  readPlace: () => Promise<DnsPlace>,
+): Promise<readonly FileChange[]> {
+  if (!existsSync(POINTED_MARK)) return []
+  const dns = await readPlace()
+  if (isPointed(await readText(RESOLV_CONF)) && (await isHostPointed(dns))) return []
+  const { answering, changes } = await planPointing(dns)
+  // The probe can take seconds, and an undo may have come meanwhile.
+  if (answering.length === 0 || !existsSync(POINTED_MARK)) return []
+  await changeHost(changes)
+  return changes
+}
+
+/** Takes the files back. @returns which @throws NavstarError `HOST_RESOLVER_REFUSED` */
+export async function restoreResolver(): Promise<readonly FileChange[]> {
+  const changes = await changesToUndo()
+  await changeHost(changes)
+  return changes
 }
 
 /**
@@ -52,8 +81,7 @@ export async function pointHost(dns: DnsPlace): Promise<Pointing> {
  * @throws NavstarError `HOST_RESOLVER_REFUSED`, `KERNEL_OPERATION_FAILED`, `KERNEL_READ_FAILED`
  */
 export async function releaseHost(dns: DnsPlace): Promise<Pointing> {
-  const changes = await changesToUndo()
-  await changeHost(changes)
+  const changes = await restoreResolver()
   const answering = await answeringServers(dns)
   if (answering.length === 0) await removeResolverAddresses()
   return { answering, changes }
