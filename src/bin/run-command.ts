@@ -1,7 +1,7 @@
 /** argv → subcommand → exit code. */
 import { NavstarError, toNavstarError } from '../base/error.ts'
 import { IS_PACKAGED, VERSION } from '../base/program-files.ts'
-import { type Command, EXIT_USAGE, parseFlags } from './command.ts'
+import { type Command, EXIT_USAGE, parseFlags, reportAll } from './command.ts'
 import { commandHelp, overview } from './help.ts'
 
 /** Each is loaded when it is asked for: a daemon holds no other in memory. */
@@ -16,11 +16,14 @@ const COMMANDS: ReadonlyMap<string, () => Promise<Command>> = new Map([
   ['mesos', async () => (await import('./mesos.ts')).mesosCommand],
   ['plan', async () => (await import('./plan.ts')).planCommand],
   ['plane', async () => (await import('./plane.ts')).planeCommand],
+  ['setup', async () => (await import('./setup.ts')).setupCommand],
   ['cni', async () => (await import('./cni.ts')).cniCommand],
   ['dns', async () => (await import('./dns.ts')).dnsCommand],
   ['resolvconf', async () => (await import('./resolvconf.ts')).resolvconfCommand],
   ['config', async () => (await import('./config.ts')).configCommand],
   ['doctor', async () => (await import('./doctor.ts')).doctorCommand],
+  ['support-bundle', async () => (await import('./support-bundle.ts')).supportBundleCommand],
+  ['reset', async () => (await import('./reset.ts')).resetCommand],
   ['leave', async () => (await import('./nodes.ts')).leaveCommand],
   ['keys', async () => (await import('./keys.ts')).keysCommand],
   ['identity', async () => (await import('./certify.ts')).identityCommand],
@@ -36,7 +39,7 @@ export async function runCommand(argv: readonly string[]): Promise<number> {
     return await run(argv)
   } catch (error) {
     if (!(error instanceof NavstarError)) console.error(error)
-    return report(toNavstarError(error, 'run the command'))
+    return reportAll([toNavstarError(error, 'run the command')])
   }
 }
 
@@ -64,9 +67,4 @@ async function run(argv: readonly string[]): Promise<number> {
 
 async function overviewOfAll(): Promise<string> {
   return overview(await Promise.all([...COMMANDS.values()].map((load) => load())))
-}
-
-function report(error: NavstarError): number {
-  console.error(`error ${error.code}: ${error.message}\n  hint: ${error.hint}`)
-  return error.code === 'CONFIG_INVALID' ? EXIT_USAGE : 1
 }
