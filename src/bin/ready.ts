@@ -12,7 +12,7 @@ export const readyCommand: Command = {
   name: 'ready',
   summary: 'Test this node as a client: connect to a VIP, resolve a name',
   description: [
-    'Prints a line per check: those of /readyz, then the cluster, a VIP and a name where this node has any.',
+    'Prints a line per check: those of /readyz, then sources of tasks, cluster, a VIP and a name, if any.',
     'Exits with 1 if one fails. An upgrade is taken back unless all that passed before it pass again.',
   ].join('\n'),
   flags: ADMIN_FLAGS,
@@ -31,7 +31,7 @@ const TRIED_VIPS = 8
 const TIMEOUT_MS = 1000
 
 async function run(given: Given): Promise<number> {
-  const [parts, { dns, gossip }, { vips }] = await Promise.all([
+  const [parts, { dns, gossip, mesos, sources }, { vips }] = await Promise.all([
     askDaemon<ReadinessView>(given, 'ready'),
     askDaemon<StatusView>(given, 'status'),
     askDaemon<VipsView>(given, 'vips'),
@@ -39,6 +39,9 @@ async function run(given: Given): Promise<number> {
   const checks: readonly Check[] = [
     { name: 'daemon', isOk: true },
     ...Object.entries(parts).map(([name, isOk]) => ({ name, isOk })),
+    ...[...mesos.sources, ...sources]
+      .filter(({ state }) => state !== 'absent')
+      .map(({ source, state, from }) => ({ name: source, isOk: state === 'current', detail: from })),
     ...clusterCheck(gossip),
     ...(await vipCheck(vips)),
     ...(await nameCheck(dns, vips.find(({ name }) => name)?.name ?? 'ready.spartan')),

@@ -77,7 +77,7 @@ test('an upgrade replaces daemon and DNS server, under clients on the host and i
     systemd-run --unit=client-host ${TRAFFIC} ${WEB} /tmp/host
     systemd-run --unit=client-box nsenter --net=/run/netns/box ${TRAFFIC} ${WEB} /tmp/box`)
   const output = await host.sh(`dpkg --install '${await makeDeb(host.folder, '2.0')}'`)
-  expect(output).toMatch(/2.0 is running; checked: .*overlay vip name/)
+  expect(output).toMatch(/2.0 is running; checked: .*overlay services vip name/)
   expect(await host.versions()).toEqual(['2.0'])
 })
 
@@ -88,9 +88,9 @@ test.for<readonly [string, Fault, string]>([
     'does not start',
   ],
   [
-    'that fails a check',
-    ['units/navstar.service', ' agent ', ' agent --mesos http://127.0.0.1:1 '],
-    'fails checks that passed before',
+    'that cannot read its tasks',
+    ['units/navstar.service', ' agent ', ' agent --services /etc/passwd '],
+    'fails checks that passed before: services',
   ],
 ])('a version %s is taken back', async ([, fault, complaint]) => {
   const tree = await makeTree(host.folder, '3.0', fault)

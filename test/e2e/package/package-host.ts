@@ -52,7 +52,8 @@ export class PackageHost {
   async sh(script: string, input?: string): Promise<string> {
     if (this.#systemd === undefined) throw new Error('the host is off')
     const clean = ['--ignore-environment', 'PATH=/usr/sbin:/usr/bin']
-    return (await this.#systemd.run('env', [...clean, 'sh', '-ec', script], input)).trim()
+    const joined = `echo 0 >/sys/fs/cgroup/init.scope/cgroup.procs; ${script}` // plane ebpf serves by cgroup
+    return (await this.#systemd.run('env', [...clean, 'sh', '-ec', joined], input)).trim()
   }
 
   /** The versions of the command, of the running daemon and of the running `navstar-dns`; each one once. */
@@ -66,7 +67,7 @@ export class PackageHost {
 
   /** What the VIP answers. */
   askWeb(): Promise<string> {
-    return this.sh(`timeout 5 bash -c "cat </dev/tcp/$(dig +short @198.51.100.1 ${WEB})/80"`)
+    return this.sh(`timeout 5 bash --norc -c "cat </dev/tcp/$(dig +short @198.51.100.1 ${WEB})/80"`)
   }
 
   async close(): Promise<void> {
