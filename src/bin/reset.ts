@@ -37,13 +37,14 @@ async function run(given: Given): Promise<number> {
   const scope = new Scope(console.error)
   try {
     if (isWriting) await excludeDaemon(config, scope)
-    let count = 0
+    // Printed at the end: a closed pipe must not end a reset halfway.
+    const lines: string[] = []
     const failures = await visitOwned(config, async ({ name, remove }) => {
-      count++
       if (isWriting) await remove()
-      console.log(`${isWriting ? 'removed' : 'would remove'} ${name}`)
+      lines.push(`${isWriting ? 'removed' : 'would remove'} ${name}`)
     })
-    if (count + failures.length === 0) console.log('Nothing to remove.')
+    if (lines.length > 0) console.log(lines.join('\n'))
+    else if (failures.length === 0) console.log('Nothing to remove.')
     if (await isHostPointed(config.dns))
       console.error('warning: this host still asks navstar for names. Run: navstar setup --undo')
     return reportAll(failures)
