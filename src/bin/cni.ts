@@ -1,5 +1,5 @@
-import { join } from 'node:path'
 import { NavstarError } from '../base/error.ts'
+import { CNI_PATH } from '../base/program-files.ts'
 import { installPlugin, type PluginPlaces, uninstallPlugin } from '../cni/cni.ts'
 import { type NetworkName, parseNetworkName } from '../model/network.ts'
 import { CONFIG_FLAGS, type Command, configOf, type Given, JSON_FLAG, print } from './command.ts'
@@ -9,9 +9,6 @@ export const DEFAULT_PLACES: PluginPlaces = {
   configDirectory: '/etc/cni/net.d',
   binaryDirectory: '/opt/cni/bin',
 }
-
-/** What the installed plugin links to. */
-export const EXECUTABLE: string = join(import.meta.dirname, '../../native/cni/navstar-cni')
 
 /** `navstar cni`: the plugin of container runtimes. */
 export const cniCommand: Command = {
@@ -62,7 +59,7 @@ async function run(given: Given): Promise<number> {
     ? uninstallPlugin(places)
     : installPlugin({
         ...places,
-        executable: EXECUTABLE,
+        executable: CNI_PATH,
         networks: networksIn(values['network'] ?? 'dcos'),
         format: switches.has('list') ? 'list' : 'single',
         options: (await configOf(given)).cni,

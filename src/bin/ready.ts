@@ -41,7 +41,11 @@ async function run(given: Given): Promise<number> {
     ...Object.entries(parts).map(([name, isOk]) => ({ name, isOk })),
     ...[...mesos.sources, ...sources]
       .filter(({ state }) => state !== 'absent')
-      .map(({ source, state, from }) => ({ name: source, isOk: state === 'current', detail: from })),
+      .map(({ source, state, from }) => ({
+        name: source,
+        isOk: state === 'current',
+        detail: from,
+      })),
     ...clusterCheck(gossip),
     ...(await vipCheck(vips)),
     ...(await nameCheck(dns, vips.find(({ name }) => name)?.name ?? 'ready.spartan')),

@@ -18,13 +18,16 @@ export const resolvconfCommand: Command = {
     'Shows which files would change: /etc/resolv.conf, and what keeps systemd-resolved, NetworkManager or',
     'dhclient from asking others or writing it anew. Changes nothing without a flag.',
     '',
-    'Where navstar does not answer, --write brings the host’s own resolvers back and exits with 1. Run it every',
-    'minute, and the host has names whatever happens.',
+    'Where navstar does not answer, --write brings the host’s own resolvers back and exits with 1. A package runs',
+    '--keep every minute, so the host has names whatever happens.',
   ].join('\n'),
   flags: [
     { name: 'write', help: 'Do it' },
     { name: 'undo', help: 'Bring back what was there before' },
-    { name: 'keep', help: 'After --write: repair resolv.conf if somebody rewrote it' },
+    {
+      name: 'keep',
+      help: 'After --write: ask navstar while it answers, else the host’s own resolvers',
+    },
     {
       name: 'check',
       help: 'Say whether this host asks navstar; exits with 1 if not, or if that does not answer',
@@ -79,7 +82,8 @@ async function run(given: Given): Promise<number> {
 /** A mistake in the configuration does not stop a running daemon, so it does not stop the upkeep. */
 async function keep(given: Given): Promise<number> {
   const changes = await keepHostPointed(async () => (await usableConfigOf(given)).config.dns)
-  for (const { path } of changes) console.log(`wrote ${path}`)
+  for (const { path, text } of changes)
+    console.log(`${text === undefined ? 'took back' : 'wrote'} ${path}`)
   return 0
 }
 

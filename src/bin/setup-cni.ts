@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from 'node:util'
 import { fetchAdmin } from '../admin/client.ts'
 import { NavstarError } from '../base/error.ts'
 import { openLog } from '../base/log.ts'
+import { CNI_PATH } from '../base/program-files.ts'
 import { replaceFile } from '../base/replace-file.ts'
 import { run } from '../base/run.ts'
 import { installPlugin, type PluginPlaces, pluginPaths, uninstallPlugin } from '../cni/cni.ts'
@@ -13,7 +14,7 @@ import type { DaemonConfig } from '../config/config.ts'
 import type { NetworksView } from '../daemon/network-resources.ts'
 import { AGENT_UNITS, agentSettings, findAgentUnit } from '../mesos/mesos.ts'
 import type { NetworkName } from '../model/network.ts'
-import { DEFAULT_PLACES, EXECUTABLE, networksIn } from './cni.ts'
+import { DEFAULT_PLACES, networksIn } from './cni.ts'
 import type { Given } from './command.ts'
 
 /** Where the plugin was installed, for an undo after the agent is gone. The daemon cannot write here. */
@@ -40,7 +41,7 @@ export async function setUpCni(given: Given, config: DaemonConfig): Promise<read
   const networks = await networksOf(config)
   if (networks.length === 0) return ['CNI: skipped, there are no overlay networks.']
   const places = { ...OWN_PLACES, ...named }
-  const plugin = { executable: EXECUTABLE, format: 'single', options: config.cni } as const
+  const plugin = { executable: CNI_PATH, format: 'single', options: config.cni } as const
   const installation = { ...places, ...plugin, networks }
   const lacking = lackingVariables(named)
   const dropIn = unit && lacking && dropInOf(unit)

@@ -1,10 +1,12 @@
 /** What a support bundle contains. */
+
 import { constants, existsSync } from 'node:fs'
 import { open, readdir, readFile } from 'node:fs/promises'
 import { arch, hostname, release, uptime } from 'node:os'
 import { join, relative } from 'node:path'
 import { fetchAdmin } from '../../admin/client.ts'
 import { messageOf } from '../../base/error.ts'
+import { VERSION } from '../../base/program-files.ts'
 import { run } from '../../base/run.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { showSettings } from '../../config/settings.ts'
@@ -45,7 +47,7 @@ export async function collectContents(usable: UsableConfig): Promise<Contents> {
     add('config-problems.json', () => problems.map((problem) => problem.split(': ')[0])),
     add('host.json', () => ({
       ...{ hostname: hostname(), kernel: release(), arch: arch() },
-      ...{ uptimeSeconds: uptime(), program: process.argv[1] },
+      ...{ uptimeSeconds: uptime(), program: process.argv[1], version: VERSION },
     })),
     add('resolv.conf', readText('/etc/resolv.conf')),
     config.services &&

@@ -4,7 +4,7 @@
  */
 import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
+import { CNI_PATH } from '../../base/program-files.ts'
 import { run } from '../../base/run.ts'
 import type { LoadReport } from '../load/load-report.ts'
 import type { SimulatedTask } from '../mesos/task.ts'
@@ -83,7 +83,6 @@ export class HostOverlay {
 }
 
 /** Where the plugin is after a build. */
-const PLUGIN = fileURLToPath(new URL('../../../native/cni/navstar-cni', import.meta.url))
 
 /** A container with an address of its own. */
 export interface OverlayContainer {
@@ -119,10 +118,10 @@ export async function attachContainer(
     CNI_CONTAINERID: namespace,
     CNI_NETNS: `/run/netns/${namespace}`,
     CNI_IFNAME: 'eth0',
-    CNI_PATH: join(PLUGIN, '..'),
+    CNI_PATH: join(CNI_PATH, '..'),
   }
   const environment = Object.entries(variables).map(([name, value]) => `${name}=${value}`)
-  const call = ['env', ...environment, 'sh', '-c', `exec ${PLUGIN} < ${configuration}`]
+  const call = ['env', ...environment, 'sh', '-c', `exec ${CNI_PATH} < ${configuration}`]
   const answer = JSON.parse(await outputOf(spawnOnHost(host, call))) as PluginResult
   return { namespace, address: answer.ip4.ip.split('/')[0] ?? '' }
 }

@@ -4,6 +4,7 @@ import { existsSync } from 'node:fs'
 import { NavstarError } from '../../base/error.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
+import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
 import { removeResolverAddresses, resolverAddressesAt } from './addresses.ts'
 import { POINTED_MARK } from './drop-ins.ts'
@@ -49,7 +50,7 @@ export async function pointHost(dns: DnsPlace): Promise<Pointing> {
 }
 
 /**
- * Points a host again whose resolv.conf somebody rewrote. While navstar does not answer, the new file stays.
+ * Points a host again whose resolv.conf somebody rewrote. While navstar does not answer, the host has its own resolvers.
  *
  * @param readPlace called only on a host that was pointed
  * @returns what was written
@@ -60,10 +61,17 @@ export async function keepHostPointed(
 ): Promise<readonly FileChange[]> {
   if (!existsSync(POINTED_MARK)) return []
   const dns = await readPlace()
-  if (isPointed(await readText(RESOLV_CONF)) && (await isHostPointed(dns))) return []
-  const { answering, changes } = await planPointing(dns)
+  const text = await readText(RESOLV_CONF)
+  // Those that the host asks, not those of the configuration: the daemon may have refused that.
+  const listen = isPointed(text) ? parseResolvConf(text).map(formatEndpoint) : []
+  if ((await answeringServers({ ...dns, listen })).length > 0) return []
+  const pointing = await planPointing(dns)
+  const changes =
+    pointing.answering.length > 0
+      ? pointing.changes
+      : (await changesToUndo()).filter(({ path }) => path !== POINTED_MARK)
   // The probe can take seconds, and an undo may have come meanwhile.
-  if (answering.length === 0 || !existsSync(POINTED_MARK)) return []
+  if (!existsSync(POINTED_MARK)) return []
   await changeHost(changes)
   return changes
 }

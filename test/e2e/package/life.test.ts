@@ -41,6 +41,14 @@ test('the host asks navstar, also after somebody rewrote resolv.conf', async () 
   expect(await host.sh(`getent ahostsv4 ${WEB}`)).toMatch(/^11\./)
 })
 
+test('the host has its own resolvers while navstar-dns is stopped', async () => {
+  const kept = () => host.sh('systemctl start navstar-resolvconf; cat /etc/resolv.conf')
+  await host.sh('systemctl stop navstar-dns')
+  await expect.poll(kept, PATIENT).toBe(await host.sh('cat /tmp/resolv.conf'))
+  await host.sh('systemctl start navstar-dns')
+  await expect.poll(kept, PATIENT).toContain('198.51.100.1')
+})
+
 test('the daemon can write its state and no other folder', async () => {
   const folders =
     '/etc /opt/navstar /root /run /run/systemd/system /sys/fs/cgroup /tmp /usr /var/lib /var/lib/navstar'
