@@ -4,7 +4,7 @@ import { run } from '../src/base/run.ts'
 import { CHECKOUT } from './tree.ts'
 
 /** Where `dev/prepare.sh` installs nfpm. */
-export const NFPM: string = join(CHECKOUT, '.build/nfpm/bin/nfpm')
+const NFPM = join(CHECKOUT, '.build/nfpm/bin/nfpm')
 
 /** What is packed. */
 export interface Release {

@@ -82,8 +82,6 @@ export class HostOverlay {
   }
 }
 
-/** Where the plugin is after a build. */
-
 /** A container with an address of its own. */
 export interface OverlayContainer {
   readonly namespace: string
