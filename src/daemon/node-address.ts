@@ -2,11 +2,13 @@
 import { execFile } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
+import { networkInterfaces } from 'node:os'
 import { promisify } from 'node:util'
 import type { Clock } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import type { Scope } from '../base/scope.ts'
 import type { DaemonConfig } from '../config/config.ts'
+import { RESOLVER_ADDRESSES } from '../dns/config.ts'
 import type { Mesos } from '../mesos/mesos.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 
@@ -27,16 +29,29 @@ export async function followNodeAddress(
 ): Promise<() => Ip | undefined> {
   if (nodeIp !== undefined) return () => nodeIp
   const { address: listen } = gossip.listen
-  let address = await sourceAddress(listen)
+  // Without a default route a member of a cluster waits for one; a single host serves itself.
+  const look = async () =>
+    (await sourceAddress(listen)) ?? (gossip.clusterId === undefined ? anyAddress() : undefined)
+  let address = await look()
   scope.run(async (signal) => {
     for (;;) {
       await clock.sleep(FOLLOW_MS, { signal })
-      if (mesos.agentIp() === undefined) address = (await sourceAddress(listen)) ?? address
+      if (mesos.agentIp() === undefined) address = (await look()) ?? address
       onLook()
     }
   })
   // An agent that is being asked may name another address.
   return () => mesos.agentIp() ?? (mesos.tasks.snapshot.isComplete ? address : undefined)
+}
+
+/** The first IPv4 address of this host; loopback when it has no other. */
+function anyAddress(): Ip | undefined {
+  const links = Object.values(networkInterfaces()).flatMap((each) => each ?? [])
+  const first = links.find(
+    ({ family, internal, address }) =>
+      family === 'IPv4' && !internal && !RESOLVER_ADDRESSES.some((own) => own === address),
+  )
+  return parseIp(first?.address ?? '127.0.0.1')
 }
 
 /**

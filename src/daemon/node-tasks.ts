@@ -5,7 +5,7 @@ import { Table } from '../base/table.ts'
 import type { TaskSource } from '../base/task-source.ts'
 import { startDocker } from '../docker/docker.ts'
 import { type Mesos, startMesos } from '../mesos/mesos.ts'
-import { type Ip, parseIp } from '../model/ip.ts'
+import type { Ip } from '../model/ip.ts'
 import type { HostTask, Task, TaskKey } from '../model/task.ts'
 import { startServices } from '../services/services.ts'
 import type { DaemonParts } from './compose.ts'
@@ -48,9 +48,7 @@ export async function startNodeTasks({
     return task ? agentIp && { ...task, agentIp } : mesos.tasks.snapshot.rows.get(key)
   }
   const join = (changed: Iterable<TaskKey> = []): void => {
-    // A single host without a default route still serves itself.
-    const isAlone = config.gossip.clusterId === undefined && mesos.tasks.snapshot.isComplete
-    const address = nodeIp() ?? (isAlone ? parseIp('127.0.0.1') : undefined)
+    const address = nodeIp()
     const moved =
       address === agentIp ? [] : tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()])
     agentIp = address

@@ -22,8 +22,9 @@ async function openHosts() {
   onTestFinished(close)
   await addFabric(places)
   const mesos = await startMesos(places)
-  const one = new ClusterHost(places, { number: 1, containers: 0, plane: 'ebpf', mesos })
-  const two = new ClusterHost(places, { number: 2, containers: 0, plane: 'nftables', mesos })
+  const bare = { containers: 0, hasMaster: true, mesos }
+  const one = new ClusterHost(places, { ...bare, number: 1, plane: 'ebpf' })
+  const two = new ClusterHost(places, { ...bare, number: 2, plane: 'nftables' })
   const directory = join(places.stateDirectory, 'docker')
   const keys = join(places.stateDirectory, 'keys.json')
   const services = join(places.stateDirectory, 'services.yaml')
@@ -72,7 +73,7 @@ test('containers and listed services are served on all hosts, whatever starts or
     const urls = ['docker', 'services'].map((source) => `http://web.${source}${ZONE}/hostname`)
     await expect.poll(() => host.run(['curl', '-sfm5', ...urls]), PATIENCE).toBe('old\nold\n')
   }
-  expect(await two.ask('/v1/navstar/vips/show?name=web.docker')).toContain('affinity=300')
+  expect(await two.ask('/v1/navstar/vips/show?name=web.docker')).toContain('affinitySeconds=300')
   await rm(services)
 
   // A second container: its health check, a label without a backend, a stop.
