@@ -15,6 +15,9 @@ if [ -z "${GROUP:-}" ]; then
     "/proc/$!/root/run/nsv-layer" || status=1
   echo 1 >"$group/cgroup.kill"
   wait || true
+  # Its other processes end a little later, and the last of them releases the disk.
+  while grep -q 'populated 1' "$group/cgroup.events"; do sleep 0.02; done
+  while [ -n "$disk" ] && [ -n "$(losetup --associated "$disk")" ]; do sleep 0.02; done
   find "$group" -depth -type d -exec rmdir {} \;
   exit $status
 fi
@@ -44,7 +47,7 @@ X
 mkdir /run/nsv-layer
 mount --bind /mnt /run/nsv-layer # a path that no disk of the real host has
 mkfifo /run/ready
-cat /run/ready &
+cat <>/run/ready & # never ends: the caller walks the processes as soon as it reads this
 libraries=$packages/usr/lib/x86_64-linux-gnu
 LD_LIBRARY_PATH=$libraries:$libraries/systemd exec "$packages/usr/bin/systemd-nspawn" --quiet \
   --directory=/mnt/root --register=no --keep-unit --private-network --capability=all --link-journal=no \
