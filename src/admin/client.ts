@@ -9,7 +9,7 @@ const TIMEOUT_MS = 5_000
  * @param address where it listens, e.g. `127.0.0.1:62080`
  * @param path e.g. `/v1/vips`, with a query if any
  * @param body makes it a POST; sent as JSON
- * @returns the JSON that came; the text when it is not JSON
+ * @returns the JSON that came; of `/metrics` the text
  * @throws NavstarError `ADMIN_UNREACHABLE`; the daemon's own code when it answered with an error
  */
 export async function fetchAdmin<Answer>(
@@ -36,7 +36,7 @@ export async function fetchAdmin<Answer>(
   }
   const isJson = response.headers.get('content-type')?.startsWith('application/json') === true
   const content: unknown = isJson ? parseJson(text) : text
-  if (response.ok) return content as Answer
+  if (response.ok && (isJson || path === '/metrics')) return content as Answer
   throw errorOf(content, attempt)
 }
 

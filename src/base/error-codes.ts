@@ -32,7 +32,7 @@ export const BASE_ERROR_CODES = {
   },
   ADMIN_UNREACHABLE: {
     summary: 'The daemon does not answer',
-    hint: 'Is `navstar agent` running on this host? Its address is set with --admin-listen.',
+    hint: 'Is `navstar agent` running on this host? See systemctl status navstar. Its address is set with --admin-listen.',
   },
   BACKEND_FAMILY_MISMATCH: {
     summary: 'A backend has no address of its VIP’s family',

@@ -2,16 +2,16 @@ import { on } from 'node:events'
 import { fstatSync } from 'node:fs'
 import { flushCompileCache } from 'node:module'
 import { systemClock } from '../base/clock.ts'
-import { messageOf, NavstarError } from '../base/error.ts'
-import { journalStream, type Log, openLog } from '../base/log.ts'
+import { NavstarError } from '../base/error.ts'
+import { journalStream, type Log, type LogLevel, openLog } from '../base/log.ts'
 import { VERSION } from '../base/program-files.ts'
 import { systemRandom } from '../base/random.ts'
 import { Scope } from '../base/scope.ts'
-import type { DaemonConfig } from '../config/config.ts'
 import { startDaemon } from '../daemon/compose.ts'
-import { feedWatchdog } from '../daemon/readiness.ts'
+import { feedWatchdog, requireListeners } from '../daemon/readiness.ts'
 import { notifySystemd } from '../kernel/systemd.ts'
-import { CONFIG_FLAGS, type Command, type Given, hostConfigOf, interruption } from './command.ts'
+import { CONFIG_FLAGS, type Command, type Given, interruption } from './command.ts'
+import { type Configuration, Configurations } from './configurations.ts'
 
 /** `navstar agent`: the daemon. */
 export const agentCommand: Command = {
@@ -28,47 +28,44 @@ export const agentCommand: Command = {
 
 async function run(given: Given): Promise<number> {
   const hangups = on(process, 'SIGHUP')
-  let config = await hostConfigOf(given)
-  /** The last one that the daemon started with. */
-  let proven = config
-  const stopped = interruption()
-  const refuse = (error: unknown) => {
-    logOf(proven).error('the new configuration is not used', { error })
-    notifySystemd(`STATUS=The new configuration is not used: ${messageOf(error)}`)
-  }
-  const nextConfig = async (): Promise<DaemonConfig> => {
+  const configurations = new Configurations(given, logAt('warn'))
+  const read = () => configurations.read().catch((error) => configurations.fallBack(error))
+  const awaitReload = async (): Promise<Configuration> => {
     await hangups.next()
-    return (await hostConfigOf(given).catch(refuse)) ?? nextConfig()
+    const next = await read()
+    return next === configurations.good ? awaitReload() : next
   }
-  let reloaded = nextConfig()
-  for (;;) {
+  let next: Ending = await read()
+  const stopped = interruption()
+  let reloaded: Promise<Configuration> | undefined
+  const awaitEnding = () => {
+    reloaded ??= awaitReload()
+    return Promise.race([stopped, reloaded])
+  }
+  while (typeof next !== 'string') {
+    const tried: Configuration = next
     try {
-      const next = await runDaemon(config, () => {
-        proven = config
-        return Promise.race([stopped, reloaded])
-      })
-      if (typeof next === 'string') return 0
-      notifySystemd('STATUS=')
-      config = next
-      reloaded = nextConfig()
+      next = await runDaemon(tried, configurations, awaitEnding)
+      reloaded = undefined
     } catch (error) {
-      if (error instanceof NavstarError && error.code === 'NODE_IS_COPY') continue
-      if (config === proven) throw error
-      refuse(error)
-      config = proven
+      const isCopy = error instanceof NavstarError && error.code === 'NODE_IS_COPY'
+      if (!isCopy) next = await configurations.fallBack(error, tried)
     }
   }
+  return 0
 }
 
 /** What ends a run of the daemon: the name of a signal, or the next configuration. */
-type Ending = string | DaemonConfig
+type Ending = string | Configuration
 
 /** @param awaitEnding is called once the daemon has started */
 async function runDaemon(
-  config: DaemonConfig,
+  tried: Configuration,
+  configurations: Configurations,
   awaitEnding: () => Promise<Ending>,
 ): Promise<Ending> {
-  const log = logOf(config)
+  const { config } = tried
+  const log = logAt(config.logLevel)
   const failed = Promise.withResolvers<never>()
   failed.promise.catch(() => undefined) // what fails while it starts is told once it has started
   const scope = new Scope((error) => {
@@ -78,12 +75,13 @@ async function runDaemon(
   try {
     log.info('starting', { version: VERSION })
     const daemon = await startDaemon({
-      config,
-      clock: systemClock,
-      random: systemRandom,
-      log,
-      scope,
+      ...{ config, clock: systemClock, random: systemRandom, log, scope },
+      refusedConfig: () => configurations.refusal,
     })
+    const before = ((await configurations.goodOtherThan(tried)) ?? tried).config.dns.listen
+    if (config.dns.listen.some((address) => !before.includes(address)))
+      await requireListeners(daemon, scope)
+    await configurations.keep(tried, daemon.state)
     notifySystemd('READY=1')
     const watchdogMs = Number(process.env['WATCHDOG_USEC']) / 1000
     if (watchdogMs > 0) scope.run((signal) => feedWatchdog(daemon, watchdogMs, signal))
@@ -98,7 +96,7 @@ async function runDaemon(
 }
 
 /** **Source:** systemd.exec(5), `JOURNAL_STREAM` */
-function logOf({ logLevel }: DaemonConfig): Log {
+function logAt(logLevel: LogLevel): Log {
   const { dev, ino } = fstatSync(2)
   const isJournal = process.env['JOURNAL_STREAM'] === `${dev}:${ino}`
   return openLog(logLevel, isJournal ? journalStream() : undefined)

@@ -110,17 +110,25 @@ export async function hostConfigOf(given: Given): Promise<DaemonConfig> {
 
 /** All that is configured, with the address that `--ip-detect` finds. @throws as {@link hostConfigOf} */
 export async function hostSourcesOf(given: Given): Promise<ConfigSources> {
-  const sources = await sourcesOf(given)
+  return withHostAddress(await sourcesOf(given))
+}
+
+/** Adds the address that `--ip-detect` finds. @throws as {@link hostConfigOf} */
+export async function withHostAddress(sources: ConfigSources): Promise<ConfigSources> {
   const { nodeIp, ipDetect } = composeConfig(sources)
   if (nodeIp !== undefined || ipDetect === undefined) return sources
   return { ...sources, host: { ip: await detectAddress(ipDetect) } }
 }
 
 /** What is configured, as it was written. @throws NavstarError `CONFIG_INVALID` when the file is unreadable */
-export async function sourcesOf({ values }: Given): Promise<ConfigSources> {
-  const { config, ...flags } = values
-  const path = config ?? (existsSync(CONFIG_FILE) ? CONFIG_FILE : undefined)
-  const file = path === undefined ? undefined : await readConfigFile(path)
+export async function sourcesOf(given: Given): Promise<ConfigSources> {
+  const path = given.values['config'] ?? (existsSync(CONFIG_FILE) ? CONFIG_FILE : undefined)
+  return sourcesWith(given, path === undefined ? undefined : await readConfigFile(path))
+}
+
+/** Environment and flags, with a file that was read. */
+export function sourcesWith({ values }: Given, file: ConfigSources['file']): ConfigSources {
+  const { config: _, ...flags } = values
   return { file, environment: process.env, flags }
 }
 

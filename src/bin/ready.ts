@@ -78,7 +78,7 @@ async function vipCheck(vips: readonly VipView[]): Promise<Check[]> {
 
 async function nameCheck({ addresses }: StatusView['dns'], asked: string): Promise<Check[]> {
   if (addresses.length === 0) return []
-  const resolver = new Resolver({ timeout: TIMEOUT_MS, tries: 1 })
+  const resolver = new Resolver({ timeout: TIMEOUT_MS, tries: 2 })
   const listening = addresses.filter(({ state }) => state === 'listening')
   resolver.setServers(listening.map(({ address }) => address))
   try {

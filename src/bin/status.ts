@@ -23,7 +23,9 @@ async function run(given: Given): Promise<number> {
 }
 
 /** Whether everything is current and as it should be. */
-export function isWell({ l4lb, gossip, mesos, sources, overlay, dns, state }: StatusView): boolean {
+export function isWell(view: StatusView): boolean {
+  const { l4lb, gossip, mesos, sources, overlay, dns, state, refusedConfig } = view
+  if (refusedConfig !== undefined) return false
   const isCurrent = [...mesos.sources, ...sources].every(
     ({ state }) => state === 'current' || state === 'absent',
   )
@@ -35,6 +37,7 @@ export function isWell({ l4lb, gossip, mesos, sources, overlay, dns, state }: St
 /** The status as text, a line per part. */
 export function statusText(view: StatusView): string {
   const { plane, l4lb, vips, gossip, overlay, dns, state, missing } = view
+  const refusal = view.refusedConfig?.message.replaceAll('\n', ' ')
   const kernel = l4lb.lastError?.message ?? (l4lb.isInSync ? 'as it should be' : 'being changed')
   return columns([
     ['plane', l4lb.lastError === undefined ? 'current' : 'failing', `${plane.kind}: ${kernel}`],
@@ -46,6 +49,7 @@ export function statusText(view: StatusView): string {
     ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
     ...(dns.addresses.length > 0 || dns.lastError ? [nameCells(view)] : []),
     ...sourceRows(view),
+    ...(refusal ? [['config', 'stale', `the last good one is used: ${refusal}`]] : []),
     ...state.problems.map(({ message }) => ['state', 'failing', message]),
   ]).join('\n')
 }

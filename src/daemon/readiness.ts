@@ -45,3 +45,22 @@ export async function feedWatchdog(
     notifySystemd('WATCHDOG=1')
   }
 }
+
+const BIND_POLL_MS = 20
+
+/** Waits until `navstar-dns` has tried all its addresses. @throws NavstarError `DNS_SERVER_FAILED` when one is taken */
+export async function requireListeners(
+  { dns, clock }: RunningDaemon,
+  { signal }: { readonly signal: AbortSignal },
+): Promise<void> {
+  for (;;) {
+    const { addresses } = await dns.look()
+    const failed = addresses.find(({ state }) => state === 'failed')
+    if (failed !== undefined) {
+      const [attempt, hint] = [`listen on ${failed.address}`, 'Change dns-listen.']
+      throw new NavstarError('DNS_SERVER_FAILED', { attempt, cause: failed.error, hint })
+    }
+    if (addresses.every(({ state }) => state !== 'starting')) return
+    await clock.sleep(BIND_POLL_MS, { signal })
+  }
+}

@@ -40,6 +40,8 @@ export interface StatusView {
   readonly sources: readonly TaskSourceView[]
   /** What is not set up: a store for overlay networks; the host's resolver. Neither is a failure. */
   readonly missing: readonly ('overlay' | 'resolver')[]
+  /** Why the last good configuration is used in place of the newest. */
+  readonly refusedConfig?: Problem | undefined
   readonly agentIp?: string | undefined
   readonly dns: NameStatusView
   /** What the next start needs to know, and why it is not written. */
@@ -49,6 +51,8 @@ export interface StatusView {
 /** The parts of a running daemon. */
 export interface RunningDaemon extends NodeTasks {
   readonly config: DaemonConfig
+  /** Why a newer configuration is not in use. */
+  readonly refusedConfig?: () => Problem | undefined
   /** Undefined without `--masters`. */
   readonly masters: FollowedMasters | undefined
   readonly gossip: Gossip
@@ -116,6 +120,7 @@ async function statusView(parts: RunningDaemon): Promise<StatusView> {
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
       ...((await isHostPointed(config.dns)) ? [] : (['resolver'] as const)),
     ],
+    refusedConfig: parts.refusedConfig?.(),
     agentIp: mesos.agentIp(),
     dns: await nameStatusView(dns),
     state: { directory: config.gossip.stateDirectory, problems: state.problems() },

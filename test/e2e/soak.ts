@@ -24,7 +24,7 @@ const { values } = parseArgs({
 if (!['ebpf', 'nftables', 'ipvs', undefined].includes(values.plane))
   throw new Error(`there is no plane ${values.plane}: ebpf, nftables or ipvs`)
 const planes = (['ebpf', 'nftables'] as const).filter(
-  (plane) => values.plane === undefined || values.plane === plane,
+  (plane) => values.kills !== '0' && (values.plane ?? plane) === plane,
 )
 
 const LONGEST_LIFE_MS = 2_000

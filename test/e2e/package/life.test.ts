@@ -2,7 +2,7 @@
 import { afterAll, beforeEach, expect, test } from 'vitest'
 import { requireFeature } from '../../feature.ts'
 import { PackageHost, SERVICES, TRAFFIC, WEB } from './package-host.ts'
-import { type Fault, makeDeb, makeTree } from './releases.ts'
+import { ENDLESS_TRIAL, type Fault, makeDeb, makeTree } from './releases.ts'
 
 const PATIENT = { timeout: 60_000, interval: 200 } as const
 const CONFIG = 'overlay-store: /var/lib/navstar/claims.db\n'
@@ -10,7 +10,7 @@ const MAIN_PID = 'systemctl show --value --property=MainPID navstar'
 const ALL_THAT_WE_TOUCH = `
   ip -brief link; ip -4 route show table all; ip rule; nft list ruleset; bpftool cgroup show /sys/fs/cgroup
   cat /etc/resolv.conf; systemctl list-units --all --no-legend 'navstar*'
-  find /etc /opt /run /sys/fs/bpf /usr/bin /usr/lib/systemd /var/lib -maxdepth 4 -name '*navstar*' ! -name '*.lock'`
+  find /etc /opt /run /sys/fs/bpf /usr/bin /usr/lib/systemd /var/lib -maxdepth 4 -name '*navstar*'`
 
 let host: PackageHost
 let before: string
@@ -66,12 +66,14 @@ test('a configuration with a mistake leaves the daemon as it is, a good one is u
   for (const [mistake, code] of [
     ['ip-detect: /bin/false', 'IP_DETECT_FAILED'],
     ['admin-listen: 127.0.0.1:8080', 'ADMIN_BIND_FAILED'],
+    ['dns-listen: [10.0.0.5:8080]', 'listen on 10.0.0.5:8080'],
   ] as const) {
     await reload(mistake)
     await expect
       .poll(() => host.sh('journalctl --priority=err --unit=navstar'), PATIENT)
       .toContain(code)
   }
+  await expect.poll(() => host.askWeb(), PATIENT).toBe('hello')
   await reload(CONFIG)
   await expect.poll(() => host.sh('navstar ready'), PATIENT).toMatch(/ok +overlay/)
   expect(await host.sh(MAIN_PID)).toBe(pid)
@@ -107,6 +109,16 @@ test.for<readonly [string, Fault, string]>([
   expect(await host.sh('ls /opt/navstar/versions')).toBe('1.0\n2.0')
 })
 
+test('a version on trial is taken back when the installer is killed', async () => {
+  await host.sh(
+    `systemd-run --unit=installer '${await makeTree(host.folder, '3.0', ENDLESS_TRIAL)}/install'`,
+  )
+  await expect.poll(() => host.versions(), PATIENT).toContain('3.0')
+  await host.sh('systemctl kill --signal=KILL installer')
+  await expect.poll(() => host.sh('ls /opt/navstar/versions'), PATIENT).toBe('1.0\n2.0')
+  expect(await host.versions()).toEqual(['2.0'])
+})
+
 test('rollback starts the previous version, whose package is gone', async () => {
   await host.sh('navstar rollback')
   expect(await host.versions()).toEqual(['1.0'])
@@ -127,6 +139,13 @@ test('the watchdog is fed', async () => {
   const pid = await host.sh(MAIN_PID)
   await expect.poll(fed, PATIENT).not.toBe(await fed())
   expect(await host.sh(`systemctl is-active navstar; ${MAIN_PID}`)).toBe(`active\n${pid}`)
+})
+
+test('a daemon that starts with a broken file uses the last good configuration, and says so', async () => {
+  await host.sh('echo "plain: ebpf" >/etc/navstar/config.yaml; systemctl restart navstar')
+  expect(await host.sh('! navstar status')).toMatch(
+    /overlay +current.*config +stale .*unknown key 'plain'/s,
+  )
 })
 
 test('removal keeps the state, and a purge leaves nothing', async () => {

@@ -5,7 +5,7 @@ import { seed } from '../../../dev/seed.ts'
 import { seededRandom } from '../../../src/base/random.ts'
 import { requireFeature } from '../../feature.ts'
 import { PackageHost, SERVICES } from './package-host.ts'
-import { makeTree } from './releases.ts'
+import { ENDLESS_TRIAL, makeTree } from './releases.ts'
 
 const RANDOM_LOSSES = Number(process.env['POWER_LOSSES'] ?? 0)
 const PATIENT = { timeout: 60_000, interval: 100 } as const
@@ -28,12 +28,7 @@ test('after a loss of power the old version serves, or the new one once it has p
   await host.sh(await installer('1.0'))
 
   const upgrade = await installer('2.0')
-  // The check that is asked of the new version never ends.
-  const stuck = await makeTree(host.folder, '1.1', [
-    'bin/navstar',
-    'unset',
-    '[ "$1" != ready ] || sleep 600; unset',
-  ])
+  const stuck = await makeTree(host.folder, '1.1', ENDLESS_TRIAL)
   await host.sh(`systemd-run '${stuck}/install'`)
   await expect.poll(() => host.versions(), PATIENT).toContain('1.1')
   expect(await afterLoss()).toBe('1.0')

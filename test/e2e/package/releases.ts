@@ -8,6 +8,13 @@ import { ADDON_PATH, CNI_PATH, DNS_PATH } from '../../../src/base/program-files.
 /** Makes a version faulty: a file of its tree, a text there, and what stands in its place. */
 export type Fault = readonly [file: string, text: string, replacement: string]
 
+/** The checks of this version never answer. */
+export const ENDLESS_TRIAL: Fault = [
+  'bin/navstar',
+  'unset',
+  '[ "$1" != ready ] || sleep 600; unset',
+]
+
 /** Writes `FOLDER/VERSION`, what a tarball unpacks to. @returns that path */
 export async function makeTree(folder: string, version: string, fault?: Fault): Promise<string> {
   const tree = join(folder, version)
