@@ -45,6 +45,7 @@ async function pack(processor: Processor): Promise<void> {
     ...(await cargoComponents(targetOf(processor))),
   ])
   await seal(tree)
+  await run('find', [tree, '-exec', 'touch', `--date=${time}`, '{}', '+']) // nfpm keeps the times of files
   const release = { tree, version, architecture: debian, time }
   await Promise.all([
     writeTarball(join(DIST, `${name}.tar.xz`), release),
