@@ -51,17 +51,21 @@ export const BASE_ERROR_CODES = {
     hint: 'The next round reads the map again and repairs it; if it repeats, see the errno.',
     effect: 'partial',
   },
-  CLUSTER_ISOLATED: {
-    summary: 'Every other node looks gone',
-    hint: 'This node is probably cut off: it keeps all backends until it hears from others again.',
-  },
   BUNDLE_NOT_WRITTEN: {
     summary: 'The support bundle was not written',
     hint: 'Run it as root, and give --output a file that does not exist yet.',
   },
+  CLUSTER_ISOLATED: {
+    summary: 'Every other node looks gone',
+    hint: 'This node is probably cut off: it keeps all backends until it hears from others again.',
+  },
   CONFIG_INVALID: {
     summary: 'The configuration is invalid',
     hint: 'Each problem is listed; `navstar agent --help` names every option.',
+  },
+  DAEMON_RUNNING: {
+    summary: 'A daemon runs on this host, and would put everything back',
+    hint: 'Stop it first: systemctl stop navstar navstar-dns.',
   },
   DNS_ENTRY_REFUSED: {
     summary: 'An entry was refused by navstar-dns',
@@ -70,10 +74,6 @@ export const BASE_ERROR_CODES = {
   DNS_QUERY_FAILED: {
     summary: 'The name cannot be looked up',
     hint: 'Check the name, and with `navstar status` that DNS listens.',
-  },
-  DAEMON_RUNNING: {
-    summary: 'A daemon runs on this host, and would put everything back',
-    hint: 'Stop it first: systemctl stop navstar navstar-dns',
   },
   DNS_SERVER_FAILED: {
     summary: 'The server of names, navstar-dns, does not start',
@@ -200,7 +200,7 @@ export const BASE_ERROR_CODES = {
   },
   NOT_READY: {
     summary: 'The daemon is not ready',
-    hint: 'navstar status shows what it waits for.',
+    hint: 'See what it waits for with navstar status.',
   },
   PLANE_SWITCH_FAILED: {
     summary: 'Another data plane could not take over',
