@@ -1,41 +1,122 @@
+/** UI, API and metrics: on loopback, on a unix socket, and with TLS for other hosts. */
+import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
+import type { Server } from 'node:http'
+import type { Registry } from 'prom-client'
+import type { Clock } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
+import { http } from '../base/http.ts'
+import type { Log } from '../base/log.ts'
+import { UI_DIRECTORY } from '../base/program-files.ts'
 import type { Scope } from '../base/scope.ts'
+import type { StateWriter } from '../base/state-writer.ts'
+import { listenForOwner } from '../base/unix-socket.ts'
+import type { AdminOptions } from '../model/admin-options.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { formatEndpoint } from '../model/vip.ts'
-import { type AdminContent, createAdminServer } from './server.ts'
+import { Events } from './events.ts'
+import type { Channel } from './request-guard.ts'
+import { Reply, type Resources } from './resource.ts'
+import { answerRequest, type Site } from './server.ts'
+import { openToken } from './token.ts'
+import { uiResources } from './ui-files.ts'
 
-export type { AdminContent, Resources } from './server.ts'
+export type { Resources } from './resource.ts'
+
+/** What the server answers from. */
+export interface AdminContent {
+  readonly registry: Registry
+  readonly resources: Resources
+}
+
+interface World {
+  readonly clock: Clock
+  readonly log: Log
+  readonly scope: Scope
+  readonly state: StateWriter
+}
+
+/** Of each channel: strangers at the TLS port cannot lock out this host. */
+const MAX_CONNECTIONS = 1024
+const TIMEOUTS = { requestTimeout: 10_000, headersTimeout: 5_000 }
 
 /**
- * Serves `/metrics`, `/healthz` and the resources over HTTP until the scope closes.
+ * Serves until the scope closes. A socket that cannot be made is only logged: the disk may be read-only.
  *
- * @param address where to listen, e.g. `127.0.0.1:62080`
  * @param content who asks before it is there waits for it
- * @returns where it listens, with the port that the system chose for port 0
- * @throws NavstarError `ADMIN_BIND_FAILED`, `CONFIG_INVALID` when the address is none
+ * @returns where it listens, with the ports that the system chose for port 0
+ * @throws NavstarError `ADMIN_BIND_FAILED`, `CONFIG_INVALID` when an address is none
  */
 export async function startAdmin(
-  address: string,
+  options: AdminOptions,
   content: AdminContent | Promise<AdminContent>,
-  scope: Scope,
-): Promise<string> {
+  world: World,
+): Promise<{ readonly address: string; readonly tlsAddress: string | undefined }> {
+  const { log, scope, state } = world
+  const { socketPath, readToken, tlsListen } = options
+  const site = Promise.withResolvers<Site>()
+  const serve = (channel: Channel, server = http.createServer(TIMEOUTS)) => {
+    server.maxConnections = MAX_CONNECTIONS
+    server.on('request', async (_, reply) => answerRequest(reply, channel, await site.promise))
+    server.once('listening', () => {
+      server.on('error', (error) => log.warn('admin server failed', { error }))
+    })
+    closeWith(scope, server)
+    return server
+  }
+  const address = await listen(serve('loopback'), options.listen)
+  const tlsAddress = tlsListen && (await listen(serve('tls', tlsServer(options)), tlsListen))
+  await listenForOwner(serve('socket'), { path: socketPath }).catch((error) =>
+    log.warn('no admin socket: changes need the token', { path: socketPath, error }),
+  )
+  const token = options.token ?? (await openToken(options.tokenPath, state))
+  const siteOf = (given: AdminContent): Site => {
+    const resources = { ...ownResources(given.registry), ...given.resources }
+    const access = { runId: randomUUID(), socketPath }
+    return { resources, events: new Events(resources, world), access, token, readToken, log }
+  }
+  site.resolve(Promise.resolve(content).then(siteOf))
+  return { address, tlsAddress }
+}
+
+function ownResources(registry: Registry): Resources {
+  return {
+    ...uiResources(UI_DIRECTORY),
+    '/healthz': () => ({ isAlive: true }),
+    '/metrics': async () =>
+      new Reply(await registry.metrics(), { 'content-type': registry.contentType }),
+  }
+}
+
+function tlsServer({ certificatePem: cert, keyPem: key }: AdminOptions): Server {
+  const https = process.getBuiltinModule('node:https')
+  return https.createServer({ ...TIMEOUTS, handshakeTimeout: TIMEOUTS.headersTimeout, cert, key })
+}
+
+/** `closeAllConnections` would miss those that are still in their TLS handshake. */
+function closeWith(scope: Scope, server: Server): void {
+  const sockets = new Set<{ destroy(): void }>()
+  server.on('connection', (socket) => {
+    sockets.add(socket)
+    socket.once('close', () => sockets.delete(socket))
+  })
+  scope.defer(async () => {
+    server.close()
+    for (const socket of sockets) socket.destroy()
+    await once(server, 'close')
+  })
+}
+
+async function listen(server: Server, address: string): Promise<string> {
   const attempt = `listen on ${address}`
   const endpoint = parseEndpoint(address)
   if (endpoint === undefined) throw new NavstarError('CONFIG_INVALID', { attempt })
-  const server = createAdminServer(content)
   try {
     server.listen({ host: endpoint.address, port: endpoint.port, exclusive: true })
     await once(server, 'listening')
   } catch (cause) {
     throw new NavstarError('ADMIN_BIND_FAILED', { attempt, cause })
   }
-  server.on('error', async (error) => (await content).log.warn('admin server failed', { error }))
-  scope.defer(async () => {
-    server.close()
-    server.closeAllConnections()
-    await once(server, 'close')
-  })
   const bound = server.address()
   const port = typeof bound === 'object' && bound !== null ? bound.port : endpoint.port
   return formatEndpoint({ ...endpoint, port })

@@ -1,41 +1,43 @@
-import type { IncomingMessage, Server, ServerResponse } from 'node:http'
-import type { Registry } from 'prom-client'
+/** From a request to its answer. */
+import type { IncomingMessage, ServerResponse } from 'node:http'
 import { NavstarError, toNavstarError } from '../base/error.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
-import { http } from '../base/http.ts'
 import type { Log } from '../base/log.ts'
-import { guardRequest } from './request-guard.ts'
+import { ACCESS_PATH, type AccessView } from './client.ts'
+import type { Events } from './events.ts'
+import { type Channel, guardRequest, type Tokens } from './request-guard.ts'
+import { findRoute, Reply, type Resources } from './resource.ts'
 
-/**
- * Answers one path, with the body of a POST or undefined; what it returns becomes JSON. `STATUS_BY_CODE` has the
- * status for each error that it throws; others are 500.
- */
-type Resource = (query: URLSearchParams, body: unknown) => unknown
-
-/** Resources by path: `/v1/vips` for GET and HEAD, `POST /v1/drain` for POST. */
-export type Resources = Readonly<Record<string, Resource>>
-
-/** What the server answers from. */
-export interface AdminContent {
-  readonly registry: Registry
+/** What all channels serve. */
+export interface Site extends Tokens {
   readonly resources: Resources
+  readonly events: Events
+  readonly access: AccessView
   readonly log: Log
 }
 
-interface Reply {
-  readonly status: number
-  readonly body: string
-  /** JSON unless these say otherwise. */
-  readonly headers?: Readonly<Record<string, string>>
-}
+const POLICY = [
+  ...['default-src', 'base-uri', 'form-action', 'frame-ancestors'].map((name) => `${name} 'none'`),
+  ...['script-src', 'style-src', 'connect-src', 'img-src'].map((name) => `${name} 'self'`),
+]
+
+const HEADERS = new Map([
+  ['content-type', 'application/json'],
+  ['cache-control', 'no-store'],
+  ['content-security-policy', POLICY.join('; ')],
+  ['referrer-policy', 'same-origin'],
+  ['x-content-type-options', 'nosniff'],
+])
 
 const MAX_BODY_BYTES = 64 * 1024
 
 const STATUS_BY_CODE: Partial<Record<ErrorCode, number>> = {
+  ADMIN_BUSY: 503,
   ADMIN_HOST_REFUSED: 403,
   ADMIN_METHOD_REFUSED: 405,
   ADMIN_NOT_FOUND: 404,
   ADMIN_REQUEST_INVALID: 400,
+  ADMIN_TOKEN_NEEDED: 401,
   GOSSIP_MEMBER_ALIVE: 409,
   GOSSIP_MEMBER_UNKNOWN: 404,
   NETWORK_EXISTS: 409,
@@ -46,55 +48,53 @@ const STATUS_BY_CODE: Partial<Record<ErrorCode, number>> = {
   VIP_UNKNOWN: 404,
 }
 
-/** Makes the HTTP server; it does not listen yet. */
-export function createAdminServer(content: AdminContent | Promise<AdminContent>): Server {
-  const server = http.createServer(async (request, response) => {
-    send(request, response, await answer(request, await content))
-  })
-  server.requestTimeout = 10_000
-  server.headersTimeout = 5_000
-  server.maxConnections = 128
-  return server
-}
-
-async function answer(request: IncomingMessage, content: AdminContent): Promise<Reply> {
+/** Answers the request of a response; errors are answers too. */
+export async function answerRequest(
+  response: ServerResponse,
+  channel: Channel,
+  site: Site,
+): Promise<void> {
+  const { req: request } = response
+  response.setHeaders(HEADERS)
   try {
-    guardRequest(request)
-    return await route(request, content)
+    guardRequest(request, channel, site)
+    await route(response, channel, site)
   } catch (thrown) {
-    const attempt = `${request.method} ${request.url}`
+    // Without the query: somebody may have put a token there.
+    const attempt = `${request.method} ${request.url?.split('?')[0]}`
     const error = toNavstarError(thrown, attempt)
-    if (error.code === 'UNEXPECTED') content.log.error('admin request failed', { attempt, error })
-    return errorReply(error)
+    if (error.code === 'UNEXPECTED') site.log.error('admin request failed', { attempt, error })
+    if (error.code === 'ADMIN_TOKEN_NEEDED') {
+      // `Basic` makes a browser ask for the token; for a write the UI does that.
+      const scheme = request.method === 'POST' ? 'Bearer' : 'Basic'
+      response.setHeader('www-authenticate', `${scheme} realm="navstar"`)
+    }
+    send(response, jsonReply(error, STATUS_BY_CODE[error.code] ?? 500))
   }
 }
 
-async function route(
-  request: IncomingMessage,
-  { resources, registry }: AdminContent,
-): Promise<Reply> {
-  const { method = 'GET', url = '/' } = request
-  const { pathname = '', searchParams = new URLSearchParams() } =
-    URL.parse(url, 'http://localhost') ?? {}
-  const all: Resources = { ...resources, '/healthz': isAlive, '/metrics': () => registry.metrics() }
-  const [get, post] = [all[pathname], all[`POST ${pathname}`]]
-  const resource = method === 'POST' ? post : ['GET', 'HEAD'].includes(method) ? get : undefined
+async function route(response: ServerResponse, channel: Channel, site: Site): Promise<void> {
+  const { method = 'GET', url = '/', headers } = response.req
+  const { pathname, query, get, post } = findRoute(site.resources, url)
+  const attempt = `${method} ${pathname}`
+  if (attempt === 'GET /v1/navstar/events') return site.events.serve(query.getAll('path'), response)
+  if (attempt === `GET ${ACCESS_PATH}`) {
+    // No resource, so that neither events nor other nodes can read it.
+    const token = channel === 'socket' ? site.token : undefined
+    return send(response, jsonReply({ ...site.access, token }))
+  }
+  const resource = { GET: get, HEAD: get, POST: post }[method]
   if (resource === undefined) {
-    if (get === undefined && post === undefined)
-      throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `find ${pathname}` })
-    const error = new NavstarError('ADMIN_METHOD_REFUSED', { attempt: `${method} ${pathname}` })
     const allowed = [get && 'GET, HEAD', post && 'POST'].filter((name) => name !== undefined)
-    return { ...errorReply(error), headers: { allow: allowed.join(', ') } }
+    if (allowed.length === 0)
+      throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `find ${pathname}` })
+    response.setHeader('allow', allowed.join(', '))
+    throw new NavstarError('ADMIN_METHOD_REFUSED', { attempt })
   }
-  const result = await resource(
-    searchParams,
-    method === 'POST' ? await readBody(request) : undefined,
-  )
-  if (pathname !== '/metrics') return jsonReply(200, result)
-  return { status: 200, body: String(result), headers: { 'content-type': registry.contentType } }
+  const body = method === 'POST' ? await readBody(response.req) : undefined
+  const answer = await resource(query, body, headers)
+  send(response, answer instanceof Reply ? answer : jsonReply(answer))
 }
-
-const isAlive = () => ({ isAlive: true })
 
 async function readBody(request: IncomingMessage): Promise<unknown> {
   const attempt = 'read the request body'
@@ -114,26 +114,16 @@ async function readBody(request: IncomingMessage): Promise<unknown> {
   }
 }
 
-function jsonReply(status: number, value: unknown): Reply {
-  return { status, body: `${JSON.stringify(value ?? null)}\n` }
+function jsonReply(value: unknown, status = 200): Reply {
+  return new Reply(`${JSON.stringify(value ?? null)}\n`, {}, status)
 }
 
-function errorReply(error: NavstarError): Reply {
-  return jsonReply(STATUS_BY_CODE[error.code] ?? 500, error)
-}
-
-function send(
-  { complete, method }: IncomingMessage,
-  response: ServerResponse,
-  { status, body, headers }: Reply,
-): void {
+/** Node leaves the body out for HEAD and for status 304. */
+function send(response: ServerResponse, { status, body, headers }: Reply): void {
   response.writeHead(status, {
-    'content-type': 'application/json',
     'content-length': Buffer.byteLength(body),
-    'cache-control': 'no-store',
-    'x-content-type-options': 'nosniff',
-    ...(!complete && { connection: 'close' }),
+    ...(!response.req.complete && { connection: 'close' }),
     ...headers,
   })
-  response.end(method === 'HEAD' ? undefined : body)
+  response.end(body)
 }

@@ -1,6 +1,7 @@
+import { ADMIN_ERROR_CODES } from './admin-error-codes.ts'
 import { OVERLAY_ERROR_CODES } from './overlay-error-codes.ts'
 
-/** All but those of `overlay-error-codes.ts`, in alphabetical order. */
+/** All but those of `admin-error-codes.ts` and `overlay-error-codes.ts`, in alphabetical order. */
 export const BASE_ERROR_CODES = {
   ADDRESS_CLAIMS_UNREADABLE: {
     summary: 'The kept addresses of named VIPs cannot be read',
@@ -9,30 +10,6 @@ export const BASE_ERROR_CODES = {
   ADDRESS_RANGE_FULL: {
     summary: 'No free address for a named VIP',
     hint: 'Enlarge the VIP range (--vip-range); the VIP stays without an address until then.',
-  },
-  ADMIN_BIND_FAILED: {
-    summary: 'The admin address cannot be bound',
-    hint: 'Another process holds the port; choose another with --admin-listen.',
-  },
-  ADMIN_HOST_REFUSED: {
-    summary: 'A request names a host that is not this one',
-    hint: 'Ask by loopback or by the address that the daemon listens on (--admin-listen).',
-  },
-  ADMIN_METHOD_REFUSED: {
-    summary: 'The resource does not take this method',
-    hint: 'The Allow header names the methods it takes.',
-  },
-  ADMIN_NOT_FOUND: {
-    summary: 'There is no such resource',
-    hint: 'Check the path; an older daemon may not have it yet.',
-  },
-  ADMIN_REQUEST_INVALID: {
-    summary: 'The request could not be understood',
-    hint: 'The cause names what is wrong; a POST takes JSON with its content type.',
-  },
-  ADMIN_UNREACHABLE: {
-    summary: 'The daemon does not answer',
-    hint: 'Is `navstar agent` running on this host? See systemctl status navstar. Its address is set with --admin-listen.',
   },
   BACKEND_FAMILY_MISMATCH: {
     summary: 'A backend has no address of its VIP’s family',
@@ -284,12 +261,16 @@ interface ErrorMeaning {
 }
 
 /** A code of the registry. */
-export type ErrorCode = keyof typeof BASE_ERROR_CODES | keyof typeof OVERLAY_ERROR_CODES
+export type ErrorCode =
+  | keyof typeof ADMIN_ERROR_CODES
+  | keyof typeof BASE_ERROR_CODES
+  | keyof typeof OVERLAY_ERROR_CODES
 
 /**
  * Every code that navstar reports. Codes are never reused. `docs/errors.md` lists the same; a test compares both.
  */
 export const ERROR_CODES: Readonly<Record<ErrorCode, ErrorMeaning>> = {
+  ...ADMIN_ERROR_CODES,
   ...BASE_ERROR_CODES,
   ...OVERLAY_ERROR_CODES,
 }

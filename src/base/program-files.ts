@@ -13,6 +13,9 @@ export const ADDON_PATH: string = join(ROOT, IS_PACKAGED ? 'lib' : 'native/addon
 /** `navstar-dns`. */
 export const DNS_PATH: string = join(ROOT, IS_PACKAGED ? 'bin' : 'native/dns', 'navstar-dns')
 
+/** The built UI. */
+export const UI_DIRECTORY: string = join(ROOT, IS_PACKAGED ? 'ui' : '.build/ui')
+
 /** A link to the installed version, which upgrades move (`packaging/install`). */
 export const INSTALLED_PATH = '/opt/navstar/current'
 

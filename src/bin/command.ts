@@ -1,11 +1,12 @@
 /** What the subcommands share: their flags, the configuration, questions to the daemon, output. */
 import { existsSync } from 'node:fs'
 import { parseArgs } from 'node:util'
-import { fetchAdmin } from '../admin/client.ts'
+import { fetchAdmin, findSocket } from '../admin/client.ts'
 import { NavstarError } from '../base/error.ts'
+import { ADMIN_LISTEN, LISTEN_OPTION, TOKEN_OPTION } from '../config/admin-options.ts'
 import { composeConfig, type DaemonConfig, readOptions } from '../config/config.ts'
 import { CONFIG_FILE, readConfigFile } from '../config/file.ts'
-import { ADMIN_LISTEN, ADMIN_OPTIONS, OPTIONS } from '../config/options.ts'
+import { OPTIONS } from '../config/options.ts'
 import type { ConfigSources } from '../config/settings.ts'
 import { detectAddress } from '../daemon/node-address.ts'
 
@@ -137,16 +138,29 @@ export async function adminOf(given: Given): Promise<string> {
   const { 'admin-listen': listen } = given.values
   const isGiven = listen !== undefined
   const sources = isGiven ? { environment: {}, flags: given.values } : await sourcesOf(given)
-  return readOptions(ADMIN_OPTIONS, sources).listen ?? ADMIN_LISTEN
+  return readOptions<{ listen: string }>({ listen: LISTEN_OPTION }, sources).listen ?? ADMIN_LISTEN
 }
 
-/** Asks the running daemon; as {@link fetchAdmin}. */
+/** The configured token, if any. @throws NavstarError `CONFIG_INVALID` */
+export async function tokenOf(given: Given): Promise<string | undefined> {
+  // The file may be for root only.
+  const sources = await sourcesOf(given).catch(() => sourcesWith(given, undefined))
+  return readOptions<{ token: string }>({ token: TOKEN_OPTION }, sources).token
+}
+
+/** Asks the running daemon; as {@link fetchAdmin}. A write goes through its socket, or else with the token. */
 export async function askDaemon<View>(
   given: Given,
   path: string,
   options?: Parameters<typeof fetchAdmin>[2],
 ): Promise<View> {
-  return fetchAdmin(await adminOf(given), `/v1/navstar/${path}`, options)
+  const address = await adminOf(given)
+  const ask = (more?: typeof options) =>
+    fetchAdmin<View>(address, `/v1/navstar/${path}`, { ...options, ...more })
+  if (options?.body === undefined) return ask()
+  // A daemon of an earlier version has no socket; any other failure shows again below.
+  const access = await findSocket(address).catch(() => undefined)
+  return ask(access ? { socketPath: access.socketPath } : { token: await tokenOf(given) })
 }
 
 /** Prints a view as text, or as JSON where that was asked for. */

@@ -8,6 +8,7 @@ import { commandHelp, overview } from './help.ts'
 const COMMANDS: ReadonlyMap<string, () => Promise<Command>> = new Map([
   ['agent', async () => (await import('./agent.ts')).agentCommand],
   ['status', async () => (await import('./status.ts')).statusCommand],
+  ['ui', async () => (await import('./ui.ts')).uiCommand],
   ['ready', async () => (await import('./ready.ts')).readyCommand],
   ['vips', async () => (await import('./vips.ts')).vipsCommand],
   ['nodes', async () => (await import('./nodes.ts')).nodesCommand],

@@ -1,10 +1,8 @@
 /** A unix socket that answers lines: one question, one answer, then it closes. */
-import { once } from 'node:events'
-import { chmod, mkdir, rm } from 'node:fs/promises'
-import { connect, createServer, type Server, type Socket } from 'node:net'
-import { dirname } from 'node:path'
+import { createServer, type Server, type Socket } from 'node:net'
 import { NavstarError } from '../base/error.ts'
 import type { Closeable } from '../base/scope.ts'
+import { listenForOwner } from '../base/unix-socket.ts'
 
 /** Open connections; further ones wait in the kernel's queue or are refused. */
 const CONNECTION_LIMIT = 1024
@@ -33,11 +31,7 @@ export async function listenForLines(
   })
   server.maxConnections = CONNECTION_LIMIT
   try {
-    await mkdir(dirname(path), { recursive: true })
-    if (await isAnswered(path)) throw new Error('another daemon listens there')
-    await rm(path, { force: true })
-    await once(server.listen({ path, backlog: CONNECTION_LIMIT }), 'listening')
-    await chmod(path, 0o600)
+    await listenForOwner(server, { path, backlog: CONNECTION_LIMIT })
   } catch (cause) {
     throw new NavstarError('CNI_BIND_FAILED', { attempt: `listen on ${path}`, cause })
   }
@@ -56,18 +50,6 @@ function converse(socket: Socket, answer: (line: string) => Promise<string>): vo
     socket.removeAllListeners('data').setTimeout(0).resume()
     void answer(line.slice(0, end)).then((text) => socket.end(`${text}\n`))
   })
-}
-
-async function isAnswered(path: string): Promise<boolean> {
-  const probe = connect(path)
-  try {
-    await once(probe, 'connect')
-    return true
-  } catch {
-    return false
-  } finally {
-    probe.destroy()
-  }
 }
 
 /** Stops listening, then lets answers that are under way end. */

@@ -7,21 +7,16 @@ import { DOCKER_API_SOCKET } from '../docker/config.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../gossip/config.ts'
 import { L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import type { MesosOptions } from '../mesos/config.ts'
+import type { AdminOptions } from '../model/admin-options.ts'
 import type { Ip } from '../model/ip.ts'
 import type { OverlayOptions } from '../overlay/config.ts'
 import { SERVICES_FILE } from '../services/config.ts'
+import { ADMIN_NEEDS, composeAdmin, tlsProblems } from './admin-options.ts'
 import { refuse } from './file.ts'
 import { GOSSIP_NEEDS, GOSSIP_OPTIONS } from './gossip-options.ts'
 import { composeMesos } from './mesos-options.ts'
 import type { OptionsOf, Read } from './option.ts'
-import {
-  ADMIN_LISTEN,
-  ADMIN_OPTIONS,
-  DNS_OPTIONS,
-  L4LB_OPTIONS,
-  NODE_OPTIONS,
-  SOURCE_OPTIONS,
-} from './options.ts'
+import { DNS_OPTIONS, L4LB_OPTIONS, NODE_OPTIONS, SOURCE_OPTIONS } from './options.ts'
 import { CNI_OPTIONS, composeOverlay } from './overlay-options.ts'
 import { type ConfigSources, collectSettings, parseSettings, type Settings } from './settings.ts'
 
@@ -41,7 +36,7 @@ export interface DaemonConfig {
   readonly cni: CniOptions
   readonly dns: DnsOptions
   readonly gossip: GossipOptions
-  readonly admin: { readonly listen: string }
+  readonly admin: AdminOptions
 }
 
 /**
@@ -74,9 +69,9 @@ export function composeValidOptions(sources: ConfigSources, problems: string[]):
       queueDirectory: join(gossip.stateDirectory, 'cni'),
       ...read<CniOptions>(CNI_OPTIONS),
     },
-    admin: { listen: ADMIN_LISTEN, ...read(ADMIN_OPTIONS) },
+    admin: composeAdmin(read, gossip.stateDirectory),
   }
-  problems.push(...missingOptions(settings))
+  problems.push(...missingOptions(settings), ...tlsProblems(config.admin))
   return freeze(config)
 }
 
@@ -92,7 +87,7 @@ export function readOptions<Part>(options: OptionsOf<Part>, sources: ConfigSourc
 }
 
 function missingOptions(settings: Settings): string[] {
-  return GOSSIP_NEEDS.flatMap(([name, needed, why]) => {
+  return [...GOSSIP_NEEDS, ...ADMIN_NEEDS].flatMap(([name, needed, why]) => {
     const given = settings.get(name)
     if (given === undefined || settings.has(needed)) return []
     return `${given.place}: ${name} needs ${needed}${why === undefined ? '' : `: ${why}`}`

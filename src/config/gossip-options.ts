@@ -1,7 +1,15 @@
 /** The options of gossip, and which of them need each other. */
 import { GOSSIP_DEFAULTS, GOSSIP_PORT, type GossipOptions } from '../gossip/config.ts'
 import { type Endpoint, parseEndpoint } from '../model/endpoint.ts'
-import { fail, LIST, nonEmpty, type OptionsOf, splitList, wholeNumber } from './option.ts'
+import {
+  fail,
+  LIST,
+  type Need,
+  nonEmpty,
+  type OptionsOf,
+  splitList,
+  wholeNumber,
+} from './option.ts'
 
 /** The options of gossip. */
 export const GOSSIP_OPTIONS: OptionsOf<GossipOptions> = {
@@ -65,7 +73,7 @@ export const GOSSIP_OPTIONS: OptionsOf<GossipOptions> = {
 }
 
 /** Options with one that each needs, and what more there is to say. */
-export const GOSSIP_NEEDS: readonly (readonly [option: string, needed: string, why?: string])[] = [
+export const GOSSIP_NEEDS: readonly Need[] = [
   ['cluster-id', 'gossip-key-file', 'make one with `navstar keys`'],
   ['gossip-key-file', 'cluster-id'],
   ['gossip-seed', 'cluster-id'],

@@ -1,16 +1,7 @@
 /** The options of Mesos. */
-import { readFileSync, statSync } from 'node:fs'
-import { whyExposed } from '../base/secret-file.ts'
 import { MESOS_DEFAULTS, type MesosOptions, parseMasters } from '../mesos/config.ts'
-import {
-  fail,
-  HIDDEN,
-  hidePassword,
-  nonEmpty,
-  type OptionsOf,
-  type Read,
-  wholeNumber,
-} from './option.ts'
+import { fail, hidePassword, nonEmpty, type OptionsOf, type Read, wholeNumber } from './option.ts'
+import { hideSecret, readCertificates, readSecret } from './secret.ts'
 
 type Credential = NonNullable<MesosOptions['credential']>
 
@@ -99,26 +90,4 @@ function parseAgent(text: string): string | undefined {
   if (text === 'auto') return text
   const isHttp = URL.canParse(text) && /^https?:$/.test(new URL(text).protocol)
   return isHttp ? text : fail('expected an http:// or https:// URL, auto or none')
-}
-
-/** A secret is given as it is, or by the path of a file that only its owner can read. */
-function readSecret(text: string): string {
-  if (!isPath(text)) return text
-  const why = whyExposed(text, statSync(text).mode)
-  return why === undefined ? readFileSync(text, 'utf8').trim() : fail(why)
-}
-
-function hideSecret(text: string): string {
-  return isPath(text) ? text : HIDDEN
-}
-
-function isPath(text: string): boolean {
-  return text.startsWith('/')
-}
-
-/** Reads the file at once, so that a wrong path is reported with all other problems. */
-function readCertificates(path: string): string {
-  const text = readFileSync(path, 'utf8')
-  const isPem = text.includes('-----BEGIN CERTIFICATE-----')
-  return isPem ? text : fail('expected certificates in PEM')
 }

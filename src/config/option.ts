@@ -37,6 +37,9 @@ export type OptionsOf<Part> = {
 /** Reads the fields that the operator set; the others are absent. */
 export type Read = <Part>(options: OptionsOf<Part>) => Partial<Part>
 
+/** An option that needs another. */
+export type Need = readonly [option: string, needed: string, why?: string]
+
 /** Any text in the file. */
 export const TEXT: ValueSchema = { type: 'string' }
 

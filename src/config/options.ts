@@ -16,14 +16,12 @@ import { familyOf, parseIp } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { parseZone } from '../model/zone.ts'
 import { SERVICES_FILE } from '../services/config.ts'
+import { ADMIN_OPTIONS } from './admin-options.ts'
 import type { DaemonConfig } from './config.ts'
 import { GOSSIP_OPTIONS } from './gossip-options.ts'
 import { CREDENTIAL_OPTIONS, MESOS_OPTIONS } from './mesos-options.ts'
 import { fail, LIST, nonEmpty, type Option, type OptionsOf, oneOf, splitList } from './option.ts'
 import { CNI_OPTIONS, OVERLAY_OPTIONS, TUNNEL_OPTIONS } from './overlay-options.ts'
-
-/** Where the API is served by default. **Source:** dcos-net `apps/dcos_rest` */
-export const ADMIN_LISTEN = '127.0.0.1:62080'
 
 /** The sources of tasks other than Mesos. */
 export const SOURCE_OPTIONS: OptionsOf<Pick<DaemonConfig, 'docker' | 'services'>> = {
@@ -153,17 +151,6 @@ export const DNS_OPTIONS: OptionsOf<DnsOptions> = {
     help: 'The directory of a navstar-dns that systemd runs, as in a package; default: the daemon starts one',
     example: '/var/lib/navstar-dns',
     parse: nonEmpty,
-  },
-}
-
-/** The options of the API. */
-export const ADMIN_OPTIONS: OptionsOf<DaemonConfig['admin']> = {
-  listen: {
-    name: 'admin-listen',
-    placeholder: 'ADDRESS:PORT',
-    help: 'Where metrics and the API are served',
-    defaultText: ADMIN_LISTEN,
-    parse: (text) => (parseEndpoint(text) ? text : fail('expected ADDRESS:PORT')),
   },
 }
 

@@ -70,10 +70,13 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
   await lockState(stateDirectory, parts)
   // First: a daemon that cannot listen has changed nothing.
   const content = Promise.withResolvers<AdminContent>()
-  const adminAddress = await startAdmin(config.admin.listen, content.promise, scope)
+  const state = new StateWriter(parts)
+  const { address: adminAddress } = await startAdmin(config.admin, content.promise, {
+    ...parts,
+    state,
+  })
   const registry = new Registry()
   collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: LAG_SAMPLE_MS })
-  const state = new StateWriter(parts)
   const world = { ...parts, registry, state }
 
   const selection = await selectPlane(config.l4lb, stateDirectory)
@@ -142,7 +145,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
     ...{ ...parts, ...node, config, state, masters, gossip, backends: records, problems },
     ...{ l4lb, rules, planeSwitch, dns, overlay, overlayFacts },
   }
-  content.resolve({ registry, resources: daemonResources(daemon), log })
+  content.resolve({ registry, resources: daemonResources(daemon) })
   log.info('navstar is running', { admin: adminAddress, plane: kind })
   return { ...daemon, adminAddress }
 }

@@ -1,15 +1,16 @@
 import { once } from 'node:events'
-import { request } from 'node:http'
 import { connect, createServer } from 'node:net'
 import { Counter, Registry } from 'prom-client'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { startAdmin } from '../../src/admin/admin.ts'
 import { fetchAdmin } from '../../src/admin/client.ts'
-import { isOwnHost } from '../../src/admin/request-guard.ts'
+import { isLoopbackHost } from '../../src/admin/request-guard.ts'
 import { NavstarError } from '../../src/base/error.ts'
 import { type Log, silentLog } from '../../src/base/log.ts'
 import { Scope } from '../../src/base/scope.ts'
+import { surroundings } from '../surroundings.ts'
+import { type Asked, askUrl, runAdmin } from './running-admin.ts'
 
+const token = 'a-token-of-the-test'
 let scope: Scope
 let address: string
 let logged: unknown[]
@@ -35,29 +36,13 @@ beforeEach(async () => {
       q: `${query}`,
     }),
   }
-  address = await startAdmin('127.0.0.1:0', { registry, resources, log }, scope)
+  const world = { ...surroundings(), registry, log, scope }
+  address = (await runAdmin(resources, { token }, world)).address
 })
 
 afterEach(() => scope.close())
 
-interface Asked {
-  readonly method?: string
-  readonly headers?: Readonly<Record<string, string>>
-  readonly body?: string
-}
-
-async function ask(path: string, { method = 'GET', headers = {}, body }: Asked = {}) {
-  const sent = request(`http://${address}${path}`, { method, headers, agent: false })
-  sent.end(body)
-  const [response] = await once(sent, 'response')
-  const chunks: Buffer[] = []
-  for await (const chunk of response) chunks.push(chunk)
-  return {
-    status: response.statusCode as number,
-    headers: response.headers as Readonly<Record<string, string>>,
-    text: Buffer.concat(chunks).toString(),
-  }
-}
+const ask = (path: string, asked?: Asked) => askUrl(`http://${address}${path}`, asked)
 
 describe('the admin server', () => {
   test('tells that it is alive', async () => {
@@ -76,7 +61,7 @@ describe('the admin server', () => {
   })
 
   test('hands the body of a POST over', async () => {
-    const options = { body: { backend: 'x' } }
+    const options = { body: { backend: 'x' }, token }
     expect(await fetchAdmin(address, '/v1/drain?a=1', options)).toEqual({
       backend: 'x',
       q: 'a=1',
@@ -89,7 +74,11 @@ describe('the admin server', () => {
 
   const sent = (headers: Readonly<Record<string, string>>): Asked => ({ headers })
   const posted = (body = ''): Asked => {
-    return { method: 'POST', headers: { 'content-type': 'application/json' }, body }
+    return {
+      method: 'POST',
+      headers: { 'content-type': 'application/json', authorization: `Bearer ${token}` },
+      body,
+    }
   }
   const refusals: readonly (readonly [string, string, Asked, string])[] = [
     ['an unknown path', '/v2', {}, '404 ADMIN_NOT_FOUND'],
@@ -119,13 +108,12 @@ describe('the admin server', () => {
   })
 
   test('names the methods that it takes', async () => {
-    expect((await ask('/v1/drain')).headers['allow']).toBe('POST')
-    expect((await ask('/v1/vips', { method: 'PUT' })).headers['allow']).toBe('GET, HEAD')
+    expect((await ask('/v1/drain')).headers.allow).toBe('POST')
+    expect((await ask('/v1/vips', { method: 'PUT' })).headers.allow).toBe('GET, HEAD')
   })
 
   test('reports an address that is taken', async () => {
-    const content = { registry: new Registry(), resources: {}, log: silentLog }
-    await expect(startAdmin(address, content, scope)).rejects.toMatchObject({
+    await expect(runAdmin({}, { listen: address })).rejects.toMatchObject({
       code: 'ADMIN_BIND_FAILED',
       message: expect.stringContaining('EADDRINUSE'),
     })
@@ -147,7 +135,6 @@ const hosts = [
   ['127.0.0.1:62080', true],
   ['127.1.2.3', true],
   ['[::1]:62080', true],
-  ['10.0.0.9:62080', true],
   ['10.0.0.8:62080', false],
   ['localhost.evil.example', false],
   ['127.0.0.1.evil.example', false],
@@ -156,7 +143,7 @@ const hosts = [
   [undefined, false],
 ] as const
 test.for(hosts)('the host %s is own: %s', ([host, isOwn]) => {
-  expect(isOwnHost(host, '10.0.0.9')).toBe(isOwn)
+  expect(isLoopbackHost(host)).toBe(isOwn)
 })
 
 describe('the client', () => {

@@ -1,4 +1,5 @@
 import { describe, expect, test } from 'vitest'
+import { ADMIN_ERROR_CODES } from '../../src/base/admin-error-codes.ts'
 import { messageOf, NavstarError, toNavstarError } from '../../src/base/error.ts'
 import { BASE_ERROR_CODES, ERROR_CODES } from '../../src/base/error-codes.ts'
 import { OVERLAY_ERROR_CODES } from '../../src/base/overlay-error-codes.ts'
@@ -7,6 +8,7 @@ describe('the registry of errors', () => {
   const entries = Object.entries(ERROR_CODES)
 
   test.each([
+    ['the API', ADMIN_ERROR_CODES],
     ['the base', BASE_ERROR_CODES],
     ['overlay networks', OVERLAY_ERROR_CODES],
   ])('has the codes of %s in alphabetical order', (_part, part) => {
@@ -15,7 +17,9 @@ describe('the registry of errors', () => {
   })
 
   test('has each code once', () => {
-    const parts = [BASE_ERROR_CODES, OVERLAY_ERROR_CODES].flatMap((part) => Object.keys(part))
+    const parts = [ADMIN_ERROR_CODES, BASE_ERROR_CODES, OVERLAY_ERROR_CODES].flatMap((part) =>
+      Object.keys(part),
+    )
     expect(parts.toSorted()).toEqual(Object.keys(ERROR_CODES).sort())
   })
 

@@ -1,7 +1,7 @@
 import { vi } from 'vitest'
-import { type Resources, startAdmin } from '../../src/admin/admin.ts'
+import type { Resources } from '../../src/admin/admin.ts'
 import { runCommand } from '../../src/bin/run-command.ts'
-import { surroundings } from '../surroundings.ts'
+import { runAdmin } from '../admin/running-admin.ts'
 
 /** Runs a subcommand in this process. @returns what it prints, and its exit code */
 export async function navstar(
@@ -17,6 +17,5 @@ export async function navstar(
 
 /** Answers as a daemon until the test ends. @returns the flag by which commands find it */
 export async function serveResources(resources: Resources): Promise<string> {
-  const world = surroundings()
-  return `--admin-listen=${await startAdmin('127.0.0.1:0', { ...world, resources }, world.scope)}`
+  return `--admin-listen=${(await runAdmin(resources)).address}`
 }

@@ -1,8 +1,9 @@
 import { describe, expect, test } from 'vitest'
+import { ADMIN_OPTIONS } from '../../src/config/admin-options.ts'
 import { composeConfig, type DaemonConfig, readOptions } from '../../src/config/config.ts'
 import { valueOfText } from '../../src/config/file-value.ts'
 import { TEXT } from '../../src/config/option.ts'
-import { ADMIN_OPTIONS, OPTIONS } from '../../src/config/options.ts'
+import { OPTIONS } from '../../src/config/options.ts'
 import { type ConfigSources, showSettings } from '../../src/config/settings.ts'
 
 interface Given extends Partial<Omit<ConfigSources, 'file'>> {
@@ -79,7 +80,11 @@ describe('the configuration', () => {
         blockRestMs: 600_000,
       },
       cni: { socketPath: '/run/navstar/cni.sock', queueDirectory: '/var/lib/navstar/cni' },
-      admin: { listen: '127.0.0.1:62080' },
+      admin: {
+        listen: '127.0.0.1:62080',
+        socketPath: '/run/navstar/admin.sock',
+        tokenPath: '/var/lib/navstar/admin-token',
+      },
     })
   })
 

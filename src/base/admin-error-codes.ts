@@ -1,0 +1,35 @@
+/** The codes of the API, in alphabetical order. */
+export const ADMIN_ERROR_CODES = {
+  ADMIN_BIND_FAILED: {
+    summary: 'The admin address cannot be bound',
+    hint: 'Another process holds the port; choose another with --admin-listen or --admin-tls-listen.',
+  },
+  ADMIN_BUSY: {
+    summary: 'Too many streams of events are open',
+    hint: 'Close some pages of the UI, or use another node.',
+  },
+  ADMIN_HOST_REFUSED: {
+    summary: 'A request names another host, or comes from a foreign page',
+    hint: 'Use localhost or 127.0.0.1; other names work only at --admin-tls-listen. Origin must match Host.',
+  },
+  ADMIN_METHOD_REFUSED: {
+    summary: 'The resource does not take this method',
+    hint: 'The Allow header names the methods it takes.',
+  },
+  ADMIN_NOT_FOUND: {
+    summary: 'There is no such resource',
+    hint: 'Check the path; an older daemon may not have it yet.',
+  },
+  ADMIN_REQUEST_INVALID: {
+    summary: 'The request could not be understood',
+    hint: 'The cause names what is wrong; a POST takes JSON with its content type.',
+  },
+  ADMIN_TOKEN_NEEDED: {
+    summary: 'The request needs the token',
+    hint: 'Run the command as root, or set NAVSTAR_ADMIN_TOKEN. `sudo navstar ui` prints an address with the token.',
+  },
+  ADMIN_UNREACHABLE: {
+    summary: 'The daemon does not answer',
+    hint: 'Is `navstar agent` running on this host? See systemctl status navstar. Its address is set with --admin-listen.',
+  },
+} as const
