@@ -27,6 +27,10 @@ if [ "$purpose" != run ] && [ "$purpose" != package ]; then
 fi
 if [ "$purpose" = test ] || [ "$purpose" = bench ]; then
   want /usr/bin/strace strace
+  want /usr/bin/tmux tmux
+  want /usr/bin/zsh zsh
+  want /usr/bin/fish fish
+  want /usr/bin/mandb man-db
   want /usr/bin/musl-gcc musl-tools
   want /usr/lib/cni/bridge containernetworking-plugins
   want /usr/sbin/iptables iptables

@@ -3,6 +3,7 @@ import { createHash } from 'node:crypto'
 import { chmod, cp, readdir, readFile, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { build } from 'rolldown'
+import { writeShellFiles } from './shell-files.ts'
 
 /** The top of the sources. */
 export const CHECKOUT: string = join(import.meta.dirname, '..')
@@ -34,6 +35,7 @@ export async function writeTree(
     await cp(source, join(tree, path), { recursive: true, dereference: true })
   }
   await writeFile(join(tree, 'package.json'), `${JSON.stringify({ version, type: 'module' })}\n`)
+  await writeShellFiles(join(tree, 'share'), version)
   const { output } = await build({
     ...{ cwd: CHECKOUT, input: 'src/bin/navstar.ts', platform: 'node' },
     external: ['./demo.ts'], // it needs a checkout

@@ -34,6 +34,7 @@ export type Feature =
   | 'qemu'
   | 'loop'
   | 'strace'
+  | 'shells'
   | 'cni-plugins'
   | 'mesos'
   | 'systemd'
@@ -78,6 +79,9 @@ const TRIALS: Readonly<Record<Feature, Trial>> = {
   zookeeper: async () => ['/usr/bin/java', '/usr/share/java/zookeeper.jar'].every(existsSync),
   loop: async () => ['/dev/loop-control', '/sbin/mkfs.ext4'].every(existsSync),
   strace: async () => existsSync('/usr/bin/strace'),
+  shells: async () =>
+    ['tmux', 'zsh', 'fish', 'man'].filter((name) => !existsSync(`/usr/bin/${name}`)).join(', ') ||
+    true,
   'cni-plugins': async () => ['/usr/lib/cni/bridge', '/usr/sbin/iptables'].every(existsSync),
   mesos: async () =>
     [MESOS_PROGRAM, FREEZER].filter((path) => !existsSync(path)).join(' and ') || true,

@@ -2,7 +2,7 @@
 export const OVERLAY_ERROR_CODES = {
   ADDRESSES_EXHAUSTED: {
     summary: 'A network has no free address for a container on this node',
-    hint: 'The node takes a further block if there is one; see navstar network show, and enlarge the network.',
+    hint: 'The node takes a further block if there is one; see navstar networks show, and enlarge the network.',
   },
   ADDRESS_OUTSIDE: {
     summary: 'A container asked for an address that this node does not hold',
@@ -67,15 +67,15 @@ export const OVERLAY_ERROR_CODES = {
   },
   NETWORK_CONTRADICTED: {
     summary: 'A network is defined otherwise than this node’s configuration has it',
-    hint: 'The cluster’s definition counts. Change it with navstar network set, or correct the configuration.',
+    hint: 'The cluster’s definition counts. Change it with navstar networks set, or correct the configuration.',
   },
   NETWORK_EXISTS: {
     summary: 'There is another network of this name',
-    hint: 'See navstar network show; change it with navstar network set.',
+    hint: 'See navstar networks show; change it with navstar networks set.',
   },
   NETWORK_INVALID: {
     summary: 'A network cannot be as it is asked for',
-    hint: 'Each problem is listed; see navstar network --help.',
+    hint: 'Each problem is listed; see navstar networks --help.',
   },
   NETWORK_IN_USE: {
     summary: 'A network is in use',
@@ -83,7 +83,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   NETWORK_UNKNOWN: {
     summary: 'There is no such network',
-    hint: 'List them with navstar network list.',
+    hint: 'List them with navstar networks list.',
   },
   NODE_RUNS_TWICE: {
     summary: 'A copy of this node runs elsewhere',

@@ -9,6 +9,7 @@ import { CONFIG_FILE, readConfigFile } from '../config/file.ts'
 import { OPTIONS } from '../config/options.ts'
 import type { ConfigSources } from '../config/settings.ts'
 import { detectAddress } from '../daemon/node-address.ts'
+import { oneLine, printable } from './printable.ts'
 
 /** A flag of a command. */
 export interface Flag {
@@ -17,6 +18,10 @@ export interface Flag {
   readonly placeholder?: string
   readonly help: string
   readonly defaultText?: string
+  /** The forms of {@link Command.operands} that take it; absent: all. */
+  readonly forms?: readonly string[]
+  /** Flags that cannot be given with it. */
+  readonly excludes?: readonly string[]
 }
 
 /** What was given to a command. */
@@ -40,6 +45,8 @@ export interface Command {
   readonly operands?: readonly string[]
   /** @returns the exit code */
   run(given: Given): Promise<number>
+  /** Prints an error in place of {@link reportAll}. @returns the exit code */
+  report?(error: NavstarError): number
 }
 
 /** The exit code for wrong usage or configuration. */
@@ -76,9 +83,11 @@ export function parseFlags(command: Command, args: readonly string[]): Given {
   try {
     const { values, positionals } = parseArgs({ args: [...args], options, allowPositionals: true })
     const { operands = [''] } = command
-    if (!operands.some((form) => isOfForm(form, positionals))) {
+    const used = operands.find((form) => isOfForm(form, positionals))
+    if (used === undefined) {
       throw new Error(`it takes ${operands.map((form) => form || 'nothing').join(', or ')}`)
     }
+    refuseMisplaced(command, used, Object.keys(values))
     const entries = Object.entries(values)
     const texts = entries.filter((entry): entry is [string, string] => typeof entry[1] === 'string')
     return {
@@ -89,6 +98,17 @@ export function parseFlags(command: Command, args: readonly string[]): Given {
   } catch (cause) {
     const hint = `See navstar ${command.name} --help.`
     throw new NavstarError('CONFIG_INVALID', { attempt: `navstar ${command.name}`, cause, hint })
+  }
+}
+
+/** A flag that is ignored misleads: `dns flush --node` would flush the wrong node. */
+function refuseMisplaced(command: Command, form: string, names: readonly string[]): void {
+  for (const { name, forms, excludes } of command.flags) {
+    if (!names.includes(name)) continue
+    const other = excludes?.find((each) => names.includes(each))
+    if (other !== undefined) throw new Error(`--${name} does not go with --${other}`)
+    if (forms?.includes(form) === false)
+      throw new Error(`--${name} does not go with ${command.name} ${form || 'alone'}`)
   }
 }
 
@@ -165,13 +185,17 @@ export async function askDaemon<View>(
 
 /** Prints a view as text, or as JSON where that was asked for. */
 export function print<View>({ switches }: Given, view: View, textOf: (view: View) => string): void {
-  console.log(switches.has('json') ? JSON.stringify(view, null, 2) : textOf(view))
+  console.log(printable(switches.has('json') ? JSON.stringify(view, null, 2) : textOf(view)))
+}
+
+/** An error with its hint. */
+export function errorText({ code, message, hint }: NavstarError): string {
+  return `error ${code}: ${message}\n  hint: ${hint}`
 }
 
 /** Prints errors with their hints. @returns the exit code */
 export function reportAll(errors: readonly NavstarError[]): number {
-  for (const { code, message, hint } of errors)
-    console.error(`error ${code}: ${message}\n  hint: ${hint}`)
+  for (const error of errors) console.error(printable(errorText(error)))
   if (errors.length === 0) return 0
   return errors.some(({ code }) => code === 'CONFIG_INVALID') ? EXIT_USAGE : 1
 }
@@ -198,7 +222,7 @@ export function columns(rows: readonly (readonly string[])[]): string[] {
     }
   }
   return rows.map((row) => {
-    const cells = row.map((cell, index) => cell.padEnd(widths[index] ?? 0))
+    const cells = row.map((cell, index) => oneLine(cell).padEnd(widths[index] ?? 0))
     return cells.join('  ').trimEnd()
   })
 }

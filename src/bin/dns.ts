@@ -1,5 +1,8 @@
 import type { NameExplanation } from '../dns/dns.ts'
 import { ADMIN_FLAGS, askDaemon, type Command, columns, type Given, print } from './command.ts'
+import { NODE_FLAG, pathOf, show, WATCH_FLAG } from './reading.ts'
+
+const QUERIES = ['query NAME', 'query NAME TYPE']
 
 /** `navstar dns`: how this node answers a name. */
 export const dnsCommand: Command = {
@@ -10,8 +13,8 @@ export const dnsCommand: Command = {
     '                   when the name does not exist or nobody could answer. An address is looked up as its name.',
     'flush NAME         Forgets what other servers said of the name and of all below it; `.` is everything.',
   ].join('\n'),
-  operands: ['query NAME', 'query NAME TYPE', 'flush NAME'],
-  flags: ADMIN_FLAGS,
+  operands: [...QUERIES, 'flush NAME'],
+  flags: [{ ...NODE_FLAG, forms: QUERIES }, { ...WATCH_FLAG, forms: QUERIES }, ...ADMIN_FLAGS],
   run,
 }
 
@@ -22,10 +25,12 @@ async function run(given: Given): Promise<number> {
     print(given, view, ({ flushed }) => `forgot ${flushed} answers`)
     return 0
   }
-  const query = new URLSearchParams({ name, type: type.toUpperCase() })
-  const view = await askDaemon<NameExplanation>(given, `dns/query?${query}`, { timeoutMs: 10_000 })
-  print(given, view, explanationText)
-  return view.rcode === 'NOERROR' ? 0 : 1
+  const path = pathOf('dns/query', { name, type: type.toUpperCase(), node: given.values['node'] })
+  return show(given, {
+    ask: () => askDaemon<NameExplanation>(given, path, { timeoutMs: 10_000 }),
+    textOf: explanationText,
+    isWell: ({ rcode }) => rcode === 'NOERROR',
+  })
 }
 
 const CACHE_TEXTS = {

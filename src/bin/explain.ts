@@ -1,37 +1,39 @@
-/** `navstar explain FROM TO[:PORT]`: whether a packet passes, and which rule decides. */
+/** `navstar explain`: why a service is hurt; whether a packet passes, and which rule decides. */
 import type { ExplanationView } from '../daemon/packet-explanations.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { parseIp } from '../model/ip.ts'
-import {
-  ADMIN_FLAGS,
-  askDaemon,
-  type Command,
-  columns,
-  type Given,
-  print,
-  refuseUsage,
-} from './command.ts'
+import { explainService } from './cluster/service.ts'
+import { askDaemon, type Command, columns, type Given, refuseUsage } from './command.ts'
+import { READING_FLAGS, show } from './reading.ts'
 
 /** The subcommand. */
 export const explainCommand: Command = {
   name: 'explain',
-  summary: 'Tell whether a packet passes between two addresses, and which rule decides',
+  summary: 'Explain why a service is hurt, or whether a packet passes between two addresses',
   description: [
-    'Asks the running daemon: to which network, node and container the addresses belong, and whether',
+    'explain NAME shows the health of a service, the likely causes, and which backends are out and why.',
+    'It exits with 1 unless the service is healthy.',
+    '',
+    'explain FROM TO shows to which network, node and container the addresses belong, and whether',
     'isolation, an allowed pair, masquerade, a port map or a VIP decides. With a port, VIPs and port maps',
     'of this node count. Ask on the node where the packet begins; exits with 1 when it does not pass.',
     '',
+    '  navstar explain web',
     '  navstar explain 9.0.1.2 9.1.3.4',
     '  navstar explain 9.0.1.2 11.0.0.1:80',
     '  navstar explain fd01:b::2 [fd01:c::1]:53 --udp',
   ].join('\n'),
-  operands: ['FROM TO[:PORT]'],
-  flags: [{ name: 'udp', help: 'The port is one of UDP' }, ...ADMIN_FLAGS],
+  operands: ['NAME', 'FROM TO[:PORT]'],
+  flags: [
+    { name: 'udp', help: 'The port is one of UDP', forms: ['FROM TO[:PORT]'] },
+    ...READING_FLAGS,
+  ],
   run,
 }
 
 async function run(given: Given): Promise<number> {
-  const [fromText = '', toText = ''] = given.operands
+  const [fromText = '', toText] = given.operands
+  if (toText === undefined) return explainService(given)
   const from = parseIp(fromText)
   const to = parseEndpoint(toText, 0)
   if (from === undefined || to === undefined) {
@@ -41,9 +43,11 @@ async function run(given: Given): Promise<number> {
     ...{ from, to: to.address, protocol: given.switches.has('udp') ? 'udp' : 'tcp' },
     ...(to.port > 0 && { port: String(to.port) }),
   })
-  const view = await askDaemon<ExplanationView>(given, `explain?${query}`)
-  print(given, view, explanationText)
-  return view.passes ? 0 : 1
+  return show(given, {
+    ask: () => askDaemon<ExplanationView>(given, `explain?${query}`),
+    textOf: explanationText,
+    isWell: ({ passes }) => passes,
+  })
 }
 
 /** The explanation as text. */

@@ -5,7 +5,8 @@ import type {
   TaskExplanation,
   TaskExplanations,
 } from '../daemon/task-explanations.ts'
-import { ADMIN_FLAGS, askDaemon, type Command, type Given, print, refuseUsage } from './command.ts'
+import { askDaemon, type Command, type Given, refuseUsage } from './command.ts'
+import { pathOf, READING_FLAGS, show } from './reading.ts'
 
 /** `navstar mesos`: what is known of Mesos. */
 export const mesosCommand: Command = {
@@ -16,17 +17,18 @@ export const mesosCommand: Command = {
     'or how one of them begins; ask where it runs. Exits with 1 when nothing is known of it.',
     'Docker containers with VIP labels and the backends of the services file are tasks too.',
   ].join('\n'),
-  flags: [{ name: 'explain', placeholder: 'TASK', help: 'The task to explain' }, ...ADMIN_FLAGS],
+  flags: [{ name: 'explain', placeholder: 'TASK', help: 'The task to explain' }, ...READING_FLAGS],
   run,
 }
 
 async function run(given: Given): Promise<number> {
   const { explain: task } = given.values
   if (task === undefined) return refuseUsage('Which task? Add --explain TASK.')
-  const path = `mesos/tasks?task=${encodeURIComponent(task)}`
-  const view = await askDaemon<TaskExplanations>(given, path)
-  print(given, view, () => textOf(task, view))
-  return view.tasks.length > 0 ? 0 : 1
+  return show(given, {
+    ask: () => askDaemon<TaskExplanations>(given, pathOf('mesos/tasks', { task })),
+    textOf: (view) => textOf(task, view),
+    isWell: ({ tasks }) => tasks.length > 0,
+  })
 }
 
 /** The explanations as text. */

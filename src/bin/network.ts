@@ -1,10 +1,11 @@
 import type { NetworkDetailsView, NetworksView, NetworkView } from '../daemon/network-resources.ts'
 import { ADMIN_FLAGS, askDaemon, type Command, type Given, print } from './command.ts'
 import { detailsText, networksText } from './network-text.ts'
+import { pathOf, show, WATCH_FLAG } from './reading.ts'
 
-/** `navstar network`: the overlay networks of the cluster. */
+/** `navstar networks`: the overlay networks of the cluster. */
 export const networkCommand: Command = {
-  name: 'network',
+  name: 'networks',
   summary: 'List, show, add, change or remove overlay networks, for the whole cluster',
   description: [
     'Asks the running daemon of any node; all nodes follow within a second.',
@@ -12,7 +13,7 @@ export const networkCommand: Command = {
     'list          All networks. Exits with 1 when something is wrong with them.',
     'show NAME     Who holds which addresses of it, how many are used, and whether this node reaches them.',
     'add NAME      Needs --subnet CIDR/BLOCKLENGTH: each node takes blocks of that length from the CIDR, e.g.',
-    '              navstar network add web --subnet 10.7.0.0/16/24,fd07::/64/80 --isolated yes',
+    '              navstar networks add web --subnet 10.7.0.0/16/24,fd07::/64/80 --isolated yes',
     'set NAME      Changes what is given; subnets and encryption only while no container uses the network.',
     'remove NAME   Refused while containers use it, unless --force is given: they lose their network then.',
   ].join('\n'),
@@ -32,6 +33,7 @@ export const networkCommand: Command = {
     },
     { name: 'encrypted', placeholder: 'yes|no', help: 'Packets between nodes are encrypted' },
     { name: 'force', help: 'Remove it although it is in use' },
+    { ...WATCH_FLAG, forms: ['', 'list', 'show NAME'] },
     ...ADMIN_FLAGS,
   ],
   run,
@@ -52,9 +54,8 @@ async function run(given: Given): Promise<number> {
     askDaemon<View>(given, `networks/${verb}`, { body, timeoutMs: 30_000 })
   switch (verb) {
     case 'show': {
-      const path = `networks/show?name=${encodeURIComponent(name)}`
-      print(given, await askDaemon<NetworkDetailsView>(given, path), detailsText)
-      return 0
+      const ask = () => askDaemon<NetworkDetailsView>(given, pathOf('networks/show', { name }))
+      return show(given, { ask, textOf: detailsText })
     }
     case 'add': {
       const wanted = Object.entries({ name, ...fieldsOf(given) }).filter(
@@ -74,11 +75,12 @@ async function run(given: Given): Promise<number> {
       print(given, view, () => `network ${name} is removed; all nodes follow soon`)
       return 0
     }
-    default: {
-      const view = await askDaemon<NetworksView>(given, 'networks')
-      print(given, view, networksText)
-      return view.problems.length === 0 ? 0 : 1
-    }
+    default:
+      return show(given, {
+        ask: () => askDaemon<NetworksView>(given, 'networks'),
+        textOf: networksText,
+        isWell: ({ problems }) => problems.length === 0,
+      })
   }
 }
 

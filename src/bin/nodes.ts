@@ -1,4 +1,5 @@
 import type { ForgottenView, NodesView, NodeView } from '../daemon/node-resources.ts'
+import { showClusterNodes } from './cluster/overview.ts'
 import {
   ADMIN_FLAGS,
   askDaemon,
@@ -8,6 +9,7 @@ import {
   print,
   refuseUsage,
 } from './command.ts'
+import { CLUSTER_FLAG, show, WATCH_FLAG } from './reading.ts'
 
 /** `navstar nodes`: the cluster as this node sees it. */
 export const nodesCommand: Command = {
@@ -17,12 +19,15 @@ export const nodesCommand: Command = {
     'Asks the running daemon. The node itself is marked with *. Exits with 1 when this node is cut',
     'off from all others.',
     '',
+    '--cluster shows what each node reports: hostname, zone, version, plane and problems. It exits with 1',
+    'when a node is silent or has a problem.',
+    '',
     'nodes forget ID lets all nodes forget one that does not come back, with its records, instead of',
     'keeping it for 24 h. ID is the id of a node, or how it begins. A node that is alive is refused; one',
     'that is doubted is forgotten once it is dead. Should it come back after all, it joins anew.',
   ].join('\n'),
   operands: ['', 'forget ID'],
-  flags: ADMIN_FLAGS,
+  flags: [{ ...CLUSTER_FLAG, forms: [''] }, { ...WATCH_FLAG, forms: [''] }, ...ADMIN_FLAGS],
   run,
 }
 
@@ -33,9 +38,12 @@ async function run(given: Given): Promise<number> {
     print(given, await askDaemon<ForgottenView>(given, 'nodes/forget', options), forgottenText)
     return 0
   }
-  const view = await askDaemon<NodesView>(given, 'nodes')
-  print(given, view, nodesText)
-  return view.isIsolated ? 1 : 0
+  if (given.switches.has('cluster')) return showClusterNodes(given)
+  return show(given, {
+    ask: () => askDaemon<NodesView>(given, 'nodes'),
+    textOf: nodesText,
+    isWell: ({ isIsolated }) => !isIsolated,
+  })
 }
 
 /** `navstar leave`: this node goes for good. */
@@ -85,7 +93,7 @@ function nodeCells(node: NodeView): string[] {
     node.address,
     node.isEvicted ? `${node.state}, evicted` : node.state,
     String(node.incarnation),
-    node.isSelf ? '-' : (node.rttMs?.toFixed(1) ?? '?'),
+    node.isSelf ? '-' : (node.rttMs?.toFixed(1) ?? '-'),
     String(node.records),
     missingText(node),
   ]

@@ -8,13 +8,14 @@ import type { DaemonConfig } from '../config/config.ts'
 import { type PlanReport, reportPlan } from '../daemon/plan-report.ts'
 import {
   adminOf,
+  askDaemon,
   CONFIG_FLAGS,
   type Command,
   type Given,
   hostConfigOf,
   JSON_FLAG,
-  print,
 } from './command.ts'
+import { NODE_FLAG, pathOf, show, WATCH_FLAG } from './reading.ts'
 
 /** `navstar plan`: a dry run of one round. */
 export const planCommand: Command = {
@@ -27,6 +28,8 @@ export const planCommand: Command = {
   ].join('\n'),
   flags: [
     JSON_FLAG,
+    WATCH_FLAG,
+    NODE_FLAG,
     { name: 'local', help: 'Do not ask the daemon: only this node’s own tasks' },
     ...CONFIG_FLAGS,
   ],
@@ -34,10 +37,18 @@ export const planCommand: Command = {
 }
 
 async function run(given: Given): Promise<number> {
+  return show(given, {
+    ask: () => ask(given),
+    textOf: planText,
+    isWell: ({ operations }) => operations.length === 0,
+  })
+}
+
+async function ask(given: Given): Promise<PlanReport> {
+  const { node } = given.values
+  if (node !== undefined) return askDaemon(given, pathOf('plan', { node }))
   const asked = given.switches.has('local') ? undefined : await reportOfDaemon(await adminOf(given))
-  const report = asked ?? (await reportHere(await hostConfigOf(given)))
-  print(given, report, planText)
-  return report.operations.length === 0 ? 0 : 1
+  return asked ?? reportHere(await hostConfigOf(given))
 }
 
 /** The daemon's report, or a local one while it is down. @throws NavstarError of Mesos or the kernel */

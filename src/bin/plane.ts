@@ -1,6 +1,7 @@
 import type { PlaneView } from '../daemon/plane-resources.ts'
 import type { PlaneSwitched } from '../l4lb/l4lb.ts'
 import { ADMIN_FLAGS, askDaemon, type Command, type Given, print } from './command.ts'
+import { show, WATCH_FLAG } from './reading.ts'
 
 /** `navstar plane`: what serves VIPs here, and a change of it. */
 export const planeCommand: Command = {
@@ -15,7 +16,7 @@ export const planeCommand: Command = {
     'first that works, and forgets what was asked for.',
   ].join('\n'),
   operands: ['', 'switch KIND'],
-  flags: ADMIN_FLAGS,
+  flags: [{ ...WATCH_FLAG, forms: [''] }, ...ADMIN_FLAGS],
   run,
 }
 
@@ -29,8 +30,7 @@ async function run(given: Given): Promise<number> {
     print(given, await askDaemon<PlaneSwitched>(given, 'plane/switch', options), switchedText)
     return 0
   }
-  print(given, await askDaemon<PlaneView>(given, 'plane'), planeText)
-  return 0
+  return show(given, { ask: () => askDaemon<PlaneView>(given, 'plane'), textOf: planeText })
 }
 
 /** What a switch did, as text. */

@@ -5,7 +5,8 @@ import type { ReadinessView } from '../daemon/readiness.ts'
 import type { StatusView } from '../daemon/resources.ts'
 import type { VipsView, VipView } from '../daemon/vip-resources.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { ADMIN_FLAGS, askDaemon, type Command, columns, type Given, print } from './command.ts'
+import { askDaemon, type Command, columns, type Given } from './command.ts'
+import { READING_FLAGS, show } from './reading.ts'
 
 /** `navstar ready`: whether this node serves, tried as a client would. */
 export const readyCommand: Command = {
@@ -15,7 +16,7 @@ export const readyCommand: Command = {
     'Prints a line per check: those of /readyz, then sources of tasks, cluster, a VIP and a name, if any.',
     'Exits with 1 if one fails. An upgrade is taken back unless all that passed before it pass again.',
   ].join('\n'),
-  flags: ADMIN_FLAGS,
+  flags: READING_FLAGS,
   run,
 }
 
@@ -31,12 +32,21 @@ const TRIED_VIPS = 8
 const TIMEOUT_MS = 1000
 
 async function run(given: Given): Promise<number> {
+  const cells = ({ isOk, name, detail = '' }: Check) => [isOk ? 'ok' : 'failed', name, detail]
+  return show(given, {
+    ask: () => runChecks(given),
+    textOf: (checks) => columns(checks.map(cells)).join('\n'),
+    isWell: (checks) => checks.every(({ isOk }) => isOk),
+  })
+}
+
+async function runChecks(given: Given): Promise<readonly Check[]> {
   const [parts, { dns, gossip, mesos, sources }, { vips }] = await Promise.all([
     askDaemon<ReadinessView>(given, 'ready'),
     askDaemon<StatusView>(given, 'status'),
     askDaemon<VipsView>(given, 'vips'),
   ])
-  const checks: readonly Check[] = [
+  return [
     { name: 'daemon', isOk: true },
     ...Object.entries(parts).map(([name, isOk]) => ({ name, isOk })),
     ...[...mesos.sources, ...sources]
@@ -50,9 +60,6 @@ async function run(given: Given): Promise<number> {
     ...(await vipCheck(vips)),
     ...(await nameCheck(dns, vips.find(({ name }) => name)?.name ?? 'ready.spartan')),
   ]
-  const cells = ({ isOk, name, detail = '' }: Check) => [isOk ? 'ok' : 'failed', name, detail]
-  print(given, checks, (all) => columns(all.map(cells)).join('\n'))
-  return checks.every(({ isOk }) => isOk) ? 0 : 1
 }
 
 function clusterCheck({ members: { alive }, isIsolated }: StatusView['gossip']): Check[] {

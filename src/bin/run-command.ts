@@ -10,9 +10,14 @@ const COMMANDS: ReadonlyMap<string, () => Promise<Command>> = new Map([
   ['status', async () => (await import('./status.ts')).statusCommand],
   ['ui', async () => (await import('./ui.ts')).uiCommand],
   ['ready', async () => (await import('./ready.ts')).readyCommand],
+  ['check', async () => (await import('./check.ts')).checkCommand],
   ['vips', async () => (await import('./vips.ts')).vipsCommand],
+  ['backends', async () => (await import('./cluster/service.ts')).backendsCommand],
+  ['top', async () => (await import('./cluster/services.ts')).topCommand],
+  ['drain', async () => (await import('./cluster/drain.ts')).drainCommand],
+  ['undrain', async () => (await import('./cluster/drain.ts')).undrainCommand],
   ['nodes', async () => (await import('./nodes.ts')).nodesCommand],
-  ['network', async () => (await import('./network.ts')).networkCommand],
+  ['networks', async () => (await import('./network.ts')).networkCommand],
   ['explain', async () => (await import('./explain.ts')).explainCommand],
   ['mesos', async () => (await import('./mesos.ts')).mesosCommand],
   ['plan', async () => (await import('./plan.ts')).planCommand],
@@ -29,10 +34,24 @@ const COMMANDS: ReadonlyMap<string, () => Promise<Command>> = new Map([
   ['keys', async () => (await import('./keys.ts')).keysCommand],
   ['identity', async () => (await import('./certify.ts')).identityCommand],
   ['certify', async () => (await import('./certify.ts')).certifyCommand],
-  IS_PACKAGED
-    ? ['rollback', async () => (await import('./rollback.ts')).rollbackCommand]
-    : ['demo', async () => (await import('./demo.ts')).demoCommand],
+  ['completion', async () => (await import('./completion.ts')).completionCommand(allCommands)],
+  ['rollback', async () => (await import('./rollback.ts')).rollbackCommand],
+  ['demo', async () => (await import('./demo.ts')).demoCommand],
 ])
+
+/** Loads the commands of a package, or of a checkout. */
+export function allCommands({
+  isPackaged = IS_PACKAGED,
+}: {
+  readonly isPackaged?: boolean
+} = {}): Promise<Command[]> {
+  const offered = [...COMMANDS].filter(([name]) => isOffered(name, isPackaged))
+  return Promise.all(offered.map(([, load]) => load()))
+}
+
+function isOffered(name: string, isPackaged: boolean): boolean {
+  return name !== (isPackaged ? 'demo' : 'rollback')
+}
 
 /** Runs what the arguments say. @returns the exit code; errors are printed */
 export async function runCommand(argv: readonly string[]): Promise<number> {
@@ -45,27 +64,29 @@ export async function runCommand(argv: readonly string[]): Promise<number> {
 }
 
 async function run(argv: readonly string[]): Promise<number> {
-  const [name = '--help', ...rest] = argv
+  const [word = '--help', ...rest] = argv
+  const name = word === 'network' ? 'networks' : word // its former name
   if (['--help', '-h', 'help'].includes(name)) {
-    console.log(await overviewOfAll())
+    console.log(overview(await allCommands()))
     return 0
   }
   if (['--version', 'version'].includes(name)) {
     console.log(VERSION)
     return 0
   }
-  const command = await COMMANDS.get(name)?.()
+  const command = isOffered(name, IS_PACKAGED) ? await COMMANDS.get(name)?.() : undefined
   if (command === undefined) {
-    console.error(`navstar has no command '${name}'.\n\n${await overviewOfAll()}`)
+    console.error(`navstar has no command '${name}'.\n\n${overview(await allCommands())}`)
     return EXIT_USAGE
   }
   if (rest.includes('--help') || rest.includes('-h')) {
     console.log(commandHelp(command))
     return 0
   }
-  return command.run(parseFlags(command, rest))
-}
-
-async function overviewOfAll(): Promise<string> {
-  return overview(await Promise.all([...COMMANDS.values()].map((load) => load())))
+  try {
+    return await command.run(parseFlags(command, rest))
+  } catch (error) {
+    if (command.report === undefined) throw error
+    return command.report(toNavstarError(error, 'run the command'))
+  }
 }

@@ -1,13 +1,16 @@
 /** `navstar vips show NAME`: one VIP, its backends, and why each is in or out. */
 import type { BackendView, VipDetails, VipDetailsView } from '../daemon/vip-resources.ts'
-import { askDaemon, columns, type Given, print } from './command.ts'
+import { askDaemon, columns, type Given } from './command.ts'
+import { pathOf, show } from './reading.ts'
 
 /** Prints a VIP. @returns the exit code: 1 when one of its addresses has no backend that is in */
 export async function showVip(given: Given, name: string): Promise<number> {
-  const path = `vips/show?name=${encodeURIComponent(name)}`
-  const view = await askDaemon<VipDetailsView>(given, path)
-  print(given, view, detailsText)
-  return view.vips.every(({ backends }) => backends.some(({ state }) => state === 'in')) ? 0 : 1
+  return show(given, {
+    ask: () => askDaemon<VipDetailsView>(given, pathOf('vips/show', { name })),
+    textOf: detailsText,
+    isWell: ({ vips }) =>
+      vips.every(({ backends }) => backends.some(({ state }) => state === 'in')),
+  })
 }
 
 /** The VIPs as text: a head, then a line per backend. */

@@ -1,25 +1,30 @@
 import type { OverlayStatusView } from '../daemon/network-resources.ts'
 import type { GossipStatusView } from '../daemon/node-resources.ts'
 import type { StatusView } from '../daemon/resources.ts'
-import { ADMIN_FLAGS, askDaemon, type Command, columns, type Given, print } from './command.ts'
+import { showOverview } from './cluster/overview.ts'
+import { askDaemon, type Command, columns, type Given } from './command.ts'
+import { CLUSTER_FLAG, NODE_FLAG, pathOf, READING_FLAGS, show } from './reading.ts'
 import { sourceText } from './source-text.ts'
 
 /** `navstar status`: whether the daemon’s data is current. */
 export const statusCommand: Command = {
   name: 'status',
-  summary: 'Show what this node serves, what is stale, and what is missing to do more',
+  summary: 'Show the state of this node; with --cluster, which services are hurt and why',
   description: [
     'Asks the running daemon. Stale data stays in use, and VIPs stay as they were. Exits with 1 when',
     'something is stale, the node is cut off, or the kernel cannot be brought in line.',
+    '',
+    '--cluster shows the likely causes of trouble with their evidence, the hurt services and recent changes.',
+    'It exits with 1 unless all is well.',
   ].join('\n'),
-  flags: ADMIN_FLAGS,
+  flags: [CLUSTER_FLAG, NODE_FLAG, ...READING_FLAGS],
   run,
 }
 
 async function run(given: Given): Promise<number> {
-  const view = await askDaemon<StatusView>(given, 'status')
-  print(given, view, statusText)
-  return isWell(view) ? 0 : 1
+  if (given.switches.has('cluster')) return showOverview(given)
+  const path = pathOf('status', { node: given.values['node'] })
+  return show(given, { ask: () => askDaemon<StatusView>(given, path), textOf: statusText, isWell })
 }
 
 /** Whether everything is current and as it should be. */

@@ -1,45 +1,54 @@
-import { fetchAdmin } from '../admin/client.ts'
 import { systemClock } from '../base/clock.ts'
 import type { Problem } from '../base/error.ts'
 import type { VipsView, VipView } from '../daemon/vip-resources.ts'
-import { ADMIN_FLAGS, adminOf, askDaemon, type Command, type Given, print } from './command.ts'
+import { showServices } from './cluster/services.ts'
+import { adminOf, askDaemon, type Command, type Given, refuseUsage } from './command.ts'
+import { printable } from './printable.ts'
+import { CLUSTER_FLAG, endWithReader, NODE_FLAG, pathOf, READING_FLAGS, show } from './reading.ts'
 import { showVip } from './show-vip.ts'
 import { eventText, watchVips } from './watch-vips.ts'
 
 /** `navstar vips`: what the running daemon serves. */
 export const vipsCommand: Command = {
   name: 'vips',
-  summary: 'List the VIPs of this node, their backends and their state',
+  summary: 'List the VIPs of this node; with --cluster, all services with health and traffic',
   description: [
     'Asks the running daemon. Exits with 1 when a VIP is not served as it should be. With --watch it',
     'prints what there is and then each change, until it is interrupted: + came, - went, ~ changed.',
     '',
     'vips show NAME shows of one VIP which backends are in, out or draining, why and since when, and what',
     'the kernel counted of each. NAME is web, web.marathon, the whole name, or an address.',
+    '',
+    'vips --cluster [WORD] lists services, the worst first, and exits with 1 if one is not healthy. WORD is',
+    'part of a name, or the address of a VIP, backend or host. navstar backends --help explains the columns.',
   ].join('\n'),
-  operands: ['', 'show NAME'],
+  operands: ['', 'WORD', 'show NAME'],
   flags: [
-    { name: 'watch', help: 'Print changes as they come; with --json an object per line' },
-    ...ADMIN_FLAGS,
+    { ...CLUSTER_FLAG, forms: ['', 'WORD'] },
+    { ...NODE_FLAG, forms: [''] },
+    ...READING_FLAGS,
   ],
   run,
 }
 
 async function run(given: Given): Promise<number> {
-  const [, name] = given.operands
+  const [word, name] = given.operands
   if (name !== undefined) return showVip(given, name)
-  if (given.switches.has('watch')) return watch(given)
-  const view = await askDaemon<VipsView>(given, 'vips')
-  print(given, view, vipsText)
-  return view.vips.every(({ state }) => state === 'served') ? 0 : 1
+  if (given.switches.has('cluster')) return showServices(given, word)
+  if (word !== undefined)
+    return refuseUsage('Use navstar vips show NAME, or navstar vips --cluster WORD.')
+  const ask = () => askDaemon<VipsView>(given, pathOf('vips', { node: given.values['node'] }))
+  if (given.switches.has('watch')) return watch(given, ask)
+  const isWell = ({ vips }: VipsView) => vips.every(({ state }) => state === 'served')
+  return show(given, { ask, textOf: vipsText, isWell })
 }
 
 /** Prints changes until the process is interrupted. */
-async function watch(given: Given): Promise<number> {
-  const listen = await adminOf(given)
-  const ask = () => fetchAdmin<VipsView>(listen, '/v1/navstar/vips')
+async function watch(given: Given, ask: () => Promise<VipsView>): Promise<number> {
+  await adminOf(given) // a wrong configuration is not waited out
+  endWithReader()
   for await (const event of watchVips(ask, systemClock)) {
-    console.log(given.switches.has('json') ? JSON.stringify(event) : eventText(event))
+    console.log(printable(given.switches.has('json') ? JSON.stringify(event) : eventText(event)))
   }
   return 0
 }

@@ -9,7 +9,7 @@ import type { Network, NetworkName } from '../model/network.ts'
 import { type NetworkJson, writeDefinition } from '../overlay/config.ts'
 import type { Overlay } from '../overlay/overlay.ts'
 
-/** A network as `navstar network list` shows it. */
+/** A network as `navstar networks list` shows it. */
 export interface NetworkView extends NetworkJson {
   /** Another one when its subnets change. */
   readonly id: string

@@ -1,4 +1,4 @@
-/** `navstar network`, and the resources of the daemon that it asks. */
+/** `navstar networks`, and the resources of the daemon that it asks. */
 import { beforeEach, describe, expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/error.ts'
 import { Table } from '../../src/base/table.ts'

@@ -72,7 +72,7 @@ test('nodes stand in columns by id, this one is marked', async () => {
       '  id        address          state             incarnation  rtt ms  records  missing',
       '* aaaaaaaa  [fd00::1]:62501  alive             3            -       2        none',
       '  bbbbbbbb  [fd00::1]:62501  doubted, evicted  3            0.4     2        some',
-      '  cccccccc  [fd00::1]:62501  alive             3            ?       2        all',
+      '  cccccccc  [fd00::1]:62501  alive             3            -       2        all',
     ],
   })
 })

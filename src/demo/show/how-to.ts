@@ -31,7 +31,7 @@ export function howTo({ hosts }: Cluster, { stateDirectory }: DemoPlaces, name: 
     `  ./${first} ${process.cwd()}/navstar vips`,
     `  ./${first} ${process.cwd()}/navstar nodes`,
     `  ./${first} ${process.cwd()}/navstar status`,
-    `  ./${first} ${process.cwd()}/navstar network show dcos`,
+    `  ./${first} ${process.cwd()}/navstar networks show dcos`,
     ...hosts.slice(0, 1).map(fromIsolated),
     ...commands,
     'Ctrl-C ends it and removes everything.',

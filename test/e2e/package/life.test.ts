@@ -10,7 +10,7 @@ const MAIN_PID = 'systemctl show --value --property=MainPID navstar'
 const ALL_THAT_WE_TOUCH = `
   ip -brief link; ip -4 route show table all; ip rule; nft list ruleset; bpftool cgroup show /sys/fs/cgroup
   cat /etc/resolv.conf; systemctl list-units --all --no-legend 'navstar*'
-  find /etc /opt /run /sys/fs/bpf /usr/bin /usr/lib/systemd /var/lib -maxdepth 4 -name '*navstar*'`
+  find /etc /opt /run /sys/fs/bpf /usr/bin /usr/lib/systemd /usr/share/man /usr/share/*sh* /var/lib -maxdepth 4 -name '*navstar*'`
 
 let host: PackageHost
 let before: string
@@ -33,6 +33,16 @@ test('a package serves a VIP and its name without any configuration', async () =
   await host.sh('cat >/etc/navstar/services.yaml', SERVICES)
   await expect.poll(() => host.askWeb(), PATIENT).toBe('hello')
   expect(await host.sh('curl -sSf http://127.0.0.1:62080/readyz')).toBe('{"isReady":true}')
+})
+
+test('man and the shells find their files', async (ctx) => {
+  await requireFeature(ctx, 'shells')
+  expect(await host.sh('man navstar')).toContain('navstar rollback')
+  expect(await host.sh(`HOME=/tmp fish -c 'complete -C "navstar rollb"'`)).toMatch(/^rollback/)
+  expect(await host.sh("zsh -fc 'autoload compinit; compinit -D; echo $_comps[navstar]'")).toBe(
+    '_navstar',
+  )
+  await host.sh("bash -c '. /usr/share/bash-completion/completions/navstar; complete -p navstar'")
 })
 
 test('the host asks navstar, also after somebody rewrote resolv.conf', async () => {

@@ -1,0 +1,67 @@
+/** navstar(8), made from the commands. **Source:** groff_man(7) */
+import { CONFIG_FLAGS, type Command, type Flag } from '../src/bin/command.ts'
+import { EXIT_CODES_TEXT, flagHelp, flagText, PURPOSE, usageOf } from '../src/bin/help.ts'
+import { CONFIG_FILE } from '../src/config/file.ts'
+
+/** The page as roff, in ASCII. */
+export function manPage(commands: readonly Command[], version: string): string {
+  return [
+    `.TH NAVSTAR 8 "" "navstar ${version}"`,
+    '.nh\n.ad l',
+    '.SH NAME',
+    'navstar \\- virtual IPs, container networks and names for a cluster',
+    '.SH SYNOPSIS',
+    '.B navstar\nCOMMAND [OPTIONS]',
+    '.SH DESCRIPTION',
+    escaped(`${PURPOSE} During an outage, begin with navstar status --cluster.`),
+    ...commands.map(({ name, summary }) => item(name, summary, 16)),
+    '.SH COMMANDS',
+    ...commands.flatMap(commandLines),
+    '.SH CONFIGURATION',
+    escaped(`These options can also be set in ${CONFIG_FILE}.`),
+    ...CONFIG_FLAGS.map(flagItem),
+    '.SH EXIT STATUS',
+    escaped(EXIT_CODES_TEXT),
+    '.SH SEE ALSO',
+    'The manuals in /opt/navstar/current/docs.\n',
+  ].join('\n')
+}
+
+function commandLines(command: Command): string[] {
+  const { summary, description, flags } = command
+  const takesConfig = CONFIG_FLAGS.every((flag) => flags.includes(flag))
+  return [
+    `.SS "${escaped(usageOf(command))}"`,
+    escaped(`${summary}.`),
+    ...description.split('\n\n').map((paragraph) => `.PP\n${paragraphOf(paragraph)}`),
+    ...flags.filter((flag) => !(takesConfig && CONFIG_FLAGS.includes(flag))).map(flagItem),
+    ...(takesConfig ? ['.PP\nIt takes the options of CONFIGURATION.'] : []),
+  ]
+}
+
+/** In a help text, examples are indented, and two blanks end the term of a list. */
+function paragraphOf(text: string): string {
+  if (text.startsWith(' ')) return `.EX\n${escaped(text)}\n.EE`
+  const lines = text.split('\n').map((line) => {
+    const [, term, meaning] = /^(\S.*?) {2,}(.*)/.exec(line) ?? []
+    return term && meaning ? item(term, meaning) : escaped(line.trim())
+  })
+  return lines.join('\n')
+}
+
+function flagItem(flag: Flag): string {
+  return item(flagText(flag), flagHelp(flag))
+}
+
+function item(term: string, meaning: string, indent = 10): string {
+  return `.TP ${indent}\n\\fB${escaped(term)}\\fR\n${escaped(meaning)}`
+}
+
+function escaped(text: string): string {
+  const hexOf = (letter: string) => letter.charCodeAt(0).toString(16).toUpperCase().padStart(4, '0')
+  return text
+    .replaceAll('\\', '\\e')
+    .replaceAll('-', '\\-')
+    .replace(/^[.']/gm, '\\&$&')
+    .replace(/\P{ASCII}/gu, (letter) => `\\[u${hexOf(letter)}]`)
+}

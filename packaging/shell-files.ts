@@ -1,0 +1,15 @@
+import { mkdir, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { COMPLETIONS } from '../src/bin/completion.ts'
+import { allCommands } from '../src/bin/run-command.ts'
+import { manPage } from './man-page.ts'
+
+/** Writes `navstar.8`, `navstar.bash`, `navstar.zsh` and `navstar.fish`, to which `packaging/install` links. */
+export async function writeShellFiles(folder: string, version: string): Promise<void> {
+  const commands = await allCommands({ isPackaged: true })
+  await mkdir(folder, { recursive: true })
+  await writeFile(join(folder, 'navstar.8'), manPage(commands, version))
+  for (const [shell, scriptOf] of Object.entries(COMPLETIONS)) {
+    await writeFile(join(folder, `navstar.${shell}`), `${scriptOf(commands)}\n`)
+  }
+}

@@ -1,0 +1,99 @@
+/** `navstar drain` and `navstar undrain`. */
+import { systemClock } from '../../base/clock.ts'
+import type { ClusterNodesView, DrainOrder, DrainsView } from '../../model/cluster-view.ts'
+import { parseEndpoint } from '../../model/endpoint.ts'
+import { parseIp } from '../../model/ip.ts'
+import { formatEndpoint } from '../../model/vip.ts'
+import { ADMIN_FLAGS, askDaemon, type Command, type Given, print } from '../command.ts'
+import { printable } from '../printable.ts'
+import { answers, show, WATCH_FLAG } from '../reading.ts'
+import { awaitDrained, openText } from './drain-progress.ts'
+import { missingLines, table, timeText } from './text.ts'
+
+/** `navstar drain`: no new connections to a backend or host. */
+export const drainCommand: Command = {
+  name: 'drain',
+  summary: 'Send no new connections to a backend or host; list what is drained',
+  description: [
+    'TARGET is a backend (10.0.0.8:31002), or a host by address or hostname. All nodes follow; open',
+    'connections go on. It needs root or the admin token. Without TARGET it lists what is drained.',
+    '',
+    '--wait counts the open connections through VIPs, and exits with 0 once all nodes report none. It keeps',
+    'waiting while a node is missing or cannot count. It exits with 1 if the drain is taken back.',
+    'Interrupting it leaves the target drained.',
+    '',
+    '  timeout 600 navstar drain 10.0.0.8 --wait && ssh 10.0.0.8 reboot',
+  ].join('\n'),
+  operands: ['', 'TARGET'],
+  flags: [
+    { name: 'force', help: 'Also if a service is left without backends', forms: ['TARGET'] },
+    { name: 'wait', help: 'Wait until no connection is open', forms: ['TARGET'] },
+    { ...WATCH_FLAG, forms: [''] },
+    ...ADMIN_FLAGS,
+  ],
+  run: drain,
+}
+
+/** `navstar undrain`: takes a drain back. */
+export const undrainCommand: Command = {
+  name: 'undrain',
+  summary: 'Let a drained backend or host take connections again',
+  description:
+    'TARGET is one that navstar drain lists, or a hostname. It needs root or the admin token.',
+  operands: ['TARGET'],
+  flags: ADMIN_FLAGS,
+  run: undrain,
+}
+
+async function drain(given: Given): Promise<number> {
+  const [target] = given.operands
+  const ask = () => askDaemon<DrainsView>(given, 'cluster/drains')
+  if (target === undefined) return show(given, { ask, textOf: drainsText })
+  const view = await send(given, { target, isDrained: true, isForced: given.switches.has('force') })
+  const head = `${target} is draining; to take it back: navstar undrain ${target}`
+  if (!given.switches.has('wait')) {
+    print(given, view, () => `${head}\n${drainsText(view)}`)
+    return 0
+  }
+  const log = given.switches.has('json') ? console.error : console.log
+  const report = (text: string) => log(printable(`${timeText(systemClock.wallMs())}  ${text}`))
+  report(head)
+  const last = await awaitDrained(await addressOf(given, target), answers(ask, systemClock), report)
+  if (last === undefined) return 1
+  print(given, last, () => `${target} is drained: no connection is open`)
+  return 0
+}
+
+async function undrain(given: Given): Promise<number> {
+  const [target = ''] = given.operands
+  const view = await send(given, { target, isDrained: false })
+  print(given, view, () => `no drain of ${target} is left\n${drainsText(view)}`)
+  return 0
+}
+
+function send(given: Given, body: DrainOrder): Promise<DrainsView> {
+  return askDaemon(given, 'cluster/drains', { body })
+}
+
+/** The target as the list of drains spells it. */
+async function addressOf(given: Given, target: string): Promise<string> {
+  const endpoint = parseEndpoint(target)
+  const address = parseIp(target) ?? (endpoint && formatEndpoint(endpoint))
+  if (address !== undefined) return address
+  const { nodes } = await askDaemon<ClusterNodesView>(given, 'cluster/nodes')
+  return nodes.find(({ hostname }) => hostname === target)?.host ?? target
+}
+
+function drainsText({ drains, missing }: DrainsView): string {
+  if (drains.length === 0) return 'nothing is drained'
+  const rows = drains.map(({ target, kind, sinceMs, openConnections }) => [
+    target,
+    kind,
+    timeText(sinceMs),
+    openText(openConnections, missing),
+  ])
+  return [
+    ...table(['target', 'kind', 'since', 'open connections'], rows),
+    ...missingLines(missing),
+  ].join('\n')
+}

@@ -1,0 +1,144 @@
+/** Completion scripts, made from the commands. They start no process, so a Tab answers at once. */
+import type { Command, Flag } from './command.ts'
+
+/** What writes the script, by shell. */
+export const COMPLETIONS: Readonly<Record<string, (commands: readonly Command[]) => string>> = {
+  bash: bashScript,
+  zsh: zshScript,
+  fish: fishScript,
+}
+
+/** `navstar completion`. @param commands loads all commands */
+export function completionCommand(commands: () => Promise<readonly Command[]>): Command {
+  return {
+    name: 'completion',
+    summary: 'Print the script that completes commands and options in a shell',
+    description: [
+      'Packages install these scripts. Without a package, add a line to the start file of the shell:',
+      '',
+      '  source <(navstar completion bash)',
+      '  source <(navstar completion zsh)    # after compinit',
+      '  navstar completion fish | source',
+    ].join('\n'),
+    operands: Object.keys(COMPLETIONS),
+    flags: [],
+    run: async ({ operands: [shell = ''] }) => {
+      console.log(COMPLETIONS[shell]?.(await commands()))
+      return 0
+    },
+  }
+}
+
+function flagsOf({ flags }: Command): Flag[] {
+  return [...flags, { name: 'help', help: 'Show the details' }]
+}
+
+/** The fixed words that can follow the command, e.g. `query flush`. */
+function verbsOf({ operands = [] }: Command): string {
+  return [...new Set(operands.flatMap((form) => /^[a-z]+/.exec(form)?.[0] ?? []))].join(' ')
+}
+
+/** The fixed words of a value: of `BYTES|auto`, `auto`. */
+function choicesOf({ placeholder = '' }: Flag): string {
+  return placeholder
+    .split('|')
+    .filter((word) => /^[a-z][a-z0-9-]*$/.test(word))
+    .join(' ')
+}
+
+function isPath(placeholder = ''): boolean {
+  return /FILE|DIR|PATH|SOCKET/.test(placeholder)
+}
+
+/** One word, in all three shells. */
+function quoted(text: string): string {
+  return `'${text.replaceAll("'", "'\\''")}'`
+}
+
+function bashScript(commands: readonly Command[]): string {
+  return `# Made by navstar completion bash.
+_navstar() {
+  local current=$2 previous=$3 words=
+  [[ $previous != = ]] || previous=\${COMP_WORDS[COMP_CWORD - 2]}
+  if ((COMP_CWORD == 1)); then
+    words='${commands.map(({ name }) => name).join(' ')} --help --version'
+  else
+    case "\${COMP_WORDS[1]} $previous $current" in
+      ${commands.flatMap(bashCases).join('\n      ')}
+    esac
+  fi
+  mapfile -t COMPREPLY < <(compgen -W "$words" -- "$current")
+}
+complete -F _navstar navstar`
+}
+
+function bashCases(command: Command): string[] {
+  const { name, flags, operands = [] } = command
+  const files = 'compopt -o default'
+  const values = flags
+    .filter(({ placeholder }) => placeholder !== undefined)
+    .map((flag) => {
+      const action = isPath(flag.placeholder) ? files : `words='${choicesOf(flag)}'`
+      return `'${name} --${flag.name} '*) ${action} ;;`
+    })
+  const options = flagsOf(command).map((flag) => `--${flag.name}`)
+  return [
+    ...values,
+    `'${name} '*' -'*) words='${options.join(' ')}' ;;`,
+    `'${name} ${name} '*) words='${verbsOf(command)}' ;;`,
+    ...(operands.some(isPath) ? [`'${name} '*) ${files} ;;`] : []),
+  ]
+}
+
+function zshScript(commands: readonly Command[]): string {
+  return `#compdef navstar
+# Made by navstar completion zsh.
+_navstar() {
+  local -a subcommands
+  subcommands=(
+    ${commands.map(({ name, summary }) => quoted(`${name}:${summary}`)).join('\n    ')}
+  )
+  if ((CURRENT == 2)); then _describe command subcommands; return; fi
+  shift words
+  ((CURRENT--))
+  case $words[1] in
+    ${commands.map(zshCase).join('\n    ')}
+  esac
+}
+if [[ $funcstack[1] == _navstar ]]; then _navstar "$@"; else compdef _navstar navstar; fi`
+}
+
+function zshCase(command: Command): string {
+  const options = flagsOf(command).map((flag) => {
+    const help = `[${flag.help.replace(/[[\]:]/g, '\\$&')}]`
+    if (flag.placeholder === undefined) return `--${flag.name}${help}`
+    return `--${flag.name}=${help}:value:${isPath(flag.placeholder) ? '_files' : `(${choicesOf(flag)})`}`
+  })
+  const rest = command.operands?.some(isPath) ? '_files' : '()'
+  const specs = [...options, `1:argument:(${verbsOf(command)})`, `*:argument:${rest}`]
+  return `${command.name}) _arguments ${specs.map(quoted).join(' \\\n      ')} ;;`
+}
+
+function fishScript(commands: readonly Command[]): string {
+  return `# Made by navstar completion fish.
+function __navstar_after
+  string match --quiet -- $argv (string join ' ' -- (commandline -opc)[2..-1] '')
+end
+complete -c navstar -f
+${commands.flatMap(fishLines).join('\n')}`
+}
+
+function fishLines(command: Command): string[] {
+  const { name, summary, operands = [] } = command
+  const after = (words: string) => `complete -c navstar -n '__navstar_after "${words}"'`
+  const options = flagsOf(command).map((flag) => {
+    const value = isPath(flag.placeholder) ? ' -rF' : ` -xa '${choicesOf(flag)}'`
+    return `${after(`${name} *`)} -l ${flag.name} -d ${quoted(flag.help)}${flag.placeholder ? value : ''}`
+  })
+  return [
+    `complete -c navstar -n __fish_use_subcommand -a ${name} -d ${quoted(summary)}`,
+    `${after(`${name} `)} -a '${verbsOf(command)}'`,
+    ...(operands.some(isPath) ? [`${after(`${name} * `)} -F`] : []),
+    ...options,
+  ]
+}
