@@ -1,20 +1,22 @@
 /** UI, API and metrics: on loopback, on a unix socket, and with TLS for other hosts. */
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
+import { readFile } from 'node:fs/promises'
 import type { Server } from 'node:http'
 import type { Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import { http } from '../base/http.ts'
 import type { Log } from '../base/log.ts'
-import { UI_DIRECTORY } from '../base/program-files.ts'
+import { OPENAPI_PATH, UI_DIRECTORY } from '../base/program-files.ts'
 import type { Scope } from '../base/scope.ts'
 import type { StateWriter } from '../base/state-writer.ts'
 import { listenForOwner } from '../base/unix-socket.ts'
 import type { AdminOptions } from '../model/admin-options.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { formatEndpoint } from '../model/vip.ts'
-import { Events } from './events.ts'
+import { ACCESS_PATH } from './client.ts'
+import { EVENTS_PATH, Events } from './events.ts'
 import type { Channel } from './request-guard.ts'
 import { Reply, type Resources } from './resource.ts'
 import { answerRequest, type Site } from './server.ts'
@@ -71,7 +73,11 @@ export async function startAdmin(
   )
   const token = options.token ?? (await openToken(options.tokenPath, state))
   const siteOf = (given: AdminContent): Site => {
-    const resources = { ...ownResources(given.registry), ...given.resources }
+    const resources: Resources = {
+      ...ownResources(given.registry),
+      ...given.resources,
+      '/v1': () => [...Object.keys(resources), ACCESS_PATH, EVENTS_PATH].sort(),
+    }
     const access = { runId: randomUUID(), socketPath }
     return { resources, events: new Events(resources, world), access, token, readToken, log }
   }
@@ -82,6 +88,7 @@ export async function startAdmin(
 function ownResources(registry: Registry): Resources {
   return {
     ...uiResources(UI_DIRECTORY),
+    '/v1/openapi.json': async () => new Reply(await readFile(OPENAPI_PATH), {}),
     '/healthz': () => ({ isAlive: true }),
     '/metrics': async () =>
       new Reply(await registry.metrics(), { 'content-type': registry.contentType }),

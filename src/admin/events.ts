@@ -6,6 +6,9 @@ import type { Log } from '../base/log.ts'
 import { findRoute, Reply, type Resources } from './resource.ts'
 import { Watches } from './watches.ts'
 
+/** Where the streams are opened. */
+export const EVENTS_PATH = '/v1/navstar/events'
+
 /** Well below the limit of connections, so that scrapes and commands find room. */
 const MAX_READERS = 256
 const MAX_PATHS_PER_READER = 8

@@ -4,7 +4,7 @@ import { NavstarError, toNavstarError } from '../base/error.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
 import type { Log } from '../base/log.ts'
 import { ACCESS_PATH, type AccessView } from './client.ts'
-import type { Events } from './events.ts'
+import { EVENTS_PATH, type Events } from './events.ts'
 import { type Channel, guardRequest, type Tokens } from './request-guard.ts'
 import { findRoute, Reply, type Resources } from './resource.ts'
 
@@ -77,7 +77,7 @@ async function route(response: ServerResponse, channel: Channel, site: Site): Pr
   const { method = 'GET', url = '/', headers } = response.req
   const { pathname, query, get, post } = findRoute(site.resources, url)
   const attempt = `${method} ${pathname}`
-  if (attempt === 'GET /v1/navstar/events') return site.events.serve(query.getAll('path'), response)
+  if (attempt === `GET ${EVENTS_PATH}`) return site.events.serve(query.getAll('path'), response)
   if (attempt === `GET ${ACCESS_PATH}`) {
     // No resource, so that neither events nor other nodes can read it.
     const token = channel === 'socket' ? site.token : undefined

@@ -16,6 +16,9 @@ export const DNS_PATH: string = join(ROOT, IS_PACKAGED ? 'bin' : 'native/dns', '
 /** The built UI. */
 export const UI_DIRECTORY: string = join(ROOT, IS_PACKAGED ? 'ui' : '.build/ui')
 
+/** The description of the API; `dev/write-docs.ts` writes it. */
+export const OPENAPI_PATH: string = join(ROOT, 'docs/openapi.json')
+
 /** A link to the installed version, which upgrades move (`packaging/install`). */
 export const INSTALLED_PATH = '/opt/navstar/current'
 

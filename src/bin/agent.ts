@@ -64,7 +64,7 @@ async function runDaemon(
   configurations: Configurations,
   awaitEnding: () => Promise<Ending>,
 ): Promise<Ending> {
-  const { config } = tried
+  const { config, settings } = tried
   const log = logAt(config.logLevel)
   const failed = Promise.withResolvers<never>()
   failed.promise.catch(() => undefined) // what fails while it starts is told once it has started
@@ -75,7 +75,7 @@ async function runDaemon(
   try {
     log.info('starting', { version: VERSION })
     const daemon = await startDaemon({
-      ...{ config, clock: systemClock, random: systemRandom, log, scope },
+      ...{ config, settings, clock: systemClock, random: systemRandom, log, scope },
       refusedConfig: () => configurations.refusal,
     })
     const before = ((await configurations.goodOtherThan(tried)) ?? tried).config.dns.listen

@@ -8,13 +8,14 @@ import { replaceFile } from '../base/replace-file.ts'
 import type { StateWriter } from '../base/state-writer.ts'
 import { composeConfig, type DaemonConfig } from '../config/config.ts'
 import type { ConfigFile } from '../config/file.ts'
-import type { ConfigSources } from '../config/settings.ts'
+import { type ConfigSources, type ShownSetting, showSettings } from '../config/settings.ts'
 import { notifySystemd } from '../kernel/systemd.ts'
 import { type Given, sourcesOf, sourcesWith, withHostAddress } from './command.ts'
 
 /** A configuration, and the file that it was made of. */
 export interface Configuration {
   readonly config: DaemonConfig
+  readonly settings: readonly ShownSetting[]
   readonly file: ConfigFile | undefined
 }
 
@@ -82,5 +83,6 @@ export class Configurations {
 }
 
 async function configurationOf(sources: ConfigSources): Promise<Configuration> {
-  return { file: sources.file, config: composeConfig(await withHostAddress(sources)) }
+  const all = await withHostAddress(sources)
+  return { file: sources.file, config: composeConfig(all), settings: showSettings(all) }
 }

@@ -34,7 +34,7 @@ async function run(given: Given): Promise<number> {
   const { output = `${name}.tar.gz` } = given.values
   const usable = await usableConfigOf(given)
   try {
-    const secrets = await secretsOf(usable.sources)
+    const secrets = await secretsOf(usable)
     const { files, missing } = await collectContents(usable)
     const gaps = missing.toSorted().map((line) => `not collected: ${line}\n`)
     const packed = [...files.set('missing.txt', gaps.join(''))].map(

@@ -44,8 +44,9 @@ async function parseEntries(text: string, path: string): Promise<readonly FileEn
     const place = placeOf(key)
     try {
       return { name: String(key), value: isNode(value) ? value.toJS(document) : value, place }
-    } catch (error) {
-      return refuse([`${place}: ${messageOf(error)}`])
+    } catch {
+      // The error quotes the alias, which may be a password.
+      return refuse([`${place}: invalid YAML alias; put a value that begins with * in quotes`])
     }
   })
 }

@@ -10,6 +10,7 @@ export const MESOS_OPTIONS: OptionsOf<MesosOptions> = {
   agentUrl: {
     name: 'mesos',
     placeholder: 'auto|URL|none',
+    hide: hidePassword,
     help: 'The Mesos agent of this node; auto: found when one runs; none: not looked for',
     defaultText: MESOS_DEFAULTS.agentUrl,
     parse: parseAgent,

@@ -4,7 +4,7 @@ import { nearest } from '../base/nearest.ts'
 import { whyExposed } from '../base/secret-file.ts'
 import type { ConfigFile } from './file.ts'
 import { textOfValue } from './file-value.ts'
-import { fail, type Option, type OptionsOf, TEXT } from './option.ts'
+import { fail, HIDDEN, type Option, type OptionsOf, TEXT } from './option.ts'
 import { OPTIONS } from './options.ts'
 
 /** Where options can be given. */
@@ -57,7 +57,9 @@ function fileSettings(file: ConfigFile, problems: string[]): [string, Setting][]
   return file.entries.flatMap(({ name, value, place }) => {
     const option = BY_NAME.get(name)
     if (option) return [[name, { place, text: () => fileText(value, option, file) }]]
-    problems.push(`${place}: unknown key '${name}'${nearest(name, BY_NAME.keys())}`)
+    // Only a misspelt option is quoted: anything else may be part of a secret.
+    const suggestion = nearest(name, BY_NAME.keys())
+    problems.push(`${place}: unknown key${suggestion && ` '${name}'${suggestion}`}`)
     return []
   })
 }
@@ -94,20 +96,45 @@ export function parseSettings<Part>(
   const fields = Object.entries<Option<unknown>>(
     options as Readonly<Record<string, Option<unknown>>>,
   )
-  const parsed = fields.flatMap(([field, { name, hide, parse }]) => {
-    const setting = settings.get(name)
+  const parsed = fields.flatMap(([field, option]) => {
+    const setting = settings.get(option.name)
     if (setting === undefined) return []
-    let shown = ''
+    let text: string | undefined
     try {
-      const text = setting.text()
-      shown = hide ? '' : ` '${text}'`
-      return [[field, parse(text)]]
+      text = setting.text()
+      return [[field, option.parse(text)]]
     } catch (error) {
-      problems.push(`${setting.place}: ${name}${shown}: ${messageOf(error)}`)
+      problems.push(`${setting.place}: ${refusalText(option, text, messageOf(error))}`)
       return []
     }
   })
   return Object.fromEntries(parsed)
+}
+
+function refusalText(
+  { name, hide }: Option<unknown>,
+  text: string | undefined,
+  why: string,
+): string {
+  if (text === undefined) return `${name}: ${why}`
+  if (hide === undefined && !mayHaveSecret(text)) return `${name} '${text}': ${why}`
+  // Parsers quote the part that is wrong.
+  return `${name}: ${why.replace(/['"].*['"]/s, HIDDEN)}`
+}
+
+/** A URL, a login, or a blank where YAML joined an indented line to the value above it. */
+function mayHaveSecret(text: string): boolean {
+  return /:\/\/|@|\s/.test(text)
+}
+
+/** `hide` finds the secret only in a value that is valid. */
+function shownText({ hide = String, parse }: Option<unknown>, text: string): string {
+  try {
+    if (mayHaveSecret(text)) parse(text)
+    return hide(text)
+  } catch {
+    return HIDDEN
+  }
 }
 
 /** All that was given for these options, unchecked and with secrets; also what another source overrides. */
@@ -131,9 +158,11 @@ export interface ShownSetting {
 /** What counts, defaults included, in the order of the help. */
 export function showSettings(sources: ConfigSources): readonly ShownSetting[] {
   const settings = collectSettings(sources, [])
-  return OPTIONS.flatMap(({ name, hide = String, defaultText }) => {
+  return OPTIONS.flatMap((option) => {
+    const { name, defaultText } = option
     const given = settings.get(name)
-    if (given !== undefined) return { name, value: hide(given.text()), source: given.place }
+    if (given !== undefined)
+      return { name, value: shownText(option, given.text()), source: given.place }
     return defaultText === undefined ? [] : { name, value: defaultText, source: 'default' }
   })
 }

@@ -38,7 +38,7 @@ import { lockState } from './state-lock.ts'
 import { followTakenAddresses } from './taken-addresses.ts'
 
 /** The world that a daemon runs in. */
-export interface DaemonParts extends Pick<RunningDaemon, 'refusedConfig'> {
+export interface DaemonParts extends Pick<RunningDaemon, 'refusedConfig' | 'settings'> {
   readonly config: DaemonConfig
   readonly clock: Clock
   readonly random: Random
@@ -142,6 +142,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
   })
   const { overlay, overlayFacts } = networks
   const daemon: RunningDaemon = {
+    zoneEntries: zones.entries,
     ...{ ...parts, ...node, config, state, masters, gossip, backends: records, problems },
     ...{ l4lb, rules, planeSwitch, dns, overlay, overlayFacts },
   }

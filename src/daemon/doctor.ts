@@ -4,6 +4,7 @@ import { fetchAdmin } from '../admin/client.ts'
 import { messageOf, NavstarError } from '../base/error.ts'
 import { silentLog } from '../base/log.ts'
 import type { DaemonConfig } from '../config/config.ts'
+import { hidePassword } from '../config/option.ts'
 import { DNS_PORT, RESOLVER_ADDRESSES } from '../dns/config.ts'
 import { isHostPointed } from '../dns/dns.ts'
 import { whatEspLacks } from '../kernel/esp-trial.ts'
@@ -177,7 +178,7 @@ async function checkMesos({ mesos }: DaemonConfig): Promise<Diagnosis[]> {
   if (mesos.agentUrl === undefined) return [pass('Mesos agent', 'none on this node (--mesos none)')]
   const url = mesos.agentUrl === 'auto' ? await findAgent(mesos, silentLog) : mesos.agentUrl
   if (url === undefined) return [pass('Mesos agent', 'none found on this node')]
-  const check = `Mesos agent at ${url}`
+  const check = `Mesos agent at ${hidePassword(url)}`
   try {
     const status = await httpStatusOf(url, mesos.caPem)
     return [pass(check, `answers (HTTP ${status})`)]

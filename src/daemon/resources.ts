@@ -1,16 +1,20 @@
 /** The daemon's state over HTTP; the CLI prints the same. */
 import type { Resources } from '../admin/admin.ts'
 import type { Clock } from '../base/clock.ts'
+import type { Entry } from '../base/entries.ts'
 import type { NavstarError, Problem } from '../base/error.ts'
 import type { StateWriter } from '../base/state-writer.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
+import type { ShownSetting } from '../config/settings.ts'
 import { type Dns, isHostPointed } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import { type AddressRules, type L4lb, type PlaneSwitch, planServices } from '../l4lb/l4lb.ts'
 import type { FollowedMasters } from '../mesos/mesos.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend-record.ts'
 import type { Overlay } from '../overlay/overlay.ts'
+import { dcosResources } from './dcos-resources.ts'
+import { healthView } from './health.ts'
 import { type MesosStatusView, mesosStatusView } from './mesos-status.ts'
 import { type NameStatusView, nameResources, nameStatusView } from './name-resources.ts'
 import { networkResources, type OverlayStatusView, overlayStatusView } from './network-resources.ts'
@@ -51,6 +55,8 @@ export interface StatusView {
 /** The parts of a running daemon. */
 export interface RunningDaemon extends NodeTasks {
   readonly config: DaemonConfig
+  /** The same as it was given, without secrets. */
+  readonly settings?: readonly ShownSetting[]
   /** Why a newer configuration is not in use. */
   readonly refusedConfig?: () => Problem | undefined
   /** Undefined without `--masters`. */
@@ -60,6 +66,8 @@ export interface RunningDaemon extends NodeTasks {
   /** Which addresses literal VIPs may have. */
   readonly rules: AddressRules
   readonly dns: Dns
+  /** All that DNS answers from. */
+  readonly zoneEntries: Table<string, Entry>
   /** Undefined without overlay networks. */
   readonly overlay: Overlay | undefined
   /** The same where DC/OS' modules allocate. */
@@ -86,6 +94,8 @@ export function daemonResources(parts: RunningDaemon): Resources {
     ...overlayModuleResources(parts),
     ...explanationResources(parts),
     ...packetResources(parts),
+    ...dcosResources(parts),
+    '/v1/navstar/health': async () => healthView(await statusView(parts)),
     ...readinessResources(parts),
   }
 }

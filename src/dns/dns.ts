@@ -38,6 +38,7 @@ import { problemsOf, tellProblems } from './server/problems.ts'
 import { endServer, reportMissingService, startServer } from './server/process.ts'
 import { ServerTarget } from './server/target.ts'
 import { startNames } from './zones/own-names.ts'
+import { recordsOfEntry } from './zones/zone-record.ts'
 import { startZones } from './zones/zones.ts'
 
 export type { FileChange } from './resolver/host-files.ts'
@@ -48,6 +49,7 @@ export {
   keepHostPointed,
   planPointing,
   pointHost,
+  recordsOfEntry,
   releaseHost,
   restoreResolver,
   startNames,

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
 import { isWell, statusText } from '../../src/bin/status.ts'
+import { healthView } from '../../src/daemon/health.ts'
 import type { StatusView } from '../../src/daemon/resources.ts'
 
 const VIEW: StatusView = {
@@ -91,4 +92,26 @@ test('a host without configuration is well, and says what is missing to do more'
     'tasks    absent   no source: start Docker or a Mesos agent, or write /etc/services.yaml',
   ])
   expect(isWell(view)).toBe(true)
+})
+
+test.for<[string, string, Partial<StatusView>]>([
+  ['ok', '', { ...mesosWith('absent'), l4lb: { isInSync: false } }],
+  ['warning', 'agent', mesosWith('stale')],
+  [
+    'warning',
+    'config,state',
+    { refusedConfig: PROBLEM, state: { directory: '/var', problems: [PROBLEM] } },
+  ],
+  ['warning', 'names', { dns: { ...VIEW.dns, problems: ['an upstream is silent'] } }],
+  ['critical', 'names', { dns: { ...VIEW.dns, addresses: [{ address: 'a', state: 'failed' }] } }],
+  ['critical', 'gossip', { gossip: { ...VIEW.gossip, isIsolated: true } }],
+  [
+    'critical',
+    'plane,agent',
+    { ...mesosWith('stale'), l4lb: { isInSync: false, lastError: PROBLEM } },
+  ],
+])('health is %s with trouble in [%s]', ([worst, names, given]) => {
+  const { state, parts } = healthView({ ...VIEW, ...given })
+  const hurt = parts.filter((part) => part.state !== 'ok').map(({ name }) => name)
+  expect([state, hurt.join()]).toEqual([worst, names])
 })

@@ -240,7 +240,7 @@ describe('the configuration', () => {
     expect(message.split('\n')).toEqual([
       'The configuration is invalid:',
       "c.yaml:1: plane 'xdp': expected one of auto, ebpf, nftables, ipvs",
-      "c.yaml:2: unknown key 'colour'",
+      'c.yaml:2: unknown key',
       "c.yaml:3: unknown key 'vip-rnage' (did you mean 'vip-range'?)",
       'c.yaml:4: cluster-id needs gossip-key-file: make one with `navstar keys`',
       "environment: log-level 'loud': expected one of debug, info, warn, error",

@@ -1,8 +1,10 @@
 import { chmod, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
+import { inspect } from 'node:util'
 import { describe, expect, test } from 'vitest'
 import { composeConfig } from '../../src/config/config.ts'
 import { readConfigFile } from '../../src/config/file.ts'
+import { showSettings } from '../../src/config/settings.ts'
 import { ownDirectory } from '../surroundings.ts'
 
 async function written(text: string): Promise<string> {
@@ -41,7 +43,7 @@ describe('a configuration file', () => {
     ['- plane', 1, 'expected lines such as'],
     ['zone: a\nplane: "ebpf', 2, 'quote'],
     ['zone: a\nzone: b', 2, 'unique'],
-    ['zone: a\nplane: *other', 2, 'other'],
+    ['zone: a\nplane: *other', 2, 'alias'],
   ])('%j is refused with line %i', async (text, line, what) => {
     const path = await written(text)
     await expect(readConfigFile(path)).rejects.toMatchObject({
@@ -77,4 +79,35 @@ test('secrets of Mesos may be in files that only their owner can read', async ()
   expect(credentialOf('mesos-token', path)).toEqual({ kind: 'bearer', token: 'bob:secret' })
   const basic = { kind: 'basic', user: 'bob', password: 'secret' }
   expect(credentialOf('mesos-credential', path)).toEqual(basic)
+})
+
+test.for([
+  'mesos-credential bob:hunter2: x',
+  '{mesos-token:hunter2}',
+  'hunter2:',
+  'mesos-token: *hunter2',
+  'mesos-token: !hunter2',
+  'mesos-token: !a!hunter2',
+  'mesos-token: |hunter2',
+  'mesos-token: ]hunter2',
+  'mesos-token: "\\Uhunter2"',
+  '%hunter2\n---',
+  'mesos: htp://bob:hunter2@agent',
+  'mesos: http://bob:hunter2',
+  'mesos: bob:hunter2@agent',
+  'masters: zk://bob:a/hunter2/',
+  'docker: tcp://bob:hunter2@host',
+  'plane: ebpf\n  mesos-token:hunter2',
+  'dns-upstream: 10.0.0.2\n  hunter2',
+  'mesos-ca: -----BEGIN PRIVATE KEY----- hunter2',
+  'admin-token: hunter2',
+  'admin-tls-key: hunter2',
+])('%j is refused without quoting the secret', async (text) => {
+  const path = await written(text)
+  await chmod(path, 0o600)
+  const read = readConfigFile(path).then((file) => ({ file, environment: {}, flags: {} }))
+  const refusal = await read.then(composeConfig).catch((error) => error)
+  expect(refusal.message).toContain(`${path}:1: `)
+  expect(inspect(refusal)).not.toContain('hunter2')
+  expect(JSON.stringify(await read.then(showSettings, () => []))).not.toContain('hunter2')
 })

@@ -3,6 +3,7 @@ import { cp, mkdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import { run } from '../../src/base/run.ts'
+import type { DcosRecord } from '../../src/daemon/dcos-resources.ts'
 import type { NetworkDetailsView } from '../../src/daemon/network-resources.ts'
 import type { NodesView } from '../../src/daemon/node-resources.ts'
 import type { StatusView } from '../../src/daemon/resources.ts'
@@ -13,6 +14,7 @@ import { navstarProgram } from '../../src/demo/host/host-process.ts'
 import { setPort } from '../../src/demo/network/fabric.ts'
 import { type HeldPlaces, holdPlaces } from '../../src/demo/places/hold.ts'
 import { requireFeature } from '../feature.ts'
+import { openDocumentedApi } from './documented-api.ts'
 
 /** The tests follow one cluster, in this order. */
 describe('a daemon', () => {
@@ -42,6 +44,7 @@ describe('a daemon', () => {
     await host.waitFor('/v1/navstar/vips', (text) => text.match(/"served"/g)?.length === 2)
     const { state } = await statusOf(host)
     expect(state.problems).toMatchObject([{ code: 'STATE_NOT_WRITTEN' }])
+    await host.run(navstarProgram('dns', 'flush', 'example.com')) // a write, with no token on disk
     const id = await idOf(host)
     await rm(full)
     await host.waitFor('/v1/navstar/status', (text) => !text.includes('STATE_NOT_WRITTEN'))
@@ -85,6 +88,56 @@ describe('a daemon', () => {
     expect({ failures, from: Object.keys(spread) }).toEqual({
       ...{ failures: {}, from: ['h1-dcos', 'h3-dcos'] },
     })
+  })
+
+  it('answers as dcos-net does', async (ctx) => {
+    const { ask } = await openDocumentedApi((await open(ctx)).host('h1'))
+    const {
+      name,
+      address,
+      backends = [],
+    } = vipIn(JSON.stringify(await ask('/v1/navstar/vips'))) ?? {}
+    const ip = address?.split(':')[0]
+    const rows = backends.map((each) => each.address.split(':'))
+    const backend = expect.arrayContaining(rows.map(([ip, port]) => ({ ip, port: Number(port) })))
+    expect(await ask('/v1/vips')).toContainEqual({ vip: `${name}:80`, protocol: 'tcp', backend })
+    expect(await ask('/v1/hosts/{name}', `name=${name}`)).toEqual([{ host: name, ip }])
+    const records = await ask<DcosRecord[]>('/v1/records')
+    expect(records).toContainEqual({ name, host: ip, rtype: 'A' })
+    const service = records.find(({ name }) => name.startsWith('_web._tcp.'))
+    const [host, port] = service?.host.split(':') ?? []
+    expect(await ask('/v1/services/{name}', `name=${service?.name}`)).toContainEqual({
+      service: service?.name,
+      host,
+      port: Number(port),
+      ip: expect.any(String),
+    })
+    expect(await ask('/v1/config')).toMatchObject({ plane: 'ebpf' })
+  })
+
+  it('answers as its OpenAPI document says', async (ctx) => {
+    const cluster = await open(ctx)
+    const [host, other] = [cluster.host('h1'), cluster.host('h2')]
+    const { ask, readable } = await openDocumentedApi(host)
+    const queries: Readonly<Record<string, string>> = {
+      '/v1/navstar/cluster/services/show': 'name=in-dcos',
+      '/v1/navstar/vips/show': 'name=in-dcos',
+      '/v1/navstar/networks/show': 'name=dcos',
+      '/v1/navstar/explain': `from=9.0.0.2&to=${other.ip}&port=80`,
+      '/v1/navstar/mesos/tasks': 'task=web',
+    }
+    await ask('/v1/navstar/cluster/drains', { target: other.ip, isDrained: true, isForced: true })
+    for (const path of readable) {
+      const isOfName = /\{name\}|dns\/query/.test(path)
+      await ask(path, isOfName ? 'name=ready.spartan' : queries[path])
+    }
+    const name = 'blue'
+    await ask('/v1/navstar/dns/flush', { name })
+    await ask('/v1/navstar/networks/add', { name, subnets: ['10.77.0.0/16/24'] })
+    await ask('/v1/navstar/networks/set', { name, fields: { mtu: 1300 } })
+    await ask('/v1/navstar/networks/remove', { name, isForced: true })
+    await ask('/v1/navstar/plane/switch', { kind: 'ebpf' })
+    await ask('/v1/navstar/leave', {})
   })
 })
 

@@ -16,7 +16,7 @@ import { openNamespace } from '../../kernel/namespace.ts'
 import { planReportOf } from '../plan.ts'
 import type { UsableConfig } from '../usable-config.ts'
 
-const RESOURCES = ['status', 'vips', 'nodes', 'plane']
+const RESOURCES = ['status', 'health', 'vips', 'nodes', 'plane']
 const JOURNAL = ['--no-pager', '--output=short-iso-precise', '--lines=20000']
 
 /** The state files that have no secrets. All others are only listed. */

@@ -2,20 +2,22 @@
  * Takes secrets out of a support bundle. No file that is meant for secrets is packed; this is for those that got into
  * a log line, a label or an error.
  */
-import { existsSync } from 'node:fs'
+import { existsSync, statSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
+import { resolve } from 'node:path'
 import { HIDDEN } from '../../config/option.ts'
-import type { ConfigSources } from '../../config/settings.ts'
 import { givenTexts } from '../../config/settings.ts'
+import type { UsableConfig } from '../usable-config.ts'
 
 /** A shorter password may be a common word: hiding that everywhere would give it away. `USER:PASSWORD` is hidden. */
 const MIN_LENGTH = 8
 
-/** The secrets that the options contain or name. @throws Error when a file with secrets cannot be read */
-export async function secretsOf(sources: ConfigSources): Promise<readonly string[]> {
+/** The secrets that the options contain or name, and the token. @throws Error when a file with secrets cannot be read */
+export async function secretsOf({ sources, config }: UsableConfig): Promise<readonly string[]> {
   const read = (...names: string[]) => Promise.all(givenTexts(sources, names).map(contentOf))
   const logins = [
-    ...(await read('mesos-credential', 'mesos-token')),
+    ...(await read('mesos-credential', 'mesos-token', 'admin-token', 'admin-read-token')),
+    await contentOf(resolve(config.admin.tokenPath)),
     ...givenTexts(sources, ['mesos', 'masters', 'overlay-store']).map(
       (url) => /\/\/(.*)@/s.exec(url)?.[1] ?? '',
     ),
@@ -30,7 +32,8 @@ export async function secretsOf(sources: ConfigSources): Promise<readonly string
 
 async function contentOf(text: string): Promise<string> {
   if (!text.startsWith('/')) return text
-  return existsSync(text) ? (await readFile(text, 'utf8')).trim() : ''
+  // The daemon can put a pipe in place of its token.
+  return existsSync(text) && statSync(text).isFile() ? (await readFile(text, 'utf8')).trim() : ''
 }
 
 /** Hides these secrets, private keys, and the logins of all URLs. */

@@ -1,5 +1,6 @@
 /** Records as `navstar-dns` takes them: a key such as `web.marathon.mesos A`, and the data as bytes in base64. */
-import { type Answer, encode } from 'dns-packet'
+import { type Answer, decode, encode } from 'dns-packet'
+import type { Entry } from '../../base/entries.ts'
 import { type Ip, ipToBigint, isIpv4 } from '../../model/ip.ts'
 import { writeIp } from '../../model/ip-bytes.ts'
 import type { Port } from '../../model/port.ts'
@@ -31,6 +32,26 @@ export function dataOf<Type extends 'CNAME' | 'NS' | 'PTR' | 'SOA' | 'SRV'>(
   const answer = { name: '.', type, ttl: 0, data } as Answer
   encode({ type: 'response', answers: [answer] }, room)
   return room.toString('base64', DATA_AT, encode.bytes)
+}
+
+/** **Source:** RFC 1035 §3.2.2, RFC 3596 §2.1, RFC 2782 */
+const TYPE_CODES: Readonly<Record<string, number>> = { A: 1, AAAA: 28, SRV: 33 }
+const ANSWER_COUNT_AT = 6
+const TYPE_AT = 12 + 1
+
+/** The A, AAAA or SRV records of an entry; none of other entries. */
+export function recordsOfEntry({ table, key, value }: Entry): readonly Answer[] {
+  const [name = '', type = ''] = key.split(' ')
+  const code = TYPE_CODES[type]
+  if (table !== 'record' || code === undefined) return []
+  const [_ttl, ...texts] = value.split(/[ ,]/)
+  return texts.flatMap((text) => {
+    room.fill(0, 0, DATA_AT)
+    room.writeUInt16BE(1, ANSWER_COUNT_AT)
+    room.writeUInt16BE(code, TYPE_AT)
+    room.writeUInt16BE(room.write(text, DATA_AT, 'base64'), DATA_AT - 2)
+    return (decode(room).answers ?? []).map((answer) => ({ ...answer, name }))
+  })
 }
 
 /** More than an answer with two names takes. */

@@ -1,0 +1,153 @@
+/** Every operation of the API, as types. `document.ts` makes `docs/openapi.json` of them. */
+import type { AccessView } from '../../src/admin/client.ts'
+import type { DcosHost, DcosRecord, DcosService, DcosVip } from '../../src/daemon/dcos-resources.ts'
+import type { HealthView } from '../../src/daemon/health.ts'
+import type {
+  NetworkDetailsView,
+  NetworksView,
+  NetworkView,
+} from '../../src/daemon/network-resources.ts'
+import type { ForgottenView, NodesView } from '../../src/daemon/node-resources.ts'
+import type { ExplanationView } from '../../src/daemon/packet-explanations.ts'
+import type { PlanReport } from '../../src/daemon/plan-report.ts'
+import type { PlaneView } from '../../src/daemon/plane-resources.ts'
+import type { ReadinessView } from '../../src/daemon/readiness.ts'
+import type { StatusView } from '../../src/daemon/resources.ts'
+import type { TaskExplanations } from '../../src/daemon/task-explanations.ts'
+import type { VipDetailsView, VipsView } from '../../src/daemon/vip-resources.ts'
+import type { NameExplanation } from '../../src/dns/dns.ts'
+import type { PlaneKind } from '../../src/l4lb/plane.ts'
+import type { PlaneSwitched } from '../../src/l4lb/services/plane-switch.ts'
+import type * as cluster from '../../src/model/cluster-view.ts'
+import type { NetworkJson } from '../../src/overlay/config.ts'
+
+interface OfNode {
+  /** The address of another node, which answers in place of this one. */
+  node?: string
+}
+
+interface Named {
+  name: string
+}
+
+type NetworkFields = { [Field in Exclude<keyof NetworkJson, 'name'>]?: NetworkJson[Field] | null }
+
+/**
+ * By the keys of `Resources`. Each has a JSON `answer` or the `media` type of another, and may have a `query` and a
+ * `body`.
+ */
+export interface Operations {
+  /** The services that are hurt, and the likely causes. */
+  '/v1/navstar/cluster': { answer: cluster.OverviewView }
+  /** All services with their traffic. */
+  '/v1/navstar/cluster/services': {
+    query: {
+      q?: string
+      sort?: 'health' | 'name' | 'requests' | 'failures' | 'p99'
+      offset?: number
+      limit?: number
+    }
+    answer: cluster.ServicesView
+  }
+  /** A service by backend and by client host. */
+  '/v1/navstar/cluster/services/show': { query: Named; answer: cluster.ServiceView }
+  /** The last hour of a service, or of all. */
+  '/v1/navstar/cluster/history': { query: Partial<Named>; answer: cluster.HistoryView }
+  /** All nodes with their problems. */
+  '/v1/navstar/cluster/nodes': { answer: cluster.ClusterNodesView }
+  /** What operators have drained. */
+  '/v1/navstar/cluster/drains': { answer: cluster.DrainsView }
+  /** Drains a backend or a host, or takes that back. */
+  'POST /v1/navstar/cluster/drains': { body: cluster.DrainOrder; answer: cluster.DrainsView }
+
+  /** The status of a node. */
+  '/v1/navstar/status': { query: OfNode; answer: StatusView }
+  /** The health of each part of this node. The status is 200 whatever it is. */
+  '/v1/navstar/health': { answer: HealthView }
+  /** Whether each part is ready. */
+  '/v1/navstar/ready': { answer: ReadinessView }
+  /** What a node still has to program. */
+  '/v1/navstar/plan': { query: OfNode; answer: PlanReport }
+  /** The desired VIPs of a node, and whether each is served. */
+  '/v1/navstar/vips': { query: OfNode; answer: VipsView }
+  /** A VIP with the counters of this node. */
+  '/v1/navstar/vips/show': { query: Named; answer: VipDetailsView }
+  /** The data plane in use, and which others work. */
+  '/v1/navstar/plane': { answer: PlaneView }
+  /** Switches the data plane. */
+  'POST /v1/navstar/plane/switch': { body: { kind: 'auto' | PlaneKind }; answer: PlaneSwitched }
+  /** Resolves a name and explains the answer. */
+  '/v1/navstar/dns/query': { query: OfNode & Named & { type?: string }; answer: NameExplanation }
+  /** Removes a name and all below it from the cache. */
+  'POST /v1/navstar/dns/flush': { body: Named; answer: { flushed: number } }
+  /** The members of gossip. */
+  '/v1/navstar/nodes': { answer: NodesView }
+  /** Forgets a node that is gone for good. */
+  'POST /v1/navstar/nodes/forget': { body: { node: string }; answer: ForgottenView }
+  /** Takes this node out of the cluster. */
+  'POST /v1/navstar/leave': { body: object; answer: { left: string } }
+  /** The overlay networks. */
+  '/v1/navstar/networks': { answer: NetworksView }
+  /** A network with the blocks of each node. */
+  '/v1/navstar/networks/show': { query: Named; answer: NetworkDetailsView }
+  /** Adds a network. */
+  'POST /v1/navstar/networks/add': { body: NetworkJson; answer: NetworkView }
+  /** Changes fields of a network; null resets one. */
+  'POST /v1/navstar/networks/set': { body: Named & { fields: NetworkFields }; answer: NetworkView }
+  /** Removes a network. */
+  'POST /v1/navstar/networks/remove': {
+    body: Named & { isForced?: boolean }
+    answer: { removed: string }
+  }
+  /** What happens to a packet. */
+  '/v1/navstar/explain': {
+    query: { from: string; to: string; port?: number; protocol?: 'tcp' | 'udp' }
+    answer: ExplanationView
+  }
+  /** Why a task is a backend, or is not. */
+  '/v1/navstar/mesos/tasks': { query: { task: string }; answer: TaskExplanations }
+  /** The answers of up to 8 paths whenever they change, each as `{path, value}` or `{path, error}`. */
+  '/v1/navstar/events': { query: { path: string[] }; media: 'text/event-stream' }
+  /** Where the unix socket is. */
+  '/v1/navstar/access': { answer: AccessView }
+
+  /** As dcos-net: the VIPs of the cluster. */
+  '/v1/vips': { answer: DcosVip[] }
+  /** As dcos-net: the nodes of the cluster. */
+  '/v1/nodes': {
+    answer: { private_ip: string; public_ips: string[]; hostname?: string; updated?: string }[]
+  }
+  /** As dcos-net: the A, AAAA and SRV records of all zones. */
+  '/v1/records': { answer: DcosRecord[] }
+  /** As dcos-net: the IPv4 addresses of a name. */
+  '/v1/hosts/{name}': { query: Named; answer: DcosHost[] }
+  /** As dcos-net: the SRV records of a name. */
+  '/v1/services/{name}': { query: Named; answer: DcosService[] }
+  /** As dcos-net: the version. */
+  '/v1/version': { answer: { Service: 'dcos-dns'; Version: string } }
+  /** The options in use, without secrets. */
+  '/v1/config': { answer: Record<string, string> }
+  /** As dcos-net: its default registry of metrics. */
+  '/v1/metrics': { media: 'text/plain' }
+  /** As dcos-net: one of its registries of metrics. */
+  '/v1/metrics/{name}': { query: Named; media: 'text/plain' }
+  /** As the overlay module of a Mesos agent; only with overlay networks. */
+  '/overlay-agent/overlay': { answer: object }
+  /** As the overlay module of a Mesos master; only with overlay networks. */
+  '/overlay-master/state': { answer: { agents: object[]; network: object } }
+
+  /** The operations that this node serves. */
+  '/v1': { answer: string[] }
+  /** This document. */
+  '/v1/openapi.json': { answer: object }
+  /** Whether the daemon runs. */
+  '/healthz': { answer: { isAlive: true } }
+  /** Whether all parts are ready; else 503. */
+  '/readyz': { answer: { isReady: true } }
+  /** The metrics, for Prometheus. */
+  '/metrics': { media: 'text/plain' }
+  /** The UI. */
+  '/': { media: 'text/html' }
+  /** A file of the UI. */
+  '/assets/{name}': { query: Named; media: '*/*' }
+}
