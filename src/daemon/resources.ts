@@ -33,7 +33,12 @@ import { vipResources } from './vip-resources.ts'
 export interface StatusView {
   readonly plane: { readonly kind: string; readonly reason: string }
   /** Whether the kernel is as it should be, and what stands in the way. */
-  readonly l4lb: { readonly isInSync: boolean; readonly lastError?: Problem }
+  readonly l4lb: {
+    readonly isInSync: boolean
+    readonly lastError?: Problem
+    readonly failures?: number
+    readonly drifts?: number
+  }
   /** How many VIPs there are, and how many problems `navstar vips` lists beside them. */
   readonly vips: { readonly count: number; readonly problems: number }
   readonly gossip: GossipStatusView

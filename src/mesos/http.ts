@@ -64,14 +64,14 @@ export class MesosClient implements Closeable {
     const url = new URL('/api/v1', server)
     return this.#ask(
       url,
-      { body: JSON.stringify({ type }), attempt: `${type} at ${url.href}` },
+      { body: JSON.stringify({ type }), attempt: `${type} at ${withoutLogin(url)}` },
       signal,
     )
   }
 
   /** Reads a URL, e.g. `http://10.0.0.1:5051/overlay-agent/overlay`. @throws as {@link call} */
   get(url: URL, { signal }: { readonly signal: AbortSignal }): Promise<Answer> {
-    return this.#ask(url, { attempt: `read ${url.href}` }, signal)
+    return this.#ask(url, { attempt: `read ${withoutLogin(url)}` }, signal)
   }
 
   close(): void {
@@ -129,7 +129,10 @@ export class MesosClient implements Closeable {
         const { code = '' } = error as NodeJS.ErrnoException
         const isStale = request.reusedSocket && (code === 'ECONNRESET' || code === 'EPIPE')
         if (isStale && !isRepeated) continue
-        throw new NavstarError(failureOf(error), { attempt: `ask ${url.href}`, cause: error })
+        throw new NavstarError(failureOf(error), {
+          attempt: `ask ${withoutLogin(url)}`,
+          cause: error,
+        })
       }
     }
   }
@@ -196,4 +199,8 @@ export function tooLarge(maxBytes: number): NavstarError {
   return new NavstarError('MESOS_RESPONSE_TOO_LARGE', {
     attempt: `read an answer of at most ${maxBytes} bytes`,
   })
+}
+
+function withoutLogin({ origin, pathname }: URL): string {
+  return `${origin}${pathname}`
 }

@@ -78,7 +78,7 @@ describe('the token', () => {
 test('a command uses the socket only of the daemon that it names, else the token', async () => {
   const near = await runAdmin(leaving('near'))
   const far = await runAdmin(leaving('far'), { socketPath: near.socketPath, token })
-  const leave = (address: string) => navstar('leave', '--admin-listen', address)
+  const leave = (address: string) => navstar('leave', '--yes', '--admin-listen', address)
   expect((await leave(near.address)).stdout).toContain('near')
   expect((await leave(far.address)).stderr).toContain('ADMIN_TOKEN_NEEDED')
   expect((await navstar('ui', '--admin-listen', far.address)).stdout).toBe(`http://${far.address}/`)

@@ -126,12 +126,11 @@ describe('a daemon', () => {
       '/v1/navstar/explain': `from=9.0.0.2&to=${other.ip}&port=80`,
       '/v1/navstar/mesos/tasks': 'task=web',
     }
-    await ask('/v1/navstar/cluster/drains', { target: other.ip, isDrained: true, isForced: true })
     for (const path of readable) {
       const isOfName = /\{name\}|dns\/query/.test(path)
       await ask(path, isOfName ? 'name=ready.spartan' : queries[path])
     }
-    const name = 'blue'
+    const name = 'added'
     await ask('/v1/navstar/dns/flush', { name })
     await ask('/v1/navstar/networks/add', { name, subnets: ['10.77.0.0/16/24'] })
     await ask('/v1/navstar/networks/set', { name, fields: { mtu: 1300 } })

@@ -54,9 +54,7 @@ export async function openDocumentedApi(host: ClusterHost): Promise<DocumentedAp
     expect.soft(ajv.errors, path).toBeNull()
   }
   return {
-    readable: Object.keys(paths).filter(
-      (path) => paths[path]?.get?.responses[200].content['application/json'],
-    ),
+    readable: served.filter((path) => paths[path]?.get?.responses[200].content['application/json']),
     ask: async (path, given = '') => {
       const [query, body] = typeof given === 'string' ? [given] : ['', given]
       const operation = body ? paths[path]?.post : paths[path]?.get

@@ -157,3 +157,8 @@ describe('answers', () => {
     await expect(clientOf(server.url)()).rejects.toMatchObject(invalid)
   })
 })
+
+test('an error does not quote the password of a URL', async () => {
+  const message = expect.not.stringContaining('hunter2')
+  await expect(clientOf('http://bob:hunter2@127.0.0.1:1')()).rejects.toMatchObject({ message })
+})
