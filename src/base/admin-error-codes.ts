@@ -32,4 +32,13 @@ export const ADMIN_ERROR_CODES = {
     summary: 'The daemon does not answer',
     hint: 'Is `navstar agent` running on this host? See systemctl status navstar. Its address is set with --admin-listen.',
   },
+  DRAIN_REFUSED: {
+    summary: 'Services would be left without a working backend',
+    hint: 'Start other instances first. A forced drain (--force) makes these services refuse connections.',
+  },
+  NODE_UNANSWERED: {
+    summary: 'A node did not answer',
+    hint: 'See navstar nodes --cluster, and try again. Nodes ask each other over TCP, on the port of gossip.',
+    effect: 'unknown',
+  },
 } as const

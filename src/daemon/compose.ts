@@ -10,6 +10,7 @@ import type { Log } from '../base/log.ts'
 import type { Random } from '../base/random.ts'
 import type { Scope } from '../base/scope.ts'
 import { StateWriter } from '../base/state-writer.ts'
+import { Drains, OwnSummary, startObserver } from '../cluster/cluster.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { startDns, startResolverAddresses, startZones } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
@@ -29,6 +30,7 @@ import { followMasters } from '../mesos/mesos.ts'
 import { sourceMetrics } from '../mesos/metrics.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import { forwardNews, hearNews } from './agent-news.ts'
+import { clusterResources, nodeFacts, readForPeer } from './cluster-resources.ts'
 import { hostRules } from './host-addresses.ts'
 import { startNodeOverlay } from './node-overlay.ts'
 import { startNodeTasks } from './node-tasks.ts'
@@ -87,7 +89,14 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
   const { ranges, addressDrainMs: drainMs, zone } = config.l4lb
   const { taken, rules } = await hostRules(config.l4lb)
   const advertising = startAdvertising({ tasks, zone, rules, log, scope })
-  const own = advertising.records
+  const summary = new OwnSummary()
+  const drains = await Drains.open({
+    ...world,
+    advertised: advertising.records,
+    summary,
+    stateDirectory,
+  })
+  const own = drains.records
   const gossip = await startGossip({ ...world, options: config.gossip, address: nodeIp })
   hearNews(mesos, gossip, scope)
   const masters =
@@ -117,6 +126,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
     { kinds: VIP_RECORDS, records: publishing.records },
     { kinds: [RECORD_KINDS.doubt], records: doubts.records },
     { kinds: [RECORD_KINDS.facts], records: mesos.records },
+    { kinds: [RECORD_KINDS.summary], records: summary.records },
     ...networks.records,
   ])
   const l4lb = startL4lb({
@@ -146,7 +156,19 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
     ...{ ...parts, ...node, config, state, masters, gossip, backends: records, problems },
     ...{ l4lb, rules, planeSwitch, dns, overlay, overlayFacts },
   }
-  content.resolve({ registry, resources: daemonResources(daemon) })
+  const resources = daemonResources(daemon)
+  const observer = startObserver({
+    ...{ ...parts, peers: gossip, summary, drains, facts: nodeFacts(daemon) },
+    balancing: {
+      ...{ backends: records, services: l4lb.services, plane },
+      statedBy: (id) => cluster.statedBy(id),
+      isInSync: () => records.snapshot.isComplete && l4lb.status().isInSync,
+      isEjected: (backend) => l4lb.health.ejected.has(backend),
+    },
+    read: (path, query) => readForPeer(resources, path, query),
+  })
+  const ofCluster = clusterResources(observer, resources, config.dns.zone)
+  content.resolve({ registry, resources: { ...resources, ...ofCluster } })
   log.info('navstar is running', { admin: adminAddress, plane: kind })
   return { ...daemon, adminAddress }
 }

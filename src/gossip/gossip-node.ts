@@ -12,7 +12,7 @@ import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Member } from '../model/member.ts'
 import type { NodeId } from '../model/node-id.ts'
-import type { ClusterRecord, ClusterRecordId, OwnRecord, OwnRecordId } from '../model/record.ts'
+import type { ClusterRecord, ClusterRecordId } from '../model/record.ts'
 import { ClusterTables } from './cluster-tables.ts'
 import type { GossipOptions } from './config.ts'
 import type { Effect, EngineEvent } from './engine/effects.ts'
@@ -23,6 +23,8 @@ import { type Forgetting, forgetMember } from './forget.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
 import { openEngine } from './open-engine.ts'
 import { openPapers, type Papers, settleDoubt } from './papers.ts'
+import { Questions } from './questions.ts'
+import { followSources, type RecordSource } from './record-sources.ts'
 import { Transport } from './transport/transport.ts'
 
 /** What a {@link GossipNode} works with. */
@@ -35,13 +37,6 @@ export interface GossipNodeParts {
   readonly state: StateWriter
   /** Ends the gossip; other members then take this node for silent, see {@link GossipNode.leave}. */
   readonly scope: Scope
-}
-
-/** Where records of some kinds come from. */
-export interface RecordSource {
-  /** Of `RECORD_KINDS`; no other source has them. */
-  readonly kinds: readonly number[]
-  readonly records: Table<OwnRecordId, OwnRecord>
 }
 
 /** The engine of a node that has begun, and what it speaks through. */
@@ -63,6 +58,8 @@ export class GossipNode {
   readonly clusterId: string | undefined
   /** Why it does not gossip yet. */
   waitsFor: string | undefined
+  /** Asks single members, and answers them. */
+  readonly questions: Questions
   readonly #parts: GossipNodeParts
   readonly #papers: Papers
   readonly #metrics: GossipMetrics
@@ -78,6 +75,9 @@ export class GossipNode {
     this.#parts = parts
     this.#papers = papers
     this.#tables = new ClusterTables(parts.scope)
+    this.questions = new Questions(this.members, parts.clock, (to, message) =>
+      this.#running?.transport?.send(to, 'stream', [message]),
+    )
     if (papers.isInDoubt) this.#tables.noteComplete() // nobody can be reached
     this.#metrics = gossipMetrics(parts.registry, this)
   }
@@ -133,7 +133,7 @@ export class GossipNode {
    */
   publish(sources: readonly RecordSource[]): void {
     this.#sources = sources
-    if (this.#running !== undefined) this.#followSources(this.#running.runner)
+    if (this.#running !== undefined) followSources(sources, this.#running.runner, this.#parts.scope)
   }
 
   /** The data path saw the node fail: it is probed at once. */
@@ -227,7 +227,7 @@ export class GossipNode {
     this.#running = { engine, runner, address, transport }
     scope.defer(() => this.#running?.transport?.close())
     runner.handle({ kind: 'start', seeds: options.seeds, members: known })
-    this.#followSources(runner)
+    followSources(this.#sources, runner, scope)
     if (transport === undefined) this.#tables.noteComplete()
     scope.run((signal) => runner.run(signal))
     members.follow(engine, this.#parts)
@@ -248,8 +248,10 @@ export class GossipNode {
       random,
       log,
       datagramBytes,
-      onReceived: ({ from, endpoint, messages }) =>
-        this.#running?.runner.handle({ kind: 'received', from, endpoint, messages }),
+      onReceived: ({ from, endpoint, messages }) => {
+        this.#running?.runner.handle({ kind: 'received', from, endpoint, messages })
+        this.questions.receive(from, messages)
+      },
       onUnreachable: (to) => this.#running?.runner.handle({ kind: 'unreachable', to }),
       events: this.#metrics,
     })
@@ -279,22 +281,5 @@ export class GossipNode {
     if (note !== this.#papers.note)
       this.#parts.log.warn('another host is a copy of this one', { address })
     this.#papers.note = note
-  }
-
-  /** What has no source is complete: of what an earlier life said of it nothing stays. */
-  #followSources(runner: EngineRunner): void {
-    const tell = (changes: Iterable<readonly [OwnRecordId, OwnRecord | undefined]>): void => {
-      const open = this.#sources.filter(({ records }) => !records.snapshot.isComplete)
-      const openKinds = new Set(open.flatMap(({ kinds }) => kinds))
-      runner.handle({ kind: 'publish', changes, isComplete: true, openKinds })
-    }
-    if (this.#sources.length === 0) return
-    tell(this.#sources.flatMap(({ records }) => [...records.snapshot.rows]))
-    for (const { records } of this.#sources) {
-      const stop = records.onChange(({ snapshot, keys }) =>
-        tell([...keys].map((key) => [key, snapshot.rows.get(key)] as const)),
-      )
-      this.#parts.scope.defer(stop)
-    }
   }
 }

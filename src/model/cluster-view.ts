@@ -61,6 +61,7 @@ export interface ClusterEvent {
   readonly isTrouble: boolean
   readonly service?: string | undefined
   readonly host?: string | undefined
+  readonly backend?: string | undefined
 }
 
 /** The answer of `/v1/navstar/cluster`. It asks no other node. */
@@ -149,9 +150,8 @@ export interface HistoryView {
   readonly stepMs: number
   readonly requestsPerSecond: readonly (number | null)[]
   readonly failuresPerSecond: readonly (number | null)[]
-  /** The mean of the client hosts' medians, by their requests. */
+  /** Estimated from the median and p99 of each client host. */
   readonly p50Ms: readonly (number | null)[]
-  /** Of the slowest client host. */
   readonly p99Ms: readonly (number | null)[]
   readonly missing: readonly MissingNode[]
 }

@@ -12,7 +12,7 @@ export const RECORD_KINDS = {
   names: 3,
   /** Facts about the node; key: the fact's name. */
   facts: 4,
-  /** Summary of a node's metrics; key: the metric's name. */
+  /** A node's version, problems and drains; one, with an empty key. */
   summary: 5,
   /** The address that a name shall have; key: family and name. */
   addressClaim: 6,

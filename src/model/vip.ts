@@ -53,6 +53,24 @@ export interface Backend {
   readonly near?: 'node' | 'zone'
 }
 
+/** Why a backend has the weight 0, as one clause. */
+export function whyDraining({ drainReason }: Backend): string {
+  switch (drainReason) {
+    case 'killing':
+      return 'its task is being killed'
+    case 'unhealthy':
+      return 'its health check says that it is unhealthy'
+    case 'unchecked':
+      return 'its health check has no result yet'
+    case 'doubted':
+      return 'its node is silent'
+    case undefined:
+      return 'an operator drained it'
+    default:
+      return drainReason satisfies never
+  }
+}
+
 /** A service as a data plane must serve it. Backends are sorted and distinct. */
 export interface Service extends ServiceAddress {
   /** Name below the zone for named VIPs, e.g. `web.marathon`. */

@@ -14,6 +14,7 @@ const LAYERS: Readonly<Record<string, number>> = {
   dns: 3,
   cni: 3,
   firewall: 3,
+  cluster: 3,
   config: 4,
   admin: 4,
   daemon: 5,

@@ -1,9 +1,12 @@
 /** `navstar nodes` and `navstar leave`, and the resources of the daemon that they ask. */
+
 import { describe, expect, test } from 'vitest'
+import { systemClock } from '../../src/base/clock.ts'
 import { NavstarError } from '../../src/base/error.ts'
 import { Table } from '../../src/base/table.ts'
 import { gossipStatusView, nodeResources } from '../../src/daemon/node-resources.ts'
 import type { Gossip } from '../../src/gossip/gossip.ts'
+import { Questions } from '../../src/gossip/questions.ts'
 import type { Member, MemberState } from '../../src/model/member.ts'
 import type { NodeId } from '../../src/model/node-id.ts'
 import { ip } from '../l4lb/records.ts'
@@ -29,6 +32,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
   const records: Gossip['records'] = new Table()
   records.replace(new Map())
   return {
+    questions: new Questions(new Table(), systemClock, () => undefined),
     self: SELF,
     clusterId: 'blue',
     note: undefined,

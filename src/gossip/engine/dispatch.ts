@@ -74,6 +74,9 @@ export function dispatch(
     case 'agent-gone':
       hints.onAgentGone(from, message)
       break
+    case 'question':
+    case 'answer':
+      break
     case 'eviction':
       evictions.onEviction(from, message)
       break

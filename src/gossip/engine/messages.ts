@@ -122,6 +122,13 @@ export interface CopyOf {
   readonly node: NodeId
 }
 
+/** For one member, not for its engine: see `../questions.ts`. An answer has the sequence of its question. */
+export interface QuestionOrAnswer<Kind> {
+  readonly kind: Kind
+  readonly sequence: number
+  readonly body: Uint8Array
+}
+
 /** Everything that is sent. */
 export type Message =
   | Ping
@@ -149,6 +156,8 @@ export type Message =
   | Eviction
   | AgentGone
   | CopyOf
+  | QuestionOrAnswer<'question'>
+  | QuestionOrAnswer<'answer'>
 
 /** The name of a kind of message. */
 export type MessageKind = Message['kind']

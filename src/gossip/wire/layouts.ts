@@ -21,6 +21,9 @@ import type {
 import type { Fields, Layout } from './fields.ts'
 import { bytesOf } from './writer.ts'
 
+/** The body of a question or answer. */
+export const MAX_QUESTION_BYTES = 1_048_576
+
 /** An Ed25519 signature. **Source:** RFC 8032 §5.1.6 */
 export const SIGNATURE_BYTES = 64
 
@@ -205,6 +208,16 @@ export const LAYOUTS: Layouts = {
     return { kind: 'agent-gone', agent: id }
   },
   'copy-of': (to, { node }) => ({ kind: 'copy-of', node: to.node(node) }),
+  question: (to, { sequence, body }) => ({
+    kind: 'question',
+    sequence: to.u32(sequence),
+    body: to.bytes32(body, MAX_QUESTION_BYTES),
+  }),
+  answer: (to, { sequence, body }) => ({
+    kind: 'answer',
+    sequence: to.u32(sequence),
+    body: to.bytes32(body, MAX_QUESTION_BYTES),
+  }),
 }
 
 /** Whether a text can be sent as the id of an agent. */

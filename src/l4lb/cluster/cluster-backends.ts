@@ -89,6 +89,13 @@ export class ClusterBackends {
     return [...isolation, ...this.#problems.values()]
   }
 
+  /** The backends that a node states, whatever its state. */
+  statedBy(node: NodeId): readonly BackendRecord[] {
+    const { own, gossip } = this.#parts
+    if (node === gossip.self) return [...own.snapshot.rows.values()]
+    return [...(this.#sets.get(node)?.values() ?? [])].flat()
+  }
+
   close(): void {
     for (const stop of this.#stops) stop()
   }

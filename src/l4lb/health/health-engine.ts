@@ -75,14 +75,19 @@ export class HealthEngine {
     return this.#doubted
   }
 
-  /**
-   * Those that are out because this node's own connections failed. Where most backends that it uses are out,
-   * it is rather this node that is cut off: then none.
-   */
+  /** Whether most backends that this node uses fail: then the fault is rather its own. */
+  get isCutOff(): boolean {
+    const { length } = this.#failedHere()
+    return length > FEW && length > this.#evidence.size / 2
+  }
+
+  /** Those that are out because this node's own connections failed; none while it {@link isCutOff}. */
   witnessed(): ReadonlySet<EndpointKey> {
-    const keys = [...this.#ejected.keys()].filter((key) => this.isWitnessed(key))
-    const isOwnFault = keys.length > FEW && keys.length > this.#evidence.size / 2
-    return new Set(isOwnFault ? [] : keys)
+    return new Set(this.isCutOff ? [] : this.#failedHere())
+  }
+
+  #failedHere(): readonly EndpointKey[] {
+    return [...this.#ejected.keys()].filter((key) => this.isWitnessed(key))
   }
 
   /**

@@ -15,18 +15,18 @@ export function flowOf({ key, backend }: ServiceMember): ConntrackFlow {
   return { protocol, originalDestination: { address, port }, replySource: backend }
 }
 
-/** The members that these connections lead to. */
-export function connectedAmong(
+/** How many of these connections lead to each member. */
+export function countsAmong(
   members: readonly ServiceMember[],
   entries: readonly ConntrackEntry[],
-): readonly ServiceMember[] {
-  const connected = new Set(
-    entries.map(({ protocol, original, reply }) => {
-      const { address, port } = original.destination
-      return `${protocol}/${address}/${port} ${textOf(reply.source)}`
-    }),
+): readonly number[] {
+  const byMember = Map.groupBy(entries, ({ protocol, original, reply }) => {
+    const { address, port } = original.destination
+    return `${protocol}/${address}/${port} ${textOf(reply.source)}`
+  })
+  return members.map(
+    ({ key, backend }) => byMember.get(`${key} ${formatEndpoint(backend)}`)?.length ?? 0,
   )
-  return members.filter(({ key, backend }) => connected.has(`${key} ${formatEndpoint(backend)}`))
 }
 
 /**

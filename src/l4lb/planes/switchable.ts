@@ -5,10 +5,12 @@
  * then. For a moment both serve: each connection is translated once all the same, since a
  * destination that one of them has translated is no VIP for the other. `docs/adr/0009` tells why.
  */
+
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/error.ts'
 import { Serial } from '../../base/serial.ts'
 import type { Snapshot } from '../../base/table.ts'
+import { isSameEndpoint } from '../../model/endpoint.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import { planOperations } from '../plan.ts'
 import type {
@@ -82,6 +84,18 @@ export class SwitchablePlane implements Plane {
 
   apply(operations: readonly PlaneOperation[]): Promise<readonly OperationOutcome[]> {
     return this.#changes.run(() => this.#plane.apply(operations))
+  }
+
+  /** On every plane. @throws NavstarError `KERNEL_READ_FAILED`, also when this kernel does not count them */
+  async openConnections(members: readonly ServiceMember[]): Promise<readonly number[]> {
+    if (this.#plane.openConnections) return this.#plane.openConnections(members)
+    const statistics = await this.statistics()
+    return members.map(({ key, backend }) => {
+      const row = statistics.get(key)?.find((each) => isSameEndpoint(each, backend))
+      const count = row === undefined ? 0 : row.activeConnections
+      if (count !== undefined) return count
+      throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections' })
+    })
   }
 
   connectedMembers(members: readonly ServiceMember[]): Promise<readonly ServiceMember[]> {

@@ -1,5 +1,5 @@
 /** The state of each backend of a service, and why. */
-import { type Backend, formatEndpoint } from '../../model/vip.ts'
+import { type Backend, formatEndpoint, whyDraining } from '../../model/vip.ts'
 import { endpointKeyOf, type HealthEngine } from '../health/health-engine.ts'
 import type { ShapedService } from './shaper.ts'
 
@@ -46,21 +46,4 @@ export function backendStatuses(
 function whyIn(backend: Backend, isWarming: boolean): string {
   if (backend.drainReason) return `${whyDraining(backend)}, but there is no other`
   return isWarming ? 'it is new and starts slowly' : 'it is healthy'
-}
-
-function whyDraining({ drainReason }: Backend): string {
-  switch (drainReason) {
-    case 'killing':
-      return 'its task is being killed'
-    case 'unhealthy':
-      return 'its health check says that it is unhealthy'
-    case 'unchecked':
-      return 'its health check has no result yet'
-    case 'doubted':
-      return 'its node is silent'
-    case undefined:
-      return 'its weight is 0'
-    default:
-      return drainReason satisfies never
-  }
 }

@@ -17,6 +17,7 @@ import type { AddressBook } from '../addresses/address-book.ts'
 import type { AddressRules } from '../addresses/address-rules.ts'
 import { L4LB_DEFAULTS } from '../config.ts'
 import type { Doubts } from '../health/doubts.ts'
+import type { Ejection } from '../health/health-engine.ts'
 import { HealthWatch } from '../health/health-watch.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import type { Plane, PlaneOperation } from '../plane.ts'
@@ -126,6 +127,11 @@ export class Balancer {
   /** Names whose VIPs the kernel serves; complete when the records were. */
   get names(): Table<string, NameRecord> {
     return this.#publisher.names
+  }
+
+  /** Which backends do not answer this node, by keys such as `tcp/10.0.0.1:8080`. */
+  get health(): { readonly ejected: ReadonlyMap<string, Ejection>; readonly isCutOff: boolean } {
+    return this.#health.engine
   }
 
   async run(signal: AbortSignal): Promise<void> {

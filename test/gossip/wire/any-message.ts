@@ -137,6 +137,12 @@ export const ANY_OF_KINDS: AnyOfKinds = {
     agent: fc.stringMatching(/^[!-~]{1,60}$/),
   }),
   'copy-of': fc.record({ kind: fc.constant('copy-of' as const), node: anyNode }),
+  question: fc.record({
+    kind: fc.constant('question' as const),
+    sequence: u32,
+    body: fc.uint8Array(),
+  }),
+  answer: fc.record({ kind: fc.constant('answer' as const), sequence: u32, body: fc.uint8Array() }),
 }
 
 /** Any message of any kind. */

@@ -21,7 +21,7 @@ import {
   type ServiceOperation,
   type UnsupportedOption,
 } from '../../plane.ts'
-import { connectedAmong, endStrayFlows, flowOf } from '../flows.ts'
+import { countsAmong, endStrayFlows, flowOf } from '../flows.ts'
 import { WaitingReader } from '../waiting-connections.ts'
 import { type Change, commitChanges } from './commit.ts'
 import { elementOperations, entriesOf, readEntries, SPECIAL_TABLES } from './entries.ts'
@@ -144,7 +144,16 @@ export class NftablesPlane implements Plane {
   /** Also those that ended within the last two minutes. */
   async connectedMembers(members: readonly ServiceMember[]): Promise<readonly ServiceMember[]> {
     const entries = await this.#kernel.conntrack.entries(members.map(flowOf))
-    return connectedAmong(members, entries)
+    const counts = countsAmong(members, entries)
+    return members.filter((_, index) => counts[index] !== 0)
+  }
+
+  async openConnections(members: readonly ServiceMember[]): Promise<readonly number[]> {
+    const entries = await this.#kernel.conntrack.entries(members.map(flowOf))
+    return countsAmong(
+      members,
+      entries.filter(({ isOver }) => !isOver),
+    )
   }
 
   /** Without its entry the next packet is chosen for anew: one of a TCP connection meets a reset there. */

@@ -1,0 +1,19 @@
+import type { ClusterEvent } from '../../model/cluster-view.ts'
+
+/** When there are more, the older half goes. */
+const MAX_EVENTS = 4_000
+const MAX_SHOWN = 50
+
+/** What changed while this daemon ran. */
+export class Timeline {
+  #events: ClusterEvent[] = []
+
+  add(event: ClusterEvent): void {
+    if (this.#events.push(event) > MAX_EVENTS) this.#events = this.#events.slice(MAX_EVENTS / 2)
+  }
+
+  /** The newest events that fit, newest first. */
+  newest(fits: (event: ClusterEvent) => boolean = () => true): readonly ClusterEvent[] {
+    return this.#events.filter(fits).slice(-MAX_SHOWN).reverse()
+  }
+}

@@ -1,0 +1,49 @@
+/** What the view of the cluster takes from other capabilities. */
+import type { Table } from '../base/table.ts'
+import type { BackendRecord, BackendRecordKey } from '../model/backend-record.ts'
+import type { Member } from '../model/member.ts'
+import type { NodeId } from '../model/node-id.ts'
+import type { ClusterRecord, ClusterRecordId } from '../model/record.ts'
+import type { Backend, Service, ServiceKey } from '../model/vip.ts'
+
+/** What it takes from gossip. */
+export interface Peers {
+  readonly self: NodeId
+  readonly clusterId: string | undefined
+  readonly members: Table<NodeId, Member>
+  readonly records: Table<ClusterRecordId, ClusterRecord>
+  isIsolated(): boolean
+  readonly questions: {
+    ask(node: NodeId, question: unknown, timeoutMs: number): Promise<unknown>
+    answerWith(respond: (question: unknown) => unknown): void
+  }
+}
+
+type BackendAddress = Pick<Backend, 'address' | 'port'>
+
+/** What the kernel counted of a backend, as `BackendStatistics` of l4lb. */
+export interface Counters extends BackendAddress {
+  readonly connections?: number
+  readonly activeConnections?: number
+  readonly failures?: number
+  readonly connectTimes?: readonly number[]
+}
+
+/** What it takes from l4lb. */
+export interface Balancing {
+  /** Of all nodes that are not dead. */
+  readonly backends: Table<BackendRecordKey, BackendRecord>
+  readonly services: Table<ServiceKey, Service>
+  /** What a node stated, also when it is dead. */
+  statedBy(node: NodeId): readonly BackendRecord[]
+  /** Whether a backend, e.g. `tcp/10.0.0.1:8080`, does not answer this node. */
+  isEjected(backend: string): boolean
+  /** Whether all services are known and in the kernel. */
+  isInSync(): boolean
+  readonly plane: {
+    statistics(): Promise<ReadonlyMap<ServiceKey, readonly Counters[]>>
+    openConnections(
+      members: readonly { readonly key: ServiceKey; readonly backend: BackendAddress }[],
+    ): Promise<readonly number[]>
+  }
+}
