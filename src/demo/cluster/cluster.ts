@@ -25,6 +25,8 @@ export interface ClusterOptions {
 export interface DaemonOptions {
   /** Whether those on masters' hosts follow the leading master; default: they do. */
   readonly followsMasters?: boolean
+  /** Further options of the daemon. */
+  readonly flags?: readonly string[]
 }
 
 /** The port of a task. */
@@ -111,7 +113,7 @@ export class Cluster {
   /** Starts a host's daemon, with one seed and the key, and waits until it runs. */
   async startDaemon(
     host: ClusterHost,
-    { followsMasters = true }: DaemonOptions = {},
+    { followsMasters = true, flags = [] }: DaemonOptions = {},
   ): Promise<void> {
     const others = this.running.filter((other) => other !== host)
     const isFirst = this.running[0] === host
@@ -121,6 +123,7 @@ export class Cluster {
       ...['--gossip-seed', `${seed.ip}:${GOSSIP_PORT}`],
       ...host.overlay.daemonOptions,
       ...(host.hasMaster && followsMasters ? ['--masters', this.#mastersText()] : []),
+      ...flags,
     )
   }
 
