@@ -5,6 +5,7 @@
 import { parseArgs } from 'node:util'
 import { measureChange } from './change.ts'
 import { measureChoice } from './choice.ts'
+import { measureCluster } from './cluster.ts'
 import { measureCni } from './cni.ts'
 import { measureConnect } from './connect.ts'
 import { measureDns } from './dns.ts'
@@ -32,6 +33,7 @@ const MEASURES: Readonly<Record<string, Measure>> = {
   idle: measureIdle,
   reach: measureReach,
   gossip: measureGossip,
+  cluster: measureCluster,
   cni: measureCni,
   overlay: measureOverlay,
   dns: measureDns,

@@ -1,0 +1,123 @@
+/** What the view of the cluster costs: at 1,000 nodes and 10,000 services, and with many readers. */
+import { get } from 'node:http'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { getHeapStatistics, setFlagsFromString } from 'node:v8'
+import { runInNewContext } from 'node:vm'
+import { VirtualClock } from '../src/base/virtual-clock.ts'
+import { overviewOf } from '../src/cluster/cluster.ts'
+import { History, STEPS } from '../src/cluster/traffic/history.ts'
+import { Cluster } from '../src/demo/cluster/cluster.ts'
+import type { ClusterHost } from '../src/demo/host/cluster-host.ts'
+import { ConnectionStream } from '../src/demo/load/connection-stream.ts'
+import { Scene } from '../test/cluster/scene.ts'
+import { digits, spreadOf, spreadText } from './numbers.ts'
+import type { Places } from './places.ts'
+import { cpuSeconds } from './process-usage.ts'
+import type { Row } from './table.ts'
+
+const SIZE = { nodes: 1_000, services: 10_000, backends: 5 } as const
+const PAGES = 100
+const WINDOW_SECONDS = 30
+/** What the overview watches. */
+const WATCHED = ['', '/history', '/drains', '/services?sort=requests&limit=8']
+
+/** Measures the view. */
+export async function measureCluster(places: Places): Promise<Row[]> {
+  return [historyRow(), ...overviewRows(), ...(await readerRows(places))]
+}
+
+function historyRow(): Row {
+  setFlagsFromString('--expose-gc')
+  const collect = runInNewContext('gc')
+  const usedBytes = () => {
+    collect()
+    return getHeapStatistics().used_heap_size + process.memoryUsage().arrayBuffers
+  }
+  const counts = { requests: 5, failures: 1 }
+  const step = new Map(Array.from({ length: SIZE.services }, (_, at) => [`s${at}:80`, counts]))
+  const [history, before] = [new History(), usedBytes()]
+  for (let count = 0; count < STEPS; count++) history.add(step, {})
+  const value = digits((usedBytes() - before) / 2 ** 20)
+  const subject = `${step.size} services, ${history.of('s0:80').size} steps`
+  return { measure: 'history, MiB', subject, value, target: '≤ 16' }
+}
+
+/** The tables of gossip are made up; the overview asks no other node. */
+function overviewRows(): Row[] {
+  const clock = new VirtualClock()
+  const scene = new Scene(SIZE.nodes, clock)
+  for (let service = 0; service < SIZE.services; service++) {
+    const hosts = Array.from(
+      { length: SIZE.backends },
+      (_, at) => 1 + ((service + at * 199) % SIZE.nodes),
+    )
+    scene.launch(`service-${service}`, hosts)
+  }
+  scene.begin()
+  return [0, 1, 300].map((dead) => {
+    for (let host = 2; host < 2 + dead; host++) scene.turn(host, 'dead')
+    const times = Array.from({ length: 5 }, () => {
+      clock.leap(5_000)
+      const startMs = performance.now()
+      JSON.stringify(overviewOf(scene.observer))
+      return performance.now() - startMs
+    })
+    const measure = 'overview of 1,000 nodes and 10,000 services, ms'
+    return { measure, subject: `${dead} dead`, value: spreadText(spreadOf(times)), target: '≤ 300' }
+  })
+}
+
+async function readerRows(places: Places): Promise<Row[]> {
+  const cluster = await Cluster.open({ places, hosts: 3, backendsPerHost: 2, plane: 'ebpf' })
+  await cluster.startDaemons()
+  const host = cluster.host('h1')
+  const [vip] = JSON.parse(
+    await host.waitFor('/v1/navstar/cluster/services/show?name=web'),
+  ).addresses
+  const load = ConnectionStream.start(host.places, { url: `http://${vip}/`, perSecond: 20 })
+  const socketPath = join(host.statePath, 'admin.sock')
+  const read = (path: string) => get({ socketPath, path }, (response) => response.resume())
+  await sleep(WINDOW_SECONDS * 1000)
+  const bytesBefore = await viewBytes(host)
+  const alone = await percentOf(host)
+  const bytes = (await viewBytes(host)) - bytesBefore
+  const query = WATCHED.map((path) => `path=${encodeURIComponent(`/v1/navstar/cluster${path}`)}`)
+  const pages = Array.from({ length: PAGES }, () => read(`/v1/navstar/events?${query.join('&')}`))
+  const scrapes = setInterval(() => read('/metrics'), 1_000)
+  await sleep(WINDOW_SECONDS * 1000)
+  const watched = await percentOf(host)
+  clearInterval(scrapes)
+  for (const page of pages) page.destroy()
+  await load.stop()
+  const subject = '3 nodes with traffic'
+  return [
+    {
+      measure: 'summaries and questions while nobody looks, B/s',
+      subject,
+      value: digits(bytes / WINDOW_SECONDS),
+      target: '≤ 50',
+    },
+    {
+      measure: '100 pages and a scrape each second, further % of a core',
+      subject,
+      value: digits(watched - alone),
+      baseline: `no readers ${digits(alone)}`,
+      ratio: digits(watched / alone),
+      target: '≤ 3',
+    },
+  ]
+}
+
+async function percentOf({ daemonPid }: ClusterHost): Promise<number> {
+  const before = await cpuSeconds(daemonPid)
+  await sleep(WINDOW_SECONDS * 1000)
+  return (((await cpuSeconds(daemonPid)) - before) / WINDOW_SECONDS) * 100
+}
+
+async function viewBytes(host: ClusterHost): Promise<number> {
+  const pattern = /^navstar_gossip_message_bytes_total.*"(?:delta|question|answer)".* (\d+)$/gm
+  const lines = [...(await host.waitFor('/metrics')).matchAll(pattern)]
+  if (lines.length === 0) throw new Error('gossip counts no bytes')
+  return lines.reduce((sum, [, bytes]) => sum + Number(bytes), 0)
+}
