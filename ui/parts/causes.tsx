@@ -1,0 +1,35 @@
+import type { VNode } from 'preact'
+import type { Cause } from '../../src/model/cluster-view.ts'
+import { NodeLink, ServiceLink, Since } from './marks.tsx'
+
+/** Likely causes; the first shows its evidence, the rest on a click. */
+export function Causes({ causes }: { causes: readonly Cause[] }): VNode | null {
+  if (causes.length === 0) return null
+  return (
+    <section class="card causes" aria-label="Likely causes">
+      {causes.map((cause, rank) => (
+        <details key={rank} open={rank === 0}>
+          <summary>
+            <span class="label">{rank === 0 ? 'Most likely cause' : 'Also possible'}</span>
+            <h2 class="sentence">{cause.title}</h2>
+            <Since atMs={cause.sinceMs} />
+          </summary>
+          <div class="evidence">
+            <div>
+              <h3>Evidence</h3>
+              <ul>{cause.evidence.map((fact) => <li key={fact}><span class="sentence">{fact}</span></li>)}</ul>
+            </div>
+            <div>
+              <h3>What to do</h3>
+              <p class="sentence">{cause.hint}</p>
+              <p class="chips">
+                {cause.hosts.map((host) => <NodeLink key={host} host={host} />)}
+                {cause.services.map((id) => <ServiceLink key={id} id={id} />)}
+              </p>
+            </div>
+          </div>
+        </details>
+      ))}
+    </section>
+  )
+}

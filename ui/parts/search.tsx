@@ -1,0 +1,102 @@
+/** One search for services, backends, nodes, networks and names. */
+import type { VNode } from 'preact'
+import { useEffect, useState } from 'preact/hooks'
+import type { NetworksView } from '../../src/daemon/network-resources.ts'
+import type { ClusterNodesView, ServicesView } from '../../src/model/cluster-view.ts'
+import { useAsked } from '../state/api.ts'
+import { linkTo, withQuery } from '../state/route.ts'
+import { Dialog } from './dialog.tsx'
+import { countText } from './format.ts'
+import { Icon, State } from './marks.tsx'
+import { matchingNodes, nodeState } from './node-facts.ts'
+
+interface Match {
+  readonly kind: string
+  readonly text: string
+  readonly href: string
+  readonly state?: string
+}
+
+const PER_KIND = 4
+
+/** The button that opens the search; so does `/`. */
+export function Search(): VNode {
+  const [isOpen, setOpen] = useState(false)
+  useEffect(() => {
+    const onKey = (event: KeyboardEvent) => {
+      if (event.key !== '/' || event.target instanceof HTMLInputElement) return
+      event.preventDefault()
+      setOpen(true)
+    }
+    addEventListener('keydown', onKey)
+    return () => removeEventListener('keydown', onKey)
+  }, [])
+  return (
+    <>
+      <button type="button" class="button search" aria-label="Search" aria-keyshortcuts="/" onClick={() => setOpen(true)}>
+        <Icon name="search" /><span>Search</span><kbd>/</kbd>
+      </button>
+      {isOpen && <SearchDialog onClose={() => setOpen(false)} />}
+    </>
+  )
+}
+
+function SearchDialog({ onClose }: { onClose: () => void }): VNode {
+  const [text, setText] = useState('')
+  const [selected, setSelected] = useState(0)
+  const [isEntered, setEntered] = useState(false)
+  const matches = useMatches(text.trim())
+  // A quick Enter waits for the matches of what was typed.
+  const entered = isEntered ? matches[selected] : undefined
+  useEffect(() => {
+    if (entered === undefined) return
+    location.hash = entered.href
+    onClose()
+  }, [entered, onClose])
+  const onKey = (event: KeyboardEvent) => {
+    if (event.key === 'Enter') setEntered(true)
+    else if (event.key === 'ArrowDown') setSelected(selected + 1 < matches.length ? selected + 1 : 0)
+    else if (event.key === 'ArrowUp') setSelected(Math.max(0, selected - 1))
+    else return
+    event.preventDefault()
+  }
+  return (
+    <Dialog label="Search" onClose={onClose}>
+      <input class="query" role="combobox" aria-label="Search" aria-expanded="true" aria-controls="matches"
+        aria-activedescendant={matches[selected] && `match-${selected}`}
+        placeholder="Service, address, node, network or name" value={text} onKeyDown={onKey}
+        onInput={(event) => { setText(event.currentTarget.value); setSelected(0) }} />
+      <div id="matches" role="listbox" aria-label="Matches" aria-busy={matches.length === 0}>
+        {matches.map(({ kind, text, href, state }, index) => (
+          <a key={href} id={`match-${index}`} href={href} role="option" aria-selected={index === selected} onClick={onClose}>
+            <span class="muted">{kind}</span><span>{text}</span>{state && <State word={state} />}
+          </a>
+        ))}
+      </div>
+    </Dialog>
+  )
+}
+
+/** None until all answers came. */
+function useMatches(q: string): readonly Match[] {
+  const services = useAsked<ServicesView>(withQuery('cluster/services', { q, limit: PER_KIND }))
+  const nodes = useAsked<ClusterNodesView>('cluster/nodes')
+  const networks = useAsked<NetworksView>('networks')
+  if (![services, nodes, networks].every(({ value, error }) => value ?? error)) return []
+  const total = services.value?.total ?? 0
+  const matches: Match[] = []
+  for (const node of matchingNodes(nodes.value?.nodes ?? [], q).slice(0, PER_KIND)) {
+    const { host, hostname = '' } = node
+    matches.push({ kind: 'Node', text: `${host} ${hostname}`, href: linkTo('node', { host }), state: nodeState(node) })
+  }
+  for (const { id, health } of services.value?.services ?? []) {
+    matches.push({ kind: 'Service', text: id, href: linkTo('service', { name: id }), state: health })
+  }
+  if (total > PER_KIND) matches.push({ kind: 'List', text: `All ${countText(total, 'service')}`, href: linkTo('services', { q }) })
+  for (const { name, subnets } of networks.value?.networks ?? []) {
+    const text = [name, ...subnets].join(' ')
+    if (text.includes(q)) matches.push({ kind: 'Network', text, href: linkTo('networks', { name }) })
+  }
+  if (q !== '') matches.push({ kind: 'Name', text: `Resolve ${q}`, href: linkTo('names', { name: q }) })
+  return matches
+}
