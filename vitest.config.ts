@@ -19,6 +19,7 @@ const PURE =
   '{model,base,gossip,sim,fuzz,mesos,docker,services,l4lb,overlay,dns,cni,firewall,cluster,config,admin,daemon,bin,docs,contract}'
 /** They measure time, so nothing else may run beside them. */
 const TIMED = [
+  'test/browser/ui.test.ts',
   'test/conformance/nftables-endings.test.ts',
   'test/e2e/demo.test.ts',
   'test/e2e/pulled-cable.test.ts',

@@ -21,6 +21,7 @@ import type { Measure } from './settings.ts'
 import { measureSize } from './size.ts'
 import { measureSync } from './sync.ts'
 import { type Row, tableText } from './table.ts'
+import { measureUi } from './ui.ts'
 
 const MEASURES: Readonly<Record<string, Measure>> = {
   connect: measureConnect,
@@ -37,6 +38,7 @@ const MEASURES: Readonly<Record<string, Measure>> = {
   cni: measureCni,
   overlay: measureOverlay,
   dns: measureDns,
+  ui: measureUi,
 }
 
 const { values, positionals } = parseArgs({

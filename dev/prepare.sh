@@ -36,6 +36,7 @@ if [ "$purpose" = test ] || [ "$purpose" = bench ]; then
   want /usr/sbin/iptables iptables
   want /usr/sbin/knotd knot
   want /usr/bin/dnsperf dnsperf
+  want /usr/bin/chromium chromium
 fi
 if [ "$(uname -m)" = x86_64 ] && [ "$purpose" = test ]; then
   # A real Mesos (test/e2e/real-mesos).
@@ -143,6 +144,12 @@ if [ ! -e native/addon/navstar.node ] || [ -n "$(find native Cargo.toml Cargo.lo
 fi
 # With the flags of dev/test.ts, which then finds them built.
 [ "$purpose" != test ] || cargo test --release --target host-tuple --locked --workspace --no-run --quiet
+
+# 6. The UI.
+if [ ! -e .build/ui/index.html ] || [ -n "$(find ui package-lock.json -newer .build/ui/index.html -print -quit)" ]; then
+  say 'building the UI'
+  vite build ui
+fi
 
 [ -z "$installing" ] || wait "$installing" || say 'there will be no real Mesos'
 say 'ready'

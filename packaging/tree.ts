@@ -3,6 +3,7 @@ import { createHash } from 'node:crypto'
 import { chmod, cp, readdir, readFile, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { build } from 'rolldown'
+import { build as buildUi } from 'vite'
 import { writeShellFiles } from './shell-files.ts'
 
 /** The top of the sources. */
@@ -41,7 +42,9 @@ export async function writeTree(
     external: ['./demo.ts'], // it needs a checkout
     output: { dir: join(tree, 'lib'), comments: false },
   })
-  return output.flatMap((file) => (file.type === 'chunk' ? file.moduleIds : []))
+  const ui = await buildUi({ root: own('ui'), build: { outDir: join(tree, 'ui') } })
+  if (!('output' in ui)) throw new Error('vite did not build exactly one bundle')
+  return [...output, ...ui.output].flatMap((file) => (file.type === 'chunk' ? file.moduleIds : []))
 }
 
 /** Writes a folder's `SHA256SUMS` as `sha256sum --check` reads it, and sets modes that no umask has a say in. */

@@ -33,6 +33,7 @@ export type Feature =
   | 'uml'
   | 'qemu'
   | 'loop'
+  | 'chromium'
   | 'strace'
   | 'shells'
   | 'cni-plugins'
@@ -78,6 +79,7 @@ const TRIALS: Readonly<Record<Feature, Trial>> = {
   conntrack: async () => existsSync('/usr/sbin/conntrack'),
   zookeeper: async () => ['/usr/bin/java', '/usr/share/java/zookeeper.jar'].every(existsSync),
   loop: async () => ['/dev/loop-control', '/sbin/mkfs.ext4'].every(existsSync),
+  chromium: async () => existsSync('/usr/bin/chromium'),
   strace: async () => existsSync('/usr/bin/strace'),
   shells: async () =>
     ['tmux', 'zsh', 'fish', 'man'].filter((name) => !existsSync(`/usr/bin/${name}`)).join(', ') ||

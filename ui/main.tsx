@@ -34,10 +34,17 @@ function Frame(): VNode {
     <>
       <header class="top">
         <div class="top-row">
-          <a class="brand" href={linkTo('')}><img src={logo} alt="" />navstar</a>
+          <a class="brand" href={linkTo('')}>
+            <img src={logo} alt="" />
+            navstar
+          </a>
           <nav>
             <Tab page="" title="Overview" />
-            <Tab page="services" title="Services" troubles={services && services.hurt + services.down} />
+            <Tab
+              page="services"
+              title="Services"
+              troubles={services && services.hurt + services.down}
+            />
             <Tab page="nodes" title="Nodes" troubles={nodes && nodes.silent + nodes.withProblems} />
             <Tab page="networks" title="Networks" />
             <Tab page="names" title="Names" />
@@ -46,33 +53,60 @@ function Frame(): VNode {
             {connection.value === 'live' && host ? `live from ${host}` : connection.value}
           </span>
           <Search />
-          <button type="button" class="button" aria-label="Switch between dark and light" onClick={switchTheme}><Icon name="theme" /></button>
+          <button
+            type="button"
+            class="button"
+            aria-label="Switch between dark and light"
+            onClick={switchTheme}
+          >
+            <Icon name="theme" />
+          </button>
         </div>
         {isLost && (
           <p class="lost" role="alert">
-            <strong>No connection to the daemon.</strong> This page shows the state of {clockText(nowMs.value)}. Trying again…
+            <strong>No connection to the daemon.</strong> This page shows the state of{' '}
+            {clockText(nowMs.value)}. Trying again…
           </p>
         )}
       </header>
-      <main class={isLost ? 'stale' : undefined}><Page overview={overview} /></main>
+      <main class={isLost ? 'stale' : undefined}>
+        <Page overview={overview} />
+      </main>
       <DrainDialog />
     </>
   )
 }
 
-function Tab({ page, title, troubles = 0 }: { page: string; title: string; troubles?: number | undefined }): VNode {
+function Tab({
+  page,
+  title,
+  troubles = 0,
+}: {
+  page: string
+  title: string
+  troubles?: number | undefined
+}): VNode {
   const isCurrent = [route.value.page, `${route.value.page}s`].includes(page)
   return (
     <a href={linkTo(page)} aria-current={isCurrent ? 'page' : undefined}>
       {title}
-      {troubles > 0 && <span class="badge" title="in trouble">{numberText(troubles)}</span>}
+      {troubles > 0 && (
+        <span class="badge" title="in trouble">
+          {numberText(troubles)}
+        </span>
+      )}
     </a>
   )
 }
 
 function Page({ overview }: { overview: Answer<OverviewView> }): VNode {
   if (connection.value === 'locked') {
-    return <div class="card question"><h1>This daemon needs its token</h1><TokenField /></div>
+    return (
+      <div class="card question">
+        <h1>This daemon needs its token</h1>
+        <TokenField />
+      </div>
+    )
   }
   switch (route.value.page) {
     case 'services':
@@ -82,7 +116,13 @@ function Page({ overview }: { overview: Answer<OverviewView> }): VNode {
     case 'nodes':
       return <NodesPage />
     case 'node':
-      return <NodePage key={parameter('host')} host={parameter('host')} events={overview.value?.events ?? []} />
+      return (
+        <NodePage
+          key={parameter('host')}
+          host={parameter('host')}
+          events={overview.value?.events ?? []}
+        />
+      )
     case 'networks':
       return <NetworksPage />
     case 'names':

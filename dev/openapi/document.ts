@@ -34,7 +34,7 @@ export function renderOpenApi(): string {
 }
 
 function readSchemas(): Schemas {
-  const config = join(import.meta.dirname, '../../tsconfig.json')
+  const config = join(import.meta.dirname, '../../tsconfig.node.json')
   const api = new API()
   try {
     const project = api.updateSnapshot({ openProjects: [config] }).getProject(config)

@@ -15,6 +15,8 @@ import { showOverlay } from './show/overlay.ts'
 import { showCut } from './show/partition.ts'
 import { measureReach, reachDirectly } from './show/reach.ts'
 import { durationText, type Miss, type Stage } from './show/stage.ts'
+import { relayUi } from './ui/relay.ts'
+import { startVisitors } from './ui/visitors.ts'
 
 /** How the demo runs. */
 export interface DemoOptions {
@@ -72,6 +74,8 @@ async function show({ places }: HeldPlaces, options: Showing): Promise<boolean> 
   )
   const stage = await startDaemons(cluster, print)
   signal.throwIfAborted()
+  const invitation = isOnce ? '' : `\nSee the cluster in a browser: ${await relayUi(stage.first)}\n`
+  if (!isOnce) print(invitation)
   const misses: Miss[] = [await measureReach(stage), await showFreshTasks(stage)]
   misses.push(...(await showOverlay(stage)))
   if (isOnce) misses.push(...(await showFailures(stage, signal)))
@@ -80,7 +84,10 @@ async function show({ places }: HeldPlaces, options: Showing): Promise<boolean> 
   if (isOnce) return found.length === 0
   const control = await openControl(cluster, places, print)
   print(howTo(cluster, places, NAME))
+  print(invitation)
+  const visitors = startVisitors(cluster, ['web', 'api'])
   await interrupted
+  visitors.close()
   await control.close()
   return found.length === 0
 }

@@ -42,20 +42,47 @@ export function NamesPage(): VNode {
   const path = withQuery('dns/query', { name, type: type.toUpperCase(), node })
   const resolve = (event: Event & { currentTarget: HTMLFormElement }) => {
     event.preventDefault()
-    const fields = [...new FormData(event.currentTarget)].map(([key, text]) => [key, String(text).trim()])
+    const fields = [...new FormData(event.currentTarget)].map(([key, text]) => [
+      key,
+      String(text).trim(),
+    ])
     const link = linkTo('names', Object.fromEntries(fields))
     if (link === location.hash) setRound(round + 1)
     else location.hash = link
   }
   return (
     <>
-      <Heading title="Names" command={`dns query ${words.join(' ')}`}>Resolve a name as the clients of a node do, and see why</Heading>
+      <Heading title="Names" command={`dns query ${words.join(' ')}`}>
+        Resolve a name as the clients of a node do, and see why
+      </Heading>
       <form key={path} class="card lookup" onSubmit={resolve}>
-        <label class="field">Name or address<input name="name" defaultValue={name} required autocapitalize="off" spellcheck={false} placeholder="web.marathon.l4lb.thisdcos.directory" /></label>
-        <label class="field">Type<input name="type" defaultValue={type} list="types" placeholder="automatic" /></label>
-        <datalist id="types">{TYPES.map((each) => <option key={each} value={each} />)}</datalist>
-        <label class="field">On node<input name="node" defaultValue={node} placeholder="this node" /></label>
-        <button type="submit" class="button primary">Resolve</button>
+        <label class="field">
+          Name or address
+          <input
+            name="name"
+            defaultValue={name}
+            required
+            autocapitalize="off"
+            spellcheck={false}
+            placeholder="web.marathon.l4lb.thisdcos.directory"
+          />
+        </label>
+        <label class="field">
+          Type
+          <input name="type" defaultValue={type} list="types" placeholder="automatic" />
+        </label>
+        <datalist id="types">
+          {TYPES.map((each) => (
+            <option key={each} value={each} />
+          ))}
+        </datalist>
+        <label class="field">
+          On node
+          <input name="node" defaultValue={node} placeholder="this node" />
+        </label>
+        <button type="submit" class="button primary">
+          Resolve
+        </button>
       </form>
       {name !== '' && <Explanation path={path} round={round} />}
     </>
@@ -68,15 +95,32 @@ function Explanation({ path, round }: { path: string; round: number }): VNode {
   const { rcode, answers, decider, cache, asked } = answer.value
   return (
     <div class="pair">
-      <Card title="Answer" aside={<span class={`state ${rcode === 'NOERROR' ? 'calm' : 'critical'}`}>{rcode}</span>}>
-        <Table columns={RECORDS} rows={answers.map((line) => line.split(' '))} keyOf={String} empty="No records." />
+      <Card
+        title="Answer"
+        aside={<span class={`state ${rcode === 'NOERROR' ? 'calm' : 'critical'}`}>{rcode}</span>}
+      >
+        <Table
+          columns={RECORDS}
+          rows={answers.map((line) => line.split(' '))}
+          keyOf={String}
+          empty="No records."
+        />
       </Card>
       <Card title="Why">
         <ol class="steps">
-          {decider ? <li>{DECIDERS[decider.kind]} <code>{decider.suffix}</code></li> : <li>No zone and no rule covers the name.</li>}
+          {decider ? (
+            <li>
+              {DECIDERS[decider.kind]} <code>{decider.suffix}</code>
+            </li>
+          ) : (
+            <li>No zone and no rule covers the name.</li>
+          )}
           {cache && <li>{CACHE[cache]}</li>}
           {asked?.map(({ server, tookMs, outcome }) => (
-            <li key={server}>Asked <code>{server}</code>: {outcome ?? 'another was faster'}, after {millisecondsText(tookMs)}.</li>
+            <li key={server}>
+              Asked <code>{server}</code>: {outcome ?? 'another was faster'}, after{' '}
+              {millisecondsText(tookMs)}.
+            </li>
           ))}
           <li>{OUTCOMES[rcode] ?? rcode}</li>
         </ol>

@@ -1,5 +1,10 @@
 import type { VNode } from 'preact'
-import type { NetworkDetailsView, NetworkNodeView, NetworksView, NetworkView } from '../../src/daemon/network-resources.ts'
+import type {
+  NetworkDetailsView,
+  NetworkNodeView,
+  NetworksView,
+  NetworkView,
+} from '../../src/daemon/network-resources.ts'
 import { numberText, shellWord, UNKNOWN } from '../parts/format.ts'
 import { Card, Command, Failure, Heading, Pending } from '../parts/layout.tsx'
 import { Filter } from '../parts/long-table.tsx'
@@ -9,7 +14,12 @@ import { useLive } from '../state/live.ts'
 import { linkTo, parameter, withQuery } from '../state/route.ts'
 
 const NETWORKS: readonly Column<NetworkView>[] = [
-  { title: 'Subnets', class: 'text', cell: ({ subnets }) => subnets.map((subnet) => subnet.replace(/\/\d+$/, ' in blocks of $&')).join(', ') },
+  {
+    title: 'Subnets',
+    class: 'text',
+    cell: ({ subnets }) =>
+      subnets.map((subnet) => subnet.replace(/\/\d+$/, ' in blocks of $&')).join(', '),
+  },
   { title: 'Policy', cell: policyText },
   { title: 'Nodes', class: 'number', cell: ({ nodes }) => numberText(nodes) },
   { title: 'Used', class: 'number', cell: ({ used }) => numberText(used) },
@@ -17,12 +27,29 @@ const NETWORKS: readonly Column<NetworkView>[] = [
 
 const BLOCKS: readonly Column<NetworkNodeView & NetworkNodeView['blocks'][number]>[] = [
   { title: 'Block', cell: ({ subnets }) => subnets.join(', ') },
-  { title: 'Route', class: 'short', cell: ({ isProgrammed }) => <State word={isProgrammed ? 'programmed' : 'pending'} /> },
+  {
+    title: 'Route',
+    class: 'short',
+    cell: ({ isProgrammed }) => <State word={isProgrammed ? 'programmed' : 'pending'} />,
+  },
   { title: 'Node', cell: ({ address, id }) => (address ? <NodeLink host={address} /> : id) },
   { title: 'Tunnel end', cell: ({ vtep }) => vtep ?? UNKNOWN },
-  { title: 'Used', class: 'medium', cell: ({ used, free }) => <><Bar shares={{ calm: used ?? 0, paused: free ?? 0 }} />{numberText(used)}</> },
+  {
+    title: 'Used',
+    class: 'medium',
+    cell: ({ used, free }) => (
+      <>
+        <Bar shares={{ calm: used ?? 0, paused: free ?? 0 }} />
+        {numberText(used)}
+      </>
+    ),
+  },
   { title: 'Free', class: 'number', cell: ({ free }) => numberText(free) },
-  { title: 'Leaked', class: 'number', cell: ({ leaked }) => <span class={leaked ? 'warning' : 'muted'}>{numberText(leaked)}</span> },
+  {
+    title: 'Leaked',
+    class: 'number',
+    cell: ({ leaked }) => <span class={leaked ? 'warning' : 'muted'}>{numberText(leaked)}</span>,
+  },
 ]
 
 /** Overlay networks, and which node has which addresses of one. */
@@ -32,18 +59,40 @@ export function NetworksPage(): VNode {
   const shown = parameter('name') || view?.networks[0]?.name
   const choice: Column<NetworkView> = {
     title: 'Network',
-    cell: ({ name }) => <a href={linkTo('networks', { name })} aria-current={name === shown}>{name}</a>,
+    cell: ({ name }) => (
+      <a href={linkTo('networks', { name })} aria-current={name === shown}>
+        {name}
+      </a>
+    ),
   }
-  const absent = answer.error?.code === 'ADMIN_NOT_FOUND' ? <p class="empty">{answer.error.hint}</p> : <Pending answer={answer} />
+  const absent =
+    answer.error?.code === 'ADMIN_NOT_FOUND' ? (
+      <p class="empty">{answer.error.hint}</p>
+    ) : (
+      <Pending answer={answer} />
+    )
   return (
     <>
       <Heading title="Networks" command="networks">
         <span>Which node has which container addresses</span>
-        {view?.isComplete === false && <span class="warning">as last known: the store is not read yet</span>}
+        {view?.isComplete === false && (
+          <span class="warning">as last known: the store is not read yet</span>
+        )}
       </Heading>
-      {view?.problems.map((problem) => <Failure key={problem.message} problem={problem} />)}
+      {view?.problems.map((problem) => (
+        <Failure key={problem.message} problem={problem} />
+      ))}
       <Card title="Overlay networks">
-        {view ? <Table columns={[choice, ...NETWORKS]} rows={view.networks} keyOf={({ id }) => id} empty="None yet. Add one with navstar network add." /> : absent}
+        {view ? (
+          <Table
+            columns={[choice, ...NETWORKS]}
+            rows={view.networks}
+            keyOf={({ id }) => id}
+            empty="None yet. Add one with navstar network add."
+          />
+        ) : (
+          absent
+        )}
       </Card>
       {shown && <Blocks key={shown} name={shown} />}
     </>
@@ -60,10 +109,24 @@ function Blocks({ name }: { name: string }): VNode {
   const blocks = answer.value?.nodes
     .flatMap((node) => node.blocks.map((block) => ({ ...node, ...block })))
     .filter(({ address, subnets }) => `${address} ${subnets}`.includes(parameter('q').trim()))
-  const tools = <div class="row"><Filter label="Filter by block or node" /><Command text={`network show ${shellWord(name)}`} /></div>
+  const tools = (
+    <div class="row">
+      <Filter label="Filter by block or node" />
+      <Command text={`network show ${shellWord(name)}`} />
+    </div>
+  )
   return (
     <Card title={`Addresses of ${name}`} aside={tools}>
-      {blocks ? <Table columns={BLOCKS} rows={blocks} keyOf={({ subnets }) => subnets.join()} empty="No blocks." /> : <Pending answer={answer} />}
+      {blocks ? (
+        <Table
+          columns={BLOCKS}
+          rows={blocks}
+          keyOf={({ subnets }) => subnets.join()}
+          empty="No blocks."
+        />
+      ) : (
+        <Pending answer={answer} />
+      )}
     </Card>
   )
 }

@@ -10,9 +10,24 @@ import { useLive } from '../state/live.ts'
 import { parameter } from '../state/route.ts'
 
 const COLUMNS: readonly Column<NodeRow>[] = [
-  { title: 'Node', cell: ({ host, isSelf }) => <><NodeLink host={host} /> {isSelf && <span class="tag">this node</span>}</> },
+  {
+    title: 'Node',
+    cell: ({ host, isSelf }) => (
+      <>
+        <NodeLink host={host} /> {isSelf && <span class="tag">this node</span>}
+      </>
+    ),
+  },
   { title: 'State', class: 'short', cell: (node) => <State word={nodeState(node)} /> },
-  { title: 'Details', class: 'tablet', cell: ({ sinceMs, problems }) => <><Since atMs={sinceMs} /> {problems.map(({ message }) => message).join('; ')}</> },
+  {
+    title: 'Details',
+    class: 'tablet',
+    cell: ({ sinceMs, problems }) => (
+      <>
+        <Since atMs={sinceMs} /> {problems.map(({ message }) => message).join('; ')}
+      </>
+    ),
+  },
   { title: 'Hostname', class: 'desktop', cell: ({ hostname }) => hostname ?? UNKNOWN },
   { title: 'Zone', class: 'short tablet', cell: ({ zone }) => zone ?? UNKNOWN },
   { title: 'Plane', class: 'short desktop', cell: ({ plane }) => plane ?? UNKNOWN },
@@ -31,7 +46,11 @@ export function NodesPage(): VNode {
         {nodes && countText(nodes.length, q === '' ? 'node' : 'matching node')}
       </Heading>
       <Filter label="Filter by address, name, zone, version or state" />
-      {nodes ? <LongTable label="Nodes" columns={COLUMNS} rows={nodes} /> : <Pending answer={answer} />}
+      {nodes ? (
+        <LongTable label="Nodes" columns={COLUMNS} rows={nodes} />
+      ) : (
+        <Pending answer={answer} />
+      )}
     </>
   )
 }

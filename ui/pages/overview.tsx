@@ -1,5 +1,10 @@
 import type { VNode } from 'preact'
-import type { OverviewView, ServiceRow, ServicesView, Traffic } from '../../src/model/cluster-view.ts'
+import type {
+  OverviewView,
+  ServiceRow,
+  ServicesView,
+  Traffic,
+} from '../../src/model/cluster-view.ts'
 import { Causes } from '../parts/causes.tsx'
 import { Charts } from '../parts/charts.tsx'
 import { SERVICE, TRAFFIC } from '../parts/columns.tsx'
@@ -13,11 +18,23 @@ import { useLive } from '../state/live.ts'
 import { linkTo } from '../state/route.ts'
 
 const HURT: readonly Column<ServiceRow>[] = [
-  SERVICE.name, SERVICE.health, SERVICE.backends,
+  SERVICE.name,
+  SERVICE.health,
+  SERVICE.backends,
   { title: 'How much', class: 'text', cell: ({ why }) => why },
-  { title: 'Since when', class: 'text', cell: ({ sinceMs }) => sinceMs ? <Since atMs={sinceMs} /> : 'before this daemon started' },
+  {
+    title: 'Since when',
+    class: 'text',
+    cell: ({ sinceMs }) => (sinceMs ? <Since atMs={sinceMs} /> : 'before this daemon started'),
+  },
 ]
-const BUSIEST: readonly Column<ServicesView['services'][number]>[] = [SERVICE.name, SERVICE.health, TRAFFIC.requests, TRAFFIC.failures, TRAFFIC.p99]
+const BUSIEST: readonly Column<ServicesView['services'][number]>[] = [
+  SERVICE.name,
+  SERVICE.health,
+  TRAFFIC.requests,
+  TRAFFIC.failures,
+  TRAFFIC.p99,
+]
 
 /** What is hurt, since when, how much, and why. */
 export function OverviewPage({ view }: { view: OverviewView }): VNode {
@@ -26,7 +43,9 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
     <>
       <Heading title={verdictOf(view)} command="status --cluster">
         <span>{view.clusterId ? `Cluster ${view.clusterId}` : 'This node stands alone'}</span>
-        {!view.isComplete && <span class="warning">still learning: some services may be missing</span>}
+        {!view.isComplete && (
+          <span class="warning">still learning: some services may be missing</span>
+        )}
       </Heading>
       <Causes causes={view.causes} />
       {view.hurt.length > 0 && (
@@ -40,8 +59,15 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
       <div class="pair">
         <Card title="Busiest services" aside={<Command text="top" />}>
           {busiest.value ? (
-            <Table columns={BUSIEST} rows={busiest.value.services} keyOf={({ id }) => id} empty="Give a task or a container the label VIP_0=/web:80, and it appears here." />
-          ) : <Pending answer={busiest} />}
+            <Table
+              columns={BUSIEST}
+              rows={busiest.value.services}
+              keyOf={({ id }) => id}
+              empty="Give a task or a container the label VIP_0=/web:80, and it appears here."
+            />
+          ) : (
+            <Pending answer={busiest} />
+          )}
         </Card>
         <Timeline events={view.events} />
       </div>
@@ -51,7 +77,8 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
 
 function verdictOf({ services, nodes, causes, isComplete }: OverviewView): string {
   const { down, hurt, total } = services
-  const are = (count: number, noun: string) => `${countText(count, noun)} ${count === 1 ? 'is' : 'are'}`
+  const are = (count: number, noun: string) =>
+    `${countText(count, noun)} ${count === 1 ? 'is' : 'are'}`
   if (down > 0 && hurt > 0) return `${are(down, 'service')} down, ${numberText(hurt)} hurt`
   if (down > 0) return `${are(down, 'service')} down`
   if (hurt > 0) return `${are(hurt, 'service')} hurt`

@@ -14,18 +14,49 @@ import { linkTo } from '../state/route.ts'
 
 const HOST: Column<ServiceView['clients'][number]> = {
   title: 'Host',
-  cell: ({ host, zone }) => <><NodeLink host={host} />{zone && <small>zone {zone}</small>}</>,
+  cell: ({ host, zone }) => (
+    <>
+      <NodeLink host={host} />
+      {zone && <small>zone {zone}</small>}
+    </>
+  ),
 }
 
 const BACKENDS: readonly Column<BackendRow>[] = [
-  { title: 'Backend', cell: ({ address, task }) => <>{address}<small title={task}>{task}</small></> },
+  {
+    title: 'Backend',
+    cell: ({ address, task }) => (
+      <>
+        {address}
+        <small title={task}>{task}</small>
+      </>
+    ),
+  },
   { title: 'State', class: 'short', cell: ({ state }) => <State word={state} /> },
-  { title: 'Why', class: 'text', cell: ({ why, sinceMs }) => <>{why}<small><Since atMs={sinceMs} /></small></> },
+  {
+    title: 'Why',
+    class: 'text',
+    cell: ({ why, sinceMs }) => (
+      <>
+        {why}
+        <small>
+          <Since atMs={sinceMs} />
+        </small>
+      </>
+    ),
+  },
   HOST,
   ...Object.values(TRAFFIC),
   {
-    title: 'Action', class: 'action',
-    cell: ({ address, host, drained }) => <DrainButton target={drained === 'host' ? host : address} isDrained={drained !== undefined} isHost={drained === 'host'} />,
+    title: 'Action',
+    class: 'action',
+    cell: ({ address, host, drained }) => (
+      <DrainButton
+        target={drained === 'host' ? host : address}
+        isDrained={drained !== undefined}
+        isHost={drained === 'host'}
+      />
+    ),
   },
 ]
 
@@ -36,10 +67,24 @@ export function ServicePage({ name }: { name: string }): VNode {
   const answer = useLive<ServiceView>(`cluster/services/show?name=${encodeURIComponent(name)}`)
   const command = `backends ${shellWord(name)}`
   const view = answer.value
-  if (view === undefined) return <><Heading title={name} command={command} /><Pending answer={answer} /></>
+  if (view === undefined)
+    return (
+      <>
+        <Heading title={name} command={command} />
+        <Pending answer={answer} />
+      </>
+    )
   const { service, backends } = view
-  const state = <><State word={service.health} />{service.why}<Since atMs={service.sinceMs} /></>
-  const tallies = STATES.map((word) => <Tally key={word} count={service.backends[word]} word={word} />)
+  const state = (
+    <>
+      <State word={service.health} />
+      {service.why}
+      <Since atMs={service.sinceMs} />
+    </>
+  )
+  const tallies = STATES.map((word) => (
+    <Tally key={word} count={service.backends[word]} word={word} />
+  ))
   const troubleFirst = STATES.flatMap((word) => backends.filter(({ state }) => state === word))
   return (
     <>
@@ -51,11 +96,21 @@ export function ServicePage({ name }: { name: string }): VNode {
       <Charts name={service.id} now={view} />
       <Drains targets={backends.flatMap(({ address, host }) => [address, host])} />
       <Card title="Backends" aside={<span class="facts muted">{tallies}</span>}>
-        <Table columns={BACKENDS} rows={troubleFirst} keyOf={({ address }) => address} empty="This service has no backends." />
+        <Table
+          columns={BACKENDS}
+          rows={troubleFirst}
+          keyOf={({ address }) => address}
+          empty="This service has no backends."
+        />
       </Card>
       <div class="pair">
         <Card title="Clients">
-          <Table columns={[HOST, ...Object.values(TRAFFIC)]} rows={view.clients} keyOf={({ host }) => host} empty="No host reports that it uses this service." />
+          <Table
+            columns={[HOST, ...Object.values(TRAFFIC)]}
+            rows={view.clients}
+            keyOf={({ host }) => host}
+            empty="No host reports that it uses this service."
+          />
         </Card>
         <Timeline events={view.events} about={service.id} />
       </div>

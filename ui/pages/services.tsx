@@ -10,9 +10,15 @@ import { useLive } from '../state/live.ts'
 import { parameter, withQuery } from '../state/route.ts'
 
 const COLUMNS: readonly Column<ServicesView['services'][number]>[] = [
-  SERVICE.name, SERVICE.health,
+  SERVICE.name,
+  SERVICE.health,
   { title: 'Why', class: 'desktop', cell: ({ why }) => <span title={why}>{why}</span> },
-  SERVICE.backends, TRAFFIC.requests, TRAFFIC.failures, TRAFFIC.open, TRAFFIC.p50, TRAFFIC.p99,
+  SERVICE.backends,
+  TRAFFIC.requests,
+  TRAFFIC.failures,
+  TRAFFIC.open,
+  TRAFFIC.p50,
+  TRAFFIC.p99,
 ]
 
 /** The daemon sends three pages: the one in sight and its neighbours. */
@@ -23,9 +29,12 @@ export function ServicesPage(): VNode {
   const [offset, setOffset] = useState(0)
   const q = parameter('q').trim()
   const sort = parameter('sort') || 'health'
-  const answer = useLive<ServicesView>(withQuery('cluster/services', { q, sort, offset, limit: 3 * PAGE_ROWS }))
+  const answer = useLive<ServicesView>(
+    withQuery('cluster/services', { q, sort, offset, limit: 3 * PAGE_ROWS }),
+  )
   const view = answer.value
-  const turnPage = (first: number) => setOffset(Math.max(0, Math.floor(first / PAGE_ROWS) - 1) * PAGE_ROWS)
+  const turnPage = (first: number) =>
+    setOffset(Math.max(0, Math.floor(first / PAGE_ROWS) - 1) * PAGE_ROWS)
   return (
     <>
       <Heading title="Services" command={sort === 'requests' ? 'top' : 'vips --cluster'}>
@@ -36,8 +45,18 @@ export function ServicesPage(): VNode {
         <Missing nodes={view?.missing} />
       </div>
       {view ? (
-        <LongTable label="Services" columns={COLUMNS} rows={view.services} offset={view.offset} total={view.total} sort={sort} onScroll={turnPage} />
-      ) : <Pending answer={answer} />}
+        <LongTable
+          label="Services"
+          columns={COLUMNS}
+          rows={view.services}
+          offset={view.offset}
+          total={view.total}
+          sort={sort}
+          onScroll={turnPage}
+        />
+      ) : (
+        <Pending answer={answer} />
+      )}
     </>
   )
 }

@@ -17,14 +17,24 @@ export function Causes({ causes }: { causes: readonly Cause[] }): VNode | null {
           <div class="evidence">
             <div>
               <h3>Evidence</h3>
-              <ul>{cause.evidence.map((fact) => <li key={fact}><span class="sentence">{fact}</span></li>)}</ul>
+              <ul>
+                {cause.evidence.map((fact) => (
+                  <li key={fact}>
+                    <span class="sentence">{fact}</span>
+                  </li>
+                ))}
+              </ul>
             </div>
             <div>
               <h3>What to do</h3>
               <p class="sentence">{cause.hint}</p>
               <p class="chips">
-                {cause.hosts.map((host) => <NodeLink key={host} host={host} />)}
-                {cause.services.map((id) => <ServiceLink key={id} id={id} />)}
+                {cause.hosts.map((host) => (
+                  <NodeLink key={host} host={host} />
+                ))}
+                {cause.services.map((id) => (
+                  <ServiceLink key={id} id={id} />
+                ))}
               </p>
             </div>
           </div>

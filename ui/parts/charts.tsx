@@ -17,7 +17,13 @@ const TICK_SECONDS = [60, 120, 300, 600, 900, 1800]
 const COMPACT = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 })
 
 /** The last hour of a service, or of all; `now` has the current numbers. */
-export function Charts({ name = '', now }: { name?: string; now: { traffic: Traffic; missing: HistoryView['missing'] } | undefined }): VNode {
+export function Charts({
+  name = '',
+  now,
+}: {
+  name?: string
+  now: { traffic: Traffic; missing: HistoryView['missing'] } | undefined
+}): VNode {
   const { value: history, error } = useLive<HistoryView>(withQuery('cluster/history', { name }))
   if (error) return <Failure problem={error} />
   const shown = { history, traffic: now?.traffic }
@@ -33,7 +39,12 @@ export function Charts({ name = '', now }: { name?: string; now: { traffic: Traf
   )
 }
 
-function Chart(props: { title: string; measure: Measure; history: HistoryView | undefined; traffic: Traffic | undefined }): VNode {
+function Chart(props: {
+  title: string
+  measure: Measure
+  history: HistoryView | undefined
+  traffic: Traffic | undefined
+}): VNode {
   const { title, measure, history, traffic } = props
   const box = useRef<HTMLDivElement>(null)
   const [plot, setPlot] = useState<Plot>()
@@ -42,7 +53,9 @@ function Chart(props: { title: string; measure: Measure; history: HistoryView | 
     const element = box.current
     if (element === null) return undefined
     const made = new Plot(optionsOf(measure, setPointed), [[], [], []], element)
-    const sizes = new ResizeObserver(() => made.setSize({ width: element.clientWidth, height: HEIGHT_PX }))
+    const sizes = new ResizeObserver(() =>
+      made.setSize({ width: element.clientWidth, height: HEIGHT_PX }),
+    )
     sizes.observe(element)
     setPlot(made)
     return () => {
@@ -54,14 +67,23 @@ function Chart(props: { title: string; measure: Measure; history: HistoryView | 
     if (history) plot?.setData(seriesOf(history, measure))
   }, [plot, history, measure])
 
-  const [atSeconds, value, p50Ms] = pointed === undefined || plot === undefined
-    ? [undefined, traffic?.[measure], traffic?.p50Ms]
-    : plot.data.map((series) => series[pointed] ?? undefined)
+  const [atSeconds, value, p50Ms] =
+    pointed === undefined || plot === undefined
+      ? [undefined, traffic?.[measure], traffic?.p50Ms]
+      : plot.data.map((series) => series[pointed] ?? undefined)
   const isEmpty = history?.[measure].every((step) => step === null)
   return (
-    <Card title={title} aside={<span class="muted">{atSeconds ? clockText(atSeconds * 1000) : 'now'}</span>}>
+    <Card
+      title={title}
+      aside={<span class="muted">{atSeconds ? clockText(atSeconds * 1000) : 'now'}</span>}
+    >
       <Reading measure={measure} value={value} p50Ms={p50Ms} />
-      <div class="plot" role="img" aria-label={`${title} within the last hour`} aria-busy={!history}>
+      <div
+        class="plot"
+        role="img"
+        aria-label={`${title} within the last hour`}
+        aria-busy={!history}
+      >
         <div ref={box} />
         {isEmpty && <span class="muted">Nothing measured yet</span>}
       </div>
@@ -69,18 +91,38 @@ function Chart(props: { title: string; measure: Measure; history: HistoryView | 
   )
 }
 
-function Reading({ measure, value, p50Ms }: { measure: Measure; value: number | undefined; p50Ms: number | undefined }): VNode {
+function Reading({
+  measure,
+  value,
+  p50Ms,
+}: {
+  measure: Measure
+  value: number | undefined
+  p50Ms: number | undefined
+}): VNode {
   if (measure === 'p99Ms') {
-    return <p class="reading"><b>{millisecondsText(value)}</b> <span class="key">p99</span> <b>{millisecondsText(p50Ms)}</b> <span class="key dashed">p50</span></p>
+    return (
+      <p class="reading">
+        <b>{millisecondsText(value)}</b> <span class="key">p99</span>{' '}
+        <b>{millisecondsText(p50Ms)}</b> <span class="key dashed">p50</span>
+      </p>
+    )
   }
   const tone = measure === 'failuresPerSecond' && value ? 'critical' : undefined
-  return <p class="reading"><b class={tone}>{numberText(value)}</b> per second</p>
+  return (
+    <p class="reading">
+      <b class={tone}>{numberText(value)}</b> per second
+    </p>
+  )
 }
 
 /** Seconds since 1970, the measure, and the median connect time. */
 function seriesOf(history: HistoryView, measure: Measure): Plot.AlignedData {
   const { requestsPerSecond: steps, endMs, stepMs } = history
-  const first = Math.min(steps.findIndex((step) => step !== null), steps.length - MIN_STEPS)
+  const first = Math.min(
+    steps.findIndex((step) => step !== null),
+    steps.length - MIN_STEPS,
+  )
   const start = first < 0 ? -MIN_STEPS : first
   const seconds = steps.map((_, index) => (endMs - (steps.length - 1 - index) * stepMs) / 1000)
   return [seconds.slice(start), history[measure].slice(start), history.p50Ms.slice(start)]
@@ -107,8 +149,21 @@ function optionsOf(measure: Measure, onPoint: (index: number | undefined) => voi
       { stroke, dash: [4, 3], points, show: measure === 'p99Ms' },
     ],
     axes: [
-      { ...axis, size: 28, space: 64, incrs: TICK_SECONDS, grid: { show: false }, values: '{HH}:{mm}' },
-      { ...axis, size: 46, space: 28, grid: { stroke: colour('line'), width: 1 }, values: (_plot, ticks) => ticks.map(COMPACT.format) },
+      {
+        ...axis,
+        size: 28,
+        space: 64,
+        incrs: TICK_SECONDS,
+        grid: { show: false },
+        values: '{HH}:{mm}',
+      },
+      {
+        ...axis,
+        size: 46,
+        space: 28,
+        grid: { stroke: colour('line'), width: 1 },
+        values: (_plot, ticks) => ticks.map(COMPACT.format),
+      },
     ],
   }
 }

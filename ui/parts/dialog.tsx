@@ -3,14 +3,22 @@ import { useLayoutEffect, useRef } from 'preact/hooks'
 import { token } from '../state/api.ts'
 
 /** A modal dialog. Escape or a click outside closes it, and the focus returns. */
-export function Dialog(props: { label: string; onClose: () => void; children: ComponentChildren }): VNode {
+export function Dialog(props: {
+  label: string
+  onClose: () => void
+  children: ComponentChildren
+}): VNode {
   const dialog = useRef<HTMLDialogElement>(null)
   useLayoutEffect(() => {
     const element = dialog.current
     element?.showModal()
     return () => element?.close()
   }, [])
-  return <dialog ref={dialog} aria-label={props.label} closedby="any" onCancel={props.onClose}>{props.children}</dialog>
+  return (
+    <dialog ref={dialog} aria-label={props.label} closedby="any" onCancel={props.onClose}>
+      {props.children}
+    </dialog>
+  )
 }
 
 /** Asks for the admin token. */
@@ -20,8 +28,18 @@ export function TokenField(): VNode {
   return (
     <label class="field">
       <strong>Admin token</strong>
-      <input ref={input} type="password" autocomplete="off" required onChange={(event) => { token.value = event.currentTarget.value.replace(/^.*#token=|[^!-~]/g, '') }} />
-      <span class="muted">Run <code>sudo navstar ui</code> on this node and paste the address that it prints.</span>
+      <input
+        ref={input}
+        type="password"
+        autocomplete="off"
+        required
+        onChange={(event) => {
+          token.value = event.currentTarget.value.replace(/^.*#token=|[^!-~]/g, '')
+        }}
+      />
+      <span class="muted">
+        Run <code>sudo navstar ui</code> on this node and paste the address that it prints.
+      </span>
     </label>
   )
 }

@@ -17,12 +17,24 @@ import { type Column, Table } from './table.tsx'
 const unconfirmed = signal<DrainOrder>()
 
 /** Offers to drain a target, or to undrain it if it `isDrained`. */
-export function DrainButton({ target, isDrained, isHost }: { target: string; isDrained: boolean; isHost: boolean }): VNode {
+export function DrainButton({
+  target,
+  isDrained,
+  isHost,
+}: {
+  target: string
+  isDrained: boolean
+  isHost: boolean
+}): VNode {
   const label = `${isDrained ? 'Undrain' : 'Drain'}${isHost ? ' host' : ''}`
   const propose = () => {
     unconfirmed.value = { target, isDrained: !isDrained }
   }
-  return <button type="button" class="button" aria-label={`${label} ${target}`} onClick={propose}>{label}</button>
+  return (
+    <button type="button" class="button" aria-label={`${label} ${target}`} onClick={propose}>
+      {label}
+    </button>
+  )
 }
 
 /** The question that follows a click on a {@link DrainButton}. */
@@ -53,7 +65,9 @@ function Confirmation({ order }: { order: DrainOrder }): VNode {
   return (
     <Dialog label={`${verb} ${order.target}`} onClose={dismiss}>
       <form class="question" onSubmit={(event) => void send(event)}>
-        <h2>{verb} {order.target}?</h2>
+        <h2>
+          {verb} {order.target}?
+        </h2>
         <p class="muted">
           {order.isDrained
             ? 'No node sends it new connections. Open connections go on until they end. You can take this back at any time.'
@@ -61,11 +75,21 @@ function Confirmation({ order }: { order: DrainOrder }): VNode {
         </p>
         {problem && <Failure problem={problem} />}
         {needsToken && <TokenField />}
-        {isRefused && <label class="row"><input type="checkbox" required /> I accept that a service is left without backends</label>}
-        <Command text={`${verb.toLowerCase()} ${shellWord(order.target)}${isRefused ? ' --force' : ''}`} />
+        {isRefused && (
+          <label class="row">
+            <input type="checkbox" required /> I accept that a service is left without backends
+          </label>
+        )}
+        <Command
+          text={`${verb.toLowerCase()} ${shellWord(order.target)}${isRefused ? ' --force' : ''}`}
+        />
         <footer class="row">
-          <button type="button" class="button" autofocus onClick={dismiss}>Cancel</button>
-          <button type="submit" class="button primary" disabled={isSending}>{isRefused ? 'Drain anyway' : verb}</button>
+          <button type="button" class="button" autofocus onClick={dismiss}>
+            Cancel
+          </button>
+          <button type="submit" class="button primary" disabled={isSending}>
+            {isRefused ? 'Drain anyway' : verb}
+          </button>
         </footer>
       </form>
     </Dialog>
@@ -73,10 +97,31 @@ function Confirmation({ order }: { order: DrainOrder }): VNode {
 }
 
 const COLUMNS: readonly Column<DrainsView['drains'][number]>[] = [
-  { title: 'Target', cell: ({ kind, target }) => kind === 'host' ? <NodeLink host={target} /> : <a href={linkTo('services', { q: target })}>{target}</a> },
-  { title: 'Still open', class: 'text', cell: ({ openConnections: open }) => open === undefined ? 'open connections unknown' : <strong>{countText(open, 'open connection')}</strong> },
+  {
+    title: 'Target',
+    cell: ({ kind, target }) =>
+      kind === 'host' ? (
+        <NodeLink host={target} />
+      ) : (
+        <a href={linkTo('services', { q: target })}>{target}</a>
+      ),
+  },
+  {
+    title: 'Still open',
+    class: 'text',
+    cell: ({ openConnections: open }) =>
+      open === undefined ? (
+        'open connections unknown'
+      ) : (
+        <strong>{countText(open, 'open connection')}</strong>
+      ),
+  },
   { title: 'Drained', class: 'text', cell: ({ sinceMs }) => <Since atMs={sinceMs} /> },
-  { title: 'Action', class: 'action', cell: ({ kind, target }) => <DrainButton target={target} isDrained isHost={kind === 'host'} /> },
+  {
+    title: 'Action',
+    class: 'action',
+    cell: ({ kind, target }) => <DrainButton target={target} isDrained isHost={kind === 'host'} />,
+  },
 ]
 
 /** The drains under way: all, or those of some targets. */

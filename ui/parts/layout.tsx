@@ -20,7 +20,10 @@ export function Heading(props: {
   return (
     <div class="heading">
       <div>
-        <div class="row"><h1>{props.title}</h1>{props.state}</div>
+        <div class="row">
+          <h1>{props.title}</h1>
+          {props.state}
+        </div>
         <p class="facts muted">{props.children}</p>
       </div>
       <Command text={props.command} />
@@ -34,7 +37,13 @@ export function Command({ text }: { text: string }): VNode {
   const line = `navstar ${text}`
   const copy = () => void navigator.clipboard.writeText(line).then(() => setCopied(true))
   return (
-    <button type="button" class="command" title="Copy: the same in a terminal" onClick={copy} onBlur={() => setCopied(false)}>
+    <button
+      type="button"
+      class="command"
+      title="Copy: the same in a terminal"
+      onClick={copy}
+      onBlur={() => setCopied(false)}
+    >
       <code>{line}</code>
       <Icon name={isCopied ? 'check' : 'copy'} />
     </button>
@@ -42,21 +51,35 @@ export function Command({ text }: { text: string }): VNode {
 }
 
 /** A section with a title. */
-export function Card(props: { title: string; aside?: ComponentChildren; children: ComponentChildren }): VNode {
+export function Card(props: {
+  title: string
+  aside?: ComponentChildren
+  children: ComponentChildren
+}): VNode {
   return (
     <section class="card" aria-label={props.title}>
-      <header><h2>{props.title}</h2>{props.aside}</header>
+      <header>
+        <h2>{props.title}</h2>
+        {props.aside}
+      </header>
       {props.children}
     </section>
   )
 }
 
 /** A figure in a `<dl class="figures">`, with a remark below it. */
-export function Figure(props: { label: string; value: string; children?: ComponentChildren }): VNode {
+export function Figure(props: {
+  label: string
+  value: string
+  children?: ComponentChildren
+}): VNode {
   return (
     <div>
       <dt>{props.label}</dt>
-      <dd><b>{props.value}</b><span class="facts muted">{props.children}</span></dd>
+      <dd>
+        <b>{props.value}</b>
+        <span class="facts muted">{props.children}</span>
+      </dd>
     </div>
   )
 }
@@ -74,18 +97,27 @@ export function Failure({ problem }: { problem: Problem }): VNode {
 /** Stands in for an answer that has no value. */
 export function Pending({ answer }: { answer: Answer<unknown> }): VNode {
   if (answer.error) return <Failure problem={answer.error} />
-  return <p class="empty" aria-busy="true">Loading…</p>
+  return (
+    <p class="empty" aria-busy="true">
+      Loading…
+    </p>
+  )
 }
 
 const NAMED_NODES = 3
 
 /** Names the nodes whose numbers are missing. */
-export function Missing({ nodes = [] }: { nodes: readonly MissingNode[] | undefined }): VNode | null {
+export function Missing({
+  nodes = [],
+}: {
+  nodes: readonly MissingNode[] | undefined
+}): VNode | null {
   if (nodes.length === 0) return null
   const named = nodes.slice(0, NAMED_NODES).map(({ host, why }) => `${host} (${why})`)
   return (
     <p class="missing">
-      <strong class="warning">Numbers of {countText(nodes.length, 'node')} are missing:</strong> {named.join(', ')}
+      <strong class="warning">Numbers of {countText(nodes.length, 'node')} are missing:</strong>{' '}
+      {named.join(', ')}
       {nodes.length > NAMED_NODES && ` and ${nodes.length - NAMED_NODES} more`}
     </p>
   )

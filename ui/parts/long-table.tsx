@@ -43,28 +43,52 @@ export function LongTable<Row>(props: {
           <tbody>
             {indexes.map((index) => {
               const row = rows[index - offset]
-              return <tr key={index} aria-rowindex={index + 2}>{row ? cellsOf(columns, row) : <td class="muted">…</td>}</tr>
+              return (
+                <tr key={index} aria-rowindex={index + 2}>
+                  {row ? cellsOf(columns, row) : <td class="muted">…</td>}
+                </tr>
+              )
             })}
           </tbody>
         </table>
       </div>
-      {total === 0 && <p class="empty">{parameter('q') ? 'Nothing matches the filter.' : 'There are none yet.'}</p>}
+      {total === 0 && (
+        <p class="empty">
+          {parameter('q') ? 'Nothing matches the filter.' : 'There are none yet.'}
+        </p>
+      )}
     </section>
   )
 }
 
 function headOf<Row>(column: Column<Row>, current: string | undefined): VNode {
   const { title, sort } = column
-  if (sort === undefined) return <th key={title} class={column.class}>{title}</th>
+  if (sort === undefined)
+    return (
+      <th key={title} class={column.class}>
+        {title}
+      </th>
+    )
   const direction = sort === 'name' ? 'ascending' : 'descending'
   return (
     <th key={title} class={column.class} aria-sort={sort === current ? direction : undefined}>
-      <button type="button" onClick={() => setParameters({ sort })}>{title}</button>
+      <button type="button" onClick={() => setParameters({ sort })}>
+        {title}
+      </button>
     </th>
   )
 }
 
 /** Edits the parameter `q`. */
 export function Filter({ label }: { label: string }): VNode {
-  return <input type="search" class="filter" aria-label={label} placeholder={label} value={parameter('q')} onInput={(event) => setParameters({ q: event.currentTarget.value })} />
+  return (
+    <input
+      type="search"
+      class="filter"
+      aria-label={label}
+      placeholder={label}
+      value={parameter('q')}
+      onInput={(event) => setParameters({ q: event.currentTarget.value })}
+    />
+  )
 }

@@ -25,19 +25,39 @@ export function State({ word }: { word: string }): VNode {
 }
 
 /** How many are in a state, e.g. `2 out`; nothing for none. */
-export function Tally({ count, word, tone }: { count: number; word: string; tone?: Tone }): VNode | null {
-  return count === 0 ? null : <span class={tone ?? TONES[word]}>{numberText(count)} {word}</span>
+export function Tally({
+  count,
+  word,
+  tone,
+}: {
+  count: number
+  word: string
+  tone?: Tone
+}): VNode | null {
+  return count === 0 ? null : (
+    <span class={tone ?? TONES[word]}>
+      {numberText(count)} {word}
+    </span>
+  )
 }
 
 /** E.g. `since 14:02:07, 3 min ago`; nothing when unknown. */
 export function Since({ atMs }: { atMs: number | undefined }): VNode | null {
   if (atMs === undefined) return null
-  return <span class="since muted">since {clockText(atMs)}, {ageText(nowMs.value - atMs)}</span>
+  return (
+    <span class="since muted">
+      since {clockText(atMs)}, {ageText(nowMs.value - atMs)}
+    </span>
+  )
 }
 
 /** Leads to a service. */
 export function ServiceLink({ id }: { id: string }): VNode {
-  return <a href={linkTo('service', { name: id })} title={id}>{id}</a>
+  return (
+    <a href={linkTo('service', { name: id })} title={id}>
+      {id}
+    </a>
+  )
 }
 
 /** Leads to a node. */
@@ -50,7 +70,9 @@ export function Bar({ shares }: { shares: Partial<Record<Tone, number>> }): VNod
   const parts = Object.entries(shares).filter(([, share]) => share > 0)
   return (
     <span class="bar">
-      {parts.map(([tone, share]) => <i key={tone} class={tone} style={{ flexGrow: share }} />)}
+      {parts.map(([tone, share]) => (
+        <i key={tone} class={tone} style={{ flexGrow: share }} />
+      ))}
     </span>
   )
 }
@@ -64,5 +86,9 @@ const ICONS = {
 
 /** A picture without a meaning of its own. */
 export function Icon({ name }: { name: 'check' | 'copy' | 'search' | 'theme' }): VNode {
-  return <svg class="icon" viewBox="0 0 16 16" aria-hidden="true"><path d={ICONS[name]} /></svg>
+  return (
+    <svg class="icon" viewBox="0 0 16 16" aria-hidden="true">
+      <path d={ICONS[name]} />
+    </svg>
+  )
 }

@@ -33,8 +33,16 @@ export function Search(): VNode {
   }, [])
   return (
     <>
-      <button type="button" class="button search" aria-label="Search" aria-keyshortcuts="/" onClick={() => setOpen(true)}>
-        <Icon name="search" /><span>Search</span><kbd>/</kbd>
+      <button
+        type="button"
+        class="button search"
+        aria-label="Search"
+        aria-keyshortcuts="/"
+        onClick={() => setOpen(true)}
+      >
+        <Icon name="search" />
+        <span>Search</span>
+        <kbd>/</kbd>
       </button>
       {isOpen && <SearchDialog onClose={() => setOpen(false)} />}
     </>
@@ -55,21 +63,42 @@ function SearchDialog({ onClose }: { onClose: () => void }): VNode {
   }, [entered, onClose])
   const onKey = (event: KeyboardEvent) => {
     if (event.key === 'Enter') setEntered(true)
-    else if (event.key === 'ArrowDown') setSelected(selected + 1 < matches.length ? selected + 1 : 0)
+    else if (event.key === 'ArrowDown')
+      setSelected(selected + 1 < matches.length ? selected + 1 : 0)
     else if (event.key === 'ArrowUp') setSelected(Math.max(0, selected - 1))
     else return
     event.preventDefault()
   }
   return (
     <Dialog label="Search" onClose={onClose}>
-      <input class="query" role="combobox" aria-label="Search" aria-expanded="true" aria-controls="matches"
+      <input
+        class="query"
+        role="combobox"
+        aria-label="Search"
+        aria-expanded="true"
+        aria-controls="matches"
         aria-activedescendant={matches[selected] && `match-${selected}`}
-        placeholder="Service, address, node, network or name" value={text} onKeyDown={onKey}
-        onInput={(event) => { setText(event.currentTarget.value); setSelected(0) }} />
+        placeholder="Service, address, node, network or name"
+        value={text}
+        onKeyDown={onKey}
+        onInput={(event) => {
+          setText(event.currentTarget.value)
+          setSelected(0)
+        }}
+      />
       <div id="matches" role="listbox" aria-label="Matches" aria-busy={matches.length === 0}>
         {matches.map(({ kind, text, href, state }, index) => (
-          <a key={href} id={`match-${index}`} href={href} role="option" aria-selected={index === selected} onClick={onClose}>
-            <span class="muted">{kind}</span><span>{text}</span>{state && <State word={state} />}
+          <a
+            key={href}
+            id={`match-${index}`}
+            href={href}
+            role="option"
+            aria-selected={index === selected}
+            onClick={onClose}
+          >
+            <span class="muted">{kind}</span>
+            <span>{text}</span>
+            {state && <State word={state} />}
           </a>
         ))}
       </div>
@@ -87,16 +116,33 @@ function useMatches(q: string): readonly Match[] {
   const matches: Match[] = []
   for (const node of matchingNodes(nodes.value?.nodes ?? [], q).slice(0, PER_KIND)) {
     const { host, hostname = '' } = node
-    matches.push({ kind: 'Node', text: `${host} ${hostname}`, href: linkTo('node', { host }), state: nodeState(node) })
+    matches.push({
+      kind: 'Node',
+      text: `${host} ${hostname}`,
+      href: linkTo('node', { host }),
+      state: nodeState(node),
+    })
   }
   for (const { id, health } of services.value?.services ?? []) {
-    matches.push({ kind: 'Service', text: id, href: linkTo('service', { name: id }), state: health })
+    matches.push({
+      kind: 'Service',
+      text: id,
+      href: linkTo('service', { name: id }),
+      state: health,
+    })
   }
-  if (total > PER_KIND) matches.push({ kind: 'List', text: `All ${countText(total, 'service')}`, href: linkTo('services', { q }) })
+  if (total > PER_KIND)
+    matches.push({
+      kind: 'List',
+      text: `All ${countText(total, 'service')}`,
+      href: linkTo('services', { q }),
+    })
   for (const { name, subnets } of networks.value?.networks ?? []) {
     const text = [name, ...subnets].join(' ')
-    if (text.includes(q)) matches.push({ kind: 'Network', text, href: linkTo('networks', { name }) })
+    if (text.includes(q))
+      matches.push({ kind: 'Network', text, href: linkTo('networks', { name }) })
   }
-  if (q !== '') matches.push({ kind: 'Name', text: `Resolve ${q}`, href: linkTo('names', { name: q }) })
+  if (q !== '')
+    matches.push({ kind: 'Name', text: `Resolve ${q}`, href: linkTo('names', { name: q }) })
   return matches
 }

@@ -14,7 +14,11 @@ export interface Column<Row> {
 
 /** The cells of a row. */
 export function cellsOf<Row>(columns: readonly Column<Row>[], row: Row): VNode[] {
-  return columns.map((column) => <td key={column.title} class={column.class} data-title={column.title}>{column.cell(row)}</td>)
+  return columns.map((column) => (
+    <td key={column.title} class={column.class} data-title={column.title}>
+      {column.cell(row)}
+    </td>
+  ))
 }
 
 const MORE_ROWS = 100
@@ -33,10 +37,18 @@ export function Table<Row>(props: {
     <div class="table">
       <table>
         <thead>
-          <tr>{columns.map((column) => <th key={column.title} class={column.class}>{column.title}</th>)}</tr>
+          <tr>
+            {columns.map((column) => (
+              <th key={column.title} class={column.class}>
+                {column.title}
+              </th>
+            ))}
+          </tr>
         </thead>
         <tbody>
-          {rows.slice(0, limit).map((row) => <tr key={keyOf(row)}>{cellsOf(columns, row)}</tr>)}
+          {rows.slice(0, limit).map((row) => (
+            <tr key={keyOf(row)}>{cellsOf(columns, row)}</tr>
+          ))}
         </tbody>
       </table>
       <More count={rows.length - limit} onClick={() => setLimit(limit + MORE_ROWS)} />
@@ -47,5 +59,9 @@ export function Table<Row>(props: {
 /** Ends a list of which `count` entries are not shown. */
 export function More({ count, onClick }: { count: number; onClick: () => void }): VNode | null {
   if (count <= 0) return null
-  return <button type="button" class="more" onClick={onClick}>Show more ({numberText(count)})</button>
+  return (
+    <button type="button" class="more" onClick={onClick}>
+      Show more ({numberText(count)})
+    </button>
+  )
 }

@@ -10,7 +10,13 @@ import { More } from './table.tsx'
 const DAY_MS = 86_400_000
 
 /** What changed, newest first. `about` is the service whose page shows it. */
-export function Timeline({ events, about }: { events: readonly ClusterEvent[]; about?: string }): VNode {
+export function Timeline({
+  events,
+  about,
+}: {
+  events: readonly ClusterEvent[]
+  about?: string
+}): VNode {
   const [limit, setLimit] = useState(8)
   return (
     <Card title="Timeline">
@@ -18,8 +24,12 @@ export function Timeline({ events, about }: { events: readonly ClusterEvent[]; a
       <ol class="timeline">
         {events.slice(0, limit).map(({ atMs, text, service, isTrouble }) => (
           <li key={`${atMs} ${service} ${text}`} class={isTrouble ? 'trouble' : undefined}>
-            <span class="muted">{nowMs.value - atMs < DAY_MS ? clockText(atMs) : ageText(nowMs.value - atMs)}</span>
-            <p>{service && service !== about && <ServiceLink id={service} />} {text}</p>
+            <span class="muted">
+              {nowMs.value - atMs < DAY_MS ? clockText(atMs) : ageText(nowMs.value - atMs)}
+            </span>
+            <p>
+              {service && service !== about && <ServiceLink id={service} />} {text}
+            </p>
           </li>
         ))}
       </ol>

@@ -41,7 +41,8 @@ export function useLive<T>(path: string): Answer<T> {
 }
 
 function reopenIn(delayMs: number): void {
-  reopening ??= window.setTimeout(() => {
+  if (reopening !== undefined) return
+  reopening = window.setTimeout(() => {
     reopening = undefined
     void reopen()
   }, delayMs)

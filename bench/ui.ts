@@ -1,0 +1,33 @@
+/** Frames per second while the list of 10,000 services scrolls in Chromium, which draws at most 60. */
+import { openStage, showManyServices } from '../test/browser/stage.ts'
+import type { Places } from './places.ts'
+import type { Settings } from './settings.ts'
+import type { Row } from './table.ts'
+
+/** A row in every frame. */
+const STEP_PX = 38
+
+/** Scrolls the list of a real daemon, next to the same page at rest. */
+export async function measureUi(places: Places, { seconds, repeats }: Settings): Promise<Row[]> {
+  const stage = await openStage(places, 1)
+  const frames = 60 * seconds * repeats
+  const frameRate = (stepPx: number) =>
+    stage.page.evaluate<number>(`(async () => {
+      const list = document.querySelector('.long-table')
+      const startMs = performance.now()
+      for (let frame = 0; frame < ${frames}; frame++) {
+        list.scrollBy(0, ${stepPx})
+        await new Promise(requestAnimationFrame)
+      }
+      return ${frames} * 1000 / (performance.now() - startMs)
+    })()`)
+  try {
+    await showManyServices(stage)
+    const baseline = `${(await frameRate(0)).toFixed(1)} at rest`
+    const value = (await frameRate(STEP_PX)).toFixed(1)
+    const measure = 'scroll 10,000 services, frames per s'
+    return [{ measure, subject: 'ui', value, baseline, target: '60' }]
+  } finally {
+    await stage.browser.close()
+  }
+}

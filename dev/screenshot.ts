@@ -1,0 +1,33 @@
+/** `node dev/screenshot.ts`, as root: makes `docs/ui.png`, the overview of a real outage. Takes three minutes. */
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { holdPlaces } from '../src/demo/places/hold.ts'
+import { startVisitors } from '../src/demo/ui/visitors.ts'
+import { addServices, openStage } from '../test/browser/stage.ts'
+
+const SERVICES = {
+  h1: ['search', 'accounts'],
+  h2: ['search', 'checkout', 'images'],
+  h3: ['accounts', 'checkout', 'images'],
+  h4: ['checkout', 'payments'],
+}
+/** What the charts show. */
+const HEALTHY_MS = 120_000
+const OUTAGE_MS = 25_000
+
+const held = await holdPlaces(`s${process.pid.toString(36)}`)
+try {
+  const { cluster, browser, page, url } = await openStage(held.places, 4)
+  for (const [host, names] of Object.entries(SERVICES)) await addServices(cluster.host(host), names)
+  startVisitors(cluster, ['web', ...new Set(Object.values(SERVICES).flat())]).close()
+  await sleep(HEALTHY_MS)
+  await cluster.kill('h4')
+  await page.setViewportSize({ width: 1280, height: 940 })
+  await page.goto(url)
+  await sleep(OUTAGE_MS)
+  await page.getByText('Most likely cause').waitFor()
+  await page.screenshot({ path: join(import.meta.dirname, '../docs/ui.png') })
+  await browser.close()
+} finally {
+  await held.close()
+}

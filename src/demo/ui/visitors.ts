@@ -1,0 +1,30 @@
+/** A little steady traffic, so that the charts of the UI have something to show. */
+import { clearInterval, setInterval } from 'node:timers'
+import type { Cluster } from '../cluster/cluster.ts'
+import type { ClusterHost } from '../host/cluster-host.ts'
+import { demoProgram, spawnOnHost } from '../host/host-process.ts'
+
+const CLIENT_HOSTS = 3
+const RESTART_MS = 5_000
+
+/**
+ * Keeps a client running on each of the first hosts while it has power. After `close` none is started; those that run
+ * end with their hosts.
+ *
+ * @param services names of VIPs with port 80, the busiest first, e.g. `web`
+ */
+export function startVisitors(cluster: Cluster, services: readonly string[]): { close(): void } {
+  const program = demoProgram('ui/visitors-main.ts', ...services)
+  const visiting = new Set<ClusterHost>()
+  const startMissing = () => {
+    for (const host of cluster.hosts.slice(0, CLIENT_HOSTS)) {
+      if (!host.hasPower || visiting.has(host)) continue
+      visiting.add(host)
+      const client = spawnOnHost(host.places, program, { isClient: true, stdio: 'ignore' })
+      client.once('exit', () => visiting.delete(host))
+    }
+  }
+  startMissing()
+  const timer = setInterval(startMissing, RESTART_MS).unref()
+  return { close: () => clearInterval(timer) }
+}
