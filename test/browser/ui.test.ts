@@ -98,7 +98,7 @@ it('drains a last backend after token and warning, and counts its connections do
   await page.getByLabel('I accept').check()
   await expectAccessible()
   await click('Drain anyway')
-  await card('Backends').getByText('1 draining').waitFor()
+  await card('Backends').getByText('all draining').waitFor()
   await see('1 open connection')
   client.stdin?.end()
   await see('0 open connections')
@@ -137,7 +137,7 @@ it('names a killed host within 3 s, and shows its numbers as missing', async () 
 it.for([
   ['', 'Most likely cause'],
   ['services', 'single.marathon:80'],
-  ['service?name=web', '1 out'],
+  ['service?name=web', 'backends are out'],
   ['nodes', 'this node'],
   ['node?host=10.99.0.2', 'has all that is desired'],
   ['networks?name=dcos', 'programmed'],

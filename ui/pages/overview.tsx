@@ -91,22 +91,23 @@ function verdictOf({ services, nodes, causes, isComplete }: OverviewView): strin
 
 function Figures({ view, traffic }: { view: OverviewView; traffic: Traffic | undefined }): VNode {
   const { services, backends, nodes } = view
+  const { total, down, hurt } = services
   return (
     <dl class="card figures">
-      <Figure label="Services" value={numberText(services.total)}>
-        <Tally count={services.down} word="down" />
-        <Tally count={services.hurt} word="hurt" />
-        <Tally count={services.total - services.hurt - services.down} word="healthy" />
+      <Figure label="Services" value={numberText(total)}>
+        <Tally counts={{ down, hurt, healthy: total - hurt - down }} />
       </Figure>
       <Figure label="Backends" value={numberText(backends.in + backends.draining + backends.out)}>
-        <Tally count={backends.out} word="out" />
-        <Tally count={backends.draining} word="draining" />
-        <Tally count={backends.in} word="in" />
+        <Tally counts={backends} />
       </Figure>
       <Figure label="Nodes" value={numberText(nodes.total)}>
-        <Tally count={nodes.silent} word="silent" />
-        <Tally count={nodes.withProblems} word="with problems" tone="warning" />
-        <Tally count={nodes.total - nodes.silent} word="alive" />
+        <Tally
+          counts={{
+            silent: nodes.silent,
+            troubled: nodes.withProblems,
+            alive: nodes.total - nodes.silent,
+          }}
+        />
       </Figure>
       <Figure label="Open connections" value={numberText(traffic?.openConnections)}>
         {numberText(traffic?.connectionsPerSecond)} new per second

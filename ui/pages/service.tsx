@@ -82,9 +82,6 @@ export function ServicePage({ name }: { name: string }): VNode {
       <Since atMs={service.sinceMs} />
     </>
   )
-  const tallies = STATES.map((word) => (
-    <Tally key={word} count={service.backends[word]} word={word} />
-  ))
   const troubleFirst = STATES.flatMap((word) => backends.filter(({ state }) => state === word))
   return (
     <>
@@ -95,7 +92,7 @@ export function ServicePage({ name }: { name: string }): VNode {
       <Causes causes={view.causes} />
       <Charts name={service.id} now={view} />
       <Drains targets={backends.flatMap(({ address, host }) => [address, host])} />
-      <Card title="Backends" aside={<span class="facts muted">{tallies}</span>}>
+      <Card title="Backends" aside={<Tally counts={service.backends} />}>
         <Table
           columns={BACKENDS}
           rows={troubleFirst}

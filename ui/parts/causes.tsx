@@ -1,6 +1,6 @@
 import type { VNode } from 'preact'
 import type { Cause } from '../../src/model/cluster-view.ts'
-import { NodeLink, ServiceLink, Since } from './marks.tsx'
+import { Hint, NodeLink, ServiceLink, Since } from './marks.tsx'
 
 /** Likely causes; the first shows its evidence, the rest on a click. */
 export function Causes({ causes }: { causes: readonly Cause[] }): VNode | null {
@@ -27,7 +27,7 @@ export function Causes({ causes }: { causes: readonly Cause[] }): VNode | null {
             </div>
             <div>
               <h3>What to do</h3>
-              <p class="sentence">{cause.hint}</p>
+              <Hint text={cause.hint} />
               <p class="chips">
                 {cause.hosts.map((host) => (
                   <NodeLink key={host} host={host} />

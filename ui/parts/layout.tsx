@@ -5,7 +5,7 @@ import type { Problem } from '../../src/base/error.ts'
 import type { MissingNode } from '../../src/model/cluster-view.ts'
 import type { Answer } from '../state/api.ts'
 import { countText } from './format.ts'
-import { Icon } from './marks.tsx'
+import { Hint, Icon } from './marks.tsx'
 
 /** The top of a page, with the command that answers the same. */
 export function Heading(props: {
@@ -78,7 +78,7 @@ export function Figure(props: {
       <dt>{props.label}</dt>
       <dd>
         <b>{props.value}</b>
-        <span class="facts muted">{props.children}</span>
+        <span class="muted">{props.children}</span>
       </dd>
     </div>
   )
@@ -89,7 +89,7 @@ export function Failure({ problem }: { problem: Problem }): VNode {
   return (
     <div class="notice" role="alert">
       <strong class="sentence">{problem.message}</strong>
-      <p>{problem.hint}</p>
+      <Hint text={problem.hint} />
     </div>
   )
 }

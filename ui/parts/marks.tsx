@@ -13,7 +13,7 @@ const TONES: Readonly<Record<string, Tone>> = {
   left: 'paused',
   hurt: 'warning',
   pending: 'warning',
-  problems: 'warning',
+  troubled: 'warning',
   silent: 'critical',
   down: 'critical',
   out: 'critical',
@@ -24,20 +24,26 @@ export function State({ word }: { word: string }): VNode {
   return <span class={`state ${TONES[word] ?? 'calm'}`}>{word}</span>
 }
 
-/** How many are in a state, e.g. `2 out`; nothing for none. */
-export function Tally({
-  count,
-  word,
-  tone,
-}: {
-  count: number
-  word: string
-  tone?: Tone
-}): VNode | null {
-  return count === 0 ? null : (
-    <span class={tone ?? TONES[word]}>
-      {numberText(count)} {word}
+/** How many are in each state, e.g. `2 out`, `5 in`; or `all in`. */
+export function Tally({ counts }: { counts: Readonly<Record<string, number>> }): VNode {
+  const found = Object.entries(counts).filter(([, count]) => count > 0)
+  return (
+    <span class="facts muted">
+      {found.map(([word, count]) => (
+        <span key={word} class={TONES[word]}>
+          {found.length === 1 ? 'all' : numberText(count)} {word}
+        </span>
+      ))}
     </span>
+  )
+}
+
+/** A hint of the daemon, in which backticks mark commands. */
+export function Hint({ text }: { text: string }): VNode {
+  return (
+    <p>
+      {text.split('`').map((part, index) => (index % 2 ? <code key={part}>{part}</code> : part))}
+    </p>
   )
 }
 

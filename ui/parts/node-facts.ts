@@ -4,7 +4,7 @@ import type { NodeRow } from '../../src/model/cluster-view.ts'
 export function nodeState({ state, problems, isDrained }: NodeRow): string {
   if (state === 'left') return state
   if (state !== 'alive') return 'silent'
-  if (problems.length > 0) return 'problems'
+  if (problems.length > 0) return 'troubled'
   return isDrained ? 'drained' : state
 }
 

@@ -17,7 +17,7 @@ export function Timeline({
   events: readonly ClusterEvent[]
   about?: string
 }): VNode {
-  const [limit, setLimit] = useState(8)
+  const [limit, setLimit] = useState(7)
   return (
     <Card title="Timeline">
       {events.length === 0 && <p class="empty">No recent changes.</p>}
