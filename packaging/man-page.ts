@@ -1,7 +1,14 @@
 /** navstar(8), made from the commands. **Source:** groff_man(7) */
 import { CONFIG_FLAGS, type Command, type Flag } from '../src/bin/command.ts'
 import { EXIT_CODES_TEXT, flagHelp, flagText, PURPOSE, usageOf } from '../src/bin/help.ts'
+import { READING_FLAGS } from '../src/bin/reading.ts'
 import { CONFIG_FILE } from '../src/config/file.ts'
+
+/** Flags that many commands take are explained once, under these titles. */
+const SHARED_FLAGS = Object.entries({
+  'READING OPTIONS': READING_FLAGS,
+  'DAEMON OPTIONS': CONFIG_FLAGS,
+})
 
 /** The page as roff, in ASCII. */
 export function manPage(commands: readonly Command[], version: string): string {
@@ -17,9 +24,9 @@ export function manPage(commands: readonly Command[], version: string): string {
     ...commands.map(({ name, summary }) => item(name, summary, 16)),
     '.SH COMMANDS',
     ...commands.flatMap(commandLines),
-    '.SH CONFIGURATION',
-    escaped(`These options can also be set in ${CONFIG_FILE}.`),
-    ...CONFIG_FLAGS.map(flagItem),
+    ...SHARED_FLAGS.flatMap(([title, flags]) => [`.SH ${title}`, ...flags.map(flagItem)]),
+    '.SH FILES',
+    item(CONFIG_FILE, 'The DAEMON OPTIONS as YAML; see navstar config.'),
     '.SH EXIT STATUS',
     escaped(EXIT_CODES_TEXT),
     '.SH SEE ALSO',
@@ -29,13 +36,13 @@ export function manPage(commands: readonly Command[], version: string): string {
 
 function commandLines(command: Command): string[] {
   const { summary, description, flags } = command
-  const takesConfig = CONFIG_FLAGS.every((flag) => flags.includes(flag))
+  const shared = SHARED_FLAGS.filter(([, group]) => group.every((flag) => flags.includes(flag)))
   return [
     `.SS "${escaped(usageOf(command))}"`,
     escaped(`${summary}.`),
     ...description.split('\n\n').map((paragraph) => `.PP\n${paragraphOf(paragraph)}`),
-    ...flags.filter((flag) => !(takesConfig && CONFIG_FLAGS.includes(flag))).map(flagItem),
-    ...(takesConfig ? ['.PP\nIt takes the options of CONFIGURATION.'] : []),
+    ...flags.filter((flag) => !shared.some(([, group]) => group.includes(flag))).map(flagItem),
+    ...shared.map(([title]) => `.PP\nIt takes the ${title}.`),
   ]
 }
 
@@ -53,7 +60,7 @@ function flagItem(flag: Flag): string {
   return item(flagText(flag), flagHelp(flag))
 }
 
-function item(term: string, meaning: string, indent = 10): string {
+function item(term: string, meaning: string, indent = 12): string {
   return `.TP ${indent}\n\\fB${escaped(term)}\\fR\n${escaped(meaning)}`
 }
 
