@@ -1,5 +1,6 @@
 /** `navstar check`. **Source:** Nagios Plugin Development Guidelines, "Plugin Return Codes" */
 import { NavstarError } from '../base/error.ts'
+import type { HealthView } from '../daemon/health.ts'
 import type { OverviewView } from '../model/cluster-view.ts'
 import { counted } from './cluster/text.ts'
 import { askDaemon, type Command, type Given, print } from './command.ts'
@@ -52,8 +53,7 @@ async function ask(given: Given): Promise<Verdict> {
   const isCluster = given.switches.has('cluster')
   const [name] = given.operands
   try {
-    if (!isCluster)
-      return verdictOf((await askDaemon<{ parts: Part[] }>(given, 'health')).parts, name)
+    if (!isCluster) return verdictOf((await askDaemon<HealthView>(given, 'health')).parts, name)
     const view = await askDaemon<OverviewView>(given, 'cluster')
     if (!view.isComplete) return { state: 'unknown', message: 'this node is still learning' }
     return verdictOf(clusterParts(view), name)

@@ -31,7 +31,7 @@ export const CLUSTER_FLAG: Flag = { name: 'cluster', help: 'Show the whole clust
 export const NODE_FLAG: Flag = {
   name: 'node',
   placeholder: 'HOST',
-  help: 'Show the answer of another node, by its address',
+  help: 'Show the answer of another node, by address or hostname',
   excludes: ['cluster', 'local'],
 }
 

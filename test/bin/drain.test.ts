@@ -4,7 +4,7 @@ import { NavstarError } from '../../src/base/error.ts'
 import { awaitDrained } from '../../src/bin/cluster/drain-progress.ts'
 import type { Answer } from '../../src/bin/reading.ts'
 import type { DrainsView } from '../../src/model/cluster-view.ts'
-import { CLUSTER, MISSING } from './cluster-views.ts'
+import { MISSING } from './cluster-views.ts'
 import { navstar, serveResources } from './run-navstar.ts'
 
 function open(
@@ -55,12 +55,17 @@ test.for([
   ['drain', undefined, / -\nmissing: /, MISSING],
   ['drain h8 --force', { isDrained: true, isForced: true }, /^h8 is draining/, []],
   ['drain h8 --wait', { isDrained: true, isForced: false }, /no connection is open$/, []],
-  ['undrain h8', { isDrained: false }, /^no drain of h8/, []],
+  ['undrain h8', { isDrained: false }, /^h8 is not drained/, []],
 ] as const)('%s orders %j', async ([words, order, text, missing]) => {
   const { value } = open(0, missing)
   let sent: unknown
   const server = await serveResources({
-    ...CLUSTER,
+    '/v1/navstar/cluster/nodes': () => ({
+      nodes: [
+        { host: '10.0.0.7', hostname: 'h8', state: 'dead' },
+        { host: '10.0.0.8', hostname: 'h8', state: 'alive' },
+      ],
+    }),
     '/v1/navstar/cluster/drains': () => value,
     'POST /v1/navstar/cluster/drains': (_query, body) => {
       sent = body

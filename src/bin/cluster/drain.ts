@@ -20,7 +20,7 @@ export const drainCommand: Command = {
     '',
     '--wait counts the open connections through VIPs, and exits with 0 once all nodes report none. It keeps',
     'waiting while a node is missing or cannot count. It exits with 1 if the drain is taken back.',
-    'Interrupting it leaves the target drained.',
+    'Interrupting it leaves the target drained. For a node that is gone for good, see navstar nodes forget.',
     '',
     '  timeout 600 navstar drain 10.0.0.8 --wait && ssh 10.0.0.8 reboot',
   ].join('\n'),
@@ -67,7 +67,7 @@ async function drain(given: Given): Promise<number> {
 async function undrain(given: Given): Promise<number> {
   const [target = ''] = given.operands
   const view = await send(given, { target, isDrained: false })
-  print(given, view, () => `no drain of ${target} is left\n${drainsText(view)}`)
+  print(given, view, () => `${target} is not drained any more`)
   return 0
 }
 
@@ -81,7 +81,9 @@ async function addressOf(given: Given, target: string): Promise<string> {
   const address = parseIp(target) ?? (endpoint && formatEndpoint(endpoint))
   if (address !== undefined) return address
   const { nodes } = await askDaemon<ClusterNodesView>(given, 'cluster/nodes')
-  return nodes.find(({ hostname }) => hostname === target)?.host ?? target
+  const named = nodes.filter(({ id, hostname }) => [id, hostname].includes(target))
+  // A host that was replaced leaves a dead node of the same name.
+  return named.find(({ state }) => state === 'alive')?.host ?? target
 }
 
 function drainsText({ drains, missing }: DrainsView): string {

@@ -94,7 +94,7 @@ function topText(
       rows.map(([name = '', ...cells]) => [cut(name, nameWidth), ...cells]),
     )
   const spare = Math.max(0, width - (withNames(MIN_NAME_WIDTH)[0]?.length ?? 0))
-  const head = [title, `all services: ${trafficText(view.traffic)}`, ...missingLines(view.missing)]
+  const head = [title, `all: ${trafficText(view.traffic)}`, ...missingLines(view.missing)]
   return [...head, '', ...withNames(MIN_NAME_WIDTH + spare)].slice(0, height).join('\n')
 }
 

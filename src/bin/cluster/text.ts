@@ -55,9 +55,8 @@ export function trafficCells(traffic: Traffic): string[] {
 
 /** Traffic on a line. */
 export function trafficText(traffic: Traffic): string {
-  return trafficCells(traffic)
-    .map((cell, at) => `${TRAFFIC_HEADS[at]} ${cell}`)
-    .join(', ')
+  const [requests, connections, failures, open, p50, p99] = trafficCells(traffic)
+  return `${requests} req/s, ${connections} conn/s, ${failures} fail/s, ${open} open, p50 ${p50} ms, p99 ${p99} ms`
 }
 
 /** E.g. `3 in, 0 draining, 2 out`. */
@@ -77,11 +76,10 @@ export function table(heads: readonly string[], rows: readonly (readonly string[
 
 /** The causes with their evidence, the most likely first. */
 export function causeLines(causes: readonly Cause[]): string[] {
-  return causes.flatMap(({ title, sinceMs, evidence, services, hint }, rank) =>
+  return causes.flatMap(({ title, sinceMs, evidence, hint }, rank) =>
     section(rank === 0 ? 'Most likely cause' : 'Another cause', [
       `${title}${sinceText(sinceMs)}`,
       ...evidence.map((fact) => `- ${fact}`),
-      ...(services.length > 0 ? [`services: ${listText(services)}`] : []),
       `hint: ${hint}`,
     ]),
   )
