@@ -10,8 +10,8 @@ import { NavstarError, toNavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
 
 const ROUND_MS = 500
-/** 1.5 % of a core. */
-const PAID_PER_ROUND_MS = 7.5
+/** 1 % of a core. */
+const PAID_PER_ROUND_MS = 5
 /** Allows a few expensive looks in a row, as when an outage begins. */
 const MAX_DEBT_MS = 100
 /** While a resource waits for other nodes, the daemon's other work cannot be told from its own. */

@@ -101,7 +101,7 @@ test('a slow reader skips to the newest answer, and a stalled one is disconnecte
   await expect.poll(() => clock.sleeperCount, PATIENCE).toBe(0)
 })
 
-test('expensive paths share 1.5 % of a core; they and one that hangs delay no cheap one', async () => {
+test('expensive paths share 1 % of a core; they and one that hangs delay no cheap one', async () => {
   const clock = new VirtualClock()
   let [cpuMs, cheapLooks] = [0, 0]
   const read = (path: string) => {
@@ -114,6 +114,6 @@ test('expensive paths share 1.5 % of a core; they and one that hangs delay no ch
   for (const path of ['hangs', 'large', 'larger', 'cheap']) watches.watch(path, () => undefined)
   await clock.advance(200_000)
   expect(cheapLooks).toBe(401)
-  expect(cpuMs / 200_000).toBeGreaterThan(0.015)
-  expect(cpuMs / 200_000).toBeLessThan(0.017)
+  expect(cpuMs / 200_000).toBeGreaterThan(0.01)
+  expect(cpuMs / 200_000).toBeLessThan(0.012)
 })
