@@ -115,7 +115,7 @@ export interface Operations {
   '/v1/vips': { answer: DcosVip[] }
   /** As dcos-net: the nodes of the cluster. */
   '/v1/nodes': {
-    answer: { private_ip: string; public_ips: string[]; hostname?: string; updated?: string }[]
+    answer: { private_ip: string; public_ips: string[]; hostname: string; updated: string }[]
   }
   /** As dcos-net: the A, AAAA and SRV records of all zones. */
   '/v1/records': { answer: DcosRecord[] }

@@ -126,6 +126,8 @@ describe('a daemon', () => {
       '/v1/navstar/explain': `from=9.0.0.2&to=${other.ip}&port=80`,
       '/v1/navstar/mesos/tasks': 'task=web',
     }
+    await ask('/v1/navstar/cluster/drains', { target: other.ip, isDrained: true, isForced: true })
+    await ask('/v1/navstar/status', `node=${other.ip}`)
     for (const path of readable) {
       const isOfName = /\{name\}|dns\/query/.test(path)
       await ask(path, isOfName ? 'name=ready.spartan' : queries[path])

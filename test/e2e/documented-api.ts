@@ -39,10 +39,7 @@ export async function openDocumentedApi(host: ClusterHost): Promise<DocumentedAp
   )
   const paths: Record<string, { get?: Operation; post?: Operation }> = document.paths
   const served: string[] = JSON.parse(await send('/v1'))
-  const isDocumented = (key: string) =>
-    paths[key]?.get ??
-    paths[key.replace(/[^/]+$/, '{name}')]?.get ??
-    paths[key.slice('POST '.length)]?.post
+  const isDocumented = (key: string) => paths[key]?.get ?? paths[key.slice('POST '.length)]?.post
   expect(
     served.filter((key) => !isDocumented(key)),
     'add to dev/openapi/operations.ts',
@@ -54,7 +51,9 @@ export async function openDocumentedApi(host: ClusterHost): Promise<DocumentedAp
     expect.soft(ajv.errors, path).toBeNull()
   }
   return {
-    readable: served.filter((path) => paths[path]?.get?.responses[200].content['application/json']),
+    readable: Object.keys(paths).filter(
+      (path) => paths[path]?.get?.responses[200].content['application/json'],
+    ),
     ask: async (path, given = '') => {
       const [query, body] = typeof given === 'string' ? [given] : ['', given]
       const operation = body ? paths[path]?.post : paths[path]?.get
