@@ -16,7 +16,7 @@ function project(
 }
 
 const PURE =
-  '{model,base,gossip,sim,fuzz,mesos,docker,services,l4lb,overlay,dns,cni,firewall,cluster,config,admin,daemon,bin,docs,contract}'
+  '{model,base,gossip,sim,fuzz,mesos,docker,services,l4lb,overlay,dns,cni,firewall,cluster,config,admin,daemon,bin,docs,monitoring,contract}'
 /** They measure time, so nothing else may run beside them. */
 const TIMED = [
   'test/browser/ui.test.ts',

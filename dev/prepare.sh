@@ -135,6 +135,11 @@ if [ "$purpose" = test ] && ! [ .build/docker -nt $recipe ]; then
   say 'unpacking Docker for the tests'
   sh $recipe .build/docker || say 'there will be no Docker'
 fi
+recipe=test/monitoring/install.sh
+if [ "$purpose" = test ] && ! [ .build/prometheus -nt $recipe ]; then
+  say 'unpacking Prometheus for the tests'
+  sh $recipe .build/prometheus || say 'there will be no Prometheus'
+fi
 
 # 5. The native addon and its BPF programs, and their tests.
 if [ ! -e native/addon/navstar.node ] || [ -n "$(find native Cargo.toml Cargo.lock dev/build-native.sh -type f \

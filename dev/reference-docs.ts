@@ -2,6 +2,7 @@ import { globSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { type Metric, Registry } from 'prom-client'
+import { DCOS_METRICS } from '../src/admin/metrics/dcos-names.ts'
 import { ERROR_CODES } from '../src/base/error-codes.ts'
 import { CONFIG_FILE } from '../src/config/file.ts'
 import { OPTIONS } from '../src/config/options.ts'
@@ -109,13 +110,28 @@ export function renderMetrics(metrics: readonly MetricRow[]): string {
       ])
     return `## ${capability}\n\n${table(['Name', 'Type', 'Labels', 'What'], rows)}`
   })
+  const dcosRows = Object.entries(DCOS_METRICS).flatMap(([registry, names]) =>
+    Object.entries(names).map(([name, { from, help }]) => [
+      registry,
+      `\`${name}\``,
+      `\`${from}\``,
+      help,
+    ]),
+  )
   return `# Metrics
 
 \`/metrics\` of the admin server (default \`http://127.0.0.1:62080/metrics\`) serves these to Prometheus.
+See [monitoring](monitoring.md) for dashboards, alerts, native histograms and the metrics of the process.
 
 Written by \`node dev/write-docs.ts\` from \`src/*/metrics.ts\`.
 
 ${sections.join('\n\n')}
+
+## Names of dcos-net
+
+\`/v1/metrics/REGISTRY\` serves these; \`/v1/metrics\` is registry \`default\`. [Others are left out](monitoring.md#coming-from-dcos-net).
+
+${table(['Registry', 'Name', 'Made from', 'What it counts here'], dcosRows)}
 `
 }
 

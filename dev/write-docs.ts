@@ -1,6 +1,7 @@
-/** Writes the reference pages that are made from registries in the code. */
+/** Writes the reference pages and dashboards that are made from registries in the code. */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { renderDashboards } from './dashboards/dashboards.ts'
 import { renderOpenApi } from './openapi/document.ts'
 import { collectMetrics, renderConfig, renderErrors, renderMetrics } from './reference-docs.ts'
 
@@ -9,3 +10,5 @@ writeFileSync(join(docs, 'openapi.json'), renderOpenApi())
 writeFileSync(join(docs, 'config.md'), renderConfig())
 writeFileSync(join(docs, 'errors.md'), renderErrors())
 writeFileSync(join(docs, 'metrics.md'), renderMetrics(await collectMetrics()))
+for (const [file, text] of renderDashboards())
+  writeFileSync(join(docs, '../monitoring', file), text)

@@ -30,6 +30,7 @@ export async function writeTree(
     units: own('packaging/units'),
     docs: own('docs'),
     'CHANGELOG.md': own('CHANGELOG.md'),
+    monitoring: own('monitoring'),
     LICENSE: own('LICENSE'),
   }
   for (const [path, source] of Object.entries(sources)) {

@@ -18,6 +18,9 @@ export const SYSTEMD_PACKAGES: string = join(import.meta.dirname, '../.build/sys
 /** Docker, unpacked there by `dev/prepare.sh`. */
 export const DOCKER_PACKAGES: string = join(import.meta.dirname, '../.build/docker')
 
+/** The folder of `prometheus` and `promtool`, unpacked there by `dev/prepare.sh`. */
+export const PROMETHEUS_PROGRAMS: string = join(import.meta.dirname, '../.build/prometheus/usr/bin')
+
 /** Where a Mesos agent keeps containers: it knows cgroups of version 1 only. */
 export const FREEZER = '/sys/fs/cgroup/freezer'
 
@@ -40,6 +43,7 @@ export type Feature =
   | 'mesos'
   | 'systemd'
   | 'docker'
+  | 'prometheus'
   | 'knot'
   | 'dnsperf'
 
@@ -88,6 +92,7 @@ const TRIALS: Readonly<Record<Feature, Trial>> = {
   mesos: async () =>
     [MESOS_PROGRAM, FREEZER].filter((path) => !existsSync(path)).join(' and ') || true,
   systemd: async () => existsSync(SYSTEMD_PACKAGES) || SYSTEMD_PACKAGES,
+  prometheus: async () => existsSync(PROMETHEUS_PROGRAMS) || PROMETHEUS_PROGRAMS,
   docker: async () =>
     [DOCKER_PACKAGES, '/usr/sbin/iptables'].filter((path) => !existsSync(path)).join(' and ') ||
     true,

@@ -17,6 +17,7 @@ import { parseEndpoint } from '../model/endpoint.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { ACCESS_PATH } from './client.ts'
 import { EVENTS_PATH, Events } from './events.ts'
+import { metricResources } from './metrics/scrape.ts'
 import type { Channel } from './request-guard.ts'
 import { Reply, type Resources } from './resource.ts'
 import { answerRequest, type Site } from './server.ts'
@@ -90,8 +91,7 @@ function ownResources(registry: Registry): Resources {
     ...uiResources(UI_DIRECTORY),
     '/v1/openapi.json': async () => new Reply(await readFile(OPENAPI_PATH), {}),
     '/healthz': () => ({ isAlive: true }),
-    '/metrics': async () =>
-      new Reply(await registry.metrics(), { 'content-type': registry.contentType }),
+    ...metricResources(registry),
   }
 }
 

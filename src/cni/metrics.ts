@@ -17,7 +17,7 @@ export function cniMetrics(registry: Registry): CniMetrics {
       registers,
     }),
     seconds: new Histogram({
-      name: 'navstar_cni_call_seconds',
+      name: 'navstar_cni_call_duration_seconds',
       help: 'How long the daemon took for a call of a container runtime; the wiring comes on top.',
       labelNames: ['verb'] as const,
       buckets: [0.001, 0.0025, 0.005, 0.01, 0.05, 0.25, 1, 5, 30],

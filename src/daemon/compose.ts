@@ -2,7 +2,7 @@
  * The one place that knows every capability: who feeds whom, and in which order they start. They
  * stop in the opposite order, and stopping leaves the data path as it is.
  */
-import { collectDefaultMetrics, Registry } from 'prom-client'
+import { Registry } from 'prom-client'
 import { type AdminContent, startAdmin } from '../admin/admin.ts'
 import type { Clock } from '../base/clock.ts'
 import type { NavstarError } from '../base/error.ts'
@@ -10,7 +10,8 @@ import type { Log } from '../base/log.ts'
 import type { Random } from '../base/random.ts'
 import type { Scope } from '../base/scope.ts'
 import { StateWriter } from '../base/state-writer.ts'
-import { Drains, OwnSummary, startObserver } from '../cluster/cluster.ts'
+import { Drains, OwnSummary, overviewOf, startObserver } from '../cluster/cluster.ts'
+import { clusterMetrics } from '../cluster/metrics.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { startDns, startResolverAddresses, startZones } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
@@ -32,6 +33,7 @@ import { RECORD_KINDS } from '../model/record.ts'
 import { forwardNews, hearNews } from './agent-news.ts'
 import { clusterResources, nodeFacts, readForPeer } from './cluster-resources.ts'
 import { hostRules } from './host-addresses.ts'
+import { daemonMetrics, measureProcess } from './metrics.ts'
 import { startNodeOverlay } from './node-overlay.ts'
 import { startNodeTasks } from './node-tasks.ts'
 import { startOwnNames } from './own-names.ts'
@@ -57,9 +59,6 @@ export interface Daemon extends RunningDaemon {
 /** The kinds of records that describe VIPs. */
 const VIP_RECORDS = [RECORD_KINDS.backends, RECORD_KINDS.addressClaim]
 
-/** Each sample of the event loop's lag is a wake-up; the default of 10 ms costs a third of a percent. */
-const LAG_SAMPLE_MS = 500
-
 /**
  * Starts the daemon.
  *
@@ -78,7 +77,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
     state,
   })
   const registry = new Registry()
-  collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: LAG_SAMPLE_MS })
+  measureProcess(registry, clock.wallMs())
   const world = { ...parts, registry, state }
 
   const selection = await selectPlane(config.l4lb, stateDirectory)
@@ -106,6 +105,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
       onNews: forwardNews(mesos, gossip, scope),
     })
   sourceMetrics(registry, { mesos, masters, clock })
+  daemonMetrics(registry, { ...node, clock })
   const cluster = startClusterBackends({ ...world, own, gossip, ranges })
   const { addresses, records } = cluster
   const publishing = await startPublishing({
@@ -167,6 +167,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
     },
     read: (path, query) => readForPeer(resources, path, query),
   })
+  clusterMetrics(registry, () => overviewOf(observer))
   const ofCluster = clusterResources(observer, resources, config.dns.zone)
   content.resolve({ registry, resources: { ...resources, ...ofCluster } })
   log.info('navstar is running', { admin: adminAddress, plane: kind })

@@ -1,18 +1,12 @@
-import { Counter, Gauge, type Registry } from 'prom-client'
+import type { Registry } from 'prom-client'
+import { defineReadMetrics, type ReadMetric } from '../base/metric-family.ts'
 import type { ServerStatus } from './server/control.ts'
 
 /** **Source:** IANA DNS RCODEs */
 const RCODES = ['NOERROR', 'FORMERR', 'SERVFAIL', 'NXDOMAIN', 'NOTIMP', 'REFUSED']
 
-interface Metric {
-  readonly help: string
-  readonly labels?: readonly string[]
-  /** A value for each combination of labels. */
-  valuesOf(status: ServerStatus): readonly (readonly [labels: readonly string[], value: number])[]
-}
-
 /** What `navstar-dns` counts, as metrics. Names that end in `_total` only grow. */
-const METRICS: Readonly<Record<string, Metric>> = {
+const METRICS: Readonly<Record<string, ReadMetric<ServerStatus>>> = {
   navstar_dns_queries_total: {
     help: 'Queries answered, by transport.',
     labels: ['transport'],
@@ -20,7 +14,7 @@ const METRICS: Readonly<Record<string, Metric>> = {
       ['udp', 'tcp'].map((transport, index) => [[transport], counts.queries[index] ?? 0]),
   },
   navstar_dns_responses_total: {
-    help: 'Answers by response code.',
+    help: 'Answers by response code: NOERROR, NXDOMAIN, SERVFAIL, …',
     labels: ['rcode'],
     valuesOf: ({ counts }) =>
       [...counts.rcodes.entries()]
@@ -81,26 +75,5 @@ export function dnsMetrics(
   registry: Registry,
   ask: () => Promise<ServerStatus | undefined> = async () => undefined,
 ): void {
-  // All metrics of a scrape share one answer.
-  let asked: ReturnType<typeof ask> | undefined
-  const status = () => {
-    asked ??= ask().finally(() => {
-      asked = undefined
-    })
-    return asked
-  }
-  for (const [name, { help, labels = [], valuesOf }] of Object.entries(METRICS)) {
-    const kind = name.endsWith('_total') ? Counter : Gauge
-    new kind({
-      ...{ name, help, labelNames: labels, registers: [registry] },
-      async collect() {
-        const current = await status()
-        this.reset()
-        for (const [values, value] of current ? valuesOf(current) : []) {
-          const given = labels.map((label, index) => [label, values[index] ?? ''] as const)
-          this.inc(Object.fromEntries(given), value)
-        }
-      },
-    })
-  }
+  defineReadMetrics(registry, METRICS, ask)
 }

@@ -49,7 +49,7 @@ export function gossipMetrics(registry: Registry, counted?: GossipNode): GossipM
 function defineGauges(registry: Registry, counted?: GossipNode): void {
   const registers = [registry]
   const members = () => [...(counted?.currentMembers() ?? [])]
-  const records = () => [...(counted?.records.snapshot.rows.values() ?? [])]
+  const records = () => counted?.records.snapshot.rows
   const gauge = (name: string, help: string, value: () => number) =>
     new Gauge({
       ...{ name, help, registers },
@@ -63,8 +63,8 @@ function defineGauges(registry: Registry, counted?: GossipNode): void {
     labelNames: ['state'],
     registers,
     collect() {
-      for (const state of STATES) this.set({ state }, 0)
-      for (const { state } of members()) this.inc({ state })
+      const byState = Object.groupBy(members(), ({ state }) => state)
+      for (const state of STATES) this.set({ state }, byState[state]?.length ?? 0)
     },
   })
   gauge(
@@ -80,11 +80,19 @@ function defineGauges(registry: Registry, counted?: GossipNode): void {
         ({ heldVersion, knownVersion, state }) => state !== 'left' && heldVersion < knownVersion,
       ).length,
   )
-  gauge('navstar_gossip_records', 'Records of all nodes that are held here', () => records().length)
+  gauge(
+    'navstar_gossip_records',
+    'Records of all nodes that are held here',
+    () => records()?.size ?? 0,
+  )
   gauge(
     'navstar_gossip_record_bytes',
     'Bytes of the values of all records that are held here',
-    () => records().reduce((sum, { value }) => sum + value.length, 0),
+    () => {
+      let sizeBytes = 0
+      for (const { value } of records()?.values() ?? []) sizeBytes += value.length
+      return sizeBytes
+    },
   )
 }
 

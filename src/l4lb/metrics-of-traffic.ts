@@ -2,15 +2,8 @@
  * What the kernel counted of VIPs and backends, for Prometheus: read when it asks. As many series as a
  * server bears: a node of a large cluster serves more backends than that, and uses few of them.
  */
-import {
-  Counter,
-  Gauge,
-  Histogram,
-  type MetricObjectWithValues,
-  type MetricValue,
-  type MetricValueWithName,
-  type Registry,
-} from 'prom-client'
+import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
+import type { Sample } from '../base/metric-family.ts'
 import type { BackendStatistics } from './plane.ts'
 import { type Series, type Traffic, type TrafficLimits, TrafficReader } from './traffic-reading.ts'
 
@@ -31,10 +24,12 @@ export function defineTraffic(
     const labelNames = [...VIP_LABELS, 'backend']
     readInto(new Metric({ name, help, labelNames, registers }), async () => {
       const { backends } = await reader.read()
-      return backends.flatMap(({ labels, counted: [row] }) => {
-        const value = row && of(row)
-        return value === undefined ? [] : [{ labels, value }]
-      })
+      const samples: Sample[] = []
+      for (const { labels, counted } of backends) {
+        const value = counted[0] && of(counted[0])
+        if (value !== undefined) samples.push({ labels, value })
+      }
+      return samples
     })
   }
   const connectTimes = new Histogram({
@@ -58,10 +53,7 @@ export function defineTraffic(
 }
 
 /** Gives a metric values that are read, not counted here: kept by label they would cost ten times as much. */
-function readInto<Value extends MetricValue<string>>(
-  metric: { get(): Promise<MetricObjectWithValues<Value>> },
-  values: () => Promise<Value[]>,
-): void {
+function readInto(metric: { get(): Promise<object> }, values: () => Promise<Sample[]>): void {
   const blank = metric.get()
   const get = async () => ({ ...(await blank), values: await values() })
   Object.assign(metric, { get, getForPromString: get }) // the registry asks a histogram for the latter
@@ -123,23 +115,40 @@ const CONNECT_TIMES = 'navstar_l4lb_vip_connect_duration_seconds'
 /** Of the kernel's counts by powers of two of a microsecond, from 64 µs to 4 s. */
 const BUCKETS = [6, 8, 10, 11, 12, 13, 14, 16, 18, 20, 22] as const
 const secondsOf = (power: number): number => 2 ** power / 1e6
+const BOUNDS = [
+  ...BUCKETS.map((power) => ({ power, labels: { le: secondsOf(power) } })),
+  { power: Number.POSITIVE_INFINITY, labels: { le: '+Inf' } },
+]
+const NO_LABELS = {}
+/** Native buckets end at powers of two of a second. The nearest to 1 µs is 2⁻²⁰ s, so each bound reads 4.6 % low. */
+const MICROSECOND_POWER = -20
 
-function histogramOf({ labels, counted }: Series): MetricValueWithName<string>[] {
-  const times: number[] = []
+function histogramOf({ labels: sharedLabels, counted }: Series): Sample[] {
+  const counts: number[] = []
   for (const { connectTimes = [] } of counted) {
-    for (const [power, count] of connectTimes.entries()) times[power] = (times[power] ?? 0) + count
+    connectTimes.forEach((count, power) => {
+      counts[power] = (counts[power] ?? 0) + count
+    })
   }
-  const upTo = (power: number) => times.slice(0, power + 1).reduce((sum, count) => sum + count, 0)
-  const count = upTo(times.length)
+  const upTo = (last: number) =>
+    counts.reduce((sum, count, power) => (power <= last ? sum + count : sum), 0)
   // In the middle of each bucket.
-  const sum = times.reduce((all, each, power) => all + each * 0.75 * secondsOf(power), 0)
-  const bucket = (le: number | string, value: number): MetricValueWithName<string> => {
-    return { metricName: `${CONNECT_TIMES}_bucket`, labels: { ...labels, le }, value }
-  }
+  const sum = counts.reduce((all, each, power) => all + each * 0.75 * secondsOf(power), 0)
+  const metricName = `${CONNECT_TIMES}_bucket`
   return [
-    ...BUCKETS.map((power) => bucket(secondsOf(power), upTo(power))),
-    bucket('+Inf', count),
-    { metricName: `${CONNECT_TIMES}_sum`, labels, value: sum },
-    { metricName: `${CONNECT_TIMES}_count`, labels, value: count },
+    ...BOUNDS.map(({ power, labels }) => ({
+      metricName,
+      labels,
+      sharedLabels,
+      value: upTo(power),
+    })),
+    { metricName: `${CONNECT_TIMES}_sum`, labels: NO_LABELS, sharedLabels, value: sum },
+    {
+      metricName: `${CONNECT_TIMES}_count`,
+      labels: NO_LABELS,
+      sharedLabels,
+      value: upTo(counts.length),
+      native: { lowestPower: MICROSECOND_POWER, counts },
+    },
   ]
 }

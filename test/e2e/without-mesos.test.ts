@@ -10,6 +10,7 @@ import { addFabric } from '../../src/demo/network/fabric.ts'
 import { holdPlaces } from '../../src/demo/places/hold.ts'
 import { changeKeys } from '../../src/gossip/gossip.ts'
 import { requireFeature } from '../feature.ts'
+import { promtool } from '../monitoring/promtool.ts'
 import { docker, startDockerd } from './real-docker/dockerd.ts'
 
 const PATIENCE = { timeout: 30_000, interval: 100 }
@@ -52,7 +53,7 @@ async function untilVips(host: ClusterHost, ...wanted: readonly string[]): Promi
 }
 
 test('containers and listed services are served on all hosts, whatever starts or ends first', async (ctx) => {
-  for (const feature of ['root', 'ebpf', 'nftables', 'docker'] as const)
+  for (const feature of ['root', 'ebpf', 'nftables', 'docker', 'prometheus'] as const)
     await requireFeature(ctx, feature)
   const { one, two, directory, services, start } = await openHosts()
   const navstar = (...args: string[]) => one.run(navstarProgram(...args, '--config', '/dev/null'))
@@ -74,6 +75,13 @@ test('containers and listed services are served on all hosts, whatever starts or
     await expect.poll(() => host.run(['curl', '-sfm5', ...urls]), PATIENCE).toBe('old\nold\n')
   }
   expect(await two.ask('/v1/navstar/vips/show?name=web.docker')).toContain('affinitySeconds=300')
+  const metrics = await one.waitFor('/metrics')
+  expect(promtool(['check', 'metrics'], metrics)).toBe('')
+  expect(metrics).toContain('navstar_cluster_backends{state="in"} 2\n')
+  for (const source of ['docker', 'services']) {
+    expect(metrics).toContain(`navstar_daemon_source_tasks{source="${source}"} 1\n`)
+    expect(metrics).toContain(`navstar_daemon_source_stale_seconds{source="${source}"} 0\n`)
+  }
   await rm(services)
 
   // A second container: its health check, a label without a backend, a stop.
@@ -98,6 +106,7 @@ test('containers and listed services are served on all hosts, whatever starts or
   await start(one)
   for (const host of [one, two]) await untilVips(host, 'web.docker active')
   await expect(navstar('status')).rejects.toThrow(/docker +stale/)
+  expect(await one.ask('/metrics')).toMatch(/source_stale_seconds\{source="docker"\} [\d.]*[1-9]/)
   await Promise.all([startDockerd(one.places, directory), two.startAgent()])
   await two.launch({ name: 'late', ports: [{ port: 8080, vips: ['/late:80'] }] })
   for (const host of [one, two]) await untilVips(host, 'late.marathon active')

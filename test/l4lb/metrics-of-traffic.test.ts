@@ -1,11 +1,15 @@
 import { Registry } from 'prom-client'
 import { describe, expect, test } from 'vitest'
+import { encodeText } from '../../src/admin/metrics/text.ts'
+import { readFamilies } from '../../src/base/metric-family.ts'
+import { VirtualClock } from '../../src/base/virtual-clock.ts'
 import { defineTraffic } from '../../src/l4lb/metrics-of-traffic.ts'
 import type { BackendStatistics } from '../../src/l4lb/plane.ts'
 import type { TrafficLimits } from '../../src/l4lb/traffic-reading.ts'
 import type { ServiceKey } from '../../src/model/vip.ts'
 import { ip, port } from './records.ts'
 
+const clock = new VirtualClock()
 const WEB = 'tcp/11.0.0.1/80' as ServiceKey
 const DNS = 'udp/fd01:c::5/53' as ServiceKey
 
@@ -15,7 +19,7 @@ function counted(address: string, counters: Omit<BackendStatistics, 'address' | 
 
 /** What a scrape gives, without comments. */
 async function scrape(registry: Registry): Promise<readonly string[]> {
-  const text = await registry.metrics()
+  const text = (await readFamilies(registry)).map(encodeText).join('')
   return text.split('\n').filter((line) => line !== '' && !line.startsWith('#'))
 }
 
@@ -26,7 +30,7 @@ function registryOf(rows: () => readonly Row[], limits?: TrafficLimits): Registr
   const registry = new Registry()
   const statistics = async () => new Map(rows())
   const nameOf = (key: ServiceKey) => (key === WEB ? 'web.marathon' : undefined)
-  defineTraffic(registry, () => ({ statistics, nameOf }), limits)
+  defineTraffic(registry, () => ({ clock, statistics, nameOf }), limits)
   return registry
 }
 
@@ -73,6 +77,23 @@ describe('the metrics of traffic', () => {
     expect(reads).toBe(2)
   })
 
+  test('read the counts of very many backends at most every five seconds', async () => {
+    let connections = 0
+    const registry = registryOf(() => [
+      [
+        WEB,
+        Array(2001)
+          .fill(0)
+          .map((_, index) => ({ address: ip('10.0.0.1'), port: port(index + 1), connections })),
+      ],
+    ])
+    await scrape(registry)
+    connections = 7
+    expect((await scrape(registry))[0]).toMatch(/ 0$/)
+    await clock.advance(5000)
+    expect((await scrape(registry))[0]).toMatch(/ 7$/)
+  })
+
   test('are left out when the kernel cannot be read, and the others stay', async () => {
     const lines = await scrape(
       registryOf(() => {
@@ -83,6 +104,29 @@ describe('the metrics of traffic', () => {
       'navstar_l4lb_traffic_left_out{kind="backend"} 0',
       'navstar_l4lb_traffic_left_out{kind="vip"} 0',
     ])
+  })
+
+  test('give the series of an unused backend to one that is used', async () => {
+    let connections = 0
+    const backends = () => [
+      counted('10.0.0.1', { connections: 0 }),
+      counted('10.0.0.2', { connections }),
+    ]
+    const registry = registryOf(() => [[WEB, backends()]], { backend: 1, vip: 0 })
+    expect((await scrape(registry))[0]).toContain('10.0.0.1')
+    connections = 1
+    expect((await scrape(registry))[0]).toContain('10.0.0.2')
+  })
+
+  test('have as many series at 10,000 VIPs as at 1,000', async () => {
+    const backends = [counted('10.0.0.1', { connections: 1, connectTimes: [1] })]
+    for (const length of [1000, 10_000]) {
+      const rows = Array.from(
+        { length },
+        (_, index): Row => [`tcp/11.0.0.1/${index + 1}` as ServiceKey, backends],
+      )
+      expect(await scrape(registryOf(() => rows))).toHaveLength(1000 + 200 * 14 + 2)
+    }
   })
 
   test('are bounded: those used most have series and keep them, the rest is counted', async () => {

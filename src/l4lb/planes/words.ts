@@ -7,13 +7,14 @@
 
 /** Reads a number. */
 export function readWord(bytes: Uint8Array, offset: number): number {
-  const [low, high] = [readHalf(bytes, offset), readHalf(bytes, offset + 2)]
-  return low + high * 65_536
+  return readHalf(bytes, offset) + readHalf(bytes, offset + 2) * 65_536
 }
 
 /** Reads a number of 64 bits; exact below 2^53. */
 export function readLong(bytes: Uint8Array, offset: number): number {
-  return readWord(bytes, offset) + readWord(bytes, offset + 4) * 4_294_967_296
+  const low = readWord(bytes, offset)
+  const high = readWord(bytes, offset + 4)
+  return high === 0 ? low : low + high * 4_294_967_296 // the product is a float, which V8 allocates
 }
 
 /** Writes a number. */

@@ -118,6 +118,7 @@ export class Balancer {
       services: () => services.snapshot.rows.values(),
       problems: () => [...parts.problems(), ...this.problems()],
       traffic: {
+        clock,
         statistics: () => plane.statistics(),
         nameOf: (key) => services.snapshot.rows.get(key)?.name,
       },

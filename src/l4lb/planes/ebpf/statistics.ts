@@ -1,9 +1,10 @@
 /** What the programs counted, from the map `measures`. */
+import { inTurns } from '../../../base/turns.ts'
 import type { BpfEntries } from '../../../kernel/bpf.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import type { BackendStatistics, PlaneStatistics } from '../../plane.ts'
 import { readLong } from '../words.ts'
-import { decodeEndpoint, decodeVipKey, SIZES } from './layout.ts'
+import { decodeEndpoint, decodeVipKey, type Endpoint, SIZES } from './layout.ts'
 
 /** How many connect times are told apart: CONNECT_TIMES of layout.h. */
 const CONNECT_TIMES = 28
@@ -17,35 +18,41 @@ export interface StatisticsContext {
 }
 
 /** Takes a dump of `measures` apart. */
-export function readStatistics(
+export async function readStatistics(
   { keys, values }: BpfEntries,
   { seesConnections, serviceAt }: StatisticsContext,
-): PlaneStatistics {
+): Promise<PlaneStatistics> {
   const statistics = new Map<ServiceKey, BackendStatistics[]>()
-  for (let index = 0; index * SIZES.memberKey < keys.length; index++) {
+  await inTurns(keys.length / SIZES.memberKey, (index) => {
     const offset = index * SIZES.memberKey
     const vip = decodeVipKey(keys, offset)
     const backend = decodeEndpoint(keys, offset + SIZES.vipKey)
     const key = vip && serviceKeyOf(vip)
     const isBackend = ({ address, port }: Backend) =>
       address === backend.address && port === backend.port
-    if (key === undefined || !serviceAt(key)?.backends.some(isBackend)) continue
+    if (key === undefined || !serviceAt(key)?.backends.some(isBackend)) return
     const isSeen = vip?.protocol === 'tcp' && seesConnections
     const counted = isSeen
-      ? readMeasure(values, index * SIZES.measure)
-      : readFlows(values, index * SIZES.measure)
+      ? readMeasure(backend, values, index * SIZES.measure)
+      : readFlows(backend, values, index * SIZES.measure)
     const known = statistics.get(key)
-    if (known === undefined) statistics.set(key, [{ ...backend, ...counted }])
-    else known.push({ ...backend, ...counted })
-  }
+    if (known === undefined) statistics.set(key, [counted])
+    else known.push(counted)
+  })
   return statistics
 }
 
-type Counted = Omit<BackendStatistics, 'address' | 'port'>
-
-/** struct measure of a TCP backend. */
-function readMeasure(bytes: Uint8Array, offset: number): Counted {
+/** struct measure of a TCP backend. No spread and no `Array.from`: there are many, and both are slow. */
+function readMeasure(
+  { address, port }: Endpoint,
+  bytes: Uint8Array,
+  offset: number,
+): BackendStatistics {
+  const connectTimes = new Array<number>(CONNECT_TIMES)
+  for (let n = 0; n < CONNECT_TIMES; n++) connectTimes[n] = readLong(bytes, offset + 80 + n * 8)
   return {
+    address,
+    port,
     connections: readLong(bytes, offset + 8),
     activeConnections: readCount(bytes, offset + 16),
     pendingConnections: readCount(bytes, offset + 72),
@@ -53,15 +60,17 @@ function readMeasure(bytes: Uint8Array, offset: number): Counted {
     retransmits: readLong(bytes, offset + 32),
     bytesToBackend: readLong(bytes, offset + 40),
     bytesFromBackend: readLong(bytes, offset + 48),
-    connectTimes: Array.from({ length: CONNECT_TIMES }, (_, n) =>
-      readLong(bytes, offset + 80 + n * 8),
-    ),
+    connectTimes,
   }
 }
 
 /** struct measure of a UDP backend: nobody sees a flow end. */
-function readFlows(bytes: Uint8Array, offset: number): Counted {
-  return { connections: readLong(bytes, offset + 8) }
+function readFlows(
+  { address, port }: Endpoint,
+  bytes: Uint8Array,
+  offset: number,
+): BackendStatistics {
+  return { address, port, connections: readLong(bytes, offset + 8) }
 }
 
 /** A number that programs on two CPUs may for a moment have taken below 0. */

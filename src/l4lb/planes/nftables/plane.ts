@@ -188,7 +188,7 @@ export class NftablesPlane implements Plane {
     this.#kernel.close()
   }
 
-  #statisticsOf(noted: Noted): PlaneStatistics {
+  #statisticsOf(noted: Noted): Promise<PlaneStatistics> {
     return statisticsOf((key) => this.held.get(key), noted)
   }
 

@@ -1,4 +1,5 @@
 /** What the kernel tells of backends: who has connections, who refused some, for whom others wait. */
+import { inTurns } from '../../../base/turns.ts'
 import type { Nftables } from '../../../kernel/nftables.ts'
 import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import type { BackendStatistics, PlaneStatistics } from '../../plane.ts'
@@ -30,37 +31,42 @@ export async function readNoted(
     if (!sets.has(set)) continue
     const { keyLength } = specOf(set)
     const found = await nftables.elements({ table: TABLE, set, keyLength, valueLength: 0 })
-    for (let at = 0; at * keyLength < found.keys.length; at++) {
+    await inTurns(found.keys.length / keyLength, (at) => {
       const vip = decodeVip(found.keys, at * keyLength, family)
-      if (vip === undefined) continue
+      if (vip === undefined) return
       const key = serviceKeyOf(vip)
       const counts = noted.get(key) ?? new Map<string, number>()
       const backend = decodeMember(found.keys, at * keyLength, family)
       noted.set(key, counts.set(formatEndpoint(backend), found.counts?.[at] ?? 0))
-    }
+    })
   }
   return noted
 }
 
 /** The backends of each service of which there is something to tell. */
-export function statisticsOf(
+export async function statisticsOf(
   serviceAt: (key: ServiceKey) => Service | undefined,
   { waiting, refused, counted }: Noted,
-): PlaneStatistics {
-  const keys = [waiting, refused, counted?.connected].flatMap((each) => [...(each?.keys() ?? [])])
-  const rows = [...new Set(keys)].flatMap((key) => {
-    const endpoints = serviceAt(key)?.backends.map(({ address, port }) => ({ address, port }))
-    if (endpoints === undefined) return []
-    const all = withWaiting(endpoints, waiting.get(key)).map((backend): BackendStatistics => {
-      const endpoint = formatEndpoint(backend)
-      const of = (counts: Counts) => counts.get(key)?.get(endpoint) ?? 0
-      return {
-        ...backend,
-        ...(refused.get(key)?.has(endpoint) && { isRefusing: true }),
-        ...(counted && { connections: of(counted.connected), failures: of(counted.failed) }),
-      }
+): Promise<PlaneStatistics> {
+  const keys = [
+    ...new Set([...waiting.keys(), ...refused.keys(), ...(counted?.connected.keys() ?? [])]),
+  ]
+  const statistics = new Map<ServiceKey, readonly BackendStatistics[]>()
+  await inTurns(keys.length, (index) => {
+    const key = keys[index]
+    const service = key && serviceAt(key)
+    if (!key || !service) return
+    const connected = counted?.connected.get(key)
+    const failed = counted?.failed.get(key)
+    const refusing = refused.get(key)
+    const backends = service.backends.map(({ address, port }): BackendStatistics => {
+      const endpoint = formatEndpoint({ address, port })
+      const connections = connected?.get(endpoint) ?? 0
+      const failures = failed?.get(endpoint) ?? 0
+      const row = counted ? { address, port, connections, failures } : { address, port }
+      return refusing?.has(endpoint) ? { ...row, isRefusing: true } : row
     })
-    return [[key, all] as const]
+    statistics.set(key, withWaiting(backends, waiting.get(key)))
   })
-  return new Map(rows)
+  return statistics
 }

@@ -1,0 +1,46 @@
+/** Writes PromQL about the series that the drop-downs of a dashboard select. Metrics are named without `navstar_`. */
+export class Queries {
+  readonly #matchers: string
+
+  /** @param matchers e.g. `job="$job"` */
+  constructor(matchers: string) {
+    this.#matchers = matchers
+  }
+
+  /** About fewer series. */
+  where(matcher: string): Queries {
+    return new Queries(`${this.#matchers}, ${matcher}`)
+  }
+
+  series(metric: string): string {
+    const prefix = /^(up$|process_|nodejs_)/.test(metric) ? '' : 'navstar_'
+    return `${prefix}${metric}{${this.#matchers}}`
+  }
+
+  sum(gauge: string, by = ''): string {
+    return `sum by (${by}) (${this.series(gauge)})`
+  }
+
+  /** What most nodes see. */
+  median(gauge: string, by = ''): string {
+    return `quantile by (${by}) (0.5, ${this.series(gauge)})`
+  }
+
+  rate(counter: string, by = ''): string {
+    return `sum by (${by}) (rate(${this.series(counter)}[$__rate_interval]))`
+  }
+
+  /** Of a native histogram, or else of a classic one. */
+  quantile(share: number, histogram: string, by = ''): string {
+    const rates = [
+      this.rate(histogram, by),
+      this.rate(`${histogram}_bucket`, by ? `le, ${by}` : 'le'),
+    ]
+    return rates.map((rate) => `histogram_quantile(${share}, ${rate})`).join(' or ')
+  }
+
+  /** The median and the 99th percentile, by legend. */
+  percentiles(histogram: string): Readonly<Record<string, string>> {
+    return { p50: this.quantile(0.5, histogram), p99: this.quantile(0.99, histogram) }
+  }
+}

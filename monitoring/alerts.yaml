@@ -1,0 +1,184 @@
+# Alert rules for Prometheus; see docs/monitoring.md. One job per cluster, whose name begins with "navstar".
+# Every node sees the whole cluster, so each rule aggregates over the nodes: one cause gives one alert.
+# Where nodes can disagree the median counts, since a node that is cut off sees everything as down.
+groups:
+  - name: navstar
+    rules:
+      - alert: NavstarServicesDown
+        expr: floor(quantile by (job) (0.5, navstar_cluster_services{health="down"})) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Services without a backend that takes connections: {{ $value }}"
+          runbook: docs/runbook.md#navstarservicesdown
+
+      - alert: NavstarServicesHurt
+        expr: floor(quantile by (job) (0.5, navstar_cluster_services{health="hurt"})) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Services with failing backends: {{ $value }}"
+          runbook: docs/runbook.md#navstarserviceshurt
+
+      - alert: NavstarConnectionsFailing
+        expr: |
+          sum by (job) (rate(navstar_l4lb_backend_failures_total[3m]))
+            / sum by (job) (rate(navstar_l4lb_backend_connections_total[3m])) > 0.05
+          and sum by (job) (rate(navstar_l4lb_backend_failures_total[3m])) > 0.1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of connections through VIPs fail"
+          runbook: docs/runbook.md#navstarconnectionsfailing
+
+      - alert: NavstarNodesSilent
+        expr: |
+          floor(quantile by (job) (0.5,
+            sum by (job, instance) (navstar_gossip_members{state=~"doubted|dead"})
+          )) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes that do not answer the others: {{ $value }}"
+          runbook: docs/runbook.md#navstarnodessilent
+
+      - alert: NavstarManyNodesSilent
+        expr: |
+          quantile by (job) (0.5, sum by (job, instance) (navstar_gossip_members{state=~"doubted|dead"})) >= 2
+          and quantile by (job) (0.5,
+            sum by (job, instance) (navstar_gossip_members{state=~"doubted|dead"})
+            / sum by (job, instance) (navstar_gossip_members{state!="left"})
+          ) > 0.2
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Over a fifth of the cluster is silent: {{ $value }} nodes"
+          runbook: docs/runbook.md#navstarmanynodessilent
+
+      - alert: NavstarScrapesFailing
+        expr: count by (job) (up{job=~"navstar.*"} == 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Daemons that Prometheus cannot scrape: {{ $value }}"
+          runbook: docs/runbook.md#navstarscrapesfailing
+
+      - alert: NavstarMetricsMissing
+        expr: absent(up{job=~"navstar.*"} == 1)
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus scrapes no daemon, so most alerts cannot fire"
+          runbook: docs/runbook.md#navstarmetricsmissing
+
+      - alert: NavstarDaemonsRestarting
+        expr: count by (job) (changes(process_start_time_seconds{job=~"navstar.*"}[30m]) > 3)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Daemons that keep restarting: {{ $value }}"
+          runbook: docs/runbook.md#navstardaemonsrestarting
+
+      - alert: NavstarProgrammingFails
+        expr: |
+          count by (job) (group by (job, instance) (
+            rate(navstar_l4lb_failures_total[5m]) > 0
+            or rate(navstar_overlay_failures_total[5m]) > 0
+            or rate(navstar_overlay_policy_failures_total[5m]) > 0
+            or rate(navstar_overlay_esp_failures_total[5m]) > 0
+          ))
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "Nodes that cannot program their kernel: {{ $value }}"
+          runbook: docs/runbook.md#navstarprogrammingfails
+
+      - alert: NavstarKernelEdited
+        expr: |
+          count by (job) (group by (job, instance) (
+            increase(navstar_l4lb_drifts_total[15m]) > 3
+            or increase(navstar_overlay_drifts_total[15m]) > 3
+            or increase(navstar_overlay_policy_drifts_total[15m]) > 3
+            or increase(navstar_overlay_esp_drifts_total[15m]) > 3
+          ))
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes where another program keeps changing kernel entries of navstar: {{ $value }}"
+          runbook: docs/runbook.md#navstarkerneledited
+
+      - alert: NavstarTasksStale
+        expr: count by (job, source) (navstar_mesos_stale_seconds > 60 or navstar_daemon_source_stale_seconds > 60)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes that cannot read source {{ $labels.source }}: {{ $value }}"
+          runbook: docs/runbook.md#navstartasksstale
+
+      - alert: NavstarVipsRefused
+        expr: max by (job, code) (navstar_l4lb_problems) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Labels or names cannot be served as written: {{ $labels.code }}"
+          runbook: docs/runbook.md#navstarvipsrefused
+
+      - alert: NavstarDnsNotListening
+        expr: |
+          count by (job) (
+            navstar_dns_addresses{state="failed"} > 0
+          )
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Nodes that cannot listen on a DNS address: {{ $value }}"
+          runbook: docs/runbook.md#navstardnsnotlistening
+
+      - alert: NavstarDnsFailing
+        expr: |
+          sum by (job) (rate(navstar_dns_responses_total{rcode="SERVFAIL"}[3m]))
+            / sum by (job) (rate(navstar_dns_responses_total[3m])) > 0.05
+          and sum by (job) (rate(navstar_dns_responses_total{rcode="SERVFAIL"}[3m])) > 0.1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of DNS queries fail"
+          runbook: docs/runbook.md#navstardnsfailing
+
+      - alert: NavstarTunnelsBroken
+        expr: |
+          count by (job) (group by (job, instance) (
+            navstar_overlay_silent_peers > 0
+          ))
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "Nodes with a tunnel that carries no packets: {{ $value }}"
+          runbook: docs/runbook.md#navstartunnelsbroken
+
+      - alert: NavstarOverlayStoreUnreachable
+        expr: count by (job) (rate(navstar_overlay_claims_failures_total[5m]) > 0)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes that cannot reach the allocation store: {{ $value }}"
+          runbook: docs/runbook.md#navstaroverlaystoreunreachable
+
+      - alert: NavstarContainersNotAttached
+        expr: |
+          count by (job) (group by (job, instance) (
+            rate(navstar_cni_calls_total{verb="ADD", outcome!="done"}[5m]) > 0
+          ))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes where new containers get no network: {{ $value }}"
+          runbook: docs/runbook.md#navstarcontainersnotattached
+
+      - alert: NavstarNodesHaveProblems
+        expr: floor(quantile by (job) (0.5, navstar_cluster_nodes_with_problems)) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes that report a lasting problem: {{ $value }}"
+          runbook: docs/runbook.md#navstarnodeshaveproblems

@@ -1,0 +1,63 @@
+/** Metrics of the process, and of the sources of tasks other than Mesos. */
+import { readdirSync } from 'node:fs'
+import type { Registry } from 'prom-client'
+import type { Clock } from '../base/clock.ts'
+import { defineReadMetrics, type ReadMetric } from '../base/metric-family.ts'
+import type { NodeTasks } from './node-tasks.ts'
+
+const SOURCES = ['docker', 'services'] as const
+
+type Sources = Pick<NodeTasks, (typeof SOURCES)[number]> & { readonly clock: Clock }
+
+const OF_SOURCES: Readonly<Record<string, ReadMetric<Sources>>> = {
+  navstar_daemon_source_state: {
+    help: '1 for the state of Docker and of the services file: searching, current, stale, absent',
+    labels: ['source', 'state'],
+    valuesOf: (node) => SOURCES.map((source) => [[source, node[source].status.state], 1]),
+  },
+  navstar_daemon_source_tasks: {
+    help: 'Tasks by source: docker (containers with VIP labels), services (backends in the file)',
+    labels: ['source'],
+    valuesOf: (node) => SOURCES.map((source) => [[source], node[source].tasks.snapshot.rows.size]),
+  },
+  navstar_daemon_source_stale_seconds: {
+    help: 'How long Docker or the services file has been unreadable, else 0',
+    labels: ['source'],
+    valuesOf: (node) =>
+      SOURCES.map((source) => {
+        const { status } = node[source]
+        const staleMs = status.state === 'stale' ? node.clock.wallMs() - status.sinceWallMs : 0
+        return [[source], Math.max(0, staleMs) / 1000]
+      }),
+  },
+}
+
+/** Defines the metrics of Docker and of the services file. */
+export function daemonMetrics(registry: Registry, sources?: Sources): void {
+  defineReadMetrics(registry, OF_SOURCES, async () => sources)
+}
+
+/** Defines the usual metrics of a process. Those of prom-client cost more, and three break the rules for names. */
+export function measureProcess(registry: Registry, startWallMs: number): void {
+  const metric = (help: string, read: (memory: NodeJS.MemoryUsage) => number) => ({
+    help,
+    valuesOf: (memory: NodeJS.MemoryUsage) => [[[], read(memory)] as const],
+  })
+  const metrics = {
+    process_cpu_seconds_total: metric('User and system CPU time', () => {
+      const { user, system } = process.cpuUsage()
+      return (user + system) / 1e6
+    }),
+    process_start_time_seconds: metric('Start of the daemon, since 1970', () => startWallMs / 1000),
+    process_resident_memory_bytes: metric('Resident memory', ({ rss }) => rss),
+    process_open_fds: metric(
+      'Open file descriptors',
+      () => readdirSync('/proc/self/fd').length - 1,
+    ),
+    nodejs_heap_size_used_bytes: metric(
+      'Used memory of the JavaScript heap',
+      ({ heapUsed }) => heapUsed,
+    ),
+  }
+  defineReadMetrics(registry, metrics, async () => process.memoryUsage())
+}
