@@ -25,7 +25,6 @@ beforeEach(async (ctx) => {
   stage = await openStage(held.places, 3)
   page = stage.page
   await addServices(stage.cluster.host('h2'), ['single'])
-  await stage.cluster.host('h1').overlay.attach('dcos', [])
   page.on('pageerror', (error) => offences.push(String(error.stack)))
   page.on('request', (request) => {
     if (new URL(request.url()).origin !== new URL(stage.url).origin) offences.push(request.url())
@@ -126,10 +125,14 @@ it('has one event stream, and none while hidden', async () => {
 
 it('names a killed host within 3 s, and shows its numbers as missing', async () => {
   const startMs = performance.now()
-  const isNamed = `document.querySelector('.causes h2')?.textContent.includes('10.99.0.3')`
-  const named = page.waitForFunction(isNamed).then(() => performance.now() - startMs)
-  await stage.cluster.kill('h3')
-  expect(await named).toBeLessThanOrEqual(3_000)
+  const cause = page.getByRole('heading', { name: '10.99.0.3' })
+  const untilNamed = async () => {
+    // Playwright's own waiting looks only twice a second.
+    await expect.poll(() => cause.count(), { timeout: PATIENCE_MS }).toBeGreaterThan(0)
+    return performance.now() - startMs
+  }
+  const [tookMs] = await Promise.all([untilNamed(), stage.cluster.kill('h3')])
+  expect(tookMs).toBeLessThanOrEqual(3_000)
   await card('Hurt services').getByText('web.marathon:80').waitFor()
   await see(/missing: 10\.99\.0\.3/)
 })

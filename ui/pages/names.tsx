@@ -53,7 +53,7 @@ export function NamesPage(): VNode {
   return (
     <>
       <Heading title="Names" command={`dns query ${words.join(' ')}`}>
-        Resolve a name as the clients of a node do, and see why
+        Resolve a name as clients do, and see why
       </Heading>
       <form key={path} class="card lookup" onSubmit={resolve}>
         <label class="field">
@@ -110,7 +110,8 @@ function Explanation({ path, round }: { path: string; round: number }): VNode {
         <ol class="steps">
           {decider ? (
             <li>
-              {DECIDERS[decider.kind]} <code>{decider.suffix}</code>
+              {DECIDERS[decider.kind]}{' '}
+              {decider.suffix === '.' ? 'all other names.' : <code>{decider.suffix}</code>}
             </li>
           ) : (
             <li>No zone and no rule covers the name.</li>

@@ -25,7 +25,7 @@ export const TRAFFIC: Readonly<
     ),
   },
   connections: {
-    title: 'New/s',
+    title: 'New conn./s',
     class: 'number desktop',
     cell: ({ traffic }) => numberText(traffic.connectionsPerSecond),
   },

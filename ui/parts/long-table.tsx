@@ -1,4 +1,5 @@
 /** Tables of any length: only the rows in sight exist. Filter and order are parameters of the address. */
+import { signal } from '@preact/signals'
 import type { VNode } from 'preact'
 import { useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { parameter, setParameters } from '../state/route.ts'
@@ -8,6 +9,11 @@ import { type Column, cellsOf } from './table.tsx'
 const ROW_PX = 38
 /** Rows above and below those in sight. */
 const SPARE_ROWS = 8
+
+const windowPx = signal(innerHeight)
+addEventListener('resize', () => {
+  windowPx.value = innerHeight
+})
 
 /** `rows` are those from `offset` on; `onScroll` gets the index of the first row that is wanted. */
 export function LongTable<Row>(props: {
@@ -30,7 +36,7 @@ export function LongTable<Row>(props: {
     setScrolled(index)
     props.onScroll?.(index)
   }
-  const length = Math.min(total, Math.ceil(innerHeight / ROW_PX) + 2 * SPARE_ROWS)
+  const length = Math.min(total, Math.ceil(windowPx.value / ROW_PX) + 2 * SPARE_ROWS)
   const first = Math.min(scrolled, total - length)
   const indexes = Array.from({ length }, (_, index) => first + index)
   return (
