@@ -3,9 +3,10 @@ import { NavstarError } from '../base/error.ts'
 import { Serial } from '../base/serial.ts'
 import type { BackendRecord } from '../model/backend-record.ts'
 import type { DrainOrder, DrainsView } from '../model/cluster-view.ts'
-import { isSameEndpoint, parseEndpoint } from '../model/endpoint.ts'
+import { parseEndpoint } from '../model/endpoint.ts'
 import type { NodeId } from '../model/node-id.ts'
 import { formatEndpoint } from '../model/vip.ts'
+import { backendAt } from './drains.ts'
 import { distinct, listed } from './health/node-causes.ts'
 import { fieldsIn } from './json.ts'
 import type { Observer } from './observer.ts'
@@ -83,10 +84,10 @@ function address(observer: Observer, text: string): Addressed {
     const id = observer.nodeNamed(text)
     return { nodes: [id], target: WHOLE_HOST, isMeant: ({ node = peers.self }) => node === id }
   }
-  const isMeant = (record: BackendRecord) => isSameEndpoint(record, endpoint)
-  const records = [...balancing.backends.snapshot.rows.values()].filter(isMeant)
+  const target = formatEndpoint(endpoint)
+  const records = backendAt(target, [...balancing.backends.snapshot.rows.values()])
   const nodes = distinct(records.map(({ node = peers.self }) => node))
-  if (nodes.length > 0) return { nodes, target: formatEndpoint(endpoint), isMeant }
+  if (nodes.length > 0) return { nodes, target, isMeant: (record) => records.includes(record) }
   throw new NavstarError('VIP_UNKNOWN', {
     attempt: `find backend ${text}`,
     message: `no living node has a backend ${text}`,

@@ -35,6 +35,16 @@ interface Drain {
   readonly keys: readonly BackendRecordKey[]
 }
 
+/** The records of the backend at an endpoint, and at that port of its task's other addresses, such as IPv6. */
+export function backendAt(endpoint: string, records: readonly BackendRecord[]): BackendRecord[] {
+  const named = records.filter(
+    (each) => endpoint.includes(each.address) && formatEndpoint(each) === endpoint,
+  )
+  return records.filter((each) =>
+    named.some(({ taskKey, port }) => each.port === port && each.taskKey === taskKey),
+  )
+}
+
 /** The drains of one node. */
 export class Drains {
   /** The advertised backends, the drained ones with the weight 0. */
@@ -69,13 +79,15 @@ export class Drains {
   /** Drains a backend or {@link WHOLE_HOST}, or takes that back. */
   async set(target: string, isDrained: boolean): Promise<void> {
     const { advertised, clock, log } = this.#parts
-    if (this.#drains.has(target) === isDrained) return
     const { rows } = advertised.snapshot
-    const keys = [...rows].flatMap(([key, each]) => (formatEndpoint(each) === target ? key : []))
-    if (isDrained) this.#drains.set(target, { sinceMs: clock.wallMs(), keys })
-    else this.#drains.delete(target)
+    const byBackend = Map.groupBy(backendAt(target, [...rows.values()]), formatEndpoint)
+    for (const each of new Set([target, ...byBackend.keys()])) {
+      const keys = byBackend.get(each)?.map(({ key }) => key) ?? []
+      if (!isDrained) this.#drains.delete(each)
+      else if (!this.#drains.has(each)) this.#drains.set(each, { sinceMs: clock.wallMs(), keys })
+    }
     log.info(isDrained ? 'drained by an operator' : 'no longer drained', { target })
-    this.#follow(target === WHOLE_HOST ? rows.keys() : keys)
+    this.#follow(rows.keys())
     await this.#keep()
   }
 

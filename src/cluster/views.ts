@@ -129,8 +129,11 @@ function serviceNamed(observer: Observer, text: string): ServiceRow {
   if (only !== undefined) return only
   const attempt = `find a service '${text.slice(0, 120)}'`
   const hint = 'Give a name that navstar vips --cluster lists.'
-  const message = `'${name}' may mean ${listed(found.map(({ id }) => id))}`
-  throw new NavstarError('VIP_UNKNOWN', { attempt, hint, ...(found.length > 0 && { message }) })
+  const message =
+    found.length === 0
+      ? `The cluster has no service '${name}'`
+      : `'${name}' may mean ${listed(found.map(({ id }) => id))}`
+  throw new NavstarError('VIP_UNKNOWN', { attempt, hint, message })
 }
 
 /** All about one service. @param zone of the names of VIPs @throws NavstarError `VIP_UNKNOWN` */

@@ -7,7 +7,7 @@ import { Drains, OwnSummary } from '../../src/cluster/cluster.ts'
 import { decodeSummary, WHOLE_HOST } from '../../src/cluster/summary.ts'
 import type { BackendRecord } from '../../src/model/backend-record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
-import { nodeId, port, record } from '../l4lb/records.ts'
+import { ip, nodeId, port, record } from '../l4lb/records.ts'
 import { ownDirectory, surroundings } from '../surroundings.ts'
 
 it.each([
@@ -66,6 +66,16 @@ describe('a drain', () => {
     expect(weightsOf(one, other)).toEqual([0, 1])
     expect(weightsOf(record({ taskKey: taskKeyOf('f', 'next') }))).toEqual([1])
     expect(weightsOf(one)).toEqual([1])
+  })
+
+  it('of a backend covers both of its address families', async () => {
+    const { drains, weightsOf } = await open(ownDirectory())
+    const all = [one, record({ address: ip('fd00::1') }), other]
+    weightsOf(...all)
+    await drains.set('10.0.0.1:8080', true)
+    expect(weightsOf(...all)).toEqual([0, 0, 1])
+    await drains.set('[fd00::1]:8080', false)
+    expect(weightsOf(...all)).toEqual([1, 1, 1])
   })
 
   it('of a host covers later tasks, until it is taken back', async () => {

@@ -1,8 +1,10 @@
 /** This node's answers in surveys. */
 import { NavstarError } from '../../base/error.ts'
-import { formatEndpoint } from '../../model/vip.ts'
+import { parseEndpoint } from '../../model/endpoint.ts'
+import { formatEndpoint, serviceKeyOf } from '../../model/vip.ts'
+import { backendAt } from '../drains.ts'
 import type { Inventory } from '../health/inventory.ts'
-import { ALL, serviceIdOf } from '../service-id.ts'
+import { ALL, serviceIdBehind, serviceIdOf } from '../service-id.ts'
 import type { Balancing } from '../sources.ts'
 import { byService, isUsed, type Meter } from './meter.ts'
 import type { Topic } from './survey.ts'
@@ -29,7 +31,7 @@ export async function countOwn(sources: Sources, { topic, subject }: Topic): Pro
   if (topic === 'services') return byService(await sources.meter.current())
   if (topic === 'service') return countService(sources, subject)
   if (topic === 'history') return sources.meter.history.of(subject)
-  if (topic === 'open') return countOpen(sources, new Set(subject.split(' ')))
+  if (topic === 'open') return countOpen(sources, subject.split(' '))
   throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `count ${topic}` })
 }
 
@@ -48,25 +50,27 @@ async function countService({ self, meter, inventory }: Sources, id: string): Pr
   return tally
 }
 
-async function countOpen({ inventory, balancing }: Sources, targets: Set<string>): Promise<Tally> {
-  const members = [...balancing.services.snapshot.rows].flatMap(([key, service]) => {
-    if (service.protocol !== 'tcp') return []
-    const records = [...(inventory.services.get(serviceIdOf(service))?.records ?? [])]
-    const meant = records.filter(
-      (each) => targets.has(each.nodeIp) || targets.has(formatEndpoint(each)),
-    )
-    const byBackend = Map.groupBy(meant, (each) => formatEndpoint(each.local ?? each))
-    if (byBackend.size === 0) return []
-    return service.backends.flatMap((backend) => {
-      const stated = byBackend.get(formatEndpoint(backend))
-      const names = new Set(stated?.flatMap((each) => [each.nodeIp, formatEndpoint(each)]))
-      return stated === undefined ? [] : [{ key, backend, names }]
+async function countOpen({ balancing }: Sources, targets: readonly string[]): Promise<Tally> {
+  // Not only those with the weight 0: this node may not have heard of the drain yet.
+  const all = [...balancing.backends.snapshot.rows.values()].filter(
+    ({ protocol }) => protocol === 'tcp',
+  )
+  const byHost = Map.groupBy(all, ({ nodeIp }): string => nodeIp)
+  const byPort = Map.groupBy(all, ({ port }): number | undefined => port)
+  const served = Map.groupBy(balancing.services.snapshot.rows.values(), serviceIdOf)
+  const members = targets.flatMap((target) => {
+    const meant =
+      byHost.get(target) ?? backendAt(target, byPort.get(parseEndpoint(target)?.port) ?? [])
+    return [...Map.groupBy(meant, serviceIdBehind)].flatMap(([id, records]) => {
+      const endpoints = new Set(records.map((each) => formatEndpoint(each.local ?? each)))
+      return (served.get(id) ?? []).flatMap((service) => {
+        const backends = service.backends.filter((each) => endpoints.has(formatEndpoint(each)))
+        return backends.map((backend) => ({ key: serviceKeyOf(service), backend, target }))
+      })
     })
   })
   const counts = members.length === 0 ? [] : await balancing.plane.openConnections(members)
-  const tally: Tally = new Map([...targets].map((target) => [target, { open: 0 }]))
-  for (const [index, { names }] of members.entries()) {
-    for (const name of names) if (targets.has(name)) addTo(tally, name, { open: counts[index] })
-  }
+  const tally: Tally = new Map(targets.map((target) => [target, { open: 0 }]))
+  for (const [index, { target }] of members.entries()) addTo(tally, target, { open: counts[index] })
   return tally
 }
