@@ -13,7 +13,7 @@ const SERVICES = {
 }
 /** What the charts show. */
 const HEALTHY_MS = 120_000
-const OUTAGE_MS = 25_000
+const OUTAGE_MS = 20_000
 
 const held = await holdPlaces(`s${process.pid.toString(36)}`)
 try {
@@ -22,7 +22,7 @@ try {
   startVisitors(cluster, ['web', ...new Set(Object.values(SERVICES).flat())]).close()
   await sleep(HEALTHY_MS)
   await cluster.kill('h4')
-  await page.setViewportSize({ width: 1280, height: 940 })
+  await page.setViewportSize({ width: 1280, height: 908 })
   await page.goto(url)
   await sleep(OUTAGE_MS)
   await page.getByText('Most likely cause').waitFor()

@@ -15,7 +15,6 @@ import { NodesPage } from './pages/nodes.tsx'
 import { OverviewPage } from './pages/overview.tsx'
 import { ServicePage } from './pages/service.tsx'
 import { ServicesPage } from './pages/services.tsx'
-import { TokenField } from './parts/dialog.tsx'
 import { DrainDialog } from './parts/drains.tsx'
 import { clockText, numberText } from './parts/format.ts'
 import { Pending } from './parts/layout.tsx'
@@ -100,14 +99,6 @@ function Tab({
 }
 
 function Page({ overview }: { overview: Answer<OverviewView> }): VNode {
-  if (connection.value === 'locked') {
-    return (
-      <div class="card question">
-        <h1>This daemon needs its token</h1>
-        <TokenField />
-      </div>
-    )
-  }
   switch (route.value.page) {
     case 'services':
       return <ServicesPage />

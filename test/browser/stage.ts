@@ -51,7 +51,11 @@ export async function showManyServices({ cluster, page, url }: UiStage): Promise
     { length: 10_000 },
     (_, index) => `bulk-${String(index).padStart(4, '0')}`,
   )
-  while (names.length > 0) await addServices(cluster.host('h1'), names.splice(0, 100))
+  const host = cluster.host('h1')
+  while (names.length > 0) await addServices(host, names.splice(0, 500))
+  // Not in the page: the daemon slows down a stream whose answers cost much.
+  const hasAll = (text: string) => JSON.parse(text).total === 10_000
+  await host.waitFor('/v1/navstar/cluster/services?q=bulk&limit=1', hasAll, PATIENCE_MS)
   await page.goto(new URL('#/services?q=bulk&sort=name', url).href)
   await page.getByText('10,000 matching services').waitFor()
 }

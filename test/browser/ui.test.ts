@@ -160,6 +160,7 @@ it('says that the daemon is gone, until it is back', async () => {
 })
 
 it('scrolls to the last of 10,000 services with a bounded number of elements', async () => {
+  await stage.cluster.host('h2').killDaemon() // it would program them too, which takes time
   await showManyServices(stage)
   await page.evaluate(`document.querySelector('.long-table').scrollTo(0, 1e9)`)
   await see('bulk-9999')

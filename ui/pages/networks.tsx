@@ -88,7 +88,7 @@ export function NetworksPage(): VNode {
             columns={[choice, ...NETWORKS]}
             rows={view.networks}
             keyOf={({ id }) => id}
-            empty="None yet. Add one with navstar network add."
+            empty="None yet. Add one with navstar networks add."
           />
         ) : (
           absent
@@ -112,7 +112,7 @@ function Blocks({ name }: { name: string }): VNode {
   const tools = (
     <div class="row">
       <Filter label="Filter by block or node" />
-      <Command text={`network show ${shellWord(name)}`} />
+      <Command text={`networks show ${shellWord(name)}`} />
     </div>
   )
   return (

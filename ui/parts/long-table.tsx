@@ -1,13 +1,13 @@
 /** Tables of any length: only the rows in sight exist. Filter and order are parameters of the address. */
 import { signal } from '@preact/signals'
 import type { VNode } from 'preact'
-import { useLayoutEffect, useRef, useState } from 'preact/hooks'
+import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { parameter, setParameters } from '../state/route.ts'
 import { type Column, cellsOf } from './table.tsx'
 
 /** As in `styles/tables.css`. */
 const ROW_PX = 38
-/** Rows above and below those in sight. */
+/** Rows above and below those in sight. Rows change in steps of as many, so most frames draw nothing new. */
 const SPARE_ROWS = 8
 
 const windowPx = signal(innerHeight)
@@ -32,7 +32,8 @@ export function LongTable<Row>(props: {
     box.current?.scrollTo(0, 0)
   }, [sort, parameter('q')])
   const onScroll = () => {
-    const index = Math.max(0, Math.floor((box.current?.scrollTop ?? 0) / ROW_PX) - SPARE_ROWS)
+    const steps = Math.round((box.current?.scrollTop ?? 0) / ROW_PX / SPARE_ROWS)
+    const index = Math.max(0, steps - 1) * SPARE_ROWS
     setScrolled(index)
     props.onScroll?.(index)
   }
@@ -47,14 +48,9 @@ export function LongTable<Row>(props: {
             <tr aria-rowindex={1}>{columns.map((column) => headOf(column, sort))}</tr>
           </thead>
           <tbody>
-            {indexes.map((index) => {
-              const row = rows[index - offset]
-              return (
-                <tr key={index} aria-rowindex={index + 2}>
-                  {row ? cellsOf(columns, row) : <td class="muted">…</td>}
-                </tr>
-              )
-            })}
+            {indexes.map((index) => (
+              <Line key={index} index={index} columns={columns} row={rows[index - offset]} />
+            ))}
           </tbody>
         </table>
       </div>
@@ -65,6 +61,17 @@ export function LongTable<Row>(props: {
       )}
     </section>
   )
+}
+
+/** Not rendered again while it scrolls. Without a `row`, that is still on its way. */
+function Line<Row>(props: {
+  index: number
+  columns: readonly Column<Row>[]
+  row: Row | undefined
+}): VNode {
+  const { index, columns, row } = props
+  const cells = useMemo(() => (row ? cellsOf(columns, row) : undefined), [columns, row])
+  return <tr aria-rowindex={index + 2}>{cells ?? <td class="muted">…</td>}</tr>
 }
 
 function headOf<Row>(column: Column<Row>, current: string | undefined): VNode {

@@ -1,4 +1,4 @@
-/** Requests to the daemon that served the page. */
+/** Requests to the daemon that served the page. URLs are relative, so a proxy may serve it below any path. */
 import { effect, type Signal, signal } from '@preact/signals'
 import { useEffect, useState } from 'preact/hooks'
 import type { Problem } from '../../src/base/error.ts'
@@ -27,13 +27,6 @@ function takeToken(): void {
   history.replaceState(null, '', '#/')
 }
 
-/** Sends a request with the token. The URL is relative, so a proxy may serve the UI below any path. */
-export function request(path: string, init: RequestInit): Promise<Response> {
-  const headers = new Headers({ 'content-type': 'application/json' })
-  if (token.value !== '') headers.set('authorization', `Bearer ${token.value}`)
-  return fetch(`.${API}${path}`, { ...init, headers })
-}
-
 const TIMEOUT_MS = 15_000
 const UNREACHABLE: Problem = {
   code: 'ADMIN_UNREACHABLE',
@@ -44,8 +37,15 @@ const UNREACHABLE: Problem = {
 /** Reads a resource once, or posts a body to it. */
 export async function ask<T>(path: string, body?: object): Promise<Answer<T>> {
   try {
-    const post = body && { method: 'POST', body: JSON.stringify(body) }
-    const response = await request(path, { ...post, signal: AbortSignal.timeout(TIMEOUT_MS) })
+    const headers = {
+      'content-type': 'application/json',
+      ...(token.value && { authorization: `Bearer ${token.value}` }),
+    }
+    const post = body && { method: 'POST', headers, body: JSON.stringify(body) }
+    const response = await fetch(`.${API}${path}`, {
+      ...post,
+      signal: AbortSignal.timeout(TIMEOUT_MS),
+    })
     const json = await response.json()
     return response.ok ? { value: json } : { error: json }
   } catch {

@@ -1,13 +1,10 @@
-/**
- * The one event stream of a tab. It carries the resources that are on screen, and is closed while the tab is hidden.
- * It is read with `fetch`, because `EventSource` cannot send a token.
- */
+/** The one event stream of a tab. It carries the resources that are on screen, and is closed while the tab is hidden. */
 import { type Signal, signal } from '@preact/signals'
 import { useLayoutEffect, useState } from 'preact/hooks'
-import { type Answer, API, request, token } from './api.ts'
+import { type Answer, API } from './api.ts'
 
-/** `locked`: the daemon wants a token for reads too. */
-export const connection: Signal<'connecting' | 'live' | 'lost' | 'locked'> = signal('connecting')
+/** Whether what is shown is current. */
+export const connection: Signal<'connecting' | 'live' | 'lost'> = signal('connecting')
 /** The daemon's clock at its last sign of life. */
 export const nowMs: Signal<number> = signal(Date.now())
 
@@ -19,12 +16,11 @@ const GATHER_MS = 40
 
 /** The path that each reader follows. */
 const readers = new Map<(answer: Answer<never>) => void, string>()
-let stream = new AbortController()
+let stream: EventSource | undefined
 let reopening: number | undefined
 let silence: number | undefined
 
-document.addEventListener('visibilitychange', () => void reopen())
-token.subscribe(() => reopenIn(GATHER_MS))
+document.addEventListener('visibilitychange', reopen)
 
 /** Follows a resource, e.g. `cluster/nodes`. When the path changes, the last answer stays until the next comes. */
 export function useLive<T>(path: string): Answer<T> {
@@ -44,30 +40,27 @@ function reopenIn(delayMs: number): void {
   if (reopening !== undefined) return
   reopening = window.setTimeout(() => {
     reopening = undefined
-    void reopen()
+    reopen()
   }, delayMs)
 }
 
-async function reopen(): Promise<void> {
-  stream.abort()
+function reopen(): void {
+  stream?.close()
   clearTimeout(silence)
   if (document.hidden) return
-  stream = new AbortController()
-  const { signal } = stream
   const paths = [...new Set(readers.values())].map((path) => ['path', path])
+  stream = new EventSource(`.${API}events?${new URLSearchParams(paths)}`)
   expectLife()
-  try {
-    const response = await request(`events?${new URLSearchParams(paths)}`, { signal })
-    if (response.status === 401) {
-      clearTimeout(silence)
-      connection.value = 'locked'
-      return
-    }
-    if (response.ok && response.body) await readEvents(response.body)
-  } catch {
-    // A stream that breaks is handled like one that ends.
-  }
-  if (!signal.aborted) lose()
+  stream.addEventListener('error', lose)
+  stream.addEventListener('alive', ({ data }) => {
+    expectLife()
+    connection.value = 'live'
+    nowMs.value = JSON.parse(data).nowMs
+  })
+  stream.addEventListener('message', ({ data }) => {
+    const answer = JSON.parse(data)
+    for (const [reader, path] of readers) if (path === answer.path) reader(answer)
+  })
 }
 
 function expectLife(): void {
@@ -78,23 +71,4 @@ function expectLife(): void {
 function lose(): void {
   connection.value = 'lost'
   reopenIn(RETRY_MS)
-}
-
-async function readEvents(body: ReadableStream<BufferSource>): Promise<void> {
-  const chunks = body.pipeThrough(new TextDecoderStream()).getReader()
-  let rest = ''
-  for (let chunk = await chunks.read(); !chunk.done; chunk = await chunks.read()) {
-    expectLife()
-    const lines = (rest + chunk.value).split('\n')
-    rest = lines.pop() ?? ''
-    for (const line of lines) {
-      if (line.startsWith('data:')) deliver(JSON.parse(line.slice('data:'.length)))
-    }
-  }
-}
-
-function deliver(event: Answer<never> & { path?: string; nowMs?: number }): void {
-  connection.value = 'live'
-  if (event.nowMs !== undefined) nowMs.value = event.nowMs
-  for (const [reader, path] of readers) if (path === event.path) reader(event)
 }

@@ -103,7 +103,7 @@ function silence(failing: readonly JudgedBackend[], facts: Facts): Finding[] {
       ],
       hint: isZone
         ? 'Check the power of the zone, and the network to it.'
-        : 'Check power, network and systemctl status navstar there. If it is gone for good: navstar nodes forget.',
+        : 'Check power, network and `systemctl status navstar` there. If it is gone for good: `navstar nodes forget`.',
     }
   })
 }
@@ -133,7 +133,7 @@ function cutOffClients(failing: readonly JudgedBackend[], { nodes }: Facts): Fin
         ...(isInside ? [] : [`These backends answer host ${self}.`]),
         hurtText(explained),
       ],
-      hint: 'Check routes and firewalls on the way from these clients, and run navstar doctor there.',
+      hint: 'Check routes and firewalls on the way from these clients, and run `navstar doctor` there.',
     } as const
   })
 }
@@ -157,7 +157,7 @@ function badHosts(failing: readonly JudgedBackend[], facts: Facts): Finding[] {
         ...reasonsOf(explained),
         hurtText(explained),
       ],
-      hint: `Check its load, disk and firewall. Meanwhile: navstar drain ${host}.`,
+      hint: `Check its load, disk and firewall. Meanwhile: \`navstar drain ${host}\`.`,
     } as const
   })
 }
