@@ -85,8 +85,13 @@ export async function servicesOf(
   }
   const none = noneLike(tally.get(ALL))
   const page = rows.slice(offset, offset + limit)
-  const services = page.map((row) => ({ ...row, traffic: trafficOf(tally.get(row.id) ?? none) }))
+  const services = page.map((row) => ({ ...row, traffic: serviceTraffic(row, tally.get(row.id) ?? none) }))
   return { total: rows.length, offset, services, traffic: trafficOf(tally.get(ALL)), missing }
+}
+
+/** The kernel counts by backend, so attempts at a service without any are unknown. */
+function serviceTraffic({ health }: ServiceRow, counts: Counts = {}): Traffic {
+  return trafficOf(health === 'down' && !counts.failures ? { open: counts.open } : counts)
 }
 
 function matching(observer: Observer, word: string): ServiceRow[] {
@@ -159,12 +164,13 @@ export async function serviceOf(
     `${row.state === 'out' ? 0 : 1} ${sortable(row.address)}`
   const users = assessment.nodes.filter((node) => tally.has(node.id))
   const places = new Set(backends.flatMap(({ address, host }) => [address, host]))
+  const service = serviceNamed(observer, id)
   return {
-    service: serviceNamed(observer, id),
+    service,
     name: vip?.kind === 'named' ? `${vip.name}.${zone}` : undefined,
     addresses: served.map(formatEndpoint).sort(),
     options: formatOptions(served[0]?.options),
-    traffic: trafficOf(tally.get(ALL)),
+    traffic: serviceTraffic(service, tally.get(ALL)),
     backends: backends.sort((left, right) => (orderOf(left) < orderOf(right) ? -1 : 1)),
     clients: users.map(({ id, host, zone }) => ({ host, zone, traffic: trafficOf(tally.get(id)) })),
     causes: assessment.causes.filter(({ services }) => services.includes(id)).map(shortened),

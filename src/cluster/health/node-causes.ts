@@ -4,7 +4,7 @@ import { timesOf } from './service-health.ts'
 
 type Wording = readonly [kind: Cause['kind'], titleBeforeHosts: string, hint: string]
 
-const LOOK = 'See navstar status --node HOST.'
+const LOOK = 'See `navstar status --node HOST`.'
 
 /** By the part that reports; what hurts clients most comes first. */
 const WORDINGS: ReadonlyMap<string, Wording> = new Map([
@@ -16,7 +16,7 @@ const WORDINGS: ReadonlyMap<string, Wording> = new Map([
       'Check routes and firewalls on the way from there.',
     ],
   ],
-  ['plane', ['kernel', 'The kernel cannot be programmed on', 'See navstar plan --node HOST.']],
+  ['plane', ['kernel', 'The kernel cannot be programmed on', 'See `navstar plan --node HOST`.']],
   ['names', ['dns', 'Names are not answered on', LOOK]],
   [
     'upstream',
@@ -50,7 +50,7 @@ const WORDINGS: ReadonlyMap<string, Wording> = new Map([
   ['state', ['node', 'State cannot be written on', 'Check the disk of the state directory.']],
   [
     'config',
-    ['node', 'The newest configuration was refused on', 'Run navstar config check there.'],
+    ['node', 'The newest configuration was refused on', 'Run `navstar config check` there.'],
   ],
 ])
 
