@@ -39,10 +39,18 @@ test('names are answered while navstar-dns is killed, restarted or hangs, and th
   await expect.poll(ask, { timeout: 60_000, interval: 200 }).toBe('127.0.0.1\n')
   await host.run('systemctl', ['stop', 'navstar'])
 
+  // The address was taken away once and given again: that is past, and closes no socket.
+  const listen = { table: 'listen', key: '127.0.0.1:53' }
+  const past = [listen, { ...listen, value: '' }].map((entry) => `${JSON.stringify(entry)}\n`)
+  await host.run('tee', ['--append', `${DIRECTORY}/dns/dns.journal`], past.join(''))
+  const socket = async () => (await host.run('ss', ['-Hlune', 'src', listen.key])).match(/ino:\d+/)
+  const first = (await socket())?.[0] ?? 'none'
+
   let before = await pid()
   for (const end of ['kill --signal=KILL', 'restart', 'kill --signal=STOP']) {
     await host.run('systemctl', [...end.split(' '), 'navstar-dns'])
     expect(await ask(), end).toBe('127.0.0.1\n')
+    expect((await socket())?.[0], end).toBe(first)
     const now = await pid()
     expect(now, end).not.toBe(before)
     before = now

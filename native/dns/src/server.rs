@@ -1,5 +1,6 @@
 //! What is decided, and what follows from it for each packet.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -78,7 +79,15 @@ impl Server {
     /// The journal cannot be read.
     pub fn start(journal: PathBuf, listeners: Listeners) -> std::io::Result<Arc<Self>> {
         let mut known = Vec::new();
-        let journal = Journal::open(journal, |entry| known.push(entry))?;
+        // Only the last line of an address counts: an earlier one that takes it away would close its inherited sockets.
+        let mut addresses = BTreeMap::new();
+        let journal = Journal::open(journal, |entry| {
+            if entry.table == "listen" {
+                addresses.insert(entry.key.clone(), entry);
+            } else {
+                known.push(entry);
+            }
+        })?;
         let server = Arc::new(Self {
             decisions: RwLock::default(),
             listeners,
@@ -88,8 +97,7 @@ impl Server {
             counts: Counts::default(),
         });
         // Questions come in once all is known.
-        known.sort_by_key(|entry| entry.table == "listen");
-        for entry in &known {
+        for entry in known.iter().chain(addresses.values()) {
             if let Err(error) = entry.read().map(|change| server.make(change)) {
                 log::warn(
                     "stored line skipped",
