@@ -1,6 +1,5 @@
 /** Drains from any node: the order goes to the nodes that state the backends. */
 import { NavstarError } from '../base/error.ts'
-import { Serial } from '../base/serial.ts'
 import type { BackendRecord } from '../model/backend-record.ts'
 import type { DrainOrder, DrainsView } from '../model/cluster-view.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
@@ -21,8 +20,6 @@ interface Addressed {
 
 /** How long gossip may take to bring the result back. */
 const ECHO_MS = 2_000
-/** One at a time: two orders that each leave a backend could leave none together. */
-const ORDERS = new Serial()
 
 /** All drains, with the connections that are still open. */
 export async function drainsOf(observer: Observer): Promise<DrainsView> {
@@ -51,22 +48,47 @@ export async function drainsOf(observer: Observer): Promise<DrainsView> {
 export async function orderDrain(observer: Observer, body: unknown): Promise<DrainsView> {
   const order = parseOrder(body)
   const { isDrained, isForced } = order
-  await ORDERS.run(async () => {
-    const { nodes, target, isMeant } = address(observer, order.target)
-    if (isDrained && !isForced) refuseOutage(observer, order.target, isMeant)
-    await Promise.all(nodes.map((node) => observer.ask(node, { kind: 'drain', target, isDrained })))
-    const has = (node: NodeId, meant: string) =>
-      observer.inventory.summaries.get(node)?.drains.some((each) => each.target === meant) === true
-    await heard(observer, () => nodes.every((node) => has(node, target) === isDrained))
-    const host = nodes.find((node) => has(node, WHOLE_HOST))
-    if (isDrained || target === WHOLE_HOST || host === undefined) return
-    throw new NavstarError('ADMIN_REQUEST_INVALID', {
-      attempt: `undrain ${target}`,
-      message: `${target} stays drained, because its whole host is`,
-      hint: `Run navstar undrain ${observer.inventory.hostOf(host)}.`,
-    })
+  const addressed = address(observer, order.target)
+  if (isDrained && !isForced) {
+    await observer.ask(observer.firstNode(), { kind: 'guarded-drain', target: order.target })
+    await heard(observer, addressed, true)
+  } else await carryOut(observer, addressed, isDrained)
+  const { nodes, target } = addressed
+  const host = nodes.find((node) => hasDrain(observer, node, WHOLE_HOST))
+  if (isDrained || target === WHOLE_HOST || host === undefined) return drainsOf(observer)
+  throw new NavstarError('ADMIN_REQUEST_INVALID', {
+    attempt: `undrain ${target}`,
+    message: `${target} stays drained, because its whole host is`,
+    hint: `Run navstar undrain ${observer.inventory.hostOf(host)}.`,
   })
-  return drainsOf(observer)
+}
+
+/**
+ * Drains, unless that leaves a service without a backend. One node does this for all, one order at a time: two
+ * orders that each leave a backend could leave none together.
+ *
+ * @throws NavstarError as {@link orderDrain}
+ */
+export async function drainGuarded(observer: Observer, target: string): Promise<void> {
+  if (!observer.peers.records.snapshot.isComplete)
+    throw new NavstarError('NOT_READY', { attempt: `drain ${target}` })
+  const addressed = address(observer, target)
+  refuseOutage(observer, target, addressed.isMeant)
+  await carryOut(observer, addressed, true)
+}
+
+async function carryOut(
+  observer: Observer,
+  addressed: Addressed,
+  isDrained: boolean,
+): Promise<void> {
+  const { nodes, target } = addressed
+  await Promise.all(nodes.map((node) => observer.ask(node, { kind: 'drain', target, isDrained })))
+  await heard(observer, addressed, isDrained)
+}
+
+function hasDrain({ inventory }: Observer, node: NodeId, target: string): boolean {
+  return inventory.summaries.get(node)?.drains.some((each) => each.target === target) === true
 }
 
 function parseOrder(body: unknown): DrainOrder {
@@ -95,12 +117,15 @@ function address(observer: Observer, text: string): Addressed {
   })
 }
 
-function refuseOutage(
-  { inventory, balancing }: Observer,
-  target: string,
-  isMeant: Addressed['isMeant'],
-): void {
+function refuseOutage(observer: Observer, target: string, isMeant: Addressed['isMeant']): void {
+  const { inventory, balancing, peers } = observer
+  // A summary may arrive a moment before the weights.
+  const isDrained = (record: BackendRecord) =>
+    [WHOLE_HOST, formatEndpoint(record)].some((each) =>
+      hasDrain(observer, record.node ?? peers.self, each),
+    )
   const isWorking = (record: BackendRecord) =>
+    !isDrained(record) &&
     !record.isDoubted &&
     !balancing.isEjected(`${record.protocol}/${formatEndpoint(record.local ?? record)}`)
   const emptied = [...inventory.services].filter(([, { records }]) => {
@@ -112,8 +137,14 @@ function refuseOutage(
   throw new NavstarError('DRAIN_REFUSED', { attempt: `drain ${target}`, cause })
 }
 
-/** Waits until gossip has brought something about, or should have. */
-async function heard({ peers, clock }: Observer, isSo: () => boolean): Promise<void> {
+/** Waits until gossip has brought the result of an order, or should have. */
+async function heard(
+  observer: Observer,
+  { nodes, target }: Addressed,
+  isDrained: boolean,
+): Promise<void> {
+  const { peers, clock } = observer
+  const isSo = () => nodes.every((node) => hasDrain(observer, node, target) === isDrained)
   if (isSo()) return
   const { promise, resolve } = Promise.withResolvers<void>()
   const stops = [peers.records.onChange(() => isSo() && resolve()), clock.after(ECHO_MS, resolve)]

@@ -3,12 +3,15 @@ import type { Clock } from '../base/clock.ts'
 import { messageOf, NavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
 import type { Random } from '../base/random.ts'
+import { Serial } from '../base/serial.ts'
 import type { MissingNode } from '../model/cluster-view.ts'
 import type { NodeId } from '../model/node-id.ts'
 import { ClockCheck } from './clock-check.ts'
+import { drainGuarded } from './drain-orders.ts'
 import type { Drains } from './drains.ts'
 import { Assessment } from './health/assessment.ts'
 import { Inventory } from './health/inventory.ts'
+import { Trials } from './health/trials.ts'
 import { fieldsIn } from './json.ts'
 import type { NodeFacts, OwnSummary } from './own-summary.ts'
 import { Recent } from './recent.ts'
@@ -58,6 +61,8 @@ export class Observer {
   readonly balancing: Balancing
   readonly inventory: Inventory
   readonly clock: Clock
+  readonly trials: Trials
+  readonly #orders = new Serial()
   readonly #parts: ObserverParts
   readonly #meter: Meter
   readonly #survey: Survey
@@ -72,6 +77,7 @@ export class Observer {
     this.balancing = balancing
     this.clock = clock
     this.inventory = new Inventory(peers, balancing.backends, clock)
+    this.trials = new Trials(this.inventory, balancing)
     this.#meter = new Meter(balancing, clock)
     const sources = { self: peers.self, meter: this.#meter, inventory: this.inventory, balancing }
     this.#survey = new Survey(peers, random, (topic) => countOwn(sources, topic))
@@ -100,6 +106,7 @@ export class Observer {
         const problems = { ...found.problems, clock: problem }
         summary.state({ ...found, problems }, traffic, clock.wallMs() - aheadMs)
       }
+      await this.trials.renew()
       await clock.sleep(Math.max(0, startMs + STEP_MS - clock.nowMs()), { signal })
     }
   }
@@ -162,6 +169,12 @@ export class Observer {
     })
   }
 
+  /** The living node with the lowest id, on which all agree. */
+  firstNode(): NodeId {
+    const { self } = this.peers
+    return [self, ...this.#others().asked].sort()[0] ?? self
+  }
+
   close(): void {
     this.inventory.close()
   }
@@ -204,6 +217,7 @@ export class Observer {
     if (kind === 'survey') return this.#survey.answer(question)
     if (kind === 'time') return this.clock.wallMs()
     if (kind === 'drain') return this.#parts.drains.set(String(target), isDrained === true)
+    if (kind === 'guarded-drain') return this.#orders.run(() => drainGuarded(this, String(target)))
     if (kind === 'read') return this.#parts.read(String(path), String(query))
     throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `answer a question of kind ${kind}` })
   }

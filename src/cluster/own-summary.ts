@@ -31,7 +31,10 @@ export class OwnSummary {
       const sinceMs = before.problems.find((each) => each.part === part)?.sinceMs ?? nowMs
       return message === undefined ? [] : [{ part, message, sinceMs }]
     })
-    this.#change({ ...facts, problems: found, failing: failingIn(traffic, before.failing, nowMs) })
+    const failing = failingIn(traffic, before.failing, nowMs)
+    // Where a single service has most of this node's backends, their failure is not this node's.
+    const own = found.filter(({ part }) => part !== 'backends' || failing.length !== 1)
+    this.#change({ ...facts, problems: own, failing })
   }
 
   /** States what is drained here. */

@@ -40,6 +40,10 @@ export interface Balancing {
   isEjected(backend: string): boolean
   /** Whether all services are known and in the kernel. */
   isInSync(): boolean
+  /** Whether a plane that served before may still have connections, which nobody counts. */
+  hasRetiredPlane(): boolean
+  /** Whether a backend takes a connection now. */
+  isAccepting(backend: BackendAddress): Promise<boolean>
   readonly plane: {
     statistics(): Promise<ReadonlyMap<ServiceKey, readonly Counters[]>>
     openConnections(

@@ -85,7 +85,10 @@ export async function servicesOf(
   }
   const none = noneLike(tally.get(ALL))
   const page = rows.slice(offset, offset + limit)
-  const services = page.map((row) => ({ ...row, traffic: serviceTraffic(row, tally.get(row.id) ?? none) }))
+  const services = page.map((row) => ({
+    ...row,
+    traffic: serviceTraffic(row, tally.get(row.id) ?? none),
+  }))
   return { total: rows.length, offset, services, traffic: trafficOf(tally.get(ALL)), missing }
 }
 

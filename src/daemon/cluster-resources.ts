@@ -14,15 +14,21 @@ import {
   serviceOf,
   servicesOf,
 } from '../cluster/cluster.ts'
+import { healthView } from './health.ts'
 import { mesosStatusView } from './mesos-status.ts'
-import type { RunningDaemon } from './resources.ts'
+import { type RunningDaemon, statusView } from './resources.ts'
 import { taskSourceViews } from './source-status.ts'
 
 /** What another node may read of this one. */
 const OF_ANY_NODE = ['status', 'plan', 'vips', 'dns/query'].map((name) => `/v1/navstar/${name}`)
 
-/** `/v1/navstar/cluster…`, dcos-net's `/v1/nodes`, and `?node=` for some of this node's `own` resources. */
-export function clusterResources(observer: Observer, own: Resources, zone: string): Resources {
+/** `/v1/navstar/cluster…`, dcos-net's `/v1/nodes`, health, and `?node=` for some of this node's `own` resources. */
+export function clusterResources(
+  observer: Observer,
+  own: Resources,
+  daemon: RunningDaemon,
+): Resources {
+  const { zone } = daemon.config.dns
   const ofNode = (path: string) => (query: URLSearchParams) => {
     const name = query.get('node')
     if (name === null) return own[path]?.(query, undefined)
@@ -38,6 +44,10 @@ export function clusterResources(observer: Observer, own: Resources, zone: strin
     '/v1/navstar/cluster/nodes': () => ({ nodes: observer.assess().nodes }),
     '/v1/navstar/cluster/drains': () => drainsOf(observer),
     'POST /v1/navstar/cluster/drains': (_query, body) => orderDrain(observer, body),
+    '/v1/navstar/health': async () => {
+      const { problems } = observer.inventory.summaries.get(observer.peers.self) ?? {}
+      return healthView(await statusView(daemon), problems)
+    },
     '/v1/nodes': () => dcosNodes(observer),
   }
 }
@@ -66,6 +76,7 @@ export function nodeFacts(daemon: RunningDaemon): () => Promise<NodeFacts> {
   return async () => {
     const { drifts, lastError } = l4lb.status()
     if (drifts > drift.count) drift = { count: drifts, untilMs: clock.nowMs() + DRIFT_SHOWN_MS }
+    const [silent] = overlay?.tunnel.silentPeers() ?? []
     const isEdited = clock.nowMs() < drift.untilMs
     const { addresses, problems } = await dns.look()
     const isListening =
@@ -79,14 +90,13 @@ export function nodeFacts(daemon: RunningDaemon): () => Promise<NodeFacts> {
       ...{ hostname: hostname(), zone: config.l4lb.zone, version: VERSION, plane: l4lb.plane.kind },
       problems: {
         plane: lastError?.message,
-        drift: isEdited
-          ? `another program changed plane ${l4lb.plane.kind}; navstar repairs it`
-          : undefined,
+        drift: isEdited ? 'another program changed the data plane; navstar repairs it' : undefined,
         backends: l4lb.health.isCutOff ? 'most backends that it uses do not answer' : undefined,
         tasks: stale?.problem?.message,
         names: dns.status.lastError?.message ?? (isListening ? undefined : problems[0]),
         upstream: isListening ? problems[0] : undefined,
         overlay: overlay?.problems()[0]?.message,
+        tunnel: silent && `${silent} answers, but not through the tunnel`,
         state: state.problems()[0]?.message,
         config: daemon.refusedConfig?.() && 'the last good configuration is used',
       },

@@ -17,6 +17,7 @@ import { startDns, startResolverAddresses, startZones } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
 import { startGossip } from '../gossip/gossip.ts'
 import {
+  isAccepting,
   openPlane,
   selectPlane,
   startAdvertising,
@@ -160,15 +161,16 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
   const observer = startObserver({
     ...{ ...parts, peers: gossip, summary, drains, facts: nodeFacts(daemon) },
     balancing: {
-      ...{ backends: records, services: l4lb.services, plane },
+      ...{ backends: records, services: l4lb.services, plane, isAccepting },
       statedBy: (id) => cluster.statedBy(id),
       isInSync: () => records.snapshot.isComplete && l4lb.status().isInSync,
+      hasRetiredPlane: () => planeSwitch.retired.length > 0,
       isEjected: (backend) => l4lb.health.ejected.has(backend),
     },
     read: (path, query) => readForPeer(resources, path, query),
   })
   clusterMetrics(registry, () => overviewOf(observer))
-  const ofCluster = clusterResources(observer, resources, config.dns.zone)
+  const ofCluster = clusterResources(observer, resources, daemon)
   content.resolve({ registry, resources: { ...resources, ...ofCluster } })
   log.info('navstar is running', { admin: adminAddress, plane: kind })
   return { ...daemon, adminAddress }

@@ -112,8 +112,9 @@ async function servicesOf(dns: Dns, name: string): Promise<DcosService[]> {
     name,
     'SRV',
   )) {
-    const [first] = await hostsOf(dns, host)
-    rows.push({ service, host, port: Number(port), ip: first?.ip })
+    const ips = (await hostsOf(dns, host)).map(({ ip }) => ip)
+    for (const ip of ips.length > 0 ? ips : [undefined])
+      rows.push({ service, host, port: Number(port), ip })
   }
   return rows
 }

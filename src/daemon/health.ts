@@ -1,11 +1,12 @@
 /** The health of this node, part by part, for `navstar check` and diagnostics services. */
+import type { NodeProblem } from '../model/cluster-view.ts'
 import type { StatusView } from './resources.ts'
 
 const WORST_FIRST = ['critical', 'warning', 'ok'] as const
 
 /** A part of the node; those that are not set up are absent. */
 interface PartHealth {
-  /** `plane`, `vips`, `gossip`, `overlay`, `names`, `agent`, `leader`, `stream`, `docker`, `services`, `config` or `state`. */
+  /** `plane`, `vips`, `gossip`, `overlay`, `names`, `agent`, `leader`, `stream`, `docker`, `services`, `config` or `state`; while in trouble also `backends`, `clock`, `drift`, `tunnel`. */
   readonly name: string
   /** `critical`: traffic may fail. `warning`: the node serves with stale or partial data. */
   readonly state: (typeof WORST_FIRST)[number]
@@ -26,8 +27,11 @@ interface Findings {
   readonly ok: string
 }
 
+/** Problems of the node's summary that its status does not have. */
+const ONLY_IN_SUMMARY = ['backends', 'clock', 'drift', 'tunnel']
+
 /** Judges the status. A change that is under way is no trouble. */
-export function healthView(status: StatusView): HealthView {
+export function healthView(status: StatusView, problems: readonly NodeProblem[] = []): HealthView {
   const { plane, l4lb, vips, mesos, sources, refusedConfig, state } = status
   const parts = [
     part('plane', { critical: l4lb.lastError?.message, ok: plane.kind }),
@@ -47,6 +51,9 @@ export function healthView(status: StatusView): HealthView {
       ok: 'in use',
     }),
     part('state', { warning: state.problems[0]?.message, ok: state.directory }),
+    ...problems
+      .filter((each) => ONLY_IN_SUMMARY.includes(each.part))
+      .map((each) => part(each.part, { warning: each.message, ok: '' })),
   ].filter((each) => each !== undefined)
   const worst = WORST_FIRST.find((level) => parts.some((each) => each.state === level))
   return { state: worst ?? 'ok', parts }

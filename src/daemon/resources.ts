@@ -14,7 +14,6 @@ import type { FollowedMasters } from '../mesos/mesos.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend-record.ts'
 import type { Overlay } from '../overlay/overlay.ts'
 import { dcosResources } from './dcos-resources.ts'
-import { healthView } from './health.ts'
 import { type MesosStatusView, mesosStatusView } from './mesos-status.ts'
 import { type NameStatusView, nameResources, nameStatusView } from './name-resources.ts'
 import { networkResources, type OverlayStatusView, overlayStatusView } from './network-resources.ts'
@@ -100,7 +99,6 @@ export function daemonResources(parts: RunningDaemon): Resources {
     ...explanationResources(parts),
     ...packetResources(parts),
     ...dcosResources(parts),
-    '/v1/navstar/health': async () => healthView(await statusView(parts)),
     ...readinessResources(parts),
   }
 }
@@ -117,7 +115,8 @@ async function planReport(parts: RunningDaemon): Promise<PlanReport> {
   return { plane: { kind, reason }, ...plan, operations, problems: all.map(problemText) }
 }
 
-async function statusView(parts: RunningDaemon): Promise<StatusView> {
+/** The status of this node. */
+export async function statusView(parts: RunningDaemon): Promise<StatusView> {
   const { config, mesos, masters, gossip, l4lb, dns, overlay, planeSwitch, problems, state } = parts
   const { kind, reason } = planeSwitch.choice
   return {

@@ -17,7 +17,7 @@ import { Publisher, type PublisherParts } from './cluster/publisher.ts'
 import type { L4lbOptions } from './config.ts'
 import { Doubts } from './health/doubts.ts'
 import { LostBackends } from './health/lost-backends.ts'
-import { isReachable } from './health/probe.ts'
+import { isAccepting, isReachable } from './health/probe.ts'
 import type { PlaneKind } from './plane.ts'
 import { describePlanes } from './planes/describe.ts'
 import { type OpenPlaneOptions, openPlane as open, probePlanes } from './planes/open.ts'
@@ -40,6 +40,7 @@ export {
   AddressRules,
   describePlanes as tellPlanes,
   explainPorts,
+  isAccepting,
   ownedByPlanes,
   PLANE_ORDER as planeKinds,
   planOnce,

@@ -109,11 +109,8 @@ export interface Plane {
    * them. @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
   connectedMembers(members: readonly ServiceMember[]): Promise<readonly ServiceMember[]>
-  /**
-   * How many TCP connections are open to each member; only where {@link statistics} has no such count, because it
-   * is expensive. @throws NavstarError `KERNEL_READ_FAILED`
-   */
-  openConnections?(members: readonly ServiceMember[]): Promise<readonly number[]>
+  /** How many such connections are open to each member. @throws NavstarError as {@link connectedMembers} */
+  openConnections(members: readonly ServiceMember[]): Promise<readonly number[]>
   /** Ends these connections: both sides that are there get an error with their next word, or at once. */
   endConnections(members: readonly ServiceMember[]): Promise<void>
   /**

@@ -158,7 +158,7 @@ export interface HistoryView {
 
 /** What is wrong on one node. */
 export interface NodeProblem {
-  /** `plane`, `drift`, `backends`, `tasks`, `names`, `upstream`, `overlay`, `clock`, `state` or `config`. */
+  /** `plane`, `drift`, `backends`, `tasks`, `names`, `upstream`, `overlay`, `tunnel`, `clock`, `state` or `config`. */
   readonly part: string
   readonly message: string
   readonly sinceMs: number

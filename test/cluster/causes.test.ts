@@ -183,6 +183,21 @@ describe('services', () => {
     ])
   })
 
+  it.each([
+    ['down', 5, false],
+    ['hurt', 5, true],
+    ['hurt', 1, false],
+  ])(
+    'are %s when all connections of host %i fail, and host 1 is answered: %s',
+    async (health, host, isAccepted) => {
+      const { scene, look } = open()
+      scene.tell(host, { failing: [{ service: 'web.marathon:80', percent: 90, sinceMs: 7 }] })
+      scene.isAccepted = isAccepted
+      await scene.observer.trials.renew()
+      expect(look().hurt).toMatchObject([{ id: 'web.marathon:80', health, sinceMs: 7 }])
+    },
+  )
+
   it('keep their last working backend from a drain', async () => {
     const { scene } = open()
     scene.launch('pair', [2, 3])

@@ -28,6 +28,8 @@ export class Scene {
   /** Backends that do not answer the first node. */
   readonly ejected: Set<string> = new Set()
   isIsolated = false
+  /** Whether backends take a connection of the first node. */
+  isAccepted = true
   readonly #members: Peers['members'] = new Table()
   readonly #records: Peers['records'] = new Table()
   readonly #backends: Balancing['backends'] = new Table()
@@ -50,6 +52,8 @@ export class Scene {
       balancing: {
         ...{ backends: this.#backends, services: new Table(), isInSync: () => true },
         statedBy: (node) => [...(this.#stated.get(node)?.values() ?? [])],
+        hasRetiredPlane: () => false,
+        isAccepting: async () => this.isAccepted,
         isEjected: (key) => this.ejected.has(key),
         plane: { statistics: async () => new Map(), openConnections: async () => [] },
       },
@@ -58,6 +62,7 @@ export class Scene {
 
   /** All so far was there before the daemon. */
   begin(): void {
+    this.#records.update([], true)
     this.#backends.update([], true)
   }
 

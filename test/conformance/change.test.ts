@@ -65,6 +65,7 @@ describe.each(PLANES)('the %s plane', (kind) => {
     const lost = memberOf(drained, vip)
     const never = memberOf('c3:8083', vip)
     expect(await plane.connectedMembers([lost, never])).toEqual([lost])
+    expect(await plane.openConnections([lost, never])).toEqual([1, 0])
     await plane.endConnections([lost, never])
     const say = () =>
       rig()

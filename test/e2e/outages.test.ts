@@ -54,6 +54,19 @@ describe('any node of a cluster', () => {
     expect(await order('h4', false)).toEqual({ drains: [], missing: [] })
   })
 
+  it('refuses the last of the drains that all hosts order at once', async (ctx) => {
+    const { cluster, ask } = await open(ctx)
+    const apis = await Promise.all(cluster.hosts.map(openDocumentedApi))
+    const orders = cluster.hosts.map(({ ip }, at) =>
+      apis[at]?.ask('/v1/navstar/cluster/drains', { target: ip, isDrained: true }),
+    )
+    const refusals = (await Promise.allSettled(orders)).flatMap((each) =>
+      each.status === 'rejected' ? String(each.reason) : [],
+    )
+    expect(refusals).toEqual([expect.stringContaining('DRAIN_REFUSED')])
+    for (const { ip } of cluster.hosts) await ask('/drains', { target: ip, isDrained: false })
+  })
+
   it('names an edited kernel table, a dead DNS upstream and a bad deployment', async (ctx) => {
     const { cluster, vip, clients, untilCause } = await open(ctx)
     const [edited, asking] = [cluster.host('h2'), cluster.host('h4')]

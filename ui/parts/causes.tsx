@@ -10,7 +10,7 @@ export function Causes({ causes }: { causes: readonly Cause[] }): VNode | null {
       {causes.map((cause, rank) => (
         <details key={rank} open={rank === 0}>
           <summary>
-            <span class="label">{rank === 0 ? 'Most likely cause' : 'Also possible'}</span>
+            <span class="label">{labelOf(cause, rank)}</span>
             <h2 class="sentence">{cause.title}</h2>
             <Since atMs={cause.sinceMs} />
           </summary>
@@ -42,4 +42,9 @@ export function Causes({ causes }: { causes: readonly Cause[] }): VNode | null {
       ))}
     </section>
   )
+}
+
+function labelOf({ services }: Cause, rank: number): string {
+  if (services.length === 0) return 'Needs attention'
+  return rank === 0 ? 'Most likely cause' : 'Another cause'
 }

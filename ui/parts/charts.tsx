@@ -162,7 +162,10 @@ function optionsOf(measure: Measure, onPoint: (index: number | undefined) => voi
         size: 46,
         space: 28,
         grid: { stroke: colour('line'), width: 1 },
-        values: (_plot, ticks) => ticks.map(COMPACT.format),
+        values: (_plot, ticks) =>
+          ticks.map((tick) =>
+            measure.endsWith('Ms') && tick >= 1000 ? `${tick / 1000} s` : COMPACT.format(tick),
+          ),
       },
     ],
   }

@@ -67,7 +67,7 @@ async function drain(given: Given): Promise<number> {
 async function undrain(given: Given): Promise<number> {
   const [target = ''] = given.operands
   const view = await send(given, { target, isDrained: false })
-  print(given, view, () => `${target} is not drained any more`)
+  print(given, view, () => `${target} is not drained`)
   return 0
 }
 

@@ -76,8 +76,9 @@ export function table(heads: readonly string[], rows: readonly (readonly string[
 
 /** The causes with their evidence, the most likely first. */
 export function causeLines(causes: readonly Cause[]): string[] {
-  return causes.flatMap(({ title, sinceMs, evidence, hint }, rank) =>
-    section(rank === 0 ? 'Most likely cause' : 'Another cause', [
+  const labelOf = (rank: number) => (rank === 0 ? 'Most likely cause' : 'Another cause')
+  return causes.flatMap(({ title, sinceMs, evidence, hint, services }, rank) =>
+    section(services.length === 0 ? 'Needs attention' : labelOf(rank), [
       `${title}${sinceText(sinceMs)}`,
       ...evidence.map((fact) => `- ${fact}`),
       `hint: ${hint}`,

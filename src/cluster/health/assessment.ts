@@ -9,10 +9,12 @@ import type { Balancing, Peers } from '../sources.ts'
 import { causesOf, LOST_MS } from './causes.ts'
 import { isDrained } from './events.ts'
 import type { Inventory } from './inventory.ts'
-import { type Complaint, type JudgedBackend, serviceRowOf } from './service-health.ts'
+import { type JudgedBackend, serviceRowOf } from './service-health.ts'
+import { NEARLY_ALL, type Trials } from './trials.ts'
 
 interface Sources {
   readonly inventory: Inventory
+  readonly trials: Trials
   readonly peers: Peers
   readonly balancing: Balancing
 }
@@ -32,6 +34,8 @@ export class Assessment {
   readonly #nowMs: number
   /** Backends of dead nodes, by service. */
   readonly #lost: ReadonlyMap<string, readonly BackendRecord[]>
+  /** Services that answer neither another host nor this one, with the first complaint. */
+  readonly #outages: ReadonlyMap<string, { readonly sinceMs: number }>
 
   constructor(sources: Sources, nowMs: number) {
     const { inventory, peers, balancing } = sources
@@ -43,6 +47,12 @@ export class Assessment {
       dead.flatMap(([id]) => balancing.statedBy(id)),
       serviceIdBehind,
     )
+    const confirmed = inventory.complaints().filter(({ service, host, percent }) => {
+      const isOfOther = host !== inventory.hostOf() || inventory.nodes.size === 1
+      return isOfOther && percent >= NEARLY_ALL && sources.trials.failed.has(service)
+    })
+    confirmed.sort((left, right) => right.sinceMs - left.sinceMs)
+    this.#outages = new Map(confirmed.map((each) => [each.service, each]))
     const troubled: JudgedBackend[] = []
     this.services = this.#judgeServices(troubled).sort(
       (left, right) => WORSE[left.health] - WORSE[right.health] || (left.id < right.id ? -1 : 1),
@@ -72,7 +82,7 @@ export class Assessment {
   /** @param troubled receives all backends of the services that are not healthy */
   #judgeServices(troubled: JudgedBackend[]): ServiceRow[] {
     const { services, doubts } = this.#sources.inventory
-    const complaints = Map.groupBy(this.#complaints(), ({ service }) => service)
+    const complaints = Map.groupBy(this.#sources.inventory.complaints(), ({ service }) => service)
     const doubted = new Set([...doubts.keys()].map((key) => parseEndpoint(key.slice(4))?.address))
     const isWell = ({ weight, isDoubted, address, local }: BackendRecord) =>
       weight > 0 && !isDoubted && (doubted.size === 0 || !(local || doubted.has(address)))
@@ -87,14 +97,6 @@ export class Assessment {
       const row = serviceRowOf(id, backends, complaints.get(id) ?? [])
       if (row.health !== 'healthy') for (const backend of backends) troubled.push(backend)
       return row
-    })
-  }
-
-  #complaints(): Complaint[] {
-    const { summaries, nodes } = this.#sources.inventory
-    return [...nodes].flatMap(([id, { host, state }]) => {
-      const failing = state === 'alive' ? summaries.get(id)?.failing : undefined
-      return failing?.map((each) => ({ ...each, host })) ?? []
     })
   }
 
@@ -128,6 +130,11 @@ export class Assessment {
   /** This node tries every backend that another reports: a second opinion. */
   #verdictOfClients(record: BackendRecord): Verdict {
     const { inventory, balancing } = this.#sources
+    const outage = this.#outages.get(serviceIdBehind(record))
+    if (outage !== undefined) {
+      const why = `its service answers neither its clients nor host ${inventory.hostOf()}`
+      return { state: 'out', why, fault: 'unanswered', sinceMs: outage.sinceMs }
+    }
     const keys = [record, record.local ?? record].map(
       (each) => `${record.protocol}/${formatEndpoint(each)}`,
     )

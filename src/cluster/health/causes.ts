@@ -20,8 +20,8 @@ export interface Facts {
 
 /** After so long the tasks of a dead host were started elsewhere, or never will be. */
 export const LOST_MS: number = 15 * 60_000
-/** A backend that fails so soon after it came is a matter of its deployment. */
-const NEW_MS = 10 * 60_000
+/** A backend that fails so soon after it came is a matter of its deployment. Health checks have a grace period. */
+const NEW_MS = { unanswered: 2 * 60_000, unhealthy: 10 * 60_000, silent: 0 }
 /** More silent hosts are named together. */
 const FEW_HOSTS = 3
 
@@ -167,7 +167,8 @@ function deployments(failing: readonly JudgedBackend[], { backends }: Facts): Fi
   const byService = Map.groupBy(backends, ({ service }) => service)
   return [...Map.groupBy(failing, ({ service }) => service)].flatMap(([service, bad]) => {
     const explained = bad.filter(
-      ({ addedMs, sinceMs = 0 }) => addedMs !== undefined && sinceMs - addedMs < NEW_MS,
+      ({ addedMs, sinceMs = 0, fault = 'silent' }) =>
+        addedMs !== undefined && sinceMs - addedMs < NEW_MS[fault],
     )
     const sinceMs = Math.min(...explained.map(({ addedMs = 0 }) => addedMs))
     const all = byService.get(service) ?? []

@@ -45,7 +45,7 @@ export function summaryEvents(host: string, before: Summary, now: Summary): Chan
   )
   const events = [
     ...onlyIn(now, before).map(({ message }) => event(`host ${host}: ${message}`, true)),
-    ...onlyIn(before, now).map(({ message }) => event(`host ${host}, over: ${message}`)),
+    ...onlyIn(before, now).map(({ message }) => event(`resolved on host ${host}: ${message}`)),
     ...fresh.map(({ service, percent }) => ({
       ...event(`at least ${percent} % of the connections from host ${host} fail`, true),
       service,

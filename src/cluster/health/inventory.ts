@@ -11,6 +11,7 @@ import { serviceIdBehind } from '../service-id.ts'
 import type { Balancing, Peers } from '../sources.ts'
 import { decodeSummary, type Summary } from '../summary.ts'
 import { backendEvent, memberEvent, summaryEvents } from './events.ts'
+import type { Complaint } from './service-health.ts'
 import { Timeline } from './timeline.ts'
 
 /** A member. */
@@ -74,6 +75,14 @@ export class Inventory {
     return this.nodes.get(node)?.host ?? node
   }
 
+  /** The services that living nodes report as failing. */
+  complaints(): Complaint[] {
+    return [...this.nodes].flatMap(([id, { host, state }]) => {
+      const failing = state === 'alive' ? this.summaries.get(id)?.failing : undefined
+      return failing?.map((each) => ({ ...each, host })) ?? []
+    })
+  }
+
   close(): void {
     for (const stop of this.#stops) stop()
   }
@@ -128,7 +137,11 @@ export class Inventory {
     } else if (isDoubted) known?.nodes.add(node)
     else if (known?.nodes.delete(node) && known.nodes.size === 0) {
       this.doubts.delete(key)
-      this.#note({ text: `no host reports backend ${backend} any more`, backend, isTrouble: false })
+      this.#note({
+        text: `backend ${backend} is no longer reported as failing`,
+        backend,
+        isTrouble: false,
+      })
     }
   }
 

@@ -9,6 +9,10 @@ const LOOK = 'See `navstar status --node HOST`.'
 /** By the part that reports; what hurts clients most comes first. */
 const WORDINGS: ReadonlyMap<string, Wording> = new Map([
   [
+    'tunnel',
+    ['node', 'Tunnels to other nodes are broken on', 'Let UDP port 64000 pass between the nodes.'],
+  ],
+  [
     'backends',
     [
       'clients',

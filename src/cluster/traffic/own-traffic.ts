@@ -51,6 +51,12 @@ async function countService({ self, meter, inventory }: Sources, id: string): Pr
 }
 
 async function countOpen({ balancing }: Sources, targets: readonly string[]): Promise<Tally> {
+  const attempt = 'count open connections'
+  if (!balancing.backends.snapshot.isComplete) throw new NavstarError('NOT_READY', { attempt })
+  if (balancing.hasRetiredPlane()) {
+    const message = 'it cannot count the connections of its previous plane'
+    throw new NavstarError('KERNEL_READ_FAILED', { attempt, message })
+  }
   // Not only those with the weight 0: this node may not have heard of the drain yet.
   const all = [...balancing.backends.snapshot.rows.values()].filter(
     ({ protocol }) => protocol === 'tcp',

@@ -1,5 +1,6 @@
 /** Tries whether a backend takes connections, or is there at all. */
 import { isAnswering, tryConnect } from '../../base/connect.ts'
+import type { Endpoint } from '../../model/endpoint.ts'
 import type { Backend } from '../../model/vip.ts'
 import { type EndpointKey, parseEndpointKey } from './health-engine.ts'
 
@@ -13,6 +14,11 @@ const REACH_TIMEOUT_MS = 1_500
 export async function probeEndpoint(key: EndpointKey): Promise<boolean> {
   const endpoint = parseEndpointKey(key)
   if (endpoint === undefined || !key.startsWith('tcp/')) return true
+  return isAccepting(endpoint)
+}
+
+/** Whether a connection of TCP is established there. */
+export async function isAccepting(endpoint: Endpoint): Promise<boolean> {
   return (await tryConnect(endpoint, TIMEOUT_MS)) === 'connected'
 }
 

@@ -10,7 +10,6 @@ import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/error.ts'
 import { Serial } from '../../base/serial.ts'
 import type { Snapshot } from '../../base/table.ts'
-import { isSameEndpoint } from '../../model/endpoint.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import { planOperations } from '../plan.ts'
 import type {
@@ -86,16 +85,8 @@ export class SwitchablePlane implements Plane {
     return this.#changes.run(() => this.#plane.apply(operations))
   }
 
-  /** On every plane. @throws NavstarError `KERNEL_READ_FAILED`, also when this kernel does not count them */
-  async openConnections(members: readonly ServiceMember[]): Promise<readonly number[]> {
-    if (this.#plane.openConnections) return this.#plane.openConnections(members)
-    const statistics = await this.statistics()
-    return members.map(({ key, backend }) => {
-      const row = statistics.get(key)?.find((each) => isSameEndpoint(each, backend))
-      const count = row === undefined ? 0 : row.activeConnections
-      if (count !== undefined) return count
-      throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections' })
-    })
+  openConnections(members: readonly ServiceMember[]): Promise<readonly number[]> {
+    return this.#plane.openConnections(members)
   }
 
   connectedMembers(members: readonly ServiceMember[]): Promise<readonly ServiceMember[]> {

@@ -11,7 +11,10 @@ import { Endings } from './endings.ts'
 
 /** What the target works on. */
 export interface ServiceTargetParts {
-  readonly plane: Omit<Plane, 'kind' | 'unsupported' | 'statistics' | 'evidence' | 'close'>
+  readonly plane: Omit<
+    Plane,
+    'kind' | 'unsupported' | 'statistics' | 'evidence' | 'openConnections' | 'close'
+  >
   readonly services: Table<ServiceKey, Service>
   /** Notes this node's address. @returns whether it changed, which is no one's drift */
   readonly noteNode?: () => boolean

@@ -27,6 +27,8 @@ export interface Tunnel {
   preview(): Promise<readonly string[]>
   /** Whether the kernel has the way to a node and its blocks. */
   isProgrammed(node: NodeId): boolean
+  /** The addresses of nodes that answer there, but not through the tunnel. */
+  silentPeers(): readonly string[]
   /** `PEER_UNREACHABLE` */
   problems(): readonly NavstarError[]
 }
@@ -95,6 +97,8 @@ export async function startTunnel(parts: TunnelParts): Promise<Tunnel> {
     status: () => loop.status,
     preview: async () => (await target.preview()).map(operationText),
     isProgrammed: (node) => loop.status.isInSync && target.isReached(node) === true,
+    silentPeers: () =>
+      [...trial.silent].flatMap((node) => peers.snapshot.rows.get(node)?.nodeIp ?? []),
     problems: () =>
       [...peers.snapshot.rows.values()]
         .filter(({ node }) => target.isReached(node) === false)

@@ -1,4 +1,5 @@
 /** Open connections to single backends, of sockets and forwarded ones, and their end. */
+import { NavstarError } from '../../../base/error.ts'
 import type { Log } from '../../../base/log.ts'
 import type { BpfEntries, BpfMap } from '../../../kernel/bpf.ts'
 import type { SocketTarget } from '../../../kernel/sockets.ts'
@@ -34,7 +35,15 @@ export class Connections {
 
   /** Those of the members that a connection of TCP is open to. */
   async connected(members: readonly ServiceMember[]): Promise<readonly ServiceMember[]> {
-    return this.#canEnd() ? this.#look().sockets.connected(members) : []
+    const counts = this.#canEnd() ? await this.#look().sockets.count(members) : []
+    return members.filter((_, index) => counts[index])
+  }
+
+  /** How many are open to each. Not by `measures`, which begin anew when a backend leaves and comes back. */
+  async count(members: readonly ServiceMember[]): Promise<readonly number[]> {
+    if (this.#kernel.abilities.seesConnections) return this.#look().sockets.count(members)
+    const cause = 'this kernel does not show them to plane ebpf'
+    throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections', cause })
   }
 
   /** Ends all to these members. */

@@ -22,8 +22,8 @@ export interface SocketMaps {
 /** Takes sockets and what is kept of them together. */
 export interface OpenSockets {
   targetsOf(protocol: Protocol, leavers: readonly ServiceMember[]): Promise<SocketTarget[]>
-  /** Those that a connection of TCP is open to. */
-  connected(leavers: readonly ServiceMember[]): Promise<readonly ServiceMember[]>
+  /** How many connections of TCP are open to each. */
+  count(members: readonly ServiceMember[]): Promise<readonly number[]>
   /** All that sockets were sent to. */
   members(protocol: Protocol): Promise<readonly ServiceMember[]>
   /** Deletes what is kept of flows of UDP to them. */
@@ -94,9 +94,9 @@ export function openSockets(maps: SocketMaps): OpenSockets {
       const entries = (await sent(protocol)).filter(({ member }) => members.has(textOf(member)))
       return [...entries.map(targetOf), ...leavers.flatMap(untranslatedTargets)]
     },
-    connected: async (leavers) => {
-      const members = new Set((await sent('tcp')).map(({ member }) => textOf(member)))
-      return leavers.filter((leaver) => members.has(textOf(memberKeyOf(leaver))))
+    count: async (members) => {
+      const open = Map.groupBy(await sent('tcp'), ({ member }) => textOf(member))
+      return members.map((member) => open.get(textOf(memberKeyOf(member)))?.length ?? 0)
     },
     members: async (protocol) => {
       return (await sent(protocol)).flatMap(({ member }) => memberOf(member) ?? [])

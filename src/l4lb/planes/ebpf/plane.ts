@@ -154,6 +154,10 @@ export class EbpfPlane implements Plane {
     return this.#connections.connected(members)
   }
 
+  openConnections(members: readonly ServiceMember[]): Promise<readonly number[]> {
+    return this.#connections.count(members)
+  }
+
   endConnections(members: readonly ServiceMember[]): Promise<void> {
     return this.#connections.end(members)
   }

@@ -20,22 +20,21 @@ import { formOf, isLeaving, ownKey } from './service-form.ts'
  */
 export const FLUSH_MS = 100
 
-/** Those of the members that established connections lead to, also when they left. */
-export function connectedAmong(
+/** How many established connections lead to each member, also when it left. */
+export function countsAmong(
   members: readonly ServiceMember[],
   observed: readonly ObservedIpvsService[],
-): readonly ServiceMember[] {
+): readonly number[] {
   const wanted = new Set(members.map(({ key }) => key))
-  const connected = new Set<string>()
+  const counts = new Map<string, number>()
   for (const service of observed) {
     const key = ownKey(service)
     if (key === undefined || !wanted.has(key)) continue
     for (const destination of service.destinations) {
-      if (destination.activeConnections === 0) continue
-      connected.add(`${key} ${formatEndpoint(destination)}`)
+      counts.set(`${key} ${formatEndpoint(destination)}`, destination.activeConnections)
     }
   }
-  return members.filter(({ key, backend }) => connected.has(`${key} ${formatEndpoint(backend)}`))
+  return members.map(({ key, backend }) => counts.get(`${key} ${formatEndpoint(backend)}`) ?? 0)
 }
 
 /** What ends the connections to a member; one that only left is still there. */

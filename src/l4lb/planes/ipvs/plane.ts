@@ -30,7 +30,7 @@ import { unsupportedByIpvs } from './abilities.ts'
 import { makeChanges, type PlannedChange } from './changes.ts'
 import {
   carryOut,
-  connectedAmong,
+  countsAmong,
   deletionOf,
   FLUSH_MS,
   returnOf,
@@ -139,7 +139,12 @@ export class IpvsPlane implements Plane {
 
   /** Also of those that left. */
   async connectedMembers(members: readonly ServiceMember[]): Promise<readonly ServiceMember[]> {
-    return connectedAmong(members, await observeOwn(this.#kernel.ipvs))
+    const counts = await this.openConnections(members)
+    return members.filter((_, index) => counts[index] !== 0)
+  }
+
+  async openConnections(members: readonly ServiceMember[]): Promise<readonly number[]> {
+    return countsAmong(members, await observeOwn(this.#kernel.ipvs))
   }
 
   endConnections(members: readonly ServiceMember[]): Promise<void> {
