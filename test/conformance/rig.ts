@@ -137,7 +137,8 @@ export class Rig {
   /** Makes the kernel as wanted. @throws NavstarError of the first operation that failed */
   async reconcile(): Promise<void> {
     const before = [...this.plane.held.keys()]
-    await reconcilePlane(this.plane, this.#desired.values())
+    // As the daemon does: nothing is ended while a backend may be coming back.
+    await required(this.#endings).without(() => reconcilePlane(this.plane, this.#desired.values()))
     for (const key of new Set([...before, ...this.#desired.keys()])) {
       this.#endings?.follow(key, this.#desired.get(key))
     }
