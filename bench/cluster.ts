@@ -19,6 +19,8 @@ import type { Row } from './table.ts'
 const SIZE = { nodes: 1_000, services: 10_000, backends: 5 } as const
 const PAGES = 100
 const WINDOW_SECONDS = 30
+/** A new cluster states some records once more after a minute. */
+const SETTLE_MS = 70_000
 /** What the overview watches. */
 const WATCHED = ['', '/history', '/drains', '/services?sort=requests&limit=8']
 
@@ -78,7 +80,7 @@ async function readerRows(places: Places): Promise<Row[]> {
   const load = ConnectionStream.start(host.places, { url: `http://${vip}/`, perSecond: 20 })
   const socketPath = join(host.statePath, 'admin.sock')
   const read = (path: string) => get({ socketPath, path }, (response) => response.resume())
-  await sleep(WINDOW_SECONDS * 1000)
+  await sleep(SETTLE_MS)
   const bytesBefore = await viewBytes(host)
   const alone = await percentOf(host)
   const bytes = (await viewBytes(host)) - bytesBefore

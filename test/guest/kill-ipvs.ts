@@ -8,8 +8,9 @@ export async function killIpvs(options: {
   const { kills, timeoutMs } = options
   // Who is killed leaves no cache: without this one each process would compile all anew.
   const cache = await compile('test/conformance/plane-main.ts', 'test/conformance/traffic-main.ts')
+  // Not in project kernel, which ends a file after five minutes.
   const script = `
     export NO_COLOR=1 REQUIRE_FEATURES=root,ipvs KILLS=${kills} NODE_COMPILE_CACHE='${cache}'
-    vitest run --project kernel test/conformance/kill-ipvs.test.ts`
+    vitest run --project inside-guest plane-ipvs -t 'is killed ${kills} times'`
   return runScript('uml', script, { timeoutMs })
 }

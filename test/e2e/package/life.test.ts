@@ -34,6 +34,7 @@ test('a package serves a VIP and its name without any configuration', async () =
   await expect.poll(() => host.askWeb(), PATIENT).toBe('hello')
   expect(await host.sh('curl -sSf http://127.0.0.1:62080/readyz')).toBe('{"isReady":true}')
   expect(await host.sh('curl -sSf http://127.0.0.1:62080/v1/openapi.json')).toContain('"3.1.0"')
+  expect(await host.sh('curl -sSf http://127.0.0.1:62080/')).toContain('assets/')
   expect(await host.sh('navstar ui')).toMatch(/#token=\w{64}$/) // read on the socket
 })
 
