@@ -1,15 +1,15 @@
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 
-/** When there are more, the older half goes. */
-const MAX_EVENTS = 4_000
+/** When there are more, the oldest goes. */
+const MAX_EVENTS = 1_000
 const MAX_SHOWN = 50
 
 /** What changed while this daemon ran. */
 export class Timeline {
-  #events: ClusterEvent[] = []
+  readonly #events: ClusterEvent[] = []
 
   add(event: ClusterEvent): void {
-    if (this.#events.push(event) > MAX_EVENTS) this.#events = this.#events.slice(MAX_EVENTS / 2)
+    if (this.#events.push(event) > MAX_EVENTS) this.#events.shift()
   }
 
   /** The newest events that fit, newest first. */
