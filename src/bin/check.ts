@@ -1,8 +1,8 @@
 /** `navstar check`. **Source:** Nagios Plugin Development Guidelines, "Plugin Return Codes" */
 import { NavstarError } from '../base/error.ts'
+import { counted } from '../base/wording.ts'
 import type { HealthView } from '../daemon/health.ts'
 import type { OverviewView } from '../model/cluster-view.ts'
-import { counted } from './cluster/text.ts'
 import { askDaemon, type Command, type Given, print } from './command.ts'
 import { oneLine, printable } from './printable.ts'
 import { CLUSTER_FLAG, READING_FLAGS, show } from './reading.ts'

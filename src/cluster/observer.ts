@@ -48,7 +48,7 @@ const SURVEY_MS = 1_800
 const SURVEY_MS_PER_NODE = 10
 /** An assessment is given again for so long where nothing changed: trials of backends give no signal. */
 const ASSESSMENT_MS = 1_000
-/** Where it is expensive, it takes at most 1 % of the time, but is never older than 2 s after a change. */
+/** Where it is expensive, it rests 100 times as long as it took, but at most 2 s after a change. */
 const REST_PER_WORK = 100
 const MAX_REST_MS = 2_000
 /** Each node's summary reaches all others: with so many more nodes, it is stated one step less often. */

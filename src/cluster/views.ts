@@ -1,5 +1,6 @@
 /** The answers about services; `model/cluster-view.ts` describes them. */
 import { NavstarError } from '../base/error.ts'
+import { listed } from '../base/wording.ts'
 import type {
   Cause,
   HistoryView,
@@ -12,7 +13,6 @@ import type {
 import { formatEndpoint } from '../model/vip.ts'
 import { formatOptions } from '../model/vip-options.ts'
 import { sortable } from './health/assessment.ts'
-import { listed } from './health/node-causes.ts'
 import type { Observer } from './observer.ts'
 import { ALL, serviceIdOf } from './service-id.ts'
 import { STEP_MS, STEPS } from './traffic/history.ts'

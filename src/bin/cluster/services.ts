@@ -1,17 +1,11 @@
 /** The list of services: `navstar vips --cluster` and `navstar top`. */
+
+import { counted } from '../../base/wording.ts'
 import type { ServicesView } from '../../model/cluster-view.ts'
 import { askDaemon, type Command, type Given, refuseUsage } from '../command.ts'
 import { pathOf, READING_FLAGS, show } from '../reading.ts'
 import { cut, hasScreen, screenSize } from '../screen.ts'
-import {
-  counted,
-  missingLines,
-  sinceText,
-  TRAFFIC_HEADS,
-  table,
-  trafficCells,
-  trafficText,
-} from './text.ts'
+import { missingLines, sinceText, TRAFFIC_HEADS, table, trafficCells, trafficText } from './text.ts'
 
 /** Each has its first letter as its key. */
 const SORTS = ['requests', 'failures', 'p99', 'health', 'name']

@@ -1,4 +1,6 @@
 /** Pieces of text that the views of the cluster share. What is unknown is `-`. */
+
+import { listed } from '../../base/wording.ts'
 import type {
   Cause,
   ClusterEvent,
@@ -26,11 +28,6 @@ const MAX_EVENTS = 10
 export function numberText(value: number | undefined): string {
   if (value === undefined) return '-'
   return String(value >= 10 ? Math.round(value) : Number(value.toPrecision(2)))
-}
-
-/** E.g. `1 node`, `2 nodes`. */
-export function counted(count: number, noun: string): string {
-  return `${count} ${noun}${count === 1 ? '' : 's'}`
 }
 
 /** Local time: `14:02:07` today, else `Jan 31 14:02:07`. */
@@ -100,11 +97,6 @@ export function eventLines(events: readonly ClusterEvent[], ownService?: string)
 export function missingLines(missing: readonly MissingNode[]): string[] {
   return [...new Set(missing.map(({ why }) => why))].map((why) => {
     const hosts = new Set(missing.filter((node) => node.why === why).map(({ host }) => host))
-    return oneLine(`missing: numbers of ${listText([...hosts])} (${why})`)
+    return oneLine(`missing: numbers of ${listed([...hosts], MAX_NAMED)} (${why})`)
   })
-}
-
-function listText(names: readonly string[]): string {
-  const more = names.length > MAX_NAMED ? ` and ${names.length - MAX_NAMED} more` : ''
-  return `${names.slice(0, MAX_NAMED).join(', ')}${more}`
 }

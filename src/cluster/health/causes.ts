@@ -4,9 +4,11 @@
  * Rules go from the surest to the weakest, and each sees only the failures that no earlier one explains. A failure
  * that has nothing in common with another gets no explanation: in a large cluster some task always fails.
  */
+
+import { be, counted, listed } from '../../base/wording.ts'
 import type { Cause, NodeRow } from '../../model/cluster-view.ts'
-import { distinct, hostsText, listed, problemCauses } from './node-causes.ts'
-import { be, counted, type JudgedBackend, timesOf } from './service-health.ts'
+import { distinct, hostsText, problemCauses } from './node-causes.ts'
+import { type JudgedBackend, timesOf } from './service-health.ts'
 
 /** What is known at one moment. */
 export interface Facts {

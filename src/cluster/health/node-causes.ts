@@ -1,4 +1,6 @@
 /** Causes that nodes report themselves. Pure. */
+
+import { listed } from '../../base/wording.ts'
 import type { Cause, NodeRow } from '../../model/cluster-view.ts'
 import { timesOf } from './service-health.ts'
 
@@ -93,12 +95,6 @@ export function hostsText(hosts: readonly string[], nodes: readonly NodeRow[]): 
   const total = members.filter((node) => zone === undefined || node.zone === zone).length
   const share = hosts.length === total ? `all ${total}` : `${hosts.length} of ${total}`
   return total === members.length ? `${share} hosts` : `${share} hosts in zone ${zone}`
-}
-
-/** `a, b, c and 7 more`. */
-export function listed(names: readonly string[]): string {
-  const first = names.slice(0, 3).join(', ')
-  return names.length > 3 ? `${first} and ${names.length - 3} more` : first
 }
 
 /** Each value once. */

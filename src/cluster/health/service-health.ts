@@ -1,4 +1,6 @@
 /** Whether a service is hurt, how much and since when. Pure. */
+
+import { be, counted } from '../../base/wording.ts'
 import type { BackendRow, ServiceRow } from '../../model/cluster-view.ts'
 
 /** A backend with its state. */
@@ -58,14 +60,4 @@ function complaintText(complaints: readonly Complaint[]): string {
 /** The known times, the earliest first. */
 export function timesOf(things: readonly { readonly sinceMs?: number | undefined }[]): number[] {
   return things.flatMap(({ sinceMs }) => sinceMs ?? []).sort((left, right) => left - right)
-}
-
-/** `1 backend`, `2 backends`. */
-export function counted(count: number, noun: string): string {
-  return `${count} ${noun}${count === 1 ? '' : 's'}`
-}
-
-/** `is` or `are`. */
-export function be(count: number): string {
-  return count === 1 ? 'is' : 'are'
 }

@@ -4,7 +4,7 @@ import type { ClusterEvent } from '../../model/cluster-view.ts'
 const MAX_EVENTS = 1_000
 const MAX_SHOWN = 50
 
-/** What changed while this daemon ran. */
+/** The last changes that this daemon saw. */
 export class Timeline {
   readonly #events: ClusterEvent[] = []
 

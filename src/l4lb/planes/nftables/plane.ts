@@ -22,14 +22,13 @@ import {
   type UnsupportedOption,
 } from '../../plane.ts'
 import { countsAmong, endStrayFlows, flowOf } from '../flows.ts'
-import { WaitingReader } from '../waiting-connections.ts'
 import { type Change, commitChanges } from './commit.ts'
 import { elementOperations, entriesOf, readEntries, SPECIAL_TABLES } from './entries.ts'
 import { observeHairpin, planHairpin } from './hairpin.ts'
 import { TABLE } from './ruleset.ts'
 import { unsupportedIn } from './service-form.ts'
 import { classesOf, isSlotClass, type SlotClass, SlotClasses } from './slot-classes.ts'
-import { type Noted, readNoted, statisticsOf } from './statistics.ts'
+import { StatisticsReader } from './statistics.ts'
 import { type Inspection, inspect, renewal, SETS } from './structure.ts'
 import { lookAtRoutes, type RoutePlan } from './vip-routes.ts'
 
@@ -58,7 +57,7 @@ export class NftablesPlane implements Plane {
   readonly #kernel: NftablesKernel
   readonly #options: NftablesPlaneOptions
   readonly #classes = new SlotClasses((key) => this.held.uses.get(key) ?? 0)
-  readonly #waiting: WaitingReader
+  readonly #reader: StatisticsReader
   #inspection: Inspection = inspect(undefined, [])
   #routePlan: RoutePlan = { defects: [], operations: [] }
   /** Whether the elements must be read; routes are read each time, they are few. */
@@ -75,26 +74,19 @@ export class NftablesPlane implements Plane {
   constructor(kernel: NftablesKernel, options: NftablesPlaneOptions) {
     this.#kernel = kernel
     this.#options = options
-    this.#waiting = new WaitingReader(kernel.conntrack)
+    this.#reader = new StatisticsReader(kernel, this.held, () => this.#inspection.sets)
   }
 
   unsupported({ options }: Service): readonly UnsupportedOption[] {
     return unsupportedIn(options)
   }
 
-  /** Of failures, those that a backend refused. */
-  async statistics(): Promise<PlaneStatistics> {
-    const connected = await this.#readNoted('connected')
-    const failed = await this.#readNoted('failed')
-    return this.#statisticsOf({ ...(await this.#readAnswers()), counted: { connected, failed } })
+  statistics(): Promise<PlaneStatistics> {
+    return this.#reader.statistics()
   }
 
-  /** Who waits for an answer, by conntrack, and who refused, where there is another backend to go to. */
-  async evidence(): Promise<PlaneStatistics> {
-    const hasChoice = [...this.held.things()].some(({ backends }) => {
-      return backends.length > 1 && backends.some(({ weight }) => weight > 0)
-    })
-    return hasChoice ? this.#statisticsOf(await this.#readAnswers()) : new Map()
+  evidence(): Promise<PlaneStatistics> {
+    return this.#reader.evidence()
   }
 
   async observe(): Promise<readonly string[]> {
@@ -186,18 +178,6 @@ export class NftablesPlane implements Plane {
 
   async close(): Promise<void> {
     this.#kernel.close()
-  }
-
-  #statisticsOf(noted: Noted): Promise<PlaneStatistics> {
-    return statisticsOf((key) => this.held.get(key), noted)
-  }
-
-  async #readAnswers(): Promise<Noted> {
-    return { waiting: await this.#waiting.read(), refused: await this.#readNoted('refused') }
-  }
-
-  #readNoted(set: 'connected' | 'failed' | 'refused'): ReturnType<typeof readNoted> {
-    return readNoted(this.#kernel.nftables, set, this.#inspection.sets)
   }
 
   async #isAsInspected(): Promise<boolean> {

@@ -1,9 +1,12 @@
 /** What the kernel tells of backends: who has connections, who refused some, for whom others wait. */
+
+import type { Entries } from '../../../base/entries.ts'
 import { inTurns } from '../../../base/turns.ts'
+import type { Conntrack } from '../../../kernel/conntrack.ts'
 import type { Nftables } from '../../../kernel/nftables.ts'
 import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import type { BackendStatistics, PlaneStatistics } from '../../plane.ts'
-import { type WaitingConnections, withWaiting } from '../waiting-connections.ts'
+import { type WaitingConnections, WaitingReader, withWaiting } from '../waiting-connections.ts'
 import { decodeMember, decodeVip } from './elements.ts'
 import { specOf, TABLE } from './ruleset.ts'
 
@@ -11,7 +14,7 @@ import { specOf, TABLE } from './ruleset.ts'
 type Counts = ReadonlyMap<ServiceKey, ReadonlyMap<string, number>>
 
 /** What is known of the backends, each part by service. */
-export interface Noted {
+interface Noted {
   readonly waiting: WaitingConnections
   /** Who refused a connection within the last second. */
   readonly refused: Counts
@@ -19,8 +22,49 @@ export interface Noted {
   readonly counted?: { readonly connected: Counts; readonly failed: Counts }
 }
 
+/** Reads the counts of the plane's sets and of conntrack. */
+export class StatisticsReader {
+  readonly #nftables: Nftables
+  readonly #waiting: WaitingReader
+  readonly #held: Entries<ServiceKey, Service>
+  readonly #sets: () => ReadonlySet<string>
+
+  /** @param sets those of the table that are intact */
+  constructor(
+    kernel: { readonly nftables: Nftables; readonly conntrack: Conntrack },
+    held: Entries<ServiceKey, Service>,
+    sets: () => ReadonlySet<string>,
+  ) {
+    this.#nftables = kernel.nftables
+    this.#waiting = new WaitingReader(kernel.conntrack)
+    this.#held = held
+    this.#sets = sets
+  }
+
+  /** Of failures, those that a backend refused. */
+  async statistics(): Promise<PlaneStatistics> {
+    const connected = await readNoted(this.#nftables, 'connected', this.#sets())
+    const failed = await readNoted(this.#nftables, 'failed', this.#sets())
+    return this.#read({ counted: { connected, failed } })
+  }
+
+  /** Who waits for an answer, by conntrack, and who refused, where there is another backend to go to. */
+  async evidence(): Promise<PlaneStatistics> {
+    const hasChoice = [...this.#held.things()].some(({ backends }) => {
+      return backends.length > 1 && backends.some(({ weight }) => weight > 0)
+    })
+    return hasChoice ? this.#read({}) : new Map()
+  }
+
+  async #read(counts: Pick<Noted, 'counted'>): Promise<PlaneStatistics> {
+    const waiting = await this.#waiting.read()
+    const refused = await readNoted(this.#nftables, 'refused', this.#sets())
+    return statisticsOf((key) => this.#held.get(key), { waiting, refused, ...counts })
+  }
+}
+
 /** Reads sets that rules fill with backends of VIPs; one that is missing is empty. @throws NavstarError `KERNEL_READ_FAILED` */
-export async function readNoted(
+async function readNoted(
   nftables: Nftables,
   kind: 'refused' | 'failed' | 'connected',
   sets: ReadonlySet<string>,
@@ -44,7 +88,7 @@ export async function readNoted(
 }
 
 /** The backends of each service of which there is something to tell. */
-export async function statisticsOf(
+async function statisticsOf(
   serviceAt: (key: ServiceKey) => Service | undefined,
   { waiting, refused, counted }: Noted,
 ): Promise<PlaneStatistics> {
