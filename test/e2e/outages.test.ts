@@ -1,6 +1,7 @@
 /** Real traffic, drains and outages, as a node sees them that has no part in them. */
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import { Cluster } from '../../src/demo/cluster/cluster.ts'
+import type { ClusterHost } from '../../src/demo/host/cluster-host.ts'
 import { firstLine, spawnOnHost } from '../../src/demo/host/host-process.ts'
 import { ConnectionStream } from '../../src/demo/load/connection-stream.ts'
 import { type HeldPlaces, holdPlaces } from '../../src/demo/places/hold.ts'
@@ -112,17 +113,22 @@ describe('any node of a cluster', () => {
 
 async function start({ places }: HeldPlaces) {
   const cluster = await Cluster.open({ places, hosts: 4, backendsPerHost: 1, plane: 'ebpf' })
-  const starts = cluster.hosts.map((host) => {
+  const startDaemon = (host: ClusterHost) => {
     const flags = ['--zone', host.number > 2 ? 'b' : 'a', '--dns-upstream', '127.0.0.1:9']
     if (host.name === 'h2') flags.push('--plane', 'nftables')
     return cluster.startDaemon(host, { flags })
-  })
-  await Promise.all(starts)
+  }
+  await Promise.all(cluster.hosts.map(startDaemon))
   const api = await openDocumentedApi(cluster.host('h1'))
   const ask = <View>(path: string, given?: string | object) =>
     api.ask<View>(`/v1/navstar/cluster${path}`, given)
   const web = () => ask<ServiceView>('/services/show', WEB)
-  await expect.poll(web, SOON).toMatchObject({ service: { backends: { in: 8 } }, missing: [] })
+  const whole = { service: { backends: { in: 8 } }, missing: [] }
+  await expect.poll(web, SOON).toMatchObject(whole)
+  // Tasks that h1 saw arrive would count to a deployment of the next ten seconds. To a new daemon all are old.
+  await cluster.host('h1').killDaemon()
+  await startDaemon(cluster.host('h1'))
+  await expect.poll(web, SOON).toMatchObject(whole)
   const causes = async () => (await ask<OverviewView>('')).causes
   await expect.poll(causes, SOON).toEqual([])
   return {
