@@ -3,7 +3,7 @@ import { openPinnedMap } from '../../src/kernel/bpf.ts'
 import { LAYOUT_VERSION } from '../../src/l4lb/planes/ebpf/kernel.ts'
 import type { Service } from '../../src/model/vip.ts'
 import type { VipOptions } from '../../src/model/vip-options.ts'
-import { ADDRESSES } from './network.ts'
+import { ADDRESSES, BRIDGE, UPLINK } from './network.ts'
 import { PATIENCE_MS } from './patience.ts'
 import { type BackendInBrief, type Rig, service, tcp, udp } from './rig.ts'
 import { AT_ONCE_MS, type Destination, type Tally } from './traffic.ts'
@@ -123,25 +123,32 @@ describe('the ebpf plane', () => {
   })
 
   describe('by maglev', () => {
+    const backendFor = (localAddress: string, vip: string) =>
+      only(rig(), 'host', { ...tcp(vip, 80), localAddress })
+
+    // Maglev moves a few clients of other backends too (here 4 of 64 places; `maglev.test.ts` bounds it). A bound
+    // client has the same place in every run; that of a namespace depends on how many the machine made before.
     it('gives a client the same backend while others come and go', async () => {
       const address = await serve({ algorithm: 'maglev' })
-      const kept = await only(rig(), 'c1', address)
-      const [spare = ''] = SITES.map((site) => `${site}:8080`).filter((name) => name !== kept)
-      await put(
-        address,
-        { algorithm: 'maglev' },
-        ALL.filter((_, at) => `${SITES[at]}:8080` !== spare),
-      )
-      expect(await only(rig(), 'c1', address)).toBe(kept)
+      const kept = await backendFor(BRIDGE[4], address)
+      for (const spare of SITES.filter((site) => `${site}:8080` !== kept)) {
+        await put(address, { algorithm: 'maglev' }, ALL.toSpliced(SITES.indexOf(spare), 1))
+        expect(await backendFor(BRIDGE[4], address), `without ${spare}`).toBe(kept)
+      }
     })
 
     it('spreads sources that are bound', async () => {
-      const address = await serve({ algorithm: 'maglev' }, ALL, 'udp')
-      const servers = new Set<string | undefined>()
-      for (const site of ['c1', 'c2', 'c3', 'host'] as const) {
-        servers.add(await only(rig(), site, udp(address, 80)))
+      const address = await serve({ algorithm: 'maglev' })
+      const sources = [ADDRESSES.host[4], UPLINK[4], BRIDGE[4]] // of one namespace
+      const servers = await Promise.all(sources.map((source) => backendFor(source, address)))
+      expect(new Set(servers).size).toBeGreaterThan(1)
+    })
+
+    it.each(['tcp', 'udp'] as const)('gives a namespace one backend: %s', async (protocol) => {
+      const vip = { tcp, udp }[protocol](await serve({ algorithm: 'maglev' }, ALL, protocol), 80)
+      for (const site of [...SITES, 'host'] as const) {
+        expect(await only(rig(), site, vip)).toBe(await only(rig(), site, vip))
       }
-      expect(servers.size).toBeLessThanOrEqual(3)
     })
   })
 

@@ -14,6 +14,8 @@ export interface Destination extends Target {
   readonly transport: Transport
   /** After this an answer counts as lost, with code `ETIMEDOUT`; default: ten seconds. */
   readonly timeoutMs?: number
+  /** Of TCP: the address that the client binds to; default: none. */
+  readonly localAddress?: string
   /** Of TCP: the client's port; default: one that is free. */
   readonly localPort?: number
 }
