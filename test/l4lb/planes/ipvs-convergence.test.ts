@@ -130,11 +130,14 @@ describe('a backend that goes', () => {
     expect(await weights(network.ipvs)).toEqual([1, 1])
   })
 
-  test('of UDP is removed at once', async () => {
+  test('of UDP stays for its last answers, until its flows are ended', async () => {
     const network = new FakeIpvsNetwork()
     const plane = network.plane()
     await converge(plane, servicesOf(DNS))
     await converge(plane, servicesOf({ ...DNS, backends: DNS.backends.slice(0, 1) }))
+    expect(await weights(network.ipvs)).toEqual([1, 0])
+    const leavers = DNS.backends.slice(1).map((backend) => ({ key: serviceKeyOf(DNS), backend }))
+    await plane.endConnections(leavers)
     expect(await weights(network.ipvs)).toEqual([1])
     await converge(plane, new Map())
     expect(await network.ipvs.observe()).toEqual([])

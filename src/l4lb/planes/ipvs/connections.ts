@@ -1,7 +1,4 @@
-/**
- * Open connections of TCP to single destinations, and their end: IPVS ends what leads to a destination that it has no
- * more. Flows of UDP end so by themselves.
- */
+/** Open connections to single destinations, and their end: IPVS ends what leads to a destination that was deleted. */
 import {
   type Ipvs,
   type IpvsOperation,

@@ -58,8 +58,8 @@ export function* foundIn(
 }
 
 /**
- * The operations that make a service be as wanted. A backend that goes keeps its TCP connections, and leaves once it
- * has none.
+ * The operations that make a service be as wanted. A backend that goes keeps its connections, and leaves once it has none
+ * or they are ended: deleting it at once would lose the answers that are on their way.
  */
 export function operationsOf(
   wanted: Service,
@@ -87,8 +87,7 @@ export function operationsOf(
   const refusal = refusalAt(key)
   if (waiting.has(service, refusal) && !byKey.has(keyOf(service, refusal))) gone.push(refusal)
   const leaving = gone.map((endpoint): IpvsOperation => {
-    const isSpare = key.protocol === 'udp' || isRefusal(service, endpoint)
-    return isSpare
+    return isRefusal(service, endpoint)
       ? { kind: 'deleteDestination', key, endpoint }
       : { kind: 'setDestination', key, destination: leavingDestination(endpoint) }
   })
