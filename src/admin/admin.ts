@@ -72,7 +72,7 @@ export async function startAdmin(
   await listenForOwner(serve('socket'), { path: socketPath }).catch((error) =>
     log.warn('no admin socket: changes need the token', { path: socketPath, error }),
   )
-  const token = options.token ?? (await openToken(options.tokenPath, state))
+  const token = options.token ?? (await openToken(options.tokenPath, state, log))
   const siteOf = (given: AdminContent): Site => {
     const resources: Resources = {
       ...ownResources(given.registry),

@@ -1,18 +1,30 @@
 /** The token that allows changes. */
 import { hash, randomBytes, timingSafeEqual } from 'node:crypto'
-import { readFile } from 'node:fs/promises'
 import { basename } from 'node:path'
+import type { Log } from '../base/log.ts'
+import { readOptionalFile } from '../base/optional-file.ts'
 import { replaceFile } from '../base/replace-file.ts'
 import type { StateWriter } from '../base/state-writer.ts'
 import { isToken } from '../model/admin-options.ts'
 
 /** Reads the token of a file, or makes one. It is valid at once, also when the disk does not take it yet. */
-export async function openToken(path: string, state: StateWriter): Promise<string> {
-  const kept = (await readFile(path, 'utf8').catch(() => '')).trim()
-  if (isToken(kept)) return kept
+export async function openToken(path: string, state: StateWriter, log: Log): Promise<string> {
+  try {
+    const kept = await readToken(path)
+    if (kept !== undefined) return kept
+  } catch (error) {
+    const hint = 'give the new token to those who used the old one'
+    log.warn('the admin token cannot be read and is replaced', { path, error, hint })
+  }
   const token = randomBytes(32).toString('hex')
   await state.write(basename(path), () => replaceFile(path, `${token}\n`))
   return token
+}
+
+async function readToken(path: string): Promise<string | undefined> {
+  const text = (await readOptionalFile(path))?.trim()
+  if (text === undefined || isToken(text)) return text
+  throw new Error('the file contains no valid token')
 }
 
 /**

@@ -6,7 +6,7 @@ const WORST_FIRST = ['critical', 'warning', 'ok'] as const
 
 /** A part of the node; those that are not set up are absent. */
 interface PartHealth {
-  /** `plane`, `vips`, `gossip`, `overlay`, `names`, `agent`, `leader`, `stream`, `docker`, `services`, `config` or `state`; while in trouble also `backends`, `clock`, `drift`, `tunnel`. */
+  /** `plane`, `vips`, `gossip`, `overlay`, `names`, `agent`, `leader`, `stream`, `docker`, `services`, `config`, `state`, `backends`, `clock`, `drift` or `tunnel`. */
   readonly name: string
   /** `critical`: traffic may fail. `warning`: the node serves with stale or partial data. */
   readonly state: (typeof WORST_FIRST)[number]
@@ -51,9 +51,10 @@ export function healthView(status: StatusView, problems: readonly NodeProblem[] 
       ok: 'in use',
     }),
     part('state', { warning: state.problems[0]?.message, ok: state.directory }),
-    ...problems
-      .filter((each) => ONLY_IN_SUMMARY.includes(each.part))
-      .map((each) => part(each.part, { warning: each.message, ok: '' })),
+    ...ONLY_IN_SUMMARY.filter((name) => name !== 'tunnel' || status.overlay).map((name) => {
+      const warning = problems.find((each) => each.part === name)?.message
+      return part(name, { warning, ok: 'no problem is known' })
+    }),
   ].filter((each) => each !== undefined)
   const worst = WORST_FIRST.find((level) => parts.some((each) => each.state === level))
   return { state: worst ?? 'ok', parts }

@@ -1,6 +1,7 @@
 import { mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, describe, expect, test, vi } from 'vitest'
+import { openToken } from '../../src/admin/token.ts'
 import { VirtualClock } from '../../src/base/virtual-clock.ts'
 import { secretsOf } from '../../src/bin/support/secrets.ts'
 import { composeConfig } from '../../src/config/config.ts'
@@ -62,6 +63,17 @@ describe('the token', () => {
     expect(stdout).toBe(`http://${address}/#token=${first}`)
     const sources = { environment: {}, flags: {} }
     expect(await secretsOf({ config, sources, problems: [] })).toContain(first)
+  })
+
+  test('is replaced with a warning when its file is damaged', async () => {
+    const [tokenPath, warnings] = [join(ownDirectory(), 'admin-token'), [] as string[]]
+    const { state, log } = surroundings()
+    const open = () => openToken(tokenPath, state, { ...log, warn: (text) => warnings.push(text) })
+    await open()
+    expect(warnings).toEqual([])
+    writeFileSync(tokenPath, 'short')
+    expect(await open()).toBe(tokenIn(tokenPath))
+    expect(warnings).toEqual([expect.stringContaining('is replaced')])
   })
 
   test('is known to root while it cannot be written, and is written later', async () => {

@@ -115,3 +115,9 @@ test.for<[string, string, Partial<StatusView>]>([
   const hurt = parts.filter((part) => part.state !== 'ok').map(({ name }) => name)
   expect([state, hurt.join()]).toEqual([worst, names])
 })
+
+test('health has a part of the summary also while it is well', () => {
+  const { parts } = healthView(VIEW, [{ part: 'drift', message: 'edited', sinceMs: 1 }])
+  const states = Object.fromEntries(parts.map(({ name, state }) => [name, state]))
+  expect(states).toMatchObject({ backends: 'ok', clock: 'ok', drift: 'warning' })
+})
