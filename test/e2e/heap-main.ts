@@ -3,6 +3,7 @@
  * collections: `heap-main.ts PID`. Asks its inspector, which SIGUSR1 starts.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
+import type { HeapSpaceInfo } from 'node:v8'
 
 const SETTLED_READINGS = 8
 const NOISE_BYTES = 100_000
@@ -21,12 +22,21 @@ async function settledBytes(): Promise<number> {
   let lowest = Number.POSITIVE_INFINITY
   for (let calm = 0; calm < SETTLED_READINGS; calm++) {
     await call('HeapProfiler.collectGarbage')
-    const { usedSize } = (await call('Runtime.getHeapUsage')) as { usedSize: number }
+    const usedSize = await dataBytes()
     if (usedSize < lowest - NOISE_BYTES) calm = 0
     lowest = Math.min(lowest, usedSize)
     await sleep(PAUSE_MS)
   }
   return lowest
+}
+
+/** Without compiled code, which grows for as long as V8 finds functions to optimise. */
+async function dataBytes(): Promise<number> {
+  const expression = `process.getBuiltinModule('v8').getHeapSpaceStatistics()`
+  const answer = await call('Runtime.evaluate', { expression, returnByValue: true })
+  return (answer as { result: { value: HeapSpaceInfo[] } }).result.value
+    .filter((space) => !/^(code|trusted)_/.test(space.space_name))
+    .reduce((sum, space) => sum + space.space_used_size, 0)
 }
 
 async function debuggerUrl(): Promise<string> {
@@ -42,7 +52,7 @@ async function debuggerUrl(): Promise<string> {
   throw new Error(`process ${pid} opened no inspector`)
 }
 
-function call(method: string): Promise<unknown> {
+function call(method: string, params: object = {}): Promise<unknown> {
   const { promise, resolve } = Promise.withResolvers<unknown>()
   const id = Math.floor(Math.random() * 2 ** 31)
   const onMessage = (event: MessageEvent) => {
@@ -52,6 +62,6 @@ function call(method: string): Promise<unknown> {
     resolve(message.result)
   }
   socket.addEventListener('message', onMessage)
-  socket.send(JSON.stringify({ id, method }))
+  socket.send(JSON.stringify({ id, method, params }))
   return promise
 }

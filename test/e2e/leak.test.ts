@@ -12,8 +12,6 @@ const VIPS = 500
 const BACKENDS = 3
 /** Half a KiB for each VIP of two rounds. */
 const LEAK_MIB = 0.5
-/** Gossip's log holds up to two versions of each record, until it is cleaned: a leak grows on. */
-const MORE_ROUNDS = 4
 
 let cluster: TestCluster | undefined
 afterAll(() => cluster?.close())
@@ -31,12 +29,7 @@ test.for(['ebpf', 'nftables'] as const)(
     const before = await resourcesOf(cluster, plane)
     await serveAndForget(cluster)
     await serveAndForget(cluster)
-    let after = await resourcesOf(cluster, plane)
-    const isMore = () => after.liveMiB > before.liveMiB + LEAK_MIB
-    for (let round = 0; round < MORE_ROUNDS && isMore(); round++) {
-      await serveAndForget(cluster)
-      after = await resourcesOf(cluster, plane)
-    }
+    const after = await resourcesOf(cluster, plane)
     expect(after.kernelObjects).toBe(0)
     // A connection that just ended may still be among them.
     const descriptors = () => descriptorsOf({ host })

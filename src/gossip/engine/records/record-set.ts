@@ -22,6 +22,8 @@ export interface SetShape {
 
 const RECORDS_PER_BUCKET = 64
 const MAX_BUCKET_BITS = 16
+/** Overwritten records in the log, for each present one, before it is cleaned. */
+const STALE_SHARE = 1 / 8
 
 /** Hashes a record. */
 export function hashRecord(record: VersionedRecord): HashedRecord {
@@ -76,7 +78,7 @@ export class RecordSet {
    * @returns a function that undoes it
    */
   apply(records: readonly HashedRecord[], { floor, bucketBits }: SetShape): () => void {
-    const before = { bits: this.#bucketBits, length: this.#log.length }
+    const before = { bits: this.#bucketBits, log: this.#log, length: this.#log.length }
     this.#rebucket(bucketBits)
     const replaced: (readonly [OwnRecordId, HashedRecord | undefined])[] = []
     for (const entry of records) {
@@ -84,8 +86,10 @@ export class RecordSet {
       this.#log.push(entry)
     }
     for (const { id } of this.#expired(floor)) replaced.push([id, this.#put(id, undefined)])
+    this.#cleanLog()
     return () => {
       for (const [id, entry] of replaced.reverse()) this.#put(id, entry)
+      this.#log = before.log
       this.#log.length = before.length
       this.#rebucket(before.bits)
     }
@@ -112,7 +116,6 @@ export class RecordSet {
     version: number,
     maxBytes: number,
   ): { readonly records: readonly VersionedRecord[]; readonly isAll: boolean } {
-    this.#cleanLog()
     const records: VersionedRecord[] = []
     let bytes = 0
     for (let index = this.#firstAfter(version); index < this.#log.length; index++) {
@@ -141,7 +144,7 @@ export class RecordSet {
   }
 
   #cleanLog(): void {
-    if (this.#log.length <= 2 * this.#size + RECORDS_PER_BUCKET) return
+    if (this.#log.length - this.#size <= STALE_SHARE * this.#size + RECORDS_PER_BUCKET) return
     this.#log = this.#log.filter((entry) => this.#isPresent(entry))
   }
 

@@ -1,4 +1,5 @@
 import { createHash } from 'node:crypto'
+import { queryObjects } from 'node:v8'
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { bucketBitsFor, RecordSet } from '../../../../src/gossip/engine/records/record-set.ts'
@@ -128,13 +129,24 @@ describe('a record set', () => {
     expect(set.since(2, 1)).toMatchObject({ records: [{ key: 'c' }], isAll: true })
   })
 
-  test('stays lean: what was overwritten does not pile up', () => {
+  test('lets go of what was overwritten, also while nobody reads it', () => {
+    class Value extends Uint8Array {}
     const set = new RecordSet()
     for (let version = 1; version <= 10_000; version++) {
-      set.apply(hashed(recordOf('a', version, 'x')), { floor: 0, bucketBits: 0 })
-      if (version % 100 === 0) expect(set.since(0, 1000).records).toHaveLength(1)
+      const record = { ...recordOf('a', version, 'x'), value: new Value(1) }
+      set.apply(hashed(record), { floor: 0, bucketBits: 0 })
     }
-    expect(set.since(0, 1000)).toEqual({ records: [recordOf('a', 10_000, 'x')], isAll: true })
+    expect(queryObjects(Value, { format: 'count' })).toBeLessThan(100)
+    expect(set.since(0, 1000)).toMatchObject({ records: [{ version: 10_000 }], isAll: true })
+  })
+
+  test('gives the old records again after a large step is undone', () => {
+    const from = (first: number) =>
+      Array.from({ length: 200 }, (_, at) => recordOf(`k${at}`, first + at, 'x'))
+    const set = setOf(from(1))
+    const undo = set.apply(hashed(...from(201)), { floor: 0, bucketBits: 0 })
+    undo()
+    expect(set.since(0, 1e6).records).toEqual(from(1))
   })
 })
 
