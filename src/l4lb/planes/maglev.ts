@@ -1,6 +1,7 @@
 /**
  * Tables of consistent hashing: each client has a place in the table, each place a backend. When a
- * backend comes or goes, few places change theirs beside those that must.
+ * backend comes or goes, few places change theirs beside those that must, unless the table changes
+ * its size: then half or more do (`docs/limits.md`).
  *
  * Every backend walks the places in an order of its own and takes the next free one in its turn; a
  * backend of less weight sits out some turns. The paper's tables have a prime number of places so
