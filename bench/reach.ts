@@ -38,7 +38,7 @@ export async function measureReach(places: Places, settings: Settings): Promise<
       value: spreadText(hinted),
       baseline: `${spreadText(polled)} with polls each ${POLL_INTERVAL_MS} ms`,
       ratio: (percentile(hinted, 0.5) / percentile(polled, 0.5)).toFixed(2),
-      target: 'p99 ≤ 200 ms',
+      target: 'p99 ≤ 50 ms',
     })
   }
   return rows

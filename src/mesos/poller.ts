@@ -48,6 +48,8 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
   readonly #wakeup = new Wakeup()
   #isWanted = false
   #lastChangeMs: number
+  /** When the agent has had the rest that it is owed for all polls so far. */
+  #restedMs = Number.NEGATIVE_INFINITY
   /** How long the last polls took. */
   #durationsMs: readonly number[] = []
   #agentIp: Ip | undefined
@@ -131,6 +133,8 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
   async #pause(timeoutMs: number, signal: AbortSignal): Promise<void> {
     const { clock, options } = this.#parts
     const sinceMs = clock.nowMs()
+    const savedMs = Math.min(sinceMs, this.#restedMs + (this.#durationsMs.at(-1) ?? 0))
+    this.#restedMs = Math.max(savedMs, sinceMs - BURST_MS) + restAfter(this.#durationsMs)
     // A wake-up may be left of a wish that was fulfilled already.
     for (let leftMs = timeoutMs; !this.#isWanted && leftMs >= 1; ) {
       await this.#wakeup.wait({ signal, limit: { clock, timeoutMs: leftMs } })
@@ -138,7 +142,7 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
     }
     // A silent agent is not asked more often by hints than a healthy one without.
     const isSilent = this.#status.consecutiveFailures > 0
-    const restMs = isSilent ? options.pollIntervalMs : restAfter(this.#durationsMs)
+    const restMs = isSilent ? options.pollIntervalMs : this.#restedMs - sinceMs
     const leftMs = Math.min(timeoutMs, restMs) - (clock.nowMs() - sinceMs)
     if (leftMs > 0) await clock.sleep(leftMs, { signal })
   }
@@ -274,6 +278,8 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
 }
 
 const SHORTEST_REST_MS = 25
+/** So much earlier rest counts: a task's updates come close together, and each master's node tells of each. */
+const BURST_MS = 100
 const REMEMBERED_POLLS = 5
 
 /**

@@ -20,7 +20,7 @@ describe('a hint', () => {
     expect(last()).toBe(nowMs)
   })
 
-  test('comes in storms: the agent is read each 25 ms, and once more after the last', async () => {
+  test('comes in storms: after the first few the agent is read each 25 ms, and once more after the last', async () => {
     const { agent, poller } = await running()
     agent.askedAtMs.splice(0)
     for (let hint = 0; hint < 1000; hint++) {
@@ -29,15 +29,18 @@ describe('a hint', () => {
     }
     const lastHintMs = agent.clock.nowMs() - 1
     expect(agent.askedAtMs.length).toBeGreaterThanOrEqual(40)
-    expect(Math.min(...agent.waitsMs)).toBeGreaterThanOrEqual(25)
+    expect(agent.waitsMs.slice(0, 2)).toEqual([1, 1])
+    expect(Math.min(...agent.waitsMs.slice(5))).toBeGreaterThanOrEqual(25)
     await agent.clock.advance(30)
     expect(agent.askedAtMs.at(-1)).toBeGreaterThanOrEqual(lastHintMs)
   })
 
   test('that comes during the rest after a poll leads to one poll', async () => {
     const { agent, poller } = await running()
-    poller.pollSoon()
-    await agent.clock.advance(1)
+    for (let hint = 0; hint < 10; hint++) {
+      poller.pollSoon()
+      await agent.clock.advance(1)
+    }
     agent.askedAtMs.splice(0)
     for (let hint = 0; hint < 5; hint++) poller.pollSoon()
     await agent.clock.advance(200)

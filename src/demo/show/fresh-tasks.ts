@@ -19,19 +19,14 @@ export interface FreshTasks {
   readonly random: Random
 }
 
-/** Far off what is meant: 200 ms. */
+/** Far off what is meant: 50 ms. */
 const BOUND_MS = 2_000
 const TASKS = 50
 
-/** Starts tasks in two lanes, asked from the first host and from the last, and prints how soon they are reached. */
+/** Starts tasks one after another, and prints how soon the first host reaches them. */
 export async function showFreshTasks({ cluster, first, print }: Stage): Promise<Miss> {
-  const clients = [...new Set([first, cluster.running.at(-1) ?? first])]
-  const count = TASKS / clients.length
-  const lanes = clients.map((from, lane) => {
-    const prefix = `11.200.${lane}`
-    return reachTimes(cluster, { count, prefix, from, pauseMs: 0, random: systemRandom })
-  })
-  const times = (await Promise.all(lanes)).flat()
+  const tasks = { count: TASKS, prefix: '11.200.0', from: first, pauseMs: 0, random: systemRandom }
+  const times = await reachTimes(cluster, tasks)
   const [p50, p99] = [percentile(times, 0.5), percentile(times, 0.99)].map(durationText)
   print(
     `a task is reachable from another host after RUNNING: p50 ${p50}, p99 ${p99} (${TASKS} tasks)`,

@@ -10,7 +10,7 @@ import type { AgentGone, MessageKind } from './messages.ts'
 import type { EngineParts } from './parts.ts'
 
 /** From one hint to a node to the next; what comes between is told by the next. */
-export const HINT_REST_MS = 20
+export const HINT_REST_MS = 5
 
 /** The hints of one node. */
 export class Hints {

@@ -58,6 +58,8 @@ function newsOf(kind: EventKind, event: JsonObject): AgentNews | undefined {
   const named = (...path: readonly string[]) => requiredTextAt(event, [...path, 'value'])
   switch (kind) {
     case 'TASK_ADDED':
+      // The agent does not have it yet; an update follows when it starts.
+      if (textAt(event, ['task_added', 'task', 'state']) === 'TASK_STAGING') return undefined
       return { agentId: named('task_added', 'task', 'agent_id'), isGone: false }
     case 'TASK_UPDATED':
       return taskNews(event)

@@ -58,9 +58,8 @@ describe('an event of a master', () => {
       new Set([
         'SUBSCRIBED',
         'FRAMEWORK_UPDATED',
-        'TASK_ADDED S0',
+        'TASK_ADDED', // staging: nothing to read at the agent yet
         'TASK_UPDATED S0',
-        'TASK_ADDED S1',
         'TASK_UPDATED S1',
       ]),
     )

@@ -36,6 +36,7 @@ export class OwnRecords {
   #adoptedVersion = 0
   #version: number
   #floor: number
+  #committedMs = Number.NEGATIVE_INFINITY
   #commitTimer: Timer | undefined
   /** In the order of their age. */
   readonly #deletions: Deletions[] = []
@@ -89,10 +90,13 @@ export class OwnRecords {
   }
 
   #schedule(): void {
-    const { timers, settings } = this.#parts
+    const { timers, settings, turn } = this.#parts
     if (!this.#parts.joining.isComplete) return
-    this.#commitTimer ??= timers.after(settings.flushMs / 2, () => {
+    // The records of one change come within a millisecond; changes that follow closely go together.
+    const delayMs = Math.max(1, this.#committedMs + settings.flushMs / 2 - turn.nowMs)
+    this.#commitTimer ??= timers.after(delayMs, () => {
       this.#commitTimer = undefined
+      this.#committedMs = turn.nowMs
       this.#commit()
     })
   }
