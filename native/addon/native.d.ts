@@ -84,6 +84,19 @@ export declare class BpfObject {
   pinProgram(program: string, pin: string): Promise<number>
 }
 
+/** A running watch of a ring buffer. It has a thread, and does not keep the process alive. */
+export declare class BpfRingWatch {
+  /**
+   * Calls `callback` (which must not throw) `delayMs` after a program wrote to the pinned ring
+   * buffer, once for all records of that time.
+   *
+   * Throws with code `BPF_PIN_MISSING`, `BPF_PIN_KIND` or `BPF_PIN`.
+   */
+  constructor(pin: string, delayMs: number, callback: () => void)
+  /** Ends the watch. May be repeated. */
+  close(): void
+}
+
 /**
  * A network namespace: one native thread, named after it, that owns its netlink sockets.
  * It does not keep the process alive; a pending promise does.

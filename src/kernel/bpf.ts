@@ -38,6 +38,11 @@ export function openPinnedMap(path: string): Promise<BpfMap> {
   return nativeAddon().BpfMap.openPinned(path)
 }
 
+/** Calls back `delayMs` after a program wrote to a pinned ring buffer, once for all records of that time. */
+export function watchRing(pin: string, delayMs: number, wake: () => void): native.BpfRingWatch {
+  return new (nativeAddon().BpfRingWatch)(pin, delayMs, wake)
+}
+
 /** The state of a pinned link; undefined without one. */
 export async function bpfLinkState(pin: string): Promise<BpfLinkState | undefined> {
   return (await nativeAddon().bpfLinkState(pin)) ?? undefined

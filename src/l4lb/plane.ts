@@ -61,6 +61,8 @@ export interface BackendStatistics extends Pick<Backend, 'address' | 'port'> {
   readonly activeConnections?: number
   /** Connections that wait to be established. */
   readonly pendingConnections?: number
+  /** Since a connection was last established or failed, or since they began to wait if that was later. */
+  readonly quietMs?: number
   /** Connections that were never established; `nftables` only counts refused ones. */
   readonly failures?: number
   /** It refused one within the last second; where failures are not counted. */
@@ -122,6 +124,8 @@ export interface Plane {
   audit(): Promise<boolean>
   /** Calls back after someone else changed what the plane reads. */
   onChange(listener: (change: PlaneChange) => void): void
+  /** Calls back five times a second while TCP connections begin. Only `ebpf` can tell. */
+  onTraffic?(listener: () => void): void
   /** Ends this process' part; the data path stays. */
   close(): Promise<void>
 }

@@ -12,6 +12,7 @@
 
 mod bpf;
 mod bpf_map;
+mod bpf_ring;
 mod conntrack;
 mod ipvs;
 mod link_program;

@@ -45,6 +45,22 @@ static __always_inline struct endpoint remote_of(const struct bpf_sock_ops *cont
 	return remote;
 }
 
+/* Not empty: a connection began since user space last emptied it. A page on any machine. */
+struct {
+	__uint(type, BPF_MAP_TYPE_RINGBUF);
+	__uint(max_entries, 65536);
+	__uint(pinning, LIBBPF_PIN_BY_NAME);
+} wakeups SEC(".maps");
+
+/* User space reads the measures only while there is traffic. */
+static __always_inline void wake_user_space(void)
+{
+	__u64 nothing = 0;
+
+	if (bpf_ringbuf_query(&wakeups, BPF_RB_AVAIL_DATA) == 0)
+		bpf_ringbuf_output(&wakeups, &nothing, sizeof(nothing), BPF_RB_FORCE_WAKEUP);
+}
+
 /* A SYN is about to leave. */
 static __always_inline void begin_connection(struct bpf_sock_ops *context)
 {
@@ -79,8 +95,14 @@ static __always_inline void begin_connection(struct bpf_sock_ops *context)
 		bpf_map_delete_elem(&connections, &cookie);
 		return;
 	}
+	if (measure->pending == 0) {
+		/* The same cost as of now: its time then tells how long the backend has been silent. */
+		measure->cost_ns = decayed_cost(measure, connection.began_ns);
+		measure->cost_at_ns = connection.began_ns;
+	}
 	add(&measure->active, 1);
 	add(&measure->pending, 1);
+	wake_user_space();
 }
 
 /* Its measure, if that is still the one that counted it. */

@@ -104,7 +104,7 @@ struct measure {
 	__u64 bytes_to_backend;		   /* 40: of connections that ended */
 	__u64 bytes_from_backend;	   /* 48 */
 	__u64 cost_ns;			   /* 56: peak EWMA of the connect time, as it was ... */
-	__u64 cost_at_ns;		   /* 64: ... at this time */
+	__u64 cost_at_ns;		   /* 64: ... at the last outcome, or when waiting began */
 	__u64 pending;			   /* 72: connections that wait to be established */
 	__u64 connect_times[CONNECT_TIMES]; /* 80 */
 };

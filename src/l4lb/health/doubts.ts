@@ -27,6 +27,7 @@ export class Doubts {
   readonly #gossip: Gossip
   readonly #doubters = new Map<EndpointKey, Set<NodeId>>()
   readonly #stop: () => void
+  #listener: (() => void) | undefined
 
   constructor(gossip: Gossip) {
     const { records } = gossip
@@ -42,6 +43,11 @@ export class Doubts {
     const isHeard = (node: NodeId) => rows.get(node)?.state === 'alive'
     const doubted = [...this.#doubters].filter(([, nodes]) => [...nodes].some(isHeard))
     return new Set(doubted.map(([key]) => key))
+  }
+
+  /** Calls back when another node states or withdraws a doubt. */
+  onChange(listener: () => void): void {
+    this.#listener = listener
   }
 
   /** Tells the others which backends do not answer this node, and that all others do. */
@@ -74,6 +80,7 @@ export class Doubts {
       else nodes.delete(node)
       if (nodes.size > 0) this.#doubters.set(backend, nodes)
       else this.#doubters.delete(backend)
+      this.#listener?.()
     }
   }
 }

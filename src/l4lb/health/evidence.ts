@@ -11,6 +11,8 @@ export interface BackendCounters {
   readonly failures: number
   /** Connections that wait for an answer now. */
   readonly pending: number
+  /** For how long none was answered, by the kernel's clock; 0 or absent unless it usually answers at once. */
+  readonly quietMs?: number
 }
 
 /** Evidence so far; {@link gather} returns the next. */
@@ -26,6 +28,8 @@ export interface Evidence {
 }
 
 const HALF_LIFE_MS = 1_000
+/** A connection that waits this long counts as one that failed. */
+const STUCK_MS = 250
 
 /** The evidence after it answered a probe: what is older counts no more. */
 export function freshEvidence({ counters, atMs }: Evidence): Evidence {
@@ -39,7 +43,7 @@ export function firstEvidence(counters: BackendCounters, atMs: number): Evidence
 
 /**
  * Adds what happened since the last look. A connection that waited at the last look, waits still, while
- * nobody else got through, is bad at each look: the kernel reports it only after a second and more.
+ * nobody else got through, counts as bad: the kernel reports it only after a second and more.
  */
 export function gather(before: Evidence, counters: BackendCounters, atMs: number): Evidence {
   const isReset =
@@ -57,7 +61,7 @@ export function gather(before: Evidence, counters: BackendCounters, atMs: number
     counters,
     atMs,
     good: before.good * fade + established,
-    bad: before.bad * fade + failed + stuck,
+    bad: before.bad * fade + failed + stuck * Math.min(1, passedMs / STUCK_MS),
     silentMs: stuck === MOST_STUCK ? before.silentMs + passedMs : 0,
     hungBefore,
   }
@@ -68,6 +72,8 @@ const MOST_STUCK = 3
 
 /** Where many connect all the time, so long a silence is no chance: a SYN is answered in a few ms. */
 const SILENCE_MS = 200
+/** A connection that has only just begun says nothing. */
+const LATE_MS = 20
 
 /**
  * Whether the backend should take no new connections: most of the recent ones failed, or several wait
@@ -75,6 +81,13 @@ const SILENCE_MS = 200
  *
  * @param needed how much bad it takes
  */
-export function isFailing({ good, bad, silentMs }: Evidence, needed: number): boolean {
-  return bad >= needed && (bad >= good || silentMs >= SILENCE_MS)
+export function isFailing({ good, bad, silentMs, counters }: Evidence, needed: number): boolean {
+  const { quietMs = 0 } = counters
+  const isSilent = silentMs >= STUCK_MS || (silentMs >= LATE_MS && quietMs >= SILENCE_MS)
+  return isSilent || (bad >= needed && bad >= good)
+}
+
+/** Whether an answer has just become overdue, so that the next moments decide. */
+export function isFallingSilent({ pending, quietMs = 0 }: BackendCounters): boolean {
+  return pending > 0 && quietMs >= LATE_MS && quietMs < 2 * SILENCE_MS
 }

@@ -1,24 +1,25 @@
-/** Looks at the kernel's counters again and again, and tries backends that are out. */
+/** Looks at the kernel's counters while there is traffic, and tries backends that are out. */
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
+import { Wakeup } from '../../base/wakeup.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend-record.ts'
 import type { NodeId } from '../../model/node-id.ts'
 import { parseServiceKey } from '../../model/vip.ts'
 import type { BackendStatistics, Plane, PlaneStatistics } from '../plane.ts'
 import type { Doubts } from './doubts.ts'
-import type { BackendCounters } from './evidence.ts'
+import { type BackendCounters, isFallingSilent } from './evidence.ts'
 import { type EndpointKey, endpointKeyOf, HealthEngine, parseEndpointKey } from './health-engine.ts'
 import { probeEndpoint } from './probe.ts'
 
 /** What {@link HealthWatch} works with. */
 export interface HealthWatchParts {
-  readonly plane: Pick<Plane, 'kind' | 'evidence'>
+  readonly plane: Pick<Plane, 'kind' | 'evidence' | 'onTraffic'>
   /** All backends: nothing else is ever tried. */
   readonly records: Table<BackendRecordKey, BackendRecord>
   /** Backends that do not answer other nodes, and where this node publishes its own findings. */
-  readonly doubts?: Pick<Doubts, 'others' | 'state'> | undefined
+  readonly doubts?: Pick<Doubts, 'others' | 'state' | 'onChange'> | undefined
   /** Tries a backend; default: by a TCP connection. */
   readonly probe?: (key: EndpointKey) => Promise<boolean>
   readonly clock: Clock
@@ -30,8 +31,10 @@ export interface HealthWatchParts {
 }
 
 const INTERVAL_MS = 250
-/** While nobody connects. */
-const IDLE_INTERVAL_MS = 500
+/** While a backend is falling silent; also the least time between two looks. */
+const URGENT_INTERVAL_MS = 25
+/** While nobody waits, on a plane that tells of traffic. */
+const IDLE_INTERVAL_MS = 10_000
 /**
  * Reading the counters of very many backends takes a while: at most so much of the time. The quickest
  * of a few readings counts, since on a busy machine most of one is waiting.
@@ -39,23 +42,26 @@ const IDLE_INTERVAL_MS = 500
 const MAX_SHARE = 0.02
 /**
  * Where the kernel walks a table of all connections, which takes some 10 ms: else a silent backend would be
- * noticed late where they are many, or the machine is busy.
+ * noticed late where they are many, or the machine is busy. And for the moment in which one falls silent.
  */
-const MAX_SHARE_UNCOUNTED = 0.1
+const MAX_SHARE_URGENT = 0.1
 const READINGS = 4
+/** So many buckets of connect times are answers "at once": up to 8 ms. */
+const PROMPT_BUCKETS = 14
 
 /** Keeps a {@link HealthEngine} supplied while it runs. */
 export class HealthWatch {
   readonly engine: HealthEngine = new HealthEngine()
   readonly #parts: HealthWatchParts
   readonly #trying = new Set<EndpointKey>()
+  readonly #wakeup = new Wakeup()
   #isFailing = false
-  #isIdle = false
-  /** All that there ever were, at the last look. */
-  #attempts = 0
+  #intervalMs = INTERVAL_MS
 
   constructor(parts: HealthWatchParts) {
     this.#parts = parts
+    parts.plane.onTraffic?.(() => this.#wakeup.wake())
+    parts.doubts?.onChange(() => this.#wakeup.wake())
   }
 
   /** Whether the plane counts every connection; else only those that wait. */
@@ -71,11 +77,17 @@ export class HealthWatch {
       const startMs = clock.nowMs()
       await this.#look()
       durations = [...durations.slice(1), clock.nowMs() - startMs]
-      const intervalMs = this.#isIdle ? IDLE_INTERVAL_MS : INTERVAL_MS
-      const maxShare = this.#countsAll ? MAX_SHARE : MAX_SHARE_UNCOUNTED
-      const waitMs = Math.max(intervalMs, Math.min(...durations) / maxShare)
-      await clock.sleep(waitMs, { signal }).catch(() => undefined) // aborted: the loop ends
+      await this.#pause(Math.min(...durations), signal).catch(() => undefined) // aborted: the loop ends
     }
+  }
+
+  async #pause(readingMs: number, signal: AbortSignal): Promise<void> {
+    const { clock } = this.#parts
+    const isUrgent = !this.#countsAll || this.#intervalMs === URGENT_INTERVAL_MS
+    const restMs = readingMs / (isUrgent ? MAX_SHARE_URGENT : MAX_SHARE)
+    const earliestMs = clock.nowMs() + Math.max(URGENT_INTERVAL_MS, restMs)
+    await this.#wakeup.wait({ signal, limit: { clock, timeoutMs: this.#intervalMs } })
+    if (clock.nowMs() < earliestMs) await clock.sleep(earliestMs - clock.nowMs(), { signal })
   }
 
   async #look(): Promise<void> {
@@ -85,14 +97,15 @@ export class HealthWatch {
     for (const key of this.#recordsOf(doubted).keys()) void this.#try(key)
     try {
       const { counters, pending, refusing } = sumUp(await plane.evidence())
-      this.#isIdle = this.#hasNoNews(counters) && this.#countsAll
       for (const key of this.engine.noteUnanswered(pending, refusing)) void this.#try(key)
       const out = this.engine.observe(counters, clock.nowMs())
       if (out.length > 0) this.#noteOut(out)
       else if (this.engine.ejected.size !== before) this.#tell()
+      this.#intervalMs = this.#intervalAfter(counters)
       this.#isFailing = false
     } catch (error) {
       if (!this.#isFailing) log.warn('health cannot be seen', { cause: messageOf(error) })
+      this.#intervalMs = INTERVAL_MS
       this.#isFailing = true
     }
     doubts?.state(this.engine.witnessed())
@@ -109,17 +122,15 @@ export class HealthWatch {
     if (records.size < due.length) this.#tell()
   }
 
-  /** Whether nobody connected since the last look, nor waits. */
-  #hasNoNews(all: ReadonlyMap<EndpointKey, BackendCounters>): boolean {
-    let attempts = 0
-    let pending = 0
-    for (const counters of all.values()) {
-      attempts += counters.connections + counters.failures
-      pending += counters.pending
+  /** When to look next, unless the plane tells of traffic before. */
+  #intervalAfter(all: ReadonlyMap<EndpointKey, BackendCounters>): number {
+    const { ejected, doubted } = this.engine
+    let isIdle = this.#countsAll && ejected.size === 0 && doubted.size === 0
+    for (const [key, counters] of all) {
+      if (isFallingSilent(counters) && !ejected.has(key)) return URGENT_INTERVAL_MS
+      if (counters.pending > 0) isIdle = false
     }
-    const hasNone = attempts === this.#attempts && pending === 0
-    this.#attempts = attempts
-    return hasNone
+    return isIdle ? IDLE_INTERVAL_MS : INTERVAL_MS
   }
 
   async #try(key: EndpointKey): Promise<void> {
@@ -202,9 +213,18 @@ function add(
   }
   if (connectTimes === undefined) return
   const sum = counters.get(key) ?? { connections: 0, failures: 0, pending: 0 }
+  const connections = sumOf(connectTimes)
+  // A distant backend is quiet for a while with every connection.
+  const isNear = sumOf(connectTimes.slice(0, PROMPT_BUCKETS)) > connections / 2
+  const quietMs = isNear ? (row.quietMs ?? 0) : 0
   counters.set(key, {
-    connections: connectTimes.reduce((total, count) => total + count, sum.connections),
+    connections: sum.connections + connections,
     failures: sum.failures + failures,
     pending: sum.pending + pendingConnections,
+    quietMs: Math.min(sum.quietMs ?? quietMs, quietMs),
   })
+}
+
+function sumOf(counts: readonly number[]): number {
+  return counts.reduce((total, count) => total + count, 0)
 }

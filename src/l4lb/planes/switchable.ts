@@ -50,6 +50,7 @@ export class SwitchablePlane implements Plane {
   readonly #changes = new Serial()
   readonly #switches = new Serial()
   #listener: ((change: PlaneChange) => void) | undefined
+  #onTraffic: (() => void) | undefined
 
   constructor(plane: Plane, clock: Clock) {
     this.#plane = plane
@@ -110,6 +111,11 @@ export class SwitchablePlane implements Plane {
     this.#listenTo(this.#plane)
   }
 
+  onTraffic(listener: () => void): void {
+    this.#onTraffic = listener
+    this.#plane.onTraffic?.(listener)
+  }
+
   close(): Promise<void> {
     return this.#switches.run(() => this.#plane.close())
   }
@@ -137,6 +143,7 @@ export class SwitchablePlane implements Plane {
     const old = this.#plane
     this.#listenTo(next)
     try {
+      if (this.#onTraffic !== undefined) next.onTraffic?.(this.#onTraffic)
       await bringUp(next, desired())
     } catch (cause) {
       const attempt = `serve by ${next.kind} instead of ${old.kind}`
@@ -145,6 +152,7 @@ export class SwitchablePlane implements Plane {
       throw new NavstarError('PLANE_SWITCH_FAILED', { attempt, cause })
     }
     this.#plane = next
+    this.#onTraffic?.() // the new plane may not tell of it
     this.#listener?.({ subject: `plane ${next.kind}`, isOwn: false })
     return old
   }

@@ -49,7 +49,7 @@ export interface BalancerParts {
   /** A backend of another node takes no new connections from here: is the node alive? */
   readonly onDoubt?: (node: NodeId) => void
   /** Backends that do not answer other nodes, and where this node publishes its own findings. */
-  readonly doubts?: Pick<Doubts, 'others' | 'state'>
+  readonly doubts?: Pick<Doubts, 'others' | 'state' | 'onChange'>
   readonly clock: Clock
   readonly random: Random
   readonly log: Log

@@ -7,7 +7,7 @@ import { VirtualClock } from '../../../src/base/virtual-clock.ts'
 import { type EndpointKey, endpointKeyOf } from '../../../src/l4lb/health/health-engine.ts'
 import { HealthWatch } from '../../../src/l4lb/health/health-watch.ts'
 import { probeEndpoint } from '../../../src/l4lb/health/probe.ts'
-import type { BackendStatistics, PlaneStatistics } from '../../../src/l4lb/plane.ts'
+import type { BackendStatistics, PlaneKind, PlaneStatistics } from '../../../src/l4lb/plane.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend-record.ts'
 import type { NodeId } from '../../../src/model/node-id.ts'
 import type { ServiceKey } from '../../../src/model/vip.ts'
@@ -30,6 +30,10 @@ let suspects: NodeId[]
 /** How long the next reading takes. */
 let readingMs: number
 let doubted: ReadonlySet<EndpointKey>
+let kind: PlaneKind
+let looks: number
+let onTraffic: () => void
+let onDoubts: () => void
 let stated: (readonly EndpointKey[])[]
 
 beforeEach(() => {
@@ -39,6 +43,8 @@ beforeEach(() => {
   isAnswering = false
   seen = []
   probes = 0
+  looks = 0
+  kind = 'ebpf'
   readingMs = 0
   doubted = new Set()
   stated = []
@@ -51,8 +57,14 @@ beforeEach(() => {
   running = undefined
   health = new HealthWatch({
     plane: {
-      kind: 'ebpf',
+      get kind() {
+        return kind
+      },
+      onTraffic: (listener) => {
+        onTraffic = listener
+      },
       evidence: async () => {
+        looks++
         if (failure !== undefined) throw failure
         const takesMs = readingMs
         readingMs = 0
@@ -64,7 +76,13 @@ beforeEach(() => {
       probes++
       return isAnswering
     },
-    doubts: { others: () => doubted, state: (failing) => stated.push([...failing]) },
+    doubts: {
+      others: () => doubted,
+      state: (failing) => stated.push([...failing]),
+      onChange: (listener) => {
+        onDoubts = listener
+      },
+    },
     ...{ records, clock, log: silentLog },
     onChange: (failing) => seen.push([...failing]),
     onDoubt: (node) => suspects.push(node),
@@ -80,6 +98,7 @@ function count(counters: Partial<BackendStatistics>, ...services: readonly strin
   const { connections = 0 } = counters
   const row = { ...ENDPOINT, failures: 0, connectTimes: [connections], ...counters }
   statistics = new Map(keys.map((key) => [key as ServiceKey, [row]] as const))
+  onTraffic()
 }
 
 /** Watches for some time. */
@@ -116,6 +135,24 @@ describe('a health watch', () => {
     expect({ seen, suspects }).toEqual({ seen: [[KEY]], suspects: [] })
   })
 
+  test('hardly looks while there is no traffic', async () => {
+    await pass(60_000)
+    expect(looks).toBeLessThan(10)
+  })
+
+  const DISTANT = [...Array.from({ length: 17 }, () => 0), 50]
+  test.each([
+    { name: 'a near backend goes out', connectTimes: [50], pendingConnections: 3, out: [[KEY]] },
+    { name: 'a distant one stays', connectTimes: DISTANT, pendingConnections: 3, out: [] },
+    { name: 'one lost packet is no sign', connectTimes: [50], pendingConnections: 1, out: [] },
+  ])('after 200 ms without an answer, $name', async ({ connectTimes, pendingConnections, out }) => {
+    count({ connectTimes })
+    await pass(300)
+    count({ connectTimes, pendingConnections, quietMs: 200 })
+    await pass(30)
+    expect(seen).toEqual(out)
+  })
+
   test('is not held up by one slow reading', async () => {
     count({})
     readingMs = 300
@@ -135,7 +172,9 @@ describe('a health watch', () => {
 
   test('tries what others doubt, where it is a backend, and takes it out when it does not answer', async () => {
     count({})
+    await pass(300)
     doubted = new Set([KEY, 'tcp/10.0.0.1:22' as EndpointKey])
+    onDoubts()
     await pass(600)
     expect(seen[0]).toEqual([KEY])
     expect(probes).toBeGreaterThanOrEqual(1)
@@ -148,6 +187,7 @@ describe('a health watch', () => {
     count({})
     await pass(300)
     failure = new Error('no')
+    onTraffic()
     await pass(1_000)
     failure = undefined
     count({ failures: 9 })
@@ -156,6 +196,7 @@ describe('a health watch', () => {
   })
 
   test('tries a backend that connections wait for where nothing else is counted', async () => {
+    kind = 'nftables'
     const wait = (pendingConnections: number) => {
       const row = { ...ENDPOINT, pendingConnections }
       statistics = new Map([['tcp/11.0.0.1/80' as ServiceKey, [row]]])
@@ -180,6 +221,7 @@ describe('a health watch', () => {
   })
 
   test('tries a backend that refused a connection where nothing else is counted', async () => {
+    kind = 'nftables'
     const key = 'tcp/11.0.0.1/80' as ServiceKey
     const refusing = new Map([[key, [{ ...ENDPOINT, isRefusing: true as const }]]])
     isAnswering = true
@@ -197,6 +239,7 @@ describe('a health watch', () => {
   })
 
   test('tries what is out no more once it is no backend', async () => {
+    kind = 'nftables'
     const row = { ...ENDPOINT, pendingConnections: 1 }
     statistics = new Map([['tcp/11.0.0.1/80' as ServiceKey, [row]]])
     await pass(300)

@@ -24,6 +24,8 @@ mod pin;
 /// Pinned programs.
 pub mod program;
 mod record;
+/// Wake-ups by a ring buffer.
+pub mod ring;
 mod sys;
 mod walk;
 /// The thread that all this runs on.

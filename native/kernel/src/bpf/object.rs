@@ -72,6 +72,7 @@ impl Object {
         }
         let maps = wanted
             .into_iter()
+            .filter(|(_, map)| map.key_size > 0) // a ring buffer has no entries
             .map(|(name, map)| Map::open_pinned(&map.path).map(|map| (name, map)))
             .collect::<Result<_, _>>()?;
         Ok(Self { ebpf, maps })

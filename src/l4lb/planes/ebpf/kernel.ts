@@ -8,6 +8,7 @@ import {
   bpfLinkState,
   loadBpfObject,
   openPinnedMap,
+  watchRing,
 } from '../../../kernel/bpf.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { openForwardingKernel } from './forwarding-kernel.ts'
@@ -85,6 +86,7 @@ export async function openEbpfKernel(places: EbpfPlaces): Promise<EbpfKernel> {
       abilities,
       destroySockets: (protocol, targets) => destroySockets(cgroup, protocol, targets),
       ...(predecessor && { predecessor }),
+      watchTraffic: (delayMs, wake) => watchRing(join(directory, 'wakeups'), delayMs, wake),
       attach: async (program) => {
         const own = linkPin(directory, program)
         if (predecessor) await takeLink(predecessor, { pinDirectory, own, name: basename(own) })

@@ -73,6 +73,8 @@ export interface EbpfKernel {
   destroySockets(protocol: Protocol, targets: readonly SocketTarget[]): Promise<DestroyedSockets>
   /** What a daemon of another version left. */
   readonly predecessor?: Predecessor
+  /** Calls back `delayMs` after a TCP connection began, once for all of that time. */
+  watchTraffic?(delayMs: number, wake: () => void): { close(): void }
   /** Whether this very program is attached. */
   isCurrent(program: string): Promise<boolean>
   /** The state of the program's pinned link; undefined without one. */
@@ -87,6 +89,8 @@ export interface EbpfPlaneOptions {
   readonly log?: Log
 }
 
+const TRAFFIC_DELAY_MS = 200
+
 /** The `ebpf` plane. */
 export class EbpfPlane implements Plane {
   readonly kind = 'ebpf'
@@ -97,6 +101,7 @@ export class EbpfPlane implements Plane {
   readonly #forwarding: Forwarding | undefined
   #orphans: Awaited<ReturnType<typeof orphansIn>> = []
   #hasInherited = false
+  #trafficWatch: { close(): void } | undefined
 
   constructor(kernel: EbpfKernel, { ranges, log = silentLog }: EbpfPlaneOptions) {
     const { abilities, forwarding } = kernel
@@ -120,7 +125,9 @@ export class EbpfPlane implements Plane {
 
   async statistics(): Promise<PlaneStatistics> {
     const { maps, abilities } = this.#kernel
+    const nowNs = Number(process.hrtime.bigint())
     return readStatistics(await maps.measures.dump(), {
+      nowNs,
       seesConnections: abilities.seesConnections,
       serviceAt: (key) => this.held.get(key),
     })
@@ -179,7 +186,12 @@ export class EbpfPlane implements Plane {
     this.#forwarding?.onChange(listener)
   }
 
+  onTraffic(listener: () => void): void {
+    this.#trafficWatch = this.#kernel.watchTraffic?.(TRAFFIC_DELAY_MS, listener)
+  }
+
   async close(): Promise<void> {
+    this.#trafficWatch?.close()
     this.#forwarding?.close()
     this.#kernel.close()
   }

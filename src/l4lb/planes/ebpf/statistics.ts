@@ -11,6 +11,8 @@ const CONNECT_TIMES = 28
 
 /** What {@link readStatistics} must know. */
 export interface StatisticsContext {
+  /** CLOCK_MONOTONIC, which the programs use, just before the dump. */
+  readonly nowNs: number
   /** Without that only flows of UDP are counted. */
   readonly seesConnections: boolean
   /** The service that the plane has; what is of none of its backends is passed by. */
@@ -20,7 +22,7 @@ export interface StatisticsContext {
 /** Takes a dump of `measures` apart. */
 export async function readStatistics(
   { keys, values }: BpfEntries,
-  { seesConnections, serviceAt }: StatisticsContext,
+  { nowNs, seesConnections, serviceAt }: StatisticsContext,
 ): Promise<PlaneStatistics> {
   const statistics = new Map<ServiceKey, BackendStatistics[]>()
   await inTurns(keys.length / SIZES.memberKey, (index) => {
@@ -33,7 +35,7 @@ export async function readStatistics(
     if (key === undefined || !serviceAt(key)?.backends.some(isBackend)) return
     const isSeen = vip?.protocol === 'tcp' && seesConnections
     const counted = isSeen
-      ? readMeasure(backend, values, index * SIZES.measure)
+      ? readMeasure(backend, values, { offset: index * SIZES.measure, nowNs })
       : readFlows(backend, values, index * SIZES.measure)
     const known = statistics.get(key)
     if (known === undefined) statistics.set(key, [counted])
@@ -46,7 +48,7 @@ export async function readStatistics(
 function readMeasure(
   { address, port }: Endpoint,
   bytes: Uint8Array,
-  offset: number,
+  { offset, nowNs }: { readonly offset: number; readonly nowNs: number },
 ): BackendStatistics {
   const connectTimes = new Array<number>(CONNECT_TIMES)
   for (let n = 0; n < CONNECT_TIMES; n++) connectTimes[n] = readLong(bytes, offset + 80 + n * 8)
@@ -56,6 +58,7 @@ function readMeasure(
     connections: readLong(bytes, offset + 8),
     activeConnections: readCount(bytes, offset + 16),
     pendingConnections: readCount(bytes, offset + 72),
+    quietMs: Math.max(0, Math.floor((nowNs - readLong(bytes, offset + 64)) / 1e6)),
     failures: readLong(bytes, offset + 24),
     retransmits: readLong(bytes, offset + 32),
     bytesToBackend: readLong(bytes, offset + 40),
