@@ -1,89 +1,88 @@
 /**
- * What a daemon costs that has nothing to do: 50 tasks run, and it asks the agent for news. Beside
- * it runs a bare Node.js whose timer fires as often as the daemon asks.
+ * What a daemon costs that has nothing to do: a member of the demo's cluster, with overlay networks, names
+ * and 50 tasks. Next to it runs a bare Node.js with a timer that fires once a second.
  */
 import { spawn } from 'node:child_process'
-import { systemClock } from '../src/base/clock.ts'
-import { ClusterHost } from '../src/demo/host/cluster-host.ts'
-import { startMesos } from '../src/demo/mesos/demo-mesos.ts'
-import { addFabric } from '../src/demo/network/fabric.ts'
-import type { PlaneKind } from '../src/l4lb/plane.ts'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { Cluster } from '../src/demo/cluster/cluster.ts'
+import type { ClusterHost } from '../src/demo/host/cluster-host.ts'
 import { digits } from './numbers.ts'
-import type { Places } from './places.ts'
-import { cpuSeconds, rssMib } from './process-usage.ts'
+import { emptyPlaces, type Places } from './places.ts'
+import { anonymousMib, rssMib, runsOf } from './process-usage.ts'
 import type { Settings } from './settings.ts'
 import type { Row } from './table.ts'
 
 const TASKS = 50
-/** An agent that did not change for a minute is asked less often. */
-const SETTLE_MS = 65_000
-const WINDOW_MS = 60_000
+/** An agent that did not change for a minute is asked less often; V8 gives memory back after 100 s. */
+const SETTLE_MS = 130_000
+const WINDOW_SECONDS = 30
 
-interface Case {
-  readonly plane: PlaneKind
-  readonly pollIntervalMs: number
-}
+const CASES = [
+  { plane: 'ebpf', flags: [] },
+  { plane: 'nftables', flags: [] },
+  { plane: 'ebpf', flags: ['--gossip-probe-interval-ms', '1500'] },
+] as const
 
-const CASES: readonly Case[] = [
-  { plane: 'ebpf', pollIntervalMs: 250 },
-  { plane: 'nftables', pollIntervalMs: 250 },
-  { plane: 'ebpf', pollIntervalMs: 60_000 },
-]
-
-/** Measures idle daemons, one after another. */
+/** Measures idle daemons, one after another. A node sends as many pings among 6 nodes as among 50. */
 export async function measureIdle(places: Places, settings: Settings): Promise<Row[]> {
-  await addFabric(places)
-  const mesos = await startMesos(places)
+  const hosts = settings.isLarge ? 50 : 6
   const rows: Row[] = []
-  for (const [index, each] of CASES.entries()) {
-    const subject = `${each.plane}, asks each ${each.pollIntervalMs} ms`
+  for (const { plane, flags } of CASES) {
+    const subject = [`${hosts} nodes, ${plane}`, ...flags].join(' ')
     settings.say(subject)
-    const { plane } = each
-    const isFirst = index === 0
-    const options = { number: index + 1, containers: 0, plane, mesos, hasMaster: isFirst }
-    const host = new ClusterHost(places, options)
-    rows.push(...(await measureHost(host, each)).map((row) => ({ ...row, subject })))
+    const cluster = await Cluster.open({ places, hosts, backendsPerHost: 0, plane })
+    for (const host of cluster.hosts) await cluster.startDaemon(host, { flags })
+    const host = cluster.host(`h${hosts}`)
+    await launchTasks(host)
+    rows.push(...(await measureHost(host)).map((row) => ({ ...row, subject })))
+    await emptyPlaces(places)
   }
   return rows
 }
 
-async function measureHost(
-  host: ClusterHost,
-  { pollIntervalMs }: Case,
-): Promise<Omit<Row, 'subject'>[]> {
-  await host.create()
-  await host.startAgent()
+async function launchTasks(host: ClusterHost): Promise<void> {
   for (let index = 0; index < TASKS; index++) {
     const ports = [{ port: 8080, vips: [`/idle-${index}:80`] }]
     const addresses = [`172.31.0.${index + 1}`]
     await host.launch({ name: `idle-${index}`, network: 'container', addresses, ports })
   }
-  await host.startDaemon('--mesos-poll-interval-ms', String(pollIntervalMs))
   await host.waitFor('/v1/navstar/vips', (text) => text.split('"served"').length > TASKS)
-  const bare = spawn(process.execPath, ['-e', `setInterval(() => {}, ${pollIntervalMs})`])
-  await wait(SETTLE_MS)
-  const pids = [host.daemonPid, bare.pid]
-  const before = await Promise.all(pids.map(cpuSeconds))
-  await wait(WINDOW_MS)
-  const after = await Promise.all(pids.map(cpuSeconds))
-  const memoryMib = await rssMib(host.daemonPid)
-  bare.kill()
-  await host.killDaemon()
-  const [percent = 0, barePercent = 0] = after.map(
-    (seconds, index) => ((seconds - (before[index] ?? 0)) * 100_000) / WINDOW_MS,
-  )
+}
+
+async function measureHost(host: ClusterHost): Promise<Omit<Row, 'subject'>[]> {
+  const child = spawn(process.execPath, ['-e', 'setInterval(() => {}, 1000)'])
+  await sleep(SETTLE_MS)
+  const before = await sentBytes(host)
+  const [daemon, bare] = await Promise.all([costOf(host.daemonPid), costOf(child.pid)])
+  const bytes = ((await sentBytes(host)) - before) / WINDOW_SECONDS
+  child.kill()
+  const row = (measure: string, figure: keyof typeof daemon) => ({
+    measure: `idle daemon, ${measure}`,
+    value: digits(daemon[figure]),
+    baseline: `bare Node.js ${digits(bare[figure])}`,
+    ratio: digits(daemon[figure] / bare[figure]),
+  })
   return [
-    {
-      measure: 'idle daemon, % of a core',
-      value: digits(percent),
-      baseline: `bare timer ${digits(barePercent)}`,
-      ...(barePercent > 0 && { ratio: digits(percent / barePercent) }),
-      target: '≤ 0.5',
-    },
-    { measure: 'idle daemon, memory, MiB', value: digits(memoryMib), target: '≤ 100' },
+    { ...row('% of a core', 'percent'), target: '≤ 0.1' },
+    row('wake-ups of all threads per s', 'wakeups'),
+    { ...row('resident MiB', 'residentMib'), target: '≤ 60' },
+    row('MiB of these that no file backs', 'anonymousMib'),
+    { measure: 'idle daemon, bytes sent per s', value: digits(bytes) },
   ]
 }
 
-async function wait(durationMs: number): Promise<void> {
-  await systemClock.sleep(durationMs, { signal: AbortSignal.timeout(durationMs * 2 + 1000) })
+async function sentBytes(host: ClusterHost): Promise<number> {
+  return Number(await host.run(['cat', '/sys/class/net/eth0/statistics/tx_bytes']))
+}
+
+async function costOf(pid: number | undefined) {
+  const before = await runsOf(pid)
+  await sleep(WINDOW_SECONDS * 1000)
+  const after = await runsOf(pid)
+  return {
+    percent: (after.ms - before.ms) / 10 / WINDOW_SECONDS,
+    wakeups: (after.count - before.count) / WINDOW_SECONDS,
+    residentMib: await rssMib(pid),
+    anonymousMib: await anonymousMib(pid),
+  }
 }

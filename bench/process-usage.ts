@@ -1,5 +1,5 @@
 /** What a process uses of the machine. */
-import { readFile } from 'node:fs/promises'
+import { readdir, readFile } from 'node:fs/promises'
 
 /** USER_HZ: the unit of the times in /proc, the same on every machine. */
 const TICKS_PER_SECOND = 100
@@ -15,4 +15,22 @@ export async function cpuSeconds(pid: number | undefined): Promise<number> {
 export async function rssMib(pid: number | undefined): Promise<number> {
   const text = await readFile(`/proc/${pid}/status`, 'utf8')
   return Number(/VmRSS:\s+(\d+)/.exec(text)?.[1]) / 1024
+}
+
+/** Resident memory that no file backs, such as the program's. **Source:** proc(5), `/proc/[pid]/status` */
+export async function anonymousMib(pid: number | undefined): Promise<number> {
+  const text = await readFile(`/proc/${pid}/status`, 'utf8')
+  return Number(/RssAnon:\s+(\d+)/.exec(text)?.[1]) / 1024
+}
+
+/** How long and how often its living threads ran. **Source:** `Documentation/scheduler/sched-stats.rst` */
+export async function runsOf(pid: number | undefined): Promise<{ ms: number; count: number }> {
+  const runs = { ms: 0, count: 0 }
+  for (const thread of await readdir(`/proc/${pid}/task`)) {
+    const text = await readFile(`/proc/${pid}/task/${thread}/schedstat`, 'utf8')
+    const [ns = 0, , count = 0] = text.split(' ').map(Number)
+    runs.ms += ns / 1e6
+    runs.count += count
+  }
+  return runs
 }

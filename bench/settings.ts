@@ -3,7 +3,7 @@ import type { Row } from './table.ts'
 
 /** How much is measured. */
 export interface Settings {
-  /** Also 50,000 VIPs. */
+  /** Also 50,000 VIPs; 50 idle nodes. */
   readonly isLarge: boolean
   /** Interleaved repeats of each load. */
   readonly repeats: number

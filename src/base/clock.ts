@@ -16,7 +16,8 @@ export const systemClock: Clock = {
   wallMs: () => Date.now(),
   sleep: (durationMs, { signal }) => wait(signal, (wake) => systemClock.after(durationMs, wake)),
   after: (delayMs, run) => {
-    const timer = setTimeout(run, delayMs)
+    // Node.js drops fractions twice: a caller that finds its time not up would wake again.
+    const timer = setTimeout(run, delayMs < 10 ? delayMs : Math.ceil(delayMs) + 1)
     return () => clearTimeout(timer)
   },
 }
@@ -43,6 +44,16 @@ export async function wait(
     end()
     signal.removeEventListener('abort', onAbort)
   }
+}
+
+/** The next multiple of `periodMs` on the clock. Work that is due at such times shares one wake-up. */
+export function nextTickMs(clock: Clock, periodMs: number): number {
+  return (Math.floor(clock.nowMs() / periodMs) + 1) * periodMs
+}
+
+/** Sleeps until {@link nextTickMs}. @throws the signal's reason */
+export function untilTick(clock: Clock, periodMs: number, signal: AbortSignal): Promise<void> {
+  return clock.sleep(nextTickMs(clock, periodMs) - clock.nowMs(), { signal })
 }
 
 /** A wall time as people read it: `2026-01-31T12:00:00.000Z`. */

@@ -4,7 +4,7 @@
  * waits longer the more often it fails in a row.
  */
 import { type BackoffPolicy, backoffMs } from './backoff.ts'
-import type { Clock } from './clock.ts'
+import { type Clock, nextTickMs } from './clock.ts'
 import { type NavstarError, toNavstarError } from './error.ts'
 import type { Random } from './random.ts'
 import { Wakeup } from './wakeup.ts'
@@ -219,7 +219,8 @@ export class Reconciler<Operation> {
     const costMs = clock.nowMs() - startMs
     // The quickest of the last few: on a busy machine most of an audit's time is waiting.
     this.#auditsMs = [...this.#auditsMs.slice(1 - AUDITS_COMPARED), costMs]
-    const intervalMs = Math.max(audit.minIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
-    this.#nextAuditMs = clock.nowMs() + Math.min(audit.maxIntervalMs, intervalMs)
+    const restMs = Math.min(audit.maxIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
+    const isCheap = restMs < audit.minIntervalMs
+    this.#nextAuditMs = isCheap ? nextTickMs(clock, audit.minIntervalMs) : clock.nowMs() + restMs
   }
 }

@@ -70,6 +70,13 @@ export const GOSSIP_OPTIONS: OptionsOf<GossipOptions> = {
     defaultText: String(GOSSIP_DEFAULTS.datagramBytes),
     ...wholeNumber(512, 65_507),
   },
+  probeIntervalMs: {
+    name: 'gossip-probe-interval-ms',
+    placeholder: 'MS',
+    help: 'From one ping to the next; a longer one saves CPU and notices dead nodes later',
+    defaultText: String(GOSSIP_DEFAULTS.probeIntervalMs),
+    ...wholeNumber(100, 2000),
+  },
 }
 
 /** Options with one that each needs, and what more there is to say. */

@@ -4,7 +4,7 @@ import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { networkInterfaces } from 'node:os'
 import { promisify } from 'node:util'
-import type { Clock } from '../base/clock.ts'
+import { type Clock, untilTick } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import type { Scope } from '../base/scope.ts'
 import type { DaemonConfig } from '../config/config.ts'
@@ -35,7 +35,7 @@ export async function followNodeAddress(
   let address = await look()
   scope.run(async (signal) => {
     for (;;) {
-      await clock.sleep(FOLLOW_MS, { signal })
+      await untilTick(clock, FOLLOW_MS, signal)
       if (mesos.agentIp() === undefined) address = (await look()) ?? address
       onLook()
     }

@@ -1,6 +1,6 @@
 import { join } from 'node:path'
 import type { Registry } from 'prom-client'
-import type { Clock } from '../base/clock.ts'
+import { type Clock, untilTick } from '../base/clock.ts'
 import type { Entry } from '../base/entries.ts'
 import { NavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
@@ -199,7 +199,7 @@ async function followSettings(
   if (isFixed) return
   scope.run(async (signal) => {
     for (;;) {
-      await clock.sleep(RESOLVERS_MS, { signal })
+      await untilTick(clock, RESOLVERS_MS, signal)
       await look()
     }
   })

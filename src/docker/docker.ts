@@ -2,7 +2,7 @@
  * The Docker containers of this host that have VIP labels, as tasks. All are read once per connection; after that
  * an event says which one to read again.
  */
-import type { Clock } from '../base/clock.ts'
+import { type Clock, untilTick } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
 import type { Scope } from '../base/scope.ts'
@@ -47,7 +47,7 @@ export function startDocker(
         source.fail(
           new NavstarError('DOCKER_UNREACHABLE', { attempt: `read ${socketPath}`, cause }),
         )
-      await clock.sleep(RECONNECT_MS, { signal })
+      await untilTick(clock, RECONNECT_MS, signal)
     }
   })
   return source

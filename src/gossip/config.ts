@@ -1,4 +1,5 @@
 import type { Endpoint } from '../model/endpoint.ts'
+import { ENGINE_DEFAULTS } from './engine/settings.ts'
 
 /** What an operator can set about gossip. Without a cluster id the node stands alone. */
 export interface GossipOptions {
@@ -18,6 +19,8 @@ export interface GossipOptions {
   readonly certificate?: string
   /** The largest datagram, UDP payload in bytes. */
   readonly datagramBytes: number
+  /** Each node is pinged about this often, by its monitors together. */
+  readonly probeIntervalMs: number
 }
 
 /** The port that nodes gossip on, UDP and TCP. */
@@ -29,4 +32,5 @@ export const GOSSIP_DEFAULTS: GossipOptions = Object.freeze({
   seeds: Object.freeze([]),
   stateDirectory: '/var/lib/navstar',
   datagramBytes: 1400,
+  probeIntervalMs: ENGINE_DEFAULTS.probeIntervalMs,
 })

@@ -1,6 +1,5 @@
 /** Runs the engine against the world: inputs in order, effects out, and a tick when one is due. */
 import type { Clock } from '../base/clock.ts'
-import { Wakeup } from '../base/wakeup.ts'
 import type { Effect, EngineInput } from './engine/effects.ts'
 import type { Engine } from './engine/engine.ts'
 
@@ -17,10 +16,10 @@ export interface EngineRunnerParts {
 export class EngineRunner {
   readonly #parts: EngineRunnerParts
   readonly #inbox: EngineInput[] = []
-  readonly #wakeup = new Wakeup()
   #isHandling = false
-  /** Until when the loop sleeps. */
-  #sleepsUntilMs = Number.NEGATIVE_INFINITY
+  /** Ends {@link run}; undefined while it does not run. */
+  #fail: ((error: unknown) => void) | undefined
+  #timer: { readonly dueMs: number; cancel(): void } | undefined
 
   constructor(parts: EngineRunnerParts) {
     this.#parts = parts
@@ -38,15 +37,21 @@ export class EngineRunner {
     } finally {
       this.#isHandling = false
     }
-    if (this.#parts.engine.nextDueMs < this.#sleepsUntilMs) this.#wakeup.wake()
+    if (this.#parts.engine.nextDueMs !== this.#timer?.dueMs) this.#setTimer()
   }
 
   /** Ticks until the signal aborts. */
   async run(signal: AbortSignal): Promise<void> {
-    const { engine, clock } = this.#parts
-    while (!signal.aborted) {
-      await this.#sleep(signal)
-      if (!signal.aborted && clock.nowMs() >= engine.nextDueMs) this.handle({ kind: 'tick' })
+    if (signal.aborted) return
+    const { promise, resolve, reject } = Promise.withResolvers<void>()
+    signal.addEventListener('abort', () => resolve(), { once: true })
+    this.#fail = reject
+    this.#setTimer()
+    try {
+      await promise
+    } finally {
+      this.#fail = undefined
+      this.#timer?.cancel()
     }
   }
 
@@ -57,16 +62,24 @@ export class EngineRunner {
     for (const effect of effects) perform(effect)
   }
 
-  /** Waits until the engine is due, or a wake-up says that it became due earlier. */
-  async #sleep(signal: AbortSignal): Promise<void> {
+  /** Also when the engine became due later: else each answered ping would cost a wake-up. */
+  #setTimer(): void {
+    if (this.#fail === undefined) return
     const { engine, clock } = this.#parts
-    this.#sleepsUntilMs = engine.nextDueMs
-    const durationMs = Math.max(0, this.#sleepsUntilMs - clock.nowMs())
-    const limit = { clock, timeoutMs: Math.min(LONGEST_SLEEP_MS, durationMs) }
+    const dueMs = engine.nextDueMs
+    const delayMs = Math.min(LONGEST_SLEEP_MS, Math.max(0, dueMs - clock.nowMs()))
+    this.#timer?.cancel()
+    this.#timer = { dueMs, cancel: clock.after(delayMs, () => this.#tick()) }
+  }
+
+  #tick(): void {
+    const { engine, clock } = this.#parts
+    this.#timer = undefined
     try {
-      await this.#wakeup.wait({ signal, limit })
+      if (clock.nowMs() >= engine.nextDueMs) this.handle({ kind: 'tick' })
+      else this.#setTimer()
     } catch (error) {
-      if (!signal.aborted) throw error
+      this.#fail?.(error)
     }
   }
 }

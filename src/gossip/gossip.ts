@@ -1,5 +1,6 @@
 /** Gossip: the only file of this capability that others import, beside config and metrics. */
 
+import { untilTick } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
@@ -74,7 +75,7 @@ async function follow(
     if (isNews && node.waitsFor !== undefined)
       log.child('gossip').warn('cannot join the cluster yet, will retry', { cause: node.waitsFor })
     const isWaiting = node.clusterId !== undefined && node.endpoint() === undefined
-    await clock.sleep(isWaiting ? RETRY_MS : FOLLOW_MS, { signal })
+    await untilTick(clock, isWaiting ? RETRY_MS : FOLLOW_MS, signal)
   }
 }
 

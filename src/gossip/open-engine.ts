@@ -12,12 +12,19 @@ export function openEngine(
   endpoint: Endpoint,
 ): Engine {
   const { incarnation, version } = state.counters.first(clock.wallMs())
+  const { probeIntervalMs } = options
+  const stretch = probeIntervalMs / ENGINE_DEFAULTS.probeIntervalMs
   return new Engine({
     notary,
     endpoint,
     incarnation,
     firstVersion: version,
     seed: Math.floor(random.next() * 2 ** 32),
-    settings: { ...ENGINE_DEFAULTS, datagramBytes: options.datagramBytes - SEAL_BYTES },
+    settings: {
+      ...ENGINE_DEFAULTS,
+      probeIntervalMs,
+      randomProbeIntervalMs: ENGINE_DEFAULTS.randomProbeIntervalMs * stretch,
+      datagramBytes: options.datagramBytes - SEAL_BYTES,
+    },
   })
 }

@@ -3,7 +3,7 @@
  * is authoritative for what runs here, and ten thousand nodes lean on ten thousand agents.
  */
 import type { Registry } from 'prom-client'
-import type { Clock } from '../base/clock.ts'
+import { type Clock, untilTick } from '../base/clock.ts'
 import type { NavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
 import type { Random } from '../base/random.ts'
@@ -116,7 +116,7 @@ export function startMesos(parts: MesosParts, find: typeof findAgent = findAgent
       isAbsent = true
       poller.tasks.replace(new Map())
       poller.records.replace(new Map())
-      await clock.sleep(SEARCH_MS, { signal })
+      await untilTick(clock, SEARCH_MS, signal)
     }
     if (isAbsent) log.info('mesos agent found', { url })
     isAbsent = false

@@ -3,7 +3,7 @@
  * follows renames, links and folders that appear later.
  */
 import { join } from 'node:path'
-import type { Clock } from '../base/clock.ts'
+import { type Clock, untilTick } from '../base/clock.ts'
 import { messageOf, NavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
 import { readOptionalFile } from '../base/optional-file.ts'
@@ -108,7 +108,7 @@ async function* contentsOf(
   let known = await read()
   yield known
   for (;;) {
-    await clock.sleep(READ_INTERVAL_MS, { signal })
+    await untilTick(clock, READ_INTERVAL_MS, signal)
     const content = await read()
     if (content?.toString() === known?.toString()) continue
     await clock.sleep(SETTLE_MS, { signal })

@@ -150,7 +150,7 @@ describe('the reconcile loop', () => {
   })
 
   test.each([
-    [10, 1000],
+    [10, 990], // at the next full second
     [30, 1500],
     [100, 5000],
     [500, 10_000],

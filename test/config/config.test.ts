@@ -72,6 +72,7 @@ describe('the configuration', () => {
         seeds: [],
         stateDirectory: '/var/lib/navstar',
         datagramBytes: 1400,
+        probeIntervalMs: 150,
       },
       overlay: {
         vtepRange: { base: '44.128.0.0', prefixLength: 20 },

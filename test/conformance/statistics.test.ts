@@ -97,6 +97,31 @@ describe('statistics of the ebpf plane', () => {
     expect([pendingConnections, activeConnections]).toEqual([0, 0])
   })
 
+  it('tell since when a backend is silent: from the first connection that waits', async () => {
+    await run('nsenter', [`--net=${rig().places.namespacePath('remote')}`, 'nft', SILENCE])
+    const served = service('tcp', ['11.7.1.3', 80], [[remote[4], SILENT_PORT]])
+    await rig().put(served)
+    const startMs = performance.now()
+    const visit = rig()
+      .at('host')
+      .visit({ ...tcp('11.7.1.3', 80), timeoutMs: 500 })
+    const quietMs = async () => (await rows(rig(), served))[0]?.quietMs ?? 0
+    await expect.poll(quietMs, { timeout: PATIENCE_MS }).toBeGreaterThan(100)
+    expect(await quietMs()).toBeLessThan(performance.now() - startMs)
+    await visit
+  })
+
+  it('announce traffic, each time that it begins again', async () => {
+    let calls = 0
+    rig().plane.onTraffic?.(() => calls++)
+    await rig().put(service('tcp', ['11.7.1.4', 80], [[c1[4], 8080]]))
+    for (let round = 0; round < 3; round++) {
+      const before = calls
+      await rig().at('c2').visit(tcp('11.7.1.4', 80))
+      await expect.poll(() => calls, { timeout: PATIENCE_MS }).toBeGreaterThan(before)
+    }
+  })
+
   it.each([true, false])('count flows of UDP, connected: %s', async (isConnected) => {
     const address = isConnected ? '11.7.2.1' : '11.7.2.2'
     const served = service('udp', [address, 80], [[c1[4], 8080]])

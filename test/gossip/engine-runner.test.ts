@@ -76,6 +76,20 @@ test('persists before it performs, and handles one input after the other', () =>
   expect(engine.handled.map(({ kind }) => kind)).toEqual(['leave', 'unreachable'])
 })
 
+test('ends with the error of a tick', async () => {
+  const broken = {
+    nextDueMs: clock.nowMs() + 10,
+    handle: () => {
+      throw new Error('broken')
+    },
+  }
+  const ignore = () => undefined
+  const other = new EngineRunner({ engine: broken, clock, onHandled: ignore, perform: ignore })
+  const failed = expect(other.run(scope.signal)).rejects.toThrow('broken')
+  await clock.advance(10)
+  await failed
+})
+
 test('ends with its scope', async () => {
   engine.nextDueMs = clock.nowMs() + 10
   await scope.close()

@@ -1,5 +1,5 @@
 /** What an operator has to know of `navstar-dns`. */
-import type { Clock } from '../../base/clock.ts'
+import { type Clock, untilTick } from '../../base/clock.ts'
 import type { Log } from '../../base/log.ts'
 import type { ServerStatus } from './control.ts'
 
@@ -42,6 +42,6 @@ export async function tellProblems(
     for (const problem of problems) if (!told.includes(problem)) log.warn(`names: ${problem}`)
     if (told.length > 0 && problems.length === 0) log.info('names are answered again')
     told = problems
-    await clock.sleep(LOOK_MS, { signal })
+    await untilTick(clock, LOOK_MS, signal)
   }
 }

@@ -1,6 +1,6 @@
 /** What this node states of names, for gossip to follow. */
 import { hash } from 'node:crypto'
-import type { Clock } from '../../base/clock.ts'
+import { type Clock, untilTick } from '../../base/clock.ts'
 import type { Scope } from '../../base/scope.ts'
 import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -60,7 +60,7 @@ export function startNames(parts: NamesParts): Table<OwnRecordId, OwnRecord> {
   scope.defer(tasks.onChange(({ keys }) => tell(keys)))
   scope.run(async (signal) => {
     for (;;) {
-      await clock.sleep(LOOK_MS, { signal })
+      await untilTick(clock, LOOK_MS, signal)
       tell([])
     }
   })

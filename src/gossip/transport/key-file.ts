@@ -1,6 +1,6 @@
 /** The key file: read at start, followed while the daemon runs. */
 import { open } from 'node:fs/promises'
-import type { Clock } from '../../base/clock.ts'
+import { type Clock, untilTick } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'
 import type { Scope } from '../../base/scope.ts'
@@ -45,7 +45,7 @@ export async function followKeyFile(options: KeyFileOptions): Promise<KeyRing> {
   const ring = new FollowedKeyRing(options, content)
   scope.run(async (signal) => {
     while (!signal.aborted) {
-      await clock.sleep(POLL_MS, { signal })
+      await untilTick(clock, POLL_MS, signal)
       await ring.refresh()
     }
   })

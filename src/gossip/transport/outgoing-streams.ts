@@ -23,6 +23,11 @@ export class OutgoingStreams {
     return this.#streams.size
   }
 
+  /** Whether nothing waits in any stream. */
+  get isFlushed(): boolean {
+    return [...this.#streams.values()].every(({ isFlushed }) => isFlushed)
+  }
+
   /** Sends the content of a frame; opens the stream when there is none. */
   send(to: Destination, content: Uint8Array): void {
     const key = destinationKey(to)

@@ -5,7 +5,9 @@
  */
 
 import { setImmediate as endOfTurn } from 'node:timers/promises'
+import { nextTickMs } from '../../base/clock.ts'
 import { Scope } from '../../base/scope.ts'
+import { Wakeup } from '../../base/wakeup.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { Channel, Destination } from '../engine/effects.ts'
 import type { Message } from '../engine/messages.ts'
@@ -20,7 +22,9 @@ import { OutgoingStreams } from './outgoing-streams.ts'
 import { SEAL_BYTES } from './seal.ts'
 
 /** How often late streams, frames and proofs are looked for. */
-const EXPIRE_MS = 100
+const EXPIRE_MS = 1000
+/** While a stream has something to send. */
+const SENDING_EXPIRE_MS = 100
 
 /** A running transport. */
 export class Transport {
@@ -31,6 +35,7 @@ export class Transport {
   readonly #datagrams: DatagramChannel
   readonly #incoming: IncomingStreams
   readonly #outgoing: OutgoingStreams
+  readonly #sending = new Wakeup()
 
   private constructor(options: TransportOptions, { datagrams, streams, endpoint }: BoundSockets) {
     this.#options = options
@@ -89,12 +94,16 @@ export class Transport {
       frameBytes += bytes
     })
     flush()
+    this.#sending.wake()
   }
 
   async #expire(signal: AbortSignal): Promise<void> {
     const { clock } = this.#options
     while (!signal.aborted) {
-      await clock.sleep(EXPIRE_MS, { signal })
+      const tickMs = nextTickMs(clock, EXPIRE_MS)
+      const limit = { clock, timeoutMs: tickMs - clock.nowMs() }
+      if (this.#outgoing.isFlushed) await this.#sending.wait({ signal, limit })
+      if (clock.nowMs() < tickMs) await clock.sleep(SENDING_EXPIRE_MS, { signal })
       // After a standstill, what arrived meanwhile is heard before anything counts as late.
       await endOfTurn()
       const nowMs = clock.nowMs()

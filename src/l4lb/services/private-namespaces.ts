@@ -10,7 +10,7 @@
  */
 import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { Clock } from '../../base/clock.ts'
+import { type Clock, untilTick } from '../../base/clock.ts'
 import { messageOf } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'
 import type { Random } from '../../base/random.ts'
@@ -70,7 +70,7 @@ export class PrivateNamespaces {
         if (!(await this.#serve(identity, namespace))) failed.add(identity)
       }
       this.#failed = failed
-      await this.#parts.clock.sleep(INTERVAL_MS, { signal }).catch(() => undefined) // aborted
+      await untilTick(this.#parts.clock, INTERVAL_MS, signal).catch(() => undefined) // aborted
     }
   }
 

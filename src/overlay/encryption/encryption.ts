@@ -2,6 +2,7 @@
  * Encryption of networks between nodes: ESP of the kernel, with keys that each pair of nodes agrees
  * on by gossip. `docs/adr/0012` tells how and why.
  */
+import { untilTick } from '../../base/clock.ts'
 import { NavstarError } from '../../base/error.ts'
 import { type AuditPolicy, Reconciler, type ReconcileStatus } from '../../base/reconcile.ts'
 import { setRows } from '../../base/set-rows.ts'
@@ -119,7 +120,7 @@ export function startEncryption(parts: EncryptionParts): Encryption {
   scope.run(async (signal) => {
     while (!signal.aborted) {
       gate.refresh()
-      await clock.sleep(timing.pollMs, { signal })
+      await untilTick(clock, timing.pollMs, signal)
       if (target.isPending) loop.wake()
     }
   })

@@ -49,6 +49,11 @@ export class PolicyTarget implements Reconciled<PolicyOperation> {
   #links: readonly Link[] = []
   #advertised: ReadonlySet<number> = new Set()
   #wrongSettings: readonly WrongSetting[] = []
+  #facts: PolicyFacts | undefined
+  /** What the facts were made of. */
+  #sources: readonly unknown[] = []
+  /** For these the table needed no change; an observation makes new facts. A plan follows each audit. */
+  #settled: PolicyFacts | undefined
 
   constructor(kernel: Namespace, inputs: PolicyInputs) {
     this.#kernel = kernel
@@ -57,7 +62,14 @@ export class PolicyTarget implements Reconciled<PolicyOperation> {
 
   /** What is wanted now; undefined: not all is known yet, and nothing may change. */
   get facts(): PolicyFacts | undefined {
-    return this.#hostAddresses && factsOf(this.#inputs, this.#hostAddresses)
+    const { networks, blocks, attachments, peers } = this.#inputs
+    const snapshots = [networks, blocks, attachments, peers].map(({ snapshot }) => snapshot)
+    const sources = [...snapshots, this.#hostAddresses]
+    if (sources.some((source, index) => source !== this.#sources[index])) {
+      this.#sources = sources
+      this.#facts = this.#hostAddresses && factsOf(this.#inputs, this.#hostAddresses)
+    }
+    return this.#facts
   }
 
   /** Someone else changed the table, or may have. */
@@ -82,15 +94,18 @@ export class PolicyTarget implements Reconciled<PolicyOperation> {
   plan(): readonly PolicyOperation[] {
     const { facts } = this
     if (facts === undefined) return []
+    const settings = this.#wrongSettings.map((setting) => ({ kind: 'setting', setting }) as const)
+    if (facts === this.#settled) return settings
     const held = this.#held.elements
     // Without networks the host need not track connections.
     const isNeeded = facts.networks.length > 0
     const elements = isNeeded ? withEnded(policyElements(facts, held), held) : undefined
     const { defects, operations } = planTable(STRUCTURE, elements, this.#held)
     const flows = endedFlows(elements ?? new Map())
+    if (operations.length === 0 && flows.length === 0) this.#settled = facts
     return [
       ...(operations.length > 0 ? [{ kind: 'table', defects, operations, elements } as const] : []),
-      ...this.#wrongSettings.map((setting) => ({ kind: 'setting', setting }) as const),
+      ...settings,
       ...(flows.length > 0 ? [{ kind: 'endFlows', flows } as const] : []),
     ]
   }
