@@ -1,8 +1,10 @@
 /** What the loop does in each round. */
+
+import { readFile } from 'node:fs/promises'
 import { messageOf, NavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
 import type { Reconciled } from '../base/reconcile.ts'
-import type { Run } from '../base/run.ts'
+import { type Run, run as runHere } from '../base/run.ts'
 import type { Nftables } from '../kernel/nftables.ts'
 import { type Rewriting, rewritingOf } from './foreign-table.ts'
 import { type IptablesTable, readIptables, writeIptables } from './iptables.ts'
@@ -80,7 +82,10 @@ export class FirewallTarget implements Reconciled<FirewallOperation> {
   /** Those of iptables before nf_tables: nothing counts their changes. */
   async #hasLegacyTables(): Promise<boolean> {
     const names = ['/proc/net/ip_tables_names', '/proc/net/ip6_tables_names']
-    const texts = names.map((name) => this.#parts.run('cat', [name]).catch(() => '')) // the kernel has none
+    const { run } = this.#parts
+    // Starting a process stops the event loop for milliseconds.
+    const read = (name: string) => (run === runHere ? readFile(name, 'utf8') : run('cat', [name]))
+    const texts = names.map((name) => read(name).catch(() => '')) // the kernel has none
     return (await Promise.all(texts)).some((text) => text !== '')
   }
 }

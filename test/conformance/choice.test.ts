@@ -147,10 +147,10 @@ describe.each(PLANES)('the %s plane', (kind) => {
       { client, family: 6 as const, addresses: ['fd01:c::151', 'fd01:c::152'] },
     ])
 
-    // IPVS keeps the client's port: see docs/limits.md.
-    it.each(kind === 'ipvs' ? [] : asked)(
+    it.for(asked)(
       'a backend by two VIPs from one port: $client, v$family',
-      async (cell) => {
+      async (cell, { skip }) => {
+        skip(kind === 'ipvs', 'IPVS keeps the port of the client (docs/limits.md)')
         const { client, family, addresses } = cell
         // The ports at the start of each half have no opposite in the other one.
         const localPort = (family === 4 ? 20_000 : 33_000) + asked.indexOf(cell)
