@@ -15,8 +15,8 @@ function project(
   return { test: { name, include, setupFiles, pool: limited(limits), ...options } }
 }
 
-const PURE =
-  '{model,base,gossip,sim,fuzz,mesos,docker,services,l4lb,overlay,dns,cni,firewall,cluster,config,admin,daemon,bin,docs,monitoring,contract}'
+/** All other folders have unit tests. */
+const NOT_UNIT = ['test/{kernel,conformance,e2e,guest,inside-guest}/**']
 /** They measure time, so nothing else may run beside them. */
 const TIMED = [
   'test/browser/ui.test.ts',
@@ -34,7 +34,8 @@ const config: ReturnType<typeof defineConfig> = defineConfig({
         'unit',
         { seconds: 180, mebibytes: 2048 },
         {
-          ...{ ...PATIENT, include: [`test/${PURE}/**/*.test.ts`], maxWorkers: 2 },
+          ...{ ...PATIENT, include: ['test/**/*.test.ts'], maxWorkers: 2 },
+          exclude: [...NOT_UNIT, ...TIMED],
           // Files share processes: each of its own would load the same modules again.
           ...{ isolate: false, sequence: { groupOrder: 1 } },
         },

@@ -10,6 +10,7 @@ import {
   type PoolRunnerInitializer,
   type WorkerRequest,
 } from 'vitest/node'
+import { seed } from './seed.ts'
 
 /** What one test file may take. */
 export interface FileLimits {
@@ -64,6 +65,7 @@ class LimitedWorker extends ForksPoolWorker {
     this.#watch = setInterval(() => {
       const reason = this.#excess(startMs, child.pid)
       if (reason === undefined) return
+      console.error(`${files.join(', ')}: ${reason}; SEED=${seed}`)
       this.#noteEnd(reason)
       for (const pid of withDescendants(child.pid)) endProcess(pid)
     }, 500)

@@ -64,6 +64,10 @@ const failures: string[] = []
 const seconds: string[] = []
 let total: Tally = EMPTY
 const words = process.argv.slice(2)
+if (words.includes('--help')) {
+  console.log('Usage: npm test [-- WORD…]: only files whose path has a word. See docs/testing.md.')
+  process.exit(0)
+}
 if (words.length > 0) await runStep(vitest('tests', '--project=!inside-guest', ...words))
 else {
   const guests = runStep(GUESTS, { isShownLater: true })

@@ -121,12 +121,14 @@ const tried = new Map<Feature, ReturnType<Trial>>()
  * Call as `await requireFeature(ctx, 'root')` first thing in the test.
  */
 export async function requireFeature(ctx: TestContext, feature: Feature): Promise<void> {
+  const required = (process.env['REQUIRE_FEATURES'] ?? '').split(',').filter(Boolean)
+  const unknown = required.filter((name) => !(name in TRIALS))
+  if (unknown.length > 0) throw new Error(`REQUIRE_FEATURES: no feature is called ${unknown}`)
   const trial = tried.get(feature) ?? TRIALS[feature]()
   tried.set(feature, trial)
   const answer = await trial
   if (answer === true) return
   const lack = answer === false ? feature : `${feature}, which lacks ${answer}`
-  const required = (process.env['REQUIRE_FEATURES'] ?? '').split(',')
   if (required.includes(feature)) throw new Error(`REQUIRE_FEATURES asks for ${lack}`)
   ctx.skip(`reason: needs ${lack}`)
 }

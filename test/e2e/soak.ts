@@ -4,6 +4,7 @@
  * switches planes under open connections so many times, then ends the daemon and `navstar-dns` for so many seconds each
  * while names are asked; exits with 1 when a request failed, a connection broke or a question was lost.
  */
+import '../../src/bin/node-version.ts'
 import { spawnSync } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { parseArgs } from 'node:util'
@@ -23,6 +24,8 @@ const { values } = parseArgs({
 })
 if (!['ebpf', 'nftables', 'ipvs', undefined].includes(values.plane))
   throw new Error(`there is no plane ${values.plane}: ebpf, nftables or ipvs`)
+if (![values.kills, values.switches, values.names].every((count) => /^\d+$/.test(count)))
+  throw new Error('--kills, --switches and --names take whole numbers')
 const planes = (['ebpf', 'nftables'] as const).filter(
   (plane) => values.kills !== '0' && (values.plane ?? plane) === plane,
 )

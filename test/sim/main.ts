@@ -11,12 +11,14 @@
  * `npm run sim -- ipam [--steps N] [--seeds A..B | --seed S [--only STEPS]] [--trace]`: courses of nodes that
  * take blocks and give out addresses.
  */
+import '../../src/bin/node-version.ts'
 import { parseArgs } from 'node:util'
 import { playAllIpam } from './ipam/main.ts'
 import { printTable } from './measure/table.ts'
 import { openRealNotary } from './real-notary.ts'
 import { type RunOptions, type RunResult, runScenario } from './run.ts'
 import { SCENARIOS } from './scenarios.ts'
+import { seedsOf } from './seeds.ts'
 
 /** Up to this many nodes every message goes through the codec, unless it is said otherwise. */
 const MOST_WITH_CODEC = 50
@@ -85,7 +87,7 @@ function playAll(): void {
   }
   let failures = 0
   let count = 0
-  for (const seed of seedsOf()) {
+  for (const seed of seedsOf(values.seed ?? values.seeds ?? '1')) {
     for (const name of names) {
       count++
       if (!play(name, seed)) failures++
@@ -128,13 +130,6 @@ function lineOf(title: string, result: RunResult, wallMs: number): string {
     .filter(([kind]) => !/^(probe-(sent|answered)|rejected)$/.test(kind))
     .map(([kind, count]) => `${kind} ${count}`)
   return `ok ${title} (${speed}): agreed after ${convergedAfterMs} ms; ${shown.join(', ')}`
-}
-
-function seedsOf(): readonly number[] {
-  if (values.seed !== undefined) return [Number(values.seed)]
-  const [first = '1', last = first] = (values.seeds ?? '1..1').split('..')
-  const count = Math.max(0, Number(last) - Number(first) + 1)
-  return Array.from({ length: count }, (_, index) => Number(first) + index)
 }
 
 function numbersOf(text: string): readonly number[] {

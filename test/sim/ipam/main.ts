@@ -3,6 +3,7 @@
  * blocks and give out addresses; one that fails is shrunk.
  */
 import { parseArgs } from 'node:util'
+import { seedsOf } from '../seeds.ts'
 import { parseSteps, shrinkRun, textOfSteps } from '../shrink.ts'
 import { drawRun, type IpamRun, playIpam } from './run.ts'
 import { STEP_KINDS } from './steps.ts'
@@ -23,11 +24,11 @@ export function playAllIpam(args: readonly string[]): void {
     },
   })
   const count = Math.ceil(Number(values.steps) / COURSE_STEPS)
-  const [first = '1', last] = (values.seed ?? values.seeds ?? `1..${count}`).split('..')
+  const seeds = seedsOf(values.seed ?? values.seeds ?? `1..${count}`)
   const only = values.only === undefined ? {} : { steps: parseSteps(values.only, STEP_KINDS) }
   const startMs = performance.now()
   let [failures, steps, runs] = [0, 0, 0]
-  for (let seed = Number(first); seed <= Number(last ?? first); seed++) {
+  for (const seed of seeds) {
     const run = { ...drawRun(seed, COURSE_STEPS), ...only }
     const failure = playIpam({ ...run, ...(values.trace ? { say: console.log } : {}) })
     runs++
