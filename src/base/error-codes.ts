@@ -219,7 +219,7 @@ export const BASE_ERROR_CODES = {
   },
   VIP_ADDRESS_COLLISION: {
     summary: 'A literal VIP has the address and port of a named VIP',
-    hint: 'Give the literal VIP an address outside of --vip-range; it is served until then.',
+    hint: 'Give the literal VIP an address outside of --vip-range; until then only the named VIP is served.',
   },
   VIP_ADDRESS_REFUSED: {
     summary: 'A literal VIP asks for an address that it may not have',

@@ -87,7 +87,7 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
   const node = await startNodeTasks({ ...world, config })
   const { tasks, mesos, nodeIp } = node
   const { ranges, addressDrainMs: drainMs, zone } = config.l4lb
-  const { taken, rules } = await hostRules(config.l4lb)
+  const { taken, rules } = await hostRules(config)
   const advertising = startAdvertising({ tasks, zone, rules, log, scope })
   const summary = new OwnSummary()
   const drains = await Drains.open({

@@ -3,17 +3,19 @@ import { Resolver } from 'node:dns'
 import { readFile } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { Table } from '../base/table.ts'
-import type { L4lbOptions } from '../l4lb/config.ts'
+import type { DaemonConfig } from '../config/config.ts'
 import { AddressRules, type TakenAddresses } from '../l4lb/l4lb.ts'
 import { bitsOf, formatCidr, parseCidr } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { type Family, familyOf, type Ip, ipFromBigint, parseIp } from '../model/ip.ts'
+import { type Family, familyOf, type Ip, ipFromBigint, ipToBigint, parseIp } from '../model/ip.ts'
 import type { ReservedRange } from '../model/reserved-range.ts'
 
 /** DC/OS' Minuteman gives VIPs to this device; where both run, they are no reason to refuse one. */
 const OLD_VIPS = 'minuteman'
 /** Docker, containernetworking's `bridge`, Podman. */
 const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d)/
+/** Of Alibaba Cloud, AWS and Google Cloud; the usual address is link-local. */
+const METADATA_SERVERS = ['100.100.100.200', 'fd00:ec2::254', 'fd20:ce::254']
 
 /** What literal VIPs may not have, and the rules that go by it. */
 export interface HostRules {
@@ -22,26 +24,40 @@ export interface HostRules {
 }
 
 /** The rules as far as this host alone can tell. */
-export async function hostRules(options: L4lbOptions): Promise<HostRules> {
+export async function hostRules({ l4lb, gossip }: DaemonConfig): Promise<HostRules> {
   const taken: TakenAddresses = new Table()
   taken.replace(rangesByText(await hostRanges()))
-  return { taken, rules: new AddressRules(options, taken) }
+  return { taken, rules: new AddressRules({ ...l4lb, gossipPort: gossip.listen.port }, taken) }
 }
 
 /** Its own addresses, the containers on its bridges, its gateways and its resolvers. */
 export async function hostRanges(): Promise<readonly ReservedRange[]> {
   const links = Object.entries(networkInterfaces()).filter(([link]) => link !== OLD_VIPS)
   return [
+    ...METADATA_SERVERS.flatMap((text) => serverRange('a cloud metadata server', text)),
     ...new Resolver().getServers().flatMap((text) => serverRange('a resolver', text)),
     ...(await gateways()).map((address) => addressRange('a gateway', address)),
     ...links.flatMap(([link, addresses = []]) =>
       addresses.flatMap(({ address, cidr: text }) => {
         const cidr = CONTAINER_BRIDGE.test(link) ? parseCidr(text ?? '') : undefined
         const containers = cidr && { name: `the containers on ${link}`, cidr }
-        return containers ?? serverRange(`${link} of this host`, address)
+        return (
+          containers ?? [
+            ...broadcastOf(text ?? ''),
+            ...serverRange(`${link} of this host`, address),
+          ]
+        )
       }),
     ),
   ]
+}
+
+/** The last address of an IPv4 subnet. **Source:** RFC 919 §7; none for a /31, RFC 3021 */
+function broadcastOf(subnet: string): readonly ReservedRange[] {
+  const cidr = parseCidr(subnet)
+  if (cidr === undefined || familyOf(cidr.base) === 6 || cidr.prefixLength > 30) return []
+  const last = ipToBigint(cidr.base) | ((1n << BigInt(32 - cidr.prefixLength)) - 1n)
+  return [addressRange(`broadcasts in ${formatCidr(cidr)}`, ipFromBigint(last, 4))]
 }
 
 /** Ranges as rows of a table. */

@@ -34,7 +34,7 @@ export async function reportPlan({ config, ...world }: DaemonParts): Promise<Pla
     for (const { status } of [docker, services]) if (status.state === 'stale') throw status.error
   } while (![mesos, docker, services].every((source) => source.tasks.snapshot.isComplete))
   const options = config.l4lb
-  const { rules } = await hostRules(options)
+  const { rules } = await hostRules(config)
   const advertising = startAdvertising({ ...world, tasks, rules })
   const plan = await planOnce(kind, {
     options,

@@ -46,7 +46,7 @@ export async function readHeldTable(
   structure: TableStructure,
 ): Promise<HeldTable> {
   const table = await nftables.table(structure.name)
-  if (table === undefined || !isWhole(table, structure)) {
+  if (table === undefined || table.isDormant || !isWhole(table, structure)) {
     return { exists: table !== undefined, isWhole: false, elements: new Map() }
   }
   const elements = new Map<string, Elements>()

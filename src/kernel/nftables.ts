@@ -161,6 +161,8 @@ export type NftOperation =
 
 /** A table as the kernel has it, without the elements of its sets. */
 export interface NftTable {
+  /** Its chains see no packets. */
+  readonly isDormant?: true
   readonly chains: readonly { readonly name: string; readonly hook?: ChainHook }[]
   readonly rules: readonly {
     readonly chain: string

@@ -150,7 +150,7 @@ describe.each(PLANES)('the %s plane', (kind) => {
     it.for(asked)(
       'a backend by two VIPs from one port: $client, v$family',
       async (cell, { skip }) => {
-        skip(kind === 'ipvs', 'IPVS keeps the port of the client (docs/limits.md)')
+        skip(kind === 'ipvs', 'reason: IPVS keeps the port of the client (docs/limits.md)')
         const { client, family, addresses } = cell
         // The ports at the start of each half have no opposite in the other one.
         const localPort = (family === 4 ? 20_000 : 33_000) + asked.indexOf(cell)
@@ -166,6 +166,13 @@ describe.each(PLANES)('the %s plane', (kind) => {
         const sources = await rig().at(client).call({ call: 'ask', targets, localPort })
         expect(sources).toHaveLength(targets.length)
         expect(sources).toEqual(expect.arrayContaining(targets))
+        const mixed = [...targets.slice(1), { address: remote[family], port: 9090 }]
+        const inTurn = { targets: [...mixed, ...mixed], localPort: localPort + 10, isInTurn: true }
+        expect(
+          await rig()
+            .at(client)
+            .call({ call: 'ask', ...inTurn }),
+        ).toEqual(inTurn.targets)
       },
     )
   })

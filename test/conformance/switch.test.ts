@@ -2,7 +2,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { run } from '../../src/base/run.ts'
 import type { Conntrack, ConntrackFlow } from '../../src/kernel/conntrack.ts'
 import { openNamespace } from '../../src/kernel/namespace.ts'
-import type { Service } from '../../src/model/vip.ts'
+import { type Service, serviceKeyOf } from '../../src/model/vip.ts'
 import { requireFeature } from '../feature.ts'
 import { insertConntrack } from '../kernel/insert-conntrack.ts'
 import { fateOf, openFlow } from './fates.ts'
@@ -10,7 +10,7 @@ import { ADDRESSES, type Site, UPLINK } from './network.ts'
 import { ip } from './open-plane.ts'
 import { PATIENCE_MS } from './patience.ts'
 import { type Rig, service, tcp, udp } from './rig.ts'
-import { SwitchedRig, sweepAt } from './switching.ts'
+import { openRemainsAt, SwitchedRig, sweepAt } from './switching.ts'
 import type { Destination, Tally } from './traffic.ts'
 import { useRig } from './use-rig.ts'
 
@@ -117,6 +117,34 @@ describe('a plane that is switched', () => {
     await switched.plane.endStrays([served])
     await expect.poll(fate, { interval: 1, timeout: PATIENCE_MS }).toBe('remote:8080')
   })
+
+  it.each([
+    { client: 'c2', from: 'ebpf', to: 'nftables' },
+    { client: 'outsider', from: 'ebpf', to: 'nftables' },
+    { client: 'outsider', from: 'nftables', to: 'ebpf' },
+  ] as const)(
+    'moves a UDP flow of $client that $from made when its backend leaves',
+    async (cell) => {
+      const { client, from, to } = cell
+      const port = nextPort++
+      const on = (site: Site) => service('udp', ['11.5.0.8', port], [[ADDRESSES[site][4], 8080]])
+      const fate = () => fateOf(rig(), `${port}`, client)
+      if (switched.plane.kind !== from) await switched.switchTo(from)
+      await switched.serve(on('c1'))
+      expect(await openFlow(rig(), `${port}`, { client, ...udp('11.5.0.8', port) })).toBe('c1:8080')
+      await switched.switchTo(to)
+      await switched.serve(on('c3'))
+      const key = serviceKeyOf(on('c1'))
+      await switched.plane.endConnections(on('c1').backends.map((backend) => ({ key, backend })))
+      const remains = await openRemainsAt(from, rig().places.paths, [on('c3')])
+      const moved = async () => {
+        await remains.endStrays?.() // the kernel detaches programs a little later
+        return fate()
+      }
+      await expect.poll(moved, { interval: 1, timeout: PATIENCE_MS }).toBe('c3:8080')
+      remains.close()
+    },
+  )
 
   it('keeps the table that gives an open connection another port', async () => {
     const agent = rig().at('c2')

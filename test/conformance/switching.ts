@@ -15,15 +15,19 @@ import { openPlaneAt } from './open-plane.ts'
 import type { Rig } from './rig.ts'
 
 /** What a plane left on the host of a rig. */
-async function openRemainsAt(
+export async function openRemainsAt(
   kind: PlaneKind,
   places: PlacePaths,
   services: Iterable<Service> = [],
 ): Promise<Remains> {
   const namespace = await openNamespace(places.hostNamespace)
   if (kind === 'ebpf') {
-    const track = () => trackOpen(services, places.hostNamespace)
-    return new EbpfRemains(places.pinDirectory, track, namespace)
+    const beforeDetaching = () => trackOpen(services, places.hostNamespace)
+    return new EbpfRemains(
+      { ...places, cgroup: places.inside },
+      { beforeDetaching, services: () => services },
+      namespace,
+    )
   }
   if (kind === 'ipvs') return new IpvsRemains(namespace)
   return new NftablesRemains(namespace, () => services)

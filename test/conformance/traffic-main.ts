@@ -40,7 +40,7 @@ async function carryOut(call: TrafficCall): Promise<unknown> {
     case 'visits':
       return visits(call, call.count)
     case 'ask':
-      return ask(call.targets, call.localPort)
+      return ask(call.targets, call.localPort, call.isInTurn)
     case 'open':
       return void flows.set(call.flow, await openFlow(call))
     case 'say':
@@ -108,15 +108,22 @@ async function visit(destination: Destination): Promise<Visit> {
 }
 
 /** @returns where the answers came from */
-async function ask(targets: readonly Target[], localPort: number): Promise<Target[]> {
+async function ask(
+  targets: readonly Target[],
+  localPort: number,
+  isInTurn = false,
+): Promise<Target[]> {
   const socket = createSocket(targets[0]?.address.includes(':') ? 'udp6' : 'udp4')
   const sources: Target[] = []
   const { promise, resolve } = Promise.withResolvers<void>()
   socket.on('message', (_, { address, port }) => {
     if (sources.push({ address, port }) === targets.length) resolve()
+    const next = isInTurn && targets[sources.length]
+    if (next) socket.send('hello', next.port, next.address)
   })
   socket.bind(localPort)
-  for (const { address, port } of targets) socket.send('hello', port, address)
+  for (const { address, port } of isInTurn ? targets.slice(0, 1) : targets)
+    socket.send('hello', port, address)
   const timer = setTimeout(resolve, EXCHANGE_TIMEOUT_MS)
   await promise
   clearTimeout(timer)

@@ -53,7 +53,12 @@ export type TrafficCall =
   | ({ readonly call: 'visit' } & Destination)
   | ({ readonly call: 'visits'; readonly count: number } & Destination)
   /** Asks all by one UDP socket before any answer is read. */
-  | { readonly call: 'ask'; readonly targets: readonly Target[]; readonly localPort: number }
+  | {
+      readonly call: 'ask'
+      readonly targets: readonly Target[]
+      readonly localPort: number
+      readonly isInTurn?: boolean
+    }
   /** Opens a flow that stays, under a name. */
   | ({ readonly call: 'open'; readonly flow: string } & Destination)
   | { readonly call: 'say' | 'hangUp'; readonly flow: string }

@@ -17,7 +17,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
     mesos: 'http://127.0.0.1:5051',
   }
   const config = composeConfig({ environment: {}, flags })
-  const { taken, rules } = await hostRules(config.l4lb)
+  const { taken, rules } = await hostRules(config)
   const members: Gossip['members'] = new Table()
   const networks: Table<NetworkName, Network> = new Table()
   const clock = new VirtualClock()
@@ -57,4 +57,12 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
   await soon(() => expect(reasons('10.50.0.3')).toEqual([undefined]))
   networks.update([[network, undefined]])
   await soon(() => expect(reasons('10.60.1.2')).toEqual([undefined]))
+})
+
+test('so are broadcasts, metadata servers and the port of gossip', async () => {
+  const { taken, rules } = await hostRules(composeConfig({ environment: {}, flags: {} }))
+  expect(taken.snapshot.rows.get('127.255.255.255/32')?.name).toBe('broadcasts in 127.0.0.0/8')
+  expect(rules.refusalOf(ip('fd00:ec2::254'))).toContain('metadata')
+  expect(rules.refusalOf(ip('10.50.0.9'), 62501)).toBe('nodes gossip on port 62501')
+  expect(rules.refusalOf(ip('10.50.0.9'), 80)).toBeUndefined()
 })

@@ -23,6 +23,10 @@ export const EDITS: Readonly<Record<'nftables' | 'ebpf', readonly Edit[]>> = {
       make: ({ host }) => inHost(host, 'nft', 'delete', 'table', 'inet', 'navstar'),
     },
     {
+      name: 'its table is made dormant',
+      make: ({ host }) => inHost(host, 'nft', 'add table inet navstar { flags dormant; }'),
+    },
+    {
       name: 'its route is deleted',
       make: ({ host }) => inHost(host, 'ip', 'route', 'delete', '11.0.0.0/8'),
     },

@@ -101,6 +101,8 @@ static __always_inline enum verdict send_to_backend(struct bpf_sock_addr *contex
 	int is_kept = 0;
 	enum verdict verdict = choose(&client, &flow, &chosen, &is_kept);
 
+	if (verdict == UNTOUCHED)
+		note_direct(flow.cookie, destination);
 	if (verdict != TRANSLATE)
 		return verdict;
 	if (!is_kept) {

@@ -21,6 +21,16 @@ static __always_inline void remember_origin(__u64 cookie, const struct endpoint 
 		bpf_map_update_elem(&origins, &key, vip, BPF_ANY);
 }
 
+/* A socket that meant a VIP by this address now means the address: the VIP gets an alias next time. */
+static __always_inline void note_direct(__u64 cookie, const struct endpoint *destination)
+{
+	struct origin_key key = { .cookie = cookie, .backend = *destination };
+	const struct endpoint *known = bpf_map_lookup_elem(&origins, &key);
+
+	if (known && !is_same_endpoint(known, destination))
+		bpf_map_update_elem(&origins, &key, destination, BPF_EXIST);
+}
+
 /* The VIP that this socket means by the address that the kernel is about to show. */
 static __always_inline int is_origin_known(struct bpf_sock_addr *context, struct endpoint *shown)
 {

@@ -11,7 +11,7 @@ import type { L4lbOptions } from '../config.ts'
 /** Blocks that are taken, by their text, e.g. `10.0.0.7/32`; the name says by what: `node 10.0.0.7`. */
 export type TakenAddresses = Table<string, ReservedRange>
 
-type AddressOptions = Pick<L4lbOptions, 'ranges' | 'allowed'>
+type AddressOptions = Pick<L4lbOptions, 'ranges' | 'allowed'> & { readonly gossipPort?: number }
 
 /** Judges addresses by the options and by what is taken now. */
 export class AddressRules {
@@ -27,7 +27,10 @@ export class AddressRules {
   }
 
   /** Why a literal VIP may not have the address; undefined: it may. */
-  refusalOf(address: Ip): string | undefined {
+  refusalOf(address: Ip, port?: number): string | undefined {
+    // A node that is not a member yet could never become one.
+    if (port !== undefined && port === this.#options.gossipPort)
+      return `nodes gossip on port ${port}`
     const has = ({ cidr }: ReservedRange) => contains(cidr, address)
     const unusable = UNUSABLE_RANGES.find(has)
     if (unusable !== undefined) return `${formatCidr(unusable.cidr)} is for ${unusable.name}`

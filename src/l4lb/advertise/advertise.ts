@@ -55,8 +55,8 @@ export function advertise(task: Task, { zone, rules }: AdvertisingNode): Adverti
 
 /** @throws NavstarError `VIP_ADDRESS_REFUSED` when the label names an address that no VIP may have */
 function refuseTaken(label: string, rules: AdvertisingNode['rules']): void {
-  const { address } = splitVipLabel(label)
-  const cause = address && rules.refusalOf(address)
+  const { address, port } = splitVipLabel(label)
+  const cause = address && rules.refusalOf(address, port)
   if (cause === undefined) return
   throw new NavstarError('VIP_ADDRESS_REFUSED', { attempt: `serve VIP label '${label}'`, cause })
 }

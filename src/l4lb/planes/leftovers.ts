@@ -83,6 +83,7 @@ export class Leftovers {
       try {
         await this.#open(kind, async (remains) => {
           await this.#retire(remains)
+          await remains.endStrays?.()
           const sinceMs = this.#sinceMs.get(kind)
           if (sinceMs === undefined || clock.nowMs() - sinceMs < KEEP_MS) return
           if (!(await remains.sweep())) return

@@ -119,7 +119,8 @@ export async function openRemains(
 ): Promise<Remains> {
   if (kind === 'nftables') return new NftablesRemains(await openNamespace(), services)
   if (kind === 'ipvs') return new IpvsRemains(await openNamespace())
-  return new EbpfRemains(options.pinDirectory, beforeDetaching, await openNamespace())
+  const places = { cgroup: await cgroupOf(options), pinDirectory: options.pinDirectory }
+  return new EbpfRemains(places, { beforeDetaching, services }, await openNamespace())
 }
 
 async function cgroupOf({ cgroup }: L4lbOptions): Promise<string> {

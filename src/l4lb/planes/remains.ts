@@ -21,5 +21,7 @@ export interface Remains {
    * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
    */
   sweep(): Promise<boolean>
+  /** Hands UDP flows whose backend left to the plane that serves, where that cannot find them. */
+  endStrays?(): Promise<void>
   close(): void
 }

@@ -44,6 +44,8 @@ const MAX_ROUNDS = 3
 
 /** Serves by one plane, later by another. */
 export class SwitchablePlane implements Plane {
+  /** Called when UDP flows are ended: a retired plane may have some too. */
+  onEnding: (() => void) | undefined
   #plane: Plane
   readonly #clock: Clock
   /** A change is made by one plane, from its beginning to its end. */
@@ -95,10 +97,12 @@ export class SwitchablePlane implements Plane {
   }
 
   endConnections(members: readonly ServiceMember[]): Promise<void> {
+    if (members.some(({ key }) => key.startsWith('udp'))) this.onEnding?.()
     return this.#changes.run(() => this.#plane.endConnections(members))
   }
 
   endStrays(services: readonly Service[]): Promise<void> {
+    if (services.some(({ protocol }) => protocol === 'udp')) this.onEnding?.()
     return this.#changes.run(() => this.#plane.endStrays(services))
   }
 

@@ -245,9 +245,10 @@ function ownedOf(key: GroupKey, records: readonly BackendRecord[]): Owned {
   return { owned: records.filter(({ vip }) => claimantOf(vip) === owner), problems: [problem] }
 }
 
-/** Former addresses come last, others in the order of the text. */
+/** Names come first, so that no label takes their address; former addresses last; else the text decides. */
 function byRank(left: Claim, right: Claim): number {
-  const rankOf = ({ group, service }: Claim) => `${service.isFormer ? 1 : 0} ${group}`
+  const rankOf = ({ group, service }: Claim) =>
+    `${service.isFormer ? 1 : 0} ${literalIn(group) ? 1 : 0} ${group}`
   return rankOf(left) < rankOf(right) ? -1 : 1
 }
 

@@ -63,6 +63,9 @@ export class PlaneSwitch {
       open: (kind) => openRemains(kind, { options, beforeDetaching, services }),
       ...{ clock, log: this.#log },
     })
+    plane.onEnding = () => {
+      if (this.retired.includes('ebpf')) this.#leftovers.wake()
+    }
   }
 
   /** The plane that serves now, and why. */

@@ -97,7 +97,8 @@ function fromScratch(
   )
   const services = new Map<ServiceKey, Service>()
   const book = planOf(records)
-  for (const group of [...groups.keys()].sort()) {
+  // Names before literal VIPs.
+  for (const group of [...groups.keys()].sort().reverse()) {
     const owned = ownedOf(groups.get(group) ?? [])
     const addressOf = (name: string, family: 4 | 6) => book.addressOf(name, family)
     for (const [key, service] of desiredServices(owned, addressOf, { nodeIp })) {
@@ -214,13 +215,13 @@ describe('the desired services of changing records', () => {
     expect(desired.problems[0]?.message).toContain('d.marathon')
   })
 
-  test('keep a literal VIP apart from a named one that has its address, and say so', () => {
+  test('give a literal VIP no address that a named one has, and say so', () => {
     const { desired, put } = start([{ first: ip('11.0.0.0'), last: ip('11.0.0.0') }])
     const literal = record({ vip: vip('11.0.0.0'), address: ip('10.0.0.2') })
     expect(put([record()], [])).toEqual(['10.0.0.1'])
-    expect(put([literal], [])).toEqual(['10.0.0.2'])
+    expect(put([literal], [])).toEqual([])
     expect(desired.problems).toMatchObject([{ code: 'VIP_ADDRESS_COLLISION' }])
-    expect(put([], [literal])).toEqual(['10.0.0.1'])
+    expect(put([], [record()])).toEqual(['10.0.0.2'])
     expect(desired.problems).toEqual([])
   })
 })

@@ -17,11 +17,16 @@ use crate::netlink::{Attributes, NetlinkError, NetlinkSocket};
 
 /// How often a read that a change overtook is started again.
 const ATTEMPTS: u32 = 64;
+/// `NFT_TABLE_F_DORMANT`
+const DORMANT: u32 = 1;
 
 /// A table as the kernel has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObservedTable {
+    /// Its chains see no packets.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_dormant: bool,
     /// Its chains.
     pub chains: Vec<ObservedChain>,
     /// All rules; those of one chain are in its order.
@@ -71,10 +76,11 @@ pub fn table(
     table: &str,
 ) -> Result<Option<ObservedTable>, NetlinkError> {
     consistently(socket, |socket| {
-        if !exists(socket, table)? {
+        let Some(flags) = flags_of(socket, table)? else {
             return Ok(None);
-        }
+        };
         Ok(Some(ObservedTable {
+            is_dormant: flags & DORMANT != 0,
             chains: dump(socket, message::GETCHAIN, table, chain)?,
             rules: dump(socket, message::GETRULE, table, rule)?,
             sets: dump(socket, message::GETSET, table, set_of)?,
@@ -149,15 +155,19 @@ fn consistently<T>(
     Err(NetlinkError::Interrupted { attempts: ATTEMPTS })
 }
 
-fn exists(socket: &mut NetlinkSocket, table: &str) -> Result<bool, NetlinkError> {
+/// `NFTA_TABLE_FLAGS`; `None` without such a table.
+fn flags_of(socket: &mut NetlinkSocket, table: &str) -> Result<Option<u32>, NetlinkError> {
     let mut name = Attributes::new();
     name.put_text(1, table);
     match socket.request(&request(message::GETTABLE, 0, name)?) {
-        Ok(_) => Ok(true),
+        Ok(answers) => {
+            let body = answers.first().map(|each| Body::of_message(&each.payload));
+            Ok(Some(body.and_then(|body| body.u32(2)).unwrap_or(0)))
+        }
         Err(NetlinkError::Refused {
             errno: Errno(libc::ENOENT),
             ..
-        }) => Ok(false),
+        }) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -1,6 +1,7 @@
 /** Forwarded connections to backends that are gone, or whose time to finish is over. */
 import type { BpfEntries, BpfMap } from '../../../kernel/bpf.ts'
 import type { ConntrackEntry, ConntrackTuple } from '../../../kernel/conntrack.ts'
+import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { writeIp16 } from '../../../model/ip-bytes.ts'
 import { type Protocol, protocolNumber } from '../../../model/port.ts'
 import { parseServiceKey } from '../../../model/vip.ts'
@@ -49,7 +50,16 @@ export class ForwardedFlows {
     )
     const all = await this.#all(protocol)
     const isMeant = (entry: Entry) => members.has(textOf(memberOf(entry)))
-    const ended = all.filter((each) => isOwn(each) && isMeant(each))
+    // Where the previous plane sends a flow is not known: this one takes over all of that VIP.
+    const left = leavers.filter(
+      ({ key, backend }) => !isSameEndpoint(parseServiceKey(key), backend),
+    )
+    const vips = new Set(left.map(({ key }) => key))
+    const isTakenOver = (entry: Entry) => {
+      const member = (marksOf(entry) & FOREIGN) !== 0 && toMember(memberOf(entry))
+      return protocol === 'udp' && member && vips.has(member.key)
+    }
+    const ended = all.filter((each) => (isOwn(each) ? isMeant(each) : isTakenOver(each)))
     if (ended.length === 0) return
     if (protocol === 'udp') await this.#forget(ended, all)
     else await this.#cut(ended)

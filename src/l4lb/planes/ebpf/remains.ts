@@ -12,8 +12,11 @@ import { basename, join } from 'node:path'
 import { NavstarError } from '../../../base/error.ts'
 import { type BpfMap, openPinnedMap } from '../../../kernel/bpf.ts'
 import type { Namespace } from '../../../kernel/namespace.ts'
+import type { Service } from '../../../model/vip.ts'
 import type { Remains } from '../remains.ts'
 import { ForwardedFlows } from './forwarded-flows.ts'
+import { handOverFlows } from './hand-over.ts'
+import type { EbpfPlaces } from './kernel.ts'
 
 /** The programs that translate: without them a VIP is an address like any other. */
 const CHOOSING_LINKS: readonly string[] = ['connect4', 'connect6', 'sendmsg4', 'sendmsg6'].map(
@@ -29,25 +32,31 @@ const VERSION = /^v\d+$/
 /** What taking programs off links takes. */
 export type RemainsNamespace = Pick<Namespace, 'routes' | 'linkPrograms' | 'close'>
 
+/** What serves instead. */
+interface Successor {
+  /** Runs while `ebpf` still takes connections. */
+  beforeDetaching(): Promise<unknown>
+  services(): Iterable<Service>
+}
+
 /** What is pinned below a directory. */
 export class EbpfRemains implements Remains {
   readonly kind = 'ebpf'
   readonly #pinDirectory: string
-  readonly #beforeDetaching: () => Promise<unknown>
+  readonly #places: EbpfPlaces
+  readonly #successor: Successor
   readonly #namespace: RemainsNamespace
 
-  /**
-   * @param beforeDetaching runs while it takes connections still
-   * @param namespace the host's; closed with this
-   */
-  constructor(
-    pinDirectory: string,
-    beforeDetaching: () => Promise<unknown>,
-    namespace: RemainsNamespace,
-  ) {
-    this.#pinDirectory = pinDirectory
-    this.#beforeDetaching = beforeDetaching
+  /** @param namespace the host's; closed with this */
+  constructor(places: EbpfPlaces, successor: Successor, namespace: RemainsNamespace) {
+    this.#pinDirectory = places.pinDirectory
+    this.#places = places
+    this.#successor = successor
     this.#namespace = namespace
+  }
+
+  endStrays(): Promise<void> {
+    return handOverFlows(this.#places, this.#successor.services())
   }
 
   async retire(): Promise<boolean> {
@@ -59,7 +68,7 @@ export class EbpfRemains implements Remains {
       }),
     )
     const links = pins.flat().filter((pin) => CHOOSING_LINKS.includes(basename(pin)))
-    if (links.length > 0) await this.#beforeDetaching()
+    if (links.length > 0) await this.#successor.beforeDetaching()
     // Links first: a process whose connections are not translated any more would be served there as a guest,
     // and may have the port of one that is open to the same backend.
     for (const pin of pins.flat().filter((each) => LINK_PROGRAMS.includes(basename(each)))) {
@@ -74,7 +83,7 @@ export class EbpfRemains implements Remains {
   }
 
   /**
-   * Sockets that were connected through it need nothing of it: they are connected to their backend.
+   * TCP sockets that were connected through it need nothing of it: they are connected to their backend.
    * They see its address from now on, not the VIP. Forwarded ones need the programs on links.
    */
   async sweep(): Promise<boolean> {
@@ -83,6 +92,7 @@ export class EbpfRemains implements Remains {
       isInUse ||= await new ForwardedFlows(map).isInUse()
     })
     if (isInUse) return false
+    await handOverFlows(this.#places, [])
     await this.#detachFromLinks()
     for (const version of await this.#versions()) await this.#remove(version)
     return true

@@ -34,7 +34,7 @@ export function inspect(table: NftTable | undefined, ranges: readonly Cidr[]): I
     const found = table?.sets.find((set) => set.name === name)
     return found !== undefined && !isSameShape(found, spec)
   })
-  if (table === undefined || reshaped.length > 0) return renewal(table, ranges)
+  if (table === undefined || table.isDormant || reshaped.length > 0) return renewal(table, ranges)
   const defects: string[] = []
   const repairs: NftOperation[] = []
   const hasServices = table.chains.some(({ name }) => name === SERVICES_CHAIN)
