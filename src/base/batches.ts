@@ -1,3 +1,5 @@
+import { Turn } from './turns.ts'
+
 /** How items are divided. */
 export interface Batching<T> {
   readonly sizeOf: (item: T) => number
@@ -11,31 +13,26 @@ export async function writeInBatches<T>(
   batching: Batching<T>,
   write: (batch: readonly T[]) => Promise<void>,
 ): Promise<void> {
-  const batches = batchesOf(items, batching)
-  let next = batches.next()
-  while (next.done !== true) {
-    const written = write(next.value)
-    try {
-      next = batches.next()
-    } finally {
-      await written
-    }
+  const rest = items[Symbol.iterator]()
+  let batch = await nextBatch(rest, batching)
+  while (batch.length > 0) {
+    // Both end before either fails: the caller may read the kernel next.
+    const [written, next] = await Promise.allSettled([write(batch), nextBatch(rest, batching)])
+    if (written.status === 'rejected') throw written.reason
+    if (next.status === 'rejected') throw next.reason
+    batch = next.value
   }
 }
 
-function* batchesOf<T>(
-  items: Iterable<T>,
-  { sizeOf, batchSize }: Batching<T>,
-): Generator<readonly T[], undefined> {
-  let batch: T[] = []
-  let size = 0
-  for (const item of items) {
-    batch.push(item)
-    size += sizeOf(item)
-    if (size < batchSize) continue
-    yield batch
-    batch = []
-    size = 0
+async function nextBatch<T>(rest: Iterator<T>, { sizeOf, batchSize }: Batching<T>): Promise<T[]> {
+  const turn = new Turn()
+  const batch: T[] = []
+  for (let size = 0; size < batchSize; ) {
+    const item = rest.next()
+    if (item.done) break
+    batch.push(item.value)
+    size += sizeOf(item.value)
+    if (turn.isOver()) await turn.next()
   }
-  if (batch.length > 0) yield batch
+  return batch
 }

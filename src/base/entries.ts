@@ -41,18 +41,19 @@ export class Entries<Key, Thing, E extends Entry = Entry> {
   readonly #found = new Map<Key, Map<string, E>>()
   /** What was read and is of nobody, as far as is known. */
   readonly #left = new Map<string, E>()
-  /** How many things need a shared entry. */
-  readonly #uses = new Map<string, number>()
+  /** How many things need a shared entry, by table and key. */
+  readonly #uses: ReadonlyMap<string, Map<string, number>>
 
   /** @param entriesOf pure: the entries that a thing needs, each once */
   constructor(entriesOf: (thing: Thing) => readonly E[], tables: SpecialTables = {}) {
     this.#entriesOf = entriesOf
     this.#tables = tables
+    this.#uses = new Map(tables.shared?.map((table) => [table, new Map()]))
   }
 
   /** Forgets what was believed, and starts from what was read. */
   read(found: Iterable<FoundEntry<Key, E>>): void {
-    for (const each of [this.#uses, this.#found, this.#left]) each.clear()
+    for (const each of [...this.#uses.values(), this.#found, this.#left]) each.clear()
     for (const entry of found) {
       const { owner } = entry
       if (owner === undefined) this.#left.set(entry.key, entry)
@@ -85,9 +86,9 @@ export class Entries<Key, Thing, E extends Entry = Entry> {
     return this.#found.has(key)
   }
 
-  /** The keys of shared entries, with how many things need each. */
-  get uses(): ReadonlyMap<string, number> {
-    return this.#uses
+  /** The keys of a shared table, with how many things need each. */
+  usesIn(table: string): ReadonlyMap<string, number> {
+    return this.#uses.get(table) ?? new Map()
   }
 
   has(key: Key): boolean {
@@ -139,7 +140,7 @@ export class Entries<Key, Thing, E extends Entry = Entry> {
     const puts: (E & { readonly before?: E })[] = []
     for (const entry of wanted) {
       const before = isNew ? undefined : (old.get(entry.key) ?? this.#left.get(entry.key))
-      if (before === undefined && !this.#isUsed(entry)) puts.push(entry)
+      if (before === undefined && this.#usesOf(entry) === 0) puts.push(entry)
       else if (before !== undefined && before.value !== entry.value) puts.push({ ...entry, before })
     }
     const gone = wanted.length - fresh.length === old.size ? [] : without(old, wanted)
@@ -151,7 +152,7 @@ export class Entries<Key, Thing, E extends Entry = Entry> {
       if (thing === undefined) this.#held.delete(key)
       else this.#held.set(key, thing)
     }
-    return { puts, drops: gone.filter((each) => (this.#uses.get(each.key) ?? 0) <= 1), note }
+    return { puts, drops: gone.filter((each) => this.#usesOf(each) <= 1), note }
   }
 
   /** What the tables have of a thing. */
@@ -162,15 +163,16 @@ export class Entries<Key, Thing, E extends Entry = Entry> {
     return new Map(this.#entriesOf(thing).map((entry) => [entry.key, entry]))
   }
 
-  #isUsed({ table, key }: Entry): boolean {
-    return this.#tables.shared?.includes(table) === true && this.#uses.has(key)
+  #usesOf({ table, key }: Entry): number {
+    return this.#uses.get(table)?.get(key) ?? 0
   }
 
   #count({ table, key }: Entry, change: 1 | -1): void {
-    if (!this.#tables.shared?.includes(table)) return
-    const uses = (this.#uses.get(key) ?? 0) + change
-    if (uses > 0) this.#uses.set(key, uses)
-    else this.#uses.delete(key)
+    const counts = this.#uses.get(table)
+    if (counts === undefined) return
+    const uses = (counts.get(key) ?? 0) + change
+    if (uses > 0) counts.set(key, uses)
+    else counts.delete(key)
   }
 }
 

@@ -8,7 +8,7 @@ interface PlanInput {
   readonly held: HeldServices
   /** What is missing or wrong in the plane's own structure. */
   readonly defects: readonly string[]
-  /** Only these services; all when absent. */
+  /** Only these services, which changed; all when absent. */
   readonly keys?: Iterable<ServiceKey> | undefined
   /** False while inputs are incomplete: nothing is removed then. */
   readonly mayPrune: boolean
@@ -27,11 +27,14 @@ export function planOperations({
 }: PlanInput): PlaneOperation[] {
   const puts: Extract<PlaneOperation, { kind: 'put' }>[] = []
   const removals: PlaneOperation[] = []
+  // A service that changed is put without a comparison: the plane makes one anyway, in turns.
+  const isPresent = (key: ServiceKey, service: Service) =>
+    keys === undefined && held.has(key) && held.isAs(key, service)
   for (const key of new Set(keys ?? [...desired.keys(), ...held.keys()])) {
     const service = desired.get(key)
     if (service === undefined) {
       if (mayPrune && held.has(key)) removals.push({ kind: 'remove', key })
-    } else if (!held.has(key) || !held.isAs(key, service)) puts.push({ kind: 'put', key, service })
+    } else if (!isPresent(key, service)) puts.push({ kind: 'put', key, service })
   }
   const isWhole = mayPrune && keys === undefined
   const entries = isWhole ? held.left(puts.map(({ service }) => service)).length : 0

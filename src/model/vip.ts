@@ -87,6 +87,16 @@ export function takesConnections(service: Service | undefined): boolean {
   return service?.backends.some(({ weight }) => weight > 0) === true
 }
 
+/** Whether no backend came or went, whatever became of their weights. */
+export function hasSameEndpoints({ backends }: Service, { backends: others }: Service): boolean {
+  return (
+    backends.length === others.length &&
+    backends.every(
+      ({ address, port }, at) => others[at]?.address === address && others[at].port === port,
+    )
+  )
+}
+
 /** Identity of a service: `tcp/11.0.0.37/80`. */
 export type ServiceKey = Brand<string, 'ServiceKey'>
 
@@ -113,7 +123,7 @@ export function byEndpoint(
   right: Pick<Backend, 'address' | 'port'>,
 ): number {
   const isPart = left.address.startsWith(right.address) || right.address.startsWith(left.address)
-  const textOf = (each: typeof left) => (isPart ? formatEndpoint(each) : each.address)
-  const [one, other] = [textOf(left), textOf(right)]
+  const one = isPart ? formatEndpoint(left) : left.address
+  const other = isPart ? formatEndpoint(right) : right.address
   return one === other ? 0 : one < other ? -1 : 1
 }

@@ -37,8 +37,12 @@ function readHalf(bytes: Uint8Array, offset: number): number {
   return (bytes[offset] ?? 0) | ((bytes[offset + 1] ?? 0) << 8)
 }
 
+/** V8 keeps so small arrays in its heap: a copy costs less than to ask for their `buffer`. */
+const MOST_BYTES_IN_HEAP = 64
+
 /** Bytes as text, a character each: such texts can be compared, and are keys of maps. */
 export function textOf(bytes: Uint8Array): string {
+  if (bytes.length <= MOST_BYTES_IN_HEAP) return Buffer.from(bytes).toString('latin1')
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('latin1')
 }
 

@@ -16,7 +16,7 @@ const NONE: AgreedOptions = { contested: [] }
  * text, so that all nodes agree. While a service is rolled its old and new tasks may differ.
  */
 export function agreedOptions(records: readonly BackendRecord[]): AgreedOptions {
-  const stated = records.flatMap(({ options }) => options ?? [])
+  const stated = records.map(({ options }) => options).filter((each) => each !== undefined)
   if (stated.length === 0) return NONE
   const contested: VipOptionName[] = []
   let options: VipOptions = {}

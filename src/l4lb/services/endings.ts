@@ -65,20 +65,21 @@ export class Endings {
     else this.#served.set(key, service)
     if (before === service && before !== undefined) return
     const drainMs = drainMsOf(service ?? before)
+    const leaveMs = key.startsWith('udp') ? 0 : drainMs
+    if (drainMs !== undefined || this.#endings.size > 0) this.#followMembers(key, service, drainMs)
+    if (leaveMs === undefined) {
+      this.#endings.delete(key)
+      return
+    }
+    if (isTurned(before, service)) this.#schedule(key, leaveMs)
+    for (const leaver of leaversOf(key, before, service)) this.#schedule(leaver, leaveMs)
+  }
+
+  #followMembers(key: ServiceKey, service: Service | undefined, drainMs?: number): void {
     for (const { weight, ...member } of membersOf(key, service)) {
       if (weight > 0 || drainMs === undefined) this.#endings.delete(nameOf(member))
       else this.#schedule(member, drainMs)
     }
-    const leavers = [
-      ...(isTurned(before, service) ? [key] : []),
-      ...leaversOf(key, before, service),
-    ]
-    this.#followLeavers(key, leavers, key.startsWith('udp') ? 0 : drainMs)
-  }
-
-  #followLeavers(key: ServiceKey, leavers: readonly Ending['of'][], leaveMs?: number): void {
-    if (leaveMs === undefined) this.#endings.delete(key)
-    else for (const each of leavers) this.#schedule(each, leaveMs)
   }
 
   /**
@@ -93,7 +94,7 @@ export class Endings {
       return await change()
     } finally {
       this.#isWaiting = false
-      this.#arm() // with a timer, and so after the caller has said it
+      this.#arm()
     }
   }
 

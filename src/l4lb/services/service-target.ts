@@ -4,6 +4,7 @@ import type { NavstarError } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'
 import type { Reconciled, Reconciler } from '../../base/reconcile.ts'
 import type { Table } from '../../base/table.ts'
+import { eachInTurns } from '../../base/turns.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import { planOperations } from '../plan.ts'
 import { isOfService, type Plane, type PlaneOperation } from '../plane.ts'
@@ -96,15 +97,19 @@ export class ServiceTarget implements Reconciled<PlaneOperation> {
     for (const key of this.#failed.keys()) if (!pending.has(key)) this.#failed.delete(key)
     this.#dirty = new Set()
     this.#wasComplete = isComplete
+    for (const key of this.#settled) this.#noteServed(key)
     this.#report(this.#settled)
     return operations
   }
 
-  async apply(operations: readonly PlaneOperation[]): Promise<readonly NavstarError[]> {
+  apply(operations: readonly PlaneOperation[]): Promise<readonly NavstarError[]> {
+    return this.#endings.without(() => this.#apply(operations))
+  }
+
+  async #apply(operations: readonly PlaneOperation[]): Promise<readonly NavstarError[]> {
     const errors: NavstarError[] = []
-    const served: ServiceKey[] = []
-    const apply = () => this.#parts.plane.apply(operations)
-    for (const { operation, error } of await this.#endings.without(apply)) {
+    const served = [...this.#settled]
+    for (const { operation, error } of await this.#parts.plane.apply(operations)) {
       if (error !== undefined) {
         errors.push(error)
         if ('key' in operation) this.#failed.set(operation.key, error)
@@ -115,7 +120,8 @@ export class ServiceTarget implements Reconciled<PlaneOperation> {
       }
     }
     this.#pending = new Set()
-    this.#report([...this.#settled, ...served])
+    await eachInTurns(served, (key) => this.#noteServed(key))
+    this.#report(served)
     return errors
   }
 
@@ -129,14 +135,15 @@ export class ServiceTarget implements Reconciled<PlaneOperation> {
     return this.#endings.close()
   }
 
-  #report(keys: readonly ServiceKey[]): void {
+  #noteServed(key: ServiceKey): void {
     if (this.#defects.length > 0) return
     const { rows } = this.#parts.services.snapshot
-    for (const key of keys) {
-      this.#unreported.delete(key)
-      const isKept = !rows.has(key) && this.#parts.plane.held.has(key) // nothing may go yet
-      if (!isKept) this.#endings.follow(key, rows.get(key))
-    }
-    this.#parts.onServed?.(keys)
+    this.#unreported.delete(key)
+    const isKept = !rows.has(key) && this.#parts.plane.held.has(key) // nothing may go yet
+    if (!isKept) this.#endings.follow(key, rows.get(key))
+  }
+
+  #report(keys: readonly ServiceKey[]): void {
+    if (this.#defects.length === 0) this.#parts.onServed?.(keys)
   }
 }

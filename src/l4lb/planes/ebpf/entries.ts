@@ -110,7 +110,8 @@ export async function writeChanges(
   return failures
 }
 
-const BATCH_ENTRIES = 20_000
+/** A batch is packed in one turn of the event loop. */
+const BATCH_ENTRIES = 4000
 
 type Numbered = readonly [index: number, EntryChange]
 
@@ -195,7 +196,11 @@ function entriesIn<Kind extends 'puts' | 'drops'>(
   kind: Kind,
   table: Table,
 ): EntryChange[Kind][number][] {
-  return changes.flatMap(([, change]) => change[kind].filter((entry) => entry.table === table))
+  const entries: EntryChange[Kind][number][] = []
+  for (const [, change] of changes) {
+    for (const entry of change[kind]) if (entry.table === table) entries.push(entry)
+  }
+  return entries
 }
 
 /** @param errnos one per entry of these changes, or none when all went well */

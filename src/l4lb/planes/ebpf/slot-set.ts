@@ -87,7 +87,7 @@ export function slotSetOf(backends: readonly Backend[], choosing: Choosing): Slo
 }
 
 /** Equal ones stand together in `slots`; here all take turns until each has had its share. */
-function interleaved(slots: readonly Backend[]): Backend[] {
+function interleaved(slots: readonly Backend[]): readonly Backend[] {
   const rounds: Backend[][] = []
   let round = 0
   slots.forEach((backend, index) => {
@@ -96,5 +96,5 @@ function interleaved(slots: readonly Backend[]): Backend[] {
     if (members === undefined) rounds[round] = [backend]
     else members.push(backend)
   })
-  return rounds.flat()
+  return rounds.length > 1 ? rounds.flat() : slots
 }

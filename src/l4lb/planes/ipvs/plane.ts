@@ -9,6 +9,7 @@ import { systemClock } from '../../../base/clock.ts'
 import { Entries } from '../../../base/entries.ts'
 import { type NavstarError, toNavstarError } from '../../../base/error.ts'
 import { Serial } from '../../../base/serial.ts'
+import { eachInTurns } from '../../../base/turns.ts'
 import type { IpvsOperation, ObservedIpvsService } from '../../../kernel/ipvs.ts'
 import { contains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
@@ -245,8 +246,9 @@ export class IpvsPlane implements Plane {
   }
 
   async #applyServices(changes: readonly ServiceOperation[]): Promise<OperationOutcome[]> {
-    const planned = this.#inOrderOfAddition(changes).map((operation): PlannedChange => {
-      return { operation, ...this.#planChange(operation) }
+    const planned: PlannedChange[] = []
+    await eachInTurns(this.#inOrderOfAddition(changes), (operation) => {
+      planned.push({ operation, ...this.#planChange(operation) })
     })
     const errors = await makeChanges(this.#kernel.ipvs, planned)
     return planned.map(({ operation }) => {

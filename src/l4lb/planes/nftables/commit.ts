@@ -1,13 +1,13 @@
 /** Carries changes to the kernel in transactions of bounded size. */
 import { writeInBatches } from '../../../base/batches.ts'
-import type { Nftables, NftOperation } from '../../../kernel/nftables.ts'
+import type { Nftables } from '../../../kernel/nftables.ts'
 import type { OperationResult } from '../../../kernel/operation.ts'
-import { joinAdditions } from './element-operations.ts'
+import { type ElementOperation, joinBySet } from './element-operations.ts'
 
 /** The operations of one change; they succeed or fail together. */
 export interface Change {
   readonly index: number
-  readonly operations: readonly NftOperation[]
+  readonly operations: readonly ElementOperation[]
 }
 
 /** Bytes of elements per transaction: larger ones hold the kernel's lock for long. */
@@ -37,9 +37,11 @@ async function commitBatch(
   batch: readonly Change[],
   refusals: Map<number, OperationResult>,
 ): Promise<void> {
-  const all = joinAdditions(batch.flatMap(({ operations }) => operations))
+  const all = joinBySet(batch.flatMap(({ operations }) => operations))
+  if (all.length === 0) return
   if ((await nftables.transaction(all)).every(({ errno }) => errno === 0)) return
-  let rest = batch // again by change, to learn whose fault it is
+  // Again by change, to learn whose fault it is.
+  let rest = batch.filter(({ operations }) => operations.length > 0)
   while (rest.length > 0) {
     const refused = await commit(nftables, rest)
     for (const [index, result] of refused) refusals.set(index, result)
@@ -65,8 +67,7 @@ async function commit(
 }
 
 /** An estimate of the message's size: per element a key, a value and their attributes. */
-function bytesIn(operation: NftOperation): number {
-  if (operation.kind !== 'addElements' && operation.kind !== 'deleteElements') return 128
+function bytesIn(operation: ElementOperation): number {
   const { keyLength } = operation.setSpec
   const count = operation.keys.length / keyLength
   return 64 + count * (keyLength + (operation.setSpec.valueLength ?? 16) + 32)

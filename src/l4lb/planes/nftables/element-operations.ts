@@ -9,36 +9,36 @@ export interface AddedElements {
 }
 
 /** Adds elements to a set of our table. */
-export function addElements(set: string, elements: AddedElements): NftOperation {
+export function addElements(set: string, elements: AddedElements): ElementOperation {
   return { kind: 'addElements', table: TABLE, set, setSpec: specOf(set), ...elements }
 }
 
 /** Deletes the elements with these packed keys from a set of our table. */
-export function deleteElements(set: string, keys: Uint8Array): NftOperation {
+export function deleteElements(set: string, keys: Uint8Array): ElementOperation {
   return { kind: 'deleteElements', table: TABLE, set, setSpec: specOf(set), keys }
 }
 
-type Addition = Extract<NftOperation, { readonly set: string; readonly keys: Uint8Array }>
+/** Adds or deletes elements of one set. */
+export type ElementOperation = Extract<
+  NftOperation,
+  { readonly set: string; readonly keys: Uint8Array }
+>
 
 /**
- * The same in fewer steps: all that is added to a set at once, where nothing is deleted from it, as
- * when many services come. A step costs more than an element.
+ * The changes of distinct services in fewer steps, since a step costs more than an element. Deletions go first: a
+ * service may add what another has deleted, but none deletes what another has added.
  */
-export function joinAdditions(operations: readonly NftOperation[]): readonly NftOperation[] {
-  const shrinking = new Set(
-    operations.flatMap((each) => (each.kind === 'deleteElements' ? [each.set] : [])),
-  )
-  const isJoined = (operation: NftOperation): operation is Addition =>
-    operation.kind === 'addElements' && !shrinking.has(operation.set)
-  const additions = Map.groupBy(operations.filter(isJoined), ({ set }) => set)
-  const others = operations.filter((operation) => !isJoined(operation))
-  return [...others, ...[...additions.values()].flatMap(join)]
+export function joinBySet(operations: readonly ElementOperation[]): readonly ElementOperation[] {
+  return ['deleteElements', 'addElements'].flatMap((kind) => {
+    const ofKind = operations.filter((each) => each.kind === kind)
+    return [...Map.groupBy(ofKind, ({ set }) => set).values()].flatMap(join)
+  })
 }
 
-function join(additions: readonly Addition[]): readonly NftOperation[] {
-  const [first, ...rest] = additions
-  if (first === undefined || rest.length === 0) return additions
-  const keys = Buffer.concat(additions.map((each) => each.keys))
-  const values = additions.flatMap((each) => each.values ?? [])
+function join(operations: readonly ElementOperation[]): readonly ElementOperation[] {
+  const [first, ...rest] = operations
+  if (first === undefined || rest.length === 0) return operations
+  const keys = Buffer.concat(operations.map((each) => each.keys))
+  const values = operations.flatMap((each) => each.values ?? [])
   return [{ ...first, keys, ...(values.length > 0 && { values: Buffer.concat(values) }) }]
 }

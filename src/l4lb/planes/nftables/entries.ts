@@ -1,19 +1,19 @@
 /** The elements that a service needs in the table, and whose an element is: pure. Keys and values are bytes as text. */
 import type { Entry, EntryChange, FoundEntry, SpecialTables } from '../../../base/entries.ts'
-import type { Nftables, NftOperation } from '../../../kernel/nftables.ts'
+import type { Nftables } from '../../../kernel/nftables.ts'
 import { FAMILIES } from '../../../kernel/nftables-rules.ts'
 import { type Family, familyOf } from '../../../model/ip.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import { bytesOf, textOf, textsOf, wordText } from '../words.ts'
 import { encodeSlotDraw } from './draw.ts'
-import { addElements, deleteElements } from './element-operations.ts'
+import { addElements, deleteElements, type ElementOperation } from './element-operations.ts'
 import { decodeVip, encodeEndpoints, encodeVipKey } from './elements.ts'
 import { LENGTHS, specOf, TABLE } from './ruleset.ts'
 import { formOf } from './service-form.ts'
 import { slotClassOf } from './slot-classes.ts'
 
 /** Stands for the chain that draws one of so many slots in such a way; the others are sets of the table. */
-const CLASSES = 'classes'
+export const CLASSES = 'classes'
 
 /** Sets that tell what is served. */
 const SERVICE_SETS = ['vips4', 'slots4', 'self4', 'vips6', 'slots6', 'self6'] as const
@@ -84,7 +84,7 @@ function familyIn(set: (typeof SERVICE_SETS)[number]): Family {
 }
 
 /** What changes the elements of sets; one that gets another value is deleted first. */
-export function elementOperations({ puts, drops }: EntryChange): NftOperation[] {
+export function elementOperations({ puts, drops }: EntryChange): ElementOperation[] {
   const isElement = ({ table }: Entry) => table !== CLASSES
   const stale = [...drops, ...puts.filter(({ before }) => before !== undefined)].filter(isElement)
   return [

@@ -3,6 +3,7 @@
  * serve. The rule set is described in ruleset.ts.
  */
 import { Entries } from '../../../base/entries.ts'
+import { eachInTurns } from '../../../base/turns.ts'
 import type { Conntrack } from '../../../kernel/conntrack.ts'
 import type { Nftables, NftOperation } from '../../../kernel/nftables.ts'
 import { type KernelEvent, type OperationResult, refused } from '../../../kernel/operation.ts'
@@ -23,7 +24,7 @@ import {
 } from '../../plane.ts'
 import { countsAmong, endStrayFlows, flowOf } from '../flows.ts'
 import { type Change, commitChanges } from './commit.ts'
-import { elementOperations, entriesOf, readEntries, SPECIAL_TABLES } from './entries.ts'
+import { CLASSES, elementOperations, entriesOf, readEntries, SPECIAL_TABLES } from './entries.ts'
 import { observeHairpin, planHairpin } from './hairpin.ts'
 import { TABLE } from './ruleset.ts'
 import { unsupportedIn } from './service-form.ts'
@@ -56,7 +57,7 @@ export class NftablesPlane implements Plane {
   readonly held: Entries<ServiceKey, Service> = new Entries(entriesOf, SPECIAL_TABLES)
   readonly #kernel: NftablesKernel
   readonly #options: NftablesPlaneOptions
-  readonly #classes = new SlotClasses((key) => this.held.uses.get(key) ?? 0)
+  readonly #classes = new SlotClasses((key) => this.held.usesIn(CLASSES).get(key) ?? 0)
   readonly #reader: StatisticsReader
   #inspection: Inspection = inspect(undefined, [])
   #routePlan: RoutePlan = { defects: [], operations: [] }
@@ -207,7 +208,7 @@ export class NftablesPlane implements Plane {
   }
 
   #neededClasses(): readonly SlotClass[] {
-    return [...this.held.uses.keys()].filter(isSlotClass)
+    return [...this.held.usesIn(CLASSES).keys()].filter(isSlotClass)
   }
 
   #addRepairs(repairs: readonly NftOperation[], defect: string): void {
@@ -234,8 +235,11 @@ export class NftablesPlane implements Plane {
   }
 
   async #applyServices(operations: readonly ServiceOperation[]): Promise<OperationOutcome[]> {
-    const services = operations.flatMap((each) => (each.kind === 'put' ? [each.service] : []))
-    const unprepared = await this.#change(this.#classes.prepare(services.flatMap(classesOf)))
+    const classes: SlotClass[] = []
+    await eachInTurns(operations, (each) => {
+      if (each.kind === 'put') classes.push(...classesOf(each.service))
+    })
+    const unprepared = await this.#change(this.#classes.prepare(classes))
     if (unprepared !== undefined) {
       const error = refused('make the chains of services', unprepared)
       const removals = operations.filter(({ kind }) => kind === 'remove')
@@ -256,7 +260,7 @@ export class NftablesPlane implements Plane {
     for (const [index, operation] of changes.entries()) {
       const service = operation.kind === 'put' ? operation.service : undefined
       const operations = elementOperations(this.held.change(operation.key, service))
-      if (operations.length > 0) yield { index, operations }
+      yield { index, operations }
     }
   }
 
