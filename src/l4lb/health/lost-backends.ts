@@ -9,7 +9,7 @@ import { messageOf } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
 import { Wakeup } from '../../base/wakeup.ts'
-import { formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
+import { formatEndpoint, hasSameEndpoints, type Service, type ServiceKey } from '../../model/vip.ts'
 import type { Plane, ServiceMember } from '../plane.ts'
 
 /** What {@link LostBackends} works with. */
@@ -25,6 +25,8 @@ export interface LostBackendsParts {
 /** The first look, and the next one after a silence; else each comes after twice the time. */
 const FIRST_LOOK_MS = 1_000
 const MAX_INTERVAL_MS = 60_000
+/** A look reads all of conntrack while changes wait, so it includes those that are due this soon. */
+const EARLY_MS = 750
 /** So often in a row, since one silence may be chance. */
 const SILENCES = 2
 
@@ -78,6 +80,7 @@ export class LostBackends {
   #compare(key: ServiceKey, before: Service | undefined, after: Service | undefined): void {
     if (before === undefined && this.#leavers.size === 0) return // as of all when a daemon starts
     if (before?.protocol !== 'tcp' && after?.protocol !== 'tcp') return
+    if (before && after && hasSameEndpoints(before, after)) return
     const present = new Set(after?.backends.map(formatEndpoint))
     for (const endpoint of present) this.#leavers.delete(`${key} ${endpoint}`)
     for (const { address, port } of before?.backends ?? []) {
@@ -92,7 +95,8 @@ export class LostBackends {
   async #look(): Promise<void> {
     const { plane, clock } = this.#parts
     const nowMs = clock.nowMs()
-    const due = new Map([...this.#leavers].filter(([, { dueMs }]) => dueMs <= nowMs))
+    const isDue = ({ dueMs, silences }: Leaver) => dueMs <= nowMs + (silences > 0 ? 0 : EARLY_MS)
+    const due = new Map([...this.#leavers].filter(([, leaver]) => isDue(leaver)))
     for (const leaver of due.values()) {
       leaver.dueMs = nowMs + leaver.intervalMs // also when the look fails
       leaver.intervalMs = Math.min(leaver.intervalMs * 2, MAX_INTERVAL_MS)

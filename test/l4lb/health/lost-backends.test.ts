@@ -67,6 +67,14 @@ test('connections to a backend that left and is silent end after two looks', asy
   expect(asked).toHaveLength(2)
 })
 
+test('backends that leave soon after each other share one look', async () => {
+  services.replace(servicesOf(FIRST))
+  await clock.advance(500)
+  services.replace(servicesOf())
+  await clock.advance(500)
+  expect(asked).toEqual(['10.0.0.2', '10.0.0.1'])
+})
+
 test('they go on while somebody is there, who is asked less and less often', async () => {
   present.add('10.0.0.2')
   services.replace(servicesOf(FIRST))
