@@ -1,4 +1,5 @@
 /** What the nodes of the cluster state of names, and how it counts now. */
+import { Backlog } from '../../base/backlog.ts'
 import { NavstarError } from '../../base/error.ts'
 import type { Table } from '../../base/table.ts'
 import { type Member, type MemberView, viewOf } from '../../model/member.ts'
@@ -39,6 +40,8 @@ export interface Stated {
 
 /** Problems that are kept; a newer layout makes one of each record. */
 const PROBLEM_LIMIT = 100
+/** Each is a dozen DNS records or more. */
+const STATEMENTS_PER_TURN = 20
 
 /** Puts what nodes state into claims, and takes it back. */
 export class Statements {
@@ -47,6 +50,14 @@ export class Statements {
   readonly #onChange: (isComplete: boolean) => void
   /** Also of nodes that do not count. */
   readonly #stated = new Map<NodeId, Map<ClusterRecordId, Stated>>()
+  /** Nodes that have hidden statements. */
+  readonly #hidden = new Set<NodeId>()
+  /** Nodes whose state does not yet count for all their statements. */
+  readonly #backlog = new Backlog<NodeId>(
+    (node) => this.#catchUp(node),
+    () => this.#tell(),
+    STATEMENTS_PER_TURN,
+  )
   readonly #problems = new Map<ClusterRecordId, NavstarError>()
   readonly #stops: readonly (() => void)[]
   #isIsolated: boolean
@@ -78,6 +89,7 @@ export class Statements {
 
   close(): void {
     for (const stop of this.#stops) stop()
+    this.#backlog.close()
   }
 
   #tell(): void {
@@ -101,17 +113,26 @@ export class Statements {
     this.#tell()
   }
 
+  /** Names come back at once, so that none is denied that exists. All else may take many turns. */
   #followMembers(changed: Iterable<NodeId>): void {
     const { gossip } = this.#sources
     const isTurned = gossip.isIsolated() !== this.#isIsolated
     this.#isIsolated = gossip.isIsolated()
-    for (const node of isTurned ? [...this.#stated.keys()] : changed) {
-      const view = this.#viewOf(node)
-      for (const [id, stated] of [...(this.#stated.get(node) ?? [])]) {
-        if (stated.view !== view) this.#replace(id, { ...stated, view })
-      }
+    const nodes = [...(isTurned ? this.#stated.keys() : changed)]
+    for (const node of nodes) {
+      const isBack = this.#viewOf(node) !== 'hidden' && this.#hidden.delete(node)
+      if (isBack) Array.from(this.#catchUp(node))
     }
-    this.#tell()
+    this.#backlog.add(nodes)
+  }
+
+  *#catchUp(node: NodeId): Generator<number> {
+    const view = this.#viewOf(node)
+    for (const [id, stated] of this.#stated.get(node) ?? []) {
+      if (stated.view === view) continue
+      this.#replace(id, { ...stated, view })
+      yield 1
+    }
   }
 
   #viewOf(node: NodeId): MemberView {
@@ -138,7 +159,10 @@ export class Statements {
       all.set(id, stated)
       this.#claims.put(stated)
     }
-    if (all.size === 0) this.#stated.delete(node)
-    else this.#stated.set(node, all)
+    if (stated?.view === 'hidden') this.#hidden.add(node)
+    if (all.size === 0) {
+      this.#stated.delete(node)
+      this.#hidden.delete(node)
+    } else this.#stated.set(node, all)
   }
 }

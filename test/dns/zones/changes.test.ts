@@ -3,6 +3,7 @@ import { expect, test } from 'vitest'
 import type { Entry } from '../../../src/base/entries.ts'
 import type { Zones } from '../../../src/dns/zones/zones.ts'
 import { type Task, taskKeyOf } from '../../../src/model/task.ts'
+import { settled } from '../../l4lb/addresses/cluster-nodes.ts'
 import { ip, nodeId, port, task } from '../../l4lb/records.ts'
 import { NamedCluster } from './named-cluster.ts'
 
@@ -64,10 +65,31 @@ test('zones that were changed record by record are as if they were built anew', 
     fc.asyncProperty(fc.array(anyChange, { maxLength: 12 }), async (changes) => {
       const cluster = new NamedCluster()
       for (const change of changes) await change(cluster)
+      await settled()
       const fresh = cluster.build()
       expect(contentOf(cluster.zones)).toEqual(contentOf(fresh))
       expect(cluster.zones.problems().map(String)).toEqual(fresh.problems().map(String))
       await cluster.close()
     }),
   )
+})
+
+test('many names of a dead node go over several turns, and come back at once', async () => {
+  const cluster = new NamedCluster()
+  const names = Array.from({ length: 50 }, (_, at) => `app${at}`)
+  const answered = () =>
+    names.flatMap((name) => cluster.answers(`${name}.marathon.agentip.dcos.thisdcos.directory`))
+      .length
+  await cluster.hear(2, ...names.map((name) => task({ name, id: name, key: taskKeyOf('f', name) })))
+  cluster.gossip.setState(nodeId(2), 'dead')
+  expect(answered()).toBeGreaterThan(0)
+  expect(answered()).toBeLessThan(50)
+  cluster.gossip.setState(nodeId(2), 'alive')
+  expect(answered()).toBe(50)
+  await settled()
+  expect(answered()).toBe(50)
+  cluster.gossip.setState(nodeId(2), 'dead')
+  await settled()
+  expect(answered()).toBe(0)
+  await cluster.close()
 })
