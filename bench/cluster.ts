@@ -11,7 +11,8 @@ import { Cluster } from '../src/demo/cluster/cluster.ts'
 import type { ClusterHost } from '../src/demo/host/cluster-host.ts'
 import { ConnectionStream } from '../src/demo/load/connection-stream.ts'
 import { Scene } from '../test/cluster/scene.ts'
-import { digits, spreadOf, spreadText } from './numbers.ts'
+import { type Timing, timed, timingsText } from './blocks.ts'
+import { digits } from './numbers.ts'
 import type { Places } from './places.ts'
 import { cpuSeconds } from './process-usage.ts'
 import type { Row } from './table.ts'
@@ -26,7 +27,7 @@ const WATCHED = ['', '/history', '/drains', '/services?sort=requests&limit=8']
 
 /** Measures the view. */
 export async function measureCluster(places: Places): Promise<Row[]> {
-  return [historyRow(), ...overviewRows(), ...(await readerRows(places))]
+  return [historyRow(), ...(await overviewRows()), ...(await readerRows(places))]
 }
 
 function historyRow(): Row {
@@ -46,7 +47,7 @@ function historyRow(): Row {
 }
 
 /** The tables of gossip are made up; the overview asks no other node. */
-function overviewRows(): Row[] {
+async function overviewRows(): Promise<Row[]> {
   const clock = new VirtualClock()
   const scene = new Scene(SIZE.nodes, clock)
   for (let service = 0; service < SIZE.services; service++) {
@@ -57,17 +58,23 @@ function overviewRows(): Row[] {
     scene.launch(`service-${service}`, hosts)
   }
   scene.begin()
-  return [0, 1, 300].map((dead) => {
+  const rows: Row[] = []
+  for (const dead of [0, 1, 300]) {
     for (let host = 2; host < 2 + dead; host++) scene.turn(host, 'dead')
-    const times = Array.from({ length: 5 }, () => {
+    const runs: Timing[] = []
+    for (let repeat = 0; repeat < 5; repeat++) {
       clock.leap(5_000)
-      const startMs = performance.now()
-      JSON.stringify(overviewOf(scene.observer))
-      return performance.now() - startMs
-    })
+      runs.push(await timed(async () => JSON.stringify(await overviewOf(scene.observer))))
+    }
     const measure = 'overview of 1,000 nodes and 10,000 services, ms'
-    return { measure, subject: `${dead} dead`, value: spreadText(spreadOf(times)), target: '≤ 300' }
-  })
+    rows.push({
+      measure,
+      subject: `${dead} dead`,
+      value: timingsText(runs),
+      target: '≤ 300, block ≤ 20',
+    })
+  }
+  return rows
 }
 
 async function readerRows(places: Places): Promise<Row[]> {

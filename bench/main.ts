@@ -14,6 +14,7 @@ import { measureForwarded } from './forward.ts'
 import { measureGossip } from './gossip.ts'
 import { measureIdle } from './idle.ts'
 import { measureIpvs } from './ipvs.ts'
+import { measureDoubt, measureScrape } from './loop.ts'
 import { loadText, machineText } from './machine.ts'
 import { measureOverlay } from './overlay.ts'
 import { inPlaces } from './places.ts'
@@ -31,6 +32,8 @@ const MEASURES: Readonly<Record<string, Measure>> = {
   choice: measureChoice,
   change: measureChange,
   sync: measureSync,
+  doubt: measureDoubt,
+  scrape: measureScrape,
   size: measureSize,
   idle: measureIdle,
   reach: measureReach,

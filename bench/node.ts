@@ -47,11 +47,20 @@ export async function runNode(
   host: HostPlaces,
   order: Omit<NodeOrder, 'places'>,
 ): Promise<NodeReport> {
+  return (await runInHost(host, 'node-main.ts', order)) as NodeReport
+}
+
+/** Runs a program of this folder with the order and the host's places. @returns the JSON that it prints */
+export async function runInHost(
+  host: HostPlaces,
+  file: string,
+  order: { readonly plane: PlaneKind },
+): Promise<unknown> {
   await addNamespace(host)
   const { namespacePath, cgroup, pinDirectory } = host
-  const full: NodeOrder = { ...order, places: { namespacePath, cgroup, pinDirectory } }
-  const program = new URL('node-main.ts', import.meta.url).pathname
+  const full = { ...order, places: { namespacePath, cgroup, pinDirectory } }
+  const program = new URL(file, import.meta.url).pathname
   const limit = ['timeout', '-s', 'KILL', order.plane === 'ipvs' ? '900' : '300'] // a guest is slow
   const node = [process.execPath, '--expose-gc', program, JSON.stringify(full)]
-  return JSON.parse(await outputOf(spawnOnHost(host, [...limit, ...node]))) as NodeReport
+  return JSON.parse(await outputOf(spawnOnHost(host, [...limit, ...node])))
 }

@@ -5,6 +5,7 @@ import { type Cidr, parseCidr } from '../src/model/cidr.ts'
 import { type Ip, ipFromBigint } from '../src/model/ip.ts'
 import type { NodeId } from '../src/model/node-id.ts'
 import type { Port } from '../src/model/port.ts'
+import type { OwnRecord } from '../src/model/record.ts'
 import { taskKeyOf } from '../src/model/task.ts'
 import type { Service } from '../src/model/vip.ts'
 
@@ -51,9 +52,14 @@ export function syntheticRecords(
   backends: readonly number[],
   weight = 1,
 ): readonly BackendRecord[] {
+  return decodeBackendSet({ ...syntheticSet(vip, backends, weight), node: NODE_ID }).backends
+}
+
+/** The same as their node publishes them. */
+export function syntheticSet(vip: number, backends: readonly number[], weight = 1): OwnRecord {
   const { record } = encodeBackendSet(backends.map((each) => statedRecord(vip, each, weight)))
   if (record === undefined) throw new Error('a VIP without backends has no record')
-  return decodeBackendSet({ ...record, node: NODE_ID }).backends
+  return record
 }
 
 /** One of them. */

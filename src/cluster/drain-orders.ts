@@ -4,6 +4,7 @@ import { listed } from '../base/wording.ts'
 import type { BackendRecord } from '../model/backend-record.ts'
 import type { DrainOrder, DrainsView } from '../model/cluster-view.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
+import { viewOf } from '../model/member.ts'
 import type { NodeId } from '../model/node-id.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { backendAt } from './drains.ts'
@@ -120,13 +121,18 @@ function address(observer: Observer, text: string): Addressed {
 
 function refuseOutage(observer: Observer, target: string, isMeant: Addressed['isMeant']): void {
   const { inventory, balancing, peers } = observer
+  const isIsolated = peers.isIsolated()
   // A summary may arrive a moment before the weights.
   const isDrained = (record: BackendRecord) =>
     [WHOLE_HOST, formatEndpoint(record)].some((each) =>
       hasDrain(observer, record.node ?? peers.self, each),
     )
+  // So may the state of a node, before that of its backends.
+  const isHeard = ({ node = peers.self }: BackendRecord) =>
+    viewOf(peers.members.snapshot.rows.get(node), isIsolated) === 'shown'
   const isWorking = (record: BackendRecord) =>
     !isDrained(record) &&
+    isHeard(record) &&
     !record.isDoubted &&
     !balancing.isEjected(`${record.protocol}/${formatEndpoint(record.local ?? record)}`)
   const emptied = [...inventory.services].filter(([, { records }]) => {

@@ -25,7 +25,7 @@ const METRICS: Readonly<Record<string, ReadMetric<OverviewView>>> = {
 }
 
 /** Defines the numbers of `navstar status --cluster` as metrics, so that alerts agree with it. */
-export function clusterMetrics(registry: Registry, overview?: () => OverviewView): void {
+export function clusterMetrics(registry: Registry, overview?: () => Promise<OverviewView>): void {
   defineReadMetrics(registry, METRICS, async () => {
     await endOfTurn() // not in one turn with all other metrics
     return overview?.()

@@ -9,7 +9,7 @@ import type { NodeId } from '../model/node-id.ts'
 import { ClockCheck } from './clock-check.ts'
 import { drainGuarded } from './drain-orders.ts'
 import type { Drains } from './drains.ts'
-import { Assessment } from './health/assessment.ts'
+import { type Assessment, assess } from './health/assessment.ts'
 import { Inventory } from './health/inventory.ts'
 import { Trials } from './health/trials.ts'
 import { fieldsIn } from './json.ts'
@@ -63,6 +63,7 @@ export class Observer {
   readonly clock: Clock
   readonly trials: Trials
   readonly #orders = new Serial()
+  readonly #assessments = new Serial()
   readonly #parts: ObserverParts
   readonly #meter: Meter
   readonly #survey: Survey
@@ -76,7 +77,7 @@ export class Observer {
     this.peers = peers
     this.balancing = balancing
     this.clock = clock
-    this.inventory = new Inventory(peers, balancing.backends, clock)
+    this.inventory = new Inventory(peers, balancing, clock)
     this.trials = new Trials(this.inventory, balancing)
     this.#meter = new Meter(balancing, clock)
     const sources = { self: peers.self, meter: this.#meter, inventory: this.inventory, balancing }
@@ -111,8 +112,12 @@ export class Observer {
     }
   }
 
-  /** How all services and nodes do. */
-  assess(): Assessment {
+  /** How all services and nodes do. Who asks during an assessment waits for it, and mostly gets the same. */
+  assess(): Promise<Assessment> {
+    return this.#assessments.run(() => this.#assess())
+  }
+
+  async #assess(): Promise<Assessment> {
     const { peers, balancing, clock } = this
     const tables = [peers.members, peers.records, balancing.backends]
     const revision = tables.reduce((sum, { snapshot }) => sum + snapshot.revision, 0)
@@ -124,8 +129,9 @@ export class Observer {
           : Math.min(last.restMs, MAX_REST_MS)
       if (atMs - last.atMs < lastsMs) return last.assessment
     }
-    const assessment = new Assessment(this, clock.wallMs())
-    this.#last = { assessment, revision, atMs, restMs: (clock.nowMs() - atMs) * REST_PER_WORK }
+    const assessment = await assess(this, clock.wallMs())
+    const endMs = clock.nowMs()
+    this.#last = { assessment, revision, atMs: endMs, restMs: (endMs - atMs) * REST_PER_WORK }
     return assessment
   }
 

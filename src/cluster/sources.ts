@@ -36,6 +36,9 @@ export interface Balancing {
   readonly services: Table<ServiceKey, Service>
   /** What a node stated, also when it is dead. */
   statedBy(node: NodeId): readonly BackendRecord[]
+  countStatedBy(node: NodeId): number
+  /** For listeners of the backends: whether this revision follows a change of the node's state. */
+  isTurning(node: NodeId): boolean
   /** Whether a backend, e.g. `tcp/10.0.0.1:8080`, does not answer this node. */
   isEjected(backend: string): boolean
   /** Whether all services are known and in the kernel. */

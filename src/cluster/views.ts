@@ -22,9 +22,9 @@ const MAX_HURT = 50
 const MAX_NAMED = 20
 
 /** What is hurt, and why. */
-export function overviewOf(observer: Observer): OverviewView {
+export async function overviewOf(observer: Observer): Promise<OverviewView> {
   const { peers, inventory, balancing } = observer
-  const { services, nodes, causes } = observer.assess()
+  const { services, nodes, causes } = await observer.assess()
   const hurt = services.filter(({ health }) => health !== 'healthy')
   const down = hurt.filter(({ health }) => health === 'down').length
   const members = nodes.filter(({ state }) => state !== 'left')
@@ -76,7 +76,7 @@ export async function servicesOf(
     throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'list services', cause })
   }
   const { tally, missing } = await observer.survey('services', ALL)
-  const rows = matching(observer, (query.get('q') ?? '').trim().toLowerCase())
+  const rows = await matching(observer, (query.get('q') ?? '').trim().toLowerCase())
   const measure = MEASURES.get(sort)
   if (sort === 'name') rows.sort((left, right) => (left.id < right.id ? -1 : 1))
   if (measure !== undefined) {
@@ -97,8 +97,8 @@ function serviceTraffic({ health }: ServiceRow, counts: Counts = {}): Traffic {
   return trafficOf(health === 'down' && !counts.failures ? { open: counts.open } : counts)
 }
 
-function matching(observer: Observer, word: string): ServiceRow[] {
-  const assessment = observer.assess()
+async function matching(observer: Observer, word: string): Promise<ServiceRow[]> {
+  const assessment = await observer.assess()
   const isAddress = /^[\d.:]{7,}$|:.*:/.test(word)
   if (!isAddress) return assessment.services.filter(({ id }) => id.includes(withoutZone(word)))
   const served = idsAt(observer, word)
@@ -126,8 +126,8 @@ function withoutZone(name: string): string {
 }
 
 /** The service with this id, or the only one of this name or address. @throws NavstarError `VIP_UNKNOWN` */
-function serviceNamed(observer: Observer, text: string): ServiceRow {
-  const { services } = observer.assess()
+async function serviceNamed(observer: Observer, text: string): Promise<ServiceRow> {
+  const { services } = await observer.assess()
   const exact = services.find(({ id }) => id === text)
   if (exact !== undefined) return exact
   const [name, served] = [withoutZone(text.toLowerCase()), idsAt(observer, text)]
@@ -151,9 +151,9 @@ export async function serviceOf(
   zone: string,
 ): Promise<ServiceView> {
   const { inventory, balancing } = observer
-  const { id } = serviceNamed(observer, name)
+  const { id } = await serviceNamed(observer, name)
   const { tally, missing } = await observer.survey('service', id)
-  const assessment = observer.assess()
+  const assessment = await observer.assess()
   const vip = assessment.recordsOf(id)[0]?.vip
   const served = [...balancing.services.snapshot.rows.values()].filter(
     (each) => id.includes(each.name ?? each.address) && serviceIdOf(each) === id,
@@ -167,7 +167,7 @@ export async function serviceOf(
     `${row.state === 'out' ? 0 : 1} ${sortable(row.address)}`
   const users = assessment.nodes.filter((node) => tally.has(node.id))
   const places = new Set(backends.flatMap(({ address, host }) => [address, host]))
-  const service = serviceNamed(observer, id)
+  const service = await serviceNamed(observer, id)
   return {
     service,
     name: vip?.kind === 'named' ? `${vip.name}.${zone}` : undefined,
@@ -186,7 +186,7 @@ export async function serviceOf(
 
 /** The last hour of a service; with an empty name, of all. @throws NavstarError `VIP_UNKNOWN` */
 export async function historyOf(observer: Observer, name: string): Promise<HistoryView> {
-  const id = name === ALL ? ALL : serviceNamed(observer, name).id
+  const id = name === ALL ? ALL : (await serviceNamed(observer, name)).id
   const { tally, missing, atMs } = await observer.survey('history', id)
   const steps = Array.from({ length: STEPS }, (_, at) =>
     trafficOf(tally.get(String(STEPS - 1 - at))),

@@ -41,7 +41,7 @@ export function clusterResources(
     '/v1/navstar/cluster/services/show': (query) =>
       serviceOf(observer, query.get('name') ?? '', zone),
     '/v1/navstar/cluster/history': (query) => historyOf(observer, query.get('name') ?? ''),
-    '/v1/navstar/cluster/nodes': () => ({ nodes: observer.assess().nodes }),
+    '/v1/navstar/cluster/nodes': async () => ({ nodes: (await observer.assess()).nodes }),
     '/v1/navstar/cluster/drains': () => drainsOf(observer),
     'POST /v1/navstar/cluster/drains': (_query, body) => orderDrain(observer, body),
     '/v1/navstar/health': async () => {
@@ -59,8 +59,9 @@ export function readForPeer(own: Resources, path: string, query: string): unknow
 }
 
 /** **Source:** dcos-net's `GET /v1/nodes` */
-function dcosNodes(observer: Observer): unknown {
-  const members = observer.assess().nodes.filter(({ state }) => state !== 'left')
+async function dcosNodes(observer: Observer): Promise<unknown> {
+  const { nodes } = await observer.assess()
+  const members = nodes.filter(({ state }) => state !== 'left')
   return members.map(({ host, hostname = host, sinceMs = observer.clock.wallMs() }) => {
     return { private_ip: host, public_ips: [], hostname, updated: wallText(sinceMs) }
   })

@@ -163,6 +163,8 @@ export async function startDaemon({ config, ...parts }: DaemonParts): Promise<Da
     balancing: {
       ...{ backends: records, services: l4lb.services, plane, isAccepting },
       statedBy: (id) => cluster.statedBy(id),
+      countStatedBy: (id) => cluster.countStatedBy(id),
+      isTurning: (id) => cluster.isTurning(id),
       isInSync: () => records.snapshot.isComplete && l4lb.status().isInSync,
       hasRetiredPlane: () => planeSwitch.retired.length > 0,
       isEjected: (backend) => l4lb.health.ejected.has(backend),

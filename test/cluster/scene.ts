@@ -35,6 +35,7 @@ export class Scene {
   readonly #backends: Balancing['backends'] = new Table()
   readonly #stated = new Map<NodeId | undefined, Map<string, BackendRecord>>()
   #tasks = 0
+  #turning: NodeId | undefined
 
   constructor(hosts: number, clock: Clock) {
     for (let host = 1; host <= hosts; host++) {
@@ -52,6 +53,8 @@ export class Scene {
       balancing: {
         ...{ backends: this.#backends, services: new Table(), isInSync: () => true },
         statedBy: (node) => [...(this.#stated.get(node)?.values() ?? [])],
+        countStatedBy: (node) => this.#stated.get(node)?.size ?? 0,
+        isTurning: (node) => node === this.#turning,
         hasRetiredPlane: () => false,
         isAccepting: async () => this.isAccepted,
         isEjected: (key) => this.ejected.has(key),
@@ -101,10 +104,12 @@ export class Scene {
     const counts = { incarnation: 1, heldVersion: 1, knownVersion: 1, recordCount: 1 }
     const endpoint = { address: hostIp(host), port: 62_501 }
     this.#members.update([[id, { id, state, endpoint, isSelf: host === 1, ...counts }]])
+    this.#turning = id
     for (const each of this.#stated.get(id)?.values() ?? []) {
       const shown = state === 'doubted' ? ({ ...each, isDoubted: true } as const) : each
       this.#backends.update([[each.key, state === 'dead' ? undefined : shown]])
     }
+    this.#turning = undefined
   }
 
   tell(host: number, summary: Partial<Summary>): void {

@@ -1,4 +1,6 @@
 /** How every service and node does at one moment, by what gossip says. */
+import { setImmediate as endOfTurn } from 'node:timers/promises'
+import { eachInTurns } from '../../base/turns.ts'
 import type { BackendRecord } from '../../model/backend-record.ts'
 import type { Cause, NodeRow, ServiceRow } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
@@ -8,7 +10,7 @@ import { serviceIdBehind } from '../service-id.ts'
 import type { Balancing, Peers } from '../sources.ts'
 import { causesOf, LOST_MS } from './causes.ts'
 import { isDrained } from './events.ts'
-import type { Inventory } from './inventory.ts'
+import type { Inventory, KnownService } from './inventory.ts'
 import { type JudgedBackend, serviceRowOf } from './service-health.ts'
 import { NEARLY_ALL, type Trials } from './trials.ts'
 
@@ -20,45 +22,77 @@ interface Sources {
 }
 
 const BETTER = { in: 0, draining: 1, out: 2 }
-const WORSE = { down: 0, hurt: 1, healthy: 2 }
 
-/** Made anew when somebody asks after a change. It looks closely only at services with a sign of trouble. */
-export class Assessment {
+/** The result. */
+export interface Assessment extends Pick<Judge, 'recordsOf' | 'backendsOf'> {
   /** The worst first, then by name. */
   readonly services: readonly ServiceRow[]
   /** Trouble first, then by address. */
   readonly nodes: readonly NodeRow[]
   /** With all their services and hosts. */
   readonly causes: readonly Cause[]
+}
+
+/**
+ * Looks closely only at services with a sign of trouble. A large cluster takes many turns of the event loop: what
+ * changes meanwhile may show in some rows only, until the next assessment.
+ */
+export async function assess(sources: Sources, nowMs: number): Promise<Assessment> {
+  const isIsolated = sources.peers.isIsolated()
+  const nodes = await nodeRows(sources)
+  const judge = new Judge(sources, isIsolated ? new Map() : await lostBackends(sources), nowMs)
+  const backends: JudgedBackend[] = []
+  const services = await judge.services(backends)
+  const failing: JudgedBackend[] = []
+  await eachInTurns(backends, (backend) => {
+    if (backend.fault !== undefined) failing.push(backend)
+  })
+  if (failing.length > 0) await endOfTurn()
+  return {
+    services,
+    nodes,
+    causes: await causesOf({ nowMs, isIsolated, nodes, backends, failing }),
+    recordsOf: (id) => judge.recordsOf(id),
+    backendsOf: (id) => judge.backendsOf(id),
+  }
+}
+
+/** Backends of dead nodes, by service. */
+type Lost = ReadonlyMap<string, readonly BackendRecord[]>
+
+async function lostBackends({ inventory, balancing }: Sources): Promise<Lost> {
+  const lost = new Map<string, BackendRecord[]>()
+  await eachInTurns(inventory.nodes, ([node, { state }]) => {
+    if (state !== 'dead') return
+    for (const record of balancing.statedBy(node)) {
+      const id = serviceIdBehind(record)
+      const known = lost.get(id)
+      if (known === undefined) lost.set(id, [record])
+      else known.push(record)
+    }
+  })
+  return lost
+}
+
+/** Gives backends and services their state. */
+class Judge {
   readonly #sources: Sources
   readonly #nowMs: number
-  /** Backends of dead nodes, by service. */
-  readonly #lost: ReadonlyMap<string, readonly BackendRecord[]>
+  readonly #lost: Lost
   /** Services that answer neither another host nor this one, with the first complaint. */
   readonly #outages: ReadonlyMap<string, { readonly sinceMs: number }>
 
-  constructor(sources: Sources, nowMs: number) {
-    const { inventory, peers, balancing } = sources
+  constructor(sources: Sources, lost: Lost, nowMs: number) {
+    const { inventory } = sources
     this.#sources = sources
     this.#nowMs = nowMs
-    const isIsolated = peers.isIsolated()
-    const dead = [...inventory.nodes].filter(([, { state }]) => state === 'dead' && !isIsolated)
-    this.#lost = Map.groupBy(
-      dead.flatMap(([id]) => balancing.statedBy(id)),
-      serviceIdBehind,
-    )
+    this.#lost = lost
     const confirmed = inventory.complaints().filter(({ service, host, percent }) => {
       const isOfOther = host !== inventory.hostOf() || inventory.nodes.size === 1
       return isOfOther && percent >= NEARLY_ALL && sources.trials.failed.has(service)
     })
     confirmed.sort((left, right) => right.sinceMs - left.sinceMs)
     this.#outages = new Map(confirmed.map((each) => [each.service, each]))
-    const troubled: JudgedBackend[] = []
-    this.services = this.#judgeServices(troubled).sort(
-      (left, right) => WORSE[left.health] - WORSE[right.health] || (left.id < right.id ? -1 : 1),
-    )
-    this.nodes = nodeRows(sources)
-    this.causes = causesOf({ nowMs, isIsolated, nodes: this.nodes, backends: troubled })
   }
 
   /** What all nodes state of a service. Dead ones count for a while, or as long as there are no others. */
@@ -80,24 +114,29 @@ export class Assessment {
   }
 
   /** @param troubled receives all backends of the services that are not healthy */
-  #judgeServices(troubled: JudgedBackend[]): ServiceRow[] {
-    const { services, doubts } = this.#sources.inventory
-    const complaints = Map.groupBy(this.#sources.inventory.complaints(), ({ service }) => service)
-    const doubted = new Set([...doubts.keys()].map((key) => parseEndpoint(key.slice(4))?.address))
-    const isWell = ({ weight, isDoubted, address, local }: BackendRecord) =>
-      weight > 0 && !isDoubted && (doubted.size === 0 || !(local || doubted.has(address)))
-    return [...new Set([...services.keys(), ...this.#lost.keys()])].map((id): ServiceRow => {
-      const known = services.get(id)
-      const records = [...(known?.records ?? [])]
-      if (known && !this.#lost.has(id) && !complaints.has(id) && records.every(isWell)) {
-        known.endpoints ??= new Set(records.map(formatEndpoint)).size
-        return { id, health: 'healthy', backends: { in: known.endpoints, draining: 0, out: 0 } }
-      }
+  async services(troubled: JudgedBackend[]): Promise<ServiceRow[]> {
+    const { inventory } = this.#sources
+    const complaints = Map.groupBy(inventory.complaints(), ({ service }) => service)
+    const doubted = new Set(
+      [...inventory.doubts.keys()].map((key) => parseEndpoint(key.slice(4))?.address),
+    )
+    const rowOf = (id: string): ServiceRow | undefined => {
+      const isSuspect = this.#lost.has(id) || complaints.has(id)
+      const count = isSuspect ? undefined : wellEndpointsOf(inventory.services.get(id), doubted)
+      if (count) return { id, health: 'healthy', backends: { in: count, draining: 0, out: 0 } }
       const backends = this.backendsOf(id)
+      if (backends.length === 0) return undefined // it ended meanwhile
       const row = serviceRowOf(id, backends, complaints.get(id) ?? [])
       if (row.health !== 'healthy') for (const backend of backends) troubled.push(backend)
       return row
+    }
+    const onlyLost = [...this.#lost.keys()].filter((id) => !inventory.services.has(id))
+    const rows: Record<ServiceRow['health'], ServiceRow[]> = { down: [], hurt: [], healthy: [] }
+    await eachInTurns([...inventory.services.keys(), ...onlyLost].sort(), (id) => {
+      const row = rowOf(id)
+      if (row !== undefined) rows[row.health].push(row)
     })
+    return [...rows.down, ...rows.hurt, ...rows.healthy]
   }
 
   #judge(service: string, record: BackendRecord): JudgedBackend {
@@ -130,6 +169,7 @@ export class Assessment {
   /** This node tries every backend that another reports: a second opinion. */
   #verdictOfClients(record: BackendRecord): Verdict {
     const { inventory, balancing } = this.#sources
+    if (this.#outages.size + inventory.doubts.size === 0) return HEALTHY
     const outage = this.#outages.get(serviceIdBehind(record))
     if (outage !== undefined) {
       const why = `its service answers neither its clients nor host ${inventory.hostOf()}`
@@ -141,7 +181,7 @@ export class Assessment {
     const doubt = keys.map((key) => inventory.doubts.get(key)).find((each) => each !== undefined)
     const isAlive = (node: NodeId) => inventory.nodes.get(node)?.state === 'alive'
     const clients = [...(doubt?.nodes ?? [])].filter(isAlive).map((node) => inventory.hostOf(node))
-    if (clients.length === 0) return { state: 'in', why: 'it is healthy' }
+    if (clients.length === 0) return HEALTHY
     const whom = clients.length === 1 ? `host ${clients[0]}` : `${clients.length} client hosts`
     const found = { fault: 'unanswered', clients, sinceMs: doubt?.sinceMs } as const
     return keys.some((key) => balancing.isEjected(key))
@@ -152,16 +192,41 @@ export class Assessment {
 
 type Verdict = Pick<JudgedBackend, 'state' | 'why'> & Partial<JudgedBackend>
 
-function nodeRows({ inventory, peers, balancing }: Sources): NodeRow[] {
-  const rows = [...inventory.nodes].map(([id, node]): NodeRow => {
+const HEALTHY: Verdict = { state: 'in', why: 'it is healthy' }
+
+/** @returns how many endpoints a service has; undefined unless all are plainly well */
+function wellEndpointsOf(
+  service: KnownService | undefined,
+  doubted: ReadonlySet<string | undefined>,
+): number | undefined {
+  if (service === undefined) return undefined
+  const mayBeDoubted = ({ address, local }: BackendRecord) => local || doubted.has(address)
+  if (doubted.size > 0 && [...service.records].some(mayBeDoubted)) return undefined
+  if (service.wellEndpoints === undefined) {
+    const records = [...service.records]
+    const isWell = records.every(({ weight, isDoubted }) => weight > 0 && !isDoubted)
+    if (isWell) service.wellEndpoints = new Set(records.map(formatEndpoint)).size
+  }
+  return service.wellEndpoints
+}
+
+async function nodeRows({ inventory, peers, balancing }: Sources): Promise<NodeRow[]> {
+  const rows: NodeRow[] = []
+  await eachInTurns([...inventory.nodes], ([id, node]) => {
     const summary = inventory.summaries.get(id)
     const { hostname, zone, version, plane, problems = [] } = summary ?? {}
-    return {
-      ...{ id, ...node, hostname, zone, version, plane, problems },
+    rows.push({
+      id,
+      ...node,
+      hostname,
+      zone,
+      version,
+      plane,
+      problems,
       isSelf: id === peers.self,
       isDrained: isDrained(summary),
-      backends: balancing.statedBy(id).length,
-    }
+      backends: balancing.countStatedBy(id),
+    })
   })
   const keys = new Map(rows.map((row) => [row, `${rankOf(row)} ${sortable(row.host)}`]))
   return rows.sort((left, right) => ((keys.get(left) ?? '') < (keys.get(right) ?? '') ? -1 : 1))

@@ -5,6 +5,7 @@
  * that has nothing in common with another gets no explanation: in a large cluster some task always fails.
  */
 
+import { setImmediate as endOfTurn } from 'node:timers/promises'
 import { be, counted, listed } from '../../base/wording.ts'
 import type { Cause, NodeRow } from '../../model/cluster-view.ts'
 import { distinct, hostsText, problemCauses } from './node-causes.ts'
@@ -18,6 +19,8 @@ export interface Facts {
   readonly nodes: readonly NodeRow[]
   /** All backends of the services that are not healthy. */
   readonly backends: readonly JudgedBackend[]
+  /** Those of them that have a fault. */
+  readonly failing: readonly JudgedBackend[]
 }
 
 /** After so long the tasks of a dead host were started elsewhere, or never will be. */
@@ -35,15 +38,18 @@ interface Finding extends Omit<Cause, 'services'> {
 type Rule = (failing: readonly JudgedBackend[], facts: Facts) => Finding[]
 
 /** The likely causes, the one that explains most first; none when all is well. */
-export function causesOf(facts: Facts): Cause[] {
+export async function causesOf(facts: Facts): Promise<Cause[]> {
   if (facts.isIsolated) return [isolation(facts)]
   const findings: Finding[] = []
-  let failing = facts.backends.filter(isFailing)
+  let { failing } = facts
   for (const rule of [silence, cutOffClients, badHosts, deployments] satisfies Rule[]) {
     const found = rule(failing, facts)
+    if (found.length === 0) continue
+    await endOfTurn() // a large outage has tens of thousands of failures
     const explained = new Set(found.flatMap((each) => each.explained))
     failing = failing.filter((each) => !explained.has(each))
     findings.push(...found)
+    await endOfTurn()
   }
   findings.sort((left, right) => right.explained.length - left.explained.length)
   const causes = findings.map(({ explained, ...cause }) => ({
@@ -143,6 +149,7 @@ function cutOffClients(failing: readonly JudgedBackend[], { nodes }: Facts): Fin
 /** Most backends of a living host fail, of several services that are well elsewhere. */
 function badHosts(failing: readonly JudgedBackend[], facts: Facts): Finding[] {
   const totals = new Map(facts.nodes.map(({ host, backends }) => [host, backends]))
+  if (failing.length === 0) return []
   const byService = Map.groupBy(failing, ({ service }) => service)
   return [...Map.groupBy(failing, ({ host }) => host)].flatMap(([host, explained]) => {
     const total = totals.get(host) ?? explained.length
@@ -192,8 +199,8 @@ function deployments(failing: readonly JudgedBackend[], { backends }: Facts): Fi
   })
 }
 
-function shareText({ length }: readonly JudgedBackend[], { backends }: Facts): string {
-  const total = backends.filter(isFailing).length
+function shareText({ length }: readonly JudgedBackend[], { failing }: Facts): string {
+  const total = failing.length
   if (length < total) return `${length} of ${total} failing backends ${be(length)}`
   return total === 1 ? 'The only failing backend is' : `All ${total} failing backends are`
 }
@@ -208,7 +215,6 @@ function reasonsOf(backends: readonly JudgedBackend[]): string[] {
   return [...byReason].slice(0, 2).map(([why, address]) => `Backend ${address}: ${why}.`)
 }
 
-const isFailing = ({ fault }: JudgedBackend) => fault !== undefined
 const isSilent = ({ state }: NodeRow) => state === 'doubted' || state === 'dead'
 const servicesOf = (all: readonly JudgedBackend[]) => distinct(all.map(({ service }) => service))
 const hostsOf = (all: readonly JudgedBackend[]) => distinct(all.map(({ host }) => host))

@@ -23,10 +23,10 @@ export interface KnownNode {
 }
 
 /** The backends of a service on nodes that are not dead. */
-interface KnownService {
+export interface KnownService {
   readonly records: Set<BackendRecord>
-  /** How many distinct endpoints they have, once somebody counted. */
-  endpoints?: number | undefined
+  /** How many distinct endpoints they have, once somebody found that all take connections. */
+  wellEndpoints?: number | undefined
 }
 
 /** Of one change; a node that joins with all its backends shall not wipe out the timeline. */
@@ -50,12 +50,18 @@ export class Inventory {
   readonly timeline: Timeline = new Timeline()
   readonly startMs: number
   readonly #peers: Peers
+  readonly #isTurning: Balancing['isTurning']
   readonly #clock: Clock
   readonly #stops: readonly (() => void)[]
   /** Until all is known, what comes is no news. */
   #isComplete = false
 
-  constructor(peers: Peers, backends: Balancing['backends'], clock: Clock) {
+  constructor(
+    peers: Peers,
+    { backends, isTurning }: Pick<Balancing, 'backends' | 'isTurning'>,
+    clock: Clock,
+  ) {
+    this.#isTurning = isTurning
     this.#peers = peers
     this.#clock = clock
     this.startMs = clock.wallMs()
@@ -168,7 +174,7 @@ export class Inventory {
     const service = this.services.get(id) ?? { records: new Set() }
     if (old !== undefined) service.records.delete(old)
     if (now !== undefined) service.records.add(now)
-    service.endpoints = undefined
+    service.wellEndpoints = undefined
     if (service.records.size > 0) this.services.set(id, service)
     else this.services.delete(id)
   }
@@ -186,10 +192,10 @@ export class Inventory {
     } else if (times !== undefined) this.times.set(now, times)
   }
 
-  /** Backends come and go with the state of their node, just before this inventory hears of that state. */
+  /** Backends come and go with the state of their node: that is one event, of the node. */
   #isOfTurningNode({ node }: BackendRecord): boolean {
     if (node === undefined) return false
     const state = this.#peers.members.snapshot.rows.get(node)?.state
-    return state !== 'alive' || this.nodes.get(node)?.state !== 'alive'
+    return state !== 'alive' || this.#isTurning(node)
   }
 }

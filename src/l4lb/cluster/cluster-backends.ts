@@ -1,8 +1,9 @@
 /** The backends of the whole cluster: this node's own, and those that others publish. */
 import type { Registry } from 'prom-client'
+import { Backlog } from '../../base/backlog.ts'
 import { NavstarError } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'
-import { Table } from '../../base/table.ts'
+import { Table, type TableChange } from '../../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend-record.ts'
 import { type Member, type MemberView, viewOf } from '../../model/member.ts'
 import type { NodeId } from '../../model/node-id.ts'
@@ -12,11 +13,13 @@ import {
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
+import type { Vip } from '../../model/vip.ts'
 import { isSameOptions } from '../../model/vip-options.ts'
 import type { AddressBook, ClaimChange } from '../addresses/address-book.ts'
 import { decodeAddressClaim, parseClaimKey } from '../addresses/address-claim.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import { decodeBackendSet } from './backend-set.ts'
+import { type StatedSet, StatedSets } from './stated-sets.ts'
 
 /** What l4lb takes of gossip. */
 export interface GossipView {
@@ -40,14 +43,17 @@ export interface ClusterBackendsParts {
   readonly registry: Registry
 }
 
-type Changes = Map<BackendRecordKey, BackendRecord | undefined>
-
+/** All readers of the table together take about 10 µs for each. */
+const BACKENDS_PER_TURN = 200
 const PROBLEM_LIMIT = 100
 
 /**
  * Joins own backends, the sets of other nodes, and the state of those nodes: the records of nodes that
  * are dead or left are gone, of doubted ones marked. When everyone else looks gone this node is the
  * one that is cut off: then all records stay, unmarked, but those of nodes that said that they leave.
+ *
+ * When the state of nodes changes for many backends, the table follows VIP by VIP, over many turns of the event loop.
+ * Each VIP changes in one revision to all that is known of it: none is served or removed by half of a change.
  */
 export class ClusterBackends {
   /** Complete when own and foreign records are. */
@@ -56,8 +62,16 @@ export class ClusterBackends {
   readonly #parts: ClusterBackendsParts
   readonly #log: Log
   readonly #metrics: L4lbMetrics
-  /** What other nodes state, without marks. */
-  readonly #sets = new Map<NodeId, Map<ClusterRecordId, readonly BackendRecord[]>>()
+  readonly #sets = new StatedSets()
+  /** Nodes whose state is not yet published for all their backends. */
+  readonly #backlog = new Backlog<NodeId>(
+    (node) => this.#catchUpNode(node),
+    () => this.#publish(),
+    BACKENDS_PER_TURN,
+  )
+  /** The next revision, and the nodes whose state is a cause of it. */
+  readonly #changes = new Map<BackendRecordKey, BackendRecord | undefined>()
+  readonly #turning = new Set<NodeId>()
   /** Absent: hidden. */
   readonly #views = new Map<NodeId, MemberView>()
   readonly #problems = new Map<ClusterRecordId, NavstarError>()
@@ -72,13 +86,11 @@ export class ClusterBackends {
     this.#metrics = l4lbMetrics(registry)
     this.#followMembers(gossip.members.snapshot.rows.keys())
     this.#followRecords(gossip.records.snapshot.rows.keys())
-    this.#update(own.snapshot.rows)
+    this.records.update(own.snapshot.rows)
     this.#stops = [
       gossip.members.onChange(({ keys }) => this.#followMembers(keys)),
       gossip.records.onChange(({ keys }) => this.#followRecords(keys)),
-      own.onChange(({ snapshot, keys }) =>
-        this.#update([...keys].map((key) => [key, snapshot.rows.get(key)] as const)),
-      ),
+      own.onChange((change) => this.#followOwn(change)),
     ]
   }
 
@@ -93,11 +105,33 @@ export class ClusterBackends {
   statedBy(node: NodeId): readonly BackendRecord[] {
     const { own, gossip } = this.#parts
     if (node === gossip.self) return [...own.snapshot.rows.values()]
-    return [...(this.#sets.get(node)?.values() ?? [])].flat()
+    return [...this.#sets.ofNode(node).values()].flatMap(({ backends }) => backends)
+  }
+
+  /** How many these are. */
+  countStatedBy(node: NodeId): number {
+    const { own, gossip } = this.#parts
+    return node === gossip.self ? own.snapshot.rows.size : this.#sets.countOf(node)
+  }
+
+  /** For listeners of the records: whether this revision follows a change of the node's state. */
+  isTurning(node: NodeId): boolean {
+    return this.#turning.has(node)
   }
 
   close(): void {
     for (const stop of this.#stops) stop()
+    this.#backlog.close()
+  }
+
+  #followOwn({ snapshot, keys, before }: TableChange<BackendRecordKey, BackendRecord>): void {
+    for (const key of keys) {
+      const record = snapshot.rows.get(key)
+      const vip = (record ?? before.get(key))?.vip
+      if (vip !== undefined) this.#catchUpVip(vip)
+      this.#changes.set(key, record)
+    }
+    this.#publish()
   }
 
   /** Claims go first: names shall have their address before they are served. */
@@ -105,12 +139,11 @@ export class ClusterBackends {
     const { gossip, addresses } = this.#parts
     const { rows } = gossip.records.snapshot
     const claims: ClaimChange[] = []
-    const changes: Changes = new Map()
     for (const id of ids) {
       const { node, kind, key } = parseClusterRecordId(id)
       if (node === gossip.self) continue
       const record = rows.get(id)
-      if (kind === RECORD_KINDS.backends) this.#exchange(id, record, changes)
+      if (kind === RECORD_KINDS.backends) this.#exchange(id, record)
       if (kind !== RECORD_KINDS.addressClaim) continue
       const read = record && decodeAddressClaim(record)
       this.#note(id, read?.problem)
@@ -118,27 +151,29 @@ export class ClusterBackends {
       if (subject !== undefined) claims.push({ ...subject, node, claim: read?.claim })
     }
     if (claims.length > 0) addresses.claim(claims)
-    this.#update(changes)
+    this.#publish()
   }
 
   /** Replaces the backends of one set; those that are as before stay the same objects. */
-  #exchange(id: ClusterRecordId, record: ClusterRecord | undefined, changes: Changes): void {
-    const { node } = parseClusterRecordId(id)
-    const sets = this.#sets.get(node) ?? new Map<ClusterRecordId, readonly BackendRecord[]>()
-    const known = new Map(sets.get(id)?.map((each) => [each.key, each] as const))
+  #exchange(id: ClusterRecordId, record: ClusterRecord | undefined): void {
+    const { node } = record ?? parseClusterRecordId(id)
+    const old = this.#sets.ofNode(node).get(id)
+    const known = new Map(old?.backends.map((each) => [each.key, each] as const))
     const read = record && decodeBackendSet(record)
     this.#note(id, read?.problem)
-    const backends = (read?.backends ?? []).map((backend) => {
+    const backends = this.#sets.sharingVip(read?.backends ?? []).map((backend) => {
       const before = known.get(backend.key)
       known.delete(backend.key)
       return before !== undefined && isSame(before, backend) ? before : backend
     })
-    for (const key of known.keys()) changes.set(key, undefined)
-    this.#show(node, backends, changes)
-    if (backends.length > 0) sets.set(id, backends)
-    else sets.delete(id)
-    if (sets.size > 0) this.#sets.set(node, sets)
-    else this.#sets.delete(node)
+    const vip = (backends[0] ?? old)?.vip
+    if (vip === undefined) return
+    this.#catchUpVip(vip)
+    for (const key of known.keys()) this.#changes.set(key, undefined)
+    if (old !== undefined) this.#sets.delete(id, old)
+    const set = { node, vip, backends, view: this.#viewOf(node) }
+    if (backends.length > 0) this.#sets.add(id, set)
+    this.#show(set)
   }
 
   #followMembers(keys: Iterable<NodeId>): void {
@@ -147,16 +182,16 @@ export class ClusterBackends {
     const isIsolated = gossip.isIsolated()
     const isTurned = isIsolated !== this.#isIsolated
     this.#isIsolated = isIsolated
-    const changes: Changes = new Map()
+    const turned: NodeId[] = []
     for (const node of isTurned ? [...keys, ...rows.keys()] : keys) {
       const member = rows.get(node)
       const view = viewOf(member, isIsolated)
-      if (view === (this.#views.get(node) ?? 'hidden')) continue
+      if (view === this.#viewOf(node)) continue
       if (view === 'hidden') this.#views.delete(node)
       else this.#views.set(node, view)
-      for (const set of this.#sets.get(node)?.values() ?? []) this.#show(node, set, changes)
+      if (this.#sets.ofNode(node).size > 0) turned.push(node)
     }
-    this.#update(changes)
+    this.#backlog.add(turned)
     if (isTurned) this.#reportIsolation(rows.size - 1)
   }
 
@@ -167,19 +202,48 @@ export class ClusterBackends {
     } else this.#log.warn('other nodes are heard again: backends follow them', { others })
   }
 
-  /** Adds the backends of a node, as its state says. */
-  #show(node: NodeId, backends: readonly BackendRecord[], changes: Changes): void {
-    const view = this.#views.get(node) ?? 'hidden'
-    for (const backend of backends) {
-      if (view === 'hidden') changes.set(backend.key, undefined)
-      else changes.set(backend.key, view === 'shown' ? backend : { ...backend, isDoubted: true })
+  #viewOf(node: NodeId): MemberView {
+    return this.#views.get(node) ?? 'hidden'
+  }
+
+  *#catchUpNode(node: NodeId): Generator<number> {
+    for (const { vip, view } of this.#sets.ofNode(node).values()) {
+      yield view === this.#viewOf(node) ? 1 : this.#catchUpVip(vip)
     }
   }
 
-  #update(changes: Iterable<readonly [BackendRecordKey, BackendRecord | undefined]>): void {
+  /** Gives all backends of a VIP the state of their nodes. @returns how many it looked at */
+  #catchUpVip(vip: Vip): number {
+    if (this.#backlog.isEmpty) return 0
+    let count = 0
+    for (const set of this.#sets.ofVip(vip)) {
+      count += set.backends.length
+      const view = this.#viewOf(set.node)
+      if (view === set.view) continue
+      set.view = view
+      this.#turning.add(set.node)
+      this.#show(set)
+    }
+    return count
+  }
+
+  #show({ backends, view }: StatedSet): void {
+    for (const backend of backends) {
+      if (view === 'hidden') this.#changes.set(backend.key, undefined)
+      else
+        this.#changes.set(backend.key, view === 'shown' ? backend : { isDoubted: true, ...backend })
+    }
+  }
+
+  /** The table does not become complete while it lags: VIPs that are still missing would be pruned. */
+  #publish(): void {
     const { own, gossip } = this.#parts
-    const isComplete = own.snapshot.isComplete && gossip.records.snapshot.isComplete
+    const isKnown = own.snapshot.isComplete && gossip.records.snapshot.isComplete
+    const isComplete = isKnown && (this.#backlog.isEmpty || this.records.snapshot.isComplete)
+    const changes = [...this.#changes]
+    this.#changes.clear()
     this.records.update(changes, isComplete)
+    this.#turning.clear()
   }
 
   #note(id: ClusterRecordId, problem: NavstarError | undefined): void {

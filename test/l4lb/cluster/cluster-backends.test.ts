@@ -56,6 +56,15 @@ describe('the backends of the cluster', () => {
     expect(shown()).toEqual(['10.0.0.2:8080'])
   })
 
+  test('share one VIP object, unless their labels differ', () => {
+    const stated = ['/web', '/web', 'web'].map((label, at) => {
+      node.gossip.hear(nodeId(2 + at), told(record({ vip: vip(label) })))
+      return node.cluster.statedBy(nodeId(2 + at))[0]?.vip
+    })
+    expect(stated[1]).toBe(stated[0])
+    expect(stated[2]).toEqual(vip('web'))
+  })
+
   test('lose `local` when another node names this one’s address', () => {
     const local = { address: ip('9.0.1.5'), port: port(80) }
     node.gossip.hear(other, told(record({ local })))

@@ -1,0 +1,100 @@
+/** One node of a large cluster, wired as the daemon wires it. Its plane is real; gossip is made up. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import { Registry } from 'prom-client'
+import { systemClock as clock } from '../src/base/clock.ts'
+import { silentLog as log } from '../src/base/log.ts'
+import { systemRandom as random } from '../src/base/random.ts'
+import type { Scope } from '../src/base/scope.ts'
+import { Table } from '../src/base/table.ts'
+import { OwnSummary, overviewOf } from '../src/cluster/cluster.ts'
+import { clusterMetrics } from '../src/cluster/metrics.ts'
+import { Observer } from '../src/cluster/observer.ts'
+import type { Balancing, Peers } from '../src/cluster/sources.ts'
+import { AddressRules, type L4lb, startClusterBackends, startL4lb } from '../src/l4lb/l4lb.ts'
+import type { Plane } from '../src/l4lb/plane.ts'
+import type { Member, MemberState } from '../src/model/member.ts'
+import { clusterRecordIdOf, ownRecordIdOf } from '../src/model/record.ts'
+import { nodeId } from '../test/l4lb/records.ts'
+import { backendAddress, syntheticSet, VIP_RANGE } from './synthetic.ts'
+
+/** Nodes other than the one that is measured; they are numbered from 0. */
+export const NODES = 1000
+
+/** The node, and what it hears. */
+export class LargeCluster {
+  readonly registry: Registry = new Registry()
+  readonly l4lb: L4lb
+  readonly #gossip: Peers = {
+    self: nodeId(NODES),
+    clusterId: 'bench',
+    members: new Table(),
+    records: new Table(),
+    isIsolated: () => false,
+    questions: { ask: async () => ({}), answerWith: () => undefined },
+  }
+
+  constructor(plane: Plane, scope: Scope) {
+    const world = { clock, random, log, scope, registry: this.registry }
+    const ranges = [VIP_RANGE]
+    const own: Balancing['backends'] = new Table()
+    own.update([], true)
+    const cluster = startClusterBackends({ ...world, own, gossip: this.#gossip, ranges })
+    const { addresses, records } = cluster
+    this.l4lb = startL4lb({
+      ...{ ...world, plane, addresses, records },
+      rules: new AddressRules({ ranges, allowed: [] }, new Table()),
+      problems: () => [],
+      nodeIp: () => undefined,
+    })
+    const observer = new Observer({
+      ...{ ...world, peers: this.#gossip, summary: new OwnSummary() },
+      ...{ drains: { set: async () => {} }, facts: async () => ({ problems: {} }), read: () => 0 },
+      balancing: {
+        ...{ backends: records, services: this.l4lb.services, plane },
+        statedBy: (node) => cluster.statedBy(node),
+        countStatedBy: (node) => cluster.countStatedBy(node),
+        isTurning: (node) => cluster.isTurning(node),
+        isInSync: () => true,
+        hasRetiredPlane: () => false,
+        isAccepting: async () => true,
+        isEjected: () => false,
+      },
+    })
+    clusterMetrics(this.registry, () => overviewOf(observer))
+  }
+
+  /** Starts the backends of each VIP on nodes that follow each other, and waits for the kernel. */
+  async launch(vips: number, backends: number): Promise<void> {
+    await this.turn([...Array(NODES).keys()], 'alive')
+    const nodes = [...this.#gossip.members.snapshot.rows.keys()]
+    const rows = Array.from({ length: vips * backends }, (_, backend) => {
+      const node = nodes[backend % NODES] ?? this.#gossip.self
+      const set = syntheticSet(Math.floor(backend / backends), [backend])
+      return [clusterRecordIdOf(node, ownRecordIdOf(set)), { ...set, node, version: 1 }] as const
+    })
+    this.#gossip.records.update(rows, true)
+    await this.#untilServed()
+  }
+
+  /** Gives nodes a state, all at once, and waits for the kernel. */
+  async turn(nodes: readonly number[], state: MemberState): Promise<void> {
+    this.#gossip.members.update(nodes.map((node) => [nodeId(node), memberOf(node, state)]))
+    await this.#untilServed()
+  }
+
+  async #untilServed(): Promise<void> {
+    const { services } = this.l4lb
+    let revision: number
+    do {
+      revision = services.snapshot.revision
+      await this.l4lb.applied()
+      await sleep(5)
+    } while (revision !== services.snapshot.revision)
+  }
+}
+
+function memberOf(node: number, state: MemberState): Member {
+  const endpoint = { address: backendAddress(node), port: 62_501 }
+  const versions = { incarnation: 1, heldVersion: 1, knownVersion: 1, recordCount: 1 }
+  return { id: nodeId(node), state, endpoint, isSelf: false, ...versions }
+}

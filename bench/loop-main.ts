@@ -1,0 +1,80 @@
+/** A node of a large cluster in a separate process. Takes a {@link LoopOrder} and prints a {@link LoopReport}, both as JSON. */
+import { execFileSync } from 'node:child_process'
+import { once } from 'node:events'
+import { connect, createServer } from 'node:net'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { metricResources } from '../src/admin/metrics/scrape.ts'
+import { Scope } from '../src/base/scope.ts'
+import { type Timing, timed } from './blocks.ts'
+import { LargeCluster, NODES } from './large-cluster.ts'
+import type { LoopOrder, LoopReport } from './loop.ts'
+import { openPlaneAt } from './planes.ts'
+import { backendAddress } from './synthetic.ts'
+
+const VIPS = 10_000
+/** Longer than a reading of the kernel's counters is reused. */
+const SCRAPE_INTERVAL_MS = 5100
+
+const order = JSON.parse(process.argv[2] ?? '{}') as LoopOrder
+const scope = new Scope((error) => {
+  throw error
+})
+const nodeIp = backendAddress(0)
+execFileSync('ip', ['address', 'add', `${nodeIp}/9`, 'dev', 'lo']) // all backends are local
+const cluster = new LargeCluster(await openPlaneAt(order.plane, order.places, nodeIp), scope)
+try {
+  const report = order.work === 'doubt' ? await doubt() : await scrape()
+  process.stdout.write(`${JSON.stringify(report)}\n`)
+} finally {
+  await scope.close()
+}
+
+/** Each VIP loses every other backend. */
+async function doubt(): Promise<LoopReport> {
+  await cluster.launch(VIPS, 20)
+  globalThis.gc?.() // the garbage of the launch
+  const silent = Array.from({ length: NODES / 2 }, (_, at) => at * 2)
+  const doubted: Timing[] = []
+  const back: Timing[] = []
+  for (let repeat = 0; repeat < order.repeats; repeat++) {
+    doubted.push(await timed(() => cluster.turn(silent, 'doubted')))
+    requireAvoided(100_000)
+    back.push(await timed(() => cluster.turn(silent, 'alive')))
+    requireAvoided(0)
+  }
+  return {
+    '100,000 of 200,000 backends are doubted: in the kernel, ms': doubted,
+    'they are back: in the kernel, ms': back,
+  }
+}
+
+function requireAvoided(expected: number): void {
+  const backends = [...cluster.l4lb.plane.held.things()].flatMap((each) => each.backends)
+  const { length } = backends.filter(({ weight }) => weight === 0)
+  if (length !== expected) throw new Error(`the plane avoids ${length} backends, not ${expected}`)
+}
+
+async function scrape(): Promise<LoopReport> {
+  await cluster.launch(VIPS, 5)
+  const server = createServer((socket) => socket.end()).listen(8080)
+  const resources = metricResources(cluster.registry)
+  const read = () => resources['/metrics']?.(new URLSearchParams(), undefined)
+  const report: LoopReport = {}
+  for (const used of [300, VIPS]) {
+    await connectTo(used)
+    await read() // the first scrape chooses the series
+    const runs: Timing[] = []
+    for (let repeat = 0; repeat < order.repeats; repeat++) {
+      await sleep(SCRAPE_INTERVAL_MS)
+      runs.push(await timed(read))
+    }
+    report[`/metrics with ${VIPS} VIPs, ${used} in use, ms`] = runs
+  }
+  server.close()
+  return report
+}
+
+async function connectTo(count: number): Promise<void> {
+  const services = [...cluster.l4lb.services.snapshot.rows.values()].slice(0, count)
+  for (const { address, port } of services) await once(connect(port, address).resume(), 'close')
+}

@@ -1,0 +1,47 @@
+/** Large work of a node with 10,000 VIPs: how long it takes, and how long the event loop waits. */
+import type { PlaneKind } from '../src/l4lb/plane.ts'
+import { type Timing, timingsText } from './blocks.ts'
+import { runInHost } from './node.ts'
+import type { Places } from './places.ts'
+import { PLANES, type PlanePlaces } from './planes.ts'
+import type { Settings } from './settings.ts'
+import type { Row } from './table.ts'
+
+/** What bench/loop-main.ts is to do. */
+export interface LoopOrder {
+  readonly work: 'doubt' | 'scrape'
+  readonly plane: PlaneKind
+  readonly places: PlanePlaces
+  readonly repeats: number
+}
+
+/** Runs by what was measured. */
+export type LoopReport = Record<string, Timing[]>
+
+const TARGETS = { doubt: 'block ≤ 20', scrape: '≤ 50, block ≤ 20' }
+
+/** Half of 1,000 nodes fall silent at once, and come back. */
+export function measureDoubt(places: Places, settings: Settings): Promise<Row[]> {
+  return measureWork('doubt', places, settings)
+}
+
+/** Prometheus asks, while few and while all VIPs are in use. */
+export function measureScrape(places: Places, settings: Settings): Promise<Row[]> {
+  return measureWork('scrape', places, settings)
+}
+
+async function measureWork(
+  work: LoopOrder['work'],
+  places: Places,
+  { repeats }: Settings,
+): Promise<Row[]> {
+  const rows: Row[] = []
+  for (const plane of PLANES) {
+    const order = { work, plane, repeats }
+    const report = (await runInHost(places.host(plane), 'loop-main.ts', order)) as LoopReport
+    for (const [measure, runs] of Object.entries(report)) {
+      rows.push({ measure, subject: plane, value: timingsText(runs), target: TARGETS[work] })
+    }
+  }
+  return rows
+}
