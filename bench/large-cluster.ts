@@ -1,5 +1,4 @@
 /** One node of a large cluster, wired as the daemon wires it. Its plane is real; gossip is made up. */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { Registry } from 'prom-client'
 import { systemClock as clock } from '../src/base/clock.ts'
 import { silentLog as log } from '../src/base/log.ts'
@@ -24,6 +23,7 @@ export const NODES = 1000
 export class LargeCluster {
   readonly registry: Registry = new Registry()
   readonly l4lb: L4lb
+  readonly #backends: ReturnType<typeof startClusterBackends>
   readonly #gossip: Peers = {
     self: nodeId(NODES),
     clusterId: 'bench',
@@ -39,6 +39,7 @@ export class LargeCluster {
     const own: Balancing['backends'] = new Table()
     own.update([], true)
     const cluster = startClusterBackends({ ...world, own, gossip: this.#gossip, ranges })
+    this.#backends = cluster
     const { addresses, records } = cluster
     this.l4lb = startL4lb({
       ...{ ...world, plane, addresses, records },
@@ -73,23 +74,21 @@ export class LargeCluster {
       return [clusterRecordIdOf(node, ownRecordIdOf(set)), { ...set, node, version: 1 }] as const
     })
     this.#gossip.records.update(rows, true)
-    await this.#untilServed()
+    await this.l4lb.applied()
   }
 
-  /** Gives nodes a state, all at once, and waits for the kernel. */
+  /** Gives nodes another state, all at once, and waits for the kernel. */
   async turn(nodes: readonly number[], state: MemberState): Promise<void> {
+    let left = nodes.reduce((sum, node) => sum + this.#backends.countStatedBy(nodeId(node)), 0)
+    const published = Promise.withResolvers<void>()
+    const stop = this.#backends.records.onChange(({ keys }) => {
+      left -= keys.size
+      if (left === 0) published.resolve()
+    })
     this.#gossip.members.update(nodes.map((node) => [nodeId(node), memberOf(node, state)]))
-    await this.#untilServed()
-  }
-
-  async #untilServed(): Promise<void> {
-    const { services } = this.l4lb
-    let revision: number
-    do {
-      revision = services.snapshot.revision
-      await this.l4lb.applied()
-      await sleep(5)
-    } while (revision !== services.snapshot.revision)
+    if (left > 0) await published.promise
+    stop()
+    await this.l4lb.applied()
   }
 }
 
