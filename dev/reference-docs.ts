@@ -29,8 +29,8 @@ export function renderErrors(): string {
   ])
   return `# Errors
 
-Every error that navstar reports has one of these codes: in logs (\`error.code\`), in answers of the
-admin server and on the command line. Codes never change their meaning and are never used again.
+Every error that navstar reports has one of these codes: in logs (\`error.code\`), in responses from the
+admin server and on the command line. Codes never change their meaning and are never reused.
 **Effect** says what happened to the state of the object: \`none\`, \`partial\` or \`unknown\`.
 
 Written by \`node dev/write-docs.ts\` from \`src/base/error-codes.ts\`.
@@ -62,21 +62,21 @@ overlay-store: zk://10.0.0.1:2181,10.0.0.2:2181/navstar
 log-level: info
 \`\`\`
 
-The environment (\`NAVSTAR_VIP_RANGE=…\`) goes before the file, a flag (\`--vip-range …\`) before both. Lists are written
-there as \`a,b\`. A daemon reads all of it when it starts, and again on SIGHUP.
+Environment variables (\`NAVSTAR_VIP_RANGE=…\`) override the file, and flags (\`--vip-range …\`) override both. In variables and
+flags, write lists as \`a,b\`. The daemon reads its configuration at startup and on SIGHUP.
 
 | | |
 | --- | --- |
-| \`navstar config check [FILE]\` | lists all problems, each with its line; exits with 1 if there is any |
-| \`navstar config show\` | what counts on this host, and where each value comes from |
-| \`navstar config schema > navstar.json\` | for editors, which then complete and check: \`# yaml-language-server: $schema=navstar.json\` |
+| \`navstar config check [FILE]\` | lists all problems with line numbers; exits with 1 if there are any |
+| \`navstar config show\` | shows this host’s effective configuration and the source of each value |
+| \`navstar config schema > navstar.json\` | for completion and validation in editors: \`# yaml-language-server: $schema=navstar.json\` |
 
-**This host’s address** is \`ip\`, or what \`ip-detect\` prints, or what the Mesos agent says. With \`mesos: none\` it is
-the one in \`gossip-listen\`, or else the source address of the default route.
+**This host’s address** is \`ip\`, the output of \`ip-detect\`, or the address the Mesos agent reports. With \`mesos: none\` it is
+the address in \`gossip-listen\`, or else the source address of the default route.
 
-**Secrets** belong in files of their own, which the options name. The daemon does not start when others than its owner have
-access to a file with a secret, this one included, and says which command mends it. Users who may not read this file ask
-the daemon with \`--admin-listen 127.0.0.1:62080\`.
+**Secrets** belong in separate files that the options point to. If anyone but its owner can access a file that contains a secret,
+including the configuration file, the daemon refuses to start and prints the command that fixes it. Users who cannot read the
+configuration file can reach the daemon with \`--admin-listen 127.0.0.1:62080\`.
 
 ## Options
 

@@ -5,16 +5,16 @@ export const ADMIN_ERROR_CODES = {
     hint: 'Another process holds the port; choose another with --admin-listen or --admin-tls-listen.',
   },
   ADMIN_BUSY: {
-    summary: 'Too many streams of events are open',
+    summary: 'Too many event streams are open',
     hint: 'Close some pages of the UI, or use another node.',
   },
   ADMIN_HOST_REFUSED: {
-    summary: 'A request names another host, or comes from a foreign page',
+    summary: 'The request has an unexpected Host or Origin header',
     hint: 'Use localhost or 127.0.0.1; other names work only at --admin-tls-listen. Origin must match Host.',
   },
   ADMIN_METHOD_REFUSED: {
-    summary: 'The resource does not take this method',
-    hint: 'The Allow header names the methods it takes.',
+    summary: 'The resource does not support this method',
+    hint: 'The Allow header lists the supported methods.',
   },
   ADMIN_NOT_FOUND: {
     summary: 'There is no such resource',
@@ -22,7 +22,7 @@ export const ADMIN_ERROR_CODES = {
   },
   ADMIN_REQUEST_INVALID: {
     summary: 'The request could not be understood',
-    hint: 'The cause names what is wrong; a POST takes JSON with its content type.',
+    hint: 'See the cause for details. A POST needs a JSON body and content type.',
   },
   ADMIN_TOKEN_NEEDED: {
     summary: 'The request needs the token',
@@ -38,7 +38,7 @@ export const ADMIN_ERROR_CODES = {
   },
   NODE_UNANSWERED: {
     summary: 'A node did not answer',
-    hint: 'See navstar nodes --cluster, and try again. Nodes ask each other over TCP, on the port of gossip.',
+    hint: 'See navstar nodes --cluster, and try again. Nodes query each other over TCP on the gossip port.',
     effect: 'unknown',
   },
 } as const

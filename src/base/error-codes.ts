@@ -4,8 +4,8 @@ import { OVERLAY_ERROR_CODES } from './overlay-error-codes.ts'
 /** All but those of `admin-error-codes.ts` and `overlay-error-codes.ts`, in alphabetical order. */
 export const BASE_ERROR_CODES = {
   ADDRESS_CLAIMS_UNREADABLE: {
-    summary: 'The kept addresses of named VIPs cannot be read',
-    hint: 'The file is ignored and written anew; names get the addresses that the cluster knows.',
+    summary: 'The saved addresses of named VIPs cannot be read',
+    hint: 'The file is ignored and rewritten; named VIPs get the addresses known to the cluster.',
   },
   ADDRESS_RANGE_FULL: {
     summary: 'No free address for a named VIP',
@@ -33,7 +33,7 @@ export const BASE_ERROR_CODES = {
     hint: 'Run it as root, and give --output a file that does not exist yet.',
   },
   CLUSTER_ISOLATED: {
-    summary: 'Every other node looks gone',
+    summary: 'All other nodes appear to be down',
     hint: 'This node is probably cut off: it keeps all backends until it hears from others again.',
   },
   CONFIG_INVALID: {
@@ -41,33 +41,32 @@ export const BASE_ERROR_CODES = {
     hint: 'Each problem is listed; `navstar agent --help` names every option.',
   },
   DAEMON_RUNNING: {
-    summary: 'A daemon runs on this host, and would put everything back',
+    summary: 'A daemon is running on this host and would restore everything',
     hint: 'Stop it first: systemctl stop navstar navstar-dns.',
   },
   DNS_ENTRY_REFUSED: {
     summary: 'An entry was refused by navstar-dns',
-    hint: 'Daemon and navstar-dns may be of different versions: end navstar-dns, and the daemon starts it anew.',
+    hint: 'The daemon and navstar-dns may be different versions. Stop navstar-dns; the daemon restarts it.',
   },
   DNS_QUERY_FAILED: {
     summary: 'The name cannot be looked up',
-    hint: 'Check the name, and with `navstar status` that DNS listens.',
+    hint: 'Check the name, and run `navstar status` to confirm that DNS is listening.',
   },
   DNS_SERVER_FAILED: {
-    summary: 'The server of names, navstar-dns, does not start',
-    hint: 'Its log says why. Names are not answered until it runs; the daemon tries again.',
+    summary: 'The DNS server, navstar-dns, failed to start',
+    hint: 'See its log. DNS is unavailable until it starts; the daemon keeps retrying.',
   },
   DNS_SILENT: {
-    summary: 'No DNS address of navstar answers',
-    hint: 'The host asks its own resolvers. Is `navstar agent` running? See `navstar status`.',
+    summary: 'None of navstar’s DNS addresses responds',
+    hint: 'The host uses its own resolvers. Is `navstar agent` running? See `navstar status`.',
   },
   DOCKER_UNREACHABLE: {
     summary: 'Docker does not answer',
     hint: 'The last known containers are kept. Start Docker; if it is gone for good, set --docker none.',
   },
   FIREWALL_REFUSED: {
-    summary:
-      'The rules that let containers and VIPs through a firewall of this host cannot be written',
-    hint: 'See navstar doctor. firewalld from 2.1 on lets others write only with NftablesTableOwner=no in firewalld.conf.',
+    summary: 'The rules that allow container and VIP traffic cannot be added to the host firewall',
+    hint: 'See navstar doctor. firewalld 2.1 and later needs NftablesTableOwner=no in firewalld.conf.',
   },
   GOSSIP_BIND_FAILED: {
     summary: 'The gossip address cannot be bound',
@@ -78,7 +77,7 @@ export const BASE_ERROR_CODES = {
     hint: 'See `navstar keys`; all nodes of a cluster need the same file.',
   },
   GOSSIP_KEY_INVALID: {
-    summary: 'A key of a node or of the cluster CA is no Ed25519 key',
+    summary: 'A node key or cluster CA key is not an Ed25519 key',
     hint: 'Private keys are PEM (PKCS #8); the CA’s public key is base64 of 32 bytes.',
   },
   GOSSIP_MEMBER_ALIVE: {
@@ -91,16 +90,16 @@ export const BASE_ERROR_CODES = {
   },
   GOSSIP_STATE_UNUSABLE: {
     summary: 'The state directory of this node cannot be used',
-    hint: 'Without it the node would be another one after each start; see --state-directory.',
+    hint: 'The node needs it to keep its identity across restarts; see --state-directory.',
   },
   HOST_RESOLVER_REFUSED: {
     summary: 'The resolver configuration of this host cannot be changed',
-    hint: 'See the cause, then run the command again; `navstar resolvconf --undo` takes back what was done.',
+    hint: 'See the cause, then run the command again; `navstar resolvconf --undo` reverts the changes.',
     effect: 'partial',
   },
   IP_DETECT_FAILED: {
-    summary: 'The executable of --ip-detect does not tell this node’s address',
-    hint: 'Run it by hand: the first line that it prints must be the address. Or give the address with --ip.',
+    summary: 'The --ip-detect executable did not return this node’s address',
+    hint: 'Run it by hand: its first line of output must be the address. Or set the address with --ip.',
   },
   KERNEL_OPERATION_FAILED: {
     summary: 'The kernel refused an operation',
@@ -113,7 +112,7 @@ export const BASE_ERROR_CODES = {
   },
   LABEL_COLLISION: {
     summary: 'Two VIP labels share one DNS name',
-    hint: 'Rename one of the labels: dropped characters such as `/` do not tell names apart.',
+    hint: 'Rename one of the labels: characters such as `/` are dropped from DNS names.',
   },
   LABEL_INVALID: {
     summary: 'A VIP label is malformed',
@@ -121,18 +120,18 @@ export const BASE_ERROR_CODES = {
   },
   MASTERS_UNREADABLE: {
     summary: 'The list of masters or of ZooKeeper’s servers cannot be read',
-    hint: 'Check --masters: a master_list is a JSON array; what was known before is kept.',
+    hint: 'Check --masters: a master_list is a JSON array. The last known list is kept.',
   },
   MASTER_INVALID: {
-    summary: 'A master’s entry in ZooKeeper cannot be understood',
+    summary: 'A master’s entry in ZooKeeper cannot be parsed',
     hint: 'It is skipped: the next master is asked, which redirects to the leader.',
   },
   MASTER_SILENT: {
-    summary: 'The leading master fell silent: not even heartbeats come',
-    hint: 'It subscribes again by itself; if it lasts, see whether the master and the path to it work.',
+    summary: 'The leading master stopped sending events and heartbeats',
+    hint: 'The daemon resubscribes automatically. If this persists, check the master and the network path to it.',
   },
   MASTER_UNKNOWN: {
-    summary: 'No master says who leads',
+    summary: 'No master reports a leader',
     hint: 'Check --masters and that mesos-master runs there; the last known leader is kept.',
   },
   MESOS_FORBIDDEN: {
@@ -144,55 +143,55 @@ export const BASE_ERROR_CODES = {
     hint: 'Two nodes point at each other; the next poll tries again.',
   },
   MESOS_RESPONSE_INVALID: {
-    summary: 'Mesos answered something that is no state',
+    summary: 'The response from Mesos is not valid state',
     hint: 'Is the address a Mesos agent (port 5051)? The last known tasks are kept.',
   },
   MESOS_RESPONSE_TOO_LARGE: {
-    summary: 'A Mesos answer exceeds the size limit',
+    summary: 'A Mesos response exceeds the size limit',
     hint: 'Raise --mesos-max-state-bytes; the last known tasks are kept.',
   },
   MESOS_UNAVAILABLE: {
     summary: 'Mesos cannot answer yet',
-    hint: 'The agent is recovering or has no leader; polling goes on with back-off.',
+    hint: 'The agent is recovering or has no leader; polling continues with back-off.',
   },
   MESOS_UNREACHABLE: {
     summary: 'Mesos does not answer',
     hint: 'Check --mesos and that mesos-agent runs; the last known tasks are kept.',
   },
   MESOS_UNTRUSTED: {
-    summary: 'Mesos shows a certificate that is not trusted',
-    hint: 'Set --mesos-ca to the certificate of the CA that signed it, and see that it is for this host.',
+    summary: 'Mesos presented a certificate that is not trusted',
+    hint: 'Set --mesos-ca to the certificate of the signing CA, and check that the host name matches.',
   },
   NAME_COLLISION: {
     summary: 'Tasks of different services share one DNS name',
-    hint: 'Rename one of the services: dots, dashes and dropped characters do not tell names apart.',
+    hint: 'Rename one of the services: names must differ by more than dots, dashes and dropped characters.',
   },
   NATIVE_MISSING: {
     summary: 'The native addon is not built',
     hint: 'Run `npm run build`.',
   },
   NODE_IS_COPY: {
-    summary: 'This host is a copy of another one, whose identity it has',
-    hint: 'The daemon starts again with an identity of its own; the other host is not touched.',
+    summary: 'This host is a clone of another host and has the same identity',
+    hint: 'The daemon restarts with a new identity; the other host is not affected.',
   },
   NOT_READY: {
     summary: 'The daemon is not ready',
-    hint: 'See what it waits for with navstar status.',
+    hint: 'Run navstar status to see what it is waiting for.',
   },
   PLANE_SWITCH_FAILED: {
     summary: 'Another data plane could not take over',
-    hint: 'The one before goes on as if nothing had been. `navstar plane` tells what each lacks.',
+    hint: 'The previous plane stays active. `navstar plane` shows what each plane lacks.',
   },
   PLANE_UNAVAILABLE: {
     summary: 'The data plane does not work on this host',
     hint: 'The cause names what each plane lacks.',
   },
   RECORD_INVALID: {
-    summary: 'A record of another node cannot be used',
-    hint: 'What can be read of it is used; the node may be of another version.',
+    summary: 'A record from another node is invalid',
+    hint: 'Its readable parts are used; the node may be running a different version.',
   },
   RECORD_TOO_LARGE: {
-    summary: 'Backends of a VIP cannot be told to other nodes',
+    summary: 'A VIP’s backends cannot be advertised to other nodes',
     hint: 'Shorten the VIP label, or spread the tasks over more nodes.',
     effect: 'partial',
   },
@@ -202,14 +201,14 @@ export const BASE_ERROR_CODES = {
   },
   STATE_IN_USE: {
     summary: 'Another daemon uses the state directory',
-    hint: 'One daemon serves a host: end the other first, or give this one a --state-directory of its own.',
+    hint: 'Run one daemon per host: stop the other first, or give this one a separate --state-directory.',
   },
   STATE_NOT_WRITTEN: {
     summary: 'The state directory cannot be written',
-    hint: 'Make room, or make it writable: it is written then. A restart before that loses what is named.',
+    hint: 'Free disk space or make the directory writable. The listed state is then saved; a restart before that loses it.',
   },
   TASK_INVALID: {
-    summary: 'A task could not be understood',
+    summary: 'A task could not be parsed',
     hint: 'It is skipped and counted; the other tasks work. The cause names the field.',
   },
   UNEXPECTED: {
@@ -222,28 +221,28 @@ export const BASE_ERROR_CODES = {
     hint: 'Give the literal VIP an address outside of --vip-range; until then only the named VIP is served.',
   },
   VIP_ADDRESS_REFUSED: {
-    summary: 'A literal VIP asks for an address that it may not have',
+    summary: 'A literal VIP requests an address that is not allowed',
     hint: 'Use a named VIP (/web:80), or a free private address; see docs/vip-options.md, Addresses.',
   },
   VIP_OPTION_CONTESTED: {
-    summary: 'Tasks of one VIP ask for different values of an option',
-    hint: 'While a service is rolled this passes by itself; else give all its tasks the same labels.',
+    summary: 'The tasks of a VIP disagree on the value of an option',
+    hint: 'This is temporary during a rolling deployment. Otherwise, give all tasks of the service the same labels.',
   },
   VIP_OPTION_INVALID: {
-    summary: 'An option of a VIP could not be understood',
+    summary: 'A VIP option is invalid',
     hint: 'Correct the label; the VIP is served without the option until then.',
   },
   VIP_OPTION_UNSUPPORTED: {
-    summary: 'The data plane of this node cannot carry out an option of a VIP',
-    hint: 'The VIP is served without it here. docs/vip-options.md says what each plane can do.',
+    summary: 'This node’s data plane does not support a VIP option',
+    hint: 'This node serves the VIP without the option. docs/vip-options.md lists what each plane supports.',
   },
   VIP_UNKNOWN: {
     summary: 'No VIP of this node has that name or address',
-    hint: 'List all with navstar vips; name one as web, web.marathon or 11.0.0.37:80.',
+    hint: 'List VIPs with navstar vips; specify one as web, web.marathon or 11.0.0.37:80.',
   },
   ZOOKEEPER_FORBIDDEN: {
-    summary: 'ZooKeeper refused to be read',
-    hint: 'Give credentials that may read the path: --masters zk://USER:PASSWORD@HOST:2181/mesos.',
+    summary: 'ZooKeeper denied read access',
+    hint: 'Use credentials with read access to the path: --masters zk://USER:PASSWORD@HOST:2181/mesos.',
   },
   ZOOKEEPER_UNREACHABLE: {
     summary: 'ZooKeeper does not answer',

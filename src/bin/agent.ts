@@ -18,7 +18,7 @@ export const agentCommand: Command = {
   name: 'agent',
   summary: 'Run the daemon of this node',
   description: [
-    'Reads the tasks of this host, serves their VIPs in the kernel and answers their names.',
+    'Reads this host’s tasks, serves their VIPs in the kernel and resolves their names.',
     'Stopping it, or killing it, leaves the data path as it is; the next start adopts it.',
     'SIGHUP reloads the configuration; if the new one does not work, the old one stays in use.',
   ].join('\n'),

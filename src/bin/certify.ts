@@ -9,7 +9,7 @@ import { CONFIG_FLAGS, type Command, type Given, JSON_FLAG, print, sourcesOf } f
 /** `navstar identity`: who this node is. */
 export const identityCommand: Command = {
   name: 'identity',
-  summary: 'Print the id of this node; makes its key when there is none',
+  summary: 'Print this node’s id, creating its key if needed',
   description: 'The id is what a cluster’s CA certifies, see navstar certify.',
   flags: [
     JSON_FLAG,
@@ -21,10 +21,10 @@ export const identityCommand: Command = {
 /** `navstar certify`: the CA of a cluster. */
 export const certifyCommand: Command = {
   name: 'certify',
-  summary: 'Certify a node, so that a cluster with a CA lets it take part',
+  summary: 'Certify a node so that it can join a cluster with a CA',
   description: [
-    'Run it where the CA’s private key is kept, which need not be a node. Prints what the node’s',
-    'options --gossip-ca and --gossip-certificate take.',
+    'Run it on the machine with the CA’s private key, which need not be a node. Prints the values for',
+    'the node’s --gossip-ca and --gossip-certificate options.',
   ].join('\n'),
   flags: [
     {

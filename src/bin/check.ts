@@ -26,7 +26,7 @@ export const checkCommand: Command = {
   description: [
     'Exits with 0 OK, 1 WARNING, 2 CRITICAL, or 3 UNKNOWN, which includes wrong usage.',
     '',
-    'Checks all parts of this node, or one PART of those that it names. A daemon that does not answer is',
+    'Checks all parts of this node, or only the given PART. A daemon that does not answer is',
     'critical.',
     '',
     'With --cluster the parts are services, nodes and causes. A service that is down is critical, other',

@@ -15,10 +15,10 @@ export const cniCommand: Command = {
   name: 'cni',
   summary: 'Install the plugin that attaches containers to overlay networks',
   description: [
-    'install links to navstar-cni and writes a file for each network, as Mesos wants them; uninstall removes',
-    'both. For Mesos name the directories of its flags --network_cni_config_dir and',
-    '--network_cni_plugins_dir; for podman and containerd say --list. Both can be repeated at any time.',
-    'If the daemon has --cni-socket or --state-directory, give the same here.',
+    'install links to navstar-cni and writes a file per network in the format Mesos expects; uninstall removes',
+    'both. For Mesos, pass the directories from its flags --network_cni_config_dir and',
+    '--network_cni_plugins_dir; for podman and containerd, add --list. Both commands are safe to repeat.',
+    'If the daemon uses --cni-socket or --state-directory, pass the same values here.',
   ].join('\n'),
   operands: ['install', 'uninstall'],
   flags: [

@@ -14,7 +14,7 @@ export function completionCommand(commands: () => Promise<readonly Command[]>): 
     name: 'completion',
     summary: 'Print the script that completes commands and options in a shell',
     description: [
-      'Packages install these scripts. Without a package, add a line to the start file of the shell:',
+      'Packages install these scripts. Without a package, add a line to your shell’s startup file:',
       '',
       '  source <(navstar completion bash)',
       '  source <(navstar completion zsh)    # after compinit',

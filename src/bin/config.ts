@@ -21,10 +21,10 @@ import {
 /** `navstar config`: what is configured here. */
 export const configCommand: Command = {
   name: 'config',
-  summary: 'Check the configuration file, or show what counts on this host and why',
+  summary: 'Check the configuration file, or show this host’s effective configuration',
   description: [
-    'check   Lists every problem of the file, then of the services file; exits with 1 if there is any.',
-    'show    Prints each option that counts, and where it comes from.',
+    'check   Lists all problems in the file, then in the services file; exits with 1 if there are any.',
+    'show    Prints each effective option and its source.',
     'schema  Prints a JSON schema of the file, for editors.',
     '',
     `The file is ${CONFIG_FILE} unless another is named.`,

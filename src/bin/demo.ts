@@ -10,8 +10,8 @@ export const demoCommand: Command = {
   name: 'demo',
   summary: 'Bring up a cluster in network namespaces and show it at work',
   description: [
-    'Needs root. Touches only namespaces, cgroups and pins of its own, and removes them at the end,',
-    'also after it was killed.',
+    'Needs root. Touches only its own namespaces, cgroups and pins, and removes them at the end,',
+    'even if it is killed.',
   ].join('\n'),
   flags: [
     {

@@ -7,11 +7,11 @@ const QUERIES = ['query NAME', 'query NAME TYPE']
 /** `navstar dns`: how this node answers a name. */
 export const dnsCommand: Command = {
   name: 'dns',
-  summary: 'Resolve a name as clients of this node do, and tell why it is answered so',
+  summary: 'Resolve a name as this node’s clients do, and explain the answer',
   description: [
-    'query NAME [TYPE]  The answer, the zone or rule that decides, and which servers were asked. Exits with 1',
-    '                   when the name does not exist or nobody could answer. An address is looked up as its name.',
-    'flush NAME         Forgets what other servers said of the name and of all below it; `.` is everything.',
+    'query NAME [TYPE]  Shows the answer, the matching zone or rule, and the servers queried. Exits with 1 if the',
+    '                   name does not exist or no server answered. An address gets a reverse lookup.',
+    'flush NAME         Removes the name and its subdomains from the cache; `.` flushes everything.',
   ].join('\n'),
   operands: [...QUERIES, 'flush NAME'],
   flags: [{ ...NODE_FLAG, forms: QUERIES }, { ...WATCH_FLAG, forms: QUERIES }, ...ADMIN_FLAGS],

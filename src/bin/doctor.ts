@@ -14,7 +14,7 @@ export const doctorCommand: Command = {
   name: 'doctor',
   summary: 'Check kernel features, privileges, ports and neighbours of this host',
   description:
-    'Each line passes, or names what was found and what to do. Exits with 1 on a failure.',
+    'Each check either passes or shows the problem and how to fix it. Exits with 1 on a failure.',
   flags: [JSON_FLAG, ...CONFIG_FLAGS],
   run,
 }

@@ -5,11 +5,11 @@ import { type Command, type Given, JSON_FLAG, print } from './command.ts'
 /** `navstar keys`: the keys of a cluster. */
 export const keysCommand: Command = {
   name: 'keys',
-  summary: 'Make and change the key file of a cluster',
+  summary: 'Create or edit a cluster’s key file',
   description: [
-    'The file is the same on every node. Without a change it lists the keys by id. To change keys',
-    'without loss: add a key and copy the file to every node, use it and copy, remove the old and',
-    'copy. Running daemons follow the file within seconds.',
+    'The file is the same on every node. By default, lists the keys by id. To rotate keys without',
+    'packet loss, add a key, use it, then remove the old one, and copy the file to every node after',
+    'each step. Running daemons reload the file within seconds.',
   ].join('\n'),
   flags: [
     { name: 'file', placeholder: 'FILE', help: 'The key file (--gossip-key-file of the agent)' },

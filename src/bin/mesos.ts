@@ -11,10 +11,10 @@ import { pathOf, READING_FLAGS, show } from './reading.ts'
 /** `navstar mesos`: what is known of Mesos. */
 export const mesosCommand: Command = {
   name: 'mesos',
-  summary: 'Explain what is known of a task, from whom, and what became of its ports',
+  summary: 'Explain a task: its state, its source, and why its ports are or are not backends',
   description: [
     'Asks the running daemon. TASK is an id, <framework id>/<task id>, the name of a task of this node,',
-    'or how one of them begins; ask where it runs. Exits with 1 when nothing is known of it.',
+    'or a prefix of any of these. Run it on the task’s node. Exits with 1 if the task is unknown.',
     'Docker containers with VIP labels and the backends of the services file are tasks too.',
   ].join('\n'),
   flags: [{ name: 'explain', placeholder: 'TASK', help: 'The task to explain' }, ...READING_FLAGS],

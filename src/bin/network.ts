@@ -8,14 +8,14 @@ export const networkCommand: Command = {
   name: 'networks',
   summary: 'List, show, add, change or remove overlay networks, for the whole cluster',
   description: [
-    'Asks the running daemon of any node; all nodes follow within a second.',
+    'Asks the running daemon of any node; changes reach all nodes within a second.',
     '',
     'list          All networks. Exits with 1 when something is wrong with them.',
-    'show NAME     Who holds which addresses of it, how many are used, and whether this node reaches them.',
+    'show NAME     Which nodes own which addresses, how many are used, and whether this node can reach them.',
     'add NAME      Needs --subnet CIDR/BLOCKLENGTH: each node takes blocks of that length from the CIDR, e.g.',
     '              navstar networks add web --subnet 10.7.0.0/16/24,fd07::/64/80 --isolated yes',
-    'set NAME      Changes what is given; subnets and encryption only while no container uses the network.',
-    'remove NAME   Refused while containers use it, unless --force is given: they lose their network then.',
+    'set NAME      Changes the given settings; subnets and encryption only while no container uses the network.',
+    'remove NAME   Refused while containers use it, unless you pass --force, which disconnects them.',
   ].join('\n'),
   operands: ['', 'list', 'show NAME', 'add NAME', 'set NAME', 'remove NAME'],
   flags: [

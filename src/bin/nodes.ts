@@ -22,9 +22,9 @@ export const nodesCommand: Command = {
     '--cluster shows what each node reports: hostname, zone, version, plane and problems. It exits with 1',
     'when a node is silent or has a problem.',
     '',
-    'nodes forget ID lets all nodes forget one that does not come back, with its records, instead of',
-    'keeping it for 24 h. ID is the id of a node, or how it begins. A node that is alive is refused; one',
-    'that is doubted is forgotten once it is dead. Should it come back after all, it joins anew.',
+    'nodes forget ID removes a lost node and its records from all nodes now, instead of after 24 h.',
+    'ID is a node id or a prefix of one. A live node cannot be forgotten; a suspect node is forgotten',
+    'once it is declared dead. A forgotten node that comes back rejoins.',
   ].join('\n'),
   operands: ['', 'forget ID'],
   flags: [{ ...CLUSTER_FLAG, forms: [''] }, { ...WATCH_FLAG, forms: [''] }, ...ADMIN_FLAGS],
@@ -49,10 +49,10 @@ async function run(given: Given): Promise<number> {
 /** `navstar leave`: this node goes for good. */
 export const leaveCommand: Command = {
   name: 'leave',
-  summary: 'Tell the cluster that this node goes for good',
+  summary: 'Remove this node from the cluster permanently',
   description: [
-    'The other nodes stop sending connections here at once and forget the node in time. To restart',
-    'or to upgrade, just stop the daemon instead. Stop it after this too; a start joins anew.',
+    'Other nodes immediately stop sending connections here, and later forget the node. Stop the daemon',
+    'afterwards; starting it again rejoins the cluster. To restart or upgrade, just stop the daemon instead.',
   ].join('\n'),
   flags: [{ name: 'yes', help: 'Really leave' }, ...ADMIN_FLAGS],
   run: leave,

@@ -20,11 +20,11 @@ import { NODE_FLAG, pathOf, show, WATCH_FLAG } from './reading.ts'
 /** `navstar plan`: a dry run of one round. */
 export const planCommand: Command = {
   name: 'plan',
-  summary: 'Print what should be, what the kernel has, and what would be done; change nothing',
+  summary: 'Print the desired state, the kernel’s state and pending changes; change nothing',
   description: [
-    'Beside a running daemon, shows what that one wants, and is empty while all is well. Without one',
-    'reads the Mesos agent and the kernel once; other nodes are not known then. Exits with 1 when',
-    'there is something to do.',
+    'If a daemon is running, shows its plan, which is normally empty. Otherwise reads the Mesos agent',
+    'and the kernel once, without any knowledge of other nodes. Exits with 1 if',
+    'changes are pending.',
   ].join('\n'),
   flags: [
     JSON_FLAG,

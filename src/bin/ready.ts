@@ -13,8 +13,8 @@ export const readyCommand: Command = {
   name: 'ready',
   summary: 'Test this node as a client: connect to a VIP, resolve a name',
   description: [
-    'Prints a line per check: those of /readyz, then sources of tasks, cluster, a VIP and a name, if any.',
-    'Exits with 1 if one fails. An upgrade is taken back unless all that passed before it pass again.',
+    'Prints one line per check: the /readyz checks, then task sources, cluster, a VIP and a name, if any.',
+    'Exits with 1 if one fails. An upgrade is rolled back if a check that passed before it now fails.',
   ].join('\n'),
   flags: READING_FLAGS,
   run,

@@ -15,13 +15,13 @@ const PLACES = ['pin-directory', 'namespace-directory', 'state-directory', 'admi
 /** `navstar reset`: takes navstar out of the kernel. */
 export const resetCommand: Command = {
   name: 'reset',
-  summary: 'Remove all that navstar has put into the kernel of this host',
+  summary: 'Remove all of navstar’s kernel objects from this host',
   description: [
     'Lists what would be removed: VIPs of all planes, overlay networks, rules in other firewalls, the DNS',
     'addresses, and a navstar-dns that the daemon started. Changes nothing without --write.',
     '',
     'Stop the daemon first. Connections to VIPs may break, and containers on overlay networks lose their',
-    'network. Files and sysctls stay. Exits with 1 if something could not be removed; it can be repeated.',
+    'network. Files and sysctls are kept. Exits with 1 if something could not be removed; it is safe to retry.',
   ].join('\n'),
   flags: [
     { name: 'write', help: 'Do it' },

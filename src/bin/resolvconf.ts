@@ -13,13 +13,13 @@ import { usableConfigOf } from './usable-config.ts'
 /** `navstar resolvconf`: makes this host ask navstar for names. */
 export const resolvconfCommand: Command = {
   name: 'resolvconf',
-  summary: 'Make this host ask navstar for names, or take that back',
+  summary: 'Make navstar this host’s resolver, or undo that',
   description: [
-    'Shows which files would change: /etc/resolv.conf, and what keeps systemd-resolved, NetworkManager or',
-    'dhclient from asking others or writing it anew. Changes nothing without a flag.',
+    'Shows which files would change: /etc/resolv.conf, and drop-ins that stop systemd-resolved, NetworkManager or',
+    'dhclient from bypassing navstar or overwriting that file. Changes nothing without a flag.',
     '',
-    'Where navstar does not answer, --write brings the host’s own resolvers back and exits with 1. A package runs',
-    '--keep every minute, so the host has names whatever happens.',
+    'If navstar does not answer, --write restores the host’s own resolvers and exits with 1. The package runs',
+    '--keep every minute, so the host can still resolve names if navstar fails.',
   ].join('\n'),
   flags: [
     { name: 'write', help: 'Do it' },

@@ -6,9 +6,9 @@ import type { Command } from './command.ts'
 /** `navstar rollback`, of a package. */
 export const rollbackCommand: Command = {
   name: 'rollback',
-  summary: 'Go back to the version that ran before this one',
+  summary: 'Roll back to the previous version',
   description: [
-    'Starts and checks the previous version as an upgrade does; if it fails, this one goes on.',
+    'Starts and checks the previous version as an upgrade does; if it fails, this version stays current.',
     'A second rollback returns to this version.',
   ].join('\n'),
   flags: [],

@@ -17,11 +17,11 @@ const PLACES = ['dns-listen', 'cni-socket', 'state-directory', 'admin-listen', '
 /** `navstar setup`: connects the host's resolver and its Mesos agent to navstar. */
 export const setupCommand: Command = {
   name: 'setup',
-  summary: 'Point this host’s resolver and its Mesos agent at navstar, or take that back',
+  summary: 'Point this host’s resolver and its Mesos agent at navstar, or undo that',
   description: [
     'Shows what it would change, and changes nothing without --write or --undo.',
     '',
-    'Makes the host ask navstar for names, as navstar resolvconf does. With a Mesos agent and overlay',
+    'Makes navstar the host’s resolver, as navstar resolvconf does. With a Mesos agent and overlay',
     'networks, it installs the CNI plugin and a file per network in the agent’s directories. It never restarts',
     'the agent. Repeat it after you add a network. --undo needs no daemon and no configuration.',
   ].join('\n'),

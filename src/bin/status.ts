@@ -12,7 +12,7 @@ export const statusCommand: Command = {
   summary: 'Show the state of this node; with --cluster, which services are hurt and why',
   description: [
     'Asks the running daemon. Stale data stays in use, and VIPs stay as they were. Exits with 1 when',
-    'something is stale, the node is cut off, or the kernel cannot be brought in line.',
+    'something is stale, the node is cut off, or the kernel cannot be programmed.',
     '',
     '--cluster shows the likely causes of trouble with their evidence, the hurt services and recent changes.',
     'It exits with 1 unless all is well.',

@@ -13,7 +13,7 @@ export const supportBundleCommand: Command = {
   name: 'support-bundle',
   summary: 'Pack configuration, state, logs and kernel tables into one file, without secrets',
   description: [
-    'Also packs the answers of the API, metrics, plan and doctor. Works while the daemon is down, and lists',
+    'Also includes API responses, metrics, plan and doctor. Works while the daemon is down, and lists',
     'what could not be collected. Keys, passwords and tokens are removed; addresses and names are not.',
   ].join('\n'),
   flags: [

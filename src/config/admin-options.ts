@@ -18,7 +18,7 @@ const ADMIN_SOCKET = '/run/navstar/admin.sock'
 export const LISTEN_OPTION: Option<string> = {
   name: 'admin-listen',
   placeholder: 'ADDRESS:PORT',
-  help: 'Where UI, API and metrics are served, on loopback',
+  help: 'Loopback address for the UI, API and metrics',
   defaultText: ADMIN_LISTEN,
   parse: (text) => {
     const { address } = parseEndpoint(text) ?? fail('expected ADDRESS:PORT')
@@ -52,14 +52,14 @@ export const ADMIN_OPTIONS: OptionsOf<AdminOptions> = {
     name: 'admin-read-token',
     placeholder: 'FILE|TOKEN',
     hide: hideSecret,
-    help: 'Allows only reads at admin-tls-listen, e.g. for Prometheus',
+    help: 'Read-only token for admin-tls-listen, e.g. for Prometheus',
     example: '/etc/navstar/admin-read-token',
     parse: parseToken,
   },
   tlsListen: {
     name: 'admin-tls-listen',
     placeholder: 'ADDRESS:PORT',
-    help: 'Where other hosts get UI, API and metrics, with TLS and a token',
+    help: 'Address for remote access to the UI, API and metrics, with TLS and a token',
     example: '0.0.0.0:62443',
     parse: (text) => (parseEndpoint(text) ? text : fail('expected ADDRESS:PORT')),
   },

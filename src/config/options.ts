@@ -28,14 +28,14 @@ export const SOURCE_OPTIONS: OptionsOf<Pick<DaemonConfig, 'docker' | 'services'>
   docker: {
     name: 'docker',
     placeholder: 'SOCKET|none',
-    help: 'Docker’s API, for containers with VIP labels; Docker may be missing',
+    help: 'Docker’s API, for containers with VIP labels; it need not exist',
     defaultText: DOCKER_API_SOCKET,
     parse: (text) => pathOrNone(text.replace(/^unix:\/\//, '')),
   },
   services: {
     name: 'services',
     placeholder: 'FILE|none',
-    help: 'A YAML file of services and their backends; it may be missing',
+    help: 'A YAML file of services and their backends; it need not exist',
     defaultText: SERVICES_FILE,
     parse: pathOrNone,
   },
@@ -46,7 +46,7 @@ export const NODE_OPTIONS: OptionsOf<Pick<DaemonConfig, 'nodeIp' | 'ipDetect' | 
   nodeIp: {
     name: 'ip',
     placeholder: 'ADDRESS',
-    help: 'This node’s address; default: what its Mesos agent says, without one that of the default route',
+    help: 'This node’s address; default: its Mesos agent’s, or the default route’s source address',
     example: '10.0.0.7',
     parse: (text) => parseIp(text) ?? fail('expected an IP address'),
   },
@@ -69,7 +69,7 @@ export const NODE_OPTIONS: OptionsOf<Pick<DaemonConfig, 'nodeIp' | 'ipDetect' | 
 export const L4LB_OPTIONS: OptionsOf<L4lbOptions> = {
   plane: {
     name: 'plane',
-    help: 'The data plane; auto takes the first that works on this kernel',
+    help: 'The data plane; auto picks the first that works on this kernel',
     defaultText: L4LB_DEFAULTS.plane,
     ...oneOf(['auto', 'ebpf', 'nftables', 'ipvs'] as const),
   },
@@ -90,21 +90,21 @@ export const L4LB_OPTIONS: OptionsOf<L4lbOptions> = {
   namespaceDirectory: {
     name: 'namespace-directory',
     placeholder: 'DIRECTORY',
-    help: 'Names containers that cannot reach the host: VIPs are served inside',
+    help: 'Lists containers cut off from the host; VIPs are served inside them',
     defaultText: L4LB_DEFAULTS.namespaceDirectory,
     parse: nonEmpty,
   },
   zone: {
     name: 'zone',
     placeholder: 'NAME',
-    help: 'Where this node is, e.g. a rack: VIPs can prefer backends of the client’s own zone',
+    help: 'This node’s zone, e.g. a rack; VIPs can prefer backends in the client’s zone',
     example: 'rack-7',
     parse: (text) => parseZone(text) ?? fail('expected at most 63 letters, digits, - _ . or /'),
   },
   ranges: {
     name: 'vip-range',
     placeholder: 'CIDR,…',
-    help: 'Blocks for the addresses of named VIPs, at most one per family',
+    help: 'Address ranges for named VIPs, at most one per family',
     defaultText: DEFAULT_RANGES.join(','),
     schema: LIST,
     parse: parseRanges,
@@ -112,7 +112,7 @@ export const L4LB_OPTIONS: OptionsOf<L4lbOptions> = {
   allowed: {
     name: 'vip-allow',
     placeholder: 'CIDR,…',
-    help: 'Blocks for VIPs that name their own address; default: all private ones that nothing else has',
+    help: 'Address ranges allowed for literal VIPs; default: private addresses not otherwise in use',
     example: '203.0.113.0/24',
     schema: LIST,
     parse: parseBlocks,
@@ -124,7 +124,7 @@ export const DNS_OPTIONS: OptionsOf<DnsOptions> = {
   listen: {
     name: 'dns-listen',
     placeholder: 'ADDRESS:PORT,…|none',
-    help: 'Where DNS is answered',
+    help: 'Listen addresses for DNS',
     defaultText: RESOLVER_ADDRESSES.join(','),
     schema: LIST,
     parse: parseEndpoints,
@@ -132,7 +132,7 @@ export const DNS_OPTIONS: OptionsOf<DnsOptions> = {
   upstreams: {
     name: 'dns-upstream',
     placeholder: '[NAME=]ADDRESS,…|none',
-    help: 'Resolvers for names of others, or for those below a name; default: the host’s own',
+    help: 'Upstream resolvers, for all external names or per domain; default: the host’s resolvers',
     example: '10.0.0.2,corp.example=10.0.0.3',
     schema: LIST,
     parse: (text) => splitList(text).map(parseUpstream),
@@ -140,7 +140,7 @@ export const DNS_OPTIONS: OptionsOf<DnsOptions> = {
   cnames: {
     name: 'dns-cname',
     placeholder: 'NAME=TARGET,…',
-    help: 'Names of your own below thisdcos.directory, and the names that they lead to',
+    help: 'Custom names under thisdcos.directory, and their targets',
     example: 'registry.thisdcos.directory=master.mesos',
     schema: LIST,
     parse: (text) => splitList(text).map(parseCname),

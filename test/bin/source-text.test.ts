@@ -106,7 +106,7 @@ const CASES: readonly (readonly [name: string, views: readonly SourceView[], ...
   [
     'a certificate that is not trusted',
     agent(failed('MESOS_UNTRUSTED', 'self-signed certificate')),
-    `stale: 10.0.0.1:5051 shows a certificate that is not trusted since ${since} (self-signed certificate). ${STAY} Set --mesos-ca to the certificate of the CA that signed it, and see that it is for this host.`,
+    `stale: 10.0.0.1:5051 shows a certificate that is not trusted since ${since} (self-signed certificate). ${STAY} Set --mesos-ca to the certificate of the signing CA, and check that the host name matches.`,
   ],
   [
     'ZooKeeper that is unreachable, and a leader that is',
@@ -133,7 +133,7 @@ const CASES: readonly (readonly [name: string, views: readonly SourceView[], ...
     'a stream that is silent',
     masters({ stream: { ...stale, ...failed('MASTER_SILENT', 'silent for 45000 ms') } }),
     LEADS,
-    `stale: 10.0.0.9:5050 has been silent beyond its heartbeats since ${since} (silent for 45000 ms). ${NEWS} It subscribes again by itself; if it lasts, see whether the master and the path to it work.`,
+    `stale: 10.0.0.9:5050 has been silent beyond its heartbeats since ${since} (silent for 45000 ms). ${NEWS} The daemon resubscribes automatically. If this persists, check the master and the network path to it.`,
   ],
   [
     'a stream whose state is on the way',

@@ -25,10 +25,10 @@ export const backendsCommand: Command = {
   name: 'backends',
   summary: 'Show a service in the whole cluster: traffic, backends, clients, what changed',
   description: [
-    'NAME is a service of navstar vips --cluster, or how only one begins. Exits with 1 unless it is healthy.',
-    'An unknown number is -, and nodes that did not answer are named. Times are local.',
+    'NAME is a service from navstar vips --cluster, or a unique prefix. Exits with 1 unless it is healthy.',
+    'A dash means unknown. Nodes that did not answer are listed. Times are local.',
     '',
-    'req/s     Requests: attempts to connect, or new flows of UDP, within the last 10 to 20 seconds.',
+    'req/s     Requests: connection attempts or new UDP flows, over the last 10 to 20 seconds.',
     'conn/s    New connections: attempts that did not fail.',
     'fail/s    Failures: attempts that failed.',
     'open      Open connections.',
