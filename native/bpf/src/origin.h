@@ -27,7 +27,10 @@ static __always_inline void note_direct(__u64 cookie, const struct endpoint *des
 	struct origin_key key = { .cookie = cookie, .backend = *destination };
 	const struct endpoint *known = bpf_map_lookup_elem(&origins, &key);
 
-	if (known && !is_same_endpoint(known, destination))
+	if (!known || is_same_endpoint(known, destination))
+		return;
+	/* The kernel also asks for each datagram of a socket that is connected to a v4-mapped address. */
+	if (!bpf_map_lookup_elem(&connections, &cookie))
 		bpf_map_update_elem(&origins, &key, destination, BPF_EXIST);
 }
 
