@@ -122,9 +122,10 @@ export class Forwarding {
 
   /** Somebody changed filters of a link: when ours went with them, that is repaired and counted. */
   async #inspect(index: number): Promise<void> {
-    this.#refused.delete(index)
-    if (!this.#attached.delete(index)) return
+    // In its turn: a reading that is under way may be older than this change.
     const isLacking = this.#serial.run(async () => {
+      this.#refused.delete(index)
+      if (!this.#attached.delete(index)) return false
       const { links } = this.#kernel.routes
       const isThere = (await links()).some((link) => link.index === index)
       return isThere && (await this.#lacking([index])).length > 0
