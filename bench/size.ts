@@ -26,7 +26,7 @@ export async function measureSize(places: Places, settings: Settings): Promise<R
       subject: plane,
       value: `${digits(perBackend)} (all ${digits(rssAfter / MIB)} MiB, sync ${digits(syncMs / 1000)} s)`,
       baseline: `empty ${digits(rssBefore / MIB)} MiB`,
-      target: '≤ 1 KiB',
+      target: '≤ 0.5 KiB',
     })
     for (const [what, repairMs] of Object.entries(repairsMs)) {
       const subject = `${plane}, ${what}`

@@ -49,7 +49,7 @@ function rowsOf(subject: string, report: NodeReport, nftMs: number): Row[] {
       subject,
       value: `${digits(perBackend)} (all ${mib(rssAfter)} MiB; before collection ${mib(rssFilled)}, peak ${mib(rssPeak)})`,
       baseline: `empty ${mib(rssBefore)} MiB`,
-      target: '≤ 1 KiB',
+      target: '≤ 0.5 KiB',
     },
     { measure: 'audit then, ms', subject, value: digits(spreadOf(auditMs).median) },
     { measure: 'reading everything then, ms', subject, value: digits(observeMs) },
