@@ -75,7 +75,9 @@ test('containers and listed services are served on all hosts, whatever starts or
     await expect.poll(() => host.run(['curl', '-sfm5', ...urls]), PATIENCE).toBe('old\nold\n')
   }
   expect(await two.ask('/v1/navstar/vips/show?name=web.docker')).toContain('affinitySeconds=300')
-  const metrics = await one.waitFor('/metrics')
+  // The other host may have read the file first, and told this one.
+  const hasRead = (text: string) => !text.includes('source_tasks{source="services"} 0')
+  const metrics = await one.waitFor('/metrics', hasRead)
   expect(promtool(['check', 'metrics'], metrics)).toBe('')
   expect(metrics).toContain('navstar_cluster_backends{state="in"} 2\n')
   for (const source of ['docker', 'services']) {
