@@ -1,5 +1,5 @@
 /** Two hosts without Mesos; the first gets a real Docker. */
-import { rm, writeFile } from 'node:fs/promises'
+import { readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import type { VipsView } from '../../src/daemon/vip-resources.ts'
@@ -103,6 +103,10 @@ test('containers and listed services are served on all hosts, whatever starts or
   await untilVips(two, 'web.docker active')
 
   // Only Docker itself can say that its containers are gone.
+  // Gossip may be faster than the disk, from which the next daemon has its tasks.
+  const path = join(one.statePath, 'docker-tasks.json')
+  const stored = async () => JSON.parse(await readFile(path, 'utf8')).tasks
+  await expect.poll(stored, PATIENCE).toHaveLength(1)
   await killDocker()
   await one.killDaemon()
   await start(one)
