@@ -1,4 +1,4 @@
-/** Looks at the kernel's counters while there is traffic, and tries backends that are out. */
+/** Looks at the kernel's counters, on plane `ebpf` rarely without traffic, and tries backends that are out. */
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'

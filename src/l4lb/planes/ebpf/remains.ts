@@ -42,14 +42,12 @@ interface Successor {
 /** What is pinned below a directory. */
 export class EbpfRemains implements Remains {
   readonly kind = 'ebpf'
-  readonly #pinDirectory: string
   readonly #places: EbpfPlaces
   readonly #successor: Successor
   readonly #namespace: RemainsNamespace
 
   /** @param namespace the host's; closed with this */
   constructor(places: EbpfPlaces, successor: Successor, namespace: RemainsNamespace) {
-    this.#pinDirectory = places.pinDirectory
     this.#places = places
     this.#successor = successor
     this.#namespace = namespace
@@ -63,7 +61,7 @@ export class EbpfRemains implements Remains {
     const versions = await this.#versions()
     const pins = await Promise.all(
       versions.map(async (version) => {
-        const found = await list(join(this.#pinDirectory, version))
+        const found = await list(join(this.#places.pinDirectory, version))
         return found.map((pin) => join(version, pin))
       }),
     )
@@ -115,7 +113,7 @@ export class EbpfRemains implements Remains {
   /** Uses the map of this name of each version that has it. */
   async #withMaps(name: string, use: (map: BpfMap) => Promise<void>): Promise<void> {
     for (const version of await this.#versions()) {
-      const path = join(this.#pinDirectory, version, name)
+      const path = join(this.#places.pinDirectory, version, name)
       if (!existsSync(path)) continue
       const map = await openPinnedMap(path)
       try {
@@ -127,11 +125,11 @@ export class EbpfRemains implements Remains {
   }
 
   async #versions(): Promise<readonly string[]> {
-    return pinnedVersions(this.#pinDirectory)
+    return pinnedVersions(this.#places.pinDirectory)
   }
 
   async #remove(name: string): Promise<void> {
-    const path = join(this.#pinDirectory, name)
+    const path = join(this.#places.pinDirectory, name)
     try {
       await rm(path, { recursive: true, force: true })
     } catch (cause) {
