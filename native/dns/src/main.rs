@@ -19,6 +19,10 @@ use tokio::time::{sleep, timeout};
 /// How long questions that were passed on are waited for at the end.
 const LAST_ANSWERS: Duration = Duration::from_millis(500);
 
+/// Whoever kills server and standby one after the other, as `pkill -9` does, gets both before there is a new standby.
+/// Questions wait in the sockets meanwhile.
+const TAKEOVER_PAUSE: Duration = Duration::from_millis(20);
+
 fn main() -> ExitCode {
     let mut arguments: Vec<String> = std::env::args().skip(1).collect();
     let is_standby = arguments.first().is_some_and(|first| first == STANDBY);
@@ -54,6 +58,7 @@ fn serve(directory: &Path, arguments: &[String], is_standby: bool) -> std::io::R
     // One server per directory; the one before may still be about to die.
     let own = File::create(directory.join("dns.lock"))?;
     if is_standby {
+        std::thread::sleep(TAKEOVER_PAUSE);
         own.lock()?;
     } else {
         own.try_lock()?;
