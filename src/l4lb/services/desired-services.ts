@@ -170,8 +170,9 @@ export class DesiredServices {
   #assemble(key: GroupKey, before: Map<ServiceKey, Service | undefined>): void {
     const group = this.#groups.get(key)
     if (group === undefined) return
-    const refusal = this.#refusalOf(key)
-    const { owned, problems } = refusal ?? ownedOf(key, [...group.records.values()])
+    const records = [...group.records.values()]
+    const address = literalIn(key)
+    const { owned, problems } = address ? this.#allowedAt(address, records) : ownedOf(key, records)
     const services = this.#servicesOf(key, owned)
     for (const each of new Set([...group.services.keys(), ...services.keys()])) {
       const claims = this.#claims.get(each) ?? []
@@ -187,13 +188,15 @@ export class DesiredServices {
     if (group.records.size === 0) this.#groups.delete(key)
   }
 
-  /** Whoever stated such a backend knows less of the cluster than this node, or does not care. */
-  #refusalOf(key: GroupKey): Owned | undefined {
-    const address = literalIn(key)
-    const cause = address && this.#rules.refusalOf(address)
-    if (cause === undefined) return undefined
-    const problem = new NavstarError('VIP_ADDRESS_REFUSED', { attempt: `serve ${address}`, cause })
-    return { owned: [], problems: [problem] }
+  /** Whoever stated a refused backend knows less of the cluster than this node, or does not care. */
+  #allowedAt(address: Ip, records: readonly BackendRecord[]): Owned {
+    const ports = new Set(records.map(({ vipPort }) => vipPort))
+    const causes = new Map([...ports].map((port) => [port, this.#rules.refusalOf(address, port)]))
+    const attempt = `serve ${address}`
+    const problems = [...new Set(causes.values())].flatMap((cause) =>
+      cause === undefined ? [] : [new NavstarError('VIP_ADDRESS_REFUSED', { attempt, cause })],
+    )
+    return { owned: records.filter(({ vipPort }) => causes.get(vipPort) === undefined), problems }
   }
 
   /** At the planned addresses, and at those that the name had before unless another name needs them. */

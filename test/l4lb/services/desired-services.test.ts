@@ -1,6 +1,8 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
+import { Table } from '../../../src/base/table.ts'
 import { AddressBook } from '../../../src/l4lb/addresses/address-book.ts'
+import { AddressRules } from '../../../src/l4lb/addresses/address-rules.ts'
 import type { VipRange } from '../../../src/l4lb/addresses/address-space.ts'
 import { desiredServices } from '../../../src/l4lb/services/desired.ts'
 import {
@@ -203,6 +205,16 @@ describe('the desired services of changing records', () => {
     const isJudgedAnew = (address: Ip) => address === '10.1.2.3'
     expect([...desired.update([], { ...here, isJudgedAnew }).keys()]).toEqual(['tcp/10.1.2.3/80'])
     expect(desired.problems).toEqual([])
+  })
+
+  test('refuse the gossip port of a literal VIP that another node states, and serve its other ports', () => {
+    const rules = new AddressRules({ ranges: [], allowed: [], gossipPort: 62501 }, new Table())
+    const desired = new DesiredServices(new AddressBook(RANGES), rules)
+    const changes = [80, 62501].map(
+      (each) => [record({ vip: vip('10.1.2.3'), vipPort: port(each) }), true] as const,
+    )
+    expect([...desired.update(changes, { nodeIp: undefined }).keys()]).toEqual(['tcp/10.1.2.3/80'])
+    expect(desired.problems).toMatchObject([{ message: expect.stringContaining('port 62501') }])
   })
 
   test('report names without an address', () => {
