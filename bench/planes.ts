@@ -24,11 +24,12 @@ export async function openPlaneAt(
   nodeIp?: Ip,
 ): Promise<Plane> {
   const ranges = [VIP_RANGE]
+  const open = () => openNamespace(namespacePath, undefined, { walksConntrack: true })
   if (kind === 'nftables') {
-    return new NftablesPlane(await openNamespace(namespacePath), { ranges, nodeIp: () => nodeIp })
+    return new NftablesPlane(await open(), { ranges, nodeIp: () => nodeIp })
   }
   if (kind === 'ipvs') {
-    return new IpvsPlane(await openNamespace(namespacePath), { ranges, nodeIp: () => nodeIp })
+    return new IpvsPlane(await open(), { ranges, nodeIp: () => nodeIp })
   }
   await mkdir(pinDirectory, { recursive: true, mode: 0o700 })
   const kernel = await openEbpfKernel({ cgroup, pinDirectory, namespace: namespacePath })

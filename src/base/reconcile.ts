@@ -19,6 +19,8 @@ export interface Reconciled<Operation> {
   apply(operations: readonly Operation[]): Promise<readonly NavstarError[]>
   /** Cheap check that the kernel is as last observed. @returns false when it is not */
   audit(): Promise<boolean>
+  /** True: an audit is right although we write meanwhile, so changes need not wait for it. */
+  readonly isAuditConcurrent?: boolean
 }
 
 /** What a round did, for logs and metrics. */
@@ -78,6 +80,8 @@ export class Reconciler<Operation> {
   #nextAuditMs = 0
   /** How long the last audits took. */
   #auditsMs: readonly number[] = []
+  /** A concurrent audit that is under way. */
+  #auditing: Promise<void> | undefined
   #rounds = 0
   /** Whoever waits for the first round after so many. */
   #waiting: readonly (PromiseWithResolvers<void> & { readonly after: number })[] = []
@@ -139,6 +143,7 @@ export class Reconciler<Operation> {
       }
     }
     for (const { reject } of this.#waiting) reject(signal.reason)
+    await this.#auditing
   }
 
   /** Answers who waited for this round. */
@@ -199,10 +204,16 @@ export class Reconciler<Operation> {
 
   /** Waits for a wake-up; audits whenever one is due. */
   async #waitForWork(signal: AbortSignal): Promise<void> {
-    const { clock } = this.#options
+    const { clock, target } = this.#options
+    if (this.#auditing !== undefined) return this.#wakeup.wait({ signal })
     const timeoutMs = Math.max(0, this.#nextAuditMs - clock.nowMs())
     await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
-    if (clock.nowMs() >= this.#nextAuditMs && !this.#isStale) await this.#audit()
+    if (clock.nowMs() < this.#nextAuditMs || this.#isStale) return
+    if (!target.isAuditConcurrent) return this.#audit()
+    this.#auditing = this.#audit().finally(() => {
+      this.#auditing = undefined
+      this.#wakeup.wake()
+    })
   }
 
   async #audit(): Promise<void> {

@@ -47,15 +47,22 @@ export interface Namespace {
  *
  * @param path e.g. `/run/netns/blue`; default: the process' own
  * @param table of nf_tables whose changes are told
+ * @param options `walksConntrack`: conntrack gets a second thread
  */
-export async function openNamespace(path?: string, table = 'navstar'): Promise<Namespace> {
+export async function openNamespace(
+  path?: string,
+  table = 'navstar',
+  { walksConntrack = false }: { readonly walksConntrack?: boolean } = {},
+): Promise<Namespace> {
   const native = await nativeAddon().NetworkNamespace.open(path)
   const watches: { close(): void }[] = []
+  // A walk through conntrack takes 10 ms and more, several times a second: writes must not queue behind it.
+  const lister = walksConntrack ? await nativeAddon().NetworkNamespace.open(path) : native
   return {
     nftables: nftablesOf(native),
     routes: routesOf(native),
     ipvs: ipvsOf(native),
-    conntrack: conntrackOf(native),
+    conntrack: conntrackOf(lister),
     sysctls: sysctlsOf(native),
     xfrm: xfrmOf(native),
     linkPrograms: linkProgramsOf(native),
@@ -76,7 +83,7 @@ export async function openNamespace(path?: string, table = 'navstar'): Promise<N
     },
     close: () => {
       for (const watch of watches.splice(0)) watch.close()
-      native.close()
+      for (const each of new Set([native, lister])) each.close()
     },
   }
 }

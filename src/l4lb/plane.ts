@@ -122,6 +122,8 @@ export interface Plane {
   endStrays(services: readonly Service[]): Promise<void>
   /** False when the kernel is found to differ from the last observation and our writes since. */
   audit(): Promise<boolean>
+  /** True: {@link audit} may run during any other call. */
+  readonly isAuditConcurrent?: boolean
   /** Calls back after someone else changed what the plane reads. */
   onChange(listener: (change: PlaneChange) => void): void
   /** Calls back five times a second while TCP connections begin. Only `ebpf` can tell. */

@@ -16,6 +16,7 @@ class Numbers implements Reconciled<number> {
   refused: number | undefined
   isUnreadable = false
   isAuditBroken = false
+  isAuditConcurrent = false
   #observed = new Set<number>()
   readonly #clock: VirtualClock
 
@@ -102,6 +103,17 @@ describe('the reconcile loop', () => {
     reconciler.wake()
     expect(await settle()).toBe('apply 2')
     expect(reconciler.status).toMatchObject({ isInSync: true, failures: 0 })
+  })
+
+  test('applies a change during a concurrent audit, and repairs what that finds', async () => {
+    Object.assign(target, { isAuditConcurrent: true, auditCostMs: 10 })
+    expect(await settle()).toBe('observe, audit')
+    target.desired = [1]
+    reconciler.wake()
+    expect(await settle()).toBe('apply 1')
+    target.kernel.clear()
+    expect(await settle(10)).toBe('observe, apply 1')
+    expect(await settle(1000)).toBe('audit')
   })
 
   test('takes many wake-ups for one', async () => {

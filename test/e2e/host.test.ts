@@ -1,7 +1,7 @@
 import { readdir, readFile } from 'node:fs/promises'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import { run } from '../../src/base/run.ts'
-import { navstarProgram } from '../../src/demo/host/host-process.ts'
+import { navstarProgram, spawnOnHost } from '../../src/demo/host/host-process.ts'
 import { isAnswered } from '../../src/demo/load/connection-stream.ts'
 import type { SimulatedTask } from '../../src/demo/mesos/task.ts'
 import { requireFeature } from '../feature.ts'
@@ -100,7 +100,35 @@ describe('a host', () => {
     expect([...new Set(names)]).toEqual(['nested', 'web'])
     expect(await cluster.metric('navstar_mesos_skipped_parts')).toBe(2)
   })
+
+  it('moves a UDP socket that a retired plane ebpf connected, when its backend leaves', async (ctx) => {
+    const cluster = await open(ctx)
+    const { host } = cluster
+    const launch = (index: number) =>
+      host.launch({
+        ...{ name: 'log', network: 'container', addresses: [host.addresses.container(index).ip] },
+        ports: [{ port: 7000, protocol: 'udp', vips: ['11.9.9.9:514'] }],
+      })
+    const hear = (index: number) => host.run([process.execPath, '-e', HEAR_ONE], index)
+    await switchTo(cluster, 'ebpf')
+    const first = await launch(1)
+    await host.waitFor('/v1/navstar/vips', (vips) => vips.includes('11.9.9.9'))
+    await cluster.untilSync(({ isInSync }) => isInSync)
+    const sender = spawnOnHost(host.places, [process.execPath, '-e', KEEP_SENDING])
+    ctx.onTestFinished(() => void sender.kill())
+    expect(await hear(1)).toContain('line')
+    await switchTo(cluster, 'nftables')
+    await launch(2)
+    await cluster.mesos.kill(first.taskId)
+    expect(await hear(2)).toContain('line')
+  })
 })
+
+const HEAR_ONE = `setTimeout(process.exit, 5000)
+dgram.createSocket('udp4', (text) => process.stdout.write(text, () => process.exit())).bind(7000)`
+
+const KEEP_SENDING = `const socket = dgram.createSocket('udp4').on('error', () => {})
+socket.connect(514, '11.9.9.9', () => setInterval(() => socket.send('line'), 50))`
 
 /** What a label may not take from a host, and who has it. */
 const TAKEN: readonly (readonly [address: string, name: string])[] = [

@@ -25,7 +25,7 @@ export interface LostBackendsParts {
 /** The first look, and the next one after a silence; else each comes after twice the time. */
 const FIRST_LOOK_MS = 1_000
 const MAX_INTERVAL_MS = 60_000
-/** A look reads all of conntrack while changes wait, so it includes those that are due this soon. */
+/** A look reads all of conntrack, so it includes those that are due this soon. */
 const EARLY_MS = 750
 /** So often in a row, since one silence may be chance. */
 const SILENCES = 2

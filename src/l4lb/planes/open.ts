@@ -48,7 +48,7 @@ export async function openPlane(
   const { ranges } = options
   if (kind !== 'ebpf') {
     const parts = { ranges, nodeIp, ...(log && { log: log.child(kind) }) }
-    const namespace = await openNamespace()
+    const namespace = await openNamespace(undefined, undefined, { walksConntrack: true })
     return kind === 'ipvs' ? new IpvsPlane(namespace, parts) : new NftablesPlane(namespace, parts)
   }
   const cgroup = await cgroupOf(options)

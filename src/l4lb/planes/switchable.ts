@@ -106,8 +106,15 @@ export class SwitchablePlane implements Plane {
     return this.#changes.run(() => this.#plane.endStrays(services))
   }
 
+  get isAuditConcurrent(): boolean {
+    return this.#plane.isAuditConcurrent === true
+  }
+
   audit(): Promise<boolean> {
-    return this.#changes.run(() => this.#plane.audit())
+    const plane = this.#plane
+    if (!plane.isAuditConcurrent) return this.#changes.run(() => this.#plane.audit())
+    // A plane that is retired meanwhile would look damaged.
+    return this.#switches.run(async () => plane !== this.#plane || plane.audit())
   }
 
   onChange(listener: (change: PlaneChange) => void): void {

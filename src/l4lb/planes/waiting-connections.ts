@@ -24,6 +24,11 @@ export class WaitingReader {
     this.#conntrack = conntrack
   }
 
+  /** As of the last reading. */
+  get isAnyWaiting(): boolean {
+    return this.#waiting.size > 0
+  }
+
   /** @throws NavstarError `KERNEL_READ_FAILED` */
   async read(): Promise<WaitingConnections> {
     const count = await this.#conntrack.count()

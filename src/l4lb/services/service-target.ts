@@ -125,6 +125,10 @@ export class ServiceTarget implements Reconciled<PlaneOperation> {
     return errors
   }
 
+  get isAuditConcurrent(): boolean {
+    return this.#parts.plane.isAuditConcurrent === true
+  }
+
   async audit(): Promise<boolean> {
     const isIntact = await this.#parts.plane.audit()
     return isIntact || this.#parts.noteNode?.() === true // then a refresh is on its way

@@ -47,6 +47,14 @@ test('a node does not hear its own doubts', () => {
   expect([...doubts.others()]).toEqual([])
 })
 
+test('the listener is called when another node states or withdraws a doubt', () => {
+  const counts: number[] = []
+  doubts.onChange(() => counts.push(doubts.others().size))
+  gossip.hear(other, told(WEB))
+  gossip.hear(other, told())
+  expect(counts).toEqual([1, 0])
+})
+
 test('the same doubts are no change', () => {
   let changes = 0
   doubts.records.onChange(() => changes++)

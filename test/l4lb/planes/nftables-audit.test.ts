@@ -1,7 +1,12 @@
 import { expect, test } from 'vitest'
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
+import { addElements } from '../../../src/l4lb/planes/nftables/element-operations.ts'
 import { TABLE } from '../../../src/l4lb/planes/nftables/ruleset.ts'
+import { type Protocol, protocolNumber } from '../../../src/model/port.ts'
+import { ip, port } from '../records.ts'
+import { servicesOf } from '../services.ts'
 import { FakeNetwork } from './fake-nftables.ts'
+import { converge } from './rounds.ts'
 
 const RULE: NftOperation = {
   kind: 'addRule',
@@ -32,6 +37,17 @@ async function repaired() {
   return { network, plane, audits }
 }
 
+/** The names of the sets that are read from now on. */
+function setsRead({ nftables }: FakeNetwork): string[] {
+  const read: string[] = []
+  const elements = nftables.elements.bind(nftables)
+  nftables.elements = (request) => {
+    read.push(request.set)
+    return elements(request)
+  }
+  return read
+}
+
 test('an audit does not list the table while nobody changed nf_tables, one of 16 excepted', async () => {
   const { network, audits } = await repaired()
   expect(await audits(32)).toBe(2)
@@ -49,19 +65,35 @@ test('an audit finds a change of which no event came', async () => {
 
 test('elements are not read when only rules changed, and all is mended', async () => {
   const { network, plane } = await repaired()
-  const { nftables } = network
-  const read: string[] = []
-  const elements = nftables.elements.bind(nftables)
-  nftables.elements = (request) => {
-    read.push(request.set)
-    return elements(request)
-  }
+  const read = setsRead(network)
   await network.write({ kind: 'flushChain', table: TABLE, chain: 'services' }, RULE)
   const defects = await plane.observe()
   expect(defects).toEqual(['rules of chain services differ'])
   expect(read).toEqual(['hairpin'])
   await plane.apply([{ kind: 'repair', defects }])
   expect(await plane.observe()).toEqual([])
+})
+
+test('health reads one set until a connection of TCP begins', async () => {
+  const { network, plane } = await repaired()
+  const backends = ['10.0.0.1', '10.0.0.2'].map((each) => ({
+    address: ip(each),
+    port: port(80),
+    weight: 1,
+  }))
+  await converge(
+    plane,
+    servicesOf({ protocol: 'tcp', address: ip('11.0.0.1'), port: port(80), backends }),
+  )
+  const read = setsRead(network)
+  const setsReadAfter = async (protocol: Protocol) => {
+    const keys = Uint8Array.of(protocolNumber(protocol))
+    await network.nftables.transaction([addElements('begun', { keys })])
+    await plane.evidence()
+    return read.splice(0)
+  }
+  expect(await setsReadAfter('udp')).toEqual(['begun'])
+  expect(await setsReadAfter('tcp')).toEqual(['begun', 'refused4', 'refused6'])
 })
 
 test('an audit reads everything after an event', async () => {

@@ -1,8 +1,7 @@
 //! Comparing a map with what it should hold: the kernel tells nobody when a map is written.
 //!
-//! The map is read in slices, so that writes need not wait for a large one. A write between two
-//! slices may be seen or not; when the result then differs, the audit reads again, at last without
-//! slices.
+//! The map is read in slices, so that writes need not wait for a large one. Each slice is
+//! compared at once, so our own writes between two slices do not disturb it.
 //!
 //! Reading a large map takes as long as it has buckets, however few are in use. While few are, most
 //! audits only ask for the entries that should be there: what was changed or deleted is found at
@@ -11,14 +10,11 @@
 
 use super::BpfError;
 use super::map::Map;
-use super::record::Digest;
 use super::walk::Walk;
 use crate::errno::Errno;
 
-/// Entries of one slice: about a millisecond.
-const SLICE: usize = 4096;
-/// Reads that may be disturbed by our own writes before one is done in one go.
-const DISTURBED_READS: u32 = 3;
+/// Entries of one slice: a tenth of a millisecond. One change waits for up to six slices.
+const SLICE: usize = 256;
 /// Maps with fewer entries are always read as a whole: that takes a fifth of a millisecond.
 const LARGE: u32 = 131_072;
 /// So many entries take ten milliseconds to read.
@@ -26,14 +22,12 @@ const MANY: usize = 32_768;
 /// Of so many audits of a large map with few entries, or of one with many, one reads it as a whole.
 pub const AUDITS_PER_FULL_ONE: u32 = 16;
 
-/// An audit in progress.
+/// An audit in progress. Those of one map run one after the other.
 #[derive(Debug)]
 pub struct Audit {
     /// Nothing: only entries that should be there are asked for, all or some of them.
     walk: Option<Walk>,
-    digest: Digest,
-    revision: u64,
-    disturbed: u32,
+    has_begun: bool,
 }
 
 impl Audit {
@@ -50,12 +44,9 @@ impl Audit {
         } else {
             record.partial_audits + 1
         };
-        let revision = record.revision;
         Some(Self {
             walk: is_full.then(|| Walk::start(map, SLICE)),
-            digest: Digest::default(),
-            revision,
-            disturbed: 0,
+            has_begun: false,
         })
     }
 
@@ -65,49 +56,25 @@ impl Audit {
     /// # Errors
     /// [`BpfError::Map`].
     pub fn step(&mut self, map: &mut Map) -> Result<Option<bool>, BpfError> {
-        if self.walk.is_none() {
-            return ask(map).map(Some);
-        }
-        let is_in_one_go = self.disturbed >= DISTURBED_READS;
-        loop {
-            if !self.read_slice(map)? {
-                return Ok(self.conclude(map));
-            }
-            if !is_in_one_go {
-                return Ok(None);
-            }
-        }
-    }
-
-    /// False when there was nothing left to read.
-    fn read_slice(&mut self, map: &mut Map) -> Result<bool, BpfError> {
-        let (key_size, value_size) = (map.shape().key_size, map.shape().value_size);
         let Some(walk) = &mut self.walk else {
-            return Ok(false);
+            return ask(map).map(Some);
         };
-        let Some((keys, values)) = walk.next(map)? else {
-            return Ok(false);
+        let shape = map.shape();
+        let slice = walk.next(map)?;
+        let Some(record) = &mut map.record else {
+            return Ok(Some(false));
         };
-        let pairs = keys
-            .chunks_exact(key_size)
-            .zip(values.chunks_exact(value_size));
-        for (key, value) in pairs {
-            self.digest.add_entry(key, value);
+        if !std::mem::replace(&mut self.has_begun, true) {
+            record.begin_round();
         }
-        Ok(true)
-    }
-
-    fn conclude(&mut self, map: &Map) -> Option<bool> {
-        let record = map.record.as_ref()?;
-        let is_same = record.digest() == self.digest;
-        if is_same || record.revision == self.revision {
-            return Some(is_same);
-        }
-        self.revision = record.revision;
-        self.walk = Some(Walk::start(map, SLICE));
-        self.digest = Digest::default();
-        self.disturbed += 1;
-        None
+        let Some((keys, values)) = slice else {
+            return Ok(Some(record.is_all_confirmed()));
+        };
+        let is_same = keys
+            .chunks_exact(shape.key_size)
+            .zip(values.chunks_exact(shape.value_size))
+            .all(|(key, value)| record.confirm(key, value));
+        Ok((!is_same).then_some(false))
     }
 }
 

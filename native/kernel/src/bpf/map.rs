@@ -221,8 +221,6 @@ impl Map {
         for (key, value) in pairs.zip(entries.values.chunks_exact(value_size)) {
             record.insert(key, value);
         }
-        let revision = self.record.as_ref().map_or(0, |record| record.revision);
-        record.revision = revision.wrapping_add(1);
         self.record = Some(record);
         Ok(entries)
     }

@@ -1,32 +1,15 @@
 //! What a map should hold, as small as it can be told: for each entry a hash of its key and one of
-//! the whole, and the sum of the latter. The sum does not depend on the order, so that a full
-//! re-read compares by adding up.
+//! the whole.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// Order-independent digest of entries.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Digest {
-    entries: u64,
-    sum: u64,
-}
-
-impl Digest {
-    fn add(&mut self, hash: u64) {
-        self.entries = self.entries.wrapping_add(1);
-        self.sum = self.sum.wrapping_add(hash);
-    }
-
-    fn subtract(&mut self, hash: u64) {
-        self.entries = self.entries.wrapping_sub(1);
-        self.sum = self.sum.wrapping_sub(hash);
-    }
-
-    /// Adds an entry that was read.
-    pub(super) fn add_entry(&mut self, key: &[u8], value: &[u8]) {
-        self.add(hash(hash(SEED, key), value));
-    }
+#[derive(Debug, Clone, Copy)]
+struct Entry {
+    /// Of key and value.
+    hash: u32,
+    /// The last round in which it was written or found.
+    round: u32,
 }
 
 /// So many entries are asked for one by one in less than a millisecond.
@@ -35,16 +18,15 @@ const FEW: usize = 1024;
 /// What the last dump and our own confirmed writes since then say.
 #[derive(Debug, Default)]
 pub(super) struct Record {
-    /// Hash of the key → hash of the entry. Two keys with one hash are not expected: at a million
+    /// By the hash of the key. Two keys with one hash are not expected: at a million
     /// entries the odds are one in 10^7.
-    entries: HashMap<u64, u64, BuildHasherDefault<AlreadyHashed>>,
-    digest: Digest,
+    entries: HashMap<u64, Entry, BuildHasherDefault<AlreadyHashed>>,
     /// Keys by their hash: all while there are no more than [`FEW`], then some.
     keys: HashMap<u64, Box<[u8]>, BuildHasherDefault<AlreadyHashed>>,
     /// Audits since the last one that read the whole map.
     pub(super) partial_audits: u32,
-    /// Counts the writes, so that an audit knows whether one came in between.
-    pub(super) revision: u64,
+    /// Counts the audits that read the whole map.
+    round: u32,
 }
 
 impl Record {
@@ -53,10 +35,6 @@ impl Record {
             entries: HashMap::with_capacity_and_hasher(entries, BuildHasherDefault::default()),
             ..Self::default()
         }
-    }
-
-    pub(super) fn digest(&self) -> Digest {
-        self.digest
     }
 
     pub(super) fn entry_count(&self) -> usize {
@@ -76,31 +54,50 @@ impl Record {
 
     /// Whether the entry is as it should be.
     pub(super) fn has(&self, key: &[u8], value: &[u8]) -> bool {
-        let key_hash = hash(SEED, key);
-        self.entries.get(&key_hash) == Some(&hash(key_hash, value))
+        let (key_hash, hash) = hashes(key, value);
+        self.entries
+            .get(&key_hash)
+            .is_some_and(|entry| entry.hash == hash)
+    }
+
+    /// From now on every entry counts as missing until it is confirmed or written.
+    pub(super) fn begin_round(&mut self) {
+        self.round = self.round.wrapping_add(1);
+    }
+
+    /// Notes an entry that was read. Returns whether it is as it should be.
+    pub(super) fn confirm(&mut self, key: &[u8], value: &[u8]) -> bool {
+        let (key_hash, hash) = hashes(key, value);
+        self.entries.get_mut(&key_hash).is_some_and(|entry| {
+            entry.round = self.round;
+            entry.hash == hash
+        })
+    }
+
+    pub(super) fn is_all_confirmed(&self) -> bool {
+        self.entries.values().all(|entry| entry.round == self.round)
     }
 
     pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) {
-        let key_hash = hash(SEED, key);
-        let entry_hash = hash(key_hash, value);
-        if let Some(old) = self.entries.insert(key_hash, entry_hash) {
-            self.digest.subtract(old);
-        }
+        let (key_hash, hash) = hashes(key, value);
+        let round = self.round;
+        self.entries.insert(key_hash, Entry { hash, round });
         if self.keys.len() < FEW {
             self.keys.entry(key_hash).or_insert_with(|| key.into());
         }
-        self.digest.add(entry_hash);
-        self.revision = self.revision.wrapping_add(1);
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) {
         let key_hash = hash(SEED, key);
-        if let Some(old) = self.entries.remove(&key_hash) {
-            self.digest.subtract(old);
-        }
+        self.entries.remove(&key_hash);
         self.keys.remove(&key_hash);
-        self.revision = self.revision.wrapping_add(1);
     }
+}
+
+/// Of the key, and of the whole entry.
+fn hashes(key: &[u8], value: &[u8]) -> (u64, u32) {
+    let key_hash = hash(SEED, key);
+    (key_hash, (hash(key_hash, value) >> 32) as u32)
 }
 
 /// The keys of the record are hashes already.
@@ -149,39 +146,19 @@ fn hash(seed: u64, bytes: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    fn digest_of(entries: &[(&[u8], &[u8])]) -> Digest {
-        let mut digest = Digest::default();
-        for (key, value) in entries {
-            digest.add_entry(key, value);
-        }
-        digest
-    }
-
     #[test]
-    fn the_order_of_entries_does_not_matter() {
-        assert_eq!(
-            digest_of(&[(b"a", b"1"), (b"b", b"2")]),
-            digest_of(&[(b"b", b"2"), (b"a", b"1")])
-        );
-    }
-
-    #[test]
-    fn exchanged_values_are_seen() {
-        let right = digest_of(&[(b"a", b"1"), (b"b", b"2")]);
-        assert_ne!(right, digest_of(&[(b"a", b"2"), (b"b", b"1")]));
-    }
-
-    #[test]
-    fn a_record_follows_updates_and_deletes() {
+    fn a_round_wants_each_entry_found_written_or_removed() {
         let mut record = Record::default();
-        record.insert(b"a", b"1");
+        for key in [b"a", b"b", b"c"] {
+            record.insert(key, key);
+        }
+        record.begin_round();
+        assert!(record.confirm(b"a", b"a"));
         record.insert(b"b", b"2");
-        record.insert(b"a", b"3");
-        record.remove(b"b");
+        assert!(!record.is_all_confirmed());
         record.remove(b"c");
-        assert_eq!(record.digest(), digest_of(&[(b"a", b"3")]));
-        record.remove(b"a");
-        assert_eq!(record.digest(), Digest::default());
+        assert!(record.is_all_confirmed());
+        assert!(!record.confirm(b"a", b"2") && !record.confirm(b"c", b"c"));
     }
 
     #[test]
@@ -207,7 +184,7 @@ mod tests {
         for bit in 0..60 * 8 {
             let mut entry = [0_u8; 60];
             entry[bit / 8] = 1 << (bit % 8);
-            assert!(seen.insert(hash(hash(SEED, &entry[..40]), &entry[40..])));
+            assert!(seen.insert(hashes(&entry[..40], &entry[40..]).1));
         }
     }
 }

@@ -141,18 +141,21 @@ fn an_audit_is_not_confused_by_our_writes_between_its_slices() {
             let mut map = open(ground, "slots");
             map.update(&slots(0..20_000), &values(0..20_000)).unwrap();
             map.dump().unwrap();
-            let mut audit = Audit::start(&mut map).unwrap();
-            let mut round = 0;
-            let is_same = loop {
-                if let Some(is_same) = audit.step(&mut map).unwrap() {
-                    break is_same;
-                }
-                round += 1;
-                let shift = round % 1_000;
-                map.update(&slots(0..20_000), &values(shift..shift + 20_000))
-                    .unwrap();
+            let mut added = 20_000..;
+            let mut audit_while_writing = |map: &mut Map| {
+                let mut audit = Audit::start(map).unwrap();
+                added.find_map(|new| {
+                    let (changed, gone) = (new - 5_000, new - 10_000);
+                    for slot in [new, changed] {
+                        map.update(&slots(slot..slot + 1), &values(0..1)).unwrap();
+                    }
+                    map.delete(&slots(gone..gone + 1)).unwrap();
+                    audit.step(map).unwrap()
+                })
             };
-            assert!(is_same);
+            assert_eq!(audit_while_writing(&mut map), Some(true));
+            open(ground, "slots").delete(&slots(7..8)).unwrap();
+            assert_eq!(audit_while_writing(&mut map), Some(false));
         },
     );
 }

@@ -94,6 +94,7 @@ const TRAFFIC_DELAY_MS = 200
 /** The `ebpf` plane. */
 export class EbpfPlane implements Plane {
   readonly kind = 'ebpf'
+  readonly isAuditConcurrent = true
   readonly held: Entries<ServiceKey, Service>
   readonly #kernel: EbpfKernel
   readonly #ranges: readonly Cidr[]

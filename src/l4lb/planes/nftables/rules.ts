@@ -109,10 +109,19 @@ function resetMatch(): Expression[] {
   ]
 }
 
-/** Counts a new connection to a VIP for the backend that has it. */
+/** Counts a new connection to a VIP for the backend that has it, and notes its protocol in `begun`. */
 export function countRule(family: Family): Rule {
-  return [...loadMember(family), countMember(`connected${family}`)]
+  return [
+    ...loadMember(family),
+    { expr: 'meta', key: 'l4proto', dreg: AFTER_MEMBER },
+    { expr: 'dynset', op: 'update', set: 'begun', sreg: AFTER_MEMBER, timeoutMs: BEGUN_MS },
+    countMember(`connected${family}`), // last: the rule ends where a set is full
+  ]
 }
+
+const AFTER_MEMBER = R0 + 11
+/** Much longer than the time between two looks at the health of backends. */
+const BEGUN_MS = 5_000
 
 /** Who is not counted for so long begins at none. */
 const COUNTED_MS = 24 * 3_600_000

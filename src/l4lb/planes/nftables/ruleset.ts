@@ -17,7 +17,7 @@
  * kernel forgets such a connection at once.
  *
  * `connected4` and `failed4` count the connections of each backend, and those of them that it refused. They
- * outlive changes of slots, which counters of the slots would not.
+ * outlive changes of slots, which counters of the slots would not. `begun` is empty while no connections begin.
  *
  * What is still addressed to a VIP after translation has no backend: it is rejected at once, or sent to a closed port.
  */
@@ -116,7 +116,8 @@ export function setDefinitions(): SetDefinition[] {
   })
   const hairpinType = concatenation(TYPE.interface, TYPE.interface)
   const hairpin = { keyLength: LENGTHS.hairpinKey, keyType: hairpinType }
-  return [...families, { name: 'hairpin', spec: hairpin }]
+  const begun = { keyLength: 1, keyType: TYPE.protocol, isDynamic: true, sizeHint: 256 }
+  return [...families, { name: 'hairpin', spec: hairpin }, { name: 'begun', spec: begun }]
 }
 
 /** The shape of one of the table's sets. */

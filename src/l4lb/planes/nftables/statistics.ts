@@ -4,6 +4,7 @@ import type { Entries } from '../../../base/entries.ts'
 import { inTurns } from '../../../base/turns.ts'
 import type { Conntrack } from '../../../kernel/conntrack.ts'
 import type { Nftables } from '../../../kernel/nftables.ts'
+import { protocolNumber } from '../../../model/port.ts'
 import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import type { BackendStatistics, PlaneStatistics } from '../../plane.ts'
 import { type WaitingConnections, WaitingReader, withWaiting } from '../waiting-connections.ts'
@@ -50,10 +51,18 @@ export class StatisticsReader {
 
   /** Who waits for an answer, by conntrack, and who refused, where there is another backend to go to. */
   async evidence(): Promise<PlaneStatistics> {
+    if (await this.#isIdle()) return new Map()
     const hasChoice = [...this.#held.things()].some(({ backends }) => {
       return backends.length > 1 && backends.some(({ weight }) => weight > 0)
     })
     return hasChoice ? this.#read({}) : new Map()
+  }
+
+  /** Whether no connection of TCP to a VIP began lately, and none waits. */
+  async #isIdle(): Promise<boolean> {
+    if (this.#waiting.isAnyWaiting || !this.#sets().has('begun')) return false
+    const request = { table: TABLE, set: 'begun', keyLength: 1, valueLength: 0 }
+    return !(await this.#nftables.elements(request)).keys.includes(protocolNumber('tcp'))
   }
 
   async #read(counts: Pick<Noted, 'counted'>): Promise<PlaneStatistics> {
