@@ -1,4 +1,4 @@
-/** One node of a large cluster, wired as the daemon wires it. Its plane is real; gossip is made up. */
+/** One node of a large cluster, wired as the daemon wires it. Its plane and its store of records are real; the other nodes are made up. */
 import { Registry } from 'prom-client'
 import { systemClock as clock } from '../src/base/clock.ts'
 import { silentLog as log } from '../src/base/log.ts'
@@ -9,21 +9,26 @@ import { OwnSummary, overviewOf } from '../src/cluster/cluster.ts'
 import { clusterMetrics } from '../src/cluster/metrics.ts'
 import { Observer } from '../src/cluster/observer.ts'
 import type { Balancing, Peers } from '../src/cluster/sources.ts'
+import { decodeMessages, encodeMessages } from '../src/gossip/wire/codec.ts'
 import { AddressRules, type L4lb, startClusterBackends, startL4lb } from '../src/l4lb/l4lb.ts'
 import type { Plane } from '../src/l4lb/plane.ts'
 import type { Member, MemberState } from '../src/model/member.ts'
-import { clusterRecordIdOf, ownRecordIdOf } from '../src/model/record.ts'
-import { nodeId } from '../test/l4lb/records.ts'
+import { type OwnRecord, ownRecordIdOf } from '../src/model/record.ts'
+import { announce, nodeOf } from '../test/gossip/engine/nodes.ts'
+import { Owner, Receiver } from '../test/gossip/engine/own-node.ts'
 import { backendAddress, syntheticSet, VIP_RANGE } from './synthetic.ts'
 
 /** Nodes other than the one that is measured; they are numbered from 0. */
 export const NODES = 1000
+
+const nodeId = (node: number) => nodeOf(`${node}`)
 
 /** The node, and what it hears. */
 export class LargeCluster {
   readonly registry: Registry = new Registry()
   readonly l4lb: L4lb
   readonly #backends: ReturnType<typeof startClusterBackends>
+  readonly #receiver = new Receiver()
   readonly #gossip: Peers = {
     self: nodeId(NODES),
     clusterId: 'bench',
@@ -67,14 +72,29 @@ export class LargeCluster {
   /** Starts the backends of each VIP on nodes that follow each other, and waits for the kernel. */
   async launch(vips: number, backends: number): Promise<void> {
     await this.turn([...Array(NODES).keys()], 'alive')
-    const nodes = [...this.#gossip.members.snapshot.rows.keys()]
-    const rows = Array.from({ length: vips * backends }, (_, backend) => {
-      const node = nodes[backend % NODES] ?? this.#gossip.self
-      const set = syntheticSet(Math.floor(backend / backends), [backend])
-      return [clusterRecordIdOf(node, ownRecordIdOf(set)), { ...set, node, version: 1 }] as const
-    })
-    this.#gossip.records.update(rows, true)
+    for (let node = 0; node < NODES; node++) {
+      const own = Array.from({ length: (vips * backends) / NODES }, (_, at) => at * NODES + node)
+      this.#hear(
+        node,
+        own.map((backend) => syntheticSet(Math.floor(backend / backends), [backend])),
+      )
+    }
+    this.#gossip.records.update(this.#receiver.stand.rows.splice(0), true)
     await this.l4lb.applied()
+  }
+
+  /** Takes the records of a node from the bytes that it would send. */
+  #hear(node: number, records: readonly OwnRecord[]): void {
+    const owner = new Owner(`${node}`)
+    owner.own.publish(
+      records.map((record) => [ownRecordIdOf(record), record]),
+      true,
+    )
+    owner.stand.pass(10)
+    this.#receiver.stand.parts.membership.announce(announce(owner.stand.parts.notary))
+    for (const message of decodeMessages(encodeMessages(owner.partsFrom(0))).messages) {
+      if (message.kind === 'delta') this.#receiver.receive(message)
+    }
   }
 
   /** Gives nodes another state, all at once, and waits for the kernel. */

@@ -5,10 +5,12 @@ import { connect, createServer } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { metricResources } from '../src/admin/metrics/scrape.ts'
 import { Scope } from '../src/base/scope.ts'
-import { type Timing, timed } from './blocks.ts'
+import { type Timing, timed, timingsText } from './blocks.ts'
 import { LargeCluster, NODES } from './large-cluster.ts'
 import type { LoopOrder, LoopReport } from './loop.ts'
+import { digits } from './numbers.ts'
 import { openPlaneAt } from './planes.ts'
+import { neededBytes } from './process-usage.ts'
 import { backendAddress } from './synthetic.ts'
 
 const VIPS = 10_000
@@ -23,10 +25,18 @@ const nodeIp = backendAddress(0)
 execFileSync('ip', ['address', 'add', `${nodeIp}/9`, 'dev', 'lo']) // all backends are local
 const cluster = new LargeCluster(await openPlaneAt(order.plane, order.places, nodeIp), scope)
 try {
-  const report = order.work === 'doubt' ? await doubt() : await scrape()
+  const report = await { doubt, scrape, memory }[order.work]()
   process.stdout.write(`${JSON.stringify(report)}\n`)
 } finally {
   await scope.close()
+}
+
+/** Each backend is the only one of its VIP on its node, and so has a record of gossip to itself. */
+async function memory(): Promise<LoopReport> {
+  const before = neededBytes()
+  await cluster.launch(VIPS, 20)
+  const kib = (neededBytes() - before) / (VIPS * 20) / 1024
+  return { 'memory per backend, with gossip and the view of the cluster, KiB': digits(kib) }
 }
 
 /** Each VIP loses every other backend. */
@@ -43,8 +53,8 @@ async function doubt(): Promise<LoopReport> {
     requireAvoided(0)
   }
   return {
-    '100,000 of 200,000 backends are doubted: in the kernel, ms': doubted,
-    'they are back: in the kernel, ms': back,
+    '100,000 of 200,000 backends are doubted: in the kernel, ms': timingsText(doubted),
+    'they are back: in the kernel, ms': timingsText(back),
   }
 }
 
@@ -68,7 +78,7 @@ async function scrape(): Promise<LoopReport> {
       await sleep(SCRAPE_INTERVAL_MS)
       runs.push(await timed(read))
     }
-    report[`/metrics with ${VIPS} VIPs, ${used} in use, ms`] = runs
+    report[`/metrics with ${VIPS} VIPs, ${used} in use, ms`] = timingsText(runs)
   }
   server.close()
   return report

@@ -1,6 +1,5 @@
 /** Large work of a node with 10,000 VIPs: how long it takes, and how long the event loop waits. */
 import type { PlaneKind } from '../src/l4lb/plane.ts'
-import { type Timing, timingsText } from './blocks.ts'
 import { runInHost } from './node.ts'
 import type { Places } from './places.ts'
 import { PLANES, type PlanePlaces } from './planes.ts'
@@ -9,16 +8,16 @@ import type { Row } from './table.ts'
 
 /** What bench/loop-main.ts is to do. */
 export interface LoopOrder {
-  readonly work: 'doubt' | 'scrape'
+  readonly work: 'doubt' | 'scrape' | 'memory'
   readonly plane: PlaneKind
   readonly places: PlanePlaces
   readonly repeats: number
 }
 
-/** Runs by what was measured. */
-export type LoopReport = Record<string, Timing[]>
+/** Figures by what was measured. */
+export type LoopReport = Record<string, string>
 
-const TARGETS = { doubt: 'block ≤ 20', scrape: '≤ 50, block ≤ 20' }
+const TARGETS = { doubt: 'block ≤ 20', scrape: '≤ 50, block ≤ 20', memory: '≤ 0.5' }
 
 /** Half of 1,000 nodes fall silent at once, and come back. */
 export function measureDoubt(places: Places, settings: Settings): Promise<Row[]> {
@@ -30,6 +29,11 @@ export function measureScrape(places: Places, settings: Settings): Promise<Row[]
   return measureWork('scrape', places, settings)
 }
 
+/** What the node keeps of 200,000 backends. */
+export function measureMemory(places: Places, settings: Settings): Promise<Row[]> {
+  return measureWork('memory', places, settings)
+}
+
 async function measureWork(
   work: LoopOrder['work'],
   places: Places,
@@ -39,8 +43,8 @@ async function measureWork(
   for (const plane of PLANES) {
     const order = { work, plane, repeats }
     const report = (await runInHost(places.host(plane), 'loop-main.ts', order)) as LoopReport
-    for (const [measure, runs] of Object.entries(report)) {
-      rows.push({ measure, subject: plane, value: timingsText(runs), target: TARGETS[work] })
+    for (const [measure, value] of Object.entries(report)) {
+      rows.push({ measure, subject: plane, value, target: TARGETS[work] })
     }
   }
   return rows

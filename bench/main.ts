@@ -14,7 +14,7 @@ import { measureForwarded } from './forward.ts'
 import { measureGossip } from './gossip.ts'
 import { measureIdle } from './idle.ts'
 import { measureIpvs } from './ipvs.ts'
-import { measureDoubt, measureScrape } from './loop.ts'
+import { measureDoubt, measureMemory, measureScrape } from './loop.ts'
 import { loadText, machineText } from './machine.ts'
 import { measureOverlay } from './overlay.ts'
 import { inPlaces } from './places.ts'
@@ -32,6 +32,7 @@ const MEASURES: Readonly<Record<string, Measure>> = {
   choice: measureChoice,
   change: measureChange,
   sync: measureSync,
+  memory: measureMemory,
   doubt: measureDoubt,
   scrape: measureScrape,
   size: measureSize,

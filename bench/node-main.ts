@@ -18,6 +18,7 @@ import type { BackendRecord, BackendRecordKey } from '../src/model/backend-recor
 import { repairTimes } from './damage.ts'
 import type { ChangeKind, NodeOrder, NodeReport } from './node.ts'
 import { openPlaneAt } from './planes.ts'
+import { neededBytes } from './process-usage.ts'
 import { syntheticRecord, syntheticRecords, VIP_RANGE } from './synthetic.ts'
 
 type Records = Table<BackendRecordKey, BackendRecord>
@@ -35,7 +36,7 @@ try {
 }
 
 async function measure(): Promise<NodeReport> {
-  const rssBefore = rssBytes()
+  const rssBefore = neededBytes()
   const records: Records = new Table()
   const plane = await openPlaneAt(order.plane, order.places)
   const empty = applied.after(1)
@@ -59,7 +60,7 @@ async function measure(): Promise<NodeReport> {
     ...filled,
     rssBefore,
     rssFilled,
-    rssAfter: rssBytes(),
+    rssAfter: neededBytes(),
     rssPeak: process.resourceUsage().maxRSS * 1024,
     auditMs: await auditTimes(plane),
     observeMs: await observeTime(),
@@ -173,12 +174,4 @@ function watchOperations(): {
       return pending.promise
     },
   }
-}
-
-/** What is needed: without `last-resort`, V8 keeps half-empty pages until memory is short. */
-function rssBytes(): number {
-  for (let round = 0; round < 2; round++) {
-    globalThis.gc?.({ type: 'major', execution: 'sync', flavor: 'last-resort' })
-  }
-  return process.memoryUsage.rss()
 }

@@ -34,3 +34,11 @@ export async function runsOf(pid: number | undefined): Promise<{ ms: number; cou
   }
   return runs
 }
+
+/** Resident memory of this process without garbage: without `last-resort`, V8 keeps half-empty pages until memory is short. */
+export function neededBytes(): number {
+  for (let round = 0; round < 2; round++) {
+    globalThis.gc?.({ type: 'major', execution: 'sync', flavor: 'last-resort' })
+  }
+  return process.memoryUsage.rss()
+}

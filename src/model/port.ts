@@ -20,7 +20,7 @@ export function parsePort(text: string): Port | undefined {
 /** Parses `tcp` or `udp` in any case, as Marathon and SDK services write both. */
 export function parseProtocol(text: string): Protocol | undefined {
   const lower = text.toLowerCase()
-  return lower === 'tcp' || lower === 'udp' ? lower : undefined
+  return (['tcp', 'udp'] as const).find((each) => each === lower) // the constant: no text per backend
 }
 
 /** The IP protocol number: 6 or 17. **Source:** IANA protocol numbers */

@@ -42,7 +42,7 @@ export type OwnRecordId = Brand<string, 'OwnRecordId'>
 /** Identity of a record in the cluster: `<node id>/1/tcp/named:/web@marathon:80`. */
 export type ClusterRecordId = Brand<string, 'ClusterRecordId'>
 
-/** A record of any node. */
+/** A record of any node. Do not spread one: gossip computes `key` and `value` when they are read. */
 export interface ClusterRecord extends OwnRecord {
   readonly node: NodeId
   /** Of the node's own count; grows with each of its changes. */
@@ -56,7 +56,7 @@ export function ownRecordIdOf({ kind, key }: Pick<OwnRecord, 'kind' | 'key'>): O
 
 /** The identity of a record in the cluster. */
 export function clusterRecordIdOf(node: NodeId, id: OwnRecordId): ClusterRecordId {
-  return `${node}/${id}` as ClusterRecordId
+  return [node, id].join('/') as ClusterRecordId // one flat text, which does not keep its parts alive
 }
 
 /** Takes the identity of a record in the cluster apart. */

@@ -161,7 +161,7 @@ export class ClusterBackends {
     const known = new Map(old?.backends.map((each) => [each.key, each] as const))
     const read = record && decodeBackendSet(record)
     this.#note(id, read?.problem)
-    const backends = this.#sets.sharingVip(read?.backends ?? []).map((backend) => {
+    const backends = this.#sets.sharing(node, read?.backends ?? []).map((backend) => {
       const before = known.get(backend.key)
       known.delete(backend.key)
       return before !== undefined && isSame(before, backend) ? before : backend

@@ -1,6 +1,7 @@
 /** The backends that other nodes state, by node and by VIP. */
 import { isDeepStrictEqual } from 'node:util'
 import type { BackendRecord } from '../../model/backend-record.ts'
+import type { Ip } from '../../model/ip.ts'
 import type { MemberView } from '../../model/member.ts'
 import type { NodeId } from '../../model/node-id.ts'
 import type { ClusterRecordId } from '../../model/record.ts'
@@ -38,12 +39,18 @@ export class StatedSets {
     return this.#byVip.get(nameOf(vip)) ?? []
   }
 
-  /** The backends of a set with the VIP object of other nodes' sets: most sets have one backend, and a VIP is as large. */
-  sharingVip(backends: readonly BackendRecord[]): readonly BackendRecord[] {
-    const vip = backends[0]?.vip
-    const [other] = vip === undefined ? [] : this.ofVip(vip)
-    if (other === undefined || !isDeepStrictEqual(other.vip, vip)) return backends
-    return backends.map((backend) => ({ ...backend, vip: other.vip }))
+  /** The backends of a set, with the VIP and the node's address of other sets: most sets have one backend, and these are as large. */
+  sharing(node: NodeId, backends: readonly BackendRecord[]): readonly BackendRecord[] {
+    const own = backends[0]?.vip
+    if (own === undefined) return backends
+    const [ofVip] = this.ofVip(own)
+    const [ofNode] = this.ofNode(node).values()
+    const vip = ofVip && isDeepStrictEqual(ofVip.vip, own) ? ofVip.vip : own
+    const known = ofNode?.backends[0]?.nodeIp
+    const shared = (ip: Ip) => (ip === known ? known : ip)
+    return backends.map((each) => {
+      return { ...each, vip, address: shared(each.address), nodeIp: shared(each.nodeIp) }
+    })
   }
 
   add(id: ClusterRecordId, set: StatedSet): void {

@@ -3,7 +3,8 @@ import type { OwnRecord, OwnRecordId } from '../../../model/record.ts'
 import type { EngineParts } from '../parts.ts'
 import type { Head } from '../statements.ts'
 import type { Timer } from '../timers.ts'
-import { bucketBitsFor, type HashedRecord, hashRecord, RecordSet } from './record-set.ts'
+import { bucketBitsFor, RecordSet } from './record-set.ts'
+import { StoredRecord } from './stored-record.ts'
 
 /** Deletions that are forgotten together: the latest of them, and when the first was made. */
 interface Deletions {
@@ -111,7 +112,7 @@ export class OwnRecords {
       return
     }
     const from = this.#parts.records.of(self)?.head.version ?? 0
-    this.#version = entries.at(-1)?.record.version ?? this.#version + 1
+    this.#version = entries.at(-1)?.version ?? this.#version + 1
     this.#state(set, entries, from)
     this.#hasSpoken = true
     this.#mustSpeak = false
@@ -122,8 +123,8 @@ export class OwnRecords {
     const held = this.#parts.records.of(this.#parts.self)
     if (held === undefined || held.head.version === this.#adoptedVersion) return
     const deleted = [...held.set.entries()]
-      .filter(({ record }) => record.isDeleted && record.version > this.#adoptedVersion)
-      .map(({ record }) => record.version)
+      .filter((record) => record.isDeleted && record.version > this.#adoptedVersion)
+      .map((record) => record.version)
     this.#adoptedVersion = held.head.version
     this.#floor = held.head.floor
     this.#version = Math.max(this.#version, held.head.version)
@@ -131,10 +132,10 @@ export class OwnRecords {
   }
 
   /** The versions that lead from what is stated to what is wanted. */
-  #changes(set: RecordSet): HashedRecord[] {
+  #changes(set: RecordSet): StoredRecord[] {
     const candidates = this.#pending ?? this.#allIds(set)
     let version = this.#version
-    const entries: HashedRecord[] = []
+    const entries: StoredRecord[] = []
     const kept = new Set<OwnRecordId>()
     for (const id of candidates) {
       const wanted = this.#wanted.get(id)
@@ -147,7 +148,7 @@ export class OwnRecords {
       const isDeleted = wanted === undefined
       const { kind, schema, key, value } = wanted ?? stated ?? NOTHING
       const record = { kind, schema, key, isDeleted, value: isDeleted ? EMPTY : value }
-      entries.push(hashRecord({ ...record, version: ++version }))
+      entries.push(new StoredRecord(this.#parts.self, { ...record, version: ++version }))
       if (isDeleted) this.#noteDeletion(version)
     }
     this.#pending = kept
@@ -176,7 +177,7 @@ export class OwnRecords {
   }
 
   /** Applies own changes, signs the new head and tells the others. */
-  #state(set: RecordSet, entries: readonly HashedRecord[], from: number): void {
+  #state(set: RecordSet, entries: readonly StoredRecord[], from: number): void {
     const { self, notary, turn } = this.#parts
     const bucketBits = bucketBitsFor(set.size + entries.length, set.bucketBits)
     const floor = this.#floor
@@ -189,7 +190,7 @@ export class OwnRecords {
       bucketBits,
     } as const
     const head = notary.sign<Head>({ ...unsigned, digest: set.digest() })
-    for (const { id, record } of entries) this.#parts.records.report(self, id, record)
+    for (const record of entries) this.#parts.records.report(record)
     this.#parts.records.put(self, { head, set, committedMs: turn.nowMs })
     const part = this.#parts.records.partFor({ node: self, held: from, isStaged: false })
     if (part !== undefined) this.#parts.spread.spread(part)

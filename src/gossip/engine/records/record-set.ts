@@ -3,16 +3,10 @@
  * is what the node signs; `docs/gossip.md` tells how it is made.
  */
 import { hash } from 'node:crypto'
-import { type OwnRecordId, ownRecordIdOf } from '../../../model/record.ts'
+import type { OwnRecordId } from '../../../model/record.ts'
 import { recordBytes } from '../../wire/layouts.ts'
 import type { VersionedRecord } from '../statements.ts'
-
-/** A record with its hash: 16 bytes as a binary string, so that bytes and text sort alike. */
-export interface HashedRecord {
-  readonly id: OwnRecordId
-  readonly record: VersionedRecord
-  readonly hash: string
-}
+import type { StoredRecord } from './stored-record.ts'
 
 /** What {@link RecordSet.apply} changes besides records. */
 export interface SetShape {
@@ -25,12 +19,6 @@ const MAX_BUCKET_BITS = 16
 /** Overwritten records in the log, for each present one, before it is cleaned. */
 const STALE_SHARE = 1 / 8
 
-/** Hashes a record. */
-export function hashRecord(record: VersionedRecord): HashedRecord {
-  const digest = hash('sha256', recordBytes(record), 'binary').slice(0, 16)
-  return { id: ownRecordIdOf(record), record, hash: digest }
-}
-
 /** The bits that an owner takes for so many records, with hysteresis. */
 export function bucketBitsFor(size: number, presentBits: number): number {
   const perBucket = size / 2 ** presentBits
@@ -42,13 +30,13 @@ export function bucketBitsFor(size: number, presentBits: number): number {
 
 /** A changing set; one per node. */
 export class RecordSet {
-  #buckets: Map<OwnRecordId, HashedRecord>[] = [new Map()]
+  #buckets: Map<OwnRecordId, StoredRecord>[] = [new Map()]
   #bucketDigests: (Buffer | undefined)[] = [undefined]
   #bucketBits = 0
   #size = 0
   #liveCount = 0
   /** Records by version; those that were overwritten stay until the next clean-up. */
-  #log: HashedRecord[] = []
+  #log: StoredRecord[] = []
 
   /** Live and deleted records. */
   get size(): number {
@@ -63,12 +51,12 @@ export class RecordSet {
     return this.#bucketBits
   }
 
-  get(id: OwnRecordId): VersionedRecord | undefined {
-    return this.#buckets[this.#bucketOf(id)]?.get(id)?.record
+  get(id: OwnRecordId): StoredRecord | undefined {
+    return this.#buckets[this.#bucketOf(id)]?.get(id)
   }
 
   /** All records, deleted ones too. */
-  *entries(): Iterable<HashedRecord> {
+  *entries(): Iterable<StoredRecord> {
     for (const bucket of this.#buckets) yield* bucket.values()
   }
 
@@ -77,10 +65,10 @@ export class RecordSet {
    *
    * @returns a function that undoes it
    */
-  apply(records: readonly HashedRecord[], { floor, bucketBits }: SetShape): () => void {
+  apply(records: readonly StoredRecord[], { floor, bucketBits }: SetShape): () => void {
     const before = { bits: this.#bucketBits, log: this.#log, length: this.#log.length }
     this.#rebucket(bucketBits)
-    const replaced: (readonly [OwnRecordId, HashedRecord | undefined])[] = []
+    const replaced: (readonly [OwnRecordId, StoredRecord | undefined])[] = []
     for (const entry of records) {
       replaced.push([entry.id, this.#put(entry.id, entry)])
       this.#log.push(entry)
@@ -121,14 +109,15 @@ export class RecordSet {
     for (let index = this.#firstAfter(version); index < this.#log.length; index++) {
       const entry = this.#log[index]
       if (entry === undefined || !this.#isPresent(entry)) continue
-      bytes += recordBytes(entry.record).length
+      const record = entry.unpack()
+      bytes += recordBytes(record).length
       if (records.length > 0 && bytes > maxBytes) return { records, isAll: false }
-      records.push(entry.record)
+      records.push(record)
     }
     return { records, isAll: true }
   }
 
-  #isPresent(entry: HashedRecord): boolean {
+  #isPresent(entry: StoredRecord): boolean {
     return this.#buckets[this.#bucketOf(entry.id)]?.get(entry.id) === entry
   }
 
@@ -137,7 +126,7 @@ export class RecordSet {
     let high = this.#log.length
     while (low < high) {
       const middle = (low + high) >> 1
-      if ((this.#log[middle]?.record.version ?? 0) > version) high = middle
+      if ((this.#log[middle]?.version ?? 0) > version) high = middle
       else low = middle + 1
     }
     return low
@@ -149,16 +138,16 @@ export class RecordSet {
   }
 
   /** Deleted records that a floor lets go. */
-  #expired(floor: number): readonly HashedRecord[] {
+  #expired(floor: number): readonly StoredRecord[] {
     if (this.#size === this.#liveCount) return []
-    const expired: HashedRecord[] = []
+    const expired: StoredRecord[] = []
     for (const entry of this.entries()) {
-      if (entry.record.isDeleted && entry.record.version <= floor) expired.push(entry)
+      if (entry.isDeleted && entry.version <= floor) expired.push(entry)
     }
     return expired
   }
 
-  #put(id: OwnRecordId, entry: HashedRecord | undefined): HashedRecord | undefined {
+  #put(id: OwnRecordId, entry: StoredRecord | undefined): StoredRecord | undefined {
     const index = this.#bucketOf(id)
     const bucket = this.#buckets[index]
     const previous = bucket?.get(id)
@@ -184,11 +173,11 @@ export class RecordSet {
   }
 }
 
-function liveness(entry: HashedRecord | undefined): number {
-  return entry === undefined || entry.record.isDeleted ? 0 : 1
+function liveness(entry: StoredRecord | undefined): number {
+  return entry === undefined || entry.isDeleted ? 0 : 1
 }
 
-function bucketDigest(bucket: ReadonlyMap<OwnRecordId, HashedRecord>): Buffer {
+function bucketDigest(bucket: ReadonlyMap<OwnRecordId, StoredRecord>): Buffer {
   const hashes = [...bucket.values()].map((entry) => entry.hash).sort()
   return hash('sha256', Buffer.from(hashes.join(''), 'binary'), 'buffer')
 }

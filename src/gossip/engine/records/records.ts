@@ -1,11 +1,12 @@
 /** What is held of every node's records, and what of it is on the way. */
 import type { NodeId } from '../../../model/node-id.ts'
-import { type ClusterRecord, clusterRecordIdOf, type OwnRecordId } from '../../../model/record.ts'
+import type { ClusterRecord } from '../../../model/record.ts'
 import type { RejectReason } from '../effects.ts'
 import type { Delta, WantEntry } from '../messages.ts'
 import type { EngineParts } from '../parts.ts'
-import type { Head, VersionedRecord } from '../statements.ts'
-import { type HashedRecord, hashRecord, RecordSet } from './record-set.ts'
+import type { Head } from '../statements.ts'
+import { RecordSet } from './record-set.ts'
+import { StoredRecord } from './stored-record.ts'
 
 /** A node's records at the version of its head. */
 export interface Holding {
@@ -27,7 +28,7 @@ export type Receipt =
 
 interface Staging {
   readonly isWhole: boolean
-  readonly records: HashedRecord[]
+  readonly records: StoredRecord[]
   through: number
   bytes: number
 }
@@ -57,8 +58,8 @@ export class Records {
 
   /** All live records. */
   *live(): Iterable<ClusterRecord> {
-    for (const [node, { set }] of this.#holdings) {
-      for (const { record } of set.entries()) if (!record.isDeleted) yield rowOf(node, record)
+    for (const { set } of this.#holdings.values()) {
+      for (const record of set.entries()) if (!record.isDeleted) yield record
     }
   }
 
@@ -110,7 +111,7 @@ export class Records {
     const { node } = head
     for (const record of records) {
       if (record.version <= staging.through) continue
-      staging.records.push(hashRecord(record))
+      staging.records.push(new StoredRecord(node, record))
       staging.bytes += record.value.length + record.key.length
       staging.through = record.version
     }
@@ -138,15 +139,14 @@ export class Records {
     const before = this.#holdings.get(head.node)
     const set = isWhole || before === undefined ? new RecordSet() : before.set
     const held = isWhole ? 0 : (before?.head.version ?? 0)
-    const news = records.filter(({ record }) => record.version > held)
+    const news = records.filter(({ version }) => version > held)
     const undo = set.apply(news, head)
     if (Buffer.compare(set.digest(), head.digest) !== 0) {
       undo()
       return false
     }
-    if (set !== before?.set && before !== undefined)
-      this.#reportReplaced(head.node, before.set, set)
-    else this.#report(head.node, news)
+    if (set !== before?.set && before !== undefined) this.#reportReplaced(before.set, set)
+    else for (const record of news) this.report(record)
     this.put(head.node, { head, set, committedMs: this.#parts.turn.nowMs - ageMs })
     return true
   }
@@ -160,41 +160,26 @@ export class Records {
   /** Lets go of a forgotten node's records. */
   drop(node: NodeId): void {
     const { turn } = this.#parts
-    for (const { id, record } of this.#holdings.get(node)?.set.entries() ?? []) {
-      if (!record.isDeleted) turn.changeRecord(clusterRecordIdOf(node, id), undefined)
+    for (const { rowId, isDeleted } of this.#holdings.get(node)?.set.entries() ?? []) {
+      if (!isDeleted) turn.changeRecord(rowId, undefined)
     }
     this.#holdings.delete(node)
     this.#staging.delete(node)
     this.#unfit.delete(node)
   }
 
-  /** Reports records that were put or deleted. */
-  #report(node: NodeId, entries: readonly HashedRecord[]): void {
-    for (const { id, record } of entries) this.report(node, id, record)
-  }
-
   /** Reports that a record is so now. */
-  report(node: NodeId, id: OwnRecordId, record: VersionedRecord): void {
-    const row = record.isDeleted ? undefined : rowOf(node, record)
-    this.#parts.turn.changeRecord(clusterRecordIdOf(node, id), row)
+  report(record: StoredRecord): void {
+    this.#parts.turn.changeRecord(record.rowId, record.isDeleted ? undefined : record)
   }
 
-  #reportReplaced(node: NodeId, before: RecordSet, after: RecordSet): void {
+  #reportReplaced(before: RecordSet, after: RecordSet): void {
     const { turn } = this.#parts
-    for (const { id, record } of before.entries()) {
-      if (!record.isDeleted && after.get(id) === undefined) {
-        turn.changeRecord(clusterRecordIdOf(node, id), undefined)
-      }
+    for (const { id, rowId, isDeleted } of before.entries()) {
+      if (!isDeleted && after.get(id) === undefined) turn.changeRecord(rowId, undefined)
     }
-    for (const { id, record } of after.entries()) {
-      if (before.get(id)?.version !== record.version) this.report(node, id, record)
+    for (const record of after.entries()) {
+      if (before.get(record.id)?.version !== record.version) this.report(record)
     }
   }
-}
-
-function rowOf(
-  node: NodeId,
-  { kind, schema, key, version, value }: VersionedRecord,
-): ClusterRecord {
-  return { node, kind, schema, key, version, value }
 }

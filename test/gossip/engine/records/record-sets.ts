@@ -1,12 +1,10 @@
 /** Records and sets of them for tests. */
-import {
-  type HashedRecord,
-  hashRecord,
-  RecordSet,
-} from '../../../../src/gossip/engine/records/record-set.ts'
+import { RecordSet } from '../../../../src/gossip/engine/records/record-set.ts'
+import { StoredRecord } from '../../../../src/gossip/engine/records/stored-record.ts'
 import type { VersionedRecord } from '../../../../src/gossip/engine/statements.ts'
 import type { OwnRecord, OwnRecordId } from '../../../../src/model/record.ts'
 import { ownRecordIdOf } from '../../../../src/model/record.ts'
+import { nodeOf } from '../nodes.ts'
 
 const EMPTY = new Uint8Array(0)
 
@@ -30,8 +28,8 @@ export function change(key: string, value?: string): readonly [OwnRecordId, OwnR
 }
 
 /** Hashes records. */
-export function hashed(...records: readonly VersionedRecord[]): HashedRecord[] {
-  return records.map(hashRecord)
+export function hashed(...records: readonly VersionedRecord[]): StoredRecord[] {
+  return records.map((record) => new StoredRecord(nodeOf('owner'), record))
 }
 
 /** A set of these records, given in the order of their versions. */
@@ -44,7 +42,7 @@ export function setOf(records: readonly VersionedRecord[], floor = 0, bucketBits
 /** Everything that a set holds, by id: what it tells when it is compared. */
 export function contentsOf(set: RecordSet): readonly unknown[] {
   return [...set.entries()]
-    .map(({ id, record }) => ({ id, record }))
+    .map((stored) => ({ id: stored.id, record: stored.unpack() }))
     .sort((left, right) => (left.id < right.id ? -1 : 1))
 }
 
