@@ -53,19 +53,18 @@ interface Kind {
   readonly targets: Readonly<Record<string, string>>
 }
 
-const CRR_TARGETS = { ebpf: '≥ 0.97', nftables: '≥ 0.85' }
-const OPEN_TARGETS = { ebpf: '≥ 0.98', nftables: '≥ 0.92' }
+const TARGETS = { ebpf: '≥ 0.99', nftables: '≥ 0.95' }
 
 const KINDS: readonly Kind[] = [
   {
     measure: 'connect-request-response, 1 client, per s',
     load: { mode: 'crr', clients: 1 },
-    targets: CRR_TARGETS,
+    targets: TARGETS,
   },
   {
     measure: 'connect-request-response, 16 clients, per s',
     load: { mode: 'crr', clients: 16 },
-    targets: CRR_TARGETS,
+    targets: TARGETS,
   },
   {
     measure: 'connect() alone, p50, µs',
@@ -75,17 +74,17 @@ const KINDS: readonly Kind[] = [
   {
     measure: 'requests on an open connection, per s',
     load: { mode: 'rr', clients: 1 },
-    targets: OPEN_TARGETS,
+    targets: TARGETS,
   },
   {
     measure: 'requests on 16 open connections, per s',
     load: { mode: 'rr', clients: 16 },
-    targets: OPEN_TARGETS,
+    targets: TARGETS,
   },
   {
     measure: 'bulk, Gbit/s',
     load: { mode: 'bulk', clients: 1 },
-    targets: OPEN_TARGETS,
+    targets: TARGETS,
   },
 ]
 
@@ -222,12 +221,12 @@ function rateOf({ count, bytes, seconds, p50Us }: Tally, mode: Load['mode']): nu
 }
 
 function rowOf(kind: Kind, name: string, results: ReadonlyMap<string, readonly number[]>): Row {
-  const { measure, targets } = kind
+  const { measure, targets, load } = kind
   const numbers = results.get(name) ?? []
-  const direct = results.get('direct') ?? []
+  const baseline = name === 'nftables' && load.mode === 'crr' ? 'one nft rule' : 'direct'
   const row = { measure, subject: name, value: spreadText(spreadOf(numbers)) }
   if (name === 'direct') return row
   const target = targets[name]
-  const ratio = ratioText(ratiosOf(numbers, direct))
-  return { ...row, baseline: 'direct', ratio, ...(target !== undefined && { target }) }
+  const ratio = ratioText(ratiosOf(numbers, results.get(baseline) ?? []))
+  return { ...row, baseline, ratio, ...(target !== undefined && { target }) }
 }
