@@ -25,7 +25,7 @@ export async function measureChange(places: Places, settings: Settings): Promise
       const node = places.host(`${plane}-${vips}`)
       const { changes } = await runNode(node, { ...size, plane, changes: CHANGES })
       const subject = `${plane}, ${vips} VIPs`
-      const all = Object.values(changes).flat()
+      const all = Object.values({ ...changes, none: [] }).flat()
       const target = vips > 10_000 ? 'p99 ≤ 10 ms' : 'p99 ≤ 5 ms'
       rows.push({ ...rowOf({ measure: 'any', subject, times: all, baseline }), target })
       for (const kind of Object.keys(changes) as ChangeKind[]) {

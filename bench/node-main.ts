@@ -3,6 +3,7 @@
  * plane, changes backends, audits. Takes a {@link NodeOrder} and prints a {@link NodeReport}, both
  * as JSON.
  */
+import { access } from 'node:fs/promises'
 import { Registry } from 'prom-client'
 import { systemClock } from '../src/base/clock.ts'
 import { silentLog } from '../src/base/log.ts'
@@ -112,7 +113,13 @@ async function observeTime(): Promise<number> {
 
 /** Changes at random moments: some meet an audit, as in life. */
 async function changeTimes(records: Records): Promise<Record<ChangeKind, number[]>> {
-  const times: Record<ChangeKind, number[]> = { replace: [], drain: [], remove: [], add: [] }
+  const times: Record<ChangeKind, number[]> = {
+    replace: [],
+    drain: [],
+    remove: [],
+    add: [],
+    none: [],
+  }
   const random = seededRandom(1)
   for (let round = 0; round * 5 < order.changes; round++) {
     const vip = Math.floor(random.next() * order.vips)
@@ -123,6 +130,10 @@ async function changeTimes(records: Records): Promise<Record<ChangeKind, number[
       records.update(changes)
       await done
       times[kind].push(systemClock.nowMs() - startMs)
+      await systemClock.sleep(random.next() * 20, { signal: scope.signal })
+      const idleMs = systemClock.nowMs()
+      await access('/')
+      times.none.push(systemClock.nowMs() - idleMs)
     }
   }
   return times

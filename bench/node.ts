@@ -18,8 +18,8 @@ export interface NodeOrder {
   readonly isDamaged?: boolean
 }
 
-/** What happens to one backend of a VIP. */
-export type ChangeKind = 'replace' | 'drain' | 'remove' | 'add'
+/** What happens to one backend of a VIP; `none`: only another thread is woken, which shows the machine's noise. */
+export type ChangeKind = 'replace' | 'drain' | 'remove' | 'add' | 'none'
 
 /** What a node did; sizes in bytes. */
 export interface NodeReport {

@@ -116,12 +116,13 @@ export declare class NetworkNamespace {
   /** The version, or null without IPVS. The module `ip_vs` is loaded where the kernel can. */
   ipvsVersion(): Promise<string | undefined | null>
   /**
-   * All services of TCP and UDP with their destinations, in texts that the event loop can read one by
-   * one. They are bytes of UTF-8: strings would all be copied in one turn.
+   * All services of TCP and UDP, in texts that the event loop can read one by one.
    *
    * Rejects with code `NETLINK_INTERRUPTED` when they changed during every attempt to read them.
    */
-  ipvsObserve(): Promise<Array<Uint8Array>>
+  ipvsServices(): Promise<Array<string>>
+  /** A list of destinations for each service of such a text; empty for one that is gone. Rejects as above. */
+  ipvsDestinations(services: string): Promise<string>
   /**
    * Applies operations in order; resolves with those that the kernel refused. Later ones are
    * applied after a refusal too.

@@ -2,7 +2,6 @@
  * How observed services cross the seam: as JSON in which a destination is a row, since there may be very many and
  * they are read several times a second.
  */
-import { setImmediate as endOfTurn } from 'node:timers/promises'
 import type { Ip } from '../model/ip.ts'
 import type {
   IpvsForwarding,
@@ -29,20 +28,17 @@ type Row = readonly [
   outgoingBytes: number,
 ]
 
-/** Reads what was observed, a text of UTF-8 in a turn of the event loop. */
-export async function readServices(
-  texts: readonly Uint8Array[],
-): Promise<readonly ObservedIpvsService[]> {
-  const decoder = new TextDecoder()
+/** Reads a few services at a time: changes and the event loop get their turn in between. */
+export async function readServices(native: {
+  ipvsServices(): Promise<readonly string[]>
+  ipvsDestinations(services: string): Promise<string>
+}): Promise<readonly ObservedIpvsService[]> {
   const read: ObservedIpvsService[] = []
-  for (const text of texts) {
-    const services = JSON.parse(decoder.decode(text)) as (IpvsService & {
-      readonly destinations: Row[]
-    })[]
-    for (const { destinations, ...service } of services) {
-      read.push({ ...service, destinations: destinations.map(destinationOf) })
+  for (const text of await native.ipvsServices()) {
+    const rows = JSON.parse(await native.ipvsDestinations(text)) as Row[][]
+    for (const [at, service] of (JSON.parse(text) as IpvsService[]).entries()) {
+      read.push({ destinations: rows[at]?.map(destinationOf) ?? [], ...service })
     }
-    await endOfTurn()
   }
   return read
 }

@@ -154,7 +154,7 @@ function linkProgramsOf(native: NativeNamespace): LinkPrograms {
 function ipvsOf(native: NativeNamespace): Ipvs {
   return {
     version: () => read('version of IPVS', async () => (await native.ipvsVersion()) ?? undefined),
-    observe: async () => readServices(await read('IPVS services', () => native.ipvsObserve())),
+    observe: () => read('IPVS services', () => readServices(native)),
     apply: async (operations) =>
       resultsOf(operations, await native.ipvsApply(JSON.stringify(operations))),
     tcpTimeoutSeconds: () => read('IPVS timeouts', () => native.ipvsTcpTimeout()),

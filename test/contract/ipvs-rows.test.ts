@@ -1,22 +1,19 @@
-/** Observed services as they cross the seam: bytes, which cost the event loop nothing before they are read. */
+/** Observed services as they cross the seam. */
 import { expect, test } from 'vitest'
 import { readServices } from '../../src/kernel/ipvs-rows.ts'
 
-test('each text of services is read in a turn of its own', async () => {
-  const texts = ['11.0.0.1', 'fd01:c::1'].map((address) => {
-    const service = { key: { protocol: 'tcp', address, port: 80 }, scheduler: 'wrr' }
-    const row = [address, 8080, 'masquerade', 3, 0, 0, 1, 2, 4, 5, 6, 7, 2 ** 53, 8]
-    return new TextEncoder().encode(JSON.stringify([{ ...service, destinations: [row, row] }]))
+test('the destinations of each text of services are read by a separate call', async () => {
+  const texts = ['11.0.0.1', 'fd01:c::1'].map((address) =>
+    JSON.stringify([{ key: { protocol: 'tcp', address, port: 80 }, scheduler: 'wrr' }]),
+  )
+  const services = await readServices({
+    ipvsServices: async () => texts,
+    ipvsDestinations: async (text) => {
+      const [{ key }] = JSON.parse(text)
+      const row = [key.address, 8080, 'masquerade', 3, 0, 0, 1, 2, 4, 5, 6, 7, 2 ** 53, 8]
+      return JSON.stringify([[row, row]])
+    },
   })
-  let turns = 0
-  const count = () => {
-    turns++
-    turn = setImmediate(count)
-  }
-  let turn = setImmediate(count)
-  const services = await readServices(texts)
-  clearImmediate(turn)
-  expect(turns).toBeGreaterThanOrEqual(texts.length)
   expect(services.map(({ key }) => key.address)).toEqual(['11.0.0.1', 'fd01:c::1'])
   expect(services[1]?.destinations).toHaveLength(2)
   expect(services[1]?.destinations[1]).toEqual({

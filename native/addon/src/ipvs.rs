@@ -1,15 +1,16 @@
 //! What a namespace can do with IPVS.
 
-use napi::bindgen_prelude::{PromiseRaw, Uint8Array};
+use napi::bindgen_prelude::PromiseRaw;
 use napi::{Env, Result};
 use napi_derive::napi;
+use navstar_kernel::ipvs::Service;
 use navstar_kernel::netlink::NetlinkError;
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::{Failure, Refusal, to_json};
+use crate::operation::{Refusal, from_json, to_json};
 
-/// So many services and destinations are read from JSON in about a millisecond.
-const OBJECTS_PER_TEXT: usize = 1000;
+/// The destinations of so many are read in one go, while changes wait.
+const SERVICES_PER_TEXT: usize = 16;
 
 /// Lists are JSON; `src/kernel/ipvs.ts` has their types. Rejects with code `NETLINK_…` or `NAMESPACE_…`.
 #[napi]
@@ -23,24 +24,31 @@ impl NetworkNamespace {
         })
     }
 
-    /// All services of TCP and UDP with their destinations, in texts that the event loop can read one by
-    /// one. They are bytes of UTF-8: strings would all be copied in one turn.
+    /// All services of TCP and UDP, in texts that the event loop can read one by one.
     ///
     /// Rejects with code `NETLINK_INTERRUPTED` when they changed during every attempt to read them.
     #[napi(catch_unwind)]
-    pub fn ipvs_observe<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, Vec<Uint8Array>>> {
+    pub fn ipvs_services<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, Vec<String>>> {
         self.run(env, |sockets| {
-            let services = sockets.ipvs()?.observe()?;
-            let mut count = 0;
-            let texts = services.chunk_by(|service, _| {
-                count += 1 + service.destinations.len();
-                let has_room = count < OBJECTS_PER_TEXT;
-                count = if has_room { count } else { 0 };
-                has_room
-            });
-            texts
-                .map(|text| Ok(to_json(text)?.into_bytes().into()))
-                .collect::<std::result::Result<_, Failure>>()
+            let services = sockets.ipvs()?.services(&mut |_| {})?;
+            services.chunks(SERVICES_PER_TEXT).map(to_json).collect()
+        })
+    }
+
+    /// A list of destinations for each service of such a text; empty for one that is gone. Rejects as above.
+    #[napi(catch_unwind)]
+    pub fn ipvs_destinations<'env>(
+        &self,
+        env: &'env Env,
+        services: String,
+    ) -> Result<PromiseRaw<'env, String>> {
+        self.run(env, move |sockets| {
+            let client = sockets.ipvs()?;
+            let mut lists = Vec::new();
+            for service in from_json::<Vec<Service>>(&services)? {
+                lists.push(client.destinations(&service.key)?);
+            }
+            to_json(&lists)
         })
     }
 

@@ -130,6 +130,28 @@ describe('a backend that goes', () => {
     expect(await weights(network.ipvs)).toEqual([1, 1])
   })
 
+  test('of TCP and comes back during an audit is neither damage nor deleted', async () => {
+    const network = new FakeIpvsNetwork()
+    const plane = network.plane()
+    for (const state of [WEB, without]) await converge(plane, servicesOf(state))
+    const put = (each: typeof WEB) =>
+      plane.apply([{ kind: 'put', key: serviceKeyOf(each), service: each }])
+    const observe = network.ipvs.observe.bind(network.ipvs)
+    const auditDuring = (change: typeof WEB) => {
+      network.ipvs.observe = () => {
+        network.ipvs.observe = observe
+        return observe().finally(() => put(change))
+      }
+      return plane.audit()
+    }
+    expect(await auditDuring(WEB)).toBe(true)
+    expect(await weights(network.ipvs)).toEqual([1, 1])
+    expect(await auditDuring(without)).toBe(true)
+    expect(failuresOf(await put(WEB)), 'it is known to wait').toEqual([])
+    await network.ipvs.apply([{ kind: 'deleteService', key }])
+    expect(await auditDuring(API), 'damage to other services is found').toBe(false)
+  })
+
   test('of UDP stays for its last answers, until its flows are ended', async () => {
     const network = new FakeIpvsNetwork()
     const plane = network.plane()

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::hash::Hash;
 
 use super::codes::{FAMILY, command, top};
-use super::service::{ObservedDestination, ObservedService, Operation, Service, ServiceKey};
+use super::service::{ObservedDestination, Operation, Service, ServiceKey};
 use super::{decode, encode, refusal};
 use crate::netlink::{Attributes, NetlinkError, NetlinkSocket, Protocol, Request, generic};
 
@@ -30,34 +30,21 @@ impl Client {
         Ok(Self { socket, family })
     }
 
-    /// All services with their destinations. A service that is deleted meanwhile has none.
+    /// All services. Calls `between` after each datagram, for tests that interrupt.
     ///
     /// # Errors
     /// [`NetlinkError::Interrupted`] when they changed during every attempt.
-    pub fn observe(&mut self) -> Result<Vec<ObservedService>, NetlinkError> {
-        let services = self.services(&mut |_| {})?;
-        let observed = services.into_iter().map(|service| {
-            let destinations = self.destinations(&service.key)?;
-            Ok(ObservedService {
-                service,
-                destinations,
-            })
-        });
-        observed.collect()
-    }
-
-    /// All services. Calls `between` after each datagram, for tests that interrupt.
-    pub(super) fn services(
-        &mut self,
-        between: &mut dyn FnMut(u32),
-    ) -> Result<Vec<Service>, NetlinkError> {
+    pub fn services(&mut self, between: &mut dyn FnMut(u32)) -> Result<Vec<Service>, NetlinkError> {
         let request = encode::request(self.family, command::GET_SERVICE, Attributes::new())?;
         self.steady(&request, between, decode::service, |service| service.key)
     }
 
     /// The destinations of a service; none also when there is no such service, which the kernel
     /// does not tell.
-    pub(super) fn destinations(
+    ///
+    /// # Errors
+    /// As [`Client::services`].
+    pub fn destinations(
         &mut self,
         key: &ServiceKey,
     ) -> Result<Vec<ObservedDestination>, NetlinkError> {

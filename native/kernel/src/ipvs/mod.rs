@@ -18,8 +18,7 @@ pub mod service;
 
 pub use client::Client;
 pub use service::{
-    Destination, Forwarding, ObservedDestination, ObservedService, Operation, Service, ServiceKey,
-    Statistics,
+    Destination, Forwarding, ObservedDestination, Operation, Service, ServiceKey, Statistics,
 };
 
 #[cfg(test)]

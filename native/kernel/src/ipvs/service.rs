@@ -153,16 +153,6 @@ impl Serialize for ObservedDestination {
     }
 }
 
-/// A service as the kernel has it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct ObservedService {
-    /// As it was made.
-    #[serde(flatten)]
-    pub service: Service,
-    /// In no order.
-    pub destinations: Vec<ObservedDestination>,
-}
-
 /// One change.
 ///
 /// The kernel keeps a deleted destination, also one that went with its service, for two minutes or

@@ -4,13 +4,12 @@
  * IPVS tells nobody of changes, so each audit reads it. It also takes away what only waited for
  * its connections to end.
  */
-import { setImmediate as endOfTurn } from 'node:timers/promises'
 import { systemClock } from '../../../base/clock.ts'
 import { Entries } from '../../../base/entries.ts'
 import { type NavstarError, toNavstarError } from '../../../base/error.ts'
 import { Serial } from '../../../base/serial.ts'
 import { eachInTurns } from '../../../base/turns.ts'
-import type { IpvsOperation, ObservedIpvsService } from '../../../kernel/ipvs.ts'
+import type { IpvsOperation } from '../../../kernel/ipvs.ts'
 import { contains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
 import { parseServiceKey, type Service, type ServiceKey } from '../../../model/vip.ts'
@@ -47,26 +46,26 @@ import {
   sweepOperations,
 } from './entries.ts'
 import { Ground, type GroundPlan, type IpvsKernel, type IpvsPlaneOptions } from './ground.ts'
+import { Presence } from './presence.ts'
 import { RefusalReader } from './refusals.ts'
-import { isAsWanted, isLeavingService, ownKey } from './service-form.ts'
 import { statisticsOf } from './statistics.ts'
-import { Waiting } from './waiting.ts'
 
 /** The `ipvs` plane. */
 export class IpvsPlane implements Plane {
   readonly kind = 'ipvs'
+  readonly isAuditConcurrent = true
   readonly #kernel: IpvsKernel
   readonly #options: IpvsPlaneOptions
   readonly held: Entries<ServiceKey, Service> = new Entries(entriesOf)
   readonly #serial = new Serial()
+  /** Observations and audits. */
+  readonly #readings = new Serial()
   readonly #ground: Ground
   readonly #answers: WaitingReader
   readonly #refusals = new RefusalReader()
-  /** Our services in the kernel's order, as far as they were read; also those that only wait. */
-  #present = new Set<ServiceKey>()
-  /** Those that others deleted, with their place in that order. */
+  readonly #presence = new Presence()
+  /** Services that others deleted, with their place in the kernel's order. */
   #lost: ReadonlyMap<ServiceKey, number> = new Map()
-  readonly #waiting = new Waiting()
   /** Whether an address is outside of the blocks: asked of every service at each audit. */
   readonly #literals = new Map<Ip, boolean>()
 
@@ -101,16 +100,17 @@ export class IpvsPlane implements Plane {
   }
 
   observe(): Promise<readonly string[]> {
-    return this.#serial.run(async () => {
-      const observed = await observeOwn(this.#kernel.ipvs)
-      const before = [...this.#present]
-      this.#note(observed)
-      this.#lost = new Map(
-        before.filter((key) => !this.#present.has(key)).map((key, at) => [key, at]),
-      )
-      this.held.read(foundIn(observed))
-      return (await this.#inspect()).defects
-    })
+    return this.#readings.run(() => this.#serial.run(() => this.#observe()))
+  }
+
+  async #observe(): Promise<readonly string[]> {
+    const before = [...this.#presence.keys]
+    this.#presence.beginReading()
+    const observed = this.#presence.read(await observeOwn(this.#kernel.ipvs))
+    const lost = before.filter((key) => !this.#presence.keys.has(key))
+    this.#lost = new Map(lost.map((key, at) => [key, at]))
+    this.held.read(foundIn(observed))
+    return (await this.#inspect()).defects
   }
 
   apply(operations: readonly PlaneOperation[]): Promise<readonly OperationOutcome[]> {
@@ -171,15 +171,16 @@ export class IpvsPlane implements Plane {
   }
 
   audit(): Promise<boolean> {
-    return this.#serial.run(async () => {
-      const { ipvs } = this.#kernel
-      const observed = await observeOwn(ipvs)
-      const isIntact = await this.#isAsHeld(observed)
-      const sweep = sweepOperations(observed)
-      if (sweep.length > 0) await this.#carryOut(sweep)
-      if (isIntact) this.#note(sweep.length > 0 ? await observeOwn(ipvs) : observed)
-      if (isIntact && sweep.length > 0) await this.#mend()
-      return isIntact && (await this.#inspect()).defects.length === 0
+    return this.#readings.run(async () => {
+      await this.#serial.run(async () => this.#presence.beginReading())
+      const observed = await observeOwn(this.#kernel.ipvs)
+      if (!(await this.#presence.matches(observed, this.held))) return false
+      return this.#serial.run(async () => {
+        const sweep = sweepOperations(this.#presence.read(observed))
+        await this.#carryOut(sweep)
+        if (sweep.some(({ kind }) => kind === 'deleteService')) await this.#mend()
+        return (await this.#inspect()).defects.length === 0
+      })
     })
   }
 
@@ -192,31 +193,12 @@ export class IpvsPlane implements Plane {
   }
 
   close(): Promise<void> {
-    return this.#serial.run(async () => this.#kernel.close())
-  }
-
-  #note(observed: readonly ObservedIpvsService[]): void {
-    this.#present = new Set(observed.flatMap((service) => ownKey(service) ?? []))
-    this.#waiting.read(observed)
+    return this.#readings.run(() => this.#serial.run(async () => this.#kernel.close()))
   }
 
   #carryOut(operations: readonly IpvsOperation[]): Promise<void> {
-    for (const operation of operations) this.#waiting.follow(operation)
+    for (const operation of operations) this.#presence.follow(operation)
     return carryOut(this.#kernel.ipvs, operations)
-  }
-
-  /** Compares some services in a turn of the event loop. */
-  async #isAsHeld(observed: readonly ObservedIpvsService[]): Promise<boolean> {
-    let count = 0
-    for (const [index, service] of observed.entries()) {
-      const key = ownKey(service)
-      if (index % SERVICES_PER_TURN === SERVICES_PER_TURN - 1) await endOfTurn()
-      if (key === undefined || isLeavingService(service) || this.held.isOpen(key)) continue
-      const wanted = this.held.get(key)
-      if (wanted === undefined || !isAsWanted(wanted, service)) return false
-      count++
-    }
-    return count === [...this.held.keys()].filter((key) => !this.held.isOpen(key)).length
   }
 
   #isLiteral(address: Ip): boolean {
@@ -230,7 +212,7 @@ export class IpvsPlane implements Plane {
 
   /** @param arriving addresses of services that are about to be */
   #inspect(arriving: readonly Ip[] = []): Promise<GroundPlan> {
-    const all = [...this.#present, ...this.held.keys()].map((key) => parseServiceKey(key).address)
+    const all = [...this.#presence.keys].map((key) => parseServiceKey(key).address)
     const literal = all.filter((address) => this.#isLiteral(address))
     return this.#ground.plan(new Set([...literal, ...arriving]))
   }
@@ -263,10 +245,9 @@ export class IpvsPlane implements Plane {
     const service = operation.kind === 'put' ? operation.service : undefined
     const change = this.held.change(key, service)
     const planned = service
-      ? operationsOf(service, change, this.#waiting)
-      : removalOf(key, change, this.#waiting)
-    if (planned.first.some(({ kind }) => kind === 'deleteService')) this.#present.delete(key)
-    for (const each of [...planned.first, ...planned.destinations]) this.#waiting.follow(each)
+      ? operationsOf(service, change, this.#presence.waiting)
+      : removalOf(key, change, this.#presence.waiting)
+    for (const each of [...planned.first, ...planned.destinations]) this.#presence.follow(each)
     return planned
   }
 
@@ -282,9 +263,6 @@ export class IpvsPlane implements Plane {
     return changes.toSorted((left, right) => placeOf(right) - placeOf(left) || 0)
   }
 }
-
-/** About a millisecond of work. */
-const SERVICES_PER_TURN = 200
 
 const MOST_ADDRESSES = 100_000
 

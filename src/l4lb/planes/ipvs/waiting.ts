@@ -16,10 +16,12 @@ export class Waiting {
   /** By service: the keys of its destinations, and its own while it waits itself. */
   readonly #keys = new Map<string, Set<string>>()
 
-  /** Forgets what was believed, and starts from what was read. */
-  read(observed: readonly ObservedIpvsService[]): void {
-    this.#keys.clear()
+  /** Forgets what was believed, except of the services `kept`, and starts from what was read. */
+  read(observed: readonly ObservedIpvsService[], kept: readonly IpvsKey[] = []): void {
+    const names = new Set(kept.map((key) => keyOf({ key })))
+    for (const name of this.#keys.keys()) if (!names.has(name)) this.#keys.delete(name)
     for (const service of observed) {
+      if (!isLeavingService(service) && !service.destinations.some(isLeaving)) continue
       this.follow({ kind: 'setService', service })
       for (const destination of service.destinations) {
         this.follow({ kind: 'setDestination', key: service.key, destination })
