@@ -106,7 +106,7 @@ export type IpvsOperation =
 export interface Ipvs {
   /** E.g. `1.2.1`; undefined when this kernel has no IPVS. Loads its module where it can. */
   version(): Promise<string | undefined>
-  /** All services of TCP and UDP with an address, also those of others, in no order. */
+  /** All services of TCP and UDP with an address, also those of others, in no order. Writes may fall between two services. */
   observe(): Promise<readonly ObservedIpvsService[]>
   /**
    * Applies operations in order, a result for each; later ones are applied after a refusal too.

@@ -122,7 +122,7 @@ export interface Plane {
   endStrays(services: readonly Service[]): Promise<void>
   /** False when the kernel is found to differ from the last observation and our writes since. */
   audit(): Promise<boolean>
-  /** True: {@link audit} may run during any other call. */
+  /** True: {@link audit} may run while changes are applied. */
   readonly isAuditConcurrent?: boolean
   /** Calls back after someone else changed what the plane reads. */
   onChange(listener: (change: PlaneChange) => void): void

@@ -1,5 +1,5 @@
 //! Keeps the sockets for the next server, so that no question is lost when this one ends: what came meanwhile waits in
-//! them. Under systemd its store keeps them. Elsewhere a second process of ours has them and waits: as soon as this one
+//! them. Under systemd its store keeps them. Elsewhere a second process of ours has them and waits: a moment after this one
 //! is dead, it is the server. Both get them in the same way.
 //!
 //! **Source:** `sd_notify(3)` (FDSTORE), `sd_listen_fds(3)`
