@@ -183,6 +183,13 @@ export declare class NetworkNamespace {
    * `NETLINK_TIMED_OUT` it is unknown what the kernel did.
    */
   nftTransaction(operations: string, elements: Array<Uint8Array>): Promise<Array<Refusal>>
+  /**
+   * Calls `callback` every `intervalMs` while a setting exists and has another text than the
+   * wanted one.
+   */
+  pollSettings(wanted: Record<string, string>, intervalMs: number, callback: () => void): Promise<Poll>
+  /** Calls `callback` every `intervalMs` while a set has the element. */
+  pollElement(element: SetElement, intervalMs: number, callback: () => void): Promise<Poll>
   /** All links. */
   links(): Promise<string>
   /** All IPv4 and IPv6 addresses. */
@@ -235,6 +242,12 @@ export declare class NetworkNamespace {
   xfrmApply(operations: string): Promise<Array<Refusal>>
 }
 
+/** A running poll. It has a thread, and does not keep the process alive. */
+export declare class Poll {
+  /** Ends the poll. May be repeated. */
+  close(): void
+}
+
 /** A running watch; it has sockets and a thread of its own. */
 export declare class Watch {
   /**
@@ -243,6 +256,9 @@ export declare class Watch {
    */
   close(): void
 }
+
+/** Whether all these pins are links that are attached to a control group. */
+export declare function areBpfLinksAttached(pins: Array<string>): Promise<boolean>
 
 /** What to attach where. */
 export interface BpfAttachOptions {
@@ -353,6 +369,16 @@ export interface Refusal {
   name: string
   /** Why in words, when there are some, e.g. `Unknown device type`. */
   message?: string
+}
+
+/** One element of a plain set of `nf_tables`. */
+export interface SetElement {
+  /** Of family inet. */
+  table: string
+  /** The set's name. */
+  set: string
+  /** As long as the set's keys. */
+  key: Uint8Array
 }
 
 /** Which sockets, and where. */

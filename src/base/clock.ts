@@ -26,18 +26,18 @@ export const systemClock: Clock = {
  * Waits until it is woken. An idle daemon does little else: `setTimeout` of `node:timers/promises` makes two
  * errors with stacks for each wait that is aborted.
  *
- * @param begin arranges that `wake` is called, and returns what ends that
+ * @param begin arranges that `wake` or `fail` is called, and returns what ends that
  * @throws the signal's reason
  */
 export async function wait(
   signal: AbortSignal,
-  begin: (wake: () => void) => () => void,
+  begin: (wake: () => void, fail: (error: unknown) => void) => () => void,
 ): Promise<void> {
   signal.throwIfAborted()
   const { promise, resolve, reject } = Promise.withResolvers<void>()
   const onAbort = () => reject(signal.reason)
   signal.addEventListener('abort', onAbort, { once: true })
-  const end = begin(resolve)
+  const end = begin(resolve, reject)
   try {
     await promise
   } finally {
@@ -54,6 +54,31 @@ export function nextTickMs(clock: Clock, periodMs: number): number {
 /** Sleeps until {@link nextTickMs}. @throws the signal's reason */
 export function untilTick(clock: Clock, periodMs: number, signal: AbortSignal): Promise<void> {
   return clock.sleep(nextTickMs(clock, periodMs) - clock.nowMs(), { signal })
+}
+
+/**
+ * Sleeps until the first {@link nextTickMs} at which `isDue` says so. The ticks before cost only that call.
+ *
+ * @throws the signal's reason, or what `isDue` throws
+ */
+export async function untilTrue(
+  isDue: () => boolean,
+  ticks: { readonly clock: Clock; readonly periodMs: number; readonly signal: AbortSignal },
+): Promise<void> {
+  const { clock, periodMs, signal } = ticks
+  await wait(signal, (wake, fail) => {
+    const lookLater = () => clock.after(nextTickMs(clock, periodMs) - clock.nowMs(), look)
+    const look = (): void => {
+      try {
+        if (isDue()) wake()
+        else cancel = lookLater()
+      } catch (error) {
+        fail(error)
+      }
+    }
+    let cancel = lookLater()
+    return () => cancel()
+  })
 }
 
 /** A wall time as people read it: `2026-01-31T12:00:00.000Z`. */

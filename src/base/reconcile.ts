@@ -21,6 +21,8 @@ export interface Reconciled<Operation> {
   audit(): Promise<boolean>
   /** True: an audit is right although we write meanwhile, so changes need not wait for it. */
   readonly isAuditConcurrent?: boolean
+  /** True while an audit is only a safety net, e.g. for notifications: it runs at the longest interval. */
+  readonly isAuditRare?: boolean
 }
 
 /** What a round did, for logs and metrics. */
@@ -78,6 +80,7 @@ export class Reconciler<Operation> {
   /** Why the kernel may have been changed by someone else. */
   #suspicion: string | undefined
   #nextAuditMs = 0
+  #wasAuditRare = false
   /** How long the last audits took. */
   #auditsMs: readonly number[] = []
   /** A concurrent audit that is under way. */
@@ -115,6 +118,12 @@ export class Reconciler<Operation> {
   invalidate(found: string): void {
     this.#suspicion = found
     this.refresh()
+  }
+
+  /** Audits now, not at the usual time. */
+  auditSoon(): void {
+    this.#nextAuditMs = 0
+    this.#wakeup.wake()
   }
 
   /**
@@ -206,6 +215,7 @@ export class Reconciler<Operation> {
   async #waitForWork(signal: AbortSignal): Promise<void> {
     const { clock, target } = this.#options
     if (this.#auditing !== undefined) return this.#wakeup.wait({ signal })
+    if (this.#wasAuditRare && !target.isAuditRare) this.#nextAuditMs = 0
     const timeoutMs = Math.max(0, this.#nextAuditMs - clock.nowMs())
     await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
     if (clock.nowMs() < this.#nextAuditMs || this.#isStale) return
@@ -231,7 +241,8 @@ export class Reconciler<Operation> {
     // The quickest of the last few: on a busy machine most of an audit's time is waiting.
     this.#auditsMs = [...this.#auditsMs.slice(1 - AUDITS_COMPARED), costMs]
     const restMs = Math.min(audit.maxIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
-    const isCheap = restMs < audit.minIntervalMs
-    this.#nextAuditMs = isCheap ? nextTickMs(clock, audit.minIntervalMs) : clock.nowMs() + restMs
+    this.#wasAuditRare = target.isAuditRare === true
+    const periodMs = this.#wasAuditRare ? audit.maxIntervalMs : audit.minIntervalMs
+    this.#nextAuditMs = restMs < periodMs ? nextTickMs(clock, periodMs) : clock.nowMs() + restMs
   }
 }

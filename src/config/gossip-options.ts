@@ -77,6 +77,13 @@ export const GOSSIP_OPTIONS: OptionsOf<GossipOptions> = {
     defaultText: String(GOSSIP_DEFAULTS.probeIntervalMs),
     ...wholeNumber(100, 2000),
   },
+  restProbeIntervalMs: {
+    name: 'gossip-rest-probe-interval-ms',
+    placeholder: 'MS',
+    help: 'Interval between pings of a host without traffic; 0: ping it as often as the others',
+    defaultText: String(GOSSIP_DEFAULTS.restProbeIntervalMs),
+    ...wholeNumber(0, 10_000),
+  },
 }
 
 /** Options with one that each needs, and what more there is to say. */

@@ -30,10 +30,17 @@ export const MESOS_OPTIONS: OptionsOf<MesosOptions> = {
     example: 'zk://10.0.0.1:2181,10.0.0.2:2181/mesos',
     parse: parseMasters,
   },
+  workDirectory: {
+    name: 'mesos-work-directory',
+    placeholder: 'auto|DIRECTORY|none',
+    help: 'The agent’s work_dir, which is watched for changes of tasks; auto: ask the agent',
+    defaultText: 'auto',
+    parse: parseWorkDirectory,
+  },
   pollIntervalMs: {
     name: 'mesos-poll-interval-ms',
     placeholder: 'MS',
-    help: 'Interval between agent polls; at least 1000 after a minute without changes',
+    help: 'Interval between agent polls; without changes at least 1000, or 10000 while its work directory is watched',
     defaultText: String(MESOS_DEFAULTS.pollIntervalMs),
     ...wholeNumber(10, 60_000),
   },
@@ -91,4 +98,11 @@ function parseAgent(text: string): string | undefined {
   if (text === 'auto') return text
   const isHttp = URL.canParse(text) && /^https?:$/.test(new URL(text).protocol)
   return isHttp ? text : fail('expected an http:// or https:// URL, auto or none')
+}
+
+function parseWorkDirectory(text: string): string | undefined {
+  if (text === 'none') return undefined
+  return text === 'auto' || text.startsWith('/')
+    ? text
+    : fail('expected an absolute path, auto or none')
 }

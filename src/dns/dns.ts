@@ -94,7 +94,9 @@ export interface Dns {
   flush(name: string): Promise<number>
 }
 
-const AUDIT = { minIntervalMs: 1000, maxIntervalMs: 10_000, maxShare: 0.001 } as const
+/** The server reports changes: at most one audit follows in {@link AUDIT_PAUSE_MS}. */
+const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
+const AUDIT_PAUSE_MS = 1000
 const BACKOFF = { baseMs: 100, maxMs: 5_000 } as const
 /** From one look at the host's own resolvers to the next. */
 const RESOLVERS_MS = 5_000
@@ -162,6 +164,13 @@ export async function startDns(parts: DnsParts): Promise<Dns> {
   dnsMetrics(registry, ask)
   scope.run((signal) => loop.run(signal))
   await loop.applied().catch(() => undefined) // it was logged
+  scope.run(async (signal) => {
+    for (;;) {
+      await target.untilChanged(signal)
+      await untilTick(clock, AUDIT_PAUSE_MS, signal)
+      loop.auditSoon()
+    }
+  })
   scope.run((signal) => tellProblems(look, { clock, log, signal }))
   return dns
 }

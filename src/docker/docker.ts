@@ -2,7 +2,8 @@
  * The Docker containers of this host that have VIP labels, as tasks. All are read once per connection; after that
  * an event says which one to read again.
  */
-import { type Clock, untilTick } from '../base/clock.ts'
+import { existsSync } from 'node:fs'
+import { type Clock, untilTrue } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import type { Log } from '../base/log.ts'
 import type { Scope } from '../base/scope.ts'
@@ -47,7 +48,8 @@ export function startDocker(
         source.fail(
           new NavstarError('DOCKER_UNREACHABLE', { attempt: `read ${socketPath}`, cause }),
         )
-      await untilTick(clock, RECONNECT_MS, signal)
+      const mayBeUp = () => cause.code !== 'ENOENT' || existsSync(socketPath)
+      await untilTrue(mayBeUp, { clock, periodMs: RECONNECT_MS, signal })
     }
   })
   return source

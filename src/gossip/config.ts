@@ -21,6 +21,8 @@ export interface GossipOptions {
   readonly datagramBytes: number
   /** Each node is pinged about this often, by its monitors together. */
   readonly probeIntervalMs: number
+  /** The same while it has no traffic and nothing changes; nobody rests unless this is longer. */
+  readonly restProbeIntervalMs: number
 }
 
 /** The port that nodes gossip on, UDP and TCP. */
@@ -33,4 +35,5 @@ export const GOSSIP_DEFAULTS: GossipOptions = Object.freeze({
   stateDirectory: '/var/lib/navstar',
   datagramBytes: 1400,
   probeIntervalMs: ENGINE_DEFAULTS.probeIntervalMs,
+  restProbeIntervalMs: ENGINE_DEFAULTS.restProbeIntervalMs,
 })

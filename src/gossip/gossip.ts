@@ -1,6 +1,6 @@
 /** Gossip: the only file of this capability that others import, beside config and metrics. */
 
-import { untilTick } from '../base/clock.ts'
+import { untilTick, untilTrue } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
@@ -66,6 +66,8 @@ async function follow(
   { node, own, options, clock, log }: GossipParts & { node: GossipNode; own: () => Ip | undefined },
   signal: AbortSignal,
 ): Promise<void> {
+  const isDue = (address: Ip | undefined) =>
+    own() !== address || node.waitsFor !== undefined || node.isInDoubt || isAlone(node)
   for (;;) {
     const address = own()
     const before = node.waitsFor
@@ -75,7 +77,8 @@ async function follow(
     if (isNews && node.waitsFor !== undefined)
       log.child('gossip').warn('cannot join the cluster yet, will retry', { cause: node.waitsFor })
     const isWaiting = node.clusterId !== undefined && node.endpoint() === undefined
-    await untilTick(clock, isWaiting ? RETRY_MS : FOLLOW_MS, signal)
+    if (isWaiting) await untilTick(clock, RETRY_MS, signal)
+    else await untilTrue(() => isDue(address), { clock, periodMs: FOLLOW_MS, signal })
   }
 }
 
@@ -93,8 +96,12 @@ async function speakFrom(node: GossipNode, address: Ip, seeds: readonly Endpoint
   }
   const self = { address, port: node.endpoint()?.port ?? 0 }
   const others = seeds.filter((seed) => !isSameEndpoint(seed, self)).map(formatEndpoint)
-  const isAlone = node.records.snapshot.isComplete && node.members.snapshot.rows.size === 1
-  return isAlone && others.length > 0
+  return isAlone(node) && others.length > 0
     ? `no seed answers: ${others.slice(0, 3).join(', ')}`
     : undefined
+}
+
+/** Whether it tried to join a cluster and knows nobody. */
+function isAlone({ clusterId, records, members }: GossipNode): boolean {
+  return clusterId !== undefined && records.snapshot.isComplete && members.snapshot.rows.size === 1
 }

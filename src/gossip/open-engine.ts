@@ -12,7 +12,7 @@ export function openEngine(
   endpoint: Endpoint,
 ): Engine {
   const { incarnation, version } = state.counters.first(clock.wallMs())
-  const { probeIntervalMs } = options
+  const { probeIntervalMs, restProbeIntervalMs } = options
   const stretch = probeIntervalMs / ENGINE_DEFAULTS.probeIntervalMs
   return new Engine({
     notary,
@@ -23,6 +23,7 @@ export function openEngine(
     settings: {
       ...ENGINE_DEFAULTS,
       probeIntervalMs,
+      restProbeIntervalMs,
       randomProbeIntervalMs: ENGINE_DEFAULTS.randomProbeIntervalMs * stretch,
       datagramBytes: options.datagramBytes - SEAL_BYTES,
     },

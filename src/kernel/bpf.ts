@@ -48,6 +48,11 @@ export async function bpfLinkState(pin: string): Promise<BpfLinkState | undefine
   return (await nativeAddon().bpfLinkState(pin)) ?? undefined
 }
 
+/** Whether all these pins are links that are attached. Costs a fifth of their states. */
+export function areBpfLinksAttached(pins: readonly string[]): Promise<boolean> {
+  return nativeAddon().areBpfLinksAttached([...pins])
+}
+
 /**
  * What this machine can do, found out by trying, e.g. `cgroup/connect4`, `bpf_set_retval`; `bpf_file_system` and
  * `cgroup2` where these are mounted.

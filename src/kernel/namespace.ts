@@ -39,7 +39,27 @@ export interface Namespace {
   watchTables(tables: readonly string[], listener: (event: KernelEvent) => void): void
   /** The same for links, their addresses and the programs and other filters on them. */
   watchLinks(listener: (event: KernelEvent) => void): void
+  /**
+   * Calls back every `intervalMs` while a setting has another text than the wanted one, or cannot be read. The looks in
+   * between do not wake Node.js. @returns what ends it
+   */
+  pollSettings(wanted: Readonly<Record<string, string>>, poll: Poll): Promise<() => void>
+  /** The same while a plain set of nf_tables has the element. */
+  pollElement(element: SetElement, poll: Poll): Promise<() => void>
   close(): void
+}
+
+/** How often the kernel is looked at, and who hears of it. */
+export interface Poll {
+  readonly intervalMs: number
+  readonly listener: () => void
+}
+
+/** A key in a set of a table of family inet. */
+export interface SetElement {
+  readonly table: string
+  readonly set: string
+  readonly key: Uint8Array
 }
 
 /**
@@ -55,7 +75,7 @@ export async function openNamespace(
   { walksConntrack = false }: { readonly walksConntrack?: boolean } = {},
 ): Promise<Namespace> {
   const native = await nativeAddon().NetworkNamespace.open(path)
-  const watches: { close(): void }[] = []
+  const watches = new Watches()
   // A walk through conntrack takes 10 ms and more, several times a second: writes must not queue behind it.
   const lister = walksConntrack ? await nativeAddon().NetworkNamespace.open(path) : native
   return {
@@ -71,20 +91,52 @@ export async function openNamespace(
     watch: (listener, also) => {
       const plain = { routes: true, links: true, addresses: true, nftTables: [table] }
       const more = { rules: also === 'tunnels', neighbours: also === 'tunnels' }
-      watches.push(native.watch({ ...plain, ...more }, listener))
+      watches.add(native.watch({ ...plain, ...more }, listener))
     },
     watchTables: (tables, listener) => {
       const options = { routes: false, links: false, addresses: false, nftTables: [...tables] }
-      watches.push(native.watch(options, listener))
+      watches.add(native.watch(options, listener))
     },
     watchLinks: (listener) => {
       const options = { routes: false, links: true, addresses: true, filters: true, nftTables: [] }
-      watches.push(native.watch(options, listener))
+      watches.add(native.watch(options, listener))
     },
+    pollSettings: (wanted, { intervalMs, listener }) =>
+      watches.keep(read('settings', () => native.pollSettings(wanted, intervalMs, listener))),
+    pollElement: (element, { intervalMs, listener }) =>
+      watches.keep(
+        read(`set ${element.set}`, () => native.pollElement(element, intervalMs, listener)),
+      ),
     close: () => {
-      for (const watch of watches.splice(0)) watch.close()
+      watches.close()
       for (const each of new Set([native, lister])) each.close()
     },
+  }
+}
+
+/** Native threads that end with their namespace. */
+class Watches {
+  readonly #running = new Set<{ close(): void }>()
+  #isClosed = false
+
+  add(watch: { close(): void }): void {
+    if (this.#isClosed) watch.close()
+    else this.#running.add(watch)
+  }
+
+  /** Adds one that is starting. @returns what ends it earlier */
+  async keep(starting: Promise<{ close(): void }>): Promise<() => void> {
+    const watch = await starting
+    this.add(watch)
+    return () => {
+      this.#running.delete(watch)
+      watch.close()
+    }
+  }
+
+  close(): void {
+    this.#isClosed = true
+    for (const watch of this.#running) watch.close()
   }
 }
 

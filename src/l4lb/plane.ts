@@ -124,10 +124,12 @@ export interface Plane {
   audit(): Promise<boolean>
   /** True: {@link audit} may run while changes are applied. */
   readonly isAuditConcurrent?: boolean
+  /** True: {@link onChange} reports every change by others, so {@link audit} is only a safety net. */
+  readonly isAuditRare?: boolean
   /** Calls back after someone else changed what the plane reads. */
   onChange(listener: (change: PlaneChange) => void): void
-  /** Calls back five times a second while TCP connections begin. Only `ebpf` can tell. */
-  onTraffic?(listener: () => void): void
+  /** Calls back four or five times a second while TCP connections begin. `ipvs` cannot tell. */
+  onTraffic?(listener: () => void): Promise<void>
   /** Ends this process' part; the data path stays. */
   close(): Promise<void>
 }

@@ -43,7 +43,9 @@ export interface MesosOptions {
   readonly caPem?: string
   /** Where the leading master is learned from; without it the node does without masters. */
   readonly masters?: Masters
-  /** From one poll to the next while all is well, ± 10 %; a second when nothing changed for a minute. */
+  /** The agent's `--work_dir` as this process sees it; `auto`: the agent is asked; undefined: it is not watched. */
+  readonly workDirectory: string | undefined
+  /** From one poll to the next while all is well, ± 10 %; longer when nothing changed for a while. */
   readonly pollIntervalMs: number
   /** The longest wait between polls while they fail. */
   readonly maxBackoffMs: number
@@ -56,6 +58,7 @@ export interface MesosOptions {
 /** The defaults. */
 export const MESOS_DEFAULTS: MesosOptions & { readonly agentUrl: string } = Object.freeze({
   agentUrl: 'auto',
+  workDirectory: 'auto',
   pollIntervalMs: 250,
   maxBackoffMs: 60_000,
   timeoutMs: 10_000,

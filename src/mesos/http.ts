@@ -5,6 +5,7 @@
  */
 import type { ClientRequest, IncomingMessage, RequestOptions } from 'node:http'
 import { Agent as HttpsAgent, request as requestHttps } from 'node:https'
+import type { Socket } from 'node:net'
 import type { Clock } from '../base/clock.ts'
 import { NavstarError } from '../base/error.ts'
 import { http } from '../base/http.ts'
@@ -19,6 +20,12 @@ export interface Answer extends AnswerHead {
   readonly contentEncoding: string
   readonly body: Buffer
 }
+
+/** Makes a call to the agent. Resolves with a 200 only. */
+export type CallAgent = (
+  type: 'GET_STATE' | 'GET_AGENT' | 'GET_FLAGS',
+  options: { readonly signal: AbortSignal },
+) => Promise<Answer>
 
 const HEADERS = {
   // Compared by Mesos as a whole: a charset parameter would be answered 415.
@@ -72,6 +79,13 @@ export class MesosClient implements Closeable {
   /** Reads a URL, e.g. `http://10.0.0.1:5051/overlay-agent/overlay`. @throws as {@link call} */
   get(url: URL, { signal }: { readonly signal: AbortSignal }): Promise<Answer> {
     return this.#ask(url, { attempt: `read ${withoutLogin(url)}` }, signal)
+  }
+
+  /** Calls back when a connection ends that was kept for the next call, as when its server ends. */
+  onDisconnect(listener: () => void): void {
+    for (const agent of [this.#http, this.#https]) {
+      agent.on('free', (socket: Socket) => socket.off('close', listener).once('close', listener))
+    }
   }
 
   close(): void {

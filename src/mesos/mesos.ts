@@ -19,7 +19,7 @@ import { AGENT_UNITS, findAgentUnit } from './agent-unit.ts'
 import { type Masters, type MesosOptions, USUAL_AGENT_URL } from './config.ts'
 import { agentSettings, findAgent } from './find-agent.ts'
 import type { GoneNotice } from './gone-agent.ts'
-import { MesosClient } from './http.ts'
+import { type CallAgent, MesosClient } from './http.ts'
 import type { AgentNews } from './master/event.ts'
 import { describeMasters, followLeader, LEADER_TIMING } from './master/follow-leader.ts'
 import { Leader, type LeaderStatus } from './master/leader.ts'
@@ -31,7 +31,7 @@ import {
   followMasterModule,
   type ModuleParts,
 } from './modules/follow-modules.ts'
-import { type CallAgent, Poller } from './poller.ts'
+import { Poller } from './poller.ts'
 import type { Skipped } from './state/skipped.ts'
 
 export type { AgentNews } from './master/event.ts'
@@ -110,6 +110,7 @@ export function startMesos(parts: MesosParts, find: typeof findAgent = findAgent
     return client.call(url, type, within)
   }
   const poller = new Poller(call, { ...parts, lastTasks, log })
+  client.onDisconnect(() => poller.noteDisconnect())
   scope.run(async (signal) => {
     // An agent that had tasks is down, not absent.
     while (isAuto && !(await search()) && lastTasks?.length === 0) {

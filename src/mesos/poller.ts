@@ -7,25 +7,22 @@ import type { Ip } from '../model/ip.ts'
 import type { OwnRecord, OwnRecordId } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import { agentAddress, readAgentIdentity } from './agent-address.ts'
+import type { AgentContents } from './agent-folders.ts'
 import { agentRecord } from './agent-records.ts'
 import { textOf } from './content.ts'
 import { GoneAgentWatch, type GoneNotice } from './gone-agent.ts'
-import type { Answer } from './http.ts'
+import type { CallAgent } from './http.ts'
 import type { Mesos, MesosParts, MesosStatus } from './mesos.ts'
 import { type MesosMetrics, mesosMetrics, type PollResult } from './metrics.ts'
 import { keepUnchanged } from './state/same-task.ts'
 import { type Skipped, skippedIdentityOf } from './state/skipped.ts'
 import { readState } from './state/state.ts'
-
-/** Makes a call to the agent. Resolves with a 200 only. */
-export type CallAgent = (
-  type: 'GET_STATE' | 'GET_AGENT',
-  options: { readonly signal: AbortSignal },
-) => Promise<Answer>
+import { WorkDirectoryWatch } from './work-directory.ts'
 
 /** An agent whose answer stayed the same for so long is asked less often, until it changes. */
-const QUIET_AFTER_MS = 60_000
-const QUIET_INTERVAL_MS = 1_000
+const QUIET = { afterMs: 60_000, intervalMs: 1_000 }
+/** The same while every change shows in its work directory: polls are only a safety net then. */
+const WATCHED = { afterMs: 5_000, intervalMs: 10_000 }
 /** An agent can start again elsewhere between two polls. */
 const IDENTIFY_MS = 5_000
 
@@ -46,6 +43,8 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
   readonly #metrics: MesosMetrics
   readonly #gone: GoneAgentWatch
   readonly #wakeup = new Wakeup()
+  readonly #watch: WorkDirectoryWatch
+  #contents: AgentContents | undefined
   #isWanted = false
   #lastChangeMs: number
   /** When the agent has had the rest that it is owed for all polls so far. */
@@ -69,6 +68,7 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
     this.#agentIp = options.agentIp
     this.#lastChangeMs = clock.nowMs()
     this.#gone = new GoneAgentWatch(clock, log)
+    this.#watch = new WorkDirectoryWatch(call, () => this.pollSoon(), parts)
     this.#status = {
       lastSuccessMs: undefined,
       staleSinceWallMs: clock.wallMs(),
@@ -91,6 +91,11 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
     this.#wakeup.wake()
   }
 
+  /** The agent may have ended, which writes no file. */
+  noteDisconnect(): void {
+    if (this.#watch.isComplete) this.pollSoon()
+  }
+
   agentGone(gone: GoneNotice): void {
     this.#gone.note(gone, this.#agentId)
     this.#mustIdentify = true // another one may have taken its place since
@@ -99,11 +104,20 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
 
   /** Polls until aborted. */
   async run(signal: AbortSignal): Promise<void> {
+    try {
+      await this.#pollAgainAndAgain(signal)
+    } finally {
+      this.#watch.close()
+    }
+  }
+
+  async #pollAgainAndAgain(signal: AbortSignal): Promise<void> {
     const { random, options } = this.#parts
     for (;;) {
       this.#isWanted = false
       await this.poll(signal)
       const { consecutiveFailures } = this.#status
+      await this.#watch.follow(consecutiveFailures === 0 ? this.#contents : undefined, signal)
       const policy = { baseMs: options.pollIntervalMs, maxMs: this.#longestWaitMs() }
       const waitMs =
         consecutiveFailures === 0
@@ -119,14 +133,15 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
    */
   #longestWaitMs(): number {
     const lastMs = this.#durationsMs.at(-1) ?? 0
-    return Math.min(this.#parts.options.maxBackoffMs, Math.max(QUIET_INTERVAL_MS, lastMs * 10))
+    return Math.min(this.#parts.options.maxBackoffMs, Math.max(QUIET.intervalMs, lastMs * 10))
   }
 
   /** Where nothing changed for a while, hardly anything will in the next moment. */
   #intervalMs(): number {
     const { clock, options } = this.#parts
-    const isQuiet = clock.nowMs() - this.#lastChangeMs >= QUIET_AFTER_MS
-    return isQuiet ? Math.max(options.pollIntervalMs, QUIET_INTERVAL_MS) : options.pollIntervalMs
+    const { afterMs, intervalMs } = this.#watch.isComplete ? WATCHED : QUIET
+    const isQuiet = clock.nowMs() - this.#lastChangeMs >= afterMs
+    return isQuiet ? Math.max(options.pollIntervalMs, intervalMs) : options.pollIntervalMs
   }
 
   /** Waits until the next poll is due, or wanted and the agent had its rest. */
@@ -168,12 +183,14 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
     const { clock, options } = this.#parts
     const agentIp = await this.#address(signal)
     const answer = await this.#call('GET_STATE', { signal })
-    const seen = `${agentIp} ${answer.contentEncoding} ${hash('sha256', answer.body)}`
+    const seen = `${agentIp} ${this.#agentId} ${answer.contentEncoding} ${hash('sha256', answer.body)}`
     if (seen === this.#seen) return 'unchanged'
     const state = readState(await textOf(answer, options.maxStateBytes), agentIp)
     signal.throwIfAborted()
     this.#lastChangeMs = clock.nowMs()
     this.#seen = seen
+    const [agentId, { executors }] = [this.#agentId, state]
+    this.#contents = agentId && executors ? { agentId, executors } : undefined
     this.#report(state.skipped)
     this.#replaceTasks(keepUnchanged(this.tasks.snapshot.rows, state.tasks))
     return 'changed'

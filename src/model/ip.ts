@@ -15,6 +15,10 @@ export type Family = 4 | 6
 
 const MAPPED_PREFIX = 0xffffn << 32n
 
+/** The library takes up to 0.3 ms for an address, and a daemon at rest meets the same few again and again. */
+const RECENT = new Map<string, Ip>()
+const MAX_RECENT = 4096
+
 /**
  * Parses a strict IP literal: no zone, no brackets, no leading zeros in octets.
  * A v4-mapped IPv6 literal (`::ffff:1.2.3.4`) is the IPv4 address it carries.
@@ -22,6 +26,15 @@ const MAPPED_PREFIX = 0xffffn << 32n
  * @returns the canonical address, or undefined when the text is no IP literal
  */
 export function parseIp(text: string): Ip | undefined {
+  const known = RECENT.get(text)
+  if (known !== undefined) return known
+  const address = parseAnew(text)
+  if (RECENT.size >= MAX_RECENT) RECENT.clear()
+  if (address !== undefined) RECENT.set(text, address)
+  return address
+}
+
+function parseAnew(text: string): Ip | undefined {
   const isIpv6 = text.includes(':')
   // Most texts are names, and the library takes long to refuse one.
   if (text.length > 45 || !(isIpv6 ? /^[\da-f:.]+$/i : /^[\d.]+$/).test(text)) return undefined

@@ -3,7 +3,7 @@
 import { readFile } from 'node:fs/promises'
 import { uptime } from 'node:os'
 import type { Registry } from 'prom-client'
-import { type Clock, untilTick } from '../base/clock.ts'
+import { type Clock, untilTrue } from '../base/clock.ts'
 import type { Log } from '../base/log.ts'
 import type { Random } from '../base/random.ts'
 import type { Scope } from '../base/scope.ts'
@@ -45,8 +45,7 @@ export function onNodeIpChange(
 ): void {
   scope.run(async (signal) => {
     for (let last = nodeIp(); ; ) {
-      await untilTick(clock, 1000, signal)
-      if (nodeIp() === last) continue
+      await untilTrue(() => nodeIp() !== last, { clock, periodMs: 1000, signal })
       last = nodeIp()
       listener()
     }

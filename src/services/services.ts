@@ -1,10 +1,11 @@
 /**
- * The services of a YAML file, as tasks: one for each backend. The file is read every second, which also
+ * The services of a YAML file, as tasks: one for each backend. The file is looked at every second, which also
  * follows renames, links and folders that appear later.
  */
 import { join } from 'node:path'
-import { type Clock, untilTick } from '../base/clock.ts'
+import { type Clock, untilTrue } from '../base/clock.ts'
 import { messageOf, NavstarError } from '../base/error.ts'
+import { fileChanges } from '../base/file-changes.ts'
 import type { Log } from '../base/log.ts'
 import { readOptionalFile } from '../base/optional-file.ts'
 import { replaceFile } from '../base/replace-file.ts'
@@ -107,8 +108,10 @@ async function* contentsOf(
   const read = () => readOptionalFile(path).catch((error: Error) => error)
   let known = await read()
   yield known
+  const hasChanged = fileChanges(path)
+  const isDue = () => hasChanged() || known instanceof Error
   for (;;) {
-    await untilTick(clock, READ_INTERVAL_MS, signal)
+    await untilTrue(isDue, { clock, periodMs: READ_INTERVAL_MS, signal })
     const content = await read()
     if (content?.toString() === known?.toString()) continue
     await clock.sleep(SETTLE_MS, { signal })

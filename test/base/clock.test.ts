@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { systemClock } from '../../src/base/clock.ts'
+import { systemClock, untilTrue } from '../../src/base/clock.ts'
 import { VirtualClock } from '../../src/base/virtual-clock.ts'
 
 const { signal } = new AbortController()
@@ -78,5 +78,35 @@ describe('the clock of the machine', () => {
     const startMs = systemClock.nowMs()
     await systemClock.sleep(5, { signal })
     expect(systemClock.nowMs() - startMs).toBeGreaterThanOrEqual(4)
+  })
+})
+
+describe('untilTrue', () => {
+  test('looks at each tick, until the answer is yes', async () => {
+    const clock = new VirtualClock()
+    await clock.advance(30)
+    const looksMs: number[] = []
+    const waiting = untilTrue(() => looksMs.push(clock.nowMs()) === 3, {
+      clock,
+      periodMs: 100,
+      signal,
+    })
+    await clock.advance(1000)
+    await waiting
+    expect([looksMs, clock.sleeperCount]).toEqual([[100, 200, 300], 0])
+  })
+
+  test('fails with what a look throws, and stops looking when aborted', async () => {
+    const clock = new VirtualClock()
+    const abort = new AbortController()
+    const ticks = { clock, periodMs: 100, signal: abort.signal }
+    const ended = Promise.allSettled([
+      untilTrue(() => JSON.parse('{'), ticks),
+      untilTrue(() => false, ticks),
+    ])
+    await clock.advance(250)
+    abort.abort('enough')
+    expect(await ended).toMatchObject([{ reason: { name: 'SyntaxError' } }, { reason: 'enough' }])
+    expect(clock.sleeperCount).toBe(0)
   })
 })

@@ -17,6 +17,7 @@ class Numbers implements Reconciled<number> {
   isUnreadable = false
   isAuditBroken = false
   isAuditConcurrent = false
+  isAuditRare = false
   #observed = new Set<number>()
   readonly #clock: VirtualClock
 
@@ -150,6 +151,18 @@ describe('the reconcile loop', () => {
     target.kernel.clear()
     expect(await settle(1000)).toBe('audit, observe, apply 1')
     expect(events).toContain('drift audit')
+  })
+
+  test('audits at the longest interval while that is a safety net, and at once when asked or it is not', async () => {
+    target.isAuditRare = true
+    await settle()
+    expect(await settle(AUDIT.maxIntervalMs - 1)).toBe('')
+    expect(await settle(1)).toBe('audit')
+    reconciler.auditSoon()
+    expect(await settle(1)).toBe('audit')
+    target.isAuditRare = false
+    reconciler.wake()
+    expect(await settle(1000)).toBe('audit, audit')
   })
 
   test('audits although wake-ups never end', async () => {

@@ -42,6 +42,7 @@ describe('the configuration', () => {
       mesos: {
         agentUrl: 'auto',
         pollIntervalMs: 250,
+        workDirectory: 'auto',
         maxBackoffMs: 60_000,
         timeoutMs: 10_000,
         maxStateBytes: 268_435_456,
@@ -73,6 +74,7 @@ describe('the configuration', () => {
         stateDirectory: '/var/lib/navstar',
         datagramBytes: 1400,
         probeIntervalMs: 150,
+        restProbeIntervalMs: 1500,
       },
       overlay: {
         vtepRange: { base: '44.128.0.0', prefixLength: 20 },

@@ -15,6 +15,22 @@ const { c1, c2, remote } = ADDRESSES
 const SILENT_PORT = 81
 const SILENCE = `table inet silence { chain input { type filter hook input priority 0; tcp dport ${SILENT_PORT} drop; }; }`
 
+describe.each(['ebpf', 'nftables'] as const)('plane %s', (kind) => {
+  const rig = useRig({ kind }, (opened) => opened.serve('c1', 8080))
+
+  it('announces traffic, each time that it begins again', async () => {
+    let calls = 0
+    await rig().plane.onTraffic?.(() => calls++)
+    await rig().put(service('tcp', ['11.7.1.4', 80], [[c1[4], 8080]]))
+    calls = 0 // until its table was made, `nftables` could not tell
+    for (let round = 0; round < 3; round++) {
+      const before = calls
+      await rig().at('c2').visit(tcp('11.7.1.4', 80))
+      await expect.poll(() => calls, { timeout: PATIENCE_MS }).toBeGreaterThan(before)
+    }
+  })
+})
+
 describe('statistics of the ebpf plane', () => {
   const rig = useRig({ kind: 'ebpf' }, async (opened) => {
     for (const site of ['c1', 'c2'] as const) await opened.serve(site, 8080)
@@ -109,17 +125,6 @@ describe('statistics of the ebpf plane', () => {
     await expect.poll(quietMs, { timeout: PATIENCE_MS }).toBeGreaterThan(100)
     expect(await quietMs()).toBeLessThan(performance.now() - startMs)
     await visit
-  })
-
-  it('announce traffic, each time that it begins again', async () => {
-    let calls = 0
-    rig().plane.onTraffic?.(() => calls++)
-    await rig().put(service('tcp', ['11.7.1.4', 80], [[c1[4], 8080]]))
-    for (let round = 0; round < 3; round++) {
-      const before = calls
-      await rig().at('c2').visit(tcp('11.7.1.4', 80))
-      await expect.poll(() => calls, { timeout: PATIENCE_MS }).toBeGreaterThan(before)
-    }
   })
 
   it.each([true, false])('count flows of UDP, connected: %s', async (isConnected) => {

@@ -48,14 +48,7 @@ async function openKind(kind: Kind): Promise<TestCluster> {
   const state = dirname(host.logPath)
   const networks = [{ name: 'dcos', subnets: ['9.0.0.0/8/24'] }]
   await writeFile(join(state, 'networks.json'), JSON.stringify(networks))
-  // It hardly polls: what it knows it was told by the master's stream.
-  const mesos = [
-    '--masters',
-    `http://${host.ip}:${MASTER_PORT}`,
-    '--mesos-poll-interval-ms',
-    '60000',
-  ]
-  await host.startDaemon('--ip', host.ip, ...mesos, ...host.overlay.daemonOptions)
+  await startHinted(cluster)
   if (kind === 'real') {
     const directories = [
       ...['--config-directory', join(state, 'mesos/cni')],
@@ -66,6 +59,18 @@ async function openKind(kind: Kind): Promise<TestCluster> {
     await host.run(navstarProgram('cni', 'install', ...directories, ...socket))
   }
   return cluster
+}
+
+/** Starts a daemon that hardly polls. */
+function startDaemon({ host }: TestCluster, ...flags: readonly string[]): Promise<void> {
+  const rarely = ['--mesos-poll-interval-ms', '60000']
+  return host.startDaemon('--ip', host.ip, ...rarely, ...flags, ...host.overlay.daemonOptions)
+}
+
+/** All that it knows it was told by the master's stream. */
+function startHinted(cluster: TestCluster): Promise<void> {
+  const masters = `http://${cluster.host.ip}:${MASTER_PORT}`
+  return startDaemon(cluster, '--masters', masters, '--mesos-work-directory', 'none')
 }
 
 /** Waits until new connections to the VIP `web` go to this backend, or to none. */
@@ -95,26 +100,38 @@ function fieldsOf(value: unknown, path = ''): readonly string[] {
 }
 
 async function agentAnswers({ host }: TestCluster): Promise<readonly string[]> {
-  const answers = ['GET_STATE', 'GET_AGENT'].map(async (type) => {
+  const answers = ['GET_STATE', 'GET_AGENT', 'GET_FLAGS'].map(async (type) => {
     const call = ['curl', '-sf', '-H', 'content-type: application/json', '-d', `{"type":"${type}"}`]
     return fieldsOf(JSON.parse(await host.run([...call, 'http://127.0.0.1:5051/api/v1'])))
   })
   return [...new Set((await Promise.all(answers)).flat())]
 }
 
+async function followTask(cluster: TestCluster): Promise<void> {
+  const { host, mesos } = cluster
+  await untilMesosIs(cluster, 'current')
+  const { taskId } = await host.launch(WEB)
+  await untilServed(cluster, WEB_ADDRESS)
+  await mesos.report(taskId, { state: 'TASK_RUNNING', isHealthy: false })
+  await untilServed(cluster)
+  await mesos.report(taskId, { state: 'TASK_RUNNING', isHealthy: true })
+  await untilServed(cluster, WEB_ADDRESS)
+  await mesos.kill(taskId)
+  await untilServed(cluster)
+}
+
 describe.for(KINDS)('beside a %s Mesos', (kind) => {
   it('a VIP follows its task from launch over health to its end', async (ctx) => {
+    await followTask(await open(kind, ctx))
+  })
+
+  it('it does so without masters, too: the agent writes to its work directory', async (ctx) => {
     const cluster = await open(kind, ctx)
-    const { host, mesos } = cluster
-    await untilMesosIs(cluster, 'current')
-    const { taskId } = await host.launch(WEB)
-    await untilServed(cluster, WEB_ADDRESS)
-    await mesos.report(taskId, { state: 'TASK_RUNNING', isHealthy: false })
-    await untilServed(cluster)
-    await mesos.report(taskId, { state: 'TASK_RUNNING', isHealthy: true })
-    await untilServed(cluster, WEB_ADDRESS)
-    await mesos.kill(taskId)
-    await untilServed(cluster)
+    await cluster.host.killDaemon()
+    await startDaemon(cluster)
+    await followTask(cluster)
+    await cluster.host.killDaemon()
+    await startHinted(cluster)
   })
 
   it('a VIP is served while the master is away, with a real one the agent too', async (ctx) => {

@@ -1,5 +1,5 @@
 import { Registry } from 'prom-client'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, onTestFinished, test } from 'vitest'
 import { systemClock } from '../../src/base/clock.ts'
 import { silentLog } from '../../src/base/log.ts'
 import { systemRandom } from '../../src/base/random.ts'
@@ -57,6 +57,24 @@ describe('startMesos', () => {
     await scope.close()
     expect(errors).toEqual([])
   })
+
+  test('needs no polls where the work directory is watched, also to notice the agent’s end', async () => {
+    const scope = new Scope(() => undefined)
+    onTestFinished(() => scope.close())
+    const { mesos, agentUrl } = await openMesos()
+    const node = startMesos({
+      options: { ...MESOS_DEFAULTS, agentUrl, pollIntervalMs: 600_000 },
+      ...{ ...world, registry: new Registry(), scope },
+    })
+    const rows = () => [...node.tasks.snapshot.rows.values()]
+    await expect.poll(() => node.tasks.snapshot.isComplete).toBe(true)
+    const { taskId } = await mesos.launch(HOST, { name: 'web', hasHealthCheck: true })
+    await expect.poll(rows).toMatchObject([{ phase: 'running' }])
+    await mesos.report(taskId, { state: 'TASK_RUNNING', isHealthy: false })
+    await expect.poll(rows).toMatchObject([{ health: 'unhealthy' }])
+    await mesos.power(HOST, 'off')
+    await expect.poll(() => node.status().lastError?.code).toBe('MESOS_UNREACHABLE')
+  })
 })
 
 test('without an agent a node has no tasks, and knows that at once', () => {
@@ -78,7 +96,7 @@ describe('followMasters', () => {
 
     // Of two nodes with the same agent one is hinted and else hardly polls; all hints to the other are lost.
     const nodeThatPolls = (pollIntervalMs: number) => {
-      const options = { ...MESOS_DEFAULTS, agentUrl, pollIntervalMs }
+      const options = { ...MESOS_DEFAULTS, agentUrl, pollIntervalMs, workDirectory: undefined }
       return startMesos({ ...world, options, registry: new Registry(), scope })
     }
     const [hinted, deaf] = [nodeThatPolls(600_000), nodeThatPolls(20)]

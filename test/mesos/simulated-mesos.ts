@@ -1,6 +1,9 @@
 /** A simulated Mesos of one host, in this process, on ports of loopback. */
 import { once } from 'node:events'
+import { mkdtemp, rm } from 'node:fs/promises'
 import { createServer } from 'node:net'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
 import { SimulatedMesos } from '../../src/demo/mesos/mesos.ts'
 
@@ -18,7 +21,9 @@ export async function openMesos(): Promise<{
     await Promise.all(sockets.map((socket) => once(socket, 'listening')))
     return sockets
   })
-  const place = { ip: HOST, namespacePath: '', hasMaster: true }
+  const workDirectory = await mkdtemp(join(tmpdir(), 'navstar-agent-'))
+  onTestFinished(() => rm(workDirectory, { recursive: true }))
+  const place = { ip: HOST, namespacePath: '', hasMaster: true, workDirectory }
   const [agentUrl = '', masterUrl = ''] = (await mesos.addHost(place)).map((at) => `http://${at}`)
   onTestFinished(() => mesos.power(HOST, 'off'))
   return { mesos, agentUrl, masterUrl }

@@ -5,7 +5,8 @@
  *
  * `npm run sim -- --measure table|spread|detection|rest|alarms [--sizes 10,100,…]
  * [--losses 0,1,5,20] [--stalling PERCENT] [--hours NODE-HOURS] [--changes N] [--crashes N]
- * [--value BYTES] [--evidence E]`: prints figures. With less evidence for a doubt than nodes ask for,
+ * [--value BYTES] [--evidence E] [--idle]`: prints figures; `--idle`: of hosts without traffic.
+ * With less evidence for a doubt than nodes ask for,
  * false alarms become frequent enough to count, and their rate at the usual evidence can be inferred.
  *
  * `npm run sim -- ipam [--steps N] [--seeds A..B | --seed S [--only STEPS]] [--trace]`: courses of nodes that
@@ -45,6 +46,7 @@ const { values } = parseArgs({
     value: { type: 'string', default: '120' },
     stalling: { type: 'string', default: '5' },
     evidence: { type: 'string' },
+    idle: { type: 'boolean', default: false },
   },
 })
 
@@ -65,6 +67,7 @@ function measure(name: string): void {
       base: {
         seed: Number(values.seed ?? 1),
         ...(values.evidence && { engine: { doubtEvidence: Number(values.evidence) } }),
+        isIdle: values.idle,
         valueBytes: Number(values.value),
         say: (text) => console.error(`sim: ${text}`),
       },

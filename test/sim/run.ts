@@ -45,6 +45,7 @@ export function runScenario(options: RunOptions): RunResult {
     ...options,
     engineSettings: { ...ENGINE_DEFAULTS, ...scenario.engine },
     network: { ...LAN, ...scenario.network },
+    isIdle: ({ index }) => seed % 3 > index % 2, // by the seed none, every other, or all
     alterer: new Alterer(seededRandom(seed ^ 0x5eed)),
   })
   const checks = new Checks(simulation)

@@ -35,6 +35,8 @@ export interface Watcher {
 
 /** What a simulation is made of. */
 export interface SimulationOptions {
+  /** Whether a host has no traffic; by default all have. */
+  readonly isIdle?: (host: Host) => boolean
   readonly seed: number
   readonly engineSettings: EngineSettings
   readonly network: NetworkSettings
@@ -165,6 +167,7 @@ export class Simulation {
     })
     for (const watcher of this.watchers) watcher.onStarted?.(host)
     this.#handle(host, host.engine, { kind: 'start', seeds, members })
+    if (this.options.isIdle?.(host)) this.input(host, { kind: 'traffic', isIdle: true })
   }
 
   /** Ends the daemon without a word. Without its disk it comes back as another node. */

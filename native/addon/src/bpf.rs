@@ -13,7 +13,7 @@ use napi::{Env, Result};
 use napi_derive::napi;
 use navstar_kernel::bpf::BpfError;
 use navstar_kernel::bpf::feature::features;
-use navstar_kernel::bpf::link::link_state;
+use navstar_kernel::bpf::link::{is_link_attached, link_state};
 use navstar_kernel::bpf::map::Map;
 use navstar_kernel::bpf::object::{LoadOptions, Object};
 use navstar_kernel::bpf::worker::{Handle, Registry, post};
@@ -230,6 +230,14 @@ pub fn bpf_link_state(env: &Env, pin: String) -> Result<PromiseRaw<'_, Option<Bp
             is_attached: state.is_attached,
             program_id: state.program_id,
         }))
+    })
+}
+
+/// Whether all these pins are links that are attached to a control group.
+#[napi(catch_unwind)]
+pub fn are_bpf_links_attached(env: &Env, pins: Vec<String>) -> Result<PromiseRaw<'_, bool>> {
+    run(env, move |_| {
+        Ok(pins.iter().all(|pin| is_link_attached(Path::new(pin))))
     })
 }
 

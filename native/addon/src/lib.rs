@@ -19,6 +19,7 @@ mod link_program;
 mod namespace;
 mod nftables;
 mod operation;
+mod poll;
 mod route;
 mod sock_diag;
 mod sysctl;

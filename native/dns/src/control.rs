@@ -2,11 +2,13 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
 
 use crate::entries::{Entry, rtype_of};
 use crate::journal::Lines;
@@ -19,6 +21,9 @@ const LINE_ENTRIES: usize = 1000;
 /// The longest request.
 const MAX_REQUEST_BYTES: u64 = 256 << 20;
 
+/// Ends the watch of a daemon that was killed, too.
+const WATCH_LIMIT: Duration = Duration::from_secs(60);
+
 /// What can be asked.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -27,6 +32,8 @@ enum Request {
     Read,
     /// Changes of entries.
     Apply(Vec<Entry>),
+    /// The revision, as soon as it is not this one, or after [`WATCH_LIMIT`].
+    Watch(u64),
     /// How it does.
     Status,
     /// An answer, and how it comes about.
@@ -98,6 +105,10 @@ async fn answer(line: &[u8], server: &Arc<Server>) -> Vec<Value> {
         Ok(Request::Apply(changes)) => {
             let results = server.apply(changes);
             vec![json!({ "results": results, "revision": server.revision() })]
+        }
+        Ok(Request::Watch(known)) => {
+            let _ = timeout(WATCH_LIMIT, server.until_other_than(known)).await;
+            vec![json!({ "revision": server.revision() })]
         }
         Ok(Request::Status) => vec![server.status()],
         Ok(Request::Query { name, rtype }) => vec![match (Name::parse(&name), rtype_of(&rtype)) {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use crate::answer::answer;
 use crate::clock::{instant, unix_seconds};
@@ -46,7 +47,7 @@ pub struct Server {
     journal: Mutex<Journal>,
     /// Asks others.
     pub forwarder: Arc<Forwarder>,
-    revision: AtomicU64,
+    revision: watch::Sender<u64>,
     /// What happened so far.
     pub counts: Counts,
 }
@@ -93,7 +94,7 @@ impl Server {
             listeners,
             journal: Mutex::new(journal),
             forwarder: Forwarder::new(LIMITS, instant),
-            revision: AtomicU64::new(0),
+            revision: watch::Sender::new(0),
             counts: Counts::default(),
         });
         // Questions come in once all is known.
@@ -115,7 +116,7 @@ impl Server {
         let results: Vec<_> = changes.iter().map(make).collect();
         let mut refused = results.iter().map(Option::is_some);
         changes.retain(|_| refused.next() != Some(true));
-        self.revision.fetch_add(1, Ordering::Relaxed);
+        self.revision.send_modify(|revision| *revision += 1);
         if let Err(error) = self.journal.lock().add(&changes, self) {
             log::warn(
                 "decisions not stored",
@@ -153,7 +154,14 @@ impl Server {
 
     /// Grows with each change.
     pub fn revision(&self) -> u64 {
-        self.revision.load(Ordering::Relaxed)
+        *self.revision.borrow()
+    }
+
+    /// Waits until the revision is another one.
+    pub async fn until_other_than(&self, known: u64) {
+        let mut revisions = self.revision.subscribe();
+        // It fails only without a sender, which is this server.
+        let _ = revisions.wait_for(|revision| *revision != known).await;
     }
 
     /// How it does.

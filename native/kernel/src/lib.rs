@@ -19,6 +19,8 @@ pub mod netlink;
 pub mod nftables;
 /// Whether links leave checksums to the hardware.
 pub mod offload;
+/// Looks at what the kernel sends no notification for.
+pub mod poll;
 /// Links, addresses, routes, rules and neighbours.
 pub mod route;
 /// Open sockets: finds and destroys them.

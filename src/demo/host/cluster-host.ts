@@ -114,7 +114,8 @@ export class ClusterHost {
   async startAgent(): Promise<void> {
     const { ip, hasMaster } = this
     const { namespacePath } = this.places
-    await this.#options.mesos.addHost({ ip, namespacePath, hasMaster })
+    const workDirectory = join(this.#demo.stateDirectory, `${this.name}.mesos`)
+    await this.#options.mesos.addHost({ ip, namespacePath, hasMaster, workDirectory })
   }
 
   /** Launches a task on the host's agent, which nothing serves yet. @returns once it runs */

@@ -16,6 +16,7 @@ export async function serveApi(socket: Socket, answer: Answer): Promise<Server> 
       () => response.writeHead(400).end(), // no JSON, or the caller went away
     )
   })
+  server.keepAliveTimeout = 0 // Mesos keeps idle connections
   const { promise, resolve } = Promise.withResolvers<void>()
   server.listen(socket, resolve)
   await promise

@@ -15,6 +15,7 @@ import {
   type SimulatedTask,
   type TaskMessage,
 } from './task.ts'
+import { WorkDirectory } from './work-directory.ts'
 
 /** Where a host is and what runs there beside its agent. */
 export interface MesosPlace {
@@ -22,6 +23,8 @@ export interface MesosPlace {
   /** Of its network namespace, in which agent and master listen. */
   readonly namespacePath: string
   readonly hasMaster: boolean
+  /** Of its agent. */
+  readonly workDirectory: string
 }
 
 /** A task that runs. */
@@ -54,6 +57,7 @@ const PATIENCE_MS = 30_000
 interface Host {
   readonly place: MesosPlace
   readonly agentId: string
+  readonly files: WorkDirectory
   readonly tasks: Map<string, { readonly task: SimulatedTask; message: TaskMessage }>
   /** Undefined while it does not run. */
   agent: Server | undefined
@@ -78,7 +82,8 @@ export class SimulatedMesos {
   /** A host joins. @returns the addresses of its agent and its master */
   async addHost(place: MesosPlace): Promise<readonly string[]> {
     const agentId = `${CLUSTER_ID}-S${this.#hosts.length}`
-    const host = { place, agentId, tasks: new Map(), agent: undefined, master: undefined }
+    const files = new WorkDirectory(place.workDirectory, agentId, FRAMEWORK_ID)
+    const host = { place, agentId, files, tasks: new Map(), agent: undefined, master: undefined }
     this.#hosts.push(host)
     await this.power(place.ip, 'on')
     this.#tell(host, { type: 'AGENT_ADDED', agent_added: { agent: agentMessage(host) } })
@@ -89,6 +94,7 @@ export class SimulatedMesos {
   async power(ip: string, state: 'on' | 'off'): Promise<void> {
     const host = this.#host(ip)
     if (state === 'on') {
+      host.files.start()
       const [socket] = await this.#openSockets(host.place.namespacePath, [
         `127.0.0.1:${AGENT_PORT}`,
       ])
@@ -143,6 +149,7 @@ export class SimulatedMesos {
     const ids = { taskId, frameworkId: FRAMEWORK_ID, agentId: host.agentId }
     const message = launchedTask(task, ids)
     host.tasks.set(taskId, { task, message })
+    host.files.launch(taskId)
     this.#tell(host, { type: 'TASK_ADDED', task_added: { task: message } })
     await sleep(START_MS)
     await this.report(taskId, { state: 'TASK_RUNNING' })
@@ -157,6 +164,7 @@ export class SimulatedMesos {
       throw new Error(`no agent has the task ${taskId}`)
     const { message, task } = entry
     entry.message = reportedTask(message, report, { task, agentIp: host.place.ip })
+    host.files.update(taskId)
     const { framework_id, statuses } = entry.message
     const update = { framework_id, status: statuses.at(-1), state: report.state }
     this.#tell(host, { type: 'TASK_UPDATED', task_updated: update })
@@ -165,7 +173,7 @@ export class SimulatedMesos {
   /** The framework kills the task. @returns once the agent has forgotten it */
   async kill(taskId: string): Promise<void> {
     await this.report(taskId, { state: 'TASK_KILLED' })
-    for (const { tasks } of this.#hosts) tasks.delete(taskId)
+    for (const { tasks, files } of this.#hosts) if (tasks.delete(taskId)) files.remove(taskId)
   }
 
   #host(ip: string): Host {
@@ -246,9 +254,18 @@ function answerAgent(host: Host, call: string, response: ServerResponse): void {
     send(response, { type: call, get_agent: agentMessage(host) })
     return
   }
+  if (call === 'GET_FLAGS') {
+    const flags = [{ name: 'work_dir', value: host.files.path }]
+    send(response, { type: call, get_flags: { flags } })
+    return
+  }
+  const executors = [...host.tasks.keys()].map((value) => ({
+    executor_info: { executor_id: { value }, framework_id: { value: FRAMEWORK_ID } },
+  }))
   const framework_info = { name: 'marathon', id: { value: FRAMEWORK_ID } }
   const get_state = {
     get_tasks: { launched_tasks: messagesOf(host) },
+    get_executors: { executors },
     get_frameworks: { frameworks: [{ framework_info }] },
   }
   send(response, { type: call, get_state })

@@ -1,5 +1,6 @@
 /** Which resolvers this host would ask without navstar. */
-import { readdir, readFile } from 'node:fs/promises'
+import { readFileSync } from 'node:fs'
+import { readdir } from 'node:fs/promises'
 import { type Endpoint, isSameEndpoint, parseEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
@@ -80,5 +81,9 @@ async function configuredServers(): Promise<readonly Endpoint[]> {
 
 /** Reads a file; a missing one names no resolver, as for the C library. */
 export async function readText(path: string): Promise<string> {
-  return readFile(path, 'utf8').catch(() => '')
+  try {
+    return readFileSync(path, 'utf8') // the thread pool would wake the daemon four times
+  } catch {
+    return ''
+  }
 }

@@ -7,6 +7,7 @@ import type { Entry } from '../../base/entries.ts'
 export type Request =
   | 'read'
   | 'status'
+  | { readonly watch: number }
   | { readonly apply: readonly ServerChange[] }
   | { readonly query: NameQuestion }
   | { readonly flush: string }
@@ -80,8 +81,9 @@ export interface AddressStatus {
 export async function askServer<Answer = Reply>(
   directory: string,
   request: Request,
+  signal?: AbortSignal,
 ): Promise<Answer> {
-  for await (const reply of converse(directory, request)) return reply as Answer
+  for await (const reply of converse(directory, request, signal)) return reply as Answer
   throw new Error('navstar-dns broke off')
 }
 
@@ -90,9 +92,13 @@ export async function askServer<Answer = Reply>(
  *
  * @throws Error with the code of the socket's error, e.g. ENOENT or ECONNREFUSED: no server runs
  */
-export async function* converse(directory: string, request: Request): AsyncGenerator<Reply> {
+export async function* converse(
+  directory: string,
+  request: Request,
+  signal?: AbortSignal,
+): AsyncGenerator<Reply> {
   const path = join(directory, 'dns.sock')
-  const socket = createConnection(path).setEncoding('utf8')
+  const socket = createConnection({ path, ...(signal && { signal }) }).setEncoding('utf8')
   socket.end(`${JSON.stringify(request)}\n`)
   let rest = ''
   for await (const chunk of socket) {

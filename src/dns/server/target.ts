@@ -101,6 +101,12 @@ export class ServerTarget implements Reconciled<NameOperation> {
     return fresh.plan().map(({ key, entry }) => `${entry ? 'put' : 'remove'} ${key}`)
   }
 
+  /** Waits until an audit is worth it: somebody changed the server, it ended, or a minute passed. */
+  async untilChanged(signal: AbortSignal): Promise<void> {
+    // The audit reports what is wrong. A server of an older version refuses the request, and so is polled.
+    await askServer(this.#directory, { watch: this.#revision }, signal).catch(() => undefined)
+  }
+
   async audit(): Promise<boolean> {
     return (await askServer(this.#directory, 'status')).revision === this.#revision
   }

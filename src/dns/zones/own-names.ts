@@ -1,6 +1,6 @@
 /** What this node states of names, for gossip to follow. */
 import { hash } from 'node:crypto'
-import { type Clock, untilTick } from '../../base/clock.ts'
+import { type Clock, untilTrue } from '../../base/clock.ts'
 import type { Scope } from '../../base/scope.ts'
 import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -42,8 +42,11 @@ export function startNames(parts: NamesParts): Table<OwnRecordId, OwnRecord> {
   const { tasks, clock, scope } = parts
   const records = new Table<OwnRecordId, OwnRecord>()
   const slots = new Slots()
+  const look = () => JSON.stringify([parts.nodeIp(), parts.agentPort(), parts.masters()])
+  let told = ''
   // Places each time: the first answer of an agent tells the node's address.
   const tell = (keys: Iterable<TaskKey>): void => {
+    told = look()
     const { rows, isComplete } = tasks.snapshot
     const named = [...keys].map((key) => [key, namedTaskOf(rows.get(key))] as const)
     const gone = named.filter(([, task]) => task === undefined)
@@ -60,7 +63,7 @@ export function startNames(parts: NamesParts): Table<OwnRecordId, OwnRecord> {
   scope.defer(tasks.onChange(({ keys }) => tell(keys)))
   scope.run(async (signal) => {
     for (;;) {
-      await untilTick(clock, LOOK_MS, signal)
+      await untilTrue(() => look() !== told, { clock, periodMs: LOOK_MS, signal })
       tell([])
     }
   })

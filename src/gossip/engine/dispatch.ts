@@ -14,11 +14,13 @@ export function dispatch(
     case 'ping':
       prober.onPing(from, endpoint, message)
       sync.onDigest(from, message.digest)
+      parts.schedule.onHeard(from, message)
       break
     case 'ack':
       prober.onAck(from, message)
       relay.onAck(from, message)
       sync.onDigest(from, message.digest)
+      parts.schedule.onHeard(from, message)
       break
     case 'ping-request':
       relay.onRequest(from, message)

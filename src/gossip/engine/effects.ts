@@ -40,6 +40,8 @@ export type EngineInput =
       /** Kinds of which not all was said yet, although the rest is complete: nothing of them is removed. */
       readonly openKinds?: ReadonlySet<number>
     }
+  /** Whether this host has no traffic besides gossip; at the start it has. */
+  | { readonly kind: 'traffic'; readonly isIdle: boolean }
   /** The data path saw a node fail: probe it now. */
   | { readonly kind: 'report'; readonly node: NodeId }
   /** A master says that the node's tasks changed: tell it. */

@@ -110,6 +110,9 @@ export class Engine {
       case 'publish':
         this.#parts.own.publish(input.changes, input.isComplete, input.openKinds)
         break
+      case 'traffic':
+        this.#parts.schedule.setIdle(input.isIdle)
+        break
       case 'report':
         this.#parts.prober.probe(input.node)
         break

@@ -13,13 +13,13 @@ export interface Ping {
   readonly kind: 'ping'
   readonly sequence: number
   readonly digest: Digest
+  /** The sender's host has no traffic, so it need not be pinged often. Older versions never say so. */
+  readonly isIdle?: true
 }
 
-/** The answer to a ping. */
-export interface Ack {
+/** The answer to a ping, with its sequence. */
+export interface Ack extends Omit<Ping, 'kind'> {
   readonly kind: 'ack'
-  readonly sequence: number
-  readonly digest: Digest
 }
 
 /** "Ping this node for me." */

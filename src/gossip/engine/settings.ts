@@ -2,6 +2,8 @@
 export interface EngineSettings {
   /** Each node is pinged about this often, by its monitors together. */
   readonly probeIntervalMs: number
+  /** The same while it has no traffic and nothing changes; nobody rests unless this is longer. */
+  readonly restProbeIntervalMs: number
   /** Besides, a node drawn from all is pinged this often. */
   readonly randomProbeIntervalMs: number
   /** A round of probing waits at least, and at most, this long for an answer. */
@@ -40,6 +42,7 @@ export interface EngineSettings {
 /** What holds where nobody says otherwise. */
 export const ENGINE_DEFAULTS: EngineSettings = Object.freeze({
   probeIntervalMs: 150,
+  restProbeIntervalMs: 1500,
   randomProbeIntervalMs: 1000,
   minRoundMs: 100,
   maxRoundMs: 500,

@@ -1,7 +1,7 @@
 /** The members that a node knew, to find the cluster again when all seeds are gone. */
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { Clock } from '../../base/clock.ts'
+import { type Clock, untilTick } from '../../base/clock.ts'
 import { messageOf } from '../../base/error.ts'
 import { replaceFile } from '../../base/replace-file.ts'
 import type { Scope } from '../../base/scope.ts'
@@ -58,7 +58,7 @@ export class MemberCache {
   follow(engine: Pick<Engine, 'announcements'>, { clock, scope }: FollowParts): void {
     scope.run(async (signal) => {
       while (!signal.aborted) {
-        await clock.sleep(KEEP_MS, { signal })
+        await untilTick(clock, KEEP_MS, signal)
         await this.write(engine.announcements())
       }
     })

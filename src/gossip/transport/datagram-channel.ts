@@ -9,16 +9,12 @@ import { SendingSession, SendingSessions } from './sending-session.ts'
 /** Datagrams that wait in the process for a full socket; further ones are dropped and counted. */
 export const SEND_QUEUE_LIMIT = 1024
 
-/** Addresses whose text was parsed already. */
-const MAX_ADDRESSES = 4096
-
 /** Datagrams of both directions. */
 export class DatagramChannel {
   readonly #socket: Socket
   readonly #context: TransportContext
   readonly #sending = new SendingSessions()
   readonly #reception: Reception
-  readonly #addresses = new Map<string, Ip>()
   #isOpen = true
 
   constructor(socket: Socket, context: TransportContext) {
@@ -58,7 +54,7 @@ export class DatagramChannel {
   }
 
   #receive(packet: Buffer, remote: RemoteInfo): void {
-    const address = this.#parse(remote.address)
+    const address = parseIp(remote.address)
     if (address === undefined || !this.#isOpen) return
     this.#act(
       this.#reception.receive(packet, address, this.#context.options.clock.nowMs()),
@@ -114,15 +110,5 @@ export class DatagramChannel {
 
   readonly #onSent = (error: Error | null): void => {
     if (error !== null) this.#context.options.events.dropped('socket')
-  }
-
-  #parse(text: string): Ip | undefined {
-    const known = this.#addresses.get(text)
-    if (known !== undefined) return known
-    const address = parseIp(text)
-    if (address === undefined) return undefined
-    if (this.#addresses.size >= MAX_ADDRESSES) this.#addresses.clear()
-    this.#addresses.set(text, address)
-    return address
   }
 }

@@ -1,7 +1,8 @@
 /** The key file: read at start, followed while the daemon runs. */
 import { open } from 'node:fs/promises'
-import { type Clock, untilTick } from '../../base/clock.ts'
+import { type Clock, untilTrue } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/error.ts'
+import { fileChanges } from '../../base/file-changes.ts'
 import type { Log } from '../../base/log.ts'
 import type { Scope } from '../../base/scope.ts'
 import { whyExposed } from '../../base/secret-file.ts'
@@ -44,8 +45,9 @@ export async function followKeyFile(options: KeyFileOptions): Promise<KeyRing> {
     throw new NavstarError('GOSSIP_KEYS_INVALID', { attempt: `read key file ${path}`, cause })
   const ring = new FollowedKeyRing(options, content)
   scope.run(async (signal) => {
+    const hasChanged = fileChanges(path)
     while (!signal.aborted) {
-      await untilTick(clock, POLL_MS, signal)
+      await untilTrue(() => hasChanged() || ring.isBroken, { clock, periodMs: POLL_MS, signal })
       await ring.refresh()
     }
   })
@@ -74,6 +76,11 @@ class FollowedKeyRing implements KeyRing {
 
   get sending(): ClusterKey {
     return this.#keys.sending
+  }
+
+  /** Whether the last reading failed. */
+  get isBroken(): boolean {
+    return this.#complaint !== undefined
   }
 
   find(number: number): ClusterKey | undefined {

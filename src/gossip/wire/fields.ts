@@ -11,6 +11,8 @@ export interface Fields {
   u8(value: number, most?: number): number
   /** One byte, 0 or 1. */
   flag(value: boolean): boolean
+  /** The same at the end of a message, where false takes no byte: older versions do not write it. */
+  lastFlag(value: boolean): boolean
   u16(value: number): number
   u32(value: number): number
   /** Eight bytes, an integer from 0 to 2^53 − 1. */

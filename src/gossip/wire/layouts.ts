@@ -134,15 +134,17 @@ const row: Layout<SyncRow> = (to, { node, incarnation, isAccused, held }) => ({
 
 /** How each kind of message is laid out. Its number is its place here, from 1: new kinds come last. */
 export const LAYOUTS: Layouts = {
-  ping: (to, { sequence, digest }) => ({
+  ping: (to, { sequence, digest, isIdle = false }) => ({
     kind: 'ping',
     sequence: to.u32(sequence),
     digest: to.digest(digest),
+    ...(to.lastFlag(isIdle) && { isIdle: true }),
   }),
-  ack: (to, { sequence, digest }) => ({
+  ack: (to, { sequence, digest, isIdle = false }) => ({
     kind: 'ack',
     sequence: to.u32(sequence),
     digest: to.digest(digest),
+    ...(to.lastFlag(isIdle) && { isIdle: true }),
   }),
   'ping-request': (to, { sequence, subject }) => ({
     kind: 'ping-request',

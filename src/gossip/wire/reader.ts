@@ -65,6 +65,10 @@ export class Reader implements Fields {
     return this.u8(0, 1) === 1
   }
 
+  lastFlag(): boolean {
+    return this.has(1) && this.u8() === 1
+  }
+
   u16(): number {
     const at = this.#take(2)
     return this.#isBroken ? 0 : this.#view.getUint16(at)

@@ -29,6 +29,10 @@ export class Writer implements Fields {
     return value
   }
 
+  lastFlag(value: boolean): boolean {
+    return value && this.flag(value)
+  }
+
   u16(value: number): number {
     const at = this.#take(2)
     this.#view?.setUint16(at, fitting(value, 0xffff))

@@ -1,4 +1,4 @@
-/** Looks at the kernel's counters, on plane `ebpf` rarely without traffic, and tries backends that are out. */
+/** Looks at the kernel's counters, rarely without traffic where the plane reports it, and tries backends that are out. */
 import type { Clock } from '../../base/clock.ts'
 import { messageOf } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'
@@ -60,7 +60,6 @@ export class HealthWatch {
 
   constructor(parts: HealthWatchParts) {
     this.#parts = parts
-    parts.plane.onTraffic?.(() => this.#wakeup.wake())
     parts.doubts?.onChange(() => this.#wakeup.wake())
   }
 
@@ -70,7 +69,8 @@ export class HealthWatch {
   }
 
   async run(signal: AbortSignal): Promise<void> {
-    const { clock } = this.#parts
+    const { clock, plane } = this.#parts
+    await plane.onTraffic?.(() => this.#wakeup.wake())
     // One slow reading, as while the daemon starts, says nothing: it would blind us for many seconds.
     let durations: readonly number[] = Array.from({ length: READINGS }, () => 0)
     while (!signal.aborted) {
@@ -101,7 +101,7 @@ export class HealthWatch {
       const out = this.engine.observe(counters, clock.nowMs())
       if (out.length > 0) this.#noteOut(out)
       else if (this.engine.ejected.size !== before) this.#tell()
-      this.#intervalMs = this.#intervalAfter(counters)
+      this.#intervalMs = this.#intervalAfter(counters, pending.size + refusing.size > 0)
       this.#isFailing = false
     } catch (error) {
       if (!this.#isFailing) log.warn('health cannot be seen', { cause: messageOf(error) })
@@ -123,9 +123,10 @@ export class HealthWatch {
   }
 
   /** When to look next, unless the plane tells of traffic before. */
-  #intervalAfter(all: ReadonlyMap<EndpointKey, BackendCounters>): number {
+  #intervalAfter(all: ReadonlyMap<EndpointKey, BackendCounters>, isAnyUnanswered: boolean): number {
     const { ejected, doubted } = this.engine
-    let isIdle = this.#countsAll && ejected.size === 0 && doubted.size === 0
+    const reportsTraffic = this.#parts.plane.kind !== 'ipvs'
+    let isIdle = reportsTraffic && !isAnyUnanswered && ejected.size === 0 && doubted.size === 0
     for (const [key, counters] of all) {
       if (isFallingSilent(counters) && !ejected.has(key)) return URGENT_INTERVAL_MS
       if (counters.pending > 0) isIdle = false

@@ -110,6 +110,10 @@ export class SwitchablePlane implements Plane {
     return this.#plane.isAuditConcurrent === true
   }
 
+  get isAuditRare(): boolean {
+    return this.#plane.isAuditRare === true
+  }
+
   audit(): Promise<boolean> {
     const plane = this.#plane
     if (!plane.isAuditConcurrent) return this.#changes.run(() => this.#plane.audit())
@@ -122,9 +126,9 @@ export class SwitchablePlane implements Plane {
     this.#listenTo(this.#plane)
   }
 
-  onTraffic(listener: () => void): void {
+  async onTraffic(listener: () => void): Promise<void> {
     this.#onTraffic = listener
-    this.#plane.onTraffic?.(listener)
+    await this.#plane.onTraffic?.(listener)
   }
 
   close(): Promise<void> {
@@ -154,7 +158,7 @@ export class SwitchablePlane implements Plane {
     const old = this.#plane
     this.#listenTo(next)
     try {
-      if (this.#onTraffic !== undefined) next.onTraffic?.(this.#onTraffic)
+      if (this.#onTraffic !== undefined) await next.onTraffic?.(this.#onTraffic)
       await bringUp(next, desired())
     } catch (cause) {
       const attempt = `serve by ${next.kind} instead of ${old.kind}`

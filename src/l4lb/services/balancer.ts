@@ -1,6 +1,6 @@
 /** The running part of the capability: records in, services in the kernel and names out. */
 import type { Registry } from 'prom-client'
-import type { Clock } from '../../base/clock.ts'
+import { type Clock, untilTrue } from '../../base/clock.ts'
 import { NavstarError } from '../../base/error.ts'
 import type { Log } from '../../base/log.ts'
 import type { Random } from '../../base/random.ts'
@@ -64,7 +64,7 @@ export interface ServiceStatus {
 }
 
 /** Audits take at most 2 % of a core, but run at least every 10 s. */
-const AUDIT = { minIntervalMs: 600, maxIntervalMs: 10_000, maxShare: 0.02 } as const
+const AUDIT = { minIntervalMs: 1000, maxIntervalMs: 10_000, maxShare: 0.02 } as const
 /** Retries start soon and end at half a minute. */
 const BACKOFF = { baseMs: 100, maxMs: 30_000 } as const
 /** Shares grow in steps of at least so long. */
@@ -140,6 +140,7 @@ export class Balancer {
       this.#reconciler.run(signal),
       this.#health.run(signal),
       this.#followTime(signal),
+      this.#followNode(signal),
     ])
   }
 
@@ -211,6 +212,16 @@ export class Balancer {
     const isMoved = this.#parts.nodeIp() !== this.#nodeIp
     if (isMoved) this.#follow([])
     return isMoved
+  }
+
+  /** Follows this node's address; returns when aborted. */
+  async #followNode(signal: AbortSignal): Promise<void> {
+    const ticks = { clock: this.#parts.clock, periodMs: 1000, signal }
+    try {
+      for (;;) await untilTrue(() => this.#noteNode(), ticks)
+    } catch (error) {
+      if (!signal.aborted) throw error
+    }
   }
 
   /** When time alone changes something: a former address ends, or a new backend gets a larger share. */

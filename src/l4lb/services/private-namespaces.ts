@@ -10,8 +10,9 @@
  */
 import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
-import { type Clock, untilTick } from '../../base/clock.ts'
+import { type Clock, untilTrue } from '../../base/clock.ts'
 import { messageOf } from '../../base/error.ts'
+import { fileChanges } from '../../base/file-changes.ts'
 import type { Log } from '../../base/log.ts'
 import type { Random } from '../../base/random.ts'
 import { Reconciler } from '../../base/reconcile.ts'
@@ -50,6 +51,7 @@ export class PrivateNamespaces {
   readonly #served = new Map<string, () => Promise<void>>()
   /** What could not be opened, which is logged once. */
   #failed: ReadonlySet<string> = new Set()
+  #hasFiles = true
 
   constructor(parts: PrivateNamespacesParts) {
     this.#parts = parts
@@ -61,6 +63,11 @@ export class PrivateNamespaces {
   }
 
   async run(signal: AbortSignal): Promise<void> {
+    const { options, l4lb, clock } = this.#parts
+    const hasChanged = fileChanges(options.namespaceDirectory)
+    // A file may be written late, and its namespace may go: only a directory without any says all.
+    const isDue = () =>
+      this.#served.size > 0 || (l4lb.plane.kind !== 'ebpf' && (hasChanged() || this.#hasFiles))
     while (!signal.aborted) {
       const wanted = await this.#wanted()
       await this.#keepOnly(wanted)
@@ -70,7 +77,7 @@ export class PrivateNamespaces {
         if (!(await this.#serve(identity, namespace))) failed.add(identity)
       }
       this.#failed = failed
-      await untilTick(this.#parts.clock, INTERVAL_MS, signal).catch(() => undefined) // aborted
+      await untilTrue(isDue, { clock, periodMs: INTERVAL_MS, signal }).catch(() => undefined) // aborted
     }
   }
 
@@ -93,6 +100,7 @@ export class PrivateNamespaces {
     const { options, l4lb } = this.#parts
     const { kind } = l4lb.plane
     if (kind === 'ebpf') return new Map()
+    this.#hasFiles = (await namesIn(options.namespaceDirectory)).length > 0
     const named = await namedNamespaces(options.namespaceDirectory)
     return new Map(named.map(({ identity, path }) => [`${identity} ${kind}`, { path, kind }]))
   }
@@ -141,8 +149,7 @@ export async function namedNamespaces(
   directory: string,
 ): Promise<readonly { readonly identity: string; readonly path: string }[]> {
   const named = []
-  const names = await readdir(directory).catch(() => []) // nobody has made a container yet
-  for (const name of names.filter((each) => !each.startsWith('.'))) {
+  for (const name of await namesIn(directory)) {
     try {
       const path = (await readFile(join(directory, name), 'utf8')).trim()
       named.push({ identity: `${name} ${(await stat(path)).ino}`, path })
@@ -151,4 +158,9 @@ export async function namedNamespaces(
     }
   }
   return named
+}
+
+async function namesIn(directory: string): Promise<readonly string[]> {
+  const names = await readdir(directory).catch(() => []) // nobody has made a container yet
+  return names.filter((name) => !name.startsWith('.'))
 }

@@ -129,6 +129,10 @@ export class ServiceTarget implements Reconciled<PlaneOperation> {
     return this.#parts.plane.isAuditConcurrent === true
   }
 
+  get isAuditRare(): boolean {
+    return this.#parts.plane.isAuditRare === true
+  }
+
   async audit(): Promise<boolean> {
     const isIntact = await this.#parts.plane.audit()
     return isIntact || this.#parts.noteNode?.() === true // then a refresh is on its way

@@ -1,6 +1,7 @@
 import { NavstarError } from '../../base/error.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
+import { type ExecutorIds, executorsIn } from './executors.ts'
 import {
   FieldError,
   type JsonObject,
@@ -19,6 +20,8 @@ import { type Framework, readTask } from './task.ts'
 export interface AgentState {
   readonly tasks: ReadonlyMap<TaskKey, Task>
   readonly skipped: readonly Skipped[]
+  /** Undefined: it does not tell. */
+  readonly executors: readonly ExecutorIds[] | undefined
 }
 
 /**
@@ -39,7 +42,7 @@ export function readState(text: string, agentIp: Ip): AgentState {
       const task = readTask(entry, { agentIp, frameworks }, skipped)
       if (task !== undefined && !isAfterthought(task, tasks)) tasks.set(task.key, task)
     }
-    return { tasks, skipped }
+    return { tasks, skipped, executors: executorsIn(state) }
   } catch (error) {
     if (error instanceof FieldError) throw invalid('GET_STATE', error)
     throw error

@@ -2,7 +2,7 @@
  * Encryption of networks between nodes: ESP of the kernel, with keys that each pair of nodes agrees
  * on by gossip. `docs/adr/0012` tells how and why.
  */
-import { untilTick } from '../../base/clock.ts'
+import { untilTrue } from '../../base/clock.ts'
 import { NavstarError } from '../../base/error.ts'
 import { type AuditPolicy, Reconciler, type ReconcileStatus } from '../../base/reconcile.ts'
 import { setRows } from '../../base/set-rows.ts'
@@ -118,9 +118,10 @@ export function startEncryption(parts: EncryptionParts): Encryption {
   for (const stop of stops) scope.defer(stop)
   scope.run((signal) => loop.run(signal))
   scope.run(async (signal) => {
+    const isDue = () => target.isPending || gate.isNeeded
     while (!signal.aborted) {
       gate.refresh()
-      await untilTick(clock, timing.pollMs, signal)
+      await untilTrue(isDue, { clock, periodMs: timing.pollMs, signal })
       if (target.isPending) loop.wake()
     }
   })

@@ -109,6 +109,10 @@ export class EncryptionTarget implements Reconciled<XfrmOperation> {
     return this.#held.apply(operations)
   }
 
+  get isAuditRare(): boolean {
+    return !this.#parts.isNeeded()
+  }
+
   async audit(): Promise<boolean> {
     if (this.lack !== undefined) return false
     return !this.#parts.isNeeded() || (await this.#held.observe())

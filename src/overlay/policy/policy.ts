@@ -35,7 +35,8 @@ export interface Policy {
   explain(question: PacketQuestion, services: Iterable<Service>): Explanation | undefined
 }
 
-const AUDIT = { minIntervalMs: 600, maxIntervalMs: 10_000, maxShare: 0.02 } as const
+/** The kernel reports changes of the table, and settings are polled. */
+const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
 const BACKOFF = { baseMs: 100, maxMs: 10_000 } as const
 
 /**
@@ -46,7 +47,7 @@ export async function startPolicy(parts: PolicyParts): Promise<Policy> {
   const { networks, blocks, peers, attachments, clock, random, scope } = parts
   const log = parts.log.child('policy')
   const kernel = scope.own(await openNamespace(parts.namespace, POLICY_TABLE))
-  const target = new PolicyTarget(kernel, parts)
+  const target = new PolicyTarget(kernel, parts, () => loop.invalidate('setting'))
   const metrics = overlayMetrics(parts.registry)
   metrics.gauges.portMaps = () => {
     const { ports = [], problems = [] } = target.facts ?? {}
@@ -71,9 +72,23 @@ export async function startPolicy(parts: PolicyParts): Promise<Policy> {
       }
     },
   })
-  const loop = new Reconciler({ target, clock, random, events, audit: AUDIT, backoff: BACKOFF })
+  const loop: Reconciler<PolicyOperation> = new Reconciler({
+    target,
+    clock,
+    random,
+    events,
+    audit: AUDIT,
+    backoff: BACKOFF,
+  })
   for (const table of [networks, blocks, peers, attachments] as const) {
-    scope.defer(table.onChange(() => loop.wake()))
+    let wasComplete = table.snapshot.isComplete
+    const follow = (): void => {
+      // Which settings are wanted is decided when they are read.
+      if (table === networks || table.snapshot.isComplete !== wasComplete) loop.refresh()
+      else loop.wake()
+      wasComplete = table.snapshot.isComplete
+    }
+    scope.defer(table.onChange(follow))
   }
   kernel.watch(({ kind, subject }) => {
     if (kind === 'nftables' || kind === 'chains' || kind === 'overflow') {

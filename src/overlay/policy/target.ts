@@ -34,6 +34,8 @@ export type PolicyOperation =
 const STRUCTURE = policyStructure()
 const NOTHING: HeldTable = { exists: false, isWhole: false, elements: new Map() }
 
+const SETTINGS_INTERVAL_MS = 600
+
 /** RTPROT_RA. **Source:** linux/rtnetlink.h */
 const PROTOCOL_ROUTER_ADVERTISEMENT = 9
 
@@ -41,6 +43,8 @@ const PROTOCOL_ROUTER_ADVERTISEMENT = 9
 export class PolicyTarget implements Reconciled<PolicyOperation> {
   readonly #kernel: Namespace
   readonly #inputs: PolicyInputs
+  readonly #onSetting: () => void
+  #poll: { readonly wanted: string; readonly end: () => void } | undefined
   #held: HeldTable = NOTHING
   /** Whether the table must be read; the rest is little and read each time. */
   #isTableStale = true
@@ -55,7 +59,9 @@ export class PolicyTarget implements Reconciled<PolicyOperation> {
   /** For these the table needed no change; an observation makes new facts. A plan follows each audit. */
   #settled: PolicyFacts | undefined
 
-  constructor(kernel: Namespace, inputs: PolicyInputs) {
+  /** @param onSetting is called while a setting is not as wanted */
+  constructor(kernel: Namespace, inputs: PolicyInputs, onSetting: () => void) {
+    this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs
   }
@@ -125,7 +131,7 @@ export class PolicyTarget implements Reconciled<PolicyOperation> {
     return errors
   }
 
-  /** Links and addresses are watched. Settings tell nobody of changes, so they are read each time. */
+  /** Links and addresses are watched. */
   async audit(): Promise<boolean> {
     if (this.#generation !== (await this.#kernel.nftables.generation())) {
       this.#isTableStale = true
@@ -175,5 +181,17 @@ export class PolicyTarget implements Reconciled<PolicyOperation> {
     const { facts } = this
     const desired = facts ? desiredSettings(facts.networks, this.#links, this.#advertised) : []
     this.#wrongSettings = await wrongSettings(this.#kernel.sysctls, desired)
+    await this.#pollSettings(Object.fromEntries(desired.map(({ name, value }) => [name, value])))
+  }
+
+  /** The kernel does not report changes of most settings. */
+  async #pollSettings(settings: Readonly<Record<string, string>>): Promise<void> {
+    const wanted = JSON.stringify(settings)
+    if (wanted === (this.#poll?.wanted ?? '{}')) return
+    this.#poll?.end()
+    this.#poll = undefined
+    if (wanted === '{}') return
+    const poll = { intervalMs: SETTINGS_INTERVAL_MS, listener: this.#onSetting }
+    this.#poll = { wanted, end: await this.#kernel.pollSettings(settings, poll) }
   }
 }

@@ -8,7 +8,7 @@
 import { type FSWatcher, mkdirSync, statSync, utimesSync, watch } from 'node:fs'
 import { dirname } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
-import type { Clock } from '../../base/clock.ts'
+import { type Clock, nextTickMs } from '../../base/clock.ts'
 import { NavstarError } from '../../base/error.ts'
 import type { Claim, ClaimStore } from './claim-store.ts'
 import { parentOf, Watches } from './claim-store.ts'
@@ -190,8 +190,11 @@ export class SqliteStore implements ClaimStore {
 
   #audit(): void {
     this.#askForNews()
-    const waitMs = this.#open?.notifier === undefined ? POLL_MS : AUDIT_MS
-    this.#cancelAudit = this.#clock.after(waitMs, () => this.#audit())
+    const periodMs = this.#open?.notifier === undefined ? POLL_MS : AUDIT_MS
+    this.#cancelAudit = this.#clock.after(
+      nextTickMs(this.#clock, periodMs) - this.#clock.nowMs(),
+      () => this.#audit(),
+    )
   }
 
   #askForNews(): void {

@@ -62,8 +62,8 @@ const anyRecord: fc.Arbitrary<VersionedRecord> = fc
 
 /** Any message of each kind. */
 export const ANY_OF_KINDS: AnyOfKinds = {
-  ping: fc.record({ kind: fc.constant('ping' as const), sequence: u32, digest }),
-  ack: fc.record({ kind: fc.constant('ack' as const), sequence: u32, digest }),
+  ping: pingOr('ping'),
+  ack: pingOr('ack'),
   'ping-request': fc.record({
     kind: fc.constant('ping-request' as const),
     sequence: u32,
@@ -149,3 +149,13 @@ export const ANY_OF_KINDS: AnyOfKinds = {
 export const anyMessage: fc.Arbitrary<Message> = fc.oneof(
   ...(Object.values(ANY_OF_KINDS) as fc.Arbitrary<Message>[]),
 )
+
+function pingOr<Kind extends 'ping' | 'ack'>(kind: Kind) {
+  const fields = {
+    kind: fc.constant(kind),
+    sequence: u32,
+    digest,
+    isIdle: fc.constant(true as const),
+  }
+  return fc.record(fields, { requiredKeys: ['kind', 'sequence', 'digest'] })
+}

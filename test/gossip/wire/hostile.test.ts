@@ -47,7 +47,8 @@ test.for(MESSAGE_KINDS.filter((kind) => !EMPTY.includes(kind)))(
     fc.assert(
       fc.property(ANY_OF_KINDS[kind] as fc.Arbitrary<Message>, fc.nat(), (message, seed) => {
         const whole = encodeMessages([message])
-        const body = whole.subarray(5, 5 + (seed % (whole.length - 5)))
+        const neededBytes = whole.length - 5 - ('isIdle' in message ? 1 : 0)
+        const body = whole.subarray(5, 5 + (seed % neededBytes))
         expect(decodeBeforePing(packetOf(whole[0] ?? 0, body))).toEqual({
           isRead: false,
           unreadable: 1,
@@ -64,7 +65,9 @@ test.for(MESSAGE_KINDS)('bytes behind the fields of a %s are skipped', (kind) =>
       fc.uint8Array({ maxLength: 40 }),
       (message, more) => {
         const whole = encodeMessages([message])
-        const body = Buffer.concat([whole.subarray(5), more])
+        // Who writes more fields writes the last flag, too.
+        const flag = 'digest' in message && !message.isIdle ? [0] : []
+        const body = Buffer.concat([whole.subarray(5), Uint8Array.from(flag), more])
         const packet = Buffer.concat([packetOf(whole[0] ?? 0, body), encodeMessages([ping])])
         expect(decodeMessages(packet)).toEqual({ messages: [message, ping], unreadable: 0 })
       },

@@ -44,6 +44,7 @@ beforeEach(() => {
   seen = []
   probes = 0
   looks = 0
+  onTraffic = () => undefined
   kind = 'ebpf'
   readingMs = 0
   doubted = new Set()
@@ -60,7 +61,7 @@ beforeEach(() => {
       get kind() {
         return kind
       },
-      onTraffic: (listener) => {
+      onTraffic: async (listener) => {
         onTraffic = listener
       },
       evidence: async () => {
@@ -135,7 +136,8 @@ describe('a health watch', () => {
     expect({ seen, suspects }).toEqual({ seen: [[KEY]], suspects: [] })
   })
 
-  test('hardly looks while there is no traffic', async () => {
+  test.for(['ebpf', 'nftables'] as const)('hardly looks without traffic on %s', async (plane) => {
+    kind = plane
     await pass(60_000)
     expect(looks).toBeLessThan(10)
   })

@@ -122,10 +122,7 @@ export class FakeEbpf {
         this.attached.add(program)
       },
       isCurrent: async (program) => this.attached.has(program),
-      linkState: async (program) => {
-        if (!this.attached.has(program)) return undefined
-        return { isAttached: true, programId: 1, tag: '0123456789abcdef' }
-      },
+      areAttached: async (programs) => programs.every((each) => this.attached.has(each)),
       close: () => undefined,
     }
   }

@@ -48,12 +48,12 @@ function setsRead({ nftables }: FakeNetwork): string[] {
   return read
 }
 
-test('an audit does not list the table while nobody changed nf_tables, one of 16 excepted', async () => {
+test('an audit does not list the table while nobody changed nf_tables, one of 6 excepted', async () => {
   const { network, audits } = await repaired()
-  expect(await audits(32)).toBe(2)
+  expect(await audits(12)).toBe(2)
   await network.nftables.transaction([FOREIGN])
   await audits(1)
-  expect(await audits(16)).toBe(1)
+  expect(await audits(6)).toBe(1)
 })
 
 test('an audit finds a change of which no event came', async () => {

@@ -14,6 +14,8 @@ export interface MeasureOptions {
   readonly seed: number
   readonly engine?: Partial<EngineSettings>
   readonly network?: Partial<NetworkSettings>
+  /** Whether the hosts have no traffic. */
+  readonly isIdle?: boolean
   /** How many hosts have records. */
   readonly owners: number
   readonly recordsEach: number
@@ -39,6 +41,7 @@ export function openCluster(options: MeasureOptions): Cluster {
   const network = { ...LAN, ...options.network }
   const simulation = new Simulation({
     seed,
+    isIdle: () => options.isIdle === true,
     engineSettings: { ...ENGINE_DEFAULTS, ...options.engine },
     network: { ...network, lossRate: 0, duplicateRate: 0 },
   })

@@ -55,6 +55,15 @@ pub fn link_state(path: &Path) -> Result<Option<LinkState>, BpfError> {
     }))
 }
 
+/// Whether a link is pinned there and attached to a control group, in three system calls. What
+/// cannot be read is not attached: [`link_state`] tells why.
+#[must_use]
+pub fn is_link_attached(path: &Path) -> bool {
+    sys::open_pin(path)
+        .and_then(|fd| sys::facts(fd.as_fd(), LinkFacts::zeroed()))
+        .is_ok_and(|link| link.link_type == CGROUP_LINK && link.cgroup_identifier != 0)
+}
+
 fn failure(operation: &'static str) -> impl Fn(Errno) -> BpfError {
     move |source| BpfError::Facts { operation, source }
 }

@@ -1,7 +1,7 @@
 //! What is pinned on a BPF file system.
 
 use std::fs;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use super::sys::{self, MapFacts, Plain};
@@ -28,9 +28,14 @@ pub(super) fn open(path: &Path, wanted: &'static str) -> Result<OwnedFd, BpfErro
 
 /// The kernel tells the kind of a descriptor only through `/proc`: `map_id:` or `link_id:`.
 fn is_kind(fd: &OwnedFd, wanted: &str) -> bool {
-    let told = fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd()));
-    let field = format!("{wanted}_id:");
-    told.is_ok_and(|told| told.lines().any(|line| line.starts_with(&field)))
+    fd_number(fd.as_fd(), &format!("{wanted}_id:")).is_some()
+}
+
+/// A number of a descriptor's `fdinfo`, e.g. of `memlock:`.
+pub(super) fn fd_number(fd: BorrowedFd<'_>, field: &str) -> Option<u64> {
+    let told = fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd())).ok()?;
+    let text = told.lines().find_map(|line| line.strip_prefix(field))?;
+    text.trim().parse().ok()
 }
 
 pub(super) fn failure(operation: &'static str, path: &Path, source: Errno) -> BpfError {
@@ -72,7 +77,6 @@ impl WantedMap {
     /// One that is pinned already and differs is an error: what holds its entries would be lost or read
     /// wrongly.
     pub(super) fn check_pinned(&self) -> Result<(), BpfError> {
-        use std::os::fd::AsFd;
         let fd = match open(&self.path, "map") {
             Ok(fd) => fd,
             Err(BpfError::PinMissing { .. }) => return Ok(()),

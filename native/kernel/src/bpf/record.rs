@@ -25,6 +25,8 @@ pub(super) struct Record {
     keys: HashMap<u64, Box<[u8]>, BuildHasherDefault<AlreadyHashed>>,
     /// Audits since the last one that read the whole map.
     pub(super) partial_audits: u32,
+    /// The map's size in bytes when it was last read as a whole; nothing once we wrote to it.
+    pub(super) audited_bytes: Option<u64>,
     /// Counts the audits that read the whole map.
     round: u32,
 }
@@ -81,6 +83,7 @@ impl Record {
     pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) {
         let (key_hash, hash) = hashes(key, value);
         let round = self.round;
+        self.audited_bytes = None;
         self.entries.insert(key_hash, Entry { hash, round });
         if self.keys.len() < FEW {
             self.keys.entry(key_hash).or_insert_with(|| key.into());
@@ -89,6 +92,7 @@ impl Record {
 
     pub(super) fn remove(&mut self, key: &[u8]) {
         let key_hash = hash(SEED, key);
+        self.audited_bytes = None;
         self.entries.remove(&key_hash);
         self.keys.remove(&key_hash);
     }

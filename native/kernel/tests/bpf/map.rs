@@ -115,6 +115,37 @@ fn audits_of_few_entries_find_an_added_one_in_time_and_all_else_at_once() {
 }
 
 #[test]
+fn where_a_map_tells_its_size_an_entry_that_is_added_at_rest_is_found_at_once() {
+    let name = "where_a_map_tells_its_size_an_entry_that_is_added_at_rest_is_found_at_once";
+    on_ground(name, |ground| {
+        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+        let version: Vec<u32> = release
+            .split(['.', '-'])
+            .map_while(|part| part.parse().ok())
+            .collect();
+        let within = if version.as_slice() >= [6, 4].as_slice() {
+            1
+        } else {
+            AUDITS_PER_FULL_ONE
+        };
+        let mut map = open(ground, "slots");
+        let mut foreign = map.try_clone().unwrap();
+        map.dump().unwrap();
+        map.update(&slots(0..100), &values(0..100)).unwrap();
+        for quiet in [AUDITS_PER_FULL_ONE, AUDITS_PER_FULL_ONE + 3] {
+            assert!((0..quiet).all(|_| audit(&mut map)));
+            foreign.update(&slot(500), &values(0..1)).unwrap();
+            assert!((0..within).any(|_| !audit(&mut map)), "an added entry");
+            foreign.delete(&slot(500)).unwrap();
+        }
+        assert!((0..AUDITS_PER_FULL_ONE).all(|_| audit(&mut map)));
+        foreign.update(&slot(500), &values(0..1)).unwrap();
+        foreign.delete(&slot(6)).unwrap();
+        assert!(!audit(&mut map), "one entry in place of another");
+    });
+}
+
+#[test]
 fn audits_of_many_entries_find_at_once_that_all_are_gone_and_one_in_time() {
     let name = "audits_of_many_entries_find_at_once_that_all_are_gone_and_one_in_time";
     on_ground(name, |ground| {

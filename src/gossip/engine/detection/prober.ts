@@ -56,6 +56,12 @@ export class Prober {
     return this.#open.size
   }
 
+  /** What each ping and ack says of this node. */
+  get ownState(): Pick<Ping, 'digest' | 'isIdle'> {
+    const { membership, schedule } = this.#parts
+    return { digest: membership.digests.root, ...(schedule.isIdle && { isIdle: true }) }
+  }
+
   rttOf(node: NodeId): number | undefined {
     return this.#rttMs.get(node)
   }
@@ -83,8 +89,7 @@ export class Prober {
   onPing(from: NodeId, endpoint: Endpoint, { sequence }: Ping): void {
     const { outbox, membership } = this.#parts
     const to = this.#parts.destinationOf(from) ?? { node: from, endpoint }
-    const digest = membership.digests.root
-    const ack: Ack = { kind: 'ack', sequence, digest }
+    const ack: Ack = { kind: 'ack', sequence, ...this.ownState }
     outbox.urgent(to, ack, ...this.#doubtsAbout(from), ...this.#parts.links.takeNews(from))
     if (membership.announcementOf(from) === undefined) {
       outbox.urgent(to, { kind: 'want-members', nodes: [from] })
@@ -204,8 +209,7 @@ export class Prober {
   }
 
   #ping(): Ping {
-    const digest = this.#parts.membership.digests.root
-    return { kind: 'ping', sequence: this.#nextSequence(), digest }
+    return { kind: 'ping', sequence: this.#nextSequence(), ...this.ownState }
   }
 
   #nextSequence(): number {

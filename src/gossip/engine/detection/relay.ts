@@ -29,7 +29,7 @@ export class Relay {
   }
 
   onRequest(requester: NodeId, { sequence, subject }: PingRequest): void {
-    const { outbox, membership, timers, settings } = this.#parts
+    const { outbox, prober, timers, settings } = this.#parts
     const to = this.#parts.destinationOf(subject)
     if (to === undefined || this.#relayed.size >= MAX_RELAYED) {
       this.#report({ requester, requestSequence: sequence }, false)
@@ -37,7 +37,7 @@ export class Relay {
     }
     this.#sequence = (this.#sequence + 1) % MAX_SEQUENCE
     const own = this.#sequence
-    outbox.urgent(to, { kind: 'ping', sequence: own, digest: membership.digests.root })
+    outbox.urgent(to, { kind: 'ping', sequence: own, ...prober.ownState })
     const timer = timers.after(settings.minRoundMs * NACK_SHARE, () => this.#settle(own, false))
     this.#relayed.set(own, { subject, requester, requestSequence: sequence, timer })
   }

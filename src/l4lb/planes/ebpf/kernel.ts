@@ -3,6 +3,7 @@ import { existsSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { messageOf, NavstarError } from '../../../base/error.ts'
 import {
+  areBpfLinksAttached,
   type BpfMap,
   bpfFeatures,
   bpfLinkState,
@@ -92,7 +93,7 @@ export async function openEbpfKernel(places: EbpfPlaces): Promise<EbpfKernel> {
         if (predecessor) await takeLink(predecessor, { pinDirectory, own, name: basename(own) })
         await object.attachCgroup({ program, cgroup, linkPin: own })
       },
-      linkState: (program) => bpfLinkState(linkPin(directory, program)),
+      areAttached: (programs) => areAttached(directory, programs),
       isCurrent: (program) =>
         object.isAttached({ program, cgroup, linkPin: linkPin(directory, program) }),
       close: () => {
@@ -116,7 +117,7 @@ export async function openPinnedEbpfKernel({ pinDirectory }: EbpfPlaces): Promis
     isReadOnly: true,
     destroySockets: () => Promise.reject(new Error('opened for reading')),
     attach: () => Promise.reject(new Error('opened for reading')),
-    linkState: (program) => bpfLinkState(linkPin(directory, program)),
+    areAttached: (programs) => areAttached(directory, programs),
     isCurrent: async (program) =>
       (await bpfLinkState(linkPin(directory, program)))?.isAttached === true,
     close: () => {
@@ -164,6 +165,10 @@ function mapsOf(open: (name: (typeof MAPS)[number]) => BpfMap): Maps {
 
 function linkPin(directory: string, program: string): string {
   return join(directory, `link-${program}`)
+}
+
+function areAttached(directory: string, programs: readonly string[]): Promise<boolean> {
+  return areBpfLinksAttached(programs.map((program) => linkPin(directory, program)))
 }
 
 async function openOrEmpty(path: string): Promise<BpfMap> {

@@ -8,7 +8,7 @@
 import { Entries, type EntryChange } from '../../../base/entries.ts'
 import { NavstarError } from '../../../base/error.ts'
 import { type Log, silentLog } from '../../../base/log.ts'
-import type { BpfLinkState, BpfMap } from '../../../kernel/bpf.ts'
+import type { BpfMap } from '../../../kernel/bpf.ts'
 import type { DestroyedSockets, SocketTarget } from '../../../kernel/sockets.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import type { Protocol } from '../../../model/port.ts'
@@ -77,8 +77,8 @@ export interface EbpfKernel {
   watchTraffic?(delayMs: number, wake: () => void): { close(): void }
   /** Whether this very program is attached. */
   isCurrent(program: string): Promise<boolean>
-  /** The state of the program's pinned link; undefined without one. */
-  linkState(program: string): Promise<BpfLinkState | undefined>
+  /** Whether each has a pinned link that is attached. */
+  areAttached(programs: readonly string[]): Promise<boolean>
   close(): void
 }
 
@@ -177,9 +177,9 @@ export class EbpfPlane implements Plane {
   async audit(): Promise<boolean> {
     const { vips, slots, members, ranges } = this.#kernel.maps
     // At once: the thread that does it, and this one, wake up once and not for each map.
-    const audits = Promise.all([vips, slots, members, ranges].map((map) => map.audit()))
-    const [areSame, missing] = await Promise.all([audits, this.#missingPrograms()])
-    return areSame.every(Boolean) && missing.length === 0
+    const audits = [vips, slots, members, ranges].map((map) => map.audit())
+    const findings = await Promise.all([...audits, this.#kernel.areAttached(this.#programs())])
+    return findings.every(Boolean)
   }
 
   /** Of programs on links. The kernel tells nobody of map writes: only the audit finds them. */
@@ -187,7 +187,7 @@ export class EbpfPlane implements Plane {
     this.#forwarding?.onChange(listener)
   }
 
-  onTraffic(listener: () => void): void {
+  async onTraffic(listener: () => void): Promise<void> {
     this.#trafficWatch = this.#kernel.watchTraffic?.(TRAFFIC_DELAY_MS, listener)
   }
 
@@ -239,12 +239,6 @@ export class EbpfPlane implements Plane {
   #programs(): readonly string[] {
     const { seesConnections } = this.#kernel.abilities
     return PROGRAMS.filter((program) => seesConnections || program !== MEASURING_PROGRAM)
-  }
-
-  async #missingPrograms(): Promise<string[]> {
-    const programs = this.#programs()
-    const states = await Promise.all(programs.map((program) => this.#kernel.linkState(program)))
-    return programs.filter((_, index) => states[index]?.isAttached !== true)
   }
 
   async #repair(operation: PlaneOperation): Promise<OperationOutcome> {

@@ -5,6 +5,7 @@
 import { Entries } from '../../../base/entries.ts'
 import { eachInTurns } from '../../../base/turns.ts'
 import type { Conntrack } from '../../../kernel/conntrack.ts'
+import type { Namespace } from '../../../kernel/namespace.ts'
 import type { Nftables, NftOperation } from '../../../kernel/nftables.ts'
 import { type KernelEvent, type OperationResult, refused } from '../../../kernel/operation.ts'
 import type { RouteTables } from '../../../kernel/routes.ts'
@@ -29,7 +30,7 @@ import { observeHairpin, planHairpin } from './hairpin.ts'
 import { TABLE } from './ruleset.ts'
 import { unsupportedIn } from './service-form.ts'
 import { classesOf, isSlotClass, type SlotClass, SlotClasses } from './slot-classes.ts'
-import { StatisticsReader } from './statistics.ts'
+import { StatisticsReader, TCP_BEGUN } from './statistics.ts'
 import { type Inspection, inspect, renewal, SETS } from './structure.ts'
 import { lookAtRoutes, type RoutePlan } from './vip-routes.ts'
 
@@ -40,6 +41,7 @@ export interface NftablesKernel {
   readonly conntrack: Conntrack
   /** Calls back for changes that others make to our table, to routes, addresses and links. */
   watch(listener: (event: KernelEvent) => void): void
+  readonly pollElement?: Namespace['pollElement']
   close(): void
 }
 
@@ -54,6 +56,7 @@ export interface NftablesPlaneOptions {
 /** The `nftables` plane. */
 export class NftablesPlane implements Plane {
   readonly kind = 'nftables'
+  readonly isAuditRare = true
   readonly held: Entries<ServiceKey, Service> = new Entries(entriesOf, SPECIAL_TABLES)
   readonly #kernel: NftablesKernel
   readonly #options: NftablesPlaneOptions
@@ -177,6 +180,10 @@ export class NftablesPlane implements Plane {
     })
   }
 
+  async onTraffic(listener: () => void): Promise<void> {
+    await this.#kernel.pollElement?.(TCP_BEGUN, { intervalMs: TRAFFIC_INTERVAL_MS, listener })
+  }
+
   async close(): Promise<void> {
     this.#kernel.close()
   }
@@ -285,7 +292,9 @@ export class NftablesPlane implements Plane {
 const OWN_EVENTS: ReadonlySet<KernelEvent['kind']> = new Set(['nftables', 'chains', 'route'])
 
 /** Of so many audits, one reads everything. */
-const AUDITS_PER_INSPECTION = 16
+const AUDITS_PER_INSPECTION = 6
+
+const TRAFFIC_INTERVAL_MS = 250
 
 /** A refusal may come of a change between reading and writing; a second one hardly does. */
 const REFUSALS_UNTIL_RENEWAL = 2

@@ -3,6 +3,7 @@
 import type { Entries } from '../../../base/entries.ts'
 import { inTurns } from '../../../base/turns.ts'
 import type { Conntrack } from '../../../kernel/conntrack.ts'
+import type { SetElement } from '../../../kernel/namespace.ts'
 import type { Nftables } from '../../../kernel/nftables.ts'
 import { protocolNumber } from '../../../model/port.ts'
 import { formatEndpoint, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
@@ -10,6 +11,13 @@ import type { BackendStatistics, PlaneStatistics } from '../../plane.ts'
 import { type WaitingConnections, WaitingReader, withWaiting } from '../waiting-connections.ts'
 import { decodeMember, decodeVip } from './elements.ts'
 import { specOf, TABLE } from './ruleset.ts'
+
+/** Is there while connections of TCP to a VIP begin, and for a few seconds after. */
+export const TCP_BEGUN: SetElement = {
+  table: TABLE,
+  set: 'begun',
+  key: Uint8Array.of(protocolNumber('tcp')),
+}
 
 /** Numbers by service and by the backend's endpoint, e.g. `10.0.0.1:8080`. */
 type Counts = ReadonlyMap<ServiceKey, ReadonlyMap<string, number>>

@@ -1,0 +1,39 @@
+/**
+ * Whether a host has traffic besides gossip, whatever carries it: VIPs, container networks or plain addresses.
+ * Only what it sends counts, since a large network has broadcasts for everybody all the time.
+ */
+
+/** The weight of a packet falls to 1/e in this time. */
+const FADE_MS = 10_000
+/** Ten short connections at once, or one a second. A scrape or the masters' ping is less. */
+const BUSY_PACKETS = 50
+
+/** Judges readings of the links' counters; it has no I/O and no clock. */
+export class HostTraffic {
+  #last: { readonly sent: ReadonlyMap<string, number>; readonly atMs: number } | undefined
+  #ownPackets = 0
+  #recentPackets = 0
+
+  /** Gossip sent a packet. */
+  noteOwnPacket(): void {
+    this.#ownPackets++
+  }
+
+  /**
+   * @param sent packets ever sent, by link
+   * @returns whether the host is idle; not at the first reading
+   */
+  isIdleAt(sent: ReadonlyMap<string, number>, nowMs: number): boolean {
+    const [last, own] = [this.#last, this.#ownPackets]
+    this.#last = { sent, atMs: nowMs }
+    this.#ownPackets = 0
+    if (last === undefined) return false
+    // The busiest link, not the sum: a packet of gossip passes a bond and its port.
+    let fresh = 0
+    for (const [link, count] of sent) {
+      fresh = Math.max(fresh, count - (last.sent.get(link) ?? 0) - own)
+    }
+    this.#recentPackets = this.#recentPackets * Math.exp((last.atMs - nowMs) / FADE_MS) + fresh
+    return this.#recentPackets < BUSY_PACKETS
+  }
+}
