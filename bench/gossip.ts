@@ -14,7 +14,7 @@ import type { Row } from './table.ts'
 
 const SIZE = 50
 const LOSSES_PERCENT = [0, 5, 20] as const
-const MIN_REST_SECONDS = 8
+const MIN_REST_SECONDS = 60
 
 /** Measures both at each loss, one after another; `--seconds` is how long nodes rest. */
 export async function measureGossip(_: Places, settings: Settings): Promise<Row[]> {

@@ -8,30 +8,25 @@ import { Cluster } from '../src/demo/cluster/cluster.ts'
 import type { ClusterHost } from '../src/demo/host/cluster-host.ts'
 import { digits } from './numbers.ts'
 import { emptyPlaces, type Places } from './places.ts'
+import { PLANES } from './planes.ts'
 import { anonymousMib, rssMib, runsOf } from './process-usage.ts'
 import type { Settings } from './settings.ts'
 import type { Row } from './table.ts'
 
 const TASKS = 50
-/** An agent that did not change for a minute is asked less often; V8 gives memory back after 100 s. */
+/** V8 gives memory back after 100 s. */
 const SETTLE_MS = 130_000
-const WINDOW_SECONDS = 30
-
-const CASES = [
-  { plane: 'ebpf', flags: [] },
-  { plane: 'nftables', flags: [] },
-  { plane: 'ebpf', flags: ['--gossip-probe-interval-ms', '1500'] },
-] as const
+const WINDOW_SECONDS = 60
 
 /** Measures idle daemons, one after another. A node sends as many pings among 6 nodes as among 50. */
 export async function measureIdle(places: Places, settings: Settings): Promise<Row[]> {
   const hosts = settings.isLarge ? 50 : 6
   const rows: Row[] = []
-  for (const { plane, flags } of CASES) {
-    const subject = [`${hosts} nodes, ${plane}`, ...flags].join(' ')
+  for (const plane of PLANES) {
+    const subject = `${hosts} nodes, ${plane}`
     settings.say(subject)
     const cluster = await Cluster.open({ places, hosts, backendsPerHost: 0, plane })
-    for (const host of cluster.hosts) await cluster.startDaemon(host, { flags })
+    for (const host of cluster.hosts) await cluster.startDaemon(host)
     const host = cluster.host(`h${hosts}`)
     await launchTasks(host)
     rows.push(...(await measureHost(host)).map((row) => ({ ...row, subject })))

@@ -1,11 +1,11 @@
 /**
  * How long a new task cannot be reached from another node of the demo's cluster: from RUNNING at its
- * agent to the first answered request; with polls alone, and with masters that are followed.
+ * agent to the first answered request; with polls alone, and with what tells a daemon earlier.
  */
 import { seededRandom } from '../src/base/random.ts'
 import { isWell } from '../src/bin/status.ts'
 import type { StatusView } from '../src/daemon/resources.ts'
-import { Cluster } from '../src/demo/cluster/cluster.ts'
+import { Cluster, type DaemonOptions } from '../src/demo/cluster/cluster.ts'
 import { backendAddresses, untilServed } from '../src/demo/cluster/view.ts'
 import { percentile } from '../src/demo/load/load-report.ts'
 import { reachTimes } from '../src/demo/show/fresh-tasks.ts'
@@ -21,6 +21,13 @@ const TASKS = 120
 const POLL_INTERVAL_MS = 250
 const START_MS = 60_000
 
+const UNWATCHED = ['--mesos-work-directory', 'none']
+const WAYS: Readonly<Record<string, DaemonOptions>> = {
+  'masters followed': { flags: UNWATCHED },
+  'work directory watched': { followsMasters: false },
+  both: {},
+}
+
 /** Measures reachability. */
 export async function measureReach(places: Places, settings: Settings): Promise<Row[]> {
   const rows: Row[] = []
@@ -28,18 +35,19 @@ export async function measureReach(places: Places, settings: Settings): Promise<
     settings.say(`${plane}, ${loadText()}`)
     const options = { places, hosts: HOSTS, backendsPerHost: 1, plane }
     const cluster = await Cluster.open(options)
-    const polled = await measure(cluster, { prefix: '11.200.0', followsMasters: false })
-    const hinted = await measure(cluster, { prefix: '11.200.1', followsMasters: true })
-    const load = loadText()
+    const polled = await measure(cluster, '11.200.0', { followsMasters: false, flags: UNWATCHED })
+    for (const [index, [way, daemons]] of Object.entries(WAYS).entries()) {
+      const times = await measure(cluster, `11.200.${index + 1}`, daemons)
+      rows.push({
+        measure: `RUNNING to first answer from another of ${HOSTS} hosts, ms`,
+        subject: `${plane}, ${way}, ${loadText()}`,
+        value: spreadText(times),
+        baseline: `${spreadText(polled)} with polls each ${POLL_INTERVAL_MS} ms`,
+        ratio: (percentile(times, 0.5) / percentile(polled, 0.5)).toFixed(2),
+        target: 'p99 ≤ 50 ms',
+      })
+    }
     await emptyPlaces(places)
-    rows.push({
-      measure: `RUNNING to first answer from another of ${HOSTS} hosts, ms`,
-      subject: `${plane}, masters followed, ${load}`,
-      value: spreadText(hinted),
-      baseline: `${spreadText(polled)} with polls each ${POLL_INTERVAL_MS} ms`,
-      ratio: (percentile(hinted, 0.5) / percentile(polled, 0.5)).toFixed(2),
-      target: 'p99 ≤ 50 ms',
-    })
   }
   return rows
 }
@@ -47,10 +55,11 @@ export async function measureReach(places: Places, settings: Settings): Promise<
 /** Starts the daemons anew and measures once they agree. The client's does not follow masters itself. */
 async function measure(
   cluster: Cluster,
-  { prefix, followsMasters }: { readonly prefix: string; readonly followsMasters: boolean },
+  prefix: string,
+  daemons: DaemonOptions,
 ): Promise<number[]> {
   await Promise.all(cluster.hosts.map((host) => host.killDaemon()))
-  await cluster.startDaemons({ followsMasters })
+  await cluster.startDaemons(daemons)
   const wanted = backendAddresses(cluster.hosts)
   if ((await untilServed(cluster.hosts, wanted, START_MS)) === undefined) {
     throw new Error('the daemons do not serve the backends of all hosts')

@@ -30,22 +30,32 @@ const LINES: readonly Line[] = [
     of: ({ changes }) => share(everywhere(changes), 1),
     target: '≤ 1000',
   },
-  { measure: 'killed: half avoid it, ms', of: ({ killed }) => share(killed.avoided, 0.5) },
   {
-    measure: 'killed: all avoid it, ms',
+    measure: 'killed with traffic: half avoid it, ms',
+    of: ({ killed }) => share(killed.avoided, 0.5),
+  },
+  {
+    measure: 'killed with traffic: all avoid it, ms',
     of: ({ killed }) => share(killed.avoided, 1),
-    target: '≤ 1000',
+    target: '≤ 300',
   },
-  { measure: 'killed: dead for all, ms', of: ({ killed }) => share(killed.dead, 1) },
+  { measure: 'killed with traffic: dead for all, ms', of: ({ killed }) => share(killed.dead, 1) },
   {
-    measure: 'cut off: all avoid it, ms',
+    measure: 'cut off at rest: all avoid it, ms',
     of: ({ cut }) => share(cut.avoided, 1),
-    target: '≤ 1000',
   },
-  { measure: 'cut off: dead for all, ms', of: ({ cut }) => share(cut.dead, 1) },
+  { measure: 'cut off at rest: dead for all, ms', of: ({ cut }) => share(cut.dead, 1) },
   { measure: 'cable back to all know all, ms', of: ({ healedMs }) => healedMs },
-  { measure: 'at rest, bytes/s sent by a node', of: ({ bytesPerSecond }) => bytesPerSecond },
-  { measure: 'at rest, % of a core per node', of: ({ cpuPercent }) => cpuPercent },
+  {
+    measure: 'at rest, bytes/s sent by a node',
+    of: ({ bytesPerSecond }) => bytesPerSecond,
+    target: 'ratio ≤ 1',
+  },
+  {
+    measure: 'at rest, % of a core per node',
+    of: ({ cpuPercent }) => cpuPercent,
+    target: 'ratio ≤ 1',
+  },
   { measure: 'memory per node, MiB', of: ({ rssMib }) => rssMib },
 ]
 

@@ -1,12 +1,14 @@
 /**
- * What one program goes through on a network with one loss: all start, rest, change, one node is
- * killed, another's cable is cut and plugged in again, quiet.
+ * What one program goes through on a network with one loss: all start, rest, change, a node with
+ * traffic is killed, the cable of one without is cut and plugged in again, quiet.
  */
-import { cpuSeconds, rssMib } from '../process-usage.ts'
+import type { ChildProcess } from 'node:child_process'
+import { spawnOnHost } from '../../src/demo/host/host-process.ts'
+import { rssMib, runsOf } from '../process-usage.ts'
 import { type Agreement, agreement, allAlive, startAll } from './agreement.ts'
 import { Fleet, type FleetNode, NotYet, wait } from './fleet.ts'
-import { bytesSent, setLink, setLoss } from './network.ts'
-import type { FleetPlaces } from './places.ts'
+import { addressOf, bytesSent, setLink, setLoss } from './network.ts'
+import { type FleetPlaces, nodePlaces } from './places.ts'
 import type { Program } from './program.ts'
 import { machineMs } from './program-event.ts'
 import {
@@ -17,10 +19,12 @@ import {
   sightingsIn,
 } from './sightings.ts'
 
-const SETTLE_MS = 4000
+/** Until the packets of the start count as traffic no more. */
+const SETTLE_MS = 45_000
 const CHANGES = 20
 const CHANGE_EVERY_MS = 150
-const BETWEEN_FAULTS_MS = 1000
+/** Until a cluster rests again after a change. */
+const CALM_MS = 5000
 
 /** How much is done. */
 export interface ScenarioSettings {
@@ -95,7 +99,8 @@ async function watchRest(
 ): Promise<Pick<ScenarioReport, 'bytesPerSecond' | 'cpuPercent' | 'rssMib'>> {
   const usage = async () => ({
     bytes: sum((await bytesSent(places)).values()),
-    seconds: sum(await Promise.all(nodes.map(({ child }) => cpuSeconds(child.pid)))),
+    seconds:
+      sum(await Promise.all(nodes.map(async ({ child }) => (await runsOf(child.pid)).ms))) / 1000,
     atMs: machineMs(),
   })
   const before = await usage()
@@ -137,7 +142,14 @@ interface Faults {
   readonly others: readonly FleetNode[]
 }
 
-/** Kills the last node, cuts the cable of the last but one, and waits until all know. */
+/** Lets a node's host send 100 datagrams a second, to a closed port of the first. */
+function startTraffic(places: FleetPlaces, from: number): ChildProcess {
+  const send = `() => socket.send('', 9, '${addressOf(1)}')`
+  const script = `const socket = dgram.createSocket('udp4'); setInterval(${send}, 10)`
+  return spawnOnHost(nodePlaces(places, from), [process.execPath, '-e', script])
+}
+
+/** Kills the last node while it has traffic, cuts the cable of the last but one at rest, and waits until all know. */
 async function loseTwo(
   places: FleetPlaces,
   fleet: Fleet,
@@ -145,9 +157,17 @@ async function loseTwo(
 ): Promise<Faults> {
   const [killedNode, cutNode] = [fleet.node(size), fleet.node(size - 1)]
   const others = fleet.nodes.filter((node) => node !== killedNode && node !== cutNode)
+  const untilDead = async ({ name }: FleetNode) => {
+    const isKnown = () => others.every(({ states }) => states.get(name) === 'dead')
+    await fleet.until('dead for all', 60_000, isKnown).catch(asNever)
+  }
+  const traffic = startTraffic(places, killedNode.number)
+  await wait(CALM_MS)
   const killedAtMs = machineMs()
+  traffic.kill('SIGKILL')
   await fleet.kill(killedNode)
-  await wait(BETWEEN_FAULTS_MS)
+  await untilDead(killedNode)
+  await wait(CALM_MS)
   const cutAtMs = machineMs()
   await setLink(places, cutNode.number, 'down')
   const detection = (subject: FleetNode, fromMs: number): Detection => {
@@ -155,9 +175,7 @@ async function loseTwo(
     const states = fleet.program.avoided === 'dead' ? ['dead'] : ['doubted', 'dead']
     return { avoided: seen(states), dead: seen(['dead']) }
   }
-  const isDead = ({ states }: FleetNode, { name }: FleetNode) => states.get(name) === 'dead'
-  const isKnown = () => others.every((node) => isDead(node, killedNode) && isDead(node, cutNode))
-  await fleet.until('both dead for all', 60_000, isKnown).catch(asNever)
+  await untilDead(cutNode)
   const killed = detection(killedNode, killedAtMs)
   const cut = detection(cutNode, cutAtMs)
   return { killed, cut, cutNode, cutAtMs, killedNode, killedAtMs, others }

@@ -80,7 +80,7 @@ export const GOSSIP_OPTIONS: OptionsOf<GossipOptions> = {
   restProbeIntervalMs: {
     name: 'gossip-rest-probe-interval-ms',
     placeholder: 'MS',
-    help: 'Interval between pings of a host without traffic; 0: ping it as often as the others',
+    help: 'Interval between pings of a host without traffic; 0: as for the others',
     defaultText: String(GOSSIP_DEFAULTS.restProbeIntervalMs),
     ...wholeNumber(0, 10_000),
   },

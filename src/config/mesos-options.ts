@@ -32,15 +32,15 @@ export const MESOS_OPTIONS: OptionsOf<MesosOptions> = {
   },
   workDirectory: {
     name: 'mesos-work-directory',
-    placeholder: 'auto|DIRECTORY|none',
-    help: 'The agent’s work_dir, which is watched for changes of tasks; auto: ask the agent',
+    placeholder: 'auto|DIR|none',
+    help: 'The agent’s work_dir, watched for changes of tasks; auto: ask the agent',
     defaultText: 'auto',
     parse: parseWorkDirectory,
   },
   pollIntervalMs: {
     name: 'mesos-poll-interval-ms',
     placeholder: 'MS',
-    help: 'Interval between agent polls; without changes at least 1000, or 10000 while its work directory is watched',
+    help: 'Interval between agent polls; without changes at least 1000, or 10000 if watched',
     defaultText: String(MESOS_DEFAULTS.pollIntervalMs),
     ...wholeNumber(10, 60_000),
   },

@@ -50,7 +50,7 @@ export interface Namespace {
 }
 
 /** How often the kernel is looked at, and who hears of it. */
-export interface Poll {
+interface Poll {
   readonly intervalMs: number
   readonly listener: () => void
 }

@@ -22,7 +22,7 @@ const LINE_ENTRIES: usize = 1000;
 const MAX_REQUEST_BYTES: u64 = 256 << 20;
 
 /// Ends the watch of a daemon that was killed, too.
-const WATCH_LIMIT: Duration = Duration::from_secs(60);
+const WATCH_LIMIT: Duration = Duration::from_mins(1);
 
 /// What can be asked.
 #[derive(Deserialize)]
