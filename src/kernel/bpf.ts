@@ -19,7 +19,8 @@ export interface BpfMap {
   dump(): Promise<BpfEntries>
   /**
    * False when the content is not what the last dump and our own writes since make it. In a large
-   * map with few entries, one that somebody added is found by one audit of 16.
+   * map with few entries, one that somebody added is found by one audit of 16; at once
+   * where the kernel reports the map's size (6.4) and we did not write since such an audit.
    */
   audit(): Promise<boolean>
   close(): void

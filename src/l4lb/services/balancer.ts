@@ -64,7 +64,7 @@ export interface ServiceStatus {
 }
 
 /** Audits take at most 2 % of a core, but run at least every 10 s. */
-const AUDIT = { minIntervalMs: 1000, maxIntervalMs: 10_000, maxShare: 0.02 } as const
+const AUDIT = { minIntervalMs: 600, maxIntervalMs: 10_000, maxShare: 0.02 } as const
 /** Retries start soon and end at half a minute. */
 const BACKOFF = { baseMs: 100, maxMs: 30_000 } as const
 /** Shares grow in steps of at least so long. */
