@@ -105,7 +105,7 @@ export class OwnRecords {
   #commit(): void {
     if (!this.#hasSpoken) this.#adopt()
     const { self } = this.#parts
-    const set = this.#parts.records.of(self)?.set ?? new RecordSet()
+    const set = this.#parts.records.of(self)?.set ?? new RecordSet(self)
     const entries = this.#changes(set)
     if (entries.length === 0 && !this.#mustSpeak) {
       if (!this.#hasSpoken) this.#pending = undefined // more of an earlier life may come

@@ -3,7 +3,8 @@
  * is what the node signs; `docs/gossip.md` tells how it is made.
  */
 import { hash } from 'node:crypto'
-import type { OwnRecordId } from '../../../model/record.ts'
+import type { NodeId } from '../../../model/node-id.ts'
+import { type ClusterRecordId, clusterRecordIdOf, type OwnRecordId } from '../../../model/record.ts'
 import { recordBytes } from '../../wire/layouts.ts'
 import type { VersionedRecord } from '../statements.ts'
 import type { StoredRecord } from './stored-record.ts'
@@ -30,13 +31,19 @@ export function bucketBitsFor(size: number, presentBits: number): number {
 
 /** A changing set; one per node. */
 export class RecordSet {
-  #buckets: Map<OwnRecordId, StoredRecord>[] = [new Map()]
+  readonly #node: NodeId
+  /** By the text that each record has anyway. */
+  #buckets: Map<ClusterRecordId, StoredRecord>[] = [new Map()]
   #bucketDigests: (Buffer | undefined)[] = [undefined]
   #bucketBits = 0
   #size = 0
   #liveCount = 0
   /** Records by version; those that were overwritten stay until the next clean-up. */
   #log: StoredRecord[] = []
+
+  constructor(node: NodeId) {
+    this.#node = node
+  }
 
   /** Live and deleted records. */
   get size(): number {
@@ -52,7 +59,8 @@ export class RecordSet {
   }
 
   get(id: OwnRecordId): StoredRecord | undefined {
-    return this.#buckets[this.#bucketOf(id)]?.get(id)
+    const rowId = clusterRecordIdOf(this.#node, id)
+    return this.#buckets[this.#bucketOf(rowId)]?.get(rowId)
   }
 
   /** All records, deleted ones too. */
@@ -68,12 +76,13 @@ export class RecordSet {
   apply(records: readonly StoredRecord[], { floor, bucketBits }: SetShape): () => void {
     const before = { bits: this.#bucketBits, log: this.#log, length: this.#log.length }
     this.#rebucket(bucketBits)
-    const replaced: (readonly [OwnRecordId, StoredRecord | undefined])[] = []
+    const replaced: (readonly [ClusterRecordId, StoredRecord | undefined])[] = []
     for (const entry of records) {
-      replaced.push([entry.id, this.#put(entry.id, entry)])
+      replaced.push([entry.rowId, this.#put(entry.rowId, entry)])
       this.#log.push(entry)
     }
-    for (const { id } of this.#expired(floor)) replaced.push([id, this.#put(id, undefined)])
+    for (const { rowId } of this.#expired(floor))
+      replaced.push([rowId, this.#put(rowId, undefined)])
     this.#cleanLog()
     return () => {
       for (const [id, entry] of replaced.reverse()) this.#put(id, entry)
@@ -118,7 +127,7 @@ export class RecordSet {
   }
 
   #isPresent(entry: StoredRecord): boolean {
-    return this.#buckets[this.#bucketOf(entry.id)]?.get(entry.id) === entry
+    return this.#buckets[this.#bucketOf(entry.rowId)]?.get(entry.rowId) === entry
   }
 
   #firstAfter(version: number): number {
@@ -147,7 +156,7 @@ export class RecordSet {
     return expired
   }
 
-  #put(id: OwnRecordId, entry: StoredRecord | undefined): StoredRecord | undefined {
+  #put(id: ClusterRecordId, entry: StoredRecord | undefined): StoredRecord | undefined {
     const index = this.#bucketOf(id)
     const bucket = this.#buckets[index]
     const previous = bucket?.get(id)
@@ -165,10 +174,11 @@ export class RecordSet {
     this.#bucketBits = bits
     this.#buckets = Array.from({ length: 2 ** bits }, () => new Map())
     this.#bucketDigests = this.#buckets.map(() => undefined)
-    for (const entry of entries) this.#buckets[this.#bucketOf(entry.id)]?.set(entry.id, entry)
+    for (const entry of entries) this.#buckets[this.#bucketOf(entry.rowId)]?.set(entry.rowId, entry)
   }
 
-  #bucketOf(id: OwnRecordId): number {
+  #bucketOf(rowId: ClusterRecordId): number {
+    const id = rowId.slice(this.#node.length + 1)
     return this.#bucketBits === 0 ? 0 : fnv1a(id) >>> (32 - this.#bucketBits)
   }
 }
@@ -177,7 +187,7 @@ function liveness(entry: StoredRecord | undefined): number {
   return entry === undefined || entry.isDeleted ? 0 : 1
 }
 
-function bucketDigest(bucket: ReadonlyMap<OwnRecordId, StoredRecord>): Buffer {
+function bucketDigest(bucket: ReadonlyMap<ClusterRecordId, StoredRecord>): Buffer {
   const hashes = [...bucket.values()].map((entry) => entry.hash).sort()
   return hash('sha256', Buffer.from(hashes.join(''), 'binary'), 'buffer')
 }

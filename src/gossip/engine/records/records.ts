@@ -137,7 +137,7 @@ export class Records {
   /** @returns whether the digest is what the node signed; if not nothing changed */
   #take(head: Head, { isWhole, records }: Staging, ageMs: number): boolean {
     const before = this.#holdings.get(head.node)
-    const set = isWhole || before === undefined ? new RecordSet() : before.set
+    const set = isWhole || before === undefined ? new RecordSet(head.node) : before.set
     const held = isWhole ? 0 : (before?.head.version ?? 0)
     const news = records.filter(({ version }) => version > held)
     const undo = set.apply(news, head)

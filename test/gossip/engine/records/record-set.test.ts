@@ -5,6 +5,7 @@ import { describe, expect, test } from 'vitest'
 import { bucketBitsFor, RecordSet } from '../../../../src/gossip/engine/records/record-set.ts'
 import type { VersionedRecord } from '../../../../src/gossip/engine/statements.ts'
 import { recordBytes } from '../../../../src/gossip/wire/layouts.ts'
+import { nodeOf } from '../nodes.ts'
 import { contentsOf, hashed, hexOf, recordOf, setOf } from './record-sets.ts'
 
 /** A step of an owner: some keys put or deleted, a floor, another number of buckets. */
@@ -31,7 +32,7 @@ const anySteps = fc.array(anyStep, { maxLength: 15 })
 
 /** A set, and a model of it: the latest record of each key. */
 class SetAndModel {
-  readonly set: RecordSet = new RecordSet()
+  readonly set: RecordSet = new RecordSet(nodeOf('owner'))
   model = new Map<string, VersionedRecord>()
   version = 0
   floor = 0
@@ -131,7 +132,7 @@ describe('a record set', () => {
 
   test('lets go of what was overwritten, also while nobody reads it', () => {
     class Value extends Uint8Array {}
-    const set = new RecordSet()
+    const set = new RecordSet(nodeOf('owner'))
     for (let version = 1; version <= 10_000; version++) {
       const record = { ...recordOf('a', version, 'x'), value: new Value(1) }
       set.apply(hashed(record), { floor: 0, bucketBits: 0 })

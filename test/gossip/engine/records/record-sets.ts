@@ -34,7 +34,7 @@ export function hashed(...records: readonly VersionedRecord[]): StoredRecord[] {
 
 /** A set of these records, given in the order of their versions. */
 export function setOf(records: readonly VersionedRecord[], floor = 0, bucketBits = 0): RecordSet {
-  const set = new RecordSet()
+  const set = new RecordSet(nodeOf('owner'))
   set.apply(hashed(...records), { floor, bucketBits })
   return set
 }
