@@ -9,7 +9,7 @@ import type { Zone } from './zone.ts'
 
 /**
  * Identity of a record: `tcp/named:/web@marathon:80/10.0.0.1:8080/<task key>`; that of another
- * node begins with the node's id and a slash, since two nodes may state one endpoint.
+ * node is a short digest of this and the node's id, since two nodes may state one endpoint.
  */
 export type BackendRecordKey = Brand<string, 'BackendRecordKey'>
 
@@ -61,12 +61,10 @@ export function vipKeyOf(record: Pick<BackendRecord, 'vip' | 'vipPort' | 'protoc
 /** What distinguishes records. */
 type RecordIdentity = Pick<
   BackendRecord,
-  'vip' | 'vipPort' | 'protocol' | 'address' | 'port' | 'taskKey' | 'node'
+  'vip' | 'vipPort' | 'protocol' | 'address' | 'port' | 'taskKey'
 >
 
-/** The key of a record. */
+/** The key of a record on its own node. */
 export function backendRecordKeyOf(record: RecordIdentity): BackendRecordKey {
-  const origin = record.node === undefined ? '' : `${record.node}/`
-  const key = `${origin}${vipKeyOf(record)}/${formatEndpoint(record)}/${record.taskKey}`
-  return key as BackendRecordKey
+  return `${vipKeyOf(record)}/${formatEndpoint(record)}/${record.taskKey}` as BackendRecordKey
 }

@@ -1,6 +1,7 @@
 /** Backend records and tasks for tests. */
 import { Table } from '../../src/base/table.ts'
 import { AddressRules } from '../../src/l4lb/addresses/address-rules.ts'
+import { foreignKeyOf } from '../../src/l4lb/cluster/backend-set.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../../src/model/backend-record.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
@@ -53,7 +54,8 @@ export function record(parts: Partial<Omit<BackendRecord, 'key'>> = {}): Backend
     taskKey: taskKeyOf('f', 't') as TaskKey,
     ...parts,
   }
-  return { key: backendRecordKeyOf(whole), ...whole }
+  const key = backendRecordKeyOf(whole)
+  return { key: whole.node === undefined ? key : foreignKeyOf(whole.node, key), ...whole }
 }
 
 /** A running, healthy task of 10.0.0.1 on the host network without ports, unless told otherwise. */

@@ -18,10 +18,17 @@
  * All integers are big-endian.
  */
 import { isUtf8 } from 'node:buffer'
+import { hash } from 'node:crypto'
 import { NavstarError } from '../../base/error.ts'
 import { FieldReader, FieldWriter } from '../../base/fields.ts'
-import { type BackendRecord, backendRecordKeyOf, vipKeyOf } from '../../model/backend-record.ts'
+import {
+  type BackendRecord,
+  type BackendRecordKey,
+  backendRecordKeyOf,
+  vipKeyOf,
+} from '../../model/backend-record.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
+import type { NodeId } from '../../model/node-id.ts'
 import { type ClusterRecord, type OwnRecord, RECORD_KINDS } from '../../model/record.ts'
 import type { TaskKey } from '../../model/task.ts'
 import { DRAIN_REASONS } from '../../model/vip.ts'
@@ -140,9 +147,12 @@ function writeTaskKey(writer: FieldWriter, key: Uint8Array, previous: Uint8Array
   writer.raw(key.subarray(start, key.length - end))
 }
 
+/** A backend of another node. */
+export type StatedBackend = BackendRecord & { readonly node: NodeId }
+
 /** What could be read of a set. */
 export interface BackendSet {
-  readonly backends: readonly BackendRecord[]
+  readonly backends: readonly StatedBackend[]
   readonly problem?: NavstarError
 }
 
@@ -154,7 +164,7 @@ export function decodeBackendSet(
   record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>,
 ): BackendSet {
   const identity = parseVipKey(record.key)
-  const refuse = (cause: string, backends: readonly BackendRecord[] = []): BackendSet => {
+  const refuse = (cause: string, backends: readonly StatedBackend[] = []): BackendSet => {
     const attempt = `read the backends of ${record.key.slice(0, 120)} on ${record.node}`
     return { backends, problem: new NavstarError('RECORD_INVALID', { attempt, cause }) }
   }
@@ -169,11 +179,11 @@ export function decodeBackendSet(
 }
 
 interface SetContext extends VipIdentity, SetHeader {
-  readonly node: ClusterRecord['node']
+  readonly node: NodeId
 }
 
 function readBackends(reader: FieldReader, context: SetContext) {
-  const backends = new Map<string, BackendRecord>()
+  const backends = new Map<string, StatedBackend>()
   let previous: Uint8Array = new Uint8Array()
   let skipped = 0
   while (reader.remainingBytes > 0 && backends.size < BACKENDS_PER_SET) {
@@ -221,17 +231,16 @@ function backendOf(
   { weight, address, port, nodeIp, options, drainReason }: Read,
   taskKey: Uint8Array,
   context: SetContext,
-): BackendRecord | undefined {
+): StatedBackend | undefined {
   const { vip, vipPort, protocol, node, zone } = context
   const isFitting = vip.kind === 'named' || familyOf(vip.address) === familyOf(address)
   const isUsable = isFitting && isUtf8(taskKey) && !isAmbiguous(address)
   if (port === undefined || !isUsable) return undefined
   const task = Buffer.from(taskKey).toString() as TaskKey
-  const identity = { vip, vipPort, protocol, address, port, taskKey: task, node }
-  const key = flat(backendRecordKeyOf(identity)) as BackendRecord['key']
+  const ownKey = backendRecordKeyOf({ vip, vipPort, protocol, address, port, taskKey: task })
   // Spelt out, and as small as it can be: there are many of these.
-  const record: BackendRecord = {
-    key,
+  const record: StatedBackend = {
+    key: foreignKeyOf(node, ownKey),
     vip,
     vipPort,
     protocol,
@@ -239,7 +248,7 @@ function backendOf(
     port,
     weight,
     nodeIp: nodeIp ?? context.nodeIp,
-    taskKey: key.slice(key.length - task.length) as TaskKey, // the text is there already
+    taskKey: task,
     node,
   }
   if (options === undefined && drainReason === undefined && !zone) return record
@@ -258,7 +267,8 @@ function isAmbiguous(address: Ip): boolean {
   return first === 0 || first === 127 || first >= 224
 }
 
-/** A text of many parts takes several times its size until it is written out once. */
-function flat(text: string): string {
-  return Buffer.from(text).toString()
+/** The key here of a record of another node: a digest, since the text would be the largest part of the record. */
+export function foreignKeyOf(node: NodeId, ownKey: BackendRecordKey): BackendRecordKey {
+  const digest = { outputLength: 18, outputEncoding: 'base64url' } as const
+  return hash('shake128', `${node}/${ownKey}`, digest) as BackendRecordKey
 }

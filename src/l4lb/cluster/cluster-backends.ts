@@ -19,7 +19,7 @@ import type { AddressBook, ClaimChange } from '../addresses/address-book.ts'
 import { decodeAddressClaim, parseClaimKey } from '../addresses/address-claim.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import { decodeBackendSet } from './backend-set.ts'
-import { type StatedSet, StatedSets } from './stated-sets.ts'
+import { isStatedSet, type StatedSet, StatedSets } from './stated-sets.ts'
 
 /** What l4lb takes of gossip. */
 export interface GossipView {
@@ -105,7 +105,7 @@ export class ClusterBackends {
   statedBy(node: NodeId): readonly BackendRecord[] {
     const { own, gossip } = this.#parts
     if (node === gossip.self) return [...own.snapshot.rows.values()]
-    return [...this.#sets.ofNode(node).values()].flatMap(({ backends }) => backends)
+    return [...this.#sets.ofNode(node).values()].flat()
   }
 
   /** How many these are. */
@@ -158,7 +158,7 @@ export class ClusterBackends {
   #exchange(id: ClusterRecordId, record: ClusterRecord | undefined): void {
     const { node } = record ?? parseClusterRecordId(id)
     const old = this.#sets.ofNode(node).get(id)
-    const known = new Map(old?.backends.map((each) => [each.key, each] as const))
+    const known = new Map(old?.map((each) => [each.key, each] as const))
     const read = record && decodeBackendSet(record)
     this.#note(id, read?.problem)
     const backends = this.#sets.sharing(node, read?.backends ?? []).map((backend) => {
@@ -166,14 +166,13 @@ export class ClusterBackends {
       known.delete(backend.key)
       return before !== undefined && isSame(before, backend) ? before : backend
     })
-    const vip = (backends[0] ?? old)?.vip
+    const vip = (backends[0] ?? old?.[0])?.vip
     if (vip === undefined) return
     this.#catchUpVip(vip)
     for (const key of known.keys()) this.#changes.set(key, undefined)
     if (old !== undefined) this.#sets.delete(id, old)
-    const set = { node, vip, backends, view: this.#viewOf(node) }
-    if (backends.length > 0) this.#sets.add(id, set)
-    this.#show(set)
+    if (isStatedSet(backends)) this.#sets.add(id, backends)
+    this.#show(backends, this.#viewOf(node))
   }
 
   #followMembers(keys: Iterable<NodeId>): void {
@@ -206,9 +205,16 @@ export class ClusterBackends {
     return this.#views.get(node) ?? 'hidden'
   }
 
+  /** Whether the next revision shows the set in the state of its node. */
+  #isCaughtUp([{ key, node }]: StatedSet): boolean {
+    const row = (this.#changes.has(key) ? this.#changes : this.records.snapshot.rows).get(key)
+    const view = this.#viewOf(node)
+    return row === undefined ? view === 'hidden' : view === (row.isDoubted ? 'doubted' : 'shown')
+  }
+
   *#catchUpNode(node: NodeId): Generator<number> {
-    for (const { vip, view } of this.#sets.ofNode(node).values()) {
-      yield view === this.#viewOf(node) ? 1 : this.#catchUpVip(vip)
+    for (const set of this.#sets.ofNode(node).values()) {
+      yield this.#isCaughtUp(set) ? 1 : this.#catchUpVip(set[0].vip)
     }
   }
 
@@ -217,17 +223,16 @@ export class ClusterBackends {
     if (this.#backlog.isEmpty) return 0
     let count = 0
     for (const set of this.#sets.ofVip(vip)) {
-      count += set.backends.length
-      const view = this.#viewOf(set.node)
-      if (view === set.view) continue
-      set.view = view
-      this.#turning.add(set.node)
-      this.#show(set)
+      count += set.length
+      if (this.#isCaughtUp(set)) continue
+      const [{ node }] = set
+      this.#turning.add(node)
+      this.#show(set, this.#viewOf(node))
     }
     return count
   }
 
-  #show({ backends, view }: StatedSet): void {
+  #show(backends: readonly BackendRecord[], view: MemberView): void {
     for (const backend of backends) {
       if (view === 'hidden') this.#changes.set(backend.key, undefined)
       else

@@ -1,20 +1,17 @@
 /** The backends that other nodes state, by node and by VIP. */
 import { isDeepStrictEqual } from 'node:util'
-import type { BackendRecord } from '../../model/backend-record.ts'
 import type { Ip } from '../../model/ip.ts'
-import type { MemberView } from '../../model/member.ts'
 import type { NodeId } from '../../model/node-id.ts'
 import type { ClusterRecordId } from '../../model/record.ts'
 import type { Vip } from '../../model/vip.ts'
+import type { StatedBackend } from './backend-set.ts'
 
-/** The backends of one port of a VIP on one node. */
-export interface StatedSet {
-  readonly node: NodeId
-  readonly vip: Vip
-  /** Without marks. */
-  readonly backends: readonly BackendRecord[]
-  /** How they were last published; this may lag behind the state of their node. */
-  view: MemberView
+/** The backends of one port of a VIP on one node, without marks. */
+export type StatedSet = readonly [StatedBackend, ...StatedBackend[]]
+
+/** Whether there is a backend: sets without one are not kept. */
+export function isStatedSet(backends: readonly StatedBackend[]): backends is StatedSet {
+  return backends.length > 0
 }
 
 const NONE: ReadonlyMap<ClusterRecordId, StatedSet> = new Map()
@@ -22,7 +19,7 @@ const NONE: ReadonlyMap<ClusterRecordId, StatedSet> = new Map()
 /** All sets. */
 export class StatedSets {
   readonly #byNode = new Map<NodeId, Map<ClusterRecordId, StatedSet>>()
-  readonly #byVip = new Map<string, Set<StatedSet>>()
+  readonly #byVip = new Map<string, readonly StatedSet[]>()
   readonly #counts = new Map<NodeId, number>()
 
   /** How many backends a node states. */
@@ -35,18 +32,18 @@ export class StatedSets {
   }
 
   /** Of all ports, and of all labels that have the same name. */
-  ofVip(vip: Vip): Iterable<StatedSet> {
+  ofVip(vip: Vip): readonly StatedSet[] {
     return this.#byVip.get(nameOf(vip)) ?? []
   }
 
   /** The backends of a set, with the VIP and the node's address of other sets: most sets have one backend, and these are as large. */
-  sharing(node: NodeId, backends: readonly BackendRecord[]): readonly BackendRecord[] {
+  sharing(node: NodeId, backends: readonly StatedBackend[]): readonly StatedBackend[] {
     const own = backends[0]?.vip
     if (own === undefined) return backends
-    const [ofVip] = this.ofVip(own)
+    const ofVip = this.ofVip(own)[0]?.[0].vip
     const [ofNode] = this.ofNode(node).values()
-    const vip = ofVip && isDeepStrictEqual(ofVip.vip, own) ? ofVip.vip : own
-    const known = ofNode?.backends[0]?.nodeIp
+    const vip = ofVip && isDeepStrictEqual(ofVip, own) ? ofVip : own
+    const known = ofNode?.[0].nodeIp
     const shared = (ip: Ip) => (ip === known ? known : ip)
     return backends.map((each) => {
       return { ...each, vip, address: shared(each.address), nodeIp: shared(each.nodeIp) }
@@ -54,22 +51,24 @@ export class StatedSets {
   }
 
   add(id: ClusterRecordId, set: StatedSet): void {
-    const name = nameOf(set.vip)
-    this.#counts.set(set.node, this.countOf(set.node) + set.backends.length)
-    this.#byNode.set(set.node, (this.#byNode.get(set.node) ?? new Map()).set(id, set))
-    this.#byVip.set(name, (this.#byVip.get(name) ?? new Set<StatedSet>()).add(set))
+    const [{ node, vip }] = set
+    this.#counts.set(node, this.countOf(node) + set.length)
+    this.#byNode.set(node, (this.#byNode.get(node) ?? new Map()).set(id, set))
+    this.#byVip.set(nameOf(vip), this.ofVip(vip).concat([set]))
   }
 
+  /** @param set what was added with this id */
   delete(id: ClusterRecordId, set: StatedSet): void {
-    const name = nameOf(set.vip)
-    const ofNode = this.#byNode.get(set.node)
-    const ofVip = this.#byVip.get(name)
-    this.#counts.set(set.node, this.countOf(set.node) - set.backends.length)
+    const [{ node, vip }] = set
+    const ofNode = this.#byNode.get(node)
+    const ofVip = this.ofVip(vip)
+    this.#counts.set(node, this.countOf(node) - set.length)
     if (ofNode?.delete(id) && ofNode.size === 0) {
-      this.#byNode.delete(set.node)
-      this.#counts.delete(set.node)
+      this.#byNode.delete(node)
+      this.#counts.delete(node)
     }
-    if (ofVip?.delete(set) && ofVip.size === 0) this.#byVip.delete(name)
+    if (ofVip.length === 1) this.#byVip.delete(nameOf(vip))
+    else this.#byVip.set(nameOf(vip), ofVip.toSpliced(ofVip.indexOf(set), 1))
   }
 }
 

@@ -4,6 +4,7 @@ import {
   BACKENDS_PER_SET,
   decodeBackendSet,
   encodeBackendSet,
+  foreignKeyOf,
 } from '../../../src/l4lb/cluster/backend-set.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../../../src/model/backend-record.ts'
 import type { OwnRecord } from '../../../src/model/record.ts'
@@ -17,7 +18,7 @@ const node = nodeId(1)
 /** As another node has it. */
 function foreign(backend: BackendRecord): BackendRecord {
   const { key: _, local: __, ...parts } = { ...backend, node }
-  return { key: backendRecordKeyOf(parts), ...parts }
+  return { key: foreignKeyOf(node, backendRecordKeyOf(parts)), ...parts }
 }
 
 function written(...backends: readonly BackendRecord[]): OwnRecord {

@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { encodeBackendSet } from '../../../src/l4lb/cluster/backend-set.ts'
+import { encodeBackendSet, foreignKeyOf } from '../../../src/l4lb/cluster/backend-set.ts'
 import type { BackendRecord } from '../../../src/model/backend-record.ts'
 import { type OwnRecord, type OwnRecordId, ownRecordIdOf } from '../../../src/model/record.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
@@ -106,7 +106,7 @@ describe('the backends of the cluster', () => {
     const changes: string[][] = []
     node.cluster.records.onChange(({ keys }) => changes.push([...keys]))
     node.gossip.hear(other, told(there, { ...second, weight: 0 }, api))
-    expect(changes).toEqual([[`${other}/${second.key}`]])
+    expect(changes).toEqual([[foreignKeyOf(other, second.key)]])
   })
 
   test('all stay, unmarked, while everyone else looks gone, but those who said that they leave', () => {
