@@ -1,5 +1,5 @@
 /** The state of each backend of a service, and why. */
-import { type Backend, formatEndpoint, whyDraining } from '../../model/vip.ts'
+import { type Backend, whyDraining } from '../../model/vip.ts'
 import { endpointKeyOf, type HealthEngine } from '../health/health-engine.ts'
 import type { ShapedService } from './shaper.ts'
 
@@ -30,7 +30,7 @@ export function backendStatuses(
     const weight = weights[at] ?? 0
     const key = endpointKeyOf(wanted.protocol, backend)
     const ejection = ejected.get(key)
-    const sinceMs = ejection?.sinceMs ?? turns.get(formatEndpoint(backend))
+    const sinceMs = ejection?.sinceMs ?? turns[at]
     const status = (state: BackendStatus['state'], why: string): BackendStatus => {
       const share = weight === 0 ? 0 : weight / total
       return { address, port, state, why, share, ...(sinceMs !== undefined && { sinceMs }) }

@@ -18,7 +18,8 @@ import { type AddressOf, desiredServices, type NodePlace } from './desired.ts'
 type GroupKey = string
 
 interface Group {
-  readonly records: Map<BackendRecordKey, BackendRecord>
+  /** Each key once. */
+  records: readonly BackendRecord[]
   services: ReadonlyMap<ServiceKey, Service>
   problems: readonly NavstarError[]
 }
@@ -103,8 +104,12 @@ export class DesiredServices {
     const touched = new Set(nodeIp === this.#place.nodeIp ? [] : this.#groups.keys())
     this.#place = { nodeIp, zone }
     for (const name of [...moved, ...this.#former.expire(nowMs)]) touched.add(`named:${name}`)
-    const byVip = Map.groupBy(changes, ([{ vip }]) => vip) // one for all that a node tells of
-    for (const [vip, own] of byVip) touched.add(this.#put(vip, own))
+    const byVip = Map.groupBy(changes, ([{ vip }]) => vip) // mostly one for all its records
+    for (const [key, vips] of Map.groupBy(byVip, ([vip]) => groupOf(vip))) {
+      const own = vips.flatMap(([, ofVip]) => ofVip)
+      this.#put(key, own)
+      touched.add(key)
+    }
     for (const key of isJudgedAnew ? this.#groups.keys() : []) {
       const address = literalIn(key)
       if (address !== undefined && isJudgedAnew?.(address)) touched.add(key)
@@ -121,22 +126,21 @@ export class DesiredServices {
     return services
   }
 
-  /** @returns the group of the VIP */
-  #put(vip: Vip, changes: RecordChanges): GroupKey {
-    const key = vip.kind === 'named' ? `named:${vip.name}` : `address:${vip.address}`
-    const group = this.#groups.get(key) ?? { records: new Map(), services: NONE, problems: [] }
-    this.#groups.set(key, group)
+  #put(key: GroupKey, changes: RecordChanges): void {
+    const group = this.#groups.get(key) ?? { records: [], services: NONE, problems: [] }
+    const records = new Map(group.records.map((record) => [record.key, record]))
     for (const [record, isPresent] of changes) {
-      if (isPresent) group.records.set(record.key, record)
-      else group.records.delete(record.key)
+      if (isPresent) records.set(record.key, record)
+      else records.delete(record.key)
     }
-    return key
+    group.records = [...records.values()]
+    this.#groups.set(key, group)
   }
 
   /** Adds and removes names per family; names that moved are touched too. */
   #replan(touched: Set<GroupKey>): void {
     const changes = namesIn(touched).flatMap((name) => {
-      const records = [...(this.#groups.get(`named:${name}`)?.records.values() ?? [])]
+      const records = this.#groups.get(`named:${name}`)?.records ?? []
       return [...this.#addresses.families].map((family) => {
         return { name, family, isWanted: records.some((each) => familyOf(each.address) === family) }
       })
@@ -161,7 +165,7 @@ export class DesiredServices {
   /** Where a name that has backends was last served, but for former addresses. */
   #servedAt(name: string): readonly Ip[] {
     const { records, services = NONE } = this.#groups.get(`named:${name}`) ?? {}
-    if (!records?.size) return []
+    if (!records?.length) return []
     const present = [...services.values()].filter(({ isFormer }) => !isFormer)
     return present.map(({ address }) => address)
   }
@@ -170,7 +174,7 @@ export class DesiredServices {
   #assemble(key: GroupKey, before: Map<ServiceKey, Service | undefined>): void {
     const group = this.#groups.get(key)
     if (group === undefined) return
-    const records = [...group.records.values()]
+    const { records } = group
     const address = literalIn(key)
     const { owned, problems } = address ? this.#allowedAt(address, records) : ownedOf(key, records)
     const services = this.#servicesOf(key, owned)
@@ -179,13 +183,13 @@ export class DesiredServices {
       if (!before.has(each)) before.set(each, claims[0]?.service)
       const service = services.get(each)
       const others = claims.filter((claim) => claim.group !== key)
-      const all = service === undefined ? others : [...others, { group: key, service }]
+      const all = service === undefined ? others : others.concat({ group: key, service })
       if (all.length === 0) this.#claims.delete(each)
       else this.#claims.set(each, all.length === 1 ? all : all.sort(byRank))
     }
     group.services = services
     group.problems = [...problems, ...contestedOptions(owned)]
-    if (group.records.size === 0) this.#groups.delete(key)
+    if (records.length === 0) this.#groups.delete(key)
   }
 
   /** Whoever stated a refused backend knows less of the cluster than this node, or does not care. */
@@ -222,6 +226,10 @@ const NONE: ReadonlyMap<ServiceKey, Service> = new Map()
 interface Owned {
   readonly owned: readonly BackendRecord[]
   readonly problems: readonly NavstarError[]
+}
+
+function groupOf(vip: Vip): GroupKey {
+  return vip.kind === 'named' ? `named:${vip.name}` : `address:${vip.address}`
 }
 
 /** The address of a literal VIP. */

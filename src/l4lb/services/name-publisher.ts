@@ -9,7 +9,7 @@ export class NamePublisher {
   readonly names: Table<string, NameRecord> = new Table()
   readonly #services = new Map<ServiceKey, Service>()
   /** Mostly one or two of a name. */
-  readonly #byName = new Map<string, Map<ServiceKey, Service>>()
+  readonly #byName = new Map<string, readonly ServiceKey[]>()
 
   /**
    * The kernel has these services as they are now, or no more. Once the services are complete, a name
@@ -25,19 +25,26 @@ export class NamePublisher {
       if (after === undefined) this.#services.delete(key)
       else this.#services.set(key, after)
       if (before?.name === after?.name && before?.isFormer === after?.isFormer) continue
-      if (before?.name !== undefined) this.#byName.get(before.name)?.delete(key)
-      if (after?.name !== undefined) {
-        const services = this.#byName.get(after.name) ?? new Map<ServiceKey, Service>()
-        this.#byName.set(after.name, services.set(key, after))
+      if (before?.name !== undefined) {
+        this.#byName.set(
+          before.name,
+          this.#keysOf(before.name).filter((each) => each !== key),
+        )
       }
+      if (after?.name !== undefined)
+        this.#byName.set(after.name, this.#keysOf(after.name).concat(key))
       for (const name of [before?.name, after?.name]) if (name) names.set(name, undefined)
     }
     for (const name of names.keys()) names.set(name, this.#recordOf(name))
     this.names.update(names, isComplete)
   }
 
+  #keysOf(name: string): readonly ServiceKey[] {
+    return this.#byName.get(name) ?? []
+  }
+
   #recordOf(name: string): NameRecord | undefined {
-    const services = [...(this.#byName.get(name)?.values() ?? [])]
+    const services = this.#keysOf(name).flatMap((key) => this.#services.get(key) ?? [])
     const addresses = [...addressesOf(services, 4), ...addressesOf(services, 6)]
     if (addresses.length > 0) return { name, addresses }
     this.#byName.delete(name)

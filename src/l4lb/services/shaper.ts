@@ -111,19 +111,17 @@ export class ServiceShaper {
 
   #turnsOf(key: ServiceKey, { backends }: Service, nowMs: number): TurnTimes {
     if (!this.#isSettled) return NO_TURNS
-    const before = this.#services.get(key)
-    const activity = new Map(
-      before?.given.backends.map((each) => [formatEndpoint(each), each.weight > 0] as const),
+    const { given, turns = NO_TURNS } = this.#services.get(key) ?? {}
+    const earlier = new Map(
+      given?.backends.map((each, at) => {
+        return [formatEndpoint(each), { wasActive: each.weight > 0, sinceMs: turns[at] }]
+      }),
     )
-    const turns = new Map<string, number>()
-    for (const backend of backends) {
-      const endpoint = formatEndpoint(backend)
-      const isTurned = activity.get(endpoint) !== backend.weight > 0
-      const sinceMs = isTurned ? nowMs : before?.turns.get(endpoint)
-      if (sinceMs !== undefined) turns.set(endpoint, sinceMs)
-    }
-    return turns.size === 0 ? NO_TURNS : turns
+    return backends.map((backend) => {
+      const { wasActive, sinceMs } = earlier.get(formatEndpoint(backend)) ?? {}
+      return wasActive === backend.weight > 0 ? sinceMs : nowMs
+    })
   }
 }
 
-const NO_TURNS: TurnTimes = new Map()
+const NO_TURNS: TurnTimes = []

@@ -1,5 +1,5 @@
 /** How a backend's health, distance and age change its weight. No I/O and no clock. */
-import { type Backend, formatEndpoint, type Service } from '../../model/vip.ts'
+import type { Backend, Service } from '../../model/vip.ts'
 
 /** The share of a service's active backends that may be out. */
 const PANIC_SHARE = 0.5
@@ -40,8 +40,8 @@ function without(service: Service, isOut: (backend: Backend) => boolean): Servic
   return { ...service, backends }
 }
 
-/** When a backend of a service last began or ceased to take connections, by endpoint; older: absent. */
-export type TurnTimes = ReadonlyMap<string, number>
+/** When each backend of a service, in their order, last began or ceased to take connections; older: absent. */
+export type TurnTimes = readonly (number | undefined)[]
 
 /** Weights are so many times as large while a backend warms up, so that shares can be small. */
 export const SLOW_START_STEPS = 8
@@ -53,10 +53,10 @@ export const SLOW_START_STEPS = 8
  */
 export function warmUp(service: Service, turns: TurnTimes, nowMs: number): Service {
   const { backends, options } = service
-  if (options?.slowStartSeconds === undefined || turns.size === 0) return service
+  if (options?.slowStartSeconds === undefined || turns.length === 0) return service
   const wholeMs = options.slowStartSeconds * 1000
-  const warmed = backends.map((backend) => {
-    const ageMs = nowMs - (turns.get(formatEndpoint(backend)) ?? Number.NEGATIVE_INFINITY)
+  const warmed = backends.map((backend, at) => {
+    const ageMs = nowMs - (turns[at] ?? Number.NEGATIVE_INFINITY)
     const share = Math.min(1, ageMs / wholeMs)
     const steps = 1 + Math.floor(share * (SLOW_START_STEPS - 1))
     return { ...backend, weight: backend.weight * steps }

@@ -28,7 +28,7 @@ test('each backend has its state, the reason in one clause, and its part', () =>
   const wanted = draining(serviceOf(3, 0, 0, 1, 1, 1), [undefined, 'killing', 'doubted'])
   const given = serviceOf(24, 0, 0, 2, 0, 0)
   const [, , , , failing] = given.backends.map((each) => endpointKeyOf('tcp', each))
-  const turns = new Map([['10.0.0.1:8001', 7]])
+  const turns = [undefined, 7]
   const statuses = backendStatuses(
     { wanted, given, turns, isPanicking: false },
     { ...NOTHING, ejected: new Map(failing && [[failing, ejectionOf(9)]]) },
@@ -48,14 +48,14 @@ test('each backend has its state, the reason in one clause, and its part', () =>
 
 test('the last backend takes connections while its task is being killed', () => {
   const wanted = draining(serviceOf(1), ['killing'])
-  const shaped = { wanted, given: wanted, turns: new Map(), isPanicking: false }
+  const shaped = { wanted, given: wanted, turns: [], isPanicking: false }
   const why = 'its task is being killed, but there is no other'
   expect(backendStatuses(shaped, NOTHING)).toMatchObject([{ state: 'in', why, share: 1 }])
 })
 
 test('a backend that takes connections though it fails says why', () => {
   const wanted = serviceOf(1, 1)
-  const shaped = { wanted, given: wanted, turns: new Map(), isPanicking: true }
+  const shaped = { wanted, given: wanted, turns: [], isPanicking: true }
   const [first, second] = wanted.backends.map((each) => endpointKeyOf('tcp', each))
   const ejected = new Map(first && [[first, ejectionOf(1)]])
   const statuses = backendStatuses(shaped, { ejected, doubted: new Set(second && [second]) })

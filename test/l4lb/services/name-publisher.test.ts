@@ -1,9 +1,15 @@
+import { queryObjects } from 'node:v8'
 import fc from 'fast-check'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import { NamePublisher } from '../../../src/l4lb/services/name-publisher.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import { type Service, type ServiceKey, serviceKeyOf } from '../../../src/model/vip.ts'
+import {
+  type Backend,
+  type Service,
+  type ServiceKey,
+  serviceKeyOf,
+} from '../../../src/model/vip.ts'
 import { service } from '../services.ts'
 
 function named(name: string | undefined, key: string): Service {
@@ -49,6 +55,13 @@ describe('names', () => {
     const { revision } = publisher.names.snapshot
     serve({ ...WEB })
     expect(publisher.names.snapshot.revision).toBe(revision)
+  })
+
+  test('let go of backends that were replaced', () => {
+    class Backends extends Array<Backend> {}
+    serve({ ...WEB, backends: new Backends() })
+    serve(WEB)
+    expect(queryObjects(Backends, { format: 'count' })).toBe(0)
   })
 
   test('are at every moment those of the served services', () => {

@@ -121,7 +121,7 @@ describe('slow start', () => {
     give(serviceWith([[1], [0]], options))
     shaper.settle()
     expect(give(serviceWith([[1], [1]], options), 100)).toEqual([8, 1])
-    expect(shaper.get(KEY)?.turns).toEqual(new Map([['10.0.0.1:8001', 100]]))
+    expect(shaper.get(KEY)?.turns).toEqual([undefined, 100])
   })
 })
 
