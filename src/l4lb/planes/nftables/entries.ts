@@ -24,14 +24,16 @@ export const SPECIAL_TABLES: SpecialTables = {
   spare: [CLASSES],
 }
 
-/** The elements of a service, and the class that its slots are of. */
+/**
+ * The elements of a service, and the class that its slots are of. A backend without a slot stays in `self…`: its open
+ * connections still need the rules on stray segments, and when very many are doubted only slots change.
+ */
 export function entriesOf(service: Service): readonly Entry[] {
   const family = familyOf(service.address)
   const { draw, slots } = formOf(service)
   const vip = textOf(encodeVipKey(service))
   const entries = [{ table: `vips${family}`, key: vip, value: wordText(encodeSlotDraw(draw)) }]
-  if (slots.length === 0) return entries
-  const backends = [...new Set(slots)]
+  const { backends } = service
   const endpoints = textsOf(encodeEndpoints(backends, family), LENGTHS[family].endpoint)
   const textOfBackend = new Map(backends.map((each, at) => [each, endpoints[at] ?? '']))
   const [slotTable, selfTable] = [`slots${family}`, `self${family}`]
@@ -43,7 +45,7 @@ export function entriesOf(service: Service): readonly Entry[] {
   for (const address of new Set(endpoints.map((each) => each.slice(0, addressBytes)))) {
     entries.push({ table: selfTable, key: address + address, value: '' })
   }
-  entries.push({ table: CLASSES, key: slotClassOf(family, draw), value: '' })
+  if (slots.length > 0) entries.push({ table: CLASSES, key: slotClassOf(family, draw), value: '' })
   return entries
 }
 
