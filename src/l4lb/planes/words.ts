@@ -10,13 +10,6 @@ export function readWord(bytes: Uint8Array, offset: number): number {
   return readHalf(bytes, offset) + readHalf(bytes, offset + 2) * 65_536
 }
 
-/** Reads a number of 64 bits; exact below 2^53. */
-export function readLong(bytes: Uint8Array, offset: number): number {
-  const low = readWord(bytes, offset)
-  const high = readWord(bytes, offset + 4)
-  return high === 0 ? low : low + high * 4_294_967_296 // the product is a float, which V8 allocates
-}
-
 /** Writes a number. */
 export function writeWord(value: number, bytes: Uint8Array, offset: number): void {
   bytes[offset] = value

@@ -3,7 +3,6 @@ import { inTurns } from '../../../base/turns.ts'
 import type { BpfEntries } from '../../../kernel/bpf.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import type { BackendStatistics, PlaneStatistics } from '../../plane.ts'
-import { readLong } from '../words.ts'
 import { decodeEndpoint, decodeVipKey, type Endpoint, SIZES } from './layout.ts'
 
 /** How many connect times are told apart: CONNECT_TIMES of layout.h. */
@@ -25,6 +24,7 @@ export async function readStatistics(
   { nowNs, seesConnections, serviceAt }: StatisticsContext,
 ): Promise<PlaneStatistics> {
   const statistics = new Map<ServiceKey, BackendStatistics[]>()
+  const measures = new DataView(values.buffer, values.byteOffset, values.length)
   await inTurns(keys.length / SIZES.memberKey, (index) => {
     const offset = index * SIZES.memberKey
     const vip = decodeVipKey(keys, offset)
@@ -35,8 +35,8 @@ export async function readStatistics(
     if (key === undefined || !serviceAt(key)?.backends.some(isBackend)) return
     const isSeen = vip?.protocol === 'tcp' && seesConnections
     const counted = isSeen
-      ? readMeasure(backend, values, { offset: index * SIZES.measure, nowNs })
-      : readFlows(backend, values, index * SIZES.measure)
+      ? readMeasure(backend, measures, { offset: index * SIZES.measure, nowNs })
+      : readFlows(backend, measures, index * SIZES.measure)
     const known = statistics.get(key)
     if (known === undefined) statistics.set(key, [counted])
     else known.push(counted)
@@ -47,7 +47,7 @@ export async function readStatistics(
 /** struct measure of a TCP backend. No spread and no `Array.from`: there are many, and both are slow. */
 function readMeasure(
   { address, port }: Endpoint,
-  bytes: Uint8Array,
+  bytes: DataView,
   { offset, nowNs }: { readonly offset: number; readonly nowNs: number },
 ): BackendStatistics {
   const connectTimes = new Array<number>(CONNECT_TIMES)
@@ -70,14 +70,21 @@ function readMeasure(
 /** struct measure of a UDP backend: nobody sees a flow end. */
 function readFlows(
   { address, port }: Endpoint,
-  bytes: Uint8Array,
+  bytes: DataView,
   offset: number,
 ): BackendStatistics {
   return { address, port, connections: readLong(bytes, offset + 8) }
 }
 
+/** A number of 64 bits; exact below 2^53. */
+function readLong(bytes: DataView, offset: number): number {
+  const low = bytes.getUint32(offset, true)
+  const high = bytes.getUint32(offset + 4, true)
+  return high === 0 ? low : low + high * 4_294_967_296 // the product is a float, which V8 allocates
+}
+
 /** A number that programs on two CPUs may for a moment have taken below 0. */
-function readCount(bytes: Uint8Array, offset: number): number {
+function readCount(bytes: DataView, offset: number): number {
   const count = readLong(bytes, offset)
   return count > Number.MAX_SAFE_INTEGER ? 0 : count
 }
