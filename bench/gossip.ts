@@ -1,5 +1,5 @@
 /**
- * Gossip over real sockets: 50 processes, each in a network namespace of its own, on a network
+ * Gossip over real sockets: 20 or 50 processes, each in a network namespace of its own, on a network
  * that loses packets; and hashicorp/memberlist on the same network, as the baseline.
  */
 import { NotYet } from './gossip/fleet.ts'
@@ -12,14 +12,15 @@ import type { Places } from './places.ts'
 import type { Settings } from './settings.ts'
 import type { Row } from './table.ts'
 
-const SIZE = 50
+/** 50 nodes that start at once can starve each other on two slow cores, and then never agree. */
+const sizeOf = ({ isLarge }: Settings) => (isLarge ? 50 : 20)
 const LOSSES_PERCENT = [0, 5, 20] as const
 const MIN_REST_SECONDS = 60
 
 /** Measures both at each loss, one after another; `--seconds` is how long nodes rest. */
 export async function measureGossip(_: Places, settings: Settings): Promise<Row[]> {
   return inFleetPlaces(async (places) => {
-    await addNetwork(places, SIZE)
+    await addNetwork(places, sizeOf(settings))
     const memberlist = await memberlistProgram(settings.say)
     const rows: Row[] = []
     for (const lossPercent of LOSSES_PERCENT) {
@@ -27,7 +28,7 @@ export async function measureGossip(_: Places, settings: Settings): Promise<Row[
         measureOne(places, settings, { program, lossPercent })
       const navstar = await measure(await navstarProgram(places, `loss-${lossPercent}`))
       const baseline = memberlist === undefined ? undefined : await measure(memberlist)
-      rows.push(...rowsOf(`${SIZE} nodes, ${lossPercent} % loss`, navstar, baseline))
+      rows.push(...rowsOf(`${sizeOf(settings)} nodes, ${lossPercent} % loss`, navstar, baseline))
     }
     return rows
   })
@@ -42,7 +43,7 @@ async function measureOne(
   const say = (line: string) => settings.say(`${program.name}, ${lossPercent} % loss: ${line}`)
   const restMs = 1000 * Math.max(MIN_REST_SECONDS, settings.seconds)
   try {
-    return await runScenario(places, program, { size: SIZE, lossPercent, restMs, say })
+    return await runScenario(places, program, { size: sizeOf(settings), lossPercent, restMs, say })
   } catch (error) {
     if (!(error instanceof NotYet)) throw error
     say(`failed: ${error.message}`)

@@ -34,7 +34,7 @@ export declare class BpfMap {
    * Reads all entries and tells whether they are what the last dump through this handle and the
    * confirmed writes through it since then say; false also when it was never dumped. Gives way
    * to every other operation. In a large map with few entries, one that somebody added is found
-   * by one audit of 16.
+   * by one audit of 16 at the latest.
    *
    * Rejects with code `BPF_MAP` or `BPF_CLOSED`.
    */
