@@ -5,10 +5,9 @@ import { NavstarError } from '../../src/base/error.ts'
 import { type LogFields, silentLog } from '../../src/base/log.ts'
 import { seededRandom } from '../../src/base/random.ts'
 import { VirtualClock } from '../../src/base/virtual-clock.ts'
-import { MESOS_DEFAULTS } from '../../src/mesos/config.ts'
+import { MESOS_DEFAULTS, type MesosOptions } from '../../src/mesos/config.ts'
 import type { Answer, CallAgent } from '../../src/mesos/http.ts'
 import { Poller } from '../../src/mesos/poller.ts'
-import type { Ip } from '../../src/model/ip.ts'
 import { AGENT_IP, stateOf } from './fixtures.ts'
 
 /** An agent whose answers the test sets; it notes when it was asked. */
@@ -72,13 +71,13 @@ export interface PolledAgent {
 }
 
 /** Sets a poller up; it does not run by itself. */
-export function setUp(address: { readonly agentIp?: Ip } = { agentIp: AGENT_IP }): PolledAgent {
+export function setUp(options: Partial<MesosOptions> = { agentIp: AGENT_IP }): PolledAgent {
   const agent = new ScriptedAgent()
   const registry = new Registry()
   const lines: { readonly message: string; readonly fields: LogFields }[] = []
   const note = (message: string, fields: LogFields = {}) => void lines.push({ message, fields })
   const poller = new Poller((type) => agent.call(type), {
-    options: { ...MESOS_DEFAULTS, ...address },
+    options: { ...MESOS_DEFAULTS, ...options },
     clock: agent.clock,
     random: seededRandom(7),
     log: { ...silentLog, warn: note, info: note },

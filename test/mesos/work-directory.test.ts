@@ -6,7 +6,8 @@ import { silentLog } from '../../src/base/log.ts'
 import { VirtualClock } from '../../src/base/virtual-clock.ts'
 import { MESOS_DEFAULTS } from '../../src/mesos/config.ts'
 import { WorkDirectoryWatch } from '../../src/mesos/work-directory.ts'
-import { unreachable } from './polled-agent.ts'
+import { AGENT_IP } from './fixtures.ts'
+import { setUp as setUpPoller, unreachable } from './polled-agent.ts'
 
 const SANDBOXES = 'slaves/S1/frameworks'
 const RUN = `meta/${SANDBOXES}/F/executors/web/runs/c1`
@@ -119,4 +120,18 @@ describe('a watch of the work directory', () => {
     }
     expect([watch.isComplete, seen.calls, seen.lines]).toEqual([false, 3, 1])
   })
+})
+
+test('an agent whose work directory shows every change is polled every 10 s', async () => {
+  const { top, write } = setUp()
+  const { agent, start } = setUpPoller({ agentIp: AGENT_IP, workDirectory: top })
+  write(`meta/slaves/${agent.agentId}/slave.info`)
+  const get_state = { get_tasks: {}, get_executors: {} }
+  agent.state = JSON.stringify({ type: 'GET_STATE', get_state })
+  start()
+  const lastWaitsMs = async () => {
+    await agent.clock.advance(30_000)
+    return agent.waitsMs.slice(-2).map((waitMs) => Math.abs(waitMs - 10_000) <= 1000)
+  }
+  await expect.poll(lastWaitsMs, { timeout: 5000 }).toEqual([true, true])
 })
