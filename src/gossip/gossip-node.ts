@@ -1,13 +1,12 @@
 /** One node at gossip: identity, engine and transport, and the tables that they fill. */
 
 import type { Registry } from 'prom-client'
-import { type Clock, untilTrue } from '../base/clock.ts'
+import type { Clock } from '../base/clock.ts'
 import type { Log } from '../base/log.ts'
 import type { Random } from '../base/random.ts'
 import type { Scope } from '../base/scope.ts'
 import type { StateWriter } from '../base/state-writer.ts'
 import type { Table } from '../base/table.ts'
-import { sentPackets } from '../kernel/link-counters.ts'
 import type { ClusterSecret } from '../model/cluster-secret.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
@@ -21,7 +20,7 @@ import type { Engine } from './engine/engine.ts'
 import { EngineRunner } from './engine-runner.ts'
 import { logEvent } from './event-log.ts'
 import { type Forgetting, forgetMember } from './forget.ts'
-import { HostTraffic } from './host-traffic.ts'
+import { followTraffic, HostTraffic } from './host-traffic.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
 import { openEngine } from './open-engine.ts'
 import { openPapers, type Papers, settleDoubt } from './papers.ts'
@@ -52,8 +51,6 @@ interface Running {
 
 /** Flushing takes 10 ms a hop; after so long everybody heard it or will by anti-entropy. */
 const LEAVE_MS = 1000
-/** From one look at the host's traffic to the next. */
-const TRAFFIC_MS = 1000
 
 /** One node; silent until {@link GossipNode.speakFrom}. */
 export class GossipNode {
@@ -234,19 +231,10 @@ export class GossipNode {
     runner.handle({ kind: 'start', seeds: options.seeds, members: known })
     followSources(this.#sources, runner, scope)
     if (transport === undefined) this.#tables.noteComplete()
-    else scope.run((signal) => this.#followTraffic(runner, signal))
+    else followTraffic(this.#traffic, runner, this.#parts)
     scope.run((signal) => runner.run(signal))
     members.follow(engine, this.#parts)
     log.info('gossip has begun', { self: this.self, clusterId: this.clusterId, ...endpoint })
-  }
-
-  async #followTraffic(runner: EngineRunner, signal: AbortSignal): Promise<void> {
-    const { clock } = this.#parts
-    const look = () => this.#traffic.isIdleAt(sentPackets(), clock.nowMs())
-    for (let isIdle = true; ; isIdle = !isIdle) {
-      await untilTrue(() => look() === isIdle, { clock, periodMs: TRAFFIC_MS, signal })
-      runner.handle({ kind: 'traffic', isIdle })
-    }
   }
 
   async #openTransport(address: Ip): Promise<Transport | undefined> {

@@ -2,7 +2,14 @@
  * Whether a host has traffic besides gossip, whatever carries it: VIPs, container networks or plain addresses.
  * Only what it sends counts, since a large network has broadcasts for everybody all the time.
  */
+import { type Clock, untilTrue } from '../base/clock.ts'
+import type { Log } from '../base/log.ts'
+import type { Scope } from '../base/scope.ts'
+import { sentPackets } from '../kernel/link-counters.ts'
+import type { EngineRunner } from './engine-runner.ts'
 
+/** From one look at the counters to the next. */
+const LOOK_MS = 1000
 /** The weight of a packet falls to 1/e in this time. */
 const FADE_MS = 10_000
 /** Ten short connections at once, or one a second. A scrape or the masters' ping is less. */
@@ -36,4 +43,26 @@ export class HostTraffic {
     this.#recentPackets = this.#recentPackets * Math.exp((last.atMs - nowMs) / FADE_MS) + fresh
     return this.#recentPackets < BUSY_PACKETS
   }
+}
+
+/** Tells the engine when this host's traffic ends and begins, until the scope ends. */
+export function followTraffic(
+  traffic: HostTraffic,
+  runner: Pick<EngineRunner, 'handle'>,
+  { clock, log, scope }: { readonly clock: Clock; readonly log: Log; readonly scope: Scope },
+): void {
+  const look = (): boolean => {
+    try {
+      return traffic.isIdleAt(sentPackets(), clock.nowMs())
+    } catch (error) {
+      log.debug('traffic cannot be read, so this host does not rest', { error })
+      return false
+    }
+  }
+  scope.run(async (signal) => {
+    for (let isIdle = true; ; isIdle = !isIdle) {
+      await untilTrue(() => look() === isIdle, { clock, periodMs: LOOK_MS, signal })
+      runner.handle({ kind: 'traffic', isIdle })
+    }
+  })
 }

@@ -83,14 +83,20 @@ describe('a cluster at rest', () => {
     expect(detectionMs(cluster, subject)).toBeLessThan(1500)
   })
 
-  test('repairs a change whose packets were all lost within two seconds', () => {
-    const { cluster, hosts, first, last } = resting()
-    const heal = cluster.network.cut(hosts, [last])
+  test.for(EACH.slice(1))('repairs within a second a change that host %i missed', (index) => {
+    const { cluster, hosts, first } = resting()
+    const deaf = hosts[index] as Living
+    for (const value of 'vwxyz') {
+      cluster.state(first, { a: value }) // until most links are lazy, as in any cluster that has run
+      cluster.runFor(1000)
+    }
+    cluster.runFor(20_000)
+    const heal = cluster.network.cut(hosts, [deaf])
     cluster.state(first, { a: '1' })
     cluster.runFor(30)
     heal()
-    expect(recordsOf(last)).toEqual({})
-    cluster.runFor(2000)
-    expect(recordsOf(last)).toEqual({ a: '1' })
+    expect(recordsOf(deaf)).toEqual({ a: 'z' })
+    cluster.runFor(900)
+    expect(recordsOf(deaf)).toEqual({ a: '1' })
   })
 })
