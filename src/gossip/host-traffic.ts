@@ -15,7 +15,7 @@ const FADE_MS = 10_000
 /** Ten short connections at once, or one a second. A scrape or the masters' ping is less. */
 const BUSY_PACKETS = 50
 
-/** Judges readings of the links' counters; it has no I/O and no clock. */
+/** Judges readings of the links' counters. */
 export class HostTraffic {
   #last: { readonly sent: ReadonlyMap<string, number>; readonly atMs: number } | undefined
   #ownPackets = 0
