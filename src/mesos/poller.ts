@@ -9,6 +9,7 @@ import type { Task, TaskKey } from '../model/task.ts'
 import { agentAddress, readAgentIdentity } from './agent-address.ts'
 import type { AgentContents } from './agent-folders.ts'
 import { agentRecord } from './agent-records.ts'
+import { AgentRest } from './agent-rest.ts'
 import { textOf } from './content.ts'
 import { GoneAgentWatch, type GoneNotice } from './gone-agent.ts'
 import type { CallAgent } from './http.ts'
@@ -43,20 +44,17 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
   readonly #metrics: MesosMetrics
   readonly #gone: GoneAgentWatch
   readonly #wakeup = new Wakeup()
+  readonly #rest = new AgentRest()
   readonly #watch: WorkDirectoryWatch
   #contents: AgentContents | undefined
   #isWanted = false
   #lastChangeMs: number
-  /** When the agent has had the rest that it is owed for all polls so far. */
-  #restedMs = Number.NEGATIVE_INFINITY
-  /** How long the last polls took. */
-  #durationsMs: readonly number[] = []
   #agentIp: Ip | undefined
   /** Mesos' id of the agent, as it told last. */
   #agentId: string | undefined
   #mustIdentify = true
   #identifiedMs = 0
-  /** Digest of the last answer that was read, and the address it was read with. */
+  /** Digest of the last answer that was read, and the agent's address and id at that time. */
   #seen = ''
   #status: MesosStatus
 
@@ -132,7 +130,7 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
    * try again, and its tasks wait to be served.
    */
   #longestWaitMs(): number {
-    const lastMs = this.#durationsMs.at(-1) ?? 0
+    const lastMs = this.#rest.lastPollMs
     return Math.min(this.#parts.options.maxBackoffMs, Math.max(QUIET.intervalMs, lastMs * 10))
   }
 
@@ -148,8 +146,7 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
   async #pause(timeoutMs: number, signal: AbortSignal): Promise<void> {
     const { clock, options } = this.#parts
     const sinceMs = clock.nowMs()
-    const savedMs = Math.min(sinceMs, this.#restedMs + (this.#durationsMs.at(-1) ?? 0))
-    this.#restedMs = Math.max(savedMs, sinceMs - BURST_MS) + restAfter(this.#durationsMs)
+    const owedMs = this.#rest.begin(sinceMs)
     // A wake-up may be left of a wish that was fulfilled already.
     for (let leftMs = timeoutMs; !this.#isWanted && leftMs >= 1; ) {
       await this.#wakeup.wait({ signal, limit: { clock, timeoutMs: leftMs } })
@@ -157,7 +154,7 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
     }
     // A silent agent is not asked more often by hints than a healthy one without.
     const isSilent = this.#status.consecutiveFailures > 0
-    const restMs = isSilent ? options.pollIntervalMs : this.#restedMs - sinceMs
+    const restMs = isSilent ? options.pollIntervalMs : owedMs
     const leftMs = Math.min(timeoutMs, restMs) - (clock.nowMs() - sinceMs)
     if (leftMs > 0) await clock.sleep(leftMs, { signal })
   }
@@ -175,7 +172,7 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
       this.#fail(toNavstarError(error, 'poll the Mesos agent'))
     }
     const durationMs = clock.nowMs() - startMs
-    this.#durationsMs = [...this.#durationsMs, durationMs].slice(-REMEMBERED_POLLS)
+    this.#rest.notePoll(durationMs)
     this.#metrics.onPoll(result, durationMs)
   }
 
@@ -292,19 +289,4 @@ export class Poller implements Omit<Mesos, 'agentUrl'> {
     this.#status = { ...this.#status, skipped: [...current.values()] }
     this.#metrics.onSkipped(this.#status.skipped, fresh)
   }
-}
-
-const SHORTEST_REST_MS = 25
-/** So much earlier rest counts: a task's updates come close together, and each master's node tells of each. */
-const BURST_MS = 100
-const REMEMBERED_POLLS = 5
-
-/**
- * How long an agent is left alone after a poll, although somebody says that it has news: as long as
- * polls take it, so that hints never cost it more than half of its time. What polls take is the median
- * of the last few: a single one that was held up, by whatever, must not make the next one late as well.
- */
-export function restAfter(durationsMs: readonly number[]): number {
-  const sorted = durationsMs.toSorted((left, right) => left - right)
-  return Math.max(SHORTEST_REST_MS, sorted[Math.floor(sorted.length / 2)] ?? 0)
 }

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { restAfter } from '../../src/mesos/poller.ts'
+import { restAfter } from '../../src/mesos/agent-rest.ts'
 
 test.for([
   { name: 'before the first poll', polls: [], restMs: 25 },

@@ -5,12 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use napi::bindgen_prelude::Function;
-use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi::{Env, Result};
 use napi_derive::napi;
 use navstar_kernel::bpf::ring::RingWatch;
 
-use crate::operation::Failure;
+use crate::operation::{Failure, wake_up};
 
 /// A running watch of a ring buffer. It has a thread, and does not keep the process alive.
 #[napi]
@@ -31,16 +30,7 @@ impl BpfRingWatch {
         delay_ms: u32,
         callback: Function<'_, (), ()>,
     ) -> Result<Self> {
-        let callback = callback
-            .build_threadsafe_function::<()>()
-            .callee_handled::<false>()
-            .weak::<true>()
-            .max_queue_size::<1>()
-            .build()?;
-        let wake = move || {
-            // A full queue has a call that says the same.
-            callback.call((), ThreadsafeFunctionCallMode::NonBlocking);
-        };
+        let wake = wake_up(&callback)?;
         let delay = Duration::from_millis(delay_ms.into());
         let watch = RingWatch::start(Path::new(&pin), delay, wake)
             .map_err(|error| Failure::from(error).into_error(env))?;

@@ -4,7 +4,8 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use napi::bindgen_prelude::{JsValue, Object, PromiseRaw, ToNapiValue};
+use napi::bindgen_prelude::{Function, JsValue, Object, PromiseRaw, ToNapiValue};
+use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi::{Env, Error, JsDeferred, Result, Status};
 use napi_derive::napi;
 use navstar_kernel::errno::Errno;
@@ -209,4 +210,19 @@ pub fn promise<'env, T: ToNapiValue + Send + 'static>(
         spare.with(Err(failure));
     }
     Ok(PromiseRaw::new(env.raw(), promise.raw()))
+}
+
+/// Lets any thread call `callback`. It does not keep the process alive, and calls that wait count
+/// once.
+pub fn wake_up(callback: &Function<'_, (), ()>) -> Result<impl Fn() + Send + use<>> {
+    let callback = callback
+        .build_threadsafe_function::<()>()
+        .callee_handled::<false>()
+        .weak::<true>()
+        .max_queue_size::<1>()
+        .build()?;
+    Ok(move || {
+        // A full queue has a call that says the same.
+        callback.call((), ThreadsafeFunctionCallMode::NonBlocking);
+    })
 }

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use napi::bindgen_prelude::{Function, PromiseRaw, Uint8Array};
-use napi::threadsafe_function::ThreadsafeFunctionCallMode;
 use napi::{Env, Result};
 use napi_derive::napi;
 use navstar_kernel::namespace::Sockets;
@@ -13,6 +12,7 @@ use navstar_kernel::watch::WatchError;
 use navstar_kernel::{nftables, poll, sysctl};
 
 use crate::namespace::NetworkNamespace;
+use crate::operation::wake_up;
 
 /// A running poll. It has a thread, and does not keep the process alive.
 #[napi]
@@ -89,16 +89,10 @@ impl NetworkNamespace {
         callback: &Function<'_, (), ()>,
         mut is_due: impl FnMut(&mut Sockets) -> bool + Send + 'static,
     ) -> Result<PromiseRaw<'env, Poll>> {
-        let callback = callback
-            .build_threadsafe_function::<()>()
-            .callee_handled::<false>()
-            .weak::<true>()
-            .max_queue_size::<1>()
-            .build()?;
+        let wake = wake_up(callback)?;
         let look = move |sockets: &mut Sockets| {
             if is_due(sockets) {
-                // A full queue has a call that says the same.
-                callback.call((), ThreadsafeFunctionCallMode::NonBlocking);
+                wake();
             }
         };
         self.run(env, move |_| {

@@ -1,4 +1,5 @@
 /** What the daemon and `navstar-dns` say to each other: a JSON line, and one or more in answer. */
+import { addAbortListener } from 'node:events'
 import { createConnection } from 'node:net'
 import { join } from 'node:path'
 import type { Entry } from '../../base/entries.ts'
@@ -90,7 +91,7 @@ export async function askServer<Answer = Reply>(
 /**
  * Asks the server of that directory, line by line.
  *
- * @throws Error with the code of the socket's error, e.g. ENOENT or ECONNREFUSED: no server runs
+ * @throws Error with the code of the socket's error, e.g. ENOENT or ECONNREFUSED: no server runs; the signal's reason
  */
 export async function* converse(
   directory: string,
@@ -98,7 +99,9 @@ export async function* converse(
   signal?: AbortSignal,
 ): AsyncGenerator<Reply> {
   const path = join(directory, 'dns.sock')
-  const socket = createConnection({ path, ...(signal && { signal }) }).setEncoding('utf8')
+  const socket = createConnection(path).setEncoding('utf8')
+  // Not the socket's own option `signal`: its listener stays after the socket has closed.
+  using _ending = signal && addAbortListener(signal, () => socket.destroy(signal.reason))
   socket.end(`${JSON.stringify(request)}\n`)
   let rest = ''
   for await (const chunk of socket) {
