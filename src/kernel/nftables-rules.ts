@@ -81,8 +81,11 @@ export const FAMILIES: Readonly<Record<Family, FamilyLayout>> = {
 /** LOOPBACK_IFINDEX, the same in every namespace, in the machine's order. **Source:** net/flow.h */
 export const LOOPBACK_INDEX = '01000000'
 
-/** IPS_DST_NAT, in the machine's order. **Source:** linux/netfilter/nf_conntrack_common.h */
-const CT_STATUS_DNAT = '20000000'
+/** Bits of `ct status` (IPS_…). **Source:** linux/netfilter/nf_conntrack_common.h */
+export const CT_STATUS = { seenReply: 0x2, destinationNat: 0x20, dying: 0x200 } as const
+
+/** Bits of `ct state` (NF_CT_STATE_…). **Source:** the same */
+export const CT_STATE = { invalid: 0x1, established: 0x2, related: 0x4 } as const
 
 /** NFT_REJECT_ICMPX_PORT_UNREACH and NFT_REJECT_ICMPX_ADMIN_PROHIBITED. */
 export const ICMPX = { portUnreachable: 1, prohibited: 3 } as const
@@ -113,6 +116,28 @@ export function protocolMatch(protocol: '06' | '11'): Expression[] {
   ]
 }
 
+/** Goes on when any of these bits of the packet's connection is set. */
+export function hasBit(key: 'state' | 'status', mask: number): Expression[] {
+  return [...loadBits(key, mask), { expr: 'cmp', op: 'neq', sreg: R0, bytes: wordHex(0) }]
+}
+
+/** Goes on when the masked bits of the packet's connection are exactly these. */
+export function bitsAre(key: 'state' | 'status', mask: number, bits: number): Expression[] {
+  return [...loadBits(key, mask), { expr: 'cmp', op: 'eq', sreg: R0, bytes: wordHex(bits) }]
+}
+
+function loadBits(key: 'state' | 'status', mask: number): Expression[] {
+  return [
+    { expr: 'ct', key, dreg: R0 },
+    { expr: 'bitwise', sreg: R0, dreg: R0, mask: wordHex(mask), xor: wordHex(0) },
+  ]
+}
+
+/** A 32-bit number in the machine's order as hexadecimal, e.g. `20000000`. */
+export function wordHex(word: number): string {
+  return Buffer.from(Uint32Array.of(word).buffer).toString('hex')
+}
+
 /** Loads the source or destination address of a packet of this family. */
 export function loadAddress(
   family: Family,
@@ -141,9 +166,7 @@ export function loadOriginalDestination(family: Family): { key: Expression[]; ne
   const { addressBytes, originalDaddr } = FAMILIES[family]
   const protocol = R0 + addressBytes / 4
   const key: Expression[] = [
-    { expr: 'ct', key: 'status', dreg: R0 },
-    { expr: 'bitwise', sreg: R0, dreg: R0, mask: CT_STATUS_DNAT, xor: '00000000' },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00000000' },
+    ...hasBit('status', CT_STATUS.destinationNat),
     ...familyMatch(family),
     { expr: 'ct', key: originalDaddr, direction: 'original', dreg: R0 },
     { expr: 'meta', key: 'l4proto', dreg: protocol },

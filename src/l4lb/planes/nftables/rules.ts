@@ -2,12 +2,15 @@
 import type { Expression } from '../../../kernel/nftables.ts'
 import {
   addressHex,
+  bitsAre,
+  CT_STATE,
+  CT_STATUS,
   FAMILIES,
   FIRST_REGISTER,
   familyMatch,
   goto,
+  hasBit,
   ICMPX,
-  jump,
   LOOPBACK_INDEX,
   loadAddress,
   loadDestination,
@@ -16,6 +19,7 @@ import {
   type Rule,
   rangeMatch,
   translateTo,
+  wordHex,
 } from '../../../kernel/nftables-rules.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { type Family, familyOf, type Ip } from '../../../model/ip.ts'
@@ -31,11 +35,10 @@ export function slotChainName(family: Family, draw: SlotDraw): string {
 /** The rule of chain `services` that leads VIPs whose slots are drawn so to their chain. */
 export function dispatchRule(family: Family, draw: SlotDraw): Rule {
   const { key, next } = loadDestination(family)
-  const value = Buffer.from(Uint32Array.of(encodeSlotDraw(draw)).buffer).toString('hex')
   return [
     ...key,
     { expr: 'lookup', set: `vips${family}`, sreg: R0, dreg: next },
-    { expr: 'cmp', op: 'eq', sreg: next, bytes: value },
+    { expr: 'cmp', op: 'eq', sreg: next, bytes: wordHex(encodeSlotDraw(draw)) },
     goto(slotChainName(family, draw)),
   ]
 }
@@ -67,28 +70,27 @@ function drawInto(dreg: number, family: Family, { slots, by }: SlotDraw): Expres
   ]
 }
 
-/** Packets of known connections need no look-up; new ones go on. */
+/** Most packets meet no other rule: their connection was answered and goes on. */
 export function acceptKnownRule(): Rule {
-  return [
-    { expr: 'ct', key: 'state', dreg: R0 },
-    { expr: 'bitwise', sreg: R0, dreg: R0, mask: CT_STATE_ESTABLISHED_RELATED, xor: '00000000' },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00000000' },
-    { expr: 'verdict', code: 'accept' },
-  ]
+  const { seenReply, dying } = CT_STATUS
+  return [...bitsAre('status', seenReply | dying, seenReply), { expr: 'verdict', code: 'accept' }]
 }
 
-/** A packet with which its connection ended before it began: most packets are asked no more than this. */
+/** Leads the first packet of a connection, and one that is not tracked, to this chain. */
+export function newRule(chain: string): Rule {
+  const { established, related, invalid } = CT_STATE
+  return [...bitsAre('state', established | related | invalid, 0), goto(chain)]
+}
+
+/** Leads a packet with which its connection ended before it began to this chain. */
 export function stillbornRule(chain: string): Rule {
-  return [
-    { expr: 'ct', key: 'status', dreg: R0 },
-    { expr: 'bitwise', sreg: R0, dreg: R0, mask: CT_STATUS_DYING, xor: '00000000' },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00000000' },
-    jump(chain),
-  ]
+  return [...hasBit('status', CT_STATUS.dying), goto(chain)]
 }
 
-/** IPS_DYING, in the machine's order. **Source:** linux/netfilter/nf_conntrack_common.h */
-const CT_STATUS_DYING = '00020000'
+/** Leads packets that conntrack calls invalid to this chain. */
+export function invalidRule(chain: string): Rule {
+  return [...hasBit('state', CT_STATE.invalid), goto(chain)]
+}
 
 /** Notes a backend that refuses a connection to a VIP: its answer to the first packet is a reset. */
 export function refusalRule(family: Family, timeoutMs: number): Rule {
@@ -147,27 +149,16 @@ function loadMember(family: Family): Expression[] {
 
 const TCP_RST = '04'
 
-/** NF_CT_STATE_BIT(IP_CT_ESTABLISHED) | NF_CT_STATE_BIT(IP_CT_RELATED), in the machine's order. */
-const CT_STATE_ESTABLISHED_RELATED = '06000000'
-
-/** NF_CT_STATE_INVALID_BIT, in the machine's order. */
-const CT_STATE_INVALID = '01000000'
-
-/** Rejects what is addressed to a VIP or to a block of them. */
-export function rejectRules(ranges: readonly Cidr[]): Rule[] {
-  return unservedMatches(ranges).flatMap(({ match }): Rule[] => [
-    [...match, ...protocolMatch('06'), { expr: 'reject', type: 'tcpReset' }],
-    [...match, { expr: 'reject', type: 'icmpx', code: ICMPX.portUnreachable }],
-  ])
+/** Leads what is addressed to a VIP or to a block of them to this chain. */
+export function unservedRules(ranges: readonly Cidr[], chain: string): Rule[] {
+  return unservedMatches(ranges).map(({ match }) => [...match, goto(chain)])
 }
 
-/** Leads packets that conntrack calls invalid to this chain. */
-export function invalidRule(chain: string): Rule {
+/** Answers as a closed port does. */
+export function rejectRules(): Rule[] {
   return [
-    { expr: 'ct', key: 'state', dreg: R0 },
-    { expr: 'bitwise', sreg: R0, dreg: R0, mask: CT_STATE_INVALID, xor: '00000000' },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00000000' },
-    goto(chain),
+    [...protocolMatch('06'), { expr: 'reject', type: 'tcpReset' }],
+    [{ expr: 'reject', type: 'icmpx', code: ICMPX.portUnreachable }],
   ]
 }
 
@@ -242,6 +233,8 @@ function blockMatch(range: Cidr): Expression[] {
 export function hairpinRule(family: Family): Rule {
   return [
     { expr: 'meta', key: 'iif', dreg: R0 },
+    { expr: 'cmp', op: 'neq', sreg: R0, bytes: wordHex(0) }, // what this host sends needs no look-up
+    { expr: 'meta', key: 'iif', dreg: R0 },
     { expr: 'meta', key: 'oif', dreg: R0 + 1 },
     { expr: 'lookup', set: 'hairpin', sreg: R0 },
     ...ownTranslationMatch(family),
@@ -257,6 +250,7 @@ export function hairpinRule(family: Family): Rule {
 export function selfRule(family: Family): Rule {
   return [
     ...familyMatch(family),
+    ...hasBit('status', CT_STATUS.destinationNat), // other connections need no look-up
     loadAddress(family, 'source'),
     loadAddress(family, 'destination', R0 + FAMILIES[family].addressBytes / 4),
     { expr: 'lookup', set: `self${family}`, sreg: R0 },

@@ -22,14 +22,7 @@
  * What is still addressed to a VIP after translation has no backend: it is rejected at once, or sent to a closed port.
  */
 import type { ChainHook, SetSpec } from '../../../kernel/nftables.ts'
-import {
-  type Chain,
-  concatenation,
-  FAMILIES,
-  goto,
-  jump,
-  TYPE,
-} from '../../../kernel/nftables-rules.ts'
+import { type Chain, concatenation, FAMILIES, jump, TYPE } from '../../../kernel/nftables-rules.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import type { Family } from '../../../model/ip.ts'
 import type { SlotDraw } from './draw.ts'
@@ -39,6 +32,7 @@ import {
   countRule,
   hairpinRule,
   invalidRule,
+  newRule,
   refusalRule,
   rejectRules,
   selfRule,
@@ -46,6 +40,7 @@ import {
   slotRule,
   stillbornRule,
   strayRules,
+  unservedRules,
 } from './rules.ts'
 
 /** The table's name; its content is ours alone. */
@@ -127,8 +122,10 @@ export function specOf(set: string): SetSpec {
   return definition
 }
 
+const UNSERVED_CHAIN = 'reject-untranslated'
+
 /** Named so that nft can address it: `reject` is a word of its language. */
-const REJECT_CHAIN = 'reject-untranslated'
+const REJECT_CHAIN = 'reject-now'
 
 const REFUSED_CHAIN = 'refused'
 
@@ -143,7 +140,6 @@ export const SERVICES_CHAIN = 'services'
  * @param ranges blocks of named VIPs: an address in them that is no VIP is rejected too
  */
 export function fixedChains(ranges: readonly Cidr[]): Chain[] {
-  const reject = { name: REJECT_CHAIN, rules: rejectRules(ranges) }
   const translate = [[jump(SERVICES_CHAIN)], [jump(SERVICES_CHAIN)]]
   const count = [countRule(4), countRule(6)]
   const masquerade = [hairpinRule(4), hairpinRule(6), selfRule(4), selfRule(6)]
@@ -152,7 +148,8 @@ export function fixedChains(ranges: readonly Cidr[]): Chain[] {
     rules: [refusalRule(4, REFUSED_MS), refusalRule(6, REFUSED_MS)],
   }
   return [
-    reject,
+    { name: REJECT_CHAIN, rules: rejectRules() },
+    { name: UNSERVED_CHAIN, rules: unservedRules(ranges, REJECT_CHAIN) },
     { name: INVALID_CHAIN, rules: strayRules(ranges) },
     refused,
     { name: 'prerouting', hook: nat('prerouting', DNAT_PRIORITY), rules: translate },
@@ -172,10 +169,10 @@ export function fixedChains(ranges: readonly Cidr[]): Chain[] {
       name: `reject-${hook}`,
       hook: { type: 'filter', hook, priority: FILTER_PRIORITY, policy: 'accept' } as const,
       rules: [
-        stillbornRule(REFUSED_CHAIN),
         acceptKnownRule(),
+        newRule(UNSERVED_CHAIN),
+        stillbornRule(REFUSED_CHAIN),
         invalidRule(INVALID_CHAIN),
-        [goto(REJECT_CHAIN)],
       ],
     })),
   ]
