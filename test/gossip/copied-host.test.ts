@@ -74,6 +74,6 @@ describe('a host at another address than before', () => {
     await vi.waitFor(() => expect(alone.gossip.records.snapshot.isComplete).toBe(true), SOON)
     const late = await nodes.start('c', { listen })
     await vi.waitFor(() => expect(statesSeenBy(late)).toEqual(['alive', 'alive']), SOON)
-    expect(alone.gossip.note).toBeUndefined()
+    await vi.waitFor(() => expect(alone.gossip.note).toBeUndefined(), SOON)
   })
 })

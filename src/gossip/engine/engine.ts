@@ -160,7 +160,7 @@ export class Engine {
     const { settings, turn, membership } = this.#parts
     if (lateMs < settings.stallMs) return
     turn.emit({ kind: 'stalled', lateMs })
-    this.#parts.health.worsen(turn.nowMs)
+    this.#parts.health.noteStall(turn.nowMs)
     if (lateMs < settings.retentionMs) return
     for (const node of [...membership.nodes()]) {
       if (node !== this.#parts.self) this.#parts.forget(node, false)

@@ -16,8 +16,8 @@ export const MAX_UNPROVEN = 1024
 /** Proven sessions; the one unused for longest goes first, and proves itself again if needed. */
 const MAX_PROVEN = 4096
 
-/** A session without proof is given up after this long. */
-const UNPROVEN_MS = 2000
+/** A session without proof is given up after this long. Overloaded nodes take seconds to answer a challenge. */
+const UNPROVEN_MS = 10_000
 
 /** A proven session that says nothing for this long has to prove itself again. */
 export const IDLE_MS = 120_000

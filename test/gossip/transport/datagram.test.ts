@@ -3,6 +3,7 @@ import { once } from 'node:events'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { afterEach, describe, expect, test } from 'vitest'
+import { systemClock } from '../../../src/base/clock.ts'
 import { keySet } from '../../../src/gossip/transport/key-ring.ts'
 import { deriveSubkey, Sealer } from '../../../src/gossip/transport/seal.ts'
 import { SendingSession } from '../../../src/gossip/transport/sending-session.ts'
@@ -48,6 +49,9 @@ async function startTapped(): Promise<{
   }
   return { left, right, tap: tapped, say }
 }
+
+/** Gives up waiting for a proof after a second. */
+const HASTY = { clock: { ...systemClock, nowMs: () => 10 * systemClock.nowMs() } }
 
 describe('datagrams', () => {
   test('go both ways, with the sender and where it listens', async () => {
@@ -112,7 +116,7 @@ describe('datagrams', () => {
     say(1)
     await until(() => right.sequences().length === 1)
     await Promise.all([left.close(), right.close()])
-    const [again, later] = [await startTransport(1), await startTransport(2)]
+    const [again, later] = [await startTransport(1), await startTransport(2, HASTY)]
     tapped.to = later.endpoint
     for (const packet of tapped.passed) tapped.say(packet)
     await until(() => later.rejected.get('unproven') === 1)
@@ -135,7 +139,7 @@ describe('datagrams', () => {
 
   test('that are shown to another node are not taken there', async () => {
     const { left, right, tap: tapped, say } = await startTapped()
-    const third = await startTransport(3)
+    const third = await startTransport(3, HASTY)
     tapped.to = third.endpoint
     say(1)
     await until(() => left.rejected.get('stray') === 1)

@@ -71,15 +71,23 @@ describe('a session', () => {
     expect(textsOf(receive(say(session, 'b')))).toBe('nothing')
   })
 
-  test('lets sixteen packets wait for two seconds', () => {
+  test('lets sixteen packets wait for ten seconds', () => {
     const session = sessionOf(PEER)
     const verdicts = Array.from({ length: 17 }, (_, n) => textsOf(receive(say(session, `${n}`))))
     expect(verdicts[15]).toBe('nothing')
     expect(verdicts[16]).toBe('overflow')
-    expect(reception.expire(1999)).toBe(0)
-    expect(reception.expire(2000)).toBe(16)
-    nowMs = 2000
+    expect(reception.expire(9999)).toBe(0)
+    expect(reception.expire(10_000)).toBe(16)
+    nowMs = 10_000
     expect(textsOf(receive(respond(session)))).toBe('stray')
+  })
+
+  test('is proven by an overloaded node, whose answer takes seconds', () => {
+    const session = sessionOf(PEER)
+    receive(say(session, 'old'))
+    nowMs = 6000
+    receive(respond(session))
+    expect(textsOf(receive(say(session, 'new')))).toEqual(['new'])
   })
 
   test('takes packets out of order', () => {

@@ -9,14 +9,23 @@ const MAX_SCORE = 8
  * still now and then must not count as well in between, or nodes that starve together doubt each other.
  */
 const RECOVERY_MS = 1000
+/** Answers that waited for a stopped process may be any age. */
+const MAX_LAG_MS = 5000
 
 /** A score from 0, well, to 8. */
 export class LocalHealth {
   #score = 0
+  #roundTripsMs: readonly number[] = [0, 0, 0]
+  #stallCount = 0
   #changedMs = Number.NEGATIVE_INFINITY
 
   get score(): number {
     return this.#score
+  }
+
+  /** How often this node stood still since its start. */
+  get stallCount(): number {
+    return this.#stallCount
   }
 
   /** By how much times are stretched. */
@@ -24,10 +33,24 @@ export class LocalHealth {
     return 1 + this.#score
   }
 
+  /** How far a slow node is behind with its packets: that delays all answers, so it is the shortest recent round trip. */
+  get lagMs(): number {
+    return this.#score === 0 ? 0 : Math.min(MAX_LAG_MS, ...this.#roundTripsMs)
+  }
+
+  noteRoundTrip(rttMs: number): void {
+    this.#roundTripsMs = [...this.#roundTripsMs.slice(1), rttMs]
+  }
+
   improve(nowMs: number): void {
     if (this.#score === 0 || nowMs - this.#changedMs < RECOVERY_MS) return
     this.#score--
     this.#changedMs = nowMs
+  }
+
+  noteStall(nowMs: number): void {
+    this.#stallCount++
+    this.worsen(nowMs)
   }
 
   worsen(nowMs: number): void {

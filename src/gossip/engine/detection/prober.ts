@@ -16,6 +16,8 @@ interface Probe {
   /** Sequences of its pings and ping requests. */
   readonly sequences: number[]
   round: number
+  /** How often a round was prolonged because this node stood still in it. */
+  waits: number
   evidence: number
   /** Relays asked in this round that have not reported, and that reported a silence. */
   silentRelays: number
@@ -35,6 +37,8 @@ interface OpenPing {
 
 const RTT_WEIGHT = 1 / 8
 const ROUND_RTTS = 3
+/** A node that stands still all the time judges in the end all the same. */
+const MAX_WAITS = 8
 const MAX_SEQUENCE = 2 ** 32
 
 /** The probing of one node. */
@@ -102,6 +106,7 @@ export class Prober {
     const rttMs = Math.max(0, this.#parts.turn.nowMs - open.sentMs)
     const known = this.#rttMs.get(from)
     this.#rttMs.set(from, known === undefined ? rttMs : known + (rttMs - known) * RTT_WEIGHT)
+    this.#parts.health.noteRoundTrip(rttMs)
     this.#loss.sample(false)
     this.#succeed(open.probe)
     this.#parts.turn.emit({ kind: 'probe-answered', node: from, rttMs })
@@ -122,7 +127,7 @@ export class Prober {
   }
 
   #startRound(probe: Probe): void {
-    const { outbox, turn, timers } = this.#parts
+    const { outbox, turn } = this.#parts
     const to = this.#parts.destinationOf(probe.node)
     if (to === undefined) {
       this.#end(probe)
@@ -140,7 +145,18 @@ export class Prober {
     probe.silentRelays = 0
     probe.nacks = 0
     if (probe.round > 0) this.#askRelays(probe)
-    probe.timer = timers.after(this.#roundMs(probe.node), (lateMs) => this.#endRound(probe, lateMs))
+    this.#awaitAnswers(probe)
+  }
+
+  /** While this node stands still now and then, answers wait unread: more pings would only add to them. */
+  #awaitAnswers(probe: Probe): void {
+    const { timers, health, settings } = this.#parts
+    const { stallCount } = health
+    probe.timer = timers.after(this.#roundMs(probe.node), (lateMs) => {
+      const hasStalled = health.stallCount > stallCount && probe.waits++ < MAX_WAITS
+      if (hasStalled || lateMs >= settings.stallMs) this.#awaitAnswers(probe)
+      else this.#endRound(probe)
+    })
   }
 
   #askRelays(probe: Probe): void {
@@ -158,13 +174,8 @@ export class Prober {
     }
   }
 
-  #endRound(probe: Probe, lateMs: number): void {
-    const { settings, timers } = this.#parts
-    if (lateMs >= settings.stallMs) {
-      // this node stood still: answers may be waiting to be read
-      probe.timer = timers.after(this.#roundMs(probe.node), (late) => this.#endRound(probe, late))
-      return
-    }
+  #endRound(probe: Probe): void {
+    const { settings } = this.#parts
     const { pingEvidence, relayEvidence } = this.#loss
     probe.evidence += pingEvidence * (1 + probe.nacks) + relayEvidence * probe.silentRelays
     probe.round++
@@ -200,7 +211,8 @@ export class Prober {
     const { minRoundMs, maxRoundMs } = this.#parts.settings
     const rttMs = this.#rttMs.get(node) ?? 0
     const roundMs = Math.min(maxRoundMs, Math.max(minRoundMs, ROUND_RTTS * rttMs))
-    return roundMs * this.#parts.health.factor
+    const { factor, lagMs } = this.#parts.health
+    return Math.max(roundMs * factor, ROUND_RTTS * lagMs)
   }
 
   #note(sequence: number, open: OpenPing): void {
@@ -228,6 +240,7 @@ function newProbe(node: NodeId): Probe {
     node,
     sequences: [],
     round: 0,
+    waits: 0,
     evidence: 0,
     silentRelays: 0,
     nacks: 0,
