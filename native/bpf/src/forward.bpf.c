@@ -185,7 +185,7 @@ static __always_inline void note_packet(const struct packet *packet, struct trac
 SEC("classifier")
 int enter(struct __sk_buff *skb)
 {
-	if (is_stranger(skb))
+	if (is_stranger(skb, 0))
 		return TC_ACT_UNSPEC;
 
 	const struct packet *packet = read_packet(skb);
@@ -230,7 +230,8 @@ int enter(struct __sk_buff *skb)
 SEC("classifier")
 int leave(struct __sk_buff *skb)
 {
-	if (skb->ingress_ifindex == 0 && is_stranger(skb))
+	/* Of this host's own connections only those to an alias begin here. */
+	if (skb->ingress_ifindex == 0 && is_stranger(skb, FIRST_ALIAS))
 		return TC_ACT_UNSPEC;
 
 	const struct packet *packet = read_packet(skb);

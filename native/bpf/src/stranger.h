@@ -29,9 +29,9 @@ struct tcp_start {
 
 /*
  * Whether the packet is of TCP, begins no connection, and has ports that no forwarded connection ever had. 0 also for
- * what is not plain enough to be read at a glance.
+ * what is not plain enough to be read at a glance. A connection to a port below `first_port` may begin unseen.
  */
-static __always_inline int is_stranger(const struct __sk_buff *skb)
+static __always_inline int is_stranger(const struct __sk_buff *skb, __u16 first_port)
 {
 	const void *data = (void *)(long)skb->data;
 	const void *end = (void *)(long)skb->data_end;
@@ -51,8 +51,10 @@ static __always_inline int is_stranger(const struct __sk_buff *skb)
 	} else {
 		return 0;
 	}
-	return (tcp->flags & (SYN | ACKNOWLEDGES)) != SYN &&
-	       !are_ports_tracked(tcp->source_port_be, tcp->destination_port_be);
+	if ((tcp->flags & (SYN | ACKNOWLEDGES)) == SYN &&
+	    bpf_ntohs(tcp->destination_port_be) >= first_port)
+		return 0;
+	return !are_ports_tracked(tcp->source_port_be, tcp->destination_port_be);
 }
 
 #endif
