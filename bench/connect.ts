@@ -29,6 +29,8 @@ import type { Row } from './table.ts'
 const VIP_BLOCK = formatCidr(VIP_RANGE)
 const OTHER_VIPS = 10_000
 const BACKENDS = 10
+/** Each repeat is cut into so many: a machine's speed changes within a second, by more than paths differ. */
+const SLICES = 10
 
 /** A way from client to server. */
 interface Path {
@@ -118,6 +120,7 @@ function pathsOf(places: Places): Path[] {
   const direct = places.host('direct')
   return [
     { name: 'direct', host: direct, link: 1, port: 9001 as Port },
+    { name: 'direct again', host: places.host('again'), link: 11, port: 9011 as Port },
     {
       name: 'direct, conntrack on',
       host: places.host('tracked'),
@@ -198,8 +201,8 @@ async function loadTables(paths: readonly Path[]): Promise<void> {
 
 async function measureKind(kind: Kind, paths: readonly Path[], settings: Settings): Promise<Row[]> {
   const results = new Map<string, number[]>(paths.map(({ name }) => [name, []]))
-  for (let repeat = -1; repeat < settings.repeats; repeat++) {
-    const seconds = repeat < 0 ? 0.5 : settings.seconds // the first one warms up
+  for (let repeat = -1; repeat < settings.repeats * SLICES; repeat++) {
+    const seconds = repeat < 0 ? 0.5 : settings.seconds / SLICES // the first one warms up
     for (const path of paths) {
       const tally = await runLoad(path.host, { ...kind.load, target: targetOf(path), seconds })
       if (tally.errors > 0) settings.say(`${path.name}: ${tally.errors} failed`)

@@ -1,4 +1,5 @@
 /** Facts without which numbers say nothing. */
+import { readFileSync } from 'node:fs'
 import { cpus, loadavg, release, totalmem } from 'node:os'
 
 /** The machine in a line, with the load that others put on it now. */
@@ -14,7 +15,18 @@ export function machineText(): string {
   ].join(', ')
 }
 
-/** The load average over the last minute, e.g. `load 2.31`. */
+let lastTicks = { stolen: 0, worked: 0 }
+
+/**
+ * The load average over the last minute, and how much of the time in which the cores had work the hypervisor gave to
+ * others since the last call, e.g. `load 2.31, steal 12 %`. **Source:** proc(5), `/proc/stat`
+ */
 export function loadText(): string {
-  return `load ${(loadavg()[0] ?? 0).toFixed(2)}`
+  const columns = readFileSync('/proc/stat', 'utf8').split(/\s+/, 9).slice(1).map(Number)
+  const [user = 0, nice = 0, system = 0, , , irq = 0, softirq = 0, stolen = 0] = columns
+  const worked = user + nice + system + irq + softirq
+  const stolenSince = stolen - lastTicks.stolen
+  const share = stolenSince / Math.max(1, stolenSince + worked - lastTicks.worked)
+  lastTicks = { stolen, worked }
+  return `load ${(loadavg()[0] ?? 0).toFixed(2)}, steal ${Math.round(100 * share)} %`
 }
