@@ -108,6 +108,8 @@ export declare class NetworkNamespace {
   conntrackUnanswered(): Promise<string>
   /** Deletes the connections of these flows, and no others; resolves with how many. */
   conntrackDelete(flows: string): Promise<number>
+  /** The same for those of them that `conntrackUnanswered` lists. */
+  conntrackDeleteUnanswered(flows: string): Promise<number>
   /**
    * Makes entries of connections of TCP that are established and not translated; resolves with
    * how many were not tracked before.

@@ -64,6 +64,8 @@ export interface Conntrack {
    * @throws NavstarError `KERNEL_OPERATION_FAILED`; some may be deleted
    */
   delete(flows: readonly ConntrackFlow[]): Promise<number>
+  /** The same for those of them that {@link unanswered} lists. */
+  deleteUnanswered(flows: readonly ConntrackFlow[]): Promise<number>
   /**
    * Makes entries of connections of TCP that are established and that nobody translates. One that is
    * tracked, or whose answers another open one takes, is left as it is; one that is over makes room.

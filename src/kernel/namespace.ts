@@ -250,6 +250,10 @@ function conntrackOf(native: NativeNamespace): Conntrack {
     unanswered: () => readList('connections without an answer', () => native.conntrackUnanswered()),
     delete: (flows) =>
       change('delete tracked connections', () => native.conntrackDelete(JSON.stringify(flows))),
+    deleteUnanswered: (flows) =>
+      change('delete connections without an answer', () =>
+        native.conntrackDeleteUnanswered(JSON.stringify(flows)),
+      ),
     track: (connections, timeoutSeconds) =>
       change('track connections', () =>
         native.conntrackTrack(JSON.stringify(connections), timeoutSeconds),

@@ -1,11 +1,13 @@
 import { describe, expect, it } from 'vitest'
+import { run } from '../../src/base/run.ts'
 import type { BackendStatistics } from '../../src/l4lb/plane.ts'
 import { formatEndpoint, type Service, serviceKeyOf } from '../../src/model/vip.ts'
 import { ADDRESSES } from './network.ts'
+import { PATIENCE_MS } from './patience.ts'
 import { service, tcp, udp } from './rig.ts'
 import { useRig } from './use-rig.ts'
 
-const { c1, c3 } = ADDRESSES
+const { c1, c3, remote } = ADDRESSES
 
 describe('statistics of the nftables plane', () => {
   const rig = useRig({ kind: 'nftables' }, async (opened) => {
@@ -43,6 +45,32 @@ describe('statistics of the nftables plane', () => {
     const { errors } = await rig().at('host').visits(tcp('11.7.21.1', 80), 20)
     expect(errors).toEqual({ ECONNREFUSED: 20 })
     expect(await rowOf(served, c1[4])).toMatchObject({ connections: 20, failures: 20 })
+  })
+
+  it.each([
+    { fate: 'is avoided', number: 1, left: [[remote[4], 8080, 0]] },
+    { fate: 'is gone', number: 2, left: [] },
+  ] as const)('free the ports that waited for a backend that $fate', async ({ number, left }) => {
+    const vip = [`11.7.23.${number}`, 80] as const
+    const localPort = 20_000 + number
+    const to = { ...tcp(...vip), localPort }
+    const client = rig().at('host')
+    const onRemote = (line: string) =>
+      run('nsenter', [`--net=${rig().places.namespacePath('remote')}`, 'nft', line])
+    await rig().put(service('tcp', vip, [[remote[4], 8080]]))
+    await client.call({ call: 'open', flow: `open ${number}`, ...tcp(...vip) })
+    const rule = `type filter hook input priority 0; tcp sport ${localPort} drop`
+    await onRemote(`table inet silence${number} { chain input { ${rule}; }; }`)
+    expect((await client.visit({ ...to, timeoutMs: 200 })).error).toBe('ETIMEDOUT')
+    await rig().put(service('tcp', vip, [[c1[4], 8080], ...left]))
+    await rig().plane.evidence()
+    expect((await client.visit({ ...to, timeoutMs: 200 })).error).toBe('ETIMEDOUT')
+    const serverAfterLook = async () => {
+      await rig().plane.evidence()
+      return (await client.visit({ ...to, timeoutMs: 500 })).exchange?.server
+    }
+    await expect.poll(serverAfterLook, { timeout: PATIENCE_MS }).toBe('c1:8080')
+    expect(await client.say(`open ${number}`)).toMatchObject({ server: 'remote:8080' })
   })
 
   it('of a draining backend stay as they are; all outlive the plane and changes', async () => {

@@ -151,6 +151,16 @@ export function conntrackContract(
       expect(texts(await conntrack.unanswered())).toEqual(texts([translated]))
     })
 
+    test('of those without an answer only the named flows are deleted', async () => {
+      const { conntrack } = opened
+      await conntrack.track([{ source: at('10.0.0.9', 1002), destination: ONE }], 500)
+      const others = [flow('tcp', ONE), flow('udp', VIP), flow('tcp', VIP, TWO)]
+      expect(await conntrack.deleteUnanswered(others)).toBe(0)
+      expect(await conntrack.deleteUnanswered([flow('tcp', VIP, ONE)])).toBe(1)
+      expect(await conntrack.unanswered()).toEqual([])
+      expect(await conntrack.count()).toBe(ENTRIES.length)
+    })
+
     test('all are counted', async () => {
       expect(await opened.conntrack.count()).toBe(ENTRIES.length)
       await opened.conntrack.delete([flow('tcp', VIP)])

@@ -45,6 +45,20 @@ impl NetworkNamespace {
         })
     }
 
+    /// The same for those of them that `conntrackUnanswered` lists.
+    #[napi(catch_unwind)]
+    pub fn conntrack_delete_unanswered<'env>(
+        &self,
+        env: &'env Env,
+        flows: String,
+    ) -> Result<PromiseRaw<'env, u32>> {
+        self.run(env, move |sockets| {
+            let flows: Vec<_> = from_json(&flows)?;
+            let deleted = kernel::delete_unanswered(sockets.netfilter()?, &flows)?;
+            Ok::<_, Failure>(u32::try_from(deleted).unwrap_or(u32::MAX))
+        })
+    }
+
     /// Makes entries of connections of TCP that are established and not translated; resolves with
     /// how many were not tracked before.
     #[napi(catch_unwind)]

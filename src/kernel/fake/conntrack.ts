@@ -52,6 +52,13 @@ export class FakeConntrack implements Conntrack {
     return before - this.#entries.length
   }
 
+  async deleteUnanswered(flows: readonly ConntrackFlow[]): Promise<number> {
+    const unanswered = await this.unanswered()
+    const gone = unanswered.filter((entry) => flows.some((flow) => isOfFlow(entry, flow)))
+    this.#entries = this.#entries.filter((entry) => !gone.includes(entry))
+    return gone.length
+  }
+
   async track(connections: readonly ConntrackTuple[], timeoutSeconds: number): Promise<number> {
     let tracked = 0
     for (const original of connections) {

@@ -65,6 +65,23 @@ fn is_waiting_elsewhere(entry: &Entry) -> bool {
 /// As [`NetlinkSocket::request_all`]; some may have been deleted.
 pub fn delete(socket: &mut NetlinkSocket, flows: &[Flow]) -> Result<usize, NetlinkError> {
     let found = entries(socket, flows)?;
+    delete_entries(socket, &found)
+}
+
+/// Deletes those of [`unanswered`] that belong to these flows; tells how many.
+///
+/// # Errors
+/// As [`delete`].
+pub fn delete_unanswered(
+    socket: &mut NetlinkSocket,
+    flows: &[Flow],
+) -> Result<usize, NetlinkError> {
+    let mut found = entries(socket, flows)?;
+    found.retain(is_waiting_elsewhere);
+    delete_entries(socket, &found)
+}
+
+fn delete_entries(socket: &mut NetlinkSocket, found: &[Entry]) -> Result<usize, NetlinkError> {
     let requests = found.iter().map(codec::delete_request);
     let gone = carry_out(socket, requests, libc::ENOENT)?;
     Ok(found.len().saturating_sub(gone.len()))

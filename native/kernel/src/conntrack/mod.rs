@@ -16,7 +16,7 @@ pub mod entry;
 pub mod tracking;
 mod tuple;
 
-pub use client::{delete, entries, unanswered};
+pub use client::{delete, delete_unanswered, entries, unanswered};
 pub use entry::{Entry, Flow, Tuple};
 pub use tracking::track;
 

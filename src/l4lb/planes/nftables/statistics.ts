@@ -11,6 +11,7 @@ import type { BackendStatistics, PlaneStatistics } from '../../plane.ts'
 import { type WaitingConnections, WaitingReader, withWaiting } from '../waiting-connections.ts'
 import { decodeMember, decodeVip } from './elements.ts'
 import { specOf, TABLE } from './ruleset.ts'
+import { UnansweredSweep } from './unanswered-sweep.ts'
 
 /** Is there while connections of TCP to a VIP begin, and for a few seconds after. */
 export const TCP_BEGUN: SetElement = {
@@ -35,6 +36,7 @@ interface Noted {
 export class StatisticsReader {
   readonly #nftables: Nftables
   readonly #waiting: WaitingReader
+  readonly #sweep: UnansweredSweep
   readonly #held: Entries<ServiceKey, Service>
   readonly #sets: () => ReadonlySet<string>
 
@@ -46,6 +48,7 @@ export class StatisticsReader {
   ) {
     this.#nftables = kernel.nftables
     this.#waiting = new WaitingReader(kernel.conntrack)
+    this.#sweep = new UnansweredSweep(kernel.conntrack, (key) => held.get(key))
     this.#held = held
     this.#sets = sets
   }
@@ -54,16 +57,21 @@ export class StatisticsReader {
   async statistics(): Promise<PlaneStatistics> {
     const connected = await readNoted(this.#nftables, 'connected', this.#sets())
     const failed = await readNoted(this.#nftables, 'failed', this.#sets())
-    return this.#read({ counted: { connected, failed } })
+    return this.#read({ waiting: await this.#waiting.read(), counted: { connected, failed } })
   }
 
-  /** Who waits for an answer, by conntrack, and who refused, where there is another backend to go to. */
+  /**
+   * Who waits for an answer, by conntrack, and who refused, where there is another backend to go to.
+   * Also runs the {@link UnansweredSweep}, which needs the same reading.
+   */
   async evidence(): Promise<PlaneStatistics> {
     if (await this.#isIdle()) return new Map()
+    const waiting = await this.#waiting.read()
+    await this.#sweep.follow(waiting)
     const hasChoice = [...this.#held.things()].some(({ backends }) => {
       return backends.length > 1 && backends.some(({ weight }) => weight > 0)
     })
-    return hasChoice ? this.#read({}) : new Map()
+    return hasChoice ? this.#read({ waiting }) : new Map()
   }
 
   /** Whether no connection of TCP to a VIP began lately, and none waits. */
@@ -73,10 +81,9 @@ export class StatisticsReader {
     return !(await this.#nftables.elements(request)).keys.includes(protocolNumber('tcp'))
   }
 
-  async #read(counts: Pick<Noted, 'counted'>): Promise<PlaneStatistics> {
-    const waiting = await this.#waiting.read()
+  async #read(noted: Omit<Noted, 'refused'>): Promise<PlaneStatistics> {
     const refused = await readNoted(this.#nftables, 'refused', this.#sets())
-    return statisticsOf((key) => this.#held.get(key), { waiting, refused, ...counts })
+    return statisticsOf((key) => this.#held.get(key), { ...noted, refused })
   }
 }
 
