@@ -12,7 +12,7 @@ import type { Places } from './places.ts'
 import type { Settings } from './settings.ts'
 import type { Row } from './table.ts'
 
-/** 50 nodes that start at once can starve each other on two slow cores, and then never agree. */
+/** 50 nodes that start at once take half a minute to agree on two slow cores. */
 const sizeOf = ({ isLarge }: Settings) => (isLarge ? 50 : 20)
 const LOSSES_PERCENT = [0, 5, 20] as const
 const MIN_REST_SECONDS = 60
