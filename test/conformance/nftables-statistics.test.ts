@@ -59,6 +59,7 @@ describe('statistics of the nftables plane', () => {
       run('nsenter', [`--net=${rig().places.namespacePath('remote')}`, 'nft', line])
     await rig().put(service('tcp', vip, [[remote[4], 8080]]))
     await client.call({ call: 'open', flow: `open ${number}`, ...tcp(...vip) })
+    await client.say(`open ${number}`) // the server's greeting
     const rule = `type filter hook input priority 0; tcp sport ${localPort} drop`
     await onRemote(`table inet silence${number} { chain input { ${rule}; }; }`)
     expect((await client.visit({ ...to, timeoutMs: 200 })).error).toBe('ETIMEDOUT')

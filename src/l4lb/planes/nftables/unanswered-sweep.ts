@@ -14,7 +14,7 @@ export class UnansweredSweep {
   readonly #conntrack: Pick<Conntrack, 'deleteUnanswered'>
   readonly #serviceAt: (key: ServiceKey) => Service | undefined
   /** What was found last time. Only that is deleted: the answer to a younger SYN may be on its way. */
-  #found: ReadonlyMap<string, ConntrackFlow> = new Map()
+  #found = new Map<string, ConntrackFlow>()
 
   constructor(
     conntrack: Pick<Conntrack, 'deleteUnanswered'>,
@@ -29,6 +29,7 @@ export class UnansweredSweep {
     const before = this.#found
     this.#found = new Map(this.#avoidedAmong(waiting))
     const due = [...this.#found].filter(([name]) => before.has(name))
+    for (const [name] of due) this.#found.delete(name) // a failure must not spoil every reading
     if (due.length > 0) await this.#conntrack.deleteUnanswered(due.map(([, flow]) => flow))
   }
 
