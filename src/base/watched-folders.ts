@@ -52,7 +52,9 @@ export class WatchedFolders implements Closeable {
 
   #watch(path: string): Folder {
     const lose = (): void => {
-      this.#drop(path)
+      // The watches below a folder that was moved would go with it.
+      for (const each of this.#folders.keys())
+        if (`${each}/`.startsWith(`${path}/`)) this.#drop(each)
       this.#onChange()
     }
     const watcher = watch(path, { persistent: false }, (event, name) => {

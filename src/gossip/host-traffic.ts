@@ -1,11 +1,12 @@
 /**
  * Whether a host has traffic besides gossip, whatever carries it: VIPs, container networks or plain addresses.
- * Only what it sends counts, since a large network has broadcasts for everybody all the time.
+ * What it receives counts only as datagrams that a program reads, since a large network has broadcasts for everybody
+ * all the time.
  */
 import { type Clock, untilTrue } from '../base/clock.ts'
 import type { Log } from '../base/log.ts'
 import type { Scope } from '../base/scope.ts'
-import { sentPackets } from '../kernel/link-counters.ts'
+import { receivedDatagrams, sentPackets } from '../kernel/link-counters.ts'
 import type { EngineRunner } from './engine-runner.ts'
 
 /** From one look at the counters to the next. */
@@ -53,7 +54,9 @@ export function followTraffic(
 ): void {
   const look = (): boolean => {
     try {
-      return traffic.isIdleAt(sentPackets(), clock.nowMs())
+      // Like one more link: a backend such as statsd never answers. Gossip receives as much as it sends.
+      const counts = new Map(sentPackets()).set('received datagrams', receivedDatagrams())
+      return traffic.isIdleAt(counts, clock.nowMs())
     } catch (error) {
       log.debug('traffic cannot be read, so this host does not rest', { error })
       return false

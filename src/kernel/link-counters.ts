@@ -1,9 +1,9 @@
 /**
- * How many packets the links of this process' network namespace have sent.
+ * How many packets the links of this process' network namespace have sent, and how many datagrams its programs have read.
  *
- * **Source:** proc_net(5), `/proc/net/dev`; Linux `net/core/net-procfs.c` (dev_seq_printf_stats)
+ * **Source:** proc_net(5), `/proc/net/dev`; Linux `net/core/net-procfs.c` (dev_seq_printf_stats), `net/ipv4/proc.c`, `net/ipv6/proc.c`
  */
-import { readFileSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 
 /** The name, eight columns of what was received, bytes sent, packets sent. */
 const LINE = /^ *(\S+): *(?:\d+ +){9}(\d+)/gm
@@ -15,4 +15,13 @@ export function sentPackets(): ReadonlyMap<string, number> {
     if (link !== 'lo') counts.set(link, Number(count))
   }
   return counts
+}
+
+/** Over IPv4 and IPv6, loopback included. @throws Error when `/proc` cannot be read */
+export function receivedDatagrams(): number {
+  const countIn = (path: string, line: RegExp) =>
+    Number(line.exec(readFileSync(path, 'utf8'))?.[1] ?? 0)
+  const hasIpv6 = existsSync('/proc/net/snmp6')
+  const ofIpv6 = hasIpv6 ? countIn('/proc/net/snmp6', /^Udp6InDatagrams\s+(\d+)/m) : 0
+  return countIn('/proc/net/snmp', /^Udp: (\d+)/m) + ofIpv6
 }

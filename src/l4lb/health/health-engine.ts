@@ -64,6 +64,7 @@ export class HealthEngine {
   readonly #hungBefore = new Map<EndpointKey, number>()
   /** Those that are out because this node's connections waited or were refused, and a trial failed. */
   readonly #waitedFor = new Set<EndpointKey>()
+  #refusing: ReadonlySet<EndpointKey> = new Set()
   #doubted: ReadonlySet<EndpointKey> = new Set()
 
   get ejected(): ReadonlyMap<EndpointKey, Ejection> {
@@ -116,13 +117,14 @@ export class HealthEngine {
     refusing: Iterable<EndpointKey>,
   ): readonly EndpointKey[] {
     this.#pending = pending
+    this.#refusing = new Set(refusing)
     for (const [key, before] of this.#hungBefore) {
       const hung = Math.min(before, pending.get(key) ?? 0)
       if (hung > 0) this.#hungBefore.set(key, hung)
       else this.#hungBefore.delete(key)
     }
     const awaited = [...pending].filter(([key, count]) => count > (this.#hungBefore.get(key) ?? 0))
-    const suspects = new Set([...awaited.map(([key]) => key), ...refusing])
+    const suspects = new Set([...awaited.map(([key]) => key), ...this.#refusing])
     return [...suspects].filter((key) => !this.#ejected.has(key))
   }
 
@@ -185,7 +187,8 @@ export class HealthEngine {
     const pending = this.#pending.get(key) ?? 0
     if (pending === 0 && this.#doubted.has(key)) return 'it does not answer this node, nor others'
     this.#waitedFor.add(key)
-    return pending === 0 ? 'it refuses connections' : whyWaiting(pending)
+    if (pending > 0) return whyWaiting(pending)
+    return this.#refusing.has(key) ? 'it refuses connections' : 'it does not answer this node'
   }
 
   #eject(key: EndpointKey, why: string, nowMs: number): void {

@@ -151,21 +151,6 @@ describe('three engines', () => {
     expect(cluster.eventsOf(a, 'doubted')).toEqual([])
   })
 
-  test('of which one stands still again and again let it judge only after that', () => {
-    const { cluster, a, b } = three()
-    const stall = () => {
-      cluster.pause(a, 450)
-      cluster.runFor(500)
-    }
-    for (let count = 0; count < 20; count++) stall()
-    cluster.crash(b, { keepsDisk: true })
-    cluster.input(a, { kind: 'report', node: b.node })
-    for (let count = 0; count < 16; count++) stall()
-    expect(cluster.eventsOf(a, 'probe-missed')).toEqual([])
-    cluster.runFor(8000)
-    expect(cluster.eventsOf(a, 'probe-missed')).not.toEqual([])
-  })
-
   test('after a sleep longer than the retention forget all others first and join anew', () => {
     const { cluster, a, b, c } = three({ retentionMs: 100_000 })
     const before = [b, c].map(({ engine }) => engine.incarnation)

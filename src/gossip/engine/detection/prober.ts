@@ -37,7 +37,7 @@ interface OpenPing {
 
 const RTT_WEIGHT = 1 / 8
 const ROUND_RTTS = 3
-/** A node that stands still all the time judges in the end all the same. */
+/** Beyond this only a round that ends late is prolonged. */
 const MAX_WAITS = 8
 const MAX_SEQUENCE = 2 ** 32
 

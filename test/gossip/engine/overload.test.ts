@@ -1,0 +1,28 @@
+import { expect, test } from 'vitest'
+import { Engine } from '../../../src/gossip/engine/engine.ts'
+import { announce, notaryOf } from './nodes.ts'
+
+test('an engine that stood still within a round does not end that round', () => {
+  const [own, other] = [announce(notaryOf('self')), announce(notaryOf('other'))]
+  const { endpoint } = own
+  const engine = new Engine({
+    notary: notaryOf('self'),
+    endpoint,
+    incarnation: 1,
+    firstVersion: 1,
+    seed: 1,
+  })
+  engine.handle({ kind: 'start', seeds: [], members: [other] }, 0)
+  const pingsMs: number[] = []
+  const tick = (nowMs: number) => {
+    for (const effect of engine.handle({ kind: 'tick' }, nowMs)) {
+      if (effect.kind === 'event' && effect.event.kind === 'probe-sent') pingsMs.push(nowMs)
+    }
+  }
+  engine.handle({ kind: 'report', node: other.node }, 0)
+  tick(1000) // late: the probe's first round goes on until 1200
+  engine.handle({ kind: 'moved', endpoint }, 1000) // its announcement is due at 1010
+  tick(1120) // late again: rounds last 300 ms now
+  while (pingsMs.length === 0 && engine.nextDueMs < 5000) tick(engine.nextDueMs)
+  expect(pingsMs).toEqual([1200 + 300])
+})
