@@ -63,7 +63,7 @@ export interface BackendStatistics extends Pick<Backend, 'address' | 'port'> {
   readonly pendingConnections?: number
   /** Since a connection was last established or failed, or since they began to wait if that was later. */
   readonly quietMs?: number
-  /** Connections that were never established; `nftables` only counts refused ones. */
+  /** Connections that were never established; on `nftables` those refused, or unanswered once it is avoided. */
   readonly failures?: number
   /** It refused one within the last second; where failures are not counted. */
   readonly isRefusing?: true

@@ -39,10 +39,10 @@ it.for(['ebpf', 'nftables'] as const)(
     const shown = await host.run(navstarProgram('vips', 'show', 'web'))
     const line = shown.split('\n').find((text) => text.includes(ENDPOINT)) ?? ''
     expect(line).toMatch(/ out +0 % +\d+ s .*(nobody gets through|connections got no answer)/)
-    const counter = plane === 'ebpf' ? 'failures_total' : 'pending_connections'
-    expect(await host.waitFor('/metrics')).toMatch(
-      new RegExp(`navstar_l4lb_backend_${counter}\\{.*backend="${ENDPOINT}"\\} [1-9]`),
+    const failures = new RegExp(
+      `navstar_l4lb_backend_failures_total\\{.*backend="${ENDPOINT}"\\} [1-9]`,
     )
+    await expect.poll(() => host.waitFor('/metrics'), { timeout: 10_000 }).toMatch(failures)
 
     const backMs = monotonicMs()
     await setCable(host, 3, 'up')

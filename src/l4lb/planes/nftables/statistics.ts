@@ -28,8 +28,8 @@ interface Noted {
   readonly waiting: WaitingConnections
   /** Who refused a connection within the last second. */
   readonly refused: Counts
-  /** How many connections each got and refused; absent when nobody wants to know. */
-  readonly counted?: { readonly connected: Counts; readonly failed: Counts }
+  /** How many connections each got, refused and left unanswered; absent when nobody wants to know. */
+  readonly counted?: Readonly<Record<'connected' | 'failed' | 'swept', Counts>>
 }
 
 /** Reads the counts of the plane's sets and of conntrack. */
@@ -53,11 +53,12 @@ export class StatisticsReader {
     this.#sets = sets
   }
 
-  /** Of failures, those that a backend refused. */
+  /** Of failures, those that a backend refused, and those that still waited when it took no new ones. */
   async statistics(): Promise<PlaneStatistics> {
     const connected = await readNoted(this.#nftables, 'connected', this.#sets())
     const failed = await readNoted(this.#nftables, 'failed', this.#sets())
-    return this.#read({ waiting: await this.#waiting.read(), counted: { connected, failed } })
+    const counted = { connected, failed, swept: this.#sweep.swept }
+    return this.#read({ waiting: await this.#waiting.read(), counted })
   }
 
   /**
@@ -126,11 +127,12 @@ async function statisticsOf(
     if (!key || !service) return
     const connected = counted?.connected.get(key)
     const failed = counted?.failed.get(key)
+    const swept = counted?.swept.get(key)
     const refusing = refused.get(key)
     const backends = service.backends.map(({ address, port }): BackendStatistics => {
       const endpoint = formatEndpoint({ address, port })
       const connections = connected?.get(endpoint) ?? 0
-      const failures = failed?.get(endpoint) ?? 0
+      const failures = (failed?.get(endpoint) ?? 0) + (swept?.get(endpoint) ?? 0)
       const row = counted ? { address, port, connections, failures } : { address, port }
       return refusing?.has(endpoint) ? { ...row, isRefusing: true } : row
     })
