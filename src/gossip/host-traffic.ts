@@ -28,7 +28,7 @@ export class HostTraffic {
   }
 
   /**
-   * @param sent packets ever sent, by link
+   * @param sent packets ever sent, by link; received datagrams are one more
    * @returns whether the host is idle; not at the first reading
    */
   isIdleAt(sent: ReadonlyMap<string, number>, nowMs: number): boolean {

@@ -182,3 +182,16 @@ test('without a bad connection nobody ever goes out, also when many wait: it is 
     { numRuns: 200 },
   )
 })
+
+test.each([
+  { refusing: [WEB], why: 'it refuses connections' },
+  { refusing: [], why: 'it does not answer this node' },
+])(
+  'a backend that fails its trial while nobody waits for it is out as: $why',
+  ({ refusing, why }) => {
+    const health = new HealthEngine()
+    health.noteUnanswered(new Map(), refusing)
+    expect(health.noteTrial(WEB, false, 0)).toBe('out')
+    expect(health.ejected.get(WEB)?.why).toBe(why)
+  },
+)
