@@ -195,7 +195,8 @@ export class Reconciler<Operation> {
   /** A suspicion is drift when there is something to do. */
   #judge(operations: readonly Operation[]): void {
     const found = this.#suspicion
-    this.#suspicion = undefined
+    // One that came while the kernel was read may be about what only the next reading shows.
+    if (operations.length > 0 || !this.#isStale) this.#suspicion = undefined
     if (found === undefined || operations.length === 0) return
     this.#drifts++
     this.#options.events?.onDrift?.(found)

@@ -12,6 +12,7 @@ class Numbers implements Reconciled<number> {
   readonly calls: string[] = []
   readonly kernel = new Set<number>()
   desired: readonly number[] = []
+  observeCostMs = 0
   auditCostMs = 0
   refused: number | undefined
   isUnreadable = false
@@ -29,6 +30,7 @@ class Numbers implements Reconciled<number> {
     this.calls.push('observe')
     if (this.isUnreadable) throw new Error('unreadable')
     this.#observed = new Set(this.kernel)
+    await this.#take(this.observeCostMs)
   }
 
   plan(): readonly number[] {
@@ -49,10 +51,12 @@ class Numbers implements Reconciled<number> {
   async audit(): Promise<boolean> {
     this.calls.push('audit')
     if (this.isAuditBroken) throw new Error('unreadable')
-    if (this.auditCostMs > 0) {
-      await this.#clock.sleep(this.auditCostMs, { signal: new AbortController().signal })
-    }
+    await this.#take(this.auditCostMs)
     return this.kernel.size === this.#observed.size
+  }
+
+  async #take(costMs: number): Promise<void> {
+    if (costMs > 0) await this.#clock.sleep(costMs, { signal: new AbortController().signal })
   }
 }
 
@@ -134,6 +138,24 @@ describe('the reconcile loop', () => {
     expect(await settle()).toBe('observe, apply 1')
     expect(events).toContain('drift table')
     expect(reconciler.status).toMatchObject({ isInSync: true, drifts: 1 })
+  })
+
+  test('counts a foreign write that came while it read the kernel, once', async () => {
+    target.desired = [1]
+    await settle()
+    target.observeCostMs = 10
+    reconciler.refresh()
+    expect(await settle()).toBe('observe')
+    target.kernel.clear()
+    reconciler.invalidate('table')
+    expect(await settle(20)).toBe('observe, apply 1')
+    expect(reconciler.status.drifts).toBe(1)
+    reconciler.invalidate('our own write')
+    await settle(10)
+    target.desired = [1, 2]
+    reconciler.wake()
+    expect(await settle()).toBe('apply 2')
+    expect(reconciler.status.drifts).toBe(1)
   })
 
   test('refreshes without calling it drift', async () => {

@@ -10,6 +10,7 @@ import { Table } from '../../src/base/table.ts'
 import { DNS_DEFAULTS } from '../../src/dns/config.ts'
 import { type Dns, startDns } from '../../src/dns/dns.ts'
 import { askServer, type ServerStatus } from '../../src/dns/server/control.ts'
+import { ownedServer } from '../../src/dns/server/owned.ts'
 import { zoneEntries } from '../../src/dns/zones/fixed-names.ts'
 import { ownDirectory, surroundings } from '../surroundings.ts'
 
@@ -72,11 +73,11 @@ export async function startNode(
     const dns = await startDns({ ...parts, names: table, stateDirectory: directory })
     return { dns, table, end: () => scope.close() }
   }
-  const daemon = await start(names)
+  // Runs last, when no daemon would start another. A server that was just killed cannot be asked for its pid.
   onTestFinished(async () => {
-    const server = await status().catch(() => undefined)
-    if (server) process.kill(server.pid)
+    for await (const { remove } of ownedServer(join(directory, 'dns'), systemClock)) await remove()
   })
+  const daemon = await start(names)
   const address = await listening(daemon.dns)
   const resolver = new Resolver({ timeout: 2000, tries: 1 })
   resolver.setServers([address])

@@ -1,4 +1,5 @@
 /** The daemon's part of names and a real `navstar-dns`, asked by a real client (c-ares). */
+import { globSync } from 'node:fs'
 import { expect, onTestFinished, test } from 'vitest'
 import type { Entry } from '../../src/base/entries.ts'
 import type { Ip } from '../../src/model/ip.ts'
@@ -30,12 +31,19 @@ test('names outlive the daemon, and the next one changes only what differs', asy
   await expect(resolver.resolve4(`api.${ZONE}`)).rejects.toThrow('ENOTFOUND')
 })
 
+/** A dead process has one until its parent asks for it, then none. */
+function threadCount(pid: number): number {
+  return globSync(`/proc/${pid}/task/*`).length
+}
+
 test('a killed server is followed by the next at once, which knows the same', async () => {
   const names = entriesOf({ web: ['11.0.0.1'] })
   const { status, address, resolver } = await startNode(names)
   for (let round = 0; round < 5; round++) {
     const { pid } = await status()
     process.kill(pid, 'SIGKILL')
+    // Until they have ended, its threads may read a question and take it with them.
+    await expect.poll(() => threadCount(pid), { interval: 1 }).toBeLessThanOrEqual(1)
     expect(await resolver.resolve4(`web.${ZONE}`)).toEqual(['11.0.0.1'])
     const next = await status()
     expect(next.pid).not.toBe(pid)
