@@ -33,7 +33,7 @@ export class UnansweredSweep {
     this.#serviceAt = serviceAt
   }
 
-  /** How many connections to each backend were deleted since the daemon started. */
+  /** How many connections to each backend were deleted since the plane opened. One that left is forgotten at the next sweep. */
   get swept(): WaitingConnections {
     return this.#swept
   }
