@@ -28,9 +28,9 @@ interface Digest {
 }
 
 /**
- * The field types that a {@link WireLayout} function can use to describe a binary message. A
- * {@link FieldWriter} encodes and returns each argument. A {@link FieldReader} ignores the argument
- * and returns the decoded value.
+ * The field types, such as integers and strings, from which a binary message is built. Both
+ * directions implement this interface. A {@link FieldWriter} encodes each argument and returns it.
+ * A {@link FieldReader} ignores the argument and returns the value that it decoded.
  */
 export interface FieldCodec {
   /** An unsigned byte. A value above `max` makes the message malformed. */
@@ -44,7 +44,7 @@ export interface FieldCodec {
   lastFlag(value: boolean): boolean
   u16(value: number): number
   u32(value: number): number
-  /** Eight bytes, an integer from 0 to 2^53 − 1. */
+  /** Encodes or decodes an integer from 0 to 2^53 − 1 as eight bytes. */
   u53(value: number): number
   /** Encodes or decodes a node id as 16 bytes. */
   node(value: NodeId): NodeId
@@ -60,13 +60,16 @@ export interface FieldCodec {
   bytes32(value: Uint8Array, maxBytes: number): Uint8Array
   /** A UTF-8 string with a u16 length prefix that counts bytes. */
   text(value: string, maxBytes: number): string
-  /** A nested structure, whose fields the `layout` function describes. */
+  /** Encodes or decodes a nested structure. The `layout` function lists the structure's fields. */
   part<T>(layout: WireLayout<T>, value: T): T
   /** Encodes or decodes exactly `count` items, without a count prefix. */
   times<T>(count: number, layout: WireLayout<T>, values: readonly T[]): readonly T[]
   /** A list of items with a count prefix of the given type. */
   list<T>(count: 'u8' | 'u16' | 'u32', layout: WireLayout<T>, values: readonly T[]): readonly T[]
-  /** Marks the message as malformed if the condition is false. A writer ignores it. */
+  /**
+   * Validates decoded data: a reader marks the message as malformed if `condition` is false. The
+   * call has no effect during encoding.
+   */
   expect(condition: boolean): void
 }
 
@@ -128,8 +131,9 @@ export class FieldReader implements FieldCodec {
   }
 
   /**
-   * Consumes `sizeBytes` bytes and returns a separate reader for them. Truncated input marks both
-   * readers as failed. Any later decoding error marks only the returned reader.
+   * Consumes the next `sizeBytes` bytes and returns a new reader that is limited to them. If fewer
+   * bytes remain, both readers are marked as failed. A decoding error inside those bytes marks only
+   * the new reader as failed.
    */
   subReader(sizeBytes: number): FieldReader {
     return new FieldReader(this, sizeBytes)
@@ -279,7 +283,10 @@ export class FieldWriter implements FieldCodec {
   /** The number of bytes written or counted so far. */
   sizeBytes = 0
 
-  /** @param capacity the initial size of the buffer in bytes, or `count-only` for no buffer */
+  /**
+   * @param capacity the initial size of the buffer in bytes. With `count-only`, the writer stores
+   * nothing and only measures the encoded size.
+   */
   constructor(capacity: number | 'count-only' = 256) {
     if (capacity !== 'count-only') this.#allocate(capacity)
   }

@@ -56,15 +56,22 @@ export async function waitForCallback(
 }
 
 /**
- * Returns the next time that is a multiple of `periodMs`. Timers that are aligned this way fire
- * together, so the process wakes up less often.
+ * Returns the next monotonic time that is a multiple of `periodMs`. Timers that are aligned this
+ * way fire together, so the process wakes up less often.
  */
-export function nextTickMs(clock: Clock, periodMs: number): number {
+export function /*@rename nextAlignedTimeMs*/ nextTickMs(clock: Clock, periodMs: number): number {
   return (Math.floor(clock.nowMs() / periodMs) + 1) * periodMs
 }
 
-/** Sleeps until {@link nextTickMs}. @throws the signal's reason */
-export function sleepUntilTick(clock: Clock, periodMs: number, signal: AbortSignal): Promise<void> {
+/**
+ * Sleeps until the monotonic clock reaches the next multiple of `periodMs`. Throws the abort reason
+ * if the signal aborts first.
+ */
+export function /*@rename sleepUntilNextPeriod*/ sleepUntilTick(
+  clock: Clock,
+  periodMs: number,
+  signal: AbortSignal,
+): Promise<void> {
   return clock.sleep(nextTickMs(clock, periodMs) - clock.nowMs(), { signal })
 }
 
@@ -145,8 +152,9 @@ export interface WakeupWaitOptions {
 }
 
 /**
- * Lets one task sleep until another task wakes it. Several {@link Wakeup.wake} calls before the
- * next {@link Wakeup.wait} count as one. Only one task may wait at a time.
+ * Lets one asynchronous function wait until another one wakes it, like a condition variable.
+ * Several {@link Wakeup.wake} calls before the next {@link Wakeup.wait} count as one. Only one
+ * caller may wait at a time.
  */
 export class Wakeup {
   #isPending = false

@@ -9,27 +9,30 @@
  */
 
 /**
- * One row of an external table, such as a BPF map or the routing table. Its key and value are
- * strings, so that they can be compared.
+ * One row of a table that lives outside this process, such as a BPF map or the routing table. The
+ * key and value are strings, so that desired and actual rows are easy to compare.
  */
 export interface ExternalTableRow {
   readonly table: string
-  /** The row's key. It must be unique across all tables that share one `ExternalTableCache`. */
+  /**
+   * The row's key. It must be unique across tables too, because rows of several tables (such as BPF
+   * maps) are cached in one map.
+   */
   readonly key: string
   readonly value: string
 }
 
 /**
- * A row that was read from an external table, such as a BPF map. If the row's content shows which
- * service or node it belongs to, `owner` is the key of that service or node.
+ * A row that was read from a table outside this process, such as a BPF map. `owner` identifies the
+ * service or node for which the row was written, if the row's content reveals that.
  */
 export type ObservedTableRow<Key, E extends ExternalTableRow = ExternalTableRow> = E & {
   readonly owner?: Key | undefined
 }
 
 /**
- * The table rows to write and to delete so that one object, such as a service, reaches its desired
- * state.
+ * The rows to write to and delete from tables such as BPF maps, in order to install, update or
+ * remove one service, node or similar object.
  */
 export interface TableRowDiff<E extends ExternalTableRow = ExternalTableRow> {
   /** The table rows to write. `before` is the existing row that a write replaces. */
@@ -40,11 +43,11 @@ export interface TableRowDiff<E extends ExternalTableRow = ExternalTableRow> {
 /** Names the external tables (such as BPF maps) whose rows need special deletion rules. */
 export interface ExternalTableCacheOptions {
   /**
-   * The tables in which several objects, such as services, can need the same row. Such a row is
-   * reference-counted and deleted when its last user is removed.
+   * The names of tables (such as BPF maps) in which several services or nodes can need the same
+   * row. Such a row is reference-counted, and deleted when its last user is removed.
    */
   readonly shared?: readonly string[]
-  /** The names of external tables whose unused rows are kept instead of being deleted. */
+  /** The names of tables (such as BPF maps) in which unused rows are kept instead of deleted. */
   readonly retained?: readonly string[]
 }
 
@@ -56,27 +59,37 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   readonly #entriesOf: (object: Value) => readonly E[]
   readonly #tables: ExternalTableCacheOptions
   /**
-   * The version of each object, such as a service, that was last written to the external tables.
+   * The services, nodes or similar objects as this process last wrote them to the kernel or to the
+   * DNS server.
    */
   readonly #programmed = new Map<Key, Value>()
   /**
-   * Rows that were read from the external tables but not yet compared with the desired state. They
-   * are grouped by owner (such as a service), and take precedence over `#programmed`.
+   * Rows that were read from a table such as a BPF map, and have not yet been compared with the
+   * desired state. They are grouped by the service or node that they belong to.
    */
   readonly #observed = new Map<Key, Map<string, E>>()
-  /** Rows that were read from the external tables and have no known owner, such as a service. */
+  /**
+   * Rows that were read from a table such as a BPF map, and could not be attributed to any service
+   * or node.
+   */
   readonly #orphans = new Map<string, E>()
-  /** The reference count of each shared table row, by table name and then by row key. */
+  /**
+   * Counts how many services or nodes use a table row, by table name and then by row key. Only
+   * tables that allow several users per row are included.
+   */
   readonly #uses: ReadonlyMap<string, Map<string, number>>
 
-  /** @param entriesOf a pure function that returns the distinct table rows that an object needs */
+  /**
+   * @param entriesOf a pure function that converts an object, such as a service, to the rows that
+   * represent it in tables such as BPF maps. It must not return duplicates.
+   */
   constructor(entriesOf: (object: Value) => readonly E[], tables: ExternalTableCacheOptions = {}) {
     this.#entriesOf = entriesOf
     this.#tables = tables
     this.#uses = new Map(tables.shared?.map((table) => [table, new Map()]))
   }
 
-  /** Replaces the cached content with the rows that were just read from the external tables. */
+  /** Replaces the cache's content with a fresh dump of the real tables, such as BPF maps. */
   loadObserved(found: Iterable<ObservedTableRow<Key, E>>): void {
     for (const each of [...this.#uses.values(), this.#observed, this.#orphans]) each.clear()
     for (const entry of found) {
@@ -92,33 +105,39 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
       if (!this.#observed.has(key)) this.#programmed.delete(key)
   }
 
-  /** Returns the keys of all objects, such as services, that have rows in the external tables. */
+  /**
+   * Returns the keys of all services, nodes or similar objects that have rows in the cached tables
+   * (such as BPF maps).
+   */
   keys(): Iterable<Key> {
     return new Set([...this.#programmed.keys(), ...this.#observed.keys()])
   }
 
   /**
-   * Returns an object, such as a service, as this process last wrote it to the external tables.
-   * Returns undefined if the object is unknown, or is known only from reading those tables.
+   * Returns a service, node or similar object as this process last wrote it to the cached tables
+   * (such as BPF maps). Returns undefined if this process has not written it.
    */
   get(key: Key): Value | undefined {
     return this.#programmed.get(key)
   }
 
-  /** Returns all objects, such as services, whose rows have been written to the external tables. */
+  /**
+   * Returns all services, nodes or similar objects that this process has written to the cached
+   * tables (such as BPF maps).
+   */
   objects(): Iterable<Value> {
     return this.#programmed.values()
   }
 
   /**
-   * Returns true if an object, such as a service, has rows that were read from the external tables
-   * but not yet compared with the desired state.
+   * Returns true if a table dump (of a BPF map, for example) contained rows for this service or
+   * node, and those rows have not been compared with the desired state yet.
    */
   isAwaitingDiff(key: Key): boolean {
     return this.#observed.has(key)
   }
 
-  /** Returns the reference count of each row in one shared table, by row key. */
+  /** Returns how many services or nodes use each row of a table (such as a BPF map), by row key. */
   referenceCounts(table: string): ReadonlyMap<string, number> {
     return this.#uses.get(table) ?? new Map()
   }
@@ -128,8 +147,8 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   }
 
   /**
-   * Returns true if the external tables already hold exactly the rows that `object` (such as a
-   * service) needs. If so, `object` is also cached as written.
+   * Checks whether a service, node or similar object is already installed correctly in the cached
+   * tables (such as BPF maps). If so, it is recorded as installed, and true is returned.
    */
   isUpToDate(key: Key, object: Value): boolean {
     if (!this.#observed.has(key) && this.#programmed.get(key) === object) return true
@@ -151,8 +170,9 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   }
 
   /**
-   * Returns the unused rows of the external tables. Call this only after every desired object, such
-   * as a service, has been compared with the rows that were last read.
+   * Returns the rows of the cached tables (such as BPF maps) that no service or node uses. Call
+   * this only after all desired services or nodes have been compared with the latest table dump.
+   * Otherwise, rows that are still needed would be reported as unused.
    *
    * @param coming objects that are about to be written, whose rows are left out of the result
    */
@@ -165,7 +185,10 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
     return orphans.filter(({ key }) => !needed.has(key))
   }
 
-  /** Returns the unused table rows and drops them from this cache. The caller must delete them. */
+  /**
+   * Returns the table rows that no service or node uses, and removes them from this cache. The
+   * caller must delete them from the real table, such as a BPF map.
+   */
   takeOrphans(): readonly E[] {
     const orphans = this.orphans()
     for (const { key } of orphans) this.#orphans.delete(key)
@@ -176,8 +199,8 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
     const old = this.#entriesAt(key)
     const wanted = object === undefined ? [] : this.#entriesOf(object)
     const fresh = old.size === 0 ? wanted : wanted.filter((entry) => !old.has(entry.key))
-    // Looking for an existing version of each row is skipped if there are no existing rows, as is
-    // usual in a bulk load.
+    // Optimization for the initial bulk load: if no rows exist yet, the loop below skips the lookup
+    // of each row's previous value.
     const isNew = old.size + this.#orphans.size === 0
     const puts: (E & { readonly before?: E })[] = []
     for (const entry of wanted) {
@@ -197,7 +220,7 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
     return { puts, drops: gone.filter((each) => this.#usesOf(each) <= 1), commit }
   }
 
-  /** Returns the rows that the external tables hold for one object, such as a service. */
+  /** Returns the rows that the cached tables (such as BPF maps) hold for one service or node. */
   #entriesAt(key: Key): ReadonlyMap<string, E> {
     const found = this.#observed.get(key)
     const object = this.#programmed.get(key)

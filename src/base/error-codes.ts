@@ -463,8 +463,8 @@ const RETIRED_CODES: ReadonlyMap<string, ErrorCode> = new Map([
 ])
 
 /**
- * Translates an error code of the previous release to its current name. Any other code is returned
- * unchanged.
+ * Translates an error code that an older navstar release uses to the code's current name. Any other
+ * code is returned unchanged.
  */
 export function toCurrentErrorCode(code: string): string {
   return RETIRED_CODES.get(code) ?? code

@@ -197,8 +197,8 @@ export class DirectoryWatcher implements Closeable {
   readonly #folders = new Map<string, Folder>()
 
   /**
-   * @param onChange called when a watched directory changes, and also when a new watch starts,
-   * because a change may have happened just before
+   * @param onChange called when a watched directory changes. It is also called when a directory is
+   * first watched, so that a change just before that moment is not missed.
    */
   constructor(onChange: () => void) {
     this.#onChange = onChange

@@ -19,12 +19,13 @@ export interface MetricSample {
   readonly metricName?: string | undefined
   /** The sample's labels. For a histogram, this holds only the bucket bound `le`. */
   readonly labels: MetricLabels
-  /** The labels that all samples of a histogram series share, that is, all except `le`. */
+  /** For a histogram sample, all labels except the bucket bound `le`. */
   readonly sharedLabels?: MetricLabels
   readonly value: number
   /**
-   * The buckets of a Prometheus native histogram, present only on its `_count` sample. `counts[0]`
-   * counts the values up to 2^`lowestPower`, and each further bucket doubles that bound.
+   * The buckets of a Prometheus native histogram, whose bounds are powers of two. `counts[0]` is
+   * the number of values up to 2^`lowestPower`, and each further bucket doubles the bound. Only the
+   * histogram's `_count` sample has this field.
    */
   readonly native?: { readonly lowestPower: number; readonly counts: readonly number[] }
 }
@@ -59,7 +60,9 @@ export function collectMetricFamilies(
   return Promise.all(wanted.map((metric) => metric.getForPromString?.() ?? metric.get()))
 }
 
-/** A metric whose values are derived from a snapshot that is taken at scrape time. */
+/**
+ * A Prometheus metric whose values are computed when it is scraped, from data fetched just then.
+ */
 export interface ScrapeTimeMetric<Data> {
   readonly help: string
   readonly labels?: readonly string[]

@@ -10,7 +10,11 @@ export const IS_PACKAGED: boolean = import.meta.filename.endsWith('.js')
 const ROOT = join(import.meta.dirname, IS_PACKAGED ? '..' : '../..')
 
 /** The native Node.js addon. */
-export const ADDON_PATH: string = join(ROOT, IS_PACKAGED ? 'lib' : 'native/addon', 'navstar.node')
+export const /*@rename NATIVE_ADDON_PATH*/ ADDON_PATH: string = join(
+    ROOT,
+    IS_PACKAGED ? 'lib' : 'native/addon',
+    'navstar.node',
+  )
 
 /** The `navstar-dns` executable. */
 export const DNS_SERVER_PATH: string = join(ROOT, IS_PACKAGED ? 'bin' : 'native/dns', 'navstar-dns')
@@ -21,8 +25,8 @@ export const UI_DIRECTORY: string = join(ROOT, IS_PACKAGED ? 'ui' : '.build/ui')
 /** The OpenAPI document, which `dev/write-docs.ts` generates. */
 export const OPENAPI_PATH: string = join(ROOT, 'docs/openapi.json')
 
-/** A symlink to the installed version. An upgrade repoints it (`packaging/install`). */
-export const INSTALLED_PATH = '/opt/navstar/current'
+/** The symlink that points to the active navstar release. An upgrade switches it to the new one. */
+export const /*@rename CURRENT_RELEASE_SYMLINK*/ INSTALLED_PATH = '/opt/navstar/current'
 
 /** The `navstar-cni` executable. In a package, this path stays valid across upgrades. */
 export const CNI_PLUGIN_PATH: string = IS_PACKAGED

@@ -28,18 +28,18 @@ export interface ReconcileTarget<Operation> {
   /** Performs the operations and returns the errors of those that failed. */
   apply(operations: readonly Operation[]): Promise<readonly NavstarError[]>
   /**
-   * Checks cheaply for changes by other programs (drift). Returns false if the actual state no
-   * longer matches the result of `observe` and later writes.
+   * Checks cheaply whether another program has changed the kernel state that this component
+   * manages. Returns true if the state is intact, and false if it was changed.
    */
   audit(): Promise<boolean>
   /**
-   * True if `audit`, the periodic check for changes by other programs, may run at the same time as
-   * `apply`. Otherwise, `apply` waits until the check has finished.
+   * True if the periodic check for changes by other programs (`audit`) may overlap with writes to
+   * the kernel (`apply`). Otherwise, writes wait until the check has finished.
    */
   readonly isAuditConcurrent?: boolean
   /**
-   * True if the periodic check for changes by other programs should run at its longest interval,
-   * `maxIntervalMs`. This suits state whose changes the kernel reports by itself.
+   * True if the periodic check for changes by other programs should run as rarely as its schedule
+   * allows. Set this if the kernel sends notifications about such changes anyway.
    */
   readonly isAuditRare?: boolean
 }
@@ -60,13 +60,18 @@ interface ReconcileEvents<Operation> {
 }
 
 /**
- * The minimum and maximum interval between periodic checks for changes by other programs (drift).
- * Within this range, a slower check runs less often.
+ * Controls how often a reconciler checks whether another program has changed the kernel state.
+ * Checks normally run every `minIntervalMs`. If they are expensive, the interval grows up to
+ * `maxIntervalMs` in order to limit CPU use.
  */
 export interface DriftAuditSchedule {
   readonly minIntervalMs: number
   readonly maxIntervalMs: number
-  /** The largest fraction of one CPU core that the periodic drift checks may use, e.g. 0.02. */
+  /**
+   * The fraction of time that may be spent on checking for changes by other programs. For example,
+   * with 0.02, a check that takes 100 ms is followed by a pause of 5 seconds, unless
+   * `maxIntervalMs` is shorter.
+   */
   readonly maxShare: number
 }
 
@@ -85,7 +90,7 @@ export interface ReconcileStatus {
   readonly isInSync: boolean
   /** The number of consecutive reconcile rounds that failed. */
   readonly failures: number
-  /** The number of times that another program changed the state and it had to be repaired. */
+  /** How often another program has changed the kernel state in a way that required a repair. */
   readonly drifts: number
   readonly lastError?: NavstarError
 }
@@ -116,8 +121,8 @@ export interface ReconcilerSettings<Operation> {
   /** The log level of `driftMessage`. Defaults to `info`. */
   readonly driftLevel?: 'info' | 'warn'
   /**
-   * The Prometheus counters for this reconcile loop. If they are given, each operation needs a
-   * `kind` field, which is used as a metric label.
+   * The Prometheus counters of this reconcile loop. Applied operations are counted with their
+   * `kind` field as the label, so each operation needs that field.
    */
   readonly metrics?: ReconcileMetrics
   onObserved?(durationMs: number): void
@@ -171,20 +176,20 @@ export class Reconciler<Operation> {
   #lastError: NavstarError | undefined
   #isInSync = false
   /**
-   * Describes how a possible change by another program was detected. It is cleared once the actual
-   * state has been reread and compared with the desired state.
+   * Set when another program may have changed the kernel state. The text names the evidence, such
+   * as a netlink event, for the log. It is cleared once the state has been reread and compared.
    */
   #invalidationReason: string | undefined
   #nextAuditMs = 0
   #wasAuditRare = false
-  /** The durations of the most recent drift checks. */
+  /** The durations of the latest checks for changes by other programs. */
   #auditsMs: readonly number[] = []
-  /** The drift check that is running in the background, if any. */
+  /** The check for changes by other programs that is running in the background, if any. */
   #auditing: Promise<void> | undefined
   #rounds = 0
   /**
-   * The unresolved promises of {@link waitUntilApplied}. Each is settled by the first reconcile
-   * round whose sequence number is greater than `after`.
+   * The callers that are waiting for their changes to be applied. `after` is the number of the
+   * latest reconcile round when the caller began to wait; the next round resolves its promise.
    */
   #waiting: readonly (PromiseWithResolvers<void> & { readonly after: number })[] = []
 
@@ -205,8 +210,8 @@ export class Reconciler<Operation> {
   }
 
   /**
-   * Schedules a reconcile round that first rereads the actual state. Any differences are repaired,
-   * but not reported as drift.
+   * Schedules a reconcile round that first rereads the actual state. Differences are repaired, but
+   * are not logged or counted as changes by another program.
    */
   refresh(): void {
     this.#isStale = true
@@ -214,15 +219,15 @@ export class Reconciler<Operation> {
   }
 
   /**
-   * Reports that another program may have changed the state. The actual state is reread, and any
-   * difference from the desired state is counted as drift.
+   * Reports that another program may have changed the kernel state. The state is reread, and any
+   * difference from the desired state is repaired and counted. `found` describes the evidence.
    */
   invalidate(found: string): void {
     this.#invalidationReason = found
     this.refresh()
   }
 
-  /** Schedules a drift check now, ahead of its regular interval. */
+  /** Runs the periodic check for changes by other programs now, ahead of its schedule. */
   auditSoon(): void {
     this.#nextAuditMs = 0
     this.#wakeup.wake()
@@ -303,11 +308,14 @@ export class Reconciler<Operation> {
     return []
   }
 
-  /** Counts a suspected external change as drift if any operation is needed to repair it. */
+  /**
+   * Reports that another program changed the kernel state, if such a change was suspected and
+   * `operations` confirms that a repair is needed.
+   */
   #detectDrift(operations: readonly Operation[]): void {
     const found = this.#invalidationReason
-    // Another program may have made a change while the actual state was being read. That change may
-    // show only in the next read, so `#invalidationReason` is kept until then.
+    // Keep suspecting a change by another program if the kernel state is due to be read again. The
+    // change may have happened during the last read, and would then show only in the next one.
     if (operations.length > 0 || !this.#isStale) this.#invalidationReason = undefined
     if (found === undefined || operations.length === 0) return
     this.#drifts++
@@ -324,7 +332,10 @@ export class Reconciler<Operation> {
     this.#failures++
   }
 
-  /** Waits until a reconcile round is requested, and runs the periodic drift check if it is due. */
+  /**
+   * Waits until a reconcile round is requested. Meanwhile, runs the periodic check for changes by
+   * other programs when it is due.
+   */
   async #waitForWork(signal: AbortSignal): Promise<void> {
     const { clock, target } = this.#options
     if (this.#auditing !== undefined) return this.#wakeup.wait({ signal })
@@ -344,16 +355,16 @@ export class Reconciler<Operation> {
     const startMs = clock.nowMs()
     try {
       const isIntact = await target.audit()
-      // A failed drift check is ignored if a reread of the actual state is already scheduled. The
-      // mismatch may then come from an outdated cache instead of another program.
+      // If the check found a mismatch, another program has changed the kernel state. The exception
+      // is when our cached copy of that state is already known to be outdated.
       if (!isIntact && !this.#isStale) this.invalidate('audit')
     } catch (error) {
       this.#isStale = true
       events?.onFailure?.(toNavstarError(error, 'audit'), this.#failures)
     }
     const costMs = clock.nowMs() - startMs
-    // The fastest recent drift check is the best estimate of a check's CPU cost. Slower ones mostly
-    // measure waiting time on a busy machine.
+    // The pause until the next check for external changes depends on how expensive a check is. Use
+    // the shortest recent duration as the cost, because longer ones include waiting for a busy CPU.
     this.#auditsMs = [...this.#auditsMs.slice(1 - AUDITS_COMPARED), costMs]
     const pauseMs = Math.min(audit.maxIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
     this.#wasAuditRare = target.isAuditRare === true

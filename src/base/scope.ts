@@ -21,7 +21,7 @@ export class Scope implements Closeable {
     this.#onError = onError
   }
 
-  /** Aborted when the scope closes. */
+  /** An abort signal that fires when this scope is closed, which tells background work to stop. */
   get signal(): AbortSignal {
     return this.#abort.signal
   }

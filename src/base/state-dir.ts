@@ -9,13 +9,13 @@ import type { Log } from './log.ts'
 import type { Scope } from './scope.ts'
 
 /**
- * The fields of `Context` that `StateWriter` needs. Importing `Context` would create an import
- * cycle, because it contains the `StateWriter`.
+ * The parts of the daemon's `Context` that are needed to write state files. They are repeated here
+ * because importing `Context` would create an import cycle.
  */
 interface WriterContext {
   readonly clock: Clock
   readonly log: Log
-  /** The lifetime of the retries: failed file writes are retried until this scope closes. */
+  /** Failed file writes are retried until this scope is closed at shutdown. */
   readonly scope: Scope
 }
 
@@ -25,7 +25,7 @@ const RETRY_MS = 10_000
  * Writes state files and retries failed writes. A file is identified by its name, e.g.
  * `members.json`.
  */
-export class StateWriter {
+export class /*@rename StateFileWriter*/ StateWriter {
   readonly #ctx: WriterContext
   /** The state file writes that have not succeeded yet, by file name. Only the newest is kept. */
   readonly #waiting = new Map<string, () => unknown>()

@@ -71,7 +71,7 @@ export class Table<K extends string, V> {
   }
 }
 
-/** The next version of a map, and the changes that lead to it. */
+/** The result of updating an immutable map: the new map, and the rows that changed. */
 interface NextVersion<K, V> extends RowChanges<K, V> {
   readonly rows: VersionedMap<K, V>
 }
@@ -93,7 +93,10 @@ interface RowChanges<K, V> {
  */
 export class VersionedMap<K, V> implements ReadonlyMap<K, V> {
   readonly size: number
-  /** All rows. Valid only in the newest version of the map, in which `#next` is undefined. */
+  /**
+   * The map's rows. After an update, they move to the new version of the map, and this version
+   * keeps only the difference.
+   */
   #all: Map<K, V>
   #next: NextVersion<K, V> | undefined
 

@@ -24,8 +24,8 @@ class TimeSlice {
   #steps = 0
 
   /**
-   * Call this once per loop iteration. Returns true if the time slice is used up, in which case the
-   * caller must await {@link next}.
+   * Returns true if the computation has used up its time slice. The caller must then yield to the
+   * event loop by awaiting {@link next}. Call this once per loop iteration.
    */
   isOver(): boolean {
     return ++this.#steps % STEPS_PER_CHECK === 0 && performance.now() - this.#startMs >= SLICE_MS
@@ -65,9 +65,9 @@ export async function forEachInTimeSlices<T>(
 }
 
 /**
- * A work queue that does a limited amount of work per event loop iteration, so that it never blocks
- * the process for long. It calls `publish` after each such portion. Work starts synchronously if
- * the current iteration's budget allows. Each key is queued at most once.
+ * A work queue that never blocks the event loop for long. It does a limited amount of work per
+ * event loop iteration, and calls `publish` after each such portion. Work items are identified by
+ * key, and each key is queued at most once. Adding an item can start work synchronously.
  */
 export class TimeSlicedWorkQueue<Key> {
   readonly #stepsOf: (key: Key) => Iterator<number>
@@ -78,8 +78,10 @@ export class TimeSlicedWorkQueue<Key> {
   #nextSlice: NodeJS.Immediate | undefined
 
   /**
-   * @param stepsOf performs the work for a key and yields the size of each indivisible step
-   * @param publish called after each slice
+   * @param stepsOf a generator that does the work for one key in small steps, and yields the cost
+   * of each step
+   *
+   * @param publish called after each portion of work, before yielding to the event loop
    */
   constructor(stepsOf: (key: Key) => Iterator<number>, publish: () => void, sliceSize: number) {
     this.#stepsOf = stepsOf
@@ -129,10 +131,10 @@ export class TimeSlicedWorkQueue<Key> {
   }
 }
 
-/** The rule for dividing items into batches. */
-export interface BatchPolicy<T> {
+/** Defines how the size of an item is measured, and how large a batch of items may grow. */
+export interface BatchSizePolicy<T> {
   readonly sizeOf: (item: T) => number
-  /** A batch ends with the item that brings its total size to at least this value. */
+  /** The target size of a batch. Items are added until their total size reaches or exceeds it. */
   readonly batchSize: number
 }
 
@@ -142,14 +144,14 @@ export interface BatchPolicy<T> {
  */
 export async function writeInBatches<T>(
   items: Iterable<T>,
-  batching: BatchPolicy<T>,
+  batching: BatchSizePolicy<T>,
   write: (batch: readonly T[]) => Promise<void>,
 ): Promise<void> {
   const rest = items[Symbol.iterator]()
   let batch = await nextBatch(rest, batching)
   while (batch.length > 0) {
-    // `allSettled` lets the running write finish before any error is thrown. After an error, the
-    // caller may reread the kernel's state, which must no longer be changing.
+    // Write one batch while building the next. `allSettled` ensures that the write has finished
+    // before an error is thrown, so that the caller can safely reread the kernel's state.
     const [written, next] = await Promise.allSettled([write(batch), nextBatch(rest, batching)])
     if (written.status === 'rejected') throw written.reason
     if (next.status === 'rejected') throw next.reason
@@ -159,7 +161,7 @@ export async function writeInBatches<T>(
 
 async function nextBatch<T>(
   rest: Iterator<T>,
-  { sizeOf, batchSize }: BatchPolicy<T>,
+  { sizeOf, batchSize }: BatchSizePolicy<T>,
 ): Promise<T[]> {
   const slice = new TimeSlice()
   const batch: T[] = []

@@ -17,7 +17,7 @@ export interface DiscoveryOptions {
 
 /** Inputs for choosing the node IP. */
 export interface NodeIpOptions {
-  /** The result of `--ip` or `--ip-detect`. If it is set, no detection takes place. */
+  /** The node IP that the operator set with `--ip` or `--ip-detect`. If absent, it is detected. */
   readonly configured: Ip | undefined
   /** The address that gossip binds to, if the operator specified one. */
   readonly listenAddress: Ip | undefined
@@ -45,8 +45,11 @@ export type MesosCredential =
   | { readonly kind: 'bearer'; readonly token: string }
   | { readonly kind: 'dcos'; readonly token: string }
 
-/** The source from which the leading master is detected, as parsed from `--masters`. */
-export type MasterSource =
+/**
+ * How the leading Mesos master is found, as parsed from `--masters`: through ZooKeeper, through
+ * Exhibitor, from a list of addresses, or from a file.
+ */
+export type MasterDiscoveryMethod =
   /** `path` is the znode under which the masters register, for example `/mesos`. */
   | ({ readonly kind: 'zookeeper' } & ZooKeeperUrl)
   | {
@@ -55,7 +58,7 @@ export type MasterSource =
       readonly url: string
       readonly path: string
     }
-  /** A static list of master URLs in the format of {@link formatMasterUrl}. */
+  /** A fixed list of Mesos master URLs, such as `http://10.0.0.1:5050`. */
   | { readonly kind: 'addresses'; readonly masters: readonly string[] }
   | {
       readonly kind: 'file'
@@ -86,7 +89,7 @@ export interface MesosOptions {
   /** CA certificates (PEM) for the agent and the masters. The default is Node.js' trust store. */
   readonly caPem?: string
   /** Where to find the Mesos masters. If absent, this node does not contact them. */
-  readonly masters?: MasterSource
+  readonly masters?: MasterDiscoveryMethod
   /**
    * The Mesos agent's `--work_dir` as this process sees it, or `auto` to read it from the agent's
    * flags. The directory is watched with inotify to detect task changes; undefined disables that.
@@ -143,7 +146,7 @@ const EXPECTED =
  *
  * @throws Error with a message that describes the problem and never contains a password
  */
-export function parseMasters(text: string): MasterSource {
+export function parseMasters(text: string): MasterDiscoveryMethod {
   const trimmed = text.trim()
   if (trimmed.startsWith('zk://')) {
     const parsed = parseZooKeeperUrl(trimmed)
@@ -156,7 +159,7 @@ export function parseMasters(text: string): MasterSource {
   return { kind: 'file', path }
 }
 
-function parseUrls(text: string): MasterSource {
+function parseUrls(text: string): MasterDiscoveryMethod {
   const exhibitor = URL.canParse(text) ? new URL(text) : undefined
   if (exhibitor?.pathname.includes('/exhibitor/') === true) return parseExhibitorUrl(exhibitor)
   const masters = text.split(',').map((part, index) => {
@@ -169,7 +172,7 @@ function parseUrls(text: string): MasterSource {
   return { kind: 'addresses', masters }
 }
 
-function parseExhibitorUrl(url: URL): MasterSource {
+function parseExhibitorUrl(url: URL): MasterDiscoveryMethod {
   const path = url.hash === '' ? '/mesos' : url.hash.slice(1)
   if (!isZnodePath(path)) throw new Error(`'${path}' is not a valid ZooKeeper path`)
   if (url.username !== '' || url.password !== '')

@@ -15,8 +15,8 @@ import { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Task, TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
 import type { DiscoveryOptions } from './config.ts'
-import { startDocker } from './docker/docker.ts'
-import { startServicesFile } from './file/file.ts'
+import { startDockerDiscovery } from './docker/docker.ts'
+import { watchServicesFile } from './file/file.ts'
 import type { AgentEvent } from './mesos/master/events.ts'
 import {
   type LocalMesosAgent,
@@ -38,15 +38,19 @@ export {
   findAgentSystemdUnit,
 } from './mesos/agent/work-dir.ts'
 export type { AgentEvent } from './mesos/master/events.ts'
-export type { LocalMesosAgent, MastersStatus, MasterWatcher } from './mesos/mesos.ts'
-export { pollOverlayModules } from './mesos/mesos.ts'
+export type {
+  LocalMesosAgent,
+  MasterConnectionStatus as MastersStatus,
+  MasterWatcher,
+} from './mesos/mesos.ts'
+export { pollDcosOverlayModules as pollOverlayModules } from './mesos/mesos.ts'
 export { findDefaultSourceAddress, runIpDetect } from './node-ip.ts'
 export type { TaskSourceStatus } from './source.ts'
 
 /**
  * The tasks that run on this node, and their three sources: Mesos, Docker and the services file.
  */
-export interface NodeTasks {
+export interface /*@rename LocalTaskSources*/ NodeTasks {
   /**
    * The merged tasks of Mesos, Docker and the services file. The table is marked complete once all
    * three have been loaded.
@@ -60,7 +64,7 @@ export interface NodeTasks {
 }
 
 /** The running service discovery: this node's tasks, and its view of the Mesos masters. */
-export interface Discovery extends NodeTasks {
+export interface /*@rename RunningServiceDiscovery*/ Discovery extends NodeTasks {
   /** Tracks the leading Mesos master. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   /**
@@ -99,13 +103,14 @@ async function startTaskSources(
   const docker = await startWithSavedTasks<TaskWithoutAgentIp, TaskSource>(
     ctx,
     'docker-tasks.json',
-    (savedTasks) => startDocker(ctx, options.dockerSocketPath, savedTasks),
+    (savedTasks) => startDockerDiscovery(ctx, options.dockerSocketPath, savedTasks),
   )
-  const services = startServicesFile(ctx, options.servicesFile)
+  const services = watchServicesFile(ctx, options.servicesFile)
   const tables = [mesos.tasks, docker.tasks, services.tasks]
   const tasks = new Table<TaskKey, Task>()
   let agentIp: Ip | undefined
-  // Tasks of Docker and of the services file are withheld until the node IP is known.
+  // Tasks from Docker and the services file need this node's IP as their host address. They are
+  // left out of the merged task list until that IP is known.
   const findTask = (key: TaskKey): Task | undefined => {
     const task = docker.tasks.snapshot.rows.get(key) ?? services.tasks.snapshot.rows.get(key)
     return task ? agentIp && { ...task, agentIp } : mesos.tasks.snapshot.rows.get(key)
@@ -155,8 +160,8 @@ function tasksOfBootSchema(bootId: string) {
 
 /**
  * Starts task discovery from Mesos or Docker, and saves the tasks to a state file after every
- * change. `start` receives the tasks that were saved before the daemon restarted. That list is
- * empty after a host reboot, and undefined if there is no usable file.
+ * change. The `start` callback receives the tasks that the daemon's previous run saved. It receives
+ * an empty list if the host has rebooted since, and undefined if there is no usable state file.
  */
 async function startWithSavedTasks<T, Source extends { readonly tasks: Table<TaskKey, T> }>(
   { stateDirectory, state, log, scope }: DiscoveryContext,

@@ -19,8 +19,8 @@ export interface MesosMetrics {
   readonly onError: (code: ErrorCode) => void
   readonly onTasks: (tasks: Iterable<Task>) => void
   /**
-   * Counts the invalid tasks, ports and labels that a poll skipped. `current` lists all of them,
-   * and `fresh` those that are new since the previous poll.
+   * Updates the metrics of invalid tasks, ports and labels in the Mesos agent's response. `current`
+   * lists all invalid items, and `fresh` those that the previous response did not contain.
    */
   readonly onSkipped: (
     current: readonly SkippedMesosObject[],
@@ -89,7 +89,10 @@ export function mesosMetrics(registry: Registry): MesosMetrics {
 /** Callbacks that update the metrics of the master's event stream. */
 export interface MasterMetrics {
   readonly onSubscribed: () => void
-  /** `reason` is an error code, or `superseded` if another master became the leader. */
+  /**
+   * Called when the Mesos master's event stream ends. `reason` is an error code, or `superseded` if
+   * another master became the leader.
+   */
   readonly onStreamEnd: (reason: ErrorCode | 'superseded') => void
   readonly onEvent: (kind: MasterEventKind) => void
   readonly onSkipped: () => void

@@ -86,7 +86,7 @@ export async function findDefaultSourceAddress(listen?: Ip): Promise<Ip | undefi
  *
  * @throws NavstarError `IP_DETECT_FAILED`
  */
-export async function runIpDetect(
+export async function /*@rename runIpDetectScript*/ runIpDetect(
   path: string,
   timeoutMs: number = DETECT_TIMEOUT_MS,
 ): Promise<Ip> {

@@ -9,7 +9,10 @@ import type { Log } from '../base/log.ts'
 import { Table } from '../base/table.ts'
 import type { TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
 
-/** The daemon's context. The dry run `navstar plan` omits `state`, so that no file is written. */
+/**
+ * The daemon's clock, logger and other facilities, as service discovery needs them. The state file
+ * writer (`state`) is optional, so that the dry run `navstar plan` writes no files.
+ */
 export type DiscoveryContext = Omit<Context, 'state'> & Partial<Pick<Context, 'state'>>
 
 /**

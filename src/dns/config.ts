@@ -4,7 +4,7 @@
  */
 import type { Ip } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
-import { L4LB_ZONE } from './zones/records.ts'
+import { VIP_DNS_ZONE } from './zones/records.ts'
 
 /** The port of a listen address or upstream that does not specify one. */
 export const DNS_PORT = 53
@@ -16,8 +16,9 @@ export interface DnsOptions {
   /** The DNS zone that holds the names of VIPs, without a trailing dot. */
   readonly zone: string
   /**
-   * The upstream DNS servers for names outside navstar's zones. Names that match no upstream's
-   * domain go to the host's original resolvers. An empty list disables forwarding.
+   * The DNS servers to which queries outside navstar's zones are forwarded, each for one domain. A
+   * query that matches none of these domains goes to the host's original resolvers. An empty list
+   * disables all forwarding.
    */
   readonly upstreams?: readonly DnsUpstream[]
   /** Additional CNAME records under `thisdcos.directory`. */
@@ -64,7 +65,7 @@ export const DNS_DEFAULTS: DnsOptions = Object.freeze({
   listen: Object.freeze(
     RESOLVER_ADDRESSES.map((address) => formatEndpoint({ address, port: DNS_PORT })),
   ),
-  zone: L4LB_ZONE,
+  zone: VIP_DNS_ZONE,
   cnames: Object.freeze([]),
   resolvConfPath: '/etc/resolv.conf',
 })

@@ -79,8 +79,8 @@ export async function startDns(
     { gossip, ownRecords, vips },
   )
   const server = await superviseDnsServer(ctx, options, { zoneEntries: zones.entries })
-  // Object spread would copy the current value of the `status` getter instead of keeping the
-  // getter.
+  // Use `Object.assign` instead of spread syntax, which would freeze `server.status` (a getter) at
+  // its current value.
   return Object.assign(server, { zones })
 }
 
@@ -88,7 +88,7 @@ export async function startDns(
  * Finds the `navstar-dns` process and the DNS listen addresses that a stopped daemon leaves in
  * place, so that `navstar reset` can remove them.
  */
-export function findOwnedDnsObjects(
+export function /*@rename findDnsProcessesAndRoutes*/ findOwnedDnsObjects(
   host: NetworkNamespaceHandle,
   stateDirectory: string,
   clock: Clock,

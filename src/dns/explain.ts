@@ -4,7 +4,11 @@
 import { type Answer, decode } from 'dns-packet'
 import { NavstarError } from '../base/errors.ts'
 import { parseIp } from '../model/ip.ts'
-import { type DnsQuestion, formatUpstreamOutcome, sendDnsControlRequest } from './server/client.ts'
+import {
+  type DnsQuestion,
+  formatUpstreamQueryOutcome,
+  sendDnsControlRequest,
+} from './server/client.ts'
 import { toReverseDnsName } from './zones/records.ts'
 
 /** The answer to a DNS query, and how the server found it. */
@@ -15,7 +19,9 @@ export interface NameExplanation {
    * The answer section in zone file format: `web.marathon.l4lb.thisdcos.directory 5 A 11.0.0.1`.
    */
   readonly answers: readonly string[]
-  /** The zone, alias or forwarding rule that matched the name, or null if none did. */
+  /**
+   * The local zone, domain alias or forwarding rule that handled the query. Null if none matched.
+   */
   readonly matchedRule: MatchedRule | null
   /** The result of the DNS cache lookup. Null unless the query is forwarded to upstream servers. */
   readonly cache: 'fresh' | 'stale' | 'miss' | null
@@ -23,7 +29,10 @@ export interface NameExplanation {
   readonly upstreams: readonly UpstreamQuery[] | null
 }
 
-/** The zone, alias or forwarding rule with the longest suffix that matches the name. */
+/**
+ * The local zone, domain alias or forwarding rule that handles a DNS query. It is chosen by the
+ * longest suffix match on the queried name.
+ */
 interface MatchedRule {
   readonly kind: 'zone' | 'alias' | 'rule'
   readonly suffix: string
@@ -66,7 +75,7 @@ export async function traceDnsQuery(
       asked?.map(({ server, tookMs, outcome }) => ({
         server,
         durationMs: tookMs,
-        outcome: outcome && formatUpstreamOutcome(outcome),
+        outcome: outcome && formatUpstreamQueryOutcome(outcome),
       })) ?? null
     const message = decode(Buffer.from(answer, 'base64'))
     const { rcode = '' } = message as { readonly rcode?: string }

@@ -3,7 +3,7 @@
 import type { Registry } from 'prom-client'
 import { defineScrapeTimeMetrics, type ScrapeTimeMetric } from '../base/metrics.ts'
 import type { DnsServerStatus } from './server/client.ts'
-import { formatUpstreamOutcome } from './server/client.ts'
+import { formatUpstreamQueryOutcome } from './server/client.ts'
 
 /** The names of the DNS response codes, indexed by RCODE. **Source:** IANA DNS RCODEs */
 const RCODES = ['NOERROR', 'FORMERR', 'SERVFAIL', 'NXDOMAIN', 'NOTIMP', 'REFUSED']
@@ -59,7 +59,7 @@ const METRICS: Readonly<Record<string, ScrapeTimeMetric<DnsServerStatus>>> = {
     valuesOf: ({ forwarder }) =>
       forwarder.servers.flatMap(({ address, outcomes }) =>
         Object.entries(outcomes).map(
-          ([outcome, count]) => [[address, formatUpstreamOutcome(outcome)], count] as const,
+          ([outcome, count]) => [[address, formatUpstreamQueryOutcome(outcome)], count] as const,
         ),
       ),
   },

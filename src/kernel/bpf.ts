@@ -25,8 +25,8 @@ export interface BpfMap {
   delete(keys: Uint8Array): Promise<readonly number[]>
   dump(): Promise<BpfMapEntries>
   /**
-   * Checks that no other process has changed this BPF map. The expected content is the last dump
-   * plus this process's later writes.
+   * Returns true if no other process has changed this BPF map since this process last dumped it.
+   * This process's own writes are taken into account.
    *
    * An added entry can be detected late: a large, sparse map is fully scanned only on every 16th
    * call. Linux 6.4 and later report the entry count, which reveals an addition at once unless this
@@ -53,8 +53,8 @@ export function openPinnedMap(path: string): Promise<BpfMap> {
 }
 
 /**
- * Calls `wake` after a BPF program writes to a pinned ring buffer, delayed by `delayMs`. All
- * records that arrive during the delay share one call.
+ * Watches the BPF ring buffer that is pinned at the path `pin`. `wake` is called `delayMs` after a
+ * BPF program writes to it, and only once for all writes within that delay.
  */
 export function watchRingBuffer(
   pin: string,
@@ -108,7 +108,7 @@ interface LinkProgram {
  *
  * **Source:** `include/uapi/linux/pkt_cls.h`
  */
-export interface TcPrograms {
+export interface /*@rename TcBpfProgramApi*/ TcPrograms {
   /** Lists navstar's tc programs with their kernel IDs. A deleted device has no programs. */
   read(
     linkIndexes: readonly number[],

@@ -37,7 +37,9 @@ export interface ConntrackFilter {
   readonly protocol: Protocol
   /** The destination of the first packet, before DNAT. */
   readonly originalDestination: ConntrackEndpoint
-  /** The destination after DNAT. If absent, any destination matches. */
+  /**
+   * The source of reply packets, which is the backend after DNAT. If absent, any backend matches.
+   */
   readonly replySource?: ConntrackEndpoint
 }
 
@@ -69,9 +71,9 @@ export interface ConntrackApi {
   /** Like {@link delete}, but only for DNATed TCP connections that have not seen a reply yet. */
   deleteUnanswered(flows: readonly ConntrackFilter[]): Promise<number>
   /**
-   * Creates entries for established TCP connections without NAT. A connection is skipped if it is
-   * already tracked or if another open connection uses its reply tuple. A conflicting entry of a
-   * closed connection is replaced.
+   * Adds conntrack entries, without NAT, for TCP connections that are already established. A
+   * connection is skipped if it is already tracked, or if its reply tuple belongs to another open
+   * connection. If that tuple belongs to a closed connection, the old entry is replaced.
    *
    * @param connections the tuples in the direction from client to server
    * @returns the number of connections that were not tracked before

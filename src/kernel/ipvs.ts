@@ -77,11 +77,11 @@ export interface IpvsStatistics {
 
 /** A destination as read from the kernel, with its counters. */
 export interface ObservedIpvsDestination extends IpvsDestination {
-  /** Connections in the ESTABLISHED state. */
+  /** The number of connections to this destination that are in the ESTABLISHED state. */
   readonly activeConnections: number
-  /** Connections in any other state. */
+  /** The number of connections to this destination that are not in the ESTABLISHED state. */
   readonly inactiveConnections: number
-  /** Clients that persistence binds to this destination. */
+  /** The number of clients that IPVS persistence (session affinity) binds to this destination. */
   readonly persistentConnections: number
   readonly statistics: IpvsStatistics
 }

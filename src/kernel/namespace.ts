@@ -23,7 +23,10 @@ import type { Rtnetlink } from './routes.ts'
 import type { Sysctls } from './sysctls.ts'
 import type { IpsecXfrmApi, ObservedEspState, XfrmOperation } from './xfrm.ts'
 
-/** A handle to a network namespace. Closing it also stops its watches and polls. */
+/**
+ * Provides access to the routes, nftables, IPVS and other kernel state of one network namespace.
+ * Closing the handle also stops all change notifications that were started through it.
+ */
 export interface NetworkNamespaceHandle {
   readonly nftables: NftablesApi
   readonly routes: Rtnetlink
@@ -93,8 +96,8 @@ export async function openNamespace(
 ): Promise<NetworkNamespaceHandle> {
   const native = await loadNativeAddon().NetworkNamespace.open(path)
   const watches = new Watches()
-  // Conntrack can get its own native thread, because a dump takes 10 ms or more and runs several
-  // times per second. Other kernel writes must not queue behind it.
+  // Optionally open the namespace a second time, which gives conntrack requests a thread of their
+  // own. Conntrack dumps are frequent and take 10 ms or more, and would delay other kernel writes.
   const conntrackNative = hasConntrackThread
     ? await loadNativeAddon().NetworkNamespace.open(path)
     : native
@@ -136,7 +139,10 @@ export async function openNamespace(
   }
 }
 
-/** Keeps the native threads that watch or poll a network namespace, and stops them on close. */
+/**
+ * Tracks the native threads that monitor a network namespace for changes, so that all of them can
+ * be stopped together.
+ */
 class Watches {
   readonly #running = new Set<{ close(): void }>()
   #isClosed = false
@@ -147,8 +153,8 @@ class Watches {
   }
 
   /**
-   * Waits until a native thread that watches kernel events has started. The thread stops when the
-   * network namespace handle closes, or when the returned function is called.
+   * Waits for a thread that monitors kernel state to start, and registers it so that `close` stops
+   * it. Returns a function that stops the thread earlier.
    */
   async addWhenStarted(starting: Promise<{ close(): void }>): Promise<() => void> {
     const watch = await starting

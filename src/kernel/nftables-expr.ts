@@ -41,9 +41,9 @@ export function concatNftTypes(...types: readonly number[]): number {
   return types.reduce((packed, type) => (packed << 6) | type, 0)
 }
 
-/** Header offsets and nftables names that differ between IPv4 and IPv6. Sizes are in bytes. */
+/** The packet header offsets and nftables identifiers that differ between IPv4 and IPv6 rules. */
 export interface NftFamilyConstants {
-  /** NFPROTO_IPV4 or NFPROTO_IPV6, as one byte. */
+  /** The value of `meta nfproto` in hexadecimal: `02` for IPv4 and `0a` for IPv6. */
   readonly nfproto: string
   readonly addressBytes: 4 | 16
   readonly saddrOffset: number
@@ -79,7 +79,7 @@ export const NFT_FAMILY_CONSTANTS: Readonly<Record<IpFamily, NftFamilyConstants>
   },
 }
 
-/** LOOPBACK_IFINDEX in host byte order; the same in every namespace. **Source:** net/flow.h */
+/** The ifindex of `lo` (always 1), as a little-endian 32-bit hex string. **Source:** net/flow.h */
 export const LOOPBACK_IFINDEX_HEX = '01000000'
 
 /** Bits of `ct status` (IPS_…). **Source:** linux/netfilter/nf_conntrack_common.h */
@@ -88,7 +88,10 @@ export const CT_STATUS = { seenReply: 0x2, destinationNat: 0x20, dying: 0x200 } 
 /** Bits of `ct state` (NF_CT_STATE_…). **Source:** linux/netfilter/nf_conntrack_common.h */
 export const CT_STATE = { invalid: 0x1, established: 0x2, related: 0x4 } as const
 
-/** NFT_REJECT_ICMPX_PORT_UNREACH and NFT_REJECT_ICMPX_ADMIN_PROHIBITED. */
+/**
+ * The nftables `reject` codes for ICMP "port unreachable" and "administratively prohibited". They
+ * work for both IPv4 and IPv6 (NFT_REJECT_ICMPX_…).
+ */
 export const ICMPX_REJECT_CODES = { portUnreachable: 1, prohibited: 3 } as const
 
 /** Builds an nftables `goto`, which continues in another chain without returning. */
@@ -154,7 +157,7 @@ export function buildAddressLoadExpression(
 
 /**
  * Builds nftables expressions that load a packet's destination address, protocol and port into
- * registers, as a set lookup key. `next` is the first register that is still free.
+ * consecutive registers, for use as a set lookup key. Also returns the first unused register.
  */
 export function buildDestinationLoadExpressions(family: IpFamily): {
   key: NftExpression[]
@@ -171,8 +174,8 @@ export function buildDestinationLoadExpressions(family: IpFamily): {
 }
 
 /**
- * Builds nftables expressions that match a DNATed connection and load its destination address,
- * protocol and port from before DNAT, as a set lookup key.
+ * Builds nftables expressions that match only DNATed connections. They load the original
+ * destination address, protocol and port (before DNAT) into registers, for use as a set lookup key.
  */
 export function buildOriginalDestinationLoadExpressions(family: IpFamily): {
   key: NftExpression[]

@@ -108,11 +108,17 @@ export interface NftBaseChainHook {
   readonly policy: 'accept' | 'drop'
 }
 
-/** The declaration of a set or map. Type IDs only affect how `nft` prints the elements. */
+/**
+ * The declaration of an nftables set or map. `keyType` and `valueType` only affect how the `nft`
+ * tool prints the elements.
+ */
 export interface NftSetSpec {
   readonly keyLength: number
   readonly keyType: number
-  /** The unpadded length of each field in bytes. Only needed for concatenated interval keys. */
+  /**
+   * For an interval set with a concatenated key (such as address and port), the length of each part
+   * of the key in bytes, without padding.
+   */
   readonly keyFieldLengths?: readonly number[]
   readonly valueLength?: number
   readonly valueType?: number
@@ -131,7 +137,10 @@ export interface NftSetSpec {
 /**
  * Returns the size in bytes of one set element's key. An interval has a start key and an end key.
  */
-export function packedKeyBytesOf({ keyLength, isInterval }: NftSetSpec): number {
+export function /*@rename computeSetKeySizeBytes*/ packedKeyBytesOf({
+  keyLength,
+  isInterval,
+}: NftSetSpec): number {
   return isInterval === true ? 2 * keyLength : keyLength
 }
 
@@ -166,8 +175,8 @@ export type NftOperation =
       readonly table: string
       readonly set: string
       /**
-       * The set's declaration, whose key and value lengths are needed to split the concatenated
-       * keys and values into elements.
+       * The declaration of the nftables set. It supplies the key and value sizes, which are needed
+       * to split the `keys` and `values` byte arrays into elements.
        */
       readonly setSpec: NftSetSpec
       readonly keys: Uint8Array

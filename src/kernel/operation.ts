@@ -12,7 +12,10 @@ export interface OperationResult {
   readonly errno: number
   /** `OK`, or the errno's name, such as `EEXIST`. */
   readonly name: string
-  /** Whether the change took effect. In an aborted transaction this is false even with errno 0. */
+  /**
+   * True if the kernel applied the change. If another operation of the same nftables transaction
+   * failed, this is false even though `errno` is 0.
+   */
   readonly applied: boolean
   /** An explanation of the error, if one is available, such as `Unknown device type`. */
   readonly message?: string
@@ -28,7 +31,10 @@ export const SUCCESSFUL_OPERATION_RESULT: OperationResult = Object.freeze({
   applied: true,
 })
 
-/** Expands the addon's list of failed operations into one result per operation. */
+/**
+ * Returns one result per kernel operation. The native addon reports only the operations that
+ * failed, so all remaining ones are filled in as successful.
+ */
 export function toOperationResults(
   operations: readonly unknown[],
   failures: readonly native.Refusal[],

@@ -12,8 +12,8 @@ export interface OwnedKernelObject {
   /** A display name, such as `table inet navstar`. */
   readonly name: string
   /**
-   * Dumps the kernel object for the support bundle, without encryption keys. Objects with no
-   * content beyond their name omit this method.
+   * Returns the object's content, such as an nftables table's rules, for a diagnostic report.
+   * Encryption keys are left out. Absent if there is nothing to report besides the name.
    */
   read?(): unknown
   /**
@@ -26,7 +26,8 @@ export interface OwnedKernelObject {
  * Yields navstar's kernel objects of one kind, such as its routes. Iterating reads the kernel and
  * throws if a read fails.
  */
-export type OwnedKernelObjectScan = AsyncIterable<OwnedKernelObject>
+export type /*@rename OwnedKernelObjectIterable*/ OwnedKernelObjectScan =
+  AsyncIterable<OwnedKernelObject>
 
 /** Yields the nftables table of family inet with this name, if it exists. */
 export async function* findOwnedNftTable(
@@ -71,8 +72,8 @@ export async function* findOwnedRoutes(
 }
 
 /**
- * Wraps a group of navstar's links, routes or rules in an object whose `remove` method applies
- * `operations`.
+ * Describes links, routes or routing rules that navstar created, so that `navstar reset` can list
+ * them under `name` and delete them. `operations` are the netlink requests that delete them.
  */
 export function toOwnedKernelObject(
   { routes }: NetworkNamespaceHandle,
@@ -96,8 +97,8 @@ export function hasNftables(nftables: NftablesApi): Promise<boolean> {
 }
 
 /**
- * Awaits a read and returns false if it failed because the kernel lacks the subsystem. Any other
- * failure is rethrown.
+ * Returns whether the kernel supports a subsystem, such as nftables, judging by the outcome of
+ * `request`, a read from that subsystem. Errors that do not indicate missing support are rethrown.
  *
  * @param absent the errno names that indicate a missing subsystem
  */

@@ -1,7 +1,7 @@
 /**
  * Types for rtnetlink objects: links, addresses, routes, routing rules and neighbours. They are
  * exchanged with the native addon as JSON, so the field names must match the Rust side.
- * `namespace.ts` implements {@link Rtnetlink}.
+ * `namespace.ts` implements {@link RtnetlinkApi}.
  *
  * **Source:** `include/uapi/linux/rtnetlink.h`
  */
@@ -130,7 +130,7 @@ export type LinkOperation =
   | { readonly kind: 'deleteLink'; readonly index: number }
 
 /** The rtnetlink state of one network namespace. Failed reads throw `KERNEL_READ_FAILED`. */
-export interface Rtnetlink {
+export interface /*@rename RtnetlinkApi*/ Rtnetlink {
   links(): Promise<readonly Link[]>
   addresses(): Promise<readonly LinkAddress[]>
   /** Lists the routes of all tables, optionally only those with this `RTPROT_…` number. */

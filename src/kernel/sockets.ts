@@ -33,12 +33,14 @@ export interface SocketDestroyRequest {
 }
 
 /** The numbers of reconnected and destroyed sockets. */
-export type SocketDestroyCounts = Readonly<native.DestroyedSockets>
+export type /*@rename DestroyedSocketCounts*/ SocketDestroyCounts =
+  Readonly<native.DestroyedSockets>
 
 /**
- * Destroys sockets. The application gets `ECONNABORTED`, and a TCP peer gets a reset. A target with
- * `reconnectTo` is reconnected instead, unless no process in the cgroup has the socket open or we
- * lack ptrace permission for that process.
+ * Forcibly closes sockets of other processes. The application gets `ECONNABORTED`, and a TCP peer
+ * gets a reset. A UDP socket with `reconnectTo` is connected to that new address instead. That
+ * requires a process in `cgroup` that has the socket open, and ptrace permission for it; otherwise
+ * the socket is closed too.
  *
  * @param cgroup a cgroup2 directory; the network namespaces of its processes are searched
  * @throws Error with a `code` such as `SOCK_DIAG_NOT_SUPPORTED`; some sockets may be destroyed

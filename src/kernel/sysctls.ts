@@ -5,8 +5,11 @@
  * **Source:** `Documentation/networking/ip-sysctl.rst`, `Documentation/networking/ipvs-sysctl.rst`
  */
 
-/** Sysctls are named by their path below `/proc/sys/net`, such as `ipv4/vs/conntrack`. */
-export interface Sysctls {
+/**
+ * Reads and writes network sysctls. Each is named by its path below `/proc/sys/net`, such as
+ * `ipv4/vs/conntrack`.
+ */
+export interface /*@rename SysctlApi*/ Sysctls {
   /**
    * Returns the values by name. Sysctls that this kernel does not have are omitted.
    *

@@ -13,7 +13,7 @@ import type { OperationResult } from './operation.ts'
  * An IPsec security association (SA), which holds the encryption key for one direction between two
  * hosts.
  */
-export interface EspState {
+export interface /*@rename EspSecurityAssociation*/ EspState {
   readonly source: Ip
   readonly destination: Ip
   /** The Security Parameter Index, which identifies the SA in each ESP packet. */
@@ -27,7 +27,7 @@ export interface EspState {
 }
 
 /** An SA as read from the kernel. */
-export interface ObservedEspState extends EspState {
+export interface /*@rename ObservedEspSecurityAssociation*/ ObservedEspState extends EspState {
   /** The number of packets that this SA has encrypted or decrypted. */
   readonly packets: number
 }

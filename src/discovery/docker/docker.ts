@@ -33,7 +33,7 @@ const RECONNECT_MS = 2000
  * Watches Docker's containers until `ctx.scope` closes, and reconnects as needed. An undefined
  * `socketPath` disables Docker discovery.
  */
-export function startDocker(
+export function startDockerDiscovery(
   { clock, log, scope }: Pick<Context, 'clock' | 'log' | 'scope'>,
   socketPath: string | undefined,
   savedTasks: readonly TaskWithoutAgentIp[] = [],
@@ -53,8 +53,8 @@ export function startDocker(
       signal.removeEventListener('abort', end)
       end()
       signal.throwIfAborted()
-      // Keep the tasks that were saved before this daemon restarted. Containers can keep running
-      // while dockerd is down (live-restore).
+      // If Docker has been unreachable since startup, use the tasks that the daemon's previous run
+      // saved. With Docker's live-restore option, containers keep running while dockerd is down.
       if (!source.tasks.snapshot.isComplete) source.replace(savedTasks)
       const isDown = cause.code === 'ENOENT' || cause.code === 'ECONNREFUSED'
       if (isDown && source.tasks.snapshot.rows.size === 0) source.succeed('absent')
@@ -236,7 +236,7 @@ export function containerToTask(
   isStopping: boolean,
 ): TaskWithoutAgentIp | undefined {
   const { Id, Name, State, Config } = container
-  // Containers of Mesos are recognized by this variable, which Mesos sets in each of them.
+  // Skip containers that Mesos launched. Mesos sets `MESOS_CONTAINER_NAME` in each of them.
   // **Source:** Apache Mesos `src/docker/docker.cpp`
   const isOfMesos = Config.Env?.some((entry) => entry.startsWith('MESOS_CONTAINER_NAME='))
   if (isOfMesos || !['running', 'paused'].includes(State.Status)) return undefined

@@ -35,8 +35,11 @@ const READ_INTERVAL_MS = 1000
 const SETTLE_MS = 200
 const CHECK_INTERVAL_MS = 2000
 
-/** Watches the services file until `ctx.scope` closes. An undefined `path` disables the source. */
-export function startServicesFile(ctx: DiscoveryContext, path: string | undefined): TaskSource {
+/**
+ * Watches the services file, a YAML file that defines VIPs and their backends, and reports each
+ * backend as a task. An undefined `path` disables this.
+ */
+export function watchServicesFile(ctx: DiscoveryContext, path: string | undefined): TaskSource {
   const { clock, scope } = ctx
   const log = ctx.log.child('services')
   const source = new TaskSource(clock, log)
@@ -100,8 +103,8 @@ async function* readValidVersions(
 }
 
 /**
- * Yields the backends from the backup of the last valid services file. An unreadable backup yields
- * nothing, not even an empty list, so that existing services are not deleted.
+ * Yields the backends from the backup copy of the last valid services file. If the copy is
+ * unreadable, nothing is yielded. Yielding an empty list instead would delete existing services.
  */
 async function* readLastValidCopy(
   copy: string,

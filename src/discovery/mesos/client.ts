@@ -17,7 +17,7 @@ import type { Closeable } from '../../base/scope.ts'
 import type { MesosCredential, MesosOptions } from '../config.ts'
 
 /** An HTTP response from Mesos. The body is still compressed if the server compressed it. */
-export interface MesosResponse extends HttpStatusAndExcerpt {
+export interface MesosResponse extends HttpStatusAndBodyExcerpt {
   readonly contentType: string
   readonly contentEncoding: string
   readonly body: Buffer
@@ -128,8 +128,8 @@ export class MesosClient implements Closeable {
   }
 
   /**
-   * If the server closes a keep-alive connection just as it is reused, the request is retried once.
-   * That is safe because all of our calls are read-only.
+   * Sends one HTTP request to Mesos. If the server closes a keep-alive connection just as it is
+   * reused, the request is retried once. That is safe because all of our calls are read-only.
    */
   async #send(
     url: URL,
@@ -232,15 +232,17 @@ function formatWithoutCredentials({ origin, pathname }: URL): string {
 const MAX_REDIRECTS = 5
 
 /** The status of an HTTP response and the fields needed to handle a redirect or an error. */
-export interface HttpStatusAndExcerpt {
+export interface HttpStatusAndBodyExcerpt {
   readonly status: number
   readonly location: string | undefined
   /** The start of the response text, for error messages. */
   readonly excerpt: string
 }
 
-/** A request that may be redirected, by an agent's proxy or by a master that is not the leader. */
-export interface RedirectableRequest<A extends HttpStatusAndExcerpt> {
+/**
+ * An HTTP request to Mesos that may be redirected, for example from a standby master to the leader.
+ */
+export interface RedirectableRequest<A extends HttpStatusAndBodyExcerpt> {
   readonly initialUrl: URL
   readonly credential: MesosCredential | undefined
   /** Describes the request in errors, e.g. `GET_STATE at http://…`. */
@@ -248,7 +250,8 @@ export interface RedirectableRequest<A extends HttpStatusAndExcerpt> {
   /** Sends the request to one URL, adding the given headers. */
   readonly send: (url: URL, headers: Readonly<Record<string, string>>) => Promise<A>
   /**
-   * Replaces the default operator advice in MESOS_UNAVAILABLE and MESOS_RESPONSE_INVALID errors.
+   * Troubleshooting advice for the operator, attached to the error if the server responds with an
+   * unexpected HTTP status. It replaces the error code's default advice.
    */
   readonly hint?: string
 }
@@ -260,7 +263,7 @@ export interface RedirectableRequest<A extends HttpStatusAndExcerpt> {
  * @throws NavstarError MESOS_FORBIDDEN (401, 403), MESOS_UNAVAILABLE (503), MESOS_RESPONSE_INVALID
  *   (any other status), MESOS_REDIRECT_LOOP
  */
-export async function sendFollowingRedirects<A extends HttpStatusAndExcerpt>(
+export async function sendFollowingRedirects<A extends HttpStatusAndBodyExcerpt>(
   request: RedirectableRequest<A>,
 ): Promise<A & { readonly url: URL }> {
   const { initialUrl, credential, attempt, send } = request
@@ -285,8 +288,8 @@ export async function sendFollowingRedirects<A extends HttpStatusAndExcerpt>(
 }
 
 function toStatusError(
-  { status, excerpt }: HttpStatusAndExcerpt,
-  { attempt, hint }: Pick<RedirectableRequest<HttpStatusAndExcerpt>, 'attempt' | 'hint'>,
+  { status, excerpt }: HttpStatusAndBodyExcerpt,
+  { attempt, hint }: Pick<RedirectableRequest<HttpStatusAndBodyExcerpt>, 'attempt' | 'hint'>,
 ): NavstarError {
   const cause = new Error(`HTTP status ${status}${excerpt && `: ${excerpt}`}`)
   if (status === 401 || status === 403) {

@@ -85,8 +85,8 @@ export function pollMasterOverlayModule(
 }
 
 /**
- * Polls a DC/OS overlay module and maintains a table of its allocations by node IP. The table is
- * marked complete after the first response that contains a VTEP.
+ * Polls an HTTP endpoint of DC/OS' overlay module, and returns a table of the subnets and VTEPs
+ * that it has allocated, by node IP. The table stays empty until a response contains a VTEP.
  */
 function pollModule(
   { clock, random, log: parentLog, scope }: PollContext,
@@ -148,13 +148,18 @@ function orInvalid<T>(read: () => T): T {
 }
 
 /**
- * Called for each invalid node or overlay network that is skipped. `subject` identifies it by node
- * IP and network name, e.g. `10.0.0.1 dcos`.
+ * Called for each invalid node or network in a response of DC/OS' overlay module. `subject` names
+ * the skipped item, e.g. `10.0.0.1 dcos` for network `dcos` on node 10.0.0.1.
  */
 export type InvalidOverlayCallback = (subject: string, problem: string) => void
 
-/** Parses an AgentInfo message and skips invalid overlays. @throws FieldError without a valid IP */
-export function parseOverlayNode(
+/**
+ * Parses one node's overlay subnets and VTEP from a DC/OS AgentInfo message. Invalid networks are
+ * skipped.
+ *
+ * @throws FieldError if the message has no valid node IP
+ */
+export function /*@rename parseNodeOverlayAllocation*/ parseOverlayNode(
   json: unknown,
   skip: InvalidOverlayCallback,
 ): NodeOverlayAllocation {
@@ -174,8 +179,11 @@ export function parseOverlayNode(
   }
 }
 
-/** Parses the State message of the master's module. An invalid node is skipped. */
-export function parseOverlayNodes(
+/**
+ * Parses every node's overlay subnets and VTEP from the response of DC/OS' `/overlay-master/state`.
+ * Invalid nodes are skipped.
+ */
+export function /*@rename parseClusterOverlayAllocations*/ parseOverlayNodes(
   json: unknown,
   skip: InvalidOverlayCallback,
 ): readonly NodeOverlayAllocation[] {

@@ -32,23 +32,17 @@ type MesosContext = Pick<Context, 'clock' | 'random' | 'log' | 'registry' | 'sco
 
 /** This node's view of its Mesos agent. */
 export interface LocalMesosAgent {
-  /**
-   * The Mesos agent's launched tasks. The table is marked complete once they have been loaded, even
-   * if there are none.
-   */
+  /** The tasks that the local Mesos agent has launched. */
   readonly tasks: Table<TaskKey, Task>
-  /**
-   * A table with one gossip record, which announces the local Mesos agent's id to other nodes. The
-   * table counts as loaded once the agent has reported its id.
-   */
+  /** The gossip record through which this node tells its peers the id of its Mesos agent. */
   readonly records: Table<OwnRecordId, OwnRecord>
   /** Returns the local Mesos agent's URL, or undefined while this host has no agent. */
   agentUrl(): string | undefined
   /** Returns the Mesos agent's IP address, or undefined until it is configured or reported. */
   agentIp(): Ip | undefined
   /**
-   * Requests an early poll of the Mesos agent, subject to a short cooldown. A burst of requests
-   * causes a single poll.
+   * Requests a poll of the Mesos agent ahead of the regular interval. Such polls are rate-limited,
+   * and a burst of requests causes only one.
    */
   pollSoon(): void
   /**
@@ -66,7 +60,7 @@ interface AgentDependencies {
    * at startup.
    */
   readonly savedTasks?: readonly Task[] | undefined
-  /** Replaces the search for a local agent in tests. */
+  /** The function that finds the local Mesos agent's URL. Tests substitute a fake. */
   readonly find?: typeof findLocalAgentUrl
 }
 
@@ -76,7 +70,7 @@ const AGENT_SEARCH_INTERVAL_MS = 3000
  * Polls the local Mesos agent until `ctx.scope` closes. With `--mesos auto`, it first detects the
  * agent's URL.
  */
-export function startMesos(
+export function /*@rename startMesosAgentPolling*/ startMesos(
   ctx: MesosContext,
   options: MesosOptions,
   { savedTasks, find = findLocalAgentUrl }: AgentDependencies = {},
@@ -102,8 +96,9 @@ export function startMesos(
   const poller = new AgentPoller({ clock, random, log, registry }, options, { call, fallbackTasks })
   client.onDisconnect(() => poller.onDisconnect())
   scope.run(async (signal) => {
-    // Keep searching for a Mesos agent only if no tasks were saved before the daemon restarted.
-    // Saved tasks mean that an agent is installed but down, so they stay in use.
+    // With `--mesos auto`, wait until a Mesos agent appears on this host, and report no tasks until
+    // then. Skip the wait if the daemon's previous run saved tasks: an agent is then installed but
+    // down, and its saved tasks must stay in service.
     while (isAuto && !(await search()) && fallbackTasks?.length === 0) {
       isAbsent = true
       poller.tasks.replace(new Map())
@@ -117,7 +112,7 @@ export function startMesos(
   return Object.assign(poller, { agentUrl: () => (isAbsent ? undefined : url) })
 }
 
-/** Returns a stub for a host without a Mesos agent. Its tables are empty and marked complete. */
+/** Returns a stub for a host without a Mesos agent. It reports an empty list of tasks. */
 function withoutAgent(agentIp: Ip | undefined): LocalMesosAgent {
   const tasks = new Table<TaskKey, Task>()
   const records = new Table<OwnRecordId, OwnRecord>()
@@ -141,14 +136,14 @@ function withoutAgent(agentIp: Ip | undefined): LocalMesosAgent {
 }
 
 /** The status of leader detection and of the subscription to the leading master's events. */
-export interface MastersStatus {
+export interface MasterConnectionStatus {
   readonly leader: LeaderStatus
   readonly stream: MasterEventStreamStatus
 }
 
 /** Tracks the leading Mesos master and its event stream. */
 export interface MasterWatcher {
-  status(): MastersStatus
+  status(): MasterConnectionStatus
 }
 
 /**
@@ -168,9 +163,9 @@ export function watchMasters(
     log: log.child('mesos-leader'),
     metrics: leaderMetrics(registry),
   })
-  // ZooKeeper and `master_list` give no URL scheme, so the masters are assumed to use TLS if the
-  // agent does. Without an agent URL, they are assumed to use TLS if CA certificates are
-  // configured.
+  // Guess whether the Mesos masters use TLS, because neither ZooKeeper nor a `master_list` file
+  // says so. Use the scheme of the agent's URL if one is configured. Otherwise, assume TLS if CA
+  // certificates are configured.
   const isTls = agentUrl?.startsWith('http') ? agentUrl.startsWith('https:') : caPem !== undefined
   scope.run((signal) =>
     detectLeader({ clock, random }, leader, {
@@ -197,7 +192,7 @@ export function watchMasters(
  * read from the local Mesos agent. `all` holds those of every node, read from the leading master.
  * Each is absent if its source is not configured.
  */
-export function pollOverlayModules(
+export function pollDcosOverlayModules(
   ctx: Pick<Context, 'clock' | 'random' | 'log' | 'scope'>,
   options: MesosOptions,
   {

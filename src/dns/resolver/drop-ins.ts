@@ -15,7 +15,7 @@ import {
 export interface ResolverDropInFile {
   readonly path: string
   isNeeded(): boolean
-  /** The systemd unit to reload after a change. Absent if the file is read on every use. */
+  /** The systemd unit to reload after this file changes. Absent if no reload is needed. */
   readonly service?: string
   text(servers: readonly Ip[]): string
 }
@@ -50,9 +50,9 @@ const NETWORK_MANAGER: ResolverDropInFile = {
 }
 
 /**
- * A dhclient hook that stops DHCP from overwriting resolv.conf. It writes the lease's name servers
- * to navstar's backup of resolv.conf instead. It does nothing if Debian's resolvconf package
- * handles leases.
+ * A dhclient hook that stops DHCP from overwriting /etc/resolv.conf. The name servers from DHCP go
+ * to navstar's backup copy of resolv.conf instead, from which navstar reads its upstreams. The hook
+ * does nothing if Debian's resolvconf package is installed.
  *
  * **Source:** dhclient-script(8)
  */

@@ -66,8 +66,9 @@ const LOOPBACK_INDEX = 1
 const PRIORITY_RAW = -300
 
 /**
- * The DNS addresses that are exempt from connection tracking. Every packet on the host is compared
- * with them, so the rules match prefixes instead of using an nftables set.
+ * The prefixes that cover navstar's DNS listen addresses, whose packets bypass connection tracking.
+ * Every packet on the host passes these rules, so they use a cheap prefix match instead of a set
+ * lookup.
  */
 const UNTRACKED_PREFIXES: readonly Cidr[] = [
   { base: '198.51.100.0' as Ip, prefixLength: 30 },
@@ -92,7 +93,7 @@ const TABLE: NftTableDeclaration = {
   })),
 }
 
-/** A kernel route, encoded as a key and value so that changes by other programs can be detected. */
+/** A kernel route, together with a string form for comparing desired and actual routes. */
 type RouteEntry = ExternalTableRow & { readonly route: Route }
 
 type AddressOperation =
@@ -110,7 +111,9 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   #hostAddresses: readonly Ip[] = []
   /** The nftables table as last read from the kernel. Undefined on a kernel without nf_tables. */
   #table: ObservedNftTable | undefined
-  /** The DNS addresses for which another program had already added a route. */
+  /**
+   * The DNS listen addresses that need no route from navstar, because another program added one.
+   */
   readonly #foreignRoutes = new Set<string>()
 
   constructor(kernel: Pick<NetworkNamespaceHandle, 'routes' | 'nftables'>, isWanted: boolean) {

@@ -31,7 +31,10 @@ import {
   SYSTEMD_RESOLVED_UPSTREAMS_PATH,
 } from './resolv-conf.ts'
 
-/** The daemon's listen addresses, and the zone whose SOA record is used to probe them. */
+/**
+ * The addresses on which navstar serves DNS, and a zone whose SOA record can be queried to test
+ * that they respond.
+ */
 type TakeoverOptions = Pick<DnsOptions, 'listen' | 'zone'>
 
 /** The planned or completed changes to the host's resolver configuration. */
@@ -49,7 +52,9 @@ const MAX_NAMESERVERS = 3
 
 const PROBE = { timeout: 1_000, maxTimeout: 1_000, tries: 3 } as const
 
-/** Returns the file changes of {@link pointHostResolverAtNavstar}, without applying them. */
+/**
+ * Returns the file changes that would make navstar this host's DNS resolver, without applying them.
+ */
 export async function planHostResolverChanges(dns: TakeoverOptions): Promise<HostResolverChanges> {
   const answering = await probeNameservers(dns)
   const servers = answering.length > 0 ? answering : listNameservers(dns).slice(0, MAX_NAMESERVERS)
@@ -88,8 +93,9 @@ export async function repairHostResolverConfig(
   if (!existsSync(RESOLV_CONF_MANAGED_MARKER_PATH)) return []
   const dns = await readOptions()
   const text = await readTextOrEmpty(RESOLV_CONF_PATH)
-  // Send the test queries to the addresses in resolv.conf instead of the configured ones. If the
-  // configuration file is invalid, the daemon may still be listening on its earlier addresses.
+  // First test the name servers that navstar wrote to resolv.conf; if one responds, no repair is
+  // needed. They can differ from the configured addresses, for example if the configuration file
+  // has become invalid since the daemon started.
   const listen = isWrittenByNavstar(text) ? parseResolvConf(text).map(formatEndpoint) : []
   if ((await probeNameservers({ ...dns, listen })).length > 0) return []
   const plan = await planHostResolverChanges(dns)
@@ -138,8 +144,9 @@ export async function isNavstarHostResolver(dns: TakeoverOptions): Promise<boole
     ({ address }) => address,
   )
   if (!named.some(isSystemdResolvedStub)) return named.length > 0 && named.every(isOurs)
-  // Checking the first upstream of systemd-resolved is enough. It lists navstar's addresses first,
-  // and navstar's routing domain `~.` keeps it from using the remaining servers.
+  // The host resolves through systemd-resolved, so check whether its first upstream is navstar.
+  // With navstar's drop-in file installed, systemd-resolved lists navstar first and sends it all
+  // queries.
   const [first] = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
   return first !== undefined && isOurs(first.address)
 }
@@ -193,10 +200,10 @@ async function planTakeoverChanges(servers: readonly Ip[]): Promise<readonly Res
 }
 
 /**
- * Returns the file changes that restore the host's original resolver, in order. navstar's marker
- * file is removed first, which stops the periodic repair of resolv.conf. Then resolv.conf is
- * restored. The drop-in files are removed last, so that programs such as NetworkManager can
- * regenerate resolv.conf.
+ * Returns the file changes that restore the host's original DNS resolver, in this order. First,
+ * remove `/etc/resolv.conf.by-navstar`, which stops navstar from rewriting resolv.conf. Second,
+ * restore resolv.conf. Third, remove navstar's drop-in files, so that programs such as
+ * NetworkManager manage resolv.conf again.
  */
 async function planUndoChanges(): Promise<readonly ResolverFileChange[]> {
   const isOurs =

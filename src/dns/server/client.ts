@@ -77,7 +77,11 @@ interface ForwarderStatus {
     /** The number of queries by outcome: `answered`, `failed`, `silent` (timeout) or `loop`. */
     readonly outcomes: Readonly<Record<string, number>>
   }[]
-  /** The next four fields count cache hits, stale cache hits, cache misses and refused queries. */
+  /**
+   * The number of queries for external names that were answered from an unexpired cache entry.
+   * `stale` counts answers from expired entries, `missed` counts queries that were sent upstream,
+   * and `refused` counts rejected queries.
+   */
   readonly fresh: number
   readonly stale: number
   readonly missed: number
@@ -138,7 +142,10 @@ export async function* streamControlReplies(
   }
 }
 
-/** Converts the outcome of an upstream query to its display name: `silent` becomes `timeout`. */
-export function formatUpstreamOutcome(outcome: string): string {
+/**
+ * Formats the outcome of a query to an upstream DNS server for display. `navstar-dns` reports a
+ * timeout as `silent`, which is shown as `timeout`.
+ */
+export function formatUpstreamQueryOutcome(outcome: string): string {
   return outcome === 'silent' ? 'timeout' : outcome
 }

@@ -53,8 +53,8 @@ export function stopDnsServer({ pid }: Pick<DnsServerStatus, 'pid'>): void {
 }
 
 /**
- * Reports that the `navstar-dns` service is not running. It is called instead of
- * {@link spawnDnsServer} on hosts where systemd runs the server.
+ * Throws an error which says that the systemd service `navstar-dns` is not running. On hosts where
+ * systemd manages the DNS server, the daemon calls this instead of starting the server itself.
  *
  * @throws NavstarError `DNS_SERVER_FAILED`, always
  */
@@ -67,9 +67,9 @@ const POLL_MS = 20
 const STOP_TIMEOUT_MS = 10_000
 
 /**
- * Finds the `navstar-dns` processes (active and standby) that use `directory`, unless systemd runs
- * them. The PIDs are read from `/proc`. The control socket is not trusted, because a compromised
- * daemon could replace it and report any PID.
+ * Finds the `navstar-dns` processes whose state directory is `directory`, so that they can be
+ * stopped. Processes that systemd manages are skipped. The PIDs come from `/proc` instead of the
+ * server's control socket, because a compromised daemon could fake that socket and name any PID.
  */
 export async function* findOwnedDnsProcesses(
   directory: string,
@@ -112,7 +112,7 @@ async function isServer(pid: string, directory: string): Promise<boolean> {
       !(await readFile(`/proc/${pid}/environ`, 'utf8')).includes('NOTIFY_SOCKET=')
     )
   } catch (error) {
-    // Both codes mean that the process has exited.
+    // ENOENT and ESRCH both mean that the process exited while its `/proc` files were being read.
     if (['ENOENT', 'ESRCH'].includes((error as NodeJS.ErrnoException).code ?? '')) return false
     throw error
   }

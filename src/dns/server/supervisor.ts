@@ -212,7 +212,8 @@ function describeProblems({ listeners, forwarder }: DnsServerStatus): readonly s
     ...[...Map.groupBy(failed, ({ error }) => error)].map(
       ([error, group]) => `not answered at ${formatAddresses(group)}: ${error}`,
     ),
-    // A host may lack IPv4 or IPv6, so absent listen addresses are reported only if all are absent.
+    // Report listen addresses that this host does not have only if it has none of them. Missing
+    // some is normal, for example on a host without IPv6.
     ...(absent.length > 0 && absent.length === listeners.length
       ? [`not answered: this host does not have ${formatAddresses(absent)}`]
       : []),

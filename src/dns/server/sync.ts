@@ -26,8 +26,8 @@ export interface DnsConfigOperation {
 }
 
 /**
- * The desired configuration of `navstar-dns`, as tables with disjoint keys such as `record
- * web.marathon.mesos A`.
+ * The desired configuration of the `navstar-dns` server, split over several key-value tables. Each
+ * key, such as `record web.marathon.mesos A`, occurs in only one of them.
  */
 export type DesiredDnsConfig = readonly Table<string, ExternalTableRow>[]
 

@@ -46,12 +46,12 @@ export interface NodeDnsData {
   readonly schedulers: readonly { readonly address: Ip; readonly frameworkName: string }[]
 }
 
-/** One node's view of the Mesos masters. */
+/** The addresses of the Mesos masters and their leader, as one node reports them for use in DNS. */
 export interface MastersDnsData {
   readonly kind: 'masters'
   /**
-   * When the node learned of the leading master, in Unix milliseconds. If nodes disagree about the
-   * leader, DNS uses the most recent report.
+   * The Unix time in milliseconds at which the reporting node learned which Mesos master leads. If
+   * nodes report different leaders, DNS uses the report with the latest time.
    */
   readonly sinceMs: number
   /**
@@ -61,8 +61,11 @@ export interface MastersDnsData {
   readonly addresses: readonly Ip[]
 }
 
-/** The data from which DNS records are generated: a task, a node or the list of Mesos masters. */
-export type DnsSourceData = TaskDnsData | NodeDnsData | MastersDnsData
+/**
+ * The decoded content of a gossip record from which every node generates DNS records. It describes
+ * a task, a node or the Mesos masters.
+ */
+export type /*@rename DnsGossipPayload*/ DnsSourceData = TaskDnsData | NodeDnsData | MastersDnsData
 
 /**
  * The version of the gossip record format that this node writes, and the only one that it accepts.
@@ -78,7 +81,10 @@ const MAX_VALUE_BYTES = 65_536
  *
  * @param key `node`, `masters`, or `task/<n>` with a number that is unique on the node
  */
-export function encodeDnsSourceData(key: string, source: DnsSourceData): OwnRecord {
+export function /*@rename encodeDnsGossipPayload*/ encodeDnsSourceData(
+  key: string,
+  source: DnsSourceData,
+): OwnRecord {
   const writer = new FieldWriter()
   switch (source.kind) {
     case 'task':
@@ -134,7 +140,7 @@ function writeList<T>(writer: FieldWriter, all: readonly T[], write: (item: T) =
  * Decodes the DNS data in a gossip record. Returns undefined for an unknown key or format version,
  * or for a malformed value. Never throws.
  */
-export function decodeDnsSourceData({
+export function /*@rename decodeDnsGossipPayload*/ decodeDnsSourceData({
   key,
   schema,
   value,

@@ -25,7 +25,7 @@ import {
 } from './codec.ts'
 
 /** The local data from which this node's DNS records are generated. */
-export interface LocalDnsRecordInputs {
+export interface /*@rename LocalDnsRecordSources*/ LocalDnsRecordInputs {
   readonly tasks: Table<TaskKey, Task>
   /** Returns this node's address, or undefined until it is known. The address can change. */
   readonly nodeIp: () => Ip | undefined
@@ -39,8 +39,8 @@ export interface LocalDnsRecordInputs {
 const POLL_MS = 1000
 
 /**
- * Returns a table of the gossip records that carry this node's DNS data, and keeps it up to date
- * until `ctx.scope` closes. The table is marked as fully loaded once all local tasks are known.
+ * Encodes the DNS data of this node, its tasks and the Mesos masters as gossip records, from which
+ * all nodes build their DNS zones. The returned table is kept up to date until shutdown.
  */
 export function publishDnsRecords(
   { clock, scope }: Pick<Context, 'clock' | 'scope'>,
@@ -51,8 +51,8 @@ export function publishDnsRecords(
   const slots = new RecordKeyPool()
   const poll = () => JSON.stringify([sources.nodeIp(), sources.agentPort(), sources.masters()])
   let published = ''
-  // Every task change also republishes the gossip record that contains this node's IP address. The
-  // Mesos agent's first response supplies both the tasks and that address, so peers get them together.
+  // Publishes the DNS data of the given tasks, and refreshes that of this node and the Mesos
+  // masters in the same update. Peers thus learn a node's first tasks and its IP address together.
   const publish = (keys: Iterable<TaskKey>): void => {
     published = poll()
     const { rows, isComplete } = tasks.snapshot
@@ -110,8 +110,8 @@ class RecordKeyPool {
   }
 
   /**
-   * Releases a task's gossip record key. Returns a list with that key, or an empty list if it had
-   * none.
+   * Frees the gossip record key (such as `task/3`) of a finished task for reuse. Returns the freed
+   * key in a list, which is empty if the task had no key.
    */
   free(key: TaskKey): readonly string[] {
     const slot = this.#used.get(key)

@@ -52,8 +52,8 @@ const ANSWER_COUNT_AT = 6
 const TYPE_AT = 12 + 1
 
 /**
- * Decodes an A, AAAA or SRV RRset from the format of `navstar-dns`. Any other kind of configuration
- * entry yields an empty list.
+ * Converts an RRset from the text format that is sent to `navstar-dns` into DNS answer records.
+ * Returns an empty list for anything other than an A, AAAA or SRV RRset.
  */
 export function decodeDnsRecords({ table, key, value }: ExternalTableRow): readonly Answer[] {
   const [name = '', type = ''] = key.split(' ')
@@ -121,16 +121,17 @@ export const DNS_TTL_SECONDS = 5
 const NS_TTL_SECONDS = 3600
 
 /**
- * Maps each RDATA of an RRset to its reference count. A `-` before the RDATA marks a record that is
- * listed last in DNS answers.
+ * Counts how many tasks or nodes contribute each record of an RRset, keyed by the record's RDATA in
+ * base64. A key that starts with `-` denotes a record that goes last in DNS answers, such as that
+ * of an unhealthy task.
  */
 type Counts = ReadonlyMap<string, number>
 
-/** An RRset, as an entry of the `record` table of `navstar-dns`. */
+/** An RRset (all DNS records with one name and type), encoded for the `navstar-dns` server. */
 interface RrSet extends ExternalTableRow {
   /**
-   * The reference count of each record in the RRset. To save memory, it is omitted if every count
-   * is 1 and no record needs to be listed last.
+   * How many tasks or nodes contribute each record of the RRset. To save memory, this is omitted in
+   * the common case that every record has exactly one contributor, and that one is healthy.
    */
   readonly counts?: Counts
 }
@@ -142,7 +143,10 @@ export class RrSetTable {
    * A`.
    */
   readonly entries: Table<string, ExternalTableRow> = new Table()
-  /** The new reference counts of the RRsets that changed since the last {@link flush}. */
+  /**
+   * The RRsets that were modified but not yet published by {@link flush}. For each record in them,
+   * it holds the number of tasks or nodes that contribute the record.
+   */
   readonly #changed = new Map<string, Map<string, number>>()
 
   put(records: readonly DnsResourceRecord[]): void {
@@ -155,8 +159,8 @@ export class RrSetTable {
   }
 
   /**
-   * Applies all RRset changes since the last call to the `entries` table in one update. The zones
-   * and aliases in `extraEntries` are part of the same update.
+   * Publishes all modified RRsets in one update of `entries`, from which they are sent to
+   * `navstar-dns`. `extraEntries` adds zone and alias definitions to the same update.
    */
   flush(extraEntries: readonly ExternalTableRow[], isComplete: boolean): void {
     const { rows } = this.entries.snapshot
@@ -188,8 +192,9 @@ function readCounts(set: RrSet | undefined): Map<string, number> {
 }
 
 /**
- * Encodes an RRset for `navstar-dns` as `<TTL> <records> [<records to list last>]`. An empty list
- * is left out.
+ * Encodes an RRset for `navstar-dns` as up to three fields: the TTL, the preferred records, and the
+ * records that go last in answers (such as those of unhealthy tasks). Returns undefined if the
+ * RRset is empty.
  */
 function buildRrSet(row: string, counts: Counts): RrSet | undefined {
   if (counts.size === 0) return undefined
@@ -211,13 +216,13 @@ function buildRrSet(row: string, counts: Counts): RrSet | undefined {
  */
 export interface DnsNameOwnershipRequest {
   /**
-   * A key for the requested DNS name, e.g. `task app-group.marathon`. Requests with the same key
-   * compete.
+   * Identifies the DNS name that a task or node wants to publish, e.g. `task app-group.marathon`.
+   * If different services want the same name, only one of them gets it.
    */
   readonly subject: string
   /**
-   * The service or node that requests the DNS name, e.g. `app.group@marathon`. In a conflict, the
-   * one that sorts first wins.
+   * The service or node that wants to publish the DNS name, e.g. `app.group@marathon`. If several
+   * want the same name, the alphabetically first gets it.
    */
   readonly claimant: string
   readonly records: readonly DnsResourceRecord[]
@@ -226,8 +231,8 @@ export interface DnsNameOwnershipRequest {
 interface Claimant<Source> {
   readonly claimant: string
   /**
-   * The tasks or nodes that request the DNS name on behalf of the same service or node. Never
-   * empty.
+   * The tasks (or nodes) that publish DNS records under one name without conflict, such as the
+   * instances of one service. Never empty.
    */
   readonly sources: Source[]
 }
@@ -241,21 +246,24 @@ export class DnsNameConflictResolver<Source> {
   readonly #sets: RrSetTable
   readonly #claimsOf: (source: Source) => readonly DnsNameOwnershipRequest[]
   /**
-   * The services or nodes that request each DNS name, with the winner first. Usually there is only
-   * one.
+   * For each DNS name, the services or nodes that want to publish it; usually only one. Only the
+   * records of the first in the list are served.
    */
   readonly #claimants = new Map<string, readonly Claimant<Source>[]>()
 
   /**
-   * @param claimsOf returns the DNS names that a task or node requests. It must be a pure function,
-   * because its result is recomputed instead of stored.
+   * @param claimsOf returns the DNS names, with their records, that a task or node wants to
+   * publish. It must be a pure function, because it is called again to withdraw those records.
    */
   constructor(sets: RrSetTable, claimsOf: (source: Source) => readonly DnsNameOwnershipRequest[]) {
     this.#sets = sets
     this.#claimsOf = claimsOf
   }
 
-  /** Yields each DNS name that several services or nodes request, with the winner listed first. */
+  /**
+   * Yields each DNS name that several services or nodes want to publish, with a list of them. The
+   * first in the list is the one whose records are served.
+   */
   *conflicts(): Iterable<readonly [subject: string, claimants: readonly string[]]> {
     for (const [subject, claimants] of this.#claimants) {
       if (claimants.length > 1) yield [subject, claimants.map(({ claimant }) => claimant)]
@@ -323,7 +331,7 @@ function compareClaimants(left: Claimant<unknown>, right: Claimant<unknown>): nu
  * **Source:** dcos-net `dcos_dns_router.erl`, `dcos_dns_sup.erl`
  */
 export const THISDCOS_DIRECTORY_ZONE = 'thisdcos.directory'
-export const L4LB_ZONE: string = `l4lb.${THISDCOS_DIRECTORY_ZONE}`
+export const VIP_DNS_ZONE: string = `l4lb.${THISDCOS_DIRECTORY_ZONE}`
 export const DCOS_ZONE: string = `dcos.${THISDCOS_DIRECTORY_ZONE}`
 export const THIS_NODE_ZONE: string = `thisnode.${THISDCOS_DIRECTORY_ZONE}`
 /** The zone that Mesos-DNS served in DC/OS. */

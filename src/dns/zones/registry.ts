@@ -35,20 +35,21 @@ export interface DnsGossipTables {
     /** The gossip records of all nodes, including this one. */
     readonly records: Table<ClusterRecordId, ClusterRecord>
     readonly members: Table<NodeId, Member>
-    /** Returns true if all other members appear to be suspect or dead. */
+    /** Returns true if this node seems cut off from the cluster: all peers are suspect or dead. */
     isIsolated(): boolean
   }
 }
 
 /**
- * A gossip record with the DNS data of a task, a node or the Mesos masters. `view` determines
- * whether its DNS records are served normally, listed last or withdrawn.
+ * A gossip record from which DNS records are generated, and the node that published it. `view`
+ * reflects that node's health: the DNS records of a suspect node go last in answers, and those of a
+ * dead node are not served.
  */
 export interface DnsGossipRecord {
   readonly node: NodeId
   /**
-   * The gossip record in its encoded form, which shares its buffer with the gossip component.
-   * Storing it decoded would take 60 MB more for 100,000 tasks.
+   * The gossip record, still encoded. It is decoded on each use, because keeping it decoded would
+   * take 60 MB more for 100,000 tasks.
    */
   readonly record: OwnRecord
   readonly view: RecordVisibility
@@ -71,12 +72,11 @@ export class DnsGossipWatcher {
    * The gossip records with DNS data, by node. Records of dead nodes are kept in case they return.
    */
   readonly #published = new Map<NodeId, Map<ClusterRecordId, DnsGossipRecord>>()
-  /**
-   * The nodes whose DNS records are at least partly withdrawn, because they were dead or had left.
-   */
+  /** The nodes that were dead or had left, and whose DNS records have not been restored since. */
   readonly #hidden = new Set<NodeId>()
   /**
-   * The nodes whose membership state has changed, and whose DNS records are not all updated yet.
+   * A queue of nodes that became alive, suspect or dead, and whose DNS records must be updated to
+   * match.
    */
   readonly #backlog = new TimeSlicedWorkQueue<NodeId>(
     (node) => this.#applyVisibility(node),
@@ -88,7 +88,8 @@ export class DnsGossipWatcher {
   #isIsolated: boolean
 
   /**
-   * @param onChange called after each update; `isComplete` is true once all records have arrived
+   * @param onChange called after DNS records have changed. Its argument is true once the initial
+   * load of gossip records, from this node and its peers, has finished.
    */
   constructor(
     sources: DnsGossipTables,

@@ -19,15 +19,15 @@ import {
   DCOS_ZONE,
   type DnsNameOwnershipRequest,
   type DnsResourceRecord,
-  L4LB_ZONE,
   MESOS_ZONE,
   THIS_NODE_ZONE,
   toReverseDnsName,
+  VIP_DNS_ZONE,
 } from './records.ts'
 
 /**
- * Returns the DNS names that a task requests, with their records. Returns none if the name of the
- * task or of its framework has no characters that DNS allows.
+ * Returns the DNS names that a task wants to publish, each with its records. The list is empty if
+ * the task's name or its framework's name contains no character that is valid in DNS.
  *
  * @param node breaks ties between PTR records. Containers on different nodes can have the same
  * bridge address, and the node that sorts first wins.
@@ -73,8 +73,8 @@ function directoryRecords(task: TaskDnsData, own: string): readonly DnsResourceR
 /** The DNS labels that Mesos-DNS gives a task. */
 interface MesosNames {
   /**
-   * The DNS labels that all tasks of a service share. The first is the sanitized task name. If the
-   * original task name contains dots and is valid in DNS, it is included too.
+   * The task's name in DNS form, which all instances of a service share. The first item is the name
+   * reduced to a single label. If the name has dots and is valid in DNS, it follows unchanged.
    */
   readonly labels: readonly string[]
   /** The DNS label that is unique to this task. */
@@ -83,8 +83,8 @@ interface MesosNames {
 }
 
 /**
- * The maximum length of the suffix that makes a task's DNS label unique. A label can have 63 bytes
- * in total, and the suffixes of Mesos tasks need about half of this limit.
+ * Each task has a DNS label of the form `<task name>-<unique suffix>`. The suffix is truncated to
+ * this length, which leaves room for the task name within the 63 bytes of a label.
  */
 const SUFFIX_LIMIT = 20
 
@@ -152,7 +152,7 @@ function buildVipClaims({ frameworkName, ports }: TaskDnsData): readonly DnsName
       if (address !== undefined || port === undefined || vip.startsWith('.')) continue
       const claimant = `${host}@${frameworkName}`
       const claim = claims.get(claimant) ?? { subject: `vip ${vip}`, claimant, records: [] }
-      const target = `${vip}.${L4LB_ZONE}`
+      const target = `${vip}.${VIP_DNS_ZONE}`
       const labels = [String(port), toDnsLabel(name)].filter((each) => each !== '')
       const names = labels.map((each) => `_${each}._${protocol}.${target}`)
       claim.records.push(...buildSrvRecords(names, port, target))
@@ -203,8 +203,8 @@ export function buildNodeDnsNames(
 const ZOOKEEPER_NAMES = 5
 
 /**
- * Returns the DNS records of the Mesos masters, as one node reports them. If nodes disagree, DNS
- * serves the report of the node that most recently learned of a leader.
+ * Builds the DNS records of the Mesos masters, such as `leader.mesos`, from one node's report.
+ * Several nodes can send such reports; DNS serves the one with the most recent leader change.
  */
 export function buildMastersDnsNames(masters: MastersDnsData): readonly DnsNameOwnershipRequest[] {
   const { sinceMs, leaderPort, addresses } = masters
@@ -222,7 +222,8 @@ export function buildMastersDnsNames(masters: MastersDnsData): readonly DnsNameO
     ...zookeepers.flat(),
     ...(leaderPort === undefined ? [] : leaderRecords(masters, leaderPort)),
   ]
-  // The timestamp is inverted and zero-padded, so that the newest report sorts first and wins.
+  // Among several nodes' reports about the Mesos masters, DNS serves the one whose `claimant`
+  // string sorts first. Inverting the timestamp makes that the newest report.
   const claimant = String(Number.MAX_SAFE_INTEGER - sinceMs).padStart(16, '0')
   return [{ subject: 'masters', claimant, records }]
 }

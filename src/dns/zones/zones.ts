@@ -24,11 +24,11 @@ import {
   type DnsNameOwnershipRequest,
   type DnsResourceRecord,
   encodeRdata,
-  L4LB_ZONE,
   MESOS_ZONE,
   RrSetTable,
   THIS_NODE_ZONE,
   THISDCOS_DIRECTORY_ZONE,
+  VIP_DNS_ZONE,
 } from './records.ts'
 import { type DnsGossipRecord, type DnsGossipTables, DnsGossipWatcher } from './registry.ts'
 import { buildMastersDnsNames, buildNodeDnsNames, buildTaskDnsNames } from './task-records.ts'
@@ -47,8 +47,8 @@ export interface DnsZoneSources extends DnsGossipTables {
 
 export interface DnsZones {
   /**
-   * The zones, RRsets and aliases for `navstar-dns`, with keys such as `record web.marathon.mesos
-   * A`. The table is marked as complete once all zones are fully loaded.
+   * The zones, RRsets and domain aliases that `navstar-dns` must serve, with keys such as `record
+   * web.marathon.mesos A`.
    */
   readonly entries: Table<string, ExternalTableRow>
   /**
@@ -100,7 +100,7 @@ export function maintainDnsZones(
 
 function vipRecords(vip: VipDnsName | undefined): readonly DnsResourceRecord[] {
   if (vip === undefined) return []
-  const name = `${vip.name}.${L4LB_ZONE}`
+  const name = `${vip.name}.${VIP_DNS_ZONE}`
   return [
     ...buildAddressRecords(name, vip.addresses),
     ...vip.addresses.flatMap((each) => buildPtrRecords(each, name)),
@@ -114,9 +114,9 @@ function buildClaims(
   const source = view === 'hidden' ? undefined : decodeDnsSourceData(record)
   switch (source?.kind) {
     case 'task': {
-      // Containers on different nodes can have the same bridge address, and then compete for its
-      // PTR record. The lowest node id wins, so local tasks use the empty string to take
-      // precedence.
+      // Containers on different nodes can have the same private IP, but only one gets its PTR
+      // record: the one whose node id sorts first. Local tasks pass an empty id, so that they
+      // always win.
       const claims = buildTaskDnsNames(source, node === self ? '' : node)
       return view === 'suspect' || source.isUnhealthy ? claims.map(asLastResort) : claims
     }
@@ -182,7 +182,7 @@ export function buildZoneDefinitions(
   return [
     ...FIXED_ZONES.map((key) => zone(key, true)),
     ...CLUSTER_ZONES.map((key) => zone(key, isClusterKnown)),
-    zone(L4LB_ZONE, areVipsKnown),
+    zone(VIP_DNS_ZONE, areVipsKnown),
   ]
 }
 
@@ -198,7 +198,7 @@ function aliasEntries(clusterId: string | undefined): readonly ExternalTableRow[
   const aliases = [
     ...roots.map((key) => [key, THISDCOS_DIRECTORY_ZONE] as const),
     ...[THISDCOS_DIRECTORY_ZONE, ...roots].flatMap((root) => [
-      [`dclb.${root}`, L4LB_ZONE] as const,
+      [`dclb.${root}`, VIP_DNS_ZONE] as const,
       [`mesos.${root}`, MESOS_ZONE] as const,
     ]),
   ]
@@ -209,7 +209,7 @@ function aliasEntries(clusterId: string | undefined): readonly ExternalTableRow[
 function fixedRecords(cnames: readonly Cname[]): readonly DnsResourceRecord[] {
   const ns = encodeRdata('NS', 'ns.spartan')
   return [
-    ...[...FIXED_ZONES, ...CLUSTER_ZONES, L4LB_ZONE].map((zone) => ({
+    ...[...FIXED_ZONES, ...CLUSTER_ZONES, VIP_DNS_ZONE].map((zone) => ({
       key: `${zone} NS`,
       data: ns,
     })),

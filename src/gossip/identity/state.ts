@@ -2,7 +2,7 @@
  * The gossip files in the state directory. `identity.pem` contains the node's private key,
  * `counters.json` the reserved incarnations and record versions, and `members.json` a sample of the
  * members. File names and JSON keys must stay compatible with previous versions. A failed write
- * does not stop the node: the `StateWriter` retries it.
+ * does not stop the node: the `StateFileWriter` retries it.
  */
 import { createPrivateKey } from 'node:crypto'
 import { mkdir, readFile, stat } from 'node:fs/promises'

@@ -33,8 +33,8 @@ const FLAG_FOLDERS = ['etc/mesos-slave', 'etc/mesos-agent']
 const CONNECT_MS = 500
 
 /**
- * Returns the URL on which a local agent accepts connections, e.g. `http://10.0.0.7:5051`. The
- * scheme is `https` if CA certificates are configured.
+ * Probes local addresses for a Mesos agent, and returns the URL of the first that accepts a
+ * connection, e.g. `http://10.0.0.7:5051`. It uses `https` if CA certificates are configured.
  *
  * @param root the file system root under which the agent's configuration files are read
  */

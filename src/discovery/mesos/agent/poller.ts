@@ -21,7 +21,7 @@ import { type AgentPollResult, type MesosMetrics, mesosMetrics } from '../../met
 import { type AgentApiCaller, decodeResponseText } from '../client.ts'
 import { buildAgentIdRecord } from './agent-ids.ts'
 import { parseAgentIdentity, resolveAgentAddress } from './locate.ts'
-import { type SkippedMesosObject, skippedObjectKeyOf } from './ports.ts'
+import { buildLogDeduplicationKey, type SkippedMesosObject } from './ports.ts'
 import { parseAgentState, reuseUnchangedTasks } from './state.ts'
 import { type AgentExecutors, WorkDirectoryWatch } from './work-dir.ts'
 
@@ -58,8 +58,8 @@ export interface AgentPollStatus {
    */
   readonly skipped: readonly SkippedMesosObject[]
   /**
-   * The Mesos master's notice that it removed this agent permanently. It is set while the agent's
-   * tasks are withdrawn for that reason.
+   * Set if the Mesos master has permanently removed the local agent from the cluster, and this node
+   * has therefore stopped serving the agent's tasks. Holds the master's report.
    */
   readonly goneAgent?: AgentRemovalNotice | undefined
 }
@@ -67,9 +67,9 @@ export interface AgentPollStatus {
 type PollerContext = Pick<Context, 'clock' | 'random' | 'log' | 'registry'>
 
 /**
- * Polls the local Mesos agent and keeps a table of its tasks. The table counts as loaded after the
- * first successful poll. If `fallbackTasks` is given, a failed first poll loads those tasks
- * instead. A response that is identical to the previous one is not parsed again.
+ * Polls the local Mesos agent and keeps a table of its tasks. If the very first poll fails, the
+ * table is filled with `fallbackTasks`, typically those that the daemon's previous run saved. A
+ * response that is identical to the previous one is not parsed again.
  */
 export class AgentPoller {
   readonly tasks: Table<TaskKey, Task> = new Table<TaskKey, Task>()
@@ -175,9 +175,9 @@ export class AgentPoller {
   }
 
   /**
-   * Returns the maximum backoff after a failed poll of the Mesos agent. It is shorter if the poll
-   * failed immediately, as it does while the agent is down or starting. Such retries are cheap, and
-   * bring the agent's tasks back into service sooner.
+   * Returns the longest delay before a failed poll of the Mesos agent is retried. The limit is ten
+   * times the duration of the last poll, but at least one second. An agent that is down refuses
+   * connections instantly and is retried soon, whereas an overloaded agent gets more time.
    */
   #maxBackoffMs(): number {
     const lastMs = this.#cooldown.lastPollMs
@@ -204,14 +204,13 @@ export class AgentPoller {
     const { clock } = this.#ctx
     const sinceMs = clock.nowMs()
     const cooldownMs = this.#cooldown.begin(sinceMs)
-    // Loop, because the wait can end spuriously: an early-poll request that was already served may
-    // have left a wake-up behind.
+    // A wake-up can be spurious, so keep waiting until a poll is requested or the timeout expires.
     for (let leftMs = timeoutMs; !this.#isPollRequested && leftMs >= 1; ) {
       await this.#wakeup.wait({ signal, limit: { clock, timeoutMs: leftMs } })
       leftMs = timeoutMs - (clock.nowMs() - sinceMs)
     }
-    // While polls are failing, requests for an early poll must not make them more frequent than the
-    // regular interval.
+    // Enforce a minimum pause between polls, even if an immediate poll was requested. While polls
+    // are failing, the minimum is the regular poll interval.
     const isFailing = this.#status.consecutiveFailures > 0
     const minWaitMs = isFailing ? this.#options.pollIntervalMs : cooldownMs
     const leftMs = Math.min(timeoutMs, minWaitMs) - (clock.nowMs() - sinceMs)
@@ -265,9 +264,9 @@ export class AgentPoller {
   }
 
   /**
-   * Returns the Mesos agent's IP address. Unless it is configured, it is refreshed periodically
-   * with a GET_AGENT call. GET_AGENT also reports the agent's id, so it is always called at
-   * startup, after a failed poll, and while the id is unknown.
+   * Returns the Mesos agent's IP address, either as configured or as reported by GET_AGENT. A
+   * reported address is refreshed periodically. GET_AGENT also supplies the agent's id, so it is
+   * called at startup and after a failed poll even if the address is configured.
    */
   async #address(signal: AbortSignal): Promise<Ip> {
     const { log, clock } = this.#ctx
@@ -337,8 +336,9 @@ export class AgentPoller {
       lastError: error,
     }
     const gone = this.#gone.onFailure(error)
-    // A removed agent's tasks are withdrawn only if they were loaded before. Withdrawing marks the
-    // task table as loaded, which would otherwise be wrong.
+    // Remove the tasks of a decommissioned Mesos agent only once, and only if they were ever
+    // loaded. Emptying the task table earlier would wrongly signal that its initial load had
+    // finished.
     const canWithdraw = this.tasks.snapshot.isComplete && this.#status.goneAgent === undefined
     if (gone === undefined || !canWithdraw) return
     const tasks = this.tasks.snapshot.rows.size
@@ -352,8 +352,8 @@ export class AgentPoller {
    * Logs and counts each invalid task, port or label, unless the previous poll already reported it.
    */
   #report(skipped: readonly SkippedMesosObject[]): void {
-    const before = new Set(this.#status.skipped.map(skippedObjectKeyOf))
-    const current = new Map(skipped.map((part) => [skippedObjectKeyOf(part), part]))
+    const before = new Set(this.#status.skipped.map(buildLogDeduplicationKey))
+    const current = new Map(skipped.map((part) => [buildLogDeduplicationKey(part), part]))
     const fresh = [...current].flatMap(([identity, part]) => (before.has(identity) ? [] : part))
     for (const { reason, owner, detail, error } of fresh) {
       const fields = { reason, owner, detail, error }
@@ -366,16 +366,16 @@ export class AgentPoller {
 
 const MIN_COOLDOWN_MS = 25
 /**
- * The burst allowance of the rate limit for Mesos agent polls. Up to this much idle time is
- * credited against the pause between polls. Bursts are normal, because a task's status updates
- * arrive close together and each one triggers poll requests.
+ * Polls of the Mesos agent are rate-limited by a minimum pause, but short bursts are allowed: after
+ * an idle period, pauses totalling this many milliseconds may be skipped. Bursts occur because a
+ * task's status updates arrive close together, and each one triggers a poll.
  */
 const BURST_MS = 100
 const DURATION_SAMPLES = 5
 
-/** Rate-limits early polls of the Mesos agent by computing a minimum pause after each poll. */
+/** Rate-limits event-triggered polls of the Mesos agent by enforcing a pause after each poll. */
 class PollCooldown {
-  /** The monotonic time before which the rate limit allows no further early poll. */
+  /** The monotonic time at which the minimum pause after the last poll of the Mesos agent ends. */
   #endMs = Number.NEGATIVE_INFINITY
   #durationsMs: readonly number[] = []
 
@@ -399,9 +399,8 @@ class PollCooldown {
 }
 
 /**
- * Returns the minimum pause after a poll. It equals the typical poll duration, so that early polls
- * never occupy more than half of the Mesos agent's time. The median of the recent durations is
- * used, so that a single slow poll does not delay the next one too.
+ * Returns the minimum pause between two polls of the Mesos agent. The pause equals the median of
+ * the recent poll durations. Polling therefore occupies at most about half of the agent's time.
  */
 export function computePollCooldownMs(durationsMs: readonly number[]): number {
   const sorted = durationsMs.toSorted((left, right) => left - right)
@@ -413,7 +412,8 @@ export interface AgentRemovalNotice {
   /** The Mesos agent id. */
   readonly agent: string
   /**
-   * The origin of this agent removal notice, for logs: `node 0123abcd…` or `the leading master`.
+   * The sender of the report that the Mesos agent was removed, for log messages: `the leading
+   * master`, or a navstar node that relayed it, such as `node 0123abcd…`.
    */
   readonly by: string
 }
@@ -425,10 +425,10 @@ export interface AgentRemovalNotice {
 const NOTICE_VALIDITY_MS = 600_000
 
 /**
- * Decides whether to withdraw the tasks of a Mesos agent that was removed from the cluster while
- * this node keeps running. Two conditions must hold: the master has reported the removal, and the
- * agent is unreachable. A report stays valid for a while, but only for the agent id that it names,
- * which Mesos never reuses.
+ * Decides whether to stop serving the tasks of the local Mesos agent because it was removed from
+ * the cluster. Two conditions must hold: the Mesos master has reported the removal, and the agent
+ * no longer responds. The report applies only to the agent id that it names, so a new agent on this
+ * host is unaffected.
  */
 export class AgentRemovalDetector {
   readonly #clock: Clock
@@ -457,7 +457,10 @@ export class AgentRemovalDetector {
     this.#hasResponded = false
   }
 
-  /** Handles a successful poll of the Mesos agent. `present` is the id that it reported, if any. */
+  /**
+   * Handles a successful poll of the Mesos agent, whose current id is `present`. A stored report of
+   * the agent's removal is discarded if it has expired or names a different id.
+   */
   onResponse(present: string | undefined): void {
     const notice = this.#notice
     if (notice === undefined) return
@@ -477,7 +480,8 @@ export class AgentRemovalDetector {
    */
   onFailure({ code }: NavstarError): AgentRemovalNotice | undefined {
     const notice = this.#notice
-    // An agent that rejects the request or is not ready is still running.
+    // Only an unreachable Mesos agent counts as removed. Any other error, such as HTTP 403 or 503,
+    // shows that the agent is still running.
     if (notice === undefined || code !== 'MESOS_UNREACHABLE') return undefined
     if (this.#hasResponded && this.#clock.nowMs() - notice.atMs >= NOTICE_VALIDITY_MS)
       return undefined

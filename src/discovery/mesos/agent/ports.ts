@@ -19,7 +19,10 @@ import {
   toJsonObject,
 } from '../json.ts'
 
-/** An invalid `network-scope` label, which invalidates all ports of its task. */
+/**
+ * Thrown if a port's `network-scope` label is neither `host` nor `container`, or is repeated. All
+ * ports of that Mesos task are then ignored.
+ */
 class ScopeError extends Error {}
 
 /**
@@ -30,7 +33,7 @@ class ScopeError extends Error {}
 export function parseTaskPorts(
   task: JsonObject,
   networks: readonly JsonObject[],
-  skip: OnSkippedTaskField,
+  skip: InvalidTaskFieldCallback,
 ): readonly TaskPort[] {
   try {
     return mergeTaskPorts([
@@ -61,11 +64,14 @@ function findPortMappings(task: JsonObject, networks: readonly JsonObject[]): re
   )
 }
 
-/** Parses one port definition. If it is malformed, only that port is reported and skipped. */
+/**
+ * Parses one port definition of a Mesos task. If it is malformed, reports it to `skip` and returns
+ * undefined, so that the task's other ports remain usable.
+ */
 function orSkip(
   entry: unknown,
-  read: (entry: JsonObject, skip: OnSkippedTaskField) => TaskPort | undefined,
-  skip: OnSkippedTaskField,
+  read: (entry: JsonObject, skip: InvalidTaskFieldCallback) => TaskPort | undefined,
+  skip: InvalidTaskFieldCallback,
 ): TaskPort | undefined {
   try {
     return read(toJsonObject(entry, 'the entry'), skip)
@@ -77,7 +83,10 @@ function orSkip(
   }
 }
 
-function parsePortMapping(mapping: JsonObject, skip: OnSkippedTaskField): TaskPort | undefined {
+function parsePortMapping(
+  mapping: JsonObject,
+  skip: InvalidTaskFieldCallback,
+): TaskPort | undefined {
   const port = toPort(getNumberAt(mapping, ['container_port']))
   const hostPort = toPort(getNumberAt(mapping, ['host_port']))
   const protocol = readProtocol(mapping, 'port mapping', skip)
@@ -90,7 +99,10 @@ function parsePortMapping(mapping: JsonObject, skip: OnSkippedTaskField): TaskPo
   return { protocol, ...ports, vips: [] }
 }
 
-function parseDiscoveryPort(entry: JsonObject, skip: OnSkippedTaskField): TaskPort | undefined {
+function parseDiscoveryPort(
+  entry: JsonObject,
+  skip: InvalidTaskFieldCallback,
+): TaskPort | undefined {
   const number = getNumberAt(entry, ['number'])
   const labels = getObjectsAt(getObjectAt(entry, ['labels']) ?? {}, ['labels'])
   const scope = parseNetworkScope(labels)
@@ -126,7 +138,7 @@ function parseNetworkScope(labels: readonly JsonObject[]): 'host' | 'container' 
 function readProtocol(
   entry: JsonObject,
   subject: string,
-  skip: OnSkippedTaskField,
+  skip: InvalidTaskFieldCallback,
 ): Protocol | undefined {
   const text = getStringAt(entry, ['protocol'])
   const protocol = text === undefined ? undefined : parseProtocol(text)
@@ -223,7 +235,10 @@ const VALUE = /^(tcp|udp):\/\/(.*)$/s
  *
  * @throws FieldError when labels or resources are malformed
  */
-function parseLegacyVipPorts(task: JsonObject, skip: OnSkippedTaskField): readonly TaskPort[] {
+function parseLegacyVipPorts(
+  task: JsonObject,
+  skip: InvalidTaskFieldCallback,
+): readonly TaskPort[] {
   return getObjectsAt(task, ['labels', 'labels']).flatMap(({ key, value }) => {
     const [, digits] = typeof key === 'string' ? (KEY.exec(key) ?? []) : []
     const [, scheme, vip] = typeof value === 'string' ? (VALUE.exec(value) ?? []) : []
@@ -282,13 +297,13 @@ export interface SkippedMesosObject {
 }
 
 /** Called for each invalid port, label or address that is skipped within one task. */
-export type OnSkippedTaskField = (reason: SkipReason, detail: string) => void
+export type InvalidTaskFieldCallback = (reason: SkipReason, detail: string) => void
 
 /**
  * Returns a key that identifies an invalid task, port or label across polls, so that it is logged
  * only once.
  */
-export function skippedObjectKeyOf(skipped: SkippedMesosObject): string {
+export function buildLogDeduplicationKey(skipped: SkippedMesosObject): string {
   return `${skipped.reason} ${skipped.owner} ${skipped.detail}`
 }
 

@@ -23,7 +23,7 @@ import { type MesosFramework, tryParseTask } from './task.ts'
 export interface AgentState {
   readonly tasks: ReadonlyMap<TaskKey, Task>
   readonly skipped: readonly SkippedMesosObject[]
-  /** Undefined if the response has no complete list of executors. */
+  /** The Mesos executors on this agent. Undefined if their list is missing or malformed. */
   readonly executors: readonly ExecutorIds[] | undefined
 }
 
@@ -74,7 +74,8 @@ export function parseOperatorApiResponse(text: string, type: string, field: stri
  * masters under `tasks`; both are accepted.
  */
 function taskEntries(state: JsonObject): readonly unknown[] {
-  // A missing task list means "no tasks" only if the enclosing `get_tasks` message is present.
+  // Mesos omits empty lists, so a missing task list means that there are no tasks. A missing
+  // `get_tasks` message, however, means that the response is invalid.
   if (getObjectAt(state, ['get_tasks']) === undefined) throw new FieldError('get_tasks', 'set')
   const isMasterLike = getValueAt(state, ['get_tasks', 'tasks']) !== undefined
   return getArrayAt(state, ['get_tasks', isMasterLike ? 'tasks' : 'launched_tasks'])

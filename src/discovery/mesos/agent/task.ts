@@ -26,7 +26,7 @@ import {
   toJsonObject,
 } from '../json.ts'
 import {
-  type OnSkippedTaskField,
+  type InvalidTaskFieldCallback,
   parseTaskPorts,
   quoteForLog,
   type SkippedMesosObject,
@@ -76,7 +76,8 @@ function parseTask(
   const id = getRequiredStringAt(task, ['task_id', 'value'])
   const frameworkId = getRequiredStringAt(task, ['framework_id', 'value'])
   const key = taskKeyOf(frameworkId, id)
-  const skip: OnSkippedTaskField = (reason, detail) => skipped.push({ reason, owner: key, detail })
+  const skip: InvalidTaskFieldCallback = (reason, detail) =>
+    skipped.push({ reason, owner: key, detail })
   // Mesos lists statuses in order of arrival. Timestamps are not used, as clocks can step back.
   const newest = getObjectsAt(task, ['statuses']).toReversed()
   const networks = findNetworks(newest)
@@ -88,7 +89,8 @@ function parseTask(
     key,
     id,
     frameworkId,
-    // The framework's id replaces its name if our Mesos credentials may not view frameworks.
+    // This is the framework's id if the agent did not list the framework, for example because our
+    // Mesos credentials lack the permission to view frameworks.
     frameworkName,
     ...(schedulerIp && { schedulerIp }),
     ...(agentId !== undefined && { agentId }),
@@ -140,7 +142,10 @@ function findNetworks(newest: readonly JsonObject[]): readonly JsonObject[] {
 }
 
 /** Returns the distinct addresses of the networks in Mesos' order, and skips invalid ones. */
-function parseAddresses(networks: readonly JsonObject[], skip: OnSkippedTaskField): readonly Ip[] {
+function parseAddresses(
+  networks: readonly JsonObject[],
+  skip: InvalidTaskFieldCallback,
+): readonly Ip[] {
   const addresses = new Set<Ip>()
   for (const network of networks) {
     for (const entry of getObjectsAt(network, ['ip_addresses'])) {

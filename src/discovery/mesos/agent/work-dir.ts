@@ -40,8 +40,8 @@ export class WorkDirectoryWatch implements Closeable {
   readonly #folders: DirectoryWatcher
   #directory: string | undefined
   /**
-   * The agent id and executors for which the inotify watches were last set up. A change in a
-   * watched directory resets this field, which forces a new scan.
+   * The Mesos agent id and executors whose directories are currently watched with inotify. It is
+   * cleared when one of those directories changes, so that they are scanned again.
    */
   #watched: AgentExecutors | undefined
   #isComplete = false
@@ -62,14 +62,16 @@ export class WorkDirectoryWatch implements Closeable {
     })
   }
 
-  /** True if the inotify watches detect every change to the Mesos agent's tasks. */
+  /**
+   * True if inotify covers all of the Mesos agent's tasks, so that no task change can be missed.
+   */
   get isComplete(): boolean {
     return this.#isComplete
   }
 
   /**
-   * Updates the inotify watches to match the Mesos agent's executors. A repeated call with the same
-   * `contents` object does nothing, unless a watched directory has changed in between.
+   * Updates the inotify watches so that they cover the directories of the Mesos agent's current
+   * executors. It does nothing if neither `contents` nor any watched directory has changed.
    *
    * @param contents undefined if the agent's state is unknown, which removes all watches
    *
@@ -147,7 +149,8 @@ type ListFolder = (path: string) => Promise<readonly string[]>
 const MAX_SANDBOXES = 2048
 
 /**
- * Calls `list` for each directory in which the agent writes when a task changes, parents first.
+ * Calls `list` for each subdirectory of the Mesos agent's work directory that is written to when a
+ * task changes. Parent directories come first.
  *
  * @returns whether every task change will cause a write in one of these directories
  * @throws Error if the directory does not belong to this agent, or if `list` throws

@@ -16,7 +16,7 @@ import { ZOOKEEPER_PORT } from '../../../zookeeper/url.ts'
 import {
   DEFAULT_MASTER_PORT,
   formatMasterUrl,
-  type MasterSource,
+  type MasterDiscoveryMethod,
   type MesosOptions,
 } from '../../config.ts'
 import { MesosClient } from '../client.ts'
@@ -28,7 +28,7 @@ import { watchZooKeeperLeader, type ZooKeeperDetectionOptions } from './zookeepe
 export interface LeaderDetectionOptions
   extends ZooKeeperDetectionOptions,
     Pick<MesosOptions, 'credential' | 'caPem'> {
-  readonly masters: MasterSource
+  readonly masters: MasterDiscoveryMethod
 }
 
 /**
@@ -98,7 +98,7 @@ async function pollMasterList(
     for (let failures = 0; ; ) {
       let waitMs = timing.listIntervalMs * (0.75 + random.next() / 2)
       try {
-        // The last known leader is queried first, even if it is not in the list.
+        // Query the last known leading Mesos master first, even if it is not a configured master.
         const known = leader.current === undefined ? [] : [leader.current]
         const listed = await masters()
         leader.onMastersListed({ masters: listed, skipped: new Map() })
@@ -150,7 +150,9 @@ async function queryLeader(
 }
 
 /** Formats the `--masters` setting for display, without passwords: `zk://a:2181,b:2181/mesos`. */
-export function describeMasters(masters: MasterSource): string {
+export function /*@rename formatMastersOption*/ describeMasters(
+  masters: MasterDiscoveryMethod,
+): string {
   switch (masters.kind) {
     case 'zookeeper':
       return `zk://${masters.servers.map(formatHostPort).join(',')}${masters.path}`
@@ -204,8 +206,8 @@ async function watchFile(path: string, onChange: () => void, signal: AbortSignal
       if (filename === null || filename === basename(path)) onChange()
     }
   } catch {
-    // A failed file watch is harmless, because the file is also reread periodically. It fails when
-    // the signal aborts or the directory does not exist yet.
+    // Ignore the error: the watch ends this way on abort, or if the directory does not exist yet.
+    // The file with the list of masters is also reread periodically, so no change is lost.
   }
 }
 

@@ -18,7 +18,7 @@ import type { MesosOptions } from '../../config.ts'
 import type { MasterMetrics } from '../../metrics.ts'
 import {
   classifyRequestError,
-  type HttpStatusAndExcerpt,
+  type HttpStatusAndBodyExcerpt,
   openHttpRequest,
   sendFollowingRedirects,
 } from '../client.ts'
@@ -28,15 +28,16 @@ import type { LeadingMasterTracker } from './leader.ts'
 /** The status of the subscription to the leading master's events. */
 export interface MasterEventStreamStatus {
   /**
-   * `waiting` means that no leader is known. `receiving` means that the subscription was accepted and
-   * the initial snapshot is in transit. `current` means that events are arriving.
+   * The progress of the subscription to the Mesos master's events. `waiting`: no leader is known.
+   * `connecting`: the request is being sent. `receiving`: the master is sending its initial
+   * snapshot of the cluster. `current`: live events are arriving.
    */
   readonly state: 'waiting' | 'connecting' | 'receiving' | 'current'
   /** The master of the current or latest subscription attempt, e.g. `http://10.0.0.1:5050`. */
   readonly leader: string | undefined
   /**
-   * True if events from a Mesos master have been received at any time since startup, not counting
-   * the initial snapshot.
+   * True if a subscription to a Mesos master's events has been fully established at least once
+   * since the daemon started.
    */
   readonly wasCurrent: boolean
   /** The Unix time since which there has been no working subscription. */
@@ -53,7 +54,10 @@ type StreamOptions = Pick<MesosOptions, 'credential' | 'caPem'>
 interface StreamDependencies {
   readonly leader: Pick<LeadingMasterTracker, 'current' | 'onChange' | 'refresh'>
   readonly metrics: MasterMetrics
-  /** Called synchronously for each event. Events that occur between subscriptions are lost. */
+  /**
+   * Called for each Mesos master event that concerns an agent. Events that occur while this node is
+   * resubscribing are lost.
+   */
   readonly onAgentEvent: (agentEvent: AgentEvent) => void
 }
 
@@ -149,8 +153,8 @@ export class MasterEventStream {
     const leader = this.#leader
     const superseded = new AbortController()
     const unsubscribe = leader.onChange((next) => {
-      // A change to "no leader" does not abort the subscription. It stays open until the master
-      // closes it.
+      // Abort the subscription only if a different Mesos master became the leader. While no leader
+      // is known, keep reading from the current master.
       if (next !== undefined && next !== master) superseded.abort()
     })
     const signal = AbortSignal.any([outer, superseded.signal])
@@ -287,7 +291,7 @@ async function subscribe(
 /** Returns the status and headers. For an error response, it also reads the start of the body. */
 async function readHead(
   response: IncomingMessage,
-): Promise<HttpStatusAndExcerpt & { readonly response: IncomingMessage }> {
+): Promise<HttpStatusAndBodyExcerpt & { readonly response: IncomingMessage }> {
   const { statusCode: status = 0, headers } = response
   let excerpt = headers['www-authenticate'] ?? ''
   try {
@@ -398,7 +402,8 @@ async function untilTimedOut(
       : HEARTBEAT_TIMEOUT_MS
     if (leftMs <= 0) return
     await clock.sleep(leftMs, { signal })
-    // If the event loop was stalled, pending data must be read before the timeout is checked.
+    // Let the event loop process pending socket data before checking the timeout again. Otherwise,
+    // a stall of this process would look like a silent master.
     await endOfTurn()
     await endOfTurn()
   }

@@ -21,7 +21,7 @@ export const MASTER_EVENT_KINDS = [
 /** The type of a master event, also used as a metric label. */
 export type MasterEventKind = (typeof MASTER_EVENT_KINDS)[number]
 
-/** A master event, reduced to the agent that it affects. */
+/** An event from the Mesos master which says that an agent or its tasks changed. */
 export interface AgentEvent {
   /** The Mesos agent id, e.g. `0c8a…-S12`. */
   readonly agentId: string

@@ -59,11 +59,11 @@ export interface LeaderStatus extends MasterList {
   readonly problem?: NavstarError
 }
 
-/** The masters that ZooKeeper or the configured list contained when it was last read. */
+/** The Mesos masters that were last read from ZooKeeper or from the configured list. */
 export interface MasterList {
   /** The masters' URLs. If they come from ZooKeeper, the leader is first. */
   readonly masters: readonly string[]
-  /** The errors of invalid znodes, by znode name. */
+  /** The parse errors of Mesos master entries in ZooKeeper that were skipped, by znode name. */
   readonly skipped: ReadonlyMap<string, NavstarError>
 }
 
@@ -122,7 +122,10 @@ export class LeadingMasterTracker {
     this.#wakeup.wake()
   }
 
-  /** Waits until `timeoutMs` has passed or {@link refresh} is called. */
+  /**
+   * Waits until the leading Mesos master should be looked up again: after `timeoutMs`, or earlier
+   * if {@link refresh} is called.
+   */
   async untilDue(timeoutMs: number, signal: AbortSignal): Promise<void> {
     await this.#wakeup.wait({ signal, limit: { clock: this.#clock, timeoutMs } })
   }
@@ -212,7 +215,10 @@ export function parseMasterZnode(name: string, content: Uint8Array, isTls: boole
   }
 }
 
-/** Prefers an IP address, because agents often cannot resolve the masters' host names. */
+/**
+ * Builds a Mesos master's URL from its MasterInfo. It prefers the IP address to the host name,
+ * because agents often cannot resolve the masters' host names.
+ */
 function buildMasterUrl(masterInfo: JsonObject, isTls: boolean): string {
   const address = getObjectAt(masterInfo, ['address']) ?? {}
   const pid = getStringAt(masterInfo, ['pid']) ?? ''

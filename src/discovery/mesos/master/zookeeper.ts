@@ -37,7 +37,7 @@ export interface ZooKeeperReader extends Closeable {
  * @param onChange called when any watch of the session fires
  * @throws NavstarError ZOOKEEPER_UNREACHABLE; the signal's reason when aborted
  */
-export type OpenZooKeeperReader = (
+export type /*@rename ZooKeeperReaderFactory*/ OpenZooKeeperReader = (
   options: ZooKeeperSessionOptions,
   onChange: () => void,
 ) => Promise<ZooKeeperReader>
@@ -134,8 +134,9 @@ async function watchThroughServer(
       for (let attempt = 0; list === undefined && attempt < MAX_READ_ATTEMPTS; attempt++) {
         list = await readMasters(session, path, isTls)
       }
-      // `list` is undefined if the leading master's znode was deleted during each read attempt.
-      // That deletion has fired a ZooKeeper watch, so the loop retries immediately.
+      // `list` is undefined if leadership changed during every attempt to read the Mesos masters.
+      // Keep the known leader in that case. The change also fired a ZooKeeper watch, so another
+      // read follows at once.
       if (list !== undefined) leader.onMastersListed(list)
       leader.onDetected(list === undefined ? leader.current : list.masters[0])
       await leader.untilDue(timing.auditIntervalMs * (0.75 + random.next() / 2), either)
