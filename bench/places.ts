@@ -3,7 +3,7 @@ import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ensureBpfMount, findCgroupRoot } from '../src/kernel/procfs.ts'
 import { cleanUp } from '../testbed/sandbox/cleanup.ts'
-import type { Sandbox } from '../testbed/sandbox/layout.ts'
+import { buildSandboxLayout, type Sandbox } from '../testbed/sandbox/layout.ts'
 
 const STATE_ROOT = '/run/navstar-bench'
 
@@ -51,25 +51,11 @@ async function sweep(cgroupRoot: string): Promise<void> {
 }
 
 function benchSandboxLayout(id: string, cgroupRoot: string): BenchSandbox {
-  const stateDirectory = join(STATE_ROOT, id)
-  const namespacePrefix = `nsv-bench-${id}-`
-  const cgroup = join(cgroupRoot, `navstar-bench-${id}`)
-  const pinDirectory = `/sys/fs/bpf/navstar-bench-${id}`
-  return {
+  return buildSandboxLayout({
     id,
-    stateDirectory,
-    namespacePrefix,
-    cgroup,
-    pinDirectory,
-    fabric: `${namespacePrefix}fabric`,
-    host: (name) => ({
-      name,
-      namespace: `${namespacePrefix}${name}`,
-      namespacePath: `/run/netns/${namespacePrefix}${name}`,
-      cgroup: join(cgroup, name),
-      pinDirectory: join(pinDirectory, name),
-      script: join(stateDirectory, name),
-      container: (index) => `${namespacePrefix}${name}-c${index}`,
-    }),
-  }
+    stateDirectory: join(STATE_ROOT, id),
+    namespacePrefix: `nsv-bench-${id}-`,
+    cgroup: join(cgroupRoot, `navstar-bench-${id}`),
+    pinDirectory: `/sys/fs/bpf/navstar-bench-${id}`,
+  })
 }

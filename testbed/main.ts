@@ -11,6 +11,7 @@ import {
 import { formatCommandHelp } from '../src/cli/commands.ts'
 import { runDemo } from './demo/demo.ts'
 
+const INVOCATION = 'npm run demo --'
 const DEFAULT_HOSTS = 3
 const MAX_HOSTS = 20
 
@@ -44,16 +45,14 @@ const demoCommand: CliCommand = {
 
 const args = process.argv.slice(2)
 if (args.includes('--help') || args.includes('-h')) {
-  console.log(formatCommandHelp(demoCommand).replace('navstar demo', 'npm run demo --'))
+  console.log(formatCommandHelp(demoCommand, INVOCATION))
 } else {
   try {
-    process.exitCode = await run(parseFlags(demoCommand, args))
+    process.exitCode = await run(parseFlags(demoCommand, args, INVOCATION))
   } catch (error) {
     if (!(error instanceof NavstarError)) throw error
     const { code, message } = error
-    console.error(
-      `error ${code}: ${message.replace('navstar demo', 'demo')}\n  hint: See npm run demo -- --help.`,
-    )
+    console.error(`error ${code}: ${message}\n  hint: See ${INVOCATION} --help.`)
     process.exitCode = EXIT_USAGE
   }
 }

@@ -3,7 +3,7 @@ import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { findCgroupRoot } from '../../src/kernel/procfs.ts'
 import { cleanUp } from '../../testbed/sandbox/cleanup.ts'
-import type { HostSandbox, Sandbox } from '../../testbed/sandbox/layout.ts'
+import { buildSandboxLayout, type HostSandbox, type Sandbox } from '../../testbed/sandbox/layout.ts'
 
 const STATE_ROOT = '/run/navstar-gossip'
 
@@ -86,21 +86,5 @@ function placesOf(id: string, cgroupRoot: string): FleetPlaces {
   const namespacePrefix = `nsg-${id}-`
   const cgroup = join(cgroupRoot, `navstar-gossip-${id}`)
   const pinDirectory = join(stateDirectory, 'bpf') // nothing is pinned
-  return {
-    id,
-    stateDirectory,
-    namespacePrefix,
-    cgroup,
-    pinDirectory,
-    fabric: `${namespacePrefix}fabric`,
-    host: (name) => ({
-      name,
-      namespace: `${namespacePrefix}${name}`,
-      namespacePath: `/run/netns/${namespacePrefix}${name}`,
-      cgroup: join(cgroup, name),
-      pinDirectory: join(pinDirectory, name),
-      script: join(stateDirectory, `${name}.sh`),
-      container: (index) => `${namespacePrefix}${name}-c${index}`,
-    }),
-  }
+  return buildSandboxLayout({ id, stateDirectory, namespacePrefix, cgroup, pinDirectory }, '.sh')
 }

@@ -43,7 +43,7 @@ export const API_ERROR_CODES = {
     hint: 'Start other instances first. A forced drain (--force) makes these services refuse connections.',
   },
   NODE_TIMEOUT: {
-    summary: 'A node did not answer',
+    summary: 'A node did not respond',
     hint: 'See navstar nodes --cluster, and try again. Nodes query each other over TCP on the gossip port.',
     effect: 'unknown',
   },

@@ -87,8 +87,17 @@ export const API_CLIENT_FLAGS: readonly CliFlag[] = [
   ...CONFIG_FLAGS.filter(({ name }) => ['admin-listen', 'config'].includes(name)),
 ]
 
-/** Parses a command's arguments. @throws NavstarError `USAGE_INVALID` */
-export function parseFlags(command: CliCommand, argv: readonly string[]): ParsedArgs {
+/**
+ * Parses a command's arguments.
+ *
+ * @param invocation the words that start the command in a shell, as shown in error messages
+ * @throws NavstarError `USAGE_INVALID`
+ */
+export function parseFlags(
+  command: CliCommand,
+  argv: readonly string[],
+  invocation = `navstar ${command.name}`,
+): ParsedArgs {
   const options = Object.fromEntries(
     command.flags.map(({ name, placeholder }) => [
       name,
@@ -118,8 +127,12 @@ export function parseFlags(command: CliCommand, argv: readonly string[]): Parsed
       operands: positionals,
     }
   } catch (cause) {
-    const hint = `See navstar ${command.name} --help.`
-    throw new NavstarError('USAGE_INVALID', { attempt: `navstar ${command.name}`, cause, hint })
+    // For an unknown flag, Node appends advice on positional arguments that start with a dash.
+    if (cause instanceof Error) {
+      cause.message = cause.message.replace(/\. To specify a positional argument .*/s, '')
+    }
+    const hint = `See ${invocation} --help.`
+    throw new NavstarError('USAGE_INVALID', { attempt: invocation, cause, hint })
   }
 }
 

@@ -125,16 +125,19 @@ export function formatMainHelp(commands: readonly CliCommand[]): string {
 }
 
 /** Returns a command's synopsis, e.g. `navstar nodes [forget ID] [OPTIONS]`. */
-export function formatUsage({ name, flags, operands = [] }: CliCommand): string {
+export function formatUsage(
+  { name, flags, operands = [] }: CliCommand,
+  invocation = `navstar ${name}`,
+): string {
   const forms = operands.filter((form) => form !== '').join(' | ')
   const suffix = forms === '' ? '' : operands.includes('') ? ` [${forms}]` : ` ${forms}`
-  return `navstar ${name}${suffix}${flags.length > 0 ? ' [OPTIONS]' : ''}`
+  return `${invocation}${suffix}${flags.length > 0 ? ' [OPTIONS]' : ''}`
 }
 
-/** Returns the text of `navstar COMMAND --help`. */
-export function formatCommandHelp(command: CliCommand): string {
+/** Returns the text of `navstar COMMAND --help`. `invocation` replaces `navstar COMMAND` in it. */
+export function formatCommandHelp(command: CliCommand, invocation?: string): string {
   const { description, flags } = command
-  const usage = `Usage: ${formatUsage(command)}`
+  const usage = `Usage: ${formatUsage(command, invocation)}`
   const shown = flags.map((flag) => [formatFlag(flag), flag] as const)
   const width = Math.max(0, ...shown.map(([text]) => text.length))
   const lines = shown.map(([text, flag]) => `  ${text.padEnd(width)}  ${formatFlagHelp(flag)}`)

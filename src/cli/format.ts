@@ -112,7 +112,7 @@ export function formatMissingNodes(missing: readonly MissingNode[]): string[] {
   return [...new Set(missing.map(({ reason }) => reason))].map((reason) => {
     const hosts = new Set(missing.filter((node) => node.reason === reason).map(({ host }) => host))
     return toSingleLine(
-      `missing: numbers of ${formatList([...hosts], MAX_LISTED_HOSTS)} (${reason})`,
+      `no statistics from ${formatList([...hosts], MAX_LISTED_HOSTS)} (${reason})`,
     )
   })
 }

@@ -3,31 +3,40 @@
  * import each other, and each declares the small interface that it needs from another.
  */
 import { Registry } from 'prom-client'
-import type { DaemonComponents } from '../api/components.ts'
+import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
 import { createLocalStatusReader } from '../api/routes/status.ts'
 import { createApiRoutes, createRelayedRequestHandler } from '../api/routes.ts'
-import { bindApiServer } from '../api/server.ts'
+import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { Context } from '../base/context.ts'
 import { StateWriter } from '../base/state-dir.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
-import { startDiscovery } from '../discovery/discovery.ts'
-import { publishDnsRecords, startDns } from '../dns/dns.ts'
+import { type Discovery, type LocalMesosAgent, startDiscovery } from '../discovery/discovery.ts'
+import { type DnsComponent, publishDnsRecords, startDns } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
-import { startGossip } from '../gossip/gossip.ts'
-import { openDataplane, readReservedAddresses, selectDataplane, startL4lb } from '../l4lb/l4lb.ts'
+import { type Gossip, startGossip } from '../gossip/gossip.ts'
+import {
+  type L4lbDependencies,
+  type LoadBalancer,
+  openDataplane,
+  selectDataplane,
+  startL4lb,
+} from '../l4lb/l4lb.ts'
 import { RECORD_KINDS } from '../model/record.ts'
 import { loadDrains, startMonitor } from '../monitor/monitor.ts'
 import { toLocalDnsRecordInputs } from './dns-records.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
-import { startOverlayNetworking } from './overlay.ts'
-import { watchReservedAddresses } from './reserved-addresses.ts'
+import { type RunningOverlayNetworking, startOverlayNetworking } from './overlay.ts'
+import { trackReservedAddresses } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
 
-/** The process-wide services from which the daemon builds its {@link Context}. */
+/** The clock, random source, logger and shutdown scope that the process passes to the daemon. */
 export type ProcessContext = Pick<Context, 'clock' | 'random' | 'log' | 'scope'>
 
-/** The effective options and any error in loading the configuration, which the API reports. */
+/**
+ * The outcome of loading the configuration, which the API reports: the effective options, and the
+ * error if the daemon had to fall back to its last working configuration.
+ */
 export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'settings'>
 
 /**
@@ -40,7 +49,7 @@ export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'setting
 export async function startDaemon(
   processContext: ProcessContext,
   config: DaemonConfig,
-  { settings, refusedConfig }: ConfigLoadStatus,
+  loadStatus: ConfigLoadStatus,
 ): Promise<DaemonComponents> {
   // Lock the state directory, bind the API and probe the dataplanes first, so that a daemon that
   // cannot run fails before it changes anything.
@@ -58,59 +67,24 @@ export async function startDaemon(
   // the overlay has changed the host.
   const openOptions = { options: config.l4lb, nodeIp, log: ctx.log }
   const opened = await openDataplane(selection.choice.kind, openOptions)
-  const nodeOverlay = await startOverlayNetworking(ctx, config, { gossip, mesos, masters, nodeIp })
-  const { overlay, topology } = nodeOverlay
-  const networks = topology?.networks
+  const networking = await startOverlayNetworking(ctx, config, { gossip, mesos, masters, nodeIp })
+  const networks = networking.topology?.networks
 
-  const reserved = await readReservedAddresses(config.l4lb, config.gossip.listen.port)
-  watchReservedAddresses(ctx, reserved.ranges, { config, gossip, masters, networks })
+  const reserved = await trackReservedAddresses(ctx, { config, gossip, masters, networks })
   const drains = await loadDrains(ctx)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened }
   const l4lb = await startL4lb(ctx, config.l4lb, l4lbInputs)
-
-  // `gossip.publish` deletes this node's records of every kind that it is not given, so one call
-  // must cover all components. Do not wait for I/O between `startL4lb` and this call, because the
-  // load balancer is already running.
+  // The load balancer is already running, so do not wait for I/O before publishing its records.
   const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordInputs(discovery))
-  gossip.publish([
-    { kinds: [RECORD_KINDS.names], records: ownRecords },
-    ...l4lb.records,
-    { kinds: [RECORD_KINDS.facts], records: mesos.records },
-    { kinds: [RECORD_KINDS.summary], records: drains.summary.records },
-    ...nodeOverlay.records,
-  ])
+  publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
-  await startFirewall(ctx, {
-    services: l4lb.services,
-    backends: l4lb.localBackends,
-    networks,
-    vipRanges: config.l4lb.ranges,
-    bridges: config.overlay.store?.kind === 'mesos' ? ['m-', 'd-'] : ['m-'],
-  })
+  await startHostFirewall(ctx, config, { l4lb, networks })
   const { clusterId } = config.gossip
   const dns = await startDns(ctx, config.dns, { gossip, ownRecords, vips: l4lb.names, clusterId })
 
-  const components: DaemonComponents = {
-    clock: ctx.clock,
-    state: ctx.state,
-    config,
-    settings,
-    refusedConfig,
-    discovery,
-    gossip,
-    l4lb,
-    addressPolicy: reserved.policy,
-    dns,
-    zones: dns.zones,
-    overlay,
-    topology,
-  }
-  const [facts, read] = [
-    createLocalStatusReader(components),
-    createRelayedRequestHandler(components),
-  ]
-  const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, read })
-  api.serve(createApiRoutes(components, monitor))
+  const started = { discovery, gossip, networking, reserved, l4lb, dns }
+  const components = toDaemonComponents(ctx, config, loadStatus, started)
+  startMonitorAndServeApi(ctx, api, { components, drains })
   ctx.log.info('navstar is running', { admin: api.address, dataplane: selection.choice.kind })
   return components
 }
@@ -127,9 +101,99 @@ async function openContext(process: ProcessContext, stateDirectory: string): Pro
   return { clock, random, log, scope, registry, stateDirectory, state: new StateWriter(process) }
 }
 
+/** Selects the dataplane (eBPF, nftables or IPVS) and logs the reason for the choice. */
 async function chooseDataplane({ log, stateDirectory }: Context, config: DaemonConfig) {
   const selection = await selectDataplane(config.l4lb, stateDirectory)
   const { kind, reason, selectionReason, note } = selection.choice
   log.info('dataplane chosen', { dataplane: kind, reason, selectionReason, ...(note && { note }) })
   return selection
+}
+
+type DrainStore = Awaited<ReturnType<typeof loadDrains>>
+
+/** The producers of the records that this node publishes by gossip. */
+interface RecordSources {
+  readonly dnsRecords: ReturnType<typeof publishDnsRecords>
+  readonly l4lb: LoadBalancer
+  readonly mesos: LocalMesosAgent
+  readonly drains: DrainStore
+  readonly networking: RunningOverlayNetworking
+}
+
+/**
+ * Publishes the records of all components. This must be a single call, because `gossip.publish`
+ * deletes this node's records of every kind that it is not given.
+ */
+function publishGossipRecords(
+  gossip: Gossip,
+  { dnsRecords, l4lb, mesos, drains, networking }: RecordSources,
+): void {
+  gossip.publish([
+    { kinds: [RECORD_KINDS.names], records: dnsRecords },
+    ...l4lb.records,
+    { kinds: [RECORD_KINDS.facts], records: mesos.records },
+    { kinds: [RECORD_KINDS.summary], records: drains.summary.records },
+    ...networking.records,
+  ])
+}
+
+/** Maintains the rules that let VIP and overlay traffic pass the host's firewall. */
+async function startHostFirewall(
+  ctx: Context,
+  config: DaemonConfig,
+  { l4lb, networks }: { l4lb: LoadBalancer; networks: OverlayTopology['networks'] | undefined },
+): Promise<void> {
+  await startFirewall(ctx, {
+    services: l4lb.services,
+    backends: l4lb.localBackends,
+    networks,
+    vipRanges: config.l4lb.ranges,
+    bridges: config.overlay.store?.kind === 'mesos' ? ['m-', 'd-'] : ['m-'],
+  })
+}
+
+interface StartedComponents {
+  readonly discovery: Discovery
+  readonly gossip: Gossip
+  readonly networking: RunningOverlayNetworking
+  readonly reserved: L4lbDependencies['reserved']
+  readonly l4lb: LoadBalancer
+  readonly dns: DnsComponent
+}
+
+/** Collects the running components and the configuration in the form that the API routes read. */
+function toDaemonComponents(
+  { clock, state }: Context,
+  config: DaemonConfig,
+  { settings, refusedConfig }: ConfigLoadStatus,
+  { discovery, gossip, networking, reserved, l4lb, dns }: StartedComponents,
+): DaemonComponents {
+  return {
+    clock,
+    state,
+    config,
+    settings,
+    refusedConfig,
+    discovery,
+    gossip,
+    l4lb,
+    addressPolicy: reserved.policy,
+    dns,
+    zones: dns.zones,
+    overlay: networking.overlay,
+    topology: networking.topology,
+  }
+}
+
+/** Starts the cluster monitor, and then serves the API routes on the socket that is already bound. */
+function startMonitorAndServeApi(
+  ctx: Context,
+  api: ApiServer,
+  { components, drains }: { components: DaemonComponents; drains: DrainStore },
+): void {
+  const { gossip, l4lb } = components
+  const facts = createLocalStatusReader(components)
+  const read = createRelayedRequestHandler(components)
+  const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, read })
+  api.serve(createApiRoutes(components, monitor))
 }

@@ -1,4 +1,4 @@
-/** Adapts service discovery to the DNS component, which publishes this node's tasks and masters. */
+/** Converts the results of service discovery into the inputs for this node's DNS records. */
 import { hostname } from 'node:os'
 import type { LocalMesosAgent, MasterWatcher } from '../discovery/discovery.ts'
 import type { LocalDnsRecordInputs, MastersDnsData } from '../dns/dns.ts'
@@ -32,8 +32,8 @@ export function toLocalDnsRecordInputs({
  * progress. A master that is known only by host name is left out, because a DNS record needs an
  * address.
  */
-export function toMastersDnsData(followed: MasterWatcher): MastersDnsData | undefined {
-  const { state, leader, masters, leaderSinceWallMs: sinceMs } = followed.status().leader
+export function toMastersDnsData(watcher: MasterWatcher): MastersDnsData | undefined {
+  const { state, leader, masters, leaderSinceWallMs: sinceMs } = watcher.status().leader
   if (state === 'searching') return undefined
   const leaderIp = leader === undefined ? undefined : parseUrlAddress(leader)
   const leaderPort = leaderIp && leader && parseUrlPort(leader)

@@ -1,7 +1,7 @@
 /**
  * Delivers the Mesos master's events about an agent to the node that polls that agent.
  *
- * Only nodes with `--masters` receive the master's event stream. They look up the agent's node in
+ * Only nodes started with `--masters` receive the master's event stream. They look up the agent's node in
  * the gossip records and send it a hint: a message that makes it poll its agent immediately.
  * Duplicate hints are harmless, and a lost hint only delays the update until the next regular poll.
  */

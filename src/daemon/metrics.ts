@@ -1,4 +1,7 @@
-/** Metrics of the process, and of the task sources other than Mesos. */
+/**
+ * Prometheus metrics of the daemon's process, and of its service discovery from Docker and from the
+ * services file (a static list of backends).
+ */
 import { readdirSync } from 'node:fs'
 import type { Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
@@ -37,14 +40,14 @@ const SOURCE_METRICS: Readonly<Record<string, ScrapeTimeMetric<Sources>>> = {
   },
 }
 
-/** Defines the metrics of two task sources: Docker and the services file. */
+/** Registers metrics for the state and task count of Docker and of the services file. */
 export function daemonMetrics(registry: Registry, sources?: Sources): void {
   defineScrapeTimeMetrics(registry, SOURCE_METRICS, async () => sources)
 }
 
 /**
- * Defines the standard process metrics. The defaults of prom-client cost more to collect, and three
- * of them violate Prometheus' naming rules.
+ * Registers the standard process metrics. prom-client's default metrics are not used, because they
+ * cost more to collect and three of them violate Prometheus' naming rules.
  */
 export function registerProcessStatistics(registry: Registry, startWallMs: number): void {
   const metric = (help: string, read: (memory: NodeJS.MemoryUsage) => number) => ({

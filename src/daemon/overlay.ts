@@ -1,7 +1,8 @@
 /**
  * Starts overlay networking in the mode that `--overlay-store` selects. With a file or ZooKeeper
  * store, navstar allocates subnets and serves CNI and Docker requests. With `mesos`, the DC/OS
- * overlay modules allocate, and navstar only programs the tunnels. Without a store, nothing starts.
+ * overlay modules allocate the subnets, and navstar only programs the VXLAN tunnels. Without a
+ * store, overlay networking is disabled.
  */
 
 import { mkdir } from 'node:fs/promises'
@@ -28,7 +29,7 @@ import {
   startOverlay,
 } from '../overlay/overlay.ts'
 
-interface NodeOverlayDependencies {
+interface OverlayNetworkingDependencies {
   readonly gossip: Gossip
   readonly mesos: LocalMesosAgent
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
@@ -59,7 +60,7 @@ export interface RunningOverlayNetworking {
 export async function startOverlayNetworking(
   ctx: Context,
   config: DaemonConfig,
-  { gossip, mesos, masters, nodeIp }: NodeOverlayDependencies,
+  { gossip, mesos, masters, nodeIp }: OverlayNetworkingDependencies,
 ): Promise<RunningOverlayNetworking> {
   const { store } = config.overlay
   if (store === undefined) return { records: [] }
@@ -96,7 +97,7 @@ export async function startOverlayNetworking(
 async function startWithDcosModules(
   ctx: Context,
   config: DaemonConfig,
-  { gossip, mesos, masters, nodeIp }: NodeOverlayDependencies,
+  { gossip, mesos, masters, nodeIp }: OverlayNetworkingDependencies,
 ): Promise<RunningOverlayNetworking> {
   const { own, all } = pollOverlayModules(ctx, config.mesos, { mesos, masters })
   if (own === undefined) {

@@ -16,6 +16,7 @@ import {
   parseAddressAsReservedRange,
   type ReservedAddressRangeTable,
   readHostReservedRanges,
+  readReservedAddresses,
   toReservedHostRange,
 } from '../l4lb/l4lb.ts'
 import type { ReservedRange } from '../model/cidr.ts'
@@ -30,16 +31,29 @@ interface ClusterSources {
 }
 
 /** The interval at which the host's own addresses are read again. */
-const REFRESH_MS = 10_000
+const HOST_REFRESH_INTERVAL_MS = 10_000
 /**
  * The minimum time between updates of the list of addresses that VIPs must not use. It limits the
  * work while a cluster starts and its membership changes rapidly.
  */
-const PAUSE_MS = 1_000
+const MIN_UPDATE_INTERVAL_MS = 1_000
 /**
  * The interval at which the host names of Mesos masters and ZooKeeper servers are resolved again.
  */
-const LOOKUP_MS = 300_000
+const DNS_LOOKUP_INTERVAL_MS = 300_000
+
+/**
+ * Reads the address ranges that no VIP may use, and keeps them up to date until the scope closes.
+ */
+export async function trackReservedAddresses(
+  ctx: Pick<Context, 'clock' | 'scope'>,
+  sources: ClusterSources,
+): ReturnType<typeof readReservedAddresses> {
+  const { l4lb, gossip } = sources.config
+  const reserved = await readReservedAddresses(l4lb, gossip.listen.port)
+  watchReservedAddresses(ctx, reserved.ranges, sources)
+  return reserved
+}
 
 /** Keeps `reserved`, the address ranges that no VIP may use, up to date until the scope closes. */
 export function watchReservedAddresses(
@@ -67,8 +81,8 @@ export function watchReservedAddresses(
     for (;;) {
       const ranges = [...(await readHostReservedRanges()), ...lookedUp, ...clusterRanges(sources)]
       replaceChangedRows(reserved, indexByCidr(ranges))
-      await clock.sleep(PAUSE_MS, { signal })
-      await wakeup.wait({ signal, limit: { clock, timeoutMs: REFRESH_MS } })
+      await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
+      await wakeup.wait({ signal, limit: { clock, timeoutMs: HOST_REFRESH_INTERVAL_MS } })
     }
   })
   scope.run(async (signal) => {
@@ -76,7 +90,7 @@ export function watchReservedAddresses(
       const names = listServers(sources).filter(({ host }) => parseIp(host) === undefined)
       lookedUp = (await Promise.all(names.map(lookupServer))).flat()
       wakeup.wake()
-      await clock.sleep(LOOKUP_MS, { signal })
+      await clock.sleep(DNS_LOOKUP_INTERVAL_MS, { signal })
     }
   })
 }

@@ -75,11 +75,11 @@ export function describeDrainReason({ drainReason }: Backend): string {
     case 'killing':
       return 'its task is being killed'
     case 'unhealthy':
-      return 'its health check says that it is unhealthy'
+      return 'its health check reports it as unhealthy'
     case 'unchecked':
       return 'its health check has no result yet'
     case 'suspect':
-      return 'its node is unreachable'
+      return 'its node is suspect'
     case undefined:
       return 'an operator drained it'
     default:

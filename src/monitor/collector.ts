@@ -263,7 +263,9 @@ export class ClusterMonitor {
 
   #whyUnavailable(node: NodeId): string | undefined {
     const { nodes, summaries } = this.inventory
-    if (nodes.get(node)?.state !== 'alive') return 'it is unreachable'
+    const state = nodes.get(node)?.state
+    if (state === 'suspect' || state === 'dead') return `it is ${state}`
+    if (state !== 'alive') return 'it is not a cluster member'
     return summaries.has(node) ? undefined : 'it is starting, or runs an older navstar'
   }
 

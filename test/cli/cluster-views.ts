@@ -23,7 +23,7 @@ const WEB: ServiceRow = {
 
 /** A list of nodes that did not report statistics, with one unreachable node. */
 export const SAMPLE_UNREACHABLE_NODES: readonly MissingNode[] = [
-  { host: '10.0.0.8', reason: 'it is unreachable' },
+  { host: '10.0.0.8', reason: 'it is dead' },
 ]
 
 /** The response of `/v1/navstar/cluster`. */

@@ -3,7 +3,7 @@ import { NavstarError } from '../../src/base/errors.ts'
 import { FAKE_CLUSTER_API_ROUTES } from './cluster-views.ts'
 import { navstar, serveRoutes } from './run-navstar.ts'
 
-const MISSING = 'missing: numbers of 10.0.0.8 (it is unreachable)'
+const MISSING = 'no statistics from 10.0.0.8 (it is dead)'
 const CAUSE = 'host 10.0.0.8 is unreachable (since Jan 31 14:02:00)'
 
 const run = async (words: string) =>
@@ -37,7 +37,7 @@ test.each([
     ],
   ],
   ['explain web', [MISSING, CAUSE, '9.0.0.2:80 web.1 inactive unreachable']],
-  ['nodes --cluster', ['10.0.0.8 h8 - - - 2 unreachable (since Jan 31 14:02:00), drained']],
+  ['nodes --cluster', ['10.0.0.8 h8 - - - 2 dead (since Jan 31 14:02:00), drained']],
 ])('%s shows an outage', async (words, expected) => {
   const { status, stdout } = await run(words)
   const lines = stdout.split('\n').map((line) => line.trim().replace(/ +/g, ' '))

@@ -34,7 +34,7 @@ test('--wait ends only after all nodes repeatedly report zero connections', asyn
     open(1),
     open(0),
   ]
-  const missing = 'missing: numbers of 10.0.0.8 (it is unreachable)'
+  const missing = 'no statistics from 10.0.0.8 (it is dead)'
   const counts = [
     '0',
     `at least 2; ${missing}`,
@@ -59,7 +59,7 @@ test('--wait fails if the drain is cancelled', async () => {
 })
 
 test.for([
-  ['drain', undefined, / -\nmissing: /, SAMPLE_UNREACHABLE_NODES],
+  ['drain', undefined, / -\nno statistics from /, SAMPLE_UNREACHABLE_NODES],
   ['drain h8 --force', { isDrained: true, isForced: true }, /^h8 is draining/, []],
   ['drain h8 --wait', { isDrained: true, isForced: false }, /no connection is open$/, []],
   ['undrain h8', { isDrained: false }, /^h8 is not drained/, []],

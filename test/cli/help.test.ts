@@ -48,6 +48,17 @@ describe('help', () => {
 })
 
 describe('flags', () => {
+  test('that are unknown are reported without advice on positional arguments', () => {
+    expect(() => parseFlags(COMMAND, ['--color'])).toThrow(/Unknown option '--color'$/)
+  })
+
+  test('are reported under the given invocation, in help and in errors', () => {
+    expect(formatCommandHelp(COMMAND, 'npm run paint --')).toMatch(/^Usage: npm run paint -- \[/)
+    expect(() => parseFlags(COMMAND, ['-x'], 'npm run paint --')).toThrow(
+      expect.objectContaining({ hint: 'See npm run paint -- --help.' }),
+    )
+  })
+
   test('are parsed into values and switches', () => {
     const { values, switches } = parseFlags(COMMAND, ['--colour', 'blue', '--json'])
     expect(values).toEqual({ colour: 'blue' })

@@ -199,7 +199,7 @@ describe('services', () => {
     scene.turn(8, 'dead')
     const { traffic, missing, events } = await describeService(scene.monitor, 'web', 'zone')
     expect(traffic).toEqual({})
-    expect(missing).toContainEqual({ host: '10.0.0.8', reason: 'it is unreachable' })
+    expect(missing).toContainEqual({ host: '10.0.0.8', reason: 'it is dead' })
     expect(events.map(({ text }) => text)).toEqual([
       'host 10.0.0.8 is dead',
       'backend 10.0.0.2:1029 was added',

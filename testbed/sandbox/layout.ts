@@ -40,24 +40,39 @@ const NAMESPACE_PREFIX = 'nsd-'
  * @param cgroupRoot the cgroup2 mount point
  */
 export function sandboxLayout(id: string, cgroupRoot: string): Sandbox {
-  const stateDirectory = join(STATE_ROOT, id)
-  const cgroup = join(cgroupRoot, `navstar-demo-${id}`)
-  const pinDirectory = `/sys/fs/bpf/navstar-demo-${id}`
+  return buildSandboxLayout({
+    id,
+    stateDirectory: join(STATE_ROOT, id),
+    namespacePrefix: `${NAMESPACE_PREFIX}${id}-`,
+    cgroup: join(cgroupRoot, `navstar-demo-${id}`),
+    pinDirectory: `/sys/fs/bpf/navstar-demo-${id}`,
+  })
+}
+
+/**
+ * Derives the names of a sandbox's hosts and containers from its directories and name prefix.
+ *
+ * @param scriptSuffix is appended to a host's name to form the file name of its script
+ */
+export function buildSandboxLayout(
+  { id, stateDirectory, namespacePrefix, cgroup, pinDirectory }: Omit<Sandbox, 'fabric' | 'host'>,
+  scriptSuffix = '',
+): Sandbox {
   return {
     id,
     stateDirectory,
-    namespacePrefix: `${NAMESPACE_PREFIX}${id}-`,
+    namespacePrefix,
     cgroup,
     pinDirectory,
-    fabric: `${NAMESPACE_PREFIX}${id}-fabric`,
+    fabric: `${namespacePrefix}fabric`,
     host: (name) => ({
       name,
-      namespace: `${NAMESPACE_PREFIX}${id}-${name}`,
-      namespacePath: `/run/netns/${NAMESPACE_PREFIX}${id}-${name}`,
+      namespace: `${namespacePrefix}${name}`,
+      namespacePath: `/run/netns/${namespacePrefix}${name}`,
       cgroup: join(cgroup, name),
       pinDirectory: join(pinDirectory, name),
-      script: join(stateDirectory, name),
-      container: (index) => `${NAMESPACE_PREFIX}${id}-${name}-c${index}`,
+      script: join(stateDirectory, `${name}${scriptSuffix}`),
+      container: (index) => `${namespacePrefix}${name}-c${index}`,
     }),
   }
 }

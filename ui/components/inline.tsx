@@ -15,6 +15,8 @@ const TONES: Readonly<Record<string, Tone>> = {
   pending: 'warning',
   troubled: 'warning',
   unreachable: 'critical',
+  suspect: 'critical',
+  dead: 'critical',
   down: 'critical',
   inactive: 'critical',
 }

@@ -118,7 +118,7 @@ export function MissingNodesWarning({
   const named = nodes.slice(0, MAX_LISTED_NODES).map(({ host, reason }) => `${host} (${reason})`)
   return (
     <p class="missing">
-      <strong class="warning">Numbers of {formatCount(nodes.length, 'node')} are missing:</strong>{' '}
+      <strong class="warning">No statistics from {formatCount(nodes.length, 'node')}:</strong>{' '}
       {named.join(', ')}
       {nodes.length > MAX_LISTED_NODES && ` and ${nodes.length - MAX_LISTED_NODES} more`}
     </p>

@@ -5,8 +5,7 @@ import type { NodeRow } from '../../src/model/cluster-view.ts'
  * whether it is drained.
  */
 export function summarizeNodeState({ state, problems, isDrained }: NodeRow): string {
-  if (state === 'left') return state
-  if (state !== 'alive') return 'unreachable'
+  if (state !== 'alive') return state
   if (problems.length > 0) return 'troubled'
   return isDrained ? 'drained' : state
 }

@@ -84,7 +84,7 @@ export const drainCommand: CliCommand = {
     'connections continue. It needs root or the admin token. Without TARGET it lists what is drained.',
     '',
     '--wait counts the open connections through VIPs, and exits with 0 once all nodes report none. It keeps',
-    'waiting while a node is missing or cannot count. It exits with 1 if the drain is cancelled.',
+    'waiting while a node does not respond or cannot count. It exits with 1 if the drain is cancelled.',
     'Interrupting it leaves the target drained. For a node that is gone for good, see navstar nodes forget.',
     '',
     '  timeout 600 navstar drain 10.0.0.8 --wait && ssh 10.0.0.8 reboot',

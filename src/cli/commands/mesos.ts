@@ -89,7 +89,7 @@ function absentLine(source: MesosSourceView): string {
  * running on this node.
  */
 function staleAgentLine({ state, since }: MesosSourceView): string {
-  const when = state === 'stale' ? 'has been unreadable since' : 'has not answered yet, since'
+  const when = state === 'stale' ? 'has been unreadable since' : 'has not responded yet, since'
   return `  this node’s agent ${when} ${since}: it may run tasks that are not known here; see navstar status`
 }
 

@@ -23,7 +23,7 @@ export const nodesCommand: CliCommand = {
     'unreachable.',
     '',
     '--cluster shows what each node reports: hostname, zone, version, dataplane and problems. It exits with 1',
-    'when a node is unreachable or has a problem.',
+    'when a node is unreachable (suspect or dead) or has a problem.',
     '',
     'nodes forget ID removes a lost node and its records from all nodes now, instead of after 24 h.',
     'ID is a node id or a prefix of one. A live node cannot be forgotten; a suspect node is forgotten',
@@ -85,11 +85,9 @@ function nodesText({ clusterId, isIsolated, isComplete, nodes }: NodesView): str
     clusterId === undefined ? 'no cluster: this node is standalone' : `cluster ${clusterId}`
   const note = isComplete ? '' : ' (still syncing the records of its peers)'
   const alarm = isIsolated
-    ? [
-        'ISOLATED: all peers are unreachable. This node is partitioned and keeps its last known state.',
-      ]
+    ? ['PARTITIONED: all peers are unreachable. This node keeps its last known state.']
     : []
-  const headings = ['  id', 'address', 'state', 'incarnation', 'rtt ms', 'records', 'missing']
+  const headings = ['  id', 'address', 'state', 'incarnation', 'rtt ms', 'records', 'unsynced']
   return [...alarm, `${where}${note}`, ...alignColumns([headings, ...nodes.map(nodeCells)])].join(
     '\n',
   )
@@ -103,11 +101,11 @@ function nodeCells(node: NodeView): string[] {
     String(node.incarnation),
     node.isSelf ? '-' : (node.rttMs?.toFixed(1) ?? '-'),
     String(node.records),
-    missingText(node),
+    formatUnsyncedRecords(node),
   ]
 }
 
-function missingText({ replicatedVersion, knownVersion }: NodeView): string {
+function formatUnsyncedRecords({ replicatedVersion, knownVersion }: NodeView): string {
   if (knownVersion <= replicatedVersion) return 'none'
   return replicatedVersion === 0 ? 'all' : 'some'
 }

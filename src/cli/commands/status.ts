@@ -53,7 +53,7 @@ function agentText(view: MesosSourceView): string {
   if (state === 'absent') return 'no Mesos agent runs here'
   if (gone !== undefined) {
     const { agent, by } = gone
-    return `${describeFault(view)}: agent ${agent} is gone for good, says ${by}. Its tasks were withdrawn. They come back with an agent that answers.`
+    return `${describeFault(view)}: agent ${agent} was removed permanently (reported by ${by}). Its tasks were withdrawn. They return when an agent responds.`
   }
   const impact = state === 'stale' ? AGENT_IMPACT.stale : AGENT_IMPACT.searching
   if (mayBeAbsent) {
@@ -65,11 +65,11 @@ function agentText(view: MesosSourceView): string {
 
 function leaderText(view: MesosSourceView): string {
   const { from, state, since, leader, problem } = view
-  if (state === 'current') return `${leader} leads, says ${from}`
+  if (state === 'current') return `${leader} (reported by ${from})`
   if (state === 'missing') {
     const impact =
       'VIPs stay and follow each node’s own agent; only the masters’ events are missing.'
-    return `no master leads since ${since}, says ${from}. ${impact} See whether mesos-master runs and has its quorum.`
+    return `no leading master since ${since} (reported by ${from}). ${impact} See whether mesos-master runs and has its quorum.`
   }
   const impact =
     leader === undefined
@@ -91,7 +91,7 @@ function streamText(view: MesosSourceView): string {
   const { from, state, since, problem, isReceiving } = view
   if (state === 'current') return from
   if (isReceiving) {
-    return `${from} is subscribed to, its state is still on the way; not current since ${since}. ${STREAM_IMPACT} Wait; if it lasts minutes, see how busy the master is.`
+    return `subscribed to ${from}, waiting for its initial state; out of date since ${since}. ${STREAM_IMPACT} Wait; if it lasts minutes, see how busy the master is.`
   }
   if (from === 'no leader' && problem === undefined) {
     return `there is no leader to follow since ${since}. ${STREAM_IMPACT} See the line of the leader.`
@@ -102,7 +102,7 @@ function streamText(view: MesosSourceView): string {
 /** Describes the failure of a Mesos agent or master, with its start time and underlying error. */
 function describeFault({ from, since, problem, reason }: MesosSourceView): string {
   const verb =
-    problem === undefined ? 'has not answered yet' : (FAULT_TEXTS[problem.code] ?? 'fails')
+    problem === undefined ? 'has not responded yet' : (FAULT_TEXTS[problem.code] ?? 'fails')
   return `${from} ${verb} since ${since}${reason === undefined ? '' : ` (${reason})`}`
 }
 
@@ -115,10 +115,10 @@ const FAULT_TEXTS: Readonly<Record<string, string>> = {
   MESOS_RESPONSE_INVALID: 'sends invalid responses',
   MESOS_RESPONSE_TOO_LARGE: 'sends responses that are too large',
   MESOS_UNAVAILABLE: 'is not ready yet',
-  MESOS_UNREACHABLE: 'does not answer',
+  MESOS_UNREACHABLE: 'does not respond',
   MESOS_UNTRUSTED: 'shows a certificate that is not trusted',
   ZOOKEEPER_FORBIDDEN: 'denies read access',
-  ZOOKEEPER_UNREACHABLE: 'does not answer',
+  ZOOKEEPER_UNREACHABLE: 'does not respond',
 }
 
 /** Returns the recommended action for a Mesos error. The default is the error's own hint. */
@@ -146,6 +146,10 @@ export const statusCommand: CliCommand = {
   description: [
     'Queries the running daemon. Stale data stays in use, and VIPs stay as they were. Exits with 1 if',
     'a source is stale, all peers are unreachable, or the kernel cannot be programmed.',
+    '',
+    'A component is current if it works and is up to date, stale if it uses its last known data, and absent',
+    'if it is not set up. agent, leader and event-stream refer to the local Mesos agent, the leading Mesos',
+    'master and the subscription to its events.',
     '',
     '--cluster shows the likely causes of trouble with their evidence, the degraded services and recent changes.',
     'It exits with 1 unless all is well.',
@@ -190,10 +194,10 @@ export function formatNodeStatus(view: StatusView): string {
       l4lb.lastError === undefined ? 'current' : 'failing',
       `${dataplane.kind}: ${kernel}`,
     ],
-    ['vips', vips.problems === 0 ? 'current' : 'partly', vipsText(vips)],
+    ['vips', vips.problems === 0 ? 'current' : 'degraded', vipsText(vips)],
     gossip.clusterId === undefined
       ? NO_CLUSTER
-      : ['gossip', gossip.isIsolated ? 'isolated' : 'current', gossipText(gossip)],
+      : ['gossip', gossip.isIsolated ? 'partitioned' : 'current', gossipText(gossip)],
     ...(overlay ? [overlayCells(overlay)] : []),
     ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
     ...(dns.addresses.length > 0 || dns.lastError ? [dnsCells(view)] : []),
@@ -216,7 +220,11 @@ const NO_OVERLAY = ['overlay', 'absent', 'no container networks: set overlay-sto
  */
 function sourceRows({ mesos, sources }: StatusView): string[][] {
   const rows = [
-    ...mesos.sources.map((view) => [view.source, view.state, formatMesosSourceStatus(view)]),
+    ...mesos.sources.map((view) => [
+      view.source === 'stream' ? 'event-stream' : view.source,
+      view.state,
+      formatMesosSourceStatus(view),
+    ]),
     ...sources.map((view) => [view.source, view.state, taskSourceText(view)]),
   ].filter(([, state]) => state !== 'absent')
   const file = sources.find(({ source, from }) => source === 'services' && from !== 'none')?.from
@@ -255,7 +263,7 @@ function dnsCells({ dns, missing }: StatusView): string[] {
   const advice = missing.includes('resolver')
     ? '; this host does not use it: run navstar setup'
     : ''
-  return ['dns', problem ? 'failing' : 'current', problem ?? `answered at ${addresses}${advice}`]
+  return ['dns', problem ? 'failing' : 'current', problem ?? `listening on ${addresses}${advice}`]
 }
 
 /** Returns a description of the current DNS failures, if there are any. */
@@ -267,7 +275,8 @@ function gossipText(view: GossipStatusView): string {
   const { clusterId, isComplete, members, missingVersions, reason } = view
   const states = Object.entries(members).filter(([state, count]) => state === 'alive' || count > 0)
   const counts = states.map(([state, count]) => `${count} ${state}`).join(', ')
-  const behind = missingVersions === 0 ? '' : `; newer records known of ${missingVersions}`
+  const behind =
+    missingVersions === 0 ? '' : `; nodes with records still to replicate: ${missingVersions}`
   return `cluster ${clusterId}: ${counts}${behind}${isComplete ? '' : '; still syncing'}${reason ? `; ${reason}` : ''}`
 }
 
@@ -343,11 +352,10 @@ function nodesText({ nodes }: ClusterNodesView): string {
 }
 
 function nodeCells(node: NodeRow): string[] {
-  const state = node.state === 'suspect' || node.state === 'dead' ? 'unreachable' : node.state
   return [
     `${node.isSelf ? '*' : ' '} ${node.host}`,
     ...[node.hostname, node.zone, node.version, node.dataplane].map((text) => text ?? '-'),
     String(node.backends),
-    `${state}${formatSinceSuffix(node.sinceMs)}${node.isDrained ? ', drained' : ''}`,
+    `${node.state}${formatSinceSuffix(node.sinceMs)}${node.isDrained ? ', drained' : ''}`,
   ]
 }

@@ -50,13 +50,13 @@ export function formatVipDetails({ dataplane, vips }: VipDetailsView): string {
 
 function headLines(vip: VipDetails, dataplane: string): string[] {
   const { protocol, address, name, state, isPrevious, error, options, unsupported } = vip
-  const former = isPrevious ? ' (its previous address)' : ''
+  const previous = isPrevious ? ' (its previous address)' : ''
   const reason = error === undefined ? '' : `: ${error.message}`
   const lines = [
-    `${protocol} ${address}  ${name ?? '(no name)'}  ${state} by ${dataplane}${former}${reason}`,
+    `${protocol} ${address}  ${name ?? '(no name)'}  ${state} by ${dataplane}${previous}${reason}`,
   ]
   if (options !== '') lines.push(`  options: ${options}`)
-  lines.push(...unsupported.map((text) => `  without ${text}`))
+  lines.push(...unsupported.map((text) => `  unsupported ${text}`))
   if (vip.backends.every((backend) => backend.state !== 'active')) {
     lines.push('  no backend is active: connections are rejected')
   }
@@ -69,7 +69,7 @@ function backendLines({ backends }: VipDetails): string[] {
     '  backend',
     'state',
     'share',
-    'for',
+    'state age',
     ...shown.map(({ head }) => head),
     'reason',
   ]
@@ -77,7 +77,7 @@ function backendLines({ backends }: VipDetails): string[] {
     `  ${backend.address}`,
     backend.state,
     `${Math.round(backend.share * 100)} %`,
-    backend.forSeconds === undefined ? 'long' : durationText(backend.forSeconds),
+    backend.forSeconds === undefined ? 'since start' : durationText(backend.forSeconds),
     ...shown.map(({ of }) => of(backend) ?? '-'),
     backend.reason,
   ])
@@ -93,7 +93,7 @@ const COUNTERS: readonly CounterColumn[] = [
   { head: 'connections', of: ({ connections }) => connections?.toString() },
   { head: 'open', of: ({ activeConnections }) => activeConnections?.toString() },
   { head: 'failed', of: ({ failures }) => failures?.toString() },
-  { head: 'resent', of: ({ retransmits }) => retransmits?.toString() },
+  { head: 'retransmits', of: ({ retransmits }) => retransmits?.toString() },
   { head: 'sent', of: ({ bytesToBackend }) => bytesText(bytesToBackend) },
   { head: 'received', of: ({ bytesFromBackend }) => bytesText(bytesFromBackend) },
   { head: 'connect p50', of: ({ connectTimes }) => formatLatencyPercentile(connectTimes, 0.5) },
@@ -269,16 +269,16 @@ async function watch(args: ParsedArgs, fetch: () => Promise<VipsView>): Promise<
 function vipsText({ dataplane, isComplete, vips, problems }: VipsView): string {
   const note = isComplete
     ? ''
-    : ' (still syncing: a source of tasks or the cluster has not answered yet)'
+    : ' (still syncing: a source of tasks or the cluster has not responded yet)'
   const head = `${vips.length} VIPs on dataplane ${dataplane}${note}`
   return [head, ...vips.flatMap(vipLines), ...problems.map(problemLine)].join('\n')
 }
 
 function vipLines({ backends, error, ...vip }: VipView): string[] {
   const { name, protocol, address, state, isPrevious } = vip
-  const former = isPrevious ? ' (its previous address)' : ''
+  const previous = isPrevious ? ' (its previous address)' : ''
   const reason = error === undefined ? '' : `: ${error.message}`
-  const head = `${protocol} ${address}  ${name ?? '(no name)'}  ${state}${former}${reason}`
+  const head = `${protocol} ${address}  ${name ?? '(no name)'}  ${state}${previous}${reason}`
   const none = backends.some(({ weight }) => weight > 0)
     ? []
     : ['  no active backend: connections are rejected']

@@ -272,7 +272,7 @@ function whyDraining({ phase, health }: Task): string {
   if (phase === 'killing') return 'the task is being killed'
   return health === 'unchecked'
     ? 'its health check has no result yet'
-    : 'its health check says that it is unhealthy'
+    : 'its health check reports it as unhealthy'
 }
 
 function formatPort({ protocol, port, hostPort, name }: TaskPort): string {

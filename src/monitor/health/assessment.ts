@@ -188,7 +188,7 @@ class HealthEvaluator {
     }
     const { state = 'alive', sinceMs, host } = inventory.nodes.get(node) ?? {}
     if (state !== 'alive' && !peers.isIsolated()) {
-      const reason = `its host is ${state === 'dead' ? 'dead' : 'unreachable'}`
+      const reason = state === 'left' ? 'its host left the cluster' : `its host is ${state}`
       return { state: 'inactive', reason, sinceMs, fault: 'unreachable', ...(host && { host }) }
     }
     if (weight > 0) return this.#verdictOfClients(record)

@@ -30,7 +30,7 @@ type Change = Omit<ClusterEvent, 'atMs'>
 
 const STATE_TEXTS = {
   alive: 'is back',
-  suspect: 'is unreachable',
+  suspect: 'is suspect',
   dead: 'is dead',
   left: 'left the cluster',
 }

@@ -98,7 +98,7 @@ export class ClusterTrafficAggregator {
       this.#relayIndex++
       result.missing.set(relay, whyMissing(error))
       for (const node of others)
-        result.missing.set(node, 'the node that relays the query did not answer')
+        result.missing.set(node, 'the node that relays the query did not respond')
     }
   }
 }
@@ -110,5 +110,5 @@ function hopsTo(nodes: number): number {
 function whyMissing(thrown: unknown): string {
   const { code, message } = toNavstarError(thrown, 'ask for traffic')
   if (code === 'NOT_READY') return 'it is starting'
-  return code === 'NODE_TIMEOUT' ? 'it did not answer in time' : message
+  return code === 'NODE_TIMEOUT' ? 'it did not respond in time' : message
 }

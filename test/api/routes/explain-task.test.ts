@@ -150,7 +150,7 @@ test('warns that an unreachable agent may be running the task', () => {
     `(as it was before ${SINCE}: the agent is not read)`,
   )
   expect(text(withUnreachableAgent(undefined), 'x')).toContain(
-    `this node’s agent has not answered yet, since ${SINCE}: it may run tasks that are not known here`,
+    `this node’s agent has not responded yet, since ${SINCE}: it may run tasks that are not known here`,
   )
   const tasks: ExplainTaskDependencies['tasks'] = new Table()
   const parts = withUnreachableAgent(5)

@@ -72,7 +72,7 @@ test('lists nodes sorted by id, and marks the local node', async () => {
     status: 0,
     lines: [
       'cluster blue',
-      '  id        address          state             incarnation  rtt ms  records  missing',
+      '  id        address          state             incarnation  rtt ms  records  unsynced',
       '* aaaaaaaa  [fd00::1]:62501  alive             3            -       2        none',
       '  bbbbbbbb  [fd00::1]:62501  suspect, evicted  3            0.4     2        some',
       '  cccccccc  [fd00::1]:62501  alive             3            -       2        all',
@@ -81,7 +81,7 @@ test('lists nodes sorted by id, and marks the local node', async () => {
 })
 
 test.for<[string, number, RegExp, Partial<Gossip>]>([
-  ['that is partitioned prints a warning first', 1, /^ISOLATED: /, { isIsolated: () => true }],
+  ['that is partitioned prints a warning first', 1, /^PARTITIONED: /, { isIsolated: () => true }],
   ['alone', 0, /^no cluster: this node is standalone\n/, { clusterId: undefined }],
   [
     'that is still syncing reports that',

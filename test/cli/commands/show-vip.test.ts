@@ -23,7 +23,7 @@ const VIP: VipDetails = {
     {
       address: '10.0.0.2:8080',
       state: 'draining',
-      reason: 'its node is unreachable',
+      reason: 'its node is suspect',
       share: 0,
       forSeconds: 300,
     },
@@ -35,13 +35,13 @@ test('shows a VIP with its backends, and omits columns without counters', () => 
   expect(lines.slice(0, 3)).toEqual([
     'tcp 11.0.0.37:80  web.marathon.l4lb.thisdcos.directory  served by ebpf',
     '  options: algorithm=maglev',
-    '  without algorithm: it knows random',
+    '  unsupported algorithm: it knows random',
   ])
   const cells = lines.slice(3).map((line) => line.trim().split(/ {2,}/).join(' | '))
   expect(cells).toEqual([
-    'backend | state | share | for | connections | failed | sent | connect p50 | p99 | reason',
-    '10.0.0.1:8080 | active | 100 % | long | 1200 | 0 | 1.5 MB | ≤ 64 µs | ≤ 2.05 ms | it is healthy',
-    '10.0.0.2:8080 | draining | 0 % | 5 min | - | - | - | - | - | its node is unreachable',
+    'backend | state | share | state age | connections | failed | sent | connect p50 | p99 | reason',
+    '10.0.0.1:8080 | active | 100 % | since start | 1200 | 0 | 1.5 MB | ≤ 64 µs | ≤ 2.05 ms | it is healthy',
+    '10.0.0.2:8080 | draining | 0 % | 5 min | - | - | - | - | - | its node is suspect',
   ])
 })
 

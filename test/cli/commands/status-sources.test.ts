@@ -61,13 +61,13 @@ function masters({ leader = {}, stream = {} }: Partial<Record<keyof MastersStatu
 
 const stale = { staleSinceWallMs: SINCE_MS }
 const refused = failed('MESOS_UNREACHABLE', 'connect ECONNREFUSED', 'ECONNREFUSED')
-const silent = `does not answer since ${since} (connect ECONNREFUSED)`
+const silent = `does not respond since ${since} (connect ECONNREFUSED)`
 const STREAM_IMPACT =
   'VIPs do not need it, each node polls its own agent; updates take up to one poll longer.'
 const STAY = 'VIPs stay as they were; tasks that start or end here are not seen.'
 const NEVER = 'VIPs in the kernel stay; this node’s tasks are not known yet.'
 const START = 'Start mesos-agent, or correct --mesos.'
-const LEADS = 'current: 10.0.0.9:5050 leads, says zk://a:2181/mesos'
+const LEADS = 'current: 10.0.0.9:5050 (reported by zk://a:2181/mesos)'
 
 const CASES: readonly (readonly [name: string, views: readonly MesosSourceView[], ...string[]])[] =
   [
@@ -105,7 +105,7 @@ const CASES: readonly (readonly [name: string, views: readonly MesosSourceView[]
         },
         DEFAULT_URL,
       ),
-      `searching: 127.0.0.1:5051 does not answer since ${since} (read ECONNRESET). ${NEVER} ${START}`,
+      `searching: 127.0.0.1:5051 does not respond since ${since} (read ECONNRESET). ${NEVER} ${START}`,
     ],
     [
       'an agent that ended at the default address',
@@ -115,7 +115,7 @@ const CASES: readonly (readonly [name: string, views: readonly MesosSourceView[]
     [
       'an agent that is gone for good',
       agent({ ...refused, goneAgent: { agent: 'a-S1', by: 'the leading master' } }),
-      `stale: 10.0.0.1:5051 ${silent}: agent a-S1 is gone for good, says the leading master. Its tasks were withdrawn. They come back with an agent that answers.`,
+      `stale: 10.0.0.1:5051 ${silent}: agent a-S1 was removed permanently (reported by the leading master). Its tasks were withdrawn. They return when an agent responds.`,
     ],
     [
       'an agent that answers 401',
@@ -142,7 +142,7 @@ const CASES: readonly (readonly [name: string, views: readonly MesosSourceView[]
         },
         stream: { state: 'connecting', ...stale, ...refused },
       }),
-      `stale: zk://a:2181/mesos does not answer since ${since} (silent for 7000 ms). VIPs do not need it; the last known leader 10.0.0.9:5050 stays in use, a new one would not be noticed. Check --masters and that ZooKeeper has a quorum.`,
+      `stale: zk://a:2181/mesos does not respond since ${since} (silent for 7000 ms). VIPs do not need it; the last known leader 10.0.0.9:5050 stays in use, a new one would not be noticed. Check --masters and that ZooKeeper has a quorum.`,
       `stale: 10.0.0.9:5050 ${silent}. ${STREAM_IMPACT} See whether mesos-master runs there.`,
     ],
     [
@@ -151,7 +151,7 @@ const CASES: readonly (readonly [name: string, views: readonly MesosSourceView[]
         leader: { leader: undefined, leaderSinceWallMs: SINCE_MS },
         stream: { state: 'waiting', leader: undefined, wasCurrent: false, ...stale },
       }),
-      `missing: no master leads since ${since}, says zk://a:2181/mesos. VIPs stay and follow each node’s own agent; only the masters’ events are missing. See whether mesos-master runs and has its quorum.`,
+      `missing: no leading master since ${since} (reported by zk://a:2181/mesos). VIPs stay and follow each node’s own agent; only the masters’ events are missing. See whether mesos-master runs and has its quorum.`,
       `searching: there is no leader to follow since ${since}. ${STREAM_IMPACT} See the line of the leader.`,
     ],
     [
@@ -164,7 +164,7 @@ const CASES: readonly (readonly [name: string, views: readonly MesosSourceView[]
       'a stream whose state is on the way',
       masters({ stream: { state: 'receiving', ...stale } }),
       LEADS,
-      `stale: 10.0.0.9:5050 is subscribed to, its state is still on the way; not current since ${since}. ${STREAM_IMPACT} Wait; if it lasts minutes, see how busy the master is.`,
+      `stale: subscribed to 10.0.0.9:5050, waiting for its initial state; out of date since ${since}. ${STREAM_IMPACT} Wait; if it lasts minutes, see how busy the master is.`,
     ],
     [
       'a master that recovers',

@@ -44,9 +44,9 @@ test('prints one line per component of a healthy node', () => {
       'dataplane  current  ebpf: in sync',
       'vips       current  3 served',
       'gossip     current  cluster blue: 3 alive, 1 dead',
-      'dns        current  answered at 198.51.100.1:53',
+      'dns        current  listening on 198.51.100.1:53',
       'agent      current  10.0.0.1:5051',
-      'leader     current  10.0.0.9:5050 leads, says zk://a:2181/mesos',
+      'leader     current  10.0.0.9:5050 (reported by zk://a:2181/mesos)',
     ].join('\n'),
   )
   expect(isNodeHealthy(VIEW)).toBe(true)
@@ -54,7 +54,7 @@ test('prints one line per component of a healthy node', () => {
 
 test('reports a rejected label, and where to find the reason', () => {
   expect(formatNodeStatus({ ...VIEW, vips: { count: 3, problems: 2 } })).toContain(
-    'vips       partly   3 served; 2 problems: see navstar vips',
+    'vips       degraded  3 served; 2 problems: see navstar vips',
   )
 })
 
@@ -91,7 +91,7 @@ test('an unconfigured host is healthy, and lists the features that are not set u
   expect(formatNodeStatus(view).split('\n').slice(2)).toEqual([
     'gossip     absent   no cluster: to join one, set cluster-id, gossip-key-file and gossip-seed',
     'overlay    absent   no container networks: set overlay-store',
-    'dns        current  answered at 198.51.100.1:53; this host does not use it: run navstar setup',
+    'dns        current  listening on 198.51.100.1:53; this host does not use it: run navstar setup',
     'tasks      absent   no source: start Docker or a Mesos agent, or write /etc/services.yaml',
   ])
   expect(isNodeHealthy(view)).toBe(true)

@@ -146,7 +146,7 @@ it('reports a powered-off host within 3 s and shows its statistics as missing', 
   const [tookMs] = await Promise.all([untilNamed(), fixture.cluster.kill('h3')])
   expect(tookMs).toBeLessThanOrEqual(3_000)
   await card('Degraded services').getByText('web.marathon:80').waitFor()
-  await see(/missing: 10\.99\.0\.3/)
+  await see(/No statistics from 1 node: 10\.99\.0\.3/)
 })
 
 it.for([

@@ -50,12 +50,15 @@ test('a checkout completes its own commands', async () => {
   expect(stdout).not.toContain('rollback')
 })
 
-test('man shows every command and flag of a package, without a warning', async () => {
+test('man shows exactly the commands of a package and all their flags, without a warning', async () => {
   const man = `LC_ALL=C.UTF-8 MANWIDTH=80 man --warnings=w --local-file ${folder}/navstar.8 2>&1`
   const page = await execCommand('sh', ['-c', man])
-  expect(page).not.toMatch(/troff:|navstar demo/)
-  for (const { name, flags } of await loadAllCommands({ isPackaged: true })) {
-    expect(page).toContain(`\n   navstar ${name}`)
+  expect(page).not.toContain('troff:')
+  const commands = await loadAllCommands({ isPackaged: true })
+  const documented = [...page.matchAll(/^ {3}navstar (\S+)/gm)].map(([, name]) => name)
+  expect(documented).toEqual(commands.map(({ name }) => name))
+  expect(documented).toContain('rollback') // Only a package has this command.
+  for (const { flags } of commands) {
     for (const flag of flags) expect(page).toContain(`--${flag.name}`)
   }
 })

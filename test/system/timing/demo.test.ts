@@ -21,7 +21,7 @@ it('the demo runs all scenarios within their limits and leaks nothing', async (c
   expect(output).toMatch(/dcos to dcos: 30 of 30 answered; by VIP api: 10 of 10 answered/)
   expect(output).toMatch(/blue to blue: 30 of 30 answered; blue to dcos: 0 of 30 answered/)
   expect(output).toMatch(/the leading master on h[123] ends: h1 follows that on h[123] after /)
-  expect(output).toMatch(/\n {2}stream +stale .* since \d{4}-/)
+  expect(output).toMatch(/\n {2}event-stream +stale .* since \d{4}-/)
   expect(output).toMatch(/all is current after .*; of \d+ connections meanwhile 0 failed/)
   expect(output).toContain('healed: all agree after')
   expect(await findLeaksAfterCleanup(parseSandboxId(output))).toEqual([])
