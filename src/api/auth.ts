@@ -22,7 +22,9 @@ import { isLoopback } from '../model/ip.ts'
  */
 export type ApiListenerKind = 'loopback' | 'socket' | 'tls'
 
-/** `token` grants read and write access; `readToken` grants read access only. */
+/**
+ * The API's access tokens. `token` grants read and write access, and `readToken` only read access.
+ */
 export interface ApiTokens {
   readonly token: string
   readonly readToken: string | undefined
@@ -109,8 +111,9 @@ async function readToken(path: string): Promise<string | undefined> {
 }
 
 /**
- * True if the Authorization header carries the token, as `Bearer` or as the password of `Basic`.
- * A browser can send only `Basic` when it loads a page or opens an event stream.
+ * True if the Authorization header carries the given API token, as a `Bearer` token or as the
+ * password of `Basic` authentication. `Basic` is accepted because a browser cannot send a `Bearer`
+ * token when it loads a page or opens an event stream.
  *
  * **Source:** RFC 6750 §2.1, RFC 7617 §2
  */

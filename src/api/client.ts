@@ -12,8 +12,8 @@ import { RENAMED_API_PATHS, translateResponseFieldNames } from './previous-spell
 
 const TIMEOUT_MS = 5_000
 
-/** The route that returns the path of the daemon's Unix socket. */
-export const API_ACCESS_INFO_PATH = '/v1/navstar/access'
+/** The API path at which the CLI looks up the location of the daemon's Unix socket. */
+export const SOCKET_LOOKUP_API_PATH = '/v1/navstar/access'
 
 /** The response of `/v1/navstar/access`, which tells the CLI how to authenticate to the daemon. */
 export interface AccessView {
@@ -34,16 +34,19 @@ interface RequestOptions {
 }
 
 /**
- * Finds the Unix socket of the daemon that listens on `address`. The run ids are compared because
- * the address may be an `ssh -L` tunnel. The local socket then belongs to a different daemon, which
- * must not receive the command.
+ * Connects to the Unix socket of the daemon whose API listens on the TCP `address`, and returns the
+ * socket's path and the API token.
+ *
+ * The address may be an `ssh -L` tunnel to another host, in which case the local socket belongs to
+ * the wrong daemon. To detect this, the daemon's random run id is fetched over both TCP and the
+ * socket, and the two values are compared.
  *
  * @returns undefined if this user cannot open the socket, or if it belongs to a different daemon
  * @throws as {@link fetchApi}
  */
-export async function findDaemonSocketAccess(address: string): Promise<AccessView | undefined> {
-  const { runId, socketPath } = await fetchApi<AccessView>(address, API_ACCESS_INFO_PATH)
-  const response = fetchApi<AccessView>(address, API_ACCESS_INFO_PATH, { socketPath })
+export async function findDaemonUnixSocket(address: string): Promise<AccessView | undefined> {
+  const { runId, socketPath } = await fetchApi<AccessView>(address, SOCKET_LOOKUP_API_PATH)
+  const response = fetchApi<AccessView>(address, SOCKET_LOOKUP_API_PATH, { socketPath })
   const access = await response.catch(() => undefined)
   return access?.runId === runId ? access : undefined
 }
@@ -88,7 +91,7 @@ async function sendRequest(
   try {
     const options = { method, headers, signal, socketPath, agent: false }
     const request = http.request(`http://${address}${path}`, options)
-    request.on('error', () => undefined) // After the headers, errors surface on the response.
+    request.on('error', () => undefined) // Errors are caught by the two awaits below.
     response = (await once(request.end(JSON.stringify(body)), 'response'))[0]
     text = await readText(response)
   } catch (cause) {

@@ -9,7 +9,7 @@ import type { NavstarError, Problem } from '../base/errors.ts'
 import type { StateWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import type { EffectiveSetting } from '../config/load.ts'
+import type { EffectiveOptionValue } from '../config/load.ts'
 import type { Discovery } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
@@ -25,7 +25,7 @@ export interface DaemonComponents {
   readonly state: StateWriter
   readonly config: DaemonConfig
   /** The effective configuration options, written as on the command line, with secrets redacted. */
-  readonly settings?: readonly EffectiveSetting[] | undefined
+  readonly settings?: readonly EffectiveOptionValue[] | undefined
   /**
    * Returns the configuration error that made the daemon fall back to its last working
    * configuration, or undefined if there was none.
@@ -37,7 +37,9 @@ export interface DaemonComponents {
   /** Decides whether an IP address that a task requests as its VIP is allowed. */
   readonly addressPolicy: LiteralVipAddressPolicy
   readonly dns: DnsComponent
-  /** The DNS records that this node serves, and the errors in records that peers publish. */
+  /**
+   * The DNS records that this node serves, and the errors found in DNS data received from peers.
+   */
   readonly zones: {
     readonly entries: Table<string, ExternalTableRow>
     problems(): readonly NavstarError[]
@@ -57,7 +59,7 @@ export interface OverlayTopology {
   /** The overlay subnets that are leased to this node. */
   readonly blocks: Table<SubnetKey, NodeSubnet>
   readonly vteps: Table<NodeId, Vtep>
-  /** Returns the current overlay peers, excluding this node. */
+  /** Returns all other nodes of the overlay, with their VTEPs and subnets. */
   readonly others: () => Iterable<OverlayNode>
 }
 

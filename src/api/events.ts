@@ -111,8 +111,8 @@ class Subscriber {
     this.#fullSinceMs = undefined
     for (const [path, event] of this.#queued) {
       this.#queued.delete(path)
-      // Corking and uncorking the socket makes the write happen immediately, so that its CPU time
-      // is measured as part of the poll. Node.js would otherwise defer it to the next tick.
+      // Node.js normally defers a write to the next tick. Corking and uncorking the socket sends
+      // the event now, so the CPU time of sending is counted against the API path that produced it.
       this.#response.socket?.cork()
       const hasRoom = this.#response.write(event)
       this.#response.socket?.uncork()
@@ -138,21 +138,26 @@ function threadCpuMs(): number {
 }
 
 const ROUND_MS = 500
-/** The CPU time that polling of API paths for event streams may use every 500 ms: 1 % of a core. */
+/**
+ * The daemon polls its own API routes every 500 ms to find changes for server-sent events. One
+ * round of polling may use this much CPU time on average, which is 1 % of a core.
+ */
 const BUDGET_PER_ROUND_MS = 5
 /**
- * An API path is not polled while it exceeds its CPU budget by more than this. The margin allows a
- * short burst of expensive polls, for example at the start of an outage.
+ * Each API path that is polled for server-sent events has a CPU budget. Polling of a path pauses
+ * once it has exceeded that budget by this many milliseconds. The margin allows a short burst of
+ * expensive polls, for example at the start of an outage.
  */
 const MAX_DEBT_MS = 100
 /**
- * A poll of an API path that waits for other nodes is charged at most this much CPU time. Without
- * this cap, all unrelated work during the wait would be charged to the poll.
+ * The maximum CPU time attributed to an API route while it waits, for example for a response from
+ * another node. CPU time is measured for the whole thread, so without this cap all unrelated work
+ * during the wait would count against the route's CPU budget.
  */
 const MAX_WAITING_COST_MS = 50
 const MAX_PATHS = 256
 
-/** Receives the newest server-sent event for an API path. All listeners share the same buffer. */
+/** A callback that receives an encoded server-sent event when an API path's response changes. */
 type Listener = (path: string, event: Buffer) => void
 
 interface Watch {
@@ -170,7 +175,7 @@ interface Watch {
  * and each polling round subtracts an equal share of a fixed budget. A path whose bucket is full is
  * skipped, so expensive paths are polled less often while cheap paths keep the full rate.
  */
-export class ApiPathPoller {
+export class /*@rename ApiResponseChangePoller*/ ApiPathPoller {
   readonly #watches = new Map<string, Watch>()
   readonly #read: (path: string) => unknown
   readonly #clock: Clock
@@ -223,8 +228,8 @@ export class ApiPathPoller {
 
   async #round(): Promise<void> {
     this.#cancelRound = this.#scheduleRound()
-    // The CPU budget goes to the cheapest API paths first, so that their unused share is left for
-    // the expensive ones.
+    // Divide this round's CPU budget among the polled API paths. Start with those that have used
+    // the least CPU time, so that the share which they do not need goes to the expensive paths.
     const watches = [...this.#watches.values()].sort((one, other) => one.debtMs - other.debtMs)
     let leftMs = BUDGET_PER_ROUND_MS
     for (const [index, watch] of watches.entries()) {
@@ -280,7 +285,8 @@ export class ApiPathPoller {
 
   /**
    * Starts measuring the CPU time of one poll of an API path. The returned function stops the
-   * measurement and charges the time to that path. Time already charged to other paths is excluded.
+   * measurement and counts the time against that path's CPU budget. Time spent meanwhile on polling
+   * other paths is not counted.
    */
   #startMeter(watch: Watch, limitMs = Number.POSITIVE_INFINITY): () => void {
     const unchargedMs = () => this.#cpuMs() - this.#chargedMs

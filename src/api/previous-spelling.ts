@@ -1,8 +1,9 @@
 /**
- * Translates API responses between the current field names and those of the previous release. Nodes
- * relay responses to each other with the previous names, which every version understands, and the
- * CLI may call an older daemon during an upgrade or rollback. Delete this file one release after
- * the renaming.
+ * Some JSON fields of the API were renamed after the previous navstar release. This file translates
+ * responses between the old and the new field names. Nodes use the old names when they relay
+ * responses to each other, because every release understands them. The CLI also needs the
+ * translation when it calls an older daemon during an upgrade or rollback. Delete this file one
+ * release after the renaming.
  */
 import { toCurrentErrorCode, toPreviousErrorCode } from '../base/error-codes.ts'
 import { RENAMED_SUBSYSTEMS } from '../model/cluster-view.ts'
@@ -14,9 +15,9 @@ interface Rename {
    * array, every element is translated.
    */
   readonly at: string
-  /** Maps previous field names to current ones. */
+  /** Maps each JSON field name of the previous navstar release to its current name. */
   readonly fields?: NameMap
-  /** For each field whose values were renamed, maps the previous values to the current ones. */
+  /** For JSON fields with renamed enum values: maps each old value to the current one. */
   readonly values?: Readonly<Record<string, NameMap>>
 }
 

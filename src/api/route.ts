@@ -6,10 +6,12 @@ import type { IncomingHttpHeaders } from 'node:http'
 
 /**
  * Handles requests for one API path. `body` is the parsed JSON of a POST, and otherwise undefined.
- * The result is sent as JSON unless it is a {@link RawHttpResponse}. A handler must not mutate an
- * object that it has returned, because event streams treat the same object as an unchanged
- * response. `STATUS_BY_CODE` in `server.ts` maps thrown errors to HTTP statuses; the default is
- * 500.
+ * The result is sent as JSON unless it is a {@link RawHttpResponse}.
+ *
+ * A handler must never modify an object after returning it. Server-sent events detect changes by
+ * object identity, and would miss the modification.
+ *
+ * `STATUS_BY_CODE` in `server.ts` maps thrown errors to HTTP statuses; the default is 500.
  */
 type RouteHandler = (
   query: URLSearchParams,

@@ -25,14 +25,14 @@ import {
   authorizeRequest,
   loadOrCreateApiToken,
 } from './auth.ts'
-import { type AccessView, API_ACCESS_INFO_PATH } from './client.ts'
+import { type AccessView, SOCKET_LOOKUP_API_PATH } from './client.ts'
 import { EVENT_STREAM_PATH, EventStreamServer } from './events.ts'
 import { RENAMED_API_PATHS, translateResponseFieldNames } from './previous-spelling.ts'
 import { createMetricsRoutes } from './prometheus/exposition.ts'
 import { type ApiRoutes, findApiRoute, RawHttpResponse } from './route.ts'
 import { createUiRoutes } from './ui-files.ts'
 
-/** An API server whose listeners are bound. */
+/** The HTTP API server, with its listening sockets already bound. */
 export interface ApiServer {
   /**
    * The loopback `address:port`. If port 0 was configured, this shows the port that the kernel
@@ -52,8 +52,8 @@ const MAX_CONNECTIONS = 1024
 const TIMEOUTS = { requestTimeout: 10_000, headersTimeout: 5_000 }
 
 /**
- * Binds the API's listeners, which stay open until the scope closes. Failure to create the Unix
- * socket is only logged, because the file system may be read-only.
+ * Binds the API's listening sockets, which stay open until the daemon shuts down or reloads. A
+ * failure to create the Unix socket is only logged, because the file system may be read-only.
  *
  * @throws NavstarError `ADMIN_BIND_FAILED`, or `CONFIG_INVALID` for a malformed address
  */
@@ -83,7 +83,7 @@ export async function bindApiServer(
     const routes: ApiRoutes = {
       ...builtinRoutes(registry),
       ...componentRoutes,
-      '/v1': () => [...Object.keys(routes), API_ACCESS_INFO_PATH, EVENT_STREAM_PATH].sort(),
+      '/v1': () => [...Object.keys(routes), SOCKET_LOOKUP_API_PATH, EVENT_STREAM_PATH].sort(),
     }
     const access = { runId: randomUUID(), socketPath }
     shared.resolve({
@@ -218,15 +218,17 @@ async function dispatch(
   shared: ServerState,
 ): Promise<void> {
   const { method = 'GET', url = '/', headers } = response.req
-  // An API path of the previous release still works, and responds with that release's field names.
+  // Some API paths were renamed after the previous navstar release. A request for an old path is
+  // still served, and its response uses the old JSON field names.
   const renamedTo = RENAMED_API_PATHS.get(url.split('?')[0] ?? url)
   const { pathname, query, get, post } = findApiRoute(shared.routes, renamedTo ?? url)
   const attempt = `${method} ${pathname}`
   if (attempt === `GET ${EVENT_STREAM_PATH}`)
     return shared.events.serve(query.getAll('path'), response)
-  if (attempt === `GET ${API_ACCESS_INFO_PATH}`) {
-    // The response with the API token is built here instead of in the route table. Event streams
-    // and peers can call routes in that table, and must never receive the token.
+  if (attempt === `GET ${SOCKET_LOOKUP_API_PATH}`) {
+    // This response may contain the API token, so it is handled here and not by a regular route.
+    // Regular routes can also be read through event streams and by peers, which must never see the
+    // token.
     const token = listener === 'socket' ? shared.token : undefined
     return send(response, jsonResponse({ ...shared.access, token }))
   }

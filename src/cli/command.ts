@@ -6,7 +6,7 @@
  */
 import { existsSync } from 'node:fs'
 import { parseArgs } from 'node:util'
-import { fetchApi, findDaemonSocketAccess } from '../api/client.ts'
+import { fetchApi, findDaemonUnixSocket } from '../api/client.ts'
 import { NavstarError } from '../base/errors.ts'
 import { OPTION_ALIASES, resolveOptionAliases } from '../config/aliases.ts'
 import { API_LISTEN_OPTION, API_TOKEN_OPTION, DEFAULT_API_ADDRESS } from '../config/api-options.ts'
@@ -29,8 +29,9 @@ export interface CliFlag {
   readonly help: string
   readonly defaultText?: string
   /**
-   * The patterns of positional arguments, such as `forget ID`, with which this flag may be used. If
-   * absent, the flag is always allowed.
+   * Restricts this flag to some forms of the command. Each form is a pattern of positional
+   * arguments, such as `forget ID` in `navstar nodes forget ID`. If absent, the flag is always
+   * allowed.
    */
   readonly forms?: readonly string[]
   /** The names of flags that cannot be combined with this one. */
@@ -61,7 +62,10 @@ export interface CliCommand {
   readonly operands?: readonly string[]
   /** Runs the command and returns its exit code. */
   run(args: ParsedArgs): Promise<number>
-  /** Replaces the default error output of {@link printErrors}, and returns the exit code. */
+  /**
+   * An optional handler that prints a failure of this command in its own format, and returns the
+   * exit code. Without it, {@link printErrors} is used.
+   */
   report?(error: NavstarError): number
 }
 
@@ -70,7 +74,7 @@ export const EXIT_USAGE = 64
 
 export const JSON_FLAG: CliFlag = { name: 'json', help: 'Print JSON' }
 
-/** All daemon options as flags, plus `--config`. */
+/** The command-line flags for all of the daemon's configuration options, plus `--config FILE`. */
 export const CONFIG_FLAGS: readonly CliFlag[] = [
   ...ALL_OPTIONS,
   {
@@ -81,7 +85,10 @@ export const CONFIG_FLAGS: readonly CliFlag[] = [
   },
 ]
 
-/** The flags of CLI commands that only call the daemon's API: `--json` and the API's address. */
+/**
+ * The flags shared by CLI commands that call the daemon's API: `--json`, and `--admin-listen` and
+ * `--config` to locate the API.
+ */
 export const API_CLIENT_FLAGS: readonly CliFlag[] = [
   JSON_FLAG,
   ...CONFIG_FLAGS.filter(({ name }) => ['admin-listen', 'config'].includes(name)),
@@ -227,8 +234,9 @@ export async function loadApiToken(args: ParsedArgs): Promise<string | undefined
 }
 
 /**
- * Calls `/v1/navstar/PATH` on the running daemon, and throws as {@link fetchApi} does. A write uses
- * the Unix socket if this user can open it, and otherwise sends the API token.
+ * Calls `/v1/navstar/PATH` on the running daemon, and throws the same errors as {@link fetchApi}. A
+ * POST goes over the daemon's Unix socket if this user can open it, and otherwise over TCP with the
+ * API token.
  */
 export async function callDaemonApi<View>(
   args: ParsedArgs,
@@ -239,9 +247,9 @@ export async function callDaemonApi<View>(
   const send = (overrides?: typeof options) =>
     fetchApi<View>(address, `/v1/navstar/${path}`, { ...options, ...overrides })
   if (options?.body === undefined) return send()
-  // If the Unix socket cannot be found (older daemons have none), the request goes over TCP, which
-  // reports any connection error.
-  const access = await findDaemonSocketAccess(address).catch(() => undefined)
+  // Prefer the daemon's Unix socket. If the lookup fails, for example because an older daemon has
+  // no socket, fall back to TCP. If the daemon is down, the TCP request then reports the error.
+  const access = await findDaemonUnixSocket(address).catch(() => undefined)
   return send(access ? { socketPath: access.socketPath } : { token: await loadApiToken(args) })
 }
 

@@ -12,21 +12,21 @@ import { type CliCommand, type CliFlag, EXIT_USAGE, parseFlags, printErrors } fr
 const COMMANDS: ReadonlyMap<string, () => Promise<CliCommand>> = new Map([
   ['agent', async () => (await import('./commands/agent.ts')).agentCommand],
   ['status', async () => (await import('./commands/status.ts')).statusCommand],
-  ['ui', async () => (await import('./commands/ui.ts')).uiCommand],
+  ['ui', async () => (await import('./commands/ui.ts')).printWebUiUrlCommand],
   ['ready', async () => (await import('./commands/check.ts')).readinessCheckCommand],
   ['check', async () => (await import('./commands/check.ts')).healthCheckCommand],
   ['vips', async () => (await import('./commands/vips.ts')).vipsCommand],
   ['backends', async () => (await import('./commands/services.ts')).backendsCommand],
-  ['top', async () => (await import('./commands/services.ts')).topCommand],
+  ['top', async () => (await import('./commands/services.ts')).topServicesCommand],
   ['drain', async () => (await import('./commands/drain.ts')).drainCommand],
   ['undrain', async () => (await import('./commands/drain.ts')).undrainCommand],
   ['nodes', async () => (await import('./commands/nodes.ts')).nodesCommand],
   ['networks', async () => (await import('./commands/networks.ts')).networksCommand],
-  ['explain', async () => (await import('./commands/explain.ts')).explainCommand],
-  ['mesos', async () => (await import('./commands/mesos.ts')).mesosCommand],
-  ['plan', async () => (await import('./commands/dataplane.ts')).planCommand],
+  ['explain', async () => (await import('./commands/explain.ts')).explainServiceOrPacketCommand],
+  ['mesos', async () => (await import('./commands/mesos.ts')).explainMesosTaskCommand],
+  ['plan', async () => (await import('./commands/dataplane.ts')).planKernelChangesCommand],
   ['dataplane', async () => (await import('./commands/dataplane.ts')).dataplaneCommand],
-  ['setup', async () => (await import('./commands/setup.ts')).setupCommand],
+  ['setup', async () => (await import('./commands/setup.ts')).hostSetupCommand],
   ['cni', async () => (await import('./commands/cni.ts')).cniCommand],
   ['dns', async () => (await import('./commands/dns.ts')).dnsCommand],
   ['resolvconf', async () => (await import('./commands/dns.ts')).resolvconfCommand],
@@ -36,7 +36,7 @@ const COMMANDS: ReadonlyMap<string, () => Promise<CliCommand>> = new Map([
     'support-bundle',
     async () => (await import('./commands/support-bundle.ts')).supportBundleCommand,
   ],
-  ['reset', async () => (await import('./commands/reset.ts')).resetCommand],
+  ['reset', async () => (await import('./commands/reset.ts')).resetKernelStateCommand],
   ['leave', async () => (await import('./commands/nodes.ts')).leaveClusterCommand],
   ['keys', async () => (await import('./commands/keys.ts')).clusterKeysCommand],
   ['identity', async () => (await import('./commands/keys.ts')).nodeIdentityCommand],
@@ -101,8 +101,8 @@ async function run(argv: readonly string[]): Promise<number> {
 }
 
 /** The one-line description of navstar in `--help` and in the man page. */
-export const PROGRAM_SUMMARY =
-  'navstar gives the tasks of a Mesos cluster virtual IPs and DNS records, on every node.'
+export const /*@rename CLI_HELP_TAGLINE*/ PROGRAM_SUMMARY =
+    'navstar gives the tasks of a Mesos cluster virtual IPs and DNS records, on every node.'
 
 export const EXIT_CODES_HELP =
   'Exit codes: 0 success, 1 failure, 64 invalid usage or configuration. navstar check has its own.'
@@ -125,7 +125,7 @@ export function formatMainHelp(commands: readonly CliCommand[]): string {
 }
 
 /** Returns a command's synopsis, e.g. `navstar nodes [forget ID] [OPTIONS]`. */
-export function formatUsage(
+export function /*@rename formatCommandSynopsis*/ formatUsage(
   { name, flags, operands = [] }: CliCommand,
   invocation = `navstar ${name}`,
 ): string {

@@ -5,15 +5,18 @@
 import type { CliCommand, CliFlag } from './command.ts'
 
 /** The script generator for each supported shell. */
-export const COMPLETION_GENERATORS: Readonly<
-  Record<string, (commands: readonly CliCommand[]) => string>
-> = {
-  bash: bashScript,
-  zsh: zshScript,
-  fish: fishScript,
-}
+export const /*@rename SHELL_COMPLETION_GENERATORS*/ COMPLETION_GENERATORS: Readonly<
+    Record<string, (commands: readonly CliCommand[]) => string>
+  > = {
+    bash: bashScript,
+    zsh: zshScript,
+    fish: fishScript,
+  }
 
-/** Creates `navstar completion`. The command loader is passed in to avoid an import cycle. */
+/**
+ * Creates the `navstar completion` command. The function that loads all CLI commands is a
+ * parameter, because importing it here would create an import cycle.
+ */
 export function createCompletionCommand(
   commands: () => Promise<readonly CliCommand[]>,
 ): CliCommand {
@@ -45,7 +48,10 @@ function listKeywords({ operands = [] }: CliCommand): string {
   return [...new Set(operands.flatMap((form) => /^[a-z]+/.exec(form)?.[0] ?? []))].join(' ')
 }
 
-/** Returns the literal choices in a flag's placeholder, e.g. `auto` for `BYTES|auto`. */
+/**
+ * Returns the fixed values that a flag accepts, for shell completion. They are taken from the
+ * flag's help placeholder: `BYTES|auto` yields `auto`.
+ */
 function listChoices({ placeholder = '' }: CliFlag): string {
   return placeholder
     .split('|')
@@ -57,7 +63,7 @@ function isPath(placeholder = ''): boolean {
   return /FILE|DIR|PATH|SOCKET/.test(placeholder)
 }
 
-/** Quotes text as a single word, in a form that all three shells accept. */
+/** Quotes text as a single shell word, in a form that bash, zsh and fish all accept. */
 function quoted(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`
 }

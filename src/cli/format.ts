@@ -1,6 +1,7 @@
 /**
- * Text formatting that the cluster-wide commands share: numbers, times, tables, causes, events and
- * sparklines. An unknown value is printed as `-`, never as zero.
+ * Text formatting shared by the CLI commands that show the whole cluster: numbers, times, tables,
+ * root causes of failures, events and sparklines. An unknown value is printed as `-`, never as
+ * zero.
  */
 import { formatList } from '../base/text.ts'
 import type {
@@ -13,7 +14,7 @@ import type {
 import { alignColumns } from './command.ts'
 import { toSingleLine } from './sanitize.ts'
 
-/** The column headings for {@link formatTrafficCells}. */
+/** The column headings for {@link formatTrafficTableCells}. */
 export const TRAFFIC_COLUMN_HEADINGS: readonly string[] = [
   'att/s',
   'conn/s',
@@ -46,7 +47,7 @@ export function formatSinceSuffix(sinceMs: number | undefined): string {
 }
 
 /** Formats traffic figures as table cells, in the order of {@link TRAFFIC_COLUMN_HEADINGS}. */
-export function formatTrafficCells(traffic: Traffic): string[] {
+export function formatTrafficTableCells(traffic: Traffic): string[] {
   const { attemptsPerSecond, connectionsPerSecond, failuresPerSecond } = traffic
   const rates = [attemptsPerSecond, connectionsPerSecond, failuresPerSecond]
   return [...rates, traffic.openConnections, traffic.p50Ms, traffic.p99Ms].map(formatNumber)
@@ -54,7 +55,7 @@ export function formatTrafficCells(traffic: Traffic): string[] {
 
 /** Formats traffic figures on one line, with their units. */
 export function formatTrafficSummary(traffic: Traffic): string {
-  const [requests, connections, failures, open, p50, p99] = formatTrafficCells(traffic)
+  const [requests, connections, failures, open, p50, p99] = formatTrafficTableCells(traffic)
   return `${requests} att/s, ${connections} conn/s, ${failures} fail/s, ${open} open, p50 ${p50} ms, p99 ${p99} ms`
 }
 
@@ -64,7 +65,7 @@ export function formatBackendCounts(backends: ServiceRow['backends']): string {
 }
 
 /** Indents lines under a title. If there are no lines, the title is omitted too. */
-export function formatSection(title: string, lines: readonly string[]): string[] {
+export function formatTitledSection(title: string, lines: readonly string[]): string[] {
   return lines.length === 0 ? [] : ['', title, ...lines.map((line) => `  ${toSingleLine(line)}`)]
 }
 
@@ -83,7 +84,7 @@ export function formatTable(
 export function formatRootCauses(causes: readonly RootCause[]): string[] {
   const labelOf = (rank: number) => (rank === 0 ? 'Most likely cause' : 'Another cause')
   return causes.flatMap(({ title, sinceMs, evidence, hint, services }, rank) =>
-    formatSection(services.length === 0 ? 'Needs attention' : labelOf(rank), [
+    formatTitledSection(services.length === 0 ? 'Needs attention' : labelOf(rank), [
       `${title}${formatSinceSuffix(sinceMs)}`,
       ...evidence.map((fact) => `- ${fact}`),
       `hint: ${hint}`,
@@ -108,7 +109,7 @@ export function formatClusterEvents(
 }
 
 /** Lists the nodes that did not report traffic statistics, with one line per reason. */
-export function formatMissingNodes(missing: readonly MissingNode[]): string[] {
+export function formatNonReportingNodes(missing: readonly MissingNode[]): string[] {
   return [...new Set(missing.map(({ reason }) => reason))].map((reason) => {
     const hosts = new Set(missing.filter((node) => node.reason === reason).map(({ host }) => host))
     return toSingleLine(
@@ -120,22 +121,22 @@ export function formatMissingNodes(missing: readonly MissingNode[]): string[] {
 const BARS = '▁▂▃▄▅▆▇█'
 
 /**
- * Draws values as bars, scaled from zero to their peak. Each bar shows the maximum of `stepsPerBar`
- * samples, so that a short outage stays visible. Only zero gets the lowest bar, and `·` marks
- * missing data.
+ * Draws a time series as a one-line bar chart, scaled from zero to its peak. Each bar shows the
+ * maximum of `stepsPerBar` samples, so that a short spike stays visible. The lowest bar is reserved
+ * for zero, and `·` marks missing data.
  */
 export function formatSparkline(values: readonly (number | null)[], stepsPerBar: number): string {
-  const peak = findPeak(values) || 1
+  const peak = findMaxSampleValue(values) || 1
   let line = ''
   for (let at = 0; at < values.length; at += stepsPerBar) {
-    const value = findPeak(values.slice(at, at + stepsPerBar))
+    const value = findMaxSampleValue(values.slice(at, at + stepsPerBar))
     line += value === undefined ? '·' : BARS.charAt(Math.ceil((value / peak) * (BARS.length - 1)))
   }
   return line
 }
 
 /** Returns the highest value, or undefined if all values are missing. */
-export function findPeak(values: readonly (number | null)[]): number | undefined {
+export function findMaxSampleValue(values: readonly (number | null)[]): number | undefined {
   const measured = values.filter((value) => value !== null)
   return measured.length === 0 ? undefined : Math.max(...measured)
 }

@@ -1,7 +1,7 @@
 /**
  * Output for read-only commands. A command supplies a function that fetches its data and one that
- * formats it, and `runReadOnlyCommand` prints the result as text or JSON. With `--watch` it polls
- * every second, and either redraws the terminal or, in a pipe, prints each changed result.
+ * formats it, and `runFetchAndPrintCommand` prints the result as text or JSON. With `--watch` it
+ * polls every second, and either redraws the terminal or, in a pipe, prints each changed result.
  */
 
 import { emitKeypressEvents, type Key } from 'node:readline'
@@ -18,12 +18,12 @@ import {
 import { escapeControlChars } from './sanitize.ts'
 
 /** Defines how a read-only command fetches and formats its data. */
-export interface ReadOnlyCommand<View> {
+export interface FetchAndPrintCommand<View> {
   fetch(): Promise<View>
   format(view: View): string
-  /** If this returns false, the command's exit code is 1. */
+  /** Judges the fetched data. If it returns false, the command exits with 1. */
   isHealthy?(view: View): boolean
-  /** Keyboard shortcuts that change the request during `--watch` in a terminal. */
+  /** Keyboard shortcuts for `--watch` in a terminal, such as the sort keys of `navstar top`. */
   readonly keys?: { readonly help: string; press(key: string): void }
 }
 
@@ -61,10 +61,13 @@ export function appendQueryString(
   return query.size === 0 ? path : `${path}?${query}`
 }
 
-/** Prints the result once and returns the exit code. With `--watch`, it runs until interrupted. */
-export async function runReadOnlyCommand<View>(
+/**
+ * Fetches a command's data, prints it and returns the exit code. With `--watch`, it repeats this
+ * until the process is interrupted.
+ */
+export async function runFetchAndPrintCommand<View>(
   args: ParsedArgs,
-  command: ReadOnlyCommand<View>,
+  command: FetchAndPrintCommand<View>,
 ): Promise<number> {
   if (args.switches.has('watch')) {
     const isJson = args.switches.has('json')
@@ -79,7 +82,8 @@ export async function runReadOnlyCommand<View>(
 }
 
 /**
- * Polls once per second. Errors are yielded, so that polling continues while the daemon restarts.
+ * Calls the daemon's API once per second and yields each result. A failed call yields its error
+ * instead of throwing, so that polling continues while the daemon restarts.
  *
  * @throws NavstarError `CONFIG_INVALID` or `USAGE_INVALID`, which a retry would not fix
  */
@@ -112,12 +116,15 @@ async function pollOnce<View>(fetch: () => Promise<View>): Promise<DaemonPollRes
 
 function formatResult<View>(
   result: DaemonPollResult<View>,
-  command: ReadOnlyCommand<View>,
+  command: FetchAndPrintCommand<View>,
 ): string {
   return 'value' in result ? command.format(result.value) : formatError(result.error)
 }
 
-async function watchInLines<View>(command: ReadOnlyCommand<View>, isJson: boolean): Promise<void> {
+async function watchInLines<View>(
+  command: FetchAndPrintCommand<View>,
+  isJson: boolean,
+): Promise<void> {
   exitOnClosedPipe()
   let last: string | undefined
   for await (const result of pollDaemon(command.fetch, systemClock)) {
@@ -131,7 +138,7 @@ async function watchInLines<View>(command: ReadOnlyCommand<View>, isJson: boolea
   }
 }
 
-async function watchOnScreen<View>(command: ReadOnlyCommand<View>): Promise<void> {
+async function watchOnScreen<View>(command: FetchAndPrintCommand<View>): Promise<void> {
   let pressed = Promise.withResolvers<void>()
   const screen = new Screen(command.keys?.help, (key) => {
     command.keys?.press(key)
@@ -184,7 +191,7 @@ export function getTerminalSize(): { readonly width: number; readonly height: nu
 }
 
 /** Truncates text to `width` characters, ending it with `…` if it was longer. */
-export function truncate(text: string, width: number): string {
+export function truncateWithEllipsis(text: string, width: number): string {
   return text.length > width ? `${text.slice(0, width - 1)}…` : text
 }
 
@@ -234,11 +241,11 @@ class Screen {
     this.#left = Math.max(0, Math.min(this.#left + right, widest - width))
     const rows = Array.from({ length: height }, (_, row) => {
       const line = this.#lines[this.#top + row] ?? ''
-      return `${ERASE_LINE}${truncate(line.slice(this.#left), width)}\n`
+      return `${ERASE_LINE}${truncateWithEllipsis(line.slice(this.#left), width)}\n`
     })
     const hasMore = this.#lines.length > height || widest > width
     const keys = [this.#time, 'q quit', this.#help, hasMore && 'arrows show more'].filter(Boolean)
-    const foot = truncate(keys.join('  '), width).padEnd(width)
+    const foot = truncateWithEllipsis(keys.join('  '), width).padEnd(width)
     process.stdout.write(`${HOME}${rows.join('')}${INVERSE}${foot}${PLAIN}`)
   }
 }

@@ -20,8 +20,8 @@ export const COMMAND_ALIASES: ReadonlyMap<string, string> = new Map([
 ])
 
 /**
- * Replaces previous option names with current ones in a list of name-value pairs. If an option
- * appears under both names, the pair with the current name comes last, so that it takes precedence.
+ * Replaces the old names of renamed options with their current names, in a list of name-value
+ * pairs. If an option is set under both names, the value under the current name takes precedence.
  */
 export function resolveOptionAliases<Value>(
   entries: readonly (readonly [string, Value])[],

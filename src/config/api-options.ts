@@ -12,12 +12,12 @@ import { isLoopback } from '../model/ip.ts'
 import {
   type ConfigOption,
   type ConfigSectionOptions,
-  type ConfigSectionReader,
-  type OptionDependency,
+  type ConfigSectionParser,
+  type OptionRequiresOptionRule,
   readCertificates,
+  readInlineOrFileSecret,
   redactSecret,
   requireNonEmpty,
-  resolveSecretOrSecretFile,
   throwInvalidOptionValue,
 } from './option.ts'
 
@@ -98,13 +98,13 @@ export const API_OPTIONS: ConfigSectionOptions<ApiOptions> = {
     example: '/etc/navstar/admin.key',
     parse: (text) =>
       text.startsWith('/')
-        ? resolveSecretOrSecretFile(text)
+        ? readInlineOrFileSecret(text)
         : throwInvalidOptionValue('expected an absolute path'),
   },
 }
 
 /** The options for the API's TLS address, certificate and private key must be set together. */
-export const API_OPTION_DEPENDENCIES: readonly OptionDependency[] = [
+export const API_OPTION_DEPENDENCIES: readonly OptionRequiresOptionRule[] = [
   ['admin-tls-listen', 'admin-tls-certificate'],
   ['admin-tls-listen', 'admin-tls-key'],
   ['admin-tls-certificate', 'admin-tls-listen'],
@@ -112,10 +112,10 @@ export const API_OPTION_DEPENDENCIES: readonly OptionDependency[] = [
 ]
 
 /**
- * Builds the HTTP API's configuration. Daemons with different state directories get different Unix
- * sockets.
+ * Builds the HTTP API's configuration. With a non-default state directory, the API's Unix socket is
+ * placed in that directory, so that several daemons can run on one host.
  */
-export function composeApiOptions(read: ConfigSectionReader, stateDirectory: string): ApiOptions {
+export function composeApiOptions(read: ConfigSectionParser, stateDirectory: string): ApiOptions {
   const isDefault = stateDirectory === GOSSIP_DEFAULTS.stateDirectory
   return {
     listen: DEFAULT_API_ADDRESS,
@@ -141,7 +141,7 @@ export function checkTlsKeyPair({ certificatePem, keyPem }: ApiOptions): string[
 }
 
 function parseToken(text: string): string {
-  const token = resolveSecretOrSecretFile(text)
+  const token = readInlineOrFileSecret(text)
   return isValidApiToken(token)
     ? token
     : throwInvalidOptionValue('expected 16 to 512 letters, digits or ._~+/=-')

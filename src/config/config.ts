@@ -25,22 +25,22 @@ import { composeMesosOptions } from './mesos-options.ts'
 import {
   type ConfigOption,
   type ConfigSectionOptions,
-  type ConfigSectionReader,
+  type ConfigSectionParser,
   STRING_SCHEMA,
 } from './option.ts'
 import {
   ALL_OPTIONS,
   DNS_OPTIONS,
+  DOCKER_AND_SERVICES_FILE_OPTIONS,
+  type DockerAndServicesFileOptions,
+  GENERAL_DAEMON_OPTIONS,
+  type GeneralDaemonOptions,
   L4LB_OPTIONS,
-  NODE_OPTIONS,
-  type NodeOptions,
-  TASK_SOURCE_OPTIONS,
-  type TaskSourceOptions,
 } from './options.ts'
 import { CNI_OPTIONS, composeOverlayOptions } from './overlay-options.ts'
 
 /** The daemon's validated configuration, with one section per component. */
-export interface DaemonConfig extends NodeOptions, TaskSourceOptions {
+export interface DaemonConfig extends GeneralDaemonOptions, DockerAndServicesFileOptions {
   readonly mesos: MesosOptions
   readonly l4lb: L4lbOptions
   readonly overlay: OverlayOptions
@@ -67,8 +67,8 @@ export function composeConfig(sources: ConfigSources): DaemonConfig {
  */
 export function composeBestEffortConfig(sources: ConfigSources, problems: string[]): DaemonConfig {
   const settings = collectRawOptionValues(sources, problems)
-  const read: ConfigSectionReader = (options) => parseOptionValues(options, settings, problems)
-  const node = read(NODE_OPTIONS)
+  const read: ConfigSectionParser = (options) => parseOptionValues(options, settings, problems)
+  const node = read(GENERAL_DAEMON_OPTIONS)
   const gossip = { ...GOSSIP_DEFAULTS, ...read<GossipOptions>(GOSSIP_OPTIONS) }
   const config: DaemonConfig = {
     logLevel: 'info',
@@ -76,7 +76,7 @@ export function composeBestEffortConfig(sources: ConfigSources, problems: string
     mesos: { ...composeMesosOptions(read), ...(node.nodeIp && { agentIp: node.nodeIp }) },
     docker: DOCKER_API_SOCKET,
     services: SERVICES_FILE,
-    ...read(TASK_SOURCE_OPTIONS),
+    ...read(DOCKER_AND_SERVICES_FILE_OPTIONS),
     l4lb: { ...L4LB_DEFAULTS, ...read<L4lbOptions>(L4LB_OPTIONS) },
     overlay: composeOverlayOptions(read),
     dns: { ...DNS_DEFAULTS, ...read<DnsOptions>(DNS_OPTIONS) },
@@ -155,7 +155,7 @@ function toSchemaProperty({
 }
 
 /**
- * Collects the service discovery options from the several configuration sections that hold them.
+ * Extracts the settings for task discovery (Mesos, Docker, services file) from the configuration.
  */
 export function toDiscoveryOptions(config: DaemonConfig): DiscoveryOptions {
   return {

@@ -7,8 +7,8 @@ import { type Endpoint, parseEndpoint } from '../model/endpoint.ts'
 import {
   type ConfigSectionOptions,
   defineIntegerOption,
-  LIST_SCHEMA,
-  type OptionDependency,
+  LIST_OPTION_SCHEMA,
+  type OptionRequiresOptionRule,
   requireNonEmpty,
   splitCommaList,
   throwInvalidOptionValue,
@@ -41,7 +41,7 @@ export const GOSSIP_OPTIONS: ConfigSectionOptions<GossipOptions> = {
     placeholder: 'ADDRESS[:PORT],…',
     help: 'Nodes to join the cluster through; one reachable seed is enough',
     example: '10.0.0.1,10.0.0.2',
-    schema: LIST_SCHEMA,
+    schema: LIST_OPTION_SCHEMA,
     parse: parseSeeds,
   },
   caKey: {
@@ -88,8 +88,10 @@ export const GOSSIP_OPTIONS: ConfigSectionOptions<GossipOptions> = {
   },
 }
 
-/** Gossip options that are valid only together with a second option. */
-export const GOSSIP_OPTION_DEPENDENCIES: readonly OptionDependency[] = [
+/**
+ * Validation rules for gossip options: if the first option of a row is set, the second is required.
+ */
+export const GOSSIP_OPTION_DEPENDENCIES: readonly OptionRequiresOptionRule[] = [
   ['cluster-id', 'gossip-key-file', 'make one with `navstar keys`'],
   ['gossip-key-file', 'cluster-id'],
   ['gossip-seed', 'cluster-id'],

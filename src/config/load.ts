@@ -1,8 +1,8 @@
 /**
  * Collects option values from the configuration file, the environment and the flags, in rising
- * order of precedence. Each value is first converted to the string that the command line would
- * have, so that an option needs only one parser. A value keeps its origin, such as a file and line,
- * for error messages. Messages never quote a value that could contain a secret.
+ * order of precedence. Values from the file are converted to their command-line form, so that each
+ * option needs only one parser. Each value keeps its origin, such as a file and line, for error
+ * messages. Error messages never quote a value that could contain a secret.
  */
 
 import { open } from 'node:fs/promises'
@@ -40,8 +40,8 @@ interface Setting {
   /** Where the value was set: `FILE:LINE`, `host` (auto-detected), `environment` or `flag`. */
   readonly origin: string
   /**
-   * Returns the value as a command-line string. Throws if it has the wrong YAML type, or if it is a
-   * secret in a file with unsafe permissions.
+   * Returns the option's value in its command-line form. Throws if the value has the wrong YAML
+   * type, or if it is a secret and the configuration file has unsafe permissions.
    */
   readonly text: () => string
 }
@@ -62,8 +62,8 @@ function toVariableName(option: string): string {
 }
 
 /**
- * Merges the file, the environment and the flags by precedence. An error for each unknown key or
- * variable is appended to `problems`.
+ * Merges the unparsed option values from the configuration file, the environment and the flags.
+ * Later sources override earlier ones. Unknown option names are reported in `problems`.
  */
 export function collectRawOptionValues(
   sources: ConfigSources,
@@ -172,8 +172,9 @@ function mayHaveSecret(text: string): boolean {
 }
 
 /**
- * Redacts the secret in an option value. An invalid value that may contain a secret is replaced
- * completely, because the option's `redact` function works only on valid values.
+ * Hides the secret in an option's value, for display. An option's `redact` function can locate the
+ * secret only in a valid value. An invalid value that may contain a secret is therefore hidden
+ * completely.
  */
 function redactValue({ redact = String, parse }: ConfigOption<unknown>, text: string): string {
   try {
@@ -184,7 +185,10 @@ function redactValue({ redact = String, parse }: ConfigOption<unknown>, text: st
   }
 }
 
-/** Returns all raw values of the named options, including secrets and overridden values. */
+/**
+ * Returns every unparsed value of the named options in the configuration file, the environment and
+ * the flags. Secrets are not redacted, and overridden values are included.
+ */
 export function listRawOptionValues(
   sources: ConfigSources,
   names: readonly string[],
@@ -197,7 +201,7 @@ export function listRawOptionValues(
 }
 
 /** An option's effective value and its origin, as `navstar config show` prints them. */
-export interface EffectiveSetting {
+export interface EffectiveOptionValue {
   readonly name: string
   /** The value as it would be written on the command line, with secrets redacted. */
   readonly value: string
@@ -209,7 +213,9 @@ export interface EffectiveSetting {
 }
 
 /** Lists every option that is set or has a default, in the order of `--help`. */
-export function listEffectiveSettings(sources: ConfigSources): readonly EffectiveSetting[] {
+export function /*@rename listEffectiveOptionValues*/ listEffectiveSettings(
+  sources: ConfigSources,
+): readonly EffectiveOptionValue[] {
   const settings = collectRawOptionValues(sources, [])
   return ALL_OPTIONS.flatMap((option) => {
     const { name, defaultText } = option
@@ -266,8 +272,8 @@ async function parseEntries(text: string, path: string): Promise<readonly FileEn
     try {
       return { name: String(key), value: isNode(value) ? value.toJS(document) : value, place }
     } catch {
-      // The YAML parser's error is discarded, because it quotes the text after `*`, which may be a
-      // password.
+      // An unquoted password that starts with `*` is parsed as a YAML alias. The parser's error
+      // would quote that password, so a generic message is reported instead.
       return throwInvalidConfig([
         `${place}: invalid YAML alias; put a value that begins with * in quotes`,
       ])
@@ -283,7 +289,7 @@ export function throwInvalidConfig(problems: readonly string[]): never {
   throw new NavstarError('CONFIG_INVALID', { attempt: 'read the configuration', cause, message })
 }
 
-/** The names of JSON types in error messages. */
+/** The wording that configuration error messages use for each JSON type. */
 const TYPE_NAMES: Readonly<Record<JsonType, string>> = {
   string: 'text',
   integer: 'a whole number',

@@ -4,13 +4,13 @@
 import { MESOS_DEFAULTS, type MesosOptions, parseMasters } from '../discovery/config.ts'
 import {
   type ConfigSectionOptions,
-  type ConfigSectionReader,
+  type ConfigSectionParser,
   defineIntegerOption,
   readCertificates,
+  readInlineOrFileSecret,
   redactSecret,
   redactUrlCredentials,
   requireNonEmpty,
-  resolveSecretOrSecretFile,
   throwInvalidOptionValue,
 } from './option.ts'
 
@@ -76,7 +76,7 @@ export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptions<{
     example: '/etc/navstar/mesos-credential',
     parse: (text) => {
       const [, user, password] =
-        /^([^:]+):(.*)$/s.exec(resolveSecretOrSecretFile(text)) ??
+        /^([^:]+):(.*)$/s.exec(readInlineOrFileSecret(text)) ??
         throwInvalidOptionValue('expected USER:PASSWORD')
       return { kind: 'basic', user: user ?? '', password: password ?? '' }
     },
@@ -88,7 +88,7 @@ export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptions<{
     help: 'Bearer token for Mesos; use `dcos:TOKEN` for the DC/OS format',
     example: '/etc/navstar/mesos-token',
     parse: (text) => {
-      const token = resolveSecretOrSecretFile(text)
+      const token = readInlineOrFileSecret(text)
       return token.startsWith('dcos:')
         ? { kind: 'dcos', token: token.slice(5) }
         : { kind: 'bearer', token: requireNonEmpty(token) }
@@ -96,7 +96,7 @@ export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptions<{
   },
 }
 
-export function composeMesosOptions(read: ConfigSectionReader): MesosOptions {
+export function composeMesosOptions(read: ConfigSectionParser): MesosOptions {
   const { password, token } = read(MESOS_CREDENTIAL_OPTIONS)
   const credential = token ?? password
   return {

@@ -21,8 +21,8 @@ export interface OptionValueSchema {
 /** A configuration option whose text is parsed to a value of type `T`. */
 export interface ConfigOption<T> {
   /**
-   * The flag without its leading dashes, such as `vip-range`. It is also the configuration file's
-   * key.
+   * The option's name, such as `vip-range`. It is used as the flag (`--vip-range`) and as the key
+   * in the configuration file.
    */
   readonly name: string
   /** The name of the option's value in `--help`, for example `URL`. */
@@ -43,7 +43,10 @@ export interface ConfigOption<T> {
   readonly parse: (text: string) => T
 }
 
-/** Maps each field of a configuration section to the option that sets it. */
+/**
+ * The option definitions for one section of the configuration, such as DNS or gossip. Each key is a
+ * field of that section, and its value defines the option that sets the field.
+ */
 export type ConfigSectionOptions<Part> = {
   readonly [Field in keyof Part]?: ConfigOption<Required<Part>[Field]>
 }
@@ -52,18 +55,21 @@ export type ConfigSectionOptions<Part> = {
  * Parses the options of one configuration section, and returns only the fields that the operator
  * set.
  */
-export type ConfigSectionReader = <Part>(options: ConfigSectionOptions<Part>) => Partial<Part>
+export type ConfigSectionParser = <Part>(options: ConfigSectionOptions<Part>) => Partial<Part>
 
 /**
- * A validation rule: if `option` is set, `needed` must be set too. `reason` is added to the error
- * message.
+ * A validation rule for the configuration: if the option named `option` is set, the option named
+ * `needed` must be set too. `reason` is added to the error message.
  */
-export type OptionDependency = readonly [option: string, needed: string, reason?: string]
+export type OptionRequiresOptionRule = readonly [option: string, needed: string, reason?: string]
 
-export const STRING_SCHEMA: OptionValueSchema = { type: 'string' }
+export const /*@rename STRING_OPTION_SCHEMA*/ STRING_SCHEMA: OptionValueSchema = { type: 'string' }
 
 /** The schema of a list option: a YAML list, or a string such as `a,b` or `none`. */
-export const LIST_SCHEMA: OptionValueSchema = { type: ['array', 'string'], items: STRING_SCHEMA }
+export const LIST_OPTION_SCHEMA: OptionValueSchema = {
+  type: ['array', 'string'],
+  items: STRING_SCHEMA,
+}
 
 /** Splits a comma-separated list. An empty string and `none` both yield an empty list. */
 export function splitCommaList(text: string): string[] {
@@ -129,13 +135,13 @@ export function throwInvalidOptionValue(expected: string): never {
  *
  * @throws Error if the file is unreadable, or if its permissions expose the secret
  */
-export function resolveSecretOrSecretFile(text: string): string {
+export function readInlineOrFileSecret(text: string): string {
   if (!isPath(text)) return text
   const reason = checkSecretFileMode(text, statSync(text).mode)
   return reason === undefined ? readFileSync(text, 'utf8').trim() : throwInvalidOptionValue(reason)
 }
 
-/** Redacts a literal secret. The path of a secret file is returned unchanged. */
+/** Redacts an option value that is either a secret or the path of a file. A path is left as is. */
 export function redactSecret(text: string): string {
   return isPath(text) ? text : REDACTED_SECRET_PLACEHOLDER
 }

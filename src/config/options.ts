@@ -1,6 +1,6 @@
 /**
- * Defines the options of the node, the task sources, the load balancer and DNS. `ALL_OPTIONS`
- * combines them with those of the `*-options.ts` files.
+ * Defines the general configuration options, and those for Docker, the services file, the load
+ * balancer and DNS. `ALL_OPTIONS` combines them with the options in the `*-options.ts` files.
  */
 import { LOG_LEVELS, type LogLevel } from '../base/log.ts'
 import { DOCKER_API_SOCKET, SERVICES_FILE } from '../discovery/config.ts'
@@ -24,47 +24,48 @@ import {
   type ConfigOption,
   type ConfigSectionOptions,
   defineEnumOption,
-  LIST_SCHEMA,
+  LIST_OPTION_SCHEMA,
   requireNonEmpty,
   splitCommaList,
   throwInvalidOptionValue,
 } from './option.ts'
 import { CNI_OPTIONS, OVERLAY_OPTIONS, VTEP_OPTIONS } from './overlay-options.ts'
 
-/** The task sources other than Mesos. */
-export interface TaskSourceOptions {
+/** Where navstar discovers tasks besides Mesos: Docker, and a YAML file of static services. */
+export interface DockerAndServicesFileOptions {
   /** The path of Docker's API socket, or undefined if Docker discovery is disabled. */
   readonly docker: string | undefined
-  /** The path of the services file, or undefined if it is disabled. */
+  /** The path of the YAML file that defines static services, or undefined if that is disabled. */
   readonly services: string | undefined
 }
 
-export const TASK_SOURCE_OPTIONS: ConfigSectionOptions<TaskSourceOptions> = {
-  docker: {
-    name: 'docker-host',
-    placeholder: 'SOCKET|none',
-    help: 'Docker’s API, for containers with VIP labels; it need not exist',
-    defaultText: DOCKER_API_SOCKET,
-    parse: (text) => pathOrNone(text.replace(/^unix:\/\//, '')),
-  },
-  services: {
-    name: 'services-file',
-    placeholder: 'FILE|none',
-    help: 'A YAML file of services and their backends; it need not exist',
-    defaultText: SERVICES_FILE,
-    parse: pathOrNone,
-  },
-}
+export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptions<DockerAndServicesFileOptions> =
+  {
+    docker: {
+      name: 'docker-host',
+      placeholder: 'SOCKET|none',
+      help: 'Docker’s API, for containers with VIP labels; it need not exist',
+      defaultText: DOCKER_API_SOCKET,
+      parse: (text) => pathOrNone(text.replace(/^unix:\/\//, '')),
+    },
+    services: {
+      name: 'services-file',
+      placeholder: 'FILE|none',
+      help: 'A YAML file of services and their backends; it need not exist',
+      defaultText: SERVICES_FILE,
+      parse: pathOrNone,
+    },
+  }
 
-/** Settings that belong to no single component. */
-export interface NodeOptions {
+/** General daemon settings: the log level, and how this node's IP address is determined. */
+export interface GeneralDaemonOptions {
   readonly logLevel: LogLevel
   readonly nodeIp?: Ip
   /** The path of an executable that prints this node's IP address. */
   readonly ipDetect?: string
 }
 
-export const NODE_OPTIONS: ConfigSectionOptions<NodeOptions> = {
+export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptions<GeneralDaemonOptions> = {
   nodeIp: {
     name: 'ip',
     placeholder: 'ADDRESS',
@@ -129,7 +130,7 @@ export const L4LB_OPTIONS: ConfigSectionOptions<L4lbOptions> = {
     placeholder: 'CIDR,…',
     help: 'Address ranges for named VIPs, at most one per family',
     defaultText: DEFAULT_VIP_RANGES.join(','),
-    schema: LIST_SCHEMA,
+    schema: LIST_OPTION_SCHEMA,
     parse: parseRanges,
   },
   allowed: {
@@ -137,7 +138,7 @@ export const L4LB_OPTIONS: ConfigSectionOptions<L4lbOptions> = {
     placeholder: 'CIDR,…',
     help: 'Address ranges allowed for literal VIPs; default: private addresses not otherwise in use',
     example: '203.0.113.0/24',
-    schema: LIST_SCHEMA,
+    schema: LIST_OPTION_SCHEMA,
     parse: parseCidrs,
   },
 }
@@ -148,7 +149,7 @@ export const DNS_OPTIONS: ConfigSectionOptions<DnsOptions> = {
     placeholder: 'ADDRESS:PORT,…|none',
     help: 'Listen addresses for DNS',
     defaultText: RESOLVER_ADDRESSES.join(','),
-    schema: LIST_SCHEMA,
+    schema: LIST_OPTION_SCHEMA,
     parse: parseEndpoints,
   },
   upstreams: {
@@ -156,7 +157,7 @@ export const DNS_OPTIONS: ConfigSectionOptions<DnsOptions> = {
     placeholder: '[NAME=]ADDRESS,…|none',
     help: 'Upstream resolvers, for all external names or per domain; default: the host’s resolvers',
     example: '10.0.0.2,corp.example=10.0.0.3',
-    schema: LIST_SCHEMA,
+    schema: LIST_OPTION_SCHEMA,
     parse: (text) => splitCommaList(text).map(parseUpstream),
   },
   cnames: {
@@ -164,7 +165,7 @@ export const DNS_OPTIONS: ConfigSectionOptions<DnsOptions> = {
     placeholder: 'NAME=TARGET,…',
     help: 'Custom names under thisdcos.directory, and their targets',
     example: 'registry.thisdcos.directory=master.mesos',
-    schema: LIST_SCHEMA,
+    schema: LIST_OPTION_SCHEMA,
     parse: (text) => splitCommaList(text).map(parseCname),
   },
   serviceDirectory: {
@@ -180,8 +181,8 @@ export const DNS_OPTIONS: ConfigSectionOptions<DnsOptions> = {
 export const ALL_OPTIONS: readonly ConfigOption<unknown>[] = [
   MESOS_OPTIONS,
   MESOS_CREDENTIAL_OPTIONS,
-  TASK_SOURCE_OPTIONS,
-  NODE_OPTIONS,
+  DOCKER_AND_SERVICES_FILE_OPTIONS,
+  GENERAL_DAEMON_OPTIONS,
   L4LB_OPTIONS,
   OVERLAY_OPTIONS,
   VTEP_OPTIONS,
@@ -205,7 +206,7 @@ function parseEndpoints(text: string): readonly string[] {
   })
 }
 
-/** Parses a default upstream (`10.0.0.2`) or one for a domain (`corp.example=10.0.0.2`). */
+/** Parses an upstream DNS server, for all domains (`10.0.0.2`) or one (`corp.example=10.0.0.2`). */
 function parseUpstream(text: string): DnsUpstream {
   const [server = '', below = '.'] = text.split('=').toReversed()
   const name = below === '.' ? below : parseHostName(below)?.toLowerCase().replace(/\.$/, '')

@@ -14,9 +14,9 @@ import {
 import { parseZooKeeperUrl } from '../zookeeper/url.ts'
 import {
   type ConfigSectionOptions,
-  type ConfigSectionReader,
+  type ConfigSectionParser,
   defineIntegerOption,
-  LIST_SCHEMA,
+  LIST_OPTION_SCHEMA,
   redactUrlCredentials,
   requireNonEmpty,
   splitCommaList,
@@ -67,7 +67,7 @@ export const VTEP_OPTIONS: ConfigSectionOptions<{ ranges: VtepRanges }> = {
     placeholder: 'CIDR,CIDR',
     help: 'Address ranges for tunnel endpoints; the same on every node',
     defaultText: '44.128.0.0/20,fd01:a::/64',
-    schema: LIST_SCHEMA,
+    schema: LIST_OPTION_SCHEMA,
     parse: parseVtepRanges,
   },
 }
@@ -89,7 +89,7 @@ export const CNI_OPTIONS: ConfigSectionOptions<CniOptions> = {
   },
 }
 
-export function composeOverlayOptions(read: ConfigSectionReader): OverlayOptions {
+export function composeOverlayOptions(read: ConfigSectionParser): OverlayOptions {
   return {
     ...OVERLAY_DEFAULTS,
     ...read<OverlayOptions>(OVERLAY_OPTIONS),

@@ -10,25 +10,36 @@ import { DNS_PORT } from '../dns/config.ts'
 import { type Endpoint, parseEndpoint } from '../model/endpoint.ts'
 import { isIpv4 } from '../model/ip.ts'
 
-/** The result of one check. `warn` means that the problem affects only some features. */
+/**
+ * The result of one check of `navstar doctor`. The verdict `warn` means that navstar can run, but
+ * some features will not work.
+ */
 export interface DoctorCheckResult {
   readonly check: string
   readonly verdict: 'pass' | 'warn' | 'fail'
-  /** A description of the host's state that led to this check's result. */
+  /** The check's observation, for example `eth0 has MTU 1500, datagrams need 1428`. */
   readonly found: string
   /** Advice for the operator. A check that passed usually has none. */
   readonly hint?: string
 }
 
-export function createPassResult(check: string, found: string): DoctorCheckResult {
+export function createPassedCheckResult(check: string, found: string): DoctorCheckResult {
   return { check, verdict: 'pass', found }
 }
 
-export function createWarnResult(check: string, found: string, hint: string): DoctorCheckResult {
+export function createWarningCheckResult(
+  check: string,
+  found: string,
+  hint: string,
+): DoctorCheckResult {
   return { check, verdict: 'warn', found, hint }
 }
 
-export function createFailResult(check: string, found: string, hint: string): DoctorCheckResult {
+export function createFailedCheckResult(
+  check: string,
+  found: string,
+  hint: string,
+): DoctorCheckResult {
   return { check, verdict: 'fail', found, hint }
 }
 

@@ -5,7 +5,7 @@
  */
 import { readFile } from 'node:fs/promises'
 import { fetchApi } from '../api/client.ts'
-import { buildDataplaneView, type DataplaneView } from '../api/routes/dataplane.ts'
+import { buildDataplaneStatusResponse, type DataplaneView } from '../api/routes/dataplane.ts'
 import type { StatusView } from '../api/routes/status.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { silentLog } from '../base/log.ts'
@@ -22,9 +22,9 @@ import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import {
-  createFailResult,
-  createPassResult,
-  createWarnResult,
+  createFailedCheckResult,
+  createPassedCheckResult,
+  createWarningCheckResult,
   type DoctorCheckResult,
   fetchHttpStatus,
   tryBindTcp,
@@ -41,8 +41,8 @@ type Check = (
 ) => Promise<readonly DoctorCheckResult[]>
 
 /**
- * All checks of `navstar doctor`, in the order in which they run. A check that throws is reported
- * under its key in this object.
+ * All checks of `navstar doctor` by name, in the order in which they run. The name labels the
+ * failure if a check throws.
  */
 const CHECKS: Readonly<Record<string, Check>> = {
   'native addon': checkAddon,
@@ -63,14 +63,15 @@ const CHECKS: Readonly<Record<string, Check>> = {
  */
 export async function runDoctorChecks(config: DaemonConfig): Promise<DoctorCheckResult[]> {
   const request = fetchApi<StatusView>(config.api.listen, '/v1/navstar/status')
-  const running = await request.catch(() => undefined) // checkDaemon reports the reason.
+  // An unreachable daemon is not an error here, because `checkDaemon` reports it separately.
+  const running = await request.catch(() => undefined)
   const diagnoses: DoctorCheckResult[] = []
   for (const [name, check] of Object.entries(CHECKS)) {
     try {
       diagnoses.push(...(await check(config, running)))
     } catch (error) {
       const hint = error instanceof NavstarError ? error.hint : 'The check itself failed.'
-      diagnoses.push(createFailResult(name, errorMessageOf(error), hint))
+      diagnoses.push(createFailedCheckResult(name, errorMessageOf(error), hint))
     }
   }
   return diagnoses
@@ -78,7 +79,7 @@ export async function runDoctorChecks(config: DaemonConfig): Promise<DoctorCheck
 
 async function checkAddon(): Promise<DoctorCheckResult[]> {
   loadNativeAddon()
-  return [createPassResult('native addon', 'loads')]
+  return [createPassedCheckResult('native addon', 'loads')]
 }
 
 /** Bit numbers in the capability mask. **Source:** `linux/capability.h` */
@@ -89,8 +90,8 @@ async function checkPrivileges(): Promise<DoctorCheckResult[]> {
   const effective = BigInt(`0x${/^CapEff:\s*([0-9a-f]+)/m.exec(status)?.[1] ?? '0'}`)
   return Object.entries(CAPABILITIES).map(([name, bit]) =>
     (effective >> BigInt(bit)) & 1n
-      ? createPassResult(name, 'granted')
-      : createFailResult(name, 'missing', 'Run as root or grant it in the unit.'),
+      ? createPassedCheckResult(name, 'granted')
+      : createFailedCheckResult(name, 'missing', 'Run as root or grant it in the unit.'),
   )
 }
 
@@ -99,12 +100,13 @@ async function checkPrivileges(): Promise<DoctorCheckResult[]> {
  */
 async function checkDataplanes(config: DaemonConfig): Promise<DoctorCheckResult[]> {
   const request = fetchApi<DataplaneView>(config.api.listen, '/v1/navstar/dataplane')
-  const running = await request.catch(() => undefined) // checkDaemon reports the reason.
+  // An unreachable daemon is not an error here, because `checkDaemon` reports it separately.
+  const running = await request.catch(() => undefined)
   const view = running ?? (await viewWithoutDaemon(config))
   const chosen = `${view.kind}: ${view.reason}`
   return [
     ...view.dataplanes.map(diagnoseDataplane),
-    createPassResult(
+    createPassedCheckResult(
       running === undefined ? 'dataplane that a daemon would choose' : 'dataplane chosen',
       chosen,
     ),
@@ -113,12 +115,12 @@ async function checkDataplanes(config: DaemonConfig): Promise<DoctorCheckResult[
 
 async function viewWithoutDaemon({ l4lb, gossip }: DaemonConfig): Promise<DataplaneView> {
   const { choice, probes } = await selectDataplane(l4lb, gossip.stateDirectory)
-  return buildDataplaneView(l4lb, probes, { choice, retired: [] })
+  return buildDataplaneStatusResponse(l4lb, probes, { choice, retired: [] })
 }
 
 /**
- * Reports whether one dataplane works on this host, for example `dataplane nftables: works, not
- * chosen: nf_tables …; unsupported: algorithms rr`.
+ * Turns the test result for one dataplane (eBPF, nftables or IPVS) into a line of `navstar doctor`.
+ * A dataplane that does not work on this host is only a warning, because another one can be used.
  */
 function diagnoseDataplane({
   kind,
@@ -128,9 +130,9 @@ function diagnoseDataplane({
 }: DataplaneView['dataplanes'][number]): DoctorCheckResult {
   const check = `dataplane ${kind}`
   if (state === 'unusable')
-    return createWarnResult(check, reason, 'Another dataplane can serve VIPs.')
+    return createWarningCheckResult(check, reason, 'Another dataplane can serve VIPs.')
   const lack = unsupported.length === 0 ? '' : `; unsupported: ${unsupported.join('; ')}`
-  return createPassResult(
+  return createPassedCheckResult(
     check,
     `${state === 'serves' ? 'chosen' : 'works, not chosen'}: ${reason}${lack}`,
   )
@@ -139,10 +141,10 @@ function diagnoseDataplane({
 async function checkForwarding(): Promise<DoctorCheckResult[]> {
   const check = 'ip_forward'
   const value = (await readFile('/proc/sys/net/ipv4/ip_forward', 'utf8')).trim()
-  if (value === '1') return [createPassResult(check, 'on')]
+  if (value === '1') return [createPassedCheckResult(check, 'on')]
   const hint =
     'With the nftables and ipvs dataplanes, containers need sysctl net.ipv4.ip_forward=1 to reach VIPs.'
-  return [createWarnResult(check, 'off', hint)]
+  return [createWarningCheckResult(check, 'off', hint)]
 }
 
 async function checkEncryption(): Promise<DoctorCheckResult[]> {
@@ -154,28 +156,31 @@ async function checkEncryption(): Promise<DoctorCheckResult[]> {
   }
 }
 
-/** Checks kernel support for ESP. Its absence is a warning, as unencrypted networks still work. */
+/**
+ * Checks that the kernel supports IPsec ESP. Missing support is only a warning, because unencrypted
+ * overlay networks still work.
+ */
 export async function checkIpsecSupport(xfrm: IpsecXfrmApi): Promise<DoctorCheckResult> {
   const lack = await findEspSupportError(xfrm)
   const check = 'encrypted networks'
   if (lack === undefined)
-    return createPassResult(check, 'possible: the kernel has ESP with AES-GCM')
+    return createPassedCheckResult(check, 'possible: the kernel has ESP with AES-GCM')
   const hint =
     'Encrypted networks are blocked on this node until modules esp4, esp6 and gcm are available.'
-  return createWarnResult(check, `no ESP with AES-GCM: ${lack}`, hint)
+  return createWarningCheckResult(check, `no ESP with AES-GCM: ${lack}`, hint)
 }
 
 async function checkDaemon({ api }: DaemonConfig): Promise<DoctorCheckResult[]> {
   const check = `daemon at ${api.listen}`
   try {
     await fetchApi(api.listen, '/healthz')
-    return [createPassResult(check, 'runs')]
+    return [createPassedCheckResult(check, 'runs')]
   } catch (error) {
     const found = await tryBindTcp(api.listen)
     return found === undefined
-      ? [createWarnResult(check, 'does not run; the port is free', 'Start navstar agent.')]
+      ? [createWarningCheckResult(check, 'does not run; the port is free', 'Start navstar agent.')]
       : [
-          createFailResult(
+          createFailedCheckResult(
             check,
             `${errorMessageOf(error)}; ${found}`,
             'Choose another --admin-listen.',
@@ -193,13 +198,13 @@ async function checkDnsAddresses(
     dns.listen.map(async (address) => {
       const check = `DNS at ${address}`
       if (listening.some((each) => each.address === address))
-        return createPassResult(check, 'answered by the daemon')
+        return createPassedCheckResult(check, 'answered by the daemon')
       const found = await tryBindTcp(address)
-      if (found === undefined) return createPassResult(check, 'can be bound')
+      if (found === undefined) return createPassedCheckResult(check, 'can be bound')
       const isGiven = RESOLVER_ADDRESSES.some((own) => own === hostOf(address))
       if (isGiven && found.includes('EADDRNOTAVAIL'))
-        return createPassResult(check, 'the daemon will add this address to the host')
-      return createFailResult(
+        return createPassedCheckResult(check, 'the daemon will add this address to the host')
+      return createFailedCheckResult(
         check,
         found,
         found.includes('EADDRINUSE')
@@ -212,23 +217,24 @@ async function checkDnsAddresses(
 
 async function checkResolver({ dns }: DaemonConfig): Promise<DoctorCheckResult[]> {
   const check = 'host resolver'
-  if (await isNavstarHostResolver(dns)) return [createPassResult(check, 'navstar is the resolver')]
+  if (await isNavstarHostResolver(dns))
+    return [createPassedCheckResult(check, 'navstar is the resolver')]
   const hint = 'Run navstar resolvconf --write, or processes of this host cannot resolve VIPs.'
-  return [createWarnResult(check, 'navstar is not the resolver', hint)]
+  return [createWarningCheckResult(check, 'navstar is not the resolver', hint)]
 }
 
 async function checkMesos({ mesos }: DaemonConfig): Promise<DoctorCheckResult[]> {
   if (mesos.agentUrl === undefined)
-    return [createPassResult('Mesos agent', 'none on this node (--mesos none)')]
+    return [createPassedCheckResult('Mesos agent', 'none on this node (--mesos none)')]
   const url = mesos.agentUrl === 'auto' ? await findLocalAgentUrl(mesos, silentLog) : mesos.agentUrl
-  if (url === undefined) return [createPassResult('Mesos agent', 'none found on this node')]
+  if (url === undefined) return [createPassedCheckResult('Mesos agent', 'none found on this node')]
   const check = `Mesos agent at ${redactUrlCredentials(url)}`
   try {
     const status = await fetchHttpStatus(url, mesos.caPem)
-    return [createPassResult(check, `answers (HTTP ${status})`)]
+    return [createPassedCheckResult(check, `answers (HTTP ${status})`)]
   } catch (error) {
     const hint = 'Is mesos-agent running? Set --mesos; none where no agent runs by design.'
-    return [createFailResult(check, errorMessageOf(error), hint)]
+    return [createFailedCheckResult(check, errorMessageOf(error), hint)]
   }
 }
 
@@ -249,16 +255,20 @@ export async function checkFirewalls(
 ): Promise<readonly DoctorCheckResult[]> {
   try {
     const closed = await findDefaultDenyChains(...run)
-    if (closed.length === 0) return [createPassResult(FIREWALL_CHECK, 'dropped by no firewall')]
+    if (closed.length === 0)
+      return [createPassedCheckResult(FIREWALL_CHECK, 'dropped by no firewall')]
     return closed.map(({ name, hasAcceptRules: isOpened }) => {
       if (isOpened)
-        return createPassResult(FIREWALL_CHECK, `${name} lets overlay networks and VIPs through`)
+        return createPassedCheckResult(
+          FIREWALL_CHECK,
+          `${name} lets overlay networks and VIPs through`,
+        )
       const hint =
         'Start navstar agent: it adds accept rules as soon as an overlay network or a VIP exists.'
-      return createWarnResult(FIREWALL_CHECK, `${name} drops packets by default`, hint)
+      return createWarningCheckResult(FIREWALL_CHECK, `${name} drops packets by default`, hint)
     })
   } catch {
     const found = 'not checked: neither iptables nor nft could be run'
-    return [createWarnResult(FIREWALL_CHECK, found, 'Install nftables to have it checked.')]
+    return [createWarningCheckResult(FIREWALL_CHECK, found, 'Install nftables to have it checked.')]
   }
 }

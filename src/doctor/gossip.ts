@@ -12,17 +12,18 @@ import type { Endpoint } from '../model/endpoint.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import {
-  createFailResult,
-  createPassResult,
-  createWarnResult,
+  createFailedCheckResult,
+  createPassedCheckResult,
+  createWarningCheckResult,
   type DoctorCheckResult,
   tryBindTcp,
   tryBindUdp,
 } from './check.ts'
 
 /**
- * Checks the cluster key file, the state directory, the gossip port and the MTU. If no cluster is
- * configured for this command, it reports only whether a running daemon belongs to a cluster.
+ * Checks the prerequisites for gossip: the cluster key file, the state directory, the gossip port
+ * and the MTU. If `navstar doctor` was run without a cluster id or key file, it reports only
+ * whether the running daemon belongs to a cluster.
  *
  * @param running the daemon's gossip status, or undefined if no daemon responds
  */
@@ -42,12 +43,12 @@ export async function checkGossip(
 
 function clusterDiagnosis(running: GossipStatusView | undefined): DoctorCheckResult {
   if (running?.clusterId === undefined)
-    return createPassResult('cluster', 'none (--cluster-id): this node is standalone')
+    return createPassedCheckResult('cluster', 'none (--cluster-id): this node is standalone')
   const { clusterId, isIsolated } = running
   const check = `cluster ${clusterId}`
   const hint = 'Run doctor with the daemon’s options to also check the keys, the port and the MTU.'
-  if (isIsolated) return createWarnResult(check, 'the daemon reaches no other node', hint)
-  return { ...createPassResult(check, 'the daemon is a member'), hint }
+  if (isIsolated) return createWarningCheckResult(check, 'the daemon reaches no other node', hint)
+  return { ...createPassedCheckResult(check, 'the daemon is a member'), hint }
 }
 
 async function checkKeyFile(path: string): Promise<DoctorCheckResult> {
@@ -55,11 +56,12 @@ async function checkKeyFile(path: string): Promise<DoctorCheckResult> {
   try {
     const { used, all } = await readKeyIds(path)
     const problem = checkSecretFileMode(path, (await stat(path)).mode)
-    if (problem === undefined) return createPassResult(check, `${all.join(', ')}; in use: ${used}`)
-    return createFailResult(check, problem, 'The daemon does not start with such a file.')
+    if (problem === undefined)
+      return createPassedCheckResult(check, `${all.join(', ')}; in use: ${used}`)
+    return createFailedCheckResult(check, problem, 'The daemon does not start with such a file.')
   } catch (error) {
     const hint = 'The file is the same on every node; `navstar keys` makes one.'
-    return createFailResult(check, errorMessageOf(error), hint)
+    return createFailedCheckResult(check, errorMessageOf(error), hint)
   }
 }
 
@@ -68,13 +70,13 @@ async function checkStateDirectory(path: string): Promise<DoctorCheckResult> {
   const existing = nearestExistingPath(path)
   try {
     await access(`${existing}/.`, constants.W_OK | constants.X_OK)
-    return createPassResult(
+    return createPassedCheckResult(
       check,
       existing === path ? 'can be written' : `can be created in ${existing}`,
     )
   } catch (error) {
     const hint = 'Choose another with --state-directory; it must outlive restarts.'
-    return createFailResult(check, errorMessageOf(error), hint)
+    return createFailedCheckResult(check, errorMessageOf(error), hint)
   }
 }
 
@@ -88,12 +90,12 @@ async function checkPort(
   listening: string | undefined,
 ): Promise<DoctorCheckResult> {
   if (listening !== undefined)
-    return createPassResult(`gossip at ${listening}`, 'the daemon listens')
+    return createPassedCheckResult(`gossip at ${listening}`, 'the daemon listens')
   const endpoint = gossipEndpoint(config)
   const check = `gossip at ${formatEndpoint(endpoint)}`
   const problem = (await tryBindTcp(formatEndpoint(endpoint))) ?? (await tryBindUdp(endpoint))
-  if (problem === undefined) return createPassResult(check, 'UDP and TCP can be bound')
-  return createFailResult(check, problem, 'Choose another --gossip-listen.')
+  if (problem === undefined) return createPassedCheckResult(check, 'UDP and TCP can be bound')
+  return createFailedCheckResult(check, problem, 'Choose another --gossip-listen.')
 }
 
 /** The combined size of the IP and UDP headers, by address family. */
@@ -105,12 +107,16 @@ async function checkMtu(config: DaemonConfig): Promise<DoctorCheckResult> {
   const { address } = gossipEndpoint(config)
   const device = findDevice(address)
   if (device === undefined)
-    return createPassResult(check, 'this node’s address is not known here: not compared')
+    return createPassedCheckResult(check, 'this node’s address is not known here: not compared')
   const mtu = Number((await readFile(`/sys/class/net/${device}/mtu`, 'utf8')).trim())
   const neededBytes = datagramBytes + HEADER_BYTES[isIpv4(address) ? 4 : 6]
   const found = `${device} has MTU ${mtu}, datagrams need ${neededBytes}`
-  if (neededBytes <= mtu) return createPassResult(check, found)
-  return createWarnResult(check, found, 'Lower --gossip-datagram-bytes to avoid IP fragmentation.')
+  if (neededBytes <= mtu) return createPassedCheckResult(check, found)
+  return createWarningCheckResult(
+    check,
+    found,
+    'Lower --gossip-datagram-bytes to avoid IP fragmentation.',
+  )
 }
 
 function gossipEndpoint({ gossip, nodeIp }: DaemonConfig): Endpoint {

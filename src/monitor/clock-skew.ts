@@ -1,7 +1,7 @@
 /**
  * Detects whether this node's wall clock is wrong, by comparing it with the median of a few peers'
- * clocks. A skew is reported as a problem of this node, and is subtracted from the timestamps in
- * the status summary that the node gossips.
+ * clocks. If it is wrong, the node reports that as a problem, and corrects the timestamps in the
+ * status that it gossips.
  */
 import type { Clock } from '../base/clock.ts'
 import type { Random } from '../base/random.ts'

@@ -1,8 +1,9 @@
 /**
- * Collects this node's view of the whole cluster. Every 10 s it measures the local traffic and
- * publishes the node's summary. On request, it evaluates the health of all services from gossip
- * state, or queries all nodes for their traffic counters. Both results are cached briefly, so many
- * API clients cost no more than one. It also handles the RPC requests of other nodes' monitors.
+ * Monitors the health and traffic of the whole cluster from this node. Every 10 s, the monitor
+ * measures local traffic and gossips this node's status. When the API needs them, it evaluates the
+ * health of all services from gossiped data, or queries all nodes for their traffic counters. Both
+ * results are cached briefly, so additional API clients add almost no load. The monitor also
+ * answers such queries from other nodes.
  */
 import type { Clock } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
@@ -13,7 +14,7 @@ import type { MissingNode } from '../model/cluster-view.ts'
 import type { NodeId } from '../model/node.ts'
 import { ClockSkewDetector } from './clock-skew.ts'
 import { assessClusterHealth, type ClusterHealthAssessment } from './health/assessment.ts'
-import { ClusterInventory } from './health/inventory.ts'
+import { ClusterNodeAndServiceIndex } from './health/inventory.ts'
 import { FailingServiceProber } from './health/probes.ts'
 import type { MonitorGossipApi, MonitorLoadBalancerApi } from './inputs.ts'
 import { asObjectOrEmpty } from './json.ts'
@@ -36,7 +37,7 @@ export interface ClusterMonitorDependencies {
 type RequestHandler = (request: Readonly<Record<string, unknown>>) => unknown
 
 /** The sum of all nodes' traffic counters, and the nodes whose counters could not be fetched. */
-export interface ClusterTraffic {
+export interface ClusterTrafficTotals {
   readonly totals: TrafficCountsByKey
   readonly missing: readonly MissingNode[]
   readonly atMs: number
@@ -46,28 +47,30 @@ export interface ClusterTraffic {
 const TRAFFIC_CACHE_MS = 1_800
 const TRAFFIC_CACHE_MS_PER_NODE = 10
 /**
- * How long the cluster health assessment is cached while members and backends are unchanged. It
- * must expire even then, because it also depends on probe results.
+ * How long the computed health of the cluster is cached if no node or backend has changed. The
+ * cache must expire even then, because health also depends on this node's TCP probes of failing
+ * services.
  */
 const ASSESSMENT_CACHE_MS = 1_000
 /**
- * To limit CPU use, a cluster health assessment is cached for 100 times as long as it took to
- * compute. If the cluster has changed, it is cached for at most `MAX_COOLDOWN_MS`.
+ * Computing the health of a large cluster is expensive. To limit it to about 1 % of a core, the
+ * result is cached for 100 times as long as the computation took. If a node or backend changes, the
+ * cache expires after `MAX_COOLDOWN_MS` at the latest.
  */
 const COOLDOWN_FACTOR = 100
 const MAX_COOLDOWN_MS = 2_000
 /**
- * The interval between updates of a node's status summary grows by 10 s for every 250 nodes,
- * because gossip delivers each update to all nodes.
+ * A node gossips its status at most every 10 s in a cluster of up to 250 nodes, every 20 s with up
+ * to 500 nodes, and so on. This limits gossip traffic, because each update goes to all nodes.
  */
 const NODES_PER_STEP = 250
 const RPC_TIMEOUT_MS = 4_000
 
-/** One node's view of the cluster's health and traffic. */
+/** Computes the health and traffic of the whole cluster, from gossip and from queries to peers. */
 export class ClusterMonitor {
   readonly peers: MonitorGossipApi
   readonly l4lb: MonitorLoadBalancerApi
-  readonly inventory: ClusterInventory
+  readonly inventory: ClusterNodeAndServiceIndex
   readonly clock: Clock
   readonly prober: FailingServiceProber
   readonly #handlers = new Map<unknown, RequestHandler>()
@@ -77,7 +80,7 @@ export class ClusterMonitor {
   readonly #facts: ClusterMonitorDependencies['facts']
   readonly #meter: TrafficMeter
   readonly #aggregation: ClusterTrafficAggregator
-  readonly #trafficCache: TtlCache<Promise<ClusterTraffic>>
+  readonly #trafficCache: TtlCache<Promise<ClusterTrafficTotals>>
   readonly #clockCheck: ClockSkewDetector
   #last:
     | { assessment: ClusterHealthAssessment; revision: number; atMs: number; cooldownMs: number }
@@ -93,7 +96,7 @@ export class ClusterMonitor {
     this.peers = peers
     this.l4lb = l4lb
     this.clock = clock
-    this.inventory = new ClusterInventory(peers, l4lb, clock)
+    this.inventory = new ClusterNodeAndServiceIndex(peers, l4lb, clock)
     this.prober = new FailingServiceProber(this.inventory, l4lb)
     this.#meter = new TrafficMeter(l4lb, clock)
     const sources = { self: peers.self, meter: this.#meter, inventory: this.inventory, l4lb }
@@ -118,8 +121,9 @@ export class ClusterMonitor {
   async run(signal: AbortSignal): Promise<void> {
     const { clock } = this
     this.#summary.update({ ...(await this.#facts()), problems: {} }, new Map(), clock.wallMs())
-    // Wait until the services are programmed, because the dataplane returns no counters until then.
-    // An empty first reading would make all earlier connections look like new traffic.
+    // The kernel has no traffic counters until the VIPs are programmed, so wait for that. Rates are
+    // differences between readings, and an empty first reading would make all earlier connections
+    // look like new traffic.
     await this.#waitForSync(signal)
     for (let step = 0; ; step++) {
       const startMs = clock.nowMs()
@@ -167,10 +171,11 @@ export class ClusterMonitor {
   }
 
   /**
-   * Queries all nodes for traffic counters and sums them. See `countLocalTraffic` in
-   * `traffic/meter.ts` for the values of `topic` and `subject`.
+   * Queries all nodes for traffic counters and sums them. `topic` selects the kind of counters,
+   * such as `history`, and `subject` selects the service, host or backend. `countLocalTraffic` in
+   * `traffic/meter.ts` lists all topics.
    */
-  queryTraffic(topic: string, subject: string): Promise<ClusterTraffic> {
+  queryTraffic(topic: string, subject: string): Promise<ClusterTrafficTotals> {
     const minTtlMs = topic === 'history' ? TRAFFIC_SAMPLE_INTERVAL_MS : TRAFFIC_CACHE_MS
     const ttlMs = minTtlMs + this.inventory.nodes.size * TRAFFIC_CACHE_MS_PER_NODE
     return this.#trafficCache.get(`${topic} ${subject}`, ttlMs, async () => {
@@ -217,7 +222,10 @@ export class ClusterMonitor {
     })
   }
 
-  /** Returns the node that approves drain requests: the live node with the lowest id. */
+  /**
+   * Returns the live node with the lowest id. All nodes send it their requests to drain a backend
+   * or host, and it checks that no service would be left without a working backend.
+   */
   coordinator(): NodeId {
     const { self } = this.peers
     return [self, ...this.#listPeers().reachable].sort()[0] ?? self

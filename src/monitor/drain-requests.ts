@@ -1,10 +1,11 @@
 /**
- * Handles drain requests, which an operator can send to any node. The request is forwarded to the
- * nodes that publish the affected backends, and returns once gossip has brought back the result.
+ * Handles an operator's request to drain a backend or host, which stops new connections to it. Any
+ * node accepts the request and forwards it to the nodes that run the affected backends. It responds
+ * once gossip shows that they have applied the drain.
  *
  * Unless it is forced, a drain is rejected if it would leave a service without a working backend.
- * One coordinator checks all such requests in sequence, because two drains that are each safe could
- * together remove the last backend.
+ * The live node with the lowest id checks all requests one at a time, because two drains that are
+ * each safe could together remove the last backend.
  */
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
@@ -16,7 +17,7 @@ import { parseEndpoint } from '../model/endpoint.ts'
 import { type NodeId, recordVisibilityOf } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
-import { findBackendRecords, type LocalDrainStore } from './drains.ts'
+import { type DrainedBackendStore, findBackendsByEndpoint } from './drains.ts'
 import { removeDuplicates } from './health/root-cause.ts'
 import { WHOLE_HOST_DRAIN_TARGET } from './node-summary.ts'
 
@@ -27,8 +28,8 @@ const requestSchema = v.object({
 })
 
 /**
- * A resolved drain request: the nodes that must apply it, the target string to send to them, and a
- * predicate that matches the affected backends.
+ * The backend or host that an operator wants to drain. `nodes` must apply the drain, `target` is
+ * the backend's `address:port` or the word `host`, and `isTarget` matches the affected backends.
  */
 interface ResolvedTarget {
   readonly nodes: readonly NodeId[]
@@ -39,10 +40,14 @@ interface ResolvedTarget {
 /** The maximum time to wait until gossip confirms that a drain or undrain has been applied. */
 const GOSSIP_TIMEOUT_MS = 2_000
 
-/** Registers the RPC handlers with which peers drain this node, or request approval of a drain. */
-export function handleDrainRequests(
+/**
+ * Registers two RPC handlers. `drain` drains or undrains this node or one of its backends.
+ * `guarded-drain` drains any host or backend, after checking that no service would lose its last
+ * working backend.
+ */
+export function /*@rename registerDrainRpcHandlers*/ handleDrainRequests(
   monitor: ClusterMonitor,
-  drains: Pick<LocalDrainStore, 'set'>,
+  drains: Pick<DrainedBackendStore, 'set'>,
 ): void {
   const guarded = new SerialQueue()
   monitor.handle('drain', ({ target, isDrained }) => drains.set(String(target), isDrained === true))
@@ -51,8 +56,10 @@ export function handleDrainRequests(
   )
 }
 
-/** Lists all drains in the cluster, each with the number of connections that are still open. */
-export async function listDrains(monitor: ClusterMonitor): Promise<DrainsView> {
+/**
+ * Lists all drained hosts and backends, each with the number of connections that are still open.
+ */
+export async function listDrainedHostsAndBackends(monitor: ClusterMonitor): Promise<DrainsView> {
   const { nodes, summaries } = monitor.inventory
   const drains = new Map<string, DrainsView['drains'][number]>()
   for (const [id, { host }] of [...nodes].filter(([, { state }]) => state !== 'left')) {
@@ -72,7 +79,8 @@ export async function listDrains(monitor: ClusterMonitor): Promise<DrainsView> {
 }
 
 /**
- * Drains or undrains a host or backend, and returns all drains. The request is idempotent.
+ * Drains or undrains a host or backend, and returns the updated list of drained hosts and backends.
+ * Repeating a request has no further effect.
  *
  * @throws NavstarError `ADMIN_REQUEST_INVALID`, `DRAIN_REFUSED`, `GOSSIP_MEMBER_UNKNOWN`,
  * `NODE_TIMEOUT`
@@ -88,7 +96,7 @@ export async function requestDrain(monitor: ClusterMonitor, body: unknown): Prom
   const { nodes, target } = resolved
   const host = nodes.find((node) => hasDrain(monitor, node, WHOLE_HOST_DRAIN_TARGET))
   if (isDrained || target === WHOLE_HOST_DRAIN_TARGET || host === undefined)
-    return listDrains(monitor)
+    return listDrainedHostsAndBackends(monitor)
   throw new NavstarError('ADMIN_REQUEST_INVALID', {
     attempt: `undrain ${target}`,
     message: `${target} stays drained, because its whole host is`,
@@ -143,7 +151,7 @@ function resolveTarget(monitor: ClusterMonitor, text: string): ResolvedTarget {
     }
   }
   const target = formatEndpoint(endpoint)
-  const records = findBackendRecords(target, [...l4lb.backends.snapshot.rows.values()])
+  const records = findBackendsByEndpoint(target, [...l4lb.backends.snapshot.rows.values()])
   const nodes = removeDuplicates(records.map(({ node = peers.self }) => node))
   if (nodes.length > 0) return { nodes, target, isTarget: (record) => records.includes(record) }
   throw new NavstarError('VIP_UNKNOWN', {
@@ -160,13 +168,14 @@ function assertNoOutage(
 ): void {
   const { inventory, l4lb, peers } = monitor
   const isIsolated = peers.isIsolated()
-  // A backend also counts as drained if its node's status summary lists the drain. Gossip may
-  // deliver that summary before the backend's new weight of 0.
+  // A drain reaches this node in two gossip updates: its node's list of drains, and the backend's
+  // weight of 0. The list may arrive first, so check it in addition to the weight.
   const isDrained = (record: BackendRecord) =>
     [WHOLE_HOST_DRAIN_TARGET, formatEndpoint(record)].some((each) =>
       hasDrain(monitor, record.node ?? peers.self, each),
     )
-  // Check that the backend's node is alive, because the backend table can lag behind membership.
+  // A node's backends may still be listed shortly after gossip has marked the node as failed, so
+  // check the node's membership state too.
   const isNodeAlive = ({ node = peers.self }: BackendRecord) =>
     recordVisibilityOf(peers.members.snapshot.rows.get(node), isIsolated) === 'shown'
   const isWorking = (record: BackendRecord) =>

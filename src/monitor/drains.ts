@@ -1,7 +1,8 @@
 /**
- * Stores the drains that an operator has requested on this node, and applies them to its backends.
+ * Stores which of this node's backends an operator has drained, so that they get no new
+ * connections.
  *
- * A drained backend is published with weight 0, which peers of any version honour. Drains are saved
+ * A drained backend is gossiped with weight 0, which peers of any version honour. Drains are saved
  * in `drains.json` and survive restarts. A host stays drained until it is undrained; the drain of a
  * single backend also ends when its task ends.
  */
@@ -43,17 +44,18 @@ type BackendTable = Table<BackendRecordKey, BackendRecord>
 interface Drain {
   readonly sinceMs: number
   /**
-   * The keys of the drained backends. They identify the task, so that a later task on the same port
-   * is not drained.
+   * The unique keys of the drained backends. A key includes the task's identity, so a new task that
+   * reuses the same address and port is not drained.
    */
   readonly keys: readonly BackendRecordKey[]
 }
 
 /**
- * Finds the backend records with the given `address:port`. If that task has further addresses,
- * their records for the same port are included.
+ * Finds the backends with the given `address:port`. A task can have several addresses, such as IPv4
+ * and IPv6, so the result also includes the same task's backends on that port at its other
+ * addresses.
  */
-export function findBackendRecords(
+export function findBackendsByEndpoint(
   endpoint: string,
   records: readonly BackendRecord[],
 ): BackendRecord[] {
@@ -65,22 +67,26 @@ export function findBackendRecords(
   )
 }
 
-/** Loads the drains saved in `drains.json`. If the file is unreadable, nothing is drained. */
-export async function loadDrains(ctx: DrainsContext): Promise<LocalDrainStore> {
+/**
+ * Loads the list of drained backends from `drains.json`. If it is unreadable, nothing is drained.
+ */
+export async function /*@rename loadDrainedBackendStore*/ loadDrains(
+  ctx: DrainsContext,
+): Promise<DrainedBackendStore> {
   const path = join(ctx.stateDirectory, FILE)
   const file = await readStateFile(path, fileSchema)
   if (file.kind === 'invalid')
     ctx.log.warn('failed to read saved drains, nothing is drained', { path, error: file.error })
-  return new LocalDrainStore(ctx, file.kind === 'valid' ? file.value : new Map())
+  return new DrainedBackendStore(ctx, file.kind === 'valid' ? file.value : new Map())
 }
 
 /**
  * Stores which of this node's backends an operator has drained, or that the whole host is drained.
  */
-export class LocalDrainStore {
+export class DrainedBackendStore {
   /**
-   * Publishes this node's status, including its drains, by gossip. It is created here because
-   * gossip starts before the cluster monitor does.
+   * Gossips this node's status, which includes the list of drained backends. This class owns the
+   * publisher because gossip needs it at start-up, before the rest of the cluster monitor exists.
    */
   readonly summary: NodeSummaryPublisher = new NodeSummaryPublisher()
   readonly #ctx: DrainsContext
@@ -105,11 +111,14 @@ export class LocalDrainStore {
     return this.#output
   }
 
-  /** Drains or undrains a target, which is a backend's endpoint or {@link WHOLE_HOST_DRAIN_TARGET}. */
+  /** Drains or undrains one backend (`target` is its `address:port`) or the whole node (`host`). */
   async set(target: string, isDrained: boolean): Promise<void> {
     const { clock, log } = this.#ctx
     const { rows } = this.#input.snapshot
-    const byBackend = Map.groupBy(findBackendRecords(target, [...rows.values()]), formatEndpoint)
+    const byBackend = Map.groupBy(
+      findBackendsByEndpoint(target, [...rows.values()]),
+      formatEndpoint,
+    )
     for (const each of new Set([target, ...byBackend.keys()])) {
       const keys = byBackend.get(each)?.map(({ key }) => key) ?? []
       if (!isDrained) this.#drains.delete(each)
@@ -136,7 +145,8 @@ export class LocalDrainStore {
     const drain = this.#drains.get(formatEndpoint(record))
     if (!this.#drains.has(WHOLE_HOST_DRAIN_TARGET) && !drain?.keys.includes(record.key))
       return record
-    // Omit `drainReason`: peers interpret weight 0 without a reason as a drain by an operator.
+    // Weight 0 stops new connections. `drainReason` is removed, because peers recognize an
+    // operator's drain by weight 0 without a reason.
     const { drainReason: _, ...rest } = record
     return { ...rest, weight: 0 }
   }

@@ -1,6 +1,6 @@
 /**
- * The interfaces through which the monitor reads gossip and the load balancer. They are declared
- * here because components do not import each other.
+ * The interfaces through which the cluster monitor uses gossip and the load balancer. The monitor
+ * declares them itself, so that it does not have to import those components.
  */
 import type { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
@@ -8,8 +8,8 @@ import type { Member, NodeId } from '../model/node.ts'
 import type { ClusterRecord, ClusterRecordId } from '../model/record.ts'
 import type { Backend, Service, ServiceKey } from '../model/vip.ts'
 
-/** The part of gossip that the monitor uses: membership, records and RPC. */
-export interface MonitorGossipApi {
+/** The gossip features that the cluster monitor uses: membership, replicated data and RPC. */
+export interface /*@rename GossipApiForMonitor*/ MonitorGossipApi {
   readonly self: NodeId
   readonly clusterId: string | undefined
   readonly members: Table<NodeId, Member>
@@ -23,7 +23,7 @@ export interface MonitorGossipApi {
 
 type BackendAddress = Pick<Backend, 'address' | 'port'>
 
-/** The kernel's counters for one backend: a subset of the load balancer's `BackendStatistics`. */
+/** The kernel's connection counters for one backend. */
 export interface BackendTrafficCounters extends BackendAddress {
   readonly connections?: number
   readonly activeConnections?: number
@@ -32,7 +32,7 @@ export interface BackendTrafficCounters extends BackendAddress {
 }
 
 /** The part of the load balancer that the monitor uses. */
-export interface MonitorLoadBalancerApi {
+export interface /*@rename LoadBalancerApiForMonitor*/ MonitorLoadBalancerApi {
   /** The backends of all nodes that are not dead. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
   readonly services: Table<ServiceKey, Service>
@@ -41,18 +41,22 @@ export interface MonitorLoadBalancerApi {
     publishedBy(node: NodeId): readonly BackendRecord[]
     countPublishedBy(node: NodeId): number
     /**
-     * True if the node's backends are being updated because its membership state changed, for
-     * example from alive to suspect. Valid only inside a change listener of the `backends` table.
+     * True while a node's backends are being updated because the node failed or recovered, as
+     * opposed to a change of its tasks. Call it only from a change listener of the `backends`
+     * table.
      */
     isStateChanging(node: NodeId): boolean
   }
-  /** True if this node has ejected a backend as failing. Example argument: `tcp/10.0.0.1:8080`. */
+  /**
+   * True if this node has stopped sending new connections to a backend because connections to it
+   * fail. The backend is given as in `tcp/10.0.0.1:8080`.
+   */
   isEjected(backend: string): boolean
-  /** True once all backends are known and all services are programmed. */
+  /** True once the load balancer has loaded all backends and programmed all VIPs in the kernel. */
   isInSync(): boolean
   /**
-   * True after a switch of dataplanes, while the previous dataplane may still carry connections.
-   * The traffic counters do not include those connections.
+   * True if navstar has switched dataplanes, for example from IPVS to eBPF, and the old one may
+   * still carry established connections. The traffic counters do not include those connections.
    */
   hasRetiredDataplane(): boolean
   /** Returns true if the backend accepts a TCP connection. */

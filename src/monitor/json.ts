@@ -1,9 +1,9 @@
 /**
- * Parses the monitor's JSON leniently. Peers may run any version, so a field of an unexpected type
- * is treated as absent and never invalidates the rest of a message.
+ * Lenient JSON parsing for the cluster monitor. Peers may run any navstar version, so a field of an
+ * unexpected type is treated as absent and never invalidates the rest of a message.
  *
- * The schemas are for summaries and the drain file. The plain functions are for RPC messages, whose
- * counter maps can have thousands of entries per peer.
+ * The valibot schemas parse the nodes' gossiped status and `drains.json`. The plain functions parse
+ * RPC messages, which can hold thousands of traffic counters per peer.
  */
 import * as v from 'valibot'
 
@@ -27,18 +27,24 @@ export function asNonNegativeNumber(value: unknown): number | undefined {
   return typeof value === 'number' && value >= 0 && value < 1e15 ? value : undefined
 }
 
-/** A schema that yields a string as one line of at most 300 characters, and otherwise undefined. */
+/**
+ * A schema for untrusted text. It truncates a string to 300 characters and replaces its control
+ * characters with spaces. Any other value becomes undefined.
+ */
 export const lenientTextSchema = v.optional(v.pipe(v.unknown(), v.transform(toSanitizedText)))
 
 /** A schema that yields a non-negative number, and undefined for any other value. */
 export const lenientNumberSchema = v.optional(v.pipe(v.unknown(), v.transform(asNonNegativeNumber)))
 
-/** An object schema that treats any other value as an empty object. */
+/** Builds an object schema that parses a value of the wrong type as an empty object. */
 export function buildLenientObjectSchema<Entries extends v.ObjectEntries>(entries: Entries) {
   return v.pipe(v.unknown(), v.transform(asObjectOrEmpty), v.object(entries))
 }
 
-/** An array schema that treats any other value as empty, and ignores items beyond `maxLength`. */
+/**
+ * Builds an array schema that parses a value of the wrong type as an empty array, and drops the
+ * items beyond `maxLength`.
+ */
 export function buildLenientArraySchema<Item extends v.GenericSchema>(
   item: Item,
   maxLength?: number,

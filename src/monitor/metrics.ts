@@ -31,8 +31,8 @@ const METRICS: Readonly<Record<string, ScrapeTimeMetric<OverviewView>>> = {
  */
 export function monitorMetrics(registry: Registry, overview?: () => Promise<OverviewView>): void {
   defineScrapeTimeMetrics(registry, METRICS, async () => {
-    // Yield to the event loop first, so that a scrape does not compute all metrics in one long
-    // pause.
+    // Yield to the event loop first. Otherwise a Prometheus scrape would compute cluster health and
+    // all other metrics in one go, and block the daemon for that long.
     await nextEventLoopTurn()
     return overview?.()
   })

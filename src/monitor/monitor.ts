@@ -1,12 +1,13 @@
 /**
- * The entry file of the monitor, which shows the health and traffic of the whole cluster from any
- * node, and handles drains. `loadDrains` runs before the load balancer starts, so that a drained
- * backend is never published as active. `startMonitor` runs after all other components.
+ * Starts the cluster monitor. It reports the health and traffic of the whole cluster from any node,
+ * and lets operators drain backends. The daemon calls `loadDrainedBackendStore` before it starts
+ * the load balancer, so that a drained backend is never announced as active. It calls
+ * `startMonitor` after all other components have started.
  */
 import type { Context } from '../base/context.ts'
 import { ClusterMonitor } from './collector.ts'
-import { handleDrainRequests, listDrains, requestDrain } from './drain-requests.ts'
-import { type LocalDrainStore, loadDrains } from './drains.ts'
+import { handleDrainRequests, listDrainedHostsAndBackends, requestDrain } from './drain-requests.ts'
+import { type DrainedBackendStore, loadDrains } from './drains.ts'
 import type { MonitorGossipApi, MonitorLoadBalancerApi } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
 import type { LocalNodeStatus } from './node-summary.ts'
@@ -21,7 +22,7 @@ export type { ClusterMonitor, LocalNodeStatus }
 export {
   buildClusterOverview,
   describeService,
-  listDrains,
+  listDrainedHostsAndBackends as listDrains,
   listServices,
   loadDrains,
   queryTrafficHistory,
@@ -31,14 +32,19 @@ export {
 export interface MonitorDependencies {
   readonly gossip: MonitorGossipApi
   readonly l4lb: MonitorLoadBalancerApi
-  readonly drains: LocalDrainStore
+  readonly drains: DrainedBackendStore
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
   readonly facts: () => Promise<LocalNodeStatus>
-  /** Serves a read request to this node's API for a peer that runs `navstar status --node`. */
+  /**
+   * Serves a GET request that a peer forwards to this node's API, as in `navstar status --node`.
+   */
   readonly read: (path: string, query: string) => unknown
 }
 
-/** Starts to measure this node's traffic, publish its summary and handle requests from peers. */
+/**
+ * Starts the cluster monitor, which measures this node's traffic, gossips its status and answers
+ * queries from peers.
+ */
 export function startMonitor(
   ctx: Pick<Context, 'clock' | 'random' | 'log' | 'registry' | 'scope'>,
   { gossip, l4lb, drains, facts, read }: MonitorDependencies,

@@ -1,7 +1,8 @@
 /**
- * The summary that each node publishes about itself by gossip: its version, problems, failing
- * services and drains. Every change reaches all nodes, so the summary is deliberately coarse. It
- * contains no traffic figures, and failure rates are rounded down to a few thresholds.
+ * Each node gossips a short summary of its own status: its version, its problems, the services that
+ * it cannot reach, and its drained backends. Every change is sent to all nodes, so the summary is
+ * designed to change rarely. It contains no traffic figures, and failure rates are rounded down to
+ * a few thresholds.
  */
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
@@ -15,35 +16,39 @@ import {
   lenientTextSchema,
   toSanitizedText,
 } from './json.ts'
-import { ALL_SERVICES_ID } from './service-id.ts'
+import { ALL_SERVICES_TOTAL_KEY } from './service-id.ts'
 import type { TrafficCountsByKey } from './traffic/counts.ts'
 
 /**
- * The value that replaces a backend's `address:port` in a drain of the whole node. It is sent to
- * peers and saved to disk, so it must not change.
+ * An operator can drain one backend, identified by its `address:port`, or a whole node, identified
+ * by this value. It is sent to peers and saved to disk, so it must not change.
  */
 export const WHOLE_HOST_DRAIN_TARGET = 'host'
 
 /** The status that a node gossips about itself, as JSON. The keys are part of the wire format. */
-export interface NodeSummary {
+export interface /*@rename GossipedNodeStatus*/ NodeSummary {
   readonly hostname?: string | undefined
   readonly zone?: string | undefined
   readonly version?: string | undefined
   /** The dataplane that the node uses: `ebpf`, `nftables` or `ipvs`. */
   readonly plane?: string | undefined
   /**
-   * The node's current problems. Each names the affected component in `part`, where `plane` stands
-   * for the dataplane and `names` for DNS.
+   * The node's current problems. The `part` field of each names the affected component. On the
+   * wire, the dataplane is called `plane` and DNS is called `names`.
    */
   readonly problems: readonly NodeProblem[]
-  /** The services to which at least `percent` of this node's connections fail. */
+  /**
+   * The services that this node has trouble reaching. `percent` is a lower bound on the share of
+   * its connections to the service that fail.
+   */
   readonly failing: readonly {
     readonly service: string
     readonly percent: number
     readonly sinceMs: number
   }[]
   /**
-   * The node's drains. Each `target` is a backend's `address:port`, or `host` for the whole node.
+   * The backends that an operator has drained on this node. `target` is a backend's `address:port`,
+   * or the word `host` if the whole node is drained.
    */
   readonly drains: readonly { readonly target: string; readonly sinceMs: number }[]
 }
@@ -79,7 +84,9 @@ const summarySchema = buildLenientObjectSchema({
   ),
 })
 
-export function encodeNodeSummary(summary: NodeSummary): OwnRecord {
+export function /*@rename encodeGossipedNodeStatus*/ encodeNodeSummary(
+  summary: NodeSummary,
+): OwnRecord {
   const value = new TextEncoder().encode(JSON.stringify(summary))
   return { kind: RECORD_KINDS.summary, schema: 1, key: '', value }
 }
@@ -88,7 +95,10 @@ export function encodeNodeSummary(summary: NodeSummary): OwnRecord {
  * Decodes a peer's status summary and never throws. Invalid JSON is reported as a problem in the
  * result. Timestamps that are missing or in the future are replaced with `nowMs`.
  */
-export function decodeNodeSummary({ value }: OwnRecord, nowMs: number): NodeSummary {
+export function /*@rename decodeGossipedNodeStatus*/ decodeNodeSummary(
+  { value }: OwnRecord,
+  nowMs: number,
+): NodeSummary {
   let json: unknown
   try {
     json = JSON.parse(new TextDecoder().decode(value))
@@ -125,20 +135,20 @@ export interface LocalNodeStatus
  */
 const PERCENTS = [90, 50, 20, 5]
 /**
- * The minimum rate of failed connections at which a service is reported as failing. It amounts to
- * three failures in 10 s; fewer can happen by chance.
+ * A node reports a service as failing only if at least this many connections to it fail per second.
+ * That is three failures in a 10 s sample; fewer can happen by chance.
  */
 const MIN_FAILURES_PER_SECOND = 0.25
 
 /** Publishes this node's status summary by gossip, and republishes it only when it changes. */
-export class NodeSummaryPublisher {
-  /** The table through which gossip publishes this node's status summary, as a single record. */
+export class /*@rename NodeStatusPublisher*/ NodeSummaryPublisher {
+  /** Holds this node's encoded status as its only row. Gossip replicates that row to all peers. */
   readonly records: Table<OwnRecordId, OwnRecord> = new Table()
   #summary: NodeSummary = { problems: [], failing: [], drains: [] }
 
   /**
-   * Updates the status summary, except for its drains. `traffic` holds each service's connection
-   * and failure rates over the last 10 s.
+   * Updates this node's gossiped status with its current problems and the services that it fails to
+   * reach. `traffic` holds each service's connection and failure rates over the last 10 s.
    */
   update(
     { problems, ...facts }: LocalNodeStatus,
@@ -152,8 +162,8 @@ export class NodeSummaryPublisher {
       return message === undefined ? [] : [{ part, message, sinceMs }]
     })
     const failing = findFailingServices(traffic, before.failing, nowMs)
-    // If only one service fails, the fault is probably in that service, so do not list its failing
-    // backends as a problem of this node.
+    // The problem `backends` means that this node cannot reach most of the backends that it uses.
+    // Omit it if only one service is failing, because that service is then the more likely cause.
     const own = found.filter(({ part }) => part !== 'backends' || failing.length !== 1)
     this.#change({ ...facts, problems: own, failing })
   }
@@ -177,7 +187,7 @@ function findFailingServices(
   nowMs: number,
 ): NodeSummary['failing'] {
   const failing = [...traffic].flatMap(([service, { requests = 0, failures = 0 }]) => {
-    if (service === ALL_SERVICES_ID || failures < MIN_FAILURES_PER_SECOND) return []
+    if (service === ALL_SERVICES_TOTAL_KEY || failures < MIN_FAILURES_PER_SECOND) return []
     const percent = PERCENTS.find((each) => failures * 100 >= requests * each)
     const sinceMs = before.find((each) => each.service === service)?.sinceMs ?? nowMs
     return percent === undefined ? [] : [{ service, percent, sinceMs }]

@@ -1,6 +1,7 @@
 /**
- * Builds the API's responses about the cluster's services. Each combines the health assessment with
- * the traffic counters of all nodes. `model/cluster-view.ts` defines the response types.
+ * Builds the API's responses about the cluster's services. Each response combines the services'
+ * health with the traffic counters of all nodes. `model/cluster-view.ts` defines the response
+ * types.
  */
 import { NavstarError } from '../base/errors.ts'
 import { formatList } from '../base/text.ts'
@@ -16,19 +17,22 @@ import type {
 import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toAddressSortKey } from './health/assessment.ts'
-import { ALL_SERVICES_ID, formatServiceId } from './service-id.ts'
+import { ALL_SERVICES_TOTAL_KEY, formatServiceId } from './service-id.ts'
 import {
+  buildZeroedTrafficCounts,
   estimateConnectTimeQuantile,
   type TrafficCounts,
   toApiTrafficStatistics,
-  toZeroTrafficCounts,
 } from './traffic/counts.ts'
 import { TRAFFIC_HISTORY_SAMPLES, TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
 
 const MAX_UNHEALTHY = 50
 const MAX_NAMED = 20
 
-/** Returns the cluster's totals, its unhealthy services, their likely causes and recent events. */
+/**
+ * Builds the overview for `navstar status --cluster`: the numbers of nodes, services and backends,
+ * the unhealthy services, the likely causes of failures, and recent events.
+ */
 export async function buildClusterOverview(monitor: ClusterMonitor): Promise<OverviewView> {
   const { peers, inventory, l4lb } = monitor
   const { services, nodes, causes } = await monitor.assess()
@@ -68,7 +72,8 @@ const SORT_KEYS = new Map<string, (counts: TrafficCounts) => number | undefined>
 ])
 
 /**
- * Returns one page of the service list. The query may have `q`, `sort`, `offset` and `limit`.
+ * Returns one page of the cluster's services, with their health and traffic. The URL query may
+ * contain a search term `q`, a `sort` order, an `offset` and a `limit`.
  *
  * @throws NavstarError `ADMIN_REQUEST_INVALID`
  */
@@ -87,7 +92,7 @@ export async function listServices(
     const cause = `sort is one of ${sorts.join(', ')}; offset and limit are whole numbers`
     throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'list services', cause })
   }
-  const { totals, missing } = await monitor.queryTraffic('services', ALL_SERVICES_ID)
+  const { totals, missing } = await monitor.queryTraffic('services', ALL_SERVICES_TOTAL_KEY)
   const rows = await searchServices(monitor, (query.get('q') ?? '').trim().toLowerCase())
   const measure = SORT_KEYS.get(sort)
   if (sort === 'name') rows.sort((left, right) => (left.id < right.id ? -1 : 1))
@@ -95,7 +100,7 @@ export async function listServices(
     const values = new Map([...totals].map(([id, counts]) => [id, measure(counts)]))
     rows.sort((left, right) => (values.get(right.id) ?? 0) - (values.get(left.id) ?? 0))
   }
-  const none = toZeroTrafficCounts(totals.get(ALL_SERVICES_ID))
+  const none = buildZeroedTrafficCounts(totals.get(ALL_SERVICES_TOTAL_KEY))
   const page = rows.slice(offset, offset + limit)
   const services = page.map((row) => ({
     ...row,
@@ -105,14 +110,15 @@ export async function listServices(
     total: rows.length,
     offset,
     services,
-    traffic: toApiTrafficStatistics(totals.get(ALL_SERVICES_ID)),
+    traffic: toApiTrafficStatistics(totals.get(ALL_SERVICES_TOTAL_KEY)),
     missing,
   }
 }
 
 /**
- * Returns a service's traffic for the API. The kernel counts connections per backend, so the number
- * of attempts is unknown for a service without backends.
+ * Converts a service's traffic counters for the API. The kernel counts connections per backend, so
+ * it misses attempts to reach a service that has no usable backend. The rates of such a service are
+ * reported as unknown instead of zero.
  */
 function serviceTraffic({ health }: ServiceRow, counts: TrafficCounts = {}): Traffic {
   return toApiTrafficStatistics(
@@ -172,7 +178,8 @@ async function findService(monitor: ClusterMonitor, text: string): Promise<Servi
 }
 
 /**
- * Returns one service's backends, clients, traffic, causes and events.
+ * Returns the details of one service: its backends, client nodes, traffic and recent events, and
+ * the likely causes of any failures.
  *
  * @param zone the DNS zone of named VIPs
  * @throws NavstarError `VIP_UNKNOWN`
@@ -193,7 +200,7 @@ export async function describeService(
   const backends = assessment.backendsOf(id).map((backend) => {
     const { address, host, zone, task, state, reason, sinceMs, drained } = backend
     const traffic = toApiTrafficStatistics(
-      totals.get(address) ?? toZeroTrafficCounts(totals.get(ALL_SERVICES_ID)),
+      totals.get(address) ?? buildZeroedTrafficCounts(totals.get(ALL_SERVICES_TOTAL_KEY)),
     )
     return { address, host, zone, task, state, reason, sinceMs, drained, traffic }
   })
@@ -207,7 +214,7 @@ export async function describeService(
     name: vip?.kind === 'named' ? `${vip.name}.${zone}` : undefined,
     addresses: served.map(formatEndpoint).sort(),
     options: formatVipOptions(served[0]?.options),
-    traffic: serviceTraffic(service, totals.get(ALL_SERVICES_ID)),
+    traffic: serviceTraffic(service, totals.get(ALL_SERVICES_TOTAL_KEY)),
     backends: backends.sort((left, right) => (orderOf(left) < orderOf(right) ? -1 : 1)),
     clients: clients.map(({ id, host, zone }) => ({
       host,
@@ -231,7 +238,8 @@ export async function queryTrafficHistory(
   monitor: ClusterMonitor,
   name: string,
 ): Promise<HistoryView> {
-  const id = name === ALL_SERVICES_ID ? ALL_SERVICES_ID : (await findService(monitor, name)).id
+  const id =
+    name === ALL_SERVICES_TOTAL_KEY ? ALL_SERVICES_TOTAL_KEY : (await findService(monitor, name)).id
   const { totals, missing, atMs } = await monitor.queryTraffic('history', id)
   const steps = Array.from({ length: TRAFFIC_HISTORY_SAMPLES }, (_, at) =>
     toApiTrafficStatistics(totals.get(String(TRAFFIC_HISTORY_SAMPLES - 1 - at))),

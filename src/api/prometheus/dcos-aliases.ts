@@ -17,16 +17,18 @@ interface DcosMetric {
   /** If set, only time series in which `label` has one of the listed values are summed. */
   readonly only?: readonly [label: string, ...values: string[]]
   /**
-   * Maps each label name of the dcos-net metric to that of the navstar metric. If set, the time
-   * series are exported individually instead of being summed.
+   * Maps each label name of the dcos-net metric to the matching label of the navstar metric. If
+   * this map is set, each time series is exported separately. Otherwise all are summed into one
+   * value.
    */
   readonly labels?: Readonly<Record<string, string>>
   readonly help: string
 }
 
 /**
- * The metrics that are also exported under dcos-net's names, keyed by dcos-net's Prometheus
- * registry and then by metric name.
+ * The metrics that navstar also exports under the names used by its predecessor, dcos-net. The
+ * outer key is a Prometheus registry of dcos-net, such as `dns`, and the inner key is a metric
+ * name.
  */
 export const DCOS_METRIC_ALIASES: Readonly<Record<string, Readonly<Record<string, DcosMetric>>>> = {
   default: {

@@ -98,7 +98,7 @@ function escapeText(text: string): string {
 
 const TYPES = { counter: 0, gauge: 1, summary: 2, histogram: 4 } as const
 
-// Protobuf field numbers, by message.
+// The field numbers of the protobuf messages in Prometheus' `metrics.proto`.
 const FAMILY = { name: 1, help: 2, type: 3, metric: 4 } as const
 const METRIC = { label: 1, gauge: 2, counter: 3, summary: 4, histogram: 7 } as const
 const LABEL = { name: 1, value: 2 } as const
@@ -117,9 +117,9 @@ const BUCKET = { count: 1, upperBound: 2 } as const
 const SPAN = { offset: 1, length: 2 } as const
 
 /**
- * Encodes a length-delimited `MetricFamily`, or no bytes for a family without series. Only this
- * format can carry native histograms. Bytes are held in Latin-1 strings, which are cheaper to
- * concatenate than buffers.
+ * Encodes a metric family as a length-delimited protobuf `MetricFamily` message. A family without
+ * time series yields no bytes. Prometheus accepts native histograms only in protobuf. The encoder
+ * builds its output in Latin-1 strings, which are cheaper to concatenate than buffers.
  *
  * **Source:** prometheus/client_model, `io/prometheus/client/metrics.proto`
  */

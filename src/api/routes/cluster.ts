@@ -23,7 +23,8 @@ import type { ApiRoutes } from '../route.ts'
 const RELAYED_PATHS = ['status', 'plan', 'vips', 'dns/query'].map((name) => `/v1/navstar/${name}`)
 
 /**
- * Serves `/v1/navstar/cluster…` and dcos-net's `/v1/nodes`. `zone` is the DNS zone of named VIPs.
+ * Returns the routes for cluster-wide status (`/v1/navstar/cluster…`) and the dcos-net-compatible
+ * node list (`/v1/nodes`). `zone` is the DNS domain under which VIP names are published.
  */
 export function createClusterRoutes(monitor: ClusterMonitor, zone: string): ApiRoutes {
   return {
@@ -58,8 +59,8 @@ export function createPeerRelayRoutes(monitor: ClusterMonitor, localRoutes: ApiR
 }
 
 /**
- * Serves an API request that a peer has forwarded to this node. The response uses the field names
- * of the previous release. The peer may still run that release, and would not translate them.
+ * Serves an API request that a peer has forwarded to this node. The response uses the JSON field
+ * names of the previous navstar release, because the peer may not have been upgraded yet.
  *
  * @throws NavstarError `ADMIN_NOT_FOUND` if peers may not read the path
  */

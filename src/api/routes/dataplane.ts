@@ -1,6 +1,7 @@
 /**
- * Routes that report which dataplanes work on this host and which one is active, and that switch to
- * a different dataplane at run time. Each report probes the kernel again.
+ * Routes that report which dataplanes (eBPF, nftables, IPVS) work on this host and which one is
+ * active, and that switch between them at run time. The kernel's support is tested on every
+ * request.
  */
 
 import * as v from 'valibot'
@@ -18,7 +19,7 @@ import type { ApiRoutes } from '../route.ts'
 
 /** The response of `/v1/navstar/dataplane`. */
 export interface DataplaneView {
-  /** The active dataplane. */
+  /** The dataplane that handles new VIP connections: `ebpf`, `nftables` or `ipvs`. */
   readonly kind: string
   /**
    * Explains why the active dataplane was selected. If the operator had requested a different one,
@@ -28,7 +29,10 @@ export interface DataplaneView {
   /** All dataplanes, in order of preference. */
   readonly dataplanes: readonly {
     readonly kind: string
-    /** `serves` (the active dataplane), `usable` or `unusable` on this host. */
+    /**
+     * `serves` if this is the active dataplane. Otherwise `usable` if it would work on this host,
+     * or `unusable` if it would not.
+     */
     readonly state: string
     /**
      * Set for a previously active dataplane that is draining: it takes no new connections, but
@@ -52,7 +56,7 @@ export function createDataplaneRoutes(
 ): ApiRoutes {
   return {
     '/v1/navstar/dataplane': async () =>
-      buildDataplaneView(l4lb, await probeDataplanes(l4lb), dataplaneSwitch),
+      buildDataplaneStatusResponse(l4lb, await probeDataplanes(l4lb), dataplaneSwitch),
     'POST /v1/navstar/dataplane/switch': (_query, body) =>
       dataplaneSwitch.switchTo(parseSwitchRequest(body)),
   }
@@ -62,7 +66,7 @@ export function createDataplaneRoutes(
  * Builds the API response that lists all dataplanes and whether each works on this host. `inUse`
  * names the active dataplane, and previous ones that still carry established connections.
  */
-export async function buildDataplaneView(
+export async function buildDataplaneStatusResponse(
   options: DaemonConfig['l4lb'],
   probes: Parameters<typeof describeDataplanes>[0],
   inUse: { readonly choice: DataplaneChoice; readonly retired: readonly DataplaneKind[] },

@@ -1,7 +1,7 @@
 /**
- * Converts the status of each discovery source to its API representation. The sources are the Mesos
- * agent, leader detection, the master's event stream, Docker and the services file. Each view shows
- * whether the source's data is current and, if it is not, since when and for which reason.
+ * Builds the API's status reports for the sources from which navstar discovers tasks: the Mesos
+ * agent, the Mesos masters, Docker and the static services file. Each report shows whether the
+ * source's data is up to date and, if it is not, since when and why.
  */
 import { formatWallTime } from '../../base/clock.ts'
 import { errorMessageOf, type NavstarError, type Problem } from '../../base/errors.ts'
@@ -15,32 +15,36 @@ import type {
   TaskSourceStatus,
 } from '../../discovery/discovery.ts'
 
-/** The status of one source of Mesos data. */
+/** The status of one connection to Mesos: to the agent, for leader detection, or to the master. */
 export interface MesosSourceView {
   /**
-   * `agent`: the local Mesos agent. `leader`: detection of the leading master. `stream`: the
-   * leading master's event stream.
+   * Which source of Mesos data this status describes. `agent` is the local Mesos agent, `leader` is
+   * the lookup of the leading Mesos master, and `stream` is that master's event stream.
    */
   readonly source: 'agent' | 'leader' | 'stream'
-  /** The source's address without credentials, e.g. `10.0.0.1:5050`. */
+  /**
+   * The address of the Mesos agent, master or ZooKeeper, e.g. `10.0.0.1:5050`. Credentials are
+   * omitted.
+   */
   readonly from: string
   /**
-   * The state of a source of Mesos data. `current`: up to date. `stale`: failing, and its last data
-   * stays in use. `searching`: it has never responded. `missing`: it reports that there is no
-   * leading master. `absent`: it is not used on this node.
+   * Whether this source of Mesos data is working. `current`: its data is up to date. `stale`: it is
+   * failing, and navstar keeps using the last data received. `searching`: it has never responded.
+   * `missing`: it responds, but reports that no Mesos master is the leader. `absent`: this node
+   * does not use it.
    */
   readonly state: 'current' | 'stale' | 'searching' | 'missing' | 'absent'
-  /** When the data from this source stopped being up to date, e.g. `2026-01-31T12:00:00.000Z`. */
+  /** The time since which this Mesos data has been out of date, e.g. `2026-01-31T12:00:00.000Z`. */
   readonly since?: string
-  /** The error that prevents this source from supplying up-to-date data. */
+  /** The error that prevents navstar from reading up-to-date data from Mesos. */
   readonly problem?: Problem
   /** The message of the underlying error, e.g. `connect ECONNREFUSED 127.0.0.1:5051`. */
   readonly reason?: string
   /** The last known leading master, e.g. `10.0.0.9:5050`. Set only if `source` is `leader`. */
   readonly leader?: string
   /**
-   * Set if the subscription to the master's event stream is open, but the initial state has not
-   * arrived yet.
+   * Set if navstar has subscribed to the Mesos master's event stream, but has not yet received the
+   * initial snapshot of the cluster's state.
    */
   readonly isReceiving?: true
   /**
@@ -49,8 +53,9 @@ export interface MesosSourceView {
    */
   readonly mayBeAbsent?: true
   /**
-   * Set if the Mesos agent was reported as permanently gone and its tasks were therefore removed.
-   * `agent` identifies the Mesos agent, and `by` the origin of the report.
+   * Set if the Mesos master has permanently removed this node's Mesos agent, so that navstar has
+   * dropped the agent's tasks. `agent` identifies the removed agent. `by` tells whether the master
+   * or another node reported the removal.
    */
   readonly gone?: { readonly agent: string; readonly by: string }
 }
@@ -63,7 +68,8 @@ export interface MesosStatusView {
 }
 
 /**
- * Describes the local agent and, if masters are configured, leader detection and the event stream.
+ * Returns the status of the local Mesos agent. If Mesos masters are configured, it adds the status
+ * of the lookup of the leading master, and of that master's event stream.
  *
  * @param agentUrl undefined if this node has no agent
  * @param masters undefined if no masters are configured
@@ -159,7 +165,7 @@ function isRefused(error: unknown): boolean {
   return code === 'ECONNREFUSED' || isRefused(error.cause)
 }
 
-/** The status of Docker or of the services file as a source of tasks. */
+/** The status of task discovery from Docker, or from the YAML file of static services. */
 export interface TaskSourceView {
   readonly source: 'docker' | 'services'
   /**
@@ -168,20 +174,23 @@ export interface TaskSourceView {
   readonly from: string
   readonly state: TaskSourceStatus['state']
   readonly tasks: number
-  /** When the data from this source stopped being up to date, e.g. `2026-01-31T12:00:00.000Z`. */
+  /** The time since which Docker or the services file has been unreadable, in ISO 8601 format. */
   readonly since?: string
   readonly problem?: Problem
 }
 
-/** The two task sources other than Mesos (Docker and the services file), with their paths. */
-export interface NonMesosTaskSources extends Pick<NodeTasks, TaskSourceView['source']> {
+/**
+ * Task discovery from Docker and from the YAML file of static services, with the configured paths
+ * of Docker's socket and of that file.
+ */
+export interface DockerAndFileTaskSources extends Pick<NodeTasks, TaskSourceView['source']> {
   readonly config: Pick<DaemonConfig, TaskSourceView['source']>
 }
 
-/** Returns the status of two task sources: first Docker, then the services file. */
-export function describeTaskSources(
+/** Returns the status of task discovery from Docker and from the services file, in that order. */
+export function describeDockerAndFileSources(
   discovery: Pick<NodeTasks, TaskSourceView['source']>,
-  config: NonMesosTaskSources['config'],
+  config: DockerAndFileTaskSources['config'],
 ): readonly TaskSourceView[] {
   return (['docker', 'services'] as const).map((source) => {
     const { status, tasks } = discovery[source]

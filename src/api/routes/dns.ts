@@ -1,5 +1,6 @@
 /**
- * Routes that trace a DNS query and flush the DNS cache, and the DNS section of the node status.
+ * Routes that trace a DNS query and flush the DNS cache. This file also builds the DNS section of
+ * `/v1/navstar/status`.
  */
 
 import * as v from 'valibot'

@@ -14,7 +14,7 @@ import type { ApiRoutes } from '../route.ts'
 /** An address, and the container, node or network to which it belongs. */
 interface LocationView {
   readonly address: string
-  /** Describes the address's owner, e.g. `container web.1 of network dcos on this node`. */
+  /** Describes the owner of the IP address, e.g. `container web.1 of network dcos on this node`. */
   readonly is: string
 }
 
@@ -30,7 +30,7 @@ export interface PacketExplanationView {
   readonly by?: string
   readonly destinations?: readonly (LocationView &
     Pick<PacketExplanationView, 'passes' | 'reason'>)[]
-  /** False until the overlay's current isolation policy is programmed in the kernel. */
+  /** False until the kernel has the current firewall rules that isolate overlay networks. */
   readonly isInSync: boolean
 }
 

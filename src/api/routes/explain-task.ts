@@ -18,18 +18,18 @@ import type { Task, TaskKey } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { ApiRoutes } from '../route.ts'
 import {
+  type DockerAndFileTaskSources,
+  describeDockerAndFileSources,
   describeMesosAgentStatus,
-  describeTaskSources,
   type MesosSourceView,
-  type NonMesosTaskSources,
   type TaskSourceView,
 } from './discovery.ts'
 
-/** A task as a local source reports it: the Mesos agent, Docker or the services file. */
+/** A task on this node, as reported by the Mesos agent, Docker or the static services file. */
 export interface LocalTaskView extends Pick<Task, 'name' | 'phase' | 'health' | 'runtime'> {
   readonly framework: string
   readonly agentIp: string
-  /** The task's own IP addresses, which are distinct from its host's address. */
+  /** The IP addresses of the task's container, as opposed to the address of its host. */
   readonly addresses: readonly string[]
   readonly ports: readonly PortBackendStatus[]
 }
@@ -38,7 +38,7 @@ export interface LocalTaskView extends Pick<Task, 'name' | 'phase' | 'health' | 
 export interface PublishedBackend {
   /** The id of the node that publishes this backend. Absent if that is the local node. */
   readonly node?: string
-  /** The IP address of the publishing node, e.g. `10.0.0.7`. */
+  /** The IP address of the node that publishes this backend, e.g. `10.0.0.7`. */
   readonly address?: string
   /** The VIP, as `name:port` or `address:port`. */
   readonly vip: string
@@ -46,7 +46,10 @@ export interface PublishedBackend {
   readonly weight: number
 }
 
-/** The diagnosis of one task: its local state, and the VIP backends that are published for it. */
+/**
+ * The result of `navstar mesos --explain` for one task: its state on this node, and the VIP
+ * backends that point to it.
+ */
 export interface TaskExplanation {
   /** The task's unique key, `<framework id>/<task id>`. */
   readonly key: string
@@ -63,15 +66,18 @@ export interface TaskExplanation {
 export interface TaskExplanations {
   /** The status of the local Mesos agent, which shows whether its data is current. */
   readonly agent: MesosSourceView
-  /** The status of Docker and the services file. */
+  /** The status of task discovery from Docker and from the static services file. */
   readonly sources: readonly TaskSourceView[]
-  /** If the search text is a prefix of several tasks, up to 10 of their keys. */
+  /**
+   * Suggestions for an ambiguous search. If the requested id or name is a prefix of several tasks,
+   * this lists up to 10 of them as `<framework id>/<task id>`.
+   */
   readonly candidates: readonly string[]
   readonly tasks: readonly TaskExplanation[]
 }
 
 /** The components that `navstar mesos --explain` reads to diagnose a task. */
-export interface ExplainTaskDependencies extends NonMesosTaskSources {
+export interface ExplainTaskDependencies extends DockerAndFileTaskSources {
   readonly tasks: Table<TaskKey, Task>
   readonly mesos: Pick<LocalMesosAgent, 'agentUrl' | 'status'>
   readonly gossip: Pick<Gossip, 'members'>
@@ -92,10 +98,14 @@ export function createExplainTaskRoutes(components: ExplainTaskDependencies): Ap
 }
 
 /**
- * Explains the tasks whose id, key or name equals `query`. Without an exact match, a unique prefix
- * is accepted. Only tasks on this node can be found by name.
+ * Reports why the matching tasks are or are not VIP backends. `query` is a task id,
+ * `<framework id>/<task id>` or a task name, or a unique prefix of one of these. Names are known
+ * only for the tasks on this node.
  */
-export function explainTasks(query: string, components: ExplainTaskDependencies): TaskExplanations {
+export function /*@rename explainTaskBackendStatus*/ explainTasks(
+  query: string,
+  components: ExplainTaskDependencies,
+): TaskExplanations {
   const { mesos } = components
   const known = [...knownTasks(components)]
   const exact = findKeys(known, (name) => name === query)
@@ -104,7 +114,7 @@ export function explainTasks(query: string, components: ExplainTaskDependencies)
   const keys = isClear ? similar : exact
   return {
     agent: describeMesosAgentStatus(mesos.agentUrl(), mesos.status()),
-    sources: describeTaskSources(components, components.config),
+    sources: describeDockerAndFileSources(components, components.config),
     candidates: isClear ? [] : similar.slice(0, MAX_CANDIDATES),
     tasks: keys.map((key) => explain(key as TaskKey, components)),
   }
@@ -113,8 +123,8 @@ export function explainTasks(query: string, components: ExplainTaskDependencies)
 const MAX_CANDIDATES = 10
 
 /**
- * Yields the key and, if known, the name of every task that runs locally or has a published VIP
- * backend. A task may appear more than once.
+ * Yields every task that runs on this node or is a VIP backend anywhere in the cluster, as
+ * `<framework id>/<task id>` with its name if known. A task may appear more than once.
  */
 function* knownTasks({ tasks, mesos, backends }: ExplainTaskDependencies): Generator<TaskName> {
   for (const { key, name } of tasks.snapshot.rows.values()) yield { key, name }

@@ -10,11 +10,17 @@ const WORST_FIRST = ['critical', 'warning', 'ok'] as const
 /** The health of one component. Components that are not configured are omitted. */
 interface ComponentHealth {
   /**
-   * The component's name: `dataplane`, `vips`, `gossip`, `overlay`, `dns`, `agent`, `leader`,
-   * `stream`, `docker`, `services`, `config`, `state`, `backends`, `clock`, `drift` or `tunnel`.
+   * The name of the checked component or condition: `dataplane`, `vips`, `gossip`, `overlay`,
+   * `dns`, `docker`, `config`, `agent` (Mesos agent), `leader` (Mesos leader lookup), `stream`
+   * (Mesos master's events), `services` (services file), `state` (state directory), `backends`
+   * (their reachability), `clock` (clock skew), `drift` (kernel changes by other programs) or
+   * `tunnel` (VXLAN connectivity).
    */
   readonly name: string
-  /** `critical`: traffic may fail. `warning`: the node serves with stale or partial data. */
+  /**
+   * The severity of the component's condition. `critical` means that traffic may fail. `warning`
+   * means that the node still works, but possibly with outdated or incomplete data.
+   */
   readonly state: (typeof WORST_FIRST)[number]
   readonly message: string
 }
@@ -27,8 +33,8 @@ export interface HealthView {
 }
 
 /**
- * The messages of one component's health check, by severity. The most severe one that is set is
- * reported.
+ * The candidate messages of one component's health check. The check reports `critical` if that
+ * message is set, otherwise `warning` if that is set, and otherwise `ok`.
  */
 interface Findings {
   readonly critical?: string | false | undefined
@@ -37,12 +43,16 @@ interface Findings {
 }
 
 /**
- * The kinds of problems that are missing from `/v1/navstar/status`. The health check reads them
- * from the status summary that this node publishes by gossip.
+ * Four health checks have no data in `/v1/navstar/status`: unreachable backends, clock skew, kernel
+ * changes by other programs, and broken VXLAN tunnels. Their results are taken from the problem
+ * list that this node gossips to its peers.
  */
 const ONLY_IN_SUMMARY = ['backends', 'clock', 'drift', 'tunnel']
 
-/** Rates the health of each component. A change that is still being applied is not a problem. */
+/**
+ * Rates each component of the daemon as ok, warning or critical. A component that is still applying
+ * an update counts as ok.
+ */
 export function evaluateNodeHealth(
   status: StatusView,
   problems: readonly NodeProblem[] = [],

@@ -1,6 +1,6 @@
 /**
- * Routes that list, show, add, change and remove overlay networks. The views combine each network's
- * definition with the subnets that this node and its peers have leased.
+ * Routes that list, show, add, change and remove overlay networks. The responses combine each
+ * network's definition with the subnets that are leased to this node and its peers.
  */
 
 import * as v from 'valibot'
@@ -44,8 +44,8 @@ interface SubnetView {
   /** The number of allocated addresses in the subnet. Absent if the node does not report it. */
   readonly used?: number
   /**
-   * The number of allocated addresses whose container vanished without releasing them. They are
-   * freed after a minute.
+   * The number of leaked IP addresses in the subnet: their containers disappeared without releasing
+   * them. A leaked address is freed after a minute.
    */
   readonly leaked?: number
   readonly free?: number
@@ -59,7 +59,9 @@ export interface NetworkNodeView {
   readonly address?: string
   /** The node's VTEP address, e.g. `44.128.0.3`. */
   readonly vtep?: string
-  /** True if the local kernel has the routes and VXLAN entries for this node. */
+  /**
+   * True if this host's kernel has the routes and VXLAN entries needed to reach the listed node.
+   */
   readonly isProgrammed: boolean
   readonly leases: readonly SubnetView[]
 }
@@ -73,7 +75,7 @@ export interface NetworkDetailsView {
 /** The overlay section of `/v1/navstar/status`. */
 export interface OverlayStatusView {
   readonly networks: number
-  /** The number of overlay peers. */
+  /** The number of other nodes that take part in the overlay. */
   readonly nodes: number
   /** Errors that keep overlay changes from being applied. Existing connectivity is unaffected. */
   readonly problems: readonly Problem[]
@@ -92,7 +94,8 @@ export function describeOverlayStatus({
 }
 
 /** The read-only parts of the overlay component that the API's network routes use. */
-export interface OverlayStateReader extends Pick<Overlay, 'networks' | 'problems'> {
+export interface /*@rename OverlayNetworksAndLeases*/ OverlayStateReader
+  extends Pick<Overlay, 'networks' | 'problems'> {
   readonly allocation: Pick<Overlay['allocation'], 'ownSubnets' | 'vteps'>
   readonly addresses: Pick<Overlay['addresses'], 'usage'>
   readonly peers: Pick<Overlay['peers'], 'peers'>
@@ -103,7 +106,7 @@ interface NetworkRouteInputs {
   readonly gossip: Pick<Gossip, 'self'>
   /** Returns this node's underlay address, or undefined until it is known. */
   readonly nodeIp: () => Ip | undefined
-  /** The overlay's state. Undefined if navstar does not allocate overlay subnets on this node. */
+  /** Read access to overlay networks and leases. Undefined unless navstar manages the overlay. */
   readonly overlay: OverlayStateReader | undefined
 }
 

@@ -36,8 +36,8 @@ export interface ForgetNodeResponse {
   readonly id: string
   readonly address: string
   /**
-   * `pending`: the node to forget is only suspected of having failed. It will be removed from the
-   * member list once gossip declares it dead.
+   * `forgotten` if the node was removed from the member list. `pending` if gossip only suspects
+   * that the node has failed; it will be removed once it is declared dead.
    */
   readonly state: 'forgotten' | 'pending'
 }
@@ -46,7 +46,9 @@ export interface ForgetNodeResponse {
 export interface GossipStatusView {
   readonly self: string
   readonly clusterId?: string
-  /** The gossip endpoint. Absent until the socket is bound. */
+  /**
+   * The address and port on which this node listens for gossip. Absent until the socket is bound.
+   */
   readonly listen?: string
   readonly isIsolated: boolean
   readonly isComplete: boolean
@@ -54,7 +56,7 @@ export interface GossipStatusView {
    * A diagnostic message for the operator, for example that another host uses this node's identity.
    */
   readonly reason?: string
-  /** The number of members in each state. */
+  /** The number of cluster members that are alive, suspect or dead, or that have left. */
   readonly members: Readonly<Record<MemberState, number>>
   readonly records: number
   /** The number of members whose newest gossip records have not reached this node yet. */

@@ -31,8 +31,8 @@ export function createReadinessRoutes(components: ReadinessInputs): ApiRoutes {
 }
 
 /**
- * Reports whether the load balancer, DNS and the overlay are ready. A component counts as ready
- * even while it has changes left to apply, because a busy cluster always has some.
+ * Reports whether the load balancer, DNS and the overlay are ready. Updates that are still being
+ * applied do not make a component unready, because a busy cluster always has some in progress.
  */
 function readiness({ l4lb, dns, overlay }: ReadinessInputs): ReadinessView {
   return {

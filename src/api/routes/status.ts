@@ -10,8 +10,8 @@ import { isNavstarHostResolver } from '../../dns/dns.ts'
 import type { LocalNodeStatus } from '../../monitor/monitor.ts'
 import type { DaemonComponents } from '../components.ts'
 import {
+  describeDockerAndFileSources,
   describeMesosStatus,
-  describeTaskSources,
   type MesosStatusView,
   type TaskSourceView,
 } from './discovery.ts'
@@ -23,7 +23,10 @@ import { listVipProblems } from './vips.ts'
 /** The response of `/v1/navstar/status`. */
 export interface StatusView {
   readonly dataplane: { readonly kind: string; readonly reason: string }
-  /** Whether the dataplane matches the desired state, and the last error in programming it. */
+  /**
+   * Whether the kernel's load balancing rules are up to date, and the last error that occurred
+   * while programming them.
+   */
   readonly l4lb: {
     readonly isInSync: boolean
     readonly lastError?: Problem
@@ -36,9 +39,12 @@ export interface StatusView {
   /** Absent unless navstar allocates overlay networks on this node. */
   readonly overlay?: OverlayStatusView
   readonly mesos: MesosStatusView
-  /** The status of Docker and the services file. */
+  /** The status of task discovery from Docker and from the static services file. */
   readonly sources: readonly TaskSourceView[]
-  /** Optional features that are not set up: overlay networks, or navstar as the host's resolver. */
+  /**
+   * The optional features that are not set up on this node. `overlay` means that overlay networks
+   * are disabled. `resolver` means that the host does not use navstar as its DNS resolver.
+   */
   readonly missing: readonly ('overlay' | 'resolver')[]
   /** The configuration error that made the daemon fall back to its last working configuration. */
   readonly refusedConfig?: Problem | undefined
@@ -62,7 +68,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     gossip: describeGossipStatus(gossip),
     ...(overlay && { overlay: describeOverlayStatus(overlay) }),
     mesos: describeMesosStatus(mesos.agentUrl(), mesos.status(), masters),
-    sources: describeTaskSources(discovery, config),
+    sources: describeDockerAndFileSources(discovery, config),
     missing: [
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
       ...((await isNavstarHostResolver(config.dns)) ? [] : (['resolver'] as const)),
@@ -75,16 +81,17 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
 }
 
 /**
- * How long the node's status keeps reporting that another program modified the dataplane. The
- * daemon repairs such a change within a second, too quickly for an operator to see it otherwise.
+ * After another program modifies navstar's load balancing rules in the kernel, the node's status
+ * shows a warning for this long. The daemon repairs the rules within a second, so an operator would
+ * otherwise never notice.
  */
 const DRIFT_REPORT_MS = 300_000
 
 /**
- * Returns a function that reads this node's description and current problems. The cluster monitor
- * polls it and publishes the result by gossip.
+ * Returns a function that reads this node's hostname, zone, version, dataplane and current
+ * problems. The cluster monitor calls it periodically and gossips the result to all peers.
  */
-export function createLocalStatusReader(
+export function /*@rename createLocalNodeStatusReader*/ createLocalStatusReader(
   components: DaemonComponents,
 ): () => Promise<LocalNodeStatus> {
   const { config, clock, discovery, l4lb, dns, overlay, state, refusedConfig } = components
@@ -100,14 +107,14 @@ export function createLocalStatusReader(
       addresses.some((each) => each.state === 'listening') &&
       addresses.every((each) => each.state !== 'failed')
     const { sources } = describeMesosStatus(mesos.agentUrl(), mesos.status(), undefined)
-    const stale = [...sources, ...describeTaskSources(discovery, config)].find(
+    const stale = [...sources, ...describeDockerAndFileSources(discovery, config)].find(
       ({ state, problem }) => problem && state !== 'absent',
     )
     return {
       hostname: hostname(),
       zone: config.l4lb.zone,
       version: VERSION,
-      // The keys below are sent to peers in gossip records, so they must not be renamed.
+      // The property names from here on are sent to peers by gossip, so they must not be renamed.
       plane: l4lb.dataplane.kind,
       problems: {
         plane: lastError?.message,

@@ -15,13 +15,16 @@ export interface VipView {
   readonly name?: string
   /** The VIP's transport protocol: `tcp` or `udp`. */
   readonly protocol: string
-  /** Address and port, e.g. `11.0.0.37:80`. */
+  /** The VIP's IP address and port, e.g. `11.0.0.37:80`. */
   readonly address: string
-  /** Whether the VIP is programmed in the dataplane: `served`, `pending` or `failed`. */
+  /**
+   * `served` if the VIP is programmed in the kernel, `pending` if it is not yet, or `failed` if
+   * programming it caused an error.
+   */
   readonly state: string
   /**
-   * Set if this is the VIP's previous address. After the VIP's DNS name moves to a new address, the
-   * previous one stays in the dataplane while its connections drain.
+   * Set if the VIP has moved to a new IP address and this entry describes the old one. The old
+   * address keeps working for a while, for clients that have cached the old DNS answer.
    */
   readonly isPrevious?: true
   readonly error?: Problem
@@ -60,7 +63,7 @@ export interface BackendView extends Omit<BackendStatistics, 'address' | 'port'>
 export interface VipDetails extends Omit<VipView, 'backends'> {
   /** The VIP's options, e.g. `algorithm=maglev drain=30`. Empty if none are set. */
   readonly options: string
-  /** The options that this node's dataplane ignores, each with the reason. */
+  /** The VIP's options that this node's dataplane cannot implement, each as `option: reason`. */
   readonly unsupported: readonly string[]
   readonly backends: readonly BackendView[]
 }
@@ -81,8 +84,8 @@ export function createVipRoutes(components: VipRouteInputs): ApiRoutes {
 }
 
 /**
- * Lists all errors that affect VIPs: in the labels of local tasks, in peers' gossip records, in DNS
- * zones and in the load balancer.
+ * Lists all errors that affect VIPs: invalid VIP labels on local tasks, invalid data from peers,
+ * and errors in building DNS zones or programming the load balancer.
  */
 export function listVipProblems({
   l4lb,

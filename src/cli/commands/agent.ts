@@ -23,7 +23,7 @@ import {
   type ConfigFile,
   type ConfigSources,
   decodeLastGoodConfig,
-  type EffectiveSetting,
+  type EffectiveOptionValue,
   encodeLastGoodConfig,
   listEffectiveSettings,
 } from '../../config/load.ts'
@@ -42,7 +42,7 @@ import {
 /** A validated configuration, and the file from which it was built. */
 interface Configuration {
   readonly config: DaemonConfig
-  readonly settings: readonly EffectiveSetting[]
+  readonly settings: readonly EffectiveOptionValue[]
   readonly file: ConfigFile | undefined
 }
 
@@ -55,13 +55,16 @@ class ConfigLoader {
    * Undefined if the newest configuration is in use.
    */
   fallbackReason: NavstarError | undefined
-  /** The last configuration with which the daemon started in this process. */
+  /**
+   * The last configuration with which the daemon started successfully, since this process began.
+   */
   lastGood: Configuration | undefined
   readonly #args: ParsedArgs
   readonly #log: Log
   /**
-   * The file that stores the last working configuration. It is set only under systemd. In a
-   * terminal, an invalid configuration should fail the command instead of causing a fallback.
+   * The path at which the last working configuration is saved. It is undefined unless the daemon
+   * runs under systemd. When the daemon is started by hand, an invalid configuration should produce
+   * an error and not a fallback.
    */
   readonly #lastGoodPath: string | undefined
 
@@ -109,8 +112,8 @@ class ConfigLoader {
   }
 
   /**
-   * Returns the last configuration with which the daemon started successfully, in this process or
-   * else in an earlier one. Returns undefined if there is none, or if it equals `current`.
+   * Returns the last configuration with which the daemon started successfully, from memory or else
+   * from `last-good-config.json`. Returns undefined if there is none, or if it equals `current`.
    */
   async findFallback(current: Configuration | undefined): Promise<Configuration | undefined> {
     if (this.lastGood !== undefined) return this.lastGood === current ? undefined : this.lastGood
@@ -132,17 +135,17 @@ async function buildConfiguration(sources: ConfigSources): Promise<Configuration
   return { file: sources.file, config: composeConfig(all), settings: listEffectiveSettings(all) }
 }
 
-export const agentCommand: CliCommand = {
-  name: 'agent',
-  summary: 'Run the daemon of this node',
-  description: [
-    'Reads this host’s tasks, serves their VIPs in the kernel and resolves their names.',
-    'Stopping it, or killing it, leaves the data path as it is; the next start adopts it.',
-    'SIGHUP reloads the configuration; if the new one does not work, the old one stays in use.',
-  ].join('\n'),
-  flags: CONFIG_FLAGS,
-  run,
-}
+export const /*@rename runDaemonCommand*/ agentCommand: CliCommand = {
+    name: 'agent',
+    summary: 'Run the daemon of this node',
+    description: [
+      'Reads this host’s tasks, serves their VIPs in the kernel and resolves their names.',
+      'Stopping it, or killing it, leaves the data path as it is; the next start adopts it.',
+      'SIGHUP reloads the configuration; if the new one does not work, the old one stays in use.',
+    ].join('\n'),
+    flags: CONFIG_FLAGS,
+    run,
+  }
 
 async function run(args: ParsedArgs): Promise<number> {
   const hangups = on(process, 'SIGHUP')
@@ -166,8 +169,8 @@ async function run(args: ParsedArgs): Promise<number> {
       next = await runDaemon(current, loader, awaitStop)
       reloaded = undefined
     } catch (error) {
-      // `NODE_CLONED` (another host has this node's identity) is not a configuration error, so the
-      // daemon restarts with the same configuration.
+      // `NODE_CLONED` means that another host has this node's identity. The configuration is not at
+      // fault, so the daemon restarts with it instead of falling back to an older one.
       const isClone = error instanceof NavstarError && error.code === 'NODE_CLONED'
       if (!isClone) next = await loader.fallBack(error, current)
     }
@@ -175,10 +178,16 @@ async function run(args: ParsedArgs): Promise<number> {
   return 0
 }
 
-/** The name of the signal that stops the daemon, or the configuration to restart it with. */
+/**
+ * Why the daemon stops: the name of a signal such as `SIGTERM`, or a reloaded configuration with
+ * which it must restart.
+ */
 type StopReason = string | Configuration
 
-/** Runs the daemon with one configuration. `awaitStop` is called once the daemon has started. */
+/**
+ * Starts the daemon with the given configuration, and runs it until `awaitStop` resolves with a
+ * stop signal or a reloaded configuration.
+ */
 async function runDaemon(
   current: Configuration,
   loader: ConfigLoader,
@@ -197,8 +206,8 @@ async function runDaemon(
     const ctx = { clock: systemClock, random: systemRandom, log, scope }
     const refusedConfig = () => loader.fallbackReason
     const daemon = await startDaemon(ctx, config, { settings, refusedConfig })
-    // If this configuration adds a DNS listen address, wait until that address is bound. Only then
-    // is the configuration saved as the fallback for later starts.
+    // A configuration counts as working only if its new DNS listen addresses can be bound. Wait for
+    // that before saving it as the last working configuration.
     const before = ((await loader.findFallback(current)) ?? current).config.dns.listen
     if (config.dns.listen.some((address) => !before.includes(address)))
       await awaitDnsListeners(daemon, scope.signal)
@@ -217,7 +226,8 @@ async function runDaemon(
 }
 
 /**
- * Prefixes each line with its syslog priority if standard error is connected to the journal.
+ * Creates the daemon's logger. If standard error is connected to the systemd journal, each line is
+ * prefixed with its syslog priority.
  *
  * **Source:** systemd.exec(5), `JOURNAL_STREAM`
  */
@@ -228,9 +238,9 @@ function openDaemonLog(logLevel: LogLevel): Log {
 }
 
 /**
- * Sends keep-alives to the systemd watchdog as long as the load balancer's reconciliation loop
- * keeps running. A reconciliation that fails also counts as progress, because restarting the daemon
- * would not fix it.
+ * Sends keep-alives to the systemd watchdog. Before each one, it waits for the load balancer to
+ * finish updating the kernel, so a hung load balancer makes systemd restart the daemon. A failed
+ * update does not stop the keep-alives, because a restart would not fix it.
  */
 async function feedWatchdog(
   { l4lb, clock }: Pick<DaemonComponents, 'l4lb' | 'clock'>,

@@ -22,7 +22,7 @@ import {
   printTextOrJson,
 } from '../command.ts'
 import { escapeControlChars, toSingleLine } from '../sanitize.ts'
-import { CLUSTER_FLAG, READ_ONLY_COMMAND_FLAGS, runReadOnlyCommand } from '../watch.ts'
+import { CLUSTER_FLAG, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
 
 /**
  * The exit codes of a Nagios plugin.
@@ -64,7 +64,7 @@ export const healthCheckCommand: CliCommand = {
 
 async function runCheck(args: ParsedArgs): Promise<number> {
   if (args.switches.has('watch'))
-    return runReadOnlyCommand(args, { fetch: () => fetchVerdict(args), format: formatVerdict })
+    return runFetchAndPrintCommand(args, { fetch: () => fetchVerdict(args), format: formatVerdict })
   const verdict = await fetchVerdict(args)
   printTextOrJson(args, verdict, formatVerdict)
   return EXIT_CODES[verdict.state]
@@ -123,7 +123,10 @@ function combineVerdicts(
   return { state: 'unknown', message: `there is no part '${selected}', only ${names}` }
 }
 
-/** Formats the Nagios status line. `|` is replaced, because it would start performance data. */
+/**
+ * Formats the Nagios status line. Any `|` in the message is replaced, because Nagios treats the
+ * text after it as performance data.
+ */
 function formatVerdict({ state, message }: Verdict): string {
   return `NAVSTAR ${state.toUpperCase()}: ${toSingleLine(message).replaceAll('|', '/')}`
 }
@@ -140,8 +143,8 @@ export const readinessCheckCommand: CliCommand = {
 }
 
 /**
- * The result of one check of `navstar ready`. Installers of other navstar versions parse the check
- * names in the output, so the names must not change. For example, the dataplane check is `plane`.
+ * The result of one check of `navstar ready`. During an upgrade or rollback, the installer compares
+ * this output between navstar versions, so a check's `name` must never change.
  */
 interface Check {
   readonly name: string
@@ -150,15 +153,15 @@ interface Check {
 }
 
 /**
- * `navstar ready` connects to at most this many VIPs. One success is enough, because a broken
- * service does not mean that this node is broken.
+ * To test the load balancer, `navstar ready` tries to connect to at most this many VIPs. The test
+ * passes at the first success, because a single VIP may fail only because its backends are down.
  */
 const MAX_PROBED_VIPS = 8
 const TIMEOUT_MS = 1000
 
 async function runReady(args: ParsedArgs): Promise<number> {
   const cells = ({ isOk, name, detail = '' }: Check) => [isOk ? 'ok' : 'failed', name, detail]
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => runChecks(args),
     format: (checks) => alignColumns(checks.map(cells)).join('\n'),
     isHealthy: (checks) => checks.every(({ isOk }) => isOk),

@@ -15,7 +15,7 @@ import {
   printTextOrJson,
 } from '../command.ts'
 
-/** The directories that podman and containerd search by default. */
+/** The default CNI configuration and plugin directories of podman and containerd. */
 export const DEFAULT_CNI_DIRECTORIES: CniPluginDirectories = {
   configDirectory: '/etc/cni/net.d',
   binaryDirectory: '/opt/cni/bin',

@@ -7,7 +7,7 @@ import { silentLog } from '../../base/log.ts'
 import { buildConfigSchema, composeConfig } from '../../config/config.ts'
 import {
   DEFAULT_CONFIG_PATH,
-  type EffectiveSetting,
+  type EffectiveOptionValue,
   listEffectiveSettings,
 } from '../../config/load.ts'
 import {
@@ -68,7 +68,7 @@ async function check(args: ParsedArgs): Promise<number> {
   }
 }
 
-async function detectSettings(args: ParsedArgs): Promise<readonly EffectiveSetting[]> {
+async function detectSettings(args: ParsedArgs): Promise<readonly EffectiveOptionValue[]> {
   const sources = await loadConfigSourcesWithNodeIp(args)
   const { nodeIp, mesos, gossip } = composeConfig(sources)
   const agentUrl =
@@ -78,6 +78,6 @@ async function detectSettings(args: ParsedArgs): Promise<readonly EffectiveSetti
   return listEffectiveSettings(ip === undefined ? sources : { ...sources, host: { ip } })
 }
 
-function settingsText(settings: readonly EffectiveSetting[]): string {
+function settingsText(settings: readonly EffectiveOptionValue[]): string {
   return alignColumns(settings.map(({ name, value, source }) => [name, value, source])).join('\n')
 }

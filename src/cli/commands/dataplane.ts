@@ -33,7 +33,7 @@ import {
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
-import { appendQueryString, NODE_FLAG, runReadOnlyCommand, WATCH_FLAG } from '../watch.ts'
+import { appendQueryString, NODE_FLAG, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
 
 export const dataplaneCommand: CliCommand = {
   name: 'dataplane',
@@ -68,7 +68,7 @@ async function runDataplane(args: ParsedArgs): Promise<number> {
     )
     return 0
   }
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<DataplaneView>(args, 'dataplane'),
     format: formatDataplanes,
   })
@@ -108,7 +108,7 @@ function formatDataplane({
   ]
 }
 
-export const planCommand: CliCommand = {
+export const planKernelChangesCommand: CliCommand = {
   name: 'plan',
   summary: 'Print the desired state, the kernel’s state and pending changes; change nothing',
   description: [
@@ -127,7 +127,7 @@ export const planCommand: CliCommand = {
 }
 
 async function runPlan(args: ParsedArgs): Promise<number> {
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => loadPlan(args),
     format: formatPlan,
     isHealthy: ({ operations }) => operations.length === 0,
@@ -193,7 +193,7 @@ async function dryRun(
   const { kind, reason } = choice
   const { clock, random, log, scope } = ctx
   const { stateDirectory } = config.gossip
-  // A dry run neither contacts the Mesos masters nor writes state files.
+  // Drop the Mesos masters from the options, because a dry run reads only this node's tasks.
   const { masters: _, ...agentOptions } = config.mesos
   const { tasks, nodeIp, mesos, docker, services } = await startDiscovery(
     { clock, random, log, scope, stateDirectory, registry: new Registry() },

@@ -24,7 +24,7 @@ import {
   printTextOrJson,
   printUsageError,
 } from '../command.ts'
-import { appendQueryString, NODE_FLAG, runReadOnlyCommand, WATCH_FLAG } from '../watch.ts'
+import { appendQueryString, NODE_FLAG, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
 
 const QUERIES = ['query NAME', 'query NAME TYPE']
 
@@ -53,7 +53,7 @@ async function runDns(args: ParsedArgs): Promise<number> {
     type: type.toUpperCase(),
     node: args.values['node'],
   })
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<NameExplanation>(args, path, { timeoutMs: 10_000 }),
     format: formatTrace,
     isHealthy: ({ rcode }) => rcode === 'NOERROR',
@@ -134,7 +134,7 @@ const ACTIONS: Readonly<Record<string, (dns: DnsOptions) => Promise<number>>> = 
     const { answering, changes } = await planHostResolverChanges(dns)
     const head = answering.length > 0 ? [] : ['navstar is not responding. If it did:', '']
     if (changes.length === 0) return printLines('Nothing to change: this host uses navstar.')
-    return printLines(...head, ...changes.map(formatFileChange))
+    return printLines(...head, ...changes.map(formatResolverFileChange))
   },
 }
 
@@ -149,8 +149,9 @@ async function runResolvconf(args: ParsedArgs): Promise<number> {
 }
 
 /**
- * Implements `navstar resolvconf --keep`, which repairs an overwritten resolv.conf. It tolerates an
- * invalid configuration, because the running daemon does too.
+ * Implements `navstar resolvconf --keep`, which runs every minute. It points resolv.conf at navstar
+ * while navstar answers DNS queries, and at the host's original resolvers otherwise. An invalid
+ * configuration file is tolerated, because the daemon may still be running with an older one.
  */
 async function keep(args: ParsedArgs): Promise<number> {
   const changes = await repairHostResolverConfig(
@@ -166,7 +167,9 @@ function printLines(...lines: readonly string[]): number {
   return 0
 }
 
-/** Formats a file's path, with its new content indented below. */
-export function formatFileChange({ path, text = '' }: ResolverFileChange): string {
+/**
+ * Formats a planned change to a resolver file such as resolv.conf: its path, then its new content.
+ */
+export function formatResolverFileChange({ path, text = '' }: ResolverFileChange): string {
   return `${path}:\n${text.replaceAll(/^(?=.)/gm, '    ')}`
 }

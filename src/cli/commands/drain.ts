@@ -20,9 +20,9 @@ import {
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
-import { formatMissingNodes, formatTable, formatTime } from '../format.ts'
+import { formatNonReportingNodes, formatTable, formatTime } from '../format.ts'
 import { escapeControlChars } from '../sanitize.ts'
-import { type DaemonPollResult, pollDaemon, runReadOnlyCommand, WATCH_FLAG } from '../watch.ts'
+import { type DaemonPollResult, pollDaemon, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
 
 /**
  * `navstar drain --wait` exits only after this many consecutive polls show that the drain has
@@ -41,11 +41,12 @@ function formatOpenCount(open: number | undefined, missing: readonly MissingNode
 }
 
 /**
- * Reports progress until the drained backend or host has no open connections.
+ * Implements the wait of `navstar drain --wait`. It reports the number of open connections to the
+ * drained backend or host until that number is zero.
  *
  * @returns the last response, or undefined if the drain was cancelled
  */
-export async function awaitDrained(
+export async function /*@rename waitUntilConnectionsDrained*/ awaitDrained(
   target: string,
   results: AsyncIterable<DaemonPollResult<DrainsView>>,
   report: (text: string) => void,
@@ -71,7 +72,7 @@ function describeProgress(target: string, result: DaemonPollResult<DrainsView>) 
   const notes =
     open === undefined && missing.length === 0
       ? ['not every node can count them']
-      : formatMissingNodes(missing)
+      : formatNonReportingNodes(missing)
   const text = [`open connections: ${formatOpenCount(open, missing)}`, ...notes].join('; ')
   return { text, isFinal: open === 0 && missing.length === 0, drained: result.value }
 }
@@ -112,7 +113,8 @@ export const undrainCommand: CliCommand = {
 async function drain(args: ParsedArgs): Promise<number> {
   const [target] = args.operands
   const fetch = () => callDaemonApi<DrainsView>(args, 'cluster/drains')
-  if (target === undefined) return runReadOnlyCommand(args, { fetch: fetch, format: formatDrains })
+  if (target === undefined)
+    return runFetchAndPrintCommand(args, { fetch: fetch, format: formatDrains })
   const view = await send(args, { target, isDrained: true, isForced: args.switches.has('force') })
   const head = `${target} is draining; to cancel: navstar undrain ${target}`
   if (!args.switches.has('wait')) {
@@ -145,7 +147,8 @@ function send(args: ParsedArgs, body: DrainRequest): Promise<DrainsView> {
 }
 
 /**
- * Converts the backend or host that the operator named to the address by which the daemon lists it.
+ * Normalizes the argument of `navstar drain` to the form that the daemon uses: an IP address for a
+ * host, or `address:port` for a backend. A hostname or node id is resolved to the node's address.
  */
 async function normalizeTarget(args: ParsedArgs, target: string): Promise<string> {
   const endpoint = parseEndpoint(target)
@@ -168,6 +171,6 @@ function formatDrains({ drains, missing }: DrainsView): string {
   ])
   return [
     ...formatTable(['target', 'kind', 'since', 'open connections'], rows),
-    ...formatMissingNodes(missing),
+    ...formatNonReportingNodes(missing),
   ].join('\n')
 }

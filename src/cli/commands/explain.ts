@@ -12,10 +12,10 @@ import {
   type ParsedArgs,
   printUsageError,
 } from '../command.ts'
-import { READ_ONLY_COMMAND_FLAGS, runReadOnlyCommand } from '../watch.ts'
+import { READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
 import { explainServiceHealth } from './services.ts'
 
-export const explainCommand: CliCommand = {
+export const explainServiceOrPacketCommand: CliCommand = {
   name: 'explain',
   summary: 'Explain why a service is degraded, or whether a packet passes between two addresses',
   description: [
@@ -53,7 +53,7 @@ async function run(args: ParsedArgs): Promise<number> {
     protocol: args.switches.has('udp') ? 'udp' : 'tcp',
     ...(to.port > 0 && { port: String(to.port) }),
   })
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<PacketExplanationView>(args, `explain?${query}`),
     format: formatPacketExplanation,
     isHealthy: ({ passes }) => passes,

@@ -98,8 +98,9 @@ export const certifyNodeCommand: CliCommand = {
 }
 
 async function printIdentity(args: ParsedArgs): Promise<number> {
-  // Read only the state directory option, because a node without a certificate may still have an
-  // incomplete configuration.
+  // Only the state directory is needed, so the configuration is not validated as a whole. An
+  // operator runs this command to obtain a node certificate, and the configuration may be
+  // incomplete until then.
   const { stateDirectory } = parseSelectedOptions<GossipOptions>(
     GOSSIP_OPTIONS,
     await loadConfigSources(args),

@@ -11,9 +11,9 @@ import type {
   TaskExplanations,
 } from '../../api/routes/explain-task.ts'
 import { type CliCommand, callDaemonApi, type ParsedArgs, printUsageError } from '../command.ts'
-import { appendQueryString, READ_ONLY_COMMAND_FLAGS, runReadOnlyCommand } from '../watch.ts'
+import { appendQueryString, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
 
-export const mesosCommand: CliCommand = {
+export const explainMesosTaskCommand: CliCommand = {
   name: 'mesos',
   summary: 'Explain a task: its state, its source, and why its ports are or are not backends',
   description: [
@@ -31,7 +31,7 @@ export const mesosCommand: CliCommand = {
 async function run(args: ParsedArgs): Promise<number> {
   const { explain: task } = args.values
   if (task === undefined) return printUsageError('Which task? Add --explain TASK.')
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<TaskExplanations>(args, appendQueryString('mesos/tasks', { task })),
     format: (view) => formatTaskExplanations(task, view),
     isHealthy: ({ tasks }) => tasks.length > 0,
@@ -39,8 +39,8 @@ async function run(args: ParsedArgs): Promise<number> {
 }
 
 /**
- * Formats the tasks that match `query`. If none does, it lists the tasks that start with `query`,
- * or suggests where to repeat the command.
+ * Formats the output of `navstar mesos --explain`. If no task matches `query` exactly, it lists the
+ * tasks that start with `query`, or advises running the command on the task's own node.
  */
 export function formatTaskExplanations(query: string, view: TaskExplanations): string {
   const { tasks, candidates, agent } = view
@@ -93,10 +93,7 @@ function staleAgentLine({ state, since }: MesosSourceView): string {
   return `  this node’s agent ${when} ${since}: it may run tasks that are not known here; see navstar status`
 }
 
-/**
- * The display text for each phase of a task. A task that is not running is shown without its
- * health, which would misleadingly be `healthy` if it has no health checks.
- */
+/** The display text for each lifecycle phase of a task. */
 const PHASES = { running: 'running', killing: 'being killed', other: 'not running' } as const
 
 function headLine(key: string, agent: LocalTaskView, view: TaskExplanations): string {
@@ -104,6 +101,7 @@ function headLine(key: string, agent: LocalTaskView, view: TaskExplanations): st
     view.sources.find((each) => key.startsWith(`${each.source}/`)) ?? view.agent
   const { name, framework, phase, health, runtime, agentIp, addresses } = agent
   const own = addresses.length === 0 ? 'no address' : addresses.join(', ')
+  // Omit the health of a task that is not running. Without health checks it would read `healthy`.
   const how = phase === 'other' ? PHASES.other : `${PHASES[phase]}, ${health}`
   const what = source === 'agent' ? 'the agent' : from
   const age = state === 'current' ? '' : ` (as it was before ${since}: ${what} is not read)`

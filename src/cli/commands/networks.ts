@@ -16,7 +16,7 @@ import {
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
-import { appendQueryString, runReadOnlyCommand, WATCH_FLAG } from '../watch.ts'
+import { appendQueryString, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
 
 export const networksCommand: CliCommand = {
   name: 'networks',
@@ -53,7 +53,7 @@ export const networksCommand: CliCommand = {
   run,
 }
 
-/** Maps each flag to the field of the network definition that it sets. */
+/** Maps each flag of `navstar networks` to the JSON field that it sets in a network definition. */
 const FIELDS: Readonly<Record<string, { readonly field: string; parse(text: string): unknown }>> = {
   subnet: { field: 'subnets', parse: parseList },
   mtu: { field: 'mtu', parse: (text) => (text === 'auto' ? null : Number(text)) },
@@ -70,7 +70,7 @@ async function run(args: ParsedArgs): Promise<number> {
     case 'show': {
       const fetch = () =>
         callDaemonApi<NetworkDetailsView>(args, appendQueryString('networks/show', { name }))
-      return runReadOnlyCommand(args, { fetch: fetch, format: detailsText })
+      return runFetchAndPrintCommand(args, { fetch: fetch, format: detailsText })
     }
     case 'add': {
       const definition = Object.entries({ name, ...parseFields(args) }).filter(
@@ -99,7 +99,7 @@ async function run(args: ParsedArgs): Promise<number> {
       return 0
     }
     default:
-      return runReadOnlyCommand(args, {
+      return runFetchAndPrintCommand(args, {
         fetch: () => callDaemonApi<NetworksView>(args, 'networks'),
         format: networksText,
         isHealthy: ({ problems }) => problems.length === 0,
@@ -107,7 +107,7 @@ async function run(args: ParsedArgs): Promise<number> {
   }
 }
 
-/** Returns the fields of the network definition that the flags set. */
+/** Converts the command-line flags to the JSON fields of an overlay network's definition. */
 function parseFields({ values }: ParsedArgs): Readonly<Record<string, unknown>> {
   const fields = Object.entries(FIELDS).flatMap(([flag, { field, parse }]) => {
     const text = values[flag]
@@ -146,7 +146,7 @@ function networksText({ isComplete, networks, problems }: NetworksView): string 
   return [...note, ...alignColumns([headings, ...rows]), ...problemLines].join('\n')
 }
 
-/** Formats a heading, followed by one row per leased subnet. */
+/** Formats the output of `navstar networks show`: a heading, then one row per leased subnet. */
 function detailsText({ network, nodes }: NetworkDetailsView): string {
   const head = `network ${network.name}  ${network.subnets.join(' ')}  ${optionsText(network)}`
   const headings = [

@@ -12,7 +12,7 @@ import {
   printTextOrJson,
   printUsageError,
 } from '../command.ts'
-import { CLUSTER_FLAG, runReadOnlyCommand, WATCH_FLAG } from '../watch.ts'
+import { CLUSTER_FLAG, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
 import { showClusterNodes } from './status.ts'
 
 export const nodesCommand: CliCommand = {
@@ -46,7 +46,7 @@ async function run(args: ParsedArgs): Promise<number> {
     return 0
   }
   if (args.switches.has('cluster')) return showClusterNodes(args)
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<NodesView>(args, 'nodes'),
     format: nodesText,
     isHealthy: ({ isIsolated }) => !isIsolated,

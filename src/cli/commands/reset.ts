@@ -33,7 +33,7 @@ const OPTION_NAMES = [
   'config',
 ]
 
-export const resetCommand: CliCommand = {
+export const resetKernelStateCommand: CliCommand = {
   name: 'reset',
   summary: 'Remove all of navstar’s kernel objects from this host',
   description: [
@@ -59,7 +59,7 @@ async function run(args: ParsedArgs): Promise<number> {
     if (isWriting) await excludeDaemon(config, scope)
     // Output is printed at the end, so that a closed pipe cannot abort the reset halfway.
     const lines: string[] = []
-    const failures = await visitKernelObjects(config, async ({ name, remove }) => {
+    const failures = await forEachNavstarKernelObject(config, async ({ name, remove }) => {
       if (isWriting) await remove()
       lines.push(`${isWriting ? 'removed' : 'would remove'} ${name}`)
     })
@@ -76,9 +76,9 @@ async function run(args: ParsedArgs): Promise<number> {
 }
 
 /**
- * Throws `DAEMON_RUNNING` if a daemon is running. Locking the state directory also prevents a
- * daemon from starting during the reset. An API request detects a daemon that uses a different
- * state directory.
+ * Ensures that no daemon runs during `navstar reset`, and throws `DAEMON_RUNNING` otherwise. It
+ * locks the state directory, which also keeps a daemon from starting. It then checks that nothing
+ * answers at the API's address, in case a daemon uses a different state directory.
  */
 async function excludeDaemon({ gossip, api }: DaemonConfig, scope: Scope): Promise<void> {
   const { stateDirectory } = gossip
@@ -102,7 +102,7 @@ async function excludeDaemon({ gossip, api }: DaemonConfig, scope: Scope): Promi
  * @returns the errors from enumerating and from visiting the objects
  * @throws NavstarError `NATIVE_MISSING`
  */
-export async function visitKernelObjects(
+export async function forEachNavstarKernelObject(
   config: DaemonConfig,
   visit: (owned: OwnedKernelObject) => Promise<void>,
 ): Promise<readonly NavstarError[]> {

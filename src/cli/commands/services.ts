@@ -19,18 +19,18 @@ import {
   printUsageError,
 } from '../command.ts'
 import {
-  findPeak,
+  findMaxSampleValue,
   formatBackendCounts,
   formatClusterEvents,
-  formatMissingNodes,
+  formatNonReportingNodes,
   formatNumber,
   formatRootCauses,
-  formatSection,
   formatSinceSuffix,
   formatSparkline,
   formatTable,
-  formatTrafficCells,
+  formatTitledSection,
   formatTrafficSummary,
+  formatTrafficTableCells,
   TRAFFIC_COLUMN_HEADINGS,
 } from '../format.ts'
 import {
@@ -38,8 +38,8 @@ import {
   getTerminalSize,
   isInteractiveTerminal,
   READ_ONLY_COMMAND_FLAGS,
-  runReadOnlyCommand,
-  truncate,
+  runFetchAndPrintCommand,
+  truncateWithEllipsis,
 } from '../watch.ts'
 
 /**
@@ -68,7 +68,7 @@ export const backendsCommand: CliCommand = {
 
 /** Prints a service's health with its likely causes, and returns the exit code. */
 export function explainServiceHealth(args: ParsedArgs): Promise<number> {
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => fetchService(args),
     format: explanationText,
     isHealthy: isServiceHealthy,
@@ -84,7 +84,7 @@ function run(args: ParsedArgs): Promise<number> {
     ])
     return { ...view, history }
   }
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: fetch,
     format: serviceText,
     isHealthy: isServiceHealthy,
@@ -108,28 +108,31 @@ function serviceText({
     row.host,
     row.zone ?? '-',
     row.state,
-    ...formatTrafficCells(row.traffic),
+    ...formatTrafficTableCells(row.traffic),
     formatReason(row),
   ])
   const clients = view.clients.map(({ host, zone = '-', traffic }) => [
     host,
     zone,
-    ...formatTrafficCells(traffic),
+    ...formatTrafficTableCells(traffic),
   ])
   return [
     ...headLines(view),
-    ...formatMissingNodes([...view.missing, ...history.missing]),
+    ...formatNonReportingNodes([...view.missing, ...history.missing]),
     ...formatRootCauses(view.causes),
-    ...formatSection(
+    ...formatTitledSection(
       'Backends',
       formatTable(
         ['backend', 'host', 'zone', 'state', ...TRAFFIC_COLUMN_HEADINGS, 'reason'],
         backends,
       ),
     ),
-    ...formatSection('Clients', formatTable(['host', 'zone', ...TRAFFIC_COLUMN_HEADINGS], clients)),
-    ...formatSection('Last hour', historyLines(history)),
-    ...formatSection('Timeline', formatClusterEvents(view.events, view.service.id)),
+    ...formatTitledSection(
+      'Clients',
+      formatTable(['host', 'zone', ...TRAFFIC_COLUMN_HEADINGS], clients),
+    ),
+    ...formatTitledSection('Last hour', historyLines(history)),
+    ...formatTitledSection('Timeline', formatClusterEvents(view.events, view.service.id)),
   ].join('\n')
 }
 
@@ -139,14 +142,14 @@ function explanationText(view: ServiceView): string {
     .map((row) => [row.address, row.task, row.state, formatReason(row)])
   return [
     ...headLines(view),
-    ...formatMissingNodes(view.missing),
+    ...formatNonReportingNodes(view.missing),
     ...formatRootCauses(view.causes),
     ...(isServiceHealthy(view) || view.causes.length > 0 ? [] : ['', 'No common cause was found.']),
-    ...formatSection(
+    ...formatTitledSection(
       'Backends that take no new connections',
       formatTable(['backend', 'task', 'state', 'reason'], backends),
     ),
-    ...formatSection('Timeline', formatClusterEvents(view.events, view.service.id)),
+    ...formatTitledSection('Timeline', formatClusterEvents(view.events, view.service.id)),
   ].join('\n')
 }
 
@@ -185,7 +188,7 @@ function historyLines({
     Object.entries(series).map(([head, values]) => [
       head,
       formatSparkline(values, STEPS_PER_BAR),
-      `peak ${formatNumber(findPeak(values))}`,
+      `peak ${formatNumber(findMaxSampleValue(values))}`,
     ]),
   )
 }
@@ -196,7 +199,7 @@ const HEADINGS = ['service', 'health', 'active', ...TRAFFIC_COLUMN_HEADINGS]
 const ROWS_WITHOUT_SCREEN = 20
 const MIN_NAME_WIDTH = 16
 
-export const topCommand: CliCommand = {
+export const topServicesCommand: CliCommand = {
   name: 'top',
   summary: 'Watch the busiest, slowest or most failing services of the cluster',
   description: [
@@ -217,7 +220,7 @@ export const topCommand: CliCommand = {
  * code.
  */
 export function showClusterServices(args: ParsedArgs, word: string | undefined): Promise<number> {
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () =>
       callDaemonApi<ServicesView>(
         args,
@@ -230,7 +233,7 @@ export function showClusterServices(args: ParsedArgs, word: string | undefined):
       ])
       return [
         totalText(total, word),
-        ...formatMissingNodes(missing),
+        ...formatNonReportingNodes(missing),
         ...formatTable([...HEADINGS, 'reason'], rows),
       ].join('\n')
     },
@@ -245,12 +248,12 @@ async function top(args: ParsedArgs): Promise<number> {
   if (!SORTS.includes(sort)) return printUsageError(`--sort takes one of ${SORTS.join(', ')}.`)
   const isLive = isInteractiveTerminal() && !args.switches.has('json')
   const switches = isLive ? new Set(['watch']) : args.switches
-  return runReadOnlyCommand(
+  return runFetchAndPrintCommand(
     { ...args, switches },
     {
       fetch: () => {
-        // The sort order `attempts` is sent under its former name `requests`, which daemons of both
-        // the previous and the current release accept.
+        // The sort order `attempts` was called `requests` in the previous navstar release. Send the
+        // old name, which both old and new daemons accept.
         const order = sort === 'attempts' ? 'requests' : sort
         const limit = String(isLive ? getTerminalSize().height : ROWS_WITHOUT_SCREEN)
         return callDaemonApi<ServicesView>(
@@ -284,13 +287,13 @@ function topText(
   const withNames = (nameWidth: number) =>
     formatTable(
       HEADINGS,
-      rows.map(([name = '', ...cells]) => [truncate(name, nameWidth), ...cells]),
+      rows.map(([name = '', ...cells]) => [truncateWithEllipsis(name, nameWidth), ...cells]),
     )
   const spare = Math.max(0, width - (withNames(MIN_NAME_WIDTH)[0]?.length ?? 0))
   const head = [
     title,
     `all: ${formatTrafficSummary(view.traffic)}`,
-    ...formatMissingNodes(view.missing),
+    ...formatNonReportingNodes(view.missing),
   ]
   return [...head, '', ...withNames(MIN_NAME_WIDTH + spare)].slice(0, height).join('\n')
 }
@@ -306,5 +309,5 @@ function serviceCells({
   traffic,
 }: ServicesView['services'][number]): string[] {
   const total = backends.active + backends.draining + backends.inactive
-  return [id, health, `${backends.active}/${total}`, ...formatTrafficCells(traffic)]
+  return [id, health, `${backends.active}/${total}`, ...formatTrafficTableCells(traffic)]
 }

@@ -1,8 +1,8 @@
 /**
- * `navstar setup` integrates navstar with the host in two steps. It makes navstar the host's DNS
- * resolver, and it installs the CNI plugin for the local Mesos agent. If the agent has no CNI
- * directories, a systemd drop-in configures navstar's own. `--undo` reverts both steps without a
- * daemon.
+ * `navstar setup` integrates navstar with the host. It makes navstar the host's DNS resolver, and
+ * installs the CNI plugin for the local Mesos agent. If the Mesos agent has no CNI directories
+ * configured, the command sets them in a systemd drop-in. `--undo` reverts all of this, and works
+ * even if the daemon is not running.
  */
 import { existsSync } from 'node:fs'
 import { mkdir, readdir, rm, rmdir } from 'node:fs/promises'
@@ -44,7 +44,7 @@ import {
   printUsageError,
 } from '../command.ts'
 import { DEFAULT_CNI_DIRECTORIES, parseNetworkNames } from './cni.ts'
-import { formatFileChange } from './dns.ts'
+import { formatResolverFileChange } from './dns.ts'
 
 /**
  * The file that lists the directories in which `navstar setup` installed the CNI plugin. `navstar
@@ -58,8 +58,8 @@ const installRecordSchema = v.array(
 )
 
 /**
- * The CNI directories for a Mesos agent that has none configured. Mesos reads every file in its CNI
- * configuration directory, so that directory is not shared with podman.
+ * The CNI directories to use if the Mesos agent has none configured. The configuration directory is
+ * separate from podman's, because Mesos would try to load podman's files too.
  */
 const FALLBACK_DIRECTORIES: CniPluginDirectories = {
   ...DEFAULT_CNI_DIRECTORIES,
@@ -128,9 +128,9 @@ function cniUndoSteps(args: ParsedArgs): (() => Promise<readonly string[]>)[] {
 }
 
 /**
- * Returns the `MESOS_NETWORK_CNI_*` variables that navstar's systemd drop-in must set for the Mesos
- * agent. If an earlier `navstar setup` has set both variables, both are returned again, so that
- * rewriting the drop-in keeps them.
+ * Returns the `MESOS_NETWORK_CNI_*` environment variables that the Mesos agent lacks, for its
+ * systemd drop-in. If both directories equal navstar's defaults, they are assumed to come from an
+ * existing drop-in. They are then returned too, so that rewriting the drop-in does not lose them.
  */
 function missingVariables(configured: Partial<CniPluginDirectories>): string {
   const { configDirectory, binaryDirectory } = isDeepStrictEqual(configured, FALLBACK_DIRECTORIES)
@@ -154,8 +154,8 @@ async function findAgentDirectories({ values }: ParsedArgs) {
   const unit = await findAgentSystemdUnit()
   const settings = { ...(await readAgentSettings('/', createLog('debug'))), ...unit?.settings }
   const configs = values['config-directory'] ?? settings['MESOS_NETWORK_CNI_CONFIG_DIR']
-  // The Mesos agent's plugin setting is a search path. The CNI plugin goes into its first
-  // directory.
+  // `MESOS_NETWORK_CNI_PLUGINS_DIR` is a colon-separated list of directories. Install the CNI
+  // plugin in the first one.
   const binaries =
     values['binary-directory'] ?? settings['MESOS_NETWORK_CNI_PLUGINS_DIR']?.split(':')[0]
   const configured: Partial<CniPluginDirectories> = {
@@ -181,8 +181,8 @@ async function fetchNetworkNames({ api }: DaemonConfig): Promise<readonly Networ
 
 async function readInstallRecord(): Promise<readonly CniPluginDirectories[]> {
   const file = await readStateFile(INSTALL_RECORD_PATH, installRecordSchema)
-  // An unreadable list of CNI directories is an error only if the file is known to exist. Without
-  // search permission on its parent directory, the file is treated as missing.
+  // Fail if the file exists but cannot be read or parsed. If this user cannot even check whether it
+  // exists, because its directory is inaccessible, treat it as missing.
   if (file.kind === 'invalid' && existsSync(INSTALL_RECORD_PATH)) throw file.error
   return file.kind === 'valid' ? file.value : []
 }
@@ -214,8 +214,9 @@ async function writeDropIn(path: string, variables: string): Promise<void> {
 }
 
 /**
- * Removes the Mesos agent's systemd drop-in, and navstar's CNI configuration directory if it is
- * empty. The directory must not be removed earlier, because the agent cannot start without it.
+ * Removes the systemd drop-in that points the Mesos agent at `/etc/navstar/cni`, and then that
+ * directory if it is empty. The order matters: the agent does not start if its configured CNI
+ * directory is missing.
  */
 async function removeDropIn(path: string): Promise<readonly string[]> {
   if (!existsSync(path)) return []
@@ -238,7 +239,7 @@ async function write(path: string, text: string): Promise<void> {
 
 const OPTION_NAMES = ['dns-listen', 'cni-socket', 'state-directory', 'admin-listen', 'config']
 
-export const setupCommand: CliCommand = {
+export const hostSetupCommand: CliCommand = {
   name: 'setup',
   summary: 'Point this host’s resolver and its Mesos agent at navstar, or undo that',
   description: [
@@ -313,7 +314,7 @@ async function setUpResolver(dns: DnsOptions, isWriting: boolean): Promise<reado
       ? `Resolver: this host ${usage} navstar at ${answering.join(', ')}.`
       : 'Resolver: navstar is not responding; start it before --write.',
     ...changes.map((each) =>
-      isWriting ? `wrote ${each.path}` : `would write ${formatFileChange(each)}`,
+      isWriting ? `wrote ${each.path}` : `would write ${formatResolverFileChange(each)}`,
     ),
   ]
 }

@@ -13,23 +13,23 @@ import {
   formatBackendCounts,
   formatClusterEvents,
   formatRootCauses,
-  formatSection,
   formatSinceSuffix,
   formatTable,
   formatTime,
+  formatTitledSection,
 } from '../format.ts'
 import {
   appendQueryString,
   CLUSTER_FLAG,
   NODE_FLAG,
   READ_ONLY_COMMAND_FLAGS,
-  runReadOnlyCommand,
+  runFetchAndPrintCommand,
 } from '../watch.ts'
 
 /**
- * Describes the Mesos agent, leader detection or the master's event stream in one line. After a
- * failure, the line gives the fault, its start time, the effect on traffic and the recommended
- * action.
+ * Formats one line of `navstar status` for a source of Mesos data: the agent, the lookup of the
+ * leading master, or the master's event stream. If the source is failing, the line gives the error,
+ * its start time, the effect on traffic and the recommended action.
  */
 export function formatMesosSourceStatus(view: MesosSourceView): string {
   switch (view.source) {
@@ -161,7 +161,7 @@ export const statusCommand: CliCommand = {
 async function run(args: ParsedArgs): Promise<number> {
   if (args.switches.has('cluster')) return showOverview(args)
   const path = appendQueryString('status', { node: args.values['node'] })
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<StatusView>(args, path),
     format: formatNodeStatus,
     isHealthy: isNodeHealthy,
@@ -169,8 +169,8 @@ async function run(args: ParsedArgs): Promise<number> {
 }
 
 /**
- * True if all task sources are up to date and no component reports an error. This decides the exit
- * code of `navstar status`.
+ * True if the node's task data (from Mesos, Docker or the services file) is up to date and no
+ * component reports an error. This decides the exit code of `navstar status`.
  */
 export function isNodeHealthy(view: StatusView): boolean {
   const { l4lb, gossip, mesos, sources, overlay, dns, state, refusedConfig } = view
@@ -282,7 +282,7 @@ function gossipText(view: GossipStatusView): string {
 
 /** Implements `navstar status --cluster`, and returns the exit code. */
 function showOverview(args: ParsedArgs): Promise<number> {
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<OverviewView>(args, 'cluster'),
     format: overviewText,
     isHealthy: isClusterHealthy,
@@ -291,7 +291,7 @@ function showOverview(args: ParsedArgs): Promise<number> {
 
 /** Implements `navstar nodes --cluster`, and returns the exit code. */
 export function showClusterNodes(args: ParsedArgs): Promise<number> {
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<ClusterNodesView>(args, 'cluster/nodes'),
     format: nodesText,
     isHealthy: ({ nodes }) =>
@@ -332,11 +332,11 @@ function overviewText(view: OverviewView): string {
       ['backends', formatBackendCounts(view.backends)],
     ]),
     ...formatRootCauses(view.causes),
-    ...formatSection('Degraded services', [
+    ...formatTitledSection('Degraded services', [
       ...formatTable(['service', 'health', 'since', 'reason'], rows),
       ...(more > 0 ? [`and ${more} more: see navstar vips --cluster`] : []),
     ]),
-    ...formatSection('Recent changes', formatClusterEvents(view.events)),
+    ...formatTitledSection('Recent changes', formatClusterEvents(view.events)),
   ].join('\n')
 }
 
@@ -347,7 +347,7 @@ function nodesText({ nodes }: ClusterNodesView): string {
   )
   return [
     ...formatTable(headings, nodes.map(nodeCells)),
-    ...formatSection('Problems', formatTable(['host', 'part', 'since', 'problem'], problems)),
+    ...formatTitledSection('Problems', formatTable(['host', 'part', 'since', 'problem'], problems)),
   ].join('\n')
 }
 

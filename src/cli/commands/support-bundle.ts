@@ -26,7 +26,7 @@ import {
   type ParsedArgs,
 } from '../command.ts'
 import { loadUnappliedKernelChanges } from './dataplane.ts'
-import { visitKernelObjects } from './reset.ts'
+import { forEachNavstarKernelObject } from './reset.ts'
 
 /**
  * Passwords shorter than this are redacted only where they appear as `USER:PASSWORD`. A short
@@ -83,14 +83,14 @@ const API_PATHS = ['status', 'health', 'vips', 'nodes', 'dataplane']
 const JOURNAL = ['--no-pager', '--output=short-iso-precise', '--lines=20000']
 
 /**
- * Matches the state files that hold no secrets and go into the archive. Other files are only
- * listed.
+ * Matches the files in the state directory that hold no secrets and are copied into the support
+ * bundle. For all other files, the bundle contains only the name.
  */
 const STATE_FILE =
   /^((members|counters|plane|networks|address-claims|overlay-claims)\.json|dns\.log|attachments\.sqlite(-wal)?)$/
 const MAX_STATE_BYTES = 64 * 1024 * 1024
 
-/** The contents of a bundle before redaction. */
+/** The files collected for a support bundle, before secrets are redacted. */
 interface Contents {
   /** Maps a path in the archive to text, a `Buffer`, or a value to encode as JSON. */
   readonly files: Map<string, unknown>
@@ -132,8 +132,8 @@ async function collectContents(lenient: BestEffortConfig): Promise<Contents> {
   ])
   await add('kernel/network.json', readNetwork)
   await add('kernel/navstar.json', () => readKernelObjects(config, contents.missing))
-  // `navstar plan` and `navstar doctor` run last and one after the other, because both probe the
-  // dataplanes in the kernel.
+  // Collect the output of `navstar plan` and `navstar doctor` sequentially. Both test the kernel's
+  // support for each dataplane, and those tests should not run concurrently.
   await add('plan.json', () => loadUnappliedKernelChanges(config))
   await add('doctor.json', () => runDoctorChecks(config))
   return contents
@@ -188,7 +188,7 @@ async function readNetwork(): Promise<object> {
 
 async function readKernelObjects(config: DaemonConfig, missing: string[]): Promise<object[]> {
   const found: object[] = []
-  const failures = await visitKernelObjects(config, async ({ name, read }) => {
+  const failures = await forEachNavstarKernelObject(config, async ({ name, read }) => {
     found.push({ name, content: await read?.() })
   })
   missing.push(...failures.map(({ message }) => `kernel/navstar.json: ${message}`))

@@ -2,7 +2,7 @@
  * `navstar ui` prints the URL of the web UI. If the API token is available to this user, it is
  * added as the URL fragment, which browsers do not send to the server.
  */
-import { findDaemonSocketAccess } from '../../api/client.ts'
+import { findDaemonUnixSocket } from '../../api/client.ts'
 import {
   API_CLIENT_FLAGS,
   type CliCommand,
@@ -12,7 +12,7 @@ import {
   printTextOrJson,
 } from '../command.ts'
 
-export const uiCommand: CliCommand = {
+export const printWebUiUrlCommand: CliCommand = {
   name: 'ui',
   summary: 'Print the address of the UI',
   description: [
@@ -26,7 +26,7 @@ export const uiCommand: CliCommand = {
 async function run(args: ParsedArgs): Promise<number> {
   const address = await loadApiAddress(args)
   const token =
-    (await findDaemonSocketAccess(address))?.token ??
+    (await findDaemonUnixSocket(address))?.token ??
     (await loadApiToken(args).catch(() => undefined))
   const fragment = token === undefined ? '' : `#token=${encodeURIComponent(token)}`
   printTextOrJson(args, { url: `http://${address}/${fragment}` }, ({ url }) => url)

@@ -27,15 +27,13 @@ import {
   exitOnClosedPipe,
   NODE_FLAG,
   READ_ONLY_COMMAND_FLAGS,
-  runReadOnlyCommand,
+  runFetchAndPrintCommand,
 } from '../watch.ts'
 import { showClusterServices } from './services.ts'
 
-/**
- * Implements `navstar vips show`. Returns 1 if one of the VIP's addresses has no active backend.
- */
+/** Implements `navstar vips show`. The exit code is 1 if a matching VIP has no active backend. */
 async function showVip(args: ParsedArgs, name: string): Promise<number> {
-  return runReadOnlyCommand(args, {
+  return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<VipDetailsView>(args, appendQueryString('vips/show', { name })),
     format: formatVipDetails,
     isHealthy: ({ vips }) =>
@@ -150,7 +148,7 @@ interface VipChange {
   readonly state: string
 }
 
-/** The polling interval of `--watch`. A person would not notice faster updates. */
+/** The polling interval of `navstar vips --watch`. Faster updates would not be noticeable. */
 const INTERVAL_MS = 100
 
 /**
@@ -180,7 +178,10 @@ export async function* watchVips(
   }
 }
 
-/** Maps the description of each VIP, backend and problem to its state. */
+/**
+ * Flattens the VIP list into a map for change detection. Each key describes one VIP, backend or
+ * problem, and the value is its current state.
+ */
 function snapshotStates({ vips, problems }: VipsView): ReadonlyMap<string, string> {
   const states = new Map<string, string>()
   for (const { protocol, address, name, state, error, backends } of vips) {
@@ -250,10 +251,10 @@ async function run(args: ParsedArgs): Promise<number> {
     callDaemonApi<VipsView>(args, appendQueryString('vips', { node: args.values['node'] }))
   if (args.switches.has('watch')) return watch(args, fetch)
   const isHealthy = ({ vips }: VipsView) => vips.every(({ state }) => state === 'served')
-  return runReadOnlyCommand(args, { fetch: fetch, format: vipsText, isHealthy: isHealthy })
+  return runFetchAndPrintCommand(args, { fetch: fetch, format: vipsText, isHealthy: isHealthy })
 }
 
-/** Prints changes until the process is interrupted. */
+/** Implements `navstar vips --watch`: prints VIP changes until the process is interrupted. */
 async function watch(args: ParsedArgs, fetch: () => Promise<VipsView>): Promise<number> {
   await loadApiAddress(args) // Fails now on an invalid configuration, which the loop would retry forever.
   exitOnClosedPipe()
@@ -265,7 +266,7 @@ async function watch(args: ParsedArgs, fetch: () => Promise<VipsView>): Promise<
   return 0
 }
 
-/** Formats one line per VIP and one per backend, followed by the problems. */
+/** Formats the output of `navstar vips`: one line per VIP and per backend, then any errors. */
 function vipsText({ dataplane, isComplete, vips, problems }: VipsView): string {
   const note = isComplete
     ? ''

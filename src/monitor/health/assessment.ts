@@ -14,14 +14,14 @@ import type { NodeId } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
 import type { MonitorGossipApi, MonitorLoadBalancerApi } from '../inputs.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
-import type { ClusterInventory, ServiceInventoryEntry } from './inventory.ts'
-import { type FailingServiceProber, OUTAGE_FAILURE_PERCENT } from './probes.ts'
+import type { ClusterNodeAndServiceIndex, ServiceBackendSet } from './inventory.ts'
+import { type FailingServiceProber, OUTAGE_THRESHOLD_PERCENT } from './probes.ts'
 import { DEAD_HOST_RETENTION_MS, findRootCauses } from './root-cause.ts'
 import { type BackendWithHealth, evaluateServiceHealth } from './service-health.ts'
 import { isWholeHostDrained } from './timeline.ts'
 
 interface AssessmentInputs {
-  readonly inventory: ClusterInventory
+  readonly inventory: ClusterNodeAndServiceIndex
   readonly prober: FailingServiceProber
   readonly peers: MonitorGossipApi
   readonly l4lb: MonitorLoadBalancerApi
@@ -90,7 +90,7 @@ async function findDeadNodeBackends({
   return lost
 }
 
-/** Derives the state of backends and services for one assessment. */
+/** Computes the health of backends and services. A new instance is used for each evaluation. */
 class HealthEvaluator {
   readonly #inputs: AssessmentInputs
   readonly #nowMs: number
@@ -108,7 +108,7 @@ class HealthEvaluator {
     this.#lost = lost
     const confirmed = inventory.serviceReports().filter(({ service, host, percent }) => {
       const isOfOther = host !== inventory.hostOf() || inventory.nodes.size === 1
-      return isOfOther && percent >= OUTAGE_FAILURE_PERCENT && inputs.prober.failed.has(service)
+      return isOfOther && percent >= OUTAGE_THRESHOLD_PERCENT && inputs.prober.failed.has(service)
     })
     confirmed.sort((left, right) => right.sinceMs - left.sinceMs)
     this.#outages = new Map(confirmed.map((each) => [each.service, each]))
@@ -139,7 +139,8 @@ class HealthEvaluator {
   }
 
   /**
-   * Returns the health of each service, and appends the backends of unhealthy ones to `troubled`.
+   * Returns the health of each service. It also appends the backends of all unhealthy services to
+   * `troubled`, as input for root cause analysis.
    */
   async services(troubled: BackendWithHealth[]): Promise<ServiceRow[]> {
     const { inventory } = this.#inputs
@@ -198,8 +199,8 @@ class HealthEvaluator {
   }
 
   /**
-   * Derives a backend's state from the connection failures that client nodes report for it, and
-   * from this node's own probe of the backend.
+   * Decides whether a backend is failing from its clients' point of view. It combines the
+   * connection failures that other nodes report with this node's own attempts to connect.
    */
   #verdictOfClients(record: BackendRecord): Verdict {
     const { inventory, l4lb } = this.#inputs
@@ -235,9 +236,12 @@ type Verdict = Pick<BackendWithHealth, 'state' | 'reason'> & Partial<BackendWith
 
 const HEALTHY: Verdict = { state: 'active', reason: 'it is healthy' }
 
-/** Counts a service's distinct backend endpoints. Returns undefined if any may be unhealthy. */
+/**
+ * A fast path for healthy services: returns the number of distinct backend addresses and ports.
+ * Returns undefined if any backend may be unhealthy, in which case each must be evaluated.
+ */
 function countHealthyEndpoints(
-  service: ServiceInventoryEntry | undefined,
+  service: ServiceBackendSet | undefined,
   reported: ReadonlySet<string | undefined>,
 ): number | undefined {
   if (service === undefined) return undefined

@@ -1,7 +1,8 @@
 /**
- * Indexes the cluster's nodes, summaries, failure reports and backends for the health assessment.
- * Gossip carries no history, so this node timestamps each change as it arrives and adds it to the
- * timeline. An update costs time proportional to the size of the change.
+ * Indexes the gossiped data from which cluster health is computed: the nodes, their status, their
+ * backends, and their reports of failing backends. Gossip carries only current state, so this node
+ * timestamps each change as it arrives and records it in a timeline of events. The index is updated
+ * incrementally.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { TableChange } from '../../base/table.ts'
@@ -22,7 +23,7 @@ import {
 } from './timeline.ts'
 
 /** A gossip member's address and state. */
-export interface NodeInventoryEntry {
+export interface NodeAddressAndLiveness {
   readonly host: string
   readonly state: MemberState
   /**
@@ -33,26 +34,27 @@ export interface NodeInventoryEntry {
 }
 
 /** The backends of one service, excluding those on dead nodes. */
-export interface ServiceInventoryEntry {
+export interface ServiceBackendSet {
   readonly records: Set<BackendRecord>
   /**
-   * The cached number of distinct backend endpoints. It is set only while all backends are active,
-   * and is cleared when one of them changes.
+   * Caches the number of distinct `address:port` pairs among the service's backends. It is set only
+   * while all backends are healthy, and is cleared when one of them changes.
    */
   healthyEndpoints?: number | undefined
 }
 
 /**
- * The maximum number of events that one update adds to the cluster's event timeline. Without it, a
- * node joining with many backends could displace all older events.
+ * One batch of backend changes adds at most this many events to the cluster's event history. The
+ * history has a fixed size, so a node joining with many backends could otherwise evict all older
+ * events.
  */
 const MAX_EVENTS_AT_ONCE = 200
 
 /** Keeps an up-to-date index of the cluster's nodes, services and reported backend failures. */
-export class ClusterInventory {
-  readonly nodes: Map<NodeId, NodeInventoryEntry> = new Map()
+export class ClusterNodeAndServiceIndex {
+  readonly nodes: Map<NodeId, NodeAddressAndLiveness> = new Map()
   readonly summaries: Map<NodeId, NodeSummary> = new Map()
-  readonly services: Map<string, ServiceInventoryEntry> = new Map()
+  readonly services: Map<string, ServiceBackendSet> = new Map()
   /**
    * The backends that nodes report as failing, keyed as in `tcp/10.0.0.1:8080`. Each value has the
    * reporting nodes and the time of the first report.
@@ -100,12 +102,16 @@ export class ClusterInventory {
     ]
   }
 
-  /** Returns the address of a node, by default this node, or its id if the node is unknown. */
+  /**
+   * Returns a node's IP address, or its id if the node is unknown. `node` defaults to this node.
+   */
   hostOf(node: NodeId = this.#peers.self): string {
     return this.nodes.get(node)?.host ?? node
   }
 
-  /** Returns the services to which connections fail, as reported by all live nodes. */
+  /**
+   * Returns the reports in which live nodes state that their connections to a service are failing.
+   */
   serviceReports(): ServiceFailureReport[] {
     return [...this.nodes].flatMap(([id, { host, state }]) => {
       const failing = state === 'alive' ? this.summaries.get(id)?.failing : undefined
@@ -231,8 +237,8 @@ export class ClusterInventory {
   }
 
   /**
-   * True if a backend changed only because its node's membership state changed. Such a change is
-   * logged as one event for the node, instead of one per backend.
+   * True if a backend changed only because its node failed or recovered. The event timeline then
+   * shows one event for the node, instead of one for each of its backends.
    */
   #isCausedByNodeState({ node }: BackendRecord): boolean {
     if (node === undefined) return false

@@ -3,21 +3,27 @@
  * result distinguishes an outage of the service from a network problem of the reporting host.
  */
 import type { MonitorLoadBalancerApi } from '../inputs.ts'
-import type { ClusterInventory } from './inventory.ts'
+import type { ClusterNodeAndServiceIndex } from './inventory.ts'
 
-/** A service is probed once a host reports at least this percentage of failed connections. */
-export const OUTAGE_FAILURE_PERCENT = 90
+/**
+ * If a host reports that at least this percentage of its connections to a service fail, this node
+ * tries to connect to the service's backends to confirm the outage.
+ */
+export const OUTAGE_THRESHOLD_PERCENT = 90
 const MAX_SERVICES = 20
 const MAX_BACKENDS = 3
 
-/** Probes the services that other hosts report as failing: up to 20, with three backends each. */
+/**
+ * Confirms reported outages by opening TCP connections to the services' backends. Each round tests
+ * up to 20 services, and up to three backends per service.
+ */
 export class FailingServiceProber {
-  /** The services for which every probe failed in the last round. */
+  /** The ids of the services for which all TCP test connections failed in the latest round. */
   failed: ReadonlySet<string> = new Set()
-  readonly #inventory: ClusterInventory
+  readonly #inventory: ClusterNodeAndServiceIndex
   readonly #l4lb: MonitorLoadBalancerApi
 
-  constructor(inventory: ClusterInventory, l4lb: MonitorLoadBalancerApi) {
+  constructor(inventory: ClusterNodeAndServiceIndex, l4lb: MonitorLoadBalancerApi) {
     this.#inventory = inventory
     this.#l4lb = l4lb
   }
@@ -26,7 +32,7 @@ export class FailingServiceProber {
   async probe(): Promise<void> {
     const severe = this.#inventory
       .serviceReports()
-      .filter(({ percent }) => percent >= OUTAGE_FAILURE_PERCENT)
+      .filter(({ percent }) => percent >= OUTAGE_THRESHOLD_PERCENT)
     const ids = [...new Set(severe.map(({ service }) => service))].slice(0, MAX_SERVICES)
     const failures = await Promise.all(ids.map((id) => this.#fails(id)))
     this.failed = new Set(ids.filter((_, index) => failures[index]))

@@ -1,16 +1,16 @@
 /**
- * Root cause analysis: groups the failing backends into likely causes, each with evidence and a
- * hint for the operator. It performs no I/O.
+ * Root cause analysis: groups the failing backends by their likely cause, and gives the operator
+ * evidence and a hint for each cause. It performs no I/O.
  *
- * The rules run from the most certain to the least: unreachable hosts, partitioned clients, faulty
- * hosts, bad deployments. Each rule sees only the failures that earlier rules left unexplained. A
- * failure that has nothing in common with another gets no cause, because a large cluster always has
- * some failing task. The problems that nodes report in their summaries are appended at the end.
+ * Four rules run in order of certainty: unreachable hosts, partitioned clients, faulty hosts and
+ * bad deployments. Each rule sees only the failures that earlier rules left unexplained. An
+ * isolated backend failure is not reported as a cause, because a large cluster always has some
+ * failing task. Problems that nodes report about themselves, such as clock skew, are listed last.
  */
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import { formatCount, formatIsOrAre, formatList } from '../../base/text.ts'
 import type { NodeRow, RootCause } from '../../model/cluster-view.ts'
-import { type BackendWithHealth, listSortedSinceTimestamps } from './service-health.ts'
+import { type BackendWithHealth, listStartTimesAscending } from './service-health.ts'
 
 /** The state of the cluster's nodes and backends, as input to the root cause analysis. */
 export interface RootCauseAnalysisInput {
@@ -20,18 +20,22 @@ export interface RootCauseAnalysisInput {
   readonly nodes: readonly NodeRow[]
   /** All backends of the services that are not healthy. */
   readonly backends: readonly BackendWithHealth[]
-  /** The subset of `backends` that have a fault. */
+  /**
+   * The backends that are failing: their host is unreachable, their health check fails, or clients
+   * cannot connect to them.
+   */
   readonly failing: readonly BackendWithHealth[]
 }
 
 /**
- * How long a dead host's backends are still shown as failing. After this time, its tasks have been
- * restarted elsewhere or never will be.
+ * How long the backends of a dead host still count as failures of their services. After this time,
+ * the scheduler is assumed to have replaced the host's tasks if it ever will.
  */
 export const DEAD_HOST_RETENTION_MS: number = 15 * 60_000
 /**
- * If a backend fails within this time after it was added, a bad deployment is the likely cause. The
- * time is longer for failed health checks, because they start with a grace period.
+ * A backend that fails within this time after it was added points to a bad deployment. The time
+ * depends on the kind of failure: 2 minutes if clients cannot connect, and 10 minutes for a failed
+ * health check, since health checks start with a grace period. An unreachable host never counts.
  */
 const DEPLOYMENT_WINDOW_MS = { unanswered: 2 * 60_000, unhealthy: 10 * 60_000, unreachable: 0 }
 /** If more than this many hosts are unreachable, they are reported together as one root cause. */
@@ -44,7 +48,7 @@ interface Finding extends Omit<RootCause, 'services'> {
 
 type Rule = (failing: readonly BackendWithHealth[], facts: RootCauseAnalysisInput) => Finding[]
 
-/** Returns the likely causes, starting with the one that explains the most failures. */
+/** Returns the likely causes of backend failures, starting with the one that explains the most. */
 export async function findRootCauses(facts: RootCauseAnalysisInput): Promise<RootCause[]> {
   if (facts.isIsolated) return [describePartition(facts)]
   const findings: Finding[] = []
@@ -78,7 +82,7 @@ function describePartition({ nodes }: RootCauseAnalysisInput): RootCause {
   return {
     kind: 'node',
     title: 'This node is partitioned from the cluster',
-    sinceMs: listSortedSinceTimestamps(unreachable).at(-1),
+    sinceMs: listStartTimesAscending(unreachable).at(-1),
     evidence: [
       `It cannot reach any of the ${unreachable.length} other nodes.`,
       'It keeps all backends that it knew, so what it shows may be stale.',
@@ -123,7 +127,7 @@ function findUnreachableHosts(
       kind: isZone ? 'zone' : 'host',
       hosts,
       explained,
-      sinceMs: listSortedSinceTimestamps(group)[0],
+      sinceMs: listStartTimesAscending(group)[0],
       title:
         explained.length > 0
           ? `${describeShare(explained, facts)} on ${subject}, which ${verb} unreachable`
@@ -159,9 +163,10 @@ function findPartitionedClients(
   const self = nodes.find(({ isSelf }) => isSelf)?.host ?? ''
   return [...byLocation.values()].flatMap((all) => {
     const hosts = removeDuplicates(all.flatMap(({ clients = [] }) => clients))
-    // A broken service with a single client looks the same as a partitioned client. Report a
-    // partition only if this node can reach the backends, or if this node is the client and several
-    // services fail.
+    // From the clients' reports alone, a partitioned client cannot be told apart from a broken
+    // service that has only that client. Report a partition only with further evidence: either this
+    // node can reach the backends, or this node is itself the client and several services fail for
+    // it.
     const isInside = hosts.includes(self) && servicesOf(all).length > 1
     const explained = isInside ? all : all.filter(({ state }) => state === 'active')
     const servers = hostsOf(explained)
@@ -170,7 +175,7 @@ function findPartitionedClients(
       kind: 'clients',
       hosts,
       explained,
-      sinceMs: listSortedSinceTimestamps(explained)[0],
+      sinceMs: listStartTimesAscending(explained)[0],
       title: `Only clients on ${describeHosts(hosts, nodes)} fail`,
       evidence: [
         `They cannot reach ${explained.length} backends on ${servers.length} hosts, which no other host reports.`,
@@ -183,8 +188,8 @@ function findPartitionedClients(
 }
 
 /**
- * Finds live hosts that appear faulty. At least a third of such a host's backends fail, and they
- * belong to several services that are healthy on other hosts.
+ * Finds hosts that respond to gossip but appear to be faulty. A host qualifies if at least a third
+ * of its backends fail, and several of the affected services have no failures on any other host.
  */
 function findFaultyHosts(
   failing: readonly BackendWithHealth[],
@@ -205,7 +210,7 @@ function findFaultyHosts(
       kind: 'host',
       hosts: [host],
       explained,
-      sinceMs: listSortedSinceTimestamps(explained)[0],
+      sinceMs: listStartTimesAscending(explained)[0],
       title: `${describeShare(explained, facts)} on host ${host}`,
       evidence: [
         `The host is alive, but ${explained.length} of its ${total} backends fail.`,
@@ -218,8 +223,8 @@ function findFaultyHosts(
 }
 
 /**
- * Finds bad deployments: services in which most newly added backends fail, and in which those
- * backends account for most of the failures.
+ * Finds services whose failures began with a deployment. A service qualifies if most of its newly
+ * added backends fail, and most of its failing backends are new.
  */
 function findBadDeployments(
   failing: readonly BackendWithHealth[],
@@ -267,7 +272,7 @@ function describeImpact(backends: readonly BackendWithHealth[]): string {
   return `It affects ${formatList(servicesOf(backends))}.`
 }
 
-/** Returns one example backend for each of the first two failure reasons. */
+/** Returns up to two lines of evidence, each naming a failing backend and a different reason. */
 function describeReasons(backends: readonly BackendWithHealth[]): string[] {
   const byReason = new Map(backends.map(({ reason, address }) => [reason, address]))
   return [...byReason].slice(0, 2).map(([reason, address]) => `Backend ${address}: ${reason}.`)
@@ -358,7 +363,7 @@ function problemCauses(nodes: readonly NodeRow[]): RootCause[] {
       kind,
       hosts,
       services: [],
-      sinceMs: listSortedSinceTimestamps(problems)[0],
+      sinceMs: listStartTimesAscending(problems)[0],
       title: `${title} ${describeHosts(hosts, nodes)}`,
       evidence: byMessage.map(
         ([message, members]) => `${formatList(members.map(({ host }) => host))}: ${message}.`,

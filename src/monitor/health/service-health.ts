@@ -10,8 +10,8 @@ import type { BackendRow, ServiceRow } from '../../model/cluster-view.ts'
 export interface BackendWithHealth extends Omit<BackendRow, 'traffic'> {
   readonly service: string
   /**
-   * The kind of failure: its node is unreachable, its health check fails, or clients cannot
-   * connect.
+   * Why the backend is failing. `unreachable`: its node is down or partitioned. `unhealthy`: its
+   * health check fails. `unanswered`: clients cannot connect to it.
    */
   readonly fault?: 'unreachable' | 'unhealthy' | 'unanswered'
   /** The client hosts that report the backend as failing. */
@@ -44,7 +44,7 @@ export function evaluateServiceHealth(
   if (backends.active === 0 && !all.some(({ isLastResort }) => isLastResort)) {
     const reasons = [...new Set(all.map(({ reason }) => reason))].slice(0, 2).join('; ')
     const reason = `no backend takes connections (${reasons})`
-    return { id, backends, health: 'down', reason, sinceMs: listSortedSinceTimestamps(all).at(-1) }
+    return { id, backends, health: 'down', reason, sinceMs: listStartTimesAscending(all).at(-1) }
   }
   const failing = all.filter(({ fault }) => fault !== undefined)
   const partly = failing.length - backends.inactive
@@ -57,7 +57,7 @@ export function evaluateServiceHealth(
     ...(reports.length > 0 ? [formatReports(reports)] : []),
   ]
   if (reasons.length === 0) return { id, backends, health: 'healthy' }
-  const [sinceMs] = listSortedSinceTimestamps([...failing, ...reports])
+  const [sinceMs] = listStartTimesAscending([...failing, ...reports])
   return { id, backends, health: 'degraded', reason: reasons.join('; '), sinceMs }
 }
 
@@ -68,7 +68,7 @@ function formatReports(reports: readonly ServiceFailureReport[]): string {
 }
 
 /** Returns the `sinceMs` timestamps of the given items, earliest first, skipping undefined ones. */
-export function listSortedSinceTimestamps(
+export function listStartTimesAscending(
   items: readonly { readonly sinceMs?: number | undefined }[],
 ): number[] {
   return items.flatMap(({ sinceMs }) => sinceMs ?? []).sort((left, right) => left - right)

@@ -1,6 +1,6 @@
 /**
- * The timeline of recent cluster events that the API shows, and the functions that describe changes
- * of members, backends and summaries as events. It is kept in memory only.
+ * An in-memory history of recent cluster events, which the API shows. This file also has the
+ * functions that turn changes of nodes and backends into such events.
  */
 import type { BackendRecord } from '../../model/backend.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
@@ -46,8 +46,8 @@ export function buildMemberChangeEvent(
 }
 
 /**
- * Returns a timeline event for a changed backend, or undefined if neither its weight nor its drain
- * reason changed.
+ * Returns a timeline event for a backend that was added or removed, or whose weight or reason for
+ * draining changed. Returns undefined for any other change.
  */
 export function buildBackendChangeEvent(
   old: BackendRecord | undefined,
@@ -64,7 +64,10 @@ export function buildBackendChangeEvent(
   return event(now, `takes no new connections: ${describeDrainReason(now)}`)
 }
 
-/** Returns timeline events for the changes between two versions of a node's status summary. */
+/**
+ * Compares a node's previous and current gossiped status, and returns a timeline event for each
+ * change, such as a new problem, a drain or an upgrade.
+ */
 export function buildNodeStatusChangeEvents(
   host: string,
   before: NodeSummary,

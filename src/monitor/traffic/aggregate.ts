@@ -15,14 +15,15 @@ const FAN_OUT = 32
 const HOP_MS = 1_000
 
 /**
- * Selects the traffic counters to query, such as the `history` of the service `web.marathon:80`.
+ * A request for traffic counters. `topic` is the kind of counters, such as `history`, and `subject`
+ * is the service, host or backend, such as `web.marathon:80`.
  */
 export interface TrafficQuery {
   readonly topic: string
   readonly subject: string
 }
 
-/** The summed traffic counters of all nodes, and the reason why any node is missing. */
+/** The summed traffic counters, and the nodes that supplied none, each with the reason. */
 interface AggregationResult {
   readonly tally: TrafficCountsByKey
   readonly missing: Map<NodeId, string>
@@ -33,8 +34,9 @@ export class ClusterTrafficAggregator {
   readonly #peers: Pick<MonitorGossipApi, 'self' | 'rpc'>
   readonly #count: (topic: TrafficQuery) => Promise<TrafficCountsByKey>
   /**
-   * Selects which node in each group of peers relays a traffic query to the rest of its group. It
-   * is incremented after a failure, so that the next query uses another node.
+   * A traffic query goes to one node in each group of peers, which relays it to the rest of the
+   * group. This index selects that node. It is incremented after a failure, so that the next query
+   * uses another relay.
    */
   #relayIndex: number
 
@@ -50,8 +52,8 @@ export class ClusterTrafficAggregator {
   }
 
   /**
-   * Sums the counters of this node and the given peers. Never throws: failed nodes are listed in
-   * `missing`.
+   * Sums the traffic counters of this node and the given peers. It never throws: nodes that do not
+   * respond are listed in the result's `missing` field.
    */
   async query(topic: TrafficQuery, others: readonly NodeId[]): Promise<AggregationResult> {
     const result: AggregationResult = { tally: new Map(), missing: new Map() }

@@ -22,7 +22,10 @@ export interface TrafficCounts {
   readonly times?: Readonly<Record<string, number>> | undefined
 }
 
-/** Traffic counts keyed by service, backend, client node or sample age, depending on the query. */
+/**
+ * Traffic counters grouped by a key. Depending on the query, the key is a service id, a backend
+ * address, the id of a client node, or the age of a sample in the traffic history.
+ */
 export type TrafficCountsByKey = Map<string, TrafficCounts>
 
 /** Adds traffic counts to the total under `key`, and creates that total if it does not exist. */
@@ -52,7 +55,7 @@ function plus(left: number | undefined, right: number | undefined): number | und
   return left === undefined ? right : left + (right ?? 0)
 }
 
-/** Adds the `[key, counts]` pairs from a peer's response. Malformed values are ignored. */
+/** Adds the traffic counters in a peer's response to `totals`. Malformed values are ignored. */
 export function addPeerTrafficCounts(totals: TrafficCountsByKey, entries: unknown): void {
   for (const [key, counts] of asArrayOrEmpty(entries).map(asArrayOrEmpty)) {
     if (typeof key !== 'string') continue
@@ -70,7 +73,8 @@ export function addPeerTrafficCounts(totals: TrafficCountsByKey, entries: unknow
 }
 
 /**
- * Returns a quantile of the connect times as log₂ of microseconds, or undefined without samples.
+ * Estimates a quantile of the TCP connect time from its histogram. A result of n means 2ⁿ µs.
+ * Returns undefined if the histogram is empty.
  */
 export function estimateConnectTimeQuantile(
   { times = {} }: TrafficCounts,
@@ -85,8 +89,11 @@ export function estimateConnectTimeQuantile(
   return undefined
 }
 
-/** Returns traffic counts with each measured field set to 0. Unmeasured fields stay undefined. */
-export function toZeroTrafficCounts({
+/**
+ * Returns the counters of an idle service, using the argument as a template. Counters that the
+ * dataplane measures become 0, and those that it does not measure stay undefined.
+ */
+export function buildZeroedTrafficCounts({
   requests,
   failures,
   open,
@@ -94,7 +101,7 @@ export function toZeroTrafficCounts({
   return { requests: requests && 0, failures: failures && 0, open: open && 0 }
 }
 
-/** Converts counts to the rates and percentiles that the API returns. */
+/** Converts traffic counters to the rates and connect time percentiles that the API returns. */
 export function toApiTrafficStatistics(counts: TrafficCounts = {}): Traffic {
   const { requests, failures, open } = counts
   const isKnown = requests !== undefined && failures !== undefined

@@ -12,8 +12,8 @@ import {
 
 /** The interval between two traffic samples. */
 export const TRAFFIC_SAMPLE_INTERVAL_MS = 10_000
-/** The number of samples that are stored: one hour. */
-export const TRAFFIC_HISTORY_SAMPLES = 360
+/** The number of traffic samples kept per service: one hour, at one sample every 10 s. */
+export const /*@rename TRAFFIC_HISTORY_SAMPLE_COUNT*/ TRAFFIC_HISTORY_SAMPLES = 360
 
 /**
  * The maximum number of services for which traffic history is stored. A service's history is
@@ -23,21 +23,23 @@ const MAX_SERVICES = 10_240
 /** The number of per-service ring buffers that are allocated together in one array. */
 const SERVICES_PER_BLOCK = 64
 
-/** One ring buffer of samples for each service that this node has used within the last hour. */
+/** Stores the last hour of this node's traffic, in one ring buffer per recently used service. */
 export class TrafficHistory {
   readonly #rings = new Map<string, { readonly slot: number; usedAt: number }>()
   readonly #blocks: Uint32Array[] = []
   readonly #freeSlots: number[] = []
   /**
-   * The counts to report for a service that had no traffic, one element per 10 s interval, newest
-   * first. An element is all zeros, or undefined if the measurement failed in that interval.
+   * Samples without traffic are not stored per service. This list supplies them for all services,
+   * with one element per 10 s interval, newest first. An element is all zeros, or undefined if the
+   * kernel's counters could not be read in that interval.
    */
   readonly #idle: (TrafficCounts | undefined)[] = []
   #step = 0
 
   /**
-   * Appends one 10 s traffic sample for all services. Services missing from `used` get the counts
-   * in `idle`, which is undefined if the measurement failed.
+   * Records the traffic of one 10 s interval. `used` has the counters of the services with traffic.
+   * `idle` has the zero counters to report for all other services, or is undefined if the
+   * measurement failed.
    */
   add(used: TrafficCountsByKey, idle: TrafficCounts | undefined): void {
     this.#step++
@@ -102,7 +104,8 @@ function unpack(packed: number, idle: TrafficCounts): TrafficCounts {
   const failures = idle.failures === undefined ? undefined : decodeRate((packed >>> 14) & 255, 8)
   const [p50, p99] = [((packed >>> 7) & 127) / 4, (packed & 127) / 4]
   if (p99 === 0) return { requests, failures }
-  // Build a two-bucket histogram of connect times that reproduces the stored p50 and p99.
+  // Only the p50 and p99 connect times were stored, but callers expect a histogram. Build one with
+  // two buckets that yields these same percentiles.
   const times = {
     [p50 + 0.49]: roundToThousandths(requests * 0.98),
     [p99 + 0.5]: roundToThousandths(requests * 0.02),
@@ -111,7 +114,8 @@ function unpack(packed: number, idle: TrafficCounts): TrafficCounts {
 }
 
 /**
- * Counts are stored as natural logarithms, so a sample holds at most e¹⁶ (8.9 million) connections.
+ * A traffic sample stores the natural logarithm of its connection count, up to this value. The
+ * largest count is therefore e¹⁶, about 8.9 million.
  */
 const MAX_LOGARITHM = 16
 const STEP_SECONDS = TRAFFIC_SAMPLE_INTERVAL_MS / 1000

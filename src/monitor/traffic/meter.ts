@@ -1,24 +1,23 @@
 /**
  * Measures the traffic that this node's clients send to VIPs, by converting the kernel's cumulative
- * counters to rates. `countLocalTraffic` uses the result for this node's share of a cluster-wide
- * traffic query.
+ * counters to rates. Other nodes query these rates to compute the totals for the cluster.
  */
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { formatEndpoint, serviceKeyOf } from '../../model/vip.ts'
-import { findBackendRecords } from '../drains.ts'
-import type { ClusterInventory } from '../health/inventory.ts'
+import { findBackendsByEndpoint } from '../drains.ts'
+import type { ClusterNodeAndServiceIndex } from '../health/inventory.ts'
 import type { BackendTrafficCounters, MonitorLoadBalancerApi } from '../inputs.ts'
-import { ALL_SERVICES_ID, formatServiceId, serviceIdOfBackend } from '../service-id.ts'
+import { ALL_SERVICES_TOTAL_KEY, formatServiceId, serviceIdOfBackend } from '../service-id.ts'
 import { TtlCache } from '../ttl-cache.ts'
 import type { TrafficQuery } from './aggregate.ts'
 import {
   addTrafficCounts,
+  buildZeroedTrafficCounts,
   roundToThousandths,
   type TrafficCounts,
   type TrafficCountsByKey,
-  toZeroTrafficCounts,
 } from './counts.ts'
 import { TrafficHistory } from './history.ts'
 
@@ -43,8 +42,9 @@ interface BackendTraffic {
 }
 
 /**
- * The maximum number of removed backends whose last counter values are kept. If such a backend is
- * added again, its earlier connections are then not counted as new traffic.
+ * Traffic rates are differences between two readings of the kernel's counters. The last reading is
+ * kept for up to this many removed backends. If such a backend returns, its old connections are
+ * then not mistaken for new traffic.
  */
 const MAX_REMOVED_BACKENDS = 1_000
 
@@ -64,7 +64,8 @@ export class TrafficMeter {
   }
 
   /**
-   * Takes the periodic traffic sample, adds it to the history and returns it by service.
+   * Reads the kernel's counters, and returns each service's traffic since the previous call. The
+   * result is also added to the one-hour traffic history.
    *
    * @throws NavstarError if the kernel's counters cannot be read
    */
@@ -84,7 +85,9 @@ export class TrafficMeter {
       this.#cache.sweep()
       this.history.add(
         totals,
-        totals.has(ALL_SERVICES_ID) ? toZeroTrafficCounts(totals.get(ALL_SERVICES_ID)) : undefined,
+        totals.has(ALL_SERVICES_TOTAL_KEY)
+          ? buildZeroedTrafficCounts(totals.get(ALL_SERVICES_TOTAL_KEY))
+          : undefined,
       )
     }
   }
@@ -97,8 +100,8 @@ export class TrafficMeter {
   async current(): Promise<readonly BackendTraffic[]> {
     const [before] = this.#snapshots
     if (before === undefined) throw new NavstarError('NOT_READY', { attempt: 'measure traffic' })
-    // Reading one backend's counters takes about 10 µs, so caching the result for 1 ms per backend
-    // limits the CPU load to 1 %.
+    // Limit the CPU load of reading the kernel's counters to 1 %. Reading takes about 10 µs per
+    // backend, so the result is cached for 1 ms per backend, and for at least 900 ms.
     const ttlMs = Math.max(900, before.rows.size)
     return this.#cache.get('', ttlMs, async () => trafficBetween(before, await this.#read()))
   }
@@ -121,13 +124,13 @@ export class TrafficMeter {
 }
 
 /**
- * Sums the traffic by service, with the total under {@link ALL_SERVICES_ID}. Idle services are
- * omitted.
+ * Sums the traffic by service, with the total under {@link ALL_SERVICES_TOTAL_KEY}. Idle services
+ * are omitted.
  */
 function byService(traffic: readonly BackendTraffic[]): TrafficCountsByKey {
-  const totals: TrafficCountsByKey = new Map([[ALL_SERVICES_ID, { requests: 0 }]])
+  const totals: TrafficCountsByKey = new Map([[ALL_SERVICES_TOTAL_KEY, { requests: 0 }]])
   for (const { service, counts } of traffic) {
-    addTrafficCounts(totals, ALL_SERVICES_ID, counts)
+    addTrafficCounts(totals, ALL_SERVICES_TOTAL_KEY, counts)
     if (isUsed(counts)) addTrafficCounts(totals, service, counts)
   }
   return totals
@@ -169,7 +172,7 @@ function countsBetween(
 interface TrafficSources {
   readonly self: string
   readonly meter: TrafficMeter
-  readonly inventory: ClusterInventory
+  readonly inventory: ClusterNodeAndServiceIndex
   readonly l4lb: MonitorLoadBalancerApi
 }
 
@@ -198,17 +201,20 @@ async function countService(
   { self, meter, inventory }: TrafficSources,
   id: string,
 ): Promise<TrafficCountsByKey> {
-  const totals: TrafficCountsByKey = new Map([[ALL_SERVICES_ID, { requests: 0 }]])
-  // This node reaches local containers directly, but peers know them by their mapped host ports.
+  const totals: TrafficCountsByKey = new Map([[ALL_SERVICES_TOTAL_KEY, { requests: 0 }]])
+  // A local container with a port mapping has two addresses. This node connects to the container's
+  // own address, while peers use the host's address and mapped port. Report its traffic under the
+  // latter, so that the counters of all nodes add up.
   const mapped = new Map<string, string>()
   for (const record of inventory.services.get(id)?.records ?? []) {
     if (record.local) mapped.set(formatEndpoint(record.local), formatEndpoint(record))
   }
   for (const { service, backend, counts } of await meter.current()) {
     if (service !== id) continue
-    if (!isUsed(counts)) addTrafficCounts(totals, ALL_SERVICES_ID, toZeroTrafficCounts(counts))
+    if (!isUsed(counts))
+      addTrafficCounts(totals, ALL_SERVICES_TOTAL_KEY, buildZeroedTrafficCounts(counts))
     else
-      for (const key of [ALL_SERVICES_ID, self, mapped.get(backend) ?? backend])
+      for (const key of [ALL_SERVICES_TOTAL_KEY, self, mapped.get(backend) ?? backend])
         addTrafficCounts(totals, key, counts)
   }
   return totals
@@ -224,7 +230,8 @@ async function countOpen(
     const message = 'it cannot count the connections of its previous dataplane'
     throw new NavstarError('KERNEL_READ_FAILED', { attempt, message })
   }
-  // Include backends with a weight above 0, because gossip may not have delivered a drain yet.
+  // Count connections to all TCP backends, not only those marked as drained. The news that a
+  // backend is drained may not have reached this node by gossip yet.
   const all = [...l4lb.backends.snapshot.rows.values()].filter(({ protocol }) => protocol === 'tcp')
   const byHost = Map.groupBy(all, ({ nodeIp }): string => nodeIp)
   const byPort = Map.groupBy(all, ({ port }): number | undefined => port)
@@ -232,7 +239,7 @@ async function countOpen(
   const members = targets.flatMap((target) => {
     const matching =
       byHost.get(target) ??
-      findBackendRecords(target, byPort.get(parseEndpoint(target)?.port) ?? [])
+      findBackendsByEndpoint(target, byPort.get(parseEndpoint(target)?.port) ?? [])
     return [...Map.groupBy(matching, serviceIdOfBackend)].flatMap(([id, records]) => {
       const endpoints = new Set(records.map((each) => formatEndpoint(each.local ?? each)))
       return (served.get(id) ?? []).flatMap((service) => {
