@@ -21,14 +21,14 @@ export interface L4lbOptions {
   /** The ranges from which named VIPs get their addresses, at most one per address family. */
   readonly ranges: readonly Cidr[]
   /**
-   * Additional address ranges that VIP labels may use. By default, all private addresses are
-   * allowed and public ones are not. Once a private range is listed, unlisted private addresses of
-   * the same IP version are forbidden.
+   * Additional address ranges in which a task label may place a VIP with a fixed IP address. By
+   * default, all private addresses are allowed and public ones are not. Listing a private range
+   * forbids all other private addresses of the same IP version.
    */
   readonly allowed: readonly Cidr[]
   /**
-   * How long this node keeps a named VIP's address reserved after its last local backend is
-   * removed. It should outlast a deployment or a restart of all nodes.
+   * How long this node keeps an IP address reserved for a named VIP after the VIP's last backend on
+   * this node is removed. The VIP thus keeps its address across a redeployment or cluster restart.
    */
   readonly addressCoolDownMs: number
   /**

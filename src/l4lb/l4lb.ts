@@ -36,19 +36,19 @@ import { toVipRange } from './vips/address-space.ts'
 import { VipAllocator } from './vips/allocator.ts'
 import { AddressClaimFile } from './vips/claims.ts'
 import {
-  indexByCidr,
+  type AddressesForbiddenForVips,
+  indexReservedRangesByCidr,
   parseAddressAsReservedRange,
-  type ReservedAddresses,
   readHostReservedRanges,
   readReservedAddresses,
-  toReservedHostRange,
+  toReservedSingleAddressRange,
 } from './vips/host-addresses.ts'
 
-export type { ServiceStatus } from './balancer/balancer.ts'
+export type { ServiceProgrammingStatus as ServiceStatus } from './balancer/balancer.ts'
 export type { BackendStatistics, DataplaneKind } from './dataplane/dataplane.ts'
 export type { DataplaneSwitcher, DataplaneSwitchResult } from './dataplane/migration.ts'
 export type { DataplaneChoice } from './dataplane/open.ts'
-export type { PortBackendStatus } from './labels/local-backends.ts'
+export type { TaskPortBackendStatus as PortBackendStatus } from './labels/local-backends.ts'
 export type { ReservedAddressRangeTable } from './vips/address-policy.ts'
 export {
   DATAPLANE_PREFERENCE_ORDER,
@@ -57,7 +57,7 @@ export {
   dryRunFromServices,
   explainPortBackendStatus,
   findDataplaneObjects,
-  indexByCidr,
+  indexReservedRangesByCidr as indexByCidr,
   LiteralVipAddressPolicy,
   openDataplane,
   parseAddressAsReservedRange,
@@ -65,7 +65,7 @@ export {
   readHostReservedRanges,
   readReservedAddresses,
   selectDataplane,
-  toReservedHostRange,
+  toReservedSingleAddressRange as toReservedHostRange,
 }
 
 type BackendTable = Table<BackendRecordKey, BackendRecord>
@@ -75,14 +75,17 @@ export type RunningBalancer = Omit<Balancer, 'run' | 'close'>
 
 export interface L4lbDependencies {
   readonly tasks: Table<TaskKey, Task>
-  /** The gossip component. Its `report` method probes a node at once after a backend failure. */
+  /**
+   * The cluster's gossip layer. The load balancer calls `report` when a backend on a peer fails, so
+   * that gossip immediately checks whether that peer is down.
+   */
   readonly gossip: GossipForLoadBalancer & { report(node: NodeId): void }
   /** Returns this node's IP address, or undefined while it is not yet known. */
   readonly nodeIp: () => Ip | undefined
-  readonly reserved: ReservedAddresses
+  readonly reserved: AddressesForbiddenForVips
   /**
-   * The drains that an operator has requested. `apply` returns a continuously updated copy of the
-   * backend table in which drained backends have weight 0.
+   * Applies operators' requests to drain backends. `apply` returns a live copy of the given backend
+   * table in which drained backends have weight 0 and so get no new connections.
    */
   readonly drains: { apply(backends: BackendTable): BackendTable }
   /**
@@ -97,7 +100,7 @@ export interface L4lbDependencies {
   readonly opened: Awaited<ReturnType<typeof openDataplane>>
 }
 
-/** The interface of the running load balancer, used by the API, firewall, DNS and monitor. */
+/** The running load balancer, as the daemon's other components see it. */
 export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names' | 'dataplane'> {
   readonly balancer: RunningBalancer
   readonly dataplaneSwitch: DataplaneSwitcher
@@ -122,7 +125,10 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
    * True after a switch of dataplanes, while the previous dataplane still has state in the kernel.
    */
   hasRetiredDataplane(): boolean
-  /** True if this node has ejected a backend as failing. Example argument: `tcp/10.0.0.1:8080`. */
+  /**
+   * True if this node has stopped using a backend because connections to it fail. `backend` has the
+   * form `tcp/10.0.0.1:8080`.
+   */
   isEjected(backend: string): boolean
   /** Returns true if the endpoint accepts a TCP connection. */
   isAccepting(endpoint: Endpoint): Promise<boolean>

@@ -34,7 +34,8 @@ interface MetricSources {
   /** The dataplane's traffic counters. Without them, the traffic metrics have no series. */
   readonly traffic?: TrafficCounterSource
   /**
-   * Counts this node's reserved VIP addresses: `held` have local backends, and `idle` have none.
+   * Counts the IP addresses that this node reserves for named VIPs. `held` counts VIPs with a
+   * backend on this node. `idle` counts those whose last such backend was recently removed.
    */
   readonly claims: () => { readonly held: number; readonly idle: number }
 }

@@ -131,8 +131,9 @@ const BOUNDS = [
 ]
 const NO_LABELS = {}
 /**
- * Prometheus native histograms need bucket bounds of 2ⁿ seconds, but the kernel uses 2ⁿ µs.
- * Treating 1 µs as 2⁻²⁰ s converts between them, and makes each exported bound 4.6 % too low.
+ * The kernel's histogram buckets are powers of two in microseconds, but Prometheus native
+ * histograms need powers of two in seconds. The export approximates 1 µs as 2⁻²⁰ s, which makes
+ * each bucket bound 4.6 % too low.
  */
 const MICROSECOND_POWER = -20
 
@@ -208,8 +209,9 @@ interface Candidate {
 }
 
 /**
- * If more than this many backends exceed the series limit, the kernel's counters are cached for
- * `REUSE_MS` between scrapes. Reading them takes about 10 µs per backend.
+ * Reading the kernel's counters takes about 10 µs per backend. If more than this many backends are
+ * read but not exported, because of the limit on Prometheus time series, the result is cached for a
+ * few seconds.
  */
 const MANY_BACKENDS = 1000
 const REUSE_MS = 5000
@@ -266,15 +268,16 @@ class TrafficReader {
 }
 
 /**
- * Selects a limited number of backends or VIPs to export as Prometheus time series. Those already
- * exported with traffic are kept, to avoid gaps. The remaining capacity goes to the busiest ones.
+ * Chooses which backends or VIPs get a Prometheus time series, up to a limit. One that was exported
+ * before and has had traffic keeps its series, to avoid gaps in graphs. Any free places go to those
+ * with the most connections.
  */
 class SeriesSelector {
   readonly #limit: number
   readonly #nameOf: TrafficCounterSource['nameOf']
   /**
-   * The Prometheus labels of the time series that are kept for the next scrape, by service and
-   * backend. The label objects are reused, so that each is encoded only once.
+   * The Prometheus labels of each time series that will be exported again in the next scrape, by
+   * service and then by backend. Reusing the label objects avoids encoding them on every scrape.
    */
   #retained = new Map<ServiceKey, Map<string, Series['labels']>>()
 

@@ -47,7 +47,7 @@ import { parseVipLabel } from '../labels/labels.ts'
 const BACKEND_SET_SCHEMA = 1
 
 /** The most backends in one gossip record. Additional backends are neither encoded nor decoded. */
-export const MAX_BACKENDS_PER_SET = 15_000
+export const /*@rename MAX_BACKENDS_PER_GOSSIP_RECORD*/ MAX_BACKENDS_PER_SET = 15_000
 const MAX_KEY_BYTES = 512
 const MAX_VALUE_BYTES = 1_048_576
 const MAX_TASK_KEY_BYTES = 768
@@ -63,7 +63,9 @@ const DRAIN_SHIFT = 4
  * @returns no record if the VIP's gossip key is too long, and an error in `problem` if any data had
  * to be omitted
  */
-export function encodeBackendSet(backends: readonly BackendRecord[]): {
+export function /*@rename encodeBackendsAsGossipRecord*/ encodeBackendSet(
+  backends: readonly BackendRecord[],
+): {
   readonly record?: OwnRecord
   readonly problem?: NavstarError
 } {
@@ -94,7 +96,10 @@ function tooLarge(key: string, cause: string): NavstarError {
   return new NavstarError('RECORD_TOO_LARGE', { attempt, cause })
 }
 
-/** Encodes backends until their gossip record is full. Returns the number that did not fit. */
+/**
+ * Writes backends into a gossip record until the record reaches its size limit. Returns the number
+ * of backends that were left out.
+ */
 function writeBackends(
   writer: FieldWriter,
   backends: readonly BackendRecord[],
@@ -152,24 +157,27 @@ function writeTaskKey(writer: FieldWriter, key: Uint8Array, previous: Uint8Array
 }
 
 /** A backend that a peer has published by gossip, with the id of that peer. */
-export type RemoteBackend = BackendRecord & { readonly node: NodeId }
+export type PeerBackendRecord = BackendRecord & { readonly node: NodeId }
 
 /** The usable backends from a peer's gossip record, and an error if any part of it was invalid. */
-export interface DecodedBackendSet {
-  readonly backends: readonly RemoteBackend[]
+export interface DecodedPeerBackends {
+  readonly backends: readonly PeerBackendRecord[]
   readonly problem?: NavstarError
 }
 
 /**
- * Decodes the list of backends in a peer's gossip record, and never throws. The result takes at
- * most about 50 times the memory of the input. Backends with a loopback or other non-routable
- * address are skipped.
+ * Decodes the list of backends in a peer's gossip record. Invalid input is reported in the result
+ * and never thrown. Backends with a loopback or other non-routable address are skipped. The decoded
+ * objects use at most about 50 times as much memory as the input bytes.
  */
-export function decodeBackendSet(
+export function /*@rename decodeBackendsFromGossipRecord*/ decodeBackendSet(
   record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>,
-): DecodedBackendSet {
+): DecodedPeerBackends {
   const identity = parseVipKey(record.key)
-  const reject = (cause: string, backends: readonly RemoteBackend[] = []): DecodedBackendSet => {
+  const reject = (
+    cause: string,
+    backends: readonly PeerBackendRecord[] = [],
+  ): DecodedPeerBackends => {
     const attempt = `read the backends of ${record.key.slice(0, 120)} on ${record.node}`
     return { backends, problem: new NavstarError('RECORD_INVALID', { attempt, cause }) }
   }
@@ -188,7 +196,7 @@ interface SetContext extends VipPortAndProtocol, SetHeader {
 }
 
 function readBackends(reader: FieldReader, context: SetContext) {
-  const backends = new Map<string, RemoteBackend>()
+  const backends = new Map<string, PeerBackendRecord>()
   let previous: Uint8Array = new Uint8Array()
   let skipped = 0
   while (reader.remainingBytes > 0 && backends.size < MAX_BACKENDS_PER_SET) {
@@ -219,8 +227,9 @@ function readEndpoints(part: FieldReader) {
 }
 
 /**
- * Decodes the identifier of a backend's task, which is delta-encoded against that of the previous
- * backend. Returns undefined if it is malformed; later backends then cannot be decoded either.
+ * Decodes the identifier of the task that runs a backend. To save space, the encoding omits the
+ * prefix and suffix that it shares with the identifier of the preceding backend in the list.
+ * Returns undefined if it is malformed, which also makes the rest of the list unreadable.
  */
 function readTaskKey(part: FieldReader, previous: Uint8Array): Uint8Array | undefined {
   const [start, end] = [part.u8(), part.u8()]
@@ -239,16 +248,16 @@ function buildBackend(
   { weight, address, port, nodeIp, options, drainReason }: DecodedFields,
   taskKey: Uint8Array,
   context: SetContext,
-): RemoteBackend | undefined {
+): PeerBackendRecord | undefined {
   const { vip, vipPort, protocol, node, zone } = context
   const isSameFamily = vip.kind === 'named' || familyOf(vip.address) === familyOf(address)
   const isUsable = isSameFamily && isUtf8(taskKey) && !isAmbiguous(address)
   if (port === undefined || !isUsable) return undefined
   const task = Buffer.from(taskKey).toString() as TaskKey
   const ownKey = backendRecordKeyOf({ vip, vipPort, protocol, address, port, taskKey: task })
-  // List the fields explicitly to keep the object small, because a large cluster has very many
-  // backend records.
-  const record: RemoteBackend = {
+  // Name each field instead of using object spread, which keeps the object small in memory. A large
+  // cluster has very many of these objects.
+  const record: PeerBackendRecord = {
     key: hashRemoteBackendKey(node, ownKey),
     vip,
     vipPort,
@@ -279,8 +288,8 @@ function isAmbiguous(address: Ip): boolean {
 }
 
 /**
- * Returns the key under which a peer's backend is stored in the cluster-wide backend table. It is a
- * hash of the node id and the backend's key on that node, which saves memory.
+ * Returns a cluster-wide unique key for a peer's backend. The key is a hash of the peer's node id
+ * and the peer's own key for the backend. A hash needs less memory than the two strings joined.
  */
 export function hashRemoteBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendRecordKey {
   const digest = { outputLength: 18, outputEncoding: 'base64url' } as const
@@ -313,7 +322,10 @@ export function hashRemoteBackendKey(node: NodeId, ownKey: BackendRecordKey): Ba
  */
 interface SetHeader {
   readonly nodeIp: Ip
-  /** The distinct combinations of VIP options. Each backend refers to one of them by index. */
+  /**
+   * The distinct combinations of VIP options (algorithm, affinity, and so on) in this gossip
+   * record. Each encoded backend stores an index into this list instead of its own options.
+   */
   readonly options: readonly (VipOptions | undefined)[]
   readonly zone?: LocalityZone | undefined
 }
@@ -345,8 +357,8 @@ function readHeader(reader: FieldReader): SetHeader | undefined {
 
 const ENTRY_BYTES = 18
 /**
- * The most combinations of VIP options (18 bytes each) that fit in the 255-byte header, next to the
- * node's address (16 bytes) and zone (up to 64 bytes).
+ * The maximum number of distinct combinations of VIP options in one gossip record. Each takes 18
+ * bytes of the record's 255-byte header, which also holds the node's address and zone.
  */
 const MAX_OPTION_ENTRIES = 9
 const GRACEFUL = 0xffffffff
@@ -379,7 +391,10 @@ function writeOptionTable(writer: FieldWriter, entries: SetHeader['options']): v
   }
 }
 
-/** Decodes the header's list of VIP option combinations. A truncated list is treated as empty. */
+/**
+ * Decodes the list of VIP option combinations from the header of a gossip record. A truncated list
+ * is treated as empty.
+ */
 function readOptionTable(header: FieldReader): SetHeader['options'] {
   if (header.remainingBytes === 0) return []
   const count = header.u8()

@@ -47,8 +47,9 @@ const MIN_SAVE_INTERVAL_MS = 1000
 /** Keeps the gossip records that announce this node's backends and VIP addresses up to date. */
 export class BackendPublisher {
   /**
-   * This node's backend lists and VIP address reservations, for gossip to publish. The table is
-   * marked complete once the local backends and the peers' gossip records have been loaded.
+   * The gossip records that this node publishes: its backends for each VIP, and the IP addresses
+   * that it reserves for named VIPs. `isComplete` on this table becomes true once the local
+   * backends and the peers' gossip records have been loaded.
    */
   readonly records: Table<OwnRecordId, OwnRecord> = new Table()
   readonly #ctx: PublisherContext
@@ -56,7 +57,7 @@ export class BackendPublisher {
   readonly #gossip: BackendPublisherDependencies['gossip']
   readonly #file: BackendPublisherDependencies['file']
   readonly #log: Log
-  /** The last processed snapshot of the local backends, against which changes are computed. */
+  /** This node's backends as of the previous change notification, used to compute differences. */
   #lastBackends: ReadonlyMap<BackendRecordKey, BackendRecord> = new Map()
   readonly #sets = new LocalBackendSets()
   readonly #claims: LocalAddressClaims
@@ -223,8 +224,9 @@ class LocalBackendSets {
   }
 
   /**
-   * Encodes the gossip records of the VIPs whose backends changed. If a record's bytes are
-   * unchanged, its previous object is returned, so that it is not published again.
+   * Encodes a gossip record for each VIP whose backends changed since the last call. If the encoded
+   * bytes are the same as before, the old record object is returned, so that gossip does not send
+   * it again.
    */
   flush(): readonly (readonly [OwnRecordId, OwnRecord | undefined])[] {
     const vips = [...this.#changed]

@@ -1,14 +1,13 @@
 /**
- * Merges this node's backends with the backend sets that peers publish, into one table for the
- * whole cluster. It also passes the peers' address claims to the VIP allocator.
+ * Merges this node's backends with those that peers publish by gossip, into one table for the whole
+ * cluster. It also tells the VIP allocator which addresses the peers reserve for named VIPs.
  *
- * The state of a peer decides how its backends appear. They are removed if the peer is dead or has
- * left, and marked if it is suspect. If all peers appear unreachable, this node assumes that it is
- * itself partitioned, and keeps all backends unmarked except those of peers that have left.
+ * A peer's backends are removed if the peer is dead or has left, and are flagged as suspect if it
+ * has stopped answering gossip probes. If all peers appear unreachable, this node assumes that it
+ * is itself partitioned. It then keeps using the backends of all peers that have not left.
  *
- * A membership change that affects many backends is applied VIP by VIP, over several turns of the
- * event loop. Each VIP is updated in a single revision, so that it is never served or removed on
- * the basis of half a change.
+ * A membership change that affects many backends is applied over several turns of the event loop.
+ * All backends of one VIP are updated together, so that the balancer never sees half a change.
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { Context } from '../../base/context.ts'
@@ -33,12 +32,12 @@ import {
 import { isSameVipOptions, type Vip } from '../../model/vip.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import {
-  type AddressClaimChange,
   decodeAddressClaim,
-  parseAddressClaimKey,
+  parseVipReservationKey,
+  type VipAddressReservationChange,
   type VipAllocator,
 } from '../vips/allocator.ts'
-import { decodeBackendSet, type RemoteBackend } from './codec.ts'
+import { decodeBackendSet, type PeerBackendRecord } from './codec.ts'
 
 /** The part of the gossip component that the load balancer reads. */
 export interface GossipForLoadBalancer {
@@ -63,11 +62,11 @@ export interface BackendRegistryDependencies {
 const BACKENDS_PER_SLICE = 200
 const MAX_PROBLEMS = 100
 
-/** Holds the backends of all nodes in the cluster, except those of nodes that are dead or left. */
+/** Holds the backends of all nodes, except nodes that are dead or have left the cluster. */
 export class BackendRegistry {
   /**
-   * The backends of all nodes. The table is marked complete once the local backends and the peers'
-   * gossip records have been loaded.
+   * The backends of all nodes. `isComplete` on this table becomes true once the local backends and
+   * the peers' gossip records have been loaded.
    */
   readonly records: Table<BackendRecordKey, BackendRecord> = new Table()
   readonly #allocator: VipAllocator
@@ -77,7 +76,8 @@ export class BackendRegistry {
   readonly #metrics: L4lbMetrics
   readonly #sets = new RemoteBackendIndex()
   /**
-   * Nodes whose membership state changed, for example to dead, and whose backends need updating.
+   * A queue of nodes whose gossip state changed, for example from alive to dead, and whose backends
+   * have not been updated accordingly yet.
    */
   readonly #backlog = new TimeSlicedWorkQueue<NodeId>(
     (node) => this.#catchUpNode(node),
@@ -85,10 +85,14 @@ export class BackendRegistry {
     BACKENDS_PER_SLICE,
   )
   /**
-   * Backend changes that are collected for the next update of `records`. Undefined means removal.
+   * Backend changes that have not been written to the cluster-wide backend table yet. A value of
+   * undefined means that the backend is to be removed.
    */
   readonly #changes = new Map<BackendRecordKey, BackendRecord | undefined>()
-  /** Nodes whose backends change in the next update of `records` due to a new membership state. */
+  /**
+   * The nodes whose gossip state (alive, suspect, dead) changed, and whose backends therefore
+   * change in the next write to the cluster-wide backend table.
+   */
   readonly #changingNodes = new Set<NodeId>()
   /**
    * For each node, whether its backends are treated as healthy or as suspect. The backends of nodes
@@ -138,8 +142,8 @@ export class BackendRegistry {
   }
 
   /**
-   * True if the node's backends are being updated because its membership state changed, for example
-   * from alive to suspect. Valid only inside a change listener of the `records` table.
+   * True if the backends of `node` are changing because its gossip state changed, for example from
+   * alive to suspect. Call it only from a change listener of the cluster-wide backend table.
    */
   isStateChanging(node: NodeId): boolean {
     return this.#changingNodes.has(node)
@@ -167,7 +171,7 @@ export class BackendRegistry {
   #onRecordsChanged(ids: Iterable<ClusterRecordId>): void {
     const gossip = this.#gossip
     const { rows } = gossip.records.snapshot
-    const claims: AddressClaimChange[] = []
+    const claims: VipAddressReservationChange[] = []
     for (const id of ids) {
       const { node, kind, key } = parseClusterRecordId(id)
       if (node === gossip.self) continue
@@ -176,7 +180,7 @@ export class BackendRegistry {
       if (kind !== RECORD_KINDS.addressClaim) continue
       const decoded = record && decodeAddressClaim(record)
       this.#setProblem(id, decoded?.problem)
-      const subject = parseAddressClaimKey(key)
+      const subject = parseVipReservationKey(key)
       if (subject !== undefined) claims.push({ ...subject, node, claim: decoded?.claim })
     }
     if (claims.length > 0) this.#allocator.claim(claims)
@@ -234,8 +238,11 @@ export class BackendRegistry {
     return this.#views.get(node) ?? 'hidden'
   }
 
-  /** True if the given backends already reflect their node's current membership state. */
-  #isCaughtUp([{ key, node }]: RemoteBackendSet): boolean {
+  /**
+   * True if a peer's backends need no update: they are served, flagged as suspect or removed, as
+   * the peer's current gossip state (alive, suspect or dead) requires.
+   */
+  #isCaughtUp([{ key, node }]: NonEmptyPeerBackendList): boolean {
     const row = (this.#changes.has(key) ? this.#changes : this.records.snapshot.rows).get(key)
     const view = this.#viewOf(node)
     return row === undefined ? view === 'hidden' : view === (row.isSuspect ? 'suspect' : 'shown')
@@ -248,8 +255,8 @@ export class BackendRegistry {
   }
 
   /**
-   * Updates all backends of a VIP to reflect the membership state of their nodes. Returns the
-   * number of backends examined.
+   * Brings a VIP's backends in line with the gossip state of their nodes, for example by removing
+   * those of a dead node. Returns the number of backends examined.
    */
   #catchUpVip(vip: Vip): number {
     if (this.#backlog.isEmpty) return 0
@@ -273,9 +280,9 @@ export class BackendRegistry {
   }
 
   /**
-   * Writes the collected backend changes to the `records` table. While membership changes are still
-   * queued, the table is not marked complete. Otherwise the balancer would delete VIPs from the
-   * kernel whose backends have not been added yet.
+   * Writes the collected changes to the cluster-wide backend table. At start-up, the table is
+   * reported as fully loaded only after every peer's backends have been added. Otherwise the
+   * balancer would take a VIP for unused and delete it from the kernel.
    */
   #publish(): void {
     const areInputsComplete =
@@ -314,18 +321,18 @@ function isSame(one: BackendRecord, other: BackendRecord): boolean {
 }
 
 /** The non-empty list of backends that one peer has published for one port of a VIP. */
-export type RemoteBackendSet = readonly [RemoteBackend, ...RemoteBackend[]]
+export type NonEmptyPeerBackendList = readonly [PeerBackendRecord, ...PeerBackendRecord[]]
 
-function isNonEmpty(backends: readonly RemoteBackend[]): backends is RemoteBackendSet {
+function isNonEmpty(backends: readonly PeerBackendRecord[]): backends is NonEmptyPeerBackendList {
   return backends.length > 0
 }
 
-const NONE: ReadonlyMap<ClusterRecordId, RemoteBackendSet> = new Map()
+const NONE: ReadonlyMap<ClusterRecordId, NonEmptyPeerBackendList> = new Map()
 
 /** Indexes the backends that peers have published, by node and by VIP. */
 class RemoteBackendIndex {
-  readonly #byNode = new Map<NodeId, Map<ClusterRecordId, RemoteBackendSet>>()
-  readonly #byVip = new Map<string, readonly RemoteBackendSet[]>()
+  readonly #byNode = new Map<NodeId, Map<ClusterRecordId, NonEmptyPeerBackendList>>()
+  readonly #byVip = new Map<string, readonly NonEmptyPeerBackendList[]>()
   readonly #counts = new Map<NodeId, number>()
 
   /** Returns the number of backends that a node has published. */
@@ -333,23 +340,23 @@ class RemoteBackendIndex {
     return this.#counts.get(node) ?? 0
   }
 
-  ofNode(node: NodeId): ReadonlyMap<ClusterRecordId, RemoteBackendSet> {
+  ofNode(node: NodeId): ReadonlyMap<ClusterRecordId, NonEmptyPeerBackendList> {
     return this.#byNode.get(node) ?? NONE
   }
 
   /**
-   * Returns the peers' backends for all ports of a VIP, including those of other VIP labels that
-   * map to the same DNS name.
+   * Returns the backends that peers have published for any port of a VIP. Named VIPs with the same
+   * DNS name, such as those from the labels `/web` and `web`, count as one VIP here.
    */
-  ofVip(vip: Vip): readonly RemoteBackendSet[] {
+  ofVip(vip: Vip): readonly NonEmptyPeerBackendList[] {
     return this.#byVip.get(nameOf(vip)) ?? []
   }
 
   /**
-   * Saves memory by returning copies of the backends that share their VIP object and node address
-   * with backends already stored. A typical backend would otherwise need twice the memory.
+   * Deduplicates objects in memory. Returns copies of the given backends that reuse the VIP object
+   * and node address of backends already in this index. This halves a typical backend's size.
    */
-  intern(node: NodeId, backends: readonly RemoteBackend[]): readonly RemoteBackend[] {
+  intern(node: NodeId, backends: readonly PeerBackendRecord[]): readonly PeerBackendRecord[] {
     const own = backends[0]?.vip
     if (own === undefined) return backends
     const ofVip = this.ofVip(own)[0]?.[0].vip
@@ -362,7 +369,7 @@ class RemoteBackendIndex {
     })
   }
 
-  add(id: ClusterRecordId, set: RemoteBackendSet): void {
+  add(id: ClusterRecordId, set: NonEmptyPeerBackendList): void {
     const [{ node, vip }] = set
     this.#counts.set(node, this.countOf(node) + set.length)
     this.#byNode.set(node, (this.#byNode.get(node) ?? new Map()).set(id, set))
@@ -370,9 +377,10 @@ class RemoteBackendIndex {
   }
 
   /**
-   * Removes one list of a peer's backends. `set` must be the same object that was added as `id`.
+   * Removes the backends of one gossip record from this index. `set` must be the same array that
+   * was passed to `add` with this record `id`.
    */
-  delete(id: ClusterRecordId, set: RemoteBackendSet): void {
+  delete(id: ClusterRecordId, set: NonEmptyPeerBackendList): void {
     const [{ node, vip }] = set
     const ofNode = this.#byNode.get(node)
     const ofVip = this.ofVip(vip)

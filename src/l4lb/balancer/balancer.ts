@@ -34,7 +34,7 @@ import type { VipAllocator } from '../vips/allocator.ts'
 import {
   type BackendRecordChanges,
   DesiredServiceCalculator,
-  type DesiredServiceUpdateInputs,
+  type ServiceRecalculationOptions,
   toBackendRecordChanges,
 } from './desired-state.ts'
 import { DataplaneServiceSynchronizer } from './sync.ts'
@@ -49,7 +49,10 @@ export interface BalancerDependencies {
   readonly policy: LiteralVipAddressPolicy
   /** The backend records of all nodes. */
   readonly records: Table<BackendRecordKey, BackendRecord>
-  /** Returns errors that the balancer only counts in its metrics, such as invalid task labels. */
+  /**
+   * Returns configuration errors that other parts of the load balancer found, such as invalid task
+   * labels. They are used only to compute a Prometheus gauge.
+   */
   readonly problems: () => readonly NavstarError[]
   /** Returns this node's IP address, or undefined while it is not yet known. */
   readonly nodeIp: () => Ip | undefined
@@ -59,15 +62,15 @@ export interface BalancerDependencies {
 }
 
 /** A service as it should be in the kernel, and whether programming it succeeded. */
-export interface ServiceStatus {
+export interface ServiceProgrammingStatus {
   readonly service: Service
   readonly isServed: boolean
   readonly error?: NavstarError
 }
 
 /**
- * How often the kernel's load balancer state is checked for changes by other programs. The checks
- * use at most 2 % of a core, but run at least every 10 s.
+ * Limits for the periodic check that no other program has changed the load balancer's kernel state.
+ * The interval adapts so that checking uses at most 2 % of a core, but never exceeds 10 s.
  */
 const AUDIT = { minIntervalMs: 600, maxIntervalMs: 10_000, maxShare: 0.02 } as const
 const MAX_BACKOFF_MS = 30_000
@@ -180,7 +183,10 @@ export class Balancer {
     return this.#namePublisher.names
   }
 
-  /** The result of passive health checking. Backends are keyed as in `tcp/10.0.0.1:8080`. */
+  /**
+   * The backends that this node has stopped using because connections to them fail, with keys such
+   * as `tcp/10.0.0.1:8080`. `isCutOff` is true if most backends fail, which suggests a local fault.
+   */
   get health(): {
     readonly ejected: ReadonlyMap<string, EjectedBackendState>
     readonly isCutOff: boolean
@@ -212,7 +218,7 @@ export class Balancer {
   }
 
   /** Returns a service's status, or undefined if no backend record belongs to the service. */
-  statusOf(key: ServiceKey): ServiceStatus | undefined {
+  statusOf(key: ServiceKey): ServiceProgrammingStatus | undefined {
     const service = this.services.snapshot.rows.get(key)
     if (service === undefined) return undefined
     const error = this.#sync.failed.get(key)
@@ -234,13 +240,16 @@ export class Balancer {
 
   #applyChanges(
     changes: BackendRecordChanges,
-    inputs: Omit<DesiredServiceUpdateInputs, 'nodeIp'> = {},
+    inputs: Omit<ServiceRecalculationOptions, 'nodeIp'> = {},
   ): void {
     this.#update(changes, inputs)
     if (this.#nextTimerInMs() < Number.POSITIVE_INFINITY) this.#timer.wake()
   }
 
-  #update(changes: BackendRecordChanges, inputs: Omit<DesiredServiceUpdateInputs, 'nodeIp'>): void {
+  #update(
+    changes: BackendRecordChanges,
+    inputs: Omit<ServiceRecalculationOptions, 'nodeIp'>,
+  ): void {
     const { isComplete } = this.#records.snapshot
     const nodeIp = this.#readNodeIp()
     // The kernel routes to VIPs contain this node's IP, so they must be checked when it changes.
@@ -282,8 +291,8 @@ export class Balancer {
   }
 
   /**
-   * Returns the delay until the next timed event: the expiry of a VIP's previous address, or a
-   * weight increase of a backend in slow start.
+   * Returns the time until the balancer must next recompute its services. That is when a named
+   * VIP's old address stops being served, or when a new backend's weight is raised (slow start).
    */
   #nextTimerInMs(): number {
     const drainedInMs = this.#desired.nextDueMs - this.#clock.nowMs()
@@ -291,8 +300,8 @@ export class Balancer {
   }
 
   /**
-   * Runs timed work until the signal aborts. It stops serving the expired previous addresses of
-   * VIPs, and raises the weights of backends in slow start.
+   * Runs the balancer's timers until the signal aborts. One stops serving a named VIP's old address
+   * some time after an address change. The other gradually raises the weights of new backends.
    */
   async #runTimers(signal: AbortSignal): Promise<void> {
     const clock = this.#clock
@@ -344,8 +353,9 @@ export class VipDnsNamePublisher {
   readonly #byName = new Map<string, readonly ServiceKey[]>()
 
   /**
-   * Updates the VIPs' DNS names after the given services were programmed or removed. Once
-   * `isComplete` is true, DNS may answer that a VIP name missing from `names` does not exist.
+   * Updates the VIPs' DNS names after the services in `keys` were added to or removed from the
+   * kernel. `isComplete` says that all services are known, so DNS may answer NXDOMAIN for other
+   * names.
    */
   publish(
     keys: Iterable<ServiceKey>,

@@ -1,13 +1,13 @@
 /**
  * Terminates open connections to backends that were removed or whose drain time has expired.
  *
- * A UDP flow is always flushed shortly after its backend is removed, because it would otherwise
+ * A UDP flow is always deleted shortly after its backend is removed, because it would otherwise
  * last as long as the client keeps sending. A TCP connection is terminated only if the service's
  * `drain` option requests it, and after the delay in that option.
  *
- * A new daemon does not know which backends were removed before it started, so it scans each
- * service for stale flows: flows that lead to no current backend. The same scan runs when a service
- * is deleted or gets its first active backend, since UDP clients may have sent while it had none.
+ * After a restart, the daemon does not know which backends were removed while it was down. It
+ * therefore scans each service for flows that lead to no current backend. The same scan runs when a
+ * service is deleted or gets its first active backend.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -170,7 +170,8 @@ export class ConnectionTerminator {
     const dataplane = this.#dataplane
     const entries = due.flatMap(({ of }) => (typeof of === 'string' ? [] : [of]))
     const keys = due.flatMap(({ of }) => (typeof of === 'string' ? [of] : []))
-    // Start both kinds of connection termination together, so that both see the same services.
+    // Terminate connections to specific backends, and scan whole services for stale flows. Start
+    // both at once, so that no service can change in between.
     await Promise.all([
       entries.length > 0 && dataplane.terminateConnections(entries),
       keys.length > 0 && dataplane.terminateStaleFlows(this.#withRemovedBackends(keys)),
@@ -178,8 +179,8 @@ export class ConnectionTerminator {
   }
 
   /**
-   * Returns the given services including their recently removed backends. Connections to those
-   * backends are then not deleted as stale before their drain timeouts expire.
+   * Returns the given services, with removed backends that are still draining added back at weight
+   * 0. This keeps the scan for stale flows from ending their connections before the drain timeout.
    */
   #withRemovedBackends(keys: readonly ServiceKey[]): readonly Service[] {
     const entries = [...this.#scheduled.values()].flatMap(({ of }) =>
@@ -201,8 +202,9 @@ export class ConnectionTerminator {
 }
 
 /**
- * Schedules the next attempt to terminate connections. A failed attempt is retried, and the first
- * successful one is repeated once. Returns undefined if no further attempt is needed.
+ * Schedules the next attempt to terminate a backend's connections. A failed attempt is retried. A
+ * successful one is repeated once, to catch flows created by packets in flight. Returns undefined
+ * if no further attempt is needed.
  */
 function scheduleNext(
   termination: Termination,

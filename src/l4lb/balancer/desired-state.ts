@@ -2,9 +2,10 @@
  * Computes the desired services from the backend records and the addresses allocated to named VIPs.
  * It performs no I/O.
  *
- * `buildServices` computes the services from scratch. `DesiredServiceCalculator` produces the same
- * result incrementally, recomputing only the VIPs that changed. It also resolves collisions between
- * VIPs, and keeps serving a named VIP's old address for a while after its address changes.
+ * `buildServicesFromBackendRecords` computes the services from scratch. `DesiredServiceCalculator`
+ * produces the same result incrementally, recomputing only the VIPs that changed. It also resolves
+ * collisions between VIPs, and keeps serving a named VIP's old address for a while after its
+ * address changes.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
@@ -40,8 +41,8 @@ interface Group {
 }
 
 /**
- * A service that one VIP requests. Several VIPs may request the same address, port and protocol,
- * and only one of them is served.
+ * A service (address, port and protocol) together with the VIP that defines it. Two VIPs can end up
+ * with the same address, port and protocol; only one of them is then programmed.
  */
 interface Candidate {
   readonly group: GroupKey
@@ -65,15 +66,23 @@ export function* toBackendRecordChanges({
 }
 
 /** Maps the key of each changed service to its new value, or to undefined if it was deleted. */
-export type ServiceChanges = ReadonlyMap<ServiceKey, Service | undefined>
+export type /*@rename ChangedServicesByKey*/ ServiceChanges = ReadonlyMap<
+  ServiceKey,
+  Service | undefined
+>
 
-/** The inputs of {@link DesiredServiceCalculator.update} other than the changed backend records. */
-export interface DesiredServiceUpdateInputs extends NodeAddressAndZone {
+/**
+ * The node address, time and address changes to apply when the desired services are recalculated.
+ */
+export interface ServiceRecalculationOptions extends NodeAddressAndZone {
   /** The current time on the monotonic clock. */
   readonly nowMs?: number
   /** The names of the VIPs whose allocated address has changed since the last update. */
   readonly moved?: Iterable<string>
-  /** Returns true if a change of the VIP address policy may have allowed or forbidden `address`. */
+  /**
+   * Given after the set of addresses that VIPs may use has changed. Returns true if `address` may
+   * have become allowed or forbidden, so that a VIP at that address must be checked again.
+   */
   readonly isPolicyChanged?: (address: Ip) => boolean
 }
 
@@ -84,9 +93,9 @@ export class DesiredServiceCalculator {
   readonly #previous: PreviousVipAddresses
   readonly #groups = new Map<GroupKey, Group>()
   /**
-   * The VIPs that request each combination of address, port and protocol. Only the first VIP in
-   * each list is served. A list has several VIPs only if a label specifies a named VIP's address,
-   * or if a named VIP is allocated another VIP's previous address.
+   * For each address, port and protocol, the VIPs that want to use it, in order of priority. Only
+   * the first is served. Conflicts are rare: for example, a task label may specify an IP address
+   * that is already allocated to a named VIP.
    */
   readonly #candidates = new Map<ServiceKey, readonly Candidate[]>()
   #location: NodeAddressAndZone = { nodeIp: undefined }
@@ -119,7 +128,10 @@ export class DesiredServiceCalculator {
     return problems
   }
 
-  /** The time at which a VIP's previous address next expires, or Infinity if no VIP has one. */
+  /**
+   * When a named VIP's address changes, its old address is still served for a while. This is the
+   * earliest time at which such a period ends, or Infinity if there is none.
+   */
   get nextDueMs(): number {
     return this.#previous.nextDueMs
   }
@@ -127,12 +139,13 @@ export class DesiredServiceCalculator {
   /** Applies changes of backend records, and returns the services that changed as a result. */
   update(
     changes: BackendRecordChanges,
-    { nodeIp, zone, nowMs = 0, moved = [], isPolicyChanged }: DesiredServiceUpdateInputs,
+    { nodeIp, zone, nowMs = 0, moved = [], isPolicyChanged }: ServiceRecalculationOptions,
   ): ServiceChanges {
     const touched = new Set(nodeIp === this.#location.nodeIp ? [] : this.#groups.keys())
     this.#location = { nodeIp, zone }
     for (const name of [...moved, ...this.#previous.expire(nowMs)]) touched.add(`named:${name}`)
-    // Group by VIP object first, which is cheap, because a VIP's records usually share one object.
+    // Group the changes by VIP object identity first. That is cheaper than building a string key
+    // for each backend, and the backends of one VIP usually share one VIP object.
     const byVip = Map.groupBy(changes, ([{ vip }]) => vip)
     for (const [key, vips] of Map.groupBy(byVip, ([vip]) => groupOf(vip))) {
       const own = vips.flatMap(([, ofVip]) => ofVip)
@@ -167,8 +180,8 @@ export class DesiredServiceCalculator {
   }
 
   /**
-   * Updates which named VIPs have backends and therefore need an address. VIPs whose address
-   * changes as a result are added to `touched`.
+   * Tells the address allocator which named VIPs have backends and therefore need an IP address.
+   * Any VIP whose address changes as a result is added to `touched`, the set of VIPs to rebuild.
    */
   #updateAllocation(touched: Set<GroupKey>): void {
     const changes = extractNames(touched).flatMap((name) => {
@@ -182,8 +195,8 @@ export class DesiredServiceCalculator {
   }
 
   /**
-   * Remembers the previous address of each named VIP whose address has just changed. A previous
-   * address is forgotten as soon as it is allocated to a VIP with backends.
+   * Remembers the old address of each named VIP whose address has just changed, so that the old
+   * address is still served for a while. It is dropped early if a VIP with backends now needs it.
    */
   #trackPreviousAddresses(touched: Set<GroupKey>, nowMs: number): void {
     for (const name of extractNames(touched)) {
@@ -206,7 +219,8 @@ export class DesiredServiceCalculator {
   }
 
   /**
-   * Rebuilds one VIP's services. The old version of each affected service is stored in `before`.
+   * Recomputes the services (one per address, port and protocol) of one VIP. Each affected
+   * service's old value is saved in `before`, so that the caller can tell which services changed.
    */
   #rebuild(key: GroupKey, before: Map<ServiceKey, Service | undefined>): void {
     const group = this.#groups.get(key)
@@ -232,8 +246,9 @@ export class DesiredServiceCalculator {
   }
 
   /**
-   * Rejects backend records whose VIP label specifies a forbidden IP address. Records from peers
-   * are checked too, because a peer may not know all addresses that this node reserves.
+   * Filters out the backends of a VIP whose fixed IP address is forbidden, such as a node's or a
+   * gateway's address. Backends from peers are checked too, because a peer may not know all
+   * addresses that are forbidden on this node.
    */
   #applyPolicy(address: Ip, records: readonly BackendRecord[]): Accepted {
     const ports = new Set(records.map(({ vipPort }) => vipPort))
@@ -293,8 +308,9 @@ function extractNames(groups: Iterable<GroupKey>): string[] {
 }
 
 /**
- * Different labels can map to the same DNS name (`/web` and `web`, or `/a/bc` and `/ab/c`). Their
- * services are never merged. The label that sorts first owns the name, so all nodes agree.
+ * Keeps the backends of only one VIP label if several labels map to the same DNS name, such as
+ * `/web` and `web`. The label that sorts first wins, so that all nodes agree. The rest are reported
+ * as a collision.
  */
 function resolveNameCollisions(key: GroupKey, records: readonly BackendRecord[]): Accepted {
   const formatLabel = (vip: Vip) =>
@@ -308,9 +324,9 @@ function resolveNameCollisions(key: GroupKey, records: readonly BackendRecord[])
 }
 
 /**
- * Sorts VIPs that request the same address and port by priority. A VIP that currently has the
- * address comes before one that had it previously. A named VIP comes before one with a fixed
- * address, so that a task label cannot hijack an allocated address.
+ * Orders VIPs that compete for the same address and port; the first one is served. A VIP's current
+ * address beats another VIP's old address that is still draining. Next, a named VIP beats a VIP
+ * with a fixed IP address, so that a task label cannot hijack an allocated address.
  */
 function byRank(left: Candidate, right: Candidate): number {
   const rankOf = ({ group, service }: Candidate) =>
@@ -340,13 +356,13 @@ export type VipAddressLookup = (name: string, family: IpFamily) => Ip | undefine
 
 /**
  * Groups backend records into services, each with a sorted list of distinct backends. If two
- * records have the same endpoint, the higher weight wins, because a healthy task listens there.
+ * records have the same address and port, the one with the higher weight is kept.
  *
- * A backend on a suspect node gets weight 0, unless its service has no other active backend.
- * Likewise, tasks that are being killed keep getting connections while the service has no active
- * backend, because they still accept connections until their grace period ends.
+ * A backend on a node that has stopped answering gossip probes gets weight 0, unless the service
+ * has no other active backend. A task that is being killed gets new connections only if the service
+ * has no active backend at all.
  */
-export function buildServices(
+export function /*@rename buildServicesFromBackendRecords*/ buildServices(
   records: Iterable<BackendRecord>,
   addressOf: VipAddressLookup,
   location: NodeAddressAndZone,
@@ -412,8 +428,9 @@ function buildBackends(
 }
 
 /**
- * Returns a backend's weight: 0 on a suspect node if the service has an alternative, and 1 for a
- * task that is being killed if the service has no active backend.
+ * Returns a backend's weight, with two exceptions to the published value. A backend on a node that
+ * gossip suspects to be down gets 0 if the service has a healthy alternative. A task that is being
+ * killed gets 1 if the service has no active backend left.
  *
  * @param hasTrustedBackend true if the service has an active backend on a node that is not suspect
  * @param hasNoActiveBackend true if the service has no active backend at all

@@ -13,7 +13,10 @@ import { toVipRange } from '../vips/address-space.ts'
 import { VipAllocator } from '../vips/allocator.ts'
 import { DesiredServiceCalculator } from './desired-state.ts'
 
-/** The desired services and the operations that would program them, one line of text each. */
+/**
+ * The output of `navstar plan`: the desired load-balanced services, and the kernel changes that
+ * would be needed to program them. Each is one line of text.
+ */
 export interface DataplaneDryRunResult {
   readonly desired: readonly string[]
   readonly operations: readonly string[]

@@ -54,8 +54,9 @@ export class IsolatedNamespaceBalancer {
   readonly #host: HostBalancer
   readonly #log: Log
   /**
-   * For each network namespace in which VIPs are programmed, a function that stops updating it. The
-   * map key combines the container name, the namespace's inode and the dataplane kind.
+   * The container network namespaces in which VIPs are being programmed. Each key combines the
+   * container name, the namespace's inode and the dataplane kind. Each value is a function that
+   * stops updating that namespace.
    */
   readonly #served = new Map<string, () => Promise<void>>()
   /** The namespaces that failed to open in the last poll, so that a failure is logged only once. */
@@ -81,8 +82,9 @@ export class IsolatedNamespaceBalancer {
     const { clock } = this.#ctx
     const { dataplane } = this.#host
     const hasChanged = createFileChangeDetector(this.#options.namespaceDirectory)
-    // Skip a scan only if the directory of namespace files is empty and unchanged. Its modification
-    // time alone does not reveal that a file was written or that a namespace was deleted.
+    // Containers are registered by files in a directory. Keep rescanning while any such file
+    // exists: the directory's modification time does not change when a file is rewritten or when
+    // the network namespace that it names is deleted.
     const isDue = () =>
       this.#served.size > 0 || (dataplane.kind !== 'ebpf' && (hasChanged() || this.#hasFiles))
     while (!signal.aborted) {

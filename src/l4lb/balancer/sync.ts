@@ -1,9 +1,10 @@
 /**
- * Adapts a dataplane to the generic reconciler, which makes the kernel match the desired services.
+ * Makes the services in one kernel dataplane (eBPF, nftables or IPVS) match the desired services.
+ * The daemon's generic reconciliation loop calls this code to read, compare and write.
  *
- * Each reconciliation normally compares only the services that changed. After the kernel's state
- * has been reread, it compares all services. No service is removed from the kernel until all
- * backends are known, so a restarting daemon does not interrupt traffic.
+ * Normally only the services that changed are compared. After the kernel's state has been reread,
+ * all services are. No service is removed from the kernel until all backends are known, so a
+ * restarting daemon does not interrupt traffic.
  */
 import type { Context } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
@@ -29,7 +30,7 @@ export interface ServiceSynchronizerDependencies {
   readonly checkNodeIp?: () => boolean
   /**
    * Called with the keys of services that are now programmed correctly in the kernel. It is not
-   * called while the dataplane needs a repair.
+   * called while BPF programs, nftables chains or routes that the services need are missing.
    */
   readonly onServed?: (keys: Iterable<ServiceKey>) => void
 }
@@ -44,7 +45,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
   #defects: readonly string[] = []
   /** The services to compare with the kernel in the next reconciliation. Undefined means all. */
   #dirty: Set<ServiceKey> | undefined
-  /** True if the list of desired services was fully loaded during the last reconciliation. */
+  /** Whether all desired services had been loaded when the kernel was last compared with them. */
   #wasComplete = false
   /** The keys of services that needed no change in the kernel in the last reconciliation. */
   #upToDate: readonly ServiceKey[] = []
@@ -157,8 +158,8 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
 
   async audit(): Promise<boolean> {
     const isIntact = await this.#dataplane.audit()
-    // A change of this node's IP also makes the kernel's state differ from the expected state. Do
-    // not report that as a modification by another program; `checkNodeIp` schedules the update.
+    // The VIP routes contain this node's IP, so the kernel also fails this check after that IP
+    // changes. That is not tampering by another program, and `checkNodeIp` schedules the update.
     return isIntact || this.#checkNodeIp?.() === true
   }
 
@@ -171,8 +172,8 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
     if (this.#defects.length > 0) return
     const { rows } = this.#services.snapshot
     this.#unreported.delete(key)
-    // During start-up, a service can be in the kernel before its backends have been loaded. Do not
-    // treat it as deleted, which would terminate its connections.
+    // After a daemon restart, the kernel can hold a service whose backends this daemon has not
+    // loaded yet. Do not treat that service as deleted, which would terminate its connections.
     const awaitsPruning = !rows.has(key) && this.#dataplane.programmed.has(key)
     if (!awaitsPruning) this.#terminator.onProgrammed(key, rows.get(key))
   }

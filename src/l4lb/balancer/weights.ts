@@ -15,7 +15,7 @@ import {
   type EndpointKey,
   endpointKeyOf,
   type OutlierDetector,
-  parseEndpointKey,
+  parseBackendEndpointKey,
 } from '../health/outlier-detector.ts'
 import type { ServiceChanges } from './desired-state.ts'
 
@@ -29,7 +29,10 @@ export interface ServiceWithAdjustedWeights {
    * The service with its final backend weights. It is `desired` itself if no weight was adjusted.
    */
   readonly weighted: Service
-  /** True if more than half of the active backends fail, in which case none is ejected. */
+  /**
+   * True if more than half of the service's active backends fail. The failing backends then keep
+   * getting connections, because the rest would be overloaded.
+   */
   readonly isInPanicMode: boolean
   readonly transitionsMs: BackendStateChangeTimes
 }
@@ -47,8 +50,8 @@ export class BackendWeightCalculator {
   }
 
   /**
-   * Enables slow start for backends added from now on. Call it once the backends that existed at
-   * start-up have been loaded.
+   * Enables slow start, the gradual increase of a new backend's weight, for backends added from now
+   * on. Call it once the backends that existed at daemon start-up have been loaded.
    */
   finishInitialSync(): void {
     this.#isInitialSyncDone = true
@@ -74,7 +77,7 @@ export class BackendWeightCalculator {
     )
     this.#failing = failing
     if (changed.size === 0) return new Map()
-    const addresses = new Set([...changed].map((key) => parseEndpointKey(key)?.address))
+    const addresses = new Set([...changed].map((key) => parseBackendEndpointKey(key)?.address))
     const isTouched = ({ protocol, backends }: Service) =>
       backends.some(
         (each) => addresses.has(each.address) && changed.has(endpointKeyOf(protocol, each)),
@@ -91,7 +94,10 @@ export class BackendWeightCalculator {
     return this.#recalculate([...this.#inSlowStart], nowMs)
   }
 
-  /** The interval at which to call {@link tick}, or Infinity if no backend is in slow start. */
+  /**
+   * How often the weights of new backends must be raised by calling {@link tick}. It is Infinity if
+   * no backend's weight is being ramped up (slow start).
+   */
   get tickMs(): number {
     const times = [...this.#inSlowStart].map((key) => {
       const seconds = this.#services.get(key)?.desired.options?.slowStartSeconds ?? 0
@@ -148,7 +154,10 @@ export class BackendWeightCalculator {
 
 const NO_TRANSITIONS: BackendStateChangeTimes = []
 
-/** The largest fraction of a service's active backends that may be ejected. */
+/**
+ * Failing backends are taken out of rotation only while they are at most this fraction of a
+ * service's active backends.
+ */
 const PANIC_THRESHOLD = 0.5
 
 /**
@@ -196,8 +205,8 @@ function zeroWeights(service: Service, isOut: (backend: Backend) => boolean): Se
 export type BackendStateChangeTimes = readonly (number | undefined)[]
 
 /**
- * Slow start raises a new backend's weight in this many increments. During slow start, all weights
- * of the service are multiplied by this number, so that the reduced weights are integers.
+ * Slow start raises a new backend's weight in this many increments. To keep weights integers, the
+ * service's other backends have their weights multiplied by this number in the meantime.
  */
 const SLOW_START_STEPS = 8
 
@@ -227,7 +236,7 @@ function fullWeight(backend: Backend | undefined): number {
   return (backend?.weight ?? 0) * SLOW_START_STEPS
 }
 
-/** The state of one backend and the reason for it, as the API shows them. */
+/** Whether a backend gets new connections and why, as shown by the daemon's HTTP API. */
 export interface BackendStatus extends Pick<Backend, 'address' | 'port'> {
   /**
    * Only an `active` backend gets new connections. `draining` means that its task or node is

@@ -23,12 +23,15 @@ import { IPVS_NFT_TABLE_NAME } from './ipvs/nft-rules.ts'
 import { NFTABLES_ROUTE_PROTOCOL as NFTABLES_ROUTES } from './nftables/host-setup.ts'
 import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
 
-/** The BPF maps that the support bundle includes: those that define the load-balanced services. */
+/**
+ * The BPF maps whose contents go into a support bundle (the diagnostics archive): the VIPs, their
+ * backend selection tables and their backends.
+ */
 const DUMPED_MAPS = ['vips', 'slots', 'members']
 
 /**
- * Lists the BPF pins, nftables tables, IPVS services and routes that the load balancer created. It
- * also scans isolated container namespaces, because each of those has its own dataplane.
+ * Lists the BPF pins, nftables tables, IPVS services and routes that the load balancer created.
+ * This includes those inside the network namespaces of containers that have no route to the host.
  */
 export async function findDataplaneObjects(
   host: NetworkNamespaceHandle,

@@ -67,9 +67,9 @@ export async function deleteStaleFlows(
 }
 
 /**
- * Checks whether a conntrack entry no longer leads to a backend of the service. A flow that was
- * never DNATed has the VIP itself as its reply source, and counts as stale only once the service
- * has a backend that accepts connections.
+ * True if a conntrack entry for a VIP leads to none of the service's current backends. A flow that
+ * started while the VIP had no backend was never DNATed. Such a flow counts as stale only once the
+ * service has a backend that could take it.
  */
 function isStale(
   { protocol, original, reply }: ConntrackEntry,
@@ -89,17 +89,17 @@ function formatConntrackEndpoint({ address, port }: ConntrackEntry['reply']['sou
 }
 
 /**
- * The idle timeout of conntrack entries that navstar creates. It exceeds the default TCP keepalive
- * time of two hours.
+ * The idle timeout of the conntrack entries that navstar inserts for already open TCP connections.
+ * It exceeds the default TCP keepalive time of two hours.
  */
 const TIMEOUT_SECONDS = 7_500
 
 /**
- * Creates conntrack entries for open TCP connections to backends. Conntrack has not seen them if
- * eBPF translated them at the socket while connection tracking was off.
+ * Inserts conntrack entries for open TCP connections to backends, before a switch from the eBPF
+ * dataplane to a NAT-based one. eBPF works without conntrack, so the entries may be missing.
  *
- * Without the entries, NAT could give a new connection the same source port towards the same
- * backend. The backend could not distinguish the two connections, and both would break.
+ * Without them, NAT could give a new connection the same source port towards the same backend. The
+ * backend could not distinguish the two connections, and both would break.
  *
  * @param path the network namespace that will perform NAT; defaults to that of this process
  * @returns the number of created entries
@@ -130,7 +130,10 @@ export async function addOpenConnectionsToConntrack(
  */
 export type UnansweredConnectionCounts = ReadonlyMap<ServiceKey, ReadonlyMap<string, number>>
 
-/** The conntrack table is dumped on every eighth poll, even if its size suggests no change. */
+/**
+ * A poll skips the expensive conntrack dump if the number of conntrack entries is unchanged. Every
+ * eighth such poll dumps the table anyway, in case entries were replaced.
+ */
 const READS_PER_FORCED_DUMP = 8
 
 /**

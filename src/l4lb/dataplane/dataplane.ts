@@ -15,7 +15,7 @@ export type DataplaneKind = 'ebpf' | 'nftables' | 'ipvs'
 
 /** One change to the kernel that brings a dataplane closer to the desired services. */
 export type DataplaneOperation =
-  /** Restores the dataplane's own infrastructure: programs, tables, chains and routes. */
+  /** Recreates missing or altered BPF programs, nftables tables, chains or routes. */
   | { readonly kind: 'repair'; readonly defects: readonly string[] }
   /** Creates or updates the service so that it has exactly these backends. */
   | { readonly kind: 'put'; readonly key: ServiceKey; readonly service: Service }
@@ -24,9 +24,11 @@ export type DataplaneOperation =
   | { readonly kind: 'sweep'; readonly entries: number }
 
 /** An operation that creates, updates or removes one service. */
-export type ServiceOperation = Extract<DataplaneOperation, { readonly key: ServiceKey }>
+export type PutOrRemoveServiceOperation = Extract<DataplaneOperation, { readonly key: ServiceKey }>
 
-export function isServiceOperation(operation: DataplaneOperation): operation is ServiceOperation {
+export function /*@rename isPutOrRemoveServiceOperation*/ isServiceOperation(
+  operation: DataplaneOperation,
+): operation is PutOrRemoveServiceOperation {
   return 'key' in operation
 }
 
@@ -36,8 +38,8 @@ export interface DataplaneOperationOutcome {
   readonly error?: NavstarError
 }
 
-/** The services in the kernel, according to the last read and this daemon's writes since then. */
-export type ProgrammedServices = Pick<
+/** The daemon's cached view of the load-balanced services that are programmed in the kernel. */
+export type ServicesProgrammedInKernel = Pick<
   ExternalTableCache<ServiceKey, Service>,
   'keys' | 'objects' | 'has' | 'isUpToDate' | 'orphans'
 >
@@ -47,8 +49,8 @@ export interface ExternalKernelChange {
   /** The changed object, such as `nftables navstar` or `link eth1`. */
   readonly subject: string
   /**
-   * True if navstar created the changed kernel object, and false for the host's own, such as a
-   * link.
+   * True if the changed kernel object is one that navstar created, such as its nftables table.
+   * False if it belongs to the host, such as a network interface.
    */
   readonly isOwn: boolean
 }
@@ -72,18 +74,18 @@ export interface BackendStatistics extends Pick<Backend, 'address' | 'port'> {
   /** Connections whose handshake has not completed yet. */
   readonly pendingConnections?: number
   /**
-   * The time since this backend's last connection event: a handshake that succeeded, failed, or
-   * started while no other handshake was in progress.
+   * Milliseconds since a TCP handshake with this backend last succeeded or failed. The timer also
+   * restarts when a handshake begins while no other is in progress.
    */
   readonly quietMs?: number
   /**
-   * The number of failed connection attempts to this backend. The nftables dataplane counts a
-   * refused connection at once. It counts an unanswered SYN only after the backend is taken out of
-   * rotation.
+   * The number of connection attempts to this backend that were refused or got no reply. The
+   * nftables dataplane counts those without a reply only once the backend is out of rotation.
    */
   readonly failures?: number
   /**
-   * Set if the backend recently refused a connection. Reported when no failure count is available.
+   * Set if the backend recently refused a connection. The nftables and IPVS dataplanes use this
+   * flag to trigger a health probe of the backend.
    */
   readonly isRefusing?: true
   readonly retransmits?: number
@@ -97,19 +99,22 @@ export interface BackendStatistics extends Pick<Backend, 'address' | 'port'> {
   readonly connectTimes?: readonly number[]
 }
 
-/** A current or former backend of a service. */
-export interface ServiceBackend {
+/** A backend's address and port, with the key of the service (VIP, port, protocol) that uses it. */
+export interface /*@rename ServiceKeyAndBackend*/ ServiceBackend {
   readonly key: ServiceKey
   readonly backend: Pick<Backend, 'address' | 'port'>
 }
 
 /** The counters of each service's backends. */
-export type DataplaneStatistics = ReadonlyMap<ServiceKey, readonly BackendStatistics[]>
+export type /*@rename BackendStatisticsByService*/ DataplaneStatistics = ReadonlyMap<
+  ServiceKey,
+  readonly BackendStatistics[]
+>
 
-/** A kernel mechanism that balances VIP traffic. All dataplanes pass one conformance suite. */
+/** A kernel mechanism that balances VIP traffic: eBPF, nftables or IPVS. */
 export interface Dataplane {
   readonly kind: DataplaneKind
-  readonly programmed: ProgrammedServices
+  readonly programmed: ServicesProgrammedInKernel
   /** Returns the options of this service that the dataplane ignores. */
   unsupported(service: Service): readonly UnsupportedVipOption[]
   /** Reads the kernel's counters. @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED` */
@@ -153,12 +158,19 @@ export interface Dataplane {
    * backend.
    */
   terminateStaleFlows(services: readonly Service[]): Promise<void>
-  /** Checks the kernel for drift. Returns false if it differs from this daemon's cached view. */
+  /**
+   * Checks whether another program has changed the dataplane's kernel state. Returns true if the
+   * state is still as this daemon programmed it.
+   */
   audit(): Promise<boolean>
-  /** True if the drift check (`audit`) may safely run while `apply` is writing to the kernel. */
+  /**
+   * True if `audit`, the check for changes by other programs, may run while `apply` is writing to
+   * the kernel.
+   */
   readonly isAuditConcurrent?: boolean
   /**
-   * True if the kernel reports every change by other programs, so drift checks can be infrequent.
+   * True if the kernel sends a notification whenever another program changes this dataplane. The
+   * periodic check for such changes (`audit`) can then run less often.
    */
   readonly isAuditRare?: boolean
   /** Calls the listener after another program changes kernel state that the dataplane reads. */
@@ -173,15 +185,16 @@ export interface Dataplane {
 }
 
 /**
- * A previously used dataplane whose kernel state must be drained and removed. Such state is left by
- * a dataplane switch, or by an earlier run of the daemon with a different dataplane.
+ * A dataplane (eBPF, nftables or IPVS) that was replaced by another, but whose kernel state remains
+ * for its open connections. This happens after `navstar dataplane switch`, or after the daemon
+ * restarts with a different dataplane.
  */
-export interface RetiredDataplane {
+export interface /*@rename DrainingDataplane*/ RetiredDataplane {
   readonly kind: DataplaneKind
   /**
    * Stops the dataplane from taking new connections. Open connections continue. Idempotent.
    *
-   * @returns true if kernel state remains for {@link RetiredDataplane.sweep} to remove
+   * @returns true if kernel state remains for {@link DrainingDataplane.sweep} to remove
    * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`; existing state keeps
    *   working
    */
@@ -194,8 +207,8 @@ export interface RetiredDataplane {
    */
   sweep(): Promise<boolean>
   /**
-   * Ends the UDP flows that this retired dataplane still sends to removed backends. The active
-   * dataplane then balances them again; it cannot see these flows itself.
+   * Ends the UDP flows that this old, draining dataplane still sends to removed backends. The
+   * dataplane that replaced it cannot see those flows, but balances their next datagram anew.
    */
   handOverStaleFlows?(): Promise<void>
   close(): void

@@ -3,11 +3,11 @@
  * and formats them for `navstar plan` and the log. This file performs no I/O.
  */
 import { type Backend, formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
-import type { DataplaneOperation, ProgrammedServices } from './dataplane.ts'
+import type { DataplaneOperation, ServicesProgrammedInKernel } from './dataplane.ts'
 
 interface DiffInput {
   readonly desired: { get(key: ServiceKey): Service | undefined; keys(): Iterable<ServiceKey> }
-  readonly programmed: ProgrammedServices
+  readonly programmed: ServicesProgrammedInKernel
   /** Descriptions of missing or altered programs, chains or routes, which need a repair. */
   readonly defects: readonly string[]
   /** Limits the diff to these changed services. If absent, all services are compared. */
@@ -30,8 +30,9 @@ export function planDataplaneOperations({
 }: DiffInput): DataplaneOperation[] {
   const puts: Extract<DataplaneOperation, { kind: 'put' }>[] = []
   const removals: DataplaneOperation[] = []
-  // Services listed in `keys` are not compared with the kernel here. The dataplane compares them
-  // when it writes them, without blocking the event loop.
+  // If the caller listed the changed services in `keys`, always emit a write for them. The
+  // dataplane then computes the actual difference in small batches, without blocking the event
+  // loop.
   const isPresent = (key: ServiceKey, service: Service) =>
     keys === undefined && held.has(key) && held.isUpToDate(key, service)
   for (const key of new Set(keys ?? [...desired.keys(), ...held.keys()])) {
@@ -51,7 +52,9 @@ export function planDataplaneOperations({
 }
 
 /** Formats an operation as one line for `navstar plan` and the log. */
-export function describeOperation(operation: DataplaneOperation): string {
+export function /*@rename formatDataplaneOperation*/ describeOperation(
+  operation: DataplaneOperation,
+): string {
   switch (operation.kind) {
     case 'repair':
       return `repair ${operation.defects.join('; ')}`
@@ -73,7 +76,10 @@ export function describeOperation(operation: DataplaneOperation): string {
  * Formats the backends, sorted by endpoint, followed by the options. For example:
  * `10.0.0.1:80, 10.0.0.2:80 ×3, 10.0.0.3:80 draining; algorithm=rr`.
  */
-export function formatService({ backends, options = {} }: Service): string {
+export function /*@rename formatServiceBackendsAndOptions*/ formatService({
+  backends,
+  options = {},
+}: Service): string {
   const backendText = backends.map(formatBackend).sort().join(', ') || 'no backends'
   const optionTexts = Object.entries(options).map(([name, value]) => `${name}=${value}`)
   return optionTexts.length === 0 ? backendText : `${backendText}; ${optionTexts.join(', ')}`

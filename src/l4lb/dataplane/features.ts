@@ -53,17 +53,22 @@ function buildSampleService(options: VipOptions): Service {
   return { protocol: 'tcp', address: '11.0.0.1' as Ip, port: 80 as Port, backends: [], options }
 }
 
-/** The probe result of a dataplane on this host, with its limitations. */
-export interface DataplaneDescription extends DataplaneProbe {
+/**
+ * Whether a dataplane (eBPF, nftables or IPVS) works on this host, and the features that it lacks.
+ */
+export interface DataplaneUsabilityAndLimitations extends DataplaneProbe {
   /** The features that the dataplane does not support, such as `algorithms rr, maglev`. */
   readonly unsupported: readonly string[]
 }
 
-/** Adds the unsupported features to each probe result, without changing the kernel. */
+/**
+ * Adds a list of unsupported features to each dataplane's usability result. The kernel is only
+ * read.
+ */
 export function describeDataplanes(
   probes: readonly DataplaneProbe[],
   options: OpenDataplaneOptions,
-): Promise<readonly DataplaneDescription[]> {
+): Promise<readonly DataplaneUsabilityAndLimitations[]> {
   return Promise.all(
     probes.map(async (probe) => {
       if (!probe.isUsable) return { ...probe, unsupported: [] }

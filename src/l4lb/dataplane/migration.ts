@@ -1,10 +1,10 @@
 /**
- * Switches the active dataplane while the daemon runs, and cleans up the previous one.
+ * Replaces the active dataplane (eBPF, nftables or IPVS) while the daemon runs.
  *
- * {@link DataplaneSwitcher} handles `navstar dataplane switch`: it opens the new dataplane, moves
- * the services to it and saves the choice for the next start. {@link RetiredDataplaneCleaner}
- * stops every retired dataplane from taking new connections. It removes their kernel state after
- * an hour, or later if open connections still depend on it.
+ * {@link DataplaneSwitcher} handles `navstar dataplane switch`: it opens the requested dataplane,
+ * programs the services into it and saves the choice for the next start. {@link
+ * DrainingDataplaneCleaner} stops the replaced dataplane from taking new connections. It removes
+ * that dataplane's kernel state after an hour, or later if open connections still need it.
  */
 import { type Clock, Wakeup } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -22,7 +22,7 @@ import {
   chooseDataplane,
   type DataplaneChoice,
   openDataplane,
-  openRetiredDataplane,
+  openDrainingDataplane,
   probeDataplanes,
 } from './open.ts'
 import type { StartupDataplaneSelection } from './select.ts'
@@ -41,7 +41,7 @@ export interface DataplaneSwitcherDependencies {
 /** The result of a dataplane switch. */
 export interface DataplaneSwitchResult {
   readonly kind: DataplaneKind
-  /** The previous dataplane. It equals `kind` if no switch was needed. */
+  /** The dataplane that was active before the switch. It equals `kind` if nothing had to change. */
   readonly before: DataplaneKind
   /** A warning for the operator, for example that the replaced dataplane could not be stopped. */
   readonly reason?: string
@@ -55,7 +55,7 @@ export class DataplaneSwitcher {
   readonly #options: L4lbOptions
   readonly #dependencies: DataplaneSwitcherDependencies
   readonly #log: Log
-  readonly #retired: RetiredDataplaneCleaner
+  readonly #retired: DrainingDataplaneCleaner
   readonly #serial = new SerialQueue()
   #choice: DataplaneChoice
 
@@ -72,13 +72,13 @@ export class DataplaneSwitcher {
     this.#dependencies = dependencies
     this.#choice = selection.choice
     this.#log = ctx.log.child('l4lb')
-    this.#retired = new RetiredDataplaneCleaner(
+    this.#retired = new DrainingDataplaneCleaner(
       { clock: ctx.clock, log: this.#log },
       {
         active: () => dataplane.kind,
         isReady: () => balancer.status().isInSync && balancer.services.snapshot.isComplete,
         kinds: selection.probes.filter(({ isUsable }) => isUsable).map(({ kind }) => kind),
-        open: (kind) => openRetiredDataplane(kind, { options, beforeDetaching, services }),
+        open: (kind) => openDrainingDataplane(kind, { options, beforeDetaching, services }),
       },
     )
     dataplane.onUdpTermination = () => {
@@ -162,8 +162,9 @@ export class DataplaneSwitcher {
   }
 
   /**
-   * Adds the open eBPF-balanced connections to conntrack, so that NAT does not reuse their source
-   * ports. A failure is only logged, because it affects only connections whose ports collide.
+   * Before a switch from eBPF to a NAT-based dataplane, adds the open connections to conntrack, so
+   * that NAT does not reuse their source ports. A failure is only logged, because it affects only
+   * connections whose ports collide.
    */
   async #trackOpenConnections(): Promise<void> {
     try {
@@ -234,22 +235,25 @@ interface RetiredDataplanesDependencies {
 }
 
 /**
- * The minimum time for which a replaced dataplane's kernel state is kept. Meanwhile, getpeername()
- * still returns the VIP on sockets that it balanced.
+ * How long the kernel state of a dataplane is kept, at least, after another dataplane has replaced
+ * it. During that time, getpeername() on its open sockets still returns the VIP.
  */
 const RETENTION_MS = 3_600_000
 const INTERVAL_MS = 60_000
 const READY_POLL_MS = 500
 
 /**
- * Stops retired dataplanes from taking new connections, and later removes their kernel state. Its
- * methods must not be called concurrently.
+ * Drains dataplanes that another dataplane has replaced: stops them from taking new connections,
+ * and later removes their kernel state. Its methods must not be called concurrently.
  */
-export class RetiredDataplaneCleaner {
+export class DrainingDataplaneCleaner {
   readonly #clock: Clock
   readonly #log: Log
   readonly #dependencies: RetiredDataplanesDependencies
-  /** For each retired dataplane, the time at which this daemon first found it draining. */
+  /**
+   * For each replaced dataplane that still has kernel state, the time at which this daemon first
+   * found it draining. The state is removed an hour later at the earliest.
+   */
   readonly #retiredAtMs = new Map<DataplaneKind, number>()
   readonly #wakeup = new Wakeup()
 
@@ -264,15 +268,15 @@ export class RetiredDataplaneCleaner {
     return [...this.#retiredAtMs.keys()]
   }
 
-  /** Starts the clean-up of retired dataplanes now, for example after a dataplane switch. */
+  /** Triggers an immediate clean-up pass over replaced dataplanes, for example after a switch. */
   wake(): void {
     this.#wakeup.wake()
   }
 
   /**
-   * Stops a dataplane from taking new connections.
+   * Stops a dataplane from taking new connections. Its open connections continue.
    *
-   * @throws NavstarError if the dataplane could not be retired
+   * @throws NavstarError if the kernel's state cannot be read or changed
    */
   async retire(kind: DataplaneKind): Promise<void> {
     await this.#open(kind, (retired) => this.#retire(retired))
@@ -280,10 +284,10 @@ export class RetiredDataplaneCleaner {
   }
 
   /**
-   * Removes the kernel state of replaced dataplanes, until the signal aborts. A pass runs after
-   * each call of `wake`, and every minute while such state remains.
+   * Removes the kernel state of dataplanes that are no longer active, until the signal aborts. The
+   * clean-up runs after each call of `wake`, and every minute while such state remains.
    *
-   * @param exclusively runs a pass while no switch is in progress
+   * @param exclusively runs the given clean-up function while no dataplane switch is in progress
    */
   async run(
     signal: AbortSignal,
@@ -320,8 +324,8 @@ export class RetiredDataplaneCleaner {
           log.info('removed kernel state of retired dataplane', { dataplane: kind })
         })
       } catch (error) {
-        // List the retired dataplane despite the error, so that the next clean-up pass tries to
-        // stop it again.
+        // The clean-up of this old dataplane failed. Keep it in the list of draining dataplanes, so
+        // that the clean-up is retried.
         if (!this.#retiredAtMs.has(kind)) this.#retiredAtMs.set(kind, clock.nowMs())
         log.warn('failed to clean up retired dataplane, will retry', { dataplane: kind, error })
       }

@@ -112,22 +112,24 @@ export async function openDataplaneReadOnly(
   return new EbpfDataplane(await openReadOnlyEbpfKernelApi({ cgroup, pinDirectory }), { ranges })
 }
 
-/** The configuration and callbacks for draining and removing a previously used dataplane. */
-export interface OpenRetiredDataplaneOptions {
+/**
+ * The configuration and callbacks for draining and removing a dataplane that another has replaced.
+ */
+export interface OpenDrainingDataplaneOptions {
   readonly options: L4lbOptions
   /** Runs just before the eBPF programs stop taking connections. */
   readonly beforeDetaching: () => Promise<unknown>
   /**
-   * Returns the current services. An retired dataplane is kept while it carries connections to
-   * them.
+   * Returns the current services. A replaced dataplane's kernel state is kept while it still
+   * carries connections to them.
    */
   readonly services: () => Iterable<Service>
 }
 
-/** Opens a retired dataplane in order to clean up any kernel state that it left behind. */
-export async function openRetiredDataplane(
+/** Opens a dataplane that is no longer the active one, to drain and remove its kernel state. */
+export async function openDrainingDataplane(
   kind: DataplaneKind,
-  { options, beforeDetaching, services }: OpenRetiredDataplaneOptions,
+  { options, beforeDetaching, services }: OpenDrainingDataplaneOptions,
 ): Promise<RetiredDataplane> {
   if (kind === 'nftables') return new RetiredNftablesDataplane(await openNamespace(), services)
   if (kind === 'ipvs') return new RetiredIpvsDataplane(await openNamespace())
@@ -160,7 +162,7 @@ async function preparePinDirectory(path: string): Promise<void> {
 }
 
 /** Whether a dataplane works on this host. */
-export interface DataplaneProbe {
+export interface /*@rename DataplaneUsability*/ DataplaneProbe {
   readonly kind: DataplaneKind
   readonly isUsable: boolean
   /** Why the dataplane is unusable, or how it balances traffic if it is usable. */
@@ -191,7 +193,7 @@ async function probeEach(
 }
 
 /** The dataplane that the operator requested, in the configuration or with a runtime switch. */
-export interface DataplanePreference {
+export interface OperatorDataplanePreference {
   /**
    * The configured dataplane. `auto` selects the one last chosen with `navstar dataplane switch`,
    * or else the first usable one.
@@ -217,7 +219,7 @@ export interface DataplaneChoice extends DataplaneProbe {
  */
 export function chooseDataplane(
   probes: readonly DataplaneProbe[],
-  { configured, switched }: DataplanePreference,
+  { configured, switched }: OperatorDataplanePreference,
 ): DataplaneChoice {
   const usable = probes.filter(({ isUsable }) => isUsable)
   const [first] = usable

@@ -16,7 +16,10 @@ import {
   probeDataplanes,
 } from './open.ts'
 
-/** The dataplane selected at start-up, with the information on which the selection was based. */
+/**
+ * The dataplane (eBPF, nftables or IPVS) chosen at start-up, the usability of each alternative, and
+ * the file in which an operator's choice is saved.
+ */
 export interface StartupDataplaneSelection {
   readonly choice: DataplaneChoice
   readonly probes: readonly DataplaneProbe[]

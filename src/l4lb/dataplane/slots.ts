@@ -7,17 +7,20 @@
 import { type Backend, formatEndpoint } from '../../model/vip.ts'
 
 /**
- * The size limit of a weighted backend selection table. Weights are scaled down to fit, but every
- * backend keeps at least one entry.
+ * The maximum length of the table from which the kernel picks a backend, in which backends are
+ * repeated according to their weights. Larger weights are scaled down to fit. The limit is exceeded
+ * only if there are more backends than this, because each needs one entry.
  */
-export const MAX_SELECTION_TABLE_SIZE = 1024
+export const /*@rename MAX_WEIGHTED_BACKEND_TABLE_SIZE*/ MAX_SELECTION_TABLE_SIZE = 1024
 
 /**
  * Builds a backend selection table that repeats each backend as often as its weight, after dividing
  * all weights by their greatest common divisor. A backend with weight 0 is omitted, and every other
  * backend appears at least once.
  */
-export function buildWeightedSelectionTable(backends: readonly Backend[]): Backend[] {
+export function /*@rename buildWeightedBackendTable*/ buildWeightedSelectionTable(
+  backends: readonly Backend[],
+): Backend[] {
   const active = backends.filter((backend) => backend.weight > 0)
   const divisor = active.reduce((common, { weight }) => greatestCommonDivisor(common, weight), 0)
   const total = active.reduce((sum, { weight }) => sum + weight / divisor, 0)
@@ -43,7 +46,7 @@ const MIN_MAGLEV_SLOTS = 64
 const MAX_MAGLEV_SLOTS = 16_384
 
 /** Returns the number of slots in a Maglev table for this many backends: a power of two. */
-export function maglevTableSize(backends: number): number {
+export function /*@rename computeMaglevTableSize*/ maglevTableSize(backends: number): number {
   let size = MIN_MAGLEV_SLOTS
   while (size < backends * MAGLEV_SLOTS_PER_BACKEND && size < MAX_MAGLEV_SLOTS) size *= 2
   while (size < backends) size *= 2
@@ -92,9 +95,9 @@ interface Permutation {
   readonly step: number
   slot: number
   /**
-   * A backend's balance while the Maglev table is filled. Each round adds the backend's weight, and
-   * taking an entry subtracts the largest weight. Backends with lower weights thus get fewer
-   * entries.
+   * Implements weights while the Maglev table is filled. In each round, the backend's weight is
+   * added to this counter. The backend takes a table entry only if the counter has reached the
+   * largest weight of any backend, which is then subtracted.
    */
   credit: number
 }
@@ -126,10 +129,8 @@ export function hashString(text: string, seed: number): number {
 }
 
 /**
- * Reads a 32-bit number in host byte order, which is little-endian on all supported machines.
- *
- * These functions access single bytes, because creating a typed view would make V8 move each small
- * array out of its heap.
+ * Reads a 32-bit number in host byte order, which is little-endian on all supported machines. It
+ * reads single bytes, because creating a `DataView` on a small array is slow in V8.
  */
 export function readUint32(bytes: Uint8Array, offset: number): number {
   return readUint16(bytes, offset) + readUint16(bytes, offset + 2) * 65_536
@@ -156,7 +157,8 @@ function readUint16(bytes: Uint8Array, offset: number): number {
 }
 
 /**
- * V8 stores typed arrays up to this size on its heap. Copying one is faster than using `.buffer`.
+ * V8 stores typed arrays up to this size inside its heap, and accessing `.buffer` forces it to move
+ * them out. For such small arrays, copying the bytes is faster.
  */
 const MAX_BYTES_IN_HEAP = 64
 

@@ -2,7 +2,7 @@
  * A dataplane wrapper whose implementation can be replaced without interrupting traffic.
  *
  * The switch is make-before-break: the new dataplane is fully programmed before the old one is
- * retired. While both are active, each connection is still translated only once, because a
+ * stopped. While both are active, each connection is still translated only once, because a
  * translated destination is no longer a VIP for the other dataplane. See
  * `docs/adr/0009-dataplane-switch.md`.
  */
@@ -19,8 +19,8 @@ import type {
   DataplaneOperationOutcome,
   DataplaneStatistics,
   ExternalKernelChange,
-  ProgrammedServices,
   ServiceBackend,
+  ServicesProgrammedInKernel,
   UnsupportedVipOption,
 } from './dataplane.ts'
 import { planDataplaneOperations } from './diff.ts'
@@ -30,13 +30,16 @@ export interface DataplaneSwitchRequest {
   /** The dataplane to switch to, already opened. It is closed if the switch fails. */
   readonly next: Dataplane
   /**
-   * Returns the services to program into `next`. Called once all queued kernel writes have
-   * finished.
+   * Returns the services to program into the dataplane being switched to. It is called after all
+   * queued kernel writes have finished.
    */
   readonly desired: () => TableSnapshot<ServiceKey, Service>
   /** Stops a dataplane from taking new connections. */
   readonly retire: (kind: DataplaneKind) => Promise<unknown>
-  /** Aborting leaves the dataplane being replaced in operation, until the daemon next starts. */
+  /**
+   * Aborts the switch when the daemon shuts down. The old dataplane may then keep taking
+   * connections alongside its replacement until the daemon starts again.
+   */
   readonly signal: AbortSignal
 }
 
@@ -54,13 +57,15 @@ const MAX_ROUNDS = 3
 /** Delegates every call to the active dataplane, and blocks writes while it is being replaced. */
 export class SwitchableDataplane implements Dataplane {
   /**
-   * Called after UDP flows are terminated, so that a replaced dataplane that is still draining can
-   * terminate its UDP flows too.
+   * Called when UDP flows to removed backends are terminated. After a dataplane switch, the old
+   * dataplane may still carry some of those flows, and the callback lets it end them too.
    */
   onUdpTermination: (() => void) | undefined
   #active: Dataplane
   readonly #clock: Clock
-  /** Serializes kernel writes and switches, so that each write runs on a single dataplane. */
+  /**
+   * Runs kernel writes and dataplane switches one at a time, so that no switch happens mid-write.
+   */
   readonly #changes = new SerialQueue()
   readonly #switches = new SerialQueue()
   #listener: ((change: ExternalKernelChange) => void) | undefined
@@ -75,7 +80,7 @@ export class SwitchableDataplane implements Dataplane {
     return this.#active.kind
   }
 
-  get programmed(): ProgrammedServices {
+  get programmed(): ServicesProgrammedInKernel {
     return this.#active.programmed
   }
 
@@ -128,8 +133,8 @@ export class SwitchableDataplane implements Dataplane {
   audit(): Promise<boolean> {
     const dataplane = this.#active
     if (!dataplane.isAuditConcurrent) return this.#changes.run(() => this.#active.audit())
-    // Wait for any dataplane switch to finish. The drift check would otherwise mistake the shutdown
-    // of the replaced dataplane for a change by another program.
+    // Wait for any dataplane switch to finish before checking for changes by other programs. The
+    // check would otherwise mistake the shutdown of the old dataplane for such a change.
     return this.#switches.run(async () => dataplane !== this.#active || dataplane.audit())
   }
 
@@ -148,8 +153,9 @@ export class SwitchableDataplane implements Dataplane {
   }
 
   /**
-   * Makes `request.next` the active dataplane. The change listener is notified with `isOwn: false`,
-   * so that the switch is not counted as tampering by another program.
+   * Programs all services into the dataplane `request.next`, makes it the active one, and then
+   * stops the old dataplane from taking new connections. Listeners see the switch as an ordinary
+   * host change (`isOwn: false`), not as tampering by another program.
    *
    * @throws NavstarError `DATAPLANE_SWITCH_FAILED`, in which case the old dataplane stays active. An
    *   error from `retire` is rethrown; both dataplanes then take connections.
@@ -184,7 +190,8 @@ export class SwitchableDataplane implements Dataplane {
       throw new NavstarError('DATAPLANE_SWITCH_FAILED', { attempt, cause })
     }
     this.#active = next
-    // Report traffic once after a switch, because not every dataplane emits traffic events.
+    // Call the traffic listener once, so that the health monitor polls the newly active dataplane.
+    // IPVS would never call it, because it cannot report traffic.
     this.#onTraffic?.()
     this.#listener?.({ subject: `dataplane ${next.kind}`, isOwn: false })
     return old

@@ -1,7 +1,7 @@
 /**
- * Exchanges failure reports by gossip. A node publishes one record for each backend to which its
- * own connections fail. A peer treats the report only as a hint and ejects the backend once its own
- * connections or probes fail too, so one node's faulty link cannot eject a backend elsewhere.
+ * Shares by gossip which backends are failing. A node publishes one record for each backend to
+ * which its own connections fail. A peer stops using that backend only if its own connections or
+ * probes fail too, so one node's faulty link cannot take a backend out of rotation everywhere.
  */
 import { Table } from '../../base/table.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -22,7 +22,7 @@ const SCHEMA = 1
 const NO_VALUE = new Uint8Array()
 
 /** Gossips which backends fail for this node, and tracks which backends fail for its peers. */
-export class FailureReportExchange {
+export class /*@rename BackendFailureGossip*/ FailureReportExchange {
   /**
    * One gossip record per backend that fails for this node. The key names the backend, and the
    * value is empty.
@@ -36,7 +36,8 @@ export class FailureReportExchange {
   constructor(gossip: Gossip) {
     const { records } = gossip
     this.#gossip = gossip
-    // Publish an empty table, so that gossip withdraws the failure reports from before a restart.
+    // Start with an empty list of failing backends. Gossip then withdraws any failures that this
+    // node reported before the daemon restarted.
     this.records.update([], true)
     this.#onRecordsChanged(records.snapshot.rows.keys())
     this.#unsubscribe = records.onChange(({ keys }) => this.#onRecordsChanged(keys))

@@ -24,7 +24,7 @@ import {
   endpointKeyOf,
   isHandshakeOverdue,
   OutlierDetector,
-  parseEndpointKey,
+  parseBackendEndpointKey,
 } from './outlier-detector.ts'
 
 export interface HealthMonitorDependencies {
@@ -55,20 +55,21 @@ const URGENT_INTERVAL_MS = 25
  */
 const IDLE_INTERVAL_MS = 10_000
 /**
- * The maximum fraction of time spent reading the kernel's backend counters, which is slow with many
- * backends. The cost of a read is estimated from the fastest recent one.
+ * The maximum fraction of time spent reading the kernel's per-backend counters. A read is slow with
+ * many backends, so the pause between reads is lengthened to stay within this limit.
  */
 const MAX_SHARE = 0.02
 /**
- * A higher limit for the fraction of time spent reading backend counters, to detect failures in
- * time. It applies while a TCP handshake is overdue, and on dataplanes where each read scans the
- * whole connection table (about 10 ms).
+ * The maximum fraction of time spent reading the kernel's per-backend counters when the normal
+ * limit would detect failures too late. It applies while a TCP handshake is overdue, and always
+ * with nftables and IPVS, where each read scans the whole connection table (about 10 ms).
  */
 const MAX_SHARE_URGENT = 0.1
 const TIMED_POLLS = 4
 /**
- * A backend counts as nearby if most TCP handshakes with it take at most 8 ms. That corresponds to
- * the first 14 buckets of the connect time histogram.
+ * The number of connect time histogram buckets that cover 0 to 8 ms. A backend counts as nearby if
+ * most of its TCP handshakes fall into them. Only a nearby backend is judged by how long it has
+ * been silent.
  */
 const PROMPT_BUCKETS = 14
 
@@ -101,7 +102,8 @@ export class HealthMonitor {
   }
 
   /**
-   * True if the dataplane counts all connections (eBPF), and not only unfinished TCP handshakes.
+   * True for the eBPF dataplane, which counts successful and failed TCP handshakes per backend.
+   * Health checks with nftables and IPVS see only unanswered and refused handshakes.
    */
   get #countsAll(): boolean {
     return this.#dataplane.kind === 'ebpf'
@@ -110,8 +112,8 @@ export class HealthMonitor {
   async run(signal: AbortSignal): Promise<void> {
     const clock = this.#clock
     await this.#dataplane.onTraffic?.(() => this.#wakeup.wake())
-    // Keep the durations of several counter reads, so that one slow read cannot delay the next one
-    // by many seconds.
+    // The pause between reads of the kernel's counters grows with the duration of a read. Use the
+    // fastest of the last few reads, so that one slow read does not cause a long pause.
     let durations: readonly number[] = Array.from({ length: TIMED_POLLS }, () => 0)
     while (!signal.aborted) {
       const startMs = clock.nowMs()
@@ -156,7 +158,10 @@ export class HealthMonitor {
     this.#probeEjected(this.detector.dueProbes(clock.nowMs()))
   }
 
-  /** Probes the given ejected backends, and stops tracking those that no longer exist. */
+  /**
+   * Sends a test connection to each given backend that was taken out of rotation, to see whether it
+   * has recovered. Backends that no longer exist are forgotten.
+   */
   #probeEjected(due: readonly EndpointKey[]): void {
     const records = this.#findRecords(due)
     for (const key of due) {
@@ -201,8 +206,8 @@ export class HealthMonitor {
     }
     this.#notify()
     const locallyFailed = out.filter((key) => this.detector.hasLocalEvidence(key))
-    // Report a failed backend's node to gossip only if that node is unambiguous. Several peers can
-    // publish the same backend, for example from a shared services file.
+    // Ask gossip to check whether the node of a failed backend is down, but only if exactly one
+    // peer publishes that backend. Several peers can list the same external backend.
     const records = [...this.#findRecords(locallyFailed).values()]
       .filter((published) => new Set(published.flatMap(({ node }) => node ?? [])).size === 1)
       .flat()
@@ -220,7 +225,7 @@ export class HealthMonitor {
     const found = new Map<EndpointKey, BackendRecord[]>()
     if (endpoints.length === 0) return found
     const wanted = new Set(endpoints)
-    const addresses = new Set(endpoints.map((key) => parseEndpointKey(key)?.address))
+    const addresses = new Set(endpoints.map((key) => parseBackendEndpointKey(key)?.address))
     for (const record of this.#records.snapshot.rows.values()) {
       if (!addresses.has(record.address)) continue
       const key = endpointKeyOf(record.protocol, record)
@@ -233,7 +238,10 @@ export class HealthMonitor {
 /** The counters of each backend, summed over all services that use it. */
 interface Sums {
   readonly counters: Map<EndpointKey, BackendConnectionCounters>
-  /** The number of unfinished TCP handshakes per backend, if the dataplane counts no failures. */
+  /**
+   * The number of unfinished TCP handshakes per backend. Filled only for dataplanes that report no
+   * failure counts to the health check (nftables and IPVS).
+   */
   readonly pending: Map<EndpointKey, number>
   readonly refusing: Set<EndpointKey>
 }
@@ -288,7 +296,7 @@ const REACH_TIMEOUT_MS = 1_500
 
 /** Returns true if the backend accepts a TCP connection. UDP backends always pass. */
 export async function probeEndpoint(key: EndpointKey): Promise<boolean> {
-  const endpoint = parseEndpointKey(key)
+  const endpoint = parseBackendEndpointKey(key)
   if (endpoint === undefined || !key.startsWith('tcp/')) return true
   return acceptsTcpConnection(endpoint)
 }

@@ -13,9 +13,9 @@ import type { Protocol } from '../../model/port.ts'
 import { type Backend, formatEndpoint } from '../../model/vip.ts'
 
 /** Identifies a backend independently of its VIPs, as in `tcp/10.0.0.1:8080`. */
-export type EndpointKey = Brand<string, 'EndpointKey'>
+export type /*@rename BackendEndpointKey*/ EndpointKey = Brand<string, 'EndpointKey'>
 
-export function endpointKeyOf(
+export function /*@rename formatBackendEndpointKey*/ endpointKeyOf(
   protocol: Protocol,
   endpoint: Pick<Backend, 'address' | 'port'>,
 ): EndpointKey {
@@ -23,7 +23,7 @@ export function endpointKeyOf(
 }
 
 /** Parses a key such as `tcp/10.0.0.1:8080`. Returns undefined if it is malformed. */
-export function parseEndpointKey(key: EndpointKey): Endpoint | undefined {
+export function parseBackendEndpointKey(key: EndpointKey): Endpoint | undefined {
   return parseEndpoint(key.slice(key.indexOf('/') + 1))
 }
 
@@ -42,8 +42,8 @@ const FAILURE_THRESHOLD = 3
 /** The number of recent failures that ejects a backend if a peer also reports it as failing. */
 const FAILURE_THRESHOLD_IF_REPORTED = 1
 /**
- * If at most this many backends are ejected at once, this node does not assume a fault in its own
- * network.
+ * If most backends in use are failing, this node assumes that its own network is at fault. It does
+ * so only if more than this many fail, because a few can fail together by coincidence.
  */
 const MAX_COINCIDENTAL_EJECTIONS = 2
 const FIRST_PROBE_MS = 250
@@ -53,14 +53,21 @@ const MAX_PROBE_INTERVAL_MS = 2_000
 export class OutlierDetector {
   readonly #histories = new Map<EndpointKey, BackendConnectionHistory>()
   readonly #ejected = new Map<EndpointKey, EjectedBackendState>()
-  /** The number of unfinished TCP handshakes per backend, if the dataplane counts no failures. */
+  /**
+   * The number of unfinished TCP handshakes per backend. Filled only for dataplanes that report no
+   * failure counts to the health check (nftables and IPVS).
+   */
   #pending: ReadonlyMap<EndpointKey, number> = new Map()
   /**
-   * For each backend, the number of unfinished TCP handshakes at its last successful probe. These
-   * do not count as failures, because the kernel keeps abandoned connections for two minutes.
+   * For each backend, the number of TCP handshakes that were unfinished when a test connection to
+   * it last succeeded. They are ignored from then on, because conntrack keeps abandoned handshakes
+   * for two minutes.
    */
   readonly #hungBefore = new Map<EndpointKey, number>()
-  /** The backends that failed a probe after this node's own connections hung or were refused. */
+  /**
+   * The backends that this node found failing by itself: client connections hung or were refused,
+   * and a test connection then failed too.
+   */
   readonly #failedLocally = new Set<EndpointKey>()
   #refusing: ReadonlySet<EndpointKey> = new Set()
   #reported: ReadonlySet<EndpointKey> = new Set()
@@ -93,11 +100,11 @@ export class OutlierDetector {
   }
 
   /**
-   * Replaces the set of backends that peers report as failing. This node ejects such a backend
-   * after fewer failures of its own. A backend that was ejected only because of a peer's report is
-   * restored when the peer withdraws the report.
+   * Replaces the set of backends that peers report as failing. This node takes such a backend out
+   * of rotation after fewer failures of its own. If a peer withdraws its report and this node has
+   * no evidence of its own, the backend is put back.
    *
-   * @returns the newly reported backends that are not ejected; the caller should probe them
+   * @returns the newly reported backends that are still in rotation; the caller should probe them
    */
   setPeerReports(reported: ReadonlySet<EndpointKey>): readonly EndpointKey[] {
     const fresh = [...reported].filter((key) => !this.#reported.has(key) && !this.#ejected.has(key))
@@ -159,8 +166,9 @@ export class OutlierDetector {
   }
 
   /**
-   * Records the current counters of all backends, and returns the backends that are newly ejected.
-   * Backends that are missing from `all` are no longer tracked.
+   * Records the current connection counters of all backends. Returns the backends that must now be
+   * taken out of rotation because their connections fail. Backends missing from `all` are
+   * forgotten.
    */
   observe(
     all: ReadonlyMap<EndpointKey, BackendConnectionCounters>,
@@ -252,11 +260,14 @@ export interface BackendConnectionHistory {
   readonly atMs: number
   readonly successScore: number
   readonly failureScore: number
-  /** How long several TCP handshakes have been waiting without any of them completing, or 0. */
+  /**
+   * How long at least three TCP handshakes with the backend have been waiting while none completed.
+   * It is 0 if that is not the case.
+   */
   readonly stalledMs: number
   /**
-   * The number of TCP handshakes that were already unfinished when the backend was restored after
-   * an ejection. They do not count as failures.
+   * The number of TCP handshakes that were already hanging when this backend recovered from a
+   * failure. They do not count as new failures.
    */
   readonly hungBefore: number
 }
@@ -321,7 +332,7 @@ const LATE_MS = 20
  * True if most recent connections to the backend failed, or if several TCP handshakes are waiting
  * and none has completed for a while.
  *
- * @param needed the minimum number of recent failures; it does not apply to stuck handshakes
+ * @param needed the minimum number of recent failures for the first condition
  */
 function isFailing(
   { successScore, failureScore, stalledMs, counters }: BackendConnectionHistory,

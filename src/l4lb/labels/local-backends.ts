@@ -1,8 +1,7 @@
 /**
- * Derives this node's backend records from its tasks. Each VIP label on a task's port yields one
- * record per usable endpoint, with weight 0 while the task is unhealthy, unchecked or being killed.
- * `explainPortBackendStatus` runs the same code to show an operator why a port is or is not a
- * backend.
+ * Derives this node's backends from its tasks. A task's port becomes a backend if it has a VIP
+ * label such as `/web:80`. The backend has weight 0 while the task is unhealthy, awaits its first
+ * health check or is being killed. The same code explains to operators why a port is not a backend.
  *
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_mesos_poller.erl`
  */
@@ -136,8 +135,11 @@ function findEndpoints(task: Task, { port, hostPort, hostIp }: TaskPort): Endpoi
 }
 
 /** Keeps this node's backend records up to date as its tasks and the address policy change. */
-export class LocalBackends {
-  /** The backends of this node's tasks. The table is marked complete once all tasks are loaded. */
+export class /*@rename LocalTaskBackendTracker*/ LocalBackends {
+  /**
+   * The backends of this node's tasks. `isComplete` on this table is true once all tasks are
+   * loaded.
+   */
   readonly records: Table<BackendRecordKey, BackendRecord> = new Table()
   readonly #log: Log
   readonly #tasks: Table<TaskKey, Task>
@@ -212,7 +214,7 @@ export class LocalBackends {
 }
 
 /** Explains to an operator whether a task's port is a backend of a VIP, and why. */
-export interface PortBackendStatus {
+export interface TaskPortBackendStatus {
   /** The port as text, for example `tcp 80 (host port 31000, http)`. */
   readonly port: string
   /** The value of the port's VIP label, for example `/web:80`. */
@@ -225,11 +227,11 @@ export interface PortBackendStatus {
 }
 
 /** Explains whether each port of a task is a backend, with one result per port and VIP label. */
-export function explainPortBackendStatus(
+export function /*@rename explainTaskPortBackendStatus*/ explainPortBackendStatus(
   task: Task,
   rules: NodeZoneAndVipPolicy['rules'],
-): readonly PortBackendStatus[] {
-  return task.ports.flatMap((port): PortBackendStatus[] => {
+): readonly TaskPortBackendStatus[] {
+  return task.ports.flatMap((port): TaskPortBackendStatus[] => {
     const text = formatPort(port)
     const reason = 'it has no VIP label'
     if (port.vips.length === 0) return [{ port: text, verdict: 'none', reason, endpoints: [] }]
@@ -244,7 +246,7 @@ export function explainPortBackendStatus(
 function explainLabel(
   task: Task,
   rules: NodeZoneAndVipPolicy['rules'],
-): Pick<PortBackendStatus, 'verdict' | 'reason' | 'endpoints'> {
+): Pick<TaskPortBackendStatus, 'verdict' | 'reason' | 'endpoints'> {
   if (task.phase === 'other') {
     return { verdict: 'none', reason: 'the agent does not report it as running', endpoints: [] }
   }

@@ -1,8 +1,8 @@
 /**
- * Decides which addresses a literal VIP may use. A VIP captures its address on every node, and any
- * user allowed to start tasks can set a VIP label. The policy therefore rejects addresses that
- * belong to other systems: reserved and special-purpose addresses, and public ones unless they are
- * allowed.
+ * Decides which IP addresses a task label may use as a VIP, as in `10.1.2.3:80`. A VIP captures
+ * traffic to its address on every node, and any user able to start tasks can set such a label. The
+ * policy therefore rejects the addresses of nodes, gateways and resolvers, special-purpose
+ * addresses, and public addresses that the operator has not allowed.
  */
 import type { Table } from '../../base/table.ts'
 import {
@@ -29,12 +29,12 @@ type AddressOptions = Pick<L4lbOptions, 'ranges' | 'allowed'> & { readonly gossi
  * Decides whether a VIP label may use a given IP address, based on the configured and reserved
  * ranges.
  */
-export class LiteralVipAddressPolicy {
+export class /*@rename FixedVipAddressPolicy*/ LiteralVipAddressPolicy {
   readonly #options: AddressOptions
   readonly #reserved: ReservedAddressRangeTable
   /**
-   * A cache of the reserved subnets. Reserved single addresses (/32, /128) are not included,
-   * because they can be looked up directly.
+   * A cache of the subnets that VIPs must not use, which have to be searched one by one. Forbidden
+   * single addresses (/32, /128) are not included, because they can be looked up by key.
    */
   #wide: { readonly revision: number; readonly ranges: readonly ReservedRange[] }
 

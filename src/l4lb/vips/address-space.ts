@@ -12,7 +12,7 @@ export interface VipRange {
   readonly last: Ip
 }
 
-export function toVipRange(cidr: Cidr): VipRange {
+export function /*@rename cidrToVipRange*/ toVipRange(cidr: Cidr): VipRange {
   return { first: cidr.base, last: lastAddressOf(cidr) }
 }
 
@@ -43,8 +43,9 @@ export function addressToOffset(
 }
 
 /**
- * Hashes a VIP's name to the offset of its preferred address in the VIP range. As in DC/OS, the
- * hash never yields the last address, which is used only after a collision.
+ * Hashes a VIP's name to an offset in the VIP range, which gives the address that the VIP gets
+ * unless another VIP has it. For compatibility with DC/OS, the range's last address is never
+ * returned.
  *
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_lashup_vip_listener.erl`
  */

@@ -1,19 +1,18 @@
 /**
- * Allocates the addresses of named VIPs, and encodes the address claims that nodes exchange.
+ * Allocates IP addresses to named VIPs. Nodes announce the addresses in use by gossip, as
+ * timestamped reservations ("claims"). This file also encodes those reservations.
  *
- * A name prefers the address that DC/OS would hash it to (phash2 for IPv4, SHA-1 for IPv6). If that
- * is taken, it gets the next free address, wrapping at the end of the range. DC/OS resolved such
- * collisions by order of arrival, so its nodes could disagree. Here the allocation is a pure
- * function of the claims, the names and the range:
+ * A VIP prefers the address to which DC/OS would hash its name (phash2 for IPv4, SHA-1 for IPv6).
+ * If that is taken, it gets the next free address, wrapping at the end of the range. The result
+ * depends only on the reservations, the VIP names and the range, so all nodes agree:
  *
- * 1. The earliest claim for a name counts (by time, then node id).
- * 2. If several names claim one address, the earliest gets it (by time, then name).
- * 3. The names that lost, in the same order, and then the names without a claim, alphabetically,
- *    each take the first free address from their preferred address onwards.
+ * First, only the oldest reservation of each VIP counts; a tie goes to the lower node id. Second,
+ * if several VIPs reserve one address, the oldest reservation wins; a tie is decided by name.
+ * Third, each remaining VIP takes the first free address from its preferred one onwards. VIPs that
+ * lost their reserved address go first, oldest first, and the rest follow alphabetically.
  *
- * A node can therefore claim a name's allocated address, with the time of the earlier claim,
- * without moving any name: no earlier name wanted the address, and all later names already avoid
- * it.
+ * A node that reserves a VIP's allocated address, and keeps the timestamp of the VIP's oldest
+ * reservation, therefore never changes the address of any VIP.
  *
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_lashup_vip_listener.erl`
  */
@@ -37,19 +36,20 @@ import {
  * A change in the address that a node reserves for a named VIP. `claim` is undefined if the node
  * has withdrawn its reservation.
  */
-export interface AddressClaimChange extends VipNameAndFamily {
+export interface VipAddressReservationChange extends VipNameAndFamily {
   readonly node: NodeId
   readonly claim: VipAddressClaim | undefined
 }
 
 /** Indicates that a named VIP now needs, or no longer needs, an IPv4 or IPv6 address. */
-export interface VipNeedsAddressUpdate extends VipNameAndFamily {
+export interface VipAddressDemandChange extends VipNameAndFamily {
   readonly isWanted: boolean
 }
 
 /**
- * Receives the names of the VIPs whose address changed. `cause` is `claims` if a node's address
- * reservation changed, and `names` if a VIP gained its first backend or lost its last.
+ * A callback that receives the names of VIPs whose IP address changed. `cause` is `claims` if a
+ * node reserved or released an address. It is `names` if a VIP gained its first backend or lost its
+ * last.
  */
 export type VipAddressChangeListener = (
   names: ReadonlySet<string>,
@@ -92,7 +92,10 @@ export class VipAllocator {
     return allocators.map((each) => each.addressOf(name)).filter((address) => address !== undefined)
   }
 
-  /** Returns the oldest address reservation for a named VIP, ignoring that of the node `except`. */
+  /**
+   * Several nodes can reserve an IP address for the same named VIP. Returns the oldest of these
+   * reservations, ignoring any made by the node `except`.
+   */
   claimOf({ name, family }: VipNameAndFamily, except?: NodeId): VipAddressClaim | undefined {
     return this.#allocators.get(family)?.claimOf(name, except)
   }
@@ -108,7 +111,7 @@ export class VipAllocator {
   }
 
   /** Applies changed address reservations, and returns the names of VIPs whose address changed. */
-  claim(changes: Iterable<AddressClaimChange>): ReadonlySet<string> {
+  claim(changes: Iterable<VipAddressReservationChange>): ReadonlySet<string> {
     for (const { family, name, node, claim } of changes) {
       this.#allocators.get(family)?.claim(name, node, claim)
     }
@@ -116,7 +119,7 @@ export class VipAllocator {
   }
 
   /** Updates which named VIPs need an address, and returns the VIP names whose address changed. */
-  want(changes: Iterable<VipNeedsAddressUpdate>): ReadonlySet<string> {
+  want(changes: Iterable<VipAddressDemandChange>): ReadonlySet<string> {
     for (const { family, name, isWanted } of changes) {
       this.#allocators.get(family)?.want(name, isWanted)
     }
@@ -154,12 +157,12 @@ interface Allocation {
 }
 
 /**
- * Allocates addresses to the named VIPs of one address family. A change costs O(1) without
- * collisions, and is otherwise linear in the number of VIPs that lack their preferred address.
+ * Allocates addresses to the named VIPs of one address family. An update takes constant time unless
+ * addresses collide.
  *
- * Each VIP tries one address after another, and each address keeps the VIP with the highest
- * priority. An evicted VIP continues with its next address. The result does not depend on the order
- * of attempts (Gale and Shapley, "College admissions and the stability of marriage", 1962).
+ * Each VIP tries one address after another. If an address is taken, the VIP with the higher
+ * priority keeps it and the other moves on. The result does not depend on the order of attempts
+ * (Gale and Shapley, "College admissions and the stability of marriage", 1962).
  */
 export class SingleFamilyVipAllocator {
   readonly #space: NumericVipRange
@@ -169,15 +172,19 @@ export class SingleFamilyVipAllocator {
   readonly #allocations = new Map<string, Allocation>()
   readonly #occupants = new Map<bigint, string>()
   /**
-   * The VIPs whose preferred address was taken, each with that address as an offset into the VIP
-   * range. They may be reallocated when an address becomes free.
+   * The named VIPs that did not get their first-choice address because another VIP has it. Each
+   * value is the offset in the VIP range to which the VIP's name hashes. These VIPs may move when
+   * an address becomes free.
    */
   readonly #displaced = new Map<string, bigint>()
-  /** The names of the VIPs that get an address in the next call of {@link settle}. */
+  /**
+   * The names of the VIPs that are queued for address allocation, which {@link settle} performs.
+   */
   readonly #waiting = new Set<string>()
   #freed: bigint[] = []
   /**
-   * The previous address of each VIP being reallocated, so that {@link settle} can detect changes.
+   * The address that each named VIP had before it was queued for reallocation. It is compared with
+   * the new address to report which VIPs moved.
    */
   readonly #before = new Map<string, Ip | undefined>()
 
@@ -226,7 +233,10 @@ export class SingleFamilyVipAllocator {
     return name !== undefined && this.#wanted.has(name)
   }
 
-  /** Returns the oldest address reservation for a named VIP, ignoring that of the node `except`. */
+  /**
+   * Several nodes can reserve an IP address for the same named VIP. Returns the oldest of these
+   * reservations, ignoring any made by the node `except`.
+   */
   claimOf(name: string, except?: NodeId): VipAddressClaim | undefined {
     const bid = this.#bids.get(name)?.find(({ node }) => node !== except)
     return (
@@ -259,7 +269,11 @@ export class SingleFamilyVipAllocator {
     return moved.map(([name]) => name)
   }
 
-  /** True if a named VIP tries the address at `offset` before its current one during allocation. */
+  /**
+   * True if the named VIP would rather have the address at `offset` in the VIP range than its
+   * current address. It prefers its reserved address, and then the first free one from its name's
+   * hash.
+   */
   #prefers(name: string, offset: bigint): boolean {
     const allocation = this.#allocations.get(name)
     if (allocation === undefined || this.#bids.get(name)?.[0]?.offset === offset) return true
@@ -344,9 +358,12 @@ const MAX_NAME_LENGTH = 255
  * A node's reservation of an IP address for a named VIP. The property names are part of the format
  * of `address-claims.json`.
  */
-export interface VipAddressClaim {
+export interface /*@rename VipAddressReservation*/ VipAddressClaim {
   readonly address: Ip
-  /** When any node first reserved an address for this VIP, in milliseconds since 1970. */
+  /**
+   * When this VIP's address was first reserved by any node, in milliseconds since 1970. If two VIPs
+   * reserve the same address, the older reservation wins.
+   */
   readonly claimedAtMs: number
   /** When the node's last backend for this VIP was removed. Absent while it still has a backend. */
   readonly releasedAtMs?: number
@@ -362,7 +379,10 @@ export interface VipNameAndFamily {
 /**
  * Formats the gossip key of a VIP's address reservation as IP version and name: `4/web.marathon`.
  */
-export function formatAddressClaimKey({ family, name }: VipNameAndFamily): string {
+export function /*@rename formatVipReservationKey*/ formatAddressClaimKey({
+  family,
+  name,
+}: VipNameAndFamily): string {
   return `${family}/${name}`
 }
 
@@ -370,7 +390,7 @@ export function formatAddressClaimKey({ family, name }: VipNameAndFamily): strin
  * Parses a gossip key such as `4/web.marathon`. Returns undefined if the IP version or the VIP name
  * is invalid.
  */
-export function parseAddressClaimKey(key: string): VipNameAndFamily | undefined {
+export function parseVipReservationKey(key: string): VipNameAndFamily | undefined {
   const [, family, name = ''] = /^([46])\/(.+)$/su.exec(key) ?? []
   if (family === undefined || name.length > MAX_NAME_LENGTH) return undefined
   if (toDnsName(name) !== name) return undefined
@@ -382,9 +402,12 @@ export function parseAddressClaimKey(key: string): VipNameAndFamily | undefined 
  * address, the reservation time (8 bytes) and the release time (8 bytes, 0 while in use). Newer
  * versions may append fields.
  *
- * @param key the result of {@link formatAddressClaimKey}
+ * @param key the result of {@link formatVipReservationKey}
  */
-export function encodeAddressClaim(key: string, claim: VipAddressClaim): OwnRecord {
+export function /*@rename encodeVipAddressReservation*/ encodeAddressClaim(
+  key: string,
+  claim: VipAddressClaim,
+): OwnRecord {
   const writer = new FieldWriter()
   writer.u8(isIpv4(claim.address) ? 4 : 16)
   writer.ip(claim.address)
@@ -395,10 +418,10 @@ export function encodeAddressClaim(key: string, claim: VipAddressClaim): OwnReco
 }
 
 /** Decodes a peer's VIP address reservation. Invalid input is reported in `problem`, not thrown. */
-export function decodeAddressClaim(
+export function /*@rename decodeVipAddressReservation*/ decodeAddressClaim(
   record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>,
 ): { readonly claim?: VipAddressClaim; readonly problem?: NavstarError } {
-  const subject = parseAddressClaimKey(record.key)
+  const subject = parseVipReservationKey(record.key)
   const reader = new FieldReader(record.value)
   const address = reader.ip(reader.u8() === 4 ? 4 : 6)
   const claimedAtMs = reader.u53()

@@ -1,11 +1,11 @@
 /**
- * Maintains this node's address claims: gossip records that reserve an IP address for a named VIP.
- * They are saved to disk, so that VIPs keep their addresses even when all nodes restart.
+ * Maintains this node's address reservations ("claims"): gossip records that assign an IP address
+ * to a named VIP. They are saved to disk, so that VIPs keep their addresses even when all nodes
+ * restart.
  *
- * A node claims the allocated address of every named VIP for which it has backends. It copies the
- * time of the oldest known claim, so that the VIP keeps its priority after the first claiming node
- * has gone. If the VIP's address changes, the claim follows. After the VIP's last local backend is
- * removed, the claim remains for a cooldown period.
+ * A node reserves the address of every named VIP for which it has backends. The oldest reservation
+ * wins a conflict, so the node copies the timestamp of the VIP's oldest known reservation. After
+ * the VIP's last local backend is removed, the reservation remains for a cooldown period.
  */
 
 import { mkdir } from 'node:fs/promises'
@@ -25,13 +25,13 @@ import {
 import {
   encodeAddressClaim,
   formatAddressClaimKey,
-  parseAddressClaimKey,
+  parseVipReservationKey,
   type VipAddressClaim,
   type VipAllocator,
   type VipNameAndFamily,
 } from './allocator.ts'
 
-export interface LocalAddressClaimsOptions {
+export interface LocalVipAddressReservationsOptions {
   readonly self: NodeId
   readonly addresses: VipAllocator
   readonly coolDownMs: number
@@ -39,8 +39,11 @@ export interface LocalAddressClaimsOptions {
   readonly onMoved: (move: { readonly name: string; readonly from: Ip; readonly to: Ip }) => void
 }
 
-/** The inputs for re-evaluating which VIP addresses this node reserves. */
-export interface AddressClaimUpdateInputs {
+/**
+ * The current time and start-up state, which decide whether this node may release an IP address
+ * that it has reserved for a named VIP.
+ */
+export interface VipReservationUpdateOptions {
   /** The current wall-clock time, in milliseconds since 1970. */
   readonly wallMs: number
   /** True once all local backends are known. Until then, no reserved VIP address is released. */
@@ -50,22 +53,28 @@ export interface AddressClaimUpdateInputs {
 type ClaimKey = string
 
 /** The addresses reserved for named VIPs, keyed by IP version and name: `4/web.marathon`. */
-export type SavedAddressClaims = ReadonlyMap<ClaimKey, VipAddressClaim>
+export type /*@rename SavedVipAddressReservations*/ SavedAddressClaims = ReadonlyMap<
+  ClaimKey,
+  VipAddressClaim
+>
 
 type ClaimChange = readonly [ClaimKey, VipAddressClaim | undefined]
 
 /** Decides which addresses this node reserves for named VIPs. It performs no I/O. */
-export class LocalAddressClaims {
+export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
   readonly #self: NodeId
   readonly #allocator: VipAllocator
   readonly #coolDownMs: number
-  readonly #onMoved: LocalAddressClaimsOptions['onMoved']
+  readonly #onMoved: LocalVipAddressReservationsOptions['onMoved']
   readonly #claims = new Map<ClaimKey, VipAddressClaim>()
   readonly #useCounts = new Map<ClaimKey, number>()
-  /** The VIP address reservations that the next call of {@link flush} must re-evaluate. */
+  /**
+   * The named VIPs whose backends or address changed, so that this node's address reservation for
+   * each must be recomputed by {@link flush}.
+   */
   readonly #touched = new Set<ClaimKey>()
 
-  constructor({ self, addresses, coolDownMs, onMoved }: LocalAddressClaimsOptions) {
+  constructor({ self, addresses, coolDownMs, onMoved }: LocalVipAddressReservationsOptions) {
     this.#self = self
     this.#allocator = addresses
     this.#coolDownMs = coolDownMs
@@ -77,14 +86,18 @@ export class LocalAddressClaims {
   }
 
   /**
-   * Counts this node's reserved VIP addresses: `held` have local backends, and `idle` have none.
+   * Counts the IP addresses that this node reserves for named VIPs. `held` counts VIPs with a
+   * backend on this node. `idle` counts those whose last such backend was recently removed.
    */
   get counts(): { readonly held: number; readonly idle: number } {
     const idle = this.#idle().length
     return { held: this.#claims.size - idle, idle }
   }
 
-  /** Restores the VIP address reservations saved before a restart, and informs the allocator. */
+  /**
+   * Restores the IP addresses that this node had reserved for named VIPs before a restart, and
+   * passes them to the address allocator.
+   */
   restore(saved: SavedAddressClaims): void {
     this.#apply([...saved])
   }
@@ -106,9 +119,9 @@ export class LocalAddressClaims {
   }
 
   /**
-   * Resolves conflicts between VIP address reservations restored from disk and those of peers, in
-   * favour of the peers. Otherwise an outdated reservation could change the address of a VIP that
-   * is in use. Call it once the peers' reservations are known.
+   * Discards or replaces VIP address reservations that were restored from disk but conflict with
+   * those of peers. An outdated reservation could otherwise change the address of a VIP that is in
+   * use. Call it once after start-up, when the peers' reservations have arrived by gossip.
    */
   deferToPeers(): void {
     const allocator = this.#allocator
@@ -124,7 +137,7 @@ export class LocalAddressClaims {
 
   /** Re-evaluates this node's VIP address reservations, and returns the changed gossip records. */
   flush(
-    moment: AddressClaimUpdateInputs,
+    moment: VipReservationUpdateOptions,
   ): readonly (readonly [OwnRecordId, OwnRecord | undefined])[] {
     for (const [key] of this.#idle()) this.#touched.add(key)
     const changes = [...this.#touched].flatMap((key): ClaimChange[] => {
@@ -144,7 +157,7 @@ export class LocalAddressClaims {
   #desired(
     subject: VipNameAndFamily,
     before: VipAddressClaim | undefined,
-    { wallMs, isOwnComplete }: AddressClaimUpdateInputs,
+    { wallMs, isOwnComplete }: VipReservationUpdateOptions,
   ): VipAddressClaim | undefined {
     const allocated = this.#allocator.addressOf(subject.name, subject.family)
     if (this.#useCounts.has(formatAddressClaimKey(subject))) {
@@ -156,7 +169,8 @@ export class LocalAddressClaims {
       })
     }
     if (before === undefined || !isOwnComplete) return before
-    // Drop the reservation of a VIP without local backends if the VIP's address has changed.
+    // This VIP has no backend on this node any more. If it has also moved to another address,
+    // release the old address now instead of waiting for the cooldown period.
     if (allocated !== before.address) return undefined
     const { releasedAtMs } = before
     if (releasedAtMs === undefined || releasedAtMs > wallMs) {
@@ -166,8 +180,8 @@ export class LocalAddressClaims {
   }
 
   /**
-   * Returns the updated address reservation of a VIP that has local backends. If nothing has
-   * changed, it returns the `before` object, so that the reservation is not published again.
+   * Updates this node's address reservation for a named VIP that has local backends. Returns the
+   * old object `before` if nothing has changed, so that gossip does not send it again.
    */
   #inUse(
     name: string,
@@ -228,7 +242,7 @@ const savedClaimSchema = v.object({
  * Reads and writes `address-claims.json` in the state directory:
  * `{"4/web.marathon": {"address": "11.0.0.37", "claimedAtMs": 1700000000000}, …}`
  */
-export class AddressClaimFile {
+export class /*@rename VipAddressReservationFile*/ AddressClaimFile {
   readonly #directory: string
   readonly #path: string
 
@@ -275,7 +289,7 @@ export class AddressClaimFile {
 function parseClaim(key: string, json: unknown): VipAddressClaim | undefined {
   const result = v.safeParse(savedClaimSchema, json)
   if (!result.success) return undefined
-  return familyOf(result.output.address) === parseAddressClaimKey(key)?.family
+  return familyOf(result.output.address) === parseVipReservationKey(key)?.family
     ? result.output
     : undefined
 }

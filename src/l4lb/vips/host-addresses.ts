@@ -1,7 +1,7 @@
 /**
  * Finds the addresses that this host owns or depends on: its interfaces, container bridges,
- * gateways, resolvers and cloud metadata servers. A literal VIP with one of these addresses would
- * capture that traffic, so the address policy rejects it.
+ * gateways, resolvers and cloud metadata servers. A VIP at one of these addresses would capture
+ * that traffic, so task labels are not allowed to use them.
  */
 import { Resolver } from 'node:dns'
 import { readFile } from 'node:fs/promises'
@@ -22,8 +22,9 @@ import type { L4lbOptions } from '../config.ts'
 import { LiteralVipAddressPolicy, type ReservedAddressRangeTable } from './address-policy.ts'
 
 /**
- * The interface to which Minuteman, the DC/OS load balancer, assigns its VIPs. Its addresses are
- * not reserved, so that navstar can serve the same VIPs.
+ * The network interface on which Minuteman, DC/OS's own load balancer, configures its VIPs.
+ * Addresses of the host's interfaces are normally forbidden as VIPs. This interface is exempt, so
+ * that navstar can serve the same VIPs.
  */
 const MINUTEMAN_DEVICE = 'minuteman'
 /** Matches the bridges of Docker, the CNI `bridge` plugin and Podman. */
@@ -35,21 +36,21 @@ const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d)/
 const METADATA_SERVERS = ['100.100.100.200', 'fd00:ec2::254', 'fd20:ce::254']
 
 /** The address ranges that VIP labels must not use, and the policy that enforces them. */
-export interface ReservedAddresses {
+export interface AddressesForbiddenForVips {
   readonly ranges: ReservedAddressRangeTable
   readonly policy: LiteralVipAddressPolicy
 }
 
 /**
- * Reads the addresses of this host that VIPs must not use. The daemon later adds addresses from the
- * rest of the cluster to the returned `ranges` table.
+ * Reads this host's addresses, gateways and resolvers, which VIPs must not use, and creates the
+ * policy that enforces this. The daemon later adds other nodes' addresses to the returned `ranges`.
  */
-export async function readReservedAddresses(
+export async function /*@rename readAddressesForbiddenForVips*/ readReservedAddresses(
   options: Pick<L4lbOptions, 'ranges' | 'allowed'>,
   gossipPort: number,
-): Promise<ReservedAddresses> {
+): Promise<AddressesForbiddenForVips> {
   const ranges: ReservedAddressRangeTable = new Table()
-  ranges.replace(indexByCidr(await readHostReservedRanges()))
+  ranges.replace(indexReservedRangesByCidr(await readHostReservedRanges()))
   const policyOptions = { ranges: options.ranges, allowed: options.allowed, gossipPort }
   return { ranges, policy: new LiteralVipAddressPolicy(policyOptions, ranges) }
 }
@@ -64,7 +65,7 @@ export async function readHostReservedRanges(): Promise<readonly ReservedRange[]
     ...new Resolver()
       .getServers()
       .flatMap((text) => parseAddressAsReservedRange('a resolver', text)),
-    ...(await readGateways()).map((address) => toReservedHostRange('a gateway', address)),
+    ...(await readGateways()).map((address) => toReservedSingleAddressRange('a gateway', address)),
     ...links.flatMap(([link, addresses = []]) =>
       addresses.flatMap(({ address, cidr: text }) => {
         const cidr = CONTAINER_BRIDGE.test(link) ? parseCidr(text ?? '') : undefined
@@ -87,23 +88,25 @@ function findBroadcast(subnet: string): readonly ReservedRange[] {
   const cidr = parseCidr(subnet)
   if (cidr === undefined || familyOf(cidr.base) === 6 || cidr.prefixLength > 30) return []
   const last = ipToBigint(cidr.base) | ((1n << BigInt(32 - cidr.prefixLength)) - 1n)
-  return [toReservedHostRange(`broadcasts in ${formatCidr(cidr)}`, ipFromBigint(last, 4))]
+  return [toReservedSingleAddressRange(`broadcasts in ${formatCidr(cidr)}`, ipFromBigint(last, 4))]
 }
 
 /** Returns a map of reserved address ranges, keyed by their CIDR notation. */
-export function indexByCidr(ranges: readonly ReservedRange[]): Map<string, ReservedRange> {
+export function indexReservedRangesByCidr(
+  ranges: readonly ReservedRange[],
+): Map<string, ReservedRange> {
   return new Map(ranges.map((range) => [formatCidr(range.cidr), range]))
 }
 
 /** Returns a /32 or /128 range. `name` describes the owner of the address in error messages. */
-export function toReservedHostRange(name: string, address: Ip): ReservedRange {
+export function toReservedSingleAddressRange(name: string, address: Ip): ReservedRange {
   return { name, cidr: { base: address, prefixLength: addressBitsOf(familyOf(address)) } }
 }
 
 /** Parses `10.0.0.1` or `10.0.0.1:53` into a single-address range. Other text yields no range. */
 export function parseAddressAsReservedRange(name: string, text: string): readonly ReservedRange[] {
   const address = parseIp(text) ?? parseEndpoint(text)?.address
-  return address === undefined ? [] : [toReservedHostRange(name, address)]
+  return address === undefined ? [] : [toReservedSingleAddressRange(name, address)]
 }
 
 /**

@@ -21,8 +21,8 @@ import {
 } from '../../../model/vip.ts'
 import type { ServiceBackend } from '../dataplane.ts'
 import { toBinaryString } from '../slots.ts'
-import type { EbpfFeatures } from './entries.ts'
-import { ForwardedFlows } from './forwarded-flows.ts'
+import type { EbpfKernelCapabilities } from './entries.ts'
+import { ForwardedConnectionTable } from './forwarded-flows.ts'
 import type { TcForwardingKernelApi } from './forwarding.ts'
 import {
   BPF_STRUCT_SIZES,
@@ -35,7 +35,7 @@ import {
 /** The BPF maps and kernel operations that are needed to count and terminate connections. */
 export interface EbpfConnectionKernelApi {
   readonly maps: SocketTrackingMaps
-  readonly features: EbpfFeatures
+  readonly features: EbpfKernelCapabilities
   /**
    * The tc programs and maps that balance forwarded traffic, or the reason why they failed to load.
    */
@@ -57,7 +57,7 @@ export interface EbpfConnectionKernelApi {
  * instead, because many UDP applications never check for errors. Only sockets that reached the
  * backend through the given VIP are affected.
  */
-export class EbpfConnections {
+export class EbpfConnectionTerminator {
   readonly #kernel: EbpfConnectionKernelApi
   readonly #log: Log
   readonly #serviceAt: (key: ServiceKey) => Service | undefined
@@ -89,7 +89,7 @@ export class EbpfConnections {
     throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections', cause })
   }
 
-  /** Terminates all connections to these backends. */
+  /** Terminates all connections to the given backends. */
   async terminate(
     backends: readonly ServiceBackend[],
     snapshot: MapSnapshot = this.#snapshot(),
@@ -101,8 +101,9 @@ export class EbpfConnections {
       if (own.length === 0) continue
       await forwarded?.end(protocol, own)
       const targets = await sockets.findTargets(protocol, own)
-      // Delete the UDP sockets' BPF map entries without delay. A socket may soon reach the same
-      // backend through a different VIP, and a later deletion could remove that new entry.
+      // Delete the BPF map entries of these UDP flows before reconnecting their sockets. A
+      // reconnected socket may create a new entry with the same key, which a later deletion would
+      // wrongly remove.
       if (protocol === 'udp') await sockets.deleteFlows(own)
       if (targets.length > 0) await this.#destroy(protocol, targets)
     }
@@ -113,7 +114,7 @@ export class EbpfConnections {
     if (withAffinity.length > 0) await sockets.deleteAffinities(withAffinity)
   }
 
-  /** Terminates the connections that do not lead to a current backend of these services. */
+  /** Terminates connections through the given services whose backend has been removed. */
   async terminateStale(services: readonly Service[]): Promise<void> {
     if (!this.#canTerminate()) return
     const snapshot = this.#snapshot()
@@ -126,8 +127,8 @@ export class EbpfConnections {
         byKey.get(key)?.backends.every((each) => !isSameEndpoint(each, backend)) === true
       stale.push(...[...backends, ...forwarded].filter(isStale))
     }
-    // Also find UDP sockets that connected before their VIP existed. They were never translated, so
-    // their remote address is the VIP itself.
+    // Also find UDP sockets that connected to a VIP's address before the VIP existed. The BPF
+    // programs never redirected them, so their remote address is still the VIP itself.
     const activeUdp = services.filter((each) => each.protocol === 'udp' && acceptsConnections(each))
     stale.push(...activeUdp.map((each) => ({ key: serviceKeyOf(each), backend: each })))
     if (stale.length > 0) await this.terminate(stale, snapshot)
@@ -141,10 +142,10 @@ export class EbpfConnections {
     const { maps, forwarding } = this.#kernel
     const [connections, origins] = [dumpOnce(maps.connections), dumpOnce(maps.origins)]
     return {
-      sockets: indexSocketsByBackend({ ...maps, connections, origins }),
+      sockets: createBackendSocketLookup({ ...maps, connections, origins }),
       forwarded:
         typeof forwarding === 'object'
-          ? new ForwardedFlows(dumpOnce(forwarding.tracked))
+          ? new ForwardedConnectionTable(dumpOnce(forwarding.tracked))
           : undefined,
     }
   }
@@ -163,8 +164,8 @@ export class EbpfConnections {
 
 /** A cached view of the BPF maps that track local sockets and forwarded connections. */
 interface MapSnapshot {
-  readonly sockets: SocketsByBackend
-  readonly forwarded: ForwardedFlows | undefined
+  readonly sockets: BackendSocketLookup
+  readonly forwarded: ForwardedConnectionTable | undefined
 }
 
 function dumpOnce(map: BpfMap): BpfMap {
@@ -182,19 +183,22 @@ function dumpOnce(map: BpfMap): BpfMap {
  * The BPF maps that record which backend each socket was sent to. The BPF programs add the entries,
  * and the daemon only deletes them.
  */
-export interface SocketTrackingMaps {
-  /** Maps a TCP or UDP socket and its backend to the VIP that the application addressed. */
+export interface /*@rename SocketTrackingBpfMaps*/ SocketTrackingMaps {
+  /**
+   * A BPF map from a socket and its backend to the VIP that the application sent to. The BPF
+   * programs use it to show the VIP, not the backend, as the remote address.
+   */
   readonly origins: BpfMap
   /** Maps an unconnected UDP socket and a VIP to the chosen backend. */
   readonly flows: BpfMap
-  /** Maps a client and a VIP to the backend that the client used last. */
+  /** A BPF map for session affinity, from a client and a VIP to the backend used last. */
   readonly affinities: BpfMap
   /** Maps a connected socket to its VIP and backend. */
   readonly connections: BpfMap
 }
 
 /** Finds the sockets that use a given backend, and deletes their BPF map entries. */
-export interface SocketsByBackend {
+export interface BackendSocketLookup {
   findTargets(
     protocol: Protocol,
     removed: readonly ServiceBackend[],
@@ -215,13 +219,16 @@ export interface SocketsByBackend {
 interface MapLayout {
   readonly keySize: number
   readonly valueSize: number
-  /** Builds the binary (VIP, backend) pair, a `struct member_key`, from a BPF map entry. */
+  /**
+   * Extracts the VIP and the backend from one BPF map entry, encoded together as the C `struct
+   * member_key`.
+   */
   toMemberKey(key: Uint8Array, value: Uint8Array): Uint8Array
 }
 
 /**
- * The layout of the BPF map `origins`, which maps a socket and its backend to the VIP. Its entries
- * have no protocol field, so UDP is assumed.
+ * Describes how to decode the BPF map `origins`, which maps a socket and its backend to the VIP.
+ * The entries do not store a protocol, and are decoded as UDP.
  */
 const ORIGINS: MapLayout = {
   keySize: 32,
@@ -236,8 +243,8 @@ const ORIGINS: MapLayout = {
 }
 
 /**
- * The layout of the BPF map `flows`, which maps a UDP socket and a VIP to the chosen backend. The
- * session affinity map is read with the same layout.
+ * Describes how to decode the BPF map `flows`, which maps a UDP socket and a VIP to the chosen
+ * backend.
  */
 const FLOWS: MapLayout = {
   keySize: 32,
@@ -256,9 +263,9 @@ const CONNECTIONS: MapLayout = {
 const UDP = 17
 
 /**
- * The start of the port range for aliases. An alias is a substitute backend port, which the BPF
- * programs assign when one socket reaches the same backend through two VIPs. The programs rebalance
- * such a socket themselves once its backend is removed.
+ * The lowest port number that the BPF programs use as a fake backend port ("alias"). They need one
+ * to tell flows apart when one socket reaches the same backend through two VIPs. The daemon skips
+ * such entries, because the BPF programs rebalance those sockets themselves.
  *
  * **Source:** `native/bpf/src/alias.h`
  */
@@ -267,7 +274,7 @@ const FIRST_ALIAS = 64512
 /**
  * Returns an object that looks up sockets by backend. Each lookup dumps the BPF maps that it needs.
  */
-export function indexSocketsByBackend(maps: SocketTrackingMaps): SocketsByBackend {
+export function createBackendSocketLookup(maps: SocketTrackingMaps): BackendSocketLookup {
   const deleteMatching = async (
     map: BpfMap,
     layout: MapLayout,
@@ -315,7 +322,10 @@ export function indexSocketsByBackend(maps: SocketTrackingMaps): SocketsByBacken
 }
 
 interface Entry {
-  /** The BPF map key. It begins with a socket cookie, or with a client ID in the affinity map. */
+  /**
+   * The key of a BPF map entry. It starts with the kernel's socket cookie, or with a client
+   * identifier if the entry is from the session affinity map.
+   */
   readonly key: Uint8Array
   readonly memberKey: Uint8Array
 }
@@ -371,9 +381,9 @@ function toSocketTarget({ key, memberKey }: Entry): SocketDestroyRequest {
 }
 
 /**
- * Builds a request to reconnect the sockets that connected to a VIP's address before the VIP
- * existed. Those sockets were never translated to a backend. The result is empty unless `backend`
- * is the VIP's own address and port.
+ * Builds a request to reconnect sockets that connected to a VIP's address before the VIP existed,
+ * and so were never redirected to a backend. Callers ask for this by passing the VIP's own address
+ * and port as `backend`. For a real backend the result is empty.
  */
 function untranslatedTargets({
   key,

@@ -19,14 +19,14 @@ import {
   type DataplaneStatistics,
   type ExternalKernelChange,
   isServiceOperation,
+  type PutOrRemoveServiceOperation,
   type ServiceBackend,
-  type ServiceOperation,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import { fromBinaryStrings, packUint32s } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import type { EbpfConnectionKernelApi, SocketTrackingMaps } from './connections.ts'
-import { EbpfConnections } from './connections.ts'
+import { EbpfConnectionTerminator } from './connections.ts'
 import {
   buildBpfMapEntries,
   deleteBpfMapEntries,
@@ -38,7 +38,7 @@ import {
   writeBpfMapChanges,
 } from './entries.ts'
 import { TcProgramAttacher } from './forwarding.ts'
-import { encodeVipRange, MAX_VIP_RANGES, matchesVipRanges } from './maps.ts'
+import { bpfMapMatchesVipRanges, encodeVipRange, MAX_VIP_RANGES } from './maps.ts'
 import { decodeBackendCounters } from './statistics.ts'
 import type { PreviousVersionBpfPins } from './upgrade.ts'
 
@@ -59,7 +59,10 @@ export const CGROUP_BPF_PROGRAMS = [
   'sock_ops',
 ] as const
 
-/** The kernel interface of the eBPF dataplane: a loaded object with pinned maps and programs. */
+/**
+ * The kernel operations that the eBPF dataplane uses to access its BPF maps and to attach its BPF
+ * programs to a cgroup.
+ */
 export interface EbpfKernelApi extends EbpfConnectionKernelApi {
   readonly maps: ServiceBpfMaps & SocketTrackingMaps & { readonly ranges: BpfMap }
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
@@ -67,8 +70,8 @@ export interface EbpfKernelApi extends EbpfConnectionKernelApi {
   /** The pinned BPF maps and links that an older navstar version left behind, if any. */
   readonly previousVersion?: PreviousVersionBpfPins
   /**
-   * Calls `wake` once, `delayMs` after a TCP connection starts. Further connections during that
-   * delay cause no additional call.
+   * Watches for new TCP connections to VIPs, and calls `wake` `delayMs` after one starts. Further
+   * connections during that delay are covered by the same call.
    */
   watchTraffic?(delayMs: number, wake: () => void): { close(): void }
   /** Checks that the BPF program attached to the cgroup is the version that this daemon loaded. */
@@ -97,7 +100,7 @@ export class EbpfDataplane implements Dataplane {
   readonly programmed: ExternalTableCache<ServiceKey, Service>
   readonly #kernel: EbpfKernelApi
   readonly #ranges: readonly Cidr[]
-  readonly #connections: EbpfConnections
+  readonly #connections: EbpfConnectionTerminator
   readonly #forwarding: TcProgramAttacher | undefined
   #orphans: Awaited<ReturnType<typeof findOrphanedMapKeys>> = []
   #hasInherited = false
@@ -107,7 +110,7 @@ export class EbpfDataplane implements Dataplane {
     const { features, forwarding } = kernel
     this.#kernel = kernel
     this.#ranges = ranges
-    this.#connections = new EbpfConnections(kernel, log, (key) => this.programmed.get(key))
+    this.#connections = new EbpfConnectionTerminator(kernel, log, (key) => this.programmed.get(key))
     this.programmed = new ExternalTableCache((service) => buildBpfMapEntries(service, features))
     if (typeof forwarding === 'object') this.#forwarding = new TcProgramAttacher(forwarding, log)
     else if (forwarding !== undefined) {
@@ -219,7 +222,7 @@ export class EbpfDataplane implements Dataplane {
   }
 
   async #applyServices(
-    operations: readonly ServiceOperation[],
+    operations: readonly PutOrRemoveServiceOperation[],
   ): Promise<DataplaneOperationOutcome[]> {
     const failures = await writeBpfMapChanges(this.#kernel.maps, this.#computeChanges(operations))
     return operations.map((operation, index) => {
@@ -229,7 +232,7 @@ export class EbpfDataplane implements Dataplane {
     })
   }
 
-  *#computeChanges(operations: readonly ServiceOperation[]): Generator<TableRowDiff> {
+  *#computeChanges(operations: readonly PutOrRemoveServiceOperation[]): Generator<TableRowDiff> {
     for (const operation of operations) {
       const service = operation.kind === 'put' ? operation.service : undefined
       yield this.programmed.change(operation.key, service)
@@ -242,7 +245,7 @@ export class EbpfDataplane implements Dataplane {
     const missing = programs.filter((_, index) => areCurrent[index] === false)
     const { values } = await this.#kernel.maps.ranges.dump()
     const defects = missing.map((program) => `program ${program} is not attached`)
-    if (!matchesVipRanges(values, this.#ranges)) defects.push('VIP ranges differ')
+    if (!bpfMapMatchesVipRanges(values, this.#ranges)) defects.push('VIP ranges differ')
     const { previousVersion } = this.#kernel
     if (this.#orphans.length > 0) defects.push('counters of removed backends remain')
     if (previousVersion?.isPinned) defects.push(`pins of version ${previousVersion.version} remain`)

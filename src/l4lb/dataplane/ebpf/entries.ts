@@ -1,10 +1,10 @@
 /**
  * Converts services to BPF map entries, and reads and writes those entries.
  *
- * A service has one entry in the map `vips`, one in `members` per backend, and one in `slots` per
- * slot of its backend selection table. BPF maps have no transactions, so writes are ordered such
- * that a concurrent connect() always finds a backend, and a failed change is rolled back. Keys and
- * values are binary strings (see `slots.ts`).
+ * Three maps describe a service. `vips` has one entry with its settings, `members` has one per
+ * backend, and `slots` is the table from which a new connection picks a backend. BPF maps have no
+ * transactions, so writes are ordered such that a concurrent connect() always finds a backend. A
+ * failed change is rolled back.
  */
 
 import type { ExternalTableRow, ObservedTableRow, TableRowDiff } from '../../../base/entry-cache.ts'
@@ -57,21 +57,23 @@ const BYTES = {
 type Table = keyof typeof BYTES
 
 /**
- * The BPF maps in write order: backends, then backend selection tables, then VIPs. Each map refers
- * to the one before it, so deletions use the reverse order.
+ * The order in which the BPF maps are written: backends (`members`), backend selection tables
+ * (`slots`), then VIPs. A BPF program thus never finds a VIP whose backends are still missing.
+ * Deletions use the reverse order.
  */
 const WRITE_ORDER: readonly Table[] = ['members', 'slots', 'vips']
 
 /**
- * For each BPF map, a second map whose entries must be deleted along with it. `measures` has each
- * backend's counters and `cursors` has each VIP's round-robin position; see `measure.h`.
+ * When a backend is deleted from the BPF map `members`, its counters must be deleted from the map
+ * `measures`. When a VIP is deleted from `vips`, its round-robin position must be deleted from
+ * `cursors`.
  */
 const DEPENDENT_MAPS = { members: 'measures', vips: 'cursors' } as const
 
 /** Returns the map entries that represent a service. */
 export function buildBpfMapEntries(
   service: Service,
-  features: EbpfFeatures,
+  features: EbpfKernelCapabilities,
 ): readonly ExternalTableRow[] {
   const vip = toBinaryString(encodeVipKey(service))
   const { slots, value } = buildEbpfSelectionTable(
@@ -144,8 +146,8 @@ function findOwner(vip: string): ServiceKey | undefined {
 }
 
 /**
- * Writes changes in an order that lets a concurrent connect() always find a backend. A change that
- * fails to write its new entries is rolled back.
+ * Writes service changes to the BPF maps, in an order that lets a concurrent connect() always find
+ * a backend. A service whose new entries cannot be written is rolled back.
  *
  * @param changes is consumed lazily, because there may be very many
  * @returns the errno of each failed change, by its index
@@ -270,9 +272,9 @@ function entriesIn<Kind extends 'puts' | 'drops'>(
 }
 
 /**
- * Records the errno of each service change for which a BPF map write failed.
+ * Attributes the errors of a batched BPF map write to the services whose entries failed.
  *
- * @param errnos one per map entry of these changes, or empty if all writes succeeded
+ * @param errnos one errno per map entry in the batch, or empty if all writes succeeded
  */
 function recordFailures(
   [changes, kind, table]: Parameters<typeof entriesIn>,
@@ -292,11 +294,12 @@ function packKeys(entries: readonly ExternalTableRow[]): Uint8Array {
 }
 
 /** The optional features that the eBPF dataplane has on this kernel. */
-export interface EbpfFeatures {
+export interface EbpfKernelCapabilities {
   /** The `sock_ops` program is available and reports the state changes of TCP connections. */
   readonly tracksConnections: boolean
   /**
-   * True if the BPF programs can tell which client owns a socket. Session affinity requires this.
+   * True if the BPF programs can identify a socket's container, by network namespace or cgroup.
+   * Session affinity needs this to recognize a returning client.
    */
   readonly identifiesClients: boolean
   /** The kernel supports `SOCK_DESTROY`. */
@@ -324,7 +327,7 @@ const CONNECTION_AWARE: ReadonlySet<BalancingAlgorithm> = new Set(['least-conn',
 /** Returns the algorithms that are available for a protocol on this kernel. */
 export function listSupportedAlgorithms(
   protocol: Service['protocol'],
-  { tracksConnections }: EbpfFeatures,
+  { tracksConnections }: EbpfKernelCapabilities,
 ): readonly BalancingAlgorithm[] {
   const all: readonly BalancingAlgorithm[] = ['random', 'rr', 'least-conn', 'p2c-ewma', 'maglev']
   const isTracked = protocol === 'tcp' && tracksConnections
@@ -334,19 +337,22 @@ export function listSupportedAlgorithms(
 /** Returns the options other than `algorithm` that are available for a protocol on this kernel. */
 export function listSupportedVipOptions(
   protocol: Service['protocol'],
-  { tracksConnections, identifiesClients, canDestroySockets }: EbpfFeatures,
+  { tracksConnections, identifiesClients, canDestroySockets }: EbpfKernelCapabilities,
 ): readonly (keyof VipOptions)[] {
   const isTracked = protocol === 'tcp' && tracksConnections
   return [
     ...(identifiesClients ? (['affinitySeconds'] as const) : []),
     ...(isTracked ? (['connectionLimit'] as const) : []),
-    // The VIP option `drain` needs a list of the VIP's open connections. For TCP, that list exists
-    // only if the kernel can run the sock_ops BPF program.
+    // The VIP option `drain` terminates connections to removed backends, so those connections must
+    // be tracked. For TCP, this requires a kernel that can run the `sock_ops` BPF program.
     ...(canDestroySockets && (isTracked || protocol === 'udp') ? (['drain'] as const) : []),
   ]
 }
 
-function resolveOptions({ protocol, options }: Service, features: EbpfFeatures): EffectiveOptions {
+function resolveOptions(
+  { protocol, options }: Service,
+  features: EbpfKernelCapabilities,
+): EffectiveOptions {
   const { algorithm = 'random', affinitySeconds = 0, connectionLimit = 0 } = options ?? {}
   const supported = listSupportedVipOptions(protocol, features)
   return {
@@ -359,13 +365,13 @@ function resolveOptions({ protocol, options }: Service, features: EbpfFeatures):
 }
 
 /**
- * Builds a service's backend selection table for the BPF programs.
+ * Builds the array of backends from which the BPF programs pick one for each new connection. A
+ * backend appears more often the higher its weight.
  *
- * Algorithms such as least connections scan all backends, so one section of the table lists each
- * backend exactly once. That section is normally at the start. With Maglev, it follows the lookup
- * table.
+ * Algorithms such as least connections must visit each backend once, so the array starts with one
+ * entry per active backend. With Maglev hashing, those entries follow the Maglev table instead.
  */
-export function buildEbpfSelectionTable(
+export function /*@rename buildEbpfBackendSelectionTable*/ buildEbpfSelectionTable(
   backends: readonly Backend[],
   effective: EffectiveOptions,
 ): SlotLayout {

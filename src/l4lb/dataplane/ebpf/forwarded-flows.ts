@@ -42,7 +42,7 @@ interface Entry {
 }
 
 /** Queries and terminates the forwarded connections that the tc programs track in a BPF map. */
-export class ForwardedFlows {
+export class ForwardedConnectionTable {
   readonly #map: BpfMap
 
   constructor(map: BpfMap) {
@@ -62,9 +62,9 @@ export class ForwardedFlows {
     )
     const all = await this.#all(protocol)
     const isMeant = (entry: Entry) => members.has(toBinaryString(memberOf(entry)))
-    // After a dataplane switch, some UDP flows are still translated by the previous dataplane, and
-    // their backend is unknown. Delete all such flows of a VIP that loses a backend, to rebalance
-    // them.
+    // After a switch to eBPF, older UDP flows are still DNATed by nftables or IPVS, and this map
+    // does not record their backend. When a VIP loses any backend, delete all such flows of that
+    // VIP, so that they are balanced again.
     const left = leavers.filter(
       ({ key, backend }) => !isSameEndpoint(parseServiceKey(key), backend),
     )
@@ -122,7 +122,8 @@ export class ForwardedFlows {
   }
 
   /**
-   * Deletes UDP flows from the tc programs' connection table, including their reverse SNAT entries.
+   * Deletes UDP flows from the BPF connection table for forwarded traffic. It also deletes the
+   * helper entries that undo source NAT for those flows.
    */
   async #forget(ended: readonly Entry[], all: readonly Entry[]): Promise<void> {
     const ends = new Set(ended.map(({ way }) => toBinaryString(way.subarray(0, ENDS_BYTES))))
@@ -172,17 +173,17 @@ function marksOf({ tracked }: Entry): number {
 }
 
 /**
- * True if this connection table entry describes DNAT by the eBPF dataplane, in either direction.
- * False for a reverse SNAT entry, and for a flow that nftables or IPVS translates.
+ * True if this entry of the BPF connection table records a DNAT that navstar's tc programs perform.
+ * False for a helper entry that undoes source NAT, and for a flow that nftables or IPVS translates.
  */
 function isOwn(entry: Entry): boolean {
   return (marksOf(entry) & (SHOWS | FOREIGN)) === 0
 }
 
 /**
- * Returns the VIP and backend of a tracked connection, encoded as a `struct member_key`. They are
- * read from the destination fields in the original direction, and from the source fields in the
- * reply direction.
+ * Extracts the VIP and backend from an entry of the BPF connection table, encoded as the C `struct
+ * member_key`. They are the destination before and after NAT in the original direction, and the
+ * source after and before NAT in the reply direction.
  */
 function memberOf(entry: Entry): Uint8Array {
   const { way, tracked } = entry

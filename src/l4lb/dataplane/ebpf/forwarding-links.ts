@@ -7,20 +7,23 @@ import { familyOf, type IpFamily, writeIpAs16Bytes } from '../../../model/ip.ts'
 import { writeUint32 } from '../slots.ts'
 
 /** The size of a value in the BPF map `links` (`struct link` in `layout.h`). */
-export const LINK_MAP_VALUE_BYTES = 44
+export const INTERFACE_BPF_MAP_VALUE_BYTES = 44
 
 /**
- * Link types that get no tc programs, because their packets also pass through another link, such as
- * a bridge port.
+ * Interface types to which navstar attaches no tc BPF programs. Their packets also pass through
+ * another interface, such as a bridge port, and would otherwise be processed twice.
  */
 const SEEN_AT_PARTS: ReadonlySet<string | undefined> = new Set(['bridge', 'ifb'])
-/** For these link types, the tc programs attach to the aggregate and not to its member links. */
+/**
+ * Link aggregation types. navstar attaches its tc BPF programs to the bond or team device itself,
+ * and not to the member interfaces.
+ */
 const SEEN_AS_WHOLE: ReadonlySet<string | undefined> = new Set(['bond', 'team'])
 /** Link types that connect a single container or VM when they are a port of a bridge. */
 const GUEST_KINDS: ReadonlySet<string | undefined> = new Set(['veth', 'tun'])
 
 /** The network interfaces of a namespace and their IP addresses. */
-export interface LinksAndAddresses {
+export interface NetworkInterfacesAndAddresses {
   readonly links: readonly Link[]
   readonly addresses: readonly LinkAddress[]
 }
@@ -32,10 +35,10 @@ export interface LinksAndAddresses {
  *
  * @returns the encoded `struct link` of each selected link, by interface index
  */
-export function buildLinkMapEntries({
+export function /*@rename buildInterfaceBpfMapEntries*/ buildLinkMapEntries({
   links,
   addresses,
-}: LinksAndAddresses): Map<number, Uint8Array> {
+}: NetworkInterfacesAndAddresses): Map<number, Uint8Array> {
   const byIndex = new Map(links.map((link) => [link.index, link]))
   const masterOf = ({ masterIndex }: Link): Link | undefined =>
     masterIndex === undefined ? undefined : byIndex.get(masterIndex)
@@ -54,15 +57,15 @@ export function buildLinkMapEntries({
 }
 
 /**
- * Encodes a value of the BPF map `links`: an interface's MAC address, index and IP addresses.
+ * Encodes an interface's MAC address, index and IP addresses as a value of the BPF map `links`.
  *
- * @param upper the link that has the host's addresses: the bridge of a port, or the link itself
+ * @param upper the interface whose addresses are encoded; for a bridge port, pass its bridge
  */
 function encodeLink(
   upper: Link,
   { isGuest, addresses }: { isGuest: boolean; addresses: readonly LinkAddress[] },
 ): Uint8Array {
-  const bytes = new Uint8Array(LINK_MAP_VALUE_BYTES)
+  const bytes = new Uint8Array(INTERFACE_BPF_MAP_VALUE_BYTES)
   bytes.set(Buffer.from((upper.mac ?? '').replaceAll(':', ''), 'hex'), 0)
   bytes[6] = isGuest ? 1 : 0
   writeUint32(upper.index, bytes, 8)

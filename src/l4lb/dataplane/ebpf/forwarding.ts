@@ -13,8 +13,8 @@ import type { Rtnetlink } from '../../../kernel/routes.ts'
 import { parseServiceKey, type ServiceKey } from '../../../model/vip.ts'
 import type { ExternalKernelChange } from '../dataplane.ts'
 import { packUint32s, readUint32 } from '../slots.ts'
-import { ForwardedFlows } from './forwarded-flows.ts'
-import { buildLinkMapEntries, LINK_MAP_VALUE_BYTES } from './forwarding-links.ts'
+import { ForwardedConnectionTable } from './forwarded-flows.ts'
+import { buildLinkMapEntries, INTERFACE_BPF_MAP_VALUE_BYTES } from './forwarding-links.ts'
 
 /** The BPF maps, tc programs and netlink operations that balancing forwarded traffic requires. */
 export interface TcForwardingKernelApi {
@@ -30,7 +30,10 @@ export interface TcForwardingKernelApi {
   readonly linkPrograms: TcPrograms
   readonly conntrack: Pick<ConntrackApi, 'entries'>
   watchLinks(listener: (event: KernelEvent) => void): void
-  /** Returns false once the tc programs are unpinned, after a switch to another dataplane. */
+  /**
+   * Returns true while the tc BPF programs are pinned in bpffs and should be attached to
+   * interfaces. A switch to nftables or IPVS unpins them.
+   */
   isWanted(): boolean
   close(): void
 }
@@ -55,8 +58,8 @@ export class TcProgramAttacher {
   readonly #refused = new Set<number>()
   #listener: (change: ExternalKernelChange) => void = () => undefined
   /**
-   * False until the BPF maps are first populated. Link events are ignored until then, so that no tc
-   * program is attached while the maps are empty.
+   * False until the services have been written to the BPF maps. Interface events are ignored until
+   * then, so that no tc program is attached while the maps are empty.
    */
   #isServing = false
   #isAwaited = false
@@ -90,9 +93,9 @@ export class TcProgramAttacher {
   }
 
   /**
-   * Attaches the tc programs to all links that lack them. The first call also marks the UDP flows
-   * to `vips` that another dataplane already translates. The tc programs would otherwise treat
-   * those flows as new and could change their backend.
+   * Attaches the tc BPF programs to all interfaces that lack them. The first call also tells the
+   * programs to skip existing UDP flows that nftables or IPVS already DNATs to a backend. Those
+   * flows could otherwise be moved to a different backend.
    *
    * @throws NavstarError `KERNEL_READ_FAILED`
    */
@@ -160,7 +163,7 @@ export class TcProgramAttacher {
     if (flows.length === 0) return
     try {
       const entries = await this.#kernel.conntrack.entries(flows)
-      await new ForwardedFlows(this.#kernel.tracked).leaveToOthers(entries)
+      await new ForwardedConnectionTable(this.#kernel.tracked).leaveToOthers(entries)
     } catch (error) {
       const cause = errorMessageOf(error)
       this.#log.warn('flows of UDP of another dataplane may change their backend', { cause })
@@ -168,8 +171,8 @@ export class TcProgramAttacher {
   }
 
   /**
-   * Returns the desired entries of the BPF map that lists the interfaces on which forwarded traffic
-   * is balanced. There are none after a switch to another dataplane.
+   * Returns the interfaces on which forwarded traffic should be balanced, as BPF map values by
+   * interface index. The result is empty once eBPF has been replaced by nftables or IPVS.
    */
   async #wanted(): Promise<Map<number, Uint8Array>> {
     const { routes } = this.#kernel
@@ -229,7 +232,10 @@ export class TcProgramAttacher {
     const { keys, values } = await this.#kernel.links.dump()
     if (keys.length !== wanted.size * 4) return false
     return Array.from({ length: wanted.size }, (_, at) => at).every((at) => {
-      const held = values.subarray(at * LINK_MAP_VALUE_BYTES, (at + 1) * LINK_MAP_VALUE_BYTES)
+      const held = values.subarray(
+        at * INTERFACE_BPF_MAP_VALUE_BYTES,
+        (at + 1) * INTERFACE_BPF_MAP_VALUE_BYTES,
+      )
       return Buffer.from(wanted.get(readUint32(keys, at * 4)) ?? []).equals(held)
     })
   }

@@ -17,12 +17,12 @@ import {
 } from '../../../kernel/bpf.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { CGROUP_BPF_PROGRAMS, type EbpfKernelApi, SOCK_OPS_PROGRAM } from './ebpf.ts'
-import type { EbpfFeatures } from './entries.ts'
+import type { EbpfKernelCapabilities } from './entries.ts'
 import { loadTcForwardingPrograms } from './forwarding-kernel.ts'
 import { moveBpfLinkPin, reusePreviousVersionBpfMaps } from './upgrade.ts'
 
 /** Where the eBPF dataplane is attached and pinned. */
-export interface EbpfPaths {
+export interface EbpfCgroupAndPinPaths {
   /** The cgroup2 directory to which the BPF programs are attached. */
   readonly cgroup: string
   /** The directory in a BPF file system in which maps, programs and links are pinned. */
@@ -35,9 +35,9 @@ export interface EbpfPaths {
 export const BPF_MAP_LAYOUT_VERSION = 'v3'
 
 /**
- * The capacities of the largest BPF maps. They fit 250,000 backends twice, for when all backends
- * are replaced at once. Larger maps would cost CPU time: the periodic scan for external changes
- * walks every hash bucket, used or not, at about 5 ms per million.
+ * The capacities of the two largest BPF maps. They hold 250,000 backends plus as many replacements,
+ * because new entries are written before old ones are deleted. Larger maps would slow the periodic
+ * check for external changes, which takes about 5 ms per million hash buckets.
  */
 const MAP_SIZES = { slots: 524_288, members: 524_288 } as const
 
@@ -56,7 +56,7 @@ const MAPS = [
 
 type Maps = EbpfKernelApi['maps']
 
-/** The dataplane is unusable if any of these features is missing. */
+/** The kernel features without which the eBPF dataplane cannot run. */
 const REQUIRED = ['cgroup_link', 'bpf_file_system', 'cgroup2']
 
 /**
@@ -69,7 +69,7 @@ const CLIENT_BY = [
 ] as const
 
 /** Loads the programs and opens the maps. @throws NavstarError `BPF_LOAD_FAILED` */
-export async function loadEbpfKernelApi(paths: EbpfPaths): Promise<EbpfKernelApi> {
+export async function loadEbpfKernelApi(paths: EbpfCgroupAndPinPaths): Promise<EbpfKernelApi> {
   const { cgroup, pinDirectory, namespace } = paths
   const directory = join(pinDirectory, BPF_MAP_LAYOUT_VERSION)
   const probed = await probeBpfFeatures()
@@ -118,7 +118,7 @@ export async function loadEbpfKernelApi(paths: EbpfPaths): Promise<EbpfKernelApi
 /** Opens the BPF maps that the daemon has pinned, read-only. A missing map appears empty. */
 export async function openReadOnlyEbpfKernelApi({
   pinDirectory,
-}: EbpfPaths): Promise<EbpfKernelApi> {
+}: EbpfCgroupAndPinPaths): Promise<EbpfKernelApi> {
   const directory = join(pinDirectory, BPF_MAP_LAYOUT_VERSION)
   const opened = await Promise.all(MAPS.map((name) => openOrEmpty(join(directory, name))))
   const maps = openMaps((name) => opened[MAPS.indexOf(name)] ?? EMPTY_MAP)
@@ -152,7 +152,7 @@ export async function probeEbpf(cgroup: string): Promise<string> {
   return `BPF programs load and attach at connect time, for processes below ${cgroup}`
 }
 
-function toFeatures(probed: ReadonlySet<string>, canDestroy: boolean): EbpfFeatures {
+function toFeatures(probed: ReadonlySet<string>, canDestroy: boolean): EbpfKernelCapabilities {
   return {
     tracksConnections: probed.has(`cgroup/${SOCK_OPS_PROGRAM}`),
     identifiesClients: clientBy(probed) !== 0,

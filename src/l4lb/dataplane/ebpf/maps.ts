@@ -35,15 +35,16 @@ export interface Endpoint {
 }
 
 /** A value of the BPF map `vips`: the size of a VIP's backend selection table, and its options. */
-export interface VipMapValue {
+export interface /*@rename VipBpfMapValue*/ VipMapValue {
   /**
    * The size of the VIP's backend selection table. Each new connection picks one of its entries.
    */
   readonly slots: number
   readonly algorithm: BalancingAlgorithm
   /**
-   * An index into the VIP's backend selection table. The `heads` entries that start at this index
-   * list each backend exactly once, for algorithms that scan all backends.
+   * The VIP's backend selection table may repeat backends to weight them. This is the start index
+   * of a section, `heads` entries long, that lists each active backend exactly once. Algorithms
+   * such as least connections iterate over that section.
    */
   readonly firstHead: number
   readonly heads: number
@@ -60,7 +61,7 @@ const ALGORITHM_NUMBERS: readonly BalancingAlgorithm[] = [
   'maglev',
 ]
 
-/** Encodes a `struct vip_key`. */
+/** Encodes a VIP's address, port and protocol as a BPF map key (`struct vip_key`). */
 export function encodeVipKey({ address, port, protocol }: ServiceAddress): Uint8Array {
   const bytes = new Uint8Array(BPF_STRUCT_SIZES.vipKey)
   writeIpAs16Bytes(address, bytes, 0)
@@ -69,7 +70,10 @@ export function encodeVipKey({ address, port, protocol }: ServiceAddress): Uint8
   return bytes
 }
 
-/** Decodes a `struct vip_key`. Returns undefined for a protocol that navstar never writes. */
+/**
+ * Decodes a VIP's address, port and protocol from a BPF map key (`struct vip_key`). Returns
+ * undefined unless the protocol is TCP or UDP.
+ */
 export function decodeVipKey(bytes: Uint8Array, offset: number): ServiceAddress | undefined {
   const protocol = protocolFromNumber(bytes[offset + 18] ?? 0)
   return (
@@ -82,13 +86,13 @@ export function decodeVipKey(bytes: Uint8Array, offset: number): ServiceAddress 
 }
 
 /** Encodes a VIP's balancing settings as a value of the BPF map `vips` (`struct vip`). */
-export function encodeVipMapValue(value: VipMapValue): Uint8Array {
+export function /*@rename encodeVipBpfMapValue*/ encodeVipMapValue(value: VipMapValue): Uint8Array {
   const { slots, firstHead, heads, affinitySeconds, connectionLimit } = value
   const algorithm = ALGORITHM_NUMBERS.indexOf(value.algorithm)
   return packUint32s([slots, algorithm, firstHead, heads, affinitySeconds, connectionLimit])
 }
 
-/** Encodes an array of `struct endpoint`. */
+/** Encodes IP addresses and ports for a BPF map, as an array of the C `struct endpoint`. */
 export function encodeEndpoints(endpoints: readonly Endpoint[]): Uint8Array {
   const bytes = new Uint8Array(endpoints.length * BPF_STRUCT_SIZES.endpoint)
   let at = 0
@@ -100,17 +104,19 @@ export function encodeEndpoints(endpoints: readonly Endpoint[]): Uint8Array {
   return bytes
 }
 
-/** Encodes a `struct endpoint`. */
+/** Encodes an IP address and port for a BPF map, as the C `struct endpoint`. */
 export function encodeEndpoint(endpoint: Endpoint): Uint8Array {
   return encodeEndpoints([endpoint])
 }
 
-/** Decodes a `struct endpoint`. */
+/** Decodes an IP address and port from the C `struct endpoint` in a BPF map entry. */
 export function decodeEndpoint(bytes: Uint8Array, offset: number): Endpoint {
   return { address: readIpFrom16Bytes(bytes, offset), port: readPort(bytes, offset + 16) }
 }
 
-/** Encodes a `struct member_key`: the VIP's key followed by the endpoint of one backend. */
+/**
+ * Encodes a VIP and one of its backends as a key of the per-backend BPF maps (`struct member_key`).
+ */
 export function encodeVipBackendKey(vipKey: Uint8Array, endpoint: Endpoint): Uint8Array {
   const bytes = new Uint8Array(BPF_STRUCT_SIZES.memberKey)
   bytes.set(vipKey, 0)
@@ -139,7 +145,7 @@ export function encodeVipRange(cidr: Cidr | undefined): Uint8Array {
 }
 
 /** Checks that a dump of the `ranges` map contains exactly these ranges, in this order. */
-export function matchesVipRanges(values: Uint8Array, cidrs: readonly Cidr[]): boolean {
+export function bpfMapMatchesVipRanges(values: Uint8Array, cidrs: readonly Cidr[]): boolean {
   const wanted = Array.from({ length: MAX_VIP_RANGES }, (_, index) => encodeVipRange(cidrs[index]))
   return Buffer.concat(wanted).equals(values)
 }

@@ -18,19 +18,22 @@ import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { parseServiceKey, type Service, serviceKeyOf } from '../../../model/vip.ts'
 import type { RetiredDataplane, ServiceBackend } from '../dataplane.ts'
-import { indexSocketsByBackend } from './connections.ts'
-import { ForwardedFlows } from './forwarded-flows.ts'
-import { BPF_MAP_LAYOUT_VERSION, type EbpfPaths } from './loader.ts'
+import { createBackendSocketLookup } from './connections.ts'
+import { ForwardedConnectionTable } from './forwarded-flows.ts'
+import { BPF_MAP_LAYOUT_VERSION, type EbpfCgroupAndPinPaths } from './loader.ts'
 
 /** The pin names of the cgroup BPF links whose programs rewrite a VIP to a backend address. */
 const TRANSLATING_LINKS: readonly string[] = ['connect4', 'connect6', 'sendmsg4', 'sendmsg6'].map(
   (program) => `link-${program}`,
 )
 
-/** The pin names of the tc programs. Once they are unpinned, new interfaces no longer get them. */
+/**
+ * The bpffs file names of the pinned tc programs. Deleting these pins stops the daemon from
+ * attaching the programs to new interfaces.
+ */
 const LINK_PROGRAMS: readonly string[] = ['program-enter', 'program-leave']
 
-/** Matches the pin directory of a layout version, such as `v2`. */
+/** Matches the names of navstar's bpffs subdirectories, one per BPF map format, such as `v2`. */
 const VERSION = /^v\d+$/
 
 /** The kernel interface that is needed to detach tc programs. */
@@ -43,15 +46,15 @@ interface Successor {
   services(): Iterable<Service>
 }
 
-/** The pinned maps, links and programs of a retired eBPF dataplane. */
-export class RetiredEbpfDataplane implements RetiredDataplane {
+/** Drains and removes the eBPF dataplane after nftables or IPVS has replaced it. */
+export class /*@rename DrainingEbpfDataplane*/ RetiredEbpfDataplane implements RetiredDataplane {
   readonly kind = 'ebpf'
-  readonly #paths: EbpfPaths
+  readonly #paths: EbpfCgroupAndPinPaths
   readonly #successor: Successor
   readonly #namespace: TcProgramCleanupApi
 
   /** @param namespace the host's network namespace; this object takes ownership and closes it */
-  constructor(paths: EbpfPaths, successor: Successor, namespace: TcProgramCleanupApi) {
+  constructor(paths: EbpfCgroupAndPinPaths, successor: Successor, namespace: TcProgramCleanupApi) {
     this.#paths = paths
     this.#successor = successor
     this.#namespace = namespace
@@ -71,9 +74,9 @@ export class RetiredEbpfDataplane implements RetiredDataplane {
     )
     const links = pins.flat().filter((pin) => TRANSLATING_LINKS.includes(basename(pin)))
     if (links.length > 0) await this.#successor.beforeDetaching()
-    // Disable the tc programs before the cgroup programs. Otherwise the tc programs would balance
-    // local connections that the cgroup programs no longer translate. Their source ports could then
-    // collide with open connections to the same backend.
+    // Disable the tc programs before the cgroup programs. In the opposite order, the tc programs
+    // would start to NAT new local connections. The source ports of those could collide with
+    // connections that are already open to the same backend.
     for (const pin of pins.flat().filter((each) => LINK_PROGRAMS.includes(basename(each)))) {
       await this.#remove(pin)
     }
@@ -93,7 +96,7 @@ export class RetiredEbpfDataplane implements RetiredDataplane {
   async sweep(): Promise<boolean> {
     let isInUse = false
     await this.#withMaps('tracked', async (map) => {
-      isInUse ||= await new ForwardedFlows(map).isInUse()
+      isInUse ||= await new ForwardedConnectionTable(map).isInUse()
     })
     if (isInUse) return false
     await handOverFlows(this.#paths, [])
@@ -116,7 +119,10 @@ export class RetiredEbpfDataplane implements RetiredDataplane {
     throw new NavstarError('KERNEL_OPERATION_FAILED', { attempt, cause: failed.name })
   }
 
-  /** Opens the pinned BPF map `name` in each version's pin directory, and calls `use` with it. */
+  /**
+   * Calls `use` with each pinned BPF map called `name`. There can be one for each navstar version
+   * that has left pins in bpffs.
+   */
   async #withMaps(name: string, use: (map: BpfMap) => Promise<void>): Promise<void> {
     for (const version of await this.#versions()) {
       const path = join(this.#paths.pinDirectory, version, name)
@@ -165,14 +171,14 @@ async function list(directory: string): Promise<readonly string[]> {
 }
 
 /**
- * Releases the UDP flows that eBPF still translates, so that the dataplane that replaced it
- * balances their next datagram. Local sockets are reconnected to their VIP, and forwarded flows are
- * deleted.
+ * Ends UDP flows that the old eBPF dataplane still translates, so that nftables or IPVS balances
+ * their next datagram. Local sockets are reconnected to their VIP, and forwarded flows are deleted
+ * from the BPF connection table.
  *
  * @param exempt flows to the current backends of these services are left alone
  */
 async function handOverFlows(
-  { cgroup, pinDirectory }: EbpfPaths,
+  { cgroup, pinDirectory }: EbpfCgroupAndPinPaths,
   exempt: Iterable<Service>,
 ): Promise<void> {
   const services = new Map([...exempt].map((each) => [serviceKeyOf(each), each]))
@@ -187,10 +193,10 @@ async function handOverFlows(
       maps.push(existsSync(pin) ? await openPinnedMap(pin) : undefined)
     }
     const [tracked, origins, flows, affinities, connections] = maps
-    const forwarded = tracked && new ForwardedFlows(tracked)
+    const forwarded = tracked && new ForwardedConnectionTable(tracked)
     await forwarded?.end('udp', (await forwarded.members('udp')).filter(isStale))
     if (!(origins && flows && affinities && connections)) return
-    const sockets = indexSocketsByBackend({ origins, flows, affinities, connections })
+    const sockets = createBackendSocketLookup({ origins, flows, affinities, connections })
     const targets = await sockets.findTargets(
       'udp',
       (await sockets.backends('udp')).filter(isStale),

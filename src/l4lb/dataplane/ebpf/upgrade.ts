@@ -1,10 +1,10 @@
 /**
- * Upgrades from the pins of an older map layout without breaking connections.
+ * Takes over the pinned BPF objects of an older navstar version without breaking connections.
  *
- * The services are copied into the maps of this version. Maps with an unchanged layout, including
- * those that record the VIPs of open sockets, are reused as they are. The pin of each link is moved
- * to our directory, and the kernel replaces the link's program atomically. Finally the old pins are
- * removed. A crash at any step leaves a working dataplane, and the next start resumes the upgrade.
+ * The services are copied into this version's BPF maps. Maps whose format is unchanged are reused.
+ * The pin of each BPF link moves to this version's bpffs directory, and the kernel replaces the
+ * link's program atomically. Finally the old pins are removed. A crash at any point leaves a
+ * working dataplane, and the next start resumes the upgrade.
  */
 import { existsSync } from 'node:fs'
 import { link, mkdir, rename, rm } from 'node:fs/promises'

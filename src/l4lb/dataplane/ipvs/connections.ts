@@ -15,7 +15,7 @@ import type { ServiceBackend } from '../dataplane.ts'
 import { isAlreadyDeletedError } from './entries.ts'
 import {
   buildVirtualService,
-  findNavstarServiceKey,
+  getServiceKeyIfNavstarOwned,
   isDestinationPendingDeletion,
 } from './service.ts'
 
@@ -25,7 +25,7 @@ import {
  *
  * **Source:** `net/netfilter/ipvs/ip_vs_ctl.c` (`expire_nodest_conn_handler`, since Linux 5.9)
  */
-export const CONNECTION_EXPIRY_DELAY_MS = 100
+export const IPVS_CONNECTION_EXPIRY_WAIT_MS = 100
 
 /** Counts the established connections to each backend, including removed backends. */
 export function countConnectionsPerBackend(
@@ -35,7 +35,7 @@ export function countConnectionsPerBackend(
   const wanted = new Set(serviceBackends.map(({ key }) => key))
   const counts = new Map<string, number>()
   for (const service of observed) {
-    const key = findNavstarServiceKey(service)
+    const key = getServiceKeyIfNavstarOwned(service)
     if (key === undefined || !wanted.has(key)) continue
     for (const destination of service.destinations) {
       counts.set(`${key} ${formatEndpoint(destination)}`, destination.activeConnections)
@@ -52,10 +52,11 @@ export function planDestinationDeletion({ key, backend }: ServiceBackend): IpvsO
 }
 
 /**
- * Returns the operation that re-adds a deleted IPVS destination, if its service still has that
- * backend. Apply it only after the kernel has expired the old connections, or they would resume.
+ * IPVS can end a backend's connections only by deleting its destination. This returns the operation
+ * that adds the destination back, if the backend still belongs to the service. Apply it only after
+ * the kernel has expired the old connections, or they would resume.
  */
-export function planDestinationRestore(
+export function planDeletedDestinationRecreation(
   { key, backend }: ServiceBackend,
   service: Service | undefined,
 ): readonly IpvsOperation[] {
@@ -78,7 +79,7 @@ export function planStaleDestinationDeletions(
 ): readonly IpvsOperation[] {
   const wanted = new Map(services.map((each) => [serviceKeyOf(each), each]))
   return observed.flatMap((service): IpvsOperation[] => {
-    const own = findNavstarServiceKey(service)
+    const own = getServiceKeyIfNavstarOwned(service)
     const backends = own && wanted.get(own)?.backends
     if (backends === undefined) return []
     const known = new Set(backends.map(formatEndpoint))

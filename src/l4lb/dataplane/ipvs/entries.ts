@@ -29,14 +29,14 @@ import {
   buildServicePendingDeletion,
   buildTcpResetDestination,
   buildVirtualService,
-  findNavstarServiceKey,
   formatIpvsObjectKey,
+  getServiceKeyIfNavstarOwned,
+  type IpvsServiceWithDestinations,
   isDestinationPendingDeletion,
   isServicePendingDeletion,
   isServiceUpToDate,
   isTcpResetDestination,
   parseDestinationFromKey,
-  type VirtualService,
 } from './service.ts'
 
 /** The IPVS operations for one service change, in two phases. */
@@ -58,11 +58,13 @@ export interface IpvsServiceChangePlan {
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
 export async function listOwnIpvsServices(ipvs: IpvsApi): Promise<readonly ObservedIpvsService[]> {
-  return (await ipvs.observe()).filter((service) => findNavstarServiceKey(service) !== undefined)
+  return (await ipvs.observe()).filter(
+    (service) => getServiceKeyIfNavstarOwned(service) !== undefined,
+  )
 }
 
 /** Converts a service to key-value entries for diffing: its IPVS service and each destination. */
-export function buildIpvsDiffEntries(service: Service): readonly ExternalTableRow[] {
+export function serviceToComparableIpvsRows(service: Service): readonly ExternalTableRow[] {
   return toEntries(buildVirtualService(service))
 }
 
@@ -70,11 +72,11 @@ export function buildIpvsDiffEntries(service: Service): readonly ExternalTableRo
  * Converts navstar's IPVS services from a kernel dump to key-value entries for diffing. Removed
  * services and destinations that stay only for their open connections are skipped.
  */
-export function* ipvsDumpToDiffEntries(
+export function* ipvsDumpToComparableRows(
   observed: readonly ObservedIpvsService[],
 ): Generator<ObservedTableRow<ServiceKey>> {
   for (const service of observed) {
-    const owner = findNavstarServiceKey(service)
+    const owner = getServiceKeyIfNavstarOwned(service)
     if (owner === undefined) continue
     const isServiceLeaving = isServicePendingDeletion(service)
     const destinations = service.destinations.filter((each) => {
@@ -96,7 +98,7 @@ export function* ipvsDumpToDiffEntries(
 export function planServiceUpdate(
   wanted: Service,
   { puts, drops }: TableRowDiff,
-  leaving: PendingIpvsDeletions,
+  leaving: IpvsObjectsPendingDeletion,
 ): IpvsServiceChangePlan {
   const { service, destinations } = buildVirtualService(wanted)
   const { key } = service
@@ -115,8 +117,8 @@ export function planServiceUpdate(
     operations.push({ kind, key, destination })
   }
   const gone = drops.map((drop) => parseDestinationFromKey(drop.key))
-  // A removed service that is still draining has a dummy destination that resets new connections.
-  // Delete that destination when the service is added again, unless it is still needed.
+  // When a service was removed, it got a dummy IPVS destination that answers new connections with a
+  // TCP reset. Now that the service is back, delete the dummy, unless no backend is active.
   const reject = buildTcpResetDestination(key)
   if (leaving.has(service, reject) && !byKey.has(formatIpvsObjectKey(service, reject)))
     gone.push(reject)
@@ -135,7 +137,7 @@ export function planServiceUpdate(
 export function planServiceRemoval(
   serviceKey: ServiceKey,
   { drops }: TableRowDiff,
-  leaving: PendingIpvsDeletions,
+  leaving: IpvsObjectsPendingDeletion,
 ): IpvsServiceChangePlan {
   const key = parseServiceKey(serviceKey)
   const isBackend = (endpoint: IpvsEndpoint) => !isTcpResetDestination({ key }, endpoint)
@@ -161,7 +163,9 @@ export function planServiceRemoval(
 }
 
 /** Returns operations that delete removed IPVS services and destinations once they are idle. */
-export function planIdleIpvsDeletions(observed: readonly ObservedIpvsService[]): IpvsOperation[] {
+export function planDrainedIpvsObjectDeletions(
+  observed: readonly ObservedIpvsService[],
+): IpvsOperation[] {
   return observed.flatMap((service): IpvsOperation[] => {
     const { key, destinations } = service
     if (!isServicePendingDeletion(service) && !destinations.some(isDestinationPendingDeletion))
@@ -185,7 +189,10 @@ function isIdle(destination: ObservedIpvsDestination): boolean {
 const DESTINATION = 'destination'
 
 /** Converts an IPVS service to key-value entries: first the service, then each destination. */
-function toEntries({ service, destinations }: VirtualService): readonly ExternalTableRow[] {
+function toEntries({
+  service,
+  destinations,
+}: IpvsServiceWithDestinations): readonly ExternalTableRow[] {
   const { scheduler, schedulerFlags, isPersistent, isOnePacket } = service
   const { persistenceSeconds, persistencePrefix } = service
   const scheduling = [scheduler, schedulerFlags, isPersistent, isOnePacket]
@@ -212,14 +219,17 @@ export function isAlreadyDeletedError({ kind }: IpvsOperation, { name }: Operati
  * service that was written after the dump started.
  */
 export class IpvsServiceCache {
-  readonly leaving: PendingIpvsDeletions = new PendingIpvsDeletions()
+  readonly leaving: IpvsObjectsPendingDeletion = new IpvsObjectsPendingDeletion()
   #keys = new Set<ServiceKey>()
-  /** The IPVS services that changed during the running dump, whose dumped state may be outdated. */
+  /**
+   * The IPVS services that this daemon modified while a dump of IPVS was in progress. The dump may
+   * show an outdated state for them.
+   */
   readonly #written = new Set<ServiceKey>()
 
   /**
-   * The keys of navstar's IPVS services in the kernel's order, including removed ones that are
-   * draining.
+   * The keys of the IPVS services that navstar created, in the order in which the kernel lists
+   * them. Removed services that stay for their open connections are included.
    */
   get keys(): ReadonlySet<ServiceKey> {
     return this.#keys
@@ -278,16 +288,17 @@ function toServiceKey({ key }: Pick<ObservedIpvsService, 'key'>): ServiceKey {
  * Tracks the IPVS services and destinations that were removed but stay in the kernel for their open
  * connections ("leaving"). If one is added again, it must be updated instead of created.
  */
-export class PendingIpvsDeletions {
+export class IpvsObjectsPendingDeletion {
   /**
-   * For each IPVS service, the removed destinations that are still draining. If the whole service
-   * was removed, its own key is in the set too.
+   * Maps each IPVS service to its removed destinations that stay in the kernel for their open
+   * connections. If the service itself was removed, the set also contains the service's key.
    */
   readonly #keys = new Map<string, Set<string>>()
 
   /**
-   * Rebuilds the list of removed but still draining IPVS objects from a kernel dump. Services in
-   * `preserved` keep their current entries.
+   * Rebuilds, from a dump of IPVS, the list of removed services and destinations that stay for
+   * their open connections. Services in `preserved` changed during the dump and are left as they
+   * are.
    */
   read(observed: readonly ObservedIpvsService[], preserved: readonly IpvsServiceKey[] = []): void {
     const names = new Set(preserved.map((key) => formatIpvsObjectKey({ key })))
@@ -326,8 +337,8 @@ export class PendingIpvsDeletions {
   }
 
   /**
-   * Records the effect of an IPVS operation on the list of removed but still draining objects. A
-   * draining service implies that all of its destinations are draining.
+   * Updates the list of IPVS services and destinations that await deletion, to reflect an operation
+   * sent to the kernel. A destination written to a service that awaits deletion is listed too.
    */
   record(operation: IpvsOperation): void {
     switch (operation.kind) {

@@ -43,7 +43,9 @@ export interface IpvsDataplaneOptions {
   readonly clock?: Clock
 }
 
-/** The defects in the host configuration, and the changes that repair them. */
+/**
+ * The sysctls, routes and nftables rules that are wrong for IPVS, and the changes that fix them.
+ */
 export interface IpvsHostRepairPlan {
   readonly defects: readonly string[]
   readonly settings: SysctlPlan
@@ -132,11 +134,17 @@ export interface RequiredSysctl {
 interface SysctlPlan {
   readonly defects: readonly string[]
   readonly sysctls: readonly RequiredSysctl[]
-  /** The new idle timeout for established connections, if the current one is too short. */
+  /**
+   * The value to set as IPVS's idle timeout for established TCP connections. Absent if the current
+   * timeout is long enough.
+   */
   readonly tcpSeconds?: number
 }
 
-/** Conntrack's default of five days, so that idle connections last as long as with nftables. */
+/**
+ * The idle timeout for established TCP connections in IPVS: five days. It equals conntrack's
+ * default, so that connections behave the same as with the nftables dataplane.
+ */
 const TCP_TIMEOUT_SECONDS = 432_000
 
 /**
@@ -266,7 +274,10 @@ export interface LocalRouteRepairPlan {
   readonly removals: readonly RouteOperation[]
 }
 
-/** Returns the VIPs that need their own route: those outside all VIP ranges and not on any link. */
+/**
+ * Returns the VIPs that need their own /32 or /128 local route. These are the VIPs that lie outside
+ * the configured VIP ranges and are not already an address of this host.
+ */
 function literalVips({ ranges, vips, addresses }: Omit<RouteInputs, 'nodeIp'>): Ip[] {
   const own = new Set(addresses.map(({ address }) => address))
   return [...new Set(vips)].filter(
@@ -274,7 +285,10 @@ function literalVips({ ranges, vips, addresses }: Omit<RouteInputs, 'nodeIp'>): 
   )
 }
 
-/** Returns the local routes for the VIPs, except in a family in which this node has no address. */
+/**
+ * Returns the routes of type `local` that make the kernel pass packets for VIPs to IPVS. IPv4 or
+ * IPv6 routes are omitted if this node has no source address of that family.
+ */
 function desiredRoutes(inputs: RouteInputs): Route[] {
   const literal = literalVips(inputs).map((base): Cidr => {
     return { base, prefixLength: addressBitsOf(familyOf(base)) }
@@ -327,8 +341,9 @@ export function planLocalRouteRepairs(
 }
 
 /**
- * Returns the source address for VIP routes of this family: the node IP, or if the family differs,
- * the first global address on the node IP's link.
+ * Returns the preferred source address for routes to VIPs. It is this node's IP if that has the
+ * requested address family. Otherwise it is the first global address of that family on the same
+ * interface.
  */
 function findSourceAddress(family: 4 | 6, { addresses, nodeIp }: RouteInputs): Ip | undefined {
   const own = addresses.find(({ address }) => address === nodeIp)

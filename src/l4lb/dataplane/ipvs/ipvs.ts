@@ -32,29 +32,29 @@ import {
   type DataplaneStatistics,
   type ExternalKernelChange,
   isServiceOperation,
+  type PutOrRemoveServiceOperation,
   type ServiceBackend,
-  type ServiceOperation,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import {
   applyIpvsDeletions,
-  CONNECTION_EXPIRY_DELAY_MS,
   countConnectionsPerBackend,
+  IPVS_CONNECTION_EXPIRY_WAIT_MS,
+  planDeletedDestinationRecreation,
   planDestinationDeletion,
-  planDestinationRestore,
   planStaleDestinationDeletions,
 } from './connections.ts'
 import {
-  buildIpvsDiffEntries,
   IpvsServiceCache,
   type IpvsServiceChangePlan,
-  ipvsDumpToDiffEntries,
+  ipvsDumpToComparableRows,
   isAlreadyDeletedError,
   listOwnIpvsServices,
-  planIdleIpvsDeletions,
+  planDrainedIpvsObjectDeletions,
   planServiceRemoval,
   planServiceUpdate,
+  serviceToComparableIpvsRows,
 } from './entries.ts'
 import {
   type IpvsDataplaneOptions,
@@ -65,14 +65,14 @@ import {
 import { IPVS_ALGORITHMS } from './service.ts'
 import { ConnectionRefusalDetector, toBackendStatistics } from './statistics.ts'
 
-/** Balances VIP traffic with one IPVS virtual service per service. */
+/** Balances VIP traffic with IPVS. Each VIP, port and protocol becomes one IPVS virtual service. */
 export class IpvsDataplane implements Dataplane {
   readonly kind = 'ipvs'
   readonly isAuditConcurrent = true
   readonly #kernel: IpvsKernelApi
   readonly #options: IpvsDataplaneOptions
   readonly programmed: ExternalTableCache<ServiceKey, Service> = new ExternalTableCache(
-    buildIpvsDiffEntries,
+    serviceToComparableIpvsRows,
   )
   readonly #serial = new SerialQueue()
   /** Ensures that only one full dump of the IPVS services runs at a time. */
@@ -82,11 +82,14 @@ export class IpvsDataplane implements Dataplane {
   readonly #refusals = new ConnectionRefusalDetector()
   readonly #cache = new IpvsServiceCache()
   /**
-   * The IPVS services that another program deleted, each with its index in the last dump that had
-   * it.
+   * The IPVS services that another program deleted, with their former position in the kernel's
+   * list. The position determines the fastest order in which to recreate them.
    */
   #deletedExternally: ReadonlyMap<ServiceKey, number> = new Map()
-  /** Caches whether each VIP lies outside the VIP ranges, because every drift check needs this. */
+  /**
+   * Caches, for each VIP, whether it lies outside the configured VIP ranges and so needs its own
+   * route. Every periodic check of the host's routes asks this for all VIPs.
+   */
   readonly #literals = new Map<Ip, boolean>()
 
   constructor(kernel: IpvsKernelApi, options: IpvsDataplaneOptions) {
@@ -130,7 +133,7 @@ export class IpvsDataplane implements Dataplane {
     const observed = this.#cache.read(await listOwnIpvsServices(this.#kernel.ipvs))
     const lost = before.filter((key) => !this.#cache.keys.has(key))
     this.#deletedExternally = new Map(lost.map((key, at) => [key, at]))
-    this.programmed.loadObserved(ipvsDumpToDiffEntries(observed))
+    this.programmed.loadObserved(ipvsDumpToComparableRows(observed))
     return (await this.#inspect()).defects
   }
 
@@ -155,12 +158,14 @@ export class IpvsDataplane implements Dataplane {
     const literal = new Set(changes.filter((change) => this.#isLiteral(addressOf(change))))
     const arriving = [...literal].filter(({ kind }) => kind === 'put').map(addressOf)
     const setupError = arriving.length > 0 ? await this.#repairHost(arriving) : undefined
-    const isBlocked = (each: ServiceOperation) => setupError !== undefined && literal.has(each)
+    const isBlocked = (each: PutOrRemoveServiceOperation) =>
+      setupError !== undefined && literal.has(each)
     for (const operation of changes.filter(isBlocked)) {
       outcomes.push({ operation, ...(setupError && { error: setupError }) })
     }
     outcomes.push(...(await this.#applyServices(changes.filter((each) => !isBlocked(each)))))
-    // A failed route update is ignored here, because the next periodic drift check detects it.
+    // Ignore a failed route update. The next periodic check of the kernel's state finds and fixes
+    // it.
     if (literal.size > 0) await this.#repairHost()
     return outcomes
   }
@@ -182,13 +187,13 @@ export class IpvsDataplane implements Dataplane {
     return this.#serial.run(async () => {
       const { clock = systemClock } = this.#options
       const draining = backends.flatMap((each) =>
-        planDestinationRestore(each, this.programmed.get(each.key)),
+        planDeletedDestinationRecreation(each, this.programmed.get(each.key)),
       )
       try {
         await this.#applyDeletions(backends.map(planDestinationDeletion))
       } finally {
         if (draining.length > 0) {
-          await new Promise<void>((resolve) => clock.after(CONNECTION_EXPIRY_DELAY_MS, resolve))
+          await new Promise<void>((resolve) => clock.after(IPVS_CONNECTION_EXPIRY_WAIT_MS, resolve))
           await this.#applyDeletions(draining)
         }
       }
@@ -210,7 +215,7 @@ export class IpvsDataplane implements Dataplane {
       const observed = await listOwnIpvsServices(this.#kernel.ipvs)
       if (!(await this.#cache.matches(observed, this.programmed))) return false
       return this.#serial.run(async () => {
-        const sweep = planIdleIpvsDeletions(this.#cache.read(observed))
+        const sweep = planDrainedIpvsObjectDeletions(this.#cache.read(observed))
         await this.#applyDeletions(sweep)
         if (sweep.some(({ kind }) => kind === 'deleteService')) await this.#repairHost()
         return (await this.#inspect()).defects.length === 0
@@ -267,7 +272,9 @@ export class IpvsDataplane implements Dataplane {
     }
   }
 
-  async #applyServices(changes: readonly ServiceOperation[]): Promise<DataplaneOperationOutcome[]> {
+  async #applyServices(
+    changes: readonly PutOrRemoveServiceOperation[],
+  ): Promise<DataplaneOperationOutcome[]> {
     const planned: PlannedChange[] = []
     await forEachInTimeSlices(this.#inOrderOfAddition(changes), (operation) => {
       planned.push({ operation, ...this.#planChange(operation) })
@@ -283,7 +290,7 @@ export class IpvsDataplane implements Dataplane {
    * Computes the IPVS operations for one service change. The daemon's cached view of IPVS is
    * updated immediately, on the assumption that they will succeed.
    */
-  #planChange(operation: ServiceOperation): IpvsServiceChangePlan {
+  #planChange(operation: PutOrRemoveServiceOperation): IpvsServiceChangePlan {
     const { key } = operation
     const service = operation.kind === 'put' ? operation.service : undefined
     const change = this.programmed.change(key, service)
@@ -295,15 +302,17 @@ export class IpvsDataplane implements Dataplane {
   }
 
   /**
-   * Sorts externally deleted services so that the kernel restores them fastest. The kernel keeps
-   * deleted destinations in a trash list for two minutes, newest first, and each addition searches
-   * that list until it finds a match. Restoring in reverse order finds every match at the front.
+   * Sorts IPVS services that another program deleted into the order in which they are fastest to
+   * recreate. The kernel keeps deleted destinations in a trash list, newest first, and searches it
+   * on each addition. Recreating them in reverse order of deletion finds each one at the front.
    *
    * **Source:** `net/netfilter/ipvs/ip_vs_ctl.c` (`ip_vs_trash_get_dest`)
    */
-  #inOrderOfAddition(changes: readonly ServiceOperation[]): readonly ServiceOperation[] {
+  #inOrderOfAddition(
+    changes: readonly PutOrRemoveServiceOperation[],
+  ): readonly PutOrRemoveServiceOperation[] {
     if (this.#deletedExternally.size === 0) return changes
-    const positionOf = ({ key }: ServiceOperation) =>
+    const positionOf = ({ key }: PutOrRemoveServiceOperation) =>
       this.#deletedExternally.get(key) ?? Number.POSITIVE_INFINITY
     return changes.toSorted((left, right) => positionOf(right) - positionOf(left) || 0)
   }
@@ -311,7 +320,7 @@ export class IpvsDataplane implements Dataplane {
 
 const MAX_CACHED_ADDRESSES = 100_000
 
-function addressOf({ key }: ServiceOperation): Ip {
+function addressOf({ key }: PutOrRemoveServiceOperation): Ip {
   return parseServiceKey(key).address
 }
 
@@ -331,7 +340,7 @@ function unsupportedByIpvs(options: VipOptions | undefined): readonly Unsupporte
   )
 }
 
-type PlannedChange = IpvsServiceChangePlan & { readonly operation: ServiceOperation }
+type PlannedChange = IpvsServiceChangePlan & { readonly operation: PutOrRemoveServiceOperation }
 
 /** Limits a batch of IPVS operations, so that it does not block other kernel requests for long. */
 const OPERATIONS_PER_BATCH = 1000
@@ -344,8 +353,8 @@ const OPERATIONS_PER_BATCH = 1000
 async function applyChanges(
   ipvs: Pick<IpvsApi, 'apply'>,
   planned: readonly PlannedChange[],
-): Promise<ReadonlyMap<ServiceOperation, NavstarError>> {
-  const errors = new Map<ServiceOperation, NavstarError>()
+): Promise<ReadonlyMap<PutOrRemoveServiceOperation, NavstarError>> {
+  const errors = new Map<PutOrRemoveServiceOperation, NavstarError>()
   for (const step of ['service', 'destinations'] as const) {
     const steps = planned
       .filter(({ operation }) => !errors.has(operation))

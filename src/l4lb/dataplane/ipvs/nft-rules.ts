@@ -50,8 +50,9 @@ import { encodeHairpinSetKey } from '../nftables/entries.ts'
 export const IPVS_NFT_TABLE_NAME = 'navstar-ipvs'
 
 /**
- * The nftables sets of the IPVS dataplane. `hairpin` pairs each interface with itself, to match
- * packets that leave the way they came. `vips4` and `vips6` hold the VIPs outside the VIP ranges.
+ * The nftables sets of the IPVS dataplane. `hairpin` holds an (input, output) pair of the same
+ * interface for each interface, to match packets that leave where they arrived. `vips4` and `vips6`
+ * hold the VIPs that lie outside the configured VIP ranges.
  */
 const HELPER_SETS: Readonly<Record<'hairpin' | 'vips4' | 'vips6', NftSetSpec>> = {
   hairpin: {
@@ -63,8 +64,9 @@ const HELPER_SETS: Readonly<Record<'hairpin' | 'vips4' | 'vips6', NftSetSpec>> =
 }
 
 /**
- * The hook priority of the IPVS dataplane's NAT chains. They run before port mappings such as
- * Docker's (−100). They run after the nftables dataplane (−110), which matters during a switch.
+ * The netfilter priority of the IPVS dataplane's NAT chains. They must run before port mappings
+ * such as Docker's (−100). They must run after navstar's nftables dataplane (−110), because both
+ * exist while an operator switches between the two.
  */
 const DNAT_PRIORITY = -109
 const SNAT_PRIORITY = 100
@@ -141,7 +143,7 @@ function inLiterals(family: IpFamily): VipMatch {
 }
 
 /** The host state from which the nftables table `navstar-ipvs` is built. */
-export interface IpvsNftTableInputs {
+export interface IpvsVipAddressesAndInterfaces {
   readonly ranges: readonly Cidr[]
   /** The VIPs with an explicitly configured address that lies outside the VIP ranges. */
   readonly literals: readonly Ip[]
@@ -166,11 +168,13 @@ export async function readIpvsNftTable(nftables: NftablesApi): Promise<NftTable 
 }
 
 /**
- * Checks that the kernel supports the nftables table `navstar-ipvs`; some kernels have nftables but
- * not the `inet` family. Unless the table exists, it is created and deleted in a single
- * transaction.
+ * Checks that the kernel can run the nftables rules that accompany IPVS. Some kernels have nftables
+ * but lack the `inet` family. The test creates the table `navstar-ipvs` and deletes it in the same
+ * transaction; it is skipped if the table already exists.
  */
-export async function supportsIpvsNftTable(nftables: NftablesApi): Promise<boolean> {
+export async function /*@rename kernelSupportsIpvsNftTable*/ supportsIpvsNftTable(
+  nftables: NftablesApi,
+): Promise<boolean> {
   if ((await readIpvsNftTable(nftables)) !== undefined) return true
   const missing = { exists: false, isIntact: false, elements: new Map() }
   const results = await nftables.transaction([
@@ -187,7 +191,7 @@ export async function supportsIpvsNftTable(nftables: NftablesApi): Promise<boole
  */
 export async function planIpvsNftTableRepair(
   nftables: NftablesApi,
-  inputs: IpvsNftTableInputs,
+  inputs: IpvsVipAddressesAndInterfaces,
 ): Promise<NftTableDiff> {
   const structure = buildStructure(inputs.ranges)
   return diffNftTable(structure, buildElements(inputs), await observeNftTable(nftables, structure))
@@ -197,7 +201,7 @@ function buildStructure(ranges: readonly Cidr[]): NftTableDeclaration {
   return { name: IPVS_NFT_TABLE_NAME, chains: buildChains(ranges), sets: HELPER_SETS }
 }
 
-function buildElements({ literals, links }: IpvsNftTableInputs): NftElementsBySet {
+function buildElements({ literals, links }: IpvsVipAddressesAndInterfaces): NftElementsBySet {
   const outer = links.filter(({ isLoopback }) => !isLoopback)
   const literal = (family: 4 | 6) => literals.filter((address) => familyOf(address) === family)
   return new Map([

@@ -7,10 +7,10 @@ import type { IpvsOperation } from '../../../kernel/ipvs.ts'
 import { assertKernelOperationsSucceeded } from '../../../kernel/operation.ts'
 import type { RetiredDataplane } from '../dataplane.ts'
 import {
-  ipvsDumpToDiffEntries,
+  IpvsObjectsPendingDeletion,
+  ipvsDumpToComparableRows,
   listOwnIpvsServices,
-  PendingIpvsDeletions,
-  planIdleIpvsDeletions,
+  planDrainedIpvsObjectDeletions,
   planServiceRemoval,
 } from './entries.ts'
 import type { IpvsKernelApi } from './host-setup.ts'
@@ -20,8 +20,11 @@ import { IPVS_NFT_TABLE_NAME, readIpvsNftTable } from './nft-rules.ts'
 /** The kernel operations that are needed to drain and remove the IPVS dataplane. */
 export type IpvsCleanupKernelApi = Omit<IpvsKernelApi, 'sysctls' | 'conntrack' | 'watch'>
 
-/** Drains and removes the services, routes and nftables table of a retired IPVS dataplane. */
-export class RetiredIpvsDataplane implements RetiredDataplane {
+/**
+ * Drains and removes navstar's IPVS services, routes and nftables table after eBPF or nftables has
+ * replaced IPVS as the dataplane.
+ */
+export class /*@rename DrainingIpvsDataplane*/ RetiredIpvsDataplane implements RetiredDataplane {
   readonly kind = 'ipvs'
   readonly #kernel: IpvsCleanupKernelApi
 
@@ -32,9 +35,9 @@ export class RetiredIpvsDataplane implements RetiredDataplane {
   async retire(): Promise<boolean> {
     const { ipvs, routes, nftables } = this.#kernel
     const own = await listOwnIpvsServices(ipvs)
-    const leaving = new PendingIpvsDeletions()
+    const leaving = new IpvsObjectsPendingDeletion()
     leaving.read(own)
-    const found = Map.groupBy(ipvsDumpToDiffEntries(own), ({ owner }) => owner)
+    const found = Map.groupBy(ipvsDumpToComparableRows(own), ({ owner }) => owner)
     const operations = [...found].flatMap(([key, drops]): readonly IpvsOperation[] => {
       if (key === undefined) return []
       const { service: first, destinations } = planServiceRemoval(key, { puts: [], drops }, leaving)
@@ -48,7 +51,7 @@ export class RetiredIpvsDataplane implements RetiredDataplane {
 
   async sweep(): Promise<boolean> {
     const { ipvs, routes, nftables } = this.#kernel
-    const operations = planIdleIpvsDeletions(await listOwnIpvsServices(ipvs))
+    const operations = planDrainedIpvsObjectDeletions(await listOwnIpvsServices(ipvs))
     if (operations.length > 0)
       assertKernelOperationsSucceeded('remove services of IPVS', await ipvs.apply(operations))
     if ((await listOwnIpvsServices(ipvs)).length > 0) return false

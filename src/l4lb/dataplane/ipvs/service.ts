@@ -1,10 +1,10 @@
 /**
- * Maps a service to an IPVS virtual service and its destinations.
+ * Maps a load-balanced service to an IPVS virtual service and its destinations.
  *
- * IPVS objects have no comment field, so two markers are encoded in other fields. Our services
- * carry a scheduler flag that no kernel scheduler reads. A "leaving" service or destination has
- * been removed and stays only for its open connections. It is marked by a flag or threshold that
- * has no effect on an object that takes no new connections.
+ * IPVS objects have no comment field, so navstar stores two markers in fields that have no effect.
+ * A scheduler flag that no kernel scheduler reads marks a service as navstar's. A second flag, or a
+ * special connection threshold on a destination, marks an object that was removed and stays only
+ * until its open connections close.
  *
  * **Source:** `include/uapi/linux/ip_vs.h` (`IP_VS_SVC_F_SCHED3`), `net/netfilter/ipvs/ip_vs_mh.c`
  */
@@ -28,7 +28,7 @@ import {
 } from '../../../model/vip.ts'
 
 /** An IPVS virtual service with its destinations. */
-export interface VirtualService {
+export interface IpvsServiceWithDestinations {
   readonly service: IpvsService
   readonly destinations: readonly IpvsDestination[]
 }
@@ -71,14 +71,13 @@ export const IPVS_ALGORITHMS = Object.keys(SCHEDULERS) as readonly BalancingAlgo
 const REJECT_PORT = 1
 
 /**
- * Returns the desired IPVS configuration of a service.
+ * Returns the IPVS virtual service and destinations for a load-balanced service.
  *
- * A TCP service without an active backend gets a reject destination: a closed port on the VIP
- * itself, which is a local address, so that clients receive a reset. IPVS alone would reply with
- * ICMP, which is rate-limited and which IPv6 ignores while connect() holds the socket lock. The
- * client would then wait for a second.
+ * A TCP service without an active backend gets a dummy destination: a closed port on the VIP, which
+ * is a local address. Clients thus get an immediate TCP reset. IPVS alone would send an ICMP error,
+ * which is rate-limited and can leave an IPv6 client waiting for a second.
  */
-export function buildVirtualService(service: Service): VirtualService {
+export function buildVirtualService(service: Service): IpvsServiceWithDestinations {
   const { protocol, address, port, backends, options } = service
   const scheduler = SCHEDULERS[options?.algorithm ?? 'random'] ?? 'wrr'
   const seconds = options?.affinitySeconds
@@ -112,12 +111,18 @@ export function isTcpResetDestination(
   return destination.address === key.address && destination.port === REJECT_PORT
 }
 
-/** Returns the configuration of a removed service that stays for its open connections. */
+/**
+ * Returns IPVS service settings that mark the service as removed. It stays in the kernel until its
+ * open connections close.
+ */
 export function buildServicePendingDeletion(key: IpvsService['key']): IpvsService {
   return buildIpvsService({ key, scheduler: 'wrr', schedulerFlags: LEAVING_FLAGS })
 }
 
-/** Returns the configuration of a removed destination that stays for its open connections. */
+/**
+ * Returns an IPVS destination with weight 0 that is marked as removed. It stays in the kernel until
+ * its open connections close.
+ */
 export function buildDestinationPendingDeletion({ address, port }: IpvsEndpoint): IpvsDestination {
   return buildIpvsDestination({ address, port, weight: 0, upperThreshold: LEAVING_THRESHOLD })
 }
@@ -133,7 +138,7 @@ export function isServicePendingDeletion({ schedulerFlags }: IpvsService): boole
 }
 
 /** Returns the key of an IPVS service that navstar created, or undefined for any other service. */
-export function findNavstarServiceKey({
+export function getServiceKeyIfNavstarOwned({
   key,
   schedulerFlags,
 }: IpvsService): ServiceKey | undefined {
@@ -181,7 +186,7 @@ export function formatIpvsObjectKey(
   return destination ? `${service} ${destination.address} ${destination.port}` : service
 }
 
-/** Extracts the destination from a key that {@link formatIpvsObjectKey} returned. */
+/** Parses the backend's address and port from a string such as `tcp 11.0.0.1:80 10.0.0.1 8080`. */
 export function parseDestinationFromKey(key: string): IpvsEndpoint {
   const [address = '', port] = key.split(' ').slice(-2)
   return { address: address as Ip, port: Number(port) }

@@ -11,7 +11,7 @@ import { toPort } from '../../../model/port.ts'
 import type { ServiceKey } from '../../../model/vip.ts'
 import type { BackendStatistics, DataplaneStatistics } from '../dataplane.ts'
 import {
-  findNavstarServiceKey,
+  getServiceKeyIfNavstarOwned,
   isDestinationPendingDeletion,
   isServicePendingDeletion,
   isTcpResetDestination,
@@ -24,7 +24,7 @@ import {
 export function toBackendStatistics(observed: readonly ObservedIpvsService[]): DataplaneStatistics {
   const rows = new Map<ServiceKey, readonly BackendStatistics[]>()
   for (const service of observed) {
-    const key = findNavstarServiceKey(service)
+    const key = getServiceKeyIfNavstarOwned(service)
     if (key === undefined || isServicePendingDeletion(service)) continue
     const isTcp = service.key.protocol === 'tcp'
     const backends = service.destinations.filter(
@@ -60,15 +60,15 @@ export class ConnectionRefusalDetector {
   #before: ReadonlyMap<string, IpvsStatistics> = new Map()
 
   /**
-   * Sets `isRefusing` on backends whose packet counters suggest refused connections: one packet per
-   * new connection (the SYN), and a reply (the reset). A handshake in progress looks the same, so
-   * the caller must confirm with a probe.
+   * Sets `isRefusing` on backends that appear to refuse connections. The sign is that IPVS counted
+   * exactly one client packet per new connection (the SYN), and some replies (the resets). An
+   * unfinished handshake looks the same, so the caller must confirm with a test connection.
    */
   mark(rows: DataplaneStatistics, observed: readonly ObservedIpvsService[]): DataplaneStatistics {
     const now = new Map<string, IpvsStatistics>()
     const refusing = new Set<string>()
     for (const service of observed) {
-      const key = service.key.protocol === 'tcp' ? findNavstarServiceKey(service) : undefined
+      const key = service.key.protocol === 'tcp' ? getServiceKeyIfNavstarOwned(service) : undefined
       if (key === undefined) continue
       for (const destination of service.destinations) {
         const { statistics } = destination

@@ -31,33 +31,35 @@ import {
   uint32ToBinaryString,
 } from '../slots.ts'
 import { getSetSpec, NFT_TABLE_NAME, SET_ELEMENT_BYTE_LENGTHS } from './ruleset.ts'
-import { buildNftSelectionTable, formatSelectionChainId } from './slot-chains.ts'
-import { encodeBackendSelector } from './slot-selector.ts'
+import { buildNftSelectionTable, formatBackendSelectionChainId } from './slot-chains.ts'
+import { encodeBackendSelectionSettings } from './slot-selector.ts'
 
 /**
- * A pseudo set name. The daemon caches nftables set elements by set name, and uses this name to
- * record which backend selection chain each service needs. No such set exists in the kernel.
+ * The name of a set that exists only in the daemon's cache of nftables set elements, not in the
+ * kernel. Its elements record which backend selection chain (the nftables chain that picks a
+ * backend and DNATs to it) each service needs.
  */
-export const SELECTION_CHAIN_CACHE_TABLE = 'classes'
+export const SELECTION_CHAIN_PSEUDO_SET_NAME = 'classes'
 
-/** The sets that the daemon fills from the services. */
+/** The nftables sets and maps whose elements are derived from the VIPs and their backends. */
 const SERVICE_SETS = ['vips4', 'slots4', 'self4', 'vips6', 'slots6', 'self6'] as const
 
 /**
- * Configures the daemon's cache of nftables set elements with the entries that services can share.
- * A backend selection chain outlives its last service; `slot-chains.ts` deletes it later.
+ * Options for the daemon's cache of nftables set elements. Elements of the `shared` sets can belong
+ * to several services and are reference-counted. Those of the `retained` sets are not deleted with
+ * their last service.
  */
-export const NFT_ENTRY_CACHE_OPTIONS: ExternalTableCacheOptions = {
-  shared: [SELECTION_CHAIN_CACHE_TABLE, 'self4', 'self6'],
-  retained: [SELECTION_CHAIN_CACHE_TABLE],
+export const NFT_SET_ELEMENT_CACHE_OPTIONS: ExternalTableCacheOptions = {
+  shared: [SELECTION_CHAIN_PSEUDO_SET_NAME, 'self4', 'self6'],
+  retained: [SELECTION_CHAIN_PSEUDO_SET_NAME],
 }
 
 /**
- * Returns the nftables set elements of a service, plus an entry for its backend selection chain.
+ * Returns the nftables set elements that represent a service: its VIP, its backend selection table
+ * and its backends' addresses. One extra entry names the chain that the service needs.
  *
- * The sets `self4` and `self6` list all backends, even those that take no new connections. Their
- * open connections still need the rules for invalid TCP segments. Keeping them also means fewer set
- * changes when many backends fail.
+ * The address sets `self4` and `self6` include backends that take no new connections, because the
+ * rules that drop invalid TCP segments must still protect their open connections.
  */
 export function buildNftSetEntries(service: Service): readonly ExternalTableRow[] {
   const family = familyOf(service.address)
@@ -67,7 +69,7 @@ export function buildNftSetEntries(service: Service): readonly ExternalTableRow[
     {
       table: `vips${family}`,
       key: vip,
-      value: uint32ToBinaryString(encodeBackendSelector(selector)),
+      value: uint32ToBinaryString(encodeBackendSelectionSettings(selector)),
     },
   ]
   const { backends } = service
@@ -87,8 +89,8 @@ export function buildNftSetEntries(service: Service): readonly ExternalTableRow[
   }
   if (slots.length > 0)
     entries.push({
-      table: SELECTION_CHAIN_CACHE_TABLE,
-      key: formatSelectionChainId(family, selector),
+      table: SELECTION_CHAIN_PSEUDO_SET_NAME,
+      key: formatBackendSelectionChainId(family, selector),
       value: '',
     })
   return entries
@@ -104,7 +106,7 @@ export async function readNftSetEntries(
   { classes, sets }: { readonly classes: Iterable<string>; readonly sets: ReadonlySet<string> },
 ): Promise<readonly ObservedTableRow<ServiceKey>[]> {
   const found = [...classes].map((key): ObservedTableRow<ServiceKey> => {
-    return { table: SELECTION_CHAIN_CACHE_TABLE, key, value: '' }
+    return { table: SELECTION_CHAIN_PSEUDO_SET_NAME, key, value: '' }
   })
   for (const set of SERVICE_SETS.filter((each) => sets.has(each))) {
     const { keyLength, valueLength = 0 } = getSetSpec(set)
@@ -124,12 +126,12 @@ export async function readNftSetEntries(
 }
 
 /**
- * Returns the service to which an nftables set element belongs. Returns undefined for the hairpin
- * sets `self4` and `self6`, whose backend addresses several services can share.
+ * Returns the service to which an nftables set element belongs. Returns undefined for the sets
+ * `self4` and `self6`, which hold backend addresses that several services can share.
  */
 function findOwner(set: (typeof SERVICE_SETS)[number], vip: string): ServiceKey | undefined {
   if (set.startsWith('self')) return undefined
-  const address = decodeVip(fromBinaryStrings([vip]), 0, familyIn(set))
+  const address = decodeVipFromSetKey(fromBinaryStrings([vip]), 0, familyIn(set))
   return address && serviceKeyOf(address)
 }
 
@@ -140,8 +142,8 @@ function familyIn(set: (typeof SERVICE_SETS)[number]): IpFamily {
 /**
  * Converts a diff to nftables set operations. An element with a new value is deleted and re-added.
  */
-export function diffToSetOperations({ puts, drops }: TableRowDiff): SetElementOperation[] {
-  const isElement = ({ table }: ExternalTableRow) => table !== SELECTION_CHAIN_CACHE_TABLE
+export function diffToNftSetOperations({ puts, drops }: TableRowDiff): NftSetElementOperation[] {
+  const isElement = ({ table }: ExternalTableRow) => table !== SELECTION_CHAIN_PSEUDO_SET_NAME
   const stale = [...drops, ...puts.filter(({ before }) => before !== undefined)].filter(isElement)
   return [
     ...[...Map.groupBy(stale, ({ table }) => table)].map(([set, own]) =>
@@ -164,7 +166,7 @@ function packKeys(entries: readonly ExternalTableRow[]): Uint8Array {
 /** A backend's address and port, as stored in the nftables backend selection maps. */
 export type BackendAddressAndPort = Pick<Backend, 'address' | 'port'>
 
-/** Encodes a key of `vips4` or `vips6`: address . protocol . port. */
+/** Encodes a VIP's address, protocol and port as a key of the nftables map `vips4` or `vips6`. */
 export function encodeVipKey(service: ServiceAddress): Uint8Array {
   const family = familyOf(service.address)
   const bytes = new Uint8Array(SET_ELEMENT_BYTE_LENGTHS[family].vipKey)
@@ -172,8 +174,11 @@ export function encodeVipKey(service: ServiceAddress): Uint8Array {
   return bytes
 }
 
-/** Decodes the VIP at the start of a key. Returns undefined if it is neither TCP nor UDP. */
-export function decodeVip(
+/**
+ * Decodes the VIP address, protocol and port at the start of an nftables set key. Returns undefined
+ * if the protocol is neither TCP nor UDP.
+ */
+export function decodeVipFromSetKey(
   bytes: Uint8Array,
   offset: number,
   family: IpFamily,
@@ -218,7 +223,7 @@ function decodeEndpoint(
 }
 
 /** Decodes the backend's address and port from a key of the per-backend nftables counter sets. */
-export function decodeBackend(
+export function decodeBackendFromCounterKey(
   bytes: Uint8Array,
   offset: number,
   family: IpFamily,
@@ -226,7 +231,10 @@ export function decodeBackend(
   return decodeEndpoint(bytes, offset + SET_ELEMENT_BYTE_LENGTHS[family].vipKey, family)
 }
 
-/** Encodes a key of the `hairpin` set: the same link index as input and output interface. */
+/**
+ * Encodes an (input interface, output interface) pair with the same index twice. The nftables set
+ * `hairpin` uses such keys to match packets that leave on the interface on which they arrived.
+ */
 export function encodeHairpinSetKey(linkIndex: number): Uint8Array {
   return packUint32s([linkIndex, linkIndex])
 }
@@ -251,7 +259,10 @@ function readPort(bytes: Uint8Array, offset: number): Port {
   return (((bytes[offset] ?? 0) << 8) | (bytes[offset + 1] ?? 0)) as Port
 }
 
-/** Elements to add: packed keys, and packed values or the target chains of a verdict map. */
+/**
+ * Elements to add to an nftables set. `keys` and `values` are concatenated binary data; a verdict
+ * map has target `chains` instead of values.
+ */
 export interface NftSetElementsToAdd {
   readonly keys: Uint8Array
   readonly values?: Uint8Array
@@ -262,36 +273,39 @@ export interface NftSetElementsToAdd {
 export function buildAddElementsOperation(
   set: string,
   elements: NftSetElementsToAdd,
-): SetElementOperation {
+): NftSetElementOperation {
   return { kind: 'addElements', table: NFT_TABLE_NAME, set, setSpec: getSetSpec(set), ...elements }
 }
 
 /** Returns an operation that deletes packed keys from a set of table `navstar`. */
-export function buildDeleteElementsOperation(set: string, keys: Uint8Array): SetElementOperation {
+export function buildDeleteElementsOperation(
+  set: string,
+  keys: Uint8Array,
+): NftSetElementOperation {
   return { kind: 'deleteElements', table: NFT_TABLE_NAME, set, setSpec: getSetSpec(set), keys }
 }
 
 /** Adds or deletes elements of one set. */
-export type SetElementOperation = Extract<
+export type NftSetElementOperation = Extract<
   NftOperation,
   { readonly set: string; readonly keys: Uint8Array }
 >
 
 /**
- * Merges the element operations of several services into one per nftables set, because each
- * operation has a fixed overhead. Deletions come first: a service may add an element that another
- * service deleted, but never the reverse.
+ * Merges the element changes of several services into one deletion and one addition per nftables
+ * set, because each netlink operation has a fixed overhead. Deletions come first, because one
+ * service may add an element that another has just deleted.
  */
 export function mergeOperationsBySet(
-  operations: readonly SetElementOperation[],
-): readonly SetElementOperation[] {
+  operations: readonly NftSetElementOperation[],
+): readonly NftSetElementOperation[] {
   return ['deleteElements', 'addElements'].flatMap((kind) => {
     const ofKind = operations.filter((each) => each.kind === kind)
     return [...Map.groupBy(ofKind, ({ set }) => set).values()].flatMap(merge)
   })
 }
 
-function merge(operations: readonly SetElementOperation[]): readonly SetElementOperation[] {
+function merge(operations: readonly NftSetElementOperation[]): readonly NftSetElementOperation[] {
   const [first, ...rest] = operations
   if (first === undefined || rest.length === 0) return operations
   const keys = Buffer.concat(operations.map((each) => each.keys))

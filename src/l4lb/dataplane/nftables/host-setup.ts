@@ -35,24 +35,28 @@ import {
   VIP_DISPATCH_CHAIN_NAME,
 } from './ruleset.ts'
 import {
-  formatSelectionChainId,
-  planDispatchChainRewrite,
-  type SelectionChainId,
+  type BackendSelectionChainId,
+  formatBackendSelectionChainId,
+  planVipDispatchChainRewrite,
 } from './slot-chains.ts'
-import { parseBackendSelector } from './slot-selector.ts'
+import { parseBackendSelectionSettings } from './slot-selector.ts'
 
-/** The result of comparing the kernel's table with the expected rule set. */
-export interface NftTableInspection {
+/**
+ * The differences between navstar's nftables table in the kernel and the expected chains, rules and
+ * sets, with the operations that fix them.
+ */
+export interface NftTableDefectsAndRepairs {
   readonly defects: readonly string[]
   /** One transaction that repairs the defects. */
   readonly repairs: readonly NftOperation[]
   /**
-   * The backend selection chains that need no repair: both the chain and the rule that jumps to it
-   * are correct in the kernel.
+   * The nftables chains that pick a backend and DNAT to it, and that were found intact in the
+   * kernel, including the rule that jumps to each.
    */
-  readonly classes: ReadonlySet<SelectionChainId>
+  readonly classes: ReadonlySet<BackendSelectionChainId>
   /**
-   * The nftables sets that exist and will be kept. Any other set is recreated empty by the repair.
+   * The names of the nftables sets that exist in the kernel and keep their elements. The repair
+   * creates all other sets empty.
    */
   readonly sets: ReadonlySet<string>
 }
@@ -73,7 +77,7 @@ const SLOT_CHAIN = /^slots([46])-(.+)$/
 export function inspectNftTable(
   table: NftTable | undefined,
   ranges: readonly Cidr[],
-): NftTableInspection {
+): NftTableDefectsAndRepairs {
   const mistyped = buildSetDefinitions().filter(({ name, spec }) => {
     const found = table?.sets.find((set) => set.name === name)
     return found !== undefined && !isSameSetType(found, spec)
@@ -99,7 +103,7 @@ export function inspectNftTable(
   const classes = intactClasses(table)
   if (!hasOnlyDispatch(table, classes)) {
     defects.push(`rules of chain ${VIP_DISPATCH_CHAIN_NAME} differ`)
-    repairs.push(...planDispatchChainRewrite([...classes]))
+    repairs.push(...planVipDispatchChainRewrite([...classes]))
   }
   for (const { name } of table.sets.filter((set) => !NFT_SET_NAMES.has(set.name))) {
     defects.push(`set ${name} is not needed`)
@@ -112,7 +116,7 @@ export function inspectNftTable(
 export function planTableRecreation(
   table: NftTable | undefined,
   ranges: readonly Cidr[],
-): NftTableInspection {
+): NftTableDefectsAndRepairs {
   const remove: NftOperation[] = table ? [{ kind: 'deleteTable', table: NFT_TABLE_NAME }] : []
   const sets = buildSetDefinitions().map(
     ({ name, spec }): NftOperation => ({
@@ -183,17 +187,17 @@ function addRules({ name, rules }: NftChain): NftOperation[] {
 }
 
 /**
- * Returns the backend selection chains that have the expected rules, and to which exactly one
- * correct rule jumps.
+ * Returns the intact backend selection chains, the nftables chains that pick a backend and DNAT to
+ * it. A chain is intact if it has the expected rules and exactly one correct rule jumps to it.
  */
-function intactClasses(table: NftTable): Set<SelectionChainId> {
+function intactClasses(table: NftTable): Set<BackendSelectionChainId> {
   const dispatch = table.rules.filter(({ chain }) => chain === VIP_DISPATCH_CHAIN_NAME)
-  const intact = table.chains.flatMap(({ name }): SelectionChainId[] => {
+  const intact = table.chains.flatMap(({ name }): BackendSelectionChainId[] => {
     const [, version, text = ''] = SLOT_CHAIN.exec(name) ?? []
-    const selector = parseBackendSelector(text)
+    const selector = parseBackendSelectionSettings(text)
     if (selector === undefined) return []
     const family = version === '4' ? 4 : 6
-    const slotClass = formatSelectionChainId(family, selector)
+    const slotClass = formatBackendSelectionChainId(family, selector)
     const rule = buildVipDispatchRule(family, selector)
     const isDispatched =
       dispatch.filter(({ expressions }) => isSameRule(expressions, rule)).length === 1
@@ -204,7 +208,7 @@ function intactClasses(table: NftTable): Set<SelectionChainId> {
   return new Set(intact)
 }
 
-function hasOnlyDispatch(table: NftTable, classes: ReadonlySet<SelectionChainId>): boolean {
+function hasOnlyDispatch(table: NftTable, classes: ReadonlySet<BackendSelectionChainId>): boolean {
   const count = table.rules.filter(({ chain }) => chain === VIP_DISPATCH_CHAIN_NAME).length
   return count === classes.size && table.chains.some(({ name }) => name === VIP_DISPATCH_CHAIN_NAME)
 }
@@ -222,7 +226,7 @@ function isSameSetType(found: NftSetSpec, spec: NftSetSpec): boolean {
  * Reads the link indexes in the `hairpin` set. The set pairs each link with itself, so that a rule
  * can match packets that leave through the link on which they arrived.
  */
-export async function readHairpinSet(
+export async function readHairpinSetInterfaceIndexes(
   nftables: NftablesApi,
   { sets }: { readonly sets: ReadonlySet<string> },
 ): Promise<Set<number>> {
@@ -237,7 +241,10 @@ export async function readHairpinSet(
   return indexes
 }
 
-/** Plans the changes that make the `hairpin` set contain every link except loopback. */
+/**
+ * Plans the changes that give the nftables set `hairpin` one element per non-loopback interface.
+ * The set matches packets that leave on the interface on which they arrived.
+ */
 export function planHairpinSetUpdate(
   links: readonly Link[],
   existing: ReadonlySet<number>,
@@ -292,7 +299,10 @@ export async function inspectVipRoutes(
   return planVipRouteRepairs(desired, await tables.routes())
 }
 
-/** Returns one route for each VIP range in whose address family this node has an address. */
+/**
+ * Returns one route for each VIP range, through the interface that has this node's IP. A range is
+ * skipped if that interface has no address of the range's family.
+ */
 export function buildVipRangeRoutes(
   ranges: readonly Cidr[],
   addresses: readonly LinkAddress[],
@@ -347,8 +357,9 @@ export function planVipRouteRepairs(
 }
 
 /**
- * Returns the source address for VIP routes of this family: the node IP, or if the family differs,
- * the first global address on the node IP's link.
+ * Returns the preferred source address for routes to VIPs. It is this node's IP if that has the
+ * requested address family. Otherwise it is the first global address of that family on the same
+ * interface.
  */
 function findSourceAddress(
   family: 4 | 6,

@@ -28,36 +28,36 @@ import {
   type DataplaneStatistics,
   type ExternalKernelChange,
   isServiceOperation,
+  type PutOrRemoveServiceOperation,
   type ServiceBackend,
-  type ServiceOperation,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import {
   buildNftSetEntries,
-  diffToSetOperations,
+  diffToNftSetOperations,
   mergeOperationsBySet,
-  NFT_ENTRY_CACHE_OPTIONS,
+  NFT_SET_ELEMENT_CACHE_OPTIONS,
+  type NftSetElementOperation,
   readNftSetEntries,
-  SELECTION_CHAIN_CACHE_TABLE,
-  type SetElementOperation,
+  SELECTION_CHAIN_PSEUDO_SET_NAME,
 } from './entries.ts'
 import {
   inspectNftTable,
   inspectVipRoutes,
   NFT_SET_NAMES,
-  type NftTableInspection,
+  type NftTableDefectsAndRepairs,
   planHairpinSetUpdate,
   planTableRecreation,
-  readHairpinSet,
+  readHairpinSetInterfaceIndexes,
   type VipRouteRepairPlan,
 } from './host-setup.ts'
 import { NFT_TABLE_NAME } from './ruleset.ts'
 import {
-  BackendSelectionChains,
+  type BackendSelectionChainId,
+  BackendSelectionChainTracker,
   findOptionsUnsupportedByNftables,
-  isSelectionChainId,
-  listRequiredSelectionChains,
-  type SelectionChainId,
+  isBackendSelectionChainId,
+  listRequiredBackendSelectionChains,
 } from './slot-chains.ts'
 import { NftablesStatisticsReader, RECENT_TCP_ACTIVITY_SET_ELEMENT } from './statistics.ts'
 
@@ -87,29 +87,29 @@ export class NftablesDataplane implements Dataplane {
   readonly isAuditRare = true
   readonly programmed: ExternalTableCache<ServiceKey, Service> = new ExternalTableCache(
     buildNftSetEntries,
-    NFT_ENTRY_CACHE_OPTIONS,
+    NFT_SET_ELEMENT_CACHE_OPTIONS,
   )
   readonly #kernel: NftablesKernelApi
   readonly #options: NftablesDataplaneOptions
-  readonly #classes = new BackendSelectionChains(
-    (key) => this.programmed.referenceCounts(SELECTION_CHAIN_CACHE_TABLE).get(key) ?? 0,
+  readonly #classes = new BackendSelectionChainTracker(
+    (key) => this.programmed.referenceCounts(SELECTION_CHAIN_PSEUDO_SET_NAME).get(key) ?? 0,
   )
   readonly #reader: NftablesStatisticsReader
-  #inspection: NftTableInspection = inspectNftTable(undefined, [])
+  #inspection: NftTableDefectsAndRepairs = inspectNftTable(undefined, [])
   #routePlan: VipRouteRepairPlan = { defects: [], operations: [] }
   /** Whether the cached nftables set elements may be out of date and must be dumped again. */
   #areElementsStale = true
   /** Set when another program changed only chains, so the set elements need not be dumped again. */
   #haveChainsChanged = false
   /**
-   * The number of failed transactions on nftables chains, rules or sets since the last `apply` call
-   * in which none failed.
+   * Counts recent failed nftables transactions. At a threshold, the whole table is recreated. An
+   * `apply` call without a failed transaction resets the count.
    */
   #failures = 0
   #isWatching = false
   /**
-   * The nftables generation ID and the node IP at the last check that found no defects. Undefined
-   * if the kernel's state may have changed since.
+   * The nftables ruleset generation ID and this node's IP at the time when the table and routes
+   * were last found correct. While both are unchanged, the next check can be skipped.
    */
   #inspected: { readonly generation: number; readonly nodeIp: Ip | undefined } | undefined
   #audits = 0
@@ -168,8 +168,9 @@ export class NftablesDataplane implements Dataplane {
   }
 
   /**
-   * Applies repairs, then service changes, then deletions of orphaned elements. Services need the
-   * sets that a repair creates, and may reuse elements that would otherwise be deleted as orphans.
+   * Writes to the kernel in three stages: it repairs the nftables table, updates services, and
+   * deletes set elements that belong to no service. Deletion comes last, because an updated service
+   * may reuse such an element.
    */
   async #apply(
     operations: readonly DataplaneOperation[],
@@ -262,8 +263,8 @@ export class NftablesDataplane implements Dataplane {
     const { nftables, routes } = this.#kernel
     this.#inspected = undefined
     const nodeIp = this.#options.nodeIp()
-    // Read the nftables generation ID first, so that the next drift check notices any change that
-    // happens while the table is being read.
+    // Read the nftables generation ID before the table. A change during the read then leaves the
+    // saved ID outdated, so the next periodic check reads the table again.
     const generation = await nftables.generation()
     const table = await nftables.table(NFT_TABLE_NAME)
     const plan = this.#failures < FAILURES_BEFORE_RECREATION ? inspectNftTable : planTableRecreation
@@ -273,20 +274,20 @@ export class NftablesDataplane implements Dataplane {
     if (inspection.defects.length > 0 && !areElementsUnaffected) this.#areElementsStale = true
     const hairpin = planHairpinSetUpdate(
       await routes.links(),
-      await readHairpinSet(nftables, inspection),
+      await readHairpinSetInterfaceIndexes(nftables, inspection),
     )
     this.#inspection = inspection
     for (const defect of hairpin.defects) this.#addRepairs(hairpin.repairs, defect)
-    const isIntact = (each: SelectionChainId) => inspection.classes.has(each)
+    const isIntact = (each: BackendSelectionChainId) => inspection.classes.has(each)
     if (!this.#neededClasses().every(isIntact)) this.#addRepairs([], 'slot chains are missing')
     this.#routePlan = await inspectVipRoutes(routes, this.#options.ranges, nodeIp)
     const defects = [...this.#inspection.defects, ...this.#routePlan.defects]
     if (this.#isWatching && defects.length === 0) this.#inspected = { generation, nodeIp }
   }
 
-  #neededClasses(): readonly SelectionChainId[] {
-    return [...this.programmed.referenceCounts(SELECTION_CHAIN_CACHE_TABLE).keys()].filter(
-      isSelectionChainId,
+  #neededClasses(): readonly BackendSelectionChainId[] {
+    return [...this.programmed.referenceCounts(SELECTION_CHAIN_PSEUDO_SET_NAME).keys()].filter(
+      isBackendSelectionChainId,
     )
   }
 
@@ -313,17 +314,17 @@ export class NftablesDataplane implements Dataplane {
 
   async #sweep(operation: DataplaneOperation): Promise<DataplaneOperationOutcome> {
     const failure = await this.#commitStructure(
-      diffToSetOperations({ puts: [], drops: this.programmed.takeOrphans() }),
+      diffToNftSetOperations({ puts: [], drops: this.programmed.takeOrphans() }),
     )
     return failure ? { operation, error: toKernelError('sweep the table', failure) } : { operation }
   }
 
   async #applyServices(
-    operations: readonly ServiceOperation[],
+    operations: readonly PutOrRemoveServiceOperation[],
   ): Promise<DataplaneOperationOutcome[]> {
-    const classes: SelectionChainId[] = []
+    const classes: BackendSelectionChainId[] = []
     await forEachInTimeSlices(operations, (each) => {
-      if (each.kind === 'put') classes.push(...listRequiredSelectionChains(each.service))
+      if (each.kind === 'put') classes.push(...listRequiredBackendSelectionChains(each.service))
     })
     const chainFailure = await this.#commitStructure(this.#classes.prepare(classes))
     if (chainFailure !== undefined) {
@@ -344,10 +345,12 @@ export class NftablesDataplane implements Dataplane {
   /**
    * Yields the set element changes for each service. It is lazy, because there may be very many.
    */
-  *#computeChanges(changes: readonly ServiceOperation[]): Generator<ServiceNftSetChanges> {
+  *#computeChanges(
+    changes: readonly PutOrRemoveServiceOperation[],
+  ): Generator<ServiceNftSetChanges> {
     for (const [index, operation] of changes.entries()) {
       const service = operation.kind === 'put' ? operation.service : undefined
-      const operations = diffToSetOperations(this.programmed.change(operation.key, service))
+      const operations = diffToNftSetOperations(this.programmed.change(operation.key, service))
       yield { index, operations }
     }
   }
@@ -374,7 +377,10 @@ export class NftablesDataplane implements Dataplane {
 /** The kinds of kernel events that concern navstar's own nftables table, chains and routes. */
 const OWN_EVENTS: ReadonlySet<KernelEvent['kind']> = new Set(['nftables', 'chains', 'route'])
 
-/** Every sixth drift check reads the nftables table, even if the kernel has reported no change. */
+/**
+ * Every sixth periodic check for changes by other programs rereads the nftables table, even if the
+ * kernel has reported no change.
+ */
 const AUDITS_PER_INSPECTION = 6
 
 const TRAFFIC_INTERVAL_MS = 250
@@ -388,7 +394,7 @@ const FAILURES_BEFORE_RECREATION = 2
 /** The changes to nftables set elements for one service. They succeed or fail together. */
 export interface ServiceNftSetChanges {
   readonly index: number
-  readonly operations: readonly SetElementOperation[]
+  readonly operations: readonly NftSetElementOperation[]
 }
 
 /**
@@ -436,7 +442,7 @@ async function commitBatch(
 /**
  * Commits several services' changes in one nftables transaction.
  *
- * @returns the changes that the kernel rejected, or all of them if the error names none
+ * @returns the error of each rejected change, by its index; empty if the transaction succeeded
  */
 async function commit(
   nftables: NftablesApi,
@@ -456,7 +462,7 @@ async function commit(
 }
 
 /** Estimates the netlink message size: a key, a value and attribute headers for each element. */
-function estimateBytes(operation: SetElementOperation): number {
+function estimateBytes(operation: NftSetElementOperation): number {
   const { keyLength } = operation.setSpec
   const count = operation.keys.length / keyLength
   return 64 + count * (keyLength + (operation.setSpec.valueLength ?? 16) + 32)

@@ -4,11 +4,10 @@
  *
  * The NAT base chains stay, each with one harmless rule that reads conntrack state. The kernel
  * applies NAT to open connections only while a NAT chain exists, and tracks connections only while
- * some rule needs conntrack. The routes to the VIP ranges also stay, for sockets that are connected
- * to a VIP.
+ * some rule needs conntrack. The routes to the VIP ranges also stay, for connected sockets.
  *
- * The sets are flushed. Otherwise, after a switch back, the dataplane would take the old VIPs for
- * services without backends and terminate their flows.
+ * The sets are flushed. If nftables became active again, it would otherwise mistake the leftover
+ * VIPs for services without backends and terminate their flows.
  */
 import type { ConntrackApi, ConntrackEntry, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { NftablesApi, NftOperation, NftTable } from '../../../kernel/nftables.ts'
@@ -28,14 +27,20 @@ export interface NftablesCleanupKernelApi {
   close(): void
 }
 
-/** Drains and removes the table and routes of a retired nftables dataplane. */
-export class RetiredNftablesDataplane implements RetiredDataplane {
+/**
+ * Drains and removes navstar's nftables table and routes after eBPF or IPVS has replaced nftables
+ * as the dataplane.
+ */
+export class /*@rename DrainingNftablesDataplane*/ RetiredNftablesDataplane
+  implements RetiredDataplane
+{
   readonly kind = 'nftables'
   readonly #kernel: NftablesCleanupKernelApi
   readonly #services: () => Iterable<Service>
 
   /**
-   * @param services the current services; the nftables table stays while their connections need NAT
+   * @param services returns the current services; the nftables table is not deleted while a
+   *   connection to one of them still needs NAT
    */
   constructor(kernel: NftablesCleanupKernelApi, services: () => Iterable<Service>) {
     this.#kernel = kernel
@@ -130,7 +135,7 @@ function planRetirement({ chains, rules, sets }: NftTable): readonly NftOperatio
 }
 
 /**
- * The expression types of the rule that keeps conntrack enabled while the nftables dataplane
- * drains. All other rules are deleted.
+ * While the nftables dataplane drains, each NAT chain keeps one rule whose only purpose is to keep
+ * conntrack enabled. These are that rule's expression types, used to recognize it.
  */
 const TRACKING: ReadonlySet<string> = new Set(buildAcceptEstablishedRule().map(({ expr }) => expr))

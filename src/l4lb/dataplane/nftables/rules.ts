@@ -28,27 +28,40 @@ import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
 import {
   type BackendSelector,
-  encodeBackendSelector,
-  formatBackendSelector,
+  encodeBackendSelectionSettings,
+  formatBackendSelectionSettings,
 } from './slot-selector.ts'
 
 const R0 = FIRST_NFT_REGISTER
 
-/** Returns the name of a backend selection chain, such as `slots4-3` or `slots6-64-client`. */
-export function formatSelectionChainName(family: IpFamily, selector: BackendSelector): string {
-  return `slots${family}-${formatBackendSelector(selector)}`
+/**
+ * Returns the name of the nftables chain that picks one of N backend table entries and DNATs to it.
+ * For example, `slots4-3` picks one of 3 at random for IPv4, and `slots6-64-client` picks one of 64
+ * by client address hash for IPv6.
+ */
+export function /*@rename formatBackendSelectionChainName*/ formatSelectionChainName(
+  family: IpFamily,
+  selector: BackendSelector,
+): string {
+  return `slots${family}-${formatBackendSelectionSettings(selector)}`
 }
 
 /**
- * Builds the nftables rule that jumps to a backend selection chain. It matches the VIPs that have
- * the table size and selection method given by `selector`.
+ * Builds the nftables rule that sends a new VIP connection to the chain that picks its backend. One
+ * rule serves all VIPs with the same number of backend table entries and the same selection method
+ * (random, round-robin or client hash).
  */
 export function buildVipDispatchRule(family: IpFamily, selector: BackendSelector): NftRule {
   const { key, next } = buildDestinationLoadExpressions(family)
   return [
     ...key,
     { expr: 'lookup', set: `vips${family}`, sreg: R0, dreg: next },
-    { expr: 'cmp', op: 'eq', sreg: next, bytes: uint32ToHex(encodeBackendSelector(selector)) },
+    {
+      expr: 'cmp',
+      op: 'eq',
+      sreg: next,
+      bytes: uint32ToHex(encodeBackendSelectionSettings(selector)),
+    },
     gotoChain(formatSelectionChainName(family, selector)),
   ]
 }
@@ -84,7 +97,10 @@ function selectSlot(
   ]
 }
 
-/** The fast path for most packets: accepts a connection that has seen a reply and is not dying. */
+/**
+ * Builds the nftables rule that accepts packets of connections that have seen a reply, unless
+ * conntrack is deleting the connection. Most packets match it and skip all later rules.
+ */
 export function buildAcceptEstablishedRule(): NftRule {
   const { seenReply, dying } = CT_STATUS
   return [
@@ -100,14 +116,15 @@ export function buildNewConnectionDispatchRule(chain: string): NftRule {
 }
 
 /**
- * Sends packets whose conntrack entry is dying, such as a reset that answers a SYN, to `chain`.
+ * Builds the nftables rule that sends a packet to `chain` if conntrack is deleting its connection
+ * (status `dying`). This catches the TCP reset with which a backend refuses a SYN.
  */
-export function buildDyingConnectionRule(chain: string): NftRule {
+export function buildDyingConntrackGotoRule(chain: string): NftRule {
   return [...matchAnyCtBit('status', CT_STATUS.dying), gotoChain(chain)]
 }
 
 /** Sends packets in conntrack state `invalid` to `chain`. */
-export function buildInvalidPacketRule(chain: string): NftRule {
+export function buildInvalidPacketGotoRule(chain: string): NftRule {
   return [...matchAnyCtBit('state', CT_STATE.invalid), gotoChain(chain)]
 }
 
@@ -131,8 +148,8 @@ function matchReset(): NftExpression[] {
 }
 
 /**
- * Returns the rule that counts a new VIP connection for its backend. The rule also adds the
- * protocol to the set `begun`, which tells the daemon that there is recent traffic.
+ * Builds the nftables rule that increments a backend's counter for each new VIP connection. It also
+ * adds the connection's protocol to the set `begun`, which the daemon polls to detect traffic.
  */
 export function buildConnectionCountingRule(family: IpFamily): NftRule {
   return [
@@ -153,8 +170,8 @@ export function buildConnectionCountingRule(family: IpFamily): NftRule {
 
 const AFTER_BACKEND_KEY = R0 + 11
 /**
- * The timeout of the nftables set element that signals a recent new connection to a VIP. It is much
- * longer than the interval at which the daemon polls for that element.
+ * Each new VIP connection adds an element to an nftables set, which the daemon polls to detect
+ * traffic. This is the element's timeout. It is much longer than the polling interval.
  */
 const ACTIVITY_TIMEOUT_MS = 5_000
 
@@ -187,7 +204,7 @@ function loadVipAndBackend(family: IpFamily): NftExpression[] {
 const TCP_RST = '04'
 
 /** Sends packets that are still addressed to a VIP or a VIP range to `chain`. */
-export function buildUntranslatedVipRules(ranges: readonly Cidr[], chain: string): NftRule[] {
+export function buildUntranslatedVipPacketRules(ranges: readonly Cidr[], chain: string): NftRule[] {
   return untranslatedMatches(ranges).map(({ match }) => [...match, gotoChain(chain)])
 }
 
@@ -200,10 +217,9 @@ export function buildRejectRules(): NftRule[] {
 }
 
 /**
- * Drops invalid packets that would kill a healthy connection. Conntrack does not translate an
- * out-of-window TCP segment. If the segment is addressed to a VIP, rejecting it would reset the
- * connection. If it comes from a backend, it reaches the client from an unknown address, and the
- * client's reset to the backend would end the connection too.
+ * Builds nftables rules that keep out-of-window TCP segments from killing a healthy connection.
+ * Conntrack marks such a segment invalid and does not NAT it, so it would provoke a reset. The
+ * rules drop invalid packets addressed to a VIP, and invalid resets addressed to a backend.
  */
 export function buildInvalidPacketDropRules(ranges: readonly Cidr[]): NftRule[] {
   const drop: NftExpression = { expr: 'verdict', code: 'drop' }
@@ -230,7 +246,7 @@ function matchBackend(family: IpFamily): NftExpression[] {
  * Redirects local UDP datagrams for a VIP without backends to an unused loopback port, so that the
  * sender sees a closed port. A reject rule would make `sendto()` fail with EPERM instead.
  */
-export function buildClosedPortRedirectRules(ranges: readonly Cidr[]): NftRule[] {
+export function buildUdpClosedPortRedirectRules(ranges: readonly Cidr[]): NftRule[] {
   return untranslatedMatches(ranges).map(({ family, match }) => [
     ...matchProtocol('11'),
     ...match,
@@ -297,10 +313,10 @@ export function buildHairpinMasqueradeRule(family: IpFamily): NftRule {
 }
 
 /**
- * Masquerades a connection that was balanced back to its own client, which must not receive a
- * packet from its own address. The hairpin rule misses this case on a bridge with
- * bridge-nf-call-iptables, where the packet has no input interface at this hook. Host processes are
- * exempt, because their packets stay on loopback.
+ * Builds the nftables rule that masquerades a container's connection to a VIP when the container
+ * itself is chosen as the backend. It would otherwise receive a packet from its own address. The
+ * general hairpin rule misses this case on a bridge with bridge-nf-call-iptables. Loopback traffic
+ * is exempt.
  */
 export function buildSelfConnectionMasqueradeRule(family: IpFamily): NftRule {
   return [

@@ -1,25 +1,24 @@
 /**
- * The chains and sets of table `inet navstar`. Each IPv4 name below has an IPv6 counterpart.
+ * The chains and sets of nftables table `inet navstar`. Each IPv4 name has an IPv6 counterpart.
  *
- * For a new connection, the map `vips4` yields the VIP's slot count N and selection method. Chain
- * `services` has one rule for each such pair in use, which leads to a slot chain like `slots4-N`.
- * That chain selects a slot, and the map `slots4` yields the backend. All services share these
- * maps, so a service change only updates elements. Rules change only when a pair comes into use or
- * is pruned.
+ * Each VIP has a table of N backends, in which a backend may be repeated to weight it. An entry is
+ * called a slot. For a new connection, the map `vips4` yields N and the selection method (random,
+ * round-robin or client hash). Chain `services` then jumps to a chain such as `slots4-N`, which
+ * picks a slot number, looks up the backend in the map `slots4` and DNATs to it. All services share
+ * these maps, so a service change normally updates only map elements.
  *
- * A verdict map from VIP to chain would avoid the dispatch rules, but the kernel walks a whole
- * verdict map on every commit. A map from N to chain, keyed by the result of the first lookup,
- * crashes Debian 12's `nft` when it lists the table.
+ * `services` has one rule per combination of N and method. A verdict map from VIP to chain would be
+ * slow, because the kernel walks it on every commit. A map from N to chain crashes Debian 12's
+ * `nft` when it lists the table.
  *
- * A commit can happen between two lookups of one packet, which may then select a slot that no
- * longer exists. Untranslated packets therefore pass through `services` a second time. A packet
- * that is still addressed to a VIP after that has no backend, and is rejected or redirected to a
- * closed port.
+ * A commit between two lookups can make a packet pick a slot that no longer exists. Untranslated
+ * packets therefore pass through `services` a second time. A packet that is still addressed to a
+ * VIP after that has no backend, and is rejected or redirected to a closed port.
  *
- * The kernel drops the conntrack entry of a refused connection immediately, so the reset packet
- * itself adds the backend to `refused4` for one second. `connected4` and `failed4` count each
- * backend's total and refused connections. Unlike counters on slots, they survive slot changes.
- * `begun` is empty while no connections are starting.
+ * The rules also fill sets that the daemon reads. `connected4` and `failed4` count each backend's
+ * total and refused connections. `refused4` lists the backends that refused one in the last second,
+ * because conntrack forgets a refused connection at once. `begun` is empty while no connections are
+ * starting.
  */
 import type { NftBaseChainHook, NftSetSpec } from '../../../kernel/nftables.ts'
 import {
@@ -34,17 +33,17 @@ import type { IpFamily } from '../../../model/ip.ts'
 import {
   buildAcceptEstablishedRule,
   buildBackendDnatRule,
-  buildClosedPortRedirectRules,
   buildConnectionCountingRule,
-  buildDyingConnectionRule,
+  buildDyingConntrackGotoRule,
   buildHairpinMasqueradeRule,
   buildInvalidPacketDropRules,
-  buildInvalidPacketRule,
+  buildInvalidPacketGotoRule,
   buildNewConnectionDispatchRule,
   buildRefusedConnectionTrackingRule,
   buildRejectRules,
   buildSelfConnectionMasqueradeRule,
-  buildUntranslatedVipRules,
+  buildUdpClosedPortRedirectRules,
+  buildUntranslatedVipPacketRules,
   formatSelectionChainName,
 } from './rules.ts'
 import type { BackendSelector } from './slot-selector.ts'
@@ -53,7 +52,7 @@ import type { BackendSelector } from './slot-selector.ts'
 export const NFT_TABLE_NAME = 'navstar'
 
 /** A set or map without its elements. */
-export interface SetDefinition {
+export interface NftSetDefinition {
   readonly name: string
   readonly spec: NftSetSpec
 }
@@ -79,8 +78,8 @@ const REFUSED_MS = 1_000
 const MAX_COUNTED = 16_384
 
 /** Returns the declarations of all sets and maps in the table. */
-export function buildSetDefinitions(): SetDefinition[] {
-  const families = ([4, 6] as const).flatMap((family): SetDefinition[] => {
+export function /*@rename buildNftSetDefinitions*/ buildSetDefinitions(): NftSetDefinition[] {
+  const families = ([4, 6] as const).flatMap((family): NftSetDefinition[] => {
     const { addressType } = NFT_FAMILY_CONSTANTS[family]
     const vipType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
     const { vipKey, slotKey, endpoint, memberKey } = SET_ELEMENT_BYTE_LENGTHS[family]
@@ -140,8 +139,12 @@ export function buildSetDefinitions(): SetDefinition[] {
   return [...families, { name: 'hairpin', spec: hairpin }, { name: 'begun', spec: begun }]
 }
 
-/** Returns the declaration of a set. @throws Error if the table has no such set */
-export function getSetSpec(set: string): NftSetSpec {
+/**
+ * Returns the key and value types of a set in navstar's nftables table.
+ *
+ * @throws Error if the table has no such set
+ */
+export function /*@rename getNftSetSpecByName*/ getSetSpec(set: string): NftSetSpec {
   const definition = SPECS.get(set)
   if (definition === undefined) throw new Error(`the table has no set ${set}`)
   return definition
@@ -149,14 +152,19 @@ export function getSetSpec(set: string): NftSetSpec {
 
 const UNTRANSLATED_CHAIN = 'reject-untranslated'
 
-/** The chain cannot be called `reject`, which is a keyword of the `nft` language. */
+/**
+ * The nftables chain that rejects packets. It cannot be named `reject`, which is an `nft` keyword.
+ */
 const REJECT_CHAIN = 'reject-now'
 
 const REFUSED_CHAIN = 'refused'
 
 const INVALID_CHAIN = 'invalid'
 
-/** The name of the chain that sends each new VIP connection to its backend selection chain. */
+/**
+ * The name of the nftables chain that looks up each new connection's VIP and jumps to the chain
+ * that picks a backend for it.
+ */
 export const VIP_DISPATCH_CHAIN_NAME = 'services'
 
 /**
@@ -182,14 +190,14 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   }
   return [
     { name: REJECT_CHAIN, rules: buildRejectRules() },
-    { name: UNTRANSLATED_CHAIN, rules: buildUntranslatedVipRules(ranges, REJECT_CHAIN) },
+    { name: UNTRANSLATED_CHAIN, rules: buildUntranslatedVipPacketRules(ranges, REJECT_CHAIN) },
     { name: INVALID_CHAIN, rules: buildInvalidPacketDropRules(ranges) },
     refused,
     { name: 'prerouting', hook: nat('prerouting', DNAT_PRIORITY), rules: translate },
     {
       name: 'output',
       hook: nat('output', DNAT_PRIORITY),
-      rules: [...translate, ...buildClosedPortRedirectRules(ranges)],
+      rules: [...translate, ...buildUdpClosedPortRedirectRules(ranges)],
     },
     {
       name: 'postrouting',
@@ -204,8 +212,8 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
       rules: [
         buildAcceptEstablishedRule(),
         buildNewConnectionDispatchRule(UNTRANSLATED_CHAIN),
-        buildDyingConnectionRule(REFUSED_CHAIN),
-        buildInvalidPacketRule(INVALID_CHAIN),
+        buildDyingConntrackGotoRule(REFUSED_CHAIN),
+        buildInvalidPacketGotoRule(INVALID_CHAIN),
       ],
     })),
   ]

@@ -24,68 +24,80 @@ import { buildBackendSelectionChain, NFT_TABLE_NAME, VIP_DISPATCH_CHAIN_NAME } f
 import {
   assignRoundRobinCounter,
   type BackendSelector,
-  formatBackendSelector,
-  parseBackendSelector,
+  formatBackendSelectionSettings,
+  parseBackendSelectionSettings,
 } from './slot-selector.ts'
 
 /**
- * Identifies a backend selection chain by IP version, table size and selection method, such as
- * `4/3` or `6/64-client`. All services with the same values share the chain.
+ * Identifies an nftables chain that picks a backend and DNATs to it. The ID consists of the IP
+ * version, the number of entries to pick from and the selection method, as in `4/3` (random) or
+ * `6/64-client` (client address hash). Services with the same ID share the chain.
  */
-export type SelectionChainId = `${IpFamily}/${string}`
+export type BackendSelectionChainId = `${IpFamily}/${string}`
 
-export function formatSelectionChainId(
+export function formatBackendSelectionChainId(
   family: IpFamily,
   selector: BackendSelector,
-): SelectionChainId {
-  return `${family}/${formatBackendSelector(selector)}`
+): BackendSelectionChainId {
+  return `${family}/${formatBackendSelectionSettings(selector)}`
 }
 
 /**
- * Returns the backend selection chain that a service needs, or none if it has no active backend.
+ * Returns the ID of the nftables chain that picks a backend for this service. The list is empty if
+ * the service has no active backend.
  */
-export function listRequiredSelectionChains(service: Service): readonly SelectionChainId[] {
+export function listRequiredBackendSelectionChains(
+  service: Service,
+): readonly BackendSelectionChainId[] {
   const { selector } = buildNftSelectionTable(service)
-  return selector.slots === 0 ? [] : [formatSelectionChainId(familyOf(service.address), selector)]
+  return selector.slots === 0
+    ? []
+    : [formatBackendSelectionChainId(familyOf(service.address), selector)]
 }
 
-export function isSelectionChainId(text: string): text is SelectionChainId {
+export function isBackendSelectionChainId(text: string): text is BackendSelectionChainId {
   return /^[46]\//.test(text)
 }
 
-function parseSlotClass(text: SelectionChainId): { family: IpFamily; selector: BackendSelector } {
-  const selector = parseBackendSelector(text.slice(2))
+function parseSlotClass(text: BackendSelectionChainId): {
+  family: IpFamily
+  selector: BackendSelector
+} {
+  const selector = parseBackendSelectionSettings(text.slice(2))
   if (selector === undefined) throw new Error(`${text} is not a slot class`)
   return { family: text.startsWith('4') ? 4 : 6, selector }
 }
 
 /**
- * The number of unused backend selection chains to keep for reuse. A service often returns to its
- * former backend count. Creating a chain is slow, because the kernel walks the whole backend map.
+ * How many unused backend selection chains stay in nftables for reuse. Each chain serves one
+ * backend count, and a service often returns to its former count. Creating a chain is slow, because
+ * the kernel then walks the whole backend map.
  */
 const RETAINED_CLASSES = 16
 
 /**
- * Tracks the backend selection chains in the kernel, and returns operations to add or remove them.
+ * Tracks which nftables chains for picking a backend exist in the kernel. It returns the operations
+ * that create the missing chains and delete the unused ones.
  */
-export class BackendSelectionChains {
-  readonly #countUses: (slotClass: SelectionChainId) => number
-  #present = new Set<SelectionChainId>()
+export class BackendSelectionChainTracker {
+  readonly #countUses: (slotClass: BackendSelectionChainId) => number
+  #present = new Set<BackendSelectionChainId>()
 
   /** @param countUses returns the number of services that use a backend selection chain */
-  constructor(countUses: (slotClass: SelectionChainId) => number) {
+  constructor(countUses: (slotClass: BackendSelectionChainId) => number) {
     this.#countUses = countUses
   }
 
   /** Replaces the cached list of backend selection chains with those found in the kernel. */
-  reset(present: Iterable<SelectionChainId>): void {
+  reset(present: Iterable<BackendSelectionChainId>): void {
     this.#present = new Set(present)
   }
 
   /**
-   * Returns operations that create missing selection chains. Apply them before writing services.
+   * Returns nftables operations that create those of the `needed` backend selection chains that do
+   * not exist yet. Apply them before adding the services that use the chains.
    */
-  prepare(needed: Iterable<SelectionChainId>): NftOperation[] {
+  prepare(needed: Iterable<BackendSelectionChainId>): NftOperation[] {
     const added = [...new Set(needed)].filter((slotClass) => !this.#present.has(slotClass))
     if (added.length === 0) return []
     for (const slotClass of added) this.#present.add(slotClass)
@@ -103,7 +115,7 @@ export class BackendSelectionChains {
   }
 
   #rewriteDispatch(): NftOperation[] {
-    return planDispatchChainRewrite(
+    return planVipDispatchChainRewrite(
       [...this.#present].sort((left, right) => {
         const byUse = this.#countUses(right) - this.#countUses(left)
         return byUse === 0 ? left.localeCompare(right, 'en', { numeric: true }) : byUse
@@ -116,7 +128,9 @@ export class BackendSelectionChains {
  * Returns operations that rewrite the nftables chain `services`, with one rule that jumps to each
  * backend selection chain.
  */
-export function planDispatchChainRewrite(classes: readonly SelectionChainId[]): NftOperation[] {
+export function planVipDispatchChainRewrite(
+  classes: readonly BackendSelectionChainId[],
+): NftOperation[] {
   const object = { table: NFT_TABLE_NAME, chain: VIP_DISPATCH_CHAIN_NAME }
   const rules = classes.map((slotClass): NftOperation => {
     const { family, selector } = parseSlotClass(slotClass)
@@ -125,7 +139,7 @@ export function planDispatchChainRewrite(classes: readonly SelectionChainId[]): 
   return [{ kind: 'flushChain', ...object }, ...rules]
 }
 
-function chainOperations(slotClass: SelectionChainId): NftOperation[] {
+function chainOperations(slotClass: BackendSelectionChainId): NftOperation[] {
   const { family, selector } = parseSlotClass(slotClass)
   const { name: chain, rules } = buildBackendSelectionChain(family, selector)
   const object = { table: NFT_TABLE_NAME, chain }
@@ -136,7 +150,7 @@ function chainOperations(slotClass: SelectionChainId): NftOperation[] {
   ]
 }
 
-function removalOperations(slotClass: SelectionChainId): NftOperation[] {
+function removalOperations(slotClass: BackendSelectionChainId): NftOperation[] {
   const { family, selector } = parseSlotClass(slotClass)
   const object = { table: NFT_TABLE_NAME, chain: formatSelectionChainName(family, selector) }
   return [
@@ -146,9 +160,12 @@ function removalOperations(slotClass: SelectionChainId): NftOperation[] {
 }
 
 /** A service's backend selection table, and the method by which a connection picks an entry. */
-export interface NftSelectionTable {
+export interface NftBackendSelectionTable {
   readonly selector: BackendSelector
-  /** The backend selection table. Its order matters when it is indexed by a client address hash. */
+  /**
+   * The backends from which a new connection picks one; a backend may be repeated to weight it. The
+   * order matters if the index is a hash of the client address.
+   */
   readonly slots: readonly Backend[]
 }
 
@@ -162,10 +179,13 @@ const REASONS: Readonly<Partial<Record<VipOptionName, string>>> = {
 }
 
 /**
- * Builds a service's backend selection table and chooses its selection method. Session affinity and
- * the `maglev` algorithm both use a Maglev table that is indexed by a hash of the client address.
+ * Builds the list of backends from which nftables picks one for each new connection, and chooses
+ * how it picks. For session affinity and the `maglev` algorithm, the list is a Maglev consistent
+ * hashing table that is indexed by a hash of the client address.
  */
-export function buildNftSelectionTable(service: Service): NftSelectionTable {
+export function /*@rename buildNftBackendSelectionTable*/ buildNftSelectionTable(
+  service: Service,
+): NftBackendSelectionTable {
   const { backends, options: { algorithm, affinitySeconds = 0 } = {} } = service
   const active = backends.filter(({ weight }) => weight > 0)
   if (active.length > 1 && (affinitySeconds > 0 || algorithm === 'maglev')) {

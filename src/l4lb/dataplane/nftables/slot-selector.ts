@@ -7,19 +7,25 @@ import { type ServiceAddress, serviceKeyOf } from '../../../model/vip.ts'
 import { hashString } from '../slots.ts'
 
 /**
- * How a backend is selected: at random, by a hash of the client's address, or round-robin
- * (`turnsN`, where N identifies a counter that several services may share). These strings are part
- * of nftables chain names and must not change.
+ * How nftables picks a backend: `random`, `client` (a hash of the client's address), or `turnsN`
+ * (round-robin, using shared counter number N). These strings are part of nftables chain names and
+ * must not change.
  */
 export type BackendSelectionMethod = 'random' | 'client' | `turns${number}`
 
-/** The size of a backend selection table, and the method that picks one of its entries. */
-export interface BackendSelector {
+/**
+ * How nftables picks a VIP's backend: the number of table entries to choose from (`slots`), and the
+ * method (random, round-robin or client address hash).
+ */
+export interface /*@rename BackendSelectionSettings*/ BackendSelector {
   readonly slots: number
   readonly method: BackendSelectionMethod
 }
 
-/** Round-robin services with the same selection table size are spread over this many counters. */
+/**
+ * Round-robin services share nftables counters, to limit the number of chains. Services with the
+ * same number of backend table entries are spread over this many counters by a hash.
+ */
 const ROUND_ROBIN_COUNTERS = 32
 
 const METHOD_MULTIPLIER = 2 ** 24
@@ -33,21 +39,28 @@ export function assignRoundRobinCounter(service: ServiceAddress): BackendSelecti
 }
 
 /**
- * Packs a selection table's size (low 24 bits) and selection method (high 8 bits) into a map value.
+ * Encodes how a VIP's backend is picked as a 32-bit nftables map value. The low 24 bits are the
+ * number of backend table entries, and the high 8 bits are the selection method.
  */
-export function encodeBackendSelector({ slots, method }: BackendSelector): number {
+export function encodeBackendSelectionSettings({ slots, method }: BackendSelector): number {
   if (method === 'random') return slots
   if (method === 'client') return slots + BY_CLIENT * METHOD_MULTIPLIER
   return slots + (FIRST_COUNTER + Number(method.slice('turns'.length))) * METHOD_MULTIPLIER
 }
 
-/** Formats a table size and selection method for a chain name: `3`, `64-client` or `3-turns0`. */
-export function formatBackendSelector({ slots, method }: BackendSelector): string {
+/**
+ * Formats the number of backend table entries and the selection method as the suffix of an nftables
+ * chain name: `3` (random), `64-client` (client hash) or `3-turns0` (round-robin).
+ */
+export function formatBackendSelectionSettings({ slots, method }: BackendSelector): string {
   return method === 'random' ? `${slots}` : `${slots}-${method}`
 }
 
-/** Parses the output of {@link formatBackendSelector}. Returns undefined for any other text. */
-export function parseBackendSelector(text: string): BackendSelector | undefined {
+/**
+ * Parses an nftables chain name suffix such as `64-client` into the number of backend table entries
+ * and the selection method. Returns undefined if it is malformed.
+ */
+export function parseBackendSelectionSettings(text: string): BackendSelector | undefined {
   const [slots = '', method = 'random', ...rest] = text.split('-')
   const isValid = /^\d{1,7}$/.test(slots) && METHOD_PATTERN.test(method) && rest.length === 0
   return isValid ? { slots: Number(slots), method: method as BackendSelectionMethod } : undefined

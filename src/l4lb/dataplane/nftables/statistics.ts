@@ -17,11 +17,12 @@ import {
   UnansweredConnectionReader,
 } from '../conntrack.ts'
 import type { BackendStatistics, DataplaneStatistics } from '../dataplane.ts'
-import { decodeBackend, decodeVip } from './entries.ts'
+import { decodeBackendFromCounterKey, decodeVipFromSetKey } from './entries.ts'
 import { getSetSpec, NFT_TABLE_NAME } from './ruleset.ts'
 
 /**
- * The nftables set element that exists if a TCP connection to a VIP started in the last seconds.
+ * The nftables rules add this set element whenever a TCP connection to a VIP starts, and it expires
+ * after a few seconds. The daemon polls for it to detect traffic.
  */
 export const RECENT_TCP_ACTIVITY_SET_ELEMENT: NftSetElement = {
   table: NFT_TABLE_NAME,
@@ -38,8 +39,8 @@ interface RawCounts {
   /** The backends that refused a connection in the last second. */
   readonly refused: Counts
   /**
-   * Per-backend totals of started, refused and unanswered connections. Only `statistics()` reads
-   * them.
+   * Per-backend totals of connections that were started (`connected`), refused (`failed`), or
+   * deleted from conntrack for lack of a reply (`swept`). Absent when only health is checked.
    */
   readonly counted?: Readonly<Record<'connected' | 'failed' | 'swept', Counts>>
 }
@@ -77,9 +78,9 @@ export class NftablesStatisticsReader {
   }
 
   /**
-   * Reads each backend's unanswered and recently refused connections. This is skipped unless some
-   * service has a second backend to fail over to. As a side effect, unanswered connections to
-   * inactive backends are deleted from conntrack.
+   * Returns each backend's unanswered and recently refused connections, for health checking. The
+   * result is empty if no service has a second backend to fail over to. This also deletes the
+   * conntrack entries of unanswered connections to backends that are out of rotation.
    */
   async healthCounters(): Promise<DataplaneStatistics> {
     if (await this.#isIdle()) return new Map()
@@ -121,11 +122,11 @@ async function readCounts(
     const { keyLength } = getSetSpec(set)
     const found = await nftables.elements({ table: NFT_TABLE_NAME, set, keyLength, valueLength: 0 })
     await repeatInTimeSlices(found.keys.length / keyLength, (at) => {
-      const vip = decodeVip(found.keys, at * keyLength, family)
+      const vip = decodeVipFromSetKey(found.keys, at * keyLength, family)
       if (vip === undefined) return
       const key = serviceKeyOf(vip)
       const counts = raw.get(key) ?? new Map<string, number>()
-      const backend = decodeBackend(found.keys, at * keyLength, family)
+      const backend = decodeBackendFromCounterKey(found.keys, at * keyLength, family)
       raw.set(key, counts.set(formatEndpoint(backend), found.counts?.[at] ?? 0))
     })
   }
@@ -204,7 +205,8 @@ export class UnansweredSynCleaner {
   }
 
   /**
-   * Deletes the connections to inactive backends that were also unanswered in the previous call.
+   * Deletes the conntrack entries of unanswered connections to backends that are out of rotation. A
+   * backend's entries are deleted only if two consecutive calls find some.
    *
    * @throws NavstarError `KERNEL_OPERATION_FAILED`
    */
