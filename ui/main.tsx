@@ -13,7 +13,7 @@ import type { OverviewView } from '../src/model/cluster-view.ts'
 import { DrainDialog } from './components/drains.tsx'
 import { formatNumber, formatTime } from './components/format.ts'
 import { Icon } from './components/inline.tsx'
-import { LoadingOrError } from './components/layout.tsx'
+import { LoadingOrErrorPlaceholder } from './components/layout.tsx'
 import { SearchButton } from './components/search.tsx'
 import logo from './logo.svg'
 import { DnsLookupPage } from './pages/names.tsx'
@@ -24,12 +24,12 @@ import { OverviewPage } from './pages/overview.tsx'
 import { ServicePage } from './pages/service.tsx'
 import { ServicesPage } from './pages/services.tsx'
 import type { ApiResult } from './state/api.ts'
-import { daemonNowMs, eventStreamState, useLiveResource } from './state/live.ts'
+import { daemonClockMs, eventStreamState, useLiveApiResource } from './state/live.ts'
 import { buildPageHref, currentRoute, getRouteParameter } from './state/route.ts'
 import { toggleTheme } from './state/theme.ts'
 
 function App(): VNode {
-  const overview = useLiveResource<OverviewView>('cluster')
+  const overview = useLiveApiResource<OverviewView>('cluster')
   const { services, nodes, host } = overview.value ?? {}
   const isLost = eventStreamState.value === 'lost'
   return (
@@ -73,7 +73,7 @@ function App(): VNode {
         {isLost && (
           <p class="lost" role="alert">
             <strong>No connection to the daemon.</strong> This page shows the state of{' '}
-            {formatTime(daemonNowMs.value)}. Trying again…
+            {formatTime(daemonClockMs.value)}. Trying again…
           </p>
         )}
       </header>
@@ -131,7 +131,7 @@ function Page({ overview }: { overview: ApiResult<OverviewView> }): VNode {
       return overview.value ? (
         <OverviewPage view={overview.value} />
       ) : (
-        <LoadingOrError result={overview} />
+        <LoadingOrErrorPlaceholder result={overview} />
       )
   }
 }

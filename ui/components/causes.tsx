@@ -1,9 +1,12 @@
 import type { VNode } from 'preact'
 import type { RootCause } from '../../src/model/cluster-view.ts'
-import { NodeLink, OperatorHint, ServiceLink, SinceTime } from './inline.tsx'
+import { NodeLink, ServiceLink, SinceTimestampLabel, TroubleshootingHint } from './inline.tsx'
 
-/** Lists the likely causes of current failures. Only the first is expanded to show its evidence. */
-export function LikelyCauses({ causes }: { causes: readonly RootCause[] }): VNode | null {
+/**
+ * Lists the likely root causes of the cluster's current problems, each in a collapsible section
+ * with its evidence. The most likely cause is expanded initially.
+ */
+export function RootCauseList({ causes }: { causes: readonly RootCause[] }): VNode | null {
   if (causes.length === 0) return null
   return (
     <section class="card causes" aria-label="Likely causes">
@@ -12,7 +15,7 @@ export function LikelyCauses({ causes }: { causes: readonly RootCause[] }): VNod
           <summary>
             <span class="label">{formatCauseLabel(cause, rank)}</span>
             <h2 class="sentence">{cause.title}</h2>
-            <SinceTime atMs={cause.sinceMs} />
+            <SinceTimestampLabel atMs={cause.sinceMs} />
           </summary>
           <div class="evidence">
             <div>
@@ -27,7 +30,7 @@ export function LikelyCauses({ causes }: { causes: readonly RootCause[] }): VNod
             </div>
             <div>
               <h3>What to do</h3>
-              <OperatorHint text={cause.hint} />
+              <TroubleshootingHint text={cause.hint} />
               <p class="chips">
                 {cause.hosts.map((host) => (
                   <NodeLink key={host} host={host} />

@@ -5,18 +5,18 @@ import type { VNode } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import Plot from 'uplot'
 import type { HistoryView, Traffic } from '../../src/model/cluster-view.ts'
-import { useLiveResource } from '../state/live.ts'
+import { useLiveApiResource } from '../state/live.ts'
 import { appendQueryString } from '../state/route.ts'
 import { theme } from '../state/theme.ts'
 import { formatMilliseconds, formatNumber, formatTime } from './format.ts'
-import { Card, ErrorNotice, MissingNodesWarning } from './layout.tsx'
+import { Card, ErrorNotice, NodesNotReportingWarning } from './layout.tsx'
 
 type Metric = keyof HistoryView & keyof Traffic
 
 const HEIGHT_PX = 132
 /**
- * The minimum width of a chart's time axis, in 10-second samples. The axis otherwise starts at the
- * first sample, so that a short history fills the chart.
+ * A chart's time axis starts at the oldest available sample, but spans at least this many samples.
+ * Samples are 10 seconds apart.
  */
 const MIN_STEPS = 13
 const TICK_SECONDS = [60, 120, 300, 600, 900, 1800]
@@ -24,7 +24,8 @@ const COMPACT = new Intl.NumberFormat('en', { notation: 'compact', maximumSignif
 
 /**
  * Charts the last hour of traffic of the service `name`, or of all services if `name` is empty.
- * `now` provides the current values, which are shown unless the cursor is over a chart.
+ * Each chart also shows one value as a number: the value under the mouse pointer, or else the
+ * current value from `now`.
  */
 export function TrafficCharts({
   name = '',
@@ -33,7 +34,7 @@ export function TrafficCharts({
   name?: string
   now: { traffic: Traffic; missing: HistoryView['missing'] } | undefined
 }): VNode {
-  const { value: history, error } = useLiveResource<HistoryView>(
+  const { value: history, error } = useLiveApiResource<HistoryView>(
     appendQueryString('cluster/history', { name }),
   )
   if (error) return <ErrorNotice problem={error} />
@@ -45,7 +46,7 @@ export function TrafficCharts({
         <Chart title="Failures" metric="failuresPerSecond" {...shown} />
         <Chart title="Connect time" metric="p99Ms" {...shown} />
       </div>
-      <MissingNodesWarning nodes={now?.missing.length ? now.missing : history?.missing} />
+      <NodesNotReportingWarning nodes={now?.missing.length ? now.missing : history?.missing} />
     </>
   )
 }
@@ -127,7 +128,10 @@ function ChartValue({
   )
 }
 
-/** Returns uPlot's series: the Unix time in seconds, the metric, and the median connect time. */
+/**
+ * Converts the traffic history into the three arrays that uPlot draws: timestamps in Unix seconds,
+ * the values of `metric`, and the median connect times.
+ */
 function buildSeries(history: HistoryView, metric: Metric): Plot.AlignedData {
   const { attemptsPerSecond: steps, endMs, stepMs } = history
   const first = Math.min(

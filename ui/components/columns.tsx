@@ -1,7 +1,7 @@
 /** Column definitions that several pages share. */
 import type { ServiceRow, Traffic } from '../../src/model/cluster-view.ts'
 import { formatMilliseconds, formatNumber } from './format.ts'
-import { ServiceLink, StackedBar, StateBadge } from './inline.tsx'
+import { ServiceLink, StackedBar, StatusBadge } from './inline.tsx'
 import type { TableColumn } from './table.tsx'
 
 type TrafficColumn = TableColumn<{ readonly traffic: Traffic }>
@@ -56,7 +56,7 @@ export const SERVICE_COLUMNS: Readonly<
     title: 'Health',
     class: 'short',
     sort: 'health',
-    cell: ({ health }) => <StateBadge word={health} />,
+    cell: ({ health }) => <StatusBadge word={health} />,
   },
   backends: {
     title: 'Active backends',

@@ -21,8 +21,11 @@ export function Dialog(props: {
   )
 }
 
-/** An input for the admin token. It also accepts the whole URL that `navstar ui` prints. */
-export function TokenField(): VNode {
+/**
+ * A password field for the admin token, which authorizes changes through the API. The user may also
+ * paste the login URL that the `navstar ui` command prints, which contains the token.
+ */
+export function AdminTokenInput(): VNode {
   const input = useRef<HTMLInputElement>(null)
   useLayoutEffect(() => input.current?.focus(), [])
   return (

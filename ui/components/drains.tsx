@@ -1,21 +1,24 @@
-/** Controls for draining and undraining a backend or a host, and the list of active drains. */
+/**
+ * UI controls to drain a backend or host (stop new connections to it) and to undo that. Also lists
+ * the backends and hosts that are currently drained.
+ */
 import { signal } from '@preact/signals'
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import type { Problem } from '../../src/base/errors.ts'
 import type { DrainRequest, DrainsView } from '../../src/model/cluster-view.ts'
-import { adminToken, requestApi } from '../state/api.ts'
-import { useLiveResource } from '../state/live.ts'
+import { adminToken, sendApiRequest } from '../state/api.ts'
+import { useLiveApiResource } from '../state/live.ts'
 import { buildPageHref } from '../state/route.ts'
-import { Dialog, TokenField } from './dialog.tsx'
-import { formatCount, quoteShellArgument } from './format.ts'
-import { NodeLink, SinceTime } from './inline.tsx'
-import { Card, CopyableCommand, ErrorNotice, MissingNodesWarning } from './layout.tsx'
+import { AdminTokenInput, Dialog } from './dialog.tsx'
+import { formatCountWithNoun, quoteShellArgument } from './format.ts'
+import { NodeLink, SinceTimestampLabel } from './inline.tsx'
+import { Card, CopyableCliCommand, ErrorNotice, NodesNotReportingWarning } from './layout.tsx'
 import { Table, type TableColumn } from './table.tsx'
 
 /**
- * The drain or undrain request that the user has yet to confirm. It is stored globally, because a
- * live data update may unmount the button that created it.
+ * The drain or undrain request shown in the confirmation dialog. It is global rather than component
+ * state, so that the dialog stays open if a live update removes the button that opened it.
  */
 const pendingRequest = signal<DrainRequest>()
 
@@ -58,7 +61,7 @@ function Confirmation({ request }: { request: DrainRequest }): VNode {
   const send = async (event: Event) => {
     event.preventDefault()
     setSending(true)
-    const { error } = await requestApi('cluster/drains', { ...request, isForced: isRefused })
+    const { error } = await sendApiRequest('cluster/drains', { ...request, isForced: isRefused })
     const isLocked = error?.code === 'ADMIN_TOKEN_NEEDED'
     setSending(false)
     setNeedsToken(isLocked)
@@ -77,13 +80,13 @@ function Confirmation({ request }: { request: DrainRequest }): VNode {
             : 'All nodes send it new connections again.'}
         </p>
         {problem && <ErrorNotice problem={problem} />}
-        {needsToken && <TokenField />}
+        {needsToken && <AdminTokenInput />}
         {isRefused && (
           <label class="row">
             <input type="checkbox" required /> I accept that a service is left without backends
           </label>
         )}
-        <CopyableCommand
+        <CopyableCliCommand
           text={`${verb.toLowerCase()} ${quoteShellArgument(request.target)}${isRefused ? ' --force' : ''}`}
         />
         <footer class="row">
@@ -116,10 +119,14 @@ const COLUMNS: readonly TableColumn<DrainsView['drains'][number]>[] = [
       open === undefined ? (
         'open connections unknown'
       ) : (
-        <strong>{formatCount(open, 'open connection')}</strong>
+        <strong>{formatCountWithNoun(open, 'open connection')}</strong>
       ),
   },
-  { title: 'Drained', class: 'text', cell: ({ sinceMs }) => <SinceTime atMs={sinceMs} /> },
+  {
+    title: 'Drained',
+    class: 'text',
+    cell: ({ sinceMs }) => <SinceTimestampLabel atMs={sinceMs} />,
+  },
   {
     title: 'Action',
     class: 'action',
@@ -131,13 +138,13 @@ const COLUMNS: readonly TableColumn<DrainsView['drains'][number]>[] = [
  * Lists the backends and hosts that are being drained, limited to `targets` if given. Renders
  * nothing if there are none.
  */
-export function ActiveDrains({ targets }: { targets?: readonly string[] }): VNode | null {
-  const { value, error } = useLiveResource<DrainsView>('cluster/drains')
+export function DrainedTargetsCard({ targets }: { targets?: readonly string[] }): VNode | null {
+  const { value, error } = useLiveApiResource<DrainsView>('cluster/drains')
   if (error) return <ErrorNotice problem={error} />
   const drains = value?.drains.filter(({ target }) => targets?.includes(target) ?? true) ?? []
   if (drains.length === 0) return null
   return (
-    <Card title="Drains" aside={<MissingNodesWarning nodes={value?.missing} />}>
+    <Card title="Drains" aside={<NodesNotReportingWarning nodes={value?.missing} />}>
       <Table columns={COLUMNS} rows={drains} keyOf={({ target }) => target} empty="" />
     </Card>
   )

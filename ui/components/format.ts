@@ -19,7 +19,7 @@ export function formatMilliseconds(valueMs: number | undefined): string {
 }
 
 /** Formats a count with a pluralized noun, such as `1 node` or `3 nodes`. */
-export function formatCount(count: number, noun: string): string {
+export function formatCountWithNoun(count: number, noun: string): string {
   return `${formatNumber(count)} ${noun}${count === 1 ? '' : 's'}`
 }
 
@@ -38,7 +38,10 @@ export function formatAge(ageMs: number): string {
   return hours < 48 ? `${hours} h ago` : `${Math.floor(hours / 24)} days ago`
 }
 
-/** Quotes an argument for a shell. Names are untrusted: they come from URLs and task labels. */
+/**
+ * Quotes an argument of a shell command that the UI offers for copying. This prevents shell
+ * injection through names that come from URLs or task labels.
+ */
 export function quoteShellArgument(word: string): string {
   return /^[\w.:/-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`
 }

@@ -1,6 +1,6 @@
 /** Inline elements: state badges, timestamps, links, bars and icons. */
 import type { VNode } from 'preact'
-import { daemonNowMs } from '../state/live.ts'
+import { daemonClockMs } from '../state/live.ts'
 import { buildPageHref } from '../state/route.ts'
 import { formatAge, formatNumber, formatTime } from './format.ts'
 
@@ -22,14 +22,18 @@ const TONES: Readonly<Record<string, Tone>> = {
 }
 
 /** Shows the state of a service, backend or node, coloured by severity. */
-export function StateBadge({ word }: { word: string }): VNode {
+export function StatusBadge({ word }: { word: string }): VNode {
   return <span class={`state ${TONES[word] ?? 'calm'}`}>{word}</span>
 }
 
 /**
  * Shows counts by state, such as `3 active 1 draining`, or `all active` if only one state occurs.
  */
-export function StateCounts({ counts }: { counts: Readonly<Record<string, number>> }): VNode {
+export function CountsByStateLabel({
+  counts,
+}: {
+  counts: Readonly<Record<string, number>>
+}): VNode {
   const found = Object.entries(counts).filter(([, count]) => count > 0)
   return (
     <span class="facts muted">
@@ -42,8 +46,8 @@ export function StateCounts({ counts }: { counts: Readonly<Record<string, number
   )
 }
 
-/** Shows the daemon's advice for the operator, rendering text between backticks as code. */
-export function OperatorHint({ text }: { text: string }): VNode {
+/** Shows a troubleshooting hint from the daemon. Text between backticks is rendered as code. */
+export function TroubleshootingHint({ text }: { text: string }): VNode {
   return (
     <p>
       {text.split('`').map((part, index) => (index % 2 ? <code key={part}>{part}</code> : part))}
@@ -52,11 +56,11 @@ export function OperatorHint({ text }: { text: string }): VNode {
 }
 
 /** Shows a time as `since 14:02:07, 3 min ago`, or nothing if the time is unknown. */
-export function SinceTime({ atMs }: { atMs: number | undefined }): VNode | null {
+export function SinceTimestampLabel({ atMs }: { atMs: number | undefined }): VNode | null {
   if (atMs === undefined) return null
   return (
     <span class="since muted">
-      since {formatTime(atMs)}, {formatAge(daemonNowMs.value - atMs)}
+      since {formatTime(atMs)}, {formatAge(daemonClockMs.value - atMs)}
     </span>
   )
 }
@@ -75,7 +79,10 @@ export function NodeLink({ host }: { host: string }): VNode {
   return <a href={buildPageHref('node', { host })}>{host}</a>
 }
 
-/** A stacked bar of proportions. It has no label, so show the numbers as text next to it. */
+/**
+ * A horizontal bar whose coloured segments are proportional to `shares`. The bar contains no text,
+ * so the caller should show the numbers next to it.
+ */
 export function StackedBar({ shares }: { shares: Partial<Record<Tone, number>> }): VNode {
   const segments = Object.entries(shares).filter(([, share]) => share > 0)
   return (

@@ -4,8 +4,8 @@ import { useEffect, useState } from 'preact/hooks'
 import type { Problem } from '../../src/base/errors.ts'
 import type { MissingNode } from '../../src/model/cluster-view.ts'
 import type { ApiResult } from '../state/api.ts'
-import { formatCount } from './format.ts'
-import { Icon, OperatorHint } from './inline.tsx'
+import { formatCountWithNoun } from './format.ts'
+import { Icon, TroubleshootingHint } from './inline.tsx'
 
 /** The page heading, with the CLI command that shows the same data. Also sets the tab's title. */
 export function PageHeading(props: {
@@ -26,13 +26,13 @@ export function PageHeading(props: {
         </div>
         <p class="facts muted">{props.children}</p>
       </div>
-      <CopyableCommand text={props.command} />
+      <CopyableCliCommand text={props.command} />
     </div>
   )
 }
 
 /** Shows the command `navstar <text>` and copies it to the clipboard on click. */
-export function CopyableCommand({ text }: { text: string }): VNode {
+export function CopyableCliCommand({ text }: { text: string }): VNode {
   const [isCopied, setCopied] = useState(false)
   const line = `navstar ${text}`
   const copy = () => void navigator.clipboard.writeText(line).then(() => setCopied(true))
@@ -67,7 +67,10 @@ export function Card(props: {
   )
 }
 
-/** A labelled value in a `<dl class="figures">`. The children form a caption below the value. */
+/**
+ * Shows one statistic as a label, a value and an optional caption (`children`). It must be placed
+ * inside a `<dl class="figures">` element.
+ */
 export function LabelledValue(props: {
   label: string
   value: string
@@ -84,18 +87,18 @@ export function LabelledValue(props: {
   )
 }
 
-/** Shows an API error with its hint. */
+/** Shows the message of a failed API request, together with the daemon's suggested remedy. */
 export function ErrorNotice({ problem }: { problem: Problem }): VNode {
   return (
     <div class="notice" role="alert">
       <strong class="sentence">{problem.message}</strong>
-      <OperatorHint text={problem.hint} />
+      <TroubleshootingHint text={problem.hint} />
     </div>
   )
 }
 
 /** Shown in place of data that is not available: the API request's error, or a loading message. */
-export function LoadingOrError({ result }: { result: ApiResult<unknown> }): VNode {
+export function LoadingOrErrorPlaceholder({ result }: { result: ApiResult<unknown> }): VNode {
   if (result.error) return <ErrorNotice problem={result.error} />
   return (
     <p class="empty" aria-busy="true">
@@ -109,7 +112,7 @@ const MAX_LISTED_NODES = 3
 /**
  * Warns that some nodes did not report traffic statistics, and names the first few with the reason.
  */
-export function MissingNodesWarning({
+export function NodesNotReportingWarning({
   nodes = [],
 }: {
   nodes: readonly MissingNode[] | undefined
@@ -118,7 +121,9 @@ export function MissingNodesWarning({
   const named = nodes.slice(0, MAX_LISTED_NODES).map(({ host, reason }) => `${host} (${reason})`)
   return (
     <p class="missing">
-      <strong class="warning">No statistics from {formatCount(nodes.length, 'node')}:</strong>{' '}
+      <strong class="warning">
+        No statistics from {formatCountWithNoun(nodes.length, 'node')}:
+      </strong>{' '}
       {named.join(', ')}
       {nodes.length > MAX_LISTED_NODES && ` and ${nodes.length - MAX_LISTED_NODES} more`}
     </p>

@@ -1,8 +1,8 @@
 import type { NodeRow } from '../../src/model/cluster-view.ts'
 
 /**
- * Returns the single most important status of a node, given its membership state, its problems and
- * whether it is drained.
+ * Returns the one-word status shown for a node. The first of these that applies is used: `left`
+ * (removed from the cluster), `unreachable`, `troubled` (reports problems), `drained`, `alive`.
  */
 export function summarizeNodeState({ state, problems, isDrained }: NodeRow): string {
   if (state !== 'alive') return state
@@ -10,7 +10,10 @@ export function summarizeNodeState({ state, problems, isDrained }: NodeRow): str
   return isDrained ? 'drained' : state
 }
 
-/** Returns the nodes whose address, name, zone, version, dataplane or state contains `text`. */
+/**
+ * Filters the node list by a search text. The text is matched, ignoring case, against each node's
+ * IP address, hostname, zone, navstar version, load balancer dataplane and status.
+ */
 export function filterNodes(nodes: readonly NodeRow[], text: string): readonly NodeRow[] {
   const wanted = text.trim().toLowerCase()
   return nodes.filter((node) => {

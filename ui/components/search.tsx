@@ -3,11 +3,11 @@ import type { VNode } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import type { NetworksView } from '../../src/api/routes/networks.ts'
 import type { ClusterNodesView, ServicesView } from '../../src/model/cluster-view.ts'
-import { useFetch } from '../state/api.ts'
+import { useApiFetch } from '../state/api.ts'
 import { appendQueryString, buildPageHref } from '../state/route.ts'
 import { Dialog } from './dialog.tsx'
-import { formatCount } from './format.ts'
-import { Icon, StateBadge } from './inline.tsx'
+import { formatCountWithNoun } from './format.ts'
+import { Icon, StatusBadge } from './inline.tsx'
 import { filterNodes, summarizeNodeState } from './node-state.ts'
 
 interface Match {
@@ -98,7 +98,7 @@ function SearchDialog({ onClose }: { onClose: () => void }): VNode {
           >
             <span class="muted">{kind}</span>
             <span>{text}</span>
-            {state && <StateBadge word={state} />}
+            {state && <StatusBadge word={state} />}
           </a>
         ))}
       </div>
@@ -110,11 +110,11 @@ function SearchDialog({ onClose }: { onClose: () => void }): VNode {
  * Returns the search results for the text `q`, or an empty list while its API requests are pending.
  */
 function useMatches(q: string): readonly Match[] {
-  const services = useFetch<ServicesView>(
+  const services = useApiFetch<ServicesView>(
     appendQueryString('cluster/services', { q, limit: MAX_MATCHES_PER_KIND }),
   )
-  const nodes = useFetch<ClusterNodesView>('cluster/nodes')
-  const networks = useFetch<NetworksView>('networks')
+  const nodes = useApiFetch<ClusterNodesView>('cluster/nodes')
+  const networks = useApiFetch<NetworksView>('networks')
   if (![services, nodes, networks].every(({ value, error }) => value ?? error)) return []
   const total = services.value?.total ?? 0
   const matches: Match[] = []
@@ -138,7 +138,7 @@ function useMatches(q: string): readonly Match[] {
   if (total > MAX_MATCHES_PER_KIND)
     matches.push({
       kind: 'List',
-      text: `All ${formatCount(total, 'service')}`,
+      text: `All ${formatCountWithNoun(total, 'service')}`,
       href: buildPageHref('services', { q }),
     })
   for (const { name, subnets } of networks.value?.networks ?? []) {

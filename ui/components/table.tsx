@@ -8,12 +8,18 @@ export interface TableColumn<Row> {
   readonly cell: (row: Row) => ComponentChildren
   /** CSS classes for width and visibility, described in `styles/tables.css`. */
   readonly class?: string
-  /** The value of the URL parameter `sort` that sorts by this column. */
+  /**
+   * The sort key of this column. Clicking the column's header puts it into the URL as
+   * `?sort=<key>`. A column without a key is not sortable.
+   */
   readonly sort?: string
 }
 
-/** Renders a row's cells. `data-title` labels each cell in the phone layout. */
-export function renderCells<Row>(columns: readonly TableColumn<Row>[], row: Row): VNode[] {
+/**
+ * Renders one `<td>` per column for a table row. On narrow screens, CSS shows each cell's
+ * `data-title` attribute in place of the column header.
+ */
+export function renderTableRowCells<Row>(columns: readonly TableColumn<Row>[], row: Row): VNode[] {
   return columns.map((column) => (
     <td key={column.title} class={column.class} data-title={column.title}>
       {column.cell(row)}
@@ -24,7 +30,8 @@ export function renderCells<Row>(columns: readonly TableColumn<Row>[], row: Row)
 const MORE_ROWS = 100
 
 /**
- * A table that shows its first rows, and more on request. On a phone, rows become stacked blocks.
+ * A table that initially shows 12 rows, with a "Show more" button for the rest. On narrow screens,
+ * each row is laid out vertically.
  */
 export function Table<Row>(props: {
   columns: readonly TableColumn<Row>[]
@@ -49,7 +56,7 @@ export function Table<Row>(props: {
         </thead>
         <tbody>
           {rows.slice(0, limit).map((row) => (
-            <tr key={keyOf(row)}>{renderCells(columns, row)}</tr>
+            <tr key={keyOf(row)}>{renderTableRowCells(columns, row)}</tr>
           ))}
         </tbody>
       </table>

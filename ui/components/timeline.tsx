@@ -1,7 +1,7 @@
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterEvent } from '../../src/model/cluster-view.ts'
-import { daemonNowMs } from '../state/live.ts'
+import { daemonClockMs } from '../state/live.ts'
 import { formatAge, formatTime } from './format.ts'
 import { ServiceLink } from './inline.tsx'
 import { Card } from './layout.tsx'
@@ -10,8 +10,8 @@ import { ShowMoreButton } from './table.tsx'
 const DAY_MS = 86_400_000
 
 /**
- * Lists cluster events, newest first. Each event links to its service. The link is omitted for the
- * service `about`, whose page is already open.
+ * Lists cluster events, newest first, each with a link to the affected service. On a service's own
+ * page, pass that service as `about` to omit links to the same page.
  */
 export function EventTimeline({
   events,
@@ -28,9 +28,9 @@ export function EventTimeline({
         {events.slice(0, limit).map(({ atMs, text, service, isWarning }) => (
           <li key={`${atMs} ${service} ${text}`} class={isWarning ? 'trouble' : undefined}>
             <span class="muted">
-              {daemonNowMs.value - atMs < DAY_MS
+              {daemonClockMs.value - atMs < DAY_MS
                 ? formatTime(atMs)
-                : formatAge(daemonNowMs.value - atMs)}
+                : formatAge(daemonClockMs.value - atMs)}
             </span>
             <p>
               {service && service !== about && <ServiceLink id={service} />} {text}

@@ -6,9 +6,9 @@ import { signal } from '@preact/signals'
 import type { VNode } from 'preact'
 import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks'
 import { getRouteParameter, setRouteParameters } from '../state/route.ts'
-import { renderCells, type TableColumn } from './table.tsx'
+import { renderTableRowCells, type TableColumn } from './table.tsx'
 
-/** Must match the row height in `styles/tables.css`. */
+/** The height of a table row in pixels. It must match the height in `styles/tables.css`. */
 const ROW_PX = 38
 /**
  * The number of extra rows rendered above and below the visible ones. The rendered range also moves
@@ -22,8 +22,9 @@ addEventListener('resize', () => {
 })
 
 /**
- * Renders `total` rows, of which `rows` holds those starting at index `offset`. `onScroll` receives
- * the index of the first rendered row, so that the caller can load the matching page.
+ * A scrollable table of `total` rows that renders only the visible ones. The caller may supply only
+ * a part of the data: `rows` then starts at row number `offset`. `onScroll` reports the first
+ * rendered row number, so that the caller can load that part.
  */
 export function VirtualTable<Row>(props: {
   label: string
@@ -82,7 +83,7 @@ function VirtualRow<Row>(props: {
   row: Row | undefined
 }): VNode {
   const { index, columns, row } = props
-  const cells = useMemo(() => (row ? renderCells(columns, row) : undefined), [columns, row])
+  const cells = useMemo(() => (row ? renderTableRowCells(columns, row) : undefined), [columns, row])
   return <tr aria-rowindex={index + 2}>{cells ?? <td class="muted">…</td>}</tr>
 }
 
@@ -105,7 +106,7 @@ function renderHeader<Row>(column: TableColumn<Row>, current: string | undefined
 }
 
 /** A search field bound to the URL parameter `q`. */
-export function FilterInput({ label }: { label: string }): VNode {
+export function TableFilterInput({ label }: { label: string }): VNode {
   return (
     <input
       type="search"

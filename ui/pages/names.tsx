@@ -3,9 +3,9 @@ import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import type { NameExplanation } from '../../src/dns/dns.ts'
 import { formatMilliseconds, quoteShellArgument } from '../components/format.ts'
-import { Card, LoadingOrError, PageHeading } from '../components/layout.tsx'
+import { Card, LoadingOrErrorPlaceholder, PageHeading } from '../components/layout.tsx'
 import { Table, type TableColumn } from '../components/table.tsx'
-import { useFetch } from '../state/api.ts'
+import { useApiFetch } from '../state/api.ts'
 import { appendQueryString, buildPageHref, getRouteParameter } from '../state/route.ts'
 
 const TYPES = ['A', 'AAAA', 'SRV', 'TXT', 'PTR', 'CNAME', 'MX', 'NS', 'SOA']
@@ -97,8 +97,8 @@ export function DnsLookupPage(): VNode {
 }
 
 function LookupResult({ path, refreshCount }: { path: string; refreshCount: number }): VNode {
-  const result = useFetch<NameExplanation>(path, refreshCount)
-  if (result.value === undefined) return <LoadingOrError result={result} />
+  const result = useApiFetch<NameExplanation>(path, refreshCount)
+  if (result.value === undefined) return <LoadingOrErrorPlaceholder result={result} />
   const { rcode, answers, matchedRule, cache, upstreams } = result.value
   return (
     <div class="pair">

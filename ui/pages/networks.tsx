@@ -10,17 +10,17 @@ import {
   quoteShellArgument,
   UNKNOWN_VALUE_PLACEHOLDER,
 } from '../components/format.ts'
-import { NodeLink, StackedBar, StateBadge } from '../components/inline.tsx'
+import { NodeLink, StackedBar, StatusBadge } from '../components/inline.tsx'
 import {
   Card,
-  CopyableCommand,
+  CopyableCliCommand,
   ErrorNotice,
-  LoadingOrError,
+  LoadingOrErrorPlaceholder,
   PageHeading,
 } from '../components/layout.tsx'
 import { Table, type TableColumn } from '../components/table.tsx'
-import { FilterInput } from '../components/virtual-table.tsx'
-import { useLiveResource } from '../state/live.ts'
+import { TableFilterInput } from '../components/virtual-table.tsx'
+import { useLiveApiResource } from '../state/live.ts'
 import { appendQueryString, buildPageHref, getRouteParameter } from '../state/route.ts'
 
 const NETWORK_COLUMNS: readonly TableColumn<NetworkView>[] = [
@@ -41,7 +41,7 @@ const SUBNET_COLUMNS: readonly TableColumn<NetworkNodeView & NetworkNodeView['le
     {
       title: 'Route',
       class: 'short',
-      cell: ({ isProgrammed }) => <StateBadge word={isProgrammed ? 'programmed' : 'pending'} />,
+      cell: ({ isProgrammed }) => <StatusBadge word={isProgrammed ? 'programmed' : 'pending'} />,
     },
     { title: 'Node', cell: ({ address, id }) => (address ? <NodeLink host={address} /> : id) },
     { title: 'VTEP', cell: ({ vtep }) => vtep ?? UNKNOWN_VALUE_PLACEHOLDER },
@@ -67,7 +67,7 @@ const SUBNET_COLUMNS: readonly TableColumn<NetworkNodeView & NetworkNodeView['le
 
 /** Lists the overlay networks and, for the selected one, each node's subnets and their usage. */
 export function NetworksPage(): VNode {
-  const result = useLiveResource<NetworksView>('networks')
+  const result = useLiveApiResource<NetworksView>('networks')
   const view = result.value
   const selected = getRouteParameter('name') || view?.networks[0]?.name
   const nameColumn: TableColumn<NetworkView> = {
@@ -82,7 +82,7 @@ export function NetworksPage(): VNode {
     result.error?.code === 'ADMIN_NOT_FOUND' ? (
       <p class="empty">{result.error.hint}</p>
     ) : (
-      <LoadingOrError result={result} />
+      <LoadingOrErrorPlaceholder result={result} />
     )
   return (
     <>
@@ -118,7 +118,9 @@ function formatPolicy({ isolated, allow = [], encrypted }: NetworkView): string 
 }
 
 function NodeSubnets({ name }: { name: string }): VNode {
-  const result = useLiveResource<NetworkDetailsView>(appendQueryString('networks/show', { name }))
+  const result = useLiveApiResource<NetworkDetailsView>(
+    appendQueryString('networks/show', { name }),
+  )
   const rows = result.value?.nodes
     .flatMap((node) => node.leases.map((lease) => ({ ...node, ...lease })))
     .filter(({ address, subnets }) =>
@@ -126,8 +128,8 @@ function NodeSubnets({ name }: { name: string }): VNode {
     )
   const tools = (
     <div class="row">
-      <FilterInput label="Filter by subnet or node" />
-      <CopyableCommand text={`networks show ${quoteShellArgument(name)}`} />
+      <TableFilterInput label="Filter by subnet or node" />
+      <CopyableCliCommand text={`networks show ${quoteShellArgument(name)}`} />
     </div>
   )
   return (
@@ -140,7 +142,7 @@ function NodeSubnets({ name }: { name: string }): VNode {
           empty="No subnets."
         />
       ) : (
-        <LoadingOrError result={result} />
+        <LoadingOrErrorPlaceholder result={result} />
       )}
     </Card>
   )

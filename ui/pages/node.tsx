@@ -8,29 +8,41 @@ import type {
   ServicesView,
 } from '../../src/model/cluster-view.ts'
 import { SERVICE_COLUMNS } from '../components/columns.tsx'
-import { ActiveDrains, DrainButton } from '../components/drains.tsx'
+import { DrainButton, DrainedTargetsCard } from '../components/drains.tsx'
 import {
-  formatCount,
+  formatCountWithNoun,
   formatNumber,
   quoteShellArgument,
   UNKNOWN_VALUE_PLACEHOLDER,
 } from '../components/format.ts'
-import { SinceTime, StateBadge } from '../components/inline.tsx'
-import { Card, LabelledValue, LoadingOrError, PageHeading } from '../components/layout.tsx'
+import { SinceTimestampLabel, StatusBadge } from '../components/inline.tsx'
+import {
+  Card,
+  LabelledValue,
+  LoadingOrErrorPlaceholder,
+  PageHeading,
+} from '../components/layout.tsx'
 import { summarizeNodeState } from '../components/node-state.ts'
 import { Table, type TableColumn } from '../components/table.tsx'
 import { EventTimeline } from '../components/timeline.tsx'
-import { useFetch } from '../state/api.ts'
-import { useLiveResource } from '../state/live.ts'
+import { useApiFetch } from '../state/api.ts'
+import { useLiveApiResource } from '../state/live.ts'
 import { appendQueryString, buildPageHref } from '../state/route.ts'
 
 const PROBLEM_COLUMNS: readonly TableColumn<NodeProblem>[] = [
   { title: 'Part', cell: ({ part }) => <span class="state warning">{part}</span> },
   { title: 'Problem', class: 'text', cell: ({ message }) => message },
-  { title: 'Since when', class: 'text', cell: ({ sinceMs }) => <SinceTime atMs={sinceMs} /> },
+  {
+    title: 'Since when',
+    class: 'text',
+    cell: ({ sinceMs }) => <SinceTimestampLabel atMs={sinceMs} />,
+  },
 ]
 
-/** Shows the details of one node. `events` covers the whole cluster and is filtered by `host`. */
+/**
+ * The detail page of the node `host`. It receives the events of the whole cluster and shows only
+ * those of this node.
+ */
 export function NodePage({
   host,
   events,
@@ -38,7 +50,7 @@ export function NodePage({
   host: string
   events: readonly ClusterEvent[]
 }): VNode {
-  const result = useLiveResource<ClusterNodesView>('cluster/nodes')
+  const result = useLiveApiResource<ClusterNodesView>('cluster/nodes')
   const node = result.value?.nodes.find((row) => row.host === host)
   const command = `plan --node ${quoteShellArgument(host)}`
   if (node === undefined) {
@@ -48,15 +60,15 @@ export function NodePage({
         {result.value ? (
           <p class="card empty">No node has this address.</p>
         ) : (
-          <LoadingOrError result={result} />
+          <LoadingOrErrorPlaceholder result={result} />
         )}
       </>
     )
   }
   const state = (
     <>
-      <StateBadge word={summarizeNodeState(node)} />
-      <SinceTime atMs={node.sinceMs} />
+      <StatusBadge word={summarizeNodeState(node)} />
+      <SinceTimestampLabel atMs={node.sinceMs} />
       <DrainButton target={host} isDrained={node.isDrained} isHost />
     </>
   )
@@ -82,7 +94,7 @@ export function NodePage({
         <LabelledValue label="Dataplane" value={node.dataplane ?? UNKNOWN_VALUE_PLACEHOLDER} />
         <LabelledValue label="Version" value={node.version ?? UNKNOWN_VALUE_PLACEHOLDER} />
       </dl>
-      <ActiveDrains targets={[host]} />
+      <DrainedTargetsCard targets={[host]} />
       <Plan key={summarizeNodeState(node)} host={host} />
       <div class="pair">
         <Services host={host} />
@@ -93,12 +105,14 @@ export function NodePage({
 }
 
 function Services({ host }: { host: string }): VNode {
-  const result = useLiveResource<ServicesView>(
+  const result = useLiveApiResource<ServicesView>(
     appendQueryString('cluster/services', { q: host, limit: 12 }),
   )
   const view = result.value
   const all = view && (
-    <a href={buildPageHref('services', { q: host })}>List {formatCount(view.total, 'service')}</a>
+    <a href={buildPageHref('services', { q: host })}>
+      List {formatCountWithNoun(view.total, 'service')}
+    </a>
   )
   return (
     <Card title="Services with backends here" aside={all}>
@@ -110,19 +124,20 @@ function Services({ host }: { host: string }): VNode {
           empty="None."
         />
       ) : (
-        <LoadingOrError result={result} />
+        <LoadingOrErrorPlaceholder result={result} />
       )}
     </Card>
   )
 }
 
 /**
- * Shows the kernel changes that a node has not applied yet (`navstar plan`). They are fetched only
- * on demand, because computing them reads all of the node's kernel tables.
+ * Shows the differences between a node's desired and actual kernel state, like the `navstar plan`
+ * command. They are fetched only on demand, because the node must read all of its kernel tables to
+ * compute them.
  */
 function Plan({ host }: { host: string }): VNode {
   const [refreshCount, setRefreshCount] = useState(0)
-  const result = useFetch<PlanReport>(appendQueryString('plan', { node: host }), refreshCount)
+  const result = useApiFetch<PlanReport>(appendQueryString('plan', { node: host }), refreshCount)
   const plan = result.value
   const refreshButton = (
     <button type="button" class="button" onClick={() => setRefreshCount(refreshCount + 1)}>
@@ -145,7 +160,7 @@ function Plan({ host }: { host: string }): VNode {
           empty={`Nothing. Dataplane ${plan.dataplane.kind} matches the desired state.`}
         />
       ) : (
-        <LoadingOrError result={result} />
+        <LoadingOrErrorPlaceholder result={result} />
       )}
     </Card>
   )

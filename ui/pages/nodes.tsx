@@ -1,12 +1,16 @@
 import type { VNode } from 'preact'
 import type { ClusterNodesView, NodeRow } from '../../src/model/cluster-view.ts'
-import { formatCount, formatNumber, UNKNOWN_VALUE_PLACEHOLDER } from '../components/format.ts'
-import { NodeLink, SinceTime, StateBadge } from '../components/inline.tsx'
-import { LoadingOrError, PageHeading } from '../components/layout.tsx'
+import {
+  formatCountWithNoun,
+  formatNumber,
+  UNKNOWN_VALUE_PLACEHOLDER,
+} from '../components/format.ts'
+import { NodeLink, SinceTimestampLabel, StatusBadge } from '../components/inline.tsx'
+import { LoadingOrErrorPlaceholder, PageHeading } from '../components/layout.tsx'
 import { filterNodes, summarizeNodeState } from '../components/node-state.ts'
 import type { TableColumn } from '../components/table.tsx'
-import { FilterInput, VirtualTable } from '../components/virtual-table.tsx'
-import { useLiveResource } from '../state/live.ts'
+import { TableFilterInput, VirtualTable } from '../components/virtual-table.tsx'
+import { useLiveApiResource } from '../state/live.ts'
 import { getRouteParameter } from '../state/route.ts'
 
 const NODE_COLUMNS: readonly TableColumn<NodeRow>[] = [
@@ -21,14 +25,14 @@ const NODE_COLUMNS: readonly TableColumn<NodeRow>[] = [
   {
     title: 'State',
     class: 'short',
-    cell: (node) => <StateBadge word={summarizeNodeState(node)} />,
+    cell: (node) => <StatusBadge word={summarizeNodeState(node)} />,
   },
   {
     title: 'Details',
     class: 'tablet',
     cell: ({ sinceMs, problems }) => (
       <>
-        <SinceTime atMs={sinceMs} /> {problems.map(({ message }) => message).join('; ')}
+        <SinceTimestampLabel atMs={sinceMs} /> {problems.map(({ message }) => message).join('; ')}
       </>
     ),
   },
@@ -53,19 +57,19 @@ const NODE_COLUMNS: readonly TableColumn<NodeRow>[] = [
 
 /** The page that lists all nodes, starting with those that have problems. */
 export function NodesPage(): VNode {
-  const result = useLiveResource<ClusterNodesView>('cluster/nodes')
+  const result = useLiveApiResource<ClusterNodesView>('cluster/nodes')
   const q = getRouteParameter('q')
   const nodes = result.value && filterNodes(result.value.nodes, q)
   return (
     <>
       <PageHeading title="Nodes" command="nodes --cluster">
-        {nodes && formatCount(nodes.length, q === '' ? 'node' : 'matching node')}
+        {nodes && formatCountWithNoun(nodes.length, q === '' ? 'node' : 'matching node')}
       </PageHeading>
-      <FilterInput label="Filter by address, name, zone, version or state" />
+      <TableFilterInput label="Filter by address, name, zone, version or state" />
       {nodes ? (
         <VirtualTable label="Nodes" columns={NODE_COLUMNS} rows={nodes} />
       ) : (
-        <LoadingOrError result={result} />
+        <LoadingOrErrorPlaceholder result={result} />
       )}
     </>
   )

@@ -5,22 +5,22 @@ import type {
   ServicesView,
   Traffic,
 } from '../../src/model/cluster-view.ts'
-import { LikelyCauses } from '../components/causes.tsx'
+import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
 import { SERVICE_COLUMNS, TRAFFIC_COLUMNS } from '../components/columns.tsx'
-import { ActiveDrains } from '../components/drains.tsx'
-import { formatCount, formatNumber } from '../components/format.ts'
-import { SinceTime, StateCounts } from '../components/inline.tsx'
+import { DrainedTargetsCard } from '../components/drains.tsx'
+import { formatCountWithNoun, formatNumber } from '../components/format.ts'
+import { CountsByStateLabel, SinceTimestampLabel } from '../components/inline.tsx'
 import {
   Card,
-  CopyableCommand,
+  CopyableCliCommand,
   LabelledValue,
-  LoadingOrError,
+  LoadingOrErrorPlaceholder,
   PageHeading,
 } from '../components/layout.tsx'
 import { Table, type TableColumn } from '../components/table.tsx'
 import { EventTimeline } from '../components/timeline.tsx'
-import { useLiveResource } from '../state/live.ts'
+import { useLiveApiResource } from '../state/live.ts'
 import { buildPageHref } from '../state/route.ts'
 
 const DEGRADED_COLUMNS: readonly TableColumn<ServiceRow>[] = [
@@ -31,7 +31,8 @@ const DEGRADED_COLUMNS: readonly TableColumn<ServiceRow>[] = [
   {
     title: 'Since when',
     class: 'text',
-    cell: ({ sinceMs }) => (sinceMs ? <SinceTime atMs={sinceMs} /> : 'before this daemon started'),
+    cell: ({ sinceMs }) =>
+      sinceMs ? <SinceTimestampLabel atMs={sinceMs} /> : 'before this daemon started',
   },
 ]
 const BUSIEST_COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] = [
@@ -44,7 +45,7 @@ const BUSIEST_COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] 
 
 /** The landing page: degraded services and their likely causes, then the cluster's traffic. */
 export function OverviewPage({ view }: { view: OverviewView }): VNode {
-  const busiest = useLiveResource<ServicesView>('cluster/services?sort=requests&limit=8')
+  const busiest = useLiveApiResource<ServicesView>('cluster/services?sort=requests&limit=8')
   return (
     <>
       <PageHeading title={formatHeadline(view)} command="status --cluster">
@@ -53,7 +54,7 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
           <span class="warning">still syncing: some services may be missing</span>
         )}
       </PageHeading>
-      <LikelyCauses causes={view.causes} />
+      <RootCauseList causes={view.causes} />
       {view.degraded.length > 0 && (
         <Card
           title="Degraded services"
@@ -64,9 +65,9 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
       )}
       <ClusterStats view={view} traffic={busiest.value?.traffic} />
       <TrafficCharts now={busiest.value} />
-      <ActiveDrains />
+      <DrainedTargetsCard />
       <div class="pair">
-        <Card title="Busiest services" aside={<CopyableCommand text="top" />}>
+        <Card title="Busiest services" aside={<CopyableCliCommand text="top" />}>
           {busiest.value ? (
             <Table
               columns={BUSIEST_COLUMNS}
@@ -75,7 +76,7 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
               empty="Give a task or a container the label VIP_0=/web:80, and it appears here."
             />
           ) : (
-            <LoadingOrError result={busiest} />
+            <LoadingOrErrorPlaceholder result={busiest} />
           )}
         </Card>
         <EventTimeline events={view.events} />
@@ -87,7 +88,7 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
 function formatHeadline({ services, nodes, causes, isComplete }: OverviewView): string {
   const { down, degraded, total } = services
   const are = (count: number, noun: string) =>
-    `${formatCount(count, noun)} ${count === 1 ? 'is' : 'are'}`
+    `${formatCountWithNoun(count, noun)} ${count === 1 ? 'is' : 'are'}`
   if (down > 0 && degraded > 0)
     return `${are(down, 'service')} down, ${formatNumber(degraded)} degraded`
   if (down > 0) return `${are(down, 'service')} down`
@@ -111,16 +112,16 @@ function ClusterStats({
   return (
     <dl class="card figures">
       <LabelledValue label="Services" value={formatNumber(total)}>
-        <StateCounts counts={{ down, degraded, healthy: total - degraded - down }} />
+        <CountsByStateLabel counts={{ down, degraded, healthy: total - degraded - down }} />
       </LabelledValue>
       <LabelledValue
         label="Backends"
         value={formatNumber(backends.active + backends.draining + backends.inactive)}
       >
-        <StateCounts counts={backends} />
+        <CountsByStateLabel counts={backends} />
       </LabelledValue>
       <LabelledValue label="Nodes" value={formatNumber(nodes.total)}>
-        <StateCounts
+        <CountsByStateLabel
           counts={{
             unreachable: nodes.unreachable,
             troubled: nodes.withProblems,

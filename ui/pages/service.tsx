@@ -1,15 +1,20 @@
 import type { VNode } from 'preact'
 import type { BackendRow, ServiceView } from '../../src/model/cluster-view.ts'
-import { LikelyCauses } from '../components/causes.tsx'
+import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
 import { TRAFFIC_COLUMNS } from '../components/columns.tsx'
-import { ActiveDrains, DrainButton } from '../components/drains.tsx'
+import { DrainButton, DrainedTargetsCard } from '../components/drains.tsx'
 import { quoteShellArgument } from '../components/format.ts'
-import { NodeLink, SinceTime, StateBadge, StateCounts } from '../components/inline.tsx'
-import { Card, LoadingOrError, PageHeading } from '../components/layout.tsx'
+import {
+  CountsByStateLabel,
+  NodeLink,
+  SinceTimestampLabel,
+  StatusBadge,
+} from '../components/inline.tsx'
+import { Card, LoadingOrErrorPlaceholder, PageHeading } from '../components/layout.tsx'
 import { Table, type TableColumn } from '../components/table.tsx'
 import { EventTimeline } from '../components/timeline.tsx'
-import { useLiveResource } from '../state/live.ts'
+import { useLiveApiResource } from '../state/live.ts'
 import { buildPageHref } from '../state/route.ts'
 
 const HOST_COLUMN: TableColumn<ServiceView['clients'][number]> = {
@@ -32,7 +37,7 @@ const BACKEND_COLUMNS: readonly TableColumn<BackendRow>[] = [
       </>
     ),
   },
-  { title: 'State', class: 'short', cell: ({ state }) => <StateBadge word={state} /> },
+  { title: 'State', class: 'short', cell: ({ state }) => <StatusBadge word={state} /> },
   {
     title: 'Reason',
     class: 'text',
@@ -40,7 +45,7 @@ const BACKEND_COLUMNS: readonly TableColumn<BackendRow>[] = [
       <>
         {reason}
         <small>
-          <SinceTime atMs={sinceMs} />
+          <SinceTimestampLabel atMs={sinceMs} />
         </small>
       </>
     ),
@@ -64,7 +69,7 @@ const STATE_ORDER = ['inactive', 'draining', 'active'] as const
 
 /** Shows one service with its traffic, its backends (inactive ones first) and its clients. */
 export function ServicePage({ name }: { name: string }): VNode {
-  const result = useLiveResource<ServiceView>(
+  const result = useLiveApiResource<ServiceView>(
     `cluster/services/show?name=${encodeURIComponent(name)}`,
   )
   const command = `backends ${quoteShellArgument(name)}`
@@ -73,15 +78,15 @@ export function ServicePage({ name }: { name: string }): VNode {
     return (
       <>
         <PageHeading title={name} command={command} />
-        <LoadingOrError result={result} />
+        <LoadingOrErrorPlaceholder result={result} />
       </>
     )
   const { service, backends } = view
   const state = (
     <>
-      <StateBadge word={service.health} />
+      <StatusBadge word={service.health} />
       {service.reason}
-      <SinceTime atMs={service.sinceMs} />
+      <SinceTimestampLabel atMs={service.sinceMs} />
     </>
   )
   const sortedBackends = STATE_ORDER.flatMap((word) =>
@@ -93,10 +98,10 @@ export function ServicePage({ name }: { name: string }): VNode {
         {view.name && <a href={buildPageHref('names', { name: view.name })}>{view.name}</a>}
         {[...view.addresses, view.options].map((fact) => fact && <span key={fact}>{fact}</span>)}
       </PageHeading>
-      <LikelyCauses causes={view.causes} />
+      <RootCauseList causes={view.causes} />
       <TrafficCharts name={service.id} now={view} />
-      <ActiveDrains targets={backends.flatMap(({ address, host }) => [address, host])} />
-      <Card title="Backends" aside={<StateCounts counts={service.backends} />}>
+      <DrainedTargetsCard targets={backends.flatMap(({ address, host }) => [address, host])} />
+      <Card title="Backends" aside={<CountsByStateLabel counts={service.backends} />}>
         <Table
           columns={BACKEND_COLUMNS}
           rows={sortedBackends}

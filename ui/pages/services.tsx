@@ -2,11 +2,15 @@ import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ServicesView } from '../../src/model/cluster-view.ts'
 import { SERVICE_COLUMNS, TRAFFIC_COLUMNS } from '../components/columns.tsx'
-import { formatCount } from '../components/format.ts'
-import { LoadingOrError, MissingNodesWarning, PageHeading } from '../components/layout.tsx'
+import { formatCountWithNoun } from '../components/format.ts'
+import {
+  LoadingOrErrorPlaceholder,
+  NodesNotReportingWarning,
+  PageHeading,
+} from '../components/layout.tsx'
 import type { TableColumn } from '../components/table.tsx'
-import { FilterInput, VirtualTable } from '../components/virtual-table.tsx'
-import { useLiveResource } from '../state/live.ts'
+import { TableFilterInput, VirtualTable } from '../components/virtual-table.tsx'
+import { useLiveApiResource } from '../state/live.ts'
 import { appendQueryString, getRouteParameter } from '../state/route.ts'
 
 const COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] = [
@@ -22,8 +26,8 @@ const COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] = [
 ]
 
 /**
- * The number of services per page of the list. The visible page and its two neighbours are fetched
- * together.
+ * The service list is loaded from the API in pages of this many rows. Each request fetches the
+ * visible page and the pages before and after it.
  */
 const PAGE_ROWS = 100
 
@@ -32,7 +36,7 @@ export function ServicesPage(): VNode {
   const [offset, setOffset] = useState(0)
   const q = getRouteParameter('q').trim()
   const sort = getRouteParameter('sort') || 'health'
-  const result = useLiveResource<ServicesView>(
+  const result = useLiveApiResource<ServicesView>(
     appendQueryString('cluster/services', { q, sort, offset, limit: 3 * PAGE_ROWS }),
   )
   const view = result.value
@@ -41,11 +45,11 @@ export function ServicesPage(): VNode {
   return (
     <>
       <PageHeading title="Services" command={sort === 'attempts' ? 'top' : 'vips --cluster'}>
-        {view && formatCount(view.total, q === '' ? 'service' : 'matching service')}
+        {view && formatCountWithNoun(view.total, q === '' ? 'service' : 'matching service')}
       </PageHeading>
       <div class="row">
-        <FilterInput label="Filter by name, VIP, backend or host" />
-        <MissingNodesWarning nodes={view?.missing} />
+        <TableFilterInput label="Filter by name, VIP, backend or host" />
+        <NodesNotReportingWarning nodes={view?.missing} />
       </div>
       {view ? (
         <VirtualTable
@@ -58,7 +62,7 @@ export function ServicesPage(): VNode {
           onScroll={turnPage}
         />
       ) : (
-        <LoadingOrError result={result} />
+        <LoadingOrErrorPlaceholder result={result} />
       )}
     </>
   )

@@ -15,7 +15,10 @@ export interface ApiResult<T> {
 /** The prefix of all API paths. Callers pass paths without it. */
 export const API_PREFIX = '/v1/navstar/'
 
-/** The admin token, stored until the tab closes. It is empty if none was provided. */
+/**
+ * The bearer token that authorizes changes through the daemon's API. It is kept in session storage,
+ * and is empty until the user provides it.
+ */
 export const adminToken: Signal<string> = signal(sessionStorage.getItem('token') ?? '')
 
 effect(() => sessionStorage.setItem('token', adminToken.value))
@@ -41,7 +44,7 @@ const UNREACHABLE: Problem = {
 }
 
 /** Sends a GET request, or a POST if `body` is given. Failures are returned as `error`. */
-export async function requestApi<T>(path: string, body?: object): Promise<ApiResult<T>> {
+export async function sendApiRequest<T>(path: string, body?: object): Promise<ApiResult<T>> {
   try {
     const headers = {
       'content-type': 'application/json',
@@ -60,15 +63,15 @@ export async function requestApi<T>(path: string, body?: object): Promise<ApiRes
 }
 
 /**
- * Fetches an API resource that is too expensive for live updates. It is fetched again when `path`
- * or `refreshCount` changes.
+ * A hook that fetches an API resource once, without subscribing to live updates. It fetches the
+ * resource again when `path` or `refreshCount` changes.
  */
-export function useFetch<T>(path: string, refreshCount = 0): ApiResult<T> {
+export function useApiFetch<T>(path: string, refreshCount = 0): ApiResult<T> {
   const key = `${refreshCount} ${path}`
   const [last, setLast] = useState<ApiResult<T> & { readonly key: string }>()
   useEffect(() => {
     let isWanted = true
-    void requestApi<T>(path).then((result) => isWanted && setLast({ ...result, key }))
+    void sendApiRequest<T>(path).then((result) => isWanted && setLast({ ...result, key }))
     return () => {
       isWanted = false
     }

@@ -1,7 +1,7 @@
 /**
- * Live updates through server-sent events. Each browser tab has a single event stream, which
- * carries all API resources on screen and is reopened when that set changes. The stream is closed
- * while the tab is hidden.
+ * Keeps the UI's data up to date through server-sent events from the daemon. Each browser tab opens
+ * one connection that subscribes to all API paths in use, and reconnects when those paths change.
+ * The connection is closed while the tab is hidden.
  */
 import { type Signal, signal } from '@preact/signals'
 import { useLayoutEffect, useState } from 'preact/hooks'
@@ -16,15 +16,24 @@ export const eventStreamState: Signal<'connecting' | 'live' | 'lost'> = signal('
  * The daemon's clock as of its last heartbeat. Times such as `4 min ago` are computed from it, so
  * that the browser's clock skew has no effect.
  */
-export const daemonNowMs: Signal<number> = signal(Date.now())
+export const daemonClockMs: Signal<number> = signal(Date.now())
 
-/** The daemon sends a heartbeat every 5 s, so this tolerates one missed heartbeat. */
+/**
+ * The connection to the daemon counts as lost after this long without a heartbeat. The daemon sends
+ * one every 5 s, so one missed heartbeat is tolerated.
+ */
 const HEARTBEAT_TIMEOUT_MS = 12_000
 const RETRY_MS = 1_000
-/** Subscription changes within this interval reopen the event stream only once. */
+/**
+ * The server-sent event connection must be reopened whenever a component subscribes or
+ * unsubscribes. Reopening is delayed by this long, so that several such changes cause only one
+ * reconnect.
+ */
 const DEBOUNCE_MS = 40
 
-/** Maps each subscriber's callback to the path that it subscribes to. */
+/**
+ * The components that receive live updates: each one's callback, and the API path that it watches.
+ */
 const subscribers = new Map<(result: ApiResult<never>) => void, string>()
 let stream: EventSource | undefined
 let reopenTimer: number | undefined
@@ -33,10 +42,11 @@ let heartbeatTimer: number | undefined
 document.addEventListener('visibilitychange', reopen)
 
 /**
- * Subscribes to a resource such as `cluster/nodes`. When `path` changes, the previous result is
- * returned until the new one arrives.
+ * A hook that returns the current value of an API path such as `cluster/nodes`, and renders again
+ * when the daemon sends an update. After `path` changes, it returns the old path's value until the
+ * new one arrives.
  */
-export function useLiveResource<T>(path: string): ApiResult<T> {
+export function useLiveApiResource<T>(path: string): ApiResult<T> {
   const [result, setResult] = useState<ApiResult<T>>({})
   useLayoutEffect(() => {
     subscribers.set(setResult, API_PREFIX + path)
@@ -68,7 +78,7 @@ function reopen(): void {
   stream.addEventListener('alive', ({ data }) => {
     resetHeartbeatTimer()
     eventStreamState.value = 'live'
-    daemonNowMs.value = JSON.parse(data).nowMs
+    daemonClockMs.value = JSON.parse(data).nowMs
   })
   stream.addEventListener('message', ({ data }) => {
     const result = JSON.parse(data)

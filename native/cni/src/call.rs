@@ -9,9 +9,10 @@ use serde_json::Value;
 
 use crate::failure::{CNI_ERR_DECODING_FAILURE, CNI_ERR_INVALID_ENVIRONMENT, CniError};
 
-/// The default path of the daemon's CNI socket.
+/// The default path of the Unix socket on which the navstar daemon accepts this plugin's requests.
 const DEFAULT_SOCKET: &str = "/run/navstar/cni.sock";
-/// The default directory for DEL requests that are queued while the daemon is down.
+/// The default directory in which the plugin saves CNI DEL requests while the navstar daemon is
+/// down. The daemon processes them when it starts again.
 const DEFAULT_QUEUE: &str = "/var/lib/navstar/cni";
 
 /// One invocation of the plugin by a container runtime.
@@ -61,13 +62,13 @@ impl CniInvocation {
         self.setting("socket", DEFAULT_SOCKET)
     }
 
-    /// Returns the directory for queued DEL requests.
+    /// Returns the directory in which CNI DEL requests are saved while the daemon is down.
     pub fn queue(&self) -> PathBuf {
         self.setting("queue", DEFAULT_QUEUE)
     }
 
-    /// Reads a path setting from the CNI network configuration. When navstar is only the IPAM
-    /// plugin, the setting is in the `ipam` object.
+    /// Reads the file system path `name` from the CNI network configuration. The `ipam` object is
+    /// searched first, because navstar's settings are there when it is used only as an IPAM plugin.
     fn setting(&self, name: &str, default: &str) -> PathBuf {
         let from_ipam = self.parsed.get("ipam").and_then(|ipam| ipam.get(name));
         let value = from_ipam.or_else(|| self.parsed.get(name));
@@ -80,7 +81,7 @@ impl CniInvocation {
         value.filter(|value| !value.is_empty())
     }
 
-    /// Returns an environment variable that the command requires.
+    /// Returns the value of a mandatory `CNI_*` environment variable.
     ///
     /// # Errors
     /// Returns `CNI_ERR_INVALID_ENVIRONMENT` if the variable is unset or empty.
@@ -115,8 +116,9 @@ impl CniInvocation {
     }
 }
 
-/// Derives the name of the host-side veth: `nv` plus 52 bits of an FNV-1a hash of both arguments.
-/// The name is deterministic, so later commands find the link without any saved state.
+/// Derives the interface name of a container's host-side veth: `nv` followed by a hash (FNV-1a, 52
+/// bits) of the container ID and the container's interface name. Later CNI commands compute the
+/// same name, so they find the veth without any saved state.
 pub fn derive_host_veth_name(container_id: &str, interface: &str) -> String {
     let bytes = container_id.bytes().chain([b'/']).chain(interface.bytes());
     let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {

@@ -9,25 +9,26 @@ use navstar_kernel::netlink::NetlinkSocket;
 use serde_json::{Value, json};
 
 use crate::call::{CniInvocation, derive_host_veth_name};
-use crate::container::{self, ContainerInterface};
+use crate::container::{self, ContainerVethEndpoints};
 use crate::daemon::{
     ContainerInterfaceConfig, DaemonRequestError, DaemonResponse, ReleasedContainerInterface,
-    send_request,
+    send_daemon_request,
 };
 use crate::failure::{
     CNI_ERR_INVALID_ENVIRONMENT, CNI_ERR_IO_FAILURE, CNI_ERR_NOT_AVAILABLE, CNI_ERR_TRY_AGAIN,
     CniError,
 };
 use crate::queue;
-use crate::retry::{COMMAND_RETRY_TIMEOUT, retry_transient};
+use crate::retry::{CNI_COMMAND_RETRY_TIMEOUT, retry_on_transient_error};
 
 /// The CNI versions that the daemon supports. Keep in sync with `src/cni/request.ts`.
 const VERSIONS: [&str; 7] = [
     "0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0",
 ];
 
-/// How long STATUS and DEL wait for the daemon. It is short so that they do not block the container
-/// runtime. A DEL that times out is queued on disk.
+/// How long the CNI commands STATUS and DEL wait for the daemon's response. The timeout is short so
+/// that they do not block the container runtime. A DEL that times out is saved on disk for the
+/// daemon to process later.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A function that prints one line of output for the container runtime.
@@ -41,7 +42,7 @@ pub fn run_cni_command(call: &CniInvocation, print: Print) -> Result<(), CniErro
     match call.required("CNI_COMMAND")? {
         "VERSION" => print_json(print, &versions(call)),
         "ADD" => add(call, print),
-        "DEL" => delete(call, &mut container::open_netlink()?),
+        "DEL" => delete(call, &mut container::open_rtnetlink_socket()?),
         "CHECK" => check(call),
         "GC" => collect_garbage(call),
         "STATUS" => call_daemon(call, "STATUS", CNI_ERR_NOT_AVAILABLE, SHORT_TIMEOUT).map(drop),
@@ -65,7 +66,7 @@ fn call_daemon(
     no_response_code: u32,
     timeout: Duration,
 ) -> Result<Done, CniError> {
-    let response = send_request(call, command, timeout).map_err(
+    let response = send_daemon_request(call, command, timeout).map_err(
         |DaemonRequestError { error, was_sent }| {
             let socket = call.socket();
             let details = format!(
@@ -98,9 +99,9 @@ fn call_daemon(
 fn add(call: &CniInvocation, print: Print) -> Result<(), CniError> {
     let host_name = call.host_interface()?;
     let attachment = parse_attachment(call, &host_name)?;
-    let mut host = container::open_netlink()?;
+    let mut host = container::open_rtnetlink_socket()?;
     let mut needs_rollback = false;
-    let added = retry_transient(COMMAND_RETRY_TIMEOUT, |timeout| {
+    let added = retry_on_transient_error(CNI_COMMAND_RETRY_TIMEOUT, |timeout| {
         let outcome = call_daemon(call, "ADD", CNI_ERR_TRY_AGAIN, timeout);
         needs_rollback |= outcome
             .as_ref()
@@ -114,7 +115,8 @@ fn add(call: &CniInvocation, print: Print) -> Result<(), CniError> {
     });
     let printed = added.and_then(|result| print_json(print, &result));
     if printed.is_err() && needs_rollback {
-        // Report the original failure even if the rollback fails. The runtime will also send DEL.
+        // Roll back the failed ADD. An error during the rollback is ignored, because the container
+        // runtime also sends DEL after a failed ADD.
         let _ = delete(call, &mut host);
     }
     printed
@@ -144,10 +146,10 @@ fn delete(call: &CniInvocation, host: &mut NetlinkSocket) -> Result<(), CniError
 fn check(call: &CniInvocation) -> Result<(), CniError> {
     let host_name = call.host_interface()?;
     let attachment = parse_attachment(call, &host_name)?;
-    let mut host = container::open_netlink()?;
+    let mut host = container::open_rtnetlink_socket()?;
     // Retry transient failures, because a container runtime may treat any failed CHECK as a broken
     // container.
-    let done = retry_transient(COMMAND_RETRY_TIMEOUT, |timeout| {
+    let done = retry_on_transient_error(CNI_COMMAND_RETRY_TIMEOUT, |timeout| {
         call_daemon(call, "CHECK", CNI_ERR_TRY_AGAIN, timeout)
     })?;
     let verified = done
@@ -157,8 +159,8 @@ fn check(call: &CniInvocation) -> Result<(), CniError> {
 }
 
 fn collect_garbage(call: &CniInvocation) -> Result<(), CniError> {
-    let done = call_daemon(call, "GC", CNI_ERR_TRY_AGAIN, COMMAND_RETRY_TIMEOUT)?;
-    let mut host = container::open_netlink()?;
+    let done = call_daemon(call, "GC", CNI_ERR_TRY_AGAIN, CNI_COMMAND_RETRY_TIMEOUT)?;
+    let mut host = container::open_rtnetlink_socket()?;
     let removals = done.released.iter().map(|released| {
         let name = derive_host_veth_name(&released.container_id, &released.interface_name);
         container::remove_container_veth(&mut host, &name)
@@ -171,8 +173,8 @@ fn collect_garbage(call: &CniInvocation) -> Result<(), CniError> {
 fn parse_attachment<'a>(
     call: &'a CniInvocation,
     host_name: &'a str,
-) -> Result<ContainerInterface<'a>, CniError> {
-    Ok(ContainerInterface {
+) -> Result<ContainerVethEndpoints<'a>, CniError> {
+    Ok(ContainerVethEndpoints {
         host_name,
         name: call.required("CNI_IFNAME")?,
         namespace: call.namespace()?,

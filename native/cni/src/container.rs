@@ -17,14 +17,14 @@ use crate::failure::{
     CNI_ERR_CHECK_FAILED, CNI_ERR_INVALID_ENVIRONMENT, CNI_ERR_SETUP_FAILED, CNI_ERR_TRY_AGAIN,
     CniError, format_error_chain,
 };
-use crate::veth::{self, Link, VethPair};
+use crate::veth::{self, NetworkInterface, VethPairSpec};
 
 /// The loopback device has index 1 in every network namespace.
 const LOOPBACK: u32 = 1;
 
 /// Identifies both ends of a container's veth pair.
 #[derive(Debug, Clone, Copy)]
-pub struct ContainerInterface<'a> {
+pub struct ContainerVethEndpoints<'a> {
     /// The interface name on the host, such as `nv0a1b…`.
     pub host_name: &'a str,
     /// The interface name in the container, such as `eth0`.
@@ -33,35 +33,36 @@ pub struct ContainerInterface<'a> {
     pub namespace: &'a Path,
 }
 
-/// Handles for the container's network namespace, which the process has entered.
+/// A netlink socket inside the container's network namespace, and that namespace's file descriptor.
 struct ContainerNamespace {
     socket: NetlinkSocket,
     namespace: OwnedFd,
 }
 
-/// Opens an rtnetlink socket in the current network namespace. Open the host's socket before
-/// entering the container's namespace.
+/// Opens an rtnetlink socket in the current network namespace. A socket for the host's links must
+/// therefore be opened before the process enters the container's namespace.
 ///
 /// # Errors
 /// Returns `CNI_ERR_SETUP_FAILED` with the kernel's error.
-pub fn open_netlink() -> Result<NetlinkSocket, CniError> {
+pub fn open_rtnetlink_socket() -> Result<NetlinkSocket, CniError> {
     NetlinkSocket::open(NetlinkProtocol::Route).map_err(|error| CniError::from_kernel(&error))
 }
 
-/// Sets up the container's veth pair, addresses and default routes, keeping any that exist.
+/// Creates the container's veth pair, IP addresses and default routes. Any of these that already
+/// exist are left unchanged.
 ///
 /// # Errors
 /// Returns the first failure, or `CNI_ERR_TRY_AGAIN` if the bridge is missing. The caller must
 /// clean up.
 pub fn attach_container(
     host: &mut NetlinkSocket,
-    attachment: &ContainerInterface<'_>,
+    attachment: &ContainerVethEndpoints<'_>,
     config: &ContainerInterfaceConfig,
 ) -> Result<(), CniError> {
     let mac = parse_mac(config)?;
     let mut inside = enter(attachment.namespace)?;
     let bridge = find_bridge(host, &config.bridge)?;
-    let pair = VethPair {
+    let pair = VethPairSpec {
         host_name: attachment.host_name,
         name: attachment.name,
         mac,
@@ -113,7 +114,7 @@ pub fn remove_container_veth(host: &mut NetlinkSocket, host_name: &str) -> Resul
 /// Returns `CNI_ERR_CHECK_FAILED` with the first difference.
 pub fn verify_container_interface(
     host: &mut NetlinkSocket,
-    attachment: &ContainerInterface<'_>,
+    attachment: &ContainerVethEndpoints<'_>,
     config: &ContainerInterfaceConfig,
 ) -> Result<(), CniError> {
     let mismatch =
@@ -184,17 +185,20 @@ fn enter(path: &Path) -> Result<ContainerNamespace, CniError> {
     let namespace = sys::open_path(path).map_err(|error| failed("cannot open", &error))?;
     sys::enter_network_namespace(namespace.as_fd())
         .map_err(|error| failed("cannot enter", &error))?;
-    let socket = open_netlink()?;
+    let socket = open_rtnetlink_socket()?;
     Ok(ContainerNamespace { socket, namespace })
 }
 
-fn find_bridge(host: &mut NetlinkSocket, name: &str) -> Result<Link, CniError> {
+fn find_bridge(host: &mut NetlinkSocket, name: &str) -> Result<NetworkInterface, CniError> {
     let bridge = veth::find_link(host, name).map_err(|error| CniError::from_kernel(&error))?;
     let details = format!("bridge {name} does not exist yet; see navstar network show");
     bridge.ok_or_else(|| CniError::new(CNI_ERR_TRY_AGAIN, "the network is not ready", details))
 }
 
-fn require_link(link: Result<Option<Link>, NetlinkError>, name: &str) -> Result<Link, CniError> {
+fn require_link(
+    link: Result<Option<NetworkInterface>, NetlinkError>,
+    name: &str,
+) -> Result<NetworkInterface, CniError> {
     link.map_err(|error| CniError::from_kernel(&error))?
         .ok_or_else(|| CniError::new(CNI_ERR_CHECK_FAILED, format!("{name} does not exist"), ""))
 }
@@ -203,8 +207,8 @@ fn require_link(link: Result<Option<Link>, NetlinkError>, name: &str) -> Result<
 fn ensure_veth(
     host: &mut NetlinkSocket,
     inside: &mut ContainerNamespace,
-    pair: &VethPair<'_>,
-) -> Result<Link, CniError> {
+    pair: &VethPairSpec<'_>,
+) -> Result<NetworkInterface, CniError> {
     let failed = |error: NetlinkError| CniError::from_kernel(&error);
     let mut created = veth::create_veth_pair(host, pair, inside.namespace.as_fd());
     if matches!(&created, Err(error) if error.errno().0 == libc::EEXIST) {
@@ -212,7 +216,8 @@ fn ensure_veth(
         let port = veth::find_link(host, pair.host_name).map_err(failed)?;
         match port {
             Some(port) if has_mac(end, pair.mac) => return Ok(port),
-            // This host-side veth is left over from a container namespace that no longer exists.
+            // The existing host-side veth does not lead to this container's interface. It is left
+            // over from an earlier container, so delete it and create the pair again.
             Some(_) => veth::delete_link(host, pair.host_name).map_err(failed)?,
             None => {
                 let message = format!("the container has an interface {} already", pair.name);
@@ -225,7 +230,7 @@ fn ensure_veth(
     require_link(veth::find_link(host, pair.host_name), pair.host_name)
 }
 
-fn has_mac(end: Option<Link>, mac: Mac) -> bool {
+fn has_mac(end: Option<NetworkInterface>, mac: Mac) -> bool {
     end.is_some_and(|link| link.mac == Some(mac))
 }
 
@@ -243,14 +248,18 @@ fn write_sysctls(name: &str, has_ipv6: bool) -> Result<(), CniError> {
     ];
     let settings = both.iter().chain(ipv6.iter().filter(|_| has_ipv6));
     for (family, setting, value) in settings {
-        // Separate the sysctl name with slashes, because an interface name may contain dots.
+        // Use `/` rather than `.` as the separator in the sysctl's name, because an interface name
+        // may itself contain dots.
         sysctl::write(&format!("{family}/conf/{name}/{setting}"), value)
             .map_err(|error| CniError::from_kernel(&error))?;
     }
     Ok(())
 }
 
-fn build_address(end: Link, expected: &crate::daemon::ContainerAddressConfig) -> Address {
+fn build_address(
+    end: NetworkInterface,
+    expected: &crate::daemon::ContainerAddressConfig,
+) -> Address {
     Address {
         link_index: end.index,
         address: expected.address,
@@ -259,9 +268,9 @@ fn build_address(end: Link, expected: &crate::daemon::ContainerAddressConfig) ->
     }
 }
 
-/// Builds the container's default route. Its protocol is `RTPROT_BOOT`, as for a manually added
-/// route, because the container is free to change it.
-fn default_route(end: Link, gateway: IpAddr) -> Route {
+/// Builds the container's default route. It is marked like a manually added route (`RTPROT_BOOT`),
+/// because navstar does not manage it later and the container may change it.
+fn default_route(end: NetworkInterface, gateway: IpAddr) -> Route {
     Route {
         destination: Prefix::everything(gateway.is_ipv6()),
         gateway: Some(gateway),

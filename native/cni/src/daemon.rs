@@ -32,12 +32,14 @@ struct Request<'a> {
 #[derive(Debug, Deserialize)]
 #[serde(tag = "kind", rename_all = "camelCase")]
 pub enum DaemonResponse {
-    /// The daemon has handled the CNI command. The plugin still has to make any changes to links.
+    /// The daemon has completed its part of the CNI command, such as allocating addresses. Creating
+    /// or deleting the container's veth pair is left to the plugin.
     #[serde(rename_all = "camelCase")]
     Done {
         /// The CNI result to print for the runtime.
         result: Option<Value>,
-        /// The interface configuration to apply or verify.
+        /// The bridge, MAC address and IP addresses of the container's interface. CNI ADD applies
+        /// them, and CNI CHECK verifies them.
         wiring: Option<ContainerInterfaceConfig>,
         /// The container interfaces whose IP addresses the daemon released. The plugin must delete
         /// their veth pairs.
@@ -84,8 +86,9 @@ pub struct ReleasedContainerInterface {
     pub interface_name: String,
 }
 
-/// Encodes the request for a CNI command. Queued DEL requests are stored in the same format.
-pub fn encode_request(call: &CniInvocation, command: &str) -> String {
+/// Encodes a CNI command as a JSON request to the daemon. The same JSON is saved on disk when a DEL
+/// cannot be delivered.
+pub fn encode_daemon_request(call: &CniInvocation, command: &str) -> String {
     let request = Request {
         protocol: PROTOCOL,
         environment: &call.environment,
@@ -109,7 +112,7 @@ pub struct DaemonRequestError {
 ///
 /// # Errors
 /// Fails if the daemon is unreachable, times out or sends an invalid response.
-pub fn send_request(
+pub fn send_daemon_request(
     call: &CniInvocation,
     command: &str,
     timeout: Duration,
@@ -117,7 +120,7 @@ pub fn send_request(
     let no_response = |was_sent| move |error| DaemonRequestError { error, was_sent };
     let stream = UnixStream::connect(call.socket()).map_err(no_response(false))?;
     let timeout = timeout.max(Duration::from_millis(1)); // A zero socket timeout is invalid.
-    exchange(stream, &encode_request(call, command), timeout).map_err(no_response(true))
+    exchange(stream, &encode_daemon_request(call, command), timeout).map_err(no_response(true))
 }
 
 fn exchange(

@@ -15,11 +15,12 @@ pub const CNI_ERR_IO_FAILURE: u32 = 5;
 pub const CNI_ERR_DECODING_FAILURE: u32 = 6;
 /// The failure is transient, and the runtime should retry.
 pub const CNI_ERR_TRY_AGAIN: u32 = 11;
-/// Returned by STATUS when the plugin cannot serve ADD requests.
+/// The error of the CNI STATUS command when the plugin is not ready to attach containers.
 pub const CNI_ERR_NOT_AVAILABLE: u32 = 50;
 /// The container's interface could not be set up, usually because of a kernel error.
 pub const CNI_ERR_SETUP_FAILED: u32 = 110;
-/// CHECK found that the container's interface differs from the recorded configuration.
+/// The CNI CHECK command found that the container's interface is no longer configured as ADD left
+/// it.
 pub const CNI_ERR_CHECK_FAILED: u32 = 111;
 
 /// A CNI error object.
@@ -29,7 +30,7 @@ pub struct CniError {
     /// has a different version.
     #[serde(rename = "cniVersion", skip_serializing_if = "Option::is_none")]
     pub cni_version: Option<String>,
-    /// One of the codes in this module, or a code from the daemon.
+    /// The CNI error code: one of the `CNI_ERR_*` constants, or a code that the daemon returned.
     pub code: u32,
     /// A short description of the failure.
     #[serde(rename = "msg")]
@@ -37,13 +38,14 @@ pub struct CniError {
     /// The cause and, where possible, a remedy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub details: String,
-    /// True if the daemon may have executed the request despite the failure.
+    /// True if the plugin's request reached the daemon but got no valid response. The daemon may
+    /// then have allocated addresses, so a failed ADD must be rolled back.
     #[serde(skip)]
     pub may_have_executed: bool,
 }
 
 impl CniError {
-    /// Creates an error without a `cniVersion`, which `main` fills in before printing.
+    /// Creates a CNI error. Its `cniVersion` is left empty, and `main` fills it in before printing.
     pub fn new(code: u32, message: impl Into<String>, details: impl Into<String>) -> Self {
         Self {
             cni_version: None,

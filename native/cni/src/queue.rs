@@ -7,7 +7,8 @@ use std::io::{self, Write};
 use crate::call::CniInvocation;
 use crate::daemon;
 
-/// Writes a DEL request atomically and syncs it, so that it survives a power failure.
+/// Saves a CNI DEL request as a file, for the daemon to process when it runs again. The file is
+/// written atomically and synced, so that it survives a power failure.
 ///
 /// # Errors
 /// Fails if the file cannot be written or synced.
@@ -19,7 +20,7 @@ pub fn enqueue_del_request(call: &CniInvocation, name: &str) -> io::Result<()> {
     let name = format!("{name}.{}", std::process::id());
     let temporary = directory.join(format!("{name}.draft"));
     let written = File::create(&temporary).and_then(|mut file| {
-        file.write_all(daemon::encode_request(call, "DEL").as_bytes())?;
+        file.write_all(daemon::encode_daemon_request(call, "DEL").as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, directory.join(format!("{name}.json")))?;
         File::open(&directory)?.sync_all()

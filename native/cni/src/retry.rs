@@ -9,7 +9,7 @@ use crate::failure::{CNI_ERR_TRY_AGAIN, CniError};
 /// How long the plugin retries a CNI command. The limit stays well below one minute, after which a
 /// Mesos agent gives up on a task that is still starting (`--executor_registration_timeout`). Other
 /// container runtimes wait longer.
-pub const COMMAND_RETRY_TIMEOUT: Duration = Duration::from_secs(40);
+pub const CNI_COMMAND_RETRY_TIMEOUT: Duration = Duration::from_secs(40);
 /// The first delay between attempts. It doubles after each attempt.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 /// The longest delay between retries, which bounds how long the plugin takes to notice that the
@@ -25,7 +25,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(400);
     clippy::disallowed_methods,
     reason = "no event signals a listener on a socket whose directory may not exist yet"
 )]
-pub fn retry_transient<T>(
+pub fn retry_on_transient_error<T>(
     timeout: Duration,
     mut attempt: impl FnMut(Duration) -> Result<T, CniError>,
 ) -> Result<T, CniError> {
@@ -50,7 +50,7 @@ mod tests {
 
     fn after(attempts: u32, code: u32, timeout: Duration) -> (Result<u32, u32>, u32) {
         let mut made = 0;
-        let outcome = retry_transient(timeout, |_| {
+        let outcome = retry_on_transient_error(timeout, |_| {
             made += 1;
             if made < attempts {
                 return Err(CniError::new(code, "", ""));
@@ -63,13 +63,13 @@ mod tests {
     #[test]
     fn retries_transient_errors_until_the_timeout() {
         assert_eq!(
-            after(3, CNI_ERR_TRY_AGAIN, COMMAND_RETRY_TIMEOUT),
+            after(3, CNI_ERR_TRY_AGAIN, CNI_COMMAND_RETRY_TIMEOUT),
             (Ok(3), 3)
         );
         assert_eq!(
             after(3, CNI_ERR_TRY_AGAIN, Duration::ZERO),
             (Err(CNI_ERR_TRY_AGAIN), 1)
         );
-        assert_eq!(after(3, 7, COMMAND_RETRY_TIMEOUT), (Err(7), 1));
+        assert_eq!(after(3, 7, CNI_COMMAND_RETRY_TIMEOUT), (Err(7), 1));
     }
 }

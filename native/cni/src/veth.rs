@@ -35,14 +35,14 @@ const AF_INET6: u16 = 10;
 const IFLA_INET6_ADDR_GEN_MODE: u16 = 8;
 const IN6_ADDR_GEN_MODE_NONE: u8 = 1;
 
-/// The attributes of a link that the plugin needs.
+/// A network interface, as reported by rtnetlink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Link {
+pub struct NetworkInterface {
     /// The interface index.
     pub index: u32,
     /// The MTU in bytes.
     pub mtu: u32,
-    /// The MAC address, which is all zeroes for links that have none.
+    /// The interface's MAC address, or `None` if the kernel reports no Ethernet address.
     pub mac: Option<Mac>,
     /// The index of the bridge to which the link is attached.
     pub master: Option<u32>,
@@ -50,7 +50,7 @@ pub struct Link {
 
 /// The parameters of a new veth pair.
 #[derive(Debug, Clone, Copy)]
-pub struct VethPair<'a> {
+pub struct VethPairSpec<'a> {
     /// The name of the veth's host side, which becomes a bridge port.
     pub host_name: &'a str,
     /// The interface name of the veth's container side.
@@ -58,11 +58,14 @@ pub struct VethPair<'a> {
     /// The MAC address of the container side.
     pub mac: Mac,
     /// The bridge to which the veth's host side is attached. Both ends of the veth inherit its MTU.
-    pub bridge: Link,
+    pub bridge: NetworkInterface,
 }
 
 /// Finds a link by name in the socket's namespace.
-pub fn find_link(socket: &mut NetlinkSocket, name: &str) -> Result<Option<Link>, NetlinkError> {
+pub fn find_link(
+    socket: &mut NetlinkSocket,
+    name: &str,
+) -> Result<Option<NetworkInterface>, NetlinkError> {
     let mut body = AttributeListBuilder::new();
     body.put_text(IFLA_IFNAME, name)
         .put_u32(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS);
@@ -80,7 +83,7 @@ pub fn find_link(socket: &mut NetlinkSocket, name: &str) -> Result<Option<Link>,
 /// interface name is taken.
 pub fn create_veth_pair(
     socket: &mut NetlinkSocket,
-    pair: &VethPair<'_>,
+    pair: &VethPairSpec<'_>,
     namespace: BorrowedFd<'_>,
 ) -> Result<(), NetlinkError> {
     let fd = u32::try_from(namespace.as_raw_fd()).unwrap_or_default();
@@ -177,11 +180,11 @@ fn header(index: u32, is_up: bool) -> [u8; 16] {
     bytes
 }
 
-fn decode(payload: &[u8]) -> Result<Link, NetlinkError> {
+fn decode(payload: &[u8]) -> Result<NetworkInterface, NetlinkError> {
     let malformed = NetlinkError::Malformed { what: "link" };
     let (header, rest) = payload.split_first_chunk::<16>().ok_or(malformed)?;
     let [_, _, _, _, a, b, c, d, ..] = *header;
-    let mut link = Link {
+    let mut link = NetworkInterface {
         index: u32::from_ne_bytes([a, b, c, d]),
         mtu: 0,
         mac: None,

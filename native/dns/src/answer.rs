@@ -10,11 +10,11 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::message::{MessageSection, ResponseBuilder};
+use crate::message::{DnsMessageSection, DnsResponseBuilder};
 use crate::name::{self, DomainName};
-use crate::query::{DnsQuery, HEADER_BYTES, Rcode, flag, read_u16_be, rtype, skip_name};
-use crate::records::{AuthoritativeZone, DomainSuffixAction, RecordStore};
-use crate::rrset::{RECORD_HEADER_BYTES, RrSet, split_records};
+use crate::query::{DNS_HEADER_BYTES, DnsQuery, Rcode, flag, read_u16_be, rtype, skip_domain_name};
+use crate::records::{AuthoritativeZone, DomainResolutionRule, LocalDnsRecordStore};
+use crate::rrset::{RECORD_HEADER_BYTES, RrSet, split_resource_records};
 
 #[cfg(test)]
 mod tests;
@@ -22,25 +22,28 @@ mod tests;
 /// The query types IXFR and AXFR. Zone transfers are refused.
 const TRANSFERS: [u16; 2] = [251, 252];
 
-/// The maximum number of lookups for one query, which bounds chains of CNAMEs and aliases.
+/// The maximum number of names looked up to answer one query. It limits the length of a chain of
+/// CNAMEs or domain aliases.
 const MAX_CHAIN_LENGTH: usize = 16;
 
-/// The query types for which a CNAME that points outside the local zones is followed through the
-/// upstream servers. Records of these types contain no compressed names, so they can be copied into
-/// the client's response.
+/// When a local CNAME points to an external name, this server resolves that name upstream, but only
+/// for these query types. A and AAAA records contain no compressed names, so they can be copied
+/// into the client's response unchanged.
 const CHASED_TYPES: [u16; 2] = [rtype::A, rtype::AAAA];
 
-/// The upstream's answer for the external target of a local CNAME.
+/// The result of resolving a CNAME's target through the upstream servers. It is needed when a CNAME
+/// in a local zone points to a name outside the local zones.
 #[derive(Debug)]
-pub struct ExternalCnameAnswer {
+pub struct CnameTargetAnswer {
     name: DomainName,
     rcode: Rcode,
     set: Option<RrSet>,
 }
 
-impl ExternalCnameAnswer {
-    /// Extracts all records of type `rtype` from the response to a query for `name`. Intermediate
-    /// CNAMEs are flattened, and the records get the lowest TTL of the answer section.
+impl CnameTargetAnswer {
+    /// Extracts the records of type `rtype` from an upstream server's response for `name`. Any
+    /// CNAME records in the response are dropped. The extracted records all get the lowest TTL
+    /// found in the answer section.
     #[must_use]
     pub fn parse(name: DomainName, rtype: u16, message: &[u8]) -> Self {
         let rcode = match read_u16_be(message, 2).map(|flags| flags & 15) {
@@ -50,9 +53,9 @@ impl ExternalCnameAnswer {
         };
         let mut data = Vec::new();
         let mut min_ttl = u32::MAX;
-        let mut at = HEADER_BYTES + name.wire().len() + 4;
+        let mut at = DNS_HEADER_BYTES + name.wire().len() + 4;
         for _ in 0..read_u16_be(message, 6).unwrap_or(0) {
-            let Some(fixed) = skip_name(message, at) else {
+            let Some(fixed) = skip_domain_name(message, at) else {
                 break;
             };
             let Some(head) = message.get(fixed..).and_then(<[u8]>::first_chunk::<10>) else {
@@ -73,34 +76,35 @@ impl ExternalCnameAnswer {
 
 /// The result of looking a query up in the local records.
 #[derive(Debug, PartialEq, Eq)]
-pub enum LocalLookupResult<'a, Upstreams> {
+pub enum LocalDnsLookupOutcome<'a, Upstreams> {
     /// The response has been written to the output buffer.
     Answered(Rcode),
-    /// The query must be forwarded to these upstreams.
+    /// The queried name is not local. The query must be forwarded to these upstream servers.
     Forward(&'a Upstreams),
-    /// A local CNAME points to this external name, which these upstreams must resolve.
+    /// The queried name is a local CNAME whose target is outside the local zones. The caller must
+    /// resolve that target through these upstream servers.
     ChaseCname(&'a Upstreams, DomainName),
 }
 
 /// Looks up a query in the local records and, if they can answer it, writes the response to `out`.
 ///
 /// Pass `upstream_answer` on the second call, after resolving the target of a
-/// [`LocalLookupResult::ChaseCname`].
+/// [`LocalDnsLookupOutcome::ChaseCname`].
 pub fn answer_from_local_records<'a, Upstreams>(
-    records: &'a RecordStore<Upstreams>,
+    records: &'a LocalDnsRecordStore<Upstreams>,
     query: &DnsQuery<'_>,
-    upstream_answer: Option<&ExternalCnameAnswer>,
+    upstream_answer: Option<&CnameTargetAnswer>,
     out: &mut Vec<u8>,
-) -> LocalLookupResult<'a, Upstreams> {
-    let mut message = ResponseBuilder::start(query, out);
+) -> LocalDnsLookupOutcome<'a, Upstreams> {
+    let mut message = DnsResponseBuilder::start(query, out);
     if query.edns.is_some_and(|edns| edns.version > 0) {
-        return LocalLookupResult::Answered(message.finish(Rcode::BadVers));
+        return LocalDnsLookupOutcome::Answered(message.finish(Rcode::BadVers));
     }
     if query.class != 1 || TRANSFERS.contains(&query.rtype) {
-        return LocalLookupResult::Answered(message.finish(Rcode::Refused));
+        return LocalDnsLookupOutcome::Answered(message.finish(Rcode::Refused));
     }
     let mut owner = Owner {
-        name_at: HEADER_BYTES,
+        name_at: DNS_HEADER_BYTES,
         name_bytes: query.name().len(),
         alias_bytes: 0,
     };
@@ -109,14 +113,14 @@ pub fn answer_from_local_records<'a, Upstreams>(
     let mut name = query.name();
     for _ in 0..MAX_CHAIN_LENGTH {
         let next = match records.longest_match(name) {
-            Some((origin, DomainSuffixAction::Zone(zone))) => {
+            Some((origin, DomainResolutionRule::Zone(zone))) => {
                 let zone = ZoneLookup {
                     records,
                     zone,
                     origin,
                 };
                 match zone.write(name, &mut owner, query, &mut message) {
-                    Ok(rcode) => return LocalLookupResult::Answered(message.finish(rcode)),
+                    Ok(rcode) => return LocalDnsLookupOutcome::Answered(message.finish(rcode)),
                     // Stop at a CNAME loop.
                     Err(target) if target.wire() == query.name() || visited.contains(&target) => {
                         None
@@ -127,31 +131,31 @@ pub fn answer_from_local_records<'a, Upstreams>(
                     }
                 }
             }
-            Some((suffix, DomainSuffixAction::Alias(target))) => {
+            Some((suffix, DomainResolutionRule::Alias(target))) => {
                 owner.alias_bytes = owner.alias_bytes.max(suffix.len());
                 target.replace_suffix(name, suffix)
             }
-            // Records outside any local zone, such as PTR records, are served individually. All
-            // other names under the same suffix are forwarded.
+            // The name is in no local zone, but it may still have local records, such as a PTR
+            // record. If it does, answer with them instead of forwarding the query.
             _ if write_records(records, name, query, &owner, &mut message) => None,
-            Some((_, DomainSuffixAction::Rule(servers))) if message.is_unanswered() => {
-                return LocalLookupResult::Forward(servers);
+            Some((_, DomainResolutionRule::Rule(servers))) if message.is_unanswered() => {
+                return LocalDnsLookupOutcome::Forward(servers);
             }
-            Some((_, DomainSuffixAction::Rule(servers))) => match upstream_answer {
+            Some((_, DomainResolutionRule::Rule(servers))) => match upstream_answer {
                 Some(upstream_answer) if upstream_answer.name.wire() == name => {
                     for record in upstream_answer
                         .set
                         .iter()
                         .flat_map(|set| set.rotated(query.id))
                     {
-                        message.push(MessageSection::Answer, owner.name_at, record);
+                        message.push(DnsMessageSection::Answer, owner.name_at, record);
                     }
-                    return LocalLookupResult::Answered(message.finish(upstream_answer.rcode));
+                    return LocalDnsLookupOutcome::Answered(message.finish(upstream_answer.rcode));
                 }
                 None if query.flags & flag::RD != 0 && CHASED_TYPES.contains(&query.rtype) => {
-                    return match name::read_lowercase_name(name) {
-                        Some(name) => LocalLookupResult::ChaseCname(servers, name),
-                        None => LocalLookupResult::Answered(message.finish(Rcode::ServFail)),
+                    return match name::read_lowercase_domain_name(name) {
+                        Some(name) => LocalDnsLookupOutcome::ChaseCname(servers, name),
+                        None => LocalDnsLookupOutcome::Answered(message.finish(Rcode::ServFail)),
                     };
                 }
                 _ => None,
@@ -167,16 +171,16 @@ pub fn answer_from_local_records<'a, Upstreams>(
     } else {
         Rcode::NoError
     };
-    LocalLookupResult::Answered(message.finish(rcode))
+    LocalDnsLookupOutcome::Answered(message.finish(rcode))
 }
 
 /// Appends the records of `name` that match the query type. Returns false if there are none.
 fn write_records<Upstreams>(
-    records: &RecordStore<Upstreams>,
+    records: &LocalDnsRecordStore<Upstreams>,
     name: &[u8],
     query: &DnsQuery<'_>,
     owner: &Owner,
-    message: &mut ResponseBuilder<'_>,
+    message: &mut DnsResponseBuilder<'_>,
 ) -> bool {
     let sets = records.node(name).map_or(&[][..], |node| &node.sets);
     let mut wanted = sets
@@ -185,37 +189,37 @@ fn write_records<Upstreams>(
         .peekable();
     let is_known = wanted.peek().is_some();
     for record in wanted.flat_map(|set| set.rotated(query.id)) {
-        message.push(MessageSection::Answer, owner.name_at, record);
+        message.push(DnsMessageSection::Answer, owner.name_at, record);
     }
     is_known
 }
 
-/// The position of the DNS name being looked up within the response. Answer records use it as the
-/// target of their name compression pointer.
+/// The offset and length of a DNS name that has already been written to the response. Answer
+/// records refer to this name with a compression pointer instead of repeating it.
 struct Owner {
     name_at: usize,
     name_bytes: usize,
-    /// If a domain alias (like a DNAME) rewrote the queried name, the length in bytes of the
-    /// replaced suffix. Otherwise 0.
+    /// A domain alias replaces the suffix of a queried name, like a DNAME record. This is the
+    /// length in bytes of the original suffix, or 0 if no alias was applied.
     alias_bytes: usize,
 }
 
-/// A lookup in the local zone that is authoritative for the name.
+/// Answers a query from one of the zones for which this server is authoritative.
 struct ZoneLookup<'a, Upstreams> {
-    records: &'a RecordStore<Upstreams>,
+    records: &'a LocalDnsRecordStore<Upstreams>,
     zone: &'a AuthoritativeZone,
     origin: &'a [u8],
 }
 
 impl<Upstreams> ZoneLookup<'_, Upstreams> {
-    /// Writes the zone's answer for `name`. If the name is a CNAME, returns its target as `Err`,
-    /// and the caller continues the lookup there.
+    /// Writes this zone's records for `name` into the response and returns the response code. If
+    /// `name` is a CNAME, returns `Err` with the CNAME's target, which the caller looks up next.
     fn write(
         &self,
         name: &[u8],
         owner: &mut Owner,
         query: &DnsQuery<'_>,
-        message: &mut ResponseBuilder<'_>,
+        message: &mut DnsResponseBuilder<'_>,
     ) -> Result<Rcode, DomainName> {
         self.zone.queries.fetch_add(1, Ordering::Relaxed);
         message.set_authoritative();
@@ -223,7 +227,7 @@ impl<Upstreams> ZoneLookup<'_, Upstreams> {
         let has_soa = name == self.origin && [rtype::SOA, rtype::ANY].contains(&query.rtype);
         if has_soa {
             message.push(
-                MessageSection::Answer,
+                DnsMessageSection::Answer,
                 owner.name_at,
                 &self.soa(self.zone.ttl),
             );
@@ -247,7 +251,7 @@ impl<Upstreams> ZoneLookup<'_, Upstreams> {
         };
         let apex_at = owner.name_at + owner.name_bytes.saturating_sub(apex_bytes);
         message.push(
-            MessageSection::Authority,
+            DnsMessageSection::Authority,
             apex_at,
             &self.soa(self.zone.negative_ttl()),
         );
@@ -265,7 +269,7 @@ impl<Upstreams> ZoneLookup<'_, Upstreams> {
 
     /// Adds the addresses of SRV and NS targets to the additional section, saving the client a
     /// query.
-    fn add_addresses(&self, rtype: u16, first_at: usize, message: &mut ResponseBuilder<'_>) {
+    fn add_addresses(&self, rtype: u16, first_at: usize, message: &mut DnsResponseBuilder<'_>) {
         let target_at = match rtype {
             rtype::SRV => RECORD_HEADER_BYTES + 6,
             rtype::NS => RECORD_HEADER_BYTES,
@@ -273,8 +277,11 @@ impl<Upstreams> ZoneLookup<'_, Upstreams> {
         };
         let mut at = first_at;
         let mut targets: Vec<(DomainName, usize)> = Vec::new();
-        for record in split_records(message.written().get(first_at..).unwrap_or_default()) {
-            let target = record.get(target_at..).and_then(name::read_lowercase_name);
+        for record in split_resource_records(message.written().get(first_at..).unwrap_or_default())
+        {
+            let target = record
+                .get(target_at..)
+                .and_then(name::read_lowercase_domain_name);
             if let Some(target) = target.filter(|one| targets.iter().all(|(other, _)| other != one))
             {
                 targets.push((target, at + target_at));
@@ -290,7 +297,7 @@ impl<Upstreams> ZoneLookup<'_, Upstreams> {
                 let is_address = matches!(set.rtype, rtype::A | rtype::AAAA);
                 if is_address && message.has_room(set.bytes.len()) {
                     for address in set.records() {
-                        message.push(MessageSection::Additional, written_at, address);
+                        message.push(DnsMessageSection::Additional, written_at, address);
                     }
                 }
             }
@@ -303,14 +310,14 @@ impl<Upstreams> ZoneLookup<'_, Upstreams> {
 fn write_cname(
     alias: &RrSet,
     owner: &mut Owner,
-    message: &mut ResponseBuilder<'_>,
+    message: &mut DnsResponseBuilder<'_>,
 ) -> Option<DomainName> {
     let record = alias.records().next()?;
     let target = record
         .get(RECORD_HEADER_BYTES..)
-        .and_then(name::read_lowercase_name)?;
+        .and_then(name::read_lowercase_domain_name)?;
     let name_at = message.written().len() + RECORD_HEADER_BYTES;
-    message.push(MessageSection::Answer, owner.name_at, record);
+    message.push(DnsMessageSection::Answer, owner.name_at, record);
     *owner = Owner {
         name_at,
         name_bytes: target.wire().len(),

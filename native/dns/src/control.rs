@@ -1,7 +1,8 @@
-//! The control socket, through which the daemon configures and inspects this server.
+//! The Unix socket through which the navstar daemon configures and inspects this DNS server.
 //!
-//! Each request is one line of JSON on a Unix socket. Each response is one line too, except that a
-//! `read` returns the entries in several lines, followed by a line with the revision.
+//! Requests and responses are single lines of JSON. The exception is the response to `read`: it
+//! lists the configuration in several lines, and ends with a line that holds the configuration's
+//! revision number.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
 use crate::entries::{DnsConfigEntry, parse_rtype};
-use crate::journal::ConfigEntrySource;
+use crate::journal::CurrentDnsConfigProvider;
 use crate::name::DomainName;
 use crate::server::DnsServer;
 
@@ -24,20 +25,24 @@ const ENTRIES_PER_LINE: usize = 1000;
 
 const MAX_REQUEST_BYTES: u64 = 256 << 20;
 
-/// The longest time that a `watch` request waits for a configuration change. The limit ensures that
-/// the connection of a killed daemon is eventually closed.
+/// A `watch` request from the daemon blocks until the DNS configuration changes, but at most for
+/// this long. Without a limit, the connection of a killed daemon could stay open forever.
 const WATCH_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A request from the daemon. The variant and field names are part of the JSON protocol.
+/// A request that the navstar daemon sends to this DNS server. The variant and field names are part
+/// of the JSON protocol.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Request {
-    /// Returns all configuration entries and the configuration's revision number.
+    /// Returns the DNS server's whole configuration, and a revision number that increases with
+    /// every change.
     Read,
-    /// Sets or deletes configuration entries, and returns an error message or null for each.
+    /// Changes items of the DNS server's configuration, such as zones and records. The response has
+    /// one result per item: null on success, or an error message.
     Apply(Vec<DnsConfigEntry>),
-    /// Waits until the configuration's revision differs from the given one, or for
-    /// [`WATCH_TIMEOUT`], and returns the current revision.
+    /// A long poll for configuration changes. The argument is the last revision number that the
+    /// daemon has seen. The server responds with the current number as soon as it differs, or after
+    /// [`WATCH_TIMEOUT`].
     Watch(u64),
     /// Returns the state of each listen address and the query counters.
     Status,
@@ -98,9 +103,9 @@ fn error_response(message: &str) -> Value {
 async fn answer(line: &[u8], server: &Arc<DnsServer>) -> Vec<Value> {
     match serde_json::from_slice(line) {
         Ok(Request::Read) => {
-            // Read the configuration's revision before its entries. If the configuration changes in
-            // between, the daemon sees an outdated revision and its next `watch` request returns at
-            // once.
+            // Read the revision number first and the configuration second. A concurrent change then
+            // leaves the daemon with an old revision number, so it notices the change and reads
+            // again. In the opposite order, it would miss the change.
             let revision = server.revision();
             let entries = server.entries();
             let chunks = entries.chunks(ENTRIES_PER_LINE);

@@ -30,15 +30,16 @@ mod tests;
 pub struct DnsConfigEntry {
     /// The kind of configuration entry: `listen`, `zone`, `record`, `alias` or `rule`.
     pub table: String,
-    /// Identifies the entry among those of its kind, e.g. a listen address or a zone name.
+    /// The object being configured, such as `198.51.100.1:53` for a listener or the domain name of
+    /// a zone.
     pub key: String,
-    /// The entry's value in text form. `None` deletes the entry.
+    /// The object's settings as text. `None` removes the object from the configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
 }
 
-/// A parsed change to the DNS server's configuration. `None` or `false` in a variant means
-/// deletion.
+/// One parsed change to the DNS server's configuration. In each variant, a last field of `None` or
+/// `false` removes the listener, zone, record set, alias or forwarding rule.
 #[derive(Debug)]
 pub enum DnsConfigChange {
     /// Starts or stops listening on an address.
@@ -49,12 +50,13 @@ pub enum DnsConfigChange {
     Records(DomainName, u16, Option<RrSet>),
     /// Maps one domain to another: names in the first are resolved as if they were in the second.
     Alias(DomainName, Option<DomainName>),
-    /// Forwards names under a suffix to these upstreams.
+    /// Forwards queries for this domain and its subdomains to these upstream servers.
     Rule(DomainName, Option<Vec<SocketAddr>>),
 }
 
 impl DnsConfigEntry {
-    /// Creates a configuration entry that sets `key` to `value`.
+    /// Creates an item of the DNS server's configuration. `table` is its kind, such as `zone` or
+    /// `record`.
     #[must_use]
     pub fn new(table: &str, key: String, value: String) -> Self {
         Self {
@@ -64,7 +66,7 @@ impl DnsConfigEntry {
         }
     }
 
-    /// Parses this configuration entry's key and value, whose format depends on its kind (`table`).
+    /// Parses this configuration item from its text form into a typed change.
     ///
     /// # Errors
     /// Returns a message that names the invalid table, key or value.
@@ -132,8 +134,9 @@ fn parse_zone(text: &str) -> Option<AuthoritativeZone> {
     AuthoritativeZone::new(ttl, soa, is_complete)
 }
 
-/// Formats a zone's TTL, SOA RDATA and loading state as the value of a configuration entry.
-pub fn format_zone(zone: &AuthoritativeZone) -> String {
+/// Formats a zone's settings as text for the daemon and the journal file: the TTL, the SOA RDATA in
+/// base64, and whether all of the zone's records have been loaded.
+pub fn format_zone_config(zone: &AuthoritativeZone) -> String {
     let state = if zone.is_complete {
         "complete"
     } else {
@@ -155,7 +158,8 @@ fn parse_rrset(rtype: u16, text: &str) -> Option<RrSet> {
     RrSet::new(rtype, ttl, &lists.next()??, &lists.next()??)
 }
 
-/// Formats a record set's TTL and RDATA as the value of a configuration entry.
+/// Formats a record set as text for the daemon and the journal file: the TTL, followed by each
+/// record's RDATA in base64.
 #[must_use]
 pub fn format_rrset(set: &RrSet) -> String {
     let data: Vec<String> = set
@@ -199,7 +203,7 @@ pub fn parse_rtype(text: &str) -> Option<u16> {
         .or_else(|| text.strip_prefix("TYPE")?.parse().ok())
 }
 
-/// Formats a record type as its mnemonic, or in generic form (`TYPE65`) if it has none here.
+/// Formats a record type as its mnemonic (`A`). An unknown type is formatted by number (`TYPE65`).
 #[must_use]
 pub fn format_rtype(number: u16) -> String {
     let known = RTYPES.iter().find(|(_, other)| *other == number);

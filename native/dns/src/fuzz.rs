@@ -1,7 +1,7 @@
 //! Mutates DNS messages for the tests that have `fuzz` in their name. Set, for example,
 //! `INPUTS=10000000 SEED=7` for a longer run, or use `npm run fuzz`.
 
-use crate::query::{HEADER_BYTES, read_u16_be, skip_name};
+use crate::query::{DNS_HEADER_BYTES, read_u16_be, skip_domain_name};
 
 /// A seeded xorshift random number generator. **Source:** Marsaglia, Xorshift RNGs
 pub struct XorshiftRng(u64);
@@ -40,15 +40,16 @@ pub fn read_env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 
-/// Returns the offset after the last record that the header's counts declare.
-pub fn find_message_end(message: &[u8]) -> Option<usize> {
-    let mut at = skip_name(message, HEADER_BYTES)? + 4;
+/// Parses a DNS message and returns the offset at which its last record ends. Returns `None` if the
+/// message is malformed.
+pub fn find_dns_message_end(message: &[u8]) -> Option<usize> {
+    let mut at = skip_domain_name(message, DNS_HEADER_BYTES)? + 4;
     for _ in 0..[6, 8, 10]
         .iter()
         .map(|at| read_u16_be(message, *at).unwrap())
         .sum()
     {
-        let fixed = skip_name(message, at)?;
+        let fixed = skip_domain_name(message, at)?;
         at = fixed + 10 + usize::from(read_u16_be(message, fixed + 8)?);
     }
     Some(at)

@@ -9,14 +9,15 @@ use std::path::PathBuf;
 
 use crate::entries::DnsConfigEntry;
 
-/// The journal is compacted when its line count exceeds twice the number of current configuration
-/// entries plus this margin.
+/// The journal file grows with every configuration change. It is rewritten without its obsolete
+/// lines once it has more than `2 * n + COMPACTION_SLACK` lines, where `n` is the number of items
+/// in the current configuration.
 const COMPACTION_SLACK: usize = 1000;
 
-/// The file in which the DNS server saves its configuration. Writes are not synced, so a power
-/// failure may lose the last entries. The daemon then sends them again.
+/// The file in which the DNS server saves its configuration. Writes are not synced to disk, so a
+/// power failure may lose the latest changes. The navstar daemon then sends them again.
 #[derive(Debug)]
-pub struct ConfigJournal {
+pub struct DnsConfigJournal {
     path: PathBuf,
     /// The journal, open for appending. It is `None` at startup and after a write error; the next
     /// configuration change then rewrites the whole file.
@@ -24,8 +25,9 @@ pub struct ConfigJournal {
     lines: usize,
 }
 
-impl ConfigJournal {
-    /// Replays the journal by calling `each` for every entry. Malformed lines are skipped.
+impl DnsConfigJournal {
+    /// Reads the saved DNS configuration from the file at `path`, and calls `each` for every saved
+    /// change, oldest first. Malformed lines are skipped.
     ///
     /// # Errors
     /// Fails if the file exists but cannot be read.
@@ -43,8 +45,8 @@ impl ConfigJournal {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
-        // The last line may be incomplete, so the first change rewrites the file instead of
-        // appending.
+        // Do not open the file for appending, because a crash may have left its last line
+        // incomplete. With `file: None`, the next configuration change rewrites the whole file.
         Ok(Self {
             path,
             file: None,
@@ -52,15 +54,15 @@ impl ConfigJournal {
         })
     }
 
-    /// Appends configuration changes to the journal. If compaction is due, rewrites the journal
-    /// from the full configuration in `all` instead.
+    /// Appends configuration changes to the journal file. If the file has too many obsolete lines,
+    /// replaces it with the complete current configuration from `all` instead.
     ///
     /// # Errors
     /// Fails if the file cannot be written. The next call then rewrites all entries.
     pub fn add(
         &mut self,
         changes: &[DnsConfigEntry],
-        all: &dyn ConfigEntrySource,
+        all: &dyn CurrentDnsConfigProvider,
     ) -> io::Result<()> {
         self.lines += changes.len();
         match self.file.take() {
@@ -83,11 +85,13 @@ impl ConfigJournal {
     }
 }
 
-/// Provides the current configuration for compacting the journal.
-pub trait ConfigEntrySource {
-    /// Returns the approximate number of configuration entries.
+/// Gives the journal access to the DNS server's complete current configuration, from which it
+/// rewrites its file.
+pub trait CurrentDnsConfigProvider {
+    /// Returns the approximate number of configured zones, DNS names, aliases and forwarding rules.
     fn count(&self) -> usize;
-    /// Returns all current configuration entries.
+    /// Returns the DNS server's complete configuration: listen addresses, zones, records, aliases
+    /// and forwarding rules.
     fn entries(&self) -> Vec<DnsConfigEntry>;
 }
 

@@ -1,7 +1,7 @@
 //! Manages the addresses on which the server receives queries.
 //!
 //! Each address has a task that binds a TCP and a UDP socket, retrying with backoff until it
-//! succeeds. Bound sockets are also passed to [`SocketHandoff`], so they survive a restart.
+//! succeeds. Bound sockets are also passed to [`RestartSocketHandoff`], so they survive a restart.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -22,18 +22,18 @@ use tokio::task::JoinHandle;
 
 use crate::log;
 use crate::server::DnsServer;
-use crate::socket_handoff::{InheritedSockets, SocketHandoff, format_socket_fd_name};
+use crate::socket_handoff::{InheritedSockets, RestartSocketHandoff, format_socket_fd_name};
 use crate::{tcp, udp};
 
-/// The size of the UDP receive buffer. At 10,000 queries per second, it holds the queries that
-/// arrive during a one-second restart.
+/// The size of each UDP socket's receive buffer. Queries wait in it while the DNS server restarts,
+/// and it is large enough for one second at 10,000 queries per second.
 const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
 
 /// The maximum number of open TCP connections per address. Further clients wait in the backlog.
 const MAX_CONNECTIONS: usize = 1000;
 
-/// How often to try binding when the configured port is 0. The kernel then picks a free TCP port,
-/// but the same port may be taken for UDP.
+/// The maximum number of attempts to bind when the configured port is 0. The kernel then picks a
+/// free TCP port, but the same port may be taken for UDP.
 const ANY_PORT_ATTEMPTS: usize = 10;
 
 const RETRY_MIN: Duration = Duration::from_millis(500);
@@ -52,8 +52,8 @@ pub enum ListenerState {
     Failed(String),
 }
 
-/// Checks whether an IP address is assigned to this host. Binding a listener does not show this,
-/// because the listeners use `IP_FREEBIND`.
+/// Returns true if the IP address is assigned to this host. The DNS listeners bind with
+/// `IP_FREEBIND`, which succeeds for any address, so a separate test bind is needed.
 fn is_local(mut address: SocketAddr) -> bool {
     address.set_port(0);
     UdpSocket::bind(address).is_ok()
@@ -68,14 +68,18 @@ struct Listener {
 pub struct DnsListeners {
     open: Mutex<BTreeMap<SocketAddr, Listener>>,
     inherited: Mutex<InheritedSockets>,
-    handoff: SocketHandoff,
+    handoff: RestartSocketHandoff,
     runtime: Handle,
 }
 
 impl DnsListeners {
-    /// Creates a set without listeners. Sockets inherited from the previous server process are
-    /// reused when [`Self::open`] is called for their address.
-    pub fn new(inherited: InheritedSockets, handoff: SocketHandoff, runtime: Handle) -> Self {
+    /// Creates an empty collection of listeners. `inherited` holds sockets that were passed on from
+    /// before a restart of the DNS server. [`Self::open`] uses those instead of binding new ones.
+    pub fn new(
+        inherited: InheritedSockets,
+        handoff: RestartSocketHandoff,
+        runtime: Handle,
+    ) -> Self {
         Self {
             open: Mutex::default(),
             inherited: Mutex::new(inherited),
@@ -119,10 +123,10 @@ impl DnsListeners {
         });
     }
 
-    /// Stops listening on `address`. Its sockets are no longer passed on to the next server
-    /// process.
+    /// Stops listening on `address`. Also closes the copies of its sockets that are kept for a
+    /// restart of the DNS server.
     pub fn close(&self, address: SocketAddr) {
-        let closed = self.open.lock().remove(&address); // Releases the lock before the cleanup.
+        let closed = self.open.lock().remove(&address); // Unlocks the map at once.
         if let Some(listener) = closed {
             listener.task.abort();
             for protocol in ["udp", "tcp"] {
@@ -132,8 +136,9 @@ impl DnsListeners {
         }
     }
 
-    /// Stops reading queries and answers those already read. Under systemd, the sockets stay open
-    /// for the next server process.
+    /// Shuts down all listeners. They stop reading new queries and answer those already read. Under
+    /// systemd, the sockets stay open, so that new queries wait in them until the server has
+    /// restarted.
     pub async fn stop(&self) {
         self.handoff.cancel();
         let open = std::mem::take(&mut *self.open.lock());
@@ -143,14 +148,16 @@ impl DnsListeners {
         }
     }
 
-    /// Closes the sockets inherited from the previous server process whose addresses are no longer
-    /// configured. Call it after the saved configuration has been loaded.
+    /// A restarted DNS server inherits the listening sockets of its previous run. This closes the
+    /// inherited sockets whose addresses are no longer configured. Call it after the saved
+    /// configuration has been loaded.
     pub fn close_unused_inherited(&self) {
         *self.inherited.lock() = InheritedSockets::default();
     }
 
-    /// Stores an address's sockets, so that the next server process inherits them after a restart.
-    fn hand_off(&self, address: SocketAddr, (tcp, udp): &ListenSockets) {
+    /// Passes copies of an address's sockets to systemd or to a standby process, which keeps them
+    /// open while the DNS server restarts.
+    fn hand_off(&self, address: SocketAddr, (tcp, udp): &TcpUdpListenSockets) {
         self.handoff
             .store(&format_socket_fd_name("tcp", address), tcp.as_fd());
         self.handoff
@@ -159,12 +166,12 @@ impl DnsListeners {
 }
 
 /// The TCP and UDP sockets of one address.
-pub type ListenSockets = (TcpListener, UdpSocket);
+pub type TcpUdpListenSockets = (TcpListener, UdpSocket);
 
 /// Serves one address until the task is aborted, binding again with backoff after a failure.
 async fn run_listener(
     address: SocketAddr,
-    mut inherited: Option<ListenSockets>,
+    mut inherited: Option<TcpUdpListenSockets>,
     server: Arc<DnsServer>,
     state: Arc<Mutex<ListenerState>>,
 ) {

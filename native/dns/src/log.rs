@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use crate::clock::unix_time_seconds;
 
-/// Logs a normal change of state. `fields` is a JSON object that is merged into the line.
+/// Writes a log line at level `info`. The properties of the JSON object `fields` are added to it.
 pub fn info(message: &str, fields: Value) {
     write("info", message, fields);
 }
 
-/// Logs a failure. `fields` is a JSON object that is merged into the line.
+/// Writes a log line at level `warn`. The properties of the JSON object `fields` are added to it.
 pub fn warn(message: &str, fields: Value) {
     write("warn", message, fields);
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use navstar_dns::listeners::DnsListeners;
 use navstar_dns::server::DnsServer;
 use navstar_dns::socket_handoff::{
-    InheritedSockets, STANDBY_PROCESS_FLAG, SocketHandoff, wait_for_parent_exit,
+    InheritedSockets, RestartSocketHandoff, STANDBY_PROCESS_FLAG, wait_for_parent_exit,
 };
 use navstar_dns::{control, log, watchdog};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -22,9 +22,9 @@ use tokio::time::{sleep, timeout};
 /// How long shutdown waits for forwarded queries that are still in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long the standby process waits after the DNS server dies, before it becomes the server.
-/// Without the delay, it could spawn a new standby while `pkill -9` is still killing both
-/// processes. Queries queue in the sockets in the meantime.
+/// A standby process replaces the DNS server when the server dies, but waits this long first. The
+/// delay lets `pkill -9` kill both processes, before the standby can start a new standby of its
+/// own. Queries wait in the sockets in the meantime.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 
 fn main() -> ExitCode {
@@ -58,12 +58,12 @@ fn usage() -> ExitCode {
     ExitCode::from(2)
 }
 
-/// Takes the lock that allows only one server per directory. In the standby process, which replaces
-/// a crashed server, this first waits for the running server to exit.
+/// Locks `dns.lock`, so that only one DNS server runs per directory. A standby process (a spare
+/// that replaces a crashed server) first waits here for the running server to exit.
 ///
-/// The standby holds the listening sockets, so it must be the next server: any other process would
-/// fail to bind them, and would block the standby indefinitely. It therefore holds `standby.lock`
-/// while it waits, and a new server does not start while that lock is held.
+/// The standby holds the listening sockets, so no other process could bind them. To make sure that
+/// it becomes the next server, it locks `standby.lock` while it waits. A newly started server fails
+/// if that file is locked.
 #[expect(
     clippy::disallowed_methods,
     reason = "the process boundary accesses the OS directly"
@@ -92,10 +92,10 @@ fn serve(directory: &Path, arguments: &[String], is_standby: bool) -> std::io::R
     let inherited =
         InheritedSockets::from_environment(&std::env::var("LISTEN_FDNAMES").unwrap_or_default());
     let handoff = if std::env::var_os("NOTIFY_SOCKET").is_some() {
-        SocketHandoff::Systemd
+        RestartSocketHandoff::Systemd
     } else {
         let program: PathBuf = std::env::current_exe()?;
-        SocketHandoff::standby(program, arguments.to_vec())
+        RestartSocketHandoff::standby(program, arguments.to_vec())
     };
     // Every upstream query uses its own socket, so raise the descriptor limit.
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;

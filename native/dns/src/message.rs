@@ -3,7 +3,7 @@
 //! **Source:** RFC 1035 §4.1, RFC 2181 §9 (when to set TC), RFC 6891 §6.1, RFC 8914 (Extended DNS
 //! Errors)
 
-use crate::query::{DnsQuery, HEADER_BYTES, Rcode, UDP_MAX_BYTES, flag, read_u16_be};
+use crate::query::{DNS_HEADER_BYTES, DnsQuery, MAX_UDP_RESPONSE_BYTES, Rcode, flag, read_u16_be};
 
 /// The size of an OPT record without options.
 const OPT_BYTES: usize = 11;
@@ -16,7 +16,7 @@ const POINTER_MAX: usize = 0x3fff;
 
 /// The record sections of a message, in wire order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MessageSection {
+pub enum DnsMessageSection {
     /// The records that answer the question.
     Answer = 0,
     /// The authority section, which holds the zone's SOA record in a negative answer.
@@ -26,23 +26,24 @@ pub enum MessageSection {
 }
 
 /// A DNS response under construction.
-pub struct ResponseBuilder<'a> {
+pub struct DnsResponseBuilder<'a> {
     out: &'a mut Vec<u8>,
     limit_bytes: usize,
     flags: u16,
     counts: [u16; 3],
-    /// The DO bit of the OPT record to append, or `None` if the client did not use EDNS.
+    /// `None` if the client did not use EDNS. Otherwise the response gets an OPT record, and this
+    /// is the value of its DO (DNSSEC OK) bit.
     edns: Option<bool>,
     /// The code and text of the Extended DNS Error.
     extended_error: Option<(u16, &'a str)>,
 }
 
-impl<'a> ResponseBuilder<'a> {
+impl<'a> DnsResponseBuilder<'a> {
     /// Starts a response by echoing the query's ID and question. [`Self::finish`] completes the
     /// header.
     pub fn start(query: &DnsQuery<'_>, out: &'a mut Vec<u8>) -> Self {
         out.clear();
-        out.extend([0; HEADER_BYTES]);
+        out.extend([0; DNS_HEADER_BYTES]);
         out.splice(..2, query.id.to_be_bytes());
         out.extend(query.question());
         let edns = query.edns.map(|edns| edns.is_dnssec_ok);
@@ -56,16 +57,16 @@ impl<'a> ResponseBuilder<'a> {
         }
     }
 
-    /// Appends a record to the response, with a compression pointer to offset `owner_at` as its
-    /// owner name. A record that does not fit is omitted. That sets the TC flag, except in the
-    /// additional section.
-    pub fn push(&mut self, section: MessageSection, owner_at: usize, record: &[u8]) {
+    /// Appends a record to the response. Its owner name is written as a compression pointer to the
+    /// offset `owner_at`. If the record does not fit, it is omitted, and the TC flag is set unless
+    /// the record belongs to the additional section.
+    pub fn push(&mut self, section: DnsMessageSection, owner_at: usize, record: &[u8]) {
         if self.is_truncated() {
             return;
         }
         let fits = self.has_room(record.len()) && owner_at <= POINTER_MAX;
         let (Some((_, rest)), true) = (record.split_at_checked(2), fits) else {
-            if section != MessageSection::Additional {
+            if section != DnsMessageSection::Additional {
                 self.flags |= flag::TC;
             }
             return;
@@ -86,8 +87,8 @@ impl<'a> ResponseBuilder<'a> {
         }
     }
 
-    /// Appends encoded records together with their header flags and section counts. Returns the
-    /// copied bytes, so that the caller can adjust the TTLs.
+    /// Copies records in wire format, such as a cached answer, into the response, and sets the
+    /// header's flags and record counts. Returns the copy, so that the caller can adjust the TTLs.
     pub fn copy(&mut self, flags: u16, counts: [u16; 3], records: &[u8]) -> &mut [u8] {
         self.flags |= flags;
         self.counts = counts;
@@ -136,7 +137,7 @@ impl<'a> ResponseBuilder<'a> {
     #[must_use]
     pub fn finish(mut self, rcode: Rcode) -> Rcode {
         if let Some(is_dnssec_ok) = self.edns {
-            let [size_high, size_low] = UDP_MAX_BYTES.to_be_bytes();
+            let [size_high, size_low] = MAX_UDP_RESPONSE_BYTES.to_be_bytes();
             let extended = rcode as u8 >> 4;
             let dnssec = if is_dnssec_ok { 0x80 } else { 0 };
             self.out
@@ -152,7 +153,7 @@ impl<'a> ResponseBuilder<'a> {
             authorities,
             additionals,
         ];
-        for (at, number) in (2..HEADER_BYTES).step_by(2).zip(numbers) {
+        for (at, number) in (2..DNS_HEADER_BYTES).step_by(2).zip(numbers) {
             if let Some(bytes) = self.out.get_mut(at..at + 2) {
                 bytes.copy_from_slice(&number.to_be_bytes());
             }
@@ -174,10 +175,10 @@ impl<'a> ResponseBuilder<'a> {
 }
 
 /// Writes a header-only error response, for a query that could not be parsed beyond its header.
-pub fn write_error_header(packet: &[u8], rcode: Rcode, out: &mut Vec<u8>) {
+pub fn write_header_only_error_response(packet: &[u8], rcode: Rcode, out: &mut Vec<u8>) {
     let flags = read_u16_be(packet, 2).unwrap_or(0) & (0x7800 | flag::RD);
     out.clear();
     out.extend(packet.iter().take(2));
     out.extend((flag::QR | flags | rcode as u16).to_be_bytes());
-    out.resize(HEADER_BYTES, 0);
+    out.resize(DNS_HEADER_BYTES, 0);
 }

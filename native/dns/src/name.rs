@@ -39,7 +39,8 @@ impl DomainName {
         (wire.len() <= MAX_BYTES).then(|| Self(wire.into()))
     }
 
-    /// Returns `name` with its `suffix` replaced by this name, or `None` if the result is too long.
+    /// Replaces `suffix` at the end of `name` with `self`. For example, `web.old` with the suffix
+    /// `old` becomes `web.new` if `self` is `new`. Returns `None` if the result is too long.
     #[must_use]
     pub fn replace_suffix(&self, name: &[u8], suffix: &[u8]) -> Option<Self> {
         let before = name.get(..name.len().checked_sub(suffix.len())?)?;
@@ -77,7 +78,7 @@ impl std::borrow::Borrow<[u8]> for DomainName {
 
 impl fmt::Display for DomainName {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&format_name(&self.0))
+        out.write_str(&format_domain_name(&self.0))
     }
 }
 
@@ -89,7 +90,7 @@ impl fmt::Debug for DomainName {
 
 /// Reads and lowercases the uncompressed name at the start of `wire`.
 #[must_use]
-pub fn read_lowercase_name(wire: &[u8]) -> Option<DomainName> {
+pub fn read_lowercase_domain_name(wire: &[u8]) -> Option<DomainName> {
     let root = iter_name_suffixes(wire).find(|suffix| suffix.first() == Some(&0))?;
     let name = wire.get(..=wire.len() - root.len())?;
     (name.len() <= MAX_BYTES).then(|| DomainName(name.to_ascii_lowercase().into()))
@@ -97,7 +98,7 @@ pub fn read_lowercase_name(wire: &[u8]) -> Option<DomainName> {
 
 /// Formats a wire-format name without a trailing dot. The root is formatted as `.`.
 #[must_use]
-pub fn format_name(wire: &[u8]) -> String {
+pub fn format_domain_name(wire: &[u8]) -> String {
     let labels: Vec<String> = iter_name_suffixes(wire)
         .filter_map(|suffix| suffix.get(1..=usize::from(*suffix.first()?)))
         .filter(|label| !label.is_empty())

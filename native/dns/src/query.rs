@@ -4,13 +4,13 @@
 //! **Source:** RFC 1035 §4.1, RFC 6891 §6.1
 
 /// The size of the DNS message header.
-pub const HEADER_BYTES: usize = 12;
+pub const DNS_HEADER_BYTES: usize = 12;
 
 /// The maximum UDP payload without EDNS. **Source:** RFC 1035 §4.2.1
 const UDP_DEFAULT_BYTES: u16 = 512;
 
 /// The largest UDP response we send, chosen to avoid fragmentation. **Source:** DNS flag day 2020
-pub const UDP_MAX_BYTES: u16 = 1232;
+pub const MAX_UDP_RESPONSE_BYTES: u16 = 1232;
 
 /// Bits of the flags field. **Source:** RFC 1035 §4.1.1, RFC 4035 §3
 pub mod flag {
@@ -30,7 +30,8 @@ pub mod flag {
     pub const CD: u16 = 0x0010;
 }
 
-/// The record types that this server treats specially. **Source:** IANA DNS parameters
+/// The numeric codes of the DNS record types that this crate refers to. **Source:** IANA DNS
+/// parameters
 pub mod rtype {
     /// An IPv4 address.
     pub const A: u16 = 1;
@@ -129,8 +130,8 @@ impl DnsQuery<'_> {
     /// Returns the question section as received, preserving the client's letter case.
     #[must_use]
     pub fn question(&self) -> &[u8] {
-        let end = HEADER_BYTES + self.name_bytes + 4;
-        self.packet.get(HEADER_BYTES..end).unwrap_or_default()
+        let end = DNS_HEADER_BYTES + self.name_bytes + 4;
+        self.packet.get(DNS_HEADER_BYTES..end).unwrap_or_default()
     }
 
     /// Returns the maximum size of the response.
@@ -141,7 +142,7 @@ impl DnsQuery<'_> {
             (Transport::Udp, None) => UDP_DEFAULT_BYTES.into(),
             (Transport::Udp, Some(edns)) => edns
                 .size_bytes
-                .clamp(UDP_DEFAULT_BYTES, UDP_MAX_BYTES)
+                .clamp(UDP_DEFAULT_BYTES, MAX_UDP_RESPONSE_BYTES)
                 .into(),
         }
     }
@@ -156,7 +157,7 @@ pub fn parse_query(
     transport: Transport,
 ) -> Result<DnsQuery<'_>, InvalidQueryAction> {
     let header = (read_u16_be(packet, 0), read_u16_be(packet, 2));
-    let ((Some(id), Some(flags)), true) = (header, packet.len() >= HEADER_BYTES) else {
+    let ((Some(id), Some(flags)), true) = (header, packet.len() >= DNS_HEADER_BYTES) else {
         return Err(InvalidQueryAction::Drop);
     };
     if flags & flag::QR != 0 {
@@ -190,13 +191,14 @@ fn read_question(query: &mut DnsQuery<'_>) -> Option<()> {
     }
     let mut at = 0;
     loop {
-        // A compression pointer is invalid here, because only the header precedes this name.
-        let size = usize::from(*packet.get(HEADER_BYTES + at)?);
+        // Read the length of the next label. Compression pointers are rejected, because the
+        // question holds the first name in the message, so there is no earlier name to point to.
+        let size = usize::from(*packet.get(DNS_HEADER_BYTES + at)?);
         let end = at + 1 + size;
         if size > 63 {
             return None;
         }
-        let label = packet.get(HEADER_BYTES + at..HEADER_BYTES + end)?;
+        let label = packet.get(DNS_HEADER_BYTES + at..DNS_HEADER_BYTES + end)?;
         let lower = query.name.get_mut(at..end)?;
         lower.copy_from_slice(label);
         lower.make_ascii_lowercase(); // Label lengths (0 to 63) are never ASCII letters.
@@ -206,12 +208,13 @@ fn read_question(query: &mut DnsQuery<'_>) -> Option<()> {
         }
     }
     query.name_bytes = at;
-    query.rtype = read_u16_be(packet, HEADER_BYTES + at)?;
-    query.class = read_u16_be(packet, HEADER_BYTES + at + 2)?;
+    query.rtype = read_u16_be(packet, DNS_HEADER_BYTES + at)?;
+    query.class = read_u16_be(packet, DNS_HEADER_BYTES + at + 2)?;
     Some(())
 }
 
-/// Searches the records after the question for an OPT record. A second OPT record is malformed.
+/// Finds and parses the query's EDNS OPT record. Returns `Some(None)` if there is none, and `None`
+/// if the query is malformed, for example because it has two OPT records.
 #[expect(
     clippy::option_option,
     reason = "outer: well-formed; inner: OPT present"
@@ -222,11 +225,11 @@ fn read_edns(query: &DnsQuery<'_>) -> Option<Option<EdnsParameters>> {
         .iter()
         .map(|at| read_u16_be(packet, *at).map_or(0, u32::from))
         .sum::<u32>();
-    let mut at = HEADER_BYTES + query.name_bytes + 4;
+    let mut at = DNS_HEADER_BYTES + query.name_bytes + 4;
     let mut edns = None;
     for _ in 0..records {
         let start = at;
-        let fixed = skip_name(packet, at)?;
+        let fixed = skip_domain_name(packet, at)?;
         at = fixed + 10 + usize::from(read_u16_be(packet, fixed + 8)?);
         if at > packet.len() {
             return None;
@@ -248,7 +251,7 @@ fn read_edns(query: &DnsQuery<'_>) -> Option<Option<EdnsParameters>> {
 
 /// Returns the offset just past the possibly compressed name that starts at `at`.
 #[must_use]
-pub fn skip_name(packet: &[u8], mut at: usize) -> Option<usize> {
+pub fn skip_domain_name(packet: &[u8], mut at: usize) -> Option<usize> {
     loop {
         match *packet.get(at)? {
             0 => return Some(at + 1),

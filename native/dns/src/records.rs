@@ -1,8 +1,9 @@
 //! The in-memory store of local DNS records, zones, aliases and forwarding rules.
 //!
-//! One hash table maps each name to its records. A second maps a suffix to the action for names
-//! under it, and is searched by longest match. Ancestors of names with records get an entry too,
-//! so that an empty non-terminal yields NOERROR instead of NXDOMAIN.
+//! One hash table maps each DNS name to its records. A second maps a domain to its zone, alias or
+//! forwarding rule, and is searched by longest suffix match. The first table also contains the
+//! parent domains of every name. A query for such a parent (an empty non-terminal) thus gets
+//! NOERROR instead of NXDOMAIN.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -36,12 +37,14 @@ impl DomainNameRecords {
 pub struct AuthoritativeZone {
     /// The TTL of the SOA record, in seconds.
     pub ttl: u32,
-    /// The RDATA of the SOA record. The serial in it is ignored in favour of `serial`.
+    /// The RDATA of the zone's SOA record. In responses, its serial number is replaced with the
+    /// `serial` field of this struct.
     pub soa: Box<[u8]>,
-    /// True once all records are loaded. Until then, unknown names get SERVFAIL, not NXDOMAIN.
+    /// True once the daemon has sent all of the zone's records. Until then, a query for an unknown
+    /// name gets SERVFAIL instead of NXDOMAIN.
     pub is_complete: bool,
-    /// The SOA serial. Each change sets it to the greater of the Unix time and the previous serial
-    /// plus one, so it keeps increasing across restarts.
+    /// The zone's SOA serial number. Every change to the zone sets it to `max(Unix time, serial +
+    /// 1)`, so that it keeps increasing across restarts.
     serial: u32,
     /// The number of names in the zone that have records.
     pub names: usize,
@@ -98,24 +101,25 @@ impl AuthoritativeZone {
 
 /// How the DNS names under a domain suffix are resolved.
 #[derive(Debug)]
-pub enum DomainSuffixAction<Upstreams> {
+pub enum DomainResolutionRule<Upstreams> {
     /// Names under the suffix are answered from this authoritative zone.
     Zone(AuthoritativeZone),
-    /// The matched domain suffix is replaced by this name, and the lookup restarts.
+    /// The domain is an alias of this other domain, as with a DNAME record. The suffix of the
+    /// queried name is replaced, and the resulting name is looked up.
     Alias(DomainName),
     /// Names under the suffix are forwarded to these upstream servers.
     Rule(Upstreams),
 }
 
-/// All local DNS records, zones, domain aliases and forwarding rules. `Upstreams` is the type that
-/// holds a forwarding rule's servers.
+/// The DNS server's local data: records, authoritative zones, domain aliases and per-domain
+/// forwarding rules. The type parameter represents a rule's list of upstream servers.
 #[derive(Debug)]
-pub struct RecordStore<Upstreams> {
+pub struct LocalDnsRecordStore<Upstreams> {
     names: HashMap<DomainName, DomainNameRecords, RandomState>,
-    suffixes: HashMap<DomainName, DomainSuffixAction<Upstreams>, RandomState>,
+    suffixes: HashMap<DomainName, DomainResolutionRule<Upstreams>, RandomState>,
 }
 
-impl<Upstreams> Default for RecordStore<Upstreams> {
+impl<Upstreams> Default for LocalDnsRecordStore<Upstreams> {
     fn default() -> Self {
         Self {
             names: HashMap::default(),
@@ -124,7 +128,7 @@ impl<Upstreams> Default for RecordStore<Upstreams> {
     }
 }
 
-impl<Upstreams> RecordStore<Upstreams> {
+impl<Upstreams> LocalDnsRecordStore<Upstreams> {
     /// Looks up a name given in lowercase wire format.
     #[must_use]
     pub fn node(&self, name: &[u8]) -> Option<&DomainNameRecords> {
@@ -136,7 +140,7 @@ impl<Upstreams> RecordStore<Upstreams> {
     pub fn longest_match<'a>(
         &self,
         name: &'a [u8],
-    ) -> Option<(&'a [u8], &DomainSuffixAction<Upstreams>)> {
+    ) -> Option<(&'a [u8], &DomainResolutionRule<Upstreams>)> {
         iter_name_suffixes(name).find_map(|suffix| Some((suffix, self.suffixes.get(suffix)?)))
     }
 
@@ -154,7 +158,7 @@ impl<Upstreams> RecordStore<Upstreams> {
     /// Iterates over all zones, aliases and forwarding rules.
     pub fn suffix_actions(
         &self,
-    ) -> impl Iterator<Item = (&DomainName, &DomainSuffixAction<Upstreams>)> {
+    ) -> impl Iterator<Item = (&DomainName, &DomainResolutionRule<Upstreams>)> {
         self.suffixes.iter()
     }
 
@@ -177,22 +181,22 @@ impl<Upstreams> RecordStore<Upstreams> {
         self.remove_if_empty(name);
     }
 
-    /// Sets or deletes the zone, alias or forwarding rule for a domain. An updated zone keeps its
-    /// counters.
+    /// Configures a domain as an authoritative zone, an alias or a forwarded domain. `None` removes
+    /// that configuration. If an existing zone is updated, its statistics are preserved.
     pub fn set_suffix(
         &mut self,
         name: DomainName,
-        suffix: Option<DomainSuffixAction<Upstreams>>,
+        suffix: Option<DomainResolutionRule<Upstreams>>,
         now: u32,
     ) {
         let old = self.suffixes.remove(&name);
-        let is_zone = |suffix: &Option<DomainSuffixAction<Upstreams>>| {
-            matches!(suffix, Some(DomainSuffixAction::Zone(_)))
+        let is_zone = |suffix: &Option<DomainResolutionRule<Upstreams>>| {
+            matches!(suffix, Some(DomainResolutionRule::Zone(_)))
         };
         let zones_changed = is_zone(&old) != is_zone(&suffix);
         if let Some(mut suffix) = suffix {
-            if let DomainSuffixAction::Zone(new) = &mut suffix {
-                if let Some(DomainSuffixAction::Zone(old)) = old {
+            if let DomainResolutionRule::Zone(new) = &mut suffix {
+                if let Some(DomainResolutionRule::Zone(old)) = old {
                     *new = AuthoritativeZone {
                         ttl: new.ttl,
                         soa: std::mem::take(&mut new.soa),
@@ -213,7 +217,7 @@ impl<Upstreams> RecordStore<Upstreams> {
     /// belongs to.
     fn count_names(&mut self) {
         for suffix in self.suffixes.values_mut() {
-            if let DomainSuffixAction::Zone(zone) = suffix {
+            if let DomainResolutionRule::Zone(zone) = suffix {
                 zone.names = 0;
             }
         }
@@ -226,7 +230,7 @@ impl<Upstreams> RecordStore<Upstreams> {
 
     fn update_ancestors(&mut self, name: &DomainName, is_added: bool) {
         for ancestor in iter_name_suffixes(name.wire()).skip(1) {
-            let Some(ancestor) = name::read_lowercase_name(ancestor) else {
+            let Some(ancestor) = name::read_lowercase_domain_name(ancestor) else {
                 continue;
             };
             let node = self.names.entry(ancestor.clone()).or_default();
@@ -250,12 +254,12 @@ impl<Upstreams> RecordStore<Upstreams> {
 }
 
 fn find_zone<'a, Upstreams>(
-    suffixes: &'a mut HashMap<DomainName, DomainSuffixAction<Upstreams>, RandomState>,
+    suffixes: &'a mut HashMap<DomainName, DomainResolutionRule<Upstreams>, RandomState>,
     name: &[u8],
 ) -> Option<&'a mut AuthoritativeZone> {
     let suffix = name::iter_name_suffixes(name).find(|suffix| suffixes.contains_key(*suffix))?;
     match suffixes.get_mut(suffix)? {
-        DomainSuffixAction::Zone(zone) => Some(zone),
+        DomainResolutionRule::Zone(zone) => Some(zone),
         _ => None,
     }
 }

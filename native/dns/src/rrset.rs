@@ -2,7 +2,8 @@
 
 use crate::query::read_u16_be;
 
-/// The bytes that precede each record's RDATA: owner pointer, type, class, TTL and RDLENGTH.
+/// The size of a stored resource record without its RDATA: a compression pointer as the owner name,
+/// then the type, class, TTL and RDLENGTH.
 pub const RECORD_HEADER_BYTES: usize = 12;
 
 /// All records of one name and type.
@@ -13,8 +14,8 @@ pub struct RrSet {
     /// The set's records in wire format, concatenated. The owner name of each is a compression
     /// pointer to the name in the question section.
     pub bytes: Box<[u8]>,
-    /// The number of records at the start of the set that are served in round-robin order. The
-    /// remaining records always come last.
+    /// The first `first` records of the set are rotated from one response to the next (round-robin
+    /// DNS). The remaining records follow them in a fixed order.
     pub first: u16,
 }
 
@@ -48,11 +49,11 @@ impl RrSet {
 
     /// Iterates over the records in wire format.
     pub fn records(&self) -> impl Iterator<Item = &[u8]> + Clone {
-        split_records(&self.bytes)
+        split_resource_records(&self.bytes)
     }
 
-    /// Iterates over the records in round-robin order, rotated by `offset` positions. Records that
-    /// are excluded from the rotation come last.
+    /// Iterates over the records for one round-robin response. The first `self.first` records are
+    /// rotated by `offset` positions, and the remaining records follow in a fixed order.
     pub fn rotated(&self, offset: u16) -> impl Iterator<Item = &[u8]> {
         let first = usize::from(self.first);
         let skipped = usize::from(offset.checked_rem(self.first).unwrap_or(0));
@@ -62,8 +63,9 @@ impl RrSet {
     }
 }
 
-/// Splits concatenated records whose owners are all two-byte compression pointers.
-pub fn split_records(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
+/// Splits a buffer of wire-format resource records into single records. Each record's owner name
+/// must be a two-byte compression pointer.
+pub fn split_resource_records(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     std::iter::from_fn(move || {
         let size = RECORD_HEADER_BYTES + usize::from(read_u16_be(rest, RECORD_HEADER_BYTES - 2)?);
         let (record, after) = rest.split_at_checked(size)?;

@@ -1,5 +1,5 @@
-//! The server's shared state. It applies configuration changes, records them in the journal, and
-//! answers each packet from the local records or the forwarder's cache where possible.
+//! The core of the DNS server. It applies configuration changes from the navstar daemon and saves
+//! them on disk. It answers queries from the local records or the cache where possible.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,15 +13,17 @@ use tokio::sync::watch;
 
 use crate::answer::answer_from_local_records;
 use crate::clock::{monotonic_now, unix_time_seconds};
-use crate::entries::{DnsConfigChange, DnsConfigEntry, format_rrset, format_rtype, format_zone};
+use crate::entries::{
+    DnsConfigChange, DnsConfigEntry, format_rrset, format_rtype, format_zone_config,
+};
 use crate::forward::{CacheLookupResult, CachingForwarder, ForwarderLimits, UpstreamServerList};
-use crate::journal::{ConfigEntrySource, ConfigJournal};
+use crate::journal::{CurrentDnsConfigProvider, DnsConfigJournal};
 use crate::listeners::{DnsListeners, ListenerState};
 use crate::log;
-use crate::message::write_error_header;
+use crate::message::write_header_only_error_response;
 use crate::query::{self, InvalidQueryAction, Transport, read_u16_be};
-use crate::records::{DomainSuffixAction, RecordStore};
-use crate::upstream_lookup::UpstreamLookup;
+use crate::records::{DomainResolutionRule, LocalDnsRecordStore};
+use crate::upstream_lookup::DeferredUpstreamLookup;
 
 /// The forwarder's resource limits.
 const LIMITS: ForwarderLimits = ForwarderLimits {
@@ -29,7 +31,7 @@ const LIMITS: ForwarderLimits = ForwarderLimits {
     max_inflight: 2000,
 };
 
-/// A forwarding rule: the upstreams for the names under a suffix.
+/// Specifies the upstream DNS servers to which queries for one domain are forwarded.
 #[derive(Debug)]
 pub struct ForwardingRule {
     addresses: Vec<SocketAddr>,
@@ -38,15 +40,16 @@ pub struct ForwardingRule {
 }
 
 /// The local records, zones, aliases and forwarding rules.
-pub type RecordTable = RecordStore<ForwardingRule>;
+pub type ServerRecordStore = LocalDnsRecordStore<ForwardingRule>;
 
-/// The state that all listeners and the control socket share.
+/// The DNS server: its local records, listeners, forwarder and saved configuration. All threads
+/// share one instance.
 pub struct DnsServer {
-    records: RwLock<RecordTable>,
+    records: RwLock<ServerRecordStore>,
     /// The sockets on which queries arrive.
     pub listeners: DnsListeners,
-    journal: Mutex<ConfigJournal>,
-    /// Resolves the names that match a forwarding rule.
+    journal: Mutex<DnsConfigJournal>,
+    /// Resolves non-local names through the upstream DNS servers, and caches the answers.
     pub forwarder: Arc<CachingForwarder>,
     revision: watch::Sender<u64>,
     /// Query statistics, reported by [`DnsServer::status`].
@@ -65,11 +68,12 @@ pub struct QueryCounters {
 }
 
 /// The result of trying to answer a packet from the local records or the cache.
-pub enum FastPathResult {
+pub enum LocalOrCachedAnswerOutcome {
     /// The response is in the output buffer.
     Ready,
-    /// The response cannot be sent until this lookup at the upstream servers completes.
-    Deferred(UpstreamLookup),
+    /// The query cannot be answered from local data or the cache. The caller must query the
+    /// upstream servers as described by this value, and respond afterwards.
+    Deferred(DeferredUpstreamLookup),
     /// The packet gets no response.
     Drop,
 }
@@ -82,11 +86,11 @@ impl DnsServer {
     /// Fails if the journal cannot be read.
     pub fn start(journal: PathBuf, listeners: DnsListeners) -> std::io::Result<Arc<Self>> {
         let mut known = Vec::new();
-        // Apply only the last journal entry for each listen address. Replaying an earlier deletion
-        // would close the sockets that were inherited for that address from the previous server
-        // process.
+        // The journal file may add and remove the same listen address several times. Keep only the
+        // last change per address. Replaying an earlier removal would close the socket that was
+        // kept open across the restart, and lose the queries waiting in it.
         let mut addresses = BTreeMap::new();
-        let journal = ConfigJournal::open(journal, |entry| {
+        let journal = DnsConfigJournal::open(journal, |entry| {
             if entry.table == "listen" {
                 addresses.insert(entry.key.clone(), entry);
             } else {
@@ -143,17 +147,17 @@ impl DnsServer {
             DnsConfigChange::Zone(name, zone) => {
                 self.records
                     .write()
-                    .set_suffix(name, zone.map(DomainSuffixAction::Zone), now);
+                    .set_suffix(name, zone.map(DomainResolutionRule::Zone), now);
             }
             DnsConfigChange::Alias(name, to) => {
                 self.records
                     .write()
-                    .set_suffix(name, to.map(DomainSuffixAction::Alias), now);
+                    .set_suffix(name, to.map(DomainResolutionRule::Alias), now);
             }
             DnsConfigChange::Rule(name, addresses) => {
                 let rule = addresses.map(|addresses| {
                     let upstreams = self.forwarder.upstreams(&addresses);
-                    DomainSuffixAction::Rule(ForwardingRule {
+                    DomainResolutionRule::Rule(ForwardingRule {
                         addresses,
                         upstreams,
                     })
@@ -163,7 +167,8 @@ impl DnsServer {
         }
     }
 
-    /// Returns the configuration's revision, which starts at 0 and increases with every `apply`.
+    /// Returns the revision number of the DNS configuration. It is 0 at startup and increases with
+    /// each call of [`Self::apply`].
     pub fn revision(&self) -> u64 {
         *self.revision.borrow()
     }
@@ -176,7 +181,8 @@ impl DnsServer {
         let _ = revisions.wait_for(|revision| *revision != known).await;
     }
 
-    /// Returns the response to the control socket's `status` request.
+    /// Returns the server's status as JSON for the navstar daemon: listeners, zones, query counters
+    /// and forwarder statistics.
     pub fn status(&self) -> Value {
         let listeners = self
             .listeners
@@ -196,7 +202,7 @@ impl DnsServer {
         let zones = records
             .suffix_actions()
             .filter_map(|(name, action)| match action {
-                DomainSuffixAction::Zone(zone) => Some((
+                DomainResolutionRule::Zone(zone) => Some((
                     name.to_string(),
                     json!({ "names": zone.names, "queries": zone.queries }),
                 )),
@@ -214,44 +220,46 @@ impl DnsServer {
     }
 
     /// Locks the record table for reading. Configuration changes block until the guard is dropped.
-    pub fn records(&self) -> RwLockReadGuard<'_, RecordTable> {
+    pub fn records(&self) -> RwLockReadGuard<'_, ServerRecordStore> {
         self.records.read()
     }
 
     /// Responds to a packet from the local records or the cache, without blocking.
     pub fn respond(
         &self,
-        records: &RecordTable,
+        records: &ServerRecordStore,
         packet: &[u8],
         transport: Transport,
         out: &mut Vec<u8>,
-    ) -> FastPathResult {
+    ) -> LocalOrCachedAnswerOutcome {
         let query = match query::parse_query(packet, transport) {
             Ok(query) => query,
             Err(InvalidQueryAction::Drop) => {
                 self.counts.ignored.fetch_add(1, Ordering::Relaxed);
-                return FastPathResult::Drop;
+                return LocalOrCachedAnswerOutcome::Drop;
             }
             Err(InvalidQueryAction::Respond(rcode)) => {
-                write_error_header(packet, rcode, out);
-                return FastPathResult::Ready;
+                write_header_only_error_response(packet, rcode, out);
+                return LocalOrCachedAnswerOutcome::Ready;
             }
         };
-        match UpstreamLookup::from_resolution(answer_from_local_records(records, &query, None, out))
-        {
-            None => FastPathResult::Ready,
+        match DeferredUpstreamLookup::from_resolution(answer_from_local_records(
+            records, &query, None, out,
+        )) {
+            None => LocalOrCachedAnswerOutcome::Ready,
             Some(lookup) => match lookup.forwarded_upstreams() {
                 Some(upstreams)
                     if self.forwarder.cached(&query, upstreams, out) != CacheLookupResult::Miss =>
                 {
-                    FastPathResult::Ready
+                    LocalOrCachedAnswerOutcome::Ready
                 }
-                _ => FastPathResult::Deferred(lookup),
+                _ => LocalOrCachedAnswerOutcome::Deferred(lookup),
             },
         }
     }
 
-    /// Counts a response by transport and rcode.
+    /// Increments the statistics counters for the transport and the response code of a sent
+    /// response.
     pub fn count(&self, transport: Transport, answer: &[u8]) {
         let rcode = usize::from(read_u16_be(answer, 2).unwrap_or(0) & 15);
         let queries = self.counts.queries.get(transport as usize);
@@ -261,7 +269,7 @@ impl DnsServer {
     }
 }
 
-impl ConfigEntrySource for Arc<DnsServer> {
+impl CurrentDnsConfigProvider for Arc<DnsServer> {
     fn count(&self) -> usize {
         self.records().count()
     }
@@ -272,13 +280,13 @@ impl ConfigEntrySource for Arc<DnsServer> {
         let listen =
             listen.map(|address| DnsConfigEntry::new("listen", address.to_string(), String::new()));
         let suffix_actions = records.suffix_actions().map(|(name, action)| match action {
-            DomainSuffixAction::Zone(zone) => {
-                DnsConfigEntry::new("zone", name.to_string(), format_zone(zone))
+            DomainResolutionRule::Zone(zone) => {
+                DnsConfigEntry::new("zone", name.to_string(), format_zone_config(zone))
             }
-            DomainSuffixAction::Alias(to) => {
+            DomainResolutionRule::Alias(to) => {
                 DnsConfigEntry::new("alias", name.to_string(), to.to_string())
             }
-            DomainSuffixAction::Rule(rule) => {
+            DomainResolutionRule::Rule(rule) => {
                 let addresses: Vec<_> = rule.addresses.iter().map(ToString::to_string).collect();
                 DnsConfigEntry::new("rule", name.to_string(), addresses.join(","))
             }

@@ -20,31 +20,33 @@ use parking_lot::Mutex;
 use sd_notify::{NotifyState, notify, notify_with_fds};
 use serde_json::json;
 
-use crate::listeners::ListenSockets;
+use crate::listeners::TcpUdpListenSockets;
 use crate::log;
 
 /// The first file descriptor number of inherited sockets (`SD_LISTEN_FDS_START`).
 const FIRST_FD: i32 = 3;
 
-/// The command-line flag that starts a standby process, which takes over if the server dies.
+/// The command-line flag that runs `navstar-dns` as a standby process. A standby holds copies of
+/// the listening sockets, and becomes the DNS server if the running server dies.
 pub const STANDBY_PROCESS_FLAG: &str = "--standby";
 
-/// How the listening sockets survive a restart of the DNS server: in systemd or in a standby
-/// process.
-pub enum SocketHandoff {
+/// Keeps the listening sockets open while the DNS server restarts, by giving copies of them either
+/// to systemd or to a standby child process.
+pub enum RestartSocketHandoff {
     /// systemd stores the sockets and restarts the service.
     Systemd,
-    /// A child process holds the sockets and waits for this process to die.
+    /// Used without systemd. A standby child process holds copies of the listening sockets, and
+    /// becomes the DNS server when this process dies.
     Standby {
-        /// The executable from which the standby process is started. It is a path, so that after an
-        /// upgrade the standby runs the new version.
+        /// The path of the `navstar-dns` executable that is started as the standby process. After
+        /// an upgrade, a newly started standby runs the new version from that path.
         program: PathBuf,
         /// This process's command-line arguments, which are also passed to the standby process.
         arguments: Vec<String>,
         /// The listening sockets to pass to the next server process, keyed by
         /// [`format_socket_fd_name`].
         sockets: Mutex<BTreeMap<String, OwnedFd>>,
-        /// The current standby process.
+        /// The running standby child process, which replaces this DNS server if it dies.
         child: Mutex<Option<Child>>,
     },
 }
@@ -60,9 +62,9 @@ pub fn format_socket_fd_name(protocol: &str, address: SocketAddr) -> String {
     )
 }
 
-impl SocketHandoff {
-    /// Creates a socket handoff that uses a standby process. That process is spawned when the first
-    /// socket is stored.
+impl RestartSocketHandoff {
+    /// Selects a standby child process, rather than systemd, to keep the listening sockets open
+    /// across a restart. The child is started by the first call of [`Self::store`].
     #[must_use]
     pub fn standby(program: PathBuf, arguments: Vec<String>) -> Self {
         Self::Standby {
@@ -73,7 +75,8 @@ impl SocketHandoff {
         }
     }
 
-    /// Stores a socket, so that the next server process inherits it. A failure is only logged.
+    /// Gives a copy of a listening socket to systemd or the standby process, so that it stays open
+    /// while the DNS server restarts. A failure is only logged.
     pub fn store(&self, name: &str, socket: BorrowedFd<'_>) {
         let result = match self {
             Self::Systemd => notify_with_fds(
@@ -88,18 +91,20 @@ impl SocketHandoff {
         warn_on_error(result);
     }
 
-    /// Removes a socket from those that the next server process will inherit.
+    /// Closes the copy of a listening socket that systemd or the standby process holds for a
+    /// restart.
     pub fn release(&self, name: &str) {
         warn_on_error(match self {
             Self::Systemd => notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(name)]),
             Self::Standby { sockets, .. } => {
-                let released = sockets.lock().remove(name); // Unlocks before the respawn locks again.
+                let released = sockets.lock().remove(name); // `respawn_standby` needs this lock.
                 released.map_or(Ok(()), |_| self.respawn_standby())
             }
         });
     }
 
-    /// Kills the standby process, so that it does not take over after an intentional shutdown.
+    /// Kills the standby child process. Otherwise it would treat an intentional shutdown as a crash
+    /// and start serving DNS.
     pub fn cancel(&self) {
         if let Self::Standby { child, .. } = self {
             terminate(child.lock().take());
@@ -161,7 +166,8 @@ fn warn_on_error(result: std::io::Result<()>) {
     }
 }
 
-/// Blocks until the parent server exits, which closes the pipe on this process's standard input.
+/// Called in the standby process. Blocks until its parent, the running DNS server, exits. The exit
+/// is detected as end of file on standard input, which is a pipe from the parent.
 pub fn wait_for_parent_exit() {
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
 }
@@ -169,22 +175,22 @@ pub fn wait_for_parent_exit() {
 /// The listening sockets inherited from the previous DNS server process.
 #[derive(Default)]
 pub struct InheritedSockets {
-    /// UDP sockets, keyed by [`format_socket_fd_name`].
+    /// The inherited UDP sockets, keyed by a name such as `udp-198.51.100.1-53`.
     pub udp: BTreeMap<String, UdpSocket>,
-    /// TCP listeners, keyed by [`format_socket_fd_name`].
+    /// The inherited TCP listeners, keyed by a name such as `tcp-198.51.100.1-53`.
     pub tcp: BTreeMap<String, TcpListener>,
 }
 
 impl InheritedSockets {
-    /// Takes ownership of the descriptors in `LISTEN_FDS`. `names` is the value of
-    /// `LISTEN_FDNAMES`.
+    /// Collects the listening sockets that this process inherited through systemd's socket
+    /// activation protocol (`LISTEN_FDS`). `names` is the value of `LISTEN_FDNAMES`.
     #[must_use]
     pub fn from_environment(names: &str) -> Self {
         let mut sockets = ListenFd::from_env();
         let mut inherited = Self::default();
         for (index, name) in names.split(':').enumerate().take(sockets.len()) {
-            // Taking a socket duplicates its descriptor with close-on-exec set, so it does not leak
-            // into child processes.
+            // `try_clone` duplicates each inherited socket with close-on-exec set, so that it does
+            // not leak into child processes.
             if let Ok(Some(socket)) = sockets.take_udp_socket(index) {
                 let socket = socket.try_clone().map(|own| (name.to_owned(), own));
                 inherited.udp.extend(socket);
@@ -196,8 +202,9 @@ impl InheritedSockets {
         inherited
     }
 
-    /// Removes the sockets of an address, and returns them only if both TCP and UDP are present.
-    pub fn take(&mut self, address: SocketAddr) -> Option<ListenSockets> {
+    /// Takes the inherited TCP and UDP sockets for `address` out of this collection. Returns `None`
+    /// unless both were inherited.
+    pub fn take(&mut self, address: SocketAddr) -> Option<TcpUdpListenSockets> {
         let tcp = self.tcp.remove(&format_socket_fd_name("tcp", address));
         tcp.zip(self.udp.remove(&format_socket_fd_name("udp", address)))
     }

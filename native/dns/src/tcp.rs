@@ -14,12 +14,13 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
 
 use crate::query::Transport;
-use crate::server::{DnsServer, FastPathResult};
+use crate::server::{DnsServer, LocalOrCachedAnswerOutcome};
 
 /// The connection is closed if a single read or write takes longer than this.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The maximum number of outstanding responses per connection. Reading pauses at this limit.
+/// The maximum number of unanswered queries per TCP connection. At this limit, the server stops
+/// reading from the connection until it has sent a response.
 const MAX_OUTSTANDING: usize = 16;
 
 /// Serves a connection until the client stops sending and all responses have been written.
@@ -51,12 +52,12 @@ async fn read(
         let response = server.respond(&server.records(), &packet, Transport::Tcp, &mut out);
         let server = server.clone();
         match response {
-            FastPathResult::Drop => return,
-            FastPathResult::Ready => {
+            LocalOrCachedAnswerOutcome::Drop => return,
+            LocalOrCachedAnswerOutcome::Ready => {
                 server.count(Transport::Tcp, &out);
                 permit.send(out);
             }
-            FastPathResult::Deferred(lookup) => {
+            LocalOrCachedAnswerOutcome::Deferred(lookup) => {
                 tokio::spawn(async move {
                     let found = server.resolve_upstream(&packet, Transport::Tcp, client, &lookup);
                     let answer = found.await.answer;

@@ -24,7 +24,7 @@ use nix::sys::socket::{
 use tokio::runtime::Handle;
 
 use crate::query::Transport;
-use crate::server::{DnsServer, FastPathResult};
+use crate::server::{DnsServer, LocalOrCachedAnswerOutcome};
 
 /// The maximum number of queries per `recvmmsg` call.
 const BATCH_SIZE: usize = 32;
@@ -35,11 +35,13 @@ const QUERY_BYTES: usize = 2048;
 /// The maximum number of threads per UDP socket. More threads do not increase throughput.
 const MAX_THREADS: usize = 4;
 
-/// How long shutdown waits for the threads to answer their last batch.
+/// At shutdown, how long to wait for the UDP threads to answer the queries that they have already
+/// read.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The sender of a query. On a wildcard socket, `destination` is the local address that received
-/// the query, which must be the source address of the response.
+/// The address of the client that sent a query. If the socket is bound to a wildcard address,
+/// `destination` holds the local address to which the query was sent. The response must come from
+/// that address.
 #[derive(Clone, Copy)]
 struct Client {
     address: SockaddrStorage,
@@ -81,8 +83,8 @@ impl UdpServerThreads {
         let (alive, running) = channel();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mut threads = Vec::new();
-        // Start the threads from last to first. Under load each thread wakes the next one, so it
-        // needs that thread's handle when it starts.
+        // Under load, thread N wakes thread N + 1 for help and needs its handle for that. The
+        // threads are therefore started in reverse order.
         for index in (0..cores.min(MAX_THREADS)).rev() {
             let role = if index == 0 {
                 Role::Primary
@@ -118,16 +120,18 @@ impl Drop for UdpServerThreads {
     }
 }
 
-/// Returns the wildcard address with port 0 in the family of `to`, for binding a client socket.
+/// Returns `0.0.0.0:0` or `[::]:0`, matching the address family of `to`. A socket that sends to
+/// `to` binds to this address.
 #[must_use]
-pub fn wildcard_address(to: SocketAddr) -> SocketAddr {
+pub fn wildcard_bind_address_for(to: SocketAddr) -> SocketAddr {
     match to {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     }
 }
 
-/// A thread's role among the threads of one socket.
+/// Several threads read from each UDP socket. The role determines whether a thread runs all the
+/// time or only under load.
 enum Role {
     /// The thread that always polls the socket for queries.
     Primary,
@@ -136,10 +140,12 @@ enum Role {
     Overflow,
 }
 
-/// Serves the socket until shutdown. Other threads and processes may read from it concurrently.
+/// The main loop of a UDP thread: reads and answers queries in batches until shutdown. Several
+/// threads may run it on the same socket.
 ///
-/// For the same CPU time, one thread that reads in batches answers 50% more queries than two
-/// threads that wake for each query. The next thread is therefore woken only after a full batch.
+/// A thread wakes an additional thread only when it has read a full batch, which indicates a
+/// backlog. This saves CPU time: one thread that reads in batches answers 50% more queries per CPU
+/// second than two threads that wake for each query.
 fn serve(
     socket: &Arc<UdpSocket>,
     server: &Arc<DnsServer>,
@@ -178,12 +184,12 @@ fn serve(
                 continue;
             };
             match server.respond(&records, packet, Transport::Udp, out) {
-                FastPathResult::Ready => {
+                LocalOrCachedAnswerOutcome::Ready => {
                     *to = *client;
                     answered += 1;
                 }
-                FastPathResult::Drop => {}
-                FastPathResult::Deferred(lookup) => {
+                LocalOrCachedAnswerOutcome::Drop => {}
+                LocalOrCachedAnswerOutcome::Deferred(lookup) => {
                     let (socket, server, client) = (socket.clone(), server.clone(), *client);
                     let packet = packet.to_vec();
                     runtime.spawn(async move {

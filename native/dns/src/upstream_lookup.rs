@@ -7,30 +7,34 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use crate::answer::{ExternalCnameAnswer, LocalLookupResult, answer_from_local_records};
-use crate::forward::{ResponseWithDiagnostics, UpstreamServerList};
+use crate::answer::{CnameTargetAnswer, LocalDnsLookupOutcome, answer_from_local_records};
+use crate::forward::{DnsResponseWithDiagnostics, UpstreamServerList};
 use crate::name::{self, DomainName};
-use crate::query::{self, HEADER_BYTES, Transport, flag};
-use crate::records::DomainSuffixAction;
+use crate::query::{self, DNS_HEADER_BYTES, Transport, flag};
+use crate::records::DomainResolutionRule;
 use crate::server::{DnsServer, ForwardingRule};
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// The upstream lookup that is needed to complete a response.
-pub struct UpstreamLookup {
+/// Describes the work left when a query cannot be answered locally: which upstream servers to ask,
+/// and for which name.
+pub struct DeferredUpstreamLookup {
     upstreams: Arc<UpstreamServerList>,
-    /// The external target of a local CNAME, or `None` if the query itself is forwarded.
+    /// If the queried name is a local CNAME that points outside the local zones, the CNAME's
+    /// target, which is resolved upstream. `None` if the client's query is forwarded unchanged.
     target: Option<DomainName>,
 }
 
-impl UpstreamLookup {
-    /// Returns the lookup that `resolution` requires, or `None` if the response is complete.
+impl DeferredUpstreamLookup {
+    /// Takes the result of searching the local records for a query, and returns the upstream
+    /// servers and name that must be queried next. Returns `None` if the local records answered the
+    /// query.
     #[must_use]
-    pub fn from_resolution(resolution: LocalLookupResult<'_, ForwardingRule>) -> Option<Self> {
+    pub fn from_resolution(resolution: LocalDnsLookupOutcome<'_, ForwardingRule>) -> Option<Self> {
         let (rule, target) = match resolution {
-            LocalLookupResult::Answered(_) => return None,
-            LocalLookupResult::Forward(rule) => (rule, None),
-            LocalLookupResult::ChaseCname(rule, name) => (rule, Some(name)),
+            LocalDnsLookupOutcome::Answered(_) => return None,
+            LocalDnsLookupOutcome::Forward(rule) => (rule, None),
+            LocalDnsLookupOutcome::ChaseCname(rule, name) => (rule, Some(name)),
         };
         Some(Self {
             upstreams: rule.upstreams.clone(),
@@ -56,16 +60,16 @@ impl DnsServer {
             let records = self.records();
             let decider = records.longest_match(name.wire()).map(|(suffix, decider)| {
                 let kind = match decider {
-                    DomainSuffixAction::Zone(_) => "zone",
-                    DomainSuffixAction::Alias(_) => "alias",
-                    DomainSuffixAction::Rule(_) => "rule",
+                    DomainResolutionRule::Zone(_) => "zone",
+                    DomainResolutionRule::Alias(_) => "alias",
+                    DomainResolutionRule::Rule(_) => "rule",
                 };
-                json!({ "kind": kind, "suffix": name::format_name(suffix) })
+                json!({ "kind": kind, "suffix": name::format_domain_name(suffix) })
             });
             let lookup = query::parse_query(&packet, Transport::Tcp)
                 .ok()
                 .and_then(|query| {
-                    UpstreamLookup::from_resolution(answer_from_local_records(
+                    DeferredUpstreamLookup::from_resolution(answer_from_local_records(
                         &records,
                         &query,
                         None,
@@ -89,14 +93,15 @@ impl DnsServer {
         })
     }
 
-    /// Performs the upstream lookup and builds the response. `packet` must be a valid query.
+    /// Asks the upstream DNS servers on behalf of a client whose query could not be answered
+    /// locally, and builds the response. `packet` is the client's query and must be valid.
     pub async fn resolve_upstream(
         &self,
         packet: &[u8],
         transport: Transport,
         client: IpAddr,
-        UpstreamLookup { upstreams, target }: &UpstreamLookup,
-    ) -> ResponseWithDiagnostics {
+        DeferredUpstreamLookup { upstreams, target }: &DeferredUpstreamLookup,
+    ) -> DnsResponseWithDiagnostics {
         let forwarder = &self.forwarder;
         let (Some(name), Ok(query)) = (target, query::parse_query(packet, transport)) else {
             return forwarder
@@ -107,7 +112,7 @@ impl DnsServer {
         let found = forwarder
             .resolve(&packet, Transport::Tcp, client, upstreams)
             .await;
-        let upstream_answer = ExternalCnameAnswer::parse(name.clone(), query.rtype, &found.answer);
+        let upstream_answer = CnameTargetAnswer::parse(name.clone(), query.rtype, &found.answer);
         let mut written = Vec::new();
         answer_from_local_records(
             &self.records(),
@@ -115,7 +120,7 @@ impl DnsServer {
             Some(&upstream_answer),
             &mut written,
         );
-        ResponseWithDiagnostics {
+        DnsResponseWithDiagnostics {
             answer: written,
             ..found
         }
@@ -124,7 +129,7 @@ impl DnsServer {
 
 /// Builds a recursive query for `name` in class IN.
 fn build_query(name: &DomainName, rtype: u16) -> Vec<u8> {
-    let mut packet = vec![0; HEADER_BYTES];
+    let mut packet = vec![0; DNS_HEADER_BYTES];
     packet.splice(2..6, [flag::RD.to_be_bytes(), [0, 1]].concat());
     packet.extend(name.wire());
     packet.extend([rtype.to_be_bytes(), [0, 1]].concat());

@@ -9,8 +9,8 @@ use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
 use crate::listeners::{DnsListeners, ListenerState};
-use crate::query::{HEADER_BYTES, flag};
-use crate::udp::wildcard_address;
+use crate::query::{DNS_HEADER_BYTES, flag};
+use crate::udp::wildcard_bind_address_for;
 
 /// Reports readiness to systemd, then notifies its watchdog each time the server answers a test
 /// query. Returns at once if no watchdog is enabled.
@@ -28,8 +28,9 @@ pub async fn feed_systemd_watchdog(listeners: &DnsListeners) {
                 ListenerState::Listening(address) => Some(address),
                 _ => None,
             });
-        // If no address is bound, report healthy anyway: the host may lack the addresses, and a
-        // restart would not fix that.
+        // Test the server with a query. If it is not listening on any address, skip the test and
+        // tell systemd that it is healthy. The configured addresses may be missing from the host,
+        // and a restart would not fix that.
         let is_answering = match bound {
             Some(address) => timeout(interval / 3, probe(address))
                 .await
@@ -44,14 +45,14 @@ pub async fn feed_systemd_watchdog(listeners: &DnsListeners) {
 
 /// Sends a query for the root name and waits for any response.
 async fn probe(address: SocketAddr) -> std::io::Result<()> {
-    let socket = UdpSocket::bind(wildcard_address(address)).await?;
+    let socket = UdpSocket::bind(wildcard_bind_address_for(address)).await?;
     socket.connect(address).await?;
-    let mut query = [0; HEADER_BYTES + 5];
+    let mut query = [0; DNS_HEADER_BYTES + 5];
     query[2..4].copy_from_slice(&flag::RD.to_be_bytes());
     query[5] = 1;
-    query[HEADER_BYTES + 2] = 1;
-    query[HEADER_BYTES + 4] = 255; // Class ANY is refused locally, so no upstream is queried.
+    query[DNS_HEADER_BYTES + 2] = 1;
+    query[DNS_HEADER_BYTES + 4] = 255; // Class ANY is refused locally, so no upstream is queried.
     socket.send(&query).await?;
-    socket.recv(&mut [0; HEADER_BYTES]).await?;
+    socket.recv(&mut [0; DNS_HEADER_BYTES]).await?;
     Ok(())
 }

@@ -1,11 +1,11 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 
-use super::{ExternalCnameAnswer, LocalLookupResult, answer_from_local_records};
+use super::{CnameTargetAnswer, LocalDnsLookupOutcome, answer_from_local_records};
 use crate::entries::{DnsConfigChange, DnsConfigEntry};
 use crate::forward::tests::messages;
 use crate::name::DomainName;
 use crate::query::{self, Transport};
-use crate::records::{DomainSuffixAction, RecordStore};
+use crate::records::{DomainResolutionRule, LocalDnsRecordStore};
 
 mod fuzz;
 
@@ -14,23 +14,23 @@ const ORIGIN: &str = "l4lb.thisdcos.directory";
 /// The simulated upstream server's response for any CNAME target outside the local zones.
 const UPSTREAM_ANSWER: &str = "NOERROR: www.example. 60 IN CNAME cdn.example., cdn.example. 9 IN A 192.0.2.1, cdn.example. 9 IN A 192.0.2.2";
 
-/// A record store whose forwarding rules hold their addresses as text.
-type TestRecords = RecordStore<String>;
+/// The DNS record store used in these tests. Upstream server addresses are plain strings in it.
+type TestRecords = LocalDnsRecordStore<String>;
 
 fn put(records: &mut TestRecords, table: &str, key: &str, value: &str) {
     let entry = DnsConfigEntry::new(table, key.to_owned(), value.to_owned());
     match entry.parse().unwrap() {
         DnsConfigChange::Records(name, rtype, set) => records.put(name, rtype, set, 7),
         DnsConfigChange::Zone(name, zone) => {
-            records.set_suffix(name, zone.map(DomainSuffixAction::Zone), 7);
+            records.set_suffix(name, zone.map(DomainResolutionRule::Zone), 7);
         }
         DnsConfigChange::Alias(name, to) => {
-            records.set_suffix(name, to.map(DomainSuffixAction::Alias), 7);
+            records.set_suffix(name, to.map(DomainResolutionRule::Alias), 7);
         }
         DnsConfigChange::Rule(name, servers) => {
             records.set_suffix(
                 name,
-                servers.map(|servers| DomainSuffixAction::Rule(format!("{servers:?}"))),
+                servers.map(|servers| DomainResolutionRule::Rule(format!("{servers:?}"))),
                 7,
             );
         }
@@ -104,24 +104,25 @@ fn records() -> TestRecords {
     records
 }
 
-/// Returns the response as text, with the zone's origin abbreviated to `@`.
+/// Answers `question` from `records` and returns the response as text. The zone's name is shortened
+/// to `@`, as in a zone file.
 fn ask(records: &TestRecords, question: &str, transport: Transport) -> String {
     let packet = messages::build_query(&question.replace('@', &format!("{ORIGIN}.")));
     let query = query::parse_query(&packet, transport).unwrap();
     let mut out = Vec::new();
     let upstream_answer = match answer_from_local_records(records, &query, None, &mut out) {
-        LocalLookupResult::Forward(servers) => return format!("ask {servers}"),
-        LocalLookupResult::Answered(_) => None,
-        LocalLookupResult::ChaseCname(_, name) => {
+        LocalDnsLookupOutcome::Forward(servers) => return format!("ask {servers}"),
+        LocalDnsLookupOutcome::Answered(_) => None,
+        LocalDnsLookupOutcome::ChaseCname(_, name) => {
             let question = messages::build_query(&format!("{name}. A"));
-            let message = messages::build_reply(&question, UPSTREAM_ANSWER);
-            Some(ExternalCnameAnswer::parse(name, query.rtype, &message))
+            let message = messages::build_upstream_response(&question, UPSTREAM_ANSWER);
+            Some(CnameTargetAnswer::parse(name, query.rtype, &message))
         }
     };
     if upstream_answer.is_some() {
         let resolution =
             answer_from_local_records(records, &query, upstream_answer.as_ref(), &mut out);
-        assert!(matches!(resolution, LocalLookupResult::Answered(_)));
+        assert!(matches!(resolution, LocalDnsLookupOutcome::Answered(_)));
     }
     messages::format_response(&out).replace(&format!("{ORIGIN}."), "@")
 }
@@ -129,12 +130,13 @@ fn ask(records: &TestRecords, question: &str, transport: Transport) -> String {
 #[test]
 fn answers_local_names_and_denies_unknown_ones() {
     let records = records();
-    // The SOA serial starts at the test's fixed Unix time, 7, and each change increments it.
+    // The zone's SOA serial starts at 7, the fake Unix time in this test. Each later change to the
+    // zone during setup adds 1, which gives 13.
     let soa = "1 IN SOA ns. mail. 13 60 180 86400 1";
     let a = "web.marathon.@ 5 IN A 11.0.0";
     for (question, expected) in [
-        // The first two records are served round-robin, rotated by the query ID. The test's ID,
-        // 0x1234, is even, so they keep their order. The third record always comes last.
+        // This name has three records. The server rotates the first two by the query ID and always
+        // puts the third last. The test's query ID is even, so the order is unchanged.
         (
             "web.marathon.@ A",
             format!("NOERROR aa: {a}.1, {a}.2, {a}.3"),
@@ -180,7 +182,8 @@ fn answers_local_names_and_denies_unknown_ones() {
                 "NOERROR aa: _80._tcp.web.marathon.@ 5 IN SRV 1 1 80 web.marathon.{ORIGIN} /  / {a}.1, {a}.2, {a}.3"
             ),
         ),
-        // A zone that is still loading must not return NXDOMAIN.
+        // This zone has not received all of its records yet, so an unknown name gets SERVFAIL
+        // rather than NXDOMAIN.
         ("nope.dcos. A", "SERVFAIL aa".to_owned()),
         ("x.corp.dcos. A", "ask [10.0.0.3:53]".to_owned()),
         ("example. A", "ask [10.0.0.2:53]".to_owned()),

@@ -1,4 +1,4 @@
-use super::{DnsConfigChange, DnsConfigEntry, format_rrset, format_zone};
+use super::{DnsConfigChange, DnsConfigEntry, format_rrset, format_zone_config};
 
 #[test]
 fn round_trips_valid_entries() {
@@ -21,7 +21,9 @@ fn round_trips_valid_entries() {
                 format!("{name} {}", super::format_rtype(rtype)),
                 format_rrset(&set),
             ),
-            DnsConfigChange::Zone(name, Some(zone)) => (name.to_string(), format_zone(&zone)),
+            DnsConfigChange::Zone(name, Some(zone)) => {
+                (name.to_string(), format_zone_config(&zone))
+            }
             DnsConfigChange::Alias(name, Some(to)) => (name.to_string(), to.to_string()),
             other => panic!("{other:?}"),
         };

@@ -6,24 +6,25 @@
 //! **Source:** RFC 1035 §4.1, RFC 2181 §8 (TTL range) and §9 (when to set TC), RFC 2308 §5
 //! (negative caching), RFC 6891 §6.1
 
-use crate::message::ResponseBuilder;
-use crate::query::{DnsQuery, HEADER_BYTES, Rcode, flag, read_u16_be, rtype, skip_name};
+use crate::message::DnsResponseBuilder;
+use crate::query::{DNS_HEADER_BYTES, DnsQuery, Rcode, flag, read_u16_be, rtype, skip_domain_name};
 
 /// The maximum TTL of a forwarded record. Longer TTLs from upstream servers are reduced to this.
 const MAX_SECONDS: u32 = 86_400;
 
-/// The upper bound for negative caching, kept short because the name may be created at any time.
-/// **Source:** RFC 2308 §5 allows hours
+/// The longest time for which an NXDOMAIN or NODATA answer is cached. RFC 2308 §5 allows hours, but
+/// a short limit lets clients see a newly created name sooner.
 const NEGATIVE_MAX_SECONDS: u32 = 300;
 
 /// How long an upstream's error response is cached. **Source:** RFC 9520 §3.2
 const FAILURE_SECONDS: u32 = 5;
 
-/// How long the failure is cached when no upstream server responds. It is short because the servers
-/// may recover at any moment.
+/// When no upstream server responds, the resulting SERVFAIL is cached for this many seconds. The
+/// time is short because the servers may recover at any moment.
 const TIMEOUT_SECONDS: u32 = 1;
 
-/// The TTL of the records in a stale answer. **Source:** RFC 8767 §4
+/// The TTL given to records that are served from the cache after they have expired. **Source:** RFC
+/// 8767 §4 (serve-stale)
 const STALE_SECONDS: u32 = 30;
 
 /// Extended DNS Error codes. **Source:** RFC 8914 §4
@@ -32,7 +33,7 @@ const NO_REACHABLE_AUTHORITY: u16 = 22;
 
 /// Classifies an upstream's DNS response. The variants are ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum UpstreamAnswerQuality {
+pub enum UpstreamResponseKind {
     /// An error response or a referral.
     Failure,
     /// A response with the TC flag set.
@@ -41,15 +42,17 @@ pub enum UpstreamAnswerQuality {
     Good,
 }
 
-/// An upstream's answer, independent of any particular client.
+/// An upstream DNS server's response in the form in which it is cached: flags and records, without
+/// the message ID, the question or the OPT record.
 #[derive(Debug)]
-pub struct ForwardedAnswer {
-    /// Whether the response is complete, truncated or an error. The best response of all upstreams
-    /// is used.
-    pub quality: UpstreamAnswerQuality,
+pub struct CacheableDnsAnswer {
+    /// Whether the response is complete, truncated or an error. If several upstream servers
+    /// respond, this decides which response the client gets.
+    pub quality: UpstreamResponseKind,
     /// How long the answer may be cached.
     pub seconds: u32,
-    /// The text of the Extended DNS Error, which explains why no good answer is available.
+    /// If no upstream server gave a usable answer, a description of the failure. It is sent to the
+    /// client as the text of an Extended DNS Error (RFC 8914).
     pub reason: Option<String>,
     flags: u16,
     counts: [u16; 3],
@@ -59,12 +62,13 @@ pub struct ForwardedAnswer {
     ttls_at: Vec<u16>,
 }
 
-impl ForwardedAnswer {
-    /// Creates a locally generated error without records.
+impl CacheableDnsAnswer {
+    /// Creates an error response, such as SERVFAIL, that comes from this server rather than from an
+    /// upstream. It has no records.
     #[must_use]
     pub fn empty(rcode: Rcode, reason: &str) -> Self {
         Self {
-            quality: UpstreamAnswerQuality::Failure,
+            quality: UpstreamResponseKind::Failure,
             seconds: TIMEOUT_SECONDS,
             reason: Some(reason.to_owned()),
             flags: rcode as u16,
@@ -80,7 +84,7 @@ impl ForwardedAnswer {
     pub fn parse(message: &[u8], question: &[u8]) -> Option<Self> {
         let flags = read_u16_be(message, 2)?;
         let mut answer = Self {
-            quality: UpstreamAnswerQuality::Failure,
+            quality: UpstreamResponseKind::Failure,
             seconds: 0,
             reason: None,
             flags: flags & (flag::AD | flag::TC | 15),
@@ -89,18 +93,18 @@ impl ForwardedAnswer {
             ttls_at: Vec::new(),
         };
         let mut summary = RecordSummary::default();
-        let start = HEADER_BYTES + question.len();
+        let start = DNS_HEADER_BYTES + question.len();
         let (name, type_and_class) = question.split_at_checked(question.len().checked_sub(4)?)?;
         let mut at = start;
         'records: for section in 0..3 {
             for _ in 0..read_u16_be(message, 6 + 2 * section)? {
-                let fixed = skip_name(message, at)?;
+                let fixed = skip_domain_name(message, at)?;
                 let kind = read_u16_be(message, fixed)?;
                 let end = fixed + 10 + usize::from(read_u16_be(message, fixed + 8)?);
                 let record = message.get(at..end)?;
                 if kind == rtype::OPT {
                     if *message.get(fixed + 4)? != 0 {
-                        return None; // An extended rcode applies to this hop only and cannot be relayed.
+                        return None; // An extended rcode is hop-by-hop and cannot be relayed.
                     }
                     break 'records; // Any further additional records are optional.
                 }
@@ -111,8 +115,9 @@ impl ForwardedAnswer {
                 answer.ttls_at.push(u16::try_from(fixed + 4 - start).ok()?);
                 *answer.counts.get_mut(section)? += 1;
                 answer.records.extend(record);
-                // Upstreams copy the query's randomized letter case (0x20 encoding) into owner
-                // names, so convert those back to lowercase.
+                // This server randomizes the letter case of the names that it queries (0x20
+                // encoding), and upstreams copy that case into their records. Convert the record's
+                // owner name back to lowercase.
                 let owner = answer.records.get_mut(at - start..at - start + name.len());
                 if let Some(owner) = owner.filter(|owner| owner.eq_ignore_ascii_case(name)) {
                     owner.make_ascii_lowercase();
@@ -138,10 +143,11 @@ impl ForwardedAnswer {
             + self.reason.as_ref().map_or(0, String::len)
     }
 
-    /// Writes the response to `query` with as many whole records as fit. TTLs are reduced by `age`
-    /// seconds. An `age` of `None` marks a stale answer, whose records get a fixed short TTL.
+    /// Writes this cached answer as the response to a client's `query`, omitting records that do
+    /// not fit. `age` is the number of seconds spent in the cache, which is subtracted from each
+    /// TTL. If the answer has expired, pass `None`: all TTLs are then `STALE_SECONDS`.
     pub fn write(&self, query: &DnsQuery<'_>, age: Option<u32>, out: &mut Vec<u8>) {
-        let mut message = ResponseBuilder::start(query, out);
+        let mut message = DnsResponseBuilder::start(query, out);
         match (&self.reason, age) {
             (Some(reason), _) => message.set_extended_error(NO_REACHABLE_AUTHORITY, reason),
             (None, None) => message.set_extended_error(STALE_ANSWER, ""),
@@ -184,7 +190,9 @@ impl ForwardedAnswer {
             behind.min(authorities),
             behind.saturating_sub(authorities),
         ];
-        // The authority section is required only in a negative answer or for a validating client.
+        // TC is set only if a required record was cut off. Answer records are always required.
+        // Authority records are required only if the answer is negative or the client asked for
+        // DNSSEC records.
         let needed = if answers == 0 || validates(query) {
             answers + authorities
         } else {
@@ -199,14 +207,16 @@ fn validates(query: &DnsQuery<'_>) -> bool {
     query.edns.is_some_and(|edns| edns.is_dnssec_ok)
 }
 
-/// The properties of a response's records that determine its quality and cache lifetime.
+/// Facts collected from the records of an upstream's response. They decide whether the response is
+/// a usable answer, and how long it may be cached.
 #[derive(Default)]
 struct RecordSummary {
     /// The answer section has a record of the queried type.
     has_wanted: bool,
     has_soa: bool,
     has_ns: bool,
-    /// The lowest TTL among the answer records and the negative TTL of the SOA record.
+    /// How long the response may be cached: the lowest TTL seen so far in its answer records and
+    /// its SOA record.
     seconds: Option<u32>,
 }
 
@@ -232,23 +242,23 @@ impl RecordSummary {
         self.seconds = Some(self.seconds.map_or(seconds, |other| other.min(seconds)));
     }
 
-    fn quality(&self, flags: u16) -> (UpstreamAnswerQuality, u32) {
+    fn quality(&self, flags: u16) -> (UpstreamResponseKind, u32) {
         let rcode = flags & 15;
         let is_answer = rcode == Rcode::NoError as u16 || rcode == Rcode::NxDomain as u16;
         let is_referral = self.has_ns || flags & (flag::AA | flag::RA) == 0;
         if !is_answer {
-            (UpstreamAnswerQuality::Failure, FAILURE_SECONDS)
+            (UpstreamResponseKind::Failure, FAILURE_SECONDS)
         } else if flags & flag::TC != 0 {
-            (UpstreamAnswerQuality::Truncated, FAILURE_SECONDS)
+            (UpstreamResponseKind::Truncated, FAILURE_SECONDS)
         } else if self.has_wanted || self.has_soa {
             (
-                UpstreamAnswerQuality::Good,
+                UpstreamResponseKind::Good,
                 self.seconds.unwrap_or(0).clamp(1, MAX_SECONDS),
             )
         } else if rcode == 0 && self.seconds.is_none() && is_referral {
-            (UpstreamAnswerQuality::Failure, FAILURE_SECONDS)
+            (UpstreamResponseKind::Failure, FAILURE_SECONDS)
         } else {
-            (UpstreamAnswerQuality::Good, 1) // A negative answer without an SOA record has no TTL.
+            (UpstreamResponseKind::Good, 1) // A negative answer without an SOA record has no TTL.
         }
     }
 }

@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quick_cache::{Weighter, sync};
 
-use super::answer::{ForwardedAnswer, UpstreamAnswerQuality};
+use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use crate::name::{DomainName, iter_name_suffixes};
 use crate::query::{DnsQuery, flag};
 
-/// How long after its expiry an answer may still be served stale.
+/// An expired answer may still be served for this long if the upstream servers are unavailable
+/// (serve-stale, RFC 8767).
 const MAX_STALE: Duration = Duration::from_hours(24);
 
 /// After an attempt to refresh a cached answer fails, no new attempt is made for this long.
@@ -27,13 +28,13 @@ const ENTRY_BYTES: usize = 300;
 /// The key of a cached DNS answer: the lowercased question, the DNSSEC bits DO and CD, and a hash
 /// of the upstream servers' addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct CacheKey(Box<[u8]>);
+pub struct DnsCacheKey(Box<[u8]>);
 
 /// The number of bytes that follow the DNS question in a cache key: one for the DNSSEC bits DO and
 /// CD, and eight for the hash of the upstream servers' addresses.
 const KEY_SUFFIX_BYTES: usize = 9;
 
-impl CacheKey {
+impl DnsCacheKey {
     /// Writes the cache key for `query` into the reusable buffer `out`, so that a cache lookup
     /// needs no allocation.
     pub fn write(query: &DnsQuery<'_>, servers: u64, out: &mut Vec<u8>) {
@@ -67,13 +68,13 @@ impl CacheKey {
     }
 }
 
-impl Borrow<[u8]> for CacheKey {
+impl Borrow<[u8]> for DnsCacheKey {
     fn borrow(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl From<&[u8]> for CacheKey {
+impl From<&[u8]> for DnsCacheKey {
     fn from(bytes: &[u8]) -> Self {
         Self(bytes.into())
     }
@@ -83,7 +84,8 @@ impl From<&[u8]> for CacheKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CacheFreshness {
     Fresh,
-    /// The answer is in the last tenth of its TTL. A cache hit now triggers a prefetch.
+    /// The cached answer is still valid, but less than 10% of its TTL remains. The next cache hit
+    /// refreshes it in the background.
     Expiring,
     /// The cached answer has expired, but may be served if no upstream provides a new one.
     Stale,
@@ -91,18 +93,19 @@ pub enum CacheFreshness {
 }
 
 /// A cached answer with the time at which it was stored.
-pub struct CacheEntry {
-    pub answer: ForwardedAnswer,
+pub struct CachedDnsAnswer {
+    pub answer: CacheableDnsAnswer,
     stored: Instant,
-    /// The cached answer is not refreshed from the upstreams before this time.
+    /// After a failed attempt to refresh this cached answer, the earliest time for the next
+    /// attempt.
     backoff_until: Mutex<Instant>,
 }
 
-impl CacheEntry {
+impl CachedDnsAnswer {
     pub fn state(&self, now: Instant) -> CacheFreshness {
         let age = now.saturating_duration_since(self.stored);
         let ttl = Duration::from_secs(self.answer.seconds.into());
-        let is_good = self.answer.quality == UpstreamAnswerQuality::Good;
+        let is_good = self.answer.quality == UpstreamResponseKind::Good;
         if age >= ttl {
             let is_useful = is_good && age < ttl + MAX_STALE;
             return if is_useful {
@@ -136,18 +139,18 @@ impl CacheEntry {
 
 /// A thread-safe cache of DNS answers with a memory limit. Frequently used answers are evicted
 /// last.
-pub struct AnswerCache(sync::Cache<CacheKey, Arc<CacheEntry>, Size>);
+pub struct DnsAnswerCache(sync::Cache<DnsCacheKey, Arc<CachedDnsAnswer>, Size>);
 
 #[derive(Clone)]
 struct Size;
 
-impl Weighter<CacheKey, Arc<CacheEntry>> for Size {
-    fn weight(&self, key: &CacheKey, entry: &Arc<CacheEntry>) -> u64 {
+impl Weighter<DnsCacheKey, Arc<CachedDnsAnswer>> for Size {
+    fn weight(&self, key: &DnsCacheKey, entry: &Arc<CachedDnsAnswer>) -> u64 {
         (key.0.len() + entry.answer.size_bytes() + ENTRY_BYTES) as u64
     }
 }
 
-impl AnswerCache {
+impl DnsAnswerCache {
     pub fn new(bytes: usize) -> Self {
         Self(sync::Cache::with_weighter(
             bytes / (2 * ENTRY_BYTES),
@@ -157,24 +160,29 @@ impl AnswerCache {
     }
 
     /// Returns the entry for a key, even if it has expired.
-    pub fn get(&self, key: &[u8]) -> Option<Arc<CacheEntry>> {
+    pub fn get(&self, key: &[u8]) -> Option<Arc<CachedDnsAnswer>> {
         self.0.get(key)
     }
 
-    /// Caches an upstream's answer and returns the cache entry to serve. A failed or truncated
-    /// answer does not replace a good answer that is still usable. In that case the existing entry
-    /// is returned.
-    pub fn store(&self, key: CacheKey, answer: ForwardedAnswer, now: Instant) -> Arc<CacheEntry> {
-        if answer.quality != UpstreamAnswerQuality::Good
+    /// Caches an upstream server's answer and returns the cache entry to send to clients. If the
+    /// new answer is an error or truncated, and the cache still has an earlier successful answer
+    /// that may be served, the earlier one is kept and returned.
+    pub fn store(
+        &self,
+        key: DnsCacheKey,
+        answer: CacheableDnsAnswer,
+        now: Instant,
+    ) -> Arc<CachedDnsAnswer> {
+        if answer.quality != UpstreamResponseKind::Good
             && let Some(older) = self.get(key.borrow())
-            && older.answer.quality == UpstreamAnswerQuality::Good
+            && older.answer.quality == UpstreamResponseKind::Good
             && older.state(now) != CacheFreshness::Expired
         {
             older.back_off(now);
             return older;
         }
         let backoff_until = Mutex::new(now);
-        let entry = Arc::new(CacheEntry {
+        let entry = Arc::new(CachedDnsAnswer {
             answer,
             stored: now,
             backoff_until,

@@ -1,5 +1,5 @@
-//! Shares the limit on concurrent forwarded queries fairly among clients. A client may start
-//! another query only while its own in-flight queries are fewer than the unused part of the limit.
+//! Prevents one client from using up the limit on concurrent forwarded DNS queries. A client may
+//! start a query only if it has fewer queries in flight than the server has capacity left.
 //!
 //! One flooding client can thus use half of the capacity, and two can use a third each, which
 //! leaves room for well-behaved clients.
@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use parking_lot::Mutex;
 
 /// Counts the in-flight queries of each client address.
-pub struct InflightQueryQuotas {
+pub struct PerClientQueryLimiter {
     open: Mutex<Usage>,
     capacity: usize,
 }
@@ -22,14 +22,14 @@ struct Usage {
     all: usize,
 }
 
-/// Permission for a client to have one more forwarded query in flight. Dropping the permit frees
-/// that share of the in-flight limit.
+/// Represents one in-flight forwarded query of a client. The query counts against the client's
+/// quota until this value is dropped.
 pub struct InflightQueryPermit<'a> {
-    clients: &'a InflightQueryQuotas,
+    clients: &'a PerClientQueryLimiter,
     client: IpAddr,
 }
 
-impl InflightQueryQuotas {
+impl PerClientQueryLimiter {
     pub fn new(capacity: usize) -> Self {
         Self {
             open: Mutex::default(),
@@ -37,8 +37,8 @@ impl InflightQueryQuotas {
         }
     }
 
-    /// Admits one more in-flight query from `client`. Returns `None` if the client has used up its
-    /// fair share.
+    /// Counts a new forwarded query against the quota of `client`. Returns `None` if that client
+    /// already has too many queries in flight.
     pub fn acquire(&self, client: IpAddr) -> Option<InflightQueryPermit<'_>> {
         let mut open = self.open.lock();
         let own = open.by_client.get(&client).copied().unwrap_or(0);

@@ -16,56 +16,59 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::MonotonicClockFn;
-use super::answer::{ForwardedAnswer, UpstreamAnswerQuality};
+use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use super::inflight::InflightQuery;
-use super::question::{UpstreamQuery, UpstreamResponseMatch};
+use super::question::{ResponseToQueryMatch, UpstreamQueryPacket};
 use super::upstream::UpstreamServer;
 use crate::query::Rcode;
-use crate::udp::wildcard_address;
+use crate::udp::wildcard_bind_address_for;
 
 /// The delay before the first retransmission.
 pub const FIRST_RETRANSMIT_DELAY: Duration = Duration::from_millis(300);
 
-/// The delay between retransmissions after the first. It must be shorter than the silence after
-/// which an upstream is marked down (`DOWN_AFTER`). Otherwise an upstream that answers every
-/// liveness probe could be marked down between two probes.
+/// The interval between the second and later retransmissions of a query. Each retransmission also
+/// sends a probe query to test whether the upstream server is alive. The interval must be shorter
+/// than `DOWN_AFTER`, or a live server would be marked down between two probes.
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(600);
 
-/// If the retry over TCP takes longer than this, the truncated UDP answer is used.
+/// A truncated UDP answer makes this server repeat the query over TCP. If that takes longer than
+/// this timeout, the truncated answer is used.
 const TCP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The receive buffer size, which exceeds the UDP payload size that we advertise.
+/// The buffer size for an upstream's UDP response. It is larger than the EDNS payload size that
+/// this server advertises.
 const DATAGRAM_BYTES: usize = 4096;
 
 /// An upstream's response, with the query that it matches.
 struct Reply {
     message: Vec<u8>,
-    question: UpstreamQuery,
-    kind: UpstreamResponseMatch,
+    question: UpstreamQueryPacket,
+    kind: ResponseToQueryMatch,
 }
 
 /// The state needed to send one forwarded query to one upstream server and await its response.
-pub struct UpstreamExchange<'a> {
+pub struct UpstreamQuerySender<'a> {
     pub inflight: &'a InflightQuery,
     pub server: &'a UpstreamServer,
     pub clock: MonotonicClockFn,
 }
 
-impl UpstreamExchange<'_> {
-    /// Queries the upstream server and returns its answer, which may be a DNS error. Returns `None`
-    /// if the server is unreachable, or if the question is settled before this server responds.
-    pub async fn query_upstream(&self) -> Option<ForwardedAnswer> {
+impl UpstreamQuerySender<'_> {
+    /// Sends the query to this upstream server and returns its answer, which may be a DNS error.
+    /// Returns `None` if the server is unreachable. Also returns `None` if the answer is no longer
+    /// needed, because another upstream has answered or the time limit has passed.
+    pub async fn query_upstream(&self) -> Option<CacheableDnsAnswer> {
         let mut has_edns = true;
         loop {
             let has_random_case = self.server.preserves_case.load(Ordering::Relaxed);
             let question =
-                UpstreamQuery::new(&self.inflight.key, has_random_case, has_edns).ok()?;
+                UpstreamQueryPacket::new(&self.inflight.key, has_random_case, has_edns).ok()?;
             let sent_at = (self.clock)();
             self.inflight
                 .record_attempt(self.server.address, &question, sent_at);
             let reply = self.query_udp(question, sent_at).await?;
             let rcode = reply.message.get(3).map_or(0, |flags| flags & 15);
-            if reply.kind == UpstreamResponseMatch::CaseMismatch {
+            if reply.kind == ResponseToQueryMatch::CaseMismatch {
                 self.server.preserves_case.store(false, Ordering::Relaxed);
             } else if has_edns && matches!(rcode, 1 | 4) {
                 has_edns = false;
@@ -75,14 +78,14 @@ impl UpstreamExchange<'_> {
         }
     }
 
-    async fn read(&self, reply: Reply) -> ForwardedAnswer {
+    async fn read(&self, reply: Reply) -> CacheableDnsAnswer {
         let read = |message: &[u8]| match reply.kind {
-            UpstreamResponseMatch::HeaderOnly => None,
-            _ => ForwardedAnswer::parse(message, reply.question.section()),
+            ResponseToQueryMatch::HeaderOnly => None,
+            _ => CacheableDnsAnswer::parse(message, reply.question.section()),
         };
         let answer =
-            read(&reply.message).unwrap_or_else(|| ForwardedAnswer::empty(Rcode::ServFail, ""));
-        if answer.quality != UpstreamAnswerQuality::Truncated {
+            read(&reply.message).unwrap_or_else(|| CacheableDnsAnswer::empty(Rcode::ServFail, ""));
+        if answer.quality != UpstreamResponseKind::Truncated {
             return answer;
         }
         let whole = timeout(TCP_TIMEOUT, query_tcp(self.server.address, &reply.question)).await;
@@ -93,9 +96,9 @@ impl UpstreamExchange<'_> {
             .unwrap_or(answer)
     }
 
-    async fn query_udp(&self, question: UpstreamQuery, sent_at: Instant) -> Option<Reply> {
-        // A local bind failure does not count against the upstream.
-        let socket = UdpSocket::bind(wildcard_address(self.server.address))
+    async fn query_udp(&self, question: UpstreamQueryPacket, sent_at: Instant) -> Option<Reply> {
+        // If no local socket can be opened, give up without marking the upstream server as failed.
+        let socket = UdpSocket::bind(wildcard_bind_address_for(self.server.address))
             .await
             .ok()?;
         // Once the socket is connected, the kernel drops datagrams from other sources.
@@ -107,8 +110,8 @@ impl UpstreamExchange<'_> {
         let mut last_seen = sent_at;
         let mut should_probe = self.server.score.lock().is_down(sent_at);
         while !self.inflight.is_complete() {
-            // Ignore send errors. They report an ICMP error for an earlier datagram, and the
-            // upstream may have recovered since.
+            // Ignore send errors. On a connected UDP socket, they report an ICMP error caused by an
+            // earlier datagram, and the upstream server may have recovered since.
             let _ = socket.send(&question.packet).await;
             if should_probe {
                 let _ = socket.send(&question.liveness_probe()).await;
@@ -134,9 +137,9 @@ impl UpstreamExchange<'_> {
     async fn receive(
         &self,
         socket: &UdpSocket,
-        question: &UpstreamQuery,
+        question: &UpstreamQueryPacket,
         last_seen: &mut Instant,
-    ) -> (Vec<u8>, UpstreamResponseMatch) {
+    ) -> (Vec<u8>, ResponseToQueryMatch) {
         let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
             let Ok(size) = socket.recv(&mut buffer).await else {
@@ -163,7 +166,7 @@ impl UpstreamExchange<'_> {
     }
 }
 
-async fn query_tcp(server: SocketAddr, question: &UpstreamQuery) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, question: &UpstreamQueryPacket) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let size = u16::try_from(question.packet.len()).unwrap_or_default();
     stream
@@ -174,7 +177,7 @@ async fn query_tcp(server: SocketAddr, question: &UpstreamQuery) -> io::Result<V
         stream.read_exact(&mut message).await?;
         if question
             .match_response(&message)
-            .is_some_and(|kind| kind != UpstreamResponseMatch::HeaderOnly)
+            .is_some_and(|kind| kind != ResponseToQueryMatch::HeaderOnly)
         {
             return Ok(message);
         }

@@ -14,15 +14,15 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::MonotonicClockFn;
-use super::answer::{ForwardedAnswer, UpstreamAnswerQuality};
-use super::cache::{CacheEntry, CacheKey};
-use super::exchange::{FIRST_RETRANSMIT_DELAY, UpstreamExchange};
-use super::question::UpstreamQuery;
+use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
+use super::cache::{CachedDnsAnswer, DnsCacheKey};
+use super::exchange::{FIRST_RETRANSMIT_DELAY, UpstreamQuerySender};
+use super::question::UpstreamQueryPacket;
 use super::upstream::{UpstreamQueryOutcome, UpstreamServer, UpstreamServerList};
 use crate::query::{DnsQuery, Rcode};
 
-/// The number of upstream servers that are queried in parallel at first. After each timeout, this
-/// many more are queried.
+/// The number of upstream servers to which a query is sent at first. Whenever a retransmission
+/// timeout passes without an answer, this many additional servers are queried.
 const PARALLEL_UPSTREAMS: usize = 2;
 
 /// The time limit for resolving a question through the upstreams. It is below the five seconds
@@ -30,7 +30,8 @@ const PARALLEL_UPSTREAMS: usize = 2;
 const RACE_TIMEOUT: Duration = Duration::from_millis(4500);
 const ALL_DOWN_TIMEOUT: Duration = FIRST_RETRANSMIT_DELAY;
 
-/// The Extended DNS Error text must fit into a 512-byte response along with the longest name.
+/// The maximum length of the error text in a SERVFAIL response (Extended DNS Error). With this
+/// limit, the response fits into 512 bytes even for the longest domain name.
 const REASON_MAX_BYTES: usize = 200;
 
 /// Diagnostic details of one query to one upstream. The field names are part of the control
@@ -46,21 +47,22 @@ pub struct UpstreamQueryAttempt {
     /// upstream answered.
     pub outcome: Option<UpstreamQueryOutcome>,
     #[serde(skip)]
-    question: UpstreamQuery,
+    question: UpstreamQueryPacket,
     #[serde(skip)]
     sent: Instant,
 }
 
-/// A question being resolved upstream, shared by all clients that wait for it.
+/// A DNS question that has been forwarded to the upstream servers and is awaiting an answer.
+/// Clients that ask the same question in the meantime wait for the same answer.
 pub struct InflightQuery {
-    pub key: CacheKey,
+    pub key: DnsCacheKey,
     pub started: Instant,
     attempts: Mutex<Vec<UpstreamQueryAttempt>>,
-    result: watch::Sender<Option<Arc<CacheEntry>>>,
+    result: watch::Sender<Option<Arc<CachedDnsAnswer>>>,
 }
 
 impl InflightQuery {
-    pub fn new(key: CacheKey, started: Instant) -> Self {
+    pub fn new(key: DnsCacheKey, started: Instant) -> Self {
         Self {
             key,
             started,
@@ -70,7 +72,7 @@ impl InflightQuery {
     }
 
     /// Delivers the result to all waiting clients.
-    pub fn complete(&self, entry: Arc<CacheEntry>) {
+    pub fn complete(&self, entry: Arc<CachedDnsAnswer>) {
         self.result.send_replace(Some(entry));
     }
 
@@ -78,7 +80,7 @@ impl InflightQuery {
         self.result.borrow().is_some()
     }
 
-    pub async fn result(&self) -> Option<Arc<CacheEntry>> {
+    pub async fn result(&self) -> Option<Arc<CachedDnsAnswer>> {
         let mut result = self.result.subscribe();
         result.wait_for(Option::is_some).await.ok()?.clone()
     }
@@ -95,7 +97,12 @@ impl InflightQuery {
         attempts
     }
 
-    pub fn record_attempt(&self, server: SocketAddr, question: &UpstreamQuery, sent: Instant) {
+    pub fn record_attempt(
+        &self,
+        server: SocketAddr,
+        question: &UpstreamQueryPacket,
+        sent: Instant,
+    ) {
         let mut attempts = self.attempts.lock();
         attempts.retain(|other| other.server != server);
         let (outcome, question) = (None, question.clone());
@@ -108,8 +115,8 @@ impl InflightQuery {
         });
     }
 
-    /// Detects a forwarding loop. Returns true if `query` is a query that this server sent upstream
-    /// and has now received back, and records the loop as that upstream's outcome.
+    /// Detects a forwarding loop: returns true if the incoming `query` is one that this server
+    /// itself sent to an upstream server. That upstream is then recorded as causing a loop.
     pub fn is_looped(&self, query: &DnsQuery<'_>) -> bool {
         let mut attempts = self.attempts.lock();
         let own = attempts
@@ -135,8 +142,8 @@ impl InflightQuery {
         }
     }
 
-    /// Marks the unanswered upstream queries as timed out, and returns a description of each
-    /// upstream's failure.
+    /// Marks all upstream servers that have not responded as timed out. Returns an error text that
+    /// lists each queried server and how it failed.
     fn give_up(&self, now: Instant) -> String {
         let describe = |outcome| match outcome {
             UpstreamQueryOutcome::Silent => "did not answer",
@@ -159,15 +166,15 @@ impl InflightQuery {
         reason
     }
 
-    /// Queries one upstream. The answer is `None` on a timeout, or if too many upstream sockets are
-    /// open.
+    /// Queries one upstream server and returns it together with its answer. There is no answer if
+    /// the server did not respond, or if the limit on open sockets prevented the query.
     async fn query_upstream(
         self: Arc<Self>,
         server: Arc<UpstreamServer>,
         sockets: Arc<Semaphore>,
         clock: MonotonicClockFn,
-    ) -> (Arc<UpstreamServer>, Option<ForwardedAnswer>) {
-        let exchange = UpstreamExchange {
+    ) -> (Arc<UpstreamServer>, Option<CacheableDnsAnswer>) {
+        let exchange = UpstreamQuerySender {
             inflight: &self,
             server: &server,
             clock,
@@ -178,7 +185,7 @@ impl InflightQuery {
         };
         let outcome = match &answer {
             None => UpstreamQueryOutcome::Silent,
-            Some(answer) if answer.quality == UpstreamAnswerQuality::Good => {
+            Some(answer) if answer.quality == UpstreamResponseKind::Good => {
                 UpstreamQueryOutcome::Answered
             }
             Some(_) => UpstreamQueryOutcome::Failed,
@@ -187,17 +194,18 @@ impl InflightQuery {
         (server, answer)
     }
 
-    /// Queries the upstreams until one gives a good answer. If all fail or the deadline passes,
-    /// returns the best failed answer, or SERVFAIL.
+    /// Queries the upstream servers in parallel and returns the first complete, successful answer
+    /// (NXDOMAIN counts as one). If none arrives in time, returns a truncated answer or an error
+    /// from an upstream, or else SERVFAIL.
     pub async fn race(
         self: Arc<Self>,
         servers: Arc<UpstreamServerList>,
         sockets: Arc<Semaphore>,
         clock: MonotonicClockFn,
-    ) -> ForwardedAnswer {
+    ) -> CacheableDnsAnswer {
         let mut waiting = servers.ranked(self.started).into_iter();
         let mut unanswered = servers.all.clone();
-        let mut failed: Vec<(Arc<UpstreamServer>, ForwardedAnswer)> = Vec::new();
+        let mut failed: Vec<(Arc<UpstreamServer>, CacheableDnsAnswer)> = Vec::new();
         let mut open = JoinSet::new();
         let mut wanted = PARALLEL_UPSTREAMS;
         let good = loop {
@@ -215,9 +223,7 @@ impl InflightQuery {
             };
             let left = time_limit.saturating_sub(now - self.started);
             match timeout(FIRST_RETRANSMIT_DELAY.min(left), open.join_next()).await {
-                Ok(Some(Ok((_, Some(answer)))))
-                    if answer.quality == UpstreamAnswerQuality::Good =>
-                {
+                Ok(Some(Ok((_, Some(answer))))) if answer.quality == UpstreamResponseKind::Good => {
                     break Some(answer);
                 }
                 Ok(Some(Ok((server, answer)))) => {
@@ -238,9 +244,9 @@ impl InflightQuery {
         }
         let answers = failed.into_iter().map(|(_, answer)| answer);
         let best = answers
-            .filter(ForwardedAnswer::is_informative)
+            .filter(CacheableDnsAnswer::is_informative)
             .max_by_key(|answer| answer.quality);
-        let mut answer = best.unwrap_or_else(|| ForwardedAnswer::empty(Rcode::ServFail, ""));
+        let mut answer = best.unwrap_or_else(|| CacheableDnsAnswer::empty(Rcode::ServFail, ""));
         answer.reason = Some(self.give_up(clock()));
         answer
     }

@@ -1,8 +1,8 @@
-//! The caching forwarder, which resolves names through the upstreams of a forwarding rule.
+//! The caching DNS forwarder, which resolves non-local names through upstream servers.
 //!
-//! The packet threads call [`CachingForwarder::cached`], which never blocks. Cache misses go
-//! through [`CachingForwarder::resolve`]. Identical concurrent questions share one upstream query
-//! (`inflight`).
+//! The threads that receive queries first call [`CachingForwarder::cached`], which never blocks. On
+//! a cache miss, [`CachingForwarder::resolve`] queries the upstream servers. Clients that ask the
+//! same question at the same time share one upstream query.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -31,14 +31,14 @@ mod status;
 pub(crate) mod tests;
 mod upstream;
 
-use answer::ForwardedAnswer;
-use cache::{AnswerCache, CacheEntry, CacheFreshness, CacheKey};
-use clients::InflightQueryQuotas;
+use answer::CacheableDnsAnswer;
+use cache::{CacheFreshness, CachedDnsAnswer, DnsAnswerCache, DnsCacheKey};
+use clients::PerClientQueryLimiter;
 use inflight::InflightQuery;
 pub use inflight::UpstreamQueryAttempt;
-pub use status::ForwarderStatus;
+pub use status::DnsForwarderStats;
 use upstream::UpstreamServer;
-pub use upstream::{UpstreamQueryOutcome, UpstreamServerList, UpstreamStatus};
+pub use upstream::{UpstreamQueryOutcome, UpstreamServerList, UpstreamServerStats};
 
 /// Returns the monotonic time. Tests substitute a virtual clock.
 pub type MonotonicClockFn = fn() -> Instant;
@@ -71,7 +71,7 @@ pub enum CacheLookupResult {
 
 /// A DNS response, with diagnostic details of how it was resolved.
 #[derive(Debug)]
-pub struct ResponseWithDiagnostics {
+pub struct DnsResponseWithDiagnostics {
     /// The complete DNS message for the client.
     pub answer: Vec<u8>,
     /// Whether the answer came from the cache.
@@ -85,9 +85,9 @@ pub struct CachingForwarder {
     clock: MonotonicClockFn,
     limits: ForwarderLimits,
     runtime: Handle,
-    cache: AnswerCache,
-    clients: InflightQueryQuotas,
-    inflight_queries: Mutex<HashMap<CacheKey, Arc<InflightQuery>>>,
+    cache: DnsAnswerCache,
+    clients: PerClientQueryLimiter,
+    inflight_queries: Mutex<HashMap<DnsCacheKey, Arc<InflightQuery>>>,
     upstreams: Mutex<HashMap<SocketAddr, Arc<UpstreamServer>>>,
     sockets: Arc<Semaphore>,
     hits: [AtomicU64; 3],
@@ -102,8 +102,8 @@ impl CachingForwarder {
             clock,
             limits,
             runtime: Handle::current(),
-            cache: AnswerCache::new(limits.cache_bytes),
-            clients: InflightQueryQuotas::new(limits.max_inflight),
+            cache: DnsAnswerCache::new(limits.cache_bytes),
+            clients: PerClientQueryLimiter::new(limits.max_inflight),
             inflight_queries: Mutex::default(),
             upstreams: Mutex::default(),
             sockets: Arc::new(Semaphore::new(2 * limits.max_inflight)),
@@ -112,8 +112,8 @@ impl CachingForwarder {
         })
     }
 
-    /// Builds the upstream list for a forwarding rule. Rules that list the same address share its
-    /// latency statistics.
+    /// Builds the list of upstream servers for one forwarding rule (a domain and the servers that
+    /// resolve it). A server that appears in several rules has a single set of latency statistics.
     #[must_use]
     pub fn upstreams(&self, addresses: &[SocketAddr]) -> Arc<UpstreamServerList> {
         let mut known = self.upstreams.lock();
@@ -130,14 +130,15 @@ impl CachingForwarder {
         })
     }
 
-    /// Writes the response from the cache, without blocking. On a miss, `out` holds no response.
+    /// Looks `query` up in the cache without blocking. On a hit, writes the response to `out`. On a
+    /// miss, the contents of `out` must not be sent.
     pub fn cached(
         self: &Arc<Self>,
         query: &DnsQuery<'_>,
         upstreams: &Arc<UpstreamServerList>,
         out: &mut Vec<u8>,
     ) -> CacheLookupResult {
-        CacheKey::write(query, upstreams.id, out);
+        DnsCacheKey::write(query, upstreams.id, out);
         let Some(entry) = self.cache.get(out) else {
             return CacheLookupResult::Miss;
         };
@@ -159,17 +160,17 @@ impl CachingForwarder {
         hit
     }
 
-    /// Resolves a query through the cache and the upstreams, and returns the response with
-    /// diagnostic details. Failures become SERVFAIL or REFUSED. A malformed packet gets an empty
-    /// response.
+    /// Resolves a client's query from the cache or through the upstream servers. Returns the DNS
+    /// response, which is SERVFAIL or REFUSED on failure, and details for diagnostics. If `packet`
+    /// is not a valid query, the response is zero bytes long.
     pub async fn resolve(
         self: &Arc<Self>,
         packet: &[u8],
         transport: Transport,
         client: IpAddr,
         upstreams: &Arc<UpstreamServerList>,
-    ) -> ResponseWithDiagnostics {
-        let mut traced = ResponseWithDiagnostics {
+    ) -> DnsResponseWithDiagnostics {
+        let mut traced = DnsResponseWithDiagnostics {
             answer: Vec::new(),
             cache: CacheLookupResult::Miss,
             attempts: Vec::new(),
@@ -184,7 +185,7 @@ impl CachingForwarder {
         let Some(_slot) = self.clients.acquire(client) else {
             return self.refuse(&query, "too many queries in flight from this client");
         };
-        CacheKey::write(&query, upstreams.id, &mut traced.answer);
+        DnsCacheKey::write(&query, upstreams.id, &mut traced.answer);
         let old = self.cache.get(&traced.answer);
         let Some(inflight) = self.start_or_join(&traced.answer, upstreams) else {
             return self.refuse(&query, "too many queries in flight");
@@ -219,8 +220,9 @@ impl CachingForwarder {
         self.cache.flush(name)
     }
 
-    /// Joins the in-flight upstream query for this cache key, or starts one. Returns `None` if too
-    /// many queries are in flight.
+    /// Starts forwarding the DNS question in `key` to the upstream servers. If the same question is
+    /// already in flight, returns that query instead. Returns `None` if too many queries are in
+    /// flight.
     fn start_or_join(
         self: &Arc<Self>,
         key: &[u8],
@@ -236,14 +238,15 @@ impl CachingForwarder {
         let inflight = Arc::new(InflightQuery::new(key.into(), (self.clock)()));
         inflight_queries.insert(key.into(), Arc::clone(&inflight));
         let (upstreams, sockets) = (Arc::clone(upstreams), Arc::clone(&self.sockets));
-        // Query the upstreams in a separate task, so that a panic there cannot leave this question
-        // in the table of in-flight queries.
+        // One task queries the upstream servers, and a second task waits for it and cleans up. Even
+        // if the first task panics, the question is thus removed from `inflight_queries`.
         let race = self
             .runtime
             .spawn(Arc::clone(&inflight).race(upstreams, sockets, self.clock));
         let (forwarder, completing) = (Arc::clone(self), Arc::clone(&inflight));
         self.runtime.spawn(async move {
-            let failure = || ForwardedAnswer::empty(Rcode::ServFail, "upstream query was aborted");
+            let failure =
+                || CacheableDnsAnswer::empty(Rcode::ServFail, "upstream query was aborted");
             let answer = race.await.unwrap_or_else(|_| failure());
             let now = (forwarder.clock)();
             completing.complete(forwarder.cache.store(completing.key.clone(), answer, now));
@@ -252,11 +255,17 @@ impl CachingForwarder {
         Some(inflight)
     }
 
-    /// Returns true if an expired cache entry should be served without waiting for the upstreams.
-    /// That is the case if a refresh failed recently or too many queries are in flight. It is never
-    /// the case for this server's own query in a forwarding loop, because the stale answer would
-    /// then be cached as fresh.
-    fn should_serve_stale(&self, entry: &CacheEntry, query: &DnsQuery<'_>, key: &[u8]) -> bool {
+    /// Returns true if an expired cached answer should be served at once, without asking the
+    /// upstream servers. This applies if refreshing it failed recently, or if too many queries are
+    /// in flight. One exception is a forwarding loop, in which `query` is this server's own query
+    /// coming back. Answering that would put the expired answer into the cache again as a fresh
+    /// one.
+    fn should_serve_stale(
+        &self,
+        entry: &CachedDnsAnswer,
+        query: &DnsQuery<'_>,
+        key: &[u8],
+    ) -> bool {
         let inflight_queries = self.inflight_queries.lock();
         let is_full = inflight_queries.len() >= self.limits.max_inflight;
         (is_full || entry.is_backing_off((self.clock)()))
@@ -267,7 +276,7 @@ impl CachingForwarder {
 
     fn write(
         &self,
-        entry: &CacheEntry,
+        entry: &CachedDnsAnswer,
         hit: CacheLookupResult,
         query: &DnsQuery<'_>,
         out: &mut Vec<u8>,
@@ -279,11 +288,11 @@ impl CachingForwarder {
         entry.answer.write(query, age, out);
     }
 
-    fn refuse(&self, query: &DnsQuery<'_>, reason: &str) -> ResponseWithDiagnostics {
+    fn refuse(&self, query: &DnsQuery<'_>, reason: &str) -> DnsResponseWithDiagnostics {
         self.refused.fetch_add(1, Ordering::Relaxed);
         let mut answer = Vec::new();
-        ForwardedAnswer::empty(Rcode::Refused, reason).write(query, Some(0), &mut answer);
-        ResponseWithDiagnostics {
+        CacheableDnsAnswer::empty(Rcode::Refused, reason).write(query, Some(0), &mut answer);
+        DnsResponseWithDiagnostics {
             answer,
             cache: CacheLookupResult::Miss,
             attempts: Vec::new(),

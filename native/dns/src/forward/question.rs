@@ -4,16 +4,17 @@
 //! **Source:** RFC 5452 §9 (id, port, address and question of an answer),
 //! draft-vixie-dnsext-dns0x20 (case)
 
-use super::cache::CacheKey;
-use crate::query::{DnsQuery, HEADER_BYTES, UDP_MAX_BYTES, flag, read_u16_be};
+use super::cache::DnsCacheKey;
+use crate::query::{DNS_HEADER_BYTES, DnsQuery, MAX_UDP_RESPONSE_BYTES, flag, read_u16_be};
 
-/// This server can recognize its own query in a forwarding loop by the random letter case (0x20
-/// encoding). The DNS name needs at least this many letters for that to be reliable.
+/// This server randomizes the letter case of the names that it forwards (0x20 encoding). An
+/// incoming query with exactly the same case then reveals a forwarding loop. The test is used only
+/// for names with at least this many letters, since shorter ones could match by chance.
 const MIN_DISTINCTIVE_LETTERS: usize = 12;
 
 /// A query as sent to one upstream.
 #[derive(Debug, Clone)]
-pub struct UpstreamQuery {
+pub struct UpstreamQueryPacket {
     /// The complete message in wire format.
     pub packet: Vec<u8>,
     /// The size of the header and the question section.
@@ -23,23 +24,24 @@ pub struct UpstreamQuery {
 
 /// How closely a packet from the upstream matches the query that was sent to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UpstreamResponseMatch {
+pub enum ResponseToQueryMatch {
     /// The ID and the question match exactly.
     Answer,
     /// An error response with the right ID but no question section.
     HeaderOnly,
-    /// The question differs in case. Either the upstream normalizes case, or the packet is forged.
+    /// The response's question has a different letter case than the query's. Either the upstream
+    /// server does not preserve case, or the response is forged.
     CaseMismatch,
 }
 
-impl UpstreamQuery {
-    /// Builds an upstream query from the question and flags in a cache key. The client's EDNS
-    /// options are not part of that key, so they are never forwarded.
+impl UpstreamQueryPacket {
+    /// Builds the query packet for an upstream server. `key` provides the question and the DNSSEC
+    /// bits DO and CD. The client's EDNS options are never forwarded.
     ///
     /// # Errors
     /// Fails if the kernel cannot provide random bytes.
     pub fn new(
-        key: &CacheKey,
+        key: &DnsCacheKey,
         has_random_case: bool,
         has_edns: bool,
     ) -> Result<Self, getrandom::Error> {
@@ -54,7 +56,7 @@ impl UpstreamQuery {
         }
         packet.extend(key.question());
         let size = packet.len();
-        let name = packet.iter_mut().skip(HEADER_BYTES);
+        let name = packet.iter_mut().skip(DNS_HEADER_BYTES);
         let bits = capitals
             .iter()
             .flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1));
@@ -65,7 +67,7 @@ impl UpstreamQuery {
         }
         if has_edns {
             packet.extend([0, 0, 41]);
-            packet.extend(UDP_MAX_BYTES.to_be_bytes());
+            packet.extend(MAX_UDP_RESPONSE_BYTES.to_be_bytes());
             packet.extend([0, 0, u8::from(key.is_dnssec_ok()) << 7, 0, 0, 0]);
         }
         Ok(Self {
@@ -77,17 +79,20 @@ impl UpstreamQuery {
 
     /// Returns the question section, which a response must echo.
     pub fn section(&self) -> &[u8] {
-        self.packet.get(HEADER_BYTES..self.size).unwrap_or_default()
+        self.packet
+            .get(DNS_HEADER_BYTES..self.size)
+            .unwrap_or_default()
     }
 
-    /// Builds a query for the root NS records, to which any running server responds at once. This
-    /// distinguishes an upstream that needs seconds to resolve a name from one that is down.
-    pub fn liveness_probe(&self) -> [u8; HEADER_BYTES + 5] {
-        let mut packet = [0; HEADER_BYTES + 5];
+    /// Builds a probe query for the root NS records, which any running DNS server answers at once.
+    /// The probe shows whether an upstream server is down or merely slow to resolve the client's
+    /// name.
+    pub fn liveness_probe(&self) -> [u8; DNS_HEADER_BYTES + 5] {
+        let mut packet = [0; DNS_HEADER_BYTES + 5];
         let [id_high, id_low] = self.probe_id();
         packet[..6].copy_from_slice(&[id_high, id_low, 1, 0, 0, 1]);
-        packet[HEADER_BYTES + 2] = 2;
-        packet[HEADER_BYTES + 4] = 1;
+        packet[DNS_HEADER_BYTES + 2] = 2;
+        packet[DNS_HEADER_BYTES + 4] = 1;
         packet
     }
 
@@ -104,29 +109,30 @@ impl UpstreamQuery {
     /// Checks a received message against this upstream query. Returns `None` if the message is
     /// forged or responds to a different query.
     #[must_use]
-    pub fn match_response(&self, message: &[u8]) -> Option<UpstreamResponseMatch> {
+    pub fn match_response(&self, message: &[u8]) -> Option<ResponseToQueryMatch> {
         let flags = read_u16_be(message, 2)?;
         if message.get(..2) != self.packet.get(..2) || flags & (flag::QR | 0x7800) != flag::QR {
             return None;
         }
         if read_u16_be(message, 4)? == 0 {
-            return (flags & 15 != 0).then_some(UpstreamResponseMatch::HeaderOnly);
+            return (flags & 15 != 0).then_some(ResponseToQueryMatch::HeaderOnly);
         }
-        let section = message.get(HEADER_BYTES..self.size)?;
+        let section = message.get(DNS_HEADER_BYTES..self.size)?;
         if read_u16_be(message, 4)? != 1 || !section.eq_ignore_ascii_case(self.section()) {
             return None;
         }
         let is_same = !self.has_random_case || section == self.section();
         Some(if is_same {
-            UpstreamResponseMatch::Answer
+            ResponseToQueryMatch::Answer
         } else {
-            UpstreamResponseMatch::CaseMismatch
+            ResponseToQueryMatch::CaseMismatch
         })
     }
 
-    /// Detects a forwarding loop: returns true if an incoming query is this upstream query coming
-    /// back. The two are compared by ID or, if the upstream replaced the ID, by their random letter
-    /// case (0x20 encoding).
+    /// Detects a forwarding loop: returns true if the incoming `query` is a copy of this outgoing
+    /// query. The questions must be identical, including the randomized letter case (0x20
+    /// encoding). For a short name, whose case could match by chance, the message IDs must be equal
+    /// too.
     #[must_use]
     pub fn is_looped(&self, query: &DnsQuery<'_>) -> bool {
         let section = self.section();

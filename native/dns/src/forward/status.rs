@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 
-use super::{CachingForwarder, UpstreamStatus};
+use super::{CachingForwarder, UpstreamServerStats};
 
 /// A snapshot of the forwarder's counters and upstreams.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ForwarderStatus {
-    /// The statistics of the upstream servers of all forwarding rules, sorted by address.
-    pub servers: Vec<UpstreamStatus>,
+pub struct DnsForwarderStats {
+    /// The statistics of every configured upstream DNS server, sorted by address.
+    pub servers: Vec<UpstreamServerStats>,
     /// The number of queries answered from the cache within the TTL.
     pub fresh: u64,
     /// The number of queries answered with an expired cache entry.
@@ -32,7 +32,7 @@ pub struct ForwarderStatus {
 impl CachingForwarder {
     /// Returns the current statistics.
     #[must_use]
-    pub fn status(&self) -> ForwarderStatus {
+    pub fn status(&self) -> DnsForwarderStats {
         let servers = self.upstreams.lock();
         let mut servers: Vec<_> = servers.values().map(|server| server.status()).collect();
         servers.sort_by_key(|server| server.address);
@@ -41,7 +41,7 @@ impl CachingForwarder {
             .each_ref()
             .map(|count| count.load(Ordering::Relaxed));
         let [fresh, stale, missed] = hits;
-        ForwarderStatus {
+        DnsForwarderStats {
             servers,
             fresh,
             stale,

@@ -1,7 +1,8 @@
 //! Ranks upstream servers by their recent response time, and detects those that are down.
 //!
-//! A score decays exponentially, so an upstream that was slow or down is soon tried again. That
-//! does not delay clients, because two upstreams are queried in parallel.
+//! A server's recorded response time decays exponentially towards zero, so a server that was slow
+//! or down is soon tried again. That does not delay clients, because two servers are queried in
+//! parallel.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,10 +13,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// The half-life with which an upstream's recorded response time decays.
+/// An upstream server's recorded response time is halved for each such interval without a new
+/// measurement. A slow server is therefore eventually tried again.
 const HALF_LIFE: Duration = Duration::from_secs(10);
 
-/// A failed query is recorded as this response time when upstreams are ranked.
+/// Upstream servers are ranked by response time. A failed query counts as a response that took this
+/// long.
 const FAILURE_PENALTY: Duration = Duration::from_secs(1);
 
 /// An upstream that has been unresponsive for this long is considered down.
@@ -34,13 +37,13 @@ pub enum UpstreamQueryOutcome {
     Failed,
     /// The upstream did not respond in time.
     Silent,
-    /// The upstream forwarded our query back to us.
+    /// The upstream server sent this server's query back to it (a forwarding loop).
     Loop,
 }
 
-/// The response time and liveness of one upstream. Callers pass in the current time.
+/// Tracks the response time of one upstream DNS server, and whether it is down.
 #[derive(Debug)]
-pub struct UpstreamLatencyScore {
+pub struct UpstreamLatencyTracker {
     /// An exponentially weighted moving average of the response time.
     latency: Duration,
     updated_at: Instant,
@@ -50,9 +53,9 @@ pub struct UpstreamLatencyScore {
     outcomes: BTreeMap<UpstreamQueryOutcome, u64>,
 }
 
-impl UpstreamLatencyScore {
-    /// Creates the score of a new upstream. Its response time starts at zero, so that it is queried
-    /// first.
+impl UpstreamLatencyTracker {
+    /// Creates the statistics for a newly configured upstream server. Its response time starts at
+    /// zero, so it ranks as the fastest and is tried at once.
     pub fn new(now: Instant) -> Self {
         let latency = Duration::ZERO;
         Self {
@@ -64,7 +67,8 @@ impl UpstreamLatencyScore {
         }
     }
 
-    /// Records a response of any kind that arrived after `latency`.
+    /// Updates the upstream server's average response time with a new measurement, and marks the
+    /// server as responding. Error responses count too.
     pub fn record_response(&mut self, now: Instant, latency: Duration) {
         let is_first = self.latency.is_zero() || self.latency >= FAILURE_PENALTY;
         self.latency = if is_first {
@@ -89,8 +93,8 @@ impl UpstreamLatencyScore {
         self.unresponsive_since.get_or_insert(since);
     }
 
-    /// Records that the upstream answered a liveness probe. It then counts as up, even if a
-    /// client's query to it is still unanswered.
+    /// Marks the upstream server as up, because it has answered a probe query for the root NS
+    /// records. It may still be working on a slow client query.
     pub fn record_liveness(&mut self) {
         self.unresponsive_since = None;
     }
@@ -101,8 +105,8 @@ impl UpstreamLatencyScore {
         *self.outcomes.entry(outcome).or_default() += 1;
     }
 
-    /// Returns the upstream's average response time, which decays towards zero over time. The
-    /// upstream with the lowest value is queried first.
+    /// Returns the value by which upstream servers are ranked, lowest first. It is the average
+    /// response time, halved for every `HALF_LIFE` since the last measurement.
     pub fn cost(&self, now: Instant) -> Duration {
         let age = now.saturating_duration_since(self.updated_at);
         self.latency
@@ -118,27 +122,29 @@ impl UpstreamLatencyScore {
     }
 }
 
-/// An upstream DNS server. All forwarding rules that list its address share one instance.
+/// An upstream DNS server and its statistics. There is one instance per address, even if several
+/// domains are forwarded to that address.
 #[derive(Debug)]
 pub struct UpstreamServer {
     pub address: SocketAddr,
-    pub score: Mutex<UpstreamLatencyScore>,
-    /// True while the upstream echoes the letter case of questions. Once it fails to, queries to it
-    /// no longer use randomized case (0x20 encoding).
+    pub score: Mutex<UpstreamLatencyTracker>,
+    /// Whether queries to this server use randomized letter case (0x20 encoding) against spoofing.
+    /// It becomes false once the server returns a question in a different case.
     pub preserves_case: AtomicBool,
 }
 
 /// The statistics of one upstream, as reported on the control socket.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct UpstreamStatus {
+pub struct UpstreamServerStats {
     /// The upstream's IP address and port.
     pub address: SocketAddr,
-    /// The smoothed response time. A failure counts as one second.
+    /// The upstream server's average response time in milliseconds. A failed query sets it to 1000.
     pub took_ms: f64,
     /// The outcome of the most recent query.
     pub last: Option<UpstreamQueryOutcome>,
-    /// The number of queries per outcome.
+    /// The number of queries to this upstream server, by result: answered, failed, timed out or
+    /// looped.
     pub outcomes: BTreeMap<UpstreamQueryOutcome, u64>,
 }
 
@@ -146,14 +152,14 @@ impl UpstreamServer {
     pub fn new(address: SocketAddr, now: Instant) -> Self {
         Self {
             address,
-            score: Mutex::new(UpstreamLatencyScore::new(now)),
+            score: Mutex::new(UpstreamLatencyTracker::new(now)),
             preserves_case: AtomicBool::new(true),
         }
     }
 
-    pub fn status(&self) -> UpstreamStatus {
+    pub fn status(&self) -> UpstreamServerStats {
         let score = self.score.lock();
-        UpstreamStatus {
+        UpstreamServerStats {
             address: self.address,
             took_ms: score.latency.as_secs_f64() * 1000.0,
             last: score.last,
@@ -162,11 +168,11 @@ impl UpstreamServer {
     }
 }
 
-/// The upstreams of one forwarding rule.
+/// The upstream DNS servers to which the queries for one domain are forwarded.
 #[derive(Debug)]
 pub struct UpstreamServerList {
-    /// A hash of the upstream servers' addresses. It is part of the cache key, so forwarding rules
-    /// with the same servers share cached answers.
+    /// A hash of the servers' addresses, used in DNS cache keys. It keeps answers from different
+    /// sets of upstream servers apart.
     pub(super) id: u64,
     pub(super) all: Vec<Arc<UpstreamServer>>,
 }

@@ -1,9 +1,11 @@
 //! No client packet may cause a panic, or a malformed or oversized response.
 
-use super::{LocalLookupResult, answer_from_local_records, encoded, messages, put, records};
-use crate::fuzz::{XorshiftRng, find_message_end, read_env_number};
-use crate::message::write_error_header;
-use crate::query::{HEADER_BYTES, InvalidQueryAction, Transport, flag, parse_query, read_u16_be};
+use super::{LocalDnsLookupOutcome, answer_from_local_records, encoded, messages, put, records};
+use crate::fuzz::{XorshiftRng, find_dns_message_end, read_env_number};
+use crate::message::write_header_only_error_response;
+use crate::query::{
+    DNS_HEADER_BYTES, InvalidQueryAction, Transport, flag, parse_query, read_u16_be,
+};
 
 const QUESTIONS: [&str; 8] = [
     "web.marathon.l4lb.thisdcos.directory. A",
@@ -38,15 +40,18 @@ fn fuzz_client_queries() {
         let mut out = Vec::new();
         let is_whole = match parse_query(&packet, transport) {
             Ok(query) => match answer_from_local_records(&records, &query, None, &mut out) {
-                LocalLookupResult::Answered(_) => {
+                LocalDnsLookupOutcome::Answered(_) => {
                     readable += 1;
-                    out.len() <= query.limit_bytes() && find_message_end(&out) == Some(out.len())
+                    out.len() <= query.limit_bytes()
+                        && find_dns_message_end(&out) == Some(out.len())
                 }
-                LocalLookupResult::Forward(_) | LocalLookupResult::ChaseCname(..) => continue,
+                LocalDnsLookupOutcome::Forward(_) | LocalDnsLookupOutcome::ChaseCname(..) => {
+                    continue;
+                }
             },
             Err(InvalidQueryAction::Respond(rcode)) => {
-                write_error_header(&packet, rcode, &mut out);
-                out.len() == HEADER_BYTES
+                write_header_only_error_response(&packet, rcode, &mut out);
+                out.len() == DNS_HEADER_BYTES
             }
             Err(InvalidQueryAction::Drop) => continue,
         };

@@ -98,8 +98,8 @@ async fn serves_stale_only_while_the_refresh_fails() {
     let newer = ADDRESS.replace("2.1", "2.2");
     assert_eq!(fixture.resolve_with("web.example. A", &newer).await, newer);
     advance(100_000).await;
-    // An upstream error does not replace the stale cached answer, and the forwarder does not query
-    // the upstream again at once.
+    // When the upstream server returns an error, the client must get the expired cached answer,
+    // with a TTL of 30 s. The forwarder must also pause before it asks the upstream again.
     let outdated = newer.replace("60", "30");
     assert_eq!(
         fixture.resolve_with("web.example. A", "SERVFAIL").await,
@@ -111,7 +111,8 @@ async fn serves_stale_only_while_the_refresh_fails() {
     );
     advance(5_000).await;
     assert_eq!(fixture.cached("web.example. A").0, CacheLookupResult::Miss);
-    // With an unresponsive upstream, the first client waits half a second and later ones do not.
+    // The cached answer has expired and the upstream server does not respond. The first client gets
+    // the expired answer after 500 ms, and later clients get it immediately.
     let pending = fixture.ask("web.example. A edns");
     let question = server.next_query().await;
     advance(501).await;
@@ -122,8 +123,8 @@ async fn serves_stale_only_while_the_refresh_fails() {
         "{:?}",
         format_edns(&answer)
     );
-    // The forwarder's own query, sent back to it by a forwarding loop, must not get the stale
-    // answer.
+    // Simulate a forwarding loop by sending the forwarder's upstream query back to it. The
+    // forwarder must not answer that query from its expired cache entry.
     let returned = fixture.ask_as(CLIENT, question.packet).await.unwrap();
     assert_eq!(format_response(&returned.answer), "REFUSED");
     advance(5_000).await;
@@ -177,7 +178,8 @@ async fn prefetches_a_name_in_use_before_it_expires() {
     assert_eq!(fixture.cached("web.example. A").0, CacheLookupResult::Fresh);
     tokio::task::yield_now().await;
     assert!(fixture.upstreams[0].is_idle());
-    // The first prefetch fails, and the next one starts only after the backoff.
+    // The forwarder refreshes a cached answer shortly before it expires. The first refresh gets
+    // SERVFAIL, so the second must wait for the 5-second backoff.
     for (wait, answer) in [(1_000, "SERVFAIL"), (5_000, ADDRESS)] {
         advance(wait).await;
         assert_eq!(fixture.cached("web.example. A").0, CacheLookupResult::Fresh);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use tokio::net::UdpSocket;
 
-use super::messages::{build_query, build_reply, format_edns, format_response};
+use super::messages::{build_query, build_upstream_response, format_edns, format_response};
 use super::upstream::FakeUpstream;
 use super::{ADDRESS, CLIENT, Fixture};
 use crate::forward::UpstreamQueryOutcome;
@@ -17,7 +17,7 @@ async fn ignores_forged_responses() {
     let server = &fixture.upstreams[0];
     let pending = fixture.ask("web.example. A");
     let question = server.next_query().await;
-    let forged = build_reply(
+    let forged = build_upstream_response(
         &question.packet,
         "NOERROR: web.example. 60 IN A 203.0.113.66",
     );
@@ -31,7 +31,10 @@ async fn ignores_forged_responses() {
     server.send(&question, &other_name).await;
     server.send(&question, &question.packet).await;
     server
-        .send(&question, &build_reply(&question.packet, ADDRESS))
+        .send(
+            &question,
+            &build_upstream_response(&question.packet, ADDRESS),
+        )
         .await;
     assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
 }
@@ -45,7 +48,7 @@ async fn randomizes_source_port_id_and_case() {
         let question = fixture.upstreams[0].next_query().await;
         let name = String::from_utf8(question.packet[13..24].to_vec()).unwrap();
         let record = format!("{name}-{number}.example. 60 IN A 192.0.2.1");
-        let answer = build_reply(&question.packet, &format!("NOERROR: {record}"));
+        let answer = build_upstream_response(&question.packet, &format!("NOERROR: {record}"));
         fixture.upstreams[0].send(&question, &answer).await;
         ports.insert(question.from.port());
         ids.insert(question.packet[..2].to_vec());
@@ -71,7 +74,7 @@ async fn disables_random_case_for_an_upstream_that_does_not_echo_it() {
     let pending = fixture.ask("long-enough-1.example. A");
     for _ in 0..2 {
         let question = server.next_query().await;
-        let mut answer = build_reply(&question.packet, "NXDOMAIN");
+        let mut answer = build_upstream_response(&question.packet, "NXDOMAIN");
         answer[12..].make_ascii_lowercase();
         server.send(&question, &answer).await;
     }
@@ -186,8 +189,8 @@ async fn supports_ipv6_upstreams() {
 
 #[tokio::test(start_paused = true)]
 async fn detects_and_refuses_a_forwarding_loop() {
-    // Test two forwarding loops: the query comes back unchanged, or with a new ID, as it does
-    // through systemd-resolved.
+    // The forwarder must detect a loop in both cases: when its query comes back unchanged, and when
+    // it comes back with a new message ID, as happens through systemd-resolved.
     for (name, has_own_id) in [("t.co", false), ("a-rather-long-name.example", true)] {
         let fixture = Fixture::with(1).await;
         let pending = fixture.ask(&format!("{name}. A edns"));

@@ -1,10 +1,10 @@
 //! No upstream packet may cause a panic, or a malformed or oversized response to the client.
 
-use super::messages::{build_query, build_reply};
-use crate::forward::answer::ForwardedAnswer;
-use crate::forward::cache::CacheKey;
-use crate::forward::question::UpstreamQuery;
-use crate::fuzz::{XorshiftRng, find_message_end, read_env_number};
+use super::messages::{build_query, build_upstream_response};
+use crate::forward::answer::CacheableDnsAnswer;
+use crate::forward::cache::DnsCacheKey;
+use crate::forward::question::UpstreamQueryPacket;
+use crate::fuzz::{XorshiftRng, find_dns_message_end, read_env_number};
 use crate::query::{Transport, parse_query};
 
 const REPLIES: [&str; 4] = [
@@ -21,13 +21,13 @@ fn fuzz_upstream_responses() {
     let clients =
         ["", " edns", " do"].map(|options| build_query(&format!("web.example. A{options}")));
     let mut bytes = Vec::new();
-    CacheKey::write(
+    DnsCacheKey::write(
         &parse_query(&clients[0], Transport::Udp).unwrap(),
         0,
         &mut bytes,
     );
-    let question = UpstreamQuery::new(&CacheKey::from(&bytes[..]), true, true).unwrap();
-    let replies = REPLIES.map(|text| build_reply(&question.packet, text));
+    let question = UpstreamQueryPacket::new(&DnsCacheKey::from(&bytes[..]), true, true).unwrap();
+    let replies = REPLIES.map(|text| build_upstream_response(&question.packet, text));
     let mut readable = 0;
     for input in 0..read_env_number("INPUTS", 100_000) {
         let mut message = replies[random.below(replies.len())].clone();
@@ -35,7 +35,7 @@ fn fuzz_upstream_responses() {
         if question.match_response(&message).is_none() {
             continue;
         }
-        let Some(answer) = ForwardedAnswer::parse(&message, question.section()) else {
+        let Some(answer) = CacheableDnsAnswer::parse(&message, question.section()) else {
             continue;
         };
         readable += 1;
@@ -45,7 +45,7 @@ fn fuzz_upstream_responses() {
         let mut out = Vec::new();
         answer.write(&client, [None, Some(7)][random.below(2)], &mut out);
         let is_right =
-            out.len() <= client.limit_bytes() && find_message_end(&out) == Some(out.len());
+            out.len() <= client.limit_bytes() && find_dns_message_end(&out) == Some(out.len());
         assert!(
             is_right,
             "SEED={seed}, input {input}: {message:02x?} became {out:02x?}"

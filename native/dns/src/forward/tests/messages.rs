@@ -41,7 +41,7 @@ pub fn build_query(text: &str) -> Vec<u8> {
 
 /// Builds an upstream's response to `question` from `text`. In `text`, the keyword `cookie` adds an
 /// EDNS cookie, and `lame` clears the RA flag.
-pub fn build_reply(question: &[u8], text: &str) -> Vec<u8> {
+pub fn build_upstream_response(question: &[u8], text: &str) -> Vec<u8> {
     let question = Message::from_octets(question).unwrap();
     let (head, body) = text.split_once(": ").unwrap_or((text, ""));
     let rcode: Rcode = head.split(' ').next().unwrap().parse().unwrap();
@@ -126,7 +126,8 @@ fn section_text(section: RecordSection<'_, [u8]>) -> String {
     records.map(text).collect::<Vec<_>>().join(", ")
 }
 
-/// Formats the OPT record as `1232 do`, followed by its options. Returns `None` without EDNS.
+/// Formats a message's EDNS OPT record as text: the UDP payload size, `do` if the DO bit is set,
+/// and the options. Returns `None` if there is no OPT record.
 pub fn format_edns(message: &[u8]) -> Option<String> {
     let message = Message::from_slice(message).unwrap();
     let opt = message.opt()?;

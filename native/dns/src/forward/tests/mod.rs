@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 use super::{
-    CachingForwarder, ForwarderLimits, ResponseWithDiagnostics, UpstreamQueryOutcome,
+    CachingForwarder, DnsResponseWithDiagnostics, ForwarderLimits, UpstreamQueryOutcome,
     UpstreamServerList,
 };
 use crate::query::Transport;
@@ -23,16 +23,16 @@ mod upstream;
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 99));
 
-/// The default response of the scripted upstreams.
+/// The DNS response, in text form, that the fake upstream servers return in most tests.
 const ADDRESS: &str = "NOERROR: web.example. 60 IN A 192.0.2.1";
 
-/// A forwarder with its scripted upstreams.
+/// The forwarder under test and the fake upstream DNS servers that it queries.
 struct Fixture {
     forwarder: Arc<CachingForwarder>,
     upstreams: Vec<FakeUpstream>,
     servers: Arc<UpstreamServerList>,
-    /// Keeps a blocking task alive, which stops Tokio from advancing the paused clock while packets
-    /// are in transit.
+    /// Keeps a dummy blocking task running until the fixture is dropped. Without such a task, Tokio
+    /// would advance the paused test clock while packets are still in transit.
     clock: mpsc::Sender<()>,
 }
 
@@ -76,11 +76,11 @@ impl Fixture {
     }
 
     /// Sends a client query such as `web.example. A`.
-    fn ask(&self, question: &str) -> JoinHandle<ResponseWithDiagnostics> {
+    fn ask(&self, question: &str) -> JoinHandle<DnsResponseWithDiagnostics> {
         self.ask_as(CLIENT, build_query(question))
     }
 
-    fn ask_as(&self, client: IpAddr, packet: Vec<u8>) -> JoinHandle<ResponseWithDiagnostics> {
+    fn ask_as(&self, client: IpAddr, packet: Vec<u8>) -> JoinHandle<DnsResponseWithDiagnostics> {
         self.ask_of(&self.servers, client, packet)
     }
 
@@ -89,7 +89,7 @@ impl Fixture {
         servers: &Arc<UpstreamServerList>,
         client: IpAddr,
         packet: Vec<u8>,
-    ) -> JoinHandle<ResponseWithDiagnostics> {
+    ) -> JoinHandle<DnsResponseWithDiagnostics> {
         let (forwarder, servers) = (Arc::clone(&self.forwarder), Arc::clone(servers));
         tokio::spawn(async move {
             forwarder
@@ -98,7 +98,8 @@ impl Fixture {
         })
     }
 
-    /// Waits until the most recent query to an upstream has this outcome.
+    /// Waits until the forwarder has recorded `outcome` for its latest query to upstream number
+    /// `server`.
     async fn until(&self, server: usize, outcome: UpstreamQueryOutcome) {
         let address = self.upstreams[server].address;
         let is_over = || {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::messages::{build_query, build_reply, format_edns, format_response};
+use super::messages::{build_query, build_upstream_response, format_edns, format_response};
 use super::{ADDRESS, Fixture, advance, now};
 use crate::forward::UpstreamQueryOutcome;
 
@@ -19,7 +19,7 @@ async fn queries_two_upstreams_and_returns_the_first_good_answer() {
         .answer("NOERROR lame:  / example. 60 IN NS ns.example.")
         .await;
     second
-        .send(&late, &build_reply(&late.packet, ADDRESS))
+        .send(&late, &build_upstream_response(&late.packet, ADDRESS))
         .await;
     assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
 }
@@ -30,8 +30,12 @@ async fn returns_an_error_if_all_upstreams_fail() {
     let pending = fixture.ask("web.example. A edns");
     fixture.upstreams[0].answer("REFUSED").await;
     let question = fixture.upstreams[1].next_query().await;
-    // Only the header and the question of this response are valid.
-    let unreadable = [&build_reply(&question.packet, "NOERROR")[..], b"?"].concat();
+    // Build a malformed response: a valid header and question, followed by a garbage byte.
+    let unreadable = [
+        &build_upstream_response(&question.packet, "NOERROR")[..],
+        b"?",
+    ]
+    .concat();
     let unreadable = [&unreadable[..7], &[9], &unreadable[8..]].concat();
     fixture.upstreams[1].send(&question, &unreadable).await;
     let answer = pending.await.unwrap().answer;
@@ -88,7 +92,10 @@ async fn ranks_a_failed_upstream_last_until_its_penalty_decays() {
         advance(20).await;
         for (server, question) in [good, good_too].into_iter().zip(questions) {
             server
-                .send(&question, &build_reply(&question.packet, "NXDOMAIN"))
+                .send(
+                    &question,
+                    &build_upstream_response(&question.packet, "NXDOMAIN"),
+                )
                 .await;
         }
         assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
@@ -164,7 +171,7 @@ async fn waits_for_a_slow_upstream_that_responds_to_probes() {
         server.answer_probe().await;
     }
     assert!(!pending.is_finished());
-    let answer = build_reply(&question.packet, "NXDOMAIN");
+    let answer = build_upstream_response(&question.packet, "NXDOMAIN");
     server.send(&question, &answer).await;
     assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
 }

@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::messages::build_reply;
-use crate::query::HEADER_BYTES;
+use super::messages::build_upstream_response;
+use crate::query::DNS_HEADER_BYTES;
 
 /// How long the fake upstream waits for a query, in virtual time. It expires only if a test is
 /// stuck.
@@ -39,11 +39,12 @@ impl FakeUpstream {
         }
     }
 
-    /// Waits for the next query, skipping liveness probes.
+    /// Waits for the next forwarded client query. Queries that the forwarder sends only to test
+    /// whether this server is up are skipped.
     pub async fn next_query(&self) -> ReceivedQuery {
         loop {
             let received = self.received().await;
-            if received.packet[HEADER_BYTES] != 0 {
+            if received.packet[DNS_HEADER_BYTES] != 0 {
                 return received;
             }
         }
@@ -57,13 +58,17 @@ impl FakeUpstream {
         ReceivedQuery { packet, from }
     }
 
-    /// Waits for a liveness probe and responds to it.
+    /// Waits for the query with which the forwarder tests whether this server is up, and answers
+    /// it.
     pub async fn answer_probe(&self) {
         loop {
             let received = self.received().await;
-            if received.packet[HEADER_BYTES] == 0 {
+            if received.packet[DNS_HEADER_BYTES] == 0 {
                 return self
-                    .send(&received, &build_reply(&received.packet, "REFUSED"))
+                    .send(
+                        &received,
+                        &build_upstream_response(&received.packet, "REFUSED"),
+                    )
                     .await;
             }
         }
@@ -76,7 +81,7 @@ impl FakeUpstream {
     /// Waits for a query and responds with `text`.
     pub async fn answer(&self, text: &str) -> ReceivedQuery {
         let question = self.next_query().await;
-        self.send(&question, &build_reply(&question.packet, text))
+        self.send(&question, &build_upstream_response(&question.packet, text))
             .await;
         question
     }
@@ -92,7 +97,7 @@ impl FakeUpstream {
 
     pub async fn answer_by_tcp(&self, text: &str) {
         let (mut stream, packet) = self.next_tcp_query().await;
-        let message = build_reply(&packet, text);
+        let message = build_upstream_response(&packet, text);
         stream
             .write_u16(message.len().try_into().unwrap())
             .await
@@ -100,8 +105,8 @@ impl FakeUpstream {
         stream.write_all(&message).await.unwrap();
     }
 
-    /// Returns true if the fake upstream has no unread query. If it has one, that query is
-    /// discarded.
+    /// Returns true if no query is waiting in this fake server's socket. As a side effect, the
+    /// check consumes a waiting query.
     pub fn is_idle(&self) -> bool {
         self.udp.try_recv_from(&mut [0; 1500]).is_err()
     }
