@@ -11,7 +11,7 @@ import { NavstarError } from '../base/errors.ts'
 import { replaceFile } from '../base/files.ts'
 import type { NetworkName } from '../model/network.ts'
 import { CNI_DEFAULTS, type CniOptions } from './config.ts'
-import { listenDockerIpam, type OverlayIpam } from './docker-ipam.ts'
+import { type IpamWithLocalSubnets, listenDockerIpam } from './docker-ipam.ts'
 import { CNI_PLUGIN_TYPE, getJsonObjectArrayField, type JsonObject } from './request.ts'
 import { CniServer, listenForCniRequests } from './server.ts'
 
@@ -25,7 +25,7 @@ import { CniServer, listenForCniRequests } from './server.ts'
 export async function startCni(
   { clock, log, registry, scope }: Pick<Context, 'clock' | 'log' | 'registry' | 'scope'>,
   { socketPath, queueDirectory, dockerSocketPath }: CniOptions,
-  { addresses, blocks }: OverlayIpam,
+  { addresses, blocks }: IpamWithLocalSubnets,
 ): Promise<void> {
   const server = new CniServer(
     { clock, registry, log: log.child('cni') },
@@ -52,8 +52,12 @@ export interface CniPluginDirectories {
   readonly binaryDirectory: string
 }
 
-/** Describes the plugin link and the network configuration files to install. */
-export interface CniPluginInstallation extends CniPluginDirectories {
+/**
+ * Specifies where to install the `navstar-cni` plugin, and for which overlay networks to write CNI
+ * configuration files.
+ */
+export interface /*@rename CniPluginInstallOptions*/ CniPluginInstallation
+  extends CniPluginDirectories {
   /**
    * The absolute path of the `navstar-cni` executable. The installer creates a symlink to it, so
    * that upgrading navstar also upgrades the plugin.

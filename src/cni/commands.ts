@@ -22,9 +22,9 @@ import {
   getJsonObjectArrayField,
   getJsonStringField,
   type JsonObject,
-  parseAttachmentId,
   parseCniNetworkConfiguration,
   parseCniRuntimeArgs,
+  parseContainerInterfaceId,
 } from './request.ts'
 import { buildCniAddResult } from './result.ts'
 
@@ -60,7 +60,7 @@ export async function executeCniCommand(
     case 'ADD':
       return attach(request, configuration, addresses)
     case 'DEL':
-      await addresses.detach(parseAttachmentId(request, network))
+      await addresses.detach(parseContainerInterfaceId(request, network))
       return {}
     case 'CHECK':
       return check(request, configuration, addresses)
@@ -78,7 +78,7 @@ async function attach(
   addresses: ContainerIpam,
 ): Promise<CniCommandOutput> {
   const { environment, hostInterface } = request
-  const id = parseAttachmentId(request, configuration.network)
+  const id = parseContainerInterfaceId(request, configuration.network)
   const namespacePath = getJsonStringField(environment, 'CNI_NETNS') ?? ''
   const args = parseCniRuntimeArgs(configuration, getJsonStringField(environment, 'CNI_ARGS') ?? '')
   const attachment = await addresses.attach({ ...id, namespacePath, ...args })
@@ -95,7 +95,7 @@ function check(
   configuration: CniNetworkConfiguration,
   addresses: ContainerIpam,
 ): CniCommandOutput {
-  const id = parseAttachmentId(request, configuration.network)
+  const id = parseContainerInterfaceId(request, configuration.network)
   const key = attachmentKeyOf(id)
   const attachment = addresses
     .attachmentsOf(configuration.network)
@@ -130,8 +130,9 @@ function buildInterfaceSetup(
 const VALID_ATTACHMENTS = 'cni.dev/valid-attachments'
 
 /**
- * Implements CNI GC: releases the addresses of container interfaces that the runtime no longer
- * lists as valid. Mesos and Docker containers are exempt.
+ * Implements the CNI GC (garbage collection) command. The container runtime sends a list of the
+ * container interfaces that still exist, and the addresses of all other interfaces are released.
+ * Interfaces that Mesos or Docker created are never released here.
  */
 async function collectGarbage(
   { fields, network }: CniNetworkConfiguration,

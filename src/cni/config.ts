@@ -8,7 +8,10 @@ export interface CniOptions {
   readonly dockerSocketPath?: string
 }
 
-/** The default paths. They must match those in `native/cni/src/call.rs`. */
+/**
+ * The default paths of the CNI socket and of the directory for queued DEL requests. The plugin has
+ * the same defaults in `native/cni/src/call.rs`, and the two must match.
+ */
 export const CNI_DEFAULTS: CniOptions = Object.freeze({
   socketPath: '/run/navstar/cni.sock',
   queueDirectory: '/var/lib/navstar/cni',

@@ -36,10 +36,10 @@ const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.1+json'
  * @param socketPath its file name is the driver's name, e.g. `/run/docker/plugins/navstar.sock`
  * @throws NavstarError CNI_BIND_FAILED
  */
-export async function listenDockerIpam(
+export async function /*@rename startDockerIpamDriver*/ listenDockerIpam(
   log: Log,
   socketPath: string,
-  ipam: OverlayIpam,
+  ipam: IpamWithLocalSubnets,
 ): Promise<Closeable> {
   const server = http.createServer((request, response) => {
     void handleRequest(log, request, ipam).then((result) => {
@@ -68,7 +68,7 @@ export async function listenDockerIpam(
 async function handleRequest(
   log: Log,
   request: IncomingMessage,
-  ipam: OverlayIpam,
+  ipam: IpamWithLocalSubnets,
 ): Promise<JsonObject> {
   const method = (request.url ?? '').slice(1)
   try {
@@ -83,7 +83,7 @@ async function handleRequest(
 }
 
 /** The overlay's address allocator and the subnets from which it allocates. */
-export interface OverlayIpam {
+export interface IpamWithLocalSubnets {
   readonly addresses: ContainerIpam
   /** The subnets that are leased to this node, oldest first. */
   readonly blocks: Table<SubnetKey, NodeSubnet>
@@ -94,14 +94,14 @@ const MAC_OPTION = 'com.docker.network.endpoint.macaddress'
 const GATEWAY_TYPE = 'com.docker.network.gateway'
 
 /**
- * Executes a plugin method, e.g. `IpamDriver.RequestAddress`.
+ * Executes one method of Docker's IPAM plugin API, e.g. `IpamDriver.RequestAddress`.
  *
  * @throws NavstarError `CNI_CONFIGURATION_INVALID`, or an error of {@link ContainerIpam}
  */
 async function callMethod(
   method: string,
   request: JsonObject,
-  ipam: OverlayIpam,
+  ipam: IpamWithLocalSubnets,
 ): Promise<JsonObject> {
   switch (method) {
     case 'Plugin.Activate':
@@ -124,11 +124,13 @@ async function callMethod(
 }
 
 /**
- * Handles Docker's RequestPool call. A Docker address pool corresponds to one IP family of an
- * overlay network, e.g. `dcos/4`. The request must specify the subnet explicitly. Otherwise Docker
- * sees the host's route to the subnet, rejects the pool, and retries forever.
+ * Handles Docker's RequestPool call, with which Docker obtains the subnet for a new Docker network.
+ * The pool id names an overlay network and an IP version, e.g. `dcos/4`.
+ *
+ * The operator must pass this node's subnet with `--subnet`. If Docker lets the driver choose, it
+ * rejects the result for overlapping a host route, and retries forever.
  */
-function requestPool(request: JsonObject, ipam: OverlayIpam): JsonObject {
+function requestPool(request: JsonObject, ipam: IpamWithLocalSubnets): JsonObject {
   const name =
     getJsonStringField(getJsonObjectField(request, 'Options'), 'network') ?? DEFAULT_NETWORK
   const poolId = `${name}/${request['V6'] === true ? 6 : 4}`
@@ -140,7 +142,10 @@ function requestPool(request: JsonObject, ipam: OverlayIpam): JsonObject {
   return { PoolID: poolId, Pool: subnet, Data: {} }
 }
 
-async function requestAddress(request: JsonObject, ipam: OverlayIpam): Promise<JsonObject> {
+async function requestAddress(
+  request: JsonObject,
+  ipam: IpamWithLocalSubnets,
+): Promise<JsonObject> {
   const { network, subnet, family } = findPool(getJsonStringField(request, 'PoolID') ?? '', ipam)
   const options = getJsonObjectField(request, 'Options')
   if (options['RequestAddressType'] === GATEWAY_TYPE) {
@@ -167,7 +172,10 @@ async function requestAddress(request: JsonObject, ipam: OverlayIpam): Promise<J
  * Handles Docker's ReleaseAddress call. Docker calls it once for a container's IPv4 address and
  * once for its IPv6 address. The first call frees both addresses, and the second does nothing.
  */
-async function releaseAddress(request: JsonObject, ipam: OverlayIpam): Promise<JsonObject> {
+async function releaseAddress(
+  request: JsonObject,
+  ipam: IpamWithLocalSubnets,
+): Promise<JsonObject> {
   const [name = ''] = (getJsonStringField(request, 'PoolID') ?? '').split('/')
   const network = parseNetworkName(name)
   const address = parseIp(getJsonStringField(request, 'Address') ?? '')
@@ -186,7 +194,7 @@ interface Pool {
   readonly subnet: Cidr
 }
 
-function findPool(poolId: string, { addresses, blocks }: OverlayIpam): Pool {
+function findPool(poolId: string, { addresses, blocks }: IpamWithLocalSubnets): Pool {
   const [name = '', digit] = poolId.split('/')
   const network = parseNetworkName(name)
   if (network === undefined) throw invalid(`use pool ${poolId}`, 'it does not name a network')

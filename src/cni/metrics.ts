@@ -1,6 +1,9 @@
 import { Counter, Histogram, type Registry } from 'prom-client'
 
-/** The count and duration of CNI commands. The label `verb` holds `CNI_COMMAND`. */
+/**
+ * Prometheus metrics for the number and duration of CNI commands. The label `verb` is the name of
+ * the command, such as ADD or DEL.
+ */
 export interface CniMetrics {
   readonly calls: Counter<'verb' | 'outcome'>
   readonly seconds: Histogram<'verb'>

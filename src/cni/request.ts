@@ -23,7 +23,7 @@ const COMMANDS = ['ADD', 'DEL', 'CHECK', 'GC', 'STATUS'] as const
 
 type Command = (typeof COMMANDS)[number]
 
-/** A parsed request from `navstar-cni`. */
+/** A CNI command, such as ADD or DEL, that the `navstar-cni` plugin has forwarded to the daemon. */
 export interface CniRequest {
   readonly command: Command
   /** The environment variables whose names start with `CNI_`. */
@@ -35,7 +35,7 @@ export interface CniRequest {
 }
 
 /**
- * Parses a request line.
+ * Parses the line of JSON in which the `navstar-cni` plugin forwards a CNI command to the daemon.
  *
  * @throws NavstarError `CNI_ENVIRONMENT_INVALID`, `CNI_CONFIGURATION_INVALID`
  */
@@ -56,7 +56,10 @@ export function parseCniRequest(line: string): CniRequest {
  *
  * @throws NavstarError `CNI_ENVIRONMENT_INVALID`
  */
-export function parseAttachmentId({ environment }: CniRequest, network: NetworkName): AttachmentId {
+export function parseContainerInterfaceId(
+  { environment }: CniRequest,
+  network: NetworkName,
+): AttachmentId {
   // Mesos names nested containers `parent.child`.
   const containerId = requireVariable(environment, 'CNI_CONTAINERID', /^[A-Za-z0-9][\w.-]*$/)
   const interfaceName = requireVariable(environment, 'CNI_IFNAME', /^(?!\.{1,2}$)[^/:\s]{1,15}$/)
@@ -149,7 +152,10 @@ export function parseCniNetworkConfiguration(text: string): CniNetworkConfigurat
   }
 }
 
-/** Returns the `cniVersion` to echo in an error result, or undefined if it cannot be parsed. */
+/**
+ * Returns the `cniVersion` field of a CNI network configuration, or undefined if the configuration
+ * cannot be parsed. CNI error results must repeat this version.
+ */
 export function findCniVersion(text: string): string | undefined {
   try {
     return getJsonStringField(parseConfigurationJson(text), 'cniVersion')
@@ -181,7 +187,7 @@ function selectResultForm(version: string | undefined): ResultForm {
   throw new NavstarError('CNI_VERSION_UNSUPPORTED', { attempt })
 }
 
-/** The per-container arguments of ADD: static addresses, port mappings and labels. */
+/** The per-container arguments of a CNI ADD command: static addresses, port mappings and labels. */
 export interface CniRuntimeArgs {
   readonly runtime: AttachmentRuntime
   readonly addresses: readonly Ip[]
@@ -288,8 +294,8 @@ export function createInvalidFieldError(
 }
 
 /**
- * Validates JSON against a schema. Error messages in the schema must be phrases that can follow "it
- * must be", such as "a string".
+ * Validates JSON against a schema, and throws `CNI_CONFIGURATION_INVALID` for the first invalid
+ * field. The error text is "it must be" followed by the schema's message, e.g. "a string".
  */
 function parseFields<Schema extends v.GenericSchema>(
   schema: Schema,

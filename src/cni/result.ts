@@ -88,9 +88,11 @@ function buildIps(
 }
 
 /**
- * Returns the container's default routes for a CNI result. They omit the next hop, so the subnet's
- * gateway is used. No routes are returned if the `bridge` plugin adds its own (`isDefaultGateway`),
- * because duplicates would make it fail.
+ * Returns the container's default routes for a CNI result. They have no explicit next hop, so the
+ * subnet's gateway is used.
+ *
+ * With the option `isDefaultGateway`, the standard `bridge` plugin adds default routes itself and
+ * would fail on duplicates. The list is empty in that case.
  */
 function routes(
   { fields }: CniNetworkConfiguration,
@@ -105,8 +107,8 @@ function defaultRoutePrefix(address: Ip): string {
 }
 
 /**
- * A CNI error result, which ends up in the task's failure message. Codes from 100 on are
- * plugin-specific.
+ * The JSON error that a CNI plugin returns to the container runtime. It appears in the failure
+ * message of the container. Error codes of 100 and above are specific to navstar.
  *
  * **Source:** CNI specification 1.1.0, section 5 "Error"
  */

@@ -31,8 +31,9 @@ export class CniServer {
   readonly #metrics: CniMetrics
   readonly #queue: OnDiskCniDelQueue
   /**
-   * The most recent CNI request for each veth interface name. A DEL waits for that request to
-   * finish, so that it cannot overtake an ADD that is still running.
+   * Maps the name of each host-side veth interface to the latest CNI request that is running for
+   * it. The next request for that interface waits for this promise, so a DEL cannot overtake an
+   * ADD.
    */
   readonly #latestByInterface = new Map<string, Promise<CniCommandOutput>>()
 
@@ -127,9 +128,12 @@ export class CniServer {
   }
 }
 
-/** The maximum number of open connections, and the size of the listen backlog. */
+/** The maximum number of open connections to the CNI socket. It is also the listen backlog. */
 const CONNECTION_LIMIT = 1024
-/** The idle timeout while a request is being received. It does not limit the response time. */
+/**
+ * A client that sends nothing for this long before completing its CNI request is disconnected. The
+ * time that the daemon takes to respond is not limited.
+ */
 const IDLE_TIMEOUT_MS = 10_000
 
 /**
@@ -210,8 +214,8 @@ export class OnDiskCniDelQueue {
   }
 
   /**
-   * Schedules all CNI DEL requests that are queued on disk. The promise does not wait for them to
-   * finish.
+   * Starts executing all CNI DEL requests that are queued on disk. The promise resolves once they
+   * have started, not when they finish.
    */
   begin(): Promise<void> {
     return this.#files.run(async () => {

@@ -21,25 +21,28 @@ import type { NftablesApi } from '../kernel/nftables.ts'
 import { hasNftables, type OwnedKernelObjectScan } from '../kernel/owned.ts'
 import {
   type FirewallTableUpdate,
-  findJumpPositions,
+  findJumpRulePositions,
   NAVSTAR_CHAIN_NAME,
   planFirewallTableUpdate,
 } from './host-table.ts'
 import { applyIptablesUpdate, type IptablesTable, readIptables } from './iptables.ts'
 import { applyNftUpdate, type NftTable, readNftFirewallTables } from './nft.ts'
 import {
-  type AcceptRuleDataSources,
   buildAcceptRules,
-  type TrafficToAccept,
-  watchAcceptRuleInputs,
+  type FirewallRuleSourceTables,
+  type ForwardedTrafficToAccept,
+  watchTrafficToAccept,
 } from './rules.ts'
 
 /**
- * The daemon state from which the accept rules are computed, and the host on which they are
- * installed.
+ * The services, backends and overlay networks whose traffic the host's firewall must accept, and
+ * the host whose firewall is changed.
  */
-interface FirewallDependencies extends AcceptRuleDataSources {
-  /** The network namespace and command runner of the host. The default is this process's own. */
+interface FirewallDependencies extends FirewallRuleSourceTables {
+  /**
+   * The network namespace whose firewall is changed, and a function that runs commands in it. The
+   * default is the daemon's own namespace.
+   */
   readonly host?: { readonly namespace: string; readonly run: ExecCommand }
 }
 
@@ -82,7 +85,7 @@ export async function startFirewall(
       }
     },
   })
-  const readInputs = watchAcceptRuleInputs(
+  const readInputs = watchTrafficToAccept(
     scope,
     { services, backends, vipRanges, networks, bridges },
     () => loop.wake(),
@@ -109,7 +112,7 @@ export async function findDefaultDenyChains(
 ): Promise<readonly DefaultDenyChain[]> {
   const firewalls = await readFirewalls(run)
   return firewalls.flatMap((table) =>
-    findJumpPositions(table).map(({ chain }) => ({
+    findJumpRulePositions(table).map(({ chain }) => ({
       name: `chain ${chain} of ${table.name}`,
       hasAcceptRules: (table.chains.get(chain) ?? []).some(
         ({ effect }) => effect.kind === 'calls' && effect.chain === NAVSTAR_CHAIN_NAME,
@@ -151,20 +154,26 @@ interface FirewallOperation {
 
 interface FirewallSyncDependencies {
   readonly nftables: Pick<NftablesApi, 'generation'>
-  readonly inputs: () => TrafficToAccept
+  readonly inputs: () => ForwardedTrafficToAccept
   readonly run: ExecCommand
   readonly log: Log
 }
 
-/** Reconciles navstar's chain and jump rules in every firewall of this host. */
+/**
+ * Keeps navstar's accept rules installed in every firewall of this host. The rules are in a chain
+ * named `NAVSTAR`, to which the firewall's forward chains jump.
+ */
 export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation> {
   readonly #nftables: Pick<NftablesApi, 'generation'>
-  readonly #inputs: () => TrafficToAccept
+  readonly #inputs: () => ForwardedTrafficToAccept
   readonly #run: ExecCommand
   readonly #log: Log
   #firewalls: readonly Firewall[] = []
   #generation: number | undefined
-  /** The last read error that was logged, to avoid repeating it. */
+  /**
+   * The last logged error from reading the firewall rules. The same error is not logged twice in a
+   * row.
+   */
   #lastReadError = ''
 
   constructor({ nftables, inputs: needs, run, log }: FirewallSyncDependencies) {
@@ -229,8 +238,8 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   async #hasLegacyTables(): Promise<boolean> {
     const names = ['/proc/net/ip_tables_names', '/proc/net/ip6_tables_names']
     const run = this.#run
-    // Spawning a process blocks the event loop for milliseconds, so use `cat` only if the file
-    // cannot be read directly from this process.
+    // Read the /proc file directly when the firewall is in the daemon's own network namespace.
+    // Running `cat` is the slower alternative, because spawning a process blocks the event loop.
     const read = (name: string) => (run === runHere ? readFile(name, 'utf8') : run('cat', [name]))
     const texts = names.map((name) => read(name).catch(() => '')) // Missing unless ip_tables is loaded.
     return (await Promise.all(texts)).some((text) => text !== '')
@@ -248,8 +257,8 @@ async function applyUpdate(run: ExecCommand, { table, update }: FirewallOperatio
 }
 
 /**
- * Reads all firewalls without throwing. `readError` is the error message of an installed command
- * that failed, or empty if there was none.
+ * Reads the rules of all host firewalls, and never throws. If `iptables-save` or `nft` fails,
+ * `readError` holds its error message. A command that is not installed does not count as a failure.
  */
 async function tryReadFirewalls(
   run: ExecCommand,

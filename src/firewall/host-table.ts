@@ -20,7 +20,10 @@ export type FirewallRuleEffect =
   /** The rule accepts packets, or has match conditions and so affects only some packets. */
   | { readonly kind: 'selects' }
 
-/** A rule in a host firewall. It may be one of navstar's jump rules. */
+/**
+ * One rule in a host's iptables or nftables firewall, added either by navstar or by another
+ * program.
+ */
 export interface HostFirewallRule {
   readonly effect: FirewallRuleEffect
   /** Identifies the rule for deletion: its `iptables-save` line or its nft handle. */
@@ -28,7 +31,7 @@ export interface HostFirewallRule {
   readonly comment?: string | undefined
 }
 
-/** A chain that gives the final verdict on forwarded packets. */
+/** A firewall chain that decides whether forwarded packets pass, such as iptables' FORWARD. */
 export interface ForwardChain {
   readonly chain: string
   readonly hasDropPolicy: boolean
@@ -47,12 +50,15 @@ export interface HostFirewallTable {
   readonly syntax: 'iptables' | 'nft'
 }
 
-/** The position in a forward chain at which navstar's jump rule belongs. */
+/**
+ * The position in a firewall's forward chain at which to insert the rule that jumps to navstar's
+ * accept rules.
+ */
 export interface JumpRulePosition {
   readonly chain: string
   /**
-   * The zero-based index in the chain at which to insert the jump rule. Existing navstar rules are
-   * not counted.
+   * The zero-based position in the firewall chain at which navstar inserts its rule. Only rules of
+   * other programs are counted.
    */
   readonly index: number
   /**
@@ -84,8 +90,12 @@ export interface FirewallTableUpdate {
  */
 export const NAVSTAR_CHAIN_NAME = 'NAVSTAR'
 
-/** Returns the position for the jump rule in each forward chain that drops by default. */
-export function findJumpPositions(table: HostFirewallTable): readonly JumpRulePosition[] {
+/**
+ * Finds each forward chain that drops packets by default, and returns the position in it for the
+ * rule that jumps to navstar's accept rules. That position is just before the chain's final log and
+ * drop rules.
+ */
+export function findJumpRulePositions(table: HostFirewallTable): readonly JumpRulePosition[] {
   return table.forwardChains.flatMap(({ chain, hasDropPolicy }) => {
     const rules = chainRules(table, chain).filter(isThirdParty)
     const index = rules.findLastIndex((rule) => !isChainEnding(rule, table)) + 1
@@ -95,9 +105,11 @@ export function findJumpPositions(table: HostFirewallTable): readonly JumpRulePo
 }
 
 /**
- * Computes the update that installs the given accept rules in a firewall table, or returns
- * undefined if they are already installed. Installed rules are recognized by a hash in the comment
- * of the jump rule, so they need not be parsed.
+ * Computes the changes that install the given accept rules in a firewall table. Returns undefined
+ * if they are already installed.
+ *
+ * The rule that jumps to navstar's chain carries a hash of the accept rules in its comment.
+ * Comparing that hash avoids parsing the installed rules.
  */
 export function planFirewallTableUpdate(
   table: HostFirewallTable,
@@ -107,7 +119,7 @@ export function planFirewallTableUpdate(
   const rules = acceptRules
     .filter((rule) => (rule.family ?? family) === (family ?? rule.family))
     .map((rule) => rule[syntax])
-  const positions = rules.length === 0 ? [] : findJumpPositions(table)
+  const positions = rules.length === 0 ? [] : findJumpRulePositions(table)
   const digest = createHash('sha256').update(rules.join('\n')).digest('hex')
   const comment = `navstar ${digest.slice(0, 8)}`
   const oldJumps = forwardChains.flatMap(({ chain }) =>
@@ -136,7 +148,8 @@ function isThirdParty({ effect }: HostFirewallRule): boolean {
 }
 
 /**
- * Returns whether a rule only logs or drops unconditionally, directly or in the chain it jumps to.
+ * Returns true for the kind of rule that ends a default-deny firewall chain: one that logs packets
+ * or drops all of them. A jump also counts if its target chain contains only such rules.
  */
 function isChainEnding({ effect }: HostFirewallRule, table: HostFirewallTable): boolean {
   if (effect.kind !== 'calls') return effect.kind !== 'selects'

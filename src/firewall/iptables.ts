@@ -42,7 +42,11 @@ export async function readIptables(run: ExecCommand): Promise<IptablesTable[]> {
   return (await Promise.all(found)).flat()
 }
 
-/** Applies an update atomically with `iptables-restore`. @throws Error if the command fails */
+/**
+ * Changes navstar's rules in an iptables `filter` table atomically, using `iptables-restore`.
+ *
+ * @throws Error if the command fails
+ */
 export async function applyIptablesUpdate(
   run: ExecCommand,
   { command }: IptablesTable,

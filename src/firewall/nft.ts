@@ -79,7 +79,11 @@ export async function readNftFirewallTables(
   return Promise.all(reading)
 }
 
-/** Applies an update atomically with `nft -f`. @throws Error if the command fails */
+/**
+ * Changes navstar's rules in an nftables firewall table atomically, using `nft -f`.
+ *
+ * @throws Error if the command fails
+ */
 export async function applyNftUpdate(
   run: ExecCommand,
   { table }: NftTable,
@@ -119,8 +123,9 @@ function parseTable(listing: string): Pick<HostFirewallTable, 'forwardChains' | 
 }
 
 /**
- * Returns firewalld's per-zone forward chains, which give its final verdict. The zones `drop` and
- * `block` are excluded, because the operator assigns traffic to them in order to block it.
+ * Returns the forward chain of each firewalld zone, because firewalld accepts or rejects packets in
+ * those chains. The zones `drop` and `block` are skipped, so that navstar does not accept traffic
+ * that the operator has deliberately blocked.
  *
  * **Source:** firewalld `core/nftables.py`
  */

@@ -12,7 +12,7 @@ import type { Network, NetworkName } from '../model/network.ts'
 import { type Service, type ServiceAddress, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
 
 /** The bridges and addresses whose traffic this host must forward. */
-export interface TrafficToAccept {
+export interface ForwardedTrafficToAccept {
   /**
    * False until the daemon has loaded all data that determines the rules. Existing firewall rules
    * are left unchanged until then.
@@ -23,8 +23,8 @@ export interface TrafficToAccept {
   /** The address ranges that are reserved for VIPs. Empty if there are no services. */
   readonly vipRanges: readonly Cidr[]
   /**
-   * Individual addresses to accept traffic for: VIPs outside `vipRanges`, and local backends on
-   * non-overlay container networks.
+   * Addresses and ports that each need their own firewall rule. These are VIPs outside the reserved
+   * VIP ranges, and local backends whose container address is not in an overlay network.
    */
   readonly endpoints: readonly ServiceAddress[]
 }
@@ -54,7 +54,7 @@ export function buildAcceptRules({
   bridges,
   vipRanges,
   endpoints,
-}: TrafficToAccept): readonly AcceptRule[] {
+}: ForwardedTrafficToAccept): readonly AcceptRule[] {
   const isServing = vipRanges.length + endpoints.length > 0
   return [
     ...bridges.flatMap(bridgeRules),
@@ -77,8 +77,9 @@ const MARK_RULES: readonly AcceptRule[] = [
 ]
 
 /**
- * Builds the rules for overlay bridges. They accept all packets from containers. They accept
- * packets to containers that arrive over VXLAN, are replies, or have passed DNAT.
+ * Builds the firewall rules for the bridges of overlay networks. Every packet from a container is
+ * accepted. A packet to a container is accepted if it arrived over VXLAN, belongs to an established
+ * connection, or was redirected by DNAT.
  */
 function bridgeRules(prefix: string): AcceptRule[] {
   const [to, nftTo] = [`-o ${prefix}+`, `oifname "${prefix}*"`]
@@ -117,10 +118,10 @@ function acceptRule(iptables: string, nft: string): AcceptRule {
 }
 
 /**
- * The daemon state and settings from which {@link watchAcceptRuleInputs} determines the traffic that
+ * The daemon state and settings from which {@link watchTrafficToAccept} determines the traffic that
  * the firewall must accept.
  */
-export interface AcceptRuleDataSources {
+export interface FirewallRuleSourceTables {
   readonly services: Table<ServiceKey, Service>
   /** The backends that run on this node. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
@@ -134,13 +135,13 @@ export interface AcceptRuleDataSources {
 
 /**
  * Watches services, backends and overlay networks, and calls `onChange` when the firewall rules may
- * need to change. Returns a function that computes the current {@link TrafficToAccept}.
+ * need to change. Returns a function that computes the current {@link ForwardedTrafficToAccept}.
  */
-export function watchAcceptRuleInputs(
+export function watchTrafficToAccept(
   scope: Scope,
-  sources: AcceptRuleDataSources,
+  sources: FirewallRuleSourceTables,
   onChange: () => void,
-): () => TrafficToAccept {
+): () => ForwardedTrafficToAccept {
   const { services, backends, vipRanges, networks, bridges } = sources
   const endpoints = new Map<string, ServiceAddress>()
   const watch = <K extends string, V extends ServiceAddress>(
@@ -174,8 +175,8 @@ export function watchAcceptRuleInputs(
     )
     return {
       isComplete: known.every(({ snapshot }) => snapshot.isComplete),
-      // While the list of overlay networks is still loading, assume that the overlay bridges are in
-      // use.
+      // Accept the traffic of overlay bridges if any overlay network exists. Also accept it while
+      // the list of networks is still loading.
       bridges: ranges.length > 0 || networks?.snapshot.isComplete === false ? bridges : [],
       vipRanges: services.snapshot.rows.size > 0 ? vipRanges : [],
       endpoints: [...new Map(nonOverlay.map((each) => [serviceKeyOf(each), each])).values()],

@@ -54,9 +54,10 @@ export interface OverlayOptions extends VtepRanges {
    */
   readonly networks?: readonly NetworkDefinition[]
   /**
-   * The duration of a node's lease on its subnets and VTEP address. It must be the same on every
-   * node. A lease expires when its node has been unreachable and has not renewed it for this long.
-   * A node that cannot renew stops assigning container addresses after 75% of this time.
+   * How long a node keeps its subnets and VTEP address without renewing its lease on them. If the
+   * node is also unreachable for this long, other nodes release them. A node that cannot renew
+   * stops assigning container addresses after 75% of this time. The value must be the same on every
+   * node.
    */
   readonly leaseMs: number
   /** How long a subnet that the node no longer needs must stay empty before it is released. */
@@ -64,8 +65,9 @@ export interface OverlayOptions extends VtepRanges {
 }
 
 /**
- * The default overlay options. **Source:** the VTEP ranges are `vtep_subnet` and `vtep_subnet6` of
- * the Mesos overlay modules.
+ * The default overlay options. The VTEP address ranges are the same as in DC/OS.
+ *
+ * **Source:** `vtep_subnet` and `vtep_subnet6` of the Mesos overlay modules
  */
 export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
   vtepRange: { base: '44.128.0.0' as Ipv4, prefixLength: 20 },
@@ -74,8 +76,11 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
   blockRestMs: 600_000,
 })
 
-/** A network definition as it appears in the configuration, the API and the store. */
-export interface NetworkJson {
+/**
+ * The JSON form of an overlay network's definition. It is used in the configuration file, the API
+ * and the cluster's shared database.
+ */
+export interface /*@rename NetworkDefinitionJson*/ NetworkJson {
   readonly name: string
   /**
    * The network's address ranges, at most one per IP family. For example, `9.0.0.0/8/24` means that
@@ -162,7 +167,9 @@ export function parseNetworkDefinition(
 }
 
 /** Converts a definition to the JSON that {@link parseNetworkDefinition} accepts. */
-export function toNetworkJson(definition: NetworkDefinition): NetworkJson {
+export function /*@rename toNetworkDefinitionJson*/ toNetworkJson(
+  definition: NetworkDefinition,
+): NetworkJson {
   const { name, ranges, mtu, isIsolated, allows, isEncrypted } = definition
   return {
     name,

@@ -16,10 +16,11 @@ import type { Peer } from './peers/peer.ts'
 export type ContextWithoutStateFiles = Omit<Context, 'state' | 'stateDirectory'>
 
 /**
- * The inputs from which the overlay's kernel state is computed. Nothing is deleted from the kernel
- * until the relevant inputs are fully loaded.
+ * The networks, subnets, VTEPs and peers from which this node's VXLAN, nftables and IPsec
+ * configuration is computed. The tables load gradually at start-up, and nothing is deleted from the
+ * kernel until they have loaded.
  */
-export interface OverlayTables {
+export interface OverlayTopologyTables {
   readonly networks: Table<NetworkName, Network>
   /** The subnets leased to this node. */
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
@@ -50,7 +51,7 @@ export function onNodeIpChange(
 }
 
 /** Identifies the host's current boot, to detect state that was saved before a reboot. */
-export interface HostBootInfo {
+export interface HostBootIdAndUptime {
   /** The kernel's boot id, e.g. `1bc56cb8-7d6d-4a2e-9974-09f3610e581c`. */
   readonly id: string
   /** Returns the time since boot, including suspend. All processes see the same value. */
@@ -58,7 +59,7 @@ export interface HostBootInfo {
 }
 
 /** Reads this host's boot id. **Source:** random(4), `/proc/sys/kernel/random/boot_id` */
-export async function readHostBootInfo(): Promise<HostBootInfo> {
+export async function readHostBootIdAndUptime(): Promise<HostBootIdAndUptime> {
   const id = (await readFile('/proc/sys/kernel/random/boot_id', 'utf8')).trim()
   return { id, uptimeMs: () => uptime() * 1000 }
 }
@@ -78,7 +79,7 @@ export class DeletionGracePeriod<Name extends string> {
   }
 
   /**
-   * Returns the objects whose grace period has ended.
+   * Returns the objects that have been unused for the whole grace period and may now be deleted.
    *
    * @param unused all objects that are unused now; the timer of any object not listed is reset
    */

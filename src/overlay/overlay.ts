@@ -23,13 +23,13 @@ import type { Ip } from '../model/ip.ts'
 import { type NodeOverlayAllocation, type SubnetKey, subnetKeyOf } from '../model/network.ts'
 import { type OwnRecord, type OwnRecordId, RECORD_KINDS } from '../model/record.ts'
 import type { AllocationStoreLocation, OverlayOptions, VtepRanges } from './config.ts'
-import { type OverlayTables, readHostBootInfo } from './context.ts'
+import { type OverlayTopologyTables, readHostBootIdAndUptime } from './context.ts'
 import { Ipam } from './ipam/ipam.ts'
-import { XfrmCache } from './ipsec/desired-state.ts'
-import { type IpsecGossipTables, startIpsec } from './ipsec/ipsec.ts'
+import { InstalledXfrmStateCache } from './ipsec/desired-state.ts'
+import { type IpsecPeerAndKeyTables, startIpsec } from './ipsec/ipsec.ts'
 import { NetworkRegistry } from './networks/networks.ts'
 import { listHostSubnets } from './networks/registry.ts'
-import { describeAddressOwner, describeNetworkUsers } from './peers/peer.ts'
+import { describeAddressOwner, describeContainersUsingNetwork } from './peers/peer.ts'
 import {
   startMesosAgentVtepRelay,
   startVtepRecordExchange,
@@ -42,13 +42,17 @@ import type { KeyValueStore } from './store/store.ts'
 import { ZooKeeperStore } from './store/zookeeper.ts'
 import { SubnetAllocator } from './subnets/allocator.ts'
 import type { SubnetUsage } from './subnets/demand.ts'
-import { ENCRYPTED_VXLAN_DEVICE, LINK_ALIAS, ROUTE_PROTOCOL } from './vxlan/devices.ts'
+import {
+  ENCRYPTED_VXLAN_DEVICE,
+  NAVSTAR_INTERFACE_ALIAS,
+  OVERLAY_ROUTE_PROTOCOL_ID,
+} from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
-export type { PacketExplanation, PacketQuery } from './policy/explain.ts'
+export type { PacketExplanation, PacketToExplain as PacketQuery } from './policy/explain.ts'
 
-interface NodeDependencies extends Pick<OverlayTables, 'nodeIp'> {
-  readonly gossip: IpsecGossipTables & {
+interface NodeDependencies extends Pick<OverlayTopologyTables, 'nodeIp'> {
+  readonly gossip: IpsecPeerAndKeyTables & {
     /**
      * True while gossip checks whether another host, such as a cloned VM, is running with the same
      * node id.
@@ -56,8 +60,8 @@ interface NodeDependencies extends Pick<OverlayTables, 'nodeIp'> {
     readonly isCloneCheckPending: boolean
   }
   /**
-   * The TCP port of gossip. Tunnel health probes connect to it, because every node's firewall must
-   * allow it.
+   * The TCP port of the gossip protocol. Health checks of the VXLAN tunnels connect to this port on
+   * other nodes, because it is known to be open in every node's firewall.
    */
   readonly gossipPort: number
 }
@@ -65,19 +69,26 @@ interface NodeDependencies extends Pick<OverlayTables, 'nodeIp'> {
 interface OverlayDependencies extends NodeDependencies {
   /** Address ranges reserved for VIPs, e.g. 11.0.0.0/8. */
   readonly vipRanges: readonly Cidr[]
-  /** Host addresses on which the daemon listens, e.g. for DNS. Port mappings skip them. */
+  /**
+   * The host addresses on which the daemon itself listens, e.g. for DNS. Container ports are never
+   * mapped to these addresses.
+   */
   readonly listenAddresses: readonly Cidr[]
 }
 
-/** The records that this node publishes by gossip, grouped by record kind. */
-export type OverlayGossipRecords = readonly {
+/**
+ * The data that the overlay publishes to other nodes by gossip, such as this node's VTEP and IPsec
+ * public keys. There is one table for each type of record.
+ */
+export type /*@rename OverlayRecordsToGossip*/ OverlayGossipRecords = readonly {
   readonly kinds: readonly number[]
   readonly records: Table<OwnRecordId, OwnRecord>
 }[]
 
 /**
- * The running overlay subsystems of a node on which navstar allocates subnets and addresses. See
- * {@link DcosOverlay} for nodes on which DC/OS allocates them.
+ * The components of overlay networking on this node: network definitions, subnet allocation, IPAM,
+ * peers, tunnels and nftables rules. If DC/OS allocates the subnets, {@link DcosManagedOverlay} is
+ * used instead.
  */
 export interface Overlay {
   readonly networks: Pick<NetworkRegistry, 'table' | 'problems' | 'add' | 'set' | 'remove'>
@@ -104,7 +115,7 @@ export async function startOverlay(
   { gossip, nodeIp, gossipPort, vipRanges, listenAddresses }: OverlayDependencies,
 ): Promise<Overlay> {
   const store = ctx.scope.own(openStore(ctx, options.store))
-  const boot = await readHostBootInfo()
+  const boot = await readHostBootIdAndUptime()
   const vtepRanges = [options.vtepRange, options.vtepRange6]
   const currentPeers = () => peers.peers.snapshot.rows.values()
   const registry = await NetworkRegistry.start(ctx, options.networks, {
@@ -115,7 +126,11 @@ export async function startOverlay(
       ...listHostSubnets(),
     ],
     describeUsers: (network) =>
-      describeNetworkUsers(network, ipam.attachmentsOf(network.name).length, currentPeers()),
+      describeContainersUsingNetwork(
+        network,
+        ipam.attachmentsOf(network.name).length,
+        currentPeers(),
+      ),
   })
   const networks = registry.table
   const usage = new Table<SubnetKey, SubnetUsage>()
@@ -154,8 +169,8 @@ export async function startOverlay(
   const tunnel = await startVxlan(
     ctx,
     { ranges: options, probePort: gossipPort },
-    // Use the network list that IPsec has filtered, so that no encrypted network is set up before
-    // its plaintext packets are blocked.
+    // Pass only the networks that IPsec reports as safe to set up. An encrypted network is not
+    // among them until the kernel drops its plaintext packets.
     { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp },
   )
   const subsystems = [registry, allocator, ipam, peers, policy, ipsec, tunnel]
@@ -188,14 +203,14 @@ interface DcosOverlayDependencies extends NodeDependencies {
  * The overlay's state (networks, subnets, VTEPs and peers) when the DC/OS Mesos modules allocate
  * the addresses.
  */
-export interface DcosOverlay extends Omit<OverlayTables, 'nodeIp'> {
+export interface DcosManagedOverlay extends Omit<OverlayTopologyTables, 'nodeIp'> {
   readonly records: OverlayGossipRecords
 }
 
 /**
- * Programs tunnels to all agents, whether or not they run navstar, from the allocations of the
- * DC/OS overlay modules. The modules remain responsible for bridges, container addresses and
- * masquerading.
+ * Starts the overlay in a cluster where the DC/OS overlay modules of Mesos allocate the subnets.
+ * navstar then only sets up VXLAN tunnels to all Mesos agents, including those that do not run
+ * navstar. The Mesos modules manage bridges, container addresses and masquerading.
  *
  * @throws NavstarError `NATIVE_MISSING`
  */
@@ -203,10 +218,10 @@ export async function startDcosOverlay(
   ctx: Context,
   ranges: VtepRanges,
   { gossip, nodeIp, gossipPort, localAgent, allAgents }: DcosOverlayDependencies,
-): Promise<DcosOverlay> {
-  const networks: OverlayTables['networks'] = new Table()
-  const ownSubnets: OverlayTables['ownSubnets'] = new Table()
-  const vteps: OverlayTables['vteps'] = new Table()
+): Promise<DcosManagedOverlay> {
+  const networks: OverlayTopologyTables['networks'] = new Table()
+  const ownSubnets: OverlayTopologyTables['ownSubnets'] = new Table()
+  const vteps: OverlayTopologyTables['vteps'] = new Table()
   const copyAllocation = (): void => {
     if (!localAgent.snapshot.isComplete) return
     const [node] = localAgent.snapshot.rows.values()
@@ -226,7 +241,7 @@ export async function startDcosOverlay(
   const { peers } = agents
   // Pass an empty table of local subnets, so that navstar creates no bridges. The DC/OS overlay
   // modules manage them.
-  const noSubnets: OverlayTables['ownSubnets'] = new Table()
+  const noSubnets: OverlayTopologyTables['ownSubnets'] = new Table()
   noSubnets.replace(new Map())
   await startVxlan(
     ctx,
@@ -255,8 +270,9 @@ function labelRanges(name: string, ranges: readonly Cidr[]): ReservedRange[] {
 }
 
 /**
- * Matches the host side of a container's veth pair. **Source:** `native/cni/src/call.rs`
- * (`derive_host_veth_name`)
+ * Matches the name of the host side of a container's veth pair.
+ *
+ * **Source:** `derive_host_veth_name` in `native/cni/src/call.rs`
  */
 const CONTAINER_LINK = /^nv[0-9a-f]{13}$/
 
@@ -267,7 +283,7 @@ const CONTAINER_LINK = /^nv[0-9a-f]{13}$/
 export function findOverlayKernelObjects(host: NetworkNamespaceHandle): OwnedKernelObjectScan[] {
   return [
     findLinks(host),
-    findOwnedRoutes(host, ROUTE_PROTOCOL),
+    findOwnedRoutes(host, OVERLAY_ROUTE_PROTOCOL_ID),
     findIpsecObjects(host),
     findOwnedNftTable(host, POLICY_NFT_TABLE_NAME),
   ]
@@ -275,13 +291,13 @@ export function findOverlayKernelObjects(host: NetworkNamespaceHandle): OwnedKer
 
 async function* findLinks(host: NetworkNamespaceHandle): OwnedKernelObjectScan {
   for (const { name, index, kind, alias } of await host.routes.links()) {
-    if (alias === LINK_ALIAS || (kind === 'veth' && CONTAINER_LINK.test(name)))
+    if (alias === NAVSTAR_INTERFACE_ALIAS || (kind === 'veth' && CONTAINER_LINK.test(name)))
       yield toOwnedKernelObject(host, `link ${name}`, [{ kind: 'deleteLink', index }])
   }
 }
 
 async function* findIpsecObjects({ xfrm }: NetworkNamespaceHandle): OwnedKernelObjectScan {
-  const found = new XfrmCache(xfrm, ENCRYPTED_VXLAN_DEVICE.port)
+  const found = new InstalledXfrmStateCache(xfrm, ENCRYPTED_VXLAN_DEVICE.port)
   if (!(await isSubsystemSupported(found.observe()))) return
   const [states, policies] = [[...found.states.values()], [...found.policies.values()]]
   if (states.length + policies.length === 0) return

@@ -1,7 +1,7 @@
 /**
- * Maintains a session with a ZooKeeper ensemble. When the connection fails, the session is resumed
- * on the next server. After that, a request that the old server left unanswered can no longer take
- * effect late: it has either been applied already or never will be.
+ * Maintains a session with a ZooKeeper ensemble. When the connection to a server fails, the same
+ * session is resumed on the next server. ZooKeeper then rejects requests that still arrive through
+ * the old server, so a delayed write cannot take effect after the reconnect.
  *
  * **Source:** Apache ZooKeeper `Learner.java` and `PrepRequestProcessor.java` (a session belongs to
  * one server, and requests that arrive through its previous server are rejected)
@@ -15,7 +15,9 @@ import type { HostPort } from '../model/endpoint.ts'
 import { ZooKeeperSession } from './session.ts'
 import type { ZooKeeperUrl } from './url.ts'
 
-/** The ensemble, timing and callback of a {@link ZooKeeperConnection}. */
+/**
+ * The servers and timeouts of a {@link ZooKeeperConnection}, and a callback for each new session.
+ */
 export interface ZooKeeperConnectionOptions {
   readonly place: ZooKeeperUrl
   readonly clock: Clock
@@ -141,7 +143,7 @@ async function ended(signal: AbortSignal): Promise<void> {
 const NEXT_SERVER_MS = 100
 
 /** Picks the servers of an ensemble round-robin, and backs off after each round of failures. */
-export class ServerRotation {
+export class /*@rename ZooKeeperServerRoundRobin*/ ServerRotation {
   readonly #backoff: BackoffPolicy
   readonly #random: Random
   /**

@@ -26,8 +26,8 @@ export interface ZooKeeperSessionOptions {
   readonly connectTimeoutMs: number
   readonly signal: AbortSignal
   /**
-   * The id and password of an earlier ZooKeeper session to resume. Resuming ensures that requests
-   * which were sent to the previous server cannot take effect later.
+   * The id and password of an earlier ZooKeeper session to continue on this server. ZooKeeper then
+   * rejects any delayed requests that were sent through the session's previous server.
    */
   readonly resumes?: SessionResumeCredentials
 }
@@ -41,7 +41,10 @@ export interface SessionResumeCredentials {
 /** The result of a ZooKeeper request, or one of the errors that callers are expected to handle. */
 export type ZooKeeperResult<T> =
   | { readonly kind: 'done'; readonly result: T }
-  /** These correspond to ZooKeeper's NO_NODE, NODE_EXISTS, BAD_VERSION and NOT_EMPTY. */
+  /**
+   * These outcomes are ZooKeeper errors: `absent` is NO_NODE, `exists` is NODE_EXISTS, `changed` is
+   * BAD_VERSION, and `occupied` is NOT_EMPTY.
+   */
   | { readonly kind: 'absent' | 'exists' | 'changed' | 'occupied' }
 
 /** The completion callback of a node-zookeeper-client request. */
@@ -131,7 +134,7 @@ export class ZooKeeperSession implements Closeable {
     }
   }
 
-  /** Aborts with a NavstarError when the session ends. */
+  /** An abort signal that fires when the ZooKeeper session ends. Its reason is a NavstarError. */
   get signal(): AbortSignal {
     return this.#ended.signal
   }
@@ -188,8 +191,8 @@ export class ZooKeeperSession implements Closeable {
    * Sends one request and waits for its result.
    *
    * @param attempt describes the request in errors, e.g. `read /mesos`
-   * @throws NavstarError `ZOOKEEPER_FORBIDDEN`, or `ZOOKEEPER_UNREACHABLE`, in which case the request
-   *   may or may not have been applied
+   * @throws NavstarError `ZOOKEEPER_FORBIDDEN`, or `ZOOKEEPER_UNREACHABLE`, in which case the
+   *   request may or may not have been applied
    */
   request<T>(
     attempt: string,
@@ -263,7 +266,7 @@ type Failure = Error | Exception | null
 /** The data and version of a znode. */
 export interface ZnodeData {
   readonly content: Buffer
-  /** Increases by one with each write. */
+  /** The znode's data version, which ZooKeeper increases by one with each write. */
   readonly version: number
 }
 
@@ -302,8 +305,8 @@ export async function listChildren(
       : client.getChildren(path, onChange, reply),
   )
   if (response.kind === 'done') return response.result
-  // The znode is missing, so watch for its creation. If it exists by now, list it again, because an
-  // `exists` watch does not report changes to children.
+  // The znode does not exist, so set a watch for its creation. If it has been created in the
+  // meantime, list its children again, because that watch would not report changes to them.
   const isThere = onChange !== undefined && (await watchZnode(session, path, onChange))
   return isThere ? listChildren(session, path, onChange) : undefined
 }
@@ -372,8 +375,9 @@ export async function removeZnodes(
 }
 
 /**
- * ZooKeeper opcodes. node-zookeeper-client does not implement SYNC. A SYNC request is therefore
- * queued as type DELETE, so that the library expects no reply body.
+ * ZooKeeper opcodes. node-zookeeper-client does not implement the SYNC request. navstar sends it by
+ * making the library treat it as a DELETE, because the library expects no response body for that
+ * type.
  */
 const DELETE = 2
 const SYNC = 9

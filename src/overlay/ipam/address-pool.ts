@@ -16,16 +16,17 @@ import type { NodeSubnet } from '../../model/network.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
 
 /**
- * Tracks the free host numbers of one subnet. Number 0 is the network address, 1 the gateway and
- * the last one the broadcast address. Numbers that were never used are assigned first, then those
- * released longest ago.
+ * Tracks which addresses of one subnet are free for containers. The network, gateway and broadcast
+ * addresses are never assigned. Addresses that have never been used are assigned first, followed by
+ * those that were released longest ago.
  */
-export class AddressPool {
+export class SubnetAddressPool {
   subnet: NodeSubnet
   readonly #end: number
   /**
-   * For each offset in the subnet, the number of addresses in use: 2 if both the IPv4 and the IPv6
-   * address at that offset are assigned.
+   * Maps each used offset from the start of the subnet to the number of addresses assigned at that
+   * offset. A dual-stack container normally has the same offset in IPv4 and IPv6, which counts as
+   * 2.
    */
   readonly #used = new Map<number, number>()
   /**
@@ -80,8 +81,9 @@ export class AddressPool {
   }
 
   /**
-   * Returns the subnet offset of the next address to assign: one that was never used, or one that
-   * was released no later than `cooldownCutoffMs`. Returns undefined if there is none.
+   * Picks the next address to assign and returns its offset from the start of the subnet. An
+   * address that was never used is preferred. Otherwise the address must have been released at or
+   * before `cooldownCutoffMs`. Returns undefined if no address qualifies.
    */
   next(cooldownCutoffMs: number): number | undefined {
     const wasUsed = (number: number) => this.#used.has(number) || this.#released.has(number)
@@ -114,8 +116,8 @@ export class AddressPool {
 }
 
 /**
- * Automatic assignment uses only this many addresses of a subnet. Higher ones must be requested
- * explicitly.
+ * Containers are given addresses automatically only from the first 65,536 of a subnet. A higher
+ * address can still be requested as a static address.
  */
 const MAX_AUTOMATIC_ADDRESSES = 65_536
 
@@ -169,26 +171,33 @@ function addressAt({ base }: Cidr, number: bigint): Ip {
  */
 export type DescribeAddressOwnerCallback = (address: Ip) => string | undefined
 
-/** The state from which {@link chooseContainerAddresses} picks addresses. */
-export interface AddressSelectionInputs {
+/**
+ * Describes which addresses on this node are free, in use or recently released, so that an address
+ * can be chosen for a new container.
+ */
+export interface ContainerAddressAvailability {
   /** This node's subnets of the requested network from which new containers may get addresses. */
-  readonly pools: readonly AddressPool[]
+  readonly pools: readonly SubnetAddressPool[]
   readonly holders: ReadonlyMap<Ip, AttachmentKey>
   readonly describeOwner: DescribeAddressOwnerCallback | undefined
-  /** Only addresses that were released at or before this time (in host uptime) may be reused. */
+  /**
+   * A released address may be reused only if it was released at or before this time, given as host
+   * uptime in milliseconds.
+   */
   readonly cooldownCutoffMs: number
 }
 
 /**
- * Chooses a container's address for each IP family of the network. A requested static address is
- * used as given, and the other IP family gets the same offset in its subnet if that is free.
+ * Chooses a container's IPv4 and/or IPv6 address, depending on the network's IP families. A
+ * requested static address is used as given. In a dual-stack network, the second address gets the
+ * same host part as the first if possible.
  *
  * @throws NavstarError `ADDRESSES_EXHAUSTED`, `ADDRESS_TAKEN`, `ADDRESS_OUTSIDE`, or
  *   `ALLOCATION_UNCONFIRMED` if the node has no subnet yet
  */
 export function chooseContainerAddresses(
   request: AttachmentRequest,
-  choice: AddressSelectionInputs,
+  choice: ContainerAddressAvailability,
 ): readonly ContainerInterfaceAddress[] {
   if (choice.pools.length === 0) {
     const cause = 'this node has no subnet of the network yet'
@@ -219,7 +228,7 @@ export function chooseContainerAddresses(
  */
 function chooseAny(
   request: AttachmentRequest,
-  choice: AddressSelectionInputs,
+  choice: ContainerAddressAvailability,
 ): readonly ContainerInterfaceAddress[] {
   const pools = choice.pools.toSorted((left, right) => right.usedCount - left.usedCount)
   for (const pool of pools) {
@@ -231,7 +240,7 @@ function chooseAny(
 }
 
 interface RequestedAddress {
-  readonly pool: AddressPool
+  readonly pool: SubnetAddressPool
   readonly number: bigint
   readonly attached: ContainerInterfaceAddress
 }
@@ -239,7 +248,7 @@ interface RequestedAddress {
 function resolveRequestedAddress(
   address: Ip,
   request: AttachmentRequest,
-  choice: AddressSelectionInputs,
+  choice: ContainerAddressAvailability,
 ): RequestedAddress {
   const { pools, holders, describeOwner } = choice
   const key = attachmentKeyOf(request)

@@ -1,7 +1,8 @@
 /**
- * Records which addresses are assigned to which container interface (attachment). `IpAllocations`
- * holds the logic and `ContainerInterfaceDatabase` persists it in SQLite. Each change is written to disk
- * first, then to memory, then to the published tables, so a crash cannot cause a duplicate address.
+ * Records which IP addresses are assigned to which container interface. `ContainerAddressAllocator`
+ * chooses the addresses, and `ContainerInterfaceDatabase` stores them in SQLite. Each change is
+ * written to the database before it takes effect in memory, so a crash cannot cause a duplicate
+ * address.
  */
 
 import { DatabaseSync, type StatementSync } from 'node:sqlite'
@@ -20,12 +21,12 @@ import { cidrContains } from '../../model/cidr.ts'
 import { type Ip, writeIpAs16Bytes } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import type { Network, NetworkId, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
-import type { HostBootInfo } from '../context.ts'
+import type { HostBootIdAndUptime } from '../context.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
 import {
-  AddressPool,
   chooseContainerAddresses,
   type DescribeAddressOwnerCallback,
+  SubnetAddressPool,
 } from './address-pool.ts'
 
 /**
@@ -49,15 +50,15 @@ export interface StoredContainerInterface {
 }
 
 /**
- * The database, settings and result tables of the container address allocator, {@link
- * IpAllocations}.
+ * The database and settings of {@link ContainerAddressAllocator}, and the tables in which it
+ * publishes the assigned addresses and the address counts per subnet.
  */
-export interface IpAllocationsOptions {
+export interface /*@rename ContainerAddressAllocatorOptions*/ IpAllocationsOptions {
   readonly file: Pick<
     ContainerInterfaceDatabase,
     'records' | 'released' | 'put' | 'remove' | 'close'
   >
-  readonly boot: HostBootInfo
+  readonly boot: HostBootIdAndUptime
   /** How long a released address is excluded from automatic assignment. */
   readonly cooldownMs: number
   readonly describeOwner?: DescribeAddressOwnerCallback
@@ -68,17 +69,19 @@ export interface IpAllocationsOptions {
 }
 
 /** The IP addresses and host ports assigned to the container interfaces on this node. */
-export class IpAllocations {
+export class /*@rename ContainerAddressAllocator*/ IpAllocations {
   readonly #options: IpAllocationsOptions
   readonly #records = new Map<AttachmentKey, StoredContainerInterface>()
   readonly #holders = new Map<Ip, AttachmentKey>()
   /** The host uptime in milliseconds at which each address was released, oldest first. */
   readonly #released = new Map<Ip, number>()
-  readonly #pools = new Map<SubnetKey, AddressPool>()
+  readonly #pools = new Map<SubnetKey, SubnetAddressPool>()
   #dead: ReadonlySet<AttachmentKey> = new Set()
 
   /**
-   * Loads all address assignments from the database. @throws Error if the database is unreadable
+   * Loads all address assignments from the database.
+   *
+   * @throws Error if the database is unreadable
    */
   constructor(options: IpAllocationsOptions) {
     this.#options = options
@@ -93,9 +96,9 @@ export class IpAllocations {
   }
 
   /**
-   * Returns the container interfaces whose network namespace no longer exists, and whose addresses
-   * have therefore leaked. An interface with no recorded namespace path is assumed to exist until
-   * the next reboot.
+   * Returns the container interfaces whose network namespace no longer exists. Their addresses have
+   * leaked. If the runtime supplied no namespace path for an interface, it is returned only after
+   * the host has rebooted.
    */
   findDead(): ReadonlyMap<AttachmentKey, StoredContainerInterface> {
     const dead = new Map([...this.#records].filter(([, record]) => !this.#isAlive(record)))
@@ -115,14 +118,15 @@ export class IpAllocations {
     for (const [key, subnet] of ownSubnets) {
       const pool = this.#pools.get(key)
       if (pool !== undefined) pool.subnet = subnet
-      else this.#pools.set(key, new AddressPool(subnet, this.#holders.keys(), this.#released))
+      else this.#pools.set(key, new SubnetAddressPool(subnet, this.#holders.keys(), this.#released))
     }
     this.refreshUsage()
   }
 
   /**
-   * Checks that a new container would get an address. @throws NavstarError like {@link
-   * IpAllocations.attach}
+   * Checks that an address is available for a new container in the network, without assigning it.
+   *
+   * @throws NavstarError like {@link ContainerAddressAllocator.attach}
    */
   assertFree(network: NetworkName, isFresh: boolean): void {
     const id = { network, containerId: '', interfaceName: '', runtime: 'cni' } as const
@@ -217,7 +221,7 @@ export class IpAllocations {
     return { attachment: { ...request, attached, mac: deriveMac(attached) }, networkId }
   }
 
-  /** A host port can be mapped to only one container. */
+  /** Throws `PORT_TAKEN` if the requested host port is already mapped to another container. */
   #assertPortFree(mapping: PortMapping, key: AttachmentKey): void {
     const port = `${mapping.protocol}/${mapping.hostPort}`
     for (const [other, { attachment }] of this.#records) {
@@ -229,9 +233,10 @@ export class IpAllocations {
   }
 
   /**
-   * Returns true if a container that is attached again may keep its addresses. They must include
-   * all requested addresses and still lie in this node's subnets. After a reboot, the node's subnet
-   * lease must also have been renewed recently.
+   * Returns true if a container that requests addresses a second time may keep the ones it has.
+   * They must include any static addresses in the request, and must still lie in this node's
+   * subnets. If the host has rebooted in between, the node must also have renewed its subnet lease
+   * recently (`isFresh`).
    */
   #canKeepAddresses(
     { attachment, boot, networkId }: StoredContainerInterface,
@@ -286,8 +291,8 @@ function overlaps(left: PortMapping, right: PortMapping): boolean {
 }
 
 /**
- * Derives the MAC from the first IP address, so that neighbour caches stay correct when the address
- * is reassigned to another container.
+ * Derives a container's MAC address from its first IP address. If that IP address is later given to
+ * another container, the MAC stays the same, so ARP and NDP caches remain correct.
  */
 function deriveMac(attached: readonly ContainerInterfaceAddress[]): Mac {
   const bytes = new Uint8Array(16)
@@ -305,7 +310,10 @@ export interface ReleasedAddress {
   readonly uptimeMs: number
 }
 
-/** Increment this when a change makes the database unreadable for older daemons. */
+/**
+ * The version of the SQLite schema. Increment it when a change makes the database unreadable for
+ * older versions of navstar.
+ */
 const FORMAT = 1
 
 const SCHEMA = `
@@ -326,8 +334,8 @@ const SCHEMA = `
  * The SQLite database of container interfaces and their addresses. Only one process can have it
  * open at a time.
  *
- * A change survives a process crash once the call has returned. It is not synced to the disk,
- * because a power loss also ends every container (`docs/overlay.md`, Addresses).
+ * A completed write survives a crash of the daemon, but not necessarily a power loss. That is
+ * acceptable, because a power loss also stops every container (`docs/overlay.md`, Addresses).
  */
 export class ContainerInterfaceDatabase {
   readonly #database: DatabaseSync
@@ -370,8 +378,9 @@ export class ContainerInterfaceDatabase {
   }
 
   /**
-   * Inserts or replaces the record of a container interface. @throws NavstarError
-   * `ATTACHMENTS_WRITE_FAILED`
+   * Inserts or replaces the record of a container interface.
+   *
+   * @throws NavstarError `ATTACHMENTS_WRITE_FAILED`
    */
   put(record: StoredContainerInterface, uptimeMs: number): void {
     const key = attachmentKeyOf(record.attachment)
@@ -386,8 +395,9 @@ export class ContainerInterfaceDatabase {
   }
 
   /**
-   * Deletes the record of a container interface and releases its addresses. @throws NavstarError
-   * `ATTACHMENTS_WRITE_FAILED`
+   * Deletes the record of a container interface and releases its addresses.
+   *
+   * @throws NavstarError `ATTACHMENTS_WRITE_FAILED`
    */
   remove(key: AttachmentKey, boot: string, uptimeMs: number): void {
     this.#change(`release ${key}`, () => {

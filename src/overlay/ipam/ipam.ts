@@ -1,7 +1,7 @@
 /**
  * IP address management (IPAM) for this node's containers. This file performs the I/O around
- * `IpAllocations`: it opens the database, retries requests while the node waits for a subnet, and
- * periodically releases addresses whose container or network no longer exists.
+ * `ContainerAddressAllocator`: it opens the database, retries requests while the node waits for a
+ * subnet, and periodically releases addresses whose container or network no longer exists.
  */
 import { statfsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
@@ -18,7 +18,7 @@ import {
   attachmentKeyOf,
 } from '../../model/attachment.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
-import { DeletionGracePeriod, type HostBootInfo } from '../context.ts'
+import { DeletionGracePeriod, type HostBootIdAndUptime } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
 import type { DescribeAddressOwnerCallback } from './address-pool.ts'
@@ -43,7 +43,7 @@ export interface IpamDependencies {
    */
   readonly waitUntilProgrammed: (attachment: Attachment) => Promise<void>
   readonly describeOwner: DescribeAddressOwnerCallback
-  readonly boot: HostBootInfo
+  readonly boot: HostBootIdAndUptime
 }
 
 /**
@@ -141,9 +141,10 @@ export class Ipam implements ContainerIpam {
     try {
       return this.#open().detach(key)
     } catch (error) {
-      // Let the container stop even if the database write failed, provided that its network
-      // namespace path is known. The periodic cleanup releases its addresses once that namespace is
-      // gone.
+      // Releasing the container's addresses in the database has failed. Report success anyway, so
+      // that the container can stop: a periodic cleanup releases the addresses once the container's
+      // network namespace is gone. That cleanup needs the namespace path, so rethrow if the path is
+      // unknown.
       const attachment = this.attachments.snapshot.rows.get(key)
       if (attachment !== undefined && attachment.namespacePath === undefined) throw error
       this.#log.warn('failed to release addresses, will retry', { attachment: key, error })
@@ -239,7 +240,10 @@ export class Ipam implements ContainerIpam {
     allocations.refreshUsage()
   }
 
-  /** Releases the addresses of containers whose network was removed by force. */
+  /**
+   * Releases the addresses of containers whose overlay network no longer exists. This happens when
+   * an operator forces the removal of a network that is in use.
+   */
   #releaseOrphans(): void {
     const { rows, isComplete } = this.#deps.networks.snapshot
     if (this.#allocations === undefined || !isComplete) return
@@ -259,7 +263,7 @@ export class Ipam implements ContainerIpam {
   }
 }
 
-/** `NSFS_MAGIC`. **Source:** linux/magic.h */
+/** The file system type that `statfs` reports for a namespace file. **Source:** linux/magic.h */
 const NSFS_MAGIC = 0x6e736673
 
 /**

@@ -1,11 +1,12 @@
 /**
- * Computes the security associations (SAs) and security policies (SPs) that this node needs, and
- * the xfrm operations that install them. The kernel calls an SA a state. Three invariants apply:
+ * Computes the IPsec security associations (SAs) and security policies that this node needs, and
+ * the xfrm operations that install them. The kernel calls an SA a state.
  *
- * 1. An inbound SA is installed before its key is published, so peers never send too early.
- * 2. Traffic leaves an outbound SA only once the peer can decrypt with its successor.
- * 3. No SA is installed twice with the same secret. Its sequence number would restart, and AES-GCM
- *    would then reuse nonces.
+ * Two rules prevent packet loss. A node publishes a public key only after installing the inbound
+ * SAs for it. It switches to a new outbound SA only once the peer can decrypt with that SA.
+ *
+ * A third rule protects the encryption: no SA is installed twice with the same secret. Its sequence
+ * number would restart, and AES-GCM would then reuse nonces.
  */
 
 import { NavstarError } from '../../base/errors.ts'
@@ -24,7 +25,7 @@ import {
   decodeSpi,
   type EspSecretCache,
   encodeSpi,
-  type IpsecDesiredStateInputs,
+  type IpsecKeysAndPeers,
   type IpsecPeer,
   type IpsecReceivingPublicKey,
   XFRM_POLICY_PRIORITIES,
@@ -52,8 +53,8 @@ export class XfrmUpdatePlan {
   /** The identifiers of the IPsec SAs and policies that must stay in the kernel. */
   readonly wanted: Set<string> = new Set()
   /**
-   * The ids of this node's IPsec receiving keys that must be replaced, because an inbound SA
-   * derived from them has disappeared from the kernel.
+   * The ids of this node's keys for inbound IPsec traffic that must be replaced. A key is listed if
+   * an SA derived from it has disappeared from the kernel, because reinstalling that SA is unsafe.
    */
   readonly lostOffers: Set<number> = new Set()
   /** The peers to which encrypted traffic is dropped, because they share no key with this node. */
@@ -68,11 +69,15 @@ export class XfrmUpdatePlan {
    * yet, so traffic to that peer still uses the previous SA.
    */
   isWaiting = false
-  readonly #inputs: IpsecDesiredStateInputs
-  readonly #programmed: XfrmCache
+  readonly #inputs: IpsecKeysAndPeers
+  readonly #programmed: InstalledXfrmStateCache
   readonly #secretCache: EspSecretCache
 
-  constructor(inputs: IpsecDesiredStateInputs, programmed: XfrmCache, secretCache: EspSecretCache) {
+  constructor(
+    inputs: IpsecKeysAndPeers,
+    programmed: InstalledXfrmStateCache,
+    secretCache: EspSecretCache,
+  ) {
     this.#inputs = inputs
     this.#programmed = programmed
     this.#secretCache = secretCache
@@ -84,7 +89,8 @@ export class XfrmUpdatePlan {
   }
 
   /**
-   * Computes the inbound SAs for traffic from a peer: one for each of this node's receiving keys.
+   * Computes the inbound IPsec SAs for traffic from one peer. This node has a key pair for each
+   * pre-shared cluster key, and the peer may use any of them, so each key pair gets an SA.
    */
   #planInbound(peer: IpsecPeer): void {
     const { self, offers, secrets } = this.#inputs
@@ -104,9 +110,9 @@ export class XfrmUpdatePlan {
   }
 
   /**
-   * Keeps old inbound SAs that peers may still use. An SA is kept if it belongs to a peer's
-   * previous sending key, or to a local key whose replacement is not ready. All SAs of a peer whose
-   * daemon is down are kept too, because that peer cannot learn new keys.
+   * Keeps old inbound IPsec SAs in the kernel while peers may still send with them. That is the
+   * case while the peer or this node is replacing a key. It is also the case while the peer's
+   * daemon is down, because that peer cannot learn new keys.
    */
   #retainInbound(): void {
     const { self, peers, offers } = this.#inputs
@@ -139,8 +145,9 @@ export class XfrmUpdatePlan {
     }
     const target = this.#outboundState(peer)
     if (!peer.isPresent) {
-      // Keep the outbound SA of a peer that has disappeared, because reinstalling the SA when the
-      // peer returns would force this node to rekey.
+      // The peer has disappeared from the overlay, but keep the outbound IPsec SA to it. An SA
+      // cannot be reinstalled with the same key, so deleting it would force a rekey if the peer
+      // returns.
       if (target !== undefined) this.wanted.add(formatSaId(target))
       return
     }
@@ -190,9 +197,9 @@ export class XfrmUpdatePlan {
   }
 
   /**
-   * Selects the peer's public key from which to derive the outbound SA. Each such key is paired
-   * with a pre-shared cluster key. The one paired with the active cluster key is preferred. The
-   * fallback is the newest one whose cluster key both nodes have.
+   * Selects one of a peer's public keys for encrypting traffic to that peer. The peer publishes one
+   * public key for each pre-shared cluster key that it has. The key for the currently active
+   * cluster key is preferred. Otherwise the last one whose cluster key this node also has is used.
    */
   #bestOffer(offers: readonly IpsecReceivingPublicKey[]): IpsecReceivingPublicKey | undefined {
     const { secrets } = this.#inputs
@@ -209,8 +216,9 @@ export class XfrmUpdatePlan {
   }
 
   /**
-   * Marks an SA as desired, and queues its installation if it is missing. Returns false if the SA
-   * was installed earlier and has since disappeared, because reinstalling it would reuse nonces.
+   * Adds an IPsec SA to the desired state, and queues its installation if the kernel lacks it.
+   * Returns false if the SA was installed earlier and has disappeared. Such an SA is not
+   * reinstalled, because AES-GCM would then reuse nonces.
    */
   #needState(state: EspState): boolean {
     const key = formatSaId(state)
@@ -218,8 +226,8 @@ export class XfrmUpdatePlan {
     const programmed = this.#programmed.states.get(key)
     if (programmed !== undefined && isSameState(programmed, state)) return true
     if (this.#programmed.wasInstalled(state.secret)) return false
-    // The kernel has a stale SA with the same SPI, which happens if a restarted peer picks the same
-    // key number by chance. Delete the stale SA first.
+    // If the kernel has a different SA with the same SPI, delete it first. The SPI is built from
+    // random key ids, so a restarted peer can produce the same SPI by chance.
     if (programmed !== undefined) this.operations.push({ kind: 'deleteState', state: programmed })
     this.operations.push({ kind: 'addState', state })
     return true
@@ -236,7 +244,7 @@ export class XfrmUpdatePlan {
  * policy is up to date.
  */
 export function computeIpsecPolicyUpdate(
-  { policies }: XfrmCache,
+  { policies }: InstalledXfrmStateCache,
   policy: EspPolicy,
 ): XfrmOperation[] {
   const programmed = policies.get(formatPolicySelector(policy))
@@ -263,7 +271,7 @@ const OUR_PRIORITIES: readonly number[] = Object.values(XFRM_POLICY_PRIORITIES)
  * An in-memory copy of navstar's IPsec SAs and policies. It is loaded from the kernel and then
  * updated after every applied operation.
  */
-export class XfrmCache {
+export class InstalledXfrmStateCache {
   /**
    * The installed IPsec SAs, indexed by their kernel identifier (destination and SPI) in text form.
    */

@@ -23,9 +23,9 @@ import {
   ownRecordIdOf,
   RECORD_KINDS,
 } from '../../model/record.ts'
-import type { ContextWithoutStateFiles, OverlayTables } from '../context.ts'
+import type { ContextWithoutStateFiles, OverlayTopologyTables } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import type { PeerGossipTables } from '../peers/conflicts.ts'
+import type { GossipMemberAndRecordTables } from '../peers/conflicts.ts'
 import { ENCRYPTED_VXLAN_DEVICE } from '../vxlan/devices.ts'
 import type { IpsecEndpoint } from './keys.ts'
 import {
@@ -34,19 +34,22 @@ import {
   type IpsecKeyAdvertisement,
   KEY_ADVERTISEMENT_VERSION,
 } from './keys.ts'
-import { IpsecPeers } from './peers.ts'
+import { IpsecPeerTracker } from './peers.ts'
 import { EncryptedNetworkFilter, IpsecReconciler, type IpsecRekeyDelays } from './sync.ts'
 
-/** The cluster state from gossip that IPsec needs. */
-export interface IpsecGossipTables extends PeerGossipTables {
+/**
+ * The cluster members, their gossip records with IPsec public keys, and the pre-shared cluster
+ * keys.
+ */
+export interface IpsecPeerAndKeyTables extends GossipMemberAndRecordTables {
   /** The cluster's pre-shared keys, by key id. */
   readonly secrets: Table<string, ClusterSecret>
 }
 
-interface IpsecDependencies extends Omit<OverlayTables, 'ownSubnets'> {
-  /** The xfrm client of the namespace that contains the VXLAN devices. */
+interface IpsecDependencies extends Omit<OverlayTopologyTables, 'ownSubnets'> {
+  /** The kernel's IPsec (xfrm) API, opened in the network namespace that has the VXLAN devices. */
   readonly xfrm: IpsecXfrmApi
-  readonly gossip: IpsecGossipTables
+  readonly gossip: IpsecPeerAndKeyTables
 }
 
 /**
@@ -59,7 +62,10 @@ const TIMING: IpsecRekeyDelays & { readonly pollMs: number } = {
   pollMs: 1000,
 }
 
-/** The running IPsec subsystem. */
+/**
+ * The handle that {@link startIpsec} returns. It exposes this node's IPsec public keys, status and
+ * errors, and the networks that are safe to set up.
+ */
 export interface IpsecSubsystem {
   /**
    * The overlay networks that are safe to set up on this node. An encrypted network is listed only
@@ -69,8 +75,8 @@ export interface IpsecSubsystem {
   /** The gossip record that contains this node's IPsec public keys. */
   readonly records: Table<OwnRecordId, OwnRecord>
   /**
-   * Returns the state of IPsec reconciliation. `isInSync` is false while a rekey or a delayed SA
-   * deletion is pending.
+   * Reports whether the kernel's IPsec configuration matches the desired one. `isInSync` is false
+   * during a rekey, and while unused SAs are waiting to be deleted.
    */
   status(): ReconcileStatus
   /** Returns errors that explain why encrypted traffic to some or all peers is blocked. */
@@ -96,7 +102,7 @@ export function startIpsec(
   const log = ctx.log.child('encryption')
   const metrics = overlayMetrics(ctx.registry)
   const records = new Table<OwnRecordId, OwnRecord>()
-  const peers = new IpsecPeers(gossip, vtepPeers, (node) =>
+  const peers = new IpsecPeerTracker(gossip, vtepPeers, (node) =>
     log.warn('failed to decode a peer’s IPsec key advertisement', { node }),
   )
   const gate = new EncryptedNetworkFilter(networks, () => sync.decision)

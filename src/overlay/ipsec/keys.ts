@@ -22,8 +22,8 @@ import type { ClusterSecret, NodeId } from '../../model/node.ts'
 /** An X25519 public key that a node publishes by gossip. */
 export interface IpsecPublicKey {
   /**
-   * A small identifier (0 to 63) that distinguishes the keys that a node uses at the same time. It
-   * becomes part of the SPI.
+   * The id of this IPsec key, from 0 to 63. A node has several keys at once, and the id is encoded
+   * in the SPI to show which key an SA uses.
    */
   readonly number: number
   /** The 32-byte X25519 public key in hexadecimal. */
@@ -38,7 +38,7 @@ export interface LocalX25519KeyPair extends IpsecPublicKey {
 /** The DER (SubjectPublicKeyInfo) header of a 32-byte X25519 public key. **Source:** RFC 8410 §4 */
 const DER_PREFIX = '302a300506032b656e032100'
 
-/** A 32-byte AES-256 key followed by the 4-byte salt of RFC 4106. */
+/** The length of an ESP secret: a 32-byte AES-256 key followed by the 4-byte salt of RFC 4106. */
 const ESP_SECRET_BYTES = 36
 
 /** Generates an X25519 key pair from the operating system's random source. */
@@ -49,15 +49,15 @@ export function generateX25519KeyPair(number: number): LocalX25519KeyPair {
 }
 
 /** The inputs for deriving the ESP secret of one direction between two nodes. */
-export interface KeyAgreementInputs {
+export interface EspKeyDerivationParameters {
   /**
-   * This node's X25519 key pair: its key for outbound traffic if `isSender` is true, and a key for
-   * inbound traffic otherwise.
+   * This node's X25519 key pair. Nodes have separate key pairs for sending and receiving. This is
+   * the one for sending if `isSender` is true, and one for receiving otherwise.
    */
   readonly own: LocalX25519KeyPair
   /**
-   * The peer's X25519 public key: its key for inbound traffic if this node is the sender, and its
-   * key for outbound traffic otherwise.
+   * The peer's X25519 public key. Nodes have separate keys for sending and receiving. If this node
+   * is the sender, this is the peer's key for receiving, and vice versa.
    */
   readonly theirs: IpsecPublicKey
   /** A pre-shared cluster key that both nodes have. */
@@ -68,13 +68,13 @@ export interface KeyAgreementInputs {
 }
 
 /**
- * Derives the ESP secret for one direction with X25519 and HKDF. Only the two nodes can compute it,
- * and it is unique to the pair of keys and the direction (ADR 12). The two label strings
- * are part of the protocol and must not change.
+ * Derives the ESP secret for traffic in one direction between two nodes, using X25519 and HKDF (ADR
+ * 12). Only those two nodes can compute it. The strings `overlay esp` and `navstar esp 1` are
+ * inputs to the derivation, so changing them would break compatibility with other nodes.
  *
  * @throws Error if the peer's public key is invalid
  */
-export function deriveEspSecret(agreement: KeyAgreementInputs): Uint8Array {
+export function deriveEspSecret(agreement: EspKeyDerivationParameters): Uint8Array {
   const { own, theirs, secret, sender, receiver, isSender } = agreement
   const der = Buffer.from(DER_PREFIX + theirs.hex, 'hex')
   const publicKey = createPublicKey({ key: der, format: 'der', type: 'spki' })
@@ -101,15 +101,16 @@ export class EspSecretCache {
   #derivations = 0
 
   /**
-   * True if some ESP secrets were postponed to the next reconciliation pass, because this pass
-   * reached its limit of derivations.
+   * True if more ESP secrets are needed than one update of the IPsec configuration may derive. The
+   * remaining secrets are derived during the next update.
    */
   get hasDeferred(): boolean {
     return this.#derivations > MAX_DERIVATIONS_PER_ROUND
   }
 
   /**
-   * Starts a reconciliation pass, and evicts the cached secrets that the previous pass did not use.
+   * Called before each update of the IPsec configuration. It resets the count of derived ESP
+   * secrets, and evicts the cached secrets that the previous update did not use.
    */
   beginRound(): void {
     this.#previous = this.#current
@@ -118,10 +119,11 @@ export class EspSecretCache {
   }
 
   /**
-   * Returns the ESP secret from the cache or derives it. Returns undefined if the peer's public key
-   * is invalid, or if this reconciliation pass has reached its limit of derivations.
+   * Returns the ESP secret from the cache, or derives it. Returns undefined if the peer's public
+   * key is invalid. It also returns undefined once {@link MAX_DERIVATIONS_PER_ROUND} secrets have
+   * been derived in the current update of the IPsec configuration.
    */
-  find(agreement: KeyAgreementInputs): Uint8Array | undefined {
+  find(agreement: EspKeyDerivationParameters): Uint8Array | undefined {
     const name = agreement.own.hex + agreement.theirs.hex
     if (!this.#previous.has(name) && ++this.#derivations > MAX_DERIVATIONS_PER_ROUND)
       return undefined
@@ -129,14 +131,15 @@ export class EspSecretCache {
     try {
       if (!this.#previous.has(name)) secret = deriveEspSecret(agreement)
     } catch {
-      // OpenSSL rejects low-order points, which would yield a predictable secret.
+      // The peer's public key is invalid, so no ESP secret is derived. For example, OpenSSL rejects
+      // X25519 low-order points, which would yield a predictable secret.
     }
     this.#current.set(name, secret)
     return secret
   }
 }
 
-/** A key pair from which this node derives inbound SAs, with its life cycle state. */
+/** One of this node's X25519 key pairs for decrypting inbound IPsec traffic. */
 export interface IpsecReceivingKeyPair extends LocalX25519KeyPair, IpsecReceivingPublicKey {
   /**
    * The life cycle state of this IPsec key. `preparing`: its inbound SAs are being installed, and
@@ -151,7 +154,7 @@ export interface IpsecReceivingKeyPair extends LocalX25519KeyPair, IpsecReceivin
  * The numeric ids of the IPsec keys that installed SAs use. A new key must get a different id,
  * because the id becomes part of the SPI.
  */
-export interface UsedIpsecKeyNumbers {
+export interface IpsecKeyIdsInUse {
   readonly sending: ReadonlySet<number>
   readonly offers: ReadonlySet<number>
 }
@@ -166,10 +169,11 @@ export class LocalIpsecKeys {
   offers: readonly IpsecReceivingKeyPair[] = []
 
   /**
-   * Generates or removes receiving keys so that there is one for each pre-shared cluster key.
-   * Returns the current sending key.
+   * Ensures that this node has one key pair for outbound IPsec traffic, and one key pair for
+   * inbound traffic per pre-shared cluster key. Key pairs of removed cluster keys are discarded.
+   * Returns the key pair for outbound traffic.
    */
-  update(secretIds: ReadonlySet<string>, taken: UsedIpsecKeyNumbers): LocalX25519KeyPair {
+  update(secretIds: ReadonlySet<string>, taken: IpsecKeyIdsInUse): LocalX25519KeyPair {
     this.sending ??= generateX25519KeyPair(pickKeyNumber(taken.sending))
     if (this.offers.some(({ secretId }) => !secretIds.has(secretId)))
       this.offers = this.offers.filter(({ secretId }) => secretIds.has(secretId))
@@ -186,7 +190,7 @@ export class LocalIpsecKeys {
    * Generates a new sending key. This is required when an outbound SA has disappeared from the
    * kernel, because reinstalling the SA with the same key would reuse nonces.
    */
-  replaceSending(taken: UsedIpsecKeyNumbers): void {
+  replaceSending(taken: IpsecKeyIdsInUse): void {
     const numbers = new Set(taken.sending)
     if (this.sending !== undefined) numbers.add(this.sending.number)
     this.sending = generateX25519KeyPair(pickKeyNumber(numbers))
@@ -204,8 +208,9 @@ export class LocalIpsecKeys {
   }
 
   /**
-   * Marks new receiving keys as ready to publish, and discards the keys that they replace. All
-   * inbound SAs must be installed before this call.
+   * Marks this node's new keys for inbound IPsec traffic as ready to be published to peers, and
+   * discards the keys that they replace. Call it only after the inbound SAs for the new keys are
+   * installed in the kernel.
    */
   open(): void {
     if (this.offers.every(({ stage }) => stage === 'open')) return
@@ -221,8 +226,9 @@ export class LocalIpsecKeys {
 }
 
 /**
- * Picks an unused numeric id for a new IPsec key, or reuses one if all are taken. The choice is
- * random, because peers may still have SAs with ids from before this daemon restarted.
+ * Picks an id from 0 to 63 for a new IPsec key, avoiding the ids in `taken` if possible. The id is
+ * random, so that it is unlikely to match a key from before a daemon restart, for which peers may
+ * still have SAs.
  */
 function pickKeyNumber(taken: ReadonlySet<number>): number {
   const first = randomInt(KEY_NUMBERS)
@@ -239,8 +245,8 @@ const PUBLIC_KEY_BYTES = 32
 export const KEY_ADVERTISEMENT_VERSION = 1
 
 /**
- * A public key that peers use to derive the SAs on which they send to a node. The node publishes it
- * only after installing the matching inbound SAs.
+ * A public key that a node publishes so that peers can encrypt IPsec traffic to it. The node
+ * publishes the key only after installing the SAs that decrypt this traffic.
  */
 export interface IpsecReceivingPublicKey extends IpsecPublicKey {
   /**
@@ -254,7 +260,10 @@ export interface IpsecReceivingPublicKey extends IpsecPublicKey {
  * The public keys that a node publishes by gossip, from which peers derive SAs in both directions.
  */
 export interface IpsecKeyAdvertisement {
-  /** The key from which the node derives new outbound SAs. */
+  /**
+   * The public key that the node uses for its outbound IPsec traffic. Peers need it to derive the
+   * SAs that decrypt this traffic.
+   */
   readonly sending: IpsecPublicKey
   /**
    * The numeric ids of the node's previous IPsec keys for outbound traffic. The node still uses
@@ -265,11 +274,15 @@ export interface IpsecKeyAdvertisement {
 }
 
 /**
- * Encodes the value of a gossip record of kind `encryption`. Version 1 consists of:
+ * Encodes a node's IPsec public keys as the value of a gossip record. The format has three parts.
  *
- * 1. the sending key: its number (1 byte) and public key (32 bytes);
- * 2. a count (1 byte) and the numbers of previous sending keys (1 byte each);
- * 3. a count (1 byte) and the offers: number (1), cluster key id (4) and public key (32).
+ * First comes the key for outbound traffic: its id (1 byte) and public key (32 bytes).
+ *
+ * Next come a count (1 byte) and the ids of older outbound keys that are still in use (1 byte
+ * each).
+ *
+ * Last come a count (1 byte) and the keys for inbound traffic. Each has an id (1 byte), the id of a
+ * pre-shared cluster key (4 bytes) and a public key (32 bytes).
  */
 export function encodeKeyAdvertisement({
   sending,
@@ -334,7 +347,7 @@ export const XFRM_REQUEST_ID = 0x6e766573
  */
 export const XFRM_POLICY_PRIORITIES = { peer: 1000, port: 2000 } as const
 
-/** A node as one end of an SA. */
+/** Identifies a node as the sender or receiver of an IPsec security association (SA). */
 export interface IpsecEndpoint {
   readonly node: NodeId
   /** The node's underlay address. */
@@ -343,13 +356,16 @@ export interface IpsecEndpoint {
   readonly index: number
 }
 
-/** A peer with its published keys and its liveness. */
+/**
+ * Another node with which this node exchanges IPsec traffic: its address, its public keys and
+ * whether it is running.
+ */
 export interface IpsecPeer extends IpsecEndpoint {
-  /** Absent until the peer has published its keys. */
+  /** The peer's IPsec public keys. Absent until the peer has published them by gossip. */
   readonly advertisement?: IpsecKeyAdvertisement
   /**
-   * False if the node is no longer an overlay peer. No traffic is sent to it, but its SAs are kept
-   * in case it returns.
+   * True if the node is currently a peer in the overlay. If false, no traffic is sent to it, but
+   * its IPsec SAs are kept in case it returns.
    */
   readonly isPresent: boolean
   /**
@@ -360,7 +376,7 @@ export interface IpsecPeer extends IpsecEndpoint {
 }
 
 /** All inputs from which the desired IPsec SAs and policies are computed. */
-export interface IpsecDesiredStateInputs {
+export interface IpsecKeysAndPeers {
   readonly self: IpsecEndpoint
   readonly port: number
   readonly sending: LocalX25519KeyPair
@@ -391,10 +407,10 @@ export interface SpiFields {
 }
 
 /**
- * Returns the low 20 bits of a VTEP address, which are unique if the VTEP range is a /12 or
- * smaller.
+ * Returns the low 20 bits of a VTEP address. They identify the sending node within an IPsec SPI,
+ * and are unique if the VTEP address range is a /12 or smaller.
  */
-export function getVtepIndex(address: Ipv4): number {
+export function /*@rename getVtepAddressLowBits*/ getVtepIndex(address: Ipv4): number {
   return Number(ipToBigint(address) & 0xfffffn)
 }
 

@@ -1,11 +1,12 @@
 /**
- * Tracks the peers as IPsec needs them: their addresses from the VTEP records, their public keys
- * from the key advertisements, and whether they have had time to learn this node's sending key.
+ * Collects the data that IPsec needs about each peer: its addresses and its public keys, both
+ * learned by gossip. This file also estimates whether each peer has received this node's current
+ * public key.
  */
 import type { Table } from '../../base/table.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type ClusterRecordId, parseClusterRecordId, RECORD_KINDS } from '../../model/record.ts'
-import type { PeerGossipTables } from '../peers/conflicts.ts'
+import type { GossipMemberAndRecordTables } from '../peers/conflicts.ts'
 import type { Peer } from '../peers/peer.ts'
 import {
   decodeKeyAdvertisement,
@@ -18,8 +19,8 @@ import {
  * Combines each peer's VTEP with its published IPsec keys. A peer is removed only when both are
  * gone, so its SAs survive the temporary loss of either one, for example while its daemon restarts.
  */
-export class IpsecPeers {
-  readonly #gossip: PeerGossipTables
+export class IpsecPeerTracker {
+  readonly #gossip: GossipMemberAndRecordTables
   readonly #peers: Table<NodeId, Peer>
   readonly #onInvalidRecord: (node: NodeId) => void
   readonly #vteps = new Map<NodeId, Peer>()
@@ -29,7 +30,7 @@ export class IpsecPeers {
    * `onInvalidRecord` is called when the gossip record with a node's IPsec keys cannot be decoded.
    */
   constructor(
-    gossip: PeerGossipTables,
+    gossip: GossipMemberAndRecordTables,
     peers: Table<NodeId, Peer>,
     onInvalidRecord: (node: NodeId) => void,
   ) {
@@ -93,13 +94,13 @@ export class IpsecPeers {
 }
 
 /**
- * Tracks which peers can decrypt with this node's current sending key.
+ * Estimates which peers have received this node's current IPsec public key, and can therefore
+ * decrypt traffic that uses it.
  *
- * Keys spread by gossip, which has no acknowledgements. A peer is assumed to have installed its
- * inbound SA once it has been alive for `propagationMs` since the key was published. Packets
- * encrypted with the new key before then would be dropped.
+ * Keys spread by gossip, which has no acknowledgements. A peer is assumed to have the key once it
+ * has been alive for `propagationMs` since the key was published.
  */
-export class KeyPropagationTracker {
+export class PublicKeyPropagationTracker {
   readonly #propagationMs: number
   readonly #aliveSinceMs = new Map<NodeId, number>()
   readonly #peersWithKey = new Set<NodeId>()
@@ -124,8 +125,8 @@ export class KeyPropagationTracker {
   }
 
   /**
-   * Updates how long each peer has had to learn this node's public key. The timer of a peer that is
-   * not alive is reset.
+   * Determines which peers are assumed to have received this node's IPsec public key. A peer
+   * qualifies once it has been continuously alive for `propagationMs` since the key was published.
    */
   update(peers: readonly IpsecPeer[], nowMs: number): void {
     for (const { node, isAlive } of peers) {

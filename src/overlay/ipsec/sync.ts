@@ -1,8 +1,10 @@
 /**
- * The IPsec reconciler. Each pass computes the security associations (SAs) and security policies
- * (SPs) for the current keys and peers, deletes unused ones after a grace period, and publishes a
- * public key only after its inbound SAs are installed. `EncryptedNetworkFilter` delays the setup of
- * encrypted networks until the kernel drops their plaintext packets.
+ * Keeps the kernel's IPsec security associations (SAs) and policies in line with the current keys
+ * and peers. Unused SAs are deleted after a grace period. A public key is published only after its
+ * inbound SAs are installed.
+ *
+ * This file also delays the setup of encrypted overlay networks until the kernel drops their
+ * plaintext packets.
  */
 import type { Clock } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -17,7 +19,7 @@ import { DeletionGracePeriod } from '../context.ts'
 import {
   buildPlaintextDropPolicies,
   computeIpsecPolicyUpdate,
-  XfrmCache,
+  InstalledXfrmStateCache,
   XfrmUpdatePlan,
 } from './desired-state.ts'
 import {
@@ -25,12 +27,12 @@ import {
   EspSecretCache,
   type IpsecEndpoint,
   type IpsecKeyAdvertisement,
+  type IpsecKeyIdsInUse,
   type IpsecPeer,
   LocalIpsecKeys,
-  type UsedIpsecKeyNumbers,
   XFRM_POLICY_PRIORITIES,
 } from './keys.ts'
-import { KeyPropagationTracker } from './peers.ts'
+import { PublicKeyPropagationTracker } from './peers.ts'
 
 /** The delays that prevent packet loss while keys change. */
 export interface IpsecRekeyDelays {
@@ -44,7 +46,10 @@ export interface IpsecRekeyDelays {
 }
 
 interface IpsecSyncOptions {
-  /** The UDP port of the encrypted VXLAN device. */
+  /**
+   * The UDP port of the VXLAN device that carries encrypted networks. IPsec protects all traffic on
+   * this port.
+   */
   readonly port: number
   readonly timing: IpsecRekeyDelays
 }
@@ -77,17 +82,18 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
   /** The peers to which encrypted traffic is dropped, because they share no key with this node. */
   blockedPeers: readonly NodeId[] = []
   /**
-   * True if another reconciliation pass is needed even when no input changes, e.g. during a rekey.
+   * True if the IPsec configuration must be recomputed soon even if no key or peer changes, e.g.
+   * because a rekey is in progress or unused SAs await deletion.
    */
   isPending = false
   readonly #clock: Clock
   readonly #options: IpsecSyncOptions
   readonly #deps: IpsecSyncDependencies
-  readonly #programmed: XfrmCache
+  readonly #programmed: InstalledXfrmStateCache
   readonly #secretCache = new EspSecretCache()
   readonly #grace: DeletionGracePeriod<string>
   #keys = new LocalIpsecKeys()
-  #propagation: KeyPropagationTracker
+  #propagation: PublicKeyPropagationTracker
   #missingFeature: string | undefined = NOT_TRIED
 
   constructor(
@@ -98,12 +104,15 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
     this.#clock = clock
     this.#options = options
     this.#deps = deps
-    this.#programmed = new XfrmCache(deps.xfrm, options.port)
+    this.#programmed = new InstalledXfrmStateCache(deps.xfrm, options.port)
     this.#grace = new DeletionGracePeriod(options.timing.graceMs)
-    this.#propagation = new KeyPropagationTracker(options.timing.propagationMs)
+    this.#propagation = new PublicKeyPropagationTracker(options.timing.propagationMs)
   }
 
-  /** Describes the missing kernel feature. Undefined if ESP works or no network is encrypted. */
+  /**
+   * Describes the IPsec feature that this kernel lacks. Undefined if the kernel supports ESP, or if
+   * no overlay network is encrypted.
+   */
   get missingFeature(): string | undefined {
     return this.#deps.isNeeded() ? this.#missingFeature : undefined
   }
@@ -170,8 +179,9 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
   }
 
   /**
-   * Computes the xfrm operations for one reconciliation pass. If an SA has disappeared from the
-   * kernel, its key is replaced first and the operations are recomputed.
+   * Computes the xfrm operations that install the IPsec SAs and policies that this node needs. An
+   * SA that has disappeared from the kernel cannot safely be reinstalled with the same key. In that
+   * case a new key is generated, and the operations are computed again.
    */
   #planFor(self: IpsecEndpoint): XfrmUpdatePlan {
     const { port } = this.#options
@@ -193,8 +203,9 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
   }
 
   /**
-   * Publishes this node's IPsec public keys by gossip. After a daemon restart, nothing is published
-   * until inbound SAs exist for a new key. Peers keep using the previous keys until then.
+   * Publishes this node's IPsec public keys by gossip. A restarted daemon generates new keys, and
+   * publishes them only once it has installed their inbound SAs. Until then, peers keep using the
+   * keys from before the restart.
    */
   #publish(): void {
     const { sending } = this.#keys
@@ -213,7 +224,7 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
     return new Set(spis.map((spi) => decodeSpi(spi).sending))
   }
 
-  #usedKeyNumbers(self: IpsecEndpoint): UsedIpsecKeyNumbers {
+  #usedKeyNumbers(self: IpsecEndpoint): IpsecKeyIdsInUse {
     const states = [...this.#programmed.states.values()]
     const numbers = (isSending: boolean) =>
       states
@@ -226,7 +237,7 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
     if (!this.#deps.isComplete()) return []
     this.#deps.publish(undefined)
     this.#keys = new LocalIpsecKeys()
-    this.#propagation = new KeyPropagationTracker(this.#options.timing.propagationMs)
+    this.#propagation = new PublicKeyPropagationTracker(this.#options.timing.propagationMs)
     this.blockedPeers = []
     const operations = this.#removals(new Set())
     this.isPending = operations.length > 0 || this.#grace.isWaiting
@@ -234,9 +245,9 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
   }
 
   /**
-   * Returns the operations that delete unneeded IPsec objects. A per-peer policy is deleted
-   * immediately, which stops traffic to that peer. SAs and the catch-all policies are deleted after
-   * a grace period.
+   * Returns the operations that delete the IPsec SAs and policies that are not in `wanted`. A
+   * policy for a single peer is deleted immediately, which stops traffic to that peer. SAs, and the
+   * policies that drop plaintext for all peers, are deleted after a grace period.
    */
   #removals(wanted: ReadonlySet<string>): XfrmOperation[] {
     const { isComplete } = this.#deps
@@ -263,13 +274,13 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
  * Whether encrypted networks may carry traffic: `pass` if IPsec protects them, `stop` if the kernel
  * lacks ESP support, and `undecided` while IPsec is being set up.
  */
-export type EncryptionReadiness = 'pass' | 'stop' | 'undecided'
+export type /*@rename IpsecReadiness*/ EncryptionReadiness = 'pass' | 'stop' | 'undecided'
 
 /**
- * Filters the network table so that an encrypted network is set up only when it cannot leak
- * plaintext.
+ * Tracks which overlay networks this node may set up. Unencrypted networks are always allowed. An
+ * encrypted network is allowed only once IPsec policies prevent it from sending plaintext.
  */
-export class EncryptedNetworkFilter {
+export class /*@rename NetworksReadyForSetupTracker*/ EncryptedNetworkFilter {
   /**
    * The networks that may be set up on this node. Once an encrypted network is listed, it stays
    * listed even if IPsec fails later, because removing its bridge would disconnect its containers.
@@ -291,9 +302,11 @@ export class EncryptedNetworkFilter {
   }
 
   /**
-   * Recomputes the table of networks that this node may serve, after a network or the availability
-   * of IPsec has changed. The VXLAN reconciler deletes the bridges of networks that are absent from
-   * a complete table, so the table stays incomplete at start-up until that availability is known.
+   * Recomputes which overlay networks this node may set up. Call it when a network or the readiness
+   * of IPsec has changed.
+   *
+   * At start-up, the resulting table is marked as still loading until it is known whether IPsec
+   * works. Otherwise the bridges of existing encrypted networks would be deleted as unneeded.
    */
   refresh(): void {
     const { rows, isComplete } = this.#networks.snapshot

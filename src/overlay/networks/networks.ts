@@ -29,43 +29,48 @@ import {
   findNetworkOverlaps,
   getNetwork,
   NetworkCatalog,
-  type NetworkEditDependencies,
   parseNetworkDefinitionOrThrow,
+  type ReservedRangesAndIdGenerator,
   updateNetwork,
 } from './registry.ts'
 
 /**
- * The shared database of network definitions, and the callbacks with which {@link NetworkRegistry}
- * validates a change.
+ * The shared database that stores the network definitions, and callbacks that report which address
+ * ranges are reserved and which containers use a network.
  */
 export interface NetworkRegistryDependencies {
   readonly store: KeyValueStore
-  /** Returns the ranges that no network may overlap. It is called for every change. */
+  /**
+   * Returns the address ranges that no overlay network may overlap, such as the VIP range and the
+   * host's own subnets. It is called whenever a network is added or changed.
+   */
   readonly reserved: () => readonly ReservedRange[]
-  /** Describes the current users of a network, e.g. `3 containers on node 3f9a01c2`. */
+  /**
+   * Lists the number of containers in a network on each node, e.g. `3 containers on node 3f9a01c2`.
+   */
   readonly describeUsers: (network: Network) => readonly string[]
 }
 
 /** The cluster's overlay networks, with the operations to add, change and remove them. */
 export class NetworkRegistry {
   /**
-   * The overlay networks, by name. Until the shared store has been read, the table is marked
-   * incomplete and may contain the networks cached on disk.
+   * The overlay networks, by name. Until the cluster's database (ZooKeeper or SQLite) has been
+   * read, the table is marked as still loading, and holds any networks that were cached on disk.
    */
   readonly table: Table<NetworkName, Network> = new Table()
   readonly #ctx: Context
   readonly #deps: NetworkRegistryDependencies
-  readonly #shared: NetworkCatalogReplica
+  readonly #shared: NetworkDefinitionsReplica
   /**
-   * One error for each configured network that differs from its stored definition or could not be
-   * created.
+   * The daemon's configuration can list overlay networks to create. This field holds one error for
+   * each that could not be created, or that already exists in the cluster with different settings.
    */
   #configProblems: readonly NavstarError[] = []
 
   private constructor(ctx: Context, deps: NetworkRegistryDependencies) {
     this.#ctx = ctx
     this.#deps = deps
-    this.#shared = new NetworkCatalogReplica(ctx, deps.store, ({ networks }, isCurrent) =>
+    this.#shared = new NetworkDefinitionsReplica(ctx, deps.store, ({ networks }, isCurrent) =>
       replaceChangedRows(this.table, networks, isCurrent),
     )
   }
@@ -92,8 +97,9 @@ export class NetworkRegistry {
   }
 
   /**
-   * Reports store errors, mismatches with the configuration, and networks that this node cannot
-   * use.
+   * Returns the current errors about overlay networks: the cluster's database cannot be read, a
+   * network differs from the daemon's configuration, or a network is invalid or overlaps a reserved
+   * address range.
    */
   problems(): readonly NavstarError[] {
     const { document, problem } = this.#shared
@@ -128,8 +134,10 @@ export class NetworkRegistry {
   }
 
   /**
-   * Changes the given fields; `null` removes a field. Ranges and encryption can change only while
-   * the network is unused, because its bridge is then recreated without the containers' ports.
+   * Changes fields of an overlay network's definition. A value of `null` removes the field.
+   *
+   * The address ranges and encryption can be changed only while the network has no containers. Such
+   * a change recreates the network's bridge, which would disconnect them.
    *
    * @throws NavstarError `NETWORK_UNKNOWN`, `NETWORK_IN_USE`, and the errors of {@link
    *   NetworkRegistry.add}
@@ -148,7 +156,8 @@ export class NetworkRegistry {
   }
 
   /**
-   * Removes a network. A network that is in use requires `isForced`.
+   * Removes an overlay network. If containers still use it, the call fails unless `isForced` is
+   * true.
    *
    * @throws NavstarError like {@link NetworkRegistry.set}
    */
@@ -184,7 +193,7 @@ export class NetworkRegistry {
     throw new NavstarError('NETWORK_IN_USE', { attempt, cause: uses.join(', ') })
   }
 
-  #rules(): NetworkEditDependencies {
+  #rules(): ReservedRangesAndIdGenerator {
     const { random } = this.#ctx
     const { reserved } = this.#deps
     const half = () => Math.floor(random.next() * 2 ** 32)
@@ -208,13 +217,13 @@ const MAX_ATTEMPTS = 50
  * A function that returns a modified copy of the network definitions, or its argument if nothing
  * changes. It is called again after a compare-and-set conflict.
  */
-export type NetworkCatalogEditFunction = (document: NetworkCatalog) => NetworkCatalog
+export type NetworkDefinitionsEditFunction = (document: NetworkCatalog) => NetworkCatalog
 
 /**
  * This node's copy of all network definitions, kept in sync with the shared store and cached on
  * disk.
  */
-export class NetworkCatalogReplica {
+export class NetworkDefinitionsReplica {
   document: NetworkCatalog = NetworkCatalog.parse(undefined)
   /**
    * The last error from the shared store. While it is set, this node's copy of the network
@@ -266,7 +275,7 @@ export class NetworkCatalogReplica {
    *
    * @param first an edit to apply once, as soon as the store responds
    */
-  async watch(signal: AbortSignal, first: NetworkCatalogEditFunction): Promise<void> {
+  async watch(signal: AbortSignal, first: NetworkDefinitionsEditFunction): Promise<void> {
     const { clock, random, log } = this.#ctx
     const wakeup = new Wakeup()
     signal.addEventListener(
@@ -292,13 +301,14 @@ export class NetworkCatalogReplica {
   }
 
   /**
-   * Reads the network definitions from the shared store, applies `edit` and writes them back. If
-   * the store is new or has been wiped, `edit` is applied to this node's cached copy.
+   * Reads the network definitions from the cluster's database, applies `edit` and writes them back.
+   * If the database is new or has been wiped, this node's cached definitions are edited and written
+   * instead.
    *
    * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`, and any
    *   error from `edit`
    */
-  async change(edit: NetworkCatalogEditFunction): Promise<NetworkCatalog> {
+  async change(edit: NetworkDefinitionsEditFunction): Promise<NetworkCatalog> {
     const before = this.document
     const document = await this.#serial.run(() => this.#change(edit))
     // Clean up the subnet allocations of removed networks. If this fails or is incomplete,
@@ -311,7 +321,7 @@ export class NetworkCatalogReplica {
     return document
   }
 
-  async #change(edit: NetworkCatalogEditFunction): Promise<NetworkCatalog> {
+  async #change(edit: NetworkDefinitionsEditFunction): Promise<NetworkCatalog> {
     const store = this.#store
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
       const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
@@ -344,9 +354,11 @@ export class NetworkCatalogReplica {
 }
 
 /**
- * Deletes a removed network's subnet allocations from the shared store once all nodes have released
- * them. Only then can another network use its address range. A node that has not seen the removal
- * yet may still allocate a subnet, but will release it again.
+ * Deletes the subnet ownership records of removed overlay networks from the cluster's database. A
+ * network's records are deleted only after all nodes have released their subnets of it. Its address
+ * range can then be used by another network.
+ *
+ * A node that has not yet seen the removal may still reserve a subnet, but releases it again.
  *
  * @returns the number of removed networks that still have claimed subnets
  * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`

@@ -40,7 +40,10 @@ type Fields = Readonly<Record<string, unknown>>
 export class NetworkCatalog {
   readonly #fields: Fields
   readonly networks: ReadonlyMap<NetworkName, Network>
-  /** Maps the name of each network that failed to parse to the reason. */
+  /**
+   * The stored network definitions that could not be parsed. It maps each network's name to the
+   * error message.
+   */
   readonly unusable: ReadonlyMap<string, string>
   /** The ids of all networks, including those whose definition could not be parsed. */
   readonly ids: ReadonlySet<string>
@@ -82,7 +85,7 @@ export class NetworkCatalog {
     }
   }
 
-  /** True if no network has ever been defined. */
+  /** True if no overlay network has ever been defined in this cluster. */
   get isNew(): boolean {
     return this.#fields['networks'] === undefined
   }
@@ -91,7 +94,7 @@ export class NetworkCatalog {
     return JSON.stringify(this.#fields)
   }
 
-  /** Returns a copy in which the network is added or replaced. */
+  /** Returns a copy of the network definitions in which the given network is added or replaced. */
   with(definition: NetworkDefinition, id: NetworkId): NetworkCatalog {
     const { name, ...json } = toNetworkJson(definition)
     const before = asObject(this.#entries[name])
@@ -116,8 +119,9 @@ export class NetworkCatalog {
   }
 
   /**
-   * Returns a copy of the network catalog with a pruned list of removed networks: only those whose
-   * ids are in `held` remain. Returns this object if nothing changes.
+   * A removed network stays listed under `former` while nodes still hold subnets of it. This method
+   * returns a copy whose `former` list has only the network ids in `held`. It returns this object
+   * if nothing changes.
    */
   withFormer(held: ReadonlySet<string>): NetworkCatalog {
     const former = Object.entries(asObject(this.#fields['former']))
@@ -175,15 +179,16 @@ function asObject(value: unknown): Fields {
  * The inputs for adding or changing a network: the address ranges that it must not overlap, and a
  * generator of network ids.
  */
-export interface NetworkEditDependencies {
+export interface ReservedRangesAndIdGenerator {
   readonly reserved: readonly ReservedRange[]
   /** Generates a network id that has never been used. */
   readonly newId: () => NetworkId
 }
 
 /**
- * The overlay networks that a new cluster gets if none are configured. **Source:** dcos
- * `gen/calc.py` (dcos_overlay_network)
+ * The overlay networks that a new cluster gets if none are configured.
+ *
+ * **Source:** dcos `gen/calc.py` (dcos_overlay_network)
  */
 export const DEFAULT_NETWORKS: readonly NetworkDefinition[] = parseNetworkDefinitions([
   { name: 'dcos', subnets: ['9.0.0.0/8/24'] },
@@ -199,7 +204,7 @@ export const DEFAULT_NETWORKS: readonly NetworkDefinition[] = parseNetworkDefini
 export function addNetwork(
   document: NetworkCatalog,
   definition: NetworkDefinition,
-  rules: NetworkEditDependencies,
+  rules: ReservedRangesAndIdGenerator,
 ): NetworkCatalog {
   const attempt = `add network ${definition.name}`
   const existing = document.networks.get(definition.name)
@@ -214,15 +219,16 @@ export function addNetwork(
 }
 
 /**
- * Adds the configured networks that are missing. An existing network with different settings is
- * reported and left unchanged.
+ * Returns the cluster's network definitions, extended by the networks from the daemon's
+ * configuration that do not exist yet. If a configured network already exists with different
+ * settings, it is left unchanged and an error is reported.
  *
  * @param onProblem receives an error for each network that differs or cannot be added
  */
 export function addConfiguredNetworks(
   document: NetworkCatalog,
   configured: readonly NetworkDefinition[],
-  rules: NetworkEditDependencies,
+  rules: ReservedRangesAndIdGenerator,
   onProblem: (problem: NavstarError) => void,
 ): NetworkCatalog {
   return configured.reduce((completed, definition) => {
@@ -251,7 +257,7 @@ export function addConfiguredNetworks(
 export function updateNetwork(
   document: NetworkCatalog,
   { name, ...fields }: { readonly name: string; readonly [field: string]: unknown },
-  rules: NetworkEditDependencies,
+  rules: ReservedRangesAndIdGenerator,
 ): NetworkCatalog {
   const attempt = `change network ${name}`
   const existing = getNetwork(document, name, attempt)
@@ -275,8 +281,9 @@ export function getNetwork(document: NetworkCatalog, name: string, attempt: stri
 }
 
 /**
- * Parses an operator's network definition. @throws NavstarError `NETWORK_INVALID`, listing all
- * errors
+ * Parses an overlay network definition that an operator has supplied as JSON.
+ *
+ * @throws NavstarError `NETWORK_INVALID`, listing all errors
  */
 export function parseNetworkDefinitionOrThrow(json: unknown, attempt: string): NetworkDefinition {
   const parsed = parseNetworkDefinition(json)

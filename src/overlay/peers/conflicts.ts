@@ -1,8 +1,10 @@
 /**
- * Builds the table of peers from the VTEP records and member states in gossip. Two nodes can
- * advertise the same subnet, VTEP address, MAC or node IP, for example when one of them returns
- * after its lease has expired. The kernel can route each to only one node, so `ConflictResolver`
- * picks a winner by rules that give the same result on every uninvolved node.
+ * Builds the list of overlay peers from the VTEPs and subnets that nodes advertise by gossip.
+ *
+ * Two nodes can advertise the same subnet, VTEP address, MAC or node IP. For example, a node can
+ * return from an outage after its subnet was given to another node. The kernel can route to only
+ * one of them, so `ConflictResolver` picks a winner. Its rules are deterministic, so all remaining
+ * nodes pick the same one.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
@@ -18,25 +20,27 @@ import {
 } from '../../model/record.ts'
 import { decodeVtepRecord, type Peer } from './peer.ts'
 
-/** The cluster state from gossip from which the overlay's peers are derived. */
-export interface PeerGossipTables {
+/**
+ * This node's id, the list of cluster members, and the records that all nodes publish by gossip.
+ */
+export interface GossipMemberAndRecordTables {
   readonly self: NodeId
   readonly records: Table<ClusterRecordId, ClusterRecord>
   readonly members: Table<NodeId, Member>
 }
 
 /**
- * Maintains the table of overlay peers. A node is a peer until it leaves the cluster or is removed
- * from the gossip membership. A suspect or dead node keeps its routes, because its containers may
- * still be running.
+ * Maintains the list of nodes to which this node has VXLAN tunnels. A node is listed until it
+ * leaves the cluster or is removed from the gossip membership. A node that has stopped responding
+ * to gossip stays listed, because its containers may still be running.
  */
 export class OverlayPeerTracker {
   /**
-   * The VTEPs and subnets of all other nodes. The table is marked complete once gossip has loaded
-   * all records.
+   * The VTEPs and subnets of all other nodes. The table is marked as fully loaded once gossip has
+   * received the records of the cluster.
    */
   readonly peers: Table<NodeId, Peer> = new Table()
-  readonly #sources: PeerGossipTables
+  readonly #sources: GossipMemberAndRecordTables
   readonly #onProblem: (problem: NavstarError) => void
   readonly #advertised = new Map<NodeId, Peer>()
   readonly #resolver = new ConflictResolver()
@@ -44,7 +48,11 @@ export class OverlayPeerTracker {
   readonly #conflicts = new Map<NodeId, NavstarError>()
 
   /** Watches the gossip records and the membership for changes until shutdown. */
-  constructor(sources: PeerGossipTables, scope: Scope, onProblem: (problem: NavstarError) => void) {
+  constructor(
+    sources: GossipMemberAndRecordTables,
+    scope: Scope,
+    onProblem: (problem: NavstarError) => void,
+  ) {
     const { records, members } = sources
     this.#sources = sources
     this.#onProblem = onProblem
@@ -180,9 +188,10 @@ class ConflictResolver {
   }
 
   /**
-   * Resolves conflicts between one node's advertised addresses and those of other nodes. `peer`
-   * holds the node's VTEP and the subnets that it keeps, and `lost` lists the conflicts that it
-   * lost. `peer` is absent if the node lost its VTEP address, node IP or MAC.
+   * Determines which of a node's advertised addresses are used when other nodes advertise the same
+   * ones. In the result, `lost` lists each subnet or address that went to another node, and `peer`
+   * describes the node without those subnets. `peer` is absent if the node's VTEP address, node IP
+   * or MAC went to another node, because no tunnel to it is then possible.
    */
   resolve(node: NodeId): { readonly peer?: Peer; readonly lost: readonly LostConflict[] } {
     const candidate = this.#candidates.get(node)
@@ -213,12 +222,12 @@ class ConflictResolver {
 }
 
 /**
- * A conflict in which two nodes advertised the same subnet, address or MAC, as seen by the node
- * that lost.
+ * A subnet, address or MAC that two nodes advertised, together with the node that gets to use it.
  */
 interface LostConflict {
   /**
-   * The subnet or address in conflict, e.g. `subnet 3f9a01c2d5e6f708/5` or `address 44.128.0.5`.
+   * The subnet or address that two nodes both advertise, e.g. `address 44.128.0.5`. A subnet is
+   * written as `subnet <network id>/<subnet index>`.
    */
   readonly resource: string
   readonly holder: NodeId
@@ -239,9 +248,10 @@ function listResources(candidate: Candidate | undefined): ReadonlySet<string> {
 }
 
 /**
- * Orders two nodes that advertise the same subnet or address, winner first. The criteria are, in
- * order: being the local node, having the higher allocation version (subnets only), having the
- * healthier gossip state, and having the lower node id.
+ * Decides which of two nodes wins when both advertise the same subnet or address, and sorts the
+ * winner first. The local node always wins. For a subnet, the node that reserved it more recently
+ * wins next. Remaining ties go to the healthier node according to gossip, and then to the lower
+ * node id.
  */
 function compare(left: Candidate, right: Candidate, resource: string): number {
   if (left.isSelf !== right.isSelf) return left.isSelf ? -1 : 1

@@ -33,7 +33,7 @@ interface PeerSubnet extends NodeSubnet {
 }
 
 /** Another node of the overlay, with its VTEP and the subnets leased to it. */
-export interface Peer extends TunnelPeer {
+export interface /*@rename OverlayPeer*/ Peer extends TunnelPeer {
   readonly blocks: readonly PeerSubnet[]
 }
 
@@ -50,12 +50,12 @@ export function describeAddressOwner(address: Ip, peers: Iterable<Peer>): string
 }
 
 /**
- * Describes the users of a network, e.g. `2 containers on this node`, `3 containers on node
- * 3f9a01c2`.
+ * Lists the number of containers in an overlay network on each node, e.g. `3 containers on node
+ * 3f9a01c2`. Nodes without such containers are omitted.
  *
  * @param own the number of this node's containers in the network
  */
-export function describeNetworkUsers(
+export function describeContainersUsingNetwork(
   network: Pick<Network, 'id'>,
   own: number,
   peers: Iterable<Peer>,
@@ -70,7 +70,10 @@ export function describeNetworkUsers(
     .map(([node, used]) => `${used === 1 ? '1 container' : `${used} containers`} on ${node}`)
 }
 
-/** The only version of the record format that this daemon reads and writes. */
+/**
+ * The format version of the gossip record that advertises a node's VTEP. Records with any other
+ * version are rejected.
+ */
 const PEER_SCHEMA = 1
 
 /**
@@ -132,8 +135,8 @@ export function encodeVtepRecord({
 }
 
 /**
- * The result of decoding a node's VTEP record from gossip. If only some of its subnets are invalid,
- * the result has both a `peer` and a `problem`.
+ * The result of decoding the gossip record in which a node advertises its VTEP and subnets. If some
+ * subnets are invalid, `peer` holds the valid data and `problem` reports the error.
  */
 export interface DecodedVtepRecord {
   /** The decoded VTEP and subnets. Absent if the gossip record has no usable VTEP. */
@@ -142,7 +145,10 @@ export interface DecodedVtepRecord {
   readonly problem?: NavstarError
 }
 
-/** Decodes a VTEP record. It never throws. */
+/**
+ * Decodes the gossip record in which a node advertises its VTEP and subnets. Errors are returned in
+ * the result, not thrown.
+ */
 export function decodeVtepRecord({
   node,
   schema,

@@ -17,14 +17,18 @@ import {
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
-import { type ContextWithoutStateFiles, type OverlayTables, onNodeIpChange } from '../context.ts'
+import {
+  type ContextWithoutStateFiles,
+  type OverlayTopologyTables,
+  onNodeIpChange,
+} from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { SubnetUsage } from '../subnets/demand.ts'
-import { OverlayPeerTracker, type PeerGossipTables } from './conflicts.ts'
+import { type GossipMemberAndRecordTables, OverlayPeerTracker } from './conflicts.ts'
 import { decodeVtepRecord, encodeVtepRecord, type Peer } from './peer.ts'
 
-interface PeersDependencies extends Omit<OverlayTables, 'networks' | 'peers'> {
-  readonly gossip: PeerGossipTables
+interface PeersDependencies extends Omit<OverlayTopologyTables, 'networks' | 'peers'> {
+  readonly gossip: GossipMemberAndRecordTables
   /**
    * The counts of used and free addresses in this node's subnets. They are published once a minute,
    * and immediately when a subnet gets its first container or loses its last.
@@ -36,15 +40,15 @@ interface PeersDependencies extends Omit<OverlayTables, 'networks' | 'peers'> {
  * The running subsystem that publishes this node's VTEP by gossip and learns the VTEPs of its
  * peers.
  */
-export interface VtepRecordExchange {
+export interface /*@rename VtepAdvertisementExchange*/ VtepRecordExchange {
   /**
-   * The gossip record that advertises this node's VTEP and subnets. The table is marked complete
-   * once the subnets are known.
+   * The gossip record that advertises this node's VTEP and subnets. The table has at most one row,
+   * and is marked as fully loaded once this node knows its subnets.
    */
   readonly records: Table<OwnRecordId, OwnRecord>
   /**
-   * The VTEPs and subnets of all other nodes. The table is marked complete once gossip has loaded
-   * all records.
+   * The VTEPs and subnets of all other nodes. The table is marked as fully loaded once gossip has
+   * received the records of the cluster.
    */
   readonly peers: Table<NodeId, Peer>
   /**
@@ -59,7 +63,7 @@ const USAGE_INTERVAL_MS = 60_000
 /**
  * Publishes this node's VTEP and subnets by gossip, and watches those of its peers until shutdown.
  */
-export function startVtepRecordExchange(
+export function /*@rename startVtepAdvertisementExchange*/ startVtepRecordExchange(
   ctx: ContextWithoutStateFiles,
   { gossip, vteps, ownSubnets, usage = new Table(), nodeIp }: PeersDependencies,
 ): VtepRecordExchange {
@@ -115,7 +119,7 @@ export function startVtepRecordExchange(
 }
 
 interface AgentsDependencies {
-  readonly gossip: PeerGossipTables
+  readonly gossip: GossipMemberAndRecordTables
   /** The peers that run navstar. */
   readonly peers: Table<NodeId, Peer>
   /**
@@ -130,7 +134,7 @@ interface AgentsDependencies {
  * The running subsystem that advertises VTEPs by gossip on behalf of Mesos agents that do not run
  * navstar.
  */
-export interface MesosAgentVtepRelay {
+export interface /*@rename MesosAgentVtepAdvertiser*/ MesosAgentVtepRelay {
   /** The VTEP records that this node publishes by gossip on behalf of Mesos agents. */
   readonly records: Table<OwnRecordId, OwnRecord>
   /** All other nodes, whether or not they run navstar. */
@@ -141,7 +145,7 @@ export interface MesosAgentVtepRelay {
  * Makes Mesos agents that do not run navstar reachable as overlay peers in DC/OS clusters. Nodes
  * that query the leading Mesos master learn these agents' VTEPs and publish them by gossip.
  */
-export function startMesosAgentVtepRelay(
+export function /*@rename startMesosAgentVtepAdvertiser*/ startMesosAgentVtepRelay(
   { scope }: Pick<Context, 'scope'>,
   { gossip, peers, allAgents, nodeIp }: AgentsDependencies,
 ): MesosAgentVtepRelay {
@@ -179,12 +183,12 @@ export function startMesosAgentVtepRelay(
 const KIND = RECORD_KINDS.agentVtep
 
 /**
- * Decodes the VTEP records that were published on behalf of Mesos agents. Several nodes may publish
- * a record for the same agent; the copies differ only briefly, so any one is used. An agent's node
- * id is a hash of its IP address.
+ * Decodes the VTEPs of Mesos agents, which navstar nodes publish by gossip on the agents' behalf.
+ * These agents may not run navstar, so each gets a substitute node id: a hash of its IP address.
+ * Several nodes may publish the same agent, and any of these copies can be used.
  */
 function decodeAgents(
-  gossip: PeerGossipTables,
+  gossip: GossipMemberAndRecordTables,
   own: Table<OwnRecordId, OwnRecord>,
 ): readonly Peer[] {
   const received = [...gossip.records.snapshot.rows.values()].filter(({ kind }) => kind === KIND)

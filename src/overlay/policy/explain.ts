@@ -1,7 +1,7 @@
 /**
- * Predicts whether a packet passes the overlay's policy and which rule decides. It is a pure model
- * that uses the same inputs as the nftables ruleset. System tests compare its verdicts with real
- * packets.
+ * Predicts whether the overlay's nftables rules let a given packet pass, and reports which rule
+ * decides. The prediction is computed from the same data as the rules, without querying the kernel.
+ * System tests compare it with real packets.
  */
 
 import { cidrContains } from '../../model/cidr.ts'
@@ -13,8 +13,11 @@ import type { Protocol } from '../../model/port.ts'
 import type { Service } from '../../model/vip.ts'
 import type { NetworkPolicySnapshot } from './model.ts'
 
-/** Describes a hypothetical packet whose outcome is to be explained. */
-export interface PacketQuery {
+/**
+ * The addresses, port and protocol of a hypothetical packet. An operator supplies them to find out
+ * whether the overlay would let the packet pass.
+ */
+export interface PacketToExplain {
   readonly from: Ip
   readonly to: Ip
   /** The packet's destination port. If absent, VIPs and port mappings are not considered. */
@@ -29,14 +32,17 @@ export interface PacketQuery {
 interface AddressLocation {
   readonly address: Ip
   /**
-   * `container` is any address in an overlay network, assigned or not. `node` is a host of the
-   * cluster, and `outside` is any other address.
+   * The owner of the IP address. `container` means any address in an overlay network, even an
+   * unassigned one. `node` means a host of the cluster, and `outside` means any other address.
    */
   readonly kind: 'container' | 'node' | 'outside'
   readonly network?: Network
   /** The node on which the address is located. The value `here` means the local node. */
   readonly node?: 'here' | NodeId
-  /** Set if the address is this node's gateway address on the network's bridge. */
+  /**
+   * True if the IP address belongs to this node's bridge for an overlay network, where it serves as
+   * the containers' gateway.
+   */
   readonly isBridge?: true
   /** The runtime's id of the container. It is known only for containers on this node. */
   readonly containerId?: string
@@ -65,7 +71,10 @@ type Rule =
    * address.
    */
   | 'masquerade'
-  /** No overlay rule applies. */
+  /**
+   * The packet comes from outside the cluster, so neither network isolation nor masquerading
+   * applies.
+   */
   | 'none'
   /** The destination is a VIP without backends, or an unused address in a VIP range. */
   | 'no-backend'
@@ -79,9 +88,9 @@ export interface PacketExplanation {
   /** True if the packet is masqueraded, so that its source becomes an address of the host. */
   readonly isMasqueraded?: true
   /**
-   * Whether a VIP or a port mapping translates the packet's destination. If so, `destinations`
-   * holds a verdict for each possible new destination, and the packet passes if any verdict allows
-   * it.
+   * Set if the packet's destination is translated, either by a VIP or by a container's port
+   * mapping. `destinations` then holds the outcome for each backend or container that may receive
+   * the packet. The packet counts as passing if it can reach at least one of them.
    */
   readonly by?: 'vip' | 'port-map'
   readonly name?: string
@@ -93,10 +102,10 @@ export interface PacketExplanation {
  *
  * @param services all VIPs of the cluster with their backends
  */
-export function explainPacket(
+export function /*@rename explainPacketVerdict*/ explainPacket(
   facts: NetworkPolicySnapshot,
   services: Iterable<Service>,
-  query: PacketQuery,
+  query: PacketToExplain,
 ): PacketExplanation {
   const { from, to, port, protocol } = query
   const between = evaluate(locate(facts, from), locate(facts, to))
@@ -112,7 +121,9 @@ export function explainPacket(
   )
   if (map !== undefined) {
     const translated = explainTranslated(facts, between, [map.container])
-    // Hairpin: within one subnet the reply would bypass the host's NAT, so it is masqueraded.
+    // A connection to a mapped host port is masqueraded if the client is in the same subnet as the
+    // target container (hairpin NAT). Otherwise the reply would go directly to the client and
+    // bypass the host's NAT.
     const isNeighbour = facts.ownSubnets
       .flatMap(({ subnets }) => subnets)
       .some((subnet) => [from, map.container.address].every((ip) => cidrContains(subnet, ip)))
@@ -140,7 +151,10 @@ function explainTranslated(
   return { from, to, rule, passes, ...(isMasqueraded && { isMasqueraded }), destinations }
 }
 
-/** Evaluates a packet between two locations without destination NAT. */
+/**
+ * Predicts whether a packet from one address to another passes and whether it is masqueraded. VIPs
+ * and port mappings are not considered.
+ */
 function evaluate(from: AddressLocation, to: AddressLocation): PacketExplanation {
   const rule = ruleBetween(from, to)
   const isMasqueraded = rule === 'masquerade'

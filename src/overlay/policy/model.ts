@@ -1,7 +1,7 @@
 /**
- * Joins the overlay's tables into one snapshot, from which both the nftables ruleset and packet
- * explanations are computed. This includes expanding each port mapping to the host's addresses. The
- * functions are pure.
+ * Takes a snapshot of the overlay's networks, subnets, peers and containers. The snapshot is used
+ * to build the nftables rules, and to explain to operators whether a packet would pass. This file
+ * also expands each container port mapping into one mapping per host address.
  */
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
@@ -17,18 +17,22 @@ import { familyOf, type Ip } from '../../model/ip.ts'
 import type { Network, NodeSubnet } from '../../model/network.ts'
 import type { Protocol } from '../../model/port.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import type { OverlayTables } from '../context.ts'
+import type { OverlayTopologyTables } from '../context.ts'
 import type { Peer } from '../peers/peer.ts'
 
 /**
  * The overlay state and address ranges that determine the isolation, masquerading and port mapping
  * rules.
  */
-export interface NetworkPolicyInputs extends Omit<OverlayTables, 'vteps' | 'nodeIp'> {
+export interface /*@rename NetworkPolicySourceTables*/ NetworkPolicyInputs
+  extends Omit<OverlayTopologyTables, 'vteps' | 'nodeIp'> {
   readonly attachments: Table<AttachmentKey, Attachment>
   /** The VTEP ranges, e.g. 44.128.0.0/20 and fd01:a::/64. */
   readonly vtepRanges: readonly Cidr[]
-  /** Host addresses that port mappings skip: the VIP ranges and the DNS listen addresses. */
+  /**
+   * Address ranges on which container ports are never mapped: the VIP ranges and the addresses of
+   * navstar's DNS server.
+   */
   readonly reserved: readonly Cidr[]
 }
 
@@ -39,8 +43,9 @@ export interface NetworkPolicySnapshot {
   readonly vtepRanges: readonly Cidr[]
   readonly peers: readonly Peer[]
   /**
-   * False until the list of peers is fully loaded. Until then, no node address is removed from the
-   * nftables sets.
+   * True once the list of cluster nodes is fully loaded. While it is false, node IPs that are
+   * already in the nftables sets are kept, because they may belong to nodes that are not loaded
+   * yet.
    */
   readonly hasAllNodes: boolean
   readonly hostAddresses: readonly Ip[]
@@ -87,9 +92,9 @@ export function takeNetworkPolicySnapshot(
 }
 
 /**
- * Host addresses on which container ports are never mapped. Link-local addresses are excluded
- * because they need an interface name. ::1 is excluded because IPv6 has no `route_localnet`, so
- * replies would be dropped. Clients are refused on ::1 and fall back to 127.0.0.1.
+ * Host addresses on which container ports are never mapped. Link-local addresses would need an
+ * interface name. A mapping on ::1 cannot work, because IPv6 has no equivalent of the
+ * `route_localnet` sysctl. Clients of `localhost` fall back to 127.0.0.1.
  */
 const UNMAPPED = ['fe80::/10', '::1/128'].map(parseCidr).filter((range) => range !== undefined)
 
@@ -102,12 +107,13 @@ export interface PortMappingWithHostAddress {
 }
 
 /**
- * Expands each port mapping to the host addresses of the container's IP families. If two mappings
- * need the same address and port, the first wins and the second is reported.
+ * Expands each container port mapping into one mapping per host address. Host addresses are skipped
+ * if the container has no address of the same IP family. If two containers need the same host
+ * address and port, the first gets it and an error is returned for the second.
  *
  * @param hostAddresses the host's addresses, including loopback
  */
-export function bindPortMappingsToAddresses(
+export function /*@rename expandPortMappingsPerHostAddress*/ bindPortMappingsToAddresses(
   attachments: Iterable<Attachment>,
   hostAddresses: readonly Ip[],
 ): {

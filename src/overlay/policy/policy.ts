@@ -9,7 +9,7 @@ import { openNamespace } from '../../kernel/namespace.ts'
 import type { Service } from '../../model/vip.ts'
 import type { ContextWithoutStateFiles } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import { explainPacket, type PacketExplanation, type PacketQuery } from './explain.ts'
+import { explainPacket, type PacketExplanation, type PacketToExplain } from './explain.ts'
 import type { NetworkPolicyInputs } from './model.ts'
 import { POLICY_NFT_TABLE_NAME } from './ruleset.ts'
 import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
@@ -18,7 +18,7 @@ import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
  * The running subsystem that maintains the nftables rules for isolation, masquerading and port
  * mappings.
  */
-export interface OverlayPolicy {
+export interface /*@rename OverlayPolicyEnforcer*/ OverlayPolicy {
   status(): ReconcileStatus
   /** Reports port mappings that conflict with those of another container. */
   problems(): readonly NavstarError[]
@@ -26,7 +26,7 @@ export interface OverlayPolicy {
    * Resolves once the nftables rules in the kernel reflect the current networks, containers and
    * peers.
    *
-   * @throws NavstarError if the next round fails; the reconciler still retries
+   * @throws NavstarError if the next attempt to update the rules fails; the update is still retried
    */
   applied(): Promise<void>
   /**
@@ -35,24 +35,24 @@ export interface OverlayPolicy {
    *
    * @param services the VIPs with their backends
    */
-  explain(query: PacketQuery, services: Iterable<Service>): PacketExplanation | undefined
+  explain(query: PacketToExplain, services: Iterable<Service>): PacketExplanation | undefined
 }
 
 /**
- * The interval of the full check for external changes. It can be long, because the kernel reports
- * nftables changes and sysctls are polled separately.
+ * How often the overlay's nftables rules are checked for changes by other programs. Once a minute
+ * is enough, because the kernel also reports such changes through netlink.
  */
 const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 10_000
 
 /**
- * Starts maintaining the overlay's nftables rules. Nothing is changed until networks, subnets and
- * container interfaces are fully loaded, and no node address is removed until the peers are too.
- * The rules stay in the kernel when the daemon stops.
+ * Starts maintaining the overlay's nftables rules for isolation, masquerading and port mappings.
+ * The rules are first changed when the daemon has loaded its networks, subnets and containers. They
+ * stay in the kernel when the daemon stops.
  *
  * @param namespacePath the host's network namespace; defaults to that of the process
  */
-export async function startOverlayPolicy(
+export async function /*@rename startOverlayPolicyEnforcer*/ startOverlayPolicy(
   ctx: ContextWithoutStateFiles,
   inputs: NetworkPolicyInputs,
   namespacePath?: string,
@@ -92,8 +92,9 @@ export async function startOverlayPolicy(
   for (const table of [networks, ownSubnets, peers, attachments] as const) {
     let wasComplete = table.snapshot.isComplete
     const onChange = (): void => {
-      // Reread the kernel's state when the overlay networks change or an input table finishes
-      // loading. The list of required sysctls is recomputed only during such a read.
+      // The required sysctls depend on the overlay networks, and are determined only when the
+      // kernel's state is read. Therefore read it again when the networks change or when a table
+      // finishes loading.
       if (table === networks || table.snapshot.isComplete !== wasComplete) loop.refresh()
       else loop.wake()
       wasComplete = table.snapshot.isComplete

@@ -49,7 +49,10 @@ import { bridgeNameOf, type Network } from '../../model/network.ts'
 import { protocolToNumber } from '../../model/port.ts'
 import type { NetworkPolicySnapshot, PortMappingWithHostAddress } from './model.ts'
 
-/** The name of the nftables table. navstar owns all of its content. */
+/**
+ * The name of the nftables table that holds the overlay's isolation, masquerading and port mapping
+ * rules. Only navstar may change it.
+ */
 export const POLICY_NFT_TABLE_NAME = 'navstar-overlay'
 
 const R0 = FIRST_NFT_REGISTER
@@ -59,7 +62,10 @@ const INTERFACE_NAME_BYTES = 16
 
 const PRIORITY = { raw: -300, ports: -105, isolate: -10, masquerade: 100 } as const
 
-/** Returns the table's chains, rules and set definitions, without set elements. */
+/**
+ * Returns the chains, rules and set definitions of the overlay's nftables table. The elements of
+ * the sets are computed separately.
+ */
 export function buildOverlayNftTable(): NftTableDeclaration {
   return {
     name: POLICY_NFT_TABLE_NAME,
@@ -143,8 +149,8 @@ function defineSets(family: IpFamily): Record<string, NftSetSpec> {
 }
 
 /**
- * Returns the chain for packets to or from an isolated network. It rejects them unless the pair of
- * networks is allowed.
+ * Returns the nftables chain that handles packets to or from an isolated overlay network. It
+ * rejects a packet unless the source and destination networks are allowed to communicate.
  */
 function verdictChain(family: IpFamily): NftChain {
   return {
@@ -188,8 +194,9 @@ function isolationRules(family: IpFamily): NftRule[] {
 }
 
 /**
- * Drops packets to or from an isolated network whose source address does not belong to the bridge
- * on which they arrived.
+ * Returns nftables rules that stop containers from bypassing network isolation with a spoofed
+ * source address. They apply to packets to or from an isolated network. Such a packet is dropped if
+ * its source is outside the address range of the bridge on which it arrived.
  */
 function antiSpoofingRules(family: IpFamily): NftRule[] {
   const behindName = R0 + INTERFACE_NAME_BYTES / 4
@@ -226,8 +233,8 @@ function masqueradeRules(family: IpFamily): NftRule[] {
   const own: NftRule = [
     ...key,
     lookup(`ports${family}`, next),
-    // This comparison is always true. Without it, `nft list` would omit the preceding map lookup as
-    // unused.
+    // This comparison is always true and has no effect on packets. It exists because `nft list`
+    // does not display a map lookup whose result is unused.
     { expr: 'cmp', op: 'neq', sreg: next, bytes: 'ffffffff' },
     { expr: 'masquerade' },
   ]
@@ -292,10 +299,11 @@ function filter(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainH
 }
 
 /**
- * Computes the elements of the overlay's nftables sets, except for the sets of stale UDP flows
- * (`ended4` and `ended6`).
+ * Computes the elements of the overlay's nftables sets: network ranges, node IPs, port mappings and
+ * so on. The sets of stale UDP flows (`ended4` and `ended6`) are computed separately.
  *
- * @param programmed the elements in the kernel; its nodes are retained until the peers are complete
+ * @param programmed the set elements that are currently in the kernel. Node IPs among them are kept
+ * until the list of peers is fully loaded.
  */
 export function buildOverlayNftSetElements(
   facts: NetworkPolicySnapshot,
@@ -354,9 +362,9 @@ function spanOf(cidr: Cidr): Span {
 }
 
 /**
- * Returns the networks' ranges for one IP family. Overlaps are rejected when a network is created.
- * If one occurs anyway, the later range is skipped, because the kernel would reject the whole
- * table.
+ * Returns the address range of each overlay network in one IP family. A range that overlaps an
+ * earlier one is skipped, because the kernel rejects overlapping intervals in an nftables set. This
+ * is only a safeguard: overlaps are already refused when a network is created.
  */
 function disjointSpans(networks: readonly Network[], family: IpFamily): NetworkSpan[] {
   const chosen: NetworkSpan[] = []

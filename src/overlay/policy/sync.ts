@@ -39,8 +39,8 @@ export type NetworkPolicyOperation =
       readonly defects: readonly string[]
       readonly operations: readonly NftOperation[]
       /**
-       * The elements of each nftables set after the update. Undefined if the update deletes the
-       * nftables table.
+       * The elements that each set in the overlay's nftables table will have after this operation.
+       * Undefined if the operation deletes the table.
        */
       readonly elements: NftElementsBySet | undefined
     }
@@ -52,10 +52,17 @@ const NO_TABLE: ObservedNftTable = { exists: false, isIntact: false, elements: n
 
 const SETTINGS_INTERVAL_MS = 600
 
-/** RTPROT_RA. **Source:** linux/rtnetlink.h */
+/**
+ * The protocol number of routes learned from IPv6 router advertisements (RTPROT_RA).
+ *
+ * **Source:** linux/rtnetlink.h
+ */
 const PROTOCOL_ROUTER_ADVERTISEMENT = 9
 
-/** Reconciles the nftables table, the sysctls and the conntrack entries of port mappings. */
+/**
+ * Keeps the overlay's nftables table and the required sysctls correct. It also deletes stale UDP
+ * conntrack entries after a container's port mapping has changed.
+ */
 export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOperation> {
   readonly #kernel: NetworkNamespaceHandle
   readonly #inputs: NetworkPolicyInputs
@@ -63,8 +70,8 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   #poll: { readonly wanted: string; readonly end: () => void } | undefined
   #programmed: ObservedNftTable = NO_TABLE
   /**
-   * True if the nftables table must be read from the kernel again. Links, addresses and sysctls are
-   * cheap to read and are always reread.
+   * True if the overlay's nftables table may have changed in the kernel, so that this object's copy
+   * of it must be read again.
    */
   #isTableStale = true
   #generation = -1
@@ -74,13 +81,13 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   #wrongSettings: readonly MismatchedSysctl[] = []
   #facts: NetworkPolicySnapshot | undefined
   /**
-   * The inputs from which the cached policy snapshot (`#facts`) was computed. The snapshot is
-   * recomputed when one of them changes.
+   * The networks, subnets, containers, peers and host addresses from which `#facts` was last
+   * computed. They are compared with the current ones to decide whether to compute it again.
    */
   #sources: readonly unknown[] = []
   /**
-   * The last policy snapshot that the kernel's nftables table was found to match. It lets the
-   * reconciler skip the comparison until the inputs change or the kernel is read again.
+   * The most recent overlay state for which the kernel's nftables table needed no changes. While
+   * the current state is still this same object, the table is not compared again.
    */
   #settled: NetworkPolicySnapshot | undefined
 
@@ -243,8 +250,9 @@ export interface RequiredSysctl {
 }
 
 /**
- * Returns the sysctls that the networks need, in the order in which they must be written.
- * `bridge-nf-call-iptables` is not included, because the overlay works with either value.
+ * Returns the sysctl values that the overlay networks need, such as IP forwarding, in the order in
+ * which they must be written. `bridge-nf-call-iptables` is not included, because the overlay works
+ * with either value.
  *
  * **Source:** `Documentation/networking/ip-sysctl.rst`
  *
@@ -313,14 +321,14 @@ const NONE: NftSetContents = new Map()
 const UDP = '11'
 
 /**
- * Adds the sets `ended4` and `ended6`, which list stale UDP flows, to the desired elements.
+ * Adds the nftables sets `ended4` and `ended6` to the desired set elements. They list the UDP flows
+ * whose conntrack entries must be deleted.
  *
- * Conntrack keeps a flow's translation for as long as packets arrive, even after its port mapping
- * has changed. A flow that predates a mapping likewise keeps going to the host. Exactly these flows
- * must be flushed. They stay listed in the kernel until the flush succeeds, so the next daemon can
- * finish the job after a crash.
+ * When a port mapping is added, changed or removed, conntrack keeps sending existing UDP flows to
+ * the old destination. No rule uses the two sets. They keep the list in the kernel, so that a
+ * daemon that crashes before deleting the entries can do so after its restart.
  */
-export function addStaleUdpFlowSets(
+export function /*@rename addStaleUdpFlowNftSets*/ addStaleUdpFlowSets(
   wanted: NftElementsBySet,
   programmed: NftElementsBySet,
 ): NftElementsBySet {
@@ -379,8 +387,8 @@ function isUdp(key: string, family: IpFamily): boolean {
 }
 
 /**
- * Encodes a NAT destination that is equal to the original host address and port, which represents a
- * flow without translation. `key` is a key of the nftables map of port mappings.
+ * Takes the nftables key of a port mapping (host address, protocol and port), and returns only its
+ * address and port. That is the destination of a UDP flow that reached the host without NAT.
  */
 function untranslated(key: string, family: IpFamily): string {
   const end = 2 * NFT_FAMILY_CONSTANTS[family].addressBytes

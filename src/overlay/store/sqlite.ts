@@ -42,9 +42,15 @@ const FORBIDDEN: readonly unknown[] = [3, 8, 23] // SQLITE_PERM, SQLITE_READONLY
 /** How long a request is retried while another process has the file locked. */
 const LOCKED_MS = 5_000
 const RETRY_MS = 10
-/** The polling interval for changes by other processes while inotify works. */
+/**
+ * How often the database is polled for changes by other processes when inotify is available.
+ * Polling then only covers missed notifications.
+ */
 const AUDIT_MS = 5_000
-/** The polling interval without inotify, whose watches are limited in number. */
+/**
+ * How often the database is polled for changes when inotify is unavailable, e.g. because the limit
+ * on inotify watches has been reached.
+ */
 const POLL_MS = 250
 
 interface OpenFile {
@@ -53,7 +59,10 @@ interface OpenFile {
   readonly notifier: FSWatcher | undefined
 }
 
-/** Opens the database on first use, and reopens it if the file has been replaced. */
+/**
+ * A key-value store in an SQLite file. The file is opened on first use, and reopened if it has been
+ * replaced.
+ */
 export class SqliteStore implements KeyValueStore {
   readonly #path: string
   readonly #clock: Clock
@@ -145,7 +154,8 @@ export class SqliteStore implements KeyValueStore {
   }
 
   /**
-   * Runs `work` in a transaction and then wakes the other processes. Returns true if a row changed.
+   * Runs `work` in an SQLite transaction, then notifies the other daemons that share the database
+   * file. Returns true if a row changed.
    */
   async #change(
     verb: string,

@@ -58,8 +58,8 @@ export class StoreWatchListeners {
   }
 
   /**
-   * Returns a function that cancels the watch. The listener is never called synchronously or after
-   * cancellation.
+   * Registers a listener for changes below a path, and returns a function that removes it. The
+   * listener is always called asynchronously, and never after its removal.
    */
   add(path: string, listener: () => void): () => void {
     const listeners = this.#listeners.get(path) ?? new Set()

@@ -38,7 +38,9 @@ export interface ZooKeeperStoreOptions {
   readonly timing?: ZooKeeperStoreTiming
 }
 
-/** The connection's timeouts and backoff, plus a timeout for each request. */
+/**
+ * The timeouts and reconnect backoff of a ZooKeeper connection, plus a timeout for each request.
+ */
 export interface ZooKeeperStoreTiming extends ZooKeeperConnectionTiming {
   readonly requestTimeoutMs: number
 }
@@ -55,7 +57,7 @@ const TIMING: ZooKeeperStoreTiming = {
  */
 const BATCH = 1_000
 
-/** Implements the store on a ZooKeeper connection that reconnects and restores its watches. */
+/** A key-value store in ZooKeeper. It reconnects after a failure and then restores its watches. */
 export class ZooKeeperStore implements KeyValueStore {
   readonly #options: ZooKeeperStoreOptions
   readonly #timing: ZooKeeperStoreTiming
@@ -181,8 +183,9 @@ export class ZooKeeperStore implements KeyValueStore {
   }
 
   /**
-   * Runs one ZooKeeper request with a timeout. @throws NavstarError `STORE_UNREACHABLE`,
-   * `STORE_FORBIDDEN`
+   * Runs one ZooKeeper request with a timeout.
+   *
+   * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`
    */
   async #request<T>(
     attempt: string,
@@ -204,7 +207,10 @@ export class ZooKeeperStore implements KeyValueStore {
   }
 }
 
-/** With credentials, any client may read, but only a client with the same credentials may write. */
+/**
+ * Returns the ACLs for new znodes. If the ZooKeeper URL has credentials, any client may read, but
+ * only clients with those credentials may write. Otherwise every client has full access.
+ */
 function aclsFor({ digest }: ZooKeeperUrl): readonly ACL[] {
   const anyone = new Id('world', 'anyone')
   if (digest === undefined) return [new ACL(Permission.ALL, anyone)]
@@ -229,8 +235,9 @@ async function removeTree(
     const paths = [...below.reverse(), node.path]
     const kind = await removeZnodes(session, paths.slice(0, BATCH), node)
     if (kind === 'done' && paths.length <= BATCH) return true
-    // Descendants remain, because the subtree exceeds one transaction or another client changed a
-    // descendant. Give up if the subtree's root znode has changed or is gone; otherwise retry.
+    // The subtree is not fully deleted: either it is too large for one transaction, or another
+    // client changed it. Try again, unless its root znode has been modified or deleted in the
+    // meantime.
     const isLost = kind === 'changed' || (await listChildren(session, node.path)) === undefined
     if (isLost) return false
   }

@@ -18,7 +18,7 @@ import { replaceChangedRows, Table } from '../../base/table.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../../model/network.ts'
 import type { Member, NodeId } from '../../model/node.ts'
 import type { OverlayOptions } from '../config.ts'
-import type { HostBootInfo } from '../context.ts'
+import type { HostBootIdAndUptime } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import type { SubnetUsage } from './demand.ts'
@@ -30,7 +30,7 @@ import {
 } from './engine.ts'
 import { LeaseGarbageCollector } from './lease-gc.ts'
 import {
-  executeStoreRequest,
+  executeKeyValueStoreRequest,
   type MonotonicAndWallTime,
   parseLease,
   type SavedLeaseAndAllocations,
@@ -45,11 +45,15 @@ interface AllocatorDependencies {
   readonly gossip: {
     readonly self: NodeId
     /**
-     * True while another host, such as a cloned VM, may be using the same node id. The allocator
-     * then sends no requests to the store, so that it cannot disturb that host's subnets.
+     * True while gossip is checking whether another host, such as a cloned VM, uses the same node
+     * id. No subnet is reserved or released during that check, because both hosts would act as its
+     * owner.
      */
     readonly isCloneCheckPending: boolean
-    /** The gossip membership. The subnet leases of a node that is alive or suspect never expire. */
+    /**
+     * The cluster members and their health according to gossip. A node's subnets are never taken
+     * away while gossip lists it as alive or suspect.
+     */
     readonly members: Table<NodeId, Member>
   }
   readonly store: KeyValueStore
@@ -59,13 +63,13 @@ interface AllocatorDependencies {
    * release an empty one.
    */
   readonly usage: Table<SubnetKey, SubnetUsage>
-  readonly boot: HostBootInfo
+  readonly boot: HostBootIdAndUptime
 }
 
 const RETRY = { baseMs: 100, maxMs: 15_000 } as const
 /**
- * The delay before retrying a store request that could not be sent yet, e.g. during the check for a
- * duplicate node id.
+ * The delay before retrying a request to the cluster's database that had to be held back, e.g.
+ * while the daemon checks whether another host uses the same node id.
  */
 const DEFERRED_RETRY_MS = 1000
 /** Changes in the subnets' address usage that occur within this interval are processed together. */
@@ -77,9 +81,9 @@ const USAGE_DEBOUNCE_MS = 20
  */
 export class SubnetAllocator {
   /**
-   * The subnets leased to this node. The table is marked complete once the subnets from before a
-   * daemon restart have been recovered from the store or from disk. Until then, a missing subnet
-   * must not be removed from the kernel.
+   * The subnets leased to this node. After a daemon restart, the table is marked as still loading
+   * until the node has recovered its subnets from the cluster's database or from disk. During that
+   * time, no subnet may be removed from the kernel merely because it is missing here.
    */
   readonly ownSubnets: Table<SubnetKey, NodeSubnet> = new Table()
   /**
@@ -97,8 +101,9 @@ export class SubnetAllocator {
   readonly #log: Log
   readonly #metrics: OverlayMetrics
   /**
-   * The address pools (a network's subnets, or the VTEP addresses) that have nothing left to
-   * allocate, identified by their path in the shared database.
+   * Records where allocation has failed because everything is taken. Each element is a path in the
+   * cluster's database: `vteps` for VTEP addresses, or `blocks/<network id>` for a network's
+   * subnets.
    */
   readonly #full = new Set<string>()
   #cancelTick: (() => void) | undefined
@@ -145,8 +150,8 @@ export class SubnetAllocator {
    */
   isFresh(): boolean {
     const isFresh = this.#engine.isFresh(this.#now())
-    // If the subnet lease appears too old, check now whether it needs renewing. A jump of the wall
-    // clock can age it before the renewal timer fires.
+    // This node's subnet lease is too old, so schedule a check that renews it. The regular renewal
+    // timer may be late, because it does not notice a jump of the wall clock.
     if (!isFresh) this.#tickSoon()
     return isFresh
   }
@@ -252,12 +257,13 @@ export class SubnetAllocator {
   async #send(request: StoreRequest): Promise<StoreResponse> {
     const { random } = this.#ctx
     const { store, gossip } = this.#deps
-    // Do not release a subnet or VTEP address until the local state file (`overlay-claims.json`) is
-    // up to date. Otherwise a restarted daemon would restore an allocation that it no longer owns.
+    // Hold back a deletion in the database while the local state file (`overlay-claims.json`) is
+    // out of date, so that a restarted daemon cannot restore an allocation that it no longer owns.
+    // Hold back all requests while another host may be using the same node id.
     const isEarly = request.kind === 'remove' && !this.#isSaved
     if (isEarly || gossip.isCloneCheckPending) return { kind: 'failed', retryMs: DEFERRED_RETRY_MS }
     try {
-      const claim = await executeStoreRequest(request, store)
+      const claim = await executeKeyValueStoreRequest(request, store)
       this.#failures = 0
       return { kind: 'done', claim }
     } catch (thrown) {
@@ -280,7 +286,8 @@ function generateInstanceId(random: Random): string {
 
 /**
  * The schema of `overlay-claims.json`, in which this node saves its lease, subnets and VTEP
- * address. The file records the lease's renewal time (`since.nowMs`) as host uptime.
+ * address. `since.nowMs` is the time of the last lease renewal, in milliseconds since the host
+ * booted.
  */
 const claimsFileSchema = v.object({
   boot: v.string(),
@@ -297,10 +304,10 @@ const claimsFileSchema = v.object({
  */
 export class SubnetAllocationStateFile {
   readonly #path: string
-  readonly #boot: HostBootInfo
+  readonly #boot: HostBootIdAndUptime
   readonly #clock: Clock
 
-  constructor(directory: string, boot: HostBootInfo, clock: Clock) {
+  constructor(directory: string, boot: HostBootIdAndUptime, clock: Clock) {
     this.#path = join(directory, 'overlay-claims.json')
     this.#boot = boot
     this.#clock = clock

@@ -1,14 +1,16 @@
 /**
- * Decides when a node needs another subnet of a network and when it can release one. A node claims
- * another subnet when less than an eighth of its addresses are free. It releases an empty one only
- * if a quarter of the rest are free, so the two rules do not oscillate.
+ * Decides when a node needs another subnet of an overlay network, and when it can release one.
+ *
+ * A node reserves another subnet when less than 1/8 of its addresses are free. It releases an empty
+ * subnet only if at least 1/4 of the addresses in its remaining subnets are free. The gap between
+ * the two thresholds prevents oscillation.
  */
 
 /**
  * The counts of used and free addresses in a subnet. For a dual-stack network they refer to the IP
  * family with fewer addresses.
  */
-export interface SubnetUsage {
+export interface /*@rename SubnetAddressUsage*/ SubnetUsage {
   readonly used: number
   /**
    * The number of used addresses whose container no longer exists, but which the runtime has not
@@ -24,10 +26,10 @@ export interface SubnetUsage {
 }
 
 /**
- * A subnet's path in the shared store, with its counts of used and free addresses if they are
- * known.
+ * One of this node's subnets, identified by its path in the cluster's database, with its counts of
+ * used and free addresses. `usage` is undefined until the addresses have been counted.
  */
-export interface SubnetWithUsage {
+export interface SubnetWithAddressUsage {
   readonly path: string
   readonly usage: SubnetUsage | undefined
 }
@@ -36,7 +38,7 @@ export interface SubnetWithUsage {
 const SPARE_SHARE = 8
 
 /** Returns true if the node's subnets of one network are so full that it needs another. */
-export function areSubnetsNearlyFull(subnets: readonly SubnetWithUsage[]): boolean {
+export function areSubnetsNearlyFull(subnets: readonly SubnetWithAddressUsage[]): boolean {
   const { free, size, isKnown } = sumUsage(subnets)
   return isKnown && free * SPARE_SHARE < size
 }
@@ -45,7 +47,9 @@ export function areSubnetsNearlyFull(subnets: readonly SubnetWithUsage[]): boole
  * Finds an empty subnet that can be released because at least a quarter of the addresses in the
  * remaining subnets are free.
  */
-function findSurplus(subnets: readonly SubnetWithUsage[]): SubnetWithUsage | undefined {
+function findSurplus(
+  subnets: readonly SubnetWithAddressUsage[],
+): SubnetWithAddressUsage | undefined {
   return subnets.find((subnet) => {
     const { usage } = subnet
     if (usage === undefined || usage.used + usage.resting > 0) return false
@@ -54,7 +58,7 @@ function findSurplus(subnets: readonly SubnetWithUsage[]): SubnetWithUsage | und
   })
 }
 
-function sumUsage(subnets: readonly SubnetWithUsage[]) {
+function sumUsage(subnets: readonly SubnetWithAddressUsage[]) {
   const usages = subnets.map(({ usage }) => usage ?? { used: 0, resting: 0, free: 0 })
   const free = usages.reduce((sum, usage) => sum + usage.free, 0)
   const size = usages.reduce((sum, { used, resting }) => sum + used + resting, free)
@@ -78,12 +82,13 @@ export class SurplusSubnetTracker {
   }
 
   /**
-   * Returns the store path of a subnet that should be released now, if any.
+   * Finds a subnet that has been empty and unneeded for the whole grace period. Returns its path in
+   * the cluster's database, or undefined if there is none.
    *
    * @param networks this node's subnets, grouped by network
    */
   findReleasable(
-    networks: readonly (readonly SubnetWithUsage[])[],
+    networks: readonly (readonly SubnetWithAddressUsage[])[],
     nowMs: number,
   ): string | undefined {
     const paths = networks.flatMap((subnets) => findSurplus(subnets)?.path ?? [])

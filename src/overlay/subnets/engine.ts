@@ -1,12 +1,14 @@
 /**
- * The state machine that claims (reserves in the shared store) one VTEP address and subnets of each
- * network for this node. A subnet or VTEP address is identified by its index within its address
- * range. The state machine performs no I/O: it receives events and the time, and returns actions.
- * `docs/overlay.md` describes the protocol, which relies on two orderings:
+ * The state machine that reserves a VTEP address, and subnets of each overlay network, for this
+ * node in the cluster's database. It performs no I/O: it receives events and the time, and returns
+ * actions. `docs/overlay.md` describes the protocol.
  *
- * 1. An index is listed in the node's lease before it is claimed.
- * 2. An index is taken out of use, removed from the claims file, and marked as being freed in the
- *    lease, in that order, before its claim is released.
+ * Each node has a lease, a database record that it renews periodically and that lists its
+ * reservations. A subnet or VTEP address is added to the lease before it is reserved.
+ *
+ * Releasing one takes four steps, in this order. The node stops using it, removes it from
+ * `overlay-claims.json`, marks it in the lease as being released, and finally clears the
+ * reservation.
  */
 
 import { createHash } from 'node:crypto'
@@ -29,10 +31,10 @@ import { NetworkCatalog } from '../networks/registry.ts'
 import {
   areSubnetsNearlyFull,
   type SubnetUsage,
-  type SubnetWithUsage,
+  type SubnetWithAddressUsage,
   SurplusSubnetTracker,
 } from './demand.ts'
-import { LocalLeaseState, SubnetAndVtepReservations } from './lease.ts'
+import { LocalSubnetLeaseTracker, SubnetAndVtepReservations } from './lease.ts'
 import {
   buildSubnetOwnersStorePath,
   computeElapsedMs,
@@ -41,27 +43,30 @@ import {
   NODE_LEASES_STORE_PATH,
   type SavedLeaseAndAllocations,
   type SavedSubnetOrVtepAllocation,
-  type SentStoreRequest,
   type StoreRequest,
   type StoreResponse,
   SUBNET_OWNERS_STORE_PATH,
   type SubnetAllocatorAction,
   type SubnetAllocatorEvent,
+  type TimestampedKeyValueRequest,
   VTEP_OWNERS_STORE_PATH,
 } from './schema.ts'
 
 /**
- * The maximum interval between renewals of this node's subnet lease. Each renewal also detects
- * whether another host or an operator has modified the lease.
+ * The maximum interval at which this node renews the lease on its subnets in the cluster's
+ * database. A renewal also reveals whether another host or an operator has modified the lease.
  */
 const MAX_RENEW_MS = 300_000
 /**
- * The delay before the network definitions are read from the store again after they failed to
- * parse.
+ * If the network definitions in the cluster's database cannot be parsed, they are read again after
+ * this delay.
  */
 const UNREADABLE_MS = 5000
 
-/** The node's identity and the timing and size parameters of {@link SubnetAllocationEngine}. */
+/**
+ * The settings for allocating this node's subnets and VTEP address: the node's id, the lease
+ * duration, the delay before releasing an empty subnet, and the number of VTEP addresses.
+ */
 export interface SubnetAllocationSettings {
   readonly node: NodeId
   readonly instanceId: string
@@ -75,8 +80,8 @@ export interface SubnetAllocationSettings {
 /** A subnet or VTEP address that this node has reserved in the shared store. */
 export interface AllocatedSubnetOrVtep extends SavedSubnetOrVtepAllocation {
   /**
-   * True if the store has confirmed that this node still owns the subnet, so that new container
-   * addresses may be assigned from it.
+   * True if the cluster's database has confirmed that this node still owns the subnet. Only then
+   * may new containers get addresses from it.
    */
   readonly isOpen: boolean
 }
@@ -88,15 +93,17 @@ export interface AllocatedSubnetOrVtep extends SavedSubnetOrVtepAllocation {
 export class SubnetAllocationEngine {
   readonly #settings: SubnetAllocationSettings
   readonly #renewMs: number
-  readonly #lease: LocalLeaseState
+  readonly #lease: LocalSubnetLeaseTracker
   readonly #claims: SubnetAndVtepReservations
   readonly #surplus: SurplusSubnetTracker
   readonly #pools = new Map<string, SubnetOrVtepCandidateIterator>()
   #areNetworksKnown = false
   #usage: ReadonlyMap<SubnetKey, SubnetUsage> = new Map()
   #saved: SavedLeaseAndAllocations | undefined
-  #pending: SentStoreRequest | undefined
-  /** The end of the current backoff. No request is sent to the store before this time. */
+  #pending: TimestampedKeyValueRequest | undefined
+  /**
+   * After a failed request to the cluster's database, no further request is sent before this time.
+   */
   #backoffUntilMs = 0
   #nowMs = 0
 
@@ -104,7 +111,7 @@ export class SubnetAllocationEngine {
     const { node, instanceId, leaseMs, surplusGraceMs, vtepCount } = settings
     this.#settings = settings
     this.#renewMs = Math.min(MAX_RENEW_MS, leaseMs / 12)
-    this.#lease = new LocalLeaseState(
+    this.#lease = new LocalSubnetLeaseTracker(
       `${NODE_LEASES_STORE_PATH}/${node}`,
       instanceId,
       this.#renewMs,
@@ -130,9 +137,9 @@ export class SubnetAllocationEngine {
   }
 
   /**
-   * Returns true if the lease was renewed recently enough to assign new container addresses. Peers
-   * may release this node's subnets after a full lease period, so the node stops assigning after
-   * three quarters of one.
+   * Returns true if this node has renewed the lease on its subnets recently enough to assign new
+   * container addresses. It stops assigning when 75% of the lease duration has passed without a
+   * renewal. That leaves a margin before other nodes may take over its subnets.
    */
   isFresh(at: MonotonicAndWallTime): boolean {
     const since = this.#lease.confirmed?.since
@@ -140,8 +147,8 @@ export class SubnetAllocationEngine {
   }
 
   /**
-   * True once every subnet and VTEP address from before the daemon restarted has been either
-   * confirmed by the store or given up.
+   * True once this node knows which subnets and VTEP address it owns. After a daemon restart, each
+   * earlier allocation must first be either confirmed or given up.
    */
   get isSettled(): boolean {
     if (this.#lease.confirmed === undefined || !this.#areNetworksKnown) return false
@@ -231,7 +238,7 @@ export class SubnetAllocationEngine {
     }
   }
 
-  #used(pool: string): readonly SubnetWithUsage[] {
+  #used(pool: string): readonly SubnetWithAddressUsage[] {
     return this.#claims.inPool(pool).map(({ path }) => {
       return {
         path,
@@ -279,8 +286,9 @@ export class SubnetAllocationEngine {
       claims.length === 0 ||
       (isSubnetPool(pool.path) && areSubnetsNearlyFull(this.#used(pool.path)))
     if (!isMissing) {
-      // Reset the search for free subnets or VTEP addresses once all allocations are confirmed. An
-      // earlier reset would retry candidates that are known to be taken.
+      // This node needs no further subnet or VTEP address here, so reset the search for a free one.
+      // Do so only once the database has confirmed every reservation: a pending one can still fail,
+      // and the search would then repeat candidates that are known to be taken.
       if (claims.every(({ version }) => version !== undefined)) pool.rewind()
       return []
     }
@@ -294,9 +302,9 @@ export class SubnetAllocationEngine {
   }
 
   /**
-   * Returns an action that saves this node's subnet and VTEP allocations to disk, if they have
-   * changed. The action runs before any database request, so that the file never lists a released
-   * subnet.
+   * Returns an action that saves this node's subnets and VTEP address to disk, or no action if they
+   * are unchanged. The file is written before a subnet is released in the cluster's database. A
+   * restarted daemon therefore never restores a subnet that it has given up.
    */
   #save(): readonly SubnetAllocatorAction[] {
     const lease = this.#lease.confirmed
@@ -309,8 +317,8 @@ export class SubnetAllocationEngine {
 
   #nextRequest(at: MonotonicAndWallTime): readonly SubnetAllocatorAction[] {
     if (this.#pending !== undefined || at.nowMs < this.#backoffUntilMs) return []
-    // Write this node's lease before allocating a subnet or VTEP address, because an allocation is
-    // valid only while the lease lists it.
+    // Send any pending update of this node's lease first. The lease lists the node's subnets and
+    // VTEP address, and each must appear in that list before it is reserved in the database.
     const request = this.#lease.next(this.#claims.all, at) ?? this.#claims.next(this.#lease.term)
     if (request === undefined) return []
     this.#pending = { request, sentAt: at }
@@ -328,11 +336,11 @@ function isSubnetPool(pool: string): boolean {
 const FULL_MS = 60_000
 
 /**
- * Iterates over the subnets of one network, or over the VTEP addresses, by index and in an order
- * derived from the node id. Thousands of nodes that start together therefore rarely collide, and a
- * node tends to get its previous subnets back.
+ * Produces the candidates that a node tries when it searches for a free subnet or VTEP address. The
+ * order is pseudo-random and derived from the node id. Thousands of nodes that start together
+ * therefore rarely collide, and a node tends to get its previous subnets back.
  */
-export class SubnetOrVtepCandidateIterator {
+export class /*@rename FreeSubnetOrVtepSearch*/ SubnetOrVtepCandidateIterator {
   /**
    * The path in the shared store under which these subnets or VTEP addresses are allocated, e.g.
    * `vteps`.
@@ -353,7 +361,10 @@ export class SubnetOrVtepCandidateIterator {
   readonly #stride: number
   #tried = 0
 
-  /** Iterates over `count` consecutive subnet or VTEP indexes, of which the lowest is `first`. */
+  /**
+   * Creates a search over `count` subnets or VTEP addresses, which are numbered consecutively
+   * starting at `first`.
+   */
   constructor(
     {
       path,

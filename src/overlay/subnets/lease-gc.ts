@@ -2,10 +2,11 @@
  * Releases the subnets and VTEP addresses of nodes that are gone, and the subnets of removed
  * networks.
  *
- * A lease expires when it has not been renewed for a whole lease period and gossip cannot reach its
- * node. The collector first marks the lease as expired, waits a quarter of the period, and then
- * frees the claims. Every write is a compare-and-set, so a node that returns in the meantime keeps
- * each claim that it confirms.
+ * Each node holds its subnets and VTEP address under a lease, which it renews in the cluster's
+ * database. If a node is unreachable and does not renew for the whole lease duration, another node
+ * marks the lease as expired. After a further quarter of that duration, the subnets and VTEP
+ * address are released. Every write is a compare-and-set, so a node that returns in the meantime
+ * can keep those that are not yet released.
  */
 import { Wakeup } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -20,7 +21,7 @@ import { deleteSubnetsOfRemovedNetworks } from '../networks/networks.ts'
 import type { KeyValueStore, VersionedValue } from '../store/store.ts'
 import {
   encodeLease,
-  executeStoreRequest,
+  executeKeyValueStoreRequest,
   NODE_LEASES_STORE_PATH,
   parseAllocationOwner,
   parseLease,
@@ -34,8 +35,9 @@ import {
  */
 const COLLECTOR_COUNT = 3
 /**
- * The backoff between attempts to clean up after a removed network. A running node releases the
- * network's subnets immediately, but those of a failed node stay allocated until its lease expires.
+ * The backoff between attempts to delete the subnet records of a removed overlay network. Deletion
+ * must wait until every node has released its subnets. For a failed node, that takes until its
+ * lease expires.
  */
 const SWEEP_WAIT: BackoffPolicy = { baseMs: 500, maxMs: 300_000 }
 
@@ -47,8 +49,9 @@ interface CollectorDependencies {
 }
 
 /**
- * Removes expired leases and the subnets of removed networks from the shared store. It runs on
- * every node, but only the few alive nodes with the lowest ids do this work.
+ * Releases the subnets and VTEP addresses of nodes whose lease has expired, and deletes the subnet
+ * records of removed networks. Every node runs this class, but it is active only on the three
+ * running nodes with the lowest node ids.
  */
 export class LeaseGarbageCollector {
   readonly #ctx: Context
@@ -83,7 +86,10 @@ export class LeaseGarbageCollector {
     }
   }
 
-  /** Frees the range of a removed network as soon as all of its subnets have been released. */
+  /**
+   * Periodically checks whether all nodes have released their subnets of a removed overlay network.
+   * If so, it deletes the network's subnet records, which makes its address range reusable.
+   */
   async #sweepNetworks(signal: AbortSignal): Promise<void> {
     const { clock, random, scope } = this.#ctx
     const { store, networks } = this.#deps
@@ -108,8 +114,8 @@ export class LeaseGarbageCollector {
   }
 
   /**
-   * Returns true if this node should scan for expired leases, which is the duty of the {@link
-   * COLLECTOR_COUNT} alive nodes with the lowest ids.
+   * Returns true if this node is responsible for cleaning up expired subnet leases. Only the three
+   * running nodes with the lowest node ids do this.
    */
   #isCollector(): boolean {
     const { self, members } = this.#deps
@@ -133,7 +139,7 @@ export class LeaseGarbageCollector {
   async #execute(transaction: StoreRequestSequence): Promise<void> {
     for (let step = transaction.next(); step.done !== true; ) {
       const { value: request } = step
-      const stored = await executeStoreRequest(request, this.#deps.store)
+      const stored = await executeKeyValueStoreRequest(request, this.#deps.store)
       if (request.kind !== 'read')
         this.#log.info('released a claim of a lost node', { path: request.path })
       step = transaction.next(stored)
@@ -141,27 +147,41 @@ export class LeaseGarbageCollector {
   }
 }
 
-/** The leases and node reachability data from which expired subnet leases are detected. */
-export interface ExpiredLeaseScanInput {
-  /** All leases in the store, by node id. */
+/**
+ * The subnet leases of all nodes, and a function that reports whether a node is reachable. A lease
+ * expires only if it is not renewed and its node is unreachable.
+ */
+export interface LeasesWithNodeReachability {
+  /** The subnet lease of each node as read from the cluster's database, by node id. */
   readonly leases: ReadonlyMap<string, VersionedValue>
   /** Returns true if gossip lists the node as alive or suspect. */
   readonly isReachable: (node: NodeId) => boolean
 }
 
 /**
- * A generator that yields requests for the shared database, one at a time, and receives each
- * response. It may stop early, and the sequence is not atomic.
+ * A generator for the database requests that clean up one expired subnet lease. The caller executes
+ * each yielded request and passes the response back in. The requests are not a transaction, and the
+ * generator stops early if the lease's node returns.
  */
-export type StoreRequestSequence = Generator<StoreRequest, void, VersionedValue | undefined>
+export type /*@rename LeaseCleanupRequestGenerator*/ StoreRequestSequence = Generator<
+  StoreRequest,
+  void,
+  VersionedValue | undefined
+>
 
-/** A node's subnet lease, with the time at which this node first saw its current version. */
+/**
+ * Another node's subnet lease, with the time since which it has been seen unchanged while that node
+ * was unreachable.
+ */
 interface ObservedLease {
   readonly claim: VersionedValue
   readonly sinceMs: number
 }
 
-/** Detects expired leases by comparing successive scans, so it needs no synchronized clocks. */
+/**
+ * Detects subnet leases that their nodes have stopped renewing. It measures on the local clock how
+ * long each lease has stayed unchanged, so the nodes' clocks need not be synchronized.
+ */
 export class LeaseExpiryDetector {
   readonly #self: NodeId
   readonly #leaseMs: number
@@ -178,15 +198,17 @@ export class LeaseExpiryDetector {
   }
 
   /**
-   * Compares the leases with those of the previous scan, and returns the store requests that expire
-   * or remove abandoned ones. `nowMs` must come from a monotonic clock.
+   * Finds the subnet leases of unreachable nodes that have not been renewed for too long. Returns
+   * the database requests that mark such a lease as expired, or that release its subnets if it is
+   * already marked. `nowMs` must come from a monotonic clock.
    */
   scan(
-    { leases, isReachable }: ExpiredLeaseScanInput,
+    { leases, isReachable }: LeasesWithNodeReachability,
     nowMs: number,
   ): readonly StoreRequestSequence[] {
-    // If several scans were missed, restart all expiry timers. The outage that prevented the scans
-    // may also have prevented nodes from renewing their leases.
+    // If this node has not read the subnet leases for several scan intervals, restart the expiry
+    // timer of every lease. The cause may have been a database outage, during which other nodes
+    // could not renew their leases either.
     if (nowMs - this.#lastScanMs > 3 * this.scanIntervalMs) this.#seen.clear()
     this.#lastScanMs = nowMs
     for (const node of this.#seen.keys()) if (!leases.has(node)) this.#seen.delete(node)
@@ -207,7 +229,8 @@ export class LeaseExpiryDetector {
 }
 
 /**
- * Marks the lease as expired. This changes its version, so the node notices at its next renewal.
+ * Marks an unreachable node's subnet lease as expired in the cluster's database. If that node
+ * returns, its next renewal fails the compare-and-set, and it rechecks which subnets it still owns.
  */
 function* markExpired(node: NodeId, { value, version }: VersionedValue): StoreRequestSequence {
   const expired = encodeLease({ ...parseLease(value), isExpired: true })
@@ -223,9 +246,9 @@ function* freeClaims(node: NodeId, lease: VersionedValue): StoreRequestSequence 
       const path = `${pool}/${number}`
       const claim = yield { kind: 'read', path }
       if (claim === undefined || parseAllocationOwner(claim.value) !== node) continue
-      // Stop if the expired lease has changed, which means that its node has returned. A returning
-      // node rewrites its lease before its allocations, so either this check or the compare-and-set
-      // below detects it.
+      // Before releasing each subnet or VTEP address, reread the expired lease. If it has changed,
+      // its node is back, so stop. If the node returns just after this check and reserves the
+      // subnet again, the compare-and-set below fails.
       if (!isSame(lease, yield { kind: 'read', path: leasePath })) return
       yield { kind: 'replace', path, value: RELEASED_ALLOCATION_MARKER, version: claim.version }
     }

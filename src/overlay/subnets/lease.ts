@@ -1,11 +1,11 @@
 /**
- * The state of this node's lease and of its claims. A claim is a value in the shared store that
- * reserves one subnet or VTEP address, identified by its index, for a node.
+ * Tracks this node's reservations of subnets and a VTEP address in the cluster's database. Each
+ * reservation (called a claim in the code) is a database record that names this node as the owner.
  *
- * The lease is one value in the store that the node renews. It lists every index that the node has
- * claimed or is about to claim. As long as the store contains exactly the node's last write, no
- * peer has touched its claims. Any other content starts a new epoch (`term`), in which every claim
- * must be confirmed again.
+ * The node also has a lease: one record that lists all its reservations and that it renews
+ * periodically. Other nodes may release the reservations only after marking the lease as expired.
+ * If the node finds its lease modified, it must therefore confirm each reservation again. The
+ * counter `term` increases each time that happens.
  */
 
 import type { NodeId } from '../../model/node.ts'
@@ -14,41 +14,49 @@ import {
   computeElapsedMs,
   encodeAllocationOwner,
   encodeLease,
-  type LastWrittenLease,
-  type Lease,
+  type LastLeaseRenewal,
   type MonotonicAndWallTime,
   NETWORK_DEFINITIONS_STORE_PATH,
+  type NodeSubnetLease,
   parseLease,
   RELEASED_ALLOCATION_MARKER,
-  type SentStoreRequest,
   type StoreRequest,
   SUBNET_OWNERS_STORE_PATH,
   type SubnetOrVtepId,
+  type TimestampedKeyValueRequest,
   VTEP_OWNERS_STORE_PATH,
 } from './schema.ts'
 
 /**
- * The subnets and VTEP addresses that a node holds or is releasing, each identified by its position
- * in its address range.
+ * The subnets and VTEP addresses that a node's lease lists: those that the node uses (`holds`) and
+ * those that it is releasing (`frees`). Each is given as an index, e.g. 5 for 9.0.5.0/24 in
+ * 9.0.0.0/8.
  */
-export type LeaseIndexLists = Pick<Lease, 'holds' | 'frees'>
+export type LeasedSubnetAndVtepIndexes = Pick<NodeSubnetLease, 'holds' | 'frees'>
 
-const NOTHING: LeaseIndexLists = { holds: new Map(), frees: new Map() }
+const NOTHING: LeasedSubnetAndVtepIndexes = { holds: new Map(), frees: new Map() }
 
-/** Tracks this node's lease in the store and produces the requests that create and renew it. */
-export class LocalLeaseState {
+/**
+ * Tracks this node's lease, the record in the cluster's database that keeps its subnets and VTEP
+ * address reserved. It produces the database requests that create and renew the lease.
+ */
+export class LocalSubnetLeaseTracker {
   readonly path: string
   /**
-   * The lease epoch: a counter that increases whenever a peer may have released this node's subnets
-   * or VTEP address. After each increase, the node must confirm that it still owns them.
+   * A counter that increases each time this node finds that another host has modified or deleted
+   * its subnet lease. The node may have lost subnets or its VTEP address at that point, so it must
+   * confirm each of them again.
    */
   term = 1
   /**
    * The subnet lease that this node last wrote to the shared database. Undefined before the first
    * write, and after another host has modified the lease.
    */
-  confirmed: LastWrittenLease | undefined
-  /** True once the lease has been read from the store or restored from `overlay-claims.json`. */
+  confirmed: LastLeaseRenewal | undefined
+  /**
+   * True once this node has loaded its subnet lease, either from the cluster's database or from the
+   * local file `overlay-claims.json`.
+   */
   isRead = false
   readonly #instanceId: string
   readonly #renewMs: number
@@ -57,10 +65,10 @@ export class LocalLeaseState {
    * A write of this node's lease that failed with an error, but that the database may still have
    * applied.
    */
-  #uncertainWrite: SentStoreRequest | undefined
+  #uncertainWrite: TimestampedKeyValueRequest | undefined
   /** The lease as last written by another host that uses the same node id, such as a cloned VM. */
   #cloneLease: VersionedValue | undefined
-  #found: LeaseIndexLists = NOTHING
+  #found: LeasedSubnetAndVtepIndexes = NOTHING
 
   /**
    * `instanceId` is a random id that changes at each boot. It distinguishes this host's writes from
@@ -74,8 +82,7 @@ export class LocalLeaseState {
 
   /**
    * True if another host with the same node id, such as a cloned VM, has overwritten this node's
-   * lease. The lease is reread after two renewal intervals to check whether that host is still
-   * active.
+   * subnet lease. It becomes false again once that host stops renewing the lease.
    */
   get isSuperseded(): boolean {
     return this.#cloneLease !== undefined
@@ -86,17 +93,18 @@ export class LocalLeaseState {
   }
 
   /**
-   * Returns the subnets and VTEP addresses that this node held according to a lease recovered from
-   * the database or from disk. Later calls return empty lists until another lease is recovered.
+   * Returns the subnets and VTEP addresses listed in a lease that this node has just loaded from
+   * the database or from disk, so that it can resume using them. They are returned only once;
+   * further calls return empty lists.
    */
-  takeFound(): LeaseIndexLists {
+  takeFound(): LeasedSubnetAndVtepIndexes {
     const found = this.#found
     this.#found = NOTHING
     return found
   }
 
   /** Resumes a lease that was saved to disk before the daemon restarted. */
-  restore(confirmed: LastWrittenLease): void {
+  restore(confirmed: LastLeaseRenewal): void {
     this.#confirm(confirmed)
     // Parse the saved lease to recover the subnets that this node was releasing when the daemon
     // stopped. They are recorded nowhere else.
@@ -104,8 +112,9 @@ export class LocalLeaseState {
   }
 
   /**
-   * Returns the next store request that reads, creates or renews the lease. Returns undefined if
-   * the stored lease already lists exactly the given allocations and is not due for renewal.
+   * Returns the next database request needed to read, create or renew this node's subnet lease.
+   * Returns undefined if no renewal is due and the lease already lists the given subnets and VTEP
+   * address.
    */
   next(
     claims: Iterable<SubnetOrVtepReservation>,
@@ -131,7 +140,7 @@ export class LocalLeaseState {
    * Handles a failed database request for this node's lease. A failed write may still have been
    * applied, so the lease must be reread.
    */
-  onFailure(sent: SentStoreRequest): void {
+  onFailure(sent: TimestampedKeyValueRequest): void {
     if (sent.request.kind !== 'read') this.#uncertainWrite = sent
     this.#known = 'unknown'
   }
@@ -140,7 +149,10 @@ export class LocalLeaseState {
    * Handles the database's response to a read or write of this node's lease. `stored` is undefined
    * if the lease does not exist or a compare-and-set failed.
    */
-  onResponse({ request, sentAt }: SentStoreRequest, stored: VersionedValue | undefined): void {
+  onResponse(
+    { request, sentAt }: TimestampedKeyValueRequest,
+    stored: VersionedValue | undefined,
+  ): void {
     if (request.kind === 'read') this.#read(stored)
     else if (stored === undefined) this.#known = 'unknown'
     else this.#confirm({ claim: stored, since: sentAt })
@@ -182,7 +194,7 @@ export class LocalLeaseState {
     return wasHeldHere && !isExpired && instanceId !== this.#instanceId
   }
 
-  #confirm(confirmed: LastWrittenLease): void {
+  #confirm(confirmed: LastLeaseRenewal): void {
     this.#uncertainWrite = undefined
     this.isRead = true
     this.#known = confirmed.claim
@@ -190,7 +202,7 @@ export class LocalLeaseState {
   }
 }
 
-function toLeaseContent(claims: Iterable<SubnetOrVtepReservation>): LeaseIndexLists {
+function toLeaseContent(claims: Iterable<SubnetOrVtepReservation>): LeasedSubnetAndVtepIndexes {
   const all = [...claims]
   const numbersOf = (isToBeFreed: boolean) => {
     const listed = all.filter((claim) => claim.isToBeFreed === isToBeFreed)
@@ -214,13 +226,13 @@ function isSame(left: VersionedValue | undefined, right: VersionedValue | undefi
 }
 
 /**
- * This node's claim (its reservation in the shared store) on one subnet or VTEP address, from the
+ * Tracks this node's reservation of one subnet or VTEP address in the cluster's database, from the
  * first attempt to acquire it until its release.
  *
- * A claim is confirmed only by a successful write in the lease's current epoch. That write changes
- * the version, so a peer that is cleaning up expired leases can no longer free the claim. A subnet
- * claim also requires that its network still exists after the write. A removed network thus gains
- * no new subnets, and its range can be reused.
+ * The node confirms a reservation by writing its node id to the record of the subnet or VTEP
+ * address. If another node is about to release the record as expired, this write makes its
+ * compare-and-set fail. For a subnet, the node then also checks that the overlay network still
+ * exists, so that a removed network gains no new subnets.
  */
 export class SubnetOrVtepReservation implements SubnetOrVtepId {
   readonly pool: string
@@ -238,17 +250,21 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
    */
   readonly #own: string
   /**
-   * The last known ownership record of this subnet or VTEP address in the shared database.
-   * `untried` means that it is assumed absent but has not been checked. `unknown` means that it
-   * must be reread.
+   * The database keeps one record per subnet or VTEP address, which names its owner. This field is
+   * the last known content of that record. `untried` means that the record has not been accessed
+   * yet and is assumed not to exist. `unknown` means that it must be read again.
    */
   #known: VersionedValue | 'absent' | 'untried' | 'unknown' = 'untried'
   /**
-   * The database version and lease epoch (`term`) of a write that reserved this subnet. The
-   * reservation is provisional until the node has verified that the subnet's network still exists.
+   * Set after this node has recorded itself as the subnet's owner in the database, until it has
+   * checked that the subnet's overlay network still exists. The value then moves to `#accepted`.
    */
   #written: { readonly version: number; readonly term: number } | undefined
-  /** The last store write that confirmed this node's ownership of the subnet or VTEP address. */
+  /**
+   * Set once this node's ownership of the subnet or VTEP address is confirmed. `version` is the
+   * compare-and-set version of the database record that names the owner. `term` is the value of
+   * {@link LocalSubnetLeaseTracker.term} when that record was written.
+   */
   #accepted: { readonly version: number; readonly term: number } | undefined
 
   constructor({ pool, index }: SubnetOrVtepId, node: NodeId) {
@@ -259,16 +275,18 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
   }
 
   /**
-   * The database version of the record that names this node as the owner of the subnet or VTEP
-   * address. Undefined if ownership is unconfirmed or being given up.
+   * The cluster's database has a record that names the owner of this subnet or VTEP address, and
+   * counts the writes to it. This is that count as of this node's last successful write. Undefined
+   * if this node does not own the subnet or address yet, or is releasing it.
    */
   get version(): number | undefined {
     return this.isToBeFreed ? undefined : this.#accepted?.version
   }
 
   /**
-   * Returns true if this node has confirmed its exclusive ownership of the subnet or VTEP address
-   * since the given lease epoch (`term`) began.
+   * Returns true if this node's ownership of the subnet or VTEP address is confirmed and needs no
+   * recheck. `term` is a counter that increases whenever another host modifies this node's lease. A
+   * confirmation from before the last increase does not count.
    */
   isConfirmedIn(term: number): boolean {
     return !this.isToBeFreed && this.#accepted?.term === term
@@ -309,14 +327,20 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
     return isToBeMade ? { kind: 'create', path, value } : { kind: 'read', path }
   }
 
-  /** Handles a failed database request by marking this allocation's stored value as unknown. */
+  /**
+   * Called when a database request for this subnet or VTEP address has failed. The request may
+   * still have been applied, so the owner must be read from the database again.
+   */
   onFailure(): void {
     this.#known = 'unknown'
   }
 
   /**
    * Handles the database's response to a request that reads, reserves or releases this subnet or
-   * VTEP address. `term` is the current epoch of this node's lease.
+   * VTEP address.
+   *
+   * @param term the current value of {@link LocalSubnetLeaseTracker.term}, which is saved with a
+   *   successful reservation
    */
   onResponse(request: StoreRequest, stored: VersionedValue | undefined, term: number): void {
     this.#known = stored ?? (request.kind === 'read' ? 'absent' : 'unknown')
@@ -326,8 +350,9 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
   }
 
   /**
-   * Confirms a newly reserved subnet if its network is among the given network ids, and rejects it
-   * otherwise.
+   * Completes the reservation of a subnet by checking that its overlay network still exists.
+   * `networks` holds the ids of all existing networks. If the network is gone, the reservation is
+   * not confirmed.
    */
   checkNetwork(networks: ReadonlySet<string>): void {
     if (networks.has(this.pool.slice(SUBNET_OWNERS_STORE_PATH.length + 1))) {
@@ -336,8 +361,9 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
     }
     this.isNetworkGone = true
     this.#written = undefined
-    // The subnet's network has been removed. Release the subnet immediately only if it was never in
-    // use. Otherwise it may have containers, and is released when this node processes the removal.
+    // The subnet's overlay network has been removed. A newly reserved subnet has no containers, so
+    // release it now. A subnet that was already in use is released later, when this node's list of
+    // networks is updated.
     if (this.#accepted === undefined) this.isToBeFreed = true
   }
 
@@ -355,8 +381,8 @@ export class SubnetAndVtepReservations {
   readonly #node: NodeId
   readonly #byPath = new Map<string, SubnetOrVtepReservation>()
   /**
-   * The database paths of allocations whose last request failed. They are retried last, so that one
-   * failing allocation cannot block the rest.
+   * The database paths of the subnets and VTEP addresses whose last request failed. Requests for
+   * all other paths are sent first, so that one repeated failure cannot block them.
    */
   readonly #postponed = new Set<string>()
 
@@ -373,8 +399,8 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Returns this node's allocations in one pool (a network's subnets, or the VTEP addresses),
-   * except those being released.
+   * Returns this node's reservations of one network's subnets, or of VTEP addresses. `pool` selects
+   * which: `blocks/<network id>` or `vteps`. Reservations that are being released are omitted.
    */
   inPool(pool: string): readonly SubnetOrVtepReservation[] {
     return this.all.filter((claim) => claim.pool === pool && !claim.isToBeFreed)
@@ -392,10 +418,10 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Starts tracking the subnets and VTEP addresses listed in a recovered lease, e.g. after a daemon
-   * restart.
+   * Starts tracking the subnets and VTEP addresses that this node's stored lease lists. This is how
+   * a restarted daemon resumes its earlier reservations.
    */
-  adopt({ holds, frees }: LeaseIndexLists): void {
+  adopt({ holds, frees }: LeasedSubnetAndVtepIndexes): void {
     for (const [pool, indexes] of holds) for (const index of indexes) this.add({ pool, index })
     for (const [pool, indexes] of frees) {
       for (const index of indexes) {
@@ -406,11 +432,11 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Stops tracking subnets and VTEP addresses that are released or owned by another node. Returns
-   * those that this node was still using.
+   * Stops tracking the subnets and VTEP addresses that this node has released or that another node
+   * now owns. Returns those that were lost to another node while still in use here.
    *
-   * @param pendingPath the path of the request in flight, which is kept because it may still
-   *   succeed
+   * @param pendingPath the database path of a request that still awaits its response. That subnet
+   * or VTEP address stays tracked, because the request may succeed.
    */
   dropGone(pendingPath: string | undefined): readonly SubnetOrVtepId[] {
     const gone = this.all.filter(({ isGone, path }) => isGone && path !== pendingPath)
@@ -427,8 +453,8 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Passes a database response to the subnet or VTEP reservation that it concerns. `term` is the
-   * current epoch of this node's lease.
+   * Passes a response from the database to the reservation of the subnet or VTEP address that the
+   * request was for.
    */
   onResponse(request: StoreRequest, stored: VersionedValue | undefined, term: number): void {
     this.#postponed.clear()
@@ -436,8 +462,8 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Moves the allocation at a database path to the end of the retry order, after its request failed
-   * or returned an unusable value.
+   * Called when a database request for a subnet or VTEP address has failed. The request for that
+   * path is retried only after the pending requests for all other paths.
    */
   postpone(path: string): void {
     this.#postponed.add(path)
@@ -445,13 +471,15 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Returns the next store request needed to acquire, confirm or release a subnet or VTEP address.
-   * The node's lease must already list all of them.
+   * Returns the next database request needed to reserve or release one of this node's subnets or
+   * VTEP addresses, or undefined if there is nothing to do. The caller must first have listed them
+   * all in the node's lease.
    */
   next(term: number): StoreRequest | undefined {
     const requests: StoreRequest[] = this.all.flatMap((claim) => claim.next(term) ?? [])
-    // Confirm newly reserved subnets first, by reading the network definitions. Otherwise a long
-    // search for a free subnet in one network would delay all other networks.
+    // A newly reserved subnet becomes usable only after the node has reread the network definitions
+    // and found that its network still exists. Send that read first, so that it does not wait
+    // behind a long search for a free subnet in another network.
     if (this.all.some(({ needsNetworkCheck: isUnjudged }) => isUnjudged)) {
       requests.unshift({ kind: 'read', path: NETWORK_DEFINITIONS_STORE_PATH })
     }

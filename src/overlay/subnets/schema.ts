@@ -17,24 +17,34 @@ import type { NodeId } from '../../model/node.ts'
 import type { KeyValueStore, VersionedValue } from '../store/store.ts'
 import type { SubnetUsage } from './demand.ts'
 
-/** The store path of the JSON value that defines all overlay networks. */
+/** The path, in the cluster's database, of the JSON value that defines all overlay networks. */
 export const NETWORK_DEFINITIONS_STORE_PATH = 'networks'
-/** The store path under which each node keeps its lease. */
+/**
+ * The path in the cluster's database under which each node keeps the lease on its subnets and VTEP
+ * address.
+ */
 export const NODE_LEASES_STORE_PATH = 'nodes'
-/** The store path under which the owner of each VTEP address is recorded. */
+/** The path in the cluster's database under which the owner of each VTEP address is recorded. */
 export const VTEP_OWNERS_STORE_PATH = 'vteps'
 
 /**
- * The store path under which the owner of each subnet is recorded, with one child per network id.
+ * The path in the cluster's database under which the owner of each subnet is recorded, as
+ * `blocks/<network id>/<subnet index>`.
  */
 export const SUBNET_OWNERS_STORE_PATH = 'blocks'
 
-/** Returns the store path under which the owners of one network's subnets are recorded. */
+/**
+ * Returns the path in the cluster's database under which the owners of one network's subnets are
+ * recorded.
+ */
 export function buildSubnetOwnersStorePath(network: NetworkId): string {
   return `${SUBNET_OWNERS_STORE_PATH}/${network}`
 }
 
-/** The value that marks a subnet or VTEP address as released in the store. */
+/**
+ * The value that replaces the owner's node id in the cluster's database when a subnet or VTEP
+ * address is released.
+ */
 export const RELEASED_ALLOCATION_MARKER = '{}'
 
 /** Encodes the stored value that marks a node as the owner of a subnet or VTEP address. */
@@ -54,8 +64,9 @@ export function parseAllocationOwner(value: string): string | undefined {
 }
 
 /**
- * Subnets and VTEP addresses, each identified by its position in its address range, and grouped by
- * allocation pool. For example, `vteps` → [5] is the fifth VTEP address.
+ * Lists subnets and VTEP addresses by their index within their address range. The map key is
+ * `vteps` for VTEP addresses, or `blocks/<network id>` for subnets. For example, `vteps` → [5] is
+ * the fifth VTEP address.
  */
 type IndexesByPool = ReadonlyMap<string, readonly number[]>
 
@@ -63,7 +74,7 @@ type IndexesByPool = ReadonlyMap<string, readonly number[]>
  * A node's lease. The subnets and VTEP address that it lists stay allocated to the node for as long
  * as the node renews it.
  */
-export interface Lease {
+export interface NodeSubnetLease {
   /**
    * A random id that changes at each boot. An unexpected value reveals that another host, such as a
    * cloned VM, uses the same node id.
@@ -71,8 +82,10 @@ export interface Lease {
   readonly instanceId: string
   readonly holds: IndexesByPool
   /**
-   * The subnets and VTEP addresses that the node is releasing. Recording them changes the stored
-   * lease, which lets a restarted daemon detect that its saved copy is outdated.
+   * The subnets and VTEP addresses that the node is about to release. It lists them here before
+   * releasing them, so that a daemon that restarts midway finishes the release instead of using
+   * them again. Listing them also changes the lease, which shows a restarted daemon that its copy
+   * on disk is outdated.
    */
   readonly frees: IndexesByPool
   /**
@@ -83,7 +96,7 @@ export interface Lease {
 }
 
 /** Encodes a lease deterministically, so that leases can be compared as strings. */
-export function encodeLease({ instanceId, holds, frees, isExpired }: Lease): string {
+export function encodeLease({ instanceId, holds, frees, isExpired }: NodeSubnetLease): string {
   return JSON.stringify({
     life: instanceId,
     holds: sorted(holds),
@@ -113,7 +126,7 @@ const leaseSchema = v.object({
 })
 
 /** Parses a lease. It never fails: malformed fields and indexes are dropped. */
-export function parseLease(value: string): Lease {
+export function parseLease(value: string): NodeSubnetLease {
   const json = parseJson(leaseSchema, value) ?? v.parse(leaseSchema, {})
   return {
     instanceId: json.life,
@@ -123,8 +136,12 @@ export function parseLease(value: string): Lease {
   }
 }
 
-/** A request to the shared database of allocations. At most one request per path is in flight. */
-export type StoreRequest =
+/**
+ * A read or write request to the key-value store (ZooKeeper or SQLite) in which nodes reserve
+ * subnets and VTEP addresses. `replace` and `remove` succeed only if the stored value still has the
+ * given version.
+ */
+export type /*@rename KeyValueStoreRequest*/ StoreRequest =
   | { readonly kind: 'read'; readonly path: string }
   | { readonly kind: 'create'; readonly path: string; readonly value: string }
   | {
@@ -141,7 +158,7 @@ export type StoreRequest =
  *
  * @throws NavstarError like {@link KeyValueStore}
  */
-export async function executeStoreRequest(
+export async function executeKeyValueStoreRequest(
   request: StoreRequest,
   store: KeyValueStore,
 ): Promise<VersionedValue | undefined> {
@@ -158,8 +175,11 @@ export async function executeStoreRequest(
   }
 }
 
-/** The outcome of a store request. After `failed`, a write may or may not have been applied. */
-export type StoreResponse =
+/**
+ * The outcome of a request to the cluster's key-value store. If it is `failed`, a write may or may
+ * not have been applied.
+ */
+export type /*@rename KeyValueStoreResponse*/ StoreResponse =
   | { readonly kind: 'done'; readonly claim: VersionedValue | undefined }
   | { readonly kind: 'failed'; readonly retryMs: number }
 
@@ -171,8 +191,9 @@ export interface MonotonicAndWallTime {
 }
 
 /**
- * Returns the larger of the times elapsed on the two clocks. The monotonic clock stops while a
- * machine is suspended, so only the wall clock shows that a lease has aged.
+ * Returns the time elapsed between two instants, according to the monotonic clock or the wall
+ * clock, whichever shows more. The wall clock is needed because the monotonic clock stops while a
+ * machine is suspended.
  */
 export function computeElapsedMs(
   since: MonotonicAndWallTime,
@@ -181,33 +202,37 @@ export function computeElapsedMs(
   return Math.max(nowMs - since.nowMs, wallMs - since.wallMs)
 }
 
-/** A store request with the time at which it was sent. */
-export interface SentStoreRequest {
+/**
+ * A request to the cluster's key-value store, with the time at which it was sent. For a lease
+ * renewal, the lease duration is counted from that time.
+ */
+export interface TimestampedKeyValueRequest {
   readonly request: StoreRequest
   readonly sentAt: MonotonicAndWallTime
 }
 
 /**
- * The last lease that this node wrote successfully. It is saved in `overlay-claims.json`, so its
- * field names must not change.
+ * This node's last successful write of its subnet lease: the value written and the time. It is
+ * saved in `overlay-claims.json`, so its field names must not change.
  */
-export interface LastWrittenLease {
+export interface LastLeaseRenewal {
   readonly claim: VersionedValue
   /**
-   * The time at which this node sent its last lease renewal. Measuring from this time ensures that
-   * the node considers its lease expired before any peer does.
+   * The time at which this node sent its last lease renewal. The lease duration is counted from
+   * sending, not from the response, so that this node never considers its lease valid for longer
+   * than other nodes do.
    */
   readonly since: MonotonicAndWallTime
 }
 
 /**
- * Identifies a subnet or VTEP address by the pool from which it is allocated and its index in that
- * pool.
+ * Identifies a subnet or VTEP address by its address range (`pool`) and its position in that range
+ * (`index`).
  */
 export interface SubnetOrVtepId {
   /**
-   * The store path of the allocation pool: `vteps`, or `blocks/<network id>` for a network's
-   * subnets.
+   * The path in the cluster's database that stands for the address range: `vteps` for VTEP
+   * addresses, or `blocks/<network id>` for the subnets of an overlay network.
    */
   readonly pool: string
   readonly index: number
@@ -223,7 +248,7 @@ export interface SavedSubnetOrVtepAllocation extends SubnetOrVtepId {
  * without contacting the store, unless the host has rebooted.
  */
 export interface SavedLeaseAndAllocations {
-  readonly lease: LastWrittenLease
+  readonly lease: LastLeaseRenewal
   readonly held: readonly SavedSubnetOrVtepAllocation[]
 }
 
@@ -249,15 +274,15 @@ export type SubnetAllocatorEvent =
  */
 export type SubnetAllocatorAction =
   /**
-   * Write `overlay-claims.json` before performing the next action. If `saved` is undefined, delete
-   * the file.
+   * This action saves the node's subnets and VTEP address in `overlay-claims.json`, or deletes that
+   * file if `saved` is undefined. It must finish before the next action starts.
    */
   | { readonly kind: 'save'; readonly saved: SavedLeaseAndAllocations | undefined }
   /**
    * This action sends a request to the shared database. Only one request is in flight at a time.
    */
   | { readonly kind: 'request'; readonly request: StoreRequest }
-  /** Another node now owns a subnet or VTEP address that was allocated to this node. */
+  /** This action reports that a subnet or VTEP address of this node now belongs to another node. */
   | { readonly kind: 'lost'; readonly number: SubnetOrVtepId }
-  /** All subnets of a network, or all VTEP addresses, are already allocated. */
+  /** This action reports that all subnets of a network, or all VTEP addresses, are taken. */
   | { readonly kind: 'full'; readonly pool: string }

@@ -19,11 +19,11 @@ import {
 import type { VtepRanges } from '../config.ts'
 import type { Peer } from '../peers/peer.ts'
 import {
+  CONTAINER_TO_NODE_ROUTING_TABLE,
   computeTunnelMtu,
-  ENCRYPTED_ROUTING_TABLE,
+  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
   ENCRYPTED_VXLAN_DEVICE,
   MAIN_ROUTING_TABLE,
-  NODE_IP_ROUTING_TABLE,
   PLAINTEXT_VXLAN_DEVICE,
   selectVxlanDevice,
   type VxlanDevice,
@@ -42,13 +42,16 @@ export interface LocalNodeTunnelConfig {
   readonly nodeIp: Ip
   /** The link that has the node's IP address. Undefined if no link has it, as behind some NATs. */
   readonly underlay: { readonly mtu: number } | undefined
-  /** The VXLAN devices in use: the plaintext one, the encrypted one, or both. */
+  /**
+   * The VXLAN devices that this node needs. One device carries all unencrypted overlay networks,
+   * and a second carries all encrypted ones.
+   */
   readonly devices: readonly VxlanDevice[]
 }
 
 /**
- * A desired VXLAN device or bridge. It must also be up, carry navstar's alias and have IPv6
- * enabled.
+ * A VXLAN device or bridge that should exist in the kernel. Besides having these attributes, it
+ * must be up, have IPv6 enabled and have the interface alias `navstar`.
  */
 export interface DesiredLink {
   readonly name: string
@@ -92,8 +95,9 @@ export function buildLocalRoutingEntries(node: LocalNodeTunnelConfig): readonly 
 }
 
 /**
- * Returns the VTEP addresses to assign to a VXLAN device. Only the unencrypted device uses the VTEP
- * range's prefix length. The kernel therefore creates just one connected route for that range.
+ * Returns this node's VTEP addresses for one VXLAN device. The devices for unencrypted and
+ * encrypted networks both get the same addresses. The latter gets them as /32 and /128, so that the
+ * kernel creates only one connected route for the VTEP range.
  */
 function vtepAddresses(
   device: VxlanDevice,
@@ -121,15 +125,15 @@ function gatewayAddresses(
 }
 
 /**
- * Returns an overlay network's routing rule and reject route. The rule sends packets from
- * containers to node IPs through a separate routing table. The reject route keeps packets for
- * unallocated subnets from following the default route.
+ * Returns an overlay network's `ip rule` and its `unreachable` route. The rule selects a separate
+ * routing table for packets from the network's containers, so that they reach node IPs through the
+ * tunnel. The route keeps packets for unallocated subnets from following the default route.
  */
 function networkEntries(network: Network): readonly RoutingEntrySpec[] {
   const table =
     selectVxlanDevice(network) === PLAINTEXT_VXLAN_DEVICE
-      ? NODE_IP_ROUTING_TABLE
-      : ENCRYPTED_ROUTING_TABLE
+      ? CONTAINER_TO_NODE_ROUTING_TABLE
+      : ENCRYPTED_TRAFFIC_ROUTING_TABLE
   return network.ranges.flatMap(({ cidr }): readonly RoutingEntrySpec[] => {
     const range = formatCidr(cidr)
     return [
@@ -148,9 +152,10 @@ export function hasSameUnderlayFamily(peer: Peer, { nodeIp }: LocalNodeTunnelCon
 }
 
 /**
- * Returns the kernel entries for one peer: neighbour and FDB entries on each VXLAN device, a route
- * to each of its subnets, and a route to its node IP for traffic from containers. Traffic from an
- * encrypted network uses the encrypted device for all of the peer's addresses.
+ * Returns the neighbour entries, FDB entries and routes needed to reach one peer over VXLAN. There
+ * is a route to each of the peer's subnets, and one to its node IP for traffic from containers.
+ * Packets from an encrypted network are routed through the IPsec-protected VXLAN device, even if
+ * their destination network is unencrypted.
  */
 export function buildPeerRoutingEntries(
   peer: Peer,
@@ -163,8 +168,8 @@ export function buildPeerRoutingEntries(
   return here.devices.flatMap((device) => {
     const isPlaintext = device === PLAINTEXT_VXLAN_DEVICE
     const [table, others] = isPlaintext
-      ? [NODE_IP_ROUTING_TABLE, []]
-      : [ENCRYPTED_ROUTING_TABLE, [...hosts.map(toHostPrefix), ...plaintext]]
+      ? [CONTAINER_TO_NODE_ROUTING_TABLE, []]
+      : [ENCRYPTED_TRAFFIC_ROUTING_TABLE, [...hosts.map(toHostPrefix), ...plaintext]]
     return [
       ...vtepEntries(peer, device),
       ...routes(peer, device, MAIN_ROUTING_TABLE, isPlaintext ? plaintext : encrypted),
@@ -174,8 +179,9 @@ export function buildPeerRoutingEntries(
 }
 
 /**
- * Groups a peer's subnets by VXLAN device. Subnets that do not match a locally known network are
- * skipped.
+ * Splits a peer's subnets into those of unencrypted and those of encrypted networks, which use
+ * different VXLAN devices. A subnet is skipped if this node does not know its network, or if it
+ * lies outside that network's address range.
  */
 function groupSubnetsByDevice({ blocks }: Peer, { networks }: LocalNodeTunnelConfig) {
   const subnets = { plaintext: [] as Cidr[], encrypted: [] as Cidr[] }
@@ -217,8 +223,10 @@ function toHostPrefix(address: Ip): Cidr {
 }
 
 /**
- * Returns the peer's next-hop addresses on a device. Linux rejects an IPv6 gateway that lies in the
- * prefix of a different link, so the encrypted device uses a link-local address.
+ * Returns the next-hop addresses for routes to a peer through a VXLAN device. These are normally
+ * the peer's VTEP addresses. On the VXLAN device for encrypted networks, the IPv6 next hop is the
+ * peer's link-local address instead. Linux would reject the IPv6 VTEP address there, because its
+ * prefix is on the other VXLAN device.
  */
 function gatewaysOf({ address, address6, mac }: Peer, device: VxlanDevice): readonly Ip[] {
   if (device === ENCRYPTED_VXLAN_DEVICE) return [address, linkLocalOf(mac)]
@@ -245,8 +253,8 @@ function vtepEntries(peer: Peer, device: VxlanDevice): readonly RoutingEntrySpec
 }
 
 /**
- * Returns routes via the peer. A subnet is skipped if the peer has no VTEP address in its IP
- * family.
+ * Returns a route through the VXLAN tunnel to a peer for each of the given subnets. An IPv6 subnet
+ * is skipped if the peer has no IPv6 next-hop address.
  */
 function routes(
   peer: Peer,

@@ -1,7 +1,8 @@
 /**
- * The names and numbers of the tunnels' kernel objects. They must not change, because a new daemon
- * adopts the objects of the previous one. The plaintext device, its port and table 42 match those
- * of DC/OS, so navstar and DC/OS nodes can reach each other.
+ * The names, ports and routing table numbers that the VXLAN tunnels use in the kernel. They must
+ * not change, because an upgraded daemon takes over the existing devices and routes. The device
+ * `vtep1024`, its UDP port and routing table 42 are the same as in DC/OS, so navstar and DC/OS
+ * nodes can reach each other.
  *
  * **Source:** `dcos_overlay_poller.erl`, `dcos_overlay_configure.erl`
  */
@@ -31,22 +32,25 @@ export function selectVxlanDevice({ isEncrypted }: Pick<Network, 'isEncrypted'>)
 }
 
 /** The interface alias that marks a link as navstar's. `ip link` shows it. */
-export const LINK_ALIAS = 'navstar'
-
-/** The protocol number that marks the overlay's routes and rules. VIPs use 117 and 118. */
-export const ROUTE_PROTOCOL = 119
+export const NAVSTAR_INTERFACE_ALIAS = 'navstar'
 
 /**
- * The routing table that sends packets from containers to node IPs through the tunnel, so that the
- * receiving node sees the container's address.
+ * The routing protocol number (`proto` in `ip route`) that marks routes and rules as belonging to
+ * navstar's overlay. navstar's load balancer uses 117 and 118.
  */
-export const NODE_IP_ROUTING_TABLE = 42
+export const OVERLAY_ROUTE_PROTOCOL_ID = 119
 
 /**
- * The routing table that sends packets from encrypted networks to peers through the encrypted
- * device.
+ * The routing table for packets from containers to the IP addresses of other nodes. It sends them
+ * through the VXLAN tunnel without NAT, so that the receiving node sees the container's address.
  */
-export const ENCRYPTED_ROUTING_TABLE = 43
+export const CONTAINER_TO_NODE_ROUTING_TABLE = 42
+
+/**
+ * The routing table for packets from containers in encrypted overlay networks. It sends them to
+ * other nodes through the VXLAN device that IPsec protects.
+ */
+export const ENCRYPTED_TRAFFIC_ROUTING_TABLE = 43
 
 /** The kernel's main routing table (`RT_TABLE_MAIN`). */
 export const MAIN_ROUTING_TABLE = 254
@@ -55,7 +59,8 @@ export const MAIN_ROUTING_TABLE = 254
 export const ROUTING_RULE_PRIORITY = 9999
 
 /**
- * The metric of the reject route for a network's range. It is high so that any other route wins.
+ * The metric of the `unreachable` route that covers an overlay network's whole address range. It is
+ * high, so that any other route for the same prefix takes precedence.
  */
 export const REJECT_ROUTE_METRIC = 65_535
 

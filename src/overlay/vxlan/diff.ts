@@ -1,7 +1,7 @@
 /**
- * Reads the tunnels' links, addresses, routes, rules, neighbours and FDB entries from the kernel,
- * and computes the operations that turn them into the desired state. Only `readTunnelsFromKernel` performs
- * I/O.
+ * Reads the links, addresses, routes, rules, neighbours and FDB entries of the VXLAN tunnels from
+ * the kernel, and computes the changes that bring them to the desired state. Only
+ * `readTunnelsFromKernel` performs I/O.
  */
 import type { TableRowDiff } from '../../base/entry-cache.ts'
 import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
@@ -10,24 +10,28 @@ import type { Ip } from '../../model/ip.ts'
 import type { DesiredLink } from './desired-state.ts'
 import {
   ENCRYPTED_VXLAN_DEVICE,
-  LINK_ALIAS,
+  NAVSTAR_INTERFACE_ALIAS,
+  OVERLAY_ROUTE_PROTOCOL_ID,
   PLAINTEXT_VXLAN_DEVICE,
-  ROUTE_PROTOCOL,
 } from './devices.ts'
 import {
+  type ComparableRoutingEntry,
   formatRoutingEntry,
   type IfindexByLinkName,
-  type TunnelRoutingEntry,
   toComparableAddress,
   toComparableNeighbour,
   toComparableRoute,
   toComparableRoutingRule,
 } from './entries.ts'
 
-/** One planned change to the kernel. The `kind` values are also metric labels. */
-export type TunnelOperation =
+/**
+ * One change to a link, address, route, rule, neighbour or FDB entry of the VXLAN tunnels. The
+ * `kind` values are also used as Prometheus metric labels.
+ */
+export type TunnelConfigChange =
   /**
-   * Creates a link. `replaces` is the ifindex of an incompatible link of that name to delete first.
+   * Creates a VXLAN device or bridge. If a link with the same name but the wrong type or settings
+   * exists, `replaces` holds its ifindex, and it is deleted first.
    */
   | { readonly kind: 'makeLink'; readonly link: DesiredLink; readonly replaces?: number }
   | {
@@ -44,12 +48,12 @@ export type TunnelOperation =
   /** Adds an address, route, rule, neighbour or FDB entry, or replaces the existing one. */
   | {
       readonly kind: 'put'
-      readonly entry: TunnelRoutingEntry & { readonly before?: TunnelRoutingEntry }
+      readonly entry: ComparableRoutingEntry & { readonly before?: ComparableRoutingEntry }
     }
-  | { readonly kind: 'remove'; readonly entry: TunnelRoutingEntry }
+  | { readonly kind: 'remove'; readonly entry: ComparableRoutingEntry }
 
 /** Describes an operation in one line, for previews and error messages. */
-export function formatTunnelOperation(operation: TunnelOperation): string {
+export function formatTunnelConfigChange(operation: TunnelConfigChange): string {
   switch (operation.kind) {
     case 'makeLink':
       return `make link ${formatLink(operation.link)}`
@@ -80,12 +84,12 @@ export function computeLinkChanges(
   desired: readonly DesiredLink[],
   observed: ReadonlyMap<string, ObservedLink>,
   mayPrune: boolean,
-): readonly TunnelOperation[] {
+): readonly TunnelConfigChange[] {
   const names = new Set(desired.map(({ name }) => name))
   const surplus = [...observed.values()].filter(
-    ({ name, alias }) => mayPrune && alias === LINK_ALIAS && !names.has(name),
+    ({ name, alias }) => mayPrune && alias === NAVSTAR_INTERFACE_ALIAS && !names.has(name),
   )
-  const changes = desired.flatMap((link): readonly TunnelOperation[] => {
+  const changes = desired.flatMap((link): readonly TunnelConfigChange[] => {
     const actual = observed.get(link.name)
     if (actual === undefined) return [{ kind: 'makeLink', link }]
     const { index, kind } = actual
@@ -120,7 +124,7 @@ function differences(link: DesiredLink, actual: ObservedLink): readonly string[]
     actual.isUp ? undefined : 'link down',
     actual.mtu === link.mtu ? undefined : `mtu ${actual.mtu}`,
     actual.mac === link.mac ? undefined : `MAC ${actual.mac}`,
-    actual.alias === LINK_ALIAS ? undefined : 'no navstar alias',
+    actual.alias === NAVSTAR_INTERFACE_ALIAS ? undefined : 'no navstar alias',
     actual.isIpv6Off ? 'IPv6 off' : undefined,
   ].filter((difference) => difference !== undefined)
 }
@@ -129,10 +133,10 @@ function differences(link: DesiredLink, actual: ObservedLink): readonly string[]
  * Converts a diff of addresses, routes, rules and neighbours to kernel operations. Deletions are
  * included only if `mayPrune` is true.
  */
-export function convertDiffToTunnelOperations(
-  { puts, drops }: TableRowDiff<TunnelRoutingEntry>,
+export function convertRoutingDiffToChanges(
+  { puts, drops }: TableRowDiff<ComparableRoutingEntry>,
   mayPrune: boolean,
-): readonly TunnelOperation[] {
+): readonly TunnelConfigChange[] {
   return [
     ...puts.map((entry) => ({ kind: 'put', entry }) as const),
     ...(mayPrune ? drops.map((entry) => ({ kind: 'remove', entry }) as const) : []),
@@ -142,16 +146,19 @@ export function convertDiffToTunnelOperations(
 /** The part of a network namespace's API that the VXLAN reconciler uses. */
 export type TunnelKernelApi = Pick<NetworkNamespaceHandle, 'routes' | 'sysctls' | 'watch' | 'close'>
 
-/** A link together with its `disable_ipv6` sysctl. */
+/** A network interface as read from the kernel, plus whether its `disable_ipv6` sysctl is set. */
 export interface ObservedLink extends Link {
   readonly isIpv6Off: boolean
 }
 
 /** A snapshot of the tunnels' state in the kernel. */
 export interface KernelTunnelSnapshot {
-  /** The links that have navstar's alias or the name of an overlay device or bridge. */
+  /**
+   * The overlay's network interfaces, by name: VXLAN devices, bridges (`m-*`), and any other
+   * interface whose alias is `navstar`.
+   */
   readonly links: ReadonlyMap<string, ObservedLink>
-  readonly entries: readonly TunnelRoutingEntry[]
+  readonly entries: readonly ComparableRoutingEntry[]
   /**
    * True if this snapshot includes routes, rules and neighbours, and false if it has only links and
    * addresses.
@@ -161,7 +168,7 @@ export interface KernelTunnelSnapshot {
   readonly underlay: Link | undefined
 }
 
-/** Returns true for the name of the plaintext or the encrypted VXLAN device. */
+/** Returns true if the interface name is that of one of the overlay's two VXLAN devices. */
 export function isTunnelDevice(name: string): boolean {
   return name === PLAINTEXT_VXLAN_DEVICE.name || name === ENCRYPTED_VXLAN_DEVICE.name
 }
@@ -183,7 +190,7 @@ export async function readTunnelsFromKernel(
 ): Promise<KernelTunnelSnapshot> {
   const [all, addresses] = await Promise.all([routes.links(), routes.addresses()])
   const ours = all.filter(({ name, alias }) => {
-    return alias === LINK_ALIAS || isTunnelDevice(name) || name.startsWith('m-')
+    return alias === NAVSTAR_INTERFACE_ALIAS || isTunnelDevice(name) || name.startsWith('m-')
   })
   const settings = await sysctls.read(ours.map(({ name }) => buildDisableIpv6SysctlPath(name)))
   const links = ours.map((link): readonly [string, ObservedLink] => {
@@ -205,16 +212,18 @@ export async function readTunnelsFromKernel(
 async function readTables(
   routes: TunnelKernelApi['routes'],
   names: ReadonlyMap<number, string>,
-): Promise<readonly TunnelRoutingEntry[]> {
+): Promise<readonly ComparableRoutingEntry[]> {
   const devices = [...names].filter(([, name]) => isTunnelDevice(name)).map(([index]) => index)
   const [actual, rules, neighbours] = await Promise.all([
-    routes.routes(ROUTE_PROTOCOL),
+    routes.routes(OVERLAY_ROUTE_PROTOCOL_ID),
     routes.rules(),
     devices.length === 0 ? [] : routes.neighbours(devices),
   ])
   return [
     ...actual.map((route) => toComparableRoute(route, names)),
-    ...rules.filter(({ protocol }) => protocol === ROUTE_PROTOCOL).map(toComparableRoutingRule),
+    ...rules
+      .filter(({ protocol }) => protocol === OVERLAY_ROUTE_PROTOCOL_ID)
+      .map(toComparableRoutingRule),
     ...neighbours.flatMap(
       (each) => toComparableNeighbour(each, names.get(each.linkIndex) ?? '') ?? [],
     ),

@@ -16,8 +16,8 @@ import type { Ip, IpFamily } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import {
   MAIN_ROUTING_TABLE,
+  OVERLAY_ROUTE_PROTOCOL_ID,
   REJECT_ROUTE_METRIC,
-  ROUTE_PROTOCOL,
   ROUTING_RULE_PRIORITY,
 } from './devices.ts'
 
@@ -56,9 +56,10 @@ export interface RouteSpec {
  * An address, route, rule, neighbour or FDB entry in text form, so that desired and actual state
  * can be compared. `key` identifies the kernel object, and `value` holds its attributes.
  */
-export interface TunnelRoutingEntry extends ExternalTableRow {
+export interface ComparableRoutingEntry extends ExternalTableRow {
   /**
-   * The description of the kernel object to create. Absent if the object was read from the kernel.
+   * The attributes with which to create this address, route, rule, neighbour or FDB entry. It is
+   * set for desired entries, and absent for entries that were read from the kernel.
    */
   readonly spec?: RoutingEntrySpec
   /**
@@ -73,7 +74,7 @@ export interface TunnelRoutingEntry extends ExternalTableRow {
  * example, a route gets the key `route 9.0.5.0/24 table 254` and the value `via 44.128.0.5 dev
  * vtep1024`.
  */
-export function toTunnelRoutingEntry(spec: RoutingEntrySpec): TunnelRoutingEntry {
+export function toComparableRoutingEntry(spec: RoutingEntrySpec): ComparableRoutingEntry {
   const [key, value] = toKeyAndValue(spec)
   return { table: spec.kind, key, value, spec }
 }
@@ -129,7 +130,7 @@ export function toNetlinkOperation(
       source,
       table,
       priority: ROUTING_RULE_PRIORITY,
-      protocol: ROUTE_PROTOCOL,
+      protocol: OVERLAY_ROUTE_PROTOCOL_ID,
     }
     return { kind: isAddition ? 'addRule' : 'deleteRule', rule }
   }
@@ -154,7 +155,7 @@ function toRoute(
   { destination, table, via }: RouteSpec,
   indices: IfindexByLinkName,
 ): Route | undefined {
-  const common = { destination, table, protocol: ROUTE_PROTOCOL, scope: 0 }
+  const common = { destination, table, protocol: OVERLAY_ROUTE_PROTOCOL_ID, scope: 0 }
   if (via === undefined) return { ...common, type: UNREACHABLE, priority: REJECT_ROUTE_METRIC }
   const linkIndex = indices.get(via.link)
   const { gateway } = via
@@ -164,9 +165,10 @@ function toRoute(
 }
 
 /**
- * Linux hashes IPv4 next hops by link, protocol and metric, and searches each bucket linearly. In
- * navstar's own tables every route therefore gets its own metric. Otherwise adding routes to
- * thousands of nodes would take seconds.
+ * Returns the metric for a route through a VXLAN tunnel. IPv4 routes outside the main table get a
+ * metric that is derived from their destination, purely for performance. Linux hashes next hops by
+ * link, protocol and metric. With equal metrics, thousands of routes would share one hash bucket
+ * and take seconds to add.
  *
  * **Source:** `net/ipv4/fib_semantics.c` (`fib_info_hashfn`)
  */
@@ -181,8 +183,8 @@ function observedEntry(
   spec: RoutingEntrySpec,
   removal: RouteOperation,
   difference = '',
-): TunnelRoutingEntry {
-  const { table, key, value } = toTunnelRoutingEntry(spec)
+): ComparableRoutingEntry {
+  const { table, key, value } = toComparableRoutingEntry(spec)
   return { table, key, value: value + difference, removal }
 }
 
@@ -193,7 +195,7 @@ function observedEntry(
 export function toComparableRoute(
   route: Route,
   names: ReadonlyMap<number, string>,
-): TunnelRoutingEntry {
+): ComparableRoutingEntry {
   const { destination, table, gateway, linkIndex = 0, priority = 0, type } = route
   const isReject = type === UNREACHABLE
   const usual = isReject ? REJECT_ROUTE_METRIC : metricOf(destination, table)
@@ -206,7 +208,7 @@ export function toComparableRoute(
 /**
  * Converts one of navstar's routing rules, as read from the kernel, to text form for comparison.
  */
-export function toComparableRoutingRule(rule: RoutingRule): TunnelRoutingEntry {
+export function toComparableRoutingRule(rule: RoutingRule): ComparableRoutingEntry {
   const { family, source = 'anywhere', table, priority } = rule
   const difference = priority === ROUTING_RULE_PRIORITY ? '' : `priority ${priority}`
   return observedEntry(
@@ -223,7 +225,7 @@ export function toComparableRoutingRule(rule: RoutingRule): TunnelRoutingEntry {
 export function toComparableAddress(
   address: LinkAddress,
   link: string,
-): TunnelRoutingEntry | undefined {
+): ComparableRoutingEntry | undefined {
   if (address.scope !== 0) return undefined
   return observedEntry({ kind: 'address', link, ...address }, { kind: 'deleteAddress', address })
 }
@@ -235,7 +237,7 @@ export function toComparableAddress(
 export function toComparableNeighbour(
   neighbour: Neighbour,
   link: string,
-): TunnelRoutingEntry | undefined {
+): ComparableRoutingEntry | undefined {
   const { address, mac, state, isForwarding } = neighbour
   if (mac === undefined || address === undefined || (state & PERMANENT) === 0) return undefined
   const spec: RoutingEntrySpec = isForwarding

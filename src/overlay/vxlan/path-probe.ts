@@ -29,8 +29,8 @@ const FIRST_INTERVAL_MS = 1_000
 const { name: DEVICE, port: PORT } = PLAINTEXT_VXLAN_DEVICE
 
 /**
- * Probes one random peer per interval. That is enough for each node to detect a faulty NIC within a
- * minute.
+ * Tests the VXLAN tunnel to one random peer every 30 seconds with a TCP connection. This detects
+ * blocked tunnels, and NICs whose checksum offload corrupts VXLAN packets.
  */
 export class TunnelPathProbe {
   readonly #ctx: ProbeContext
@@ -95,8 +95,9 @@ export class TunnelPathProbe {
   }
 
   /**
-   * Retries with checksum offload disabled. If the peer then responds, leaves it disabled and
-   * returns true.
+   * Disables checksum offload on the VXLAN device and probes the peer through the tunnel again. If
+   * the peer now responds, offload stays disabled and the result is true. Otherwise offload is
+   * enabled again.
    */
   async #tryWithoutOffload(address: Ip): Promise<boolean> {
     const { isAnswering, checksumOffload } = this.#deps

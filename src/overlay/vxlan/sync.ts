@@ -11,7 +11,7 @@ import type { KernelEvent } from '../../kernel/operation.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { VtepRanges } from '../config.ts'
-import type { OverlayTables } from '../context.ts'
+import type { OverlayTopologyTables } from '../context.ts'
 import type { Peer } from '../peers/peer.ts'
 import {
   buildDesiredLinks,
@@ -21,11 +21,11 @@ import {
   type LocalNodeTunnelConfig,
 } from './desired-state.ts'
 import {
-  ENCRYPTED_ROUTING_TABLE,
+  CONTAINER_TO_NODE_ROUTING_TABLE,
+  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
   ENCRYPTED_VXLAN_DEVICE,
-  LINK_ALIAS,
   MAIN_ROUTING_TABLE,
-  NODE_IP_ROUTING_TABLE,
+  NAVSTAR_INTERFACE_ALIAS,
   PLAINTEXT_VXLAN_DEVICE,
   ROUTING_RULE_PRIORITY,
   selectVxlanDevice,
@@ -33,26 +33,27 @@ import {
 import {
   buildDisableIpv6SysctlPath,
   computeLinkChanges,
-  convertDiffToTunnelOperations,
-  formatTunnelOperation,
+  convertRoutingDiffToChanges,
+  formatTunnelConfigChange,
   isTunnelDevice,
   type KernelTunnelSnapshot,
   mapLinkNamesToIfindex,
   readTunnelsFromKernel,
+  type TunnelConfigChange,
   type TunnelKernelApi,
-  type TunnelOperation,
 } from './diff.ts'
 import {
+  type ComparableRoutingEntry,
   formatRoutingEntry,
   type IfindexByLinkName,
-  type TunnelRoutingEntry,
+  toComparableRoutingEntry,
   toNetlinkOperation,
-  toTunnelRoutingEntry,
 } from './entries.ts'
 
 /**
- * Identifies the node that a group of routes, neighbours and FDB entries belongs to. If `peer` is
- * absent, it is the local node.
+ * The data from which one node's routes, neighbours and FDB entries are computed. With `peer`, they
+ * are the entries for reaching that peer. Without it, they are the local node's own addresses,
+ * rules and routes.
  */
 interface EntryOwner {
   readonly here: LocalNodeTunnelConfig
@@ -61,19 +62,19 @@ interface EntryOwner {
 
 type EntryOwnerKey = 'here' | NodeId
 
-function createEntryCache(): ExternalTableCache<EntryOwnerKey, EntryOwner, TunnelRoutingEntry> {
+function createEntryCache(): ExternalTableCache<EntryOwnerKey, EntryOwner, ComparableRoutingEntry> {
   return new ExternalTableCache(({ here, peer }) => {
     return (
       peer === undefined ? buildLocalRoutingEntries(here) : buildPeerRoutingEntries(peer, here)
-    ).map(toTunnelRoutingEntry)
+    ).map(toComparableRoutingEntry)
   })
 }
 
 /** Reconciles VXLAN devices, bridges, addresses, routes, rules, neighbours and FDB entries. */
-export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
+export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   readonly #kernel: TunnelKernelApi
   readonly #ranges: VtepRanges
-  readonly #tables: OverlayTables
+  readonly #tables: OverlayTopologyTables
   /**
    * The tunnel state from the last full read of the kernel. It is cleared once it has been compared
    * with the desired state.
@@ -91,7 +92,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
   #node: LocalNodeTunnelConfig | undefined
   readonly #dirty = new Set<NodeId>()
 
-  constructor(kernel: TunnelKernelApi, ranges: VtepRanges, tables: OverlayTables) {
+  constructor(kernel: TunnelKernelApi, ranges: VtepRanges, tables: OverlayTopologyTables) {
     this.#kernel = kernel
     this.#ranges = ranges
     this.#tables = tables
@@ -107,8 +108,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
   }
 
   /**
-   * Returns whether a tunnel to the peer is possible, or undefined if the peer is not programmed
-   * yet.
+   * Returns true if a VXLAN tunnel to the peer is possible, which requires both nodes' underlay
+   * addresses to be of the same IP family. Returns undefined if the peer's routes have not been
+   * computed yet.
    */
   isReachable(node: NodeId): boolean | undefined {
     const { peer, here } = this.#entries.get(node) ?? {}
@@ -119,8 +121,11 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
     for (const node of nodes) this.#dirty.add(node)
   }
 
-  /** Returns the kernel state that must be reread after a netlink event, or undefined for none. */
-  classifyEvent(event: KernelEvent): KernelRereadScope | undefined {
+  /**
+   * Decides whether a netlink event requires rereading the tunnel configuration from the kernel,
+   * and how much of it. Returns undefined if the event can be ignored.
+   */
+  classifyEvent(event: KernelEvent): RereadScopeAfterNetlinkEvent | undefined {
     const underlay = this.#underlay?.name
     return findInvalidation(event, { known: this.#expected, indices: this.#indices, underlay })
   }
@@ -159,7 +164,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
     this.#underlay = observation.underlay ?? this.#underlay
   }
 
-  plan(): readonly TunnelOperation[] {
+  plan(): readonly TunnelConfigChange[] {
     const observation = this.#observation
     this.#observation = undefined
     if (observation === undefined) return this.#planPeers([...this.#dirty])
@@ -171,7 +176,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
     this.#expected = new Map(found.map(({ key, value }) => [key, value]))
     const here = this.#change('here', { here: node })
     const peers = this.#planPeers(this.#tables.peers.snapshot.rows.keys())
-    const left = convertDiffToTunnelOperations(
+    const left = convertRoutingDiffToChanges(
       { puts: [], drops: this.#entries.takeOrphans() },
       this.isComplete,
     )
@@ -182,14 +187,14 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
    * Dry run: reads the full kernel state and returns the operations needed to correct it, without
    * applying them.
    */
-  async preview(): Promise<readonly TunnelOperation[]> {
+  async preview(): Promise<readonly TunnelConfigChange[]> {
     const other = new VxlanReconciler(this.#kernel, this.#ranges, this.#tables)
     other.#underlay = this.#underlay
     await other.observe()
     return other.plan()
   }
 
-  async apply(operations: readonly TunnelOperation[]): Promise<readonly NavstarError[]> {
+  async apply(operations: readonly TunnelConfigChange[]): Promise<readonly NavstarError[]> {
     const { failures, indices } = await applyPlan(this.#kernel, operations, this.#indices)
     this.#indices = indices
     if (failures.length > 0) this.#isFullDumpDue = true
@@ -206,7 +211,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
     const node = this.#thisNode(observation)
     if (node === undefined) return true
     const addresses = buildLocalRoutingEntries(node).filter(({ kind }) => kind === 'address')
-    const wanted = new Set(addresses.map((spec) => formatRoutingEntry(toTunnelRoutingEntry(spec))))
+    const wanted = new Set(
+      addresses.map((spec) => formatRoutingEntry(toComparableRoutingEntry(spec))),
+    )
     const { links, found } = this.#planLinks(observation, node)
     const isSame =
       found.length === wanted.size && found.every((each) => wanted.has(formatRoutingEntry(each)))
@@ -214,9 +221,10 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
   }
 
   /**
-   * Computes the changes to VXLAN devices and bridges. It also filters the addresses and neighbours
-   * read from the kernel, keeping only those on navstar's links that will not be deleted or
-   * recreated.
+   * Computes which VXLAN devices and bridges must be created, changed or deleted (`links`). It also
+   * returns the addresses, routes and neighbours that were read from the kernel (`found`).
+   * Addresses and neighbours on a link that will be deleted or recreated are omitted, because they
+   * disappear with it.
    */
   #planLinks({ links: observed, entries }: KernelTunnelSnapshot, node: LocalNodeTunnelConfig) {
     const wanted = buildDesiredLinks(node)
@@ -233,7 +241,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
     return { links, found }
   }
 
-  #planPeers(nodes: Iterable<NodeId>): readonly TunnelOperation[] {
+  #planPeers(nodes: Iterable<NodeId>): readonly TunnelConfigChange[] {
     const here = this.#node
     if (here === undefined) return []
     const { rows } = this.#tables.peers.snapshot
@@ -245,11 +253,11 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
     return operations
   }
 
-  #change(key: EntryOwnerKey, owner: EntryOwner | undefined): readonly TunnelOperation[] {
+  #change(key: EntryOwnerKey, owner: EntryOwner | undefined): readonly TunnelConfigChange[] {
     const change = this.#entries.change(key, owner)
     for (const entry of change.drops) this.#expected.delete(entry.key)
     for (const entry of change.puts) this.#expected.set(entry.key, entry.value)
-    return convertDiffToTunnelOperations(change, this.isComplete)
+    return convertRoutingDiffToChanges(change, this.isComplete)
   }
 
   /**
@@ -275,10 +283,13 @@ export class VxlanReconciler implements ReconcileTarget<TunnelOperation> {
 }
 
 /**
- * Marks duplicate kernel objects for deletion, such as one address with two prefix lengths. All
- * copies are deleted, and the correct one is then recreated.
+ * Handles kernel objects that appear more than once, such as one address with two prefix lengths.
+ * Each copy gets a unique key that matches no desired object. All copies are therefore deleted, and
+ * the correct one is then recreated.
  */
-function separateDuplicates(found: readonly TunnelRoutingEntry[]): readonly TunnelRoutingEntry[] {
+function separateDuplicates(
+  found: readonly ComparableRoutingEntry[],
+): readonly ComparableRoutingEntry[] {
   return [...Map.groupBy(found, ({ key }) => key).values()].flatMap((own) => {
     return own.length === 1 ? own : own.map((each) => ({ ...each, key: formatRoutingEntry(each) }))
   })
@@ -290,14 +301,14 @@ function separateDuplicates(found: readonly TunnelRoutingEntry[]): readonly Tunn
  */
 const CHUNK = 1000
 /** Errors that mean the object to delete is already gone, or the object to add already exists. */
-const HARMLESS: Readonly<Partial<Record<TunnelOperation['kind'], readonly string[]>>> = {
+const HARMLESS: Readonly<Partial<Record<TunnelConfigChange['kind'], readonly string[]>>> = {
   remove: ['ENOENT', 'ESRCH', 'EADDRNOTAVAIL', 'ENODEV'],
   deleteLink: ['ENOENT', 'ESRCH', 'EADDRNOTAVAIL', 'ENODEV'],
   put: ['EEXIST'],
 }
 
 /** A planned operation and one of the netlink requests that implement it. */
-type Step = readonly [TunnelOperation, RouteOperation]
+type Step = readonly [TunnelConfigChange, RouteOperation]
 
 /**
  * Applies operations to the kernel. Links are changed first, because addresses, routes and
@@ -307,7 +318,7 @@ type Step = readonly [TunnelOperation, RouteOperation]
  */
 async function applyPlan(
   kernel: TunnelKernelApi,
-  operations: readonly TunnelOperation[],
+  operations: readonly TunnelConfigChange[],
   before: IfindexByLinkName,
 ): Promise<{ readonly failures: readonly NavstarError[]; readonly indices: IfindexByLinkName }> {
   const links = operations.filter(({ kind }) => kind !== 'put' && kind !== 'remove')
@@ -323,7 +334,7 @@ async function applyPlan(
 
 async function applyLinks(
   kernel: TunnelKernelApi,
-  operations: readonly TunnelOperation[],
+  operations: readonly TunnelConfigChange[],
 ): Promise<NavstarError[]> {
   const { routes, sysctls } = kernel
   const failures = await run(kernel, operations.flatMap(linkCreationSteps))
@@ -337,12 +348,14 @@ async function applyLinks(
     // recorded.
     if (!('link' in operation) || index === undefined) return []
     const { mtu, mac } = operation.link
-    return [[operation, { kind: 'setLink', index, mtu, mac, alias: LINK_ALIAS, isUp: true }]]
+    return [
+      [operation, { kind: 'setLink', index, mtu, mac, alias: NAVSTAR_INTERFACE_ALIAS, isUp: true }],
+    ]
   })
   return [...failures, ...(await run(kernel, changes))]
 }
 
-function linkCreationSteps(operation: TunnelOperation): Step[] {
+function linkCreationSteps(operation: TunnelConfigChange): Step[] {
   if (operation.kind === 'deleteLink')
     return [[operation, { kind: 'deleteLink', index: operation.index }]]
   if (operation.kind !== 'makeLink') return []
@@ -359,7 +372,7 @@ function linkCreationSteps(operation: TunnelOperation): Step[] {
  * object with wrong attributes is deleted first, because the kernel could otherwise keep both
  * versions.
  */
-function entrySteps(operation: TunnelOperation, indices: IfindexByLinkName): Step[] {
+function entrySteps(operation: TunnelConfigChange, indices: IfindexByLinkName): Step[] {
   if (operation.kind !== 'put' && operation.kind !== 'remove') return []
   const { entry } = operation
   const { spec } = entry
@@ -376,13 +389,16 @@ async function run({ routes }: TunnelKernelApi, steps: readonly Step[]): Promise
   return steps.flatMap(([operation], index) => {
     const { errno = 0, name = '', message } = results[index] ?? {}
     if (errno === 0 || HARMLESS[operation.kind]?.includes(name)) return []
-    const attempt = formatTunnelOperation(operation)
+    const attempt = formatTunnelConfigChange(operation)
     const cause = message === undefined ? name : `${name}: ${message}`
     return [new NavstarError('KERNEL_OPERATION_FAILED', { attempt, cause })]
   })
 }
 
-/** The state against which netlink events are compared to detect external changes. */
+/**
+ * The tunnel configuration that navstar expects the kernel to have. A netlink event that does not
+ * match it was caused by another program.
+ */
 interface ExpectedState {
   /**
    * The expected attributes of each address, route, rule and neighbour in the kernel, in text form.
@@ -394,23 +410,31 @@ interface ExpectedState {
 }
 
 /**
- * How much kernel state to reread after a netlink event. `tables`: links, addresses, routes, rules
- * and neighbours. `links`: only links and addresses. `underlay`: the same as `links`, for a change
- * to the underlay interface, which is not counted as configuration drift.
+ * Specifies how much to reread from the kernel after a netlink event.
+ *
+ * With `tables`, links, addresses, routes, rules and neighbours are all reread. With `links`, only
+ * links and addresses are. `underlay` rereads the same as `links`, but means that the host's
+ * underlay interface has changed, so the event is not reported as an external change to the
+ * tunnels.
  */
-export type KernelRereadScope = 'tables' | 'links' | 'underlay'
+export type RereadScopeAfterNetlinkEvent = 'tables' | 'links' | 'underlay'
 
 const DEVICES = [PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE]
-const TABLES = [MAIN_ROUTING_TABLE, NODE_IP_ROUTING_TABLE, ENCRYPTED_ROUTING_TABLE]
+const TABLES = [
+  MAIN_ROUTING_TABLE,
+  CONTAINER_TO_NODE_ROUTING_TABLE,
+  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
+]
 
 /**
- * Returns the kernel state to reread after a netlink event, or undefined if there is none. Events
- * caused by navstar's own changes match the expected state and are ignored.
+ * Decides whether a netlink event requires rereading the tunnel configuration from the kernel, and
+ * how much of it. Returns undefined for an event that does not concern the tunnels or that matches
+ * the expected configuration.
  */
 function findInvalidation(
   event: KernelEvent,
   expected: ExpectedState,
-): KernelRereadScope | undefined {
+): RereadScopeAfterNetlinkEvent | undefined {
   const { kind, subject } = event
   switch (kind) {
     case 'overflow':
@@ -433,7 +457,7 @@ function findInvalidation(
 function classifyLinkEvent(
   name: string,
   { underlay }: ExpectedState,
-): KernelRereadScope | undefined {
+): RereadScopeAfterNetlinkEvent | undefined {
   if (isTunnelDevice(name)) return 'tables'
   if (name === underlay) return 'underlay'
   return name.startsWith('m-') ? 'links' : undefined
@@ -448,14 +472,15 @@ function isOurRule(subject: string): boolean {
   const [priority, table] = subject.split(' ').map(Number)
   return (
     priority === ROUTING_RULE_PRIORITY ||
-    table === NODE_IP_ROUTING_TABLE ||
-    table === ENCRYPTED_ROUTING_TABLE
+    table === CONTAINER_TO_NODE_ROUTING_TABLE ||
+    table === ENCRYPTED_TRAFFIC_ROUTING_TABLE
   )
 }
 
 /**
- * Returns true if a neighbour event needs no repair. That includes events for unresolved
- * neighbours, which the kernel adds and removes on the VXLAN devices by itself.
+ * Returns true if a netlink event about a neighbour or FDB entry can be ignored, because the
+ * entries that navstar installed are still correct. For example, the kernel itself adds and removes
+ * unresolved neighbours on the VXLAN devices.
  */
 function isExpectedNeighbour(
   { subject, isRemoval }: KernelEvent,

@@ -9,9 +9,13 @@ import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { VtepRanges } from '../config.ts'
-import { type ContextWithoutStateFiles, type OverlayTables, onNodeIpChange } from '../context.ts'
+import {
+  type ContextWithoutStateFiles,
+  type OverlayTopologyTables,
+  onNodeIpChange,
+} from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import { formatTunnelOperation } from './diff.ts'
+import { formatTunnelConfigChange } from './diff.ts'
 import { TunnelPathProbe } from './path-probe.ts'
 import { VxlanReconciler } from './sync.ts'
 
@@ -21,11 +25,16 @@ interface VxlanOptions {
    * The network namespace for the devices, e.g. `/run/netns/h1`. Defaults to that of the process.
    */
   readonly namespacePath?: string
-  /** The TCP port that path probes connect to. Every node's firewall must admit it. */
+  /**
+   * The TCP port on other nodes to which this node connects in order to test the VXLAN tunnels.
+   * Every node's firewall must allow it.
+   */
   readonly probePort: number
 }
 
-/** The running VXLAN reconciler. */
+/**
+ * The handle that {@link startVxlan} returns. It reports the state of this node's VXLAN tunnels.
+ */
 export interface VxlanTunnels {
   status(): ReconcileStatus
   /**
@@ -44,8 +53,9 @@ export interface VxlanTunnels {
 }
 
 /**
- * The interval of the full check for external changes. It can be long, because netlink reports
- * every change and the check only guards against lost notifications.
+ * How often the tunnels in the kernel are compared with the desired configuration. Every one to ten
+ * minutes is enough, because netlink reports changes immediately. The comparison only catches lost
+ * notifications.
  */
 const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 600_000, maxShare: 0.001 } as const
 const MAX_BACKOFF_MS = 30_000
@@ -63,7 +73,7 @@ const PROBE_TIMEOUT_MS = 1_500
 export async function startVxlan(
   ctx: ContextWithoutStateFiles,
   { ranges, namespacePath, probePort }: VxlanOptions,
-  tables: OverlayTables,
+  tables: OverlayTopologyTables,
 ): Promise<VxlanTunnels> {
   const { clock, random, scope } = ctx
   const { networks, ownSubnets, vteps, peers, nodeIp } = tables
@@ -113,13 +123,14 @@ export async function startVxlan(
       checksumOffload: kernel.checksumOffload,
     },
   )
-  // Probes use this process's sockets, which cannot test another network namespace.
+  // Test the tunnels only if they are in the daemon's own network namespace, because the test
+  // connections are opened from there.
   if (namespacePath === undefined) scope.run((signal) => probe.run(signal))
   metrics.gauges.peers = () => peers.snapshot.rows.size
   metrics.gauges.unreachablePeers = () => probe.unreachable.size
   return {
     status: () => loop.status,
-    preview: async () => (await sync.preview()).map(formatTunnelOperation),
+    preview: async () => (await sync.preview()).map(formatTunnelConfigChange),
     isProgrammed: (node) => loop.status.isInSync && sync.isReachable(node) === true,
     unreachablePeers: () =>
       [...probe.unreachable].flatMap((node) => peers.snapshot.rows.get(node)?.nodeIp ?? []),
