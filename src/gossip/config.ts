@@ -2,7 +2,10 @@
 import type { Endpoint } from '../model/endpoint.ts'
 import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
 
-/** Without a cluster id the node runs standalone and opens no gossip sockets. */
+/**
+ * The operator's gossip settings. Without a cluster id, the node runs alone and opens no gossip
+ * sockets.
+ */
 export interface GossipOptions {
   /** The name of the cluster. Packets from nodes with a different cluster id are rejected. */
   readonly clusterId?: string
@@ -13,8 +16,8 @@ export interface GossipOptions {
   /** The nodes to contact when joining the cluster. */
   readonly seeds: readonly Endpoint[]
   /**
-   * The directory for this node's identity key, its incarnation and record version counters, and
-   * its cached member list.
+   * The directory in which gossip keeps its files across restarts, such as this node's private key
+   * and the addresses of known peers.
    */
   readonly stateDirectory: string
   /**
@@ -26,10 +29,13 @@ export interface GossipOptions {
   readonly certificate?: string
   /** The maximum UDP payload in bytes. Larger messages are sent over TCP. */
   readonly datagramBytes: number
-  /** The mean interval between the pings that one node receives from all peers that monitor it. */
+  /**
+   * How often each node is pinged to detect its failure, on average. Up to four peers share this
+   * work, so each of them pings less often.
+   */
   readonly probeIntervalMs: number
   /**
-   * The probe interval for nodes without application traffic. It applies only if it exceeds
+   * How often a node without application traffic is pinged. The value is ignored unless it exceeds
    * `probeIntervalMs`.
    */
   readonly idleProbeIntervalMs: number

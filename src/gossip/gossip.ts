@@ -24,7 +24,7 @@ type NodeIpSource = Ip | (() => Ip | undefined)
 /** The running gossip component, without the methods that only `startGossip` may call. */
 export type Gossip = Omit<GossipNode, 'listen' | 'checkClone' | 'joinBlocker'>
 
-/** The polling interval for the node IP until the sockets are bound. */
+/** How often to check whether this node's IP address is available, until the sockets are bound. */
 const RETRY_MS = 200
 /** The interval at which the node IP is checked for changes once the sockets are bound. */
 const WATCH_MS = 1000
@@ -98,8 +98,9 @@ const NO_ADDRESS =
   'waiting for this node’s address from the Mesos agent or, without an agent, from a default route'
 
 /**
- * Tries to start gossip. Returns the reason for a failure: a bind error, or no responding seed.
- * Returns undefined on success, and also while this host is still checking whether it is a clone.
+ * Tries to start gossip. Returns a message for operators if binding fails or no configured seed
+ * address answers. Returns undefined on success, and also while this host is still checking whether
+ * another host uses its node id.
  */
 async function tryJoin(node: GossipNode, address: Ip, seeds: readonly Endpoint[]) {
   if (!(await node.checkClone(address))) return undefined

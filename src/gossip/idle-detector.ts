@@ -1,8 +1,8 @@
 /**
- * Detects whether this host has any traffic other than gossip, so that peers can probe an idle host
- * less often. It polls the packet counters of all links, which cover VIPs, container networks and
- * plain addresses alike. Inbound traffic counts only as datagrams that a process reads, because on
- * a large network every host receives broadcasts all the time.
+ * Detects whether this host has any traffic other than gossip, so that peers can ping an idle host
+ * less often. It polls the counters of sent packets on all interfaces, and the number of UDP
+ * datagrams that local processes have read. Other received packets are ignored, because on a large
+ * network every host receives broadcasts all the time.
  */
 import { pollUntil } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
@@ -10,11 +10,11 @@ import { readReceivedDatagramCount, readSentPacketCounts } from '../kernel/procf
 import type { GossipEngineRunner } from './runner.ts'
 
 const POLL_MS = 1000
-/** The time constant of the exponential decay of the recent packet count. */
+/** Recent packets are counted in a sum that decays exponentially, with this time constant. */
 const DECAY_MS = 10_000
 /**
- * The number of recent packets at which the host counts as busy. It equals about ten short
- * connections at once, or one per second. A metrics scrape or a Mesos master's ping stays below it.
+ * The host counts as busy once it has recently handled this many packets other than gossip. That is
+ * about ten short connections at once, or one per second. A metrics scrape stays below this limit.
  */
 const BUSY_PACKETS = 50
 
@@ -60,8 +60,9 @@ export function watchHostIdleState(
 ): void {
   const poll = (): boolean => {
     try {
-      // Also count received datagrams, because a backend such as statsd never replies. Gossip's
-      // share of them is estimated by its sent packets: it receives as many as it sends.
+      // Also count received datagrams, because a backend such as statsd never replies. The detector
+      // subtracts gossip's sent packets from this count too, since gossip receives about as many
+      // packets as it sends.
       const counts = new Map(readSentPacketCounts()).set(
         'received datagrams',
         readReceivedDatagramCount(),

@@ -26,7 +26,7 @@ const STATES: readonly MemberState[] = ['alive', 'suspect', 'dead', 'left']
 const LAG_BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60, 600]
 const RTT_BUCKETS = [0.0002, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1]
 
-/** Maps an engine event kind to the unlabelled counter that it increments. */
+/** For each gossip event that is simply counted, the Prometheus counter to increment. */
 const UNLABELLED_COUNTERS = {
   'probe-missed': 'missed',
   stalled: 'stalls',

@@ -25,8 +25,8 @@ import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
 import { Transport } from './transport/transport.ts'
 
 /**
- * The daemon context that gossip needs. Closing its `scope` stops gossip without a leave message,
- * so peers suspect the node unless {@link GossipNode.leave} was called first.
+ * The daemon services that gossip uses, such as the clock and the log. Closing `scope` stops gossip
+ * without notice, so peers treat the node as failed unless {@link GossipNode.leave} was called.
  */
 export type GossipContext = Omit<Context, 'stateDirectory'>
 
@@ -60,7 +60,7 @@ export class GossipNode {
   readonly #metrics: GossipMetrics
   readonly #tables: MemberAndRecordTables
   readonly #idleDetector = new HostIdleDetector()
-  #sources: readonly PublishedRecordSource[] = []
+  #sources: readonly RecordTableToPublish[] = []
   readonly #hintListeners = new Set<() => void>()
   readonly #goneListeners = new Set<(agent: string, from: NodeId) => void>()
   #running: Running | undefined
@@ -75,8 +75,8 @@ export class GossipNode {
     this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
-    // No peer is reachable. Mark the member and record tables as loaded, so that readers do not
-    // wait.
+    // This node cannot join until it has reached a peer, which may take long. Mark the empty member
+    // and record tables as loaded, so that other components can start.
     if (identity.isCloneCheckPending) this.#tables.markComplete()
     this.#metrics = gossipMetrics(ctx.registry, this)
   }
@@ -90,20 +90,26 @@ export class GossipNode {
     return new GossipNode(ctx, options, await loadIdentity(ctx, options, address))
   }
 
-  /** A status message for operators: why the node has not joined, or that a host was cloned. */
+  /**
+   * A message for operators: why this node has not joined the cluster, or that two hosts were found
+   * with the same private key.
+   */
   get note(): string | undefined {
     return this.joinBlocker ?? this.#identity.note
   }
 
   /**
-   * True while this host's identity may be a copy of another node's. Callers must not modify
-   * cluster-wide state while it is true.
+   * True until this host has confirmed that no other host uses its node id, e.g. after a disk was
+   * cloned. Callers must not modify cluster-wide state while it is true.
    */
   get isCloneCheckPending(): boolean {
     return this.#identity.isCloneCheckPending
   }
 
-  /** The cluster keys by id, for components that derive secrets. Empty on a standalone node. */
+  /**
+   * The cluster's shared encryption keys by id, from which other components derive their own keys.
+   * The table is empty if this node is not in a cluster.
+   */
   get secrets(): Table<string, ClusterSecret> {
     return this.#identity.keys.secrets
   }
@@ -114,8 +120,8 @@ export class GossipNode {
   }
 
   /**
-   * The records of all nodes. The table is marked complete after the initial synchronization, or if
-   * there are no peers.
+   * The key-value records that all nodes have published. The table is marked as complete once this
+   * node has fetched them after startup, or has found no peer.
    */
   get records(): Table<ClusterRecordId, ClusterRecord> {
     return this.#tables.records
@@ -138,9 +144,10 @@ export class GossipNode {
 
   /**
    * Replicates the records in `sources`, and their later changes, to all nodes. Call it once, with
-   * all sources. Records from before a restart are kept until their source has finished loading.
+   * all sources. After a restart, this node's old records stay published until their source has
+   * finished loading.
    */
-  publish(sources: readonly PublishedRecordSource[]): void {
+  publish(sources: readonly RecordTableToPublish[]): void {
     this.#sources = sources
     if (this.#running !== undefined) publishSources(sources, this.#running.runner, this.#ctx.scope)
   }
@@ -184,8 +191,9 @@ export class GossipNode {
   }
 
   /**
-   * Evicts a member on all nodes, which would otherwise keep it for 24 h. A suspect member is
-   * removed once it is declared dead, and stays if it refutes the suspicion first.
+   * Removes a failed member from the member lists of all nodes, which would otherwise keep it for
+   * 24 hours. A member that is only suspect is removed once it is declared dead, and stays if it
+   * recovers.
    *
    * @throws NavstarError `GOSSIP_MEMBER_UNKNOWN`, `GOSSIP_MEMBER_ALIVE`
    */
@@ -202,8 +210,8 @@ export class GossipNode {
   }
 
   /**
-   * Retries the check whether this host's identity was cloned. Returns true if the node may start
-   * gossiping.
+   * Checks again whether another host uses this node's private key, if that is still unknown.
+   * Returns true if the node may start gossiping.
    *
    * @throws NavstarError `NODE_CLONED`
    */
@@ -301,7 +309,10 @@ export class GossipNode {
   }
 }
 
-/** Creates the engine with an incarnation and record version above those of all previous runs. */
+/**
+ * Creates the gossip protocol's state machine. Its counters (SWIM incarnation and record version)
+ * start above all values that this node used before a restart.
+ */
 function createEngine(
   { clock, random }: Pick<Context, 'clock' | 'random'>,
   options: GossipOptions,
@@ -327,7 +338,7 @@ function createEngine(
   })
 }
 
-/** The result of evicting a member. */
+/** The outcome of a request to remove a failed member from the cluster. */
 export interface MemberEvictionResult {
   /** The member's state before the eviction. */
   readonly member: Member
@@ -365,19 +376,21 @@ export function evictMember(
   return { member, isPending: running.engine.member(node) !== undefined }
 }
 
-/** A table of records that this node publishes. */
-export interface PublishedRecordSource {
+/**
+ * A table of key-value records that one component of the daemon publishes to all nodes by gossip.
+ */
+export interface RecordTableToPublish {
   /** The record kinds (`RECORD_KINDS`) that this source publishes. No other source may use them. */
   readonly kinds: readonly number[]
   readonly records: Table<OwnRecordId, OwnRecord>
 }
 
 /**
- * Passes this node's records and all later changes to the gossip engine. Records from before a
- * restart are deleted if no source publishes their kind.
+ * Passes this node's records, and all later changes, to the gossip engine for publishing. Records
+ * from before a restart are deleted if no component publishes records of their kind any more.
  */
 function publishSources(
-  sources: readonly PublishedRecordSource[],
+  sources: readonly RecordTableToPublish[],
   runner: GossipEngineRunner,
   scope: Scope,
 ): void {

@@ -25,7 +25,7 @@ export class PeerRpcEndpoint {
   readonly #members: Table<NodeId, Member>
   readonly #clock: Clock
   readonly #send: Send
-  /** The pending calls, keyed by node id and sequence number. */
+  /** The callbacks of the requests that await a response, keyed by node id and sequence number. */
   readonly #pending = new Map<string, (body: Uint8Array) => void>()
   #handler: ((request: unknown) => unknown) | undefined
   #sequence: number

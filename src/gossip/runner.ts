@@ -81,8 +81,8 @@ export class GossipEngineRunner {
   }
 
   /**
-   * Sets the system timer to the gossip engine's next deadline. The timer is also postponed when a
-   * deadline is cancelled. Otherwise every acked ping would cause a needless wake-up.
+   * Sets the system timer to the gossip engine's next deadline, even if that is later than before.
+   * Otherwise the cancelled timeout of every answered ping would wake the process needlessly.
    */
   #setTimer(): void {
     if (this.#fail === undefined) return
@@ -107,12 +107,15 @@ export class GossipEngineRunner {
 const MAX_SLEEP_MS = 3_600_000
 
 /**
- * The member and record tables. All changes from one iteration of the event loop are published
- * together, as one revision of each table.
+ * The cluster's members and gossip records, as tables that other components can watch. All changes
+ * from one iteration of the event loop are applied together.
  */
 export class MemberAndRecordTables {
   readonly members: Table<NodeId, Member> = new Table()
-  /** The records of all nodes. The table is marked complete after the initial synchronization. */
+  /**
+   * The records of all nodes. The table is marked as complete once this node has fetched them from
+   * a peer after startup.
+   */
   readonly records: Table<ClusterRecordId, ClusterRecord> = new Table()
   readonly #scope: Scope
   readonly #members = new Map<NodeId, Member | undefined>()
@@ -137,8 +140,8 @@ export class MemberAndRecordTables {
   }
 
   /**
-   * Marks the member and record tables as fully loaded: a missing row now means that it does not
-   * exist.
+   * Marks the member and record tables as fully loaded. Readers may then assume that a member or
+   * record that is not listed does not exist.
    */
   markComplete(): void {
     this.#isComplete = true
@@ -154,7 +157,10 @@ export class MemberAndRecordTables {
     })
   }
 
-  /** Applies the queued changes, members first, because record watchers look up member states. */
+  /**
+   * Applies the queued changes to both tables. Members come first, because code that reacts to a
+   * changed record looks up the member that published it.
+   */
   #publish(): void {
     this.#isScheduled = false
     const [members, records] = [[...this.#members], [...this.#records]]

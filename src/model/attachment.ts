@@ -8,7 +8,10 @@ import type { Mac } from './mac.ts'
 import type { NetworkName } from './network.ts'
 import type { Port, Protocol } from './port.ts'
 
-/** Identifies an attachment on its node: `<network>/<container id>/<interface>`. */
+/**
+ * Identifies a container's interface on an overlay network, within one node: `<network>/<container
+ * id>/<interface>`.
+ */
 export type AttachmentKey = Brand<string, 'AttachmentKey'>
 
 /** Identifies one interface of one container. */
@@ -29,12 +32,20 @@ export interface PortMapping {
   readonly protocol: Protocol
   readonly hostPort: Port
   readonly containerPort: Port
-  /** Restricts the mapping to one host address. Absent, `0.0.0.0` and `::` mean all addresses. */
+  /**
+   * The host address on which the port is forwarded. If it is absent, `0.0.0.0` or `::`, the port
+   * is forwarded on all host addresses.
+   */
   readonly hostIp?: Ip
 }
 
-/** Returns the host address to which a mapping is restricted, or undefined if it applies to all. */
-export function hostAddressOf({ hostIp }: PortMapping): Ip | undefined {
+/**
+ * Returns the host address to which a port mapping is restricted, or undefined if it applies to
+ * all.
+ */
+export function /*@rename portMappingHostAddressOf*/ hostAddressOf({
+  hostIp,
+}: PortMapping): Ip | undefined {
   return hostIp === '0.0.0.0' || hostIp === '::' ? undefined : hostIp
 }
 
@@ -76,7 +87,7 @@ export interface Attachment extends AttachmentRequest {
   readonly mac: Mac
 }
 
-/** Assigns overlay addresses to this node's containers, independently of the runtime's protocol. */
+/** Assigns overlay IP addresses to this node's containers, for both CNI and Docker. */
 export interface ContainerIpam {
   /**
    * Assigns overlay addresses to a container interface. A repeated request returns the same

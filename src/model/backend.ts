@@ -1,5 +1,6 @@
 /**
- * Backend records, in which a node publishes that one of its tasks serves a VIP, and their keys.
+ * A backend record is a node's announcement that one of its tasks serves a VIP. This file defines
+ * these records and the strings that identify them.
  */
 import type { Brand } from './brand.ts'
 import type { Ip } from './ip.ts'
@@ -10,13 +11,13 @@ import type { VipOptions } from './vip.ts'
 import { type DrainReason, formatEndpoint, type Vip } from './vip.ts'
 
 /**
- * Identifies a backend record, e.g. `tcp/named:/web@marathon:80/10.0.0.1:8080/<task key>`. Two
- * nodes can publish the same backend. A peer's record therefore uses a short hash of this string
- * and the peer's node id.
+ * Identifies one task's backend for one VIP, as `<VIP>/<backend address:port>/<task>`. For a
+ * backend on another node, a short hash of that string is combined with the node's id, because two
+ * nodes can publish the same backend.
  */
 export type BackendRecordKey = Brand<string, 'BackendRecordKey'>
 
-/** One endpoint of one task behind one VIP, as published by the task's node. */
+/** A node's announcement that one of its tasks serves a VIP at an address and port. */
 export interface BackendRecord {
   readonly key: BackendRecordKey
   readonly vip: Vip
@@ -37,7 +38,7 @@ export interface BackendRecord {
   readonly isSuspect?: true
   /**
    * The container's own address and port, if the backend is published through a host port mapping.
-   * The node that runs the container connects here directly.
+   * Clients on the container's own node connect to this address instead of the host port.
    */
   readonly local?: { readonly address: Ip; readonly port: Port }
   /** The VIP options from the task's labels, if there are any. */
@@ -55,9 +56,9 @@ export interface BackendRecord {
 export type VipKey = Brand<string, 'VipKey'>
 
 /**
- * Returns the key of the VIP that a backend serves, e.g. `tcp/named:/web@marathon:80`. As in DC/OS,
- * differently spelled VIP labels are different VIPs. An `@` in the framework's name is escaped as
- * `%40`.
+ * Returns the string that identifies a backend's VIP, e.g. `tcp/named:/web@marathon:80`. It uses
+ * the VIP's name exactly as the task wrote it, so `/web` and `web` are different VIPs, as in DC/OS.
+ * An `@` in the Mesos framework's name is escaped as `%40`.
  */
 export function vipKeyOf(record: Pick<BackendRecord, 'vip' | 'vipPort' | 'protocol'>): VipKey {
   const { vip, vipPort, protocol } = record

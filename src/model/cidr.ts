@@ -56,10 +56,7 @@ export function cidrsOverlap(left: Cidr, right: Cidr): boolean {
 
 /** A prefix that is already in use or has a special purpose. */
 export interface ReservedRange {
-  /**
-   * Describes the range in error messages, e.g. `the VIP range` in `overlaps with the VIP range
-   * 11.0.0.0/8`.
-   */
+  /** A name for the address range in error messages, e.g. `loopback` or `the VIP range`. */
   readonly name: string
   readonly cidr: Cidr
 }

@@ -15,7 +15,7 @@ export interface Traffic {
   readonly connectionsPerSecond?: number | undefined
   readonly failuresPerSecond?: number | undefined
   readonly openConnections?: number | undefined
-  /** The median connect time. Only the `ebpf` dataplane measures it. */
+  /** The median time to establish a TCP connection. Only the `ebpf` dataplane measures it. */
   readonly p50Ms?: number | undefined
   readonly p99Ms?: number | undefined
 }
@@ -28,7 +28,9 @@ export interface MissingNode {
   readonly reason: string
 }
 
-/** A service: a VIP with its port and protocol, in both address families. */
+/**
+ * The health of one load-balanced service: a VIP with its port and protocol, over IPv4 and IPv6.
+ */
 export interface ServiceRow {
   /** Identifies the service, e.g. `web.marathon:80` or `10.1.2.3:53/udp`. */
   readonly id: string
@@ -54,7 +56,7 @@ export interface ServiceRow {
 /** A likely root cause of current failures. */
 export interface RootCause {
   readonly kind: 'host' | 'zone' | 'clients' | 'deployment' | 'dns' | 'kernel' | 'clock' | 'node'
-  /** A one-sentence summary without a time, such as the host that most failing backends share. */
+  /** The likely cause in one sentence. It does not mention when the problem began. */
   readonly title: string
   readonly sinceMs?: number | undefined
   /** The observations that support this cause, one sentence each. */
@@ -137,11 +139,14 @@ export interface BackendRow {
  */
 export interface ServiceView {
   readonly service: ServiceRow
-  /** The fully qualified DNS name of a named VIP. */
+  /** The service's fully qualified DNS name. Absent if its VIP was specified as an IP address. */
   readonly name?: string | undefined
-  /** The VIP endpoints, e.g. `11.0.0.37:80`. */
+  /** The virtual addresses and ports to which clients connect, e.g. `11.0.0.37:80`. */
   readonly addresses: readonly string[]
-  /** The VIP options, e.g. `algorithm=maglev`, or an empty string. */
+  /**
+   * The service's load balancing options, e.g. `algorithm=maglev`, or an empty string if it has
+   * none.
+   */
   readonly options: string
   readonly traffic: Traffic
   readonly backends: readonly BackendRow[]
@@ -189,13 +194,15 @@ export interface NodeProblem {
 }
 
 /**
- * Maps old subsystem names to current ones. Nodes still use the old names when they gossip their
- * problems.
+ * Maps the old names of subsystems in problem reports to their current names. Nodes still gossip
+ * the old names, which older releases expect.
  */
-export const RENAMED_SUBSYSTEMS: Readonly<Record<string, string>> = {
-  plane: 'dataplane',
-  names: 'dns',
-}
+export const /*@rename OLD_TO_NEW_SUBSYSTEM_NAMES*/ RENAMED_SUBSYSTEMS: Readonly<
+    Record<string, string>
+  > = {
+    plane: 'dataplane',
+    names: 'dns',
+  }
 
 /**
  * Translates a subsystem name in a node's problem report to its current name, e.g. `plane` to
@@ -209,8 +216,8 @@ export function toCurrentSubsystemName(part: string): string {
 export interface NodeRow {
   readonly id: string
   /**
-   * The node's IP address. To query this node through another one, pass the address as `?node=` to
-   * `/v1/navstar/status`, `/plan`, `/vips` or `/dns/query`.
+   * The node's IP address. Another node forwards a request to this node if the address is passed as
+   * `?node=` to `/v1/navstar/status`, `/plan`, `/vips` or `/dns/query`.
    */
   readonly host: string
   readonly hostname?: string | undefined
@@ -237,7 +244,7 @@ export interface ClusterNodesView {
 
 /** The body of `POST /v1/navstar/cluster/drains`. The response is a {@link DrainsView}. */
 export interface DrainRequest {
-  /** A backend (`10.0.0.8:31002`), or a host by address or hostname. */
+  /** The backend (`10.0.0.8:31002`) or host (IP address or hostname) to drain. */
   readonly target: string
   /** True drains the backend or host, and false undoes an earlier drain. */
   readonly isDrained: boolean
@@ -251,11 +258,14 @@ export interface DrainRequest {
 /** The response of `/v1/navstar/cluster/drains`. */
 export interface DrainsView {
   readonly drains: readonly {
-    /** The address of a host, or address and port of a backend. */
+    /** The drained host's address, or the drained backend's address and port. */
     readonly target: string
     readonly kind: 'backend' | 'host'
     readonly sinceMs: number
-    /** The connections that are still open through VIPs, summed over the nodes that responded. */
+    /**
+     * The number of load-balanced connections that are still open to the drained backend or host,
+     * summed over the nodes that responded.
+     */
     readonly openConnections?: number | undefined
   }[]
   readonly missing: readonly MissingNode[]

@@ -43,7 +43,7 @@ function stripTrailing(text: string): string {
   return text.slice(0, end)
 }
 
-/** The DNS name of a named VIP and the addresses to which it resolves. */
+/** The DNS name of a VIP and the IP addresses to which it resolves. */
 export interface VipDnsName {
   /** The VIP's DNS name without the DNS zone suffix, e.g. `web.marathon`. */
   readonly name: string

@@ -19,8 +19,8 @@ export type NetworkName = Brand<string, 'NetworkName'>
 const RESERVED: readonly string[] = ['host', 'bridge', 'default', 'none']
 
 /**
- * Accepts letters, digits, `-`, `_` and `.`, starting with a letter or digit. Rejects reserved
- * names.
+ * Validates an overlay network's name: up to 13 letters, digits, `-`, `_` and `.`, starting with a
+ * letter or digit. Names that Docker or Mesos reserve, such as `host`, are rejected.
  */
 export function parseNetworkName(text: string): NetworkName | undefined {
   const isName = /^[A-Za-z0-9][\w.-]{0,12}$/.test(text) && !RESERVED.includes(text)
@@ -46,7 +46,7 @@ export function parseNetworkId(text: string): NetworkId | undefined {
 /**
  * A network's address range for one family, and the size of the subnets that nodes lease from it.
  */
-export interface NetworkRange {
+export interface /*@rename OverlayAddressRange*/ NetworkRange {
   /** The overlay network's whole address range, e.g. `9.0.0.0/8`. */
   readonly cidr: Cidr
   /** The prefix length of one node's subnet, e.g. 24. */
@@ -56,25 +56,31 @@ export interface NetworkRange {
 /** The settings of a network that an operator provides. */
 export interface NetworkDefinition {
   readonly name: NetworkName
-  /** One or two ranges, at most one per family, with IPv4 first. */
+  /** The network's address ranges: IPv4, IPv6 or both, with IPv4 first. */
   readonly ranges: readonly NetworkRange[]
   /** The MTU of container interfaces in bytes. Defaults to the largest that the underlay allows. */
   readonly mtu?: number
   /** Blocks traffic to and from other networks, unless either side lists the other in `allows`. */
   readonly isIsolated?: true
-  /** The networks with which traffic is permitted even if one of the two is isolated. */
+  /**
+   * Exceptions to isolation: the other networks that may exchange traffic with this one, even if
+   * either network is isolated.
+   */
   readonly allows?: readonly NetworkName[]
-  /** Encrypts packets between nodes. While no key is available, packets are dropped. */
+  /**
+   * Set if the network's traffic between nodes is encrypted. While no key is available, that
+   * traffic is dropped instead of being sent in the clear.
+   */
   readonly isEncrypted?: true
 }
 
-/** An overlay network as it is stored for the whole cluster. */
+/** An overlay network: the operator's settings, and an id that all nodes share. */
 export interface Network extends NetworkDefinition {
   /** The overlay network's id. It is regenerated when the network's address ranges change. */
   readonly id: NetworkId
   /**
-   * The ids of former overlay networks that overlap this network's addresses and still have leased
-   * subnets. Nodes cannot lease a subnet of this network until those leases are released.
+   * The ids of deleted or redefined networks whose old subnets are still leased and overlap this
+   * network's addresses. No node gets a subnet of this network until those leases are released.
    */
   readonly awaits?: readonly string[]
 }
@@ -89,8 +95,8 @@ export interface NodeSubnet {
   readonly networkId: NetworkId
   readonly index: number
   /**
-   * The version of this subnet lease, for resolving conflicts. If two nodes advertise the same
-   * subnet, the higher version wins. That happens after a node's lease expired during a partition.
+   * Decides which node owns this subnet if two nodes advertise it: the higher number wins. Such a
+   * conflict arises if a node is partitioned for so long that its subnet is leased to another node.
    */
   readonly version: number
   /** The subnet's prefixes: one per address family of the network, IPv4 first. */
@@ -111,7 +117,10 @@ export function subnetKeyOf(block: Pick<NodeSubnet, 'networkId' | 'index'>): Sub
 /** The limit on subnets per network, even if its ranges have room for more. */
 const MAX_SUBNETS = 2 ** 24
 
-/** Returns the number of subnets in a network, which its smallest range determines. */
+/**
+ * Returns the number of per-node subnets that fit into a network. With both an IPv4 and an IPv6
+ * range, the smaller count applies.
+ */
 export function countSubnets({ ranges }: Pick<Network, 'ranges'>): number {
   const counts = ranges.map(({ cidr, blockLength }) => 2 ** (blockLength - cidr.prefixLength))
   return Math.min(MAX_SUBNETS, ...counts)

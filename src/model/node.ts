@@ -14,9 +14,9 @@ export function parseNodeId(text: string): NodeId | undefined {
 }
 
 /**
- * A member's state as seen by this node. `suspect` is SWIM's suspect state: the member failed its
- * probes and gets no new connections, but can still refute that. It becomes `dead` after a timeout.
- * `left` means that the member announced its departure.
+ * A member's state as seen by this node. A `suspect` member has stopped answering pings, and its
+ * backends get no new connections. It becomes `dead` unless it responds within a timeout. `left`
+ * means that the member announced its departure.
  */
 export type MemberState = 'alive' | 'suspect' | 'dead' | 'left'
 
@@ -40,13 +40,13 @@ export interface Member {
   /** The smoothed round-trip time. Absent until the member has been probed. */
   readonly rttMs?: number
   /**
-   * The highest version of the member's gossip records that this node has replicated, or 0 if it
-   * has replicated none.
+   * Each node numbers the changes to its gossip records. This is the number of the member's latest
+   * change that this node has received, or 0 if it has received none.
    */
   readonly replicatedVersion: number
   /**
-   * The highest version of the member's gossip records that is known to exist. If it exceeds
-   * {@link replicatedVersion}, this node still lacks some of them.
+   * The number of the latest change to the member's gossip records that any peer has announced. If
+   * it exceeds {@link replicatedVersion}, this node has not received all changes yet.
    */
   readonly knownVersion: number
   readonly recordCount: number
@@ -56,7 +56,7 @@ export interface Member {
  * How this node uses a member's gossip records, such as its backends: normally (`shown`), only as a
  * last resort (`suspect`), or not at all (`hidden`).
  */
-export type RecordVisibility = 'shown' | 'suspect' | 'hidden'
+export type /*@rename MemberRecordVisibility*/ RecordVisibility = 'shown' | 'suspect' | 'hidden'
 
 /**
  * Decides from a member's state whether its gossip records, such as its backends, are used. If this
@@ -65,7 +65,7 @@ export type RecordVisibility = 'shown' | 'suspect' | 'hidden'
  *
  * @param isIsolated true if all other members appear to be down
  */
-export function recordVisibilityOf(
+export function /*@rename memberRecordVisibilityOf*/ recordVisibilityOf(
   member: Member | undefined,
   isIsolated: boolean,
 ): RecordVisibility {
@@ -79,7 +79,10 @@ export function recordVisibilityOf(
  */
 export type LocalityZone = Brand<string, 'Zone'>
 
-/** Accepts 1 to 63 letters, digits, `-`, `_`, `.` and `/`. */
+/**
+ * Validates the name of a rack or availability zone: 1 to 63 letters, digits, `-`, `_`, `.` and
+ * `/`.
+ */
 export function parseLocalityZone(text: string): LocalityZone | undefined {
   return /^[\w./-]{1,63}$/.test(text) ? (text as LocalityZone) : undefined
 }
@@ -88,7 +91,7 @@ export function parseLocalityZone(text: string): LocalityZone | undefined {
  * A handle on a cluster key, the shared secret that encrypts gossip. Other components can derive
  * their own keys from it, but cannot read the secret itself.
  */
-export interface ClusterSecret {
+export interface /*@rename ClusterKeyDerivationHandle*/ ClusterSecret {
   /** The key's id, 8 hex digits, as `navstar keys` lists it. */
   readonly id: string
   /** True for the one cluster key with which this node encrypts outgoing gossip. */
@@ -104,7 +107,7 @@ export interface ClusterSecret {
 interface DerivationContext {
   /** A label that separates the uses of the cluster key, e.g. `overlay esp`. */
   readonly purpose: string
-  /** Bytes that make the derived key unique within its purpose. */
+  /** The HKDF salt. Different salts yield different keys for the same purpose. */
   readonly salt: Uint8Array
   readonly lengthBytes: number
 }

@@ -18,7 +18,7 @@ export function parsePort(text: string): Port | undefined {
   return /^\d{1,5}$/.test(text) ? toPort(Number(text)) : undefined
 }
 
-/** Parses `tcp` or `udp` in any case, as Marathon and SDK services write both. */
+/** Parses `tcp` or `udp`, ignoring case, because Mesos frameworks use both upper and lower case. */
 export function parseProtocol(text: string): Protocol | undefined {
   const lower = text.toLowerCase()
   // Returning the shared constant instead of the parsed string saves memory for every backend.

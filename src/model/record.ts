@@ -17,8 +17,8 @@ export const RECORD_KINDS = {
   /** A node's VTEP and its overlay subnets. The record's key is the fixed string `node`. */
   vtep: 2,
   /**
-   * Carries the input for DNS records. The gossip record's key is `task/…` for a task, `node` for a
-   * node, or `masters` for the list of Mesos masters.
+   * The data from which every node builds its DNS records. The gossip record's key is `task/…` for
+   * a task, `node` for a node, or `masters` for the list of Mesos masters.
    */
   names: 3,
   /**
@@ -31,8 +31,8 @@ export const RECORD_KINDS = {
    */
   summary: 5,
   /**
-   * Reserves an IP address for a named VIP. The record's key consists of the address family and the
-   * VIP's name.
+   * Reserves an IP address for a VIP that tasks request by name. The record's key consists of the
+   * address family and the VIP's name.
    */
   addressClaim: 6,
   /**
@@ -53,8 +53,8 @@ export const RECORD_KINDS = {
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */
-export interface OwnRecord {
-  /** One of {@link RECORD_KINDS}. */
+export interface /*@rename LocalGossipRecord*/ OwnRecord {
+  /** The record's type, which determines the format of its value: one of {@link RECORD_KINDS}. */
   readonly kind: number
   /** The version of the value's format, starting at 1. */
   readonly schema: number
@@ -65,7 +65,7 @@ export interface OwnRecord {
 }
 
 /** Identifies a record on its node as `<kind>/<key>`, e.g. `1/tcp/named:/web@marathon:80`. */
-export type OwnRecordId = Brand<string, 'OwnRecordId'>
+export type /*@rename LocalGossipRecordId*/ OwnRecordId = Brand<string, 'OwnRecordId'>
 
 /** Identifies a record in the cluster as `<node id>/<kind>/<key>`. */
 export type ClusterRecordId = Brand<string, 'ClusterRecordId'>
@@ -80,7 +80,10 @@ export interface ClusterRecord extends OwnRecord {
   readonly version: number
 }
 
-export function ownRecordIdOf({ kind, key }: Pick<OwnRecord, 'kind' | 'key'>): OwnRecordId {
+export function /*@rename localGossipRecordIdOf*/ ownRecordIdOf({
+  kind,
+  key,
+}: Pick<OwnRecord, 'kind' | 'key'>): OwnRecordId {
   return `${kind}/${key}` as OwnRecordId
 }
 

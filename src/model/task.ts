@@ -13,8 +13,8 @@ export type TaskKey = Brand<string, 'TaskKey'>
 export type ContainerRuntime = 'mesos' | 'docker' | 'unknown'
 
 /**
- * Mesos' 14 task states, reduced to those that load balancing needs. A task in the phase `other` is
- * never used as a backend.
+ * Whether a task is running, is being killed, or is in any other of Mesos' task states. A task in
+ * the phase `other` is never used as a backend.
  */
 export type TaskPhase = 'running' | 'killing' | 'other'
 
@@ -26,26 +26,34 @@ export type TaskHealth = 'healthy' | 'unhealthy' | 'unchecked'
 
 /** A task label that sets a load balancing option for a VIP, e.g. `VIP_0_ALGORITHM: maglev`. */
 export interface VipOptionLabel {
-  /** The raw value of the VIP's label, e.g. `/web:80`. */
+  /**
+   * The VIP to which the option applies, exactly as the task's label specifies it, e.g. `/web:80`.
+   */
   readonly vip: string
   /** The option's name, e.g. `ALGORITHM`. */
   readonly option: string
   readonly value: string
 }
 
-/** A port of a task, merged from Mesos' port mappings, port resources and discovery info. */
+/**
+ * A network port of a task. For a Mesos task, it combines the task's port mappings, port resources
+ * and `DiscoveryInfo`.
+ */
 export interface TaskPort {
   readonly protocol: Protocol
   /** The port on which the process listens inside its network namespace. */
   readonly port?: Port
-  /** The port on the agent's address, if the port is mapped. */
+  /** The host port that is forwarded to the task's port, if there is a port mapping. */
   readonly hostPort?: Port
   /** The host address on which `hostPort` is published, if it is not the Mesos agent's address. */
   readonly hostIp?: Ip
   /** The reason why the port cannot be a backend, e.g. `port 80 is not published`. */
   readonly whyUnreachable?: string
   readonly name?: string
-  /** Raw VIP label values, e.g. `/web:80`, sorted, without duplicates. */
+  /**
+   * The VIPs that this port serves, as written in its labels, e.g. `/web:80`. The list is sorted
+   * and has no duplicates.
+   */
   readonly vips: readonly string[]
   /**
    * The labels that set options for this port's VIPs, sorted and without duplicates. Absent if
@@ -54,32 +62,42 @@ export interface TaskPort {
   readonly vipOptions?: readonly VipOptionLabel[]
 }
 
-/** A task on one agent, with the fields that networking needs. */
+/**
+ * A Mesos task, a Docker container or a statically configured service, with the fields that load
+ * balancing and DNS need.
+ */
 export interface Task {
   readonly key: TaskKey
   readonly id: string
   readonly frameworkId: string
-  /** The Mesos framework's name, e.g. `marathon`. It is part of each named VIP's DNS name. */
+  /**
+   * The Mesos framework's name, e.g. `marathon`. It is part of a VIP's DNS name: `web.marathon`.
+   */
   readonly frameworkName: string
   /** The address of the framework's scheduler, if the framework reports one. */
   readonly schedulerIp?: Ip
   /** Mesos' id of the agent, e.g. `0c8a…-S12`. */
   readonly agentId?: string
-  /** The name from the discovery info, or the task's name if there is none. */
+  /**
+   * The task's name for service discovery: the name in Mesos' `DiscoveryInfo`, or else the task's
+   * own.
+   */
   readonly name: string
   readonly phase: TaskPhase
   readonly health: TaskHealth
   readonly runtime: ContainerRuntime
   readonly agentIp: Ip
   /**
-   * The task's own addresses, which may be empty. With host networking, this is the agent's
-   * address.
+   * The task's IP addresses, if any are known. With host networking, this is the host's address.
    */
   readonly addresses: readonly Ip[]
   readonly ports: readonly TaskPort[]
 }
 
-/** A task from Docker or the services file, to which the node's address has not been added yet. */
+/**
+ * A Docker container or statically configured service, before this node's IP address is added to
+ * it.
+ */
 export type TaskWithoutAgentIp = Omit<Task, 'agentIp'>
 
 export function taskKeyOf(frameworkId: string, taskId: string): TaskKey {

@@ -7,12 +7,16 @@ import type { TaskPort } from './task.ts'
 export interface VipLabelFields {
   /** The VIP's name or address: the part of the label's value before the last colon. */
   readonly host: string
-  /** Set if the host is an IP literal. IPv6 is accepted with or without brackets. */
+  /**
+   * The VIP's IP address, if the label specifies one instead of a name. IPv6 brackets are optional.
+   */
   readonly address: Ip | undefined
   readonly port: Port | undefined
 }
 
-/** Splits a label's value at its last colon. */
+/**
+ * Splits the value of a VIP label, such as `/web:80`, into the VIP's name or address and its port.
+ */
 export function splitVipLabel(value: string): VipLabelFields {
   const colon = value.lastIndexOf(':')
   const host = value.slice(0, Math.max(colon, 0))

@@ -1,19 +1,22 @@
 /**
- * The load balancer's data model. A VIP is a named or literal virtual address. A service is a VIP
- * with a protocol, a port, its backends and its options, and is the unit that a dataplane programs.
+ * The load balancer's data model. A VIP is a virtual IP address, which a task requests by name or
+ * as a literal address. A service is a VIP with a protocol, a port, backends and options. Services
+ * are programmed into the kernel with eBPF, nftables or IPVS.
  */
 import type { Brand } from './brand.ts'
 import type { Ip } from './ip.ts'
 import type { Port, Protocol } from './port.ts'
 
-/** A VIP that is identified by a name. The VIP allocator assigns its address. */
+/** A VIP that a task requests by name, e.g. `/web`. Its IP address is assigned automatically. */
 interface NamedVip {
   readonly kind: 'named'
-  /** The VIP's label converted to valid DNS labels, e.g. `web` or `api.hello`. */
+  /**
+   * The VIP's name from the task's label, converted to valid DNS syntax, e.g. `web` or `api.hello`.
+   */
   readonly label: string
   /**
-   * The VIP's label as the task wrote it, e.g. `/web`. Different labels can map to the same DNS
-   * name.
+   * The VIP's name exactly as the task wrote it, e.g. `/web`. Different spellings can map to the
+   * same DNS name.
    */
   readonly rawLabel: string
   /** The framework's name as Mesos reports it, e.g. `marathon`. */
@@ -22,13 +25,13 @@ interface NamedVip {
   readonly name: string
 }
 
-/** A VIP whose label specifies a literal address. */
+/** A VIP that a task requests as a literal IP address, e.g. `10.1.2.3`. */
 interface AddressVip {
   readonly kind: 'address'
   readonly address: Ip
 }
 
-/** The virtual address that a VIP label requests, by name or literally. */
+/** A virtual IP address that a task requests in a label, either by name or as a literal address. */
 export type Vip = NamedVip | AddressVip
 
 /** The address, port and protocol to which the clients of a service connect. */
@@ -44,7 +47,10 @@ export interface ServiceAddress {
  */
 export const DRAIN_REASONS = ['killing', 'unhealthy', 'unchecked'] as const
 
-/** One of {@link DRAIN_REASONS}. */
+/**
+ * Why a task gets no new connections: it is being killed, is unhealthy, or has no health check
+ * result yet.
+ */
 export type DrainReason = (typeof DRAIN_REASONS)[number]
 
 /** A backend (real server): an address and port to which a VIP's connections are forwarded. */
@@ -57,9 +63,9 @@ export interface Backend {
    */
   readonly weight: number
   /**
-   * Why the backend is draining. `suspect` means that gossip suspects its node has failed; other
-   * values come from that node. A backend whose task is being killed keeps a positive weight if the
-   * service has no better backend.
+   * Why the backend should get no new connections. `suspect` means that its node has stopped
+   * answering pings. The other values describe its task. A task that is being killed still gets
+   * connections if the service has no better backend.
    */
   readonly drainReason?: DrainReason | 'suspect'
   /**
@@ -92,11 +98,14 @@ export function describeDrainReason({ drainReason }: Backend): string {
  * The backends are sorted and have no duplicates.
  */
 export interface Service extends ServiceAddress {
-  /** For a named VIP, its DNS name without the DNS zone suffix, e.g. `web.marathon`. */
+  /**
+   * The VIP's DNS name without the DNS zone suffix, e.g. `web.marathon`. Absent if the VIP was
+   * requested as a literal IP address.
+   */
   readonly name?: string
   /**
-   * Set if the named VIP has moved to a new IP address and this service is on the old one. It stays
-   * in the dataplane for clients with a cached DNS answer.
+   * Set if the VIP has moved to a new IP address and this service is on the old one. The old
+   * address keeps working for a while, for clients with a cached DNS answer.
    */
   readonly isPrevious?: true
   readonly backends: readonly Backend[]
@@ -105,7 +114,9 @@ export interface Service extends ServiceAddress {
 }
 
 /** Returns true if at least one backend can accept new connections. */
-export function acceptsConnections(service: Service | undefined): boolean {
+export function /*@rename hasBackendAcceptingConnections*/ acceptsConnections(
+  service: Service | undefined,
+): boolean {
   return service?.backends.some(({ weight }) => weight > 0) === true
 }
 
@@ -129,7 +140,9 @@ export function serviceKeyOf(service: ServiceAddress): ServiceKey {
   return `${service.protocol}/${service.address}/${service.port}` as ServiceKey
 }
 
-/** Splits a key into protocol, address and port, without validating them. */
+/**
+ * Splits a string such as `tcp/11.0.0.37/80` into protocol, address and port, without validation.
+ */
 export function parseServiceKey(key: ServiceKey): ServiceAddress {
   const [protocol, address, port] = key.split('/')
   return { protocol: protocol as Protocol, address: address as Ip, port: Number(port) as Port }
@@ -158,7 +171,7 @@ export function compareEndpoints(
 /** The algorithms that can select the backend for a new connection. */
 export const BALANCING_ALGORITHMS = ['random', 'rr', 'least-conn', 'p2c-ewma', 'maglev'] as const
 
-/** One of {@link BALANCING_ALGORITHMS}. */
+/** An algorithm that selects the backend for a new connection. */
 export type BalancingAlgorithm = (typeof BALANCING_ALGORITHMS)[number]
 
 /**

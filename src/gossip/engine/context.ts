@@ -19,11 +19,14 @@ export interface GossipEngineOptions {
   readonly signer: Signer
   /** The endpoint that this node advertises to its peers. */
   readonly endpoint: Endpoint
-  /** This node's initial SWIM incarnation. It must exceed all that it used before a restart. */
+  /**
+   * This node's initial SWIM incarnation number, a counter that orders the announcements of its
+   * state. It must be higher than any value that the node used before a restart.
+   */
   readonly incarnation: number
   /**
-   * The first version number for this node's records. It must exceed all versions that the node
-   * used before a restart.
+   * Each node numbers the changes to its gossip records with an increasing version. This is the
+   * first version to use. It must be higher than any that the node used before a restart.
    */
   readonly firstVersion: number
   /** The seed of the engine's random source. */
@@ -42,10 +45,11 @@ export class GossipEngineSharedState {
   readonly outbox: MessageOutbox
   readonly membership: Membership
   /**
-   * The alive or suspect members next to this node in the node id rings, used to pick ping targets.
+   * This node's neighbours in the gossip topology, chosen among the alive and suspect members. The
+   * failure detector picks its regular ping targets from them.
    */
   readonly probeTargets: RingNeighbours
-  /** The alive members next to this node in the node id rings. Broadcasts are sent to them. */
+  /** This node's alive neighbours in the gossip topology, to which it sends broadcasts. */
   readonly peers: RingNeighbours
 
   constructor(options: GossipEngineOptions) {
@@ -78,8 +82,9 @@ export class GossipEngineSharedState {
   }
 
   /**
-   * Recomputes this node's neighbours in the node id rings after members have changed. It runs last
-   * in `GossipEngine.handle`, so that a failed member is still sent the message about its failure.
+   * Updates this node's gossip neighbours after the member list has changed. It runs only after an
+   * input is fully handled. A failed neighbour is therefore still sent the broadcast about its own
+   * failure, and can refute it.
    */
   updateRings(): void {
     for (const node of this.step.touched) {
@@ -112,7 +117,10 @@ export class GossipEngineSharedState {
   }
 }
 
-/** Holds the time of the current `GossipEngine.handle` call and collects the effects to return. */
+/**
+ * Collects the outputs (effects) of one `GossipEngine.handle` call, such as messages to send and
+ * changed records. It also holds the time that was passed to that call.
+ */
 export class GossipEffectCollector {
   #nowMs = 0
   #effects: GossipEngineEffect[] = []
@@ -141,7 +149,10 @@ export class GossipEffectCollector {
     this.#members.add(node)
   }
 
-  /** Reports a changed record to the engine's caller. Undefined means that it was deleted. */
+  /**
+   * Notes a changed gossip record, to be returned by `GossipEngine.handle`. An undefined `record`
+   * means that it was deleted.
+   */
   changeRecord(id: ClusterRecordId, record: ClusterRecord | undefined): void {
     this.#records.push([id, record])
   }
@@ -152,8 +163,8 @@ export class GossipEffectCollector {
   }
 
   /**
-   * Ends the engine call and returns its effects: record changes first, then member changes, then
-   * all other effects.
+   * Returns and clears the outputs collected during one `GossipEngine.handle` call. Changes to
+   * records come first, then changes to members, then all other outputs.
    */
   end(memberEffect: GossipEngineEffect | undefined): readonly GossipEngineEffect[] {
     const effects = this.#effects

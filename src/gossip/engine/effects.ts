@@ -8,7 +8,10 @@ import type { Member, NodeId } from '../../model/node.ts'
 import type { ClusterRecord, ClusterRecordId, OwnRecord, OwnRecordId } from '../../model/record.ts'
 import type { AliveMessage, Message, MessageKind } from '../wire/messages.ts'
 
-/** The recipient of a message. `node` is absent for a seed, whose id is not known yet. */
+/**
+ * The recipient of a message. `node` is absent when this node contacts an address in order to join
+ * the cluster, and does not know the node id at that address yet.
+ */
 export interface MessageDestination {
   readonly node?: NodeId
   readonly endpoint: Endpoint
@@ -18,7 +21,10 @@ export interface MessageDestination {
 export type TransportChannel = 'datagram' | 'stream'
 
 export type GossipEngineInput =
-  /** Starts the engine. Cached members from a previous run are contacted like seeds. */
+  /**
+   * Starts gossiping. To join the cluster, the node contacts the configured `seeds` and the
+   * `members` that it saved before its last restart.
+   */
   | {
       readonly kind: 'start'
       readonly seeds: readonly Endpoint[]
@@ -34,16 +40,17 @@ export type GossipEngineInput =
       readonly messages: readonly Message[]
     }
   /**
-   * The records that this node publishes have changed. An undefined value deletes a record, but
-   * only once `isComplete` reports that all local records are loaded.
+   * The key-value records that this node publishes have changed. An undefined value deletes a
+   * record. Deletions are postponed until `isComplete` is true, which means that the node has
+   * loaded its records after a restart.
    */
   | {
       readonly kind: 'publish'
       readonly changes: Iterable<readonly [OwnRecordId, OwnRecord | undefined]>
       readonly isComplete: boolean
       /**
-       * The kinds of records that this node is still loading. A missing record of these kinds is
-       * not deleted.
+       * The kinds of records that this node has not finished loading after a restart. Its old
+       * records of these kinds stay published until then.
        */
       readonly openKinds?: ReadonlySet<number>
     }
@@ -51,11 +58,16 @@ export type GossipEngineInput =
   | { readonly kind: 'traffic'; readonly isIdle: boolean }
   /** Load-balanced connections to `node` failed, so the engine probes it immediately. */
   | { readonly kind: 'report'; readonly node: NodeId }
-  /** A Mesos master reported a task change on `node`, which is prompted to poll its Mesos agent. */
+  /**
+   * A Mesos master reported a task change on `node`. Gossip asks that node to poll its Mesos agent.
+   */
   | { readonly kind: 'hint'; readonly node: NodeId }
   /** A Mesos master reported that the Mesos agent on `node` is gone, so `node` is notified. */
   | { readonly kind: 'agent-gone'; readonly node: NodeId; readonly agent: string }
-  /** An operator or a Mesos master declared `node` permanently gone. It is evicted unless alive. */
+  /**
+   * An operator or a Mesos master declared `node` permanently gone. Unless it is alive, gossip
+   * removes it from the member lists of all nodes.
+   */
   | { readonly kind: 'forget'; readonly node: NodeId }
   /** A TCP connection to a peer failed or broke, so messages sent over it may be lost. */
   | { readonly kind: 'unreachable'; readonly to: MessageDestination }
@@ -64,7 +76,7 @@ export type GossipEngineInput =
   /** This node leaves the cluster permanently. */
   | { readonly kind: 'leave' }
 
-/** An event for metrics, logs or subscribers. */
+/** A notification from the gossip protocol, such as a member joining, for metrics and logs. */
 export type GossipEngineEvent =
   | { readonly kind: 'probe-sent'; readonly node: NodeId; readonly isIndirect: boolean }
   | { readonly kind: 'probe-answered'; readonly node: NodeId; readonly rttMs: number }
@@ -80,7 +92,10 @@ export type GossipEngineEvent =
       readonly kind: 'evicted'
       readonly node: NodeId
       readonly issuer: NodeId
-      /** True if the evicted member is still alive or suspect. It is removed once declared dead. */
+      /**
+       * True if the member was declared permanently gone but is not considered dead yet. It stays
+       * in the member list until it is.
+       */
       readonly isPending: boolean
     }
   | { readonly kind: 'self-refuted'; readonly reporter: NodeId; readonly incarnation: number }
@@ -89,17 +104,20 @@ export type GossipEngineEvent =
   | {
       readonly kind: 'delta-applied'
       readonly node: NodeId
-      /** The time since the publishing node changed its records, summed over all gossip hops. */
+      /** The propagation delay: the time since the originating node changed its records. */
       readonly ageMs: number
       /**
-       * True for a transfer of all of a node's records. `ageMs` then does not measure broadcast
-       * latency.
+       * True if all of a node's records were transferred, not just its latest changes. The records
+       * may then be old, so `ageMs` does not measure the propagation delay.
        */
       readonly isFull: boolean
     }
   | { readonly kind: 'delta-duplicate'; readonly node: NodeId }
   | { readonly kind: 'hinted'; readonly from: NodeId }
-  /** A host that started with a copy of this node's identity is switching to a new identity. */
+  /**
+   * The host at `endpoint` started with a copy of this node's private key, e.g. from a cloned disk.
+   * That host will generate a new key.
+   */
   | { readonly kind: 'cloned'; readonly endpoint: Endpoint }
   | { readonly kind: 'agent-gone'; readonly from: NodeId; readonly agent: string }
   | {
@@ -119,7 +137,10 @@ export type MessageRejectionReason =
   | 'forgotten-node'
   | 'too-large'
 
-/** An action that the engine's caller must perform. */
+/**
+ * An output of the I/O-free gossip engine that the daemon must carry out, such as sending a
+ * message.
+ */
 export type GossipEngineEffect =
   | {
       readonly kind: 'send'
@@ -136,6 +157,8 @@ export type GossipEngineEffect =
       readonly kind: 'members'
       readonly changes: readonly (readonly [NodeId, Member | undefined])[]
     }
-  /** The initial synchronization of records has finished, or no peer was available for it. */
+  /**
+   * This node has fetched the cluster's records after startup, or has given up waiting for peers.
+   */
   | { readonly kind: 'complete' }
   | { readonly kind: 'event'; readonly event: GossipEngineEvent }

@@ -13,15 +13,15 @@ import { type GossipEngineOptions, GossipEngineSharedState } from './context.ts'
 import type { GossipEngineEffect, GossipEngineInput } from './effects.ts'
 import { MesosEventForwarder } from './hints.ts'
 import { AntiEntropyProtocol } from './replication/anti-entropy.ts'
-import { Broadcaster, PlumtreeLinks } from './replication/broadcast.ts'
+import { BroadcastTreeLinks, NeighbourBroadcaster } from './replication/broadcast.ts'
 import { LocalRecordPublisher } from './replication/local-records.ts'
 import { PlumtreeProtocol } from './replication/plumtree.ts'
 import { MissingRecordFetcher, RecordReplicaStore } from './replication/replicas.ts'
 import { MemberEvictionProtocol } from './swim/evictions.ts'
-import { IndirectPingRelay, SwimProber } from './swim/failure-detector.ts'
+import { IndirectPingRelay, SwimFailureDetector } from './swim/failure-detector.ts'
 import { JoinProtocol } from './swim/join.ts'
 import { LocalHealthMultiplier } from './swim/lifeguard.ts'
-import { LocalMember, MemberStateRequestHandler } from './swim/local-member.ts'
+import { LocalMemberAnnouncer, MemberStateRequestHandler } from './swim/local-member.ts'
 import { ProbeSchedule } from './swim/probe-schedule.ts'
 import { MembershipUpdateHandler } from './swim/updates.ts'
 import { RemovedMemberTracker, SuspicionAndEvictionVerifier } from './swim/verifier.ts'
@@ -37,7 +37,10 @@ export class GossipEngine {
     this.#modules = createGossipProtocolModules(this.#ctx, options)
   }
 
-  /** The time at which the engine needs its next `tick`, or Infinity if no timer is set. */
+  /**
+   * The time at which the next protocol timer is due, or Infinity if none is set. The caller must
+   * then pass a `tick` input to `handle`.
+   */
   get nextDueMs(): number {
     return this.#ctx.timers.nextDueMs
   }
@@ -46,7 +49,10 @@ export class GossipEngine {
     return this.#modules.localMember.aliveMessage.incarnation
   }
 
-  /** The latest version number of the records that this node publishes. */
+  /**
+   * The counter with which this node numbers the changes to its gossip records, at its latest
+   * value.
+   */
   get version(): number {
     return this.#modules.localRecords.version
   }
@@ -86,7 +92,7 @@ export class GossipEngine {
     }
   }
 
-  /** Returns the records of all members, without tombstones. */
+  /** Returns the key-value records that all members have published, except deleted ones. */
   records(): Iterable<ClusterRecord> {
     return this.#modules.replicas.live()
   }
@@ -173,8 +179,9 @@ export class GossipEngine {
   }
 
   /**
-   * Detects from an overdue timer that this process stalled. After a stall longer than
-   * `retentionMs`, the node discards its obsolete member list and joins the cluster again.
+   * Detects that this process was paused or overloaded, from a timer that is `lateMs` overdue.
+   * After a pause longer than `retentionMs` (a day), the member list is obsolete. The node then
+   * discards it and joins the cluster again.
    */
   #handleStall(lateMs: number): void {
     const { settings, step, membership } = this.#ctx
@@ -301,27 +308,29 @@ export function dispatchMessage(
 }
 
 /**
- * How long a removed member needs a higher SWIM incarnation to rejoin, in multiples of
- * `retentionMs`.
+ * After a member is removed, old messages about it are rejected so that they cannot add it again.
+ * This lasts for this many times `retentionMs`, which is a week by default.
  */
 const FORGOTTEN_RETENTIONS = 7
 
-/** The protocol modules of one engine, by name. */
+/**
+ * The parts of the gossip protocol, such as the failure detector and anti-entropy, as one object.
+ */
 export type GossipProtocolModules = ReturnType<typeof createGossipProtocolModules>
 
 /**
- * Creates the gossip engine's modules in dependency order. A module calls modules created after it
- * only through callbacks, none of which runs before the engine's first input.
+ * Creates and connects the parts of the gossip protocol. Circular dependencies between them use
+ * callbacks, which are not called until all parts exist.
  */
 export function createGossipProtocolModules(
   ctx: GossipEngineSharedState,
   options: GossipEngineOptions,
 ) {
   const health = new LocalHealthMultiplier()
-  const links = new PlumtreeLinks(ctx.peers)
-  const broadcaster = new Broadcaster(ctx, { links })
+  const links = new BroadcastTreeLinks(ctx.peers)
+  const broadcaster = new NeighbourBroadcaster(ctx, { links })
 
-  const prober: SwimProber = new SwimProber(ctx, {
+  const prober: SwimFailureDetector = new SwimFailureDetector(ctx, {
     health,
     links,
     isIdle: () => schedule.isIdle,
@@ -345,7 +354,7 @@ export function createGossipProtocolModules(
     missing,
   })
 
-  const localMember = new LocalMember(ctx, options, { health, broadcaster })
+  const localMember = new LocalMemberAnnouncer(ctx, options, { health, broadcaster })
   const memberRequests = new MemberStateRequestHandler(ctx, { localMember })
   const forgottenMembers = new RemovedMemberTracker(ctx)
   const verifier = new SuspicionAndEvictionVerifier(ctx, { memberRequests, forgottenMembers })

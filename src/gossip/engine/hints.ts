@@ -17,8 +17,8 @@ export const MESOS_POLL_HINT_COOLDOWN_MS = 5
 export class MesosEventForwarder {
   readonly #ctx: GossipEngineSharedState
   /**
-   * The nodes recently prompted to poll their Mesos agent. `isPending` means another prompt is
-   * queued.
+   * The nodes that were just asked to poll their Mesos agent, for rate limiting. `isPending` is
+   * true if another request must be sent when the rate limit allows it.
    */
   readonly #cooldowns = new Map<NodeId, { isPending: boolean }>()
 

@@ -1,7 +1,7 @@
 /**
- * Batches outgoing messages per peer. Urgent messages are sent at the end of the current engine
- * call, and any deferred messages for the same peer are piggybacked on them. Otherwise deferred
- * messages wait for up to `flushMs`, so that several can share a datagram. Bulk messages use TCP.
+ * Queues outgoing gossip messages per peer and packs them into packets. There are three classes.
+ * Urgent messages are sent over UDP without delay. Deferred messages wait for up to `flushMs`, or
+ * for an urgent message to the same peer, so that several share a datagram. Bulk messages use TCP.
  */
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -18,7 +18,10 @@ interface PeerQueue {
   readonly bulk: Message[]
 }
 
-/** If a burst to one peer exceeds this many datagrams, only the first uses UDP and the rest TCP. */
+/**
+ * The most UDP datagrams to send to one peer at once. If the queued messages need more, one
+ * datagram is sent and the remaining messages go over TCP.
+ */
 const MAX_BURST = 8
 /**
  * The limit of messages per peer that wait to be batched. On overflow the oldest is dropped, and
@@ -65,7 +68,10 @@ export class MessageOutbox {
     this.#isUrgent = true
   }
 
-  /** Emits a `send` effect per packet for all peers with messages that must be sent now. */
+  /**
+   * Packs the messages that are due into packets, and passes each packet to the `effect` callback
+   * for sending.
+   */
   flush(effect: (effect: GossipEngineEffect) => void): void {
     if (!this.#isUrgent) return
     this.#isUrgent = false
@@ -121,7 +127,10 @@ function withSize(message: Message): SizedMessage {
   return { message, bytes: computeMessageSize(message) }
 }
 
-/** Packs messages in order into packets of up to `maxBytes`. A larger one gets its own packet. */
+/**
+ * Packs messages in order into packets of up to `maxBytes`. A message that exceeds this size gets a
+ * packet of its own.
+ */
 function packMessages(messages: readonly SizedMessage[], maxBytes: number): SizedMessage[][] {
   const packets: SizedMessage[][] = []
   let freeBytes = 0

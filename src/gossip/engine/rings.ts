@@ -1,7 +1,8 @@
 /**
- * Selects a node's neighbours. Each of four rings orders the nodes by a different 32-bit slice of
- * their ids. A node probes its successors. Successors and predecessors together form an expander
- * graph, which stays connected even when many nodes fail.
+ * Selects a node's gossip neighbours. All nodes are arranged in four rings, as in consistent
+ * hashing, each ordered by a different 32-bit slice of the node id. A node's neighbours are the
+ * nodes before and after it in each ring, and it pings those after it. The resulting graph stays
+ * connected even when many nodes fail.
  *
  * **Source:** Rapid (Suresh et al., USENIX ATC 2018) §4.1
  */
@@ -21,7 +22,7 @@ interface Neighbours {
  * This node's neighbours in the gossip topology: the nodes before and after it in each of four
  * circular orderings (rings) of the node ids.
  */
-export class RingNeighbours {
+export class /*@rename HashRingNeighbours*/ RingNeighbours {
   readonly #self: NodeId
   readonly #isEligible: (node: NodeId) => boolean
   readonly #nodes: () => Iterable<NodeId>
@@ -46,13 +47,19 @@ export class RingNeighbours {
     this.#rings = Array.from({ length: NEIGHBOUR_RING_COUNT }, noNeighbours)
   }
 
-  /** The node that follows this node on each ring. Several rings can have the same successor. */
+  /**
+   * The nodes that this node pings regularly: the next node in each of the four circular orderings
+   * (rings) of the node ids. One node can be next in several rings.
+   */
   get successors(): ReadonlySet<NodeId> {
     this.#refresh()
     return this.#successors
   }
 
-  /** This node's successors and predecessors on all rings. */
+  /**
+   * All gossip neighbours: the nodes directly before and after this node in each ordering (ring) of
+   * the node ids.
+   */
   get all(): ReadonlySet<NodeId> {
     this.#refresh()
     return this.#all
@@ -112,7 +119,10 @@ function noNeighbours(): Neighbours {
   }
 }
 
-/** Returns the clockwise distance between two nodes on one ring. */
+/**
+ * Returns the clockwise distance between two node ids on a hash ring. `ring` selects the 32 bits of
+ * each id that give its position.
+ */
 function distanceOf(from: NodeId, to: NodeId, ring: number): number {
   return (positionOf(to, ring) - positionOf(from, ring) + RING_SIZE) % RING_SIZE
 }

@@ -1,43 +1,52 @@
-/** The timing and size parameters of the engine. `docs/gossip.md` explains the default values. */
+/** The timeouts and size limits of the gossip protocol. `docs/gossip.md` explains the defaults. */
 export interface GossipEngineSettings {
-  /** The mean interval between the pings that one node receives from all peers that monitor it. */
+  /**
+   * How often each node is pinged to detect its failure, on average. Up to four peers share this
+   * work, so each of them pings less often.
+   */
   readonly probeIntervalMs: number
   /**
-   * The probe interval for nodes without application traffic. It applies only if it exceeds
+   * How often a node without application traffic is pinged. The value is ignored unless it exceeds
    * `probeIntervalMs`.
    */
   readonly idleProbeIntervalMs: number
-  /** The interval of an additional probe to a randomly chosen member. */
+  /** How often a node pings a random member, in addition to its regular neighbours. */
   readonly randomProbeIntervalMs: number
   /** The minimum time to wait for an ack after pinging a node. */
   readonly minRoundMs: number
   readonly maxRoundMs: number
-  /** The number of peers that are asked to ping an unresponsive node, in each probe round. */
+  /** The number of peers that this node asks to ping a node that did not answer a direct ping. */
   readonly relayCount: number
   /**
-   * The failure detector's threshold. A node becomes suspect once the probability that its pings
-   * were merely lost in the network falls to exp(−suspicionEvidence).
+   * How certain the failure detector must be before it suspects a node. It keeps pinging until the
+   * probability that packet loss explains all missing acks is at most e^−suspicionEvidence. The
+   * default of 23 corresponds to about 10^−10.
    */
   readonly suspicionEvidence: number
   /**
-   * The minimum number of failed ping rounds before a node is suspect. It tolerates brief pauses.
+   * The minimum number of consecutive ping timeouts before a node is suspected of having failed. It
+   * prevents a brief pause of that node from counting as a failure.
    */
   readonly minRounds: number
   /**
-   * The minimum time from suspect to dead. It is multiplied by max(1, log10 of the cluster size).
+   * The minimum time that a suspected node has to respond before it is declared dead. In clusters
+   * of more than ten nodes, it is multiplied by log10 of the cluster size.
    */
   readonly minSuspicionMs: number
   /**
-   * The time from suspect to dead if only one node reports the failure, as a multiple of the
-   * minimum.
+   * If only one node suspects a member, the member gets longer to respond before it is declared
+   * dead. The minimum timeout is then multiplied by this factor.
    */
   readonly suspicionFactor: number
   /**
-   * The number of nodes that must suspect a member for its suspicion timeout to reach the minimum.
-   * Further suspect messages are not forwarded.
+   * The more nodes suspect a member, the sooner it is declared dead. With this many nodes the
+   * timeout reaches its minimum, and further suspect messages are not forwarded.
    */
   readonly maxReporters: number
-  /** A timer that fires this late counts as a stall of this process. */
+  /**
+   * If a timer fires at least this late, this process is considered to have been paused or
+   * overloaded.
+   */
   readonly stallMs: number
   /** The maximum time that a non-urgent message waits to share a datagram with other messages. */
   readonly flushMs: number
@@ -45,13 +54,21 @@ export interface GossipEngineSettings {
   readonly datagramBytes: number
   /** The maximum size of the records in one message. A larger update is split into chunks. */
   readonly chunkBytes: number
-  /** The interval between anti-entropy rounds while a peer's member list digest differs. */
+  /**
+   * The interval between attempts to repair differences from a peer's member list (anti-entropy).
+   */
   readonly syncIntervalMs: number
   /** The interval between pings to a random dead member, which detect a healed partition. */
   readonly reconnectIntervalMs: number
-  /** How long tombstones are kept, and members that are dead or have left stay listed. */
+  /**
+   * How long dead and departed members stay in the member list, and how long markers for deleted
+   * records (tombstones) are kept.
+   */
   readonly retentionMs: number
-  /** A node that reaches no peer within this time proceeds alone and keeps retrying. */
+  /**
+   * How long a starting node waits for a peer to answer its join request. After that it continues
+   * startup alone and retries in the background.
+   */
   readonly joinTimeoutMs: number
 }
 

@@ -20,8 +20,11 @@ export interface IssueCertificateOptions {
   readonly node: NodeId
 }
 
-/** The base64 values that an operator passes to a node's options. */
-export interface Base64NodeCredentials {
+/**
+ * The CA's public key and one node's certificate, in base64, as an operator passes them to the
+ * daemon.
+ */
+export interface Base64CaKeyAndCertificate {
   /** The value of `--gossip-ca`, which is the same on all nodes. */
   readonly ca: string
   /** The value of `--gossip-certificate`, which is valid for this node only. */
@@ -31,7 +34,7 @@ export interface Base64NodeCredentials {
 /** Issues a certificate for a node. @throws NavstarError `IDENTITY_KEY_INVALID` */
 export async function issueNodeCertificate(
   request: IssueCertificateOptions,
-): Promise<Base64NodeCredentials> {
+): Promise<Base64CaKeyAndCertificate> {
   const { caKeyFile: path, clusterId, node } = request
   await createFileIfAbsent(path, generateNodeKeyPair().privateKeyPem)
   const caPrivateKey = await readFile(path, 'utf8')
@@ -40,7 +43,10 @@ export async function issueNodeCertificate(
   return { ca: base64(exportPublicKey(publicKey)), certificate: base64(certificate) }
 }
 
-/** Returns the node id of a state directory. Generates the identity key if it is missing. */
+/**
+ * Returns the node id that belongs to the private key in a state directory. Generates that key if
+ * it is missing.
+ */
 export async function loadNodeId(stateDirectory: string): Promise<NodeId> {
   try {
     const privateKey = await loadOrCreateIdentityKey(stateDirectory, silentLog)
@@ -56,7 +62,7 @@ function base64(bytes: Uint8Array): string {
 }
 
 /** The decoded CA key and node certificate. Both are absent in a cluster without a CA. */
-export interface DecodedNodeCredentials {
+export interface DecodedCaKeyAndCertificate {
   /** The CA's Ed25519 public key, 32 bytes. */
   readonly caKey?: Uint8Array
   /** The CA's signature over the cluster id and node id, 64 bytes. */
@@ -66,7 +72,7 @@ export interface DecodedNodeCredentials {
 /** Reads the CA key and certificate named in the options. @throws NavstarError `CONFIG_INVALID` */
 export async function readCaKeyAndCertificate(
   options: GossipOptions,
-): Promise<DecodedNodeCredentials> {
+): Promise<DecodedCaKeyAndCertificate> {
   const { caKey, certificate } = options
   if (caKey === undefined || certificate === undefined) return {}
   return {
@@ -75,7 +81,10 @@ export async function readCaKeyAndCertificate(
   }
 }
 
-/** Accepts base64, or the path of a file that contains base64 or a PEM public key. */
+/**
+ * Reads a key or certificate from an option's value. The value is base64, or the path of a file
+ * that contains base64 or a PEM public key.
+ */
 async function readBytes(name: string, text: string, sizeBytes: number): Promise<Uint8Array> {
   const attempt = `read ${name}`
   const given = fromBase64(text)

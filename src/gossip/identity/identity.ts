@@ -19,9 +19,9 @@ import type { TransportMetricsListener } from '../transport/context.ts'
 import { Transport } from '../transport/transport.ts'
 import type { Signer } from '../wire/messages.ts'
 import { readCaKeyAndCertificate } from './certificates.ts'
-import { type ClusterKeys, type KeyRing, loadClusterKeys } from './keyring.ts'
+import { type KeyRing, type KeyRingAndDerivedSecrets, loadClusterKeys } from './keyring.ts'
 import { createSigner, generateNodeKeyPair } from './signer.ts'
-import { type IncarnationAndVersionFile, openStateDirectory, type StateDirectory } from './state.ts'
+import { type GossipCountersFile, openStateDirectory, type StateDirectory } from './state.ts'
 
 type IdentityContext = Pick<Context, 'clock' | 'random' | 'log' | 'scope' | 'state'>
 
@@ -29,13 +29,13 @@ type IdentityContext = Pick<Context, 'clock' | 'random' | 'log' | 'scope' | 'sta
 export interface NodeIdentity {
   readonly state: StateDirectory
   readonly signer: Signer
-  readonly keys: ClusterKeys
+  readonly keys: KeyRingAndDerivedSecrets
   /**
-   * True while this host could not yet ask a peer whether its identity key is a copy of another
-   * node's.
+   * True while this host still has to check whether another host uses the same private key, e.g.
+   * after a disk was cloned. The check needs a reachable peer.
    */
   isCloneCheckPending: boolean
-  /** A status message for operators about the check for a cloned identity. */
+  /** A message for operators on whether this host's private key was copied from another host. */
   note?: string | undefined
 }
 
@@ -79,8 +79,8 @@ const CLONE_CHECK_PENDING =
   'waiting for a reachable peer to check whether this host is a clone of another node'
 
 /**
- * Retries the check whether this host's identity was cloned, if no peer was reachable before. The
- * node sends nothing under its identity until the check passes.
+ * Checks again whether another host uses this node's private key, if no peer was reachable at
+ * startup. The node does not use its node id until the check passes.
  *
  * @returns whether the node may start gossiping
  * @throws NavstarError `NODE_CLONED`
@@ -101,7 +101,9 @@ export async function retryClonedIdentityCheck(
   return true
 }
 
-/** Checks with the seeds and cached members whether this identity is in use on another host. */
+/**
+ * Asks the configured seed addresses and the saved members whether another host uses this node id.
+ */
 async function checkForClone(
   ctx: IdentityContext,
   options: GossipOptions,
@@ -112,18 +114,17 @@ async function checkForClone(
   const known = (await state.members.read()).map(({ endpoint }) => endpoint)
   const own = [address, ...hostAddresses()]
   const members = [...seeds, ...known].filter((member) => {
-    // All nodes share one seed list, so it may contain this host.
+    // All nodes are configured with the same seed addresses, so skip this host's own.
     return member.port !== listen.port || !own.includes(member.address)
   })
   if (keys.ring === undefined || members.length === 0) return { kind: 'original' }
   return queryForOriginal(ctx, options, { node: signer.node, members, keys: keys.ring }, address)
 }
 
-/** True if the identity was last used at an address other than this host's. */
-function hasMoved(
-  { address: last, isUsed }: IncarnationAndVersionFile,
-  address: Ip | undefined,
-): boolean {
+/**
+ * True if this node last gossiped from a different IP address, so its disk may have been cloned.
+ */
+function hasMoved({ address: last, isUsed }: GossipCountersFile, address: Ip | undefined): boolean {
   if (last === undefined) return isUsed
   if (address !== undefined) return address !== last
   return !hostAddresses().includes(last)
@@ -138,17 +139,23 @@ function hostAddresses(): readonly string[] {
 interface CloneCheck {
   /** The node id of the identity key in this host's state directory. */
   readonly node: NodeId
-  /** The endpoints to query: the seeds and the cached members. */
+  /**
+   * The peers to query: the configured seed addresses, and the members saved before the last
+   * restart.
+   */
   readonly members: readonly Endpoint[]
   readonly keys: KeyRing
 }
 
 /**
- * Whether this host is a clone or the original owner of its identity. `unreachable` means that no
- * peer responded.
+ * Whether this host's private key is a copy of another host's (`clone`) or its own (`original`).
+ * `unreachable` means that no peer answered the query.
  */
 type CloneCheckResult =
-  /** `original` is the host that was cloned. It is absent if only another clone was detected. */
+  /**
+   * This host's private key is a copy. `original` is the address of the host that owns the key. It
+   * is absent if only another copy was detected.
+   */
   | { readonly kind: 'clone'; readonly original?: Endpoint }
   | { readonly kind: 'original' }
   | { readonly kind: 'unreachable' }
@@ -171,7 +178,7 @@ const NO_METRICS: TransportMetricsListener = {
 
 /**
  * Asks peers, for up to three seconds, whether another host uses this node id. The queries are sent
- * under a temporary identity.
+ * under a temporary node id, so that they do not disturb that host.
  */
 async function queryForOriginal(
   { clock, random, log, scope }: IdentityContext,
@@ -180,7 +187,9 @@ async function queryForOriginal(
   address: Ip | undefined,
 ): Promise<CloneCheckResult> {
   const wakeup = new Wakeup()
-  /** The endpoint at which peers know the node id that is being checked for duplicates. */
+  /**
+   * The address that peers have on file for this node id. Another host may be using the id there.
+   */
   let originalEndpoint: Endpoint | undefined
   let clone: CloneCheckResult | undefined
   let firstResponseMs = Number.POSITIVE_INFINITY

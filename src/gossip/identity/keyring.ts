@@ -37,7 +37,10 @@ export interface ClusterKey {
   readonly secret: KeyObject
 }
 
-/** The current cluster keys. A key ring that was loaded from a file follows changes to the file. */
+/**
+ * The shared keys that encrypt gossip: one for sending, and any of them for receiving. If they were
+ * loaded from a file, they are updated when the file changes.
+ */
 export interface KeyRing {
   /** The key with which this node encrypts. */
   readonly sending: ClusterKey
@@ -45,7 +48,7 @@ export interface KeyRing {
   find(number: number): ClusterKey | undefined
 }
 
-/** An immutable key ring that also lists its keys. */
+/** The gossip encryption keys at one point in time, with a list of all of them. */
 export interface KeyRingSnapshot extends KeyRing {
   readonly keys: readonly ClusterKey[]
 }
@@ -159,8 +162,9 @@ interface KeyFileContent {
 }
 
 /**
- * Reads the key file and watches it until the scope closes. A change takes effect within seconds.
- * If the file becomes invalid, the ring keeps its keys and logs one warning.
+ * Reads the file with the gossip encryption keys, and reloads it within seconds of each change
+ * until shutdown. If the file becomes invalid, the previous keys stay in use and one warning is
+ * logged.
  *
  * @throws NavstarError `KEYRING_INVALID` if the file is initially unreadable, invalid, or
  * readable by other users
@@ -326,10 +330,10 @@ function refused(path: string, cause: string): NavstarError {
 }
 
 /**
- * The key ring for gossip and the derived secrets for other components. Both track the key file. A
- * standalone node has no ring and no secrets.
+ * The shared keys from the key file, kept up to date. Gossip encrypts with `ring`. Other components
+ * derive their own keys from `secrets`. A node that is not in a cluster has neither.
  */
-export interface ClusterKeys {
+export interface KeyRingAndDerivedSecrets {
   readonly ring: KeyRing | undefined
   readonly secrets: Table<string, ClusterSecret>
 }
@@ -338,7 +342,7 @@ export interface ClusterKeys {
 export async function loadClusterKeys(
   ctx: KeyFileContext,
   path: string | undefined,
-): Promise<ClusterKeys> {
+): Promise<KeyRingAndDerivedSecrets> {
   const secrets = new Table<string, ClusterSecret>()
   if (path === undefined) {
     secrets.replace(new Map())
@@ -352,13 +356,17 @@ export async function loadClusterKeys(
  * Returns one HKDF function per cluster key, so that other components can derive secrets without
  * access to the key itself.
  */
-export function deriveSecrets({ keys, sending }: KeyRingSnapshot): Map<string, ClusterSecret> {
+export function /*@rename createKeyDerivationHandles*/ deriveSecrets({
+  keys,
+  sending,
+}: KeyRingSnapshot): Map<string, ClusterSecret> {
   const secrets = keys.map((key): [string, ClusterSecret] => [
     key.id,
     {
       id: key.id,
       isUsed: key.id === sending.id,
-      // The HKDF info prefix separates these secrets from the session keys (`navstar gossip …`).
+      // The HKDF info starts with `navstar secret`, so a derived key can never equal a gossip
+      // session key, whose info starts with `navstar gossip`.
       derive: ({ purpose, salt, lengthBytes }) =>
         new Uint8Array(
           hkdfSync('sha256', key.secret, salt, `navstar secret ${purpose}`, lengthBytes),

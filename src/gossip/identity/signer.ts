@@ -26,7 +26,7 @@ import {
 import type { AliveMessage, SignedMessage, Signer, UnsignedMessage } from '../wire/messages.ts'
 
 /** A node's key pair and the id derived from it. */
-export interface KeyPair {
+export interface NodeKeyPair {
   readonly node: NodeId
   /** The raw Ed25519 public key, 32 bytes. */
   readonly publicKey: Uint8Array
@@ -34,7 +34,7 @@ export interface KeyPair {
   readonly privateKeyPem: string
 }
 
-export interface SignerOptions {
+export interface MessageSignerOptions {
   /** An Ed25519 key, as PEM (PKCS #8) or as a key object. */
   readonly privateKey: string | KeyObject
   readonly clusterId: string
@@ -51,13 +51,16 @@ export interface CertificateRequest {
   readonly node: NodeId
 }
 
-/** The size of the public key cache. In a larger cluster verification is slower but correct. */
+/**
+ * The maximum number of cached public keys. In a cluster with more nodes, keys are parsed
+ * repeatedly, which only costs time.
+ */
 const MAX_CACHED_KEYS = 8192
 
 const NO_CERTIFICATE = new Uint8Array(0)
 
 /** Generates a key pair from the operating system's random source. */
-export function generateNodeKeyPair(): KeyPair {
+export function generateNodeKeyPair(): NodeKeyPair {
   const pair = generateKeyPairSync('ed25519')
   const publicKey = exportPublicKey(pair.publicKey)
   const privateKeyPem = pair.privateKey.export({ format: 'pem', type: 'pkcs8' }) as string
@@ -65,7 +68,7 @@ export function generateNodeKeyPair(): KeyPair {
 }
 
 /**
- * Signs, with the CA's key, that a node may join a cluster.
+ * Creates a node's certificate: the CA's signature over the cluster id and the node id.
  *
  * @returns the certificate, 64 bytes
  * @throws NavstarError `IDENTITY_KEY_INVALID`
@@ -76,11 +79,13 @@ export function signCertificate(request: CertificateRequest): Uint8Array {
 }
 
 /**
- * Creates the signer of a node from its private key.
+ * Creates the object that signs this node's gossip messages and verifies those of its peers.
  *
  * @throws NavstarError `IDENTITY_KEY_INVALID`
  */
-export function createSigner(options: SignerOptions): Signer {
+export function /*@rename createMessageSigner*/ createSigner(
+  options: MessageSignerOptions,
+): Signer {
   const { clusterId, certificate = NO_CERTIFICATE, caKey } = options
   const privateKey = parsePrivateKey(options.privateKey, 'read the private key of this node')
   const publicKey = exportPublicKey(createPublicKey(privateKey))
@@ -193,8 +198,8 @@ export interface CachedPublicKey {
 }
 
 /**
- * An LRU cache of key objects, about 700 bytes each. Creating a key object costs a quarter as much
- * as verifying a signature.
+ * An LRU cache of parsed public keys (Node.js `KeyObject`), about 700 bytes each. Parsing a key for
+ * every signature would make verification 25 % slower.
  */
 export class PublicKeyCache {
   readonly #maxKeys: number
@@ -208,7 +213,7 @@ export class PublicKeyCache {
     return this.#keys.size
   }
 
-  /** Returns the key object for a raw key, or undefined if the length is wrong. */
+  /** Returns the parsed form of a raw Ed25519 public key, or undefined if its length is wrong. */
   get(bytes: Uint8Array): CachedPublicKey | undefined {
     if (bytes.length !== PUBLIC_KEY_BYTES) return undefined
     const name = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('latin1')

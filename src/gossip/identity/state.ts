@@ -1,8 +1,8 @@
 /**
  * The gossip files in the state directory. `identity.pem` contains the node's private key,
- * `counters.json` the reserved incarnations and record versions, and `members.json` a sample of the
- * members. File names and JSON keys must stay compatible with previous versions. A failed write
- * does not stop the node: the `StateFileWriter` retries it.
+ * `counters.json` the counters that must never repeat after a restart, and `members.json` some
+ * members through which to rejoin. File names and JSON keys must stay compatible with previous
+ * releases. A failed write does not stop the node, and is retried.
  */
 import { createPrivateKey } from 'node:crypto'
 import { mkdir, readFile, stat } from 'node:fs/promises'
@@ -28,11 +28,14 @@ import type { AliveMessage } from '../wire/messages.ts'
 import { generateNodeKeyPair } from './signer.ts'
 
 /** The gossip state that survives a restart. */
-export interface StateDirectory {
+export interface /*@rename PersistedGossipState*/ StateDirectory {
   readonly privateKeyPem: string
-  readonly counters: IncarnationAndVersionFile
+  readonly counters: GossipCountersFile
   readonly members: MemberCache
-  /** Overwrites the identity key, which makes this host a different node. */
+  /**
+   * Overwrites this node's private key. The host gets a new node id, which is a hash of the public
+   * key.
+   */
   replaceIdentity(privateKeyPem: string): Promise<unknown>
 }
 
@@ -60,7 +63,7 @@ export async function openStateDirectory(
       throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `use ${path}`, cause: error })
     return generateUnsavedIdentity(ctx, path)
   })
-  const counters = await IncarnationAndVersionFile.open(ctx, path)
+  const counters = await GossipCountersFile.open(ctx, path)
   const members = new MemberCache(ctx, path, clusterId)
   const replaceIdentity = (pem: string) =>
     ctx.state.write(IDENTITY_FILE, () => replaceFile(join(path, IDENTITY_FILE), pem))
@@ -110,8 +113,11 @@ async function storeIdentity(directory: string, privateKeyPem: string): Promise<
   return createFileIfAbsent(join(directory, IDENTITY_FILE), privateKeyPem)
 }
 
-/** A node's SWIM incarnation and the version of its records. */
-export interface IncarnationAndVersion {
+/**
+ * The two counters of a node that must never go back, even across restarts. `incarnation` orders
+ * its SWIM alive messages, and `version` orders the changes to its gossip records.
+ */
+export interface IncarnationAndRecordVersion {
   readonly incarnation: number
   readonly version: number
 }
@@ -124,28 +130,35 @@ const countersSchema = v.object({
   address: v.fallback(v.optional(v.string()), undefined),
 })
 
-interface Reserved extends IncarnationAndVersion {
+interface Reserved extends IncarnationAndRecordVersion {
   readonly address?: string | undefined
 }
 
-/** The number of incarnations and record versions that one write of the counters file reserves. */
-const STRIDE: IncarnationAndVersion = { incarnation: 64, version: 65_536 }
+/**
+ * How far ahead of their current values the two counters are saved to disk. The file then needs
+ * another write only when a counter passes its saved value.
+ */
+const STRIDE: IncarnationAndRecordVersion = { incarnation: 64, version: 65_536 }
 
 /**
- * Record versions start from the Unix time in seconds. This cap (the year 2106) keeps them within
- * the 53 bits of a safe integer.
+ * The gossip counters are initialized from the Unix time in seconds. That time is capped at this
+ * value (the year 2106), so that the counters fit into JavaScript's 53-bit integers.
  */
 const LAST_SECOND = 2 ** 32
 
-/** At startup, record versions begin at the Unix time in seconds multiplied by this factor. */
+/**
+ * At startup, the counter that numbers this node's record changes is set to at least the Unix time
+ * in seconds multiplied by this factor.
+ */
 const VERSIONS_PER_SECOND = 2 ** 20
 
 /**
- * Reserves SWIM incarnations and record versions on disk before they are used, so that none is
- * reused after a crash, even if the clock goes back. If the file cannot be written, uniqueness
- * depends on the clock alone. The file also stores the node's last address, to detect cloned hosts.
+ * The file `counters.json`. It stores upper bounds for this node's SWIM incarnation number and
+ * record version, so that neither is reused after a crash, even if the clock goes back. It also
+ * stores the node's last IP address. A different address at startup may mean that the disk was
+ * cloned.
  */
-export class IncarnationAndVersionFile {
+export class GossipCountersFile {
   readonly #path: string
   readonly #state: StateWriter
   #reserved: Reserved
@@ -157,19 +170,16 @@ export class IncarnationAndVersionFile {
   }
 
   /**
-   * Reads the counters file. An unreadable file is ignored, because the counters also start from
-   * the clock, which is sufficient unless the clock went back.
+   * Reads `counters.json`. An unreadable file is ignored. The counters are also initialized from
+   * the clock, so their values stay unique unless the clock went back.
    */
-  static async open(
-    { state, log }: StateContext,
-    directory: string,
-  ): Promise<IncarnationAndVersionFile> {
+  static async open({ state, log }: StateContext, directory: string): Promise<GossipCountersFile> {
     const path = join(directory, COUNTERS_FILE)
     const file = await readStateFile(path, countersSchema)
     if (file.kind === 'invalid')
       log.warn('ignoring invalid counters file', { path, cause: errorMessageOf(file.error) })
     const reserved = file.kind === 'valid' ? file.value : { incarnation: 0, version: 0 }
-    return new IncarnationAndVersionFile(path, state, reserved)
+    return new GossipCountersFile(path, state, reserved)
   }
 
   /** True if this node has gossiped before. */
@@ -177,7 +187,7 @@ export class IncarnationAndVersionFile {
     return this.#reserved.incarnation > 0
   }
 
-  /** The address at which this identity was last used. */
+  /** The IP address from which this node last gossiped. */
   get address(): string | undefined {
     return this.#reserved.address
   }
@@ -189,8 +199,11 @@ export class IncarnationAndVersionFile {
     this.#write()
   }
 
-  /** Returns and reserves the initial incarnation and record version, above all used before. */
-  first(wallMs: number): IncarnationAndVersion {
+  /**
+   * Returns the SWIM incarnation number and record version with which this node starts. Both are
+   * higher than any used before, and are saved to disk.
+   */
+  first(wallMs: number): IncarnationAndRecordVersion {
     const seconds = Math.min(Math.max(1, Math.floor(wallMs / 1000)), LAST_SECOND)
     const first = {
       incarnation: Math.max(seconds, this.#reserved.incarnation + 1),
@@ -201,9 +214,10 @@ export class IncarnationAndVersionFile {
   }
 
   /**
-   * Reserves this incarnation and record version on disk. Call it before sending them to a peer.
+   * Ensures that the counters saved on disk are at least these values. Call it before sending the
+   * values to a peer, so that they are not reused after a crash.
    */
-  reserve({ incarnation, version }: IncarnationAndVersion): void {
+  reserve({ incarnation, version }: IncarnationAndRecordVersion): void {
     const reserved = this.#reserved
     if (incarnation <= reserved.incarnation && version <= reserved.version) return
     this.#reserved = {
@@ -227,11 +241,14 @@ const SAVE_INTERVAL_MS = 10_000
 
 const membersSchema = v.object({
   clusterId: v.fallback(v.optional(v.string()), undefined),
-  /** Alive messages in wire format, as base64. */
+  /** The saved members' SWIM alive messages, in wire format and then base64. */
   members: v.fallback(v.optional(v.string()), undefined),
 })
 
-/** Saves the alive messages of some members, so that a node can rejoin when all seeds are gone. */
+/**
+ * Saves up to 50 members to disk. After a restart, the node can rejoin through them even if no
+ * configured seed address answers.
+ */
 class MemberCache {
   readonly #path: string | undefined
   readonly #clusterId: string | undefined

@@ -33,7 +33,7 @@ const TAG_BYTES = 16
 const NODE_BYTES = 16
 const SENDER_BYTES = NODE_BYTES + 2
 
-/** The length of a session id. */
+/** The length of the random id that identifies an encryption session in each packet header. */
 export const SESSION_ID_BYTES = 16
 
 /** The overhead of a packet: its header, sender field and authentication tag. */
@@ -45,7 +45,8 @@ export interface PacketHeader {
   /** The numeric id of the cluster key with which the packet was encrypted. */
   readonly key: number
   /**
-   * Identifies the packet's session in maps: the cluster key id plus the session id, as Latin-1.
+   * A lookup key for the packet's encryption session: the header bytes of the key id and the
+   * session id, as a Latin-1 string.
    */
   readonly sessionId: string
   readonly counter: number
@@ -80,7 +81,9 @@ export function parsePacketHeader(packet: Buffer): PacketHeader | 'junk' | 'vers
   return { type, key: packet.readUInt32BE(KEY_AT), sessionId, counter }
 }
 
-/** Returns a view of the session id in a packet's header. */
+/**
+ * Returns the bytes of the encryption session's id from a packet's header, without copying them.
+ */
 export function readSessionId(packet: Buffer): Buffer {
   return packet.subarray(SESSION_AT, COUNTER_AT)
 }
@@ -92,7 +95,8 @@ export function deriveSessionKey(key: ClusterKey, session: Uint8Array): KeyObjec
 }
 
 /**
- * Encrypts and decrypts packets. The cluster id is part of the AEAD associated data but not sent.
+ * Encrypts and decrypts gossip packets with AES-256-GCM. The cluster id is authenticated with each
+ * packet but not sent, so packets from another cluster fail to decrypt.
  */
 export class PacketCipher {
   /** The reusable buffer for the additional authenticated data: the header, then the cluster id. */

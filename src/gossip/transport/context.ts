@@ -1,6 +1,6 @@
 /**
  * The options and services that the UDP and TCP channels share. Both pass authenticated packets to
- * `SharedTransportState.deliver`, which decodes them, and invalid ones to `reject`, which counts
+ * `UdpAndTcpSharedContext.deliver`, which decodes them, and invalid ones to `reject`, which counts
  * them and logs a rate-limited warning if they suggest a misconfigured peer.
  */
 import type { Clock } from '../../base/clock.ts'
@@ -35,7 +35,10 @@ export interface TransportOptions {
     readonly messages: readonly Message[]
     readonly channel: TransportChannel
   }): void
-  /** Called when messages to a destination may be lost, possibly during {@link Transport.send}. */
+  /**
+   * Called when messages to a destination may be lost, possibly during {@link
+   * GossipTransport.send}.
+   */
   onUnreachable(to: MessageDestination): void
   readonly events: TransportMetricsListener
 }
@@ -43,7 +46,10 @@ export interface TransportOptions {
 /** The minimum interval between two warnings with the same reason. */
 const WARNING_INTERVAL_MS = 60_000
 
-/** The rejections that suggest a misconfigured peer, with the explanation that is logged. */
+/**
+ * Maps the reasons for rejecting a packet that suggest a misconfigured peer to the text that is
+ * logged.
+ */
 const EXPLANATIONS: Partial<Record<PacketRejectionReason, string>> = {
   version: 'a newer navstar, or another program',
   'unknown-key': 'its key is not in the key file',
@@ -52,7 +58,7 @@ const EXPLANATIONS: Partial<Record<PacketRejectionReason, string>> = {
 }
 
 /** The options, cipher and packet handlers that a transport's UDP and TCP channels share. */
-export class SharedTransportState {
+export class /*@rename UdpAndTcpSharedContext*/ SharedTransportState {
   readonly clock: Clock
   readonly random: Random
   readonly log: Log
@@ -61,8 +67,8 @@ export class SharedTransportState {
   /** The bound endpoint, with the actual port if the options specify port 0. */
   readonly listen: Endpoint
   /**
-   * The encryption session for the anti-replay challenges that this node sends. All peers can share
-   * one session, because replaying a challenge is harmless.
+   * The encryption session in which this node sends its anti-replay challenges (random bytes that a
+   * peer must echo). One session serves all peers, because replaying a challenge is harmless.
    */
   #session: OutgoingSession | undefined
   readonly #warnings = new Map<PacketRejectionReason, { untilMs: number; heldBack: number }>()
@@ -134,7 +140,10 @@ export type PacketRejectionReason =
   | 'version'
   /** The packet was encrypted with a cluster key that this node does not have. */
   | 'unknown-key'
-  /** The packet was altered, is from another cluster, or uses another node's session. */
+  /**
+   * The packet failed authentication: it was altered or is from another cluster. This also covers a
+   * packet whose sender differs from the node that opened its encryption session.
+   */
   | 'forged'
   /** The packet's counter was already received or is older than the replay window. */
   | 'replayed'
@@ -148,7 +157,10 @@ export type PacketRejectionReason =
   | 'unreadable'
   /** The frame exceeds the maximum length. */
   | 'too-large'
-  /** The buffer for packets that await their session's handshake is full. */
+  /**
+   * The packet arrived before its sender completed the anti-replay handshake, and the buffer for
+   * such packets is full.
+   */
   | 'overflow'
   /** A TCP frame or the handshake on a TCP connection did not complete in time. */
   | 'timeout'
@@ -168,7 +180,10 @@ type SendDrop =
   /** The TCP connection to the peer could not be established or broke. */
   | 'unreachable'
 
-/** Listeners for metrics. They run for every message, so they must be cheap. */
+/**
+ * Callbacks that count sent, received and dropped messages. They run for every message, so they
+ * must be cheap.
+ */
 export interface TransportMetricsListener {
   rejected(reason: PacketRejectionReason): void
   dropped(reason: SendDrop): void

@@ -20,12 +20,15 @@ export interface HandshakeChallenge {
 /** The reply in the anti-replay handshake, which echoes the receiver's random bytes. */
 export interface HandshakeChallengeResponse {
   readonly random: Buffer
-  /** The lowest packet counter that the receiver may accept. Lower ones could be replays. */
+  /**
+   * The lowest packet counter that the receiver may accept in this session. Packets with a lower
+   * counter are old and could be replayed by an attacker.
+   */
   readonly freshFrom: number
 }
 
 /** Generates the random bytes that a peer must echo in the anti-replay handshake. */
-export function generateChallenge(): Buffer {
+export function generateHandshakeNonce(): Buffer {
   return randomBytes(RANDOM_BYTES)
 }
 
@@ -69,24 +72,32 @@ export function matchesChallenge(
 /** The maximum number of outgoing UDP sessions, with LRU eviction. They are recreated on demand. */
 const MAX_SESSIONS = 4096
 
-/** The maximum number of sessions that are kept after a key rotation replaced them. */
+/**
+ * After a key rotation, sessions with the old key are kept to finish their handshakes. This is the
+ * maximum number of them.
+ */
 const MAX_RETIRED = 256
 
 /**
- * A receiver may reject, as possible replays, packets that predate the handshake by more than this.
+ * Packets that arrive before the anti-replay handshake completes are buffered. The receiver may
+ * discard those that were sent more than this long before the handshake.
  */
 const FRESH_MS = 2000
 
-/** An outgoing session, with a random id, a derived subkey and a packet counter. */
-export class OutgoingSession {
+/**
+ * The sender's state for encrypting packets: a random session id, an AES key derived from it, and a
+ * packet counter that serves as the nonce.
+ */
+export class /*@rename OutgoingEncryptionSession*/ OutgoingSession {
   readonly key: ClusterKey
   readonly id: Uint8Array
   readonly #sealer: PacketCipher
   readonly #subkey: ReturnType<typeof deriveSessionKey>
   #counter = 0
   /**
-   * The values that the packet counter had when the current and the previous `FRESH_MS` interval
-   * began. They determine the oldest packet that a receiver may accept.
+   * The packet counter's value at the start of the current (`counter`) and the previous (`earlier`)
+   * period of `FRESH_MS`. In a handshake, the receiver is asked to reject packets below `earlier`
+   * as possible replays.
    */
   #fresh: { readonly atMs: number; readonly counter: number; readonly earlier: number }
 
@@ -111,7 +122,10 @@ export class OutgoingSession {
     })
   }
 
-  /** Returns a packet counter below which all packets are older than {@link FRESH_MS}. */
+  /**
+   * Returns the lowest packet counter that the receiver should accept after the anti-replay
+   * handshake. All packets with a lower counter were sent more than {@link FRESH_MS} ago.
+   */
   freshFrom(nowMs: number): number {
     this.#age(nowMs)
     return this.#fresh.earlier
@@ -133,8 +147,9 @@ export interface OutgoingSessionWithDestination {
 }
 
 /**
- * The outgoing UDP sessions, one per destination. A packet that an attacker redirects to another
- * node is useless, because that node cannot complete the handshake for the session.
+ * The encryption sessions for sending UDP packets, one per destination. An attacker therefore
+ * cannot replay a packet to a different node: that node's anti-replay handshake for the session
+ * would fail.
  */
 export class OutgoingSessionTable {
   readonly #byDestination = new Map<string, OutgoingSessionWithDestination>()
@@ -144,9 +159,12 @@ export class OutgoingSessionTable {
    */
   readonly #retired = new Map<string, OutgoingSessionWithDestination>()
 
-  /** Returns the session for a destination, and creates one if none uses this cluster key. */
+  /**
+   * Returns the encryption session for a destination. Creates a new one if there is none, or if the
+   * existing one uses a key other than `key`.
+   */
   to(to: MessageDestination, key: ClusterKey, create: () => OutgoingSession): OutgoingSession {
-    const name = formatDestinationKey(to)
+    const name = formatDestinationAsMapKey(to)
     const known = this.#byDestination.get(name)
     this.#byDestination.delete(name)
     if (known?.session.key.id === key.id) {
@@ -187,7 +205,7 @@ function firstOf(map: ReadonlyMap<string, unknown>): string {
 }
 
 /** Formats a destination for use as a map key. */
-export function formatDestinationKey({
+export function formatDestinationAsMapKey({
   node,
   endpoint: { address, port },
 }: MessageDestination): string {

@@ -1,17 +1,24 @@
 /**
- * The incoming UDP sessions. A new session is unauthenticated, and its packets are buffered until
- * the sender responds to a challenge. After that a sliding window rejects replayed counters. All
- * tables and buffers are bounded, and an evicted session simply repeats the handshake.
+ * The encryption sessions in which peers send UDP packets to this node. To rule out a replay, the
+ * sender of a new session must echo random bytes (the handshake), and its packets are buffered
+ * until then. After that, a sliding window rejects repeated packet counters. All tables are
+ * bounded. If a session is evicted, its sender simply repeats the handshake.
  */
 import type { KeyObject } from 'node:crypto'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { DecryptedPacket } from './aead.ts'
 
-/** The maximum number of buffered packets per unauthenticated session. */
+/**
+ * The maximum number of packets to buffer for one sender until it completes the anti-replay
+ * handshake.
+ */
 const MAX_WAITING_PACKETS = 16
 
-/** The maximum size of the buffered packets of all sessions together. */
+/**
+ * The maximum total size of the packets that are buffered until their senders complete the
+ * handshake.
+ */
 const MAX_WAITING_BYTES = 1 << 22
 
 /** The maximum number of unauthenticated sessions. Beyond it the oldest is evicted. */
@@ -20,15 +27,18 @@ export const MAX_UNAUTHENTICATED_SESSIONS = 1024
 /** The maximum number of authenticated sessions. Beyond it the least recently used is evicted. */
 const MAX_AUTHENTICATED_SESSIONS = 4096
 
-/** The handshake timeout. An overloaded node can take seconds to respond to a challenge. */
+/**
+ * The time that a sender has to complete the anti-replay handshake. An overloaded node can take
+ * seconds.
+ */
 const HANDSHAKE_TIMEOUT_MS = 10_000
 
 /** An authenticated session that is idle for this long must repeat the handshake. */
 export const SESSION_IDLE_TIMEOUT_MS = 120_000
 
 /**
- * The limit of incoming UDP sessions per peer. A peer can have two: one in which it contacts this
- * node as a seed, and one in which it contacts it as a known member.
+ * The limit of incoming UDP sessions per peer. A peer opens one to join the cluster, when it knows
+ * only this node's address, and another once it knows this node's id.
  */
 const MAX_PER_NODE = 2
 
@@ -40,13 +50,13 @@ export interface ReceivedPacket {
 }
 
 /** The state of one incoming UDP session: its key, replay window and handshake progress. */
-export interface IncomingSession {
+export interface IncomingUdpSession {
   readonly id: string
   readonly node: NodeId
   readonly subkey: KeyObject
   readonly window: ReplayWindow
   isAuthenticated: boolean
-  /** The lowest acceptable packet counter, as stated by the sender in the handshake. */
+  /** The lowest packet counter to accept. The sender states it in the anti-replay handshake. */
   freshFrom: number
   /**
    * The arrival time of the session's first packet or, after the handshake, of its latest packet.
@@ -58,11 +68,11 @@ export interface IncomingSession {
 }
 
 /** The table of all incoming sessions, authenticated or not. */
-export class IncomingSessionTable {
-  readonly #authenticated = new Map<string, IncomingSession>()
-  readonly #authenticatedByNode = new Map<NodeId, IncomingSession[]>()
+export class IncomingUdpSessionTable {
+  readonly #authenticated = new Map<string, IncomingUdpSession>()
+  readonly #authenticatedByNode = new Map<NodeId, IncomingUdpSession[]>()
   /** The sessions that have not completed the handshake, oldest first. */
-  readonly #pending = new Map<string, IncomingSession>()
+  readonly #pending = new Map<string, IncomingUdpSession>()
   #waitingBytes = 0
   /** The number of buffered packets discarded since the last call of {@link expire}. */
   #lost = 0
@@ -81,7 +91,7 @@ export class IncomingSessionTable {
   }
 
   /** Returns a session, or undefined if it is unknown or has expired. */
-  find(id: string, nowMs: number): IncomingSession | undefined {
+  find(id: string, nowMs: number): IncomingUdpSession | undefined {
     const authenticated = this.#authenticated.get(id)
     if (authenticated !== undefined) {
       if (nowMs - authenticated.usedMs < SESSION_IDLE_TIMEOUT_MS) return authenticated
@@ -97,8 +107,8 @@ export class IncomingSessionTable {
   open(
     id: string,
     { subkey, node, nowMs }: { subkey: KeyObject; node: NodeId; nowMs: number },
-  ): IncomingSession {
-    const session: IncomingSession = {
+  ): IncomingUdpSession {
+    const session: IncomingUdpSession = {
       id,
       node,
       subkey,
@@ -115,8 +125,11 @@ export class IncomingSessionTable {
     return session
   }
 
-  /** Buffers a packet until the handshake completes. Returns false if the buffer is full. */
-  buffer(session: IncomingSession, packet: ReceivedPacket): boolean {
+  /**
+   * Buffers a packet until its sender completes the anti-replay handshake. Returns false if the
+   * buffer is full.
+   */
+  buffer(session: IncomingUdpSession, packet: ReceivedPacket): boolean {
     const bytes = packet.opened.content.length
     if (session.waiting.length >= MAX_WAITING_PACKETS) return false
     if (this.#waitingBytes + bytes > MAX_WAITING_BYTES) return false
@@ -130,7 +143,7 @@ export class IncomingSessionTable {
    * with a counter below `freshFrom` could be replays and are dropped.
    */
   authenticate(
-    session: IncomingSession,
+    session: IncomingUdpSession,
     { freshFrom, nowMs }: { freshFrom: number; nowMs: number },
   ): readonly ReceivedPacket[] {
     const waiting = this.#release(session)
@@ -162,12 +175,12 @@ export class IncomingSessionTable {
     return lost
   }
 
-  #discard(session: IncomingSession | undefined): void {
+  #discard(session: IncomingUdpSession | undefined): void {
     if (session !== undefined) this.#lost += this.#release(session).length
   }
 
   /** Removes an unauthenticated session from its table and returns its buffered packets. */
-  #release(session: IncomingSession): readonly ReceivedPacket[] {
+  #release(session: IncomingUdpSession): readonly ReceivedPacket[] {
     const { waiting } = session
     this.#pending.delete(session.id)
     session.waiting = []
@@ -175,7 +188,7 @@ export class IncomingSessionTable {
     return waiting
   }
 
-  #forget(session: IncomingSession | undefined): void {
+  #forget(session: IncomingUdpSession | undefined): void {
     if (session === undefined) return
     this.#authenticated.delete(session.id)
     const remaining =
@@ -185,13 +198,15 @@ export class IncomingSessionTable {
   }
 }
 
-function oldestOf(sessions: ReadonlyMap<string, IncomingSession>): IncomingSession | undefined {
+function oldestOf(
+  sessions: ReadonlyMap<string, IncomingUdpSession>,
+): IncomingUdpSession | undefined {
   for (const session of sessions.values()) return session
   return undefined
 }
 
-function leastUsedOf(sessions: Iterable<IncomingSession>): IncomingSession | undefined {
-  let least: IncomingSession | undefined
+function leastUsedOf(sessions: Iterable<IncomingUdpSession>): IncomingUdpSession | undefined {
+  let least: IncomingUdpSession | undefined
   for (const session of sessions)
     if (least === undefined || session.usedMs < least.usedMs) least = session
   return least

@@ -1,8 +1,8 @@
 /**
- * Outgoing TCP streams, one per peer. A stream connects on demand, sends `open-stream`, responds to
- * the peer's challenge and then writes frames in one direction only. Frames wait in a bounded queue
- * while the socket is busy. After a failure the queue is discarded, the engine is notified, and the
- * next connection attempt is delayed by a backoff.
+ * Sends gossip messages over TCP, with one connection per peer, opened on demand. After an
+ * anti-replay handshake, data flows in one direction only. Frames wait in a bounded queue while the
+ * socket is busy. After a failure, the queue is discarded, the peer is reported as unreachable, and
+ * the next connection attempt is delayed by a backoff.
  */
 import { connect, type Socket } from 'node:net'
 import { computeBackoffMs } from '../../base/random.ts'
@@ -15,12 +15,15 @@ import { encodeFrameLength, FrameReader, MAX_HANDSHAKE_BYTES } from './framing.t
 import {
   decodeChallenge,
   encodeChallengeResponse,
-  formatDestinationKey,
+  formatDestinationAsMapKey,
   type HandshakeChallenge,
   OutgoingSession,
 } from './handshake.ts'
 
-/** The timeout for the TCP connect, and separately for receiving the peer's handshake challenge. */
+/**
+ * The timeout for establishing a TCP connection. The peer's first handshake message must then
+ * arrive within the same time.
+ */
 const CONNECT_TIMEOUT_MS = 1000
 
 /** A connection without outgoing data for this long is closed. */
@@ -57,7 +60,8 @@ export class OutgoingTcpStream {
   #failures = 0
   #sentMs: number
   /**
-   * True once a queue overflow has been reported. It suppresses repeats until the queue empties.
+   * True once an overflow of the send queue has been reported. Further overflows are not reported
+   * until the queue has been empty.
    */
   #isLossy = false
 
@@ -103,7 +107,9 @@ export class OutgoingTcpStream {
     this.#advance()
   }
 
-  /** Enforces the timeouts, and reconnects when the backoff has ended. */
+  /**
+   * Closes the connection if it has timed out, and reconnects once the backoff delay has passed.
+   */
   expire(nowMs: number): void {
     const connection = this.#connection
     if (connection === undefined) this.#advance()
@@ -145,7 +151,10 @@ export class OutgoingTcpStream {
     this.#connection = connection
   }
 
-  /** Writes queued frames until the socket is full. A key rotation forces a new connection. */
+  /**
+   * Writes queued frames until the socket's buffer is full. If the encryption key has been rotated,
+   * it closes the connection instead, so that a new one is opened with the new key.
+   */
   #flush(connection: OutgoingConnection): void {
     while (!this.isIdle && connection === this.#connection && connection.isWritable) {
       if (!connection.hasCurrentKey) {
@@ -227,13 +236,16 @@ class FrameQueue {
   }
 }
 
-/** The maximum number of outgoing TCP streams. LRU eviction closes one that has no unsent data. */
+/**
+ * The maximum number of peers with an outgoing TCP connection. At the limit, the least recently
+ * used connection without unsent data is closed.
+ */
 const MAX_STREAMS = 256
 
 /** The maximum size of the queued frames for all peers together. */
 const MAX_TOTAL_BYTES = 33_554_432
 
-/** The table of outgoing streams, one per destination. */
+/** The outgoing TCP connections and their send queues, one per peer. */
 export class OutgoingTcpStreamPool {
   readonly #context: SharedTransportState
   readonly #streams = new Map<string, OutgoingTcpStream>()
@@ -252,9 +264,9 @@ export class OutgoingTcpStreamPool {
     return [...this.#streams.values()].every(({ isFlushed }) => isFlushed)
   }
 
-  /** Sends the content of one frame, and creates the stream if necessary. */
+  /** Queues one frame for a peer, and opens a TCP connection to it if necessary. */
   send(to: MessageDestination, content: Uint8Array): void {
-    const key = formatDestinationKey(to)
+    const key = formatDestinationAsMapKey(to)
     const known = this.#streams.get(key)
     if (known !== undefined) {
       known.send(content)
@@ -308,7 +320,7 @@ export interface OutgoingConnectionCallbacks {
   readonly onClosed: () => void
 }
 
-/** One TCP connection to a peer, with its own session and handshake. */
+/** One outgoing TCP connection to a peer, with its own session key and anti-replay handshake. */
 export class OutgoingConnection {
   readonly #socket: Socket
   readonly #to: MessageDestination
@@ -348,7 +360,8 @@ export class OutgoingConnection {
   }
 
   /**
-   * The time from which this connection's timeout runs: its last state change or write progress.
+   * The time of this connection's last state change or successful write. Timeouts are measured from
+   * it.
    */
   get sinceMs(): number {
     return this.#sinceMs
@@ -364,7 +377,7 @@ export class OutgoingConnection {
     return this.#socket.writableLength === 0
   }
 
-  /** False once a key rotation has replaced the key of this connection's session. */
+  /** False if the cluster's encryption key has been rotated since this connection was opened. */
   get hasCurrentKey(): boolean {
     return this.#session.key.id === this.#context.options.keys.sending.id
   }
@@ -392,7 +405,8 @@ export class OutgoingConnection {
   }
 
   /**
-   * Handles data from the peer, which may send exactly one handshake challenge and nothing else.
+   * Handles data from the peer. The only valid data is one anti-replay challenge (random bytes),
+   * which this node echoes. Any other data closes the connection.
    */
   #onData(chunk: Buffer): void {
     this.#frames.push(chunk)

@@ -1,6 +1,6 @@
 /**
- * Incoming TCP streams. A peer sends `open-stream`, receives a challenge, and must respond before
- * it may send messages. Frame counters must be consecutive, and any invalid frame closes the
+ * Receives gossip messages over TCP. To rule out a replay, a connecting peer must echo random bytes
+ * before it may send messages. Frame counters must be consecutive, and any invalid frame closes the
  * connection. The number of connections is limited in total, per address and per node.
  */
 import type { KeyObject } from 'node:crypto'
@@ -14,7 +14,7 @@ import type { NodeId } from '../../model/node.ts'
 import { type DecryptedPacket, deriveSessionKey, parsePacketHeader, readSessionId } from './aead.ts'
 import type { PacketRejectionReason, SharedTransportState } from './context.ts'
 import { encodeFrameLength, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES } from './framing.ts'
-import { decodeChallengeResponse, generateChallenge, matchesChallenge } from './handshake.ts'
+import { decodeChallengeResponse, generateHandshakeNonce, matchesChallenge } from './handshake.ts'
 
 /** A connection that does not complete the handshake within this time is closed. */
 const HANDSHAKE_TIMEOUT_MS = 2000
@@ -40,7 +40,7 @@ interface IncomingStreamDependencies {
 }
 
 /** One accepted connection: it performs the handshake and then delivers frames in order. */
-export class IncomingStream implements BufferedFrameSource {
+export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   readonly address: Ip
   readonly #socket: Socket
   readonly #context: SharedTransportState
@@ -100,7 +100,8 @@ export class IncomingStream implements BufferedFrameSource {
   expire(nowMs: number): void {
     const ageMs = nowMs - this.#sinceMs
     if (!this.#isAuthenticated && ageMs >= HANDSHAKE_TIMEOUT_MS) this.reject('timeout')
-    // While this node has paused the socket, an incomplete frame is not the sender's fault.
+    // A frame must arrive in full within its timeout, unless this node has paused reading from the
+    // socket.
     else if (this.#frames.waitingBytes > 0 && !this.#socket.isPaused() && ageMs >= FRAME_TIMEOUT_MS)
       this.reject('timeout')
     else if (ageMs >= IDLE_MS) this.close()
@@ -162,7 +163,7 @@ export class IncomingStream implements BufferedFrameSource {
   ): PacketRejectionReason | undefined {
     if (sender === this.#context.options.node) return 'own-node'
     if (port === 0) return 'junk'
-    const challenge = generateChallenge()
+    const challenge = generateHandshakeNonce()
     this.#session = { id, sender, from: { address: this.address, port }, subkey, challenge }
     const packet = this.#context.challenge({ random: challenge, session })
     this.#socket.write(Buffer.concat([encodeFrameLength(packet), packet]))
@@ -182,23 +183,29 @@ export class IncomingStream implements BufferedFrameSource {
   }
 }
 
-/** The maximum number of connections in the handshake. Beyond it the oldest is closed. */
+/**
+ * The maximum number of connections that have not completed the anti-replay handshake. At the
+ * limit, the oldest is closed.
+ */
 const MAX_TCP_HANDSHAKES = 128
 export const MAX_TCP_HANDSHAKES_PER_ADDRESS = 32
 
 /** The maximum number of authenticated connections, with LRU eviction. */
 const MAX_AUTHENTICATED_STREAMS = 512
 
-/** The connection limit per peer. An old and a new one can overlap in a key rotation or restart. */
+/**
+ * The limit of incoming connections per peer. A peer needs one, but its old and new connection can
+ * overlap after a key rotation or restart.
+ */
 const MAX_STREAMS_PER_NODE = 2
 
 /** Accepts connections and enforces the connection limits. */
-export class IncomingStreamAcceptor {
+export class TcpConnectionAcceptor {
   readonly #server: Server
   readonly #context: SharedTransportState
   readonly #scheduler: ReceivedFrameScheduler
-  readonly #pending = new Set<IncomingStream>()
-  readonly #authenticated = new Map<IncomingStream, NodeId>()
+  readonly #pending = new Set<IncomingTcpConnection>()
+  readonly #authenticated = new Map<IncomingTcpConnection, NodeId>()
 
   constructor(server: Server, context: SharedTransportState, scheduler: ReceivedFrameScheduler) {
     this.#server = server
@@ -234,15 +241,20 @@ export class IncomingStreamAcceptor {
     const ofAddress = [...this.#pending].filter((stream) => stream.address === address)
     if (ofAddress.length >= MAX_TCP_HANDSHAKES_PER_ADDRESS) evict(ofAddress)
     else if (this.#pending.size >= MAX_TCP_HANDSHAKES) evict(this.#pending)
-    const stream: IncomingStream = new IncomingStream(this.#context, socket, address, {
-      scheduler: this.#scheduler,
-      onAuthenticated: (sender) => this.#promote(stream, sender),
-      onClosed: () => this.#remove(stream),
-    })
+    const stream: IncomingTcpConnection = new IncomingTcpConnection(
+      this.#context,
+      socket,
+      address,
+      {
+        scheduler: this.#scheduler,
+        onAuthenticated: (sender) => this.#promote(stream, sender),
+        onClosed: () => this.#remove(stream),
+      },
+    )
     this.#pending.add(stream)
   }
 
-  #remove(stream: IncomingStream): void {
+  #remove(stream: IncomingTcpConnection): void {
     this.#pending.delete(stream)
     this.#authenticated.delete(stream)
   }
@@ -250,7 +262,7 @@ export class IncomingStreamAcceptor {
   /**
    * Registers a connection that completed the handshake, and evicts another if a limit is reached.
    */
-  #promote(stream: IncomingStream, sender: NodeId): void {
+  #promote(stream: IncomingTcpConnection, sender: NodeId): void {
     this.#pending.delete(stream)
     const ofNode = [...this.#authenticated]
       .filter(([, node]) => node === sender)
@@ -263,31 +275,34 @@ export class IncomingStreamAcceptor {
 }
 
 /** Closes the connection that has been idle for the longest time. */
-function evict(streams: Iterable<IncomingStream>): void {
-  let oldest: IncomingStream | undefined
+function evict(streams: Iterable<IncomingTcpConnection>): void {
+  let oldest: IncomingTcpConnection | undefined
   for (const stream of streams)
     if (oldest === undefined || stream.sinceMs < oldest.sinceMs) oldest = stream
   oldest?.reject('connection-limit')
 }
 
-/** The bytes of TCP frames processed per event loop iteration. The last frame may exceed it. */
+/**
+ * The number of received TCP bytes to process before yielding to the event loop. A frame is never
+ * split, so the total can be higher.
+ */
 const BUDGET_BYTES = 262_144
 const BUDGET_MS = 5
 
 /** A TCP connection that may have complete frames in its receive buffer. */
-export interface BufferedFrameSource {
+export interface ConnectionWithBufferedFrames {
   /** Processes one frame and returns its size, or 0 if no complete frame is buffered. */
   handleFrame(): number
 }
 
 /**
- * Processes the frames of all streams round-robin, with a budget per iteration of the event loop,
- * so that a large transfer never delays datagrams and timers.
+ * Processes the received frames of all TCP connections round-robin. It yields to the event loop
+ * regularly, so that a large transfer does not delay UDP packets and timers.
  */
 export class ReceivedFrameScheduler {
   readonly #clock: Clock
   readonly #scope: Scope
-  readonly #ready = new Set<BufferedFrameSource>()
+  readonly #ready = new Set<ConnectionWithBufferedFrames>()
   #isRunning = false
 
   constructor(clock: Clock, scope: Scope) {
@@ -295,8 +310,11 @@ export class ReceivedFrameScheduler {
     this.#scope = scope
   }
 
-  /** Schedules a connection's buffered frames. Returns true if all were processed synchronously. */
-  add(source: BufferedFrameSource): boolean {
+  /**
+   * Queues a connection whose received frames need processing. Returns true if they were all
+   * processed during this call.
+   */
+  add(source: ConnectionWithBufferedFrames): boolean {
     this.#ready.add(source)
     if (!this.#isRunning) {
       this.#isRunning = true
@@ -305,7 +323,7 @@ export class ReceivedFrameScheduler {
     return !this.#ready.has(source)
   }
 
-  remove(source: BufferedFrameSource): void {
+  remove(source: ConnectionWithBufferedFrames): void {
     this.#ready.delete(source)
   }
 

@@ -1,7 +1,7 @@
 /**
- * Carries messages between nodes: UDP for small, time-critical messages and TCP for large or
- * ordered ones. Both use the same port and are encrypted with the cluster keys. To prevent replay
- * attacks, every session must respond to a challenge before its messages are delivered.
+ * Carries gossip messages between nodes: UDP for small, time-critical messages and TCP for large or
+ * ordered ones. Both use the same port and are encrypted with the cluster's shared keys. To prevent
+ * replay attacks, a sender must echo random bytes before its first messages are accepted.
  */
 
 import { createSocket, type Socket } from 'node:dgram'
@@ -20,22 +20,22 @@ import { PACKET_OVERHEAD_BYTES } from './aead.ts'
 import { SharedTransportState, type TransportOptions } from './context.ts'
 import { MAX_BATCHED_FRAME_BYTES, MAX_FRAME_CONTENT_BYTES } from './framing.ts'
 import { OutgoingTcpStreamPool } from './tcp-client.ts'
-import { IncomingStreamAcceptor, ReceivedFrameScheduler } from './tcp-server.ts'
+import { ReceivedFrameScheduler, TcpConnectionAcceptor } from './tcp-server.ts'
 import { DatagramChannel } from './udp.ts'
 
 /** The interval at which the timeouts of streams, frames and handshakes are checked. */
 const EXPIRE_MS = 1000
-/** The shorter interval for checking timeouts while a TCP stream has unsent data. */
+/** How often timeouts are checked while a TCP connection has unsent data. */
 const SENDING_EXPIRE_MS = 100
 
 /** The bound UDP and TCP sockets of one node. */
-export class Transport {
-  /** The bound endpoint. */
+export class /*@rename GossipTransport*/ Transport {
+  /** The local address and port on which gossip listens. */
   readonly endpoint: Endpoint
   readonly #options: TransportOptions
   readonly #scope: Scope
   readonly #datagrams: DatagramChannel
-  readonly #incoming: IncomingStreamAcceptor
+  readonly #incoming: TcpConnectionAcceptor
   readonly #outgoing: OutgoingTcpStreamPool
   readonly #sending = new Wakeup()
 
@@ -50,7 +50,7 @@ export class Transport {
     this.#scope = new Scope((error) => log.error('gossip transport task failed', { error }))
     const context = new SharedTransportState(ctx, options, endpoint)
     this.#datagrams = new DatagramChannel(datagrams, context)
-    this.#incoming = new IncomingStreamAcceptor(
+    this.#incoming = new TcpConnectionAcceptor(
       streams,
       context,
       new ReceivedFrameScheduler(clock, this.#scope),
@@ -118,7 +118,8 @@ export class Transport {
       const limit = { clock, timeoutMs: tickMs - clock.nowMs() }
       if (this.#outgoing.isFlushed) await this.#sending.wait({ signal, limit })
       if (clock.nowMs() < tickMs) await clock.sleep(SENDING_EXPIRE_MS, { signal })
-      // If the process stalled, let it read the sockets first, so that no timeout fires falsely.
+      // Let the event loop read the sockets before checking timeouts. If this process was paused,
+      // the awaited data may already have arrived.
       await nextIteration()
       const nowMs = clock.nowMs()
       this.#datagrams.expire(nowMs)

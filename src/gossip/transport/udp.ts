@@ -1,6 +1,7 @@
 /**
- * The UDP channel. `PacketReceiver` decides how to treat each incoming datagram without performing
- * I/O. `DatagramChannel` owns the socket and the sending sessions, and acts on those decisions.
+ * Gossip over UDP. `PacketReceiver` validates and decrypts each incoming datagram, and returns an
+ * action without performing I/O. `DatagramChannel` owns the socket, encrypts outgoing datagrams and
+ * carries out those actions.
  */
 import type { RemoteInfo, Socket } from 'node:dgram'
 import type { Endpoint } from '../../model/endpoint.ts'
@@ -21,13 +22,17 @@ import {
   decodeChallenge,
   decodeChallengeResponse,
   encodeChallengeResponse,
-  generateChallenge,
+  generateHandshakeNonce,
   type HandshakeChallenge,
   matchesChallenge,
   OutgoingSession,
   OutgoingSessionTable,
 } from './handshake.ts'
-import { type IncomingSession, IncomingSessionTable, type ReceivedPacket } from './sessions.ts'
+import {
+  type IncomingUdpSession,
+  IncomingUdpSessionTable,
+  type ReceivedPacket,
+} from './sessions.ts'
 
 /** The maximum number of datagrams queued for a full socket. Further ones are dropped. */
 export const MAX_QUEUED_DATAGRAMS = 1024
@@ -47,7 +52,7 @@ export class DatagramChannel {
       node: context.options.node,
       keys: context.options.keys,
       sealer: context.sealer,
-      randomChallenge: generateChallenge,
+      randomChallenge: generateHandshakeNonce,
     })
     socket.on('message', (packet, remote) => this.#receive(packet, remote))
     // Send errors go to the send callbacks. Any other socket error is only counted.
@@ -64,7 +69,10 @@ export class DatagramChannel {
     this.#sendPacket(session.seal('messages', messages, nowMs), to.endpoint)
   }
 
-  /** Expires sessions, and counts the buffered packets of failed handshakes as rejected. */
+  /**
+   * Removes expired encryption sessions. Packets that were still waiting for their sender's
+   * handshake are counted as rejected.
+   */
   expire(nowMs: number): void {
     for (let lost = this.#receiver.expire(nowMs); lost > 0; lost--)
       this.#context.reject('unproven', this.#context.listen.address)
@@ -106,9 +114,9 @@ export class DatagramChannel {
   }
 
   /**
-   * Responds to an anti-replay challenge. The response goes to the peer for which the session was
-   * created, not to the challenger. An attacker thus gains nothing by redirecting packets to
-   * another node.
+   * Echoes the random bytes of an anti-replay challenge. The reply always goes to the session's
+   * intended recipient, regardless of the challenge's source address. An attacker therefore cannot
+   * complete a handshake for packets that it redirected to another node.
    */
   #respond({ by, challenge }: ReceivedDatagramAction & { readonly kind: 'respond' }): boolean {
     const addressed = this.#sending.find(challenge.session)
@@ -138,15 +146,17 @@ export class DatagramChannel {
   }
 }
 
-/** The minimum interval between challenges to a session that is still unauthenticated. */
+/** The minimum interval between retransmissions of an anti-replay challenge to the same sender. */
 const CHALLENGE_INTERVAL_MS = 100
 
 /** The action that the UDP channel must take for a received datagram. */
 export type ReceivedDatagramAction =
   | { readonly kind: 'deliver'; readonly packets: readonly ReceivedPacket[] }
-  /** Send a handshake challenge to the endpoint `to`, whose session is not authenticated yet. */
+  /** Send random bytes to `to`, which must echo them to prove that its packets are not replayed. */
   | { readonly kind: 'challenge'; readonly to: Endpoint; readonly challenge: HandshakeChallenge }
-  /** Respond to a handshake challenge. `by` is the node that sent it. */
+  /**
+   * Echo the random bytes that node `by` sent, to prove that this node's packets are not replayed.
+   */
   | { readonly kind: 'respond'; readonly by: NodeId; readonly challenge: HandshakeChallenge }
   | { readonly kind: 'rejected'; readonly reason: PacketRejectionReason }
   | { readonly kind: 'nothing' }
@@ -171,13 +181,13 @@ interface Arrival {
 const NOTHING: ReceivedDatagramAction = { kind: 'nothing' }
 
 /**
- * Validates incoming datagrams, with the cheap checks first. To prevent replay attacks, packets of
- * a new session are buffered until the sender responds to a challenge. The buffer is bounded and
- * holds only packets that decrypt with a cluster key.
+ * Validates and decrypts incoming datagrams, with the cheap checks first. To prevent replay
+ * attacks, a new sender must echo random bytes, and its packets are buffered until it does. The
+ * buffer is bounded and holds only packets that were decrypted successfully.
  */
 export class PacketReceiver {
   readonly #options: PacketReceiverOptions
-  readonly #sessions = new IncomingSessionTable()
+  readonly #sessions = new IncomingUdpSessionTable()
 
   constructor(options: PacketReceiverOptions) {
     this.#options = options
@@ -215,7 +225,7 @@ export class PacketReceiver {
     return this.#sessions.expire(nowMs)
   }
 
-  #receiveInSession(session: IncomingSession, arrival: Arrival): ReceivedDatagramAction {
+  #receiveInSession(session: IncomingUdpSession, arrival: Arrival): ReceivedDatagramAction {
     const { header, opened, from, nowMs } = arrival
     if (opened.sender !== session.node) return rejected('forged')
     if (!session.isAuthenticated) {
@@ -230,7 +240,7 @@ export class PacketReceiver {
   }
 
   #buffer(
-    session: IncomingSession,
+    session: IncomingUdpSession,
     { header, opened, packet, from, nowMs }: Arrival,
   ): ReceivedDatagramAction {
     session.window.take(header.counter)
@@ -244,7 +254,7 @@ export class PacketReceiver {
   }
 
   #authenticate(
-    session: IncomingSession,
+    session: IncomingUdpSession,
     { header, opened, nowMs }: Arrival,
   ): ReceivedDatagramAction {
     const response = decodeChallengeResponse(opened.content)

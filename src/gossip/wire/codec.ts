@@ -24,7 +24,7 @@ import type {
   MemberSyncState,
   Message,
   MessageKind,
-  NodeRecordsRequest,
+  RecordsSinceVersionRequest,
   RecordVersionAdvertisement,
   SignedMessage,
   SignedRecordSetDigest,
@@ -61,8 +61,8 @@ const AGENT_ID = /^[!-~]{1,255}$/
 type Layouts = { readonly [K in MessageKind]: WireLayout<Extract<Message, { kind: K }>> }
 
 /**
- * The fields that each message kind's signature covers. The kind names are signed too, so they must
- * not change.
+ * The binary layout of the signed fields, for each kind of signed message. The name of the kind,
+ * such as `announcement`, is signed too and must not change.
  */
 const SIGNED: { readonly [S in SignedMessage as S['kind']]: WireLayout<UnsignedMessage<S>> } = {
   announcement: (to, value) => ({
@@ -133,7 +133,10 @@ const haveEntry: WireLayout<RecordVersionAdvertisement['entries'][number]> = (
   version: to.u53(version),
 })
 
-const wantEntry: WireLayout<NodeRecordsRequest> = (to, { node, storedVersion, isStaged }) => ({
+const wantEntry: WireLayout<RecordsSinceVersionRequest> = (
+  to,
+  { node, storedVersion, isStaged },
+) => ({
   node: to.node(node),
   storedVersion: to.u53(storedVersion),
   isStaged: to.flag(isStaged),
@@ -254,7 +257,7 @@ export function isMesosAgentId(id: string): boolean {
   return AGENT_ID.test(id)
 }
 
-/** Encodes a record. The same bytes are sent to peers and hashed for the record set's digest. */
+/** Encodes a gossip record for the wire. The same bytes go into the hash that its node signs. */
 export function encodeVersionedRecord(value: VersionedRecord): Uint8Array {
   return encodeWithLayout(record, value)
 }

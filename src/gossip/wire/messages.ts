@@ -10,7 +10,7 @@
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 
-/** A 64-bit hash of a member list or a range of it, as two unsigned 32-bit halves. */
+/** A 64-bit hash of all or part of a member list, as two unsigned 32-bit halves. */
 export interface MemberListDigest {
   readonly high: number
   readonly low: number
@@ -44,23 +44,31 @@ export interface IndirectPingResult {
   readonly isAcked: boolean
 }
 
-/** The records of one node whose versions are in the interval (`from`, `through`]. */
-export interface RecordDelta {
+/**
+ * An update of one node's gossip records. Each node numbers its changes with an increasing version.
+ * This message carries the changes after version `from`, up to and including version `through`.
+ */
+export interface /*@rename NodeRecordsDelta*/ RecordDelta {
   readonly kind: 'delta'
   readonly signedDigest: SignedRecordSetDigest
-  /** The record version that the receiver must already have. 0 means a transfer of all records. */
+  /**
+   * The update contains the changes after this version, which the receiver must already have. If it
+   * is 0, the update contains all of the node's records.
+   */
   readonly from: number
   /**
-   * The highest record version in this chunk. In the last chunk it equals `signedDigest.version`.
+   * The version number of the last change that this message covers. A large update is split into
+   * several messages, and only the last one reaches `signedDigest.version`.
    */
   readonly through: number
-  /** The time since the publishing node changed its records, summed over all gossip hops. */
+  /** The propagation delay so far: the time since the originating node changed its records. */
   readonly ageMs: number
   readonly records: readonly VersionedRecord[]
 }
 
 /**
- * Advertises the record versions that the sender stores, without the records (Plumtree's IHAVE).
+ * Announces, for some nodes, the newest version of their records that the sender has. A receiver
+ * with an older version can then request the changes. This is Plumtree's IHAVE message.
  */
 export interface RecordVersionAdvertisement {
   readonly kind: 'have'
@@ -68,34 +76,35 @@ export interface RecordVersionAdvertisement {
 }
 
 /** A request for one node's records that are newer than the version that the requester has. */
-export interface NodeRecordsRequest {
+export interface RecordsSinceVersionRequest {
   readonly node: NodeId
   readonly storedVersion: number
   /**
-   * True if this request continues a transfer of all records, so the sender must not restart it.
+   * True if the requester is partway through fetching all of the node's records. The reply must
+   * then continue after `storedVersion` instead of starting over.
    */
   readonly isStaged: boolean
 }
 
 /**
- * Requests newer records. With `isGraft`, the receiver also pushes future changes (Plumtree's
- * GRAFT).
+ * Requests record changes that the sender has missed. If `isGraft` is true, it also asks the
+ * receiver to push all future changes to the sender (Plumtree's GRAFT).
  */
 export interface RecordRequestMessage {
   readonly kind: 'want'
   readonly isGraft: boolean
-  readonly entries: readonly NodeRecordsRequest[]
+  readonly entries: readonly RecordsSinceVersionRequest[]
 }
 
-/** Requests the alive and suspect messages of these nodes. */
+/** Requests the latest SWIM alive and suspect messages about the listed nodes. */
 export interface MemberStateRequest {
   readonly kind: 'want-members'
   readonly nodes: readonly NodeId[]
 }
 
 /**
- * Starts an anti-entropy round with 16 hashes of the member list, one per first hex digit of the
- * id.
+ * The first message of a comparison of two member lists (anti-entropy). The sender groups its
+ * members by the first hex digit of their node ids, and sends a hash of each of the 16 groups.
  */
 export interface AntiEntropyStartMessage {
   readonly kind: 'sync-open'
@@ -103,7 +112,8 @@ export interface AntiEntropyStartMessage {
 }
 
 /**
- * The anti-entropy reply: the ranges of node ids whose hashes differ, each with 16 finer hashes.
+ * The second message of a comparison of two member lists (anti-entropy). Each group of members
+ * whose hashes differed is split by the second hex digit of the node id, into 16 hashes.
  */
 export interface AntiEntropyRangesMessage {
   readonly kind: 'sync-ranges'
@@ -114,21 +124,26 @@ export interface AntiEntropyRangesMessage {
 }
 
 /** The fields of a member that two nodes compare during anti-entropy to find differences. */
-export interface MemberSyncState {
+export interface /*@rename AntiEntropyMemberSummary*/ MemberSyncState {
   readonly node: NodeId
   readonly incarnation: number
   readonly isSuspected: boolean
   readonly storedVersion: number
 }
 
-/** The sender's state of every member in the ranges of node ids whose hashes differ. */
+/**
+ * The third message of a comparison of two member lists (anti-entropy). It lists the sender's view
+ * of each member in the groups whose hashes still differ.
+ */
 export interface AntiEntropyMembersMessage {
   readonly kind: 'sync-rows'
   readonly ranges: readonly number[]
   readonly rows: readonly MemberSyncState[]
 }
 
-/** The response to `join`: a sample of the members, starting with the sender. */
+/**
+ * The reply to a request to join the cluster. It lists the sender and a sample of its alive peers.
+ */
 export interface JoinResponse {
   readonly kind: 'welcome'
   readonly aliveMessages: readonly AliveMessage[]
@@ -144,8 +159,10 @@ export interface MesosAgentGoneMessage {
   readonly agent: string
 }
 
-/** Asks whether another host uses a node id, to detect that the sender's disk was cloned. */
-export interface CloneCheckQuery {
+/**
+ * Asks whether another host already uses the sender's node id, as happens after a disk is cloned.
+ */
+export interface DuplicateNodeIdQuery {
   readonly kind: 'copy-of'
   readonly node: NodeId
 }
@@ -169,12 +186,15 @@ export type Message =
   | RecordVersionAdvertisement
   | RecordRequestMessage
   | MemberStateRequest
-  /** Plumtree's PRUNE: the sender got a duplicate, so the receiver should stop pushing to it. */
+  /**
+   * Plumtree's PRUNE: the sender received a broadcast twice, and asks the receiver to stop pushing
+   * broadcasts to it.
+   */
   | { readonly kind: 'prune' }
   | AntiEntropyStartMessage
   | AntiEntropyRangesMessage
   | AntiEntropyMembersMessage
-  /** Ends an anti-entropy round. */
+  /** Ends a comparison of two member lists (anti-entropy). */
   | { readonly kind: 'sync-end' }
   /** Asks to join the cluster. The receiver replies with a sample of its members. */
   | { readonly kind: 'join'; readonly aliveMessage: AliveMessage }
@@ -183,19 +203,22 @@ export type Message =
   | { readonly kind: 'hint' }
   | EvictionMessage
   | MesosAgentGoneMessage
-  | CloneCheckQuery
+  | DuplicateNodeIdQuery
   | RpcMessage<'question'>
   | RpcMessage<'answer'>
 
 export type MessageKind = Message['kind']
 
 /**
- * The number of node id orderings (rings) from which a node picks its neighbours. See
- * `../engine/rings.ts`.
+ * The number of hash rings in which all nodes are arranged. A node's gossip neighbours are the
+ * nodes before and after it in each ring (`../engine/rings.ts`).
  */
-export const NEIGHBOUR_RING_COUNT = 4
+export const /*@rename NEIGHBOUR_HASH_RING_COUNT*/ NEIGHBOUR_RING_COUNT = 4
 
-/** SWIM's alive message, which a node signs about itself. The highest incarnation wins. */
+/**
+ * SWIM's alive message, in which a node announces its address and public key. A message with a
+ * higher `incarnation` number replaces an earlier one.
+ */
 export interface AliveMessage {
   readonly kind: 'announcement'
   readonly node: NodeId
@@ -210,7 +233,10 @@ export interface AliveMessage {
   readonly signature: Uint8Array
 }
 
-/** SWIM's suspect message: a probe of `subject` failed. A higher incarnation refutes it. */
+/**
+ * SWIM's suspect message: node `subject` did not answer the pings of node `reporter`. The subject
+ * can refute it by sending an alive message with a higher `incarnation` number.
+ */
 export interface SuspectMessage {
   readonly kind: 'accusation'
   readonly subject: NodeId
@@ -221,8 +247,8 @@ export interface SuspectMessage {
 }
 
 /**
- * Declares a member permanently gone. Each node removes that incarnation of `subject` once it
- * considers the member dead.
+ * Declares the member `subject` permanently gone. Each node removes it from the member list as soon
+ * as that node considers it dead.
  */
 export interface EvictionMessage {
   readonly kind: 'eviction'
@@ -233,16 +259,24 @@ export interface EvictionMessage {
   readonly signature: Uint8Array
 }
 
-/** A node's signature over its complete record set at one version. */
+/**
+ * A hash of all gossip records of one node, signed by that node after each change. A receiver uses
+ * it to verify that its copy of the records is authentic and complete.
+ */
 export interface SignedRecordSetDigest {
   readonly kind: 'head'
   readonly node: NodeId
   readonly version: number
-  /** The version up to which tombstones are purged. An older replica must fetch all records. */
+  /**
+   * The node has purged its deletion markers (tombstones) up to this version. A peer with an older
+   * copy may have missed deletions, so it must fetch all records again.
+   */
   readonly tombstoneHorizon: number
-  /** The records are hashed into 2^bucketBits buckets. */
+  /** The node's records are divided into 2^bucketBits buckets, which are hashed separately. */
   readonly bucketBits: number
-  /** The SHA-256 of the bucket digests, 32 bytes. See `../engine/replication/record-set.ts`. */
+  /**
+   * The SHA-256 hash of all of the node's records, 32 bytes, as `NodeRecordSet.digest` computes it.
+   */
   readonly digest: Uint8Array
   /** The Ed25519 signature by {@link node}, which published the records. */
   readonly signature: Uint8Array
@@ -255,7 +289,7 @@ export type SignedMessage = AliveMessage | SuspectMessage | EvictionMessage | Si
 export type UnsignedMessage<S extends SignedMessage> = Omit<S, 'signature'>
 
 /** Signs this node's messages and verifies those of peers. Both operations are deterministic. */
-export interface Signer {
+export interface /*@rename MessageSigner*/ Signer {
   readonly node: NodeId
   readonly publicKey: Uint8Array
   /** This node's certificate from the cluster CA, or empty without a CA. */
@@ -270,7 +304,10 @@ export interface Signer {
   isValid(signedMessage: SignedMessage, publicKey: Uint8Array): boolean
 }
 
-/** The latest version of a record, or its tombstone, in the form that is sent to peers. */
+/**
+ * A gossip record as it is sent to peers, with the version number of its latest change. A deleted
+ * record is sent with `isDeleted` set.
+ */
 export interface VersionedRecord {
   readonly kind: number
   readonly schema: number

@@ -34,7 +34,7 @@ const SETTLE_MS = 1000
 const MAX_MISMATCHES = 64
 /** The minimum interval between two anti-entropy rounds that this node starts. */
 const MIN_GAP_MS = 200
-/** The number of members compared per batch. The next batch follows after `STEP_MS`. */
+/** The number of members to compare with a peer's list at a time. A pause of `STEP_MS` follows. */
 const ROWS_PER_STEP = 256
 const STEP_MS = 2
 const MAX_COMPARISONS = 8
@@ -76,7 +76,10 @@ export class AntiEntropyProtocol {
     else if (step.nowMs - sinceMs >= SETTLE_MS && step.nowMs >= this.#nextMs) this.open(from)
   }
 
-  /** Starts an anti-entropy round with a peer, unless a round began within `MIN_GAP_MS`. */
+  /**
+   * Starts comparing member lists with a peer (anti-entropy). It does nothing if this node started
+   * a comparison less than `MIN_GAP_MS` ago.
+   */
   open(peer: NodeId): void {
     const { membership, outbox, step, settings } = this.#ctx
     const to = this.#ctx.destinationOf(peer)
@@ -178,13 +181,14 @@ export class AntiEntropyProtocol {
 }
 
 /**
- * Compares this node's state of each member with a peer's state of it, without side effects.
+ * Compares this node's member list with a peer's, to find the updates that each side lacks. It has
+ * no side effects.
  *
  * @param nodes the members in this node's list to compare
  * @param unknownNodes the nodes that only the peer lists
  * @returns the messages for the peer, and the record versions that only the peer stores
  */
-export function compareMemberSyncStates(
+export function /*@rename compareMemberListWithPeer*/ compareMemberSyncStates(
   membership: Membership,
   {
     nodes,
@@ -226,7 +230,10 @@ export function compareMemberSyncStates(
   }
 }
 
-/** Returns the SWIM alive and suspect messages about `node` that a peer lacks, given its state. */
+/**
+ * Returns the SWIM alive and suspect messages about `node` that a peer lacks. `peerRow` is the
+ * entry for `node` in that peer's member list.
+ */
 function updatesFor(
   membership: Membership,
   node: NodeId,

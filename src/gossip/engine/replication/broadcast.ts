@@ -1,8 +1,8 @@
 /**
  * The sending side of Plumtree broadcasts. The link to each neighbour is either eager (it carries
- * record changes) or lazy (it only advertises their versions). `PlumtreeLinks` stores each link's
- * mode, and `Broadcaster` sends over the links. `plumtree.ts` handles received messages and
- * switches the modes.
+ * record changes) or lazy (it only advertises their versions). `BroadcastTreeLinks` stores each
+ * link's mode, and `NeighbourBroadcaster` sends over the links. `plumtree.ts` handles received
+ * messages and switches the modes.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type {
@@ -16,11 +16,11 @@ import type { GossipEngineSharedState } from '../context.ts'
 import type { RingNeighbours } from '../rings.ts'
 
 /** Sends a broadcast message to this node's neighbours in the gossip topology. */
-export class Broadcaster {
+export class NeighbourBroadcaster {
   readonly #ctx: GossipEngineSharedState
-  readonly #links: PlumtreeLinks
+  readonly #links: BroadcastTreeLinks
 
-  constructor(ctx: GossipEngineSharedState, { links }: { readonly links: PlumtreeLinks }) {
+  constructor(ctx: GossipEngineSharedState, { links }: { readonly links: BroadcastTreeLinks }) {
     this.#ctx = ctx
     this.#links = links
   }
@@ -34,7 +34,9 @@ export class Broadcaster {
   }
 
   /**
-   * Sends changed records to eager Plumtree peers. Lazy peers get only the version number (IHAVE).
+   * Broadcasts changed records to this node's neighbours. Neighbours in the broadcast tree
+   * (Plumtree's eager peers) get the records. The remaining neighbours get only the new version
+   * number, so that they can request changes that they missed.
    */
   broadcast(delta: RecordDelta, source?: NodeId): void {
     const { node, version } = delta.signedDigest
@@ -52,17 +54,23 @@ export class Broadcaster {
 
 interface Link {
   isEager: boolean
-  /** The time at which this peer last delivered a record delta that was not a duplicate. */
+  /** The last time that this peer was the first to deliver a record change to this node. */
   lastDeliveryMs: number
-  /** The record versions, by publishing node, to advertise to this peer in the next ping or ack. */
+  /**
+   * The announcements to attach to the next ping or ack for this peer. Each names a node and the
+   * latest version of that node's records that is available here.
+   */
   readonly pendingHaves: Map<NodeId, number>
 }
 
 const MAX_HAVE_ENTRIES = 40
 const MAX_STALE_LINKS = 64
 
-/** Stores whether each neighbour is an eager (push) or lazy Plumtree peer. The default is eager. */
-export class PlumtreeLinks {
+/**
+ * Stores which neighbours are in the broadcast tree. In Plumtree's terms, an eager neighbour is
+ * sent every record change, and a lazy one only version numbers. New neighbours are eager.
+ */
+export class BroadcastTreeLinks {
   readonly #rings: RingNeighbours
   readonly #links = new Map<NodeId, Link>()
 
@@ -76,7 +84,7 @@ export class PlumtreeLinks {
   }
 
   /**
-   * True if at least one neighbour is an eager Plumtree peer, to which record deltas are pushed.
+   * True if this node is linked to the broadcast tree: it pushes record changes to some neighbour.
    */
   get hasEager(): boolean {
     for (const peer of this.peers) if (this.isEager(peer)) return true
@@ -91,7 +99,7 @@ export class PlumtreeLinks {
     this.#linkTo(peer).isEager = isEager
   }
 
-  /** Stores the time at which a peer delivered a record delta that was not a duplicate. */
+  /** Notes that a peer was the first to deliver a record change to this node. */
   recordDelivery(peer: NodeId, nowMs: number): void {
     this.#linkTo(peer).lastDeliveryMs = nowMs
   }
@@ -101,22 +109,27 @@ export class PlumtreeLinks {
   }
 
   /**
-   * Queues a Plumtree IHAVE announcement of a record version. Announcements are piggybacked on
-   * pings, so they are queued only for peers that this node pings regularly.
+   * Queues an announcement to `peer` that this node has `version` of the records of `node`
+   * (Plumtree's IHAVE). Announcements travel with pings, so only peers that this node pings
+   * regularly get them.
    */
   queueHave(peer: NodeId, node: NodeId, version: number): void {
     if (this.#rings.successors.has(peer)) this.#linkTo(peer).pendingHaves.set(node, version)
   }
 
   /**
-   * Cancels a queued Plumtree IHAVE announcement, because the peer already has this record version.
+   * Cancels a queued announcement (Plumtree's IHAVE) of a version of `node`'s records, because
+   * `peer` already has that version.
    */
   cancelHave(peer: NodeId, node: NodeId, version: number): void {
     const pendingHaves = this.#links.get(peer)?.pendingHaves
     if ((pendingHaves?.get(node) ?? Number.POSITIVE_INFINITY) <= version) pendingHaves?.delete(node)
   }
 
-  /** Dequeues the Plumtree IHAVE announcements for a peer, to be piggybacked on a ping or ack. */
+  /**
+   * Removes and returns the announcements of new record versions (Plumtree's IHAVE) that are queued
+   * for a peer. The caller attaches them to a ping or ack.
+   */
   takeHave(peer: NodeId): readonly RecordVersionAdvertisement[] {
     const pendingHaves = this.#links.get(peer)?.pendingHaves
     if (pendingHaves === undefined || pendingHaves.size === 0) return []

@@ -16,7 +16,7 @@ const LEAVES = DIGEST_TREE_FANOUT * DIGEST_TREE_FANOUT
 export const ZERO_DIGEST: MemberListDigest = { high: 0, low: 0 }
 
 /** A hash tree over the member list that is updated incrementally. */
-export class DigestTree {
+export class /*@rename MemberListHashTree*/ DigestTree {
   /** All 64-bit hashes of the tree, as 32-bit pairs: 256 leaves, 16 inner nodes, then the root. */
   readonly #words = new Int32Array(2 * (LEAVES + DIGEST_TREE_FANOUT + 1))
 
@@ -39,7 +39,9 @@ export class DigestTree {
     return Array.from({ length: DIGEST_TREE_FANOUT }, (_, digit) => this.#at(LEAVES + digit))
   }
 
-  /** Returns the 16 leaf digests for the node ids that start with this hex digit. */
+  /**
+   * Returns the hashes of the 16 tree leaves that cover the node ids starting with this hex digit.
+   */
   below(digit: number): readonly MemberListDigest[] {
     return Array.from({ length: DIGEST_TREE_FANOUT }, (_, second) =>
       this.#at(digit * DIGEST_TREE_FANOUT + second),
@@ -59,7 +61,7 @@ export function computeDigestTreeLeafIndex(node: NodeId): number {
   return Number.parseInt(node.slice(0, 2), 16)
 }
 
-export function isSameDigest(
+export function /*@rename isSameMemberListDigest*/ isSameDigest(
   left: MemberListDigest | undefined,
   right: MemberListDigest | undefined,
 ): boolean {

@@ -1,19 +1,20 @@
 /**
- * Publishes this node's records, of which it is the only writer. Each change gets the next version
- * number. The node then signs a digest of all its records and broadcasts only the changes. After a
- * restart the node first fetches its old records from its peers, so that unchanged records are not
- * sent again. A deletion leaves a tombstone, which is purged after the retention period.
+ * Publishes this node's key-value records to the cluster. Each change gets the next version number.
+ * The node then signs a hash of all its records and broadcasts only the changes. After a restart,
+ * it first fetches its old records from its peers, so that unchanged records are not sent again. A
+ * deleted record leaves a marker (tombstone), which is purged after `retentionMs`.
  */
 import type { OwnRecord, OwnRecordId } from '../../../model/record.ts'
 import type { SignedRecordSetDigest } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { Timer } from '../timers.ts'
-import type { Broadcaster } from './broadcast.ts'
+import type { NeighbourBroadcaster } from './broadcast.ts'
 import { chooseHashBucketCountLog2, RecordSet, StoredRecord } from './record-set.ts'
 import type { RecordReplicaStore } from './replicas.ts'
 
 /**
- * Deletion markers (tombstones) that are purged together, with the version and time of the newest.
+ * A group of deletion markers (tombstones) that were created at about the same time and are purged
+ * together. `version` and `sinceMs` belong to the newest marker.
  */
 interface TombstoneBatch {
   readonly firstMs: number
@@ -23,48 +24,55 @@ interface TombstoneBatch {
 
 const EMPTY = new Uint8Array()
 /**
- * Tombstones created within this fraction of the retention period are purged together. Batching
- * limits traffic, because every purge is broadcast to the whole cluster.
+ * Deletion markers (tombstones) are purged in groups, because every purge costs a broadcast. One
+ * group spans this fraction of `retentionMs`, about 86 seconds by default.
  */
 const BATCH_FRACTION = 1 / 1000
 const NO_KINDS: ReadonlySet<number> = new Set()
 
 interface LocalRecordsDependencies {
   readonly replicas: RecordReplicaStore
-  readonly broadcaster: Broadcaster
+  readonly broadcaster: NeighbourBroadcaster
   readonly hasJoined: () => boolean
 }
 
-/** Versions, signs and broadcasts the changes to this node's records, and purges old tombstones. */
+/**
+ * Numbers, signs and broadcasts the changes to the records that this node publishes. It also purges
+ * old deletion markers (tombstones).
+ */
 export class LocalRecordPublisher {
   readonly #ctx: GossipEngineSharedState
   readonly #replicas: RecordReplicaStore
-  readonly #broadcaster: Broadcaster
+  readonly #broadcaster: NeighbourBroadcaster
   readonly #hasJoined: () => boolean
   readonly #desired = new Map<OwnRecordId, OwnRecord>()
-  /** The ids of the records that may have unpublished changes. Undefined means all records. */
+  /**
+   * The ids of the records to check for changes before the next broadcast. If undefined, all
+   * records are checked.
+   */
   #pending: Set<OwnRecordId> | undefined
   #isComplete = false
   /**
-   * The kinds of records that this node is still loading. A missing record of these kinds is not
-   * deleted.
+   * The kinds of records that this node has not finished loading after a restart. Its old records
+   * of these kinds stay published until then.
    */
   #openKinds = NO_KINDS
   #hasPublished = false
   /**
-   * True if a peer stores a higher record version from before this node restarted. A new version
-   * must then be published even if no record changed.
+   * True if the next broadcast must be sent even if no record changed. This is needed when a peer
+   * still has this node's records from before a restart, under a higher version number.
    */
   #mustPublish = false
   /**
-   * The highest record version that this node published before a restart and got back from peers.
+   * After a restart, this node fetches its own old records from its peers. This is the version
+   * number of that copy, or 0 if none was fetched.
    */
   #adoptedVersion = 0
   #version: number
   #tombstoneHorizon: number
   #committedMs = Number.NEGATIVE_INFINITY
   #commitTimer: Timer | undefined
-  /** The tombstone batches, oldest first. */
+  /** The deletion markers (tombstones) that await purging, grouped by age, oldest first. */
   readonly #tombstones: TombstoneBatch[] = []
 
   constructor(
@@ -81,12 +89,15 @@ export class LocalRecordPublisher {
     this.#tombstoneHorizon = firstVersion
   }
 
-  /** True once this node has published a version of its records since it started. */
+  /** True once this node has broadcast its own records since the daemon started. */
   get hasPublished(): boolean {
     return this.#hasPublished
   }
 
-  /** The latest version of this node's records, or `firstVersion - 1` before any is published. */
+  /**
+   * The version number of the latest change to this node's records. Before the first change, it is
+   * one less than the initial version.
+   */
   get version(): number {
     return this.#version
   }
@@ -111,14 +122,17 @@ export class LocalRecordPublisher {
   }
 
   /**
-   * Schedules publishing. It is called when this node has joined the cluster, or when peers have
-   * returned the records that it published before a restart.
+   * Schedules a broadcast of this node's changed records. It is called when the node has joined the
+   * cluster, and when a peer has sent it a copy of its own records from before a restart.
    */
   onPreviousRun(): void {
     this.#schedule()
   }
 
-  /** Raises this node's record version above `version`, which it published before a restart. */
+  /**
+   * Makes this node number its next record changes above `version`. A peer still has that version
+   * from before this node restarted, and would ignore lower ones.
+   */
   jumpAbove(version: number): void {
     if (version <= this.#version) return
     this.#version = version
@@ -146,7 +160,8 @@ export class LocalRecordPublisher {
     const set = this.#replicas.of(self)?.set ?? new RecordSet(self)
     const entries = this.#changes(set)
     if (entries.length === 0 && !this.#mustPublish) {
-      // Peers may still return records from before the restart, so compare all records next time.
+      // A peer may still send this node's records from before its restart. Any of them could be
+      // outdated, so check all records for changes next time.
       if (!this.#hasPublished) this.#pending = undefined
       return
     }
@@ -158,8 +173,8 @@ export class LocalRecordPublisher {
   }
 
   /**
-   * Continues from the records that this node published before a restart, as returned by its peers.
-   * Their version number and tombstones are kept.
+   * After a restart, takes over the copy of this node's old records that a peer has sent. Version
+   * numbers continue above that copy, and its deletion markers are scheduled for purging.
    */
   #adopt(): void {
     const replica = this.#replicas.of(this.#ctx.self)
@@ -174,7 +189,8 @@ export class LocalRecordPublisher {
   }
 
   /**
-   * Returns the updates and tombstones that turn the published records into the desired records.
+   * Compares the records that this node should publish with those already published. Returns the
+   * new and changed records, and a deletion marker for each removed one.
    */
   #changes(set: RecordSet): StoredRecord[] {
     const candidates = this.#pending ?? this.#allIds(set)
@@ -220,7 +236,9 @@ export class LocalRecordPublisher {
     this.#schedulePurge()
   }
 
-  /** Applies changed records, signs the digest of the resulting set and broadcasts the changes. */
+  /**
+   * Stores changed records, signs a hash of all of this node's records and broadcasts the changes.
+   */
   #signAndBroadcast(set: RecordSet, entries: readonly StoredRecord[], from: number): void {
     const { self, signer, step } = this.#ctx
     const bucketBits = chooseHashBucketCountLog2(set.size + entries.length, set.bucketBits)
@@ -242,7 +260,7 @@ export class LocalRecordPublisher {
 
   #purgeTimer: Timer | undefined
 
-  /** Sets a timer for the expiry of the oldest tombstone batch. */
+  /** Sets a timer to purge the oldest group of deletion markers (tombstones) when it expires. */
   #schedulePurge(): void {
     const [oldest] = this.#tombstones
     if (oldest === undefined || this.#purgeTimer !== undefined) return
@@ -259,7 +277,8 @@ export class LocalRecordPublisher {
   #purgeTombstones(): void {
     const { step, settings, self } = this.#ctx
     const replica = this.#replicas.of(self)
-    // Allow 1 ms for rounding errors, so that a batch whose timer fired counts as expired.
+    // Allow 1 ms for rounding errors. Otherwise the deletion markers for which the purge timer
+    // fired might not count as expired yet.
     const isOld = ({ sinceMs }: { readonly sinceMs: number }) =>
       step.nowMs - sinceMs > settings.retentionMs - 1
     const tombstoneHorizon = this.#tombstoneHorizon
@@ -269,7 +288,8 @@ export class LocalRecordPublisher {
         this.#tombstones.shift()?.version ?? 0,
       )
     }
-    // There may be nothing to purge: adding a tombstone to a batch postpones that batch's expiry.
+    // There may be nothing to purge. A group of deletion markers expires with its newest marker,
+    // which may have been added after the timer was set.
     if (replica === undefined || this.#tombstoneHorizon === tombstoneHorizon) return
     const from = replica.signedDigest.version
     this.#version = Math.max(this.#version, from) + 1

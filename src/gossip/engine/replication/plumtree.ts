@@ -1,9 +1,8 @@
 /**
- * Broadcast between ring neighbours. Membership messages are flooded over all links. Record deltas
- * use Plumtree: they are pushed over eager links, while lazy links only advertise the version in a
- * `have` message. A link that delivers a duplicate becomes lazy (prune), and a lazy link becomes
- * eager again when deltas are repeatedly missed (graft), so the eager links converge to a spanning
- * tree.
+ * Handles received broadcasts of record changes, using the Plumtree algorithm. A node pushes
+ * changes to some neighbours (eager links) and only announces version numbers to the rest (lazy
+ * links). A link that delivers a duplicate becomes lazy (prune). A lazy link becomes eager again
+ * when changes are repeatedly missed (graft). The eager links thus converge to a spanning tree.
  *
  * **Source:** Plumtree (Leitão, Pereira, Rodrigues: Epidemic Broadcast Trees, SRDS 2007)
  */
@@ -18,7 +17,7 @@ import type {
 } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { MessageDestination } from '../effects.ts'
-import type { Broadcaster, PlumtreeLinks } from './broadcast.ts'
+import type { BroadcastTreeLinks, NeighbourBroadcaster } from './broadcast.ts'
 import type { LocalRecordPublisher } from './local-records.ts'
 import {
   MAX_RECORD_DELTA_AGE_MS,
@@ -26,28 +25,37 @@ import {
   type RecordReplicaStore,
 } from './replicas.ts'
 
-/** The time that each forwarding node adds to a record delta's age, for the network hop. */
+/**
+ * The assumed latency of one network hop. A node adds it to the age of each record change that it
+ * forwards, so that receivers can measure the propagation delay.
+ */
 const HOP_MS = 1
 
-/** The maximum number of nodes whose records one request may ask for. The excess is ignored. */
+/** One request can ask for the records of at most this many nodes. Further nodes are ignored. */
 const MAX_WANT_ENTRIES = 32
 
-/** A link that delivered a new record delta within this time stays in the broadcast tree. */
+/**
+ * A neighbour is not pruned from the broadcast tree if it delivered a new record change within this
+ * time.
+ */
 const PRUNE_HOLDOFF_MS = 300
 
 interface PlumtreeDependencies {
-  readonly links: PlumtreeLinks
-  readonly broadcaster: Broadcaster
+  readonly links: BroadcastTreeLinks
+  readonly broadcaster: NeighbourBroadcaster
   readonly replicas: RecordReplicaStore
   readonly localRecords: LocalRecordPublisher
   readonly missing: MissingRecordFetcher
 }
 
-/** Handles the Plumtree messages: `delta`, `have`, `want` (graft) and `prune`. */
+/**
+ * Handles the messages of the Plumtree broadcast algorithm: record changes, announcements of new
+ * versions (IHAVE), requests for missed changes (GRAFT), and PRUNE.
+ */
 export class PlumtreeProtocol {
   readonly #ctx: GossipEngineSharedState
-  readonly #links: PlumtreeLinks
-  readonly #broadcaster: Broadcaster
+  readonly #links: BroadcastTreeLinks
+  readonly #broadcaster: NeighbourBroadcaster
   readonly #replicas: RecordReplicaStore
   readonly #localRecords: LocalRecordPublisher
   readonly #missing: MissingRecordFetcher
@@ -104,7 +112,10 @@ export class PlumtreeProtocol {
     }
   }
 
-  /** Raises this node's record version if a peer stores a higher one, signed before a restart. */
+  /**
+   * Handles a peer's copy of this node's own records. If the copy predates a restart and has a
+   * higher version number, this node continues numbering above it.
+   */
   #onOwnDigest(signedDigest: SignedRecordSetDigest): void {
     const { self, membership, signer } = this.#ctx
     if (
@@ -120,8 +131,8 @@ export class PlumtreeProtocol {
     const { membership } = this.#ctx
     for (const { node, version } of entries) {
       this.#links.cancelHave(from, node, version)
-      // Fetch any newer advertised version, even of this node's own records. An advertisement is
-      // unsigned, so only the fetched records prove that the version exists.
+      // Request any newer version that the peer announces, even of this node's own records. The
+      // announcement is not signed, so it is not trusted until the signed records arrive.
       if (membership.aliveMessageOf(node) !== undefined) {
         this.#missing.note(node, version, from)
       }
@@ -138,8 +149,8 @@ export class PlumtreeProtocol {
   }
 
   /**
-   * Handles Plumtree's PRUNE: stops pushing record changes to the sender. The last push (eager)
-   * link is kept, or concurrent broadcasts could cut this node off from the broadcast tree.
+   * Handles Plumtree's PRUNE message, which asks this node to stop pushing record changes to the
+   * sender. If the sender is this node's last link to the broadcast tree, the link is kept instead.
    */
   onPrune(from: NodeId): void {
     this.#links.setEager(from, false)
@@ -155,7 +166,10 @@ export class PlumtreeProtocol {
     else outbox.urgent(to, message)
   }
 
-  /** Forwards a record delta. It is rebuilt from the verified local copy, not sent as received. */
+  /**
+   * Forwards received record changes to the other neighbours. The message is rebuilt from this
+   * node's verified copy of the records, so that unverified data is never passed on.
+   */
   #forward(delta: RecordDelta, previousVersion: number, source: NodeId): void {
     const { node, tombstoneHorizon } = delta.signedDigest
     const isWider = delta.from < previousVersion && delta.from >= Math.max(tombstoneHorizon, 1)
@@ -171,8 +185,8 @@ export class PlumtreeProtocol {
   #prune(peer: NodeId): void {
     const to = this.#ctx.destinationOf(peer)
     if (to === undefined || !this.#links.peers.has(peer)) return
-    // Do not prune a link that recently delivered new records. Another node's broadcasts may need
-    // it.
+    // Keep this neighbour in the broadcast tree if it recently delivered new records. All nodes
+    // share one tree, and the link may be the only path for another node's broadcasts.
     if (this.#ctx.step.nowMs - this.#links.lastDeliveryMsOf(peer) < PRUNE_HOLDOFF_MS) return
     this.#links.setEager(peer, false)
     if (this.#links.hasEager) this.#ctx.outbox.deferred(to, { kind: 'prune' })

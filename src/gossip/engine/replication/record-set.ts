@@ -1,8 +1,8 @@
 /**
- * The records that one node has published, including tombstones that are not purged yet. Records
- * are hashed into buckets, so that a change rehashes only one bucket to update the digest that the
- * publisher signs. A log ordered by version finds the changes since a given version.
- * `docs/gossip.md` defines the digest.
+ * Stores the key-value records that one node has published, including deletion markers
+ * (tombstones). That node signs a hash of all its records. To keep this hash cheap to update, the
+ * records are divided into buckets, and a change rehashes only its own bucket. A list ordered by
+ * version finds the changes that a peer lacks. `docs/gossip.md` defines the hash.
  */
 import { hash } from 'node:crypto'
 import type { NodeId } from '../../../model/node.ts'
@@ -17,10 +17,11 @@ import { encodeVersionedRecord } from '../../wire/codec.ts'
 import type { VersionedRecord } from '../../wire/messages.ts'
 
 /**
- * The parameters of one node's record set: the version up to which tombstones are purged, and log2
- * of the number of hash buckets.
+ * The settings that all copies of a node's records must share in order to hash to the same value.
+ * Deletion markers up to version `tombstoneHorizon` are purged, and the records are divided into
+ * 2^`bucketBits` hash buckets.
  */
-export interface RecordSetParameters {
+export interface RecordSetHashParameters {
   readonly tombstoneHorizon: number
   readonly bucketBits: number
 }
@@ -28,12 +29,15 @@ export interface RecordSetParameters {
 const RECORDS_PER_BUCKET = 64
 const MAX_BUCKET_BITS = 16
 /**
- * The list of records by version is compacted once overwritten records exceed this share of the
- * set.
+ * Overwritten records stay in the change log for a while. The log is compacted when they exceed
+ * this fraction of the number of current records.
  */
 const STALE_SHARE = 1 / 8
 
-/** Returns log2 of the number of hash buckets for a record set of this size, with hysteresis. */
+/**
+ * Chooses the number of hash buckets for `size` records, aiming at 64 per bucket, and returns its
+ * log2. The current choice is kept while it is within a factor of two.
+ */
 export function chooseHashBucketCountLog2(size: number, presentBits: number): number {
   const perBucket = size / 2 ** presentBits
   const isFine = perBucket <= 2 * RECORDS_PER_BUCKET && perBucket >= RECORDS_PER_BUCKET / 2
@@ -42,12 +46,10 @@ export function chooseHashBucketCountLog2(size: number, presentBits: number): nu
   return Math.min(MAX_BUCKET_BITS, bits)
 }
 
-/** The mutable record set of one node. */
-export class RecordSet {
+/** All gossip records that one node has published, with a hash over them. */
+export class /*@rename NodeRecordSet*/ RecordSet {
   readonly #node: NodeId
-  /**
-   * The records, grouped into hash buckets. Map keys reuse each record's `rowId` to save memory.
-   */
+  /** The records, divided into buckets that are hashed separately. */
   #buckets: Map<ClusterRecordId, StoredRecord>[] = [new Map()]
   #bucketDigests: (Buffer | undefined)[] = [undefined]
   #bucketBits = 0
@@ -60,7 +62,7 @@ export class RecordSet {
     this.#node = node
   }
 
-  /** The number of records, including tombstones. */
+  /** The number of records, including markers for deleted records (tombstones). */
   get size(): number {
     return this.#size
   }
@@ -78,7 +80,7 @@ export class RecordSet {
     return this.#buckets[this.#bucketOf(rowId)]?.get(rowId)
   }
 
-  /** Yields all records, including tombstones. */
+  /** Yields all records, including markers for deleted records (tombstones). */
   *entries(): Iterable<StoredRecord> {
     for (const bucket of this.#buckets) yield* bucket.values()
   }
@@ -90,7 +92,7 @@ export class RecordSet {
    */
   apply(
     records: readonly StoredRecord[],
-    { tombstoneHorizon, bucketBits }: RecordSetParameters,
+    { tombstoneHorizon, bucketBits }: RecordSetHashParameters,
   ): () => void {
     const before = { bits: this.#bucketBits, log: this.#log, length: this.#log.length }
     this.#rebucket(bucketBits)
@@ -110,7 +112,7 @@ export class RecordSet {
     }
   }
 
-  /** Returns the SHA-256 of the concatenated bucket digests. */
+  /** Returns a hash of all records: the SHA-256 of the concatenated hashes of their buckets. */
   digest(): Uint8Array {
     const digests = this.#buckets.map((bucket, index) => {
       const known = this.#bucketDigests[index]
@@ -164,7 +166,7 @@ export class RecordSet {
     this.#log = this.#log.filter((entry) => this.#isPresent(entry))
   }
 
-  /** Returns the tombstones to purge: those with a version of at most `tombstoneHorizon`. */
+  /** Returns the deletion markers that may be purged: those up to version `tombstoneHorizon`. */
   #expired(tombstoneHorizon: number): readonly StoredRecord[] {
     if (this.#size === this.#liveCount) return []
     const expired: StoredRecord[] = []
@@ -223,7 +225,7 @@ const HASH_BYTES = 16
  * A replicated record in memory. The representation is compact, because every node stores two
  * records for each task in the cluster.
  */
-export class StoredRecord implements ClusterRecord {
+export class /*@rename CompactGossipRecord*/ StoredRecord implements ClusterRecord {
   readonly node: NodeId
   readonly rowId: ClusterRecordId
   readonly kind: number

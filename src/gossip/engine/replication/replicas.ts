@@ -1,35 +1,43 @@
 /**
- * This node's replicas of every member's records. A record delta may arrive in several chunks,
- * which are buffered (staged) until the last one. The delta is applied only if the resulting set
- * matches the digest that the publisher signed, so a forwarding node cannot alter, add or omit
- * records. `MissingRecordFetcher` requests the versions that peers advertised but did not deliver.
+ * This node's copies of the records of every member. An update (delta) of one member's records may
+ * arrive in several chunks, which are buffered until the last one. The update is applied only if
+ * the result matches a hash that the member signed, so a forwarding node cannot alter, add or omit
+ * records. `MissingRecordFetcher` requests updates that peers announced but did not deliver.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { ClusterRecord } from '../../../model/record.ts'
-import type { NodeRecordsRequest, RecordDelta, SignedRecordSetDigest } from '../../wire/messages.ts'
+import type {
+  RecordDelta,
+  RecordsSinceVersionRequest,
+  SignedRecordSetDigest,
+} from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { MessageRejectionReason } from '../effects.ts'
 import type { Timer } from '../timers.ts'
-import type { PlumtreeLinks } from './broadcast.ts'
+import type { BroadcastTreeLinks } from './broadcast.ts'
 import { RecordSet, StoredRecord } from './record-set.ts'
 
-/** One node's records, with the signed digest that authenticates them. */
+/** A local copy of one node's records, with that node's signed hash of them. */
 export interface RecordSetReplica {
   readonly signedDigest: SignedRecordSetDigest
   readonly set: RecordSet
-  /** The time, on the local clock, at which the publishing node created this version. */
+  /** The time at which the originating node last changed these records, on this node's clock. */
   readonly committedMs: number
 }
 
 /**
  * The outcome of receiving a record delta, which is an incremental update of one node's records.
  */
-export type RecordDeltaReceiveResult =
+export type RecordDeltaApplyOutcome =
   | { readonly kind: 'applied'; readonly isFull: boolean }
   | { readonly kind: 'duplicate' }
-  /** A chunk of a record delta was buffered. `next` is the request for the following chunk. */
-  | { readonly kind: 'staged'; readonly next: NodeRecordsRequest }
-  /** The record delta cannot be applied, because earlier versions are missing on this node. */
+  /**
+   * One part of a large update was buffered. `next` is the request to send for the following part.
+   */
+  | { readonly kind: 'staged'; readonly next: RecordsSinceVersionRequest }
+  /**
+   * The update cannot be applied, because this node has missed earlier updates from the same node.
+   */
   | { readonly kind: 'gap' }
   | { readonly kind: 'rejected'; readonly reason: MessageRejectionReason }
 
@@ -40,19 +48,22 @@ interface Staging {
   bytes: number
 }
 
-/** The largest value of a record delta's 32-bit age field, about seven weeks. */
+/**
+ * Each update of records carries its age in milliseconds, in a 32-bit field. This is the largest
+ * age that fits, about seven weeks.
+ */
 export const MAX_RECORD_DELTA_AGE_MS: number = 2 ** 32 - 1
 const MAX_STAGED_BYTES = 256 * 1024 * 1024
 
-/** Stores the record sets of all nodes, including this one. */
+/** Stores a copy of the gossip records of every node, including this one. */
 export class RecordReplicaStore {
   readonly #ctx: GossipEngineSharedState
   readonly #replicas = new Map<NodeId, RecordSetReplica>()
   readonly #staging = new Map<NodeId, Staging>()
   /**
-   * The nodes whose complete record set must be fetched, because an incremental update did not
-   * match the signed digest. This can happen if a node restarted before its last changes had
-   * spread.
+   * The nodes whose records must all be fetched again. After an incremental update, the local copy
+   * did not match the hash that the node signed. This can happen if that node restarted before its
+   * last changes had spread.
    */
   readonly #needsFullTransfer = new Set<NodeId>()
 
@@ -64,15 +75,15 @@ export class RecordReplicaStore {
     return this.#replicas.get(node)
   }
 
-  /** Yields the records of all nodes, without tombstones. */
+  /** Yields the records of all nodes, except deleted ones. */
   *live(): Iterable<ClusterRecord> {
     for (const { set } of this.#replicas.values()) {
       for (const record of set.entries()) if (!record.isDeleted) yield record
     }
   }
 
-  /** Returns the request for the next chunk of a node's records. */
-  nextRequestFor(node: NodeId): NodeRecordsRequest {
+  /** Builds a request for the records of `node` that this node has not received yet. */
+  nextRequestFor(node: NodeId): RecordsSinceVersionRequest {
     const staging = this.#staging.get(node)
     if (staging !== undefined) {
       return { node, storedVersion: staging.through, isStaged: staging.isFull }
@@ -88,8 +99,11 @@ export class RecordReplicaStore {
     this.#staging.delete(node)
   }
 
-  /** Builds the next chunk of records that a peer requested. Undefined if none are newer. */
-  chunkFor({ node, storedVersion, isStaged }: NodeRecordsRequest): RecordDelta | undefined {
+  /**
+   * Builds the reply to a peer's request for a node's records, up to the message size limit.
+   * Returns undefined if this node has nothing newer than the peer.
+   */
+  chunkFor({ node, storedVersion, isStaged }: RecordsSinceVersionRequest): RecordDelta | undefined {
     const replica = this.#replicas.get(node)
     if (replica === undefined || replica.signedDigest.version <= storedVersion) return undefined
     const { signedDigest, set, committedMs } = replica
@@ -104,8 +118,11 @@ export class RecordReplicaStore {
     return { kind: 'delta', signedDigest, from, through, ageMs, records }
   }
 
-  /** Verifies and buffers one chunk of a record delta. The last chunk applies the whole delta. */
-  receive(delta: RecordDelta): RecordDeltaReceiveResult {
+  /**
+   * Verifies and buffers one part of an update of a node's records. The update is applied when its
+   * last part arrives.
+   */
+  receive(delta: RecordDelta): RecordDeltaApplyOutcome {
     const { signedDigest, from } = delta
     const { membership, signer } = this.#ctx
     const publicKey = membership.aliveMessageOf(signedDigest.node)?.publicKey
@@ -124,7 +141,7 @@ export class RecordReplicaStore {
   #stage(
     { signedDigest, through, records, ageMs }: RecordDelta,
     staging: Staging,
-  ): RecordDeltaReceiveResult {
+  ): RecordDeltaApplyOutcome {
     const { node } = signedDigest
     for (const record of records) {
       if (record.version <= staging.through) continue
@@ -151,7 +168,10 @@ export class RecordReplicaStore {
     return { kind: 'applied', isFull: staging.isFull }
   }
 
-  /** Applies buffered records. Rolls back and returns false if the signed digest does not match. */
+  /**
+   * Applies a fully received update of a node's records. If the result does not match the hash that
+   * the node signed, it undoes the update and returns false.
+   */
   #apply(
     signedDigest: SignedRecordSetDigest,
     { isFull, records }: Staging,
@@ -172,7 +192,10 @@ export class RecordReplicaStore {
     return true
   }
 
-  /** Stores a node's replica. The caller is responsible for reporting the changed records. */
+  /**
+   * Stores the local copy of a node's records. The caller must call `report` for each changed
+   * record.
+   */
   put(node: NodeId, replica: RecordSetReplica): void {
     this.#replicas.set(node, replica)
     this.#ctx.membership.setStoredVersion(node, replica.signedDigest.version)
@@ -189,7 +212,7 @@ export class RecordReplicaStore {
     this.#needsFullTransfer.delete(node)
   }
 
-  /** Reports a record's new value or deletion to the engine's caller. */
+  /** Notifies the rest of the daemon that a record has changed or was deleted. */
   report(record: StoredRecord): void {
     this.#ctx.step.changeRecord(record.rowId, record.isDeleted ? undefined : record)
   }
@@ -214,7 +237,8 @@ interface MissingVersion {
 }
 
 /**
- * The time to wait for an advertised record version to arrive by broadcast before requesting it.
+ * When a peer announces newer records, the broadcast with those records may still be in flight.
+ * This node waits this long for it before it requests them.
  */
 const GRACE_MS = 100
 /** The timeout of the first request for missing records. It grows linearly with each attempt. */
@@ -229,11 +253,11 @@ const SAME_MISS_MS = 200
 const MAX_REQUESTS = 32
 const MAX_SOURCES = 4
 
-/** Requests record versions that peers advertised but that have not arrived by broadcast. */
+/** Requests record changes that peers have announced but that no broadcast has delivered. */
 export class MissingRecordFetcher {
   readonly #ctx: GossipEngineSharedState
   readonly #replicas: RecordReplicaStore
-  readonly #links: PlumtreeLinks
+  readonly #links: BroadcastTreeLinks
   readonly #entries = new Map<NodeId, MissingVersion>()
   readonly #queue = new Set<NodeId>()
   #requestCount = 0
@@ -241,19 +265,27 @@ export class MissingRecordFetcher {
 
   constructor(
     ctx: GossipEngineSharedState,
-    { replicas, links }: { readonly replicas: RecordReplicaStore; readonly links: PlumtreeLinks },
+    {
+      replicas,
+      links,
+    }: { readonly replicas: RecordReplicaStore; readonly links: BroadcastTreeLinks },
   ) {
     this.#ctx = ctx
     this.#replicas = replicas
     this.#links = links
   }
 
-  /** The number of nodes whose latest advertised records have not reached this node yet. */
+  /**
+   * The number of nodes for which this node knows of newer records that it has not received yet.
+   */
   get size(): number {
     return this.#entries.size
   }
 
-  /** Returns the highest advertised version of a node's records that is not stored yet. */
+  /**
+   * Returns the newest version of `node`'s records that a peer has announced, or undefined if this
+   * node is not waiting for any.
+   */
   versionOf(node: NodeId): number | undefined {
     return this.#entries.get(node)?.version
   }
@@ -280,7 +312,10 @@ export class MissingRecordFetcher {
     this.#entries.set(node, entry)
   }
 
-  /** Requests `node`'s records without delay, because a received delta skipped some versions. */
+  /**
+   * Requests `node`'s records without delay, because a received update showed that earlier ones
+   * were missed.
+   */
   requestNow(node: NodeId, version: number, source: NodeId): void {
     this.note(node, version, source)
     const entry = this.#entries.get(node)
@@ -351,7 +386,8 @@ export class MissingRecordFetcher {
     entry.timer?.cancel()
     const entries = [this.#replicas.nextRequestFor(node)]
     const isGraft = this.#isGraft()
-    // A Plumtree graft makes both ends of the link push record deltas to each other.
+    // After repeated missed broadcasts, add the link to this peer to the broadcast tree (a Plumtree
+    // graft). Both ends then push record changes to each other.
     if (isGraft) this.#links.setEager(source, true)
     if (to !== undefined) this.#ctx.outbox.urgent(to, { kind: 'want', isGraft, entries })
     entry.timer = this.#ctx.timers.after(REQUEST_TIMEOUT_MS * entry.attempts, () => {

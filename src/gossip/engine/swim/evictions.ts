@@ -1,22 +1,22 @@
 /**
- * An eviction removes a member that an operator or Mesos has declared permanently gone, without
- * waiting for the retention period. An eviction never marks a member as dead: each node removes the
- * member only once it also sees the member as dead or left, and an alive member refutes the
- * eviction.
+ * Evictions. A dead member normally stays in the member list for a day. An eviction is a signed
+ * message that removes it sooner, because an operator or Mesos has declared it permanently gone. It
+ * cannot remove a working member: each node applies it only once it sees the member as dead or
+ * departed, and an alive member refutes it.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { EvictionMessage } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
-import type { Broadcaster } from '../replication/broadcast.ts'
-import type { SwimProber } from './failure-detector.ts'
-import type { LocalMember, MemberStateRequestHandler } from './local-member.ts'
+import type { NeighbourBroadcaster } from '../replication/broadcast.ts'
+import type { SwimFailureDetector } from './failure-detector.ts'
+import type { LocalMemberAnnouncer, MemberStateRequestHandler } from './local-member.ts'
 import type { SuspicionAndEvictionVerifier } from './verifier.ts'
 
 /** A verified order to remove a member (an eviction). It is kept after the member is removed. */
 interface StoredEviction {
   readonly incarnation: number
   readonly sinceMs: number
-  /** The time at which the eviction was last forwarded to the evicted node. */
+  /** The last time that the member was notified of its own eviction, for rate limiting. */
   forwardedMs: number
   /** A cached eviction message, signed by this node, for peers that still list the evicted node. */
   reply?: EvictionMessage
@@ -27,10 +27,10 @@ const FORWARD_INTERVAL_MS = 1000
 
 interface EvictionsDependencies {
   readonly verifier: SuspicionAndEvictionVerifier
-  readonly broadcaster: Broadcaster
-  readonly localMember: LocalMember
+  readonly broadcaster: NeighbourBroadcaster
+  readonly localMember: LocalMemberAnnouncer
   readonly memberRequests: MemberStateRequestHandler
-  readonly prober: SwimProber
+  readonly prober: SwimFailureDetector
   readonly forget: (node: NodeId) => void
 }
 
@@ -38,12 +38,15 @@ interface EvictionsDependencies {
 export class MemberEvictionProtocol {
   readonly #ctx: GossipEngineSharedState
   readonly #verifier: SuspicionAndEvictionVerifier
-  readonly #broadcaster: Broadcaster
-  readonly #localMember: LocalMember
+  readonly #broadcaster: NeighbourBroadcaster
+  readonly #localMember: LocalMemberAnnouncer
   readonly #memberRequests: MemberStateRequestHandler
-  readonly #prober: SwimProber
+  readonly #prober: SwimFailureDetector
   readonly #forget: (node: NodeId) => void
-  /** The latest eviction of each node, whether or not the node has been removed yet. */
+  /**
+   * The latest order to remove (evict) each node from the member list. It is kept after the
+   * removal.
+   */
   readonly #evictions = new Map<NodeId, StoredEviction>()
 
   constructor(ctx: GossipEngineSharedState, dependencies: EvictionsDependencies) {
@@ -56,13 +59,19 @@ export class MemberEvictionProtocol {
     this.#forget = dependencies.forget
   }
 
-  /** True if the member will be removed as soon as it is dead or has left. */
+  /**
+   * True if the member was declared permanently gone. It is then removed from the member list as
+   * soon as it is dead or has left.
+   */
   isEvicted(node: NodeId): boolean {
     const incarnation = this.#ctx.membership.aliveMessageOf(node)?.incarnation
     return incarnation !== undefined && this.#findApplicable(node, incarnation) !== undefined
   }
 
-  /** Evicts a member that is not alive. If it is already evicted, floods the eviction again. */
+  /**
+   * Broadcasts a signed order to remove a member from all member lists, unless the member is alive.
+   * A repeated call repeats the broadcast.
+   */
   issue(node: NodeId): void {
     const { membership, self } = this.#ctx
     const incarnation = membership.aliveMessageOf(node)?.incarnation
@@ -97,7 +106,8 @@ export class MemberEvictionProtocol {
   }
 
   /**
-   * Sends an eviction to a peer that still lists a node that this node has evicted and forgotten.
+   * Handles a peer that still lists a node that was evicted from the cluster, by sending the peer
+   * an order to remove that node.
    *
    * @param incarnation the node's incarnation in the peer's view
    * @returns whether the node was evicted in that incarnation or a later one
@@ -108,14 +118,15 @@ export class MemberEvictionProtocol {
     const forgotten = membership.forgottenIncarnationOf(node)
     if (stored === undefined || forgotten === undefined) return false
     if (incarnation > forgotten || stored.incarnation < forgotten) return false
-    // This node signs the eviction itself, because the peer may not know the original issuer's key.
+    // Sign the eviction with this node's key. The peer may not know the public key of the node that
+    // first ordered it.
     if (stored.reply?.incarnation !== forgotten) stored.reply = this.#sign(node, forgotten)
     const to = this.#ctx.destinationOf(peer)
     if (to !== undefined) outbox.deferred(to, stored.reply)
     return true
   }
 
-  /** Deletes stored evictions that have expired, or whose removed node may rejoin freely again. */
+  /** Deletes the stored evictions (orders to remove a member) that no longer have any effect. */
   expire(): void {
     const { membership } = this.#ctx
     for (const [node, { incarnation }] of this.#evictions) {
@@ -127,7 +138,10 @@ export class MemberEvictionProtocol {
     }
   }
 
-  /** Returns the unexpired eviction that applies to this incarnation of a member. */
+  /**
+   * Returns the stored order to remove a member, unless it has expired or the member has refuted it
+   * with a higher SWIM incarnation number.
+   */
   #findApplicable(node: NodeId, incarnation: number): StoredEviction | undefined {
     const { step, settings } = this.#ctx
     const stored = this.#evictions.get(node)
@@ -136,8 +150,8 @@ export class MemberEvictionProtocol {
   }
 
   /**
-   * Probes an evicted member that this node does not consider dead, and forwards the eviction to
-   * it. An alive member can then refute the eviction, and a failed member fails the probe.
+   * Notifies a member that it is being evicted from the cluster, and pings it. If the member is
+   * alive, it refutes the eviction. If not, the ping fails and the member is declared dead.
    */
   #forwardToEvicted(stored: StoredEviction, eviction: EvictionMessage): void {
     const { step, outbox } = this.#ctx
@@ -153,8 +167,8 @@ export class MemberEvictionProtocol {
     const own = membership.aliveMessageOf(self)
     const { incarnation, issuer } = eviction
     if (own === undefined || own.isLeaving || incarnation < own.incarnation) return
-    // The eviction claims an incarnation above this node's current one. Ask the sender for proof:
-    // an alive message that this node signed with that incarnation.
+    // The eviction names a SWIM incarnation number that this node has not reached. It may date from
+    // before a restart, so ask the sender for this node's signed alive message with that number.
     if (incarnation > own.incarnation) this.#memberRequests.want(from, self)
     else if (this.#verifier.isSigned(from, eviction)) this.#localMember.refute(incarnation, issuer)
   }

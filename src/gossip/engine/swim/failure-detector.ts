@@ -16,12 +16,13 @@ import type {
   Ping,
 } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
-import type { PlumtreeLinks } from '../replication/broadcast.ts'
+import type { BroadcastTreeLinks } from '../replication/broadcast.ts'
 import type { Timer } from '../timers.ts'
 import { type LocalHealthMultiplier, PacketLossEstimator } from './lifeguard.ts'
 
 /**
- * A probe in progress. It ends with an ack, or when enough pings have failed to suspect the node.
+ * An ongoing check of whether one node is alive. It ends with an ack, or with the node being
+ * suspected after enough unanswered pings.
  */
 interface Probe {
   readonly node: NodeId
@@ -31,10 +32,10 @@ interface Probe {
   /** The number of times that the wait for an ack was extended because this process stalled. */
   extensions: number
   evidence: number
-  /** The number of peers asked for an indirect ping in this round that have not replied yet. */
+  /** The number of peers that were just asked to ping the target node and have not replied yet. */
   pendingRelays: number
   nacks: number
-  /** True once any peer asked for an indirect ping has replied, with an ack or a nack. */
+  /** True once any peer that was asked to ping the target node has reported a result. */
   hasRelayReport: boolean
   usedRelays: boolean
   timer: Timer | undefined
@@ -50,24 +51,24 @@ interface PendingPing {
 const RTT_WEIGHT = 1 / 8
 const ROUND_RTTS = 3
 /**
- * How many times a probe may restart its wait for acks because this process stalled. The limit does
- * not apply if the stall delayed the probe's own timeout.
+ * If this process is paused while it waits for an ack, the wait starts over, at most this many
+ * times. A timeout that itself fires late always restarts the wait.
  */
 const MAX_EXTENSIONS = 8
 const MAX_SEQUENCE = 2 ** 32
 
 interface ProberDependencies {
   readonly health: LocalHealthMultiplier
-  readonly links: PlumtreeLinks
+  readonly links: BroadcastTreeLinks
   readonly isIdle: () => boolean
   readonly onProbeFailed: (node: NodeId) => void
 }
 
-/** Sends probes, responds to pings and measures the round-trip time to each peer. */
-export class SwimProber {
+/** Pings peers to detect failures, answers their pings and measures round-trip times. */
+export class SwimFailureDetector {
   readonly #ctx: GossipEngineSharedState
   readonly #health: LocalHealthMultiplier
-  readonly #links: PlumtreeLinks
+  readonly #links: BroadcastTreeLinks
   readonly #isIdle: () => boolean
   readonly #onProbeFailed: (node: NodeId) => void
   readonly #loss = new PacketLossEstimator()
@@ -94,8 +95,8 @@ export class SwimProber {
   }
 
   /**
-   * The fields that every ping and ack carries: the member list's hash, and whether this host is
-   * idle.
+   * The fields that every ping and ack from this node carries: a hash of its member list, and
+   * whether its host is without application traffic.
    */
   get ownState(): Pick<Ping, 'digest' | 'isIdle'> {
     const { membership } = this.#ctx
@@ -112,7 +113,7 @@ export class SwimProber {
     this.#rttMs.delete(node)
   }
 
-  /** Starts a probe of a node, unless one is already in progress. */
+  /** Starts checking with pings whether a node is alive, unless such a check is in progress. */
   probe(node: NodeId): void {
     if (node === this.#ctx.self || this.#probes.has(node)) return
     const probe = newProbe(node)
@@ -148,7 +149,10 @@ export class SwimProber {
     this.#ctx.step.emit({ kind: 'probe-answered', node: from, rttMs })
   }
 
-  /** Handles the result (ack or nack) of an indirect ping that a peer sent for this node. */
+  /**
+   * Handles a peer's report on whether a node answered the ping that this node asked the peer to
+   * send.
+   */
   onReport(from: NodeId, { sequence, isAcked }: IndirectPingResult): void {
     const open = this.#open.get(sequence)
     if (open === undefined || open.node !== from || open.isDirect) return
@@ -180,8 +184,8 @@ export class SwimProber {
   }
 
   /**
-   * Waits for a probe round's acks. If this process stalls meanwhile, it waits again, because acks
-   * may be unread in the socket buffer.
+   * Starts the timeout for the pings just sent. If this process is paused meanwhile, the timeout
+   * starts over, because acks may be waiting unread in the socket buffer.
    */
   #awaitAcks(probe: Probe): void {
     const { timers, settings } = this.#ctx
@@ -223,7 +227,9 @@ export class SwimProber {
     this.#onProbeFailed(probe.node)
   }
 
-  /** Ends a probe whose target responded, and counts its unanswered rounds as packet loss. */
+  /**
+   * Ends the check of a node that has answered. Its earlier unanswered pings count as packet loss.
+   */
   #succeed(probe: Probe): void {
     if (this.#probes.get(probe.node) !== probe) return
     const wasSuspected = this.#ctx.membership.suspicionOf(probe.node) !== undefined
@@ -295,8 +301,8 @@ interface Relayed {
 
 const MAX_RELAYED = 1024
 /**
- * The timeout of a ping sent on a peer's behalf, as a fraction of `minRoundMs`. It is below 1, so
- * that the peer receives the nack before its own timeout.
+ * The timeout of a ping sent on a peer's behalf, as a fraction of the normal ping timeout. It is
+ * shorter, so that the peer gets the negative result before its own timeout expires.
  */
 const NACK_TIMEOUT_FRACTION = 0.8
 
@@ -307,11 +313,11 @@ const NACK_TIMEOUT_FRACTION = 0.8
  */
 export class IndirectPingRelay {
   readonly #ctx: GossipEngineSharedState
-  readonly #prober: SwimProber
+  readonly #prober: SwimFailureDetector
   readonly #relayed = new Map<number, Relayed>()
   #sequence: number
 
-  constructor(ctx: GossipEngineSharedState, { prober }: { readonly prober: SwimProber }) {
+  constructor(ctx: GossipEngineSharedState, { prober }: { readonly prober: SwimFailureDetector }) {
     this.#ctx = ctx
     this.#prober = prober
     this.#sequence = Math.floor(ctx.random.next() * MAX_SEQUENCE)
@@ -333,7 +339,9 @@ export class IndirectPingRelay {
     this.#relayed.set(own, { subject, requester, requestSequence: sequence, timer })
   }
 
-  /** Reports success to the requester if the ack matches a relayed ping. */
+  /**
+   * Handles an ack. If it answers a ping sent on a peer's behalf, reports the success to that peer.
+   */
   onAck(from: NodeId, { sequence }: Ack): void {
     if (this.#relayed.get(sequence)?.subject === from) this.#settle(sequence, true)
   }

@@ -1,7 +1,8 @@
 /**
- * Joins the cluster at startup and after losing contact with it. The node sends `join` to seeds and
- * cached members until one replies with `welcome`, then runs anti-entropy with that peer. The join
- * is complete when all records found in that round have arrived, or after a timeout.
+ * Joins the cluster at startup and after losing contact with it. The node sends join requests to
+ * the configured seed addresses and to members saved before its restart. It then fetches the member
+ * list and all records from the first peer that replies (anti-entropy). The join is complete when
+ * they have arrived, or after a timeout.
  */
 import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
@@ -10,15 +11,16 @@ import type { GossipEngineSharedState } from '../context.ts'
 import type { AntiEntropyProtocol } from '../replication/anti-entropy.ts'
 import type { LocalRecordPublisher } from '../replication/local-records.ts'
 import type { MissingRecordFetcher } from '../replication/replicas.ts'
-import type { LocalMember } from './local-member.ts'
+import type { LocalMemberAnnouncer } from './local-member.ts'
 import type { MembershipUpdateHandler } from './updates.ts'
 
 const RETRY_MS = 500
 const SEEDS_PER_TRY = 3
-/** The retry interval of a node that has no reachable peer. */
+/** The interval between join requests while this node cannot reach any peer. */
 const LONE_RETRY_MS = 2000
 /**
- * The interval at which a node that has joined retries a seed that is not an alive cluster member.
+ * How often a node that has joined contacts a configured seed address at which it knows no alive
+ * member. This reconnects the two sides of a partition.
  */
 const SEED_CHECK_MS = 30_000
 const SYNC_RETRY_MS = 1500
@@ -28,17 +30,17 @@ const MAX_CANDIDATES = 64
 
 interface JoinDependencies {
   readonly updates: MembershipUpdateHandler
-  readonly localMember: LocalMember
+  readonly localMember: LocalMemberAnnouncer
   readonly antiEntropy: AntiEntropyProtocol
   readonly missing: MissingRecordFetcher
   readonly localRecords: LocalRecordPublisher
 }
 
-/** Sends join requests to seeds and cached members, and responds to those of other nodes. */
+/** Sends requests to join the cluster, and answers the join requests of other nodes. */
 export class JoinProtocol {
   readonly #ctx: GossipEngineSharedState
   readonly #updates: MembershipUpdateHandler
-  readonly #localMember: LocalMember
+  readonly #localMember: LocalMemberAnnouncer
   readonly #antiEntropy: AntiEntropyProtocol
   readonly #missing: MissingRecordFetcher
   readonly #localRecords: LocalRecordPublisher
@@ -58,7 +60,7 @@ export class JoinProtocol {
     this.#localRecords = dependencies.localRecords
   }
 
-  /** True once the first anti-entropy round has finished or the join has timed out. */
+  /** True once this node has fetched the cluster's state after startup, or has given up waiting. */
   get isComplete(): boolean {
     return this.#isComplete
   }
@@ -83,7 +85,10 @@ export class JoinProtocol {
     this.#ctx.outbox.bulk({ node: from, endpoint: aliveMessage.endpoint }, this.welcome())
   }
 
-  /** Builds the response to a join: this node's alive message and a random sample of peers. */
+  /**
+   * Builds the reply to a join request, which lists this node and a random sample of its alive
+   * peers.
+   */
   welcome(): JoinResponse {
     const { membership, self } = this.#ctx
     const peers = membership.aliveMembers().filter(({ node }) => node !== self)
@@ -99,7 +104,10 @@ export class JoinProtocol {
     this.#ctx.timers.after(SYNC_TIMEOUT_MS, () => this.#complete())
   }
 
-  /** Starts anti-entropy with a peer, and retries with a random peer until a round finishes. */
+  /**
+   * Fetches the cluster's state from a peer (anti-entropy). Retries with a random peer until one
+   * exchange finishes.
+   */
   #syncWith(peer: NodeId): void {
     this.#antiEntropy.open(peer)
     const { timers, membership, self } = this.#ctx
@@ -116,7 +124,10 @@ export class JoinProtocol {
     this.check()
   }
 
-  /** Completes the join once the initial anti-entropy round has delivered all records. */
+  /**
+   * Marks the join as complete once this node has synchronized with a peer and no record is
+   * missing.
+   */
   check(): void {
     if (!this.#isComplete && this.#isSynced && this.#missing.size === 0) this.#complete()
   }
@@ -153,7 +164,8 @@ export class JoinProtocol {
   }
 
   /**
-   * Periodically contacts a seed that is not an alive member, in order to heal a network partition.
+   * Periodically sends a join request to a configured seed address at which no alive member is
+   * known. This reconnects the two sides of a network partition.
    */
   #watchSeeds(): void {
     const { membership, timers, outbox } = this.#ctx

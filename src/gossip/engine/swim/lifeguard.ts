@@ -8,17 +8,21 @@
 
 const MAX_SCORE = 8
 /**
- * The local health score improves at most once per this interval. Otherwise frequent acks would
- * make an overloaded node look healthy between stalls, and it would suspect healthy peers.
+ * After an overload, this node's lengthened ping timeouts shrink by at most one level per this
+ * interval. If every ack shrank them, a node that is still overloaded would suspect healthy peers.
  */
 const RECOVERY_MS = 1000
 /**
- * The cap on the estimated time that received packets wait for this process. Without it, a paused
- * process would measure arbitrarily long delays.
+ * The upper limit for the estimate of how long an overload of this process delays acks. Without it,
+ * one long pause would lengthen the ping timeouts without bound.
  */
 const MAX_LAG_MS = 5000
 
-/** Lifeguard's local health multiplier: a score from 0 (healthy) to 8. */
+/**
+ * Scores how overloaded this node is, from 0 (healthy) to 8. A higher score lengthens its ping
+ * timeouts, so that it does not blame peers for its own slowness (Lifeguard's local health
+ * multiplier).
+ */
 export class LocalHealthMultiplier {
   #score = 0
   #roundTripsMs: readonly number[] = [0, 0, 0]
@@ -29,19 +33,24 @@ export class LocalHealthMultiplier {
     return this.#score
   }
 
-  /** The number of stalls of this process since it started. */
+  /**
+   * The number of times that this process was found paused or overloaded, from a timer firing late.
+   */
   get stallCount(): number {
     return this.#stallCount
   }
 
-  /** The multiplier for probe intervals and timeouts. */
+  /**
+   * The factor by which ping intervals and timeouts are lengthened: 1 normally, up to 9 under
+   * overload.
+   */
   get factor(): number {
     return 1 + this.#score
   }
 
   /**
-   * The estimated time that received packets wait for this process: the shortest of the last three
-   * RTTs, or 0 while this node is healthy.
+   * An estimate of how long an overload of this process delays acks. It is the shortest of the last
+   * three round-trip times, or 0 while this node is not overloaded.
    */
   get lagMs(): number {
     return this.#score === 0 ? 0 : Math.min(MAX_LAG_MS, ...this.#roundTripsMs)
@@ -75,9 +84,9 @@ const MIN_RELAY_LOSS = 0.04
 const MAX_LOSS = 0.9
 
 /**
- * Estimates the loss rate of direct pings to alive nodes, and from it how strongly a missed ack
- * indicates a failure. That weight (`evidence`) is −ln of the probability that packet loss explains
- * the miss, so the weights of independent misses add up.
+ * Estimates the network's packet loss from pings to alive nodes. The higher the loss, the less a
+ * missing ack indicates a failed node. Each missing ack adds −ln(loss probability) to that node's
+ * failure score.
  */
 export class PacketLossEstimator {
   #pingLoss = 0
@@ -96,9 +105,9 @@ export class PacketLossEstimator {
   }
 
   /**
-   * The amount added to a probed node's failure score if a relaying peer ignores an indirect ping
-   * request. Under high packet loss it is less than for a direct ping: the path to the relay can
-   * fail too.
+   * The amount added to a node's failure score when a peer that was asked to ping it does not reply
+   * at all. Under high packet loss this counts less than a missed direct ping, because the request
+   * to that peer may have been lost too.
    */
   get relayEvidence(): number {
     return -Math.log(clamp(1 - (1 - this.#pingLoss) ** 2, MIN_RELAY_LOSS))

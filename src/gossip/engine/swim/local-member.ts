@@ -1,26 +1,29 @@
 /**
- * The membership information that this node provides to its peers. `LocalMember` signs this node's
- * own alive message. `MemberStateRequestHandler` serves requests for the state of specific members,
- * including the queries of hosts that check whether they are clones.
+ * Provides membership information to peers. `LocalMemberAnnouncer` signs and broadcasts this node's
+ * own SWIM alive message. `MemberStateRequestHandler` answers questions about specific members,
+ * including those of a starting host that checks whether its node id is already in use.
  */
 import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
 import type {
   AliveMessage,
-  CloneCheckQuery,
+  DuplicateNodeIdQuery,
   MemberStateRequest,
   Message,
 } from '../../wire/messages.ts'
 import type { GossipEngineOptions, GossipEngineSharedState } from '../context.ts'
 import type { MessageDestination } from '../effects.ts'
-import type { Broadcaster } from '../replication/broadcast.ts'
+import type { NeighbourBroadcaster } from '../replication/broadcast.ts'
 import type { LocalHealthMultiplier } from './lifeguard.ts'
 
-/** Owns this node's alive message and floods it whenever the incarnation changes. */
-export class LocalMember {
+/**
+ * Holds the signed SWIM alive message with which this node announces itself. It broadcasts a new
+ * one when the node changes its address, leaves, or refutes a suspicion.
+ */
+export class LocalMemberAnnouncer {
   readonly #ctx: GossipEngineSharedState
   readonly #health: LocalHealthMultiplier
-  readonly #broadcaster: Broadcaster
+  readonly #broadcaster: NeighbourBroadcaster
   #endpoint: Endpoint
   #aliveMessage: AliveMessage
 
@@ -30,7 +33,7 @@ export class LocalMember {
     {
       health,
       broadcaster,
-    }: { readonly health: LocalHealthMultiplier; readonly broadcaster: Broadcaster },
+    }: { readonly health: LocalHealthMultiplier; readonly broadcaster: NeighbourBroadcaster },
   ) {
     this.#ctx = ctx
     this.#health = health
@@ -48,7 +51,10 @@ export class LocalMember {
     this.#ctx.membership.announce(this.#aliveMessage)
   }
 
-  /** Refutes a suspicion by announcing an incarnation above the suspected one. */
+  /**
+   * Announces that this node is alive after a peer suspected it. The announcement has a higher SWIM
+   * incarnation number, which overrides the suspicion.
+   */
   refute(incarnation: number, reporter: NodeId): void {
     this.#health.worsen(this.#ctx.step.nowMs)
     const next = Math.max(incarnation, this.#aliveMessage.incarnation) + 1
@@ -56,7 +62,7 @@ export class LocalMember {
     this.#ctx.step.emit({ kind: 'self-refuted', reporter, incarnation: next })
   }
 
-  /** Announces a new endpoint. */
+  /** Announces this node's new gossip address and port to the cluster. */
   move(endpoint: Endpoint): void {
     this.#endpoint = endpoint
     this.#announce(this.#aliveMessage.incarnation + 1, this.#aliveMessage.isLeaving)
@@ -97,7 +103,7 @@ const MAX_IN_DATAGRAMS = 4
 const CLONE_WINDOW_MS = 5000
 
 interface CloneCandidate {
-  /** The node id that a starting host found in its state directory and suspects to be a copy. */
+  /** The node id that a starting host has asked about, to find out whether another host uses it. */
   readonly node: NodeId
   readonly from: Required<MessageDestination>
   readonly atMs: number
@@ -106,13 +112,13 @@ interface CloneCandidate {
 /** Sends and serves requests for the alive and suspect messages of specific members. */
 export class MemberStateRequestHandler {
   readonly #ctx: GossipEngineSharedState
-  readonly #localMember: LocalMember
+  readonly #localMember: LocalMemberAnnouncer
   /** The last two hosts that asked whether their node id is in use, the most recent first. */
   #candidates: readonly CloneCandidate[] = []
 
   constructor(
     ctx: GossipEngineSharedState,
-    { localMember }: { readonly localMember: LocalMember },
+    { localMember }: { readonly localMember: LocalMemberAnnouncer },
   ) {
     this.#ctx = ctx
     this.#localMember = localMember
@@ -127,10 +133,10 @@ export class MemberStateRequestHandler {
   }
 
   /**
-   * Responds to a host that asks whether its node id is already in use. If two hosts ask about the
-   * same id, both are notified that they are clones.
+   * Answers a starting host that asks whether its node id is already in use. If two hosts ask about
+   * the same id, both are notified that they were cloned from the same disk.
    */
-  onCloneQuery(query: CloneCheckQuery, from: Required<MessageDestination>): void {
+  onCloneQuery(query: DuplicateNodeIdQuery, from: Required<MessageDestination>): void {
     const { self, step, outbox, membership } = this.#ctx
     const { node } = query
     const known = membership.aliveMessageOf(node)
@@ -146,8 +152,8 @@ export class MemberStateRequestHandler {
     })
     const otherHost = last === undefined || isHere(last) ? earlier : last
     this.#candidates = [{ node, from, atMs: step.nowMs }, ...(otherHost ? [otherHost] : [])]
-    // Report a clone only if the source addresses alternate (A, B, A). The sequence A, B could be a
-    // single host that changed its address.
+    // Report two hosts with the same node id only if their queries alternate between two source
+    // addresses (A, B, A). The sequence A, B could be a single host that changed its address.
     if (last === undefined || isHere(last) || !isHere(earlier)) return
     for (const to of [last.from, from]) outbox.urgent(to, query)
   }

@@ -1,7 +1,7 @@
 /**
- * The member list. A member's state is derived from its latest alive message and the suspect
- * messages about that incarnation. This file only stores that state and keeps its digests current;
- * `updates.ts` verifies the messages and runs the timers.
+ * The list of cluster members. A member's state follows from its latest SWIM alive message and any
+ * suspect messages about it. This file only stores that state, and a hash tree over it for
+ * comparison with peers. `updates.ts` verifies the messages and runs the timers.
  */
 import type { Random } from '../../../base/random.ts'
 import type { MemberState, NodeId } from '../../../model/node.ts'
@@ -14,8 +14,11 @@ import type {
 import { DigestTree } from '../replication/digest-tree.ts'
 import type { GossipEngineSettings } from '../settings.ts'
 
-/** How a received message relates to the member list. Only a `new` message is applied. */
-export type MembershipMessageClassification = 'new' | 'known' | 'unknown-node' | 'forgotten-node'
+/**
+ * Whether a received SWIM alive or suspect message is new, is already known, or concerns a node
+ * that is unknown or was removed (forgotten). Only a `new` message is applied.
+ */
+export type MembershipMessageFreshness = 'new' | 'known' | 'unknown-node' | 'forgotten-node'
 
 interface Forgotten {
   readonly incarnation: number
@@ -28,7 +31,7 @@ const MAX_FORGOTTEN = 100_000
  * The member list. Callers must verify a message's signature before applying it. Every change
  * updates the list's hash tree immediately and is reported to `onChange`.
  */
-export class Membership {
+export class /*@rename MemberList*/ Membership {
   readonly digests: DigestTree = new DigestTree()
   readonly #aliveMessages = new Map<NodeId, AliveMessage>()
   /** The member ids as an array, for random selection in constant time. */
@@ -72,7 +75,7 @@ export class Membership {
     return this.#aliveMessages.values()
   }
 
-  /** Returns the alive messages of the members whose state is `alive`. */
+  /** Returns the latest signed announcement of every member that is currently considered alive. */
   aliveMembers(): AliveMessage[] {
     return [...this.aliveMessages()].filter(({ node }) => this.stateOf(node) === 'alive')
   }
@@ -81,7 +84,7 @@ export class Membership {
     return this.#suspicions.get(node)
   }
 
-  /** Returns the suspicions of all suspect and dead members. */
+  /** Returns every suspect or dead member, with the suspect messages received about it. */
   suspicions(): Iterable<readonly [NodeId, MemberSuspicion]> {
     return this.#suspicions
   }
@@ -106,19 +109,25 @@ export class Membership {
   }
 
   /** Checks whether an alive message is new. It runs before the more expensive signature check. */
-  classifyAlive({ node, incarnation }: AliveMessage): MembershipMessageClassification {
+  classifyAlive({ node, incarnation }: AliveMessage): MembershipMessageFreshness {
     const known = this.#aliveMessages.get(node)
     if (known !== undefined) return incarnation > known.incarnation ? 'new' : 'known'
     return this.isForgotten(node, incarnation) ? 'forgotten-node' : 'new'
   }
 
-  /** True if the node was removed from the member list with this incarnation or a higher one. */
+  /**
+   * True if the node was removed from the member list, and a message with this SWIM incarnation
+   * number is too old to add it again.
+   */
   isForgotten(node: NodeId, incarnation: number): boolean {
     const forgotten = this.#forgotten.get(node)
     return forgotten !== undefined && incarnation <= forgotten.incarnation
   }
 
-  /** Returns a removed member's last incarnation, for as long as it is blocked from rejoining. */
+  /**
+   * Returns the SWIM incarnation number that a member had when it was removed. It needs a higher
+   * one to rejoin. Returns undefined if no such restriction applies.
+   */
   forgottenIncarnationOf(node: NodeId): number | undefined {
     return this.#forgotten.get(node)?.incarnation
   }
@@ -131,7 +140,7 @@ export class Membership {
     subject,
     incarnation,
     reporter,
-  }: UnsignedMessage<SuspectMessage>): MembershipMessageClassification {
+  }: UnsignedMessage<SuspectMessage>): MembershipMessageFreshness {
     const known = this.#aliveMessages.get(subject)
     // Do not report a removed member as unknown. The caller would request that member's state and
     // receive this suspect message again, in an endless loop.
@@ -144,7 +153,7 @@ export class Membership {
     return isOld || suspectMessages.length >= this.#maxReporters ? 'known' : 'new'
   }
 
-  /** Applies a new alive message, which clears any suspicion of earlier incarnations. */
+  /** Stores a member's new SWIM alive message. The member is then no longer suspect or dead. */
   announce(aliveMessage: AliveMessage): void {
     const { node } = aliveMessage
     const before = this.#aliveMessages.get(node)
@@ -157,7 +166,9 @@ export class Membership {
     })
   }
 
-  /** Applies a new suspect message and returns the updated suspicion. */
+  /**
+   * Stores a new SWIM suspect message, and returns all current suspect messages about that member.
+   */
   suspect(suspectMessage: SuspectMessage, nowMs: number): MemberSuspicion {
     const { subject } = suspectMessage
     const before = this.#suspicions.get(subject)
@@ -178,7 +189,7 @@ export class Membership {
     this.#onChange(node)
   }
 
-  /** Sets the version of a member's records that this node has replicated. */
+  /** Notes that this node's copy of a member's gossip records is up to date as of `version`. */
   setStoredVersion(node: NodeId, version: number): void {
     this.#change(node, () => this.#storedVersions.set(node, version))
   }
@@ -205,7 +216,9 @@ export class Membership {
     if (this.#forgotten.size > MAX_FORGOTTEN && oldest !== undefined) this.#forgotten.delete(oldest)
   }
 
-  /** Drops the removed members whose block on rejoining has expired. */
+  /**
+   * Deletes the expired entries of the list that stops old messages from re-adding removed members.
+   */
   expireForgotten(nowMs: number): void {
     for (const [node, { untilMs }] of this.#forgotten) {
       if (untilMs <= nowMs) this.#forgotten.delete(node)
@@ -213,7 +226,8 @@ export class Membership {
   }
 
   /**
-   * Returns a member's incarnation, suspicion flag and record version, for anti-entropy to compare.
+   * Returns the summary of a member that two nodes compare to find differences in their member
+   * lists.
    */
   rowOf(node: NodeId): MemberSyncState | undefined {
     const aliveMessage = this.#aliveMessages.get(node)
@@ -237,7 +251,10 @@ export class Membership {
   }
 }
 
-/** The suspect messages about one incarnation of a member, kept after it is declared dead. */
+/**
+ * The SWIM suspect messages that report a member as failed. They are kept when the member is
+ * declared dead, and discarded if it announces that it is alive.
+ */
 export interface MemberSuspicion {
   readonly suspectMessages: readonly SuspectMessage[]
   readonly sinceMs: number
@@ -245,8 +262,8 @@ export interface MemberSuspicion {
 }
 
 /**
- * Returns the time from the first suspect message until the member is declared dead. It shrinks
- * logarithmically with each further reporter.
+ * Returns the time from the first suspect message about a member until it is declared dead. The
+ * time shrinks logarithmically with the number of nodes that suspect the member.
  *
  * **Source:** Lifeguard (arXiv 1707.00788) §IV-B
  */

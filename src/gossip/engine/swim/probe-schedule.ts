@@ -1,11 +1,10 @@
 /**
- * Schedules the failure detector's probes. Their targets are the nodes that follow this node in the
- * node id rings (`../rings.ts`), a random member and, occasionally, a dead member.
+ * Schedules the failure detector's pings. This node regularly pings up to four neighbours
+ * (`../rings.ts`) and a random member, and occasionally a dead member.
  *
- * Frequent pings detect failures early and repair lost broadcasts. Neither matters for an idle
- * target, which is a host without application traffic in an unchanging cluster. One peer pings such
- * a host slowly. Its other monitoring peers ping it only often enough to keep their transport
- * sessions alive.
+ * Frequent pings detect failures early and reveal lost broadcasts. Neither matters for a host
+ * without application traffic in an unchanging cluster. One peer pings such an idle host slowly.
+ * Its other peers ping it only often enough to keep their encryption sessions from expiring.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { Ack, Ping } from '../../wire/messages.ts'
@@ -13,10 +12,10 @@ import { NEIGHBOUR_RING_COUNT } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import { isSameDigest } from '../replication/digest-tree.ts'
 import type { Timer } from '../timers.ts'
-import type { SwimProber } from './failure-detector.ts'
+import type { SwimFailureDetector } from './failure-detector.ts'
 import type { LocalHealthMultiplier } from './lifeguard.ts'
 
-/** The placeholder for the probe target that is picked at random each time. */
+/** Stands in for a node id in the timer that pings a different random member each time. */
 const RANDOM_TARGET = 'anyone'
 type ProbeTarget = NodeId | typeof RANDOM_TARGET
 
@@ -25,18 +24,27 @@ type ProbeTarget = NodeId | typeof RANDOM_TARGET
  * rate for this long. The pings help to spread the change.
  */
 const IDLE_HOLDOFF_MS = 2000
-/** The longest ping interval for an idle node: half of the transport's session idle timeout. */
+/**
+ * The longest interval between pings to a node without application traffic. It is half the time
+ * after which an unused encryption session expires.
+ */
 const KEEP_ALIVE_MS = 60_000
-/** The maximum of a jittered interval, as a multiple of its mean. */
+/** Ping intervals vary randomly by ±25 %, so the longest is this multiple of the mean. */
 const MAX_JITTER = 1.25
 
-/** Runs one timer per probe target. */
+/**
+ * Decides when the failure detector pings each node that this node monitors, with one timer per
+ * node.
+ */
 export class ProbeSchedule {
   readonly #ctx: GossipEngineSharedState
-  readonly #prober: SwimProber
+  readonly #prober: SwimFailureDetector
   readonly #health: LocalHealthMultiplier
   readonly #timers = new Map<ProbeTarget, Timer>()
-  /** The probe targets whose last ping or ack reported no traffic and an identical member list. */
+  /**
+   * The monitored nodes that may be pinged less often. Each has reported that it has no application
+   * traffic, and has the same member list as this node.
+   */
   readonly #idleTargets = new Set<ProbeTarget>()
   #isIdle = false
   #changedMs = 0
@@ -44,7 +52,10 @@ export class ProbeSchedule {
 
   constructor(
     ctx: GossipEngineSharedState,
-    { prober, health }: { readonly prober: SwimProber; readonly health: LocalHealthMultiplier },
+    {
+      prober,
+      health,
+    }: { readonly prober: SwimFailureDetector; readonly health: LocalHealthMultiplier },
   ) {
     this.#ctx = ctx
     this.#prober = prober
@@ -95,7 +106,10 @@ export class ProbeSchedule {
     } else if (this.#idleTargets.delete(from)) this.#expedite(from)
   }
 
-  /** Brings a target's next probe forward if it is more than one probe interval away. */
+  /**
+   * Reschedules the next ping of a node to an earlier time, if it is more than one ping interval
+   * away.
+   */
   #expedite(target: ProbeTarget): void {
     const { step, random } = this.#ctx
     const intervalMs = this.#intervalMs(target)
@@ -115,8 +129,9 @@ export class ProbeSchedule {
   }
 
   /**
-   * Returns the time between this node's probes of a target. It is scaled by the number of peers
-   * (up to four) that probe the same target, and grows while this node is overloaded.
+   * Returns the time between this node's pings of a target node. Up to four peers share the pinging
+   * of one node, so the configured interval is multiplied by their number. It is longer still if
+   * this node is overloaded or the target has no application traffic.
    */
   #intervalMs(target: ProbeTarget): number {
     const { settings, probeTargets, membership } = this.#ctx

@@ -9,17 +9,17 @@ import type { MemberState, NodeId } from '../../../model/node.ts'
 import type { AliveMessage, SuspectMessage } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { AntiEntropyProtocol } from '../replication/anti-entropy.ts'
-import type { Broadcaster } from '../replication/broadcast.ts'
+import type { NeighbourBroadcaster } from '../replication/broadcast.ts'
 import type { Timer } from '../timers.ts'
 import type { MemberEvictionProtocol } from './evictions.ts'
-import type { LocalMember, MemberStateRequestHandler } from './local-member.ts'
+import type { LocalMemberAnnouncer, MemberStateRequestHandler } from './local-member.ts'
 import { computeSuspicionTimeoutMs } from './members.ts'
 import type { RemovedMemberTracker, SuspicionAndEvictionVerifier } from './verifier.ts'
 
 interface MembershipUpdatesDependencies {
   readonly verifier: SuspicionAndEvictionVerifier
-  readonly broadcaster: Broadcaster
-  readonly localMember: LocalMember
+  readonly broadcaster: NeighbourBroadcaster
+  readonly localMember: LocalMemberAnnouncer
   readonly memberRequests: MemberStateRequestHandler
   readonly forgottenMembers: RemovedMemberTracker
   readonly evictions: MemberEvictionProtocol
@@ -31,8 +31,8 @@ interface MembershipUpdatesDependencies {
 export class MembershipUpdateHandler {
   readonly #ctx: GossipEngineSharedState
   readonly #verifier: SuspicionAndEvictionVerifier
-  readonly #broadcaster: Broadcaster
-  readonly #localMember: LocalMember
+  readonly #broadcaster: NeighbourBroadcaster
+  readonly #localMember: LocalMemberAnnouncer
   readonly #memberRequests: MemberStateRequestHandler
   readonly #forgottenMembers: RemovedMemberTracker
   readonly #evictions: MemberEvictionProtocol
@@ -69,7 +69,8 @@ export class MembershipUpdateHandler {
     if (verdict === 'forgotten-node') {
       step.emit({ kind: 'rejected', from, reason: 'forgotten-node', message: 'announcement' })
       if (from !== node) this.#evictions.notifyStalePeer(from, node, aliveMessage.incarnation)
-      // Prompt the removed node to rejoin with a higher incarnation, unless it is leaving.
+      // This node has removed the sender from its member list. Ask the sender to rejoin, unless it
+      // is leaving the cluster.
       else if (!aliveMessage.isLeaving) this.#forgottenMembers.promptRejoin(aliveMessage)
       return
     }
@@ -77,7 +78,8 @@ export class MembershipUpdateHandler {
     membership.announce(aliveMessage)
     this.#timers.get(node)?.cancel()
     this.#timers.delete(node)
-    // Alive messages loaded from this node's own cache file are not new, so they are not flooded.
+    // Forward the message to the neighbours, unless this node loaded it from its own disk at
+    // startup.
     if (from !== self) this.#broadcaster.flood(aliveMessage, from)
     this.#onTransition(node, before, from)
   }
@@ -87,8 +89,9 @@ export class MembershipUpdateHandler {
     const { subject, incarnation, reporter } = suspectMessage
     if (subject === self) {
       const own = membership.aliveMessageOf(self)?.incarnation ?? 0
-      // The suspect message claims an incarnation above this node's current one. Ask the sender for
-      // proof: an alive message that this node signed with that incarnation.
+      // The message names a SWIM incarnation number that this node has not reached. It may date
+      // from before a restart, so ask the sender for this node's signed alive message with that
+      // number.
       if (incarnation > own) this.#memberRequests.want(from, self)
       if (incarnation !== own || !this.#verifier.isSigned(from, suspectMessage)) return
       this.#localMember.refute(incarnation, reporter)
@@ -105,7 +108,7 @@ export class MembershipUpdateHandler {
     if (!suspicion.isDead) this.#scheduleDeath(subject)
   }
 
-  /** Signs and applies this node's own suspicion of a member whose probe failed. */
+  /** Marks a member as suspect because it did not answer this node's pings, and broadcasts that. */
   suspect(subject: NodeId): void {
     const { membership, signer, self } = this.#ctx
     const incarnation = membership.aliveMessageOf(subject)?.incarnation
@@ -122,8 +125,8 @@ export class MembershipUpdateHandler {
   }
 
   /**
-   * Handles an alive message that this node signed before a restart, by announcing a higher
-   * incarnation.
+   * Handles an alive message about this node itself. If it dates from before a restart and could
+   * override the current one, the node announces a higher SWIM incarnation number.
    */
   #onOwnAlive(aliveMessage: AliveMessage): void {
     const { membership, signer, self } = this.#ctx

@@ -1,7 +1,7 @@
 /**
- * Verifies the signatures of suspect and eviction messages. The public key normally comes from the
- * author's alive message in the member list. A suspicion of this node may also come from a node
- * that was removed from the list, whose key `RemovedMemberTracker` provides.
+ * Verifies the signatures of suspect and eviction messages. The author's public key normally comes
+ * from the member list. After a long partition, the author may have been removed from that list.
+ * `RemovedMemberTracker` then provides its key, so that this node can refute its suspicion.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { AliveMessage, EvictionMessage, SuspectMessage } from '../../wire/messages.ts'
@@ -14,16 +14,16 @@ interface ForgottenMember {
 }
 
 /**
- * The minimum interval between prompts to a removed member to rejoin. Without it, two nodes that
- * removed each other would exchange prompts forever.
+ * The minimum interval between two requests to a removed member to rejoin the cluster. Without it,
+ * two nodes that have removed each other would exchange such requests forever.
  */
 const PROMPT_INTERVAL_MS = 1000
 const MAX_FORGOTTEN_MEMBERS = 256
 
 /**
- * Tracks nodes that were removed from the member list but have contacted this node again. Each is
- * sent a suspect message, which makes it raise its incarnation and rejoin. Its public key is kept
- * in order to verify its own suspect messages, which it sends after a long partition.
+ * Tracks nodes that were removed from the member list but have contacted this node again, e.g.
+ * after a long partition. It asks each to rejoin. It also keeps their public keys, because such a
+ * node may in turn suspect this node, and that message must be verified.
  */
 export class RemovedMemberTracker {
   readonly #ctx: GossipEngineSharedState
@@ -37,7 +37,10 @@ export class RemovedMemberTracker {
     return this.#forgottenMembers.get(node)?.aliveMessage.publicKey
   }
 
-  /** Sends a suspect message to a removed member, so that it rejoins with a higher incarnation. */
+  /**
+   * Makes a removed member rejoin, by sending it a SWIM suspect message about itself. The member
+   * refutes that with a higher incarnation number, which all nodes accept.
+   */
   promptRejoin(aliveMessage: AliveMessage): void {
     const { membership, signer, outbox, self, step } = this.#ctx
     const { node, endpoint, incarnation } = aliveMessage
