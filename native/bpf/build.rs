@@ -25,8 +25,9 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Debian's multiarch layout keeps `<asm/types.h>` in a directory per architecture. The build
-/// host's copy works for every target, because the programs are the same on all of them.
+/// Compiles one BPF source file with clang. On Debian, `<asm/types.h>` is in a directory per
+/// architecture, so the build host's directory is added to the include path. That also works when
+/// cross-compiling, because the BPF programs are the same on every architecture.
 fn compile(program: &str, output: &Path) -> Result<(), String> {
     let clang = env::var_os("CLANG").unwrap_or_else(|| "clang".into());
     let source = format!("src/{program}.bpf.c");

@@ -16,7 +16,7 @@ use navstar_kernel::bpf::feature::probe_bpf_features;
 use navstar_kernel::bpf::link::{is_link_attached, read_link_state};
 use navstar_kernel::bpf::map::OpenBpfMap;
 use navstar_kernel::bpf::object::{BpfObjectLoadOptions, LoadedBpfObject};
-use navstar_kernel::bpf::worker::{BpfHandle, BpfRegistry, queue_bpf_job};
+use navstar_kernel::bpf::worker::{BpfHandle, BpfHandleTable, queue_bpf_job};
 
 use crate::bpf_map::BpfMap;
 use crate::operation::{AddonError, PromiseSettler, create_promise};
@@ -32,10 +32,10 @@ impl From<BpfError> for AddonError {
 /// Runs `work` on the thread that performs all BPF operations and returns a promise of its result.
 pub(crate) fn run<T: ToNapiValue + Send + 'static>(
     env: &Env,
-    work: impl FnOnce(&mut BpfRegistry) -> AddonResult<T> + Send + 'static,
+    work: impl FnOnce(&mut BpfHandleTable) -> AddonResult<T> + Send + 'static,
 ) -> Result<PromiseRaw<'_, T>> {
     create_promise(env, |deferred: PromiseSettler<T>| {
-        let job = move |registry: &mut BpfRegistry| {
+        let job = move |registry: &mut BpfHandleTable| {
             deferred.run(|| work(registry));
         };
         Ok(queue_bpf_job(job)?)
@@ -77,7 +77,7 @@ pub struct BpfAttachOptions {
     pub link_pin: String,
 }
 
-/// The state of a pinned BPF link.
+/// Describes a pinned BPF link, the kernel object that keeps a program attached to a cgroup.
 #[napi(object)]
 pub struct BpfLinkState {
     /// False if the cgroup that the BPF link was attached to has been removed.
@@ -109,8 +109,9 @@ impl BpfObject {
         })
     }
 
-    /// Returns a new handle to one of the object's maps, with its own audit baseline. If the map
-    /// does not exist, every operation on the handle rejects with code `BPF_CLOSED`.
+    /// Returns a new handle to one of this BPF object's maps. Each handle separately tracks the
+    /// content that it expects, for `BpfMap.audit`. If the map does not exist, every operation on
+    /// the handle rejects with code `BPF_CLOSED`.
     #[napi(catch_unwind)]
     pub fn map(&self, env: &Env, name: String) -> Result<BpfMap> {
         let (object, handle) = (self.handle, BpfHandle::allocate());
@@ -126,8 +127,9 @@ impl BpfObject {
         Ok(BpfMap::new(handle))
     }
 
-    /// Attaches a program to a cgroup and pins the link. An existing pinned link is adopted if its
-    /// program, maps, constants and cgroup are the same. Otherwise it is replaced without a gap.
+    /// Attaches a program to a cgroup and pins the resulting BPF link. If a link is already pinned
+    /// with the same program, maps, constants and cgroup, it is kept. Otherwise it is replaced, and
+    /// a program stays attached throughout.
     ///
     /// Rejects with code `BPF_UNKNOWN`, `BPF_ATTACH`, `BPF_PIN` or `BPF_FACTS`. The previous
     /// program then stays attached.
@@ -148,7 +150,8 @@ impl BpfObject {
         })
     }
 
-    /// True if the pinned link already runs this program, so that `attachCgroup` would adopt it.
+    /// True if the pinned BPF link already attaches an identical program to this cgroup, so that
+    /// `attachCgroup` would change nothing.
     ///
     /// Rejects with code `BPF_UNKNOWN`, `BPF_ATTACH`, `BPF_PIN` or `BPF_FACTS`.
     #[napi(catch_unwind)]

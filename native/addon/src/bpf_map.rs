@@ -71,8 +71,9 @@ impl BpfMap {
         self.run(env, move |map| map.delete(&keys))
     }
 
-    /// Reads all entries and stores them as the baseline for [`BpfMap::audit`]. The result is
-    /// complete only if the map is not modified during the dump.
+    /// Reads all entries of the map. They are also remembered as its expected content, with which
+    /// [`BpfMap::audit`] compares it later. The result is complete only if the map is not modified
+    /// during the dump.
     ///
     /// Rejects with code `BPF_MAP` or `BPF_CLOSED`.
     #[napi(catch_unwind)]
@@ -85,10 +86,12 @@ impl BpfMap {
         })
     }
 
-    /// Checks the map for external changes. Resolves with true if it matches the last dump plus the
-    /// successful writes through this handle, and with false if it differs or was never dumped. All
-    /// other operations take priority. In a large, sparse map, an added entry may take up to 16
-    /// audits to detect.
+    /// Checks whether another program has changed the map. The expected content is the last dump
+    /// plus the successful writes through this handle. Resolves with true if the map has that
+    /// content, and with false if it differs or was never dumped.
+    ///
+    /// The check runs only while no other BPF operation is queued. In a large, sparse map, it may
+    /// take up to 16 checks to detect an added entry.
     ///
     /// Rejects with code `BPF_MAP` or `BPF_CLOSED`.
     #[napi(catch_unwind)]

@@ -6,10 +6,11 @@ use napi_derive::napi;
 use navstar_kernel::conntrack as kernel;
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::{AddonError, from_json};
+use crate::operation::{AddonError, parse_json_argument};
 
-/// The conntrack methods. They pass lists as JSON, with the types in `src/kernel/conntrack.ts`, and
-/// reject with code `INVALID_ARGUMENT`, `NETLINK_…` or `NAMESPACE_…`.
+/// The methods of `NetworkNamespace` that list, delete and create conntrack entries. Lists are
+/// passed as JSON, with the types in `src/kernel/conntrack.ts`. The methods reject with code
+/// `INVALID_ARGUMENT`, `NETLINK_…` or `NAMESPACE_…`.
 #[napi]
 impl NetworkNamespace {
     /// Lists the conntrack entries that match any of the given flow filters.
@@ -20,7 +21,7 @@ impl NetworkNamespace {
         flows: String,
     ) -> Result<PromiseRaw<'env, String>> {
         self.read(env, move |sockets| {
-            let flows: Vec<_> = from_json(&flows)?;
+            let flows: Vec<_> = parse_json_argument(&flows)?;
             Ok(kernel::list_entries(sockets.netfilter()?, &flows)?)
         })
     }
@@ -41,7 +42,7 @@ impl NetworkNamespace {
         flows: String,
     ) -> Result<PromiseRaw<'env, u32>> {
         self.run(env, move |sockets| {
-            let flows: Vec<_> = from_json(&flows)?;
+            let flows: Vec<_> = parse_json_argument(&flows)?;
             let deleted = kernel::delete_entries(sockets.netfilter()?, &flows)?;
             Ok::<_, AddonError>(u32::try_from(deleted).unwrap_or(u32::MAX))
         })
@@ -55,7 +56,7 @@ impl NetworkNamespace {
         flows: String,
     ) -> Result<PromiseRaw<'env, u32>> {
         self.run(env, move |sockets| {
-            let flows: Vec<_> = from_json(&flows)?;
+            let flows: Vec<_> = parse_json_argument(&flows)?;
             let deleted = kernel::delete_unreplied_entries(sockets.netfilter()?, &flows)?;
             Ok::<_, AddonError>(u32::try_from(deleted).unwrap_or(u32::MAX))
         })
@@ -71,7 +72,7 @@ impl NetworkNamespace {
         timeout_seconds: u32,
     ) -> Result<PromiseRaw<'env, u32>> {
         self.run(env, move |sockets| {
-            let connections: Vec<_> = from_json(&connections)?;
+            let connections: Vec<_> = parse_json_argument(&connections)?;
             let tracked = kernel::track_established_connections(
                 sockets.netfilter()?,
                 &connections,

@@ -7,10 +7,11 @@ use navstar_kernel::ipvs::VirtualService;
 use navstar_kernel::netlink::NetlinkError;
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::{Refusal, from_json, to_json};
+use crate::operation::{Refusal, parse_json_argument, to_json};
 
-/// The number of IPVS services whose destinations are read in one call. It is small because IPVS
-/// changes run on the same thread and must wait for the read.
+/// The number of IPVS services whose destinations (real servers) are read in one call from
+/// JavaScript. It is small because reads and writes share one thread, so a long read delays changes
+/// to IPVS.
 const SERVICES_PER_CHUNK: usize = 16;
 
 /// The IPVS methods. They pass lists as JSON, with the types in `src/kernel/ipvs.ts`, and reject
@@ -40,8 +41,9 @@ impl NetworkNamespace {
         })
     }
 
-    /// Lists the destinations of the IPVS services in one JSON chunk that `ipvsServices` returned.
-    /// A deleted service has an empty list. Rejects with the same codes as `ipvsServices`.
+    /// Lists the destinations (real servers) of several IPVS services. The services are given as
+    /// one of the JSON strings that `ipvsServices` returned. A service that has since been deleted
+    /// has an empty list. Rejects with the same codes as `ipvsServices`.
     #[napi(catch_unwind)]
     pub fn ipvs_destinations<'env>(
         &self,
@@ -51,7 +53,7 @@ impl NetworkNamespace {
         self.run(env, move |sockets| {
             let client = sockets.ipvs()?;
             let mut lists = Vec::new();
-            for service in from_json::<Vec<VirtualService>>(&services)? {
+            for service in parse_json_argument::<Vec<VirtualService>>(&services)? {
                 lists.push(client.destinations(&service.key)?);
             }
             to_json(&lists)

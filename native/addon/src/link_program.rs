@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use crate::bpf::{BpfObject, run};
 use crate::namespace::NetworkNamespace;
-use crate::operation::{AddonError, Refusal, collect_errors};
+use crate::operation::{AddonError, Refusal, collect_rejected_operations};
 
 /// A request to attach a pinned BPF program to the tc ingress or egress hook of an interface.
 #[derive(Deserialize)]
@@ -28,8 +28,9 @@ struct LinkAttachment {
 
 #[napi]
 impl BpfObject {
-    /// Pins a program that is attached without a BPF link, and resolves with its kernel id. An
-    /// existing pin is kept if its instructions, maps and constants are the same.
+    /// Pins a program in the BPF file system, so that it can be attached as a tc filter, and
+    /// resolves with its kernel id. A program that is already pinned there is kept if it has the
+    /// same instructions, maps and constants.
     ///
     /// Rejects with code `BPF_UNKNOWN`, `BPF_PIN` or `BPF_FACTS`.
     #[napi(catch_unwind)]
@@ -64,8 +65,9 @@ impl NetworkNamespace {
         })
     }
 
-    /// Attaches programs to links, atomically replacing navstar's previous program on each.
-    /// Third-party programs are not affected. Resolves with the failed attachments.
+    /// Attaches BPF programs to network interfaces as tc filters. Each atomically replaces
+    /// navstar's previous program on the same hook, and filters of other software are not affected.
+    /// Resolves with the attachments that failed.
     #[napi(catch_unwind)]
     pub fn attach_to_links<'env>(
         &self,
@@ -95,7 +97,7 @@ impl NetworkNamespace {
             let results = link_indexes
                 .into_iter()
                 .map(|index| kernel::detach(socket, index));
-            Ok::<_, AddonError>(collect_errors(results))
+            Ok::<_, AddonError>(collect_rejected_operations(results))
         })
     }
 }

@@ -12,7 +12,9 @@ use navstar_kernel::netlink::NetlinkError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::operation::{AddonError, Refusal, collect_errors, create_promise, from_json, to_json};
+use crate::operation::{
+    AddonError, Refusal, collect_rejected_operations, create_promise, parse_json_argument, to_json,
+};
 
 /// The results of a list of netlink operations, one per operation.
 type Results = Vec<std::result::Result<(), NetlinkError>>;
@@ -69,7 +71,8 @@ impl NetworkNamespace {
         create_promise(env, |deferred| {
             let job = move |sockets: &mut NamespaceSockets| {
                 if deferred.run(|| work(sockets).map_err(AddonError::from)) {
-                    // Discard the netlink sockets: their state is unknown after a panic.
+                    // `work` panicked and may have left the netlink sockets in the middle of a
+                    // request. Close them; they are reopened on next use.
                     *sockets = NamespaceSockets::default();
                 }
             };
@@ -86,7 +89,8 @@ impl NetworkNamespace {
         self.run(env, move |sockets| to_json(&work(sockets)?))
     }
 
-    /// Parses a JSON list of operations, passes it to `work` and resolves with the failed ones.
+    /// Parses a JSON list of kernel changes and passes it to `work`, which applies them inside this
+    /// network namespace. Resolves with an error for each change that the kernel rejected.
     pub(crate) fn apply<'env, T: DeserializeOwned>(
         &self,
         env: &'env Env,
@@ -96,12 +100,12 @@ impl NetworkNamespace {
         + 'static,
     ) -> Result<PromiseRaw<'env, Vec<Refusal>>> {
         self.run(env, move |sockets| {
-            work(sockets, from_json(&operations)?).map(collect_errors)
+            work(sockets, parse_json_argument(&operations)?).map(collect_rejected_operations)
         })
     }
 
-    /// Calls `work` with the handle of this network namespace's worker thread. Fails with
-    /// `NAMESPACE_CLOSED` after `close`.
+    /// Gives `work` access to the worker thread that runs inside this network namespace. Fails with
+    /// `NAMESPACE_CLOSED` if `close` has already been called.
     pub(crate) fn with<T>(
         &self,
         work: impl FnOnce(&NetworkNamespaceThread) -> std::result::Result<T, AddonError>,

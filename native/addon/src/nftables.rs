@@ -6,16 +6,18 @@ use napi_derive::napi;
 use navstar_kernel::nftables::{self as kernel, NftOperation, TableChange};
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::{AddonError, Refusal, collect_errors, from_json};
+use crate::operation::{AddonError, Refusal, collect_rejected_operations, parse_json_argument};
 
-/// The elements of a set, packed into buffers in no particular order.
+/// The elements of an nftables set, packed into buffers in no particular order.
 #[napi(object, object_from_js = false)]
 pub struct NftElements {
-    /// The concatenated keys. An interval set has a pair of keys per element.
+    /// The keys of all set elements, concatenated. In an interval set, each element consists of its
+    /// first and last key.
     pub keys: Uint8Array,
     /// The concatenated values of a map. Empty for a plain set.
     pub values: Uint8Array,
-    /// How often rules added or refreshed each element. Only dynamic sets have these counters.
+    /// For each set element, the number of times that a rule has added it or restarted its timeout.
+    /// Only dynamic sets, which rules fill while processing packets, have these counters.
     pub counts: Option<Float64Array>,
 }
 
@@ -59,7 +61,7 @@ impl NetworkNamespace {
     ) -> Result<PromiseRaw<'env, NftElements>> {
         self.run(env, move |sockets| {
             let lengths = (key_length, value_length);
-            let dump = kernel::read_elements(sockets.netfilter()?, &table, &set, lengths)?;
+            let dump = kernel::read_set_elements(sockets.netfilter()?, &table, &set, lengths)?;
             Ok::<_, AddonError>(NftElements {
                 keys: dump.keys.into(),
                 values: dump.values.into(),
@@ -68,9 +70,10 @@ impl NetworkNamespace {
         })
     }
 
-    /// Applies all operations in one atomic transaction and resolves with the failed ones.
-    /// `operations` is JSON without element data. `elements` holds two packed buffers, keys and
-    /// values, for each operation that adds or deletes elements.
+    /// Applies a list of nftables operations in one atomic transaction, and resolves with those
+    /// that the kernel rejected. `operations` is the list as JSON. Set elements are passed
+    /// separately: for each operation that adds or deletes elements, `elements` holds one buffer of
+    /// keys and one of values.
     ///
     /// Rejects with code `INVALID_ARGUMENT` before sending anything. After `NETLINK_OVERRUN` or
     /// `NETLINK_TIMED_OUT` it is unknown whether the transaction was committed.
@@ -84,7 +87,7 @@ impl NetworkNamespace {
         let elements: Vec<Vec<u8>> = elements.iter().map(|bytes| bytes.to_vec()).collect();
         self.run(env, move |sockets| {
             let mut elements = elements.into_iter();
-            let mut operations: Vec<NftOperation> = from_json(&operations)?;
+            let mut operations: Vec<NftOperation> = parse_json_argument(&operations)?;
             for operation in &mut operations {
                 if let TableChange::AddElements(list) | TableChange::DeleteElements(list) =
                     &mut operation.action
@@ -96,7 +99,7 @@ impl NetworkNamespace {
             let batch = kernel::encode_batch(&operations)
                 .map_err(|error| AddonError::invalid(error.to_string()))?;
             let results = kernel::commit_batch(sockets.netfilter()?, &batch)?;
-            Ok::<_, AddonError>(collect_errors(results))
+            Ok::<_, AddonError>(collect_rejected_operations(results))
         })
     }
 }

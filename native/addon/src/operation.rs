@@ -1,5 +1,6 @@
-//! The mechanisms that all bindings share: promises that a native thread settles, conversion of
-//! Rust errors to JavaScript errors with stable codes, and per-operation errors of a list.
+//! Support code for all N-API bindings. It creates promises that a native thread can settle,
+//! converts Rust errors to JavaScript errors with stable codes, and reports which operations in a
+//! list have failed.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,12 +30,13 @@ pub struct Refusal {
     pub message: Option<String>,
 }
 
-/// Collects the errors from the results of a list of operations.
-pub fn collect_errors(
+/// Takes one result per submitted kernel operation, and returns the index and error of each
+/// operation that failed.
+pub fn collect_rejected_operations(
     results: impl IntoIterator<Item = std::result::Result<(), NetlinkError>>,
 ) -> Vec<Refusal> {
     let results = (0..).zip(results);
-    let collect_errors = results.filter_map(|(index, result)| {
+    let collect_rejected_operations = results.filter_map(|(index, result)| {
         let error = result.err()?;
         let errno = error.errno();
         let message = match error {
@@ -48,7 +50,7 @@ pub fn collect_errors(
             message,
         })
     });
-    collect_errors.collect()
+    collect_rejected_operations.collect()
 }
 
 /// Serializes a value. Passing a list as JSON is ten times faster than building N-API objects.
@@ -57,7 +59,7 @@ pub fn to_json(value: &(impl Serialize + ?Sized)) -> std::result::Result<String,
 }
 
 /// Parses a JSON argument. Fails with code `INVALID_ARGUMENT`.
-pub fn from_json<T: DeserializeOwned>(text: &str) -> std::result::Result<T, AddonError> {
+pub fn parse_json_argument<T: DeserializeOwned>(text: &str) -> std::result::Result<T, AddonError> {
     serde_json::from_str(text).map_err(|error| AddonError::invalid(error.to_string()))
 }
 
@@ -212,8 +214,8 @@ pub fn create_promise<'env, T: ToNapiValue + Send + 'static>(
     Ok(PromiseRaw::new(env.raw(), promise.raw()))
 }
 
-/// Wraps `callback` so that any thread can call it. Pending calls are coalesced into one, and the
-/// wrapper does not keep the process alive.
+/// Wraps a JavaScript `callback` so that any thread can schedule it. If a call is already waiting
+/// for the event loop, further calls are dropped. The wrapper does not keep the process alive.
 pub fn create_coalescing_callback(
     callback: &Function<'_, (), ()>,
 ) -> Result<impl Fn() + Send + use<>> {

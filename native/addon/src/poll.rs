@@ -1,5 +1,6 @@
-//! Polls kernel state on a native thread and calls a JavaScript function only while a condition
-//! holds, so that the event loop stays idle otherwise.
+//! Polls sysctls and nftables sets on a native thread. A JavaScript callback runs only when a
+//! sysctl has an unexpected value or a given set element exists, so Node's event loop stays idle
+//! otherwise.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -30,7 +31,7 @@ impl Poll {
     }
 }
 
-/// Identifies one element of a plain nf_tables set.
+/// Identifies one element of an nftables set by table, set name and key.
 #[napi(object, object_to_js = false)]
 pub struct SetElement {
     /// The name of an `inet` table.
@@ -41,13 +42,13 @@ pub struct SetElement {
     pub key: Uint8Array,
 }
 
-/// The polling methods. Their `callback` must not throw. It is also called when polling fails, so
-/// that the caller reads the state itself and gets the error. The methods reject with code
-/// `NAMESPACE_…` or `WATCH_SYSTEM`.
+/// The methods of `NetworkNamespace` that poll kernel state. Their `callback` must not throw. It is
+/// also called if a poll fails, so that the JavaScript caller repeats the read and sees the error.
+/// The methods reject with code `NAMESPACE_…` or `WATCH_SYSTEM`.
 #[napi]
 impl NetworkNamespace {
-    /// Calls `callback` every `intervalMs` while any sysctl in `wanted` exists with a different
-    /// value.
+    /// Checks the sysctls in `wanted` every `intervalMs`, and calls `callback` if any of them
+    /// differs from its wanted value. Sysctls that this kernel lacks are ignored.
     #[napi(catch_unwind)]
     pub fn poll_settings<'env>(
         &self,
@@ -77,7 +78,7 @@ impl NetworkNamespace {
         self.poll(env, interval_ms, &callback, move |sockets| {
             let found = sockets
                 .netfilter()
-                .and_then(|socket| nftables::read_elements(socket, &table, &set, lengths));
+                .and_then(|socket| nftables::read_set_elements(socket, &table, &set, lengths));
             !found.is_ok_and(|found| found.keys.chunks(key.len().max(1)).all(|each| each != key))
         })
     }

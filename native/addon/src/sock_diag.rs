@@ -24,7 +24,7 @@ use navstar_kernel::sock_diag::{
 
 use crate::operation::{AddonError, create_promise, to_netlink_error_code};
 
-/// An address and port.
+/// The remote address and port of a connected socket.
 #[napi(object, object_to_js = false)]
 pub struct SocketPeer {
     /// An IPv4 or IPv6 address, e.g. `10.0.0.1`.
@@ -44,7 +44,8 @@ pub struct SocketTarget {
     pub anew: Option<SocketPeer>,
 }
 
-/// The argument of `destroySockets`.
+/// The argument of `destroySockets`: the sockets to abort or reconnect, and the cgroup in whose
+/// network namespaces to look for them.
 #[napi(object, object_to_js = false)]
 pub struct SocketDestruction {
     /// A cgroup2 directory. The network namespaces of its processes are searched.
@@ -56,7 +57,7 @@ pub struct SocketDestruction {
     pub targets: Vec<SocketTarget>,
 }
 
-/// The result of `destroySockets`.
+/// The numbers of sockets that `destroySockets` has reconnected and destroyed.
 #[napi(object, object_from_js = false)]
 pub struct DestroyedSockets {
     /// The number of sockets that were reconnected to a new address.
@@ -65,9 +66,10 @@ pub struct DestroyedSockets {
     pub destroyed: u32,
 }
 
-/// Destroys matching sockets in every network namespace that has a process in the cgroup. Their
-/// owners get `ECONNABORTED`. A target with `anew` is reconnected instead, unless its owning
-/// process cannot be found.
+/// Aborts the given sockets, like `ss --kill`, in every network namespace that has a process in the
+/// cgroup. The processes that own them get `ECONNABORTED`. If a target specifies a new peer
+/// (`anew`), its socket is reconnected to that peer instead, provided that the owning process can
+/// be found.
 ///
 /// Rejects with code `INVALID_ARGUMENT`, `SOCK_DIAG_NOT_SUPPORTED`, `SOCK_DIAG_GROUP`, `NETLINK_…`
 /// or `NAMESPACE_…`. Some sockets may already have been destroyed by then.

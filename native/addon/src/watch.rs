@@ -11,14 +11,16 @@ use navstar_kernel::watch::{self as kernel, EventDeliveryStatus, KernelChangeEve
 use crate::namespace::NetworkNamespace;
 use crate::operation::AddonError;
 
-/// The maximum number of kernel events queued for Node's event loop. Further events are dropped and
-/// reported as one `overflow` event per kind of object, e.g. routes.
+/// The maximum number of kernel change events that can wait for Node's event loop. Further events
+/// are dropped. The subscriber then gets one `overflow` event for each affected kind of object,
+/// e.g. routes.
 const QUEUE_LIMIT: usize = 1024;
 
 /// The JavaScript function that receives kernel events. It does not keep the process alive.
 type Callback = ThreadsafeFunction<KernelEvent, (), KernelEvent, Status, false, true, QUEUE_LIMIT>;
 
-/// A change to the kernel's network state that was not made through this `NetworkNamespace`.
+/// A notification that the kernel or another process has changed a network object, such as a route.
+/// Changes made through this `NetworkNamespace` are filtered out.
 #[napi(object)]
 pub struct KernelEvent {
     /// The kind of object that changed. The special value `overflow` means that events were lost:
@@ -27,8 +29,10 @@ pub struct KernelEvent {
         ts_type = "'link' | 'filter' | 'address' | 'route' | 'rule' | 'neighbour' | 'nftables' | 'chains' | 'overflow'"
     )]
     pub kind: String,
-    /// Identifies the object: a link's name, a filter's link index, `address/length`, a route's
-    /// destination, a rule's `priority table`, a neighbour's `link address mac`, or a table's name.
+    /// Identifies the object that changed. The format depends on its kind: the name of an interface
+    /// or nftables table, the interface index of a tc filter, `address/length` for an IP address,
+    /// the destination of a route, `priority table` for a routing rule, or `ifindex address mac`
+    /// for a neighbour.
     pub subject: String,
     /// True if the object was deleted. Several changes to one object may be merged into one event,
     /// which then reflects the last change.
@@ -71,8 +75,9 @@ impl Watch {
 
 #[napi]
 impl NetworkNamespace {
-    /// Calls `callback`, which must not throw, for each external change. Reads that are issued
-    /// after `watch()` returns run after the subscription is active, so no change is missed.
+    /// Calls `callback`, which must not throw, whenever the kernel or another process changes a
+    /// watched object. The subscription is active before any later read on this namespace runs, so
+    /// a caller that watches first and then reads misses no change.
     ///
     /// Throws with code `NAMESPACE_…` or `WATCH_SYSTEM`.
     #[napi(catch_unwind)]

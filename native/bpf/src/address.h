@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-/* Compares addresses and converts them between a program's context and the maps' 16-byte form. */
+/*
+ * Compares IP addresses, and converts them between the kernel's socket address fields and the
+ * 16-byte form that the BPF maps use for both IPv4 and IPv6.
+ */
 #ifndef NAVSTAR_ADDRESS_H
 #define NAVSTAR_ADDRESS_H
 
@@ -27,8 +30,8 @@ static __always_inline int is_same_family(const __u32 *one_be, const __u32 *othe
 	__u32 other = other_be[0] | other_be[1] | (other_be[2] ^ MAPPED_BE);
 
 	/*
-	 * For any n, the top bit of (n | -n) is 1 exactly if n is nonzero. This compares the two
-	 * zero tests without a branch.
+	 * Check without a branch that `one` and `other` are both zero or both nonzero. For any n,
+	 * the top bit of (n | -n) is 1 exactly if n is nonzero.
 	 */
 	return (((one | -one) ^ (other | -other)) >> 31) == 0;
 }

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * A port alias is a substitute for a backend's port that keeps two flows distinct. If a client
+ * A port alias is a placeholder for a backend's port that keeps two flows distinct. If a client
  * reaches one backend through two VIPs from the same source port, both flows would have the same
- * 5-tuple. For the second VIP, the client's socket therefore sends to an alias port. The tc
- * programs rewrite that port to the backend's real port, and also change the source port.
+ * 5-tuple. For the second VIP, the client's socket therefore sends to a placeholder port on the
+ * backend's address. The tc programs (forward.bpf.c) rewrite that port to the backend's real port,
+ * and also change the source port.
  */
 #ifndef NAVSTAR_ALIAS_H
 #define NAVSTAR_ALIAS_H
@@ -16,14 +17,14 @@
 #include "layout.h"
 
 /*
- * Port aliases (substitute backend ports that avoid 5-tuple collisions) range from 64512 to 65535,
- * above Linux's default ephemeral ports.
+ * A port alias is a placeholder destination port that keeps two flows to one backend distinct.
+ * Aliases use the ports 64512 to 65535, above Linux's default ephemeral range.
  */
 enum { FIRST_ALIAS = 64512, ALIASES = 1024 };
 
 /*
- * Maps a port alias (a substitute port that avoids a 5-tuple collision) to the backend's real port,
- * in network byte order.
+ * Maps a placeholder destination port (port alias) to the backend's real port, in network byte
+ * order. Placeholders keep two flows from one client port to the same backend distinct.
  */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
@@ -34,8 +35,8 @@ struct {
 } aliases SEC(".maps");
 
 /*
- * Returns the backend's real port if the packet is addressed to a port alias (a substitute port
- * that avoids a 5-tuple collision). Otherwise returns 0.
+ * If the packet's destination port is a placeholder for a backend's real port (a port alias),
+ * returns the real port. Otherwise returns 0.
  */
 static __always_inline __u16 resolve_alias(const struct way *way)
 {

@@ -27,9 +27,9 @@ static __always_inline __u16 source_port(const struct bpf_sock_addr *context)
 }
 
 /*
- * True if the backend listens in the client's own network namespace. Such a backend cannot use a
- * substitute port (port alias): its packets cross no link, so no tc program would restore the real
- * port.
+ * True if the backend listens in the client's own network namespace. The client must then use the
+ * backend's real port rather than a placeholder (see alias.h), because its packets pass no tc
+ * program that could restore the real port.
  */
 static __always_inline int is_local_backend(struct bpf_sock_addr *context,
 					    const struct endpoint *backend)
@@ -57,9 +57,9 @@ static __always_inline int is_local_backend(struct bpf_sock_addr *context,
 }
 
 /*
- * Replaces the backend's port with a substitute (port alias) if the client already uses this
- * backend through a different VIP. `owner` identifies the client: it is a socket cookie, or a key
- * derived from the client and its source port.
+ * Prevents a 5-tuple collision. If the client already reaches this backend through a different VIP,
+ * the backend's port is replaced with a placeholder port (see alias.h). `owner` identifies the
+ * client. It is either a socket cookie, or a key derived from the client and its source port.
  */
 static __always_inline void assign_alias_on_conflict(struct bpf_sock_addr *context, __u64 owner,
 						     struct endpoint *backend,

@@ -71,8 +71,9 @@ static __always_inline int reuse_flow_backend(const struct flow_key *flow,
 }
 
 /*
- * Selects the client's previous backend, unless the affinity has expired or the backend is draining
- * or at its connection limit.
+ * Implements client affinity (sticky sessions): selects the backend that this client used last
+ * time. Returns 0 if the affinity has expired, or if that backend is removed, draining or at its
+ * connection limit.
  */
 static __always_inline int reuse_affinity_backend(const struct affinity_key *key,
 						  const struct vip *vip, struct member_key *chosen)
@@ -102,7 +103,7 @@ static __always_inline void save_affinity(const struct affinity_key *key,
 	bpf_map_update_elem(&affinities, key, &affinity, BPF_ANY);
 }
 
-/* The working state of one backend selection. */
+/* The data that is passed between the functions that select a backend for one connection. */
 struct choice {
 	/*
 	 * A copy of the VIP's load balancing settings from the `vips` map. A pointer would be
@@ -111,7 +112,10 @@ struct choice {
 	 */
 	struct vip vip;
 	struct affinity_key affinity;
-	/* Holds the VIP's key on input and receives the selected backend. */
+	/*
+	 * A VIP and backend pair. The caller fills in the VIP, and the selection fills in the
+	 * backend.
+	 */
 	struct member_key *chosen;
 };
 
@@ -136,9 +140,9 @@ static __always_inline enum pick pick(const struct client *client, struct choice
 }
 
 /*
- * Selects a backend for the VIP in `chosen->vip` and stores it in `chosen->backend`. `flow`
- * identifies an unconnected UDP socket, and is NULL otherwise. Sets `is_existing_flow` if that
- * socket keeps the backend of its previous datagrams.
+ * Selects a backend for the VIP in `chosen->vip` and stores it in `chosen->backend`. For a datagram
+ * from an unconnected UDP socket, `flow` identifies that socket; otherwise it is NULL.
+ * `is_existing_flow` is set if the socket keeps the backend of its previous datagrams.
  */
 static __always_inline enum verdict choose(const struct client *client, const struct flow_key *flow,
 					   struct member_key *chosen, int *is_existing_flow)

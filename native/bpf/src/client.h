@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Client identity, for affinity and Maglev hashing. A socket has no source address yet when it
- * connects, so its network namespace identifies the client: either one container or all processes
- * of the host. A forwarded packet is identified by its source address.
+ * Identifies the client of a connection, for client affinity and Maglev hashing. A local socket has
+ * no source address yet when it connects, so it is identified by its network namespace. A client is
+ * then either one container or all processes of the host. The sender of a forwarded packet is
+ * identified by its source address.
  */
 #ifndef NAVSTAR_CLIENT_H
 #define NAVSTAR_CLIENT_H
@@ -19,9 +20,9 @@ enum client_by {
 };
 
 /*
- * Selects which BPF helper identifies the client that owns a socket. User space sets this constant
- * at load time to a helper that the kernel supports. The verifier then removes the calls to the
- * other helpers as dead code.
+ * Selects how local clients are told apart: by network namespace, by cgroup or not at all. Each
+ * method needs a different BPF helper, so the daemon sets this constant at load time to one that
+ * the kernel supports. The verifier removes the unused helper calls as dead code.
  */
 const volatile __u32 client_by = BY_NONE;
 

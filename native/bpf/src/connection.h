@@ -28,8 +28,8 @@ enum { CALLBACK_FLAGS = BPF_SOCK_OPS_STATE_CB_FLAG | BPF_SOCK_OPS_RETRANS_CB_FLA
 static __always_inline struct endpoint remote_endpoint(const struct bpf_sock_ops *context)
 {
 	/*
-	 * Read the IPv4 address unconditionally. The BPF verifier rejects code in which two
-	 * branches share a computed pointer into the context.
+	 * Read the IPv4 address even for an IPv6 socket. The BPF verifier rejects code in which an
+	 * IPv4 branch and an IPv6 branch share a computed pointer into the program's context.
 	 */
 	__u32 address4_be = context->remote_ip4;
 	struct endpoint remote = {
@@ -62,8 +62,8 @@ struct {
 } wakeups SEC(".maps");
 
 /*
- * Notifies the daemon of a new connection, because it polls the backend counters only while there
- * is traffic.
+ * Wakes the daemon when a connection starts. The daemon stops polling the backends' traffic
+ * counters while there is no traffic, and resumes on this signal.
  */
 static __always_inline void wake_user_space(void)
 {
@@ -109,9 +109,9 @@ static __always_inline void on_connect(struct bpf_sock_ops *context)
 	}
 	if (measure->pending == 0) {
 		/*
-		 * No other TCP handshake with this backend is in progress. Bring its decaying
-		 * latency estimate up to date, so that `cost_at_ns` records when this handshake
-		 * began.
+		 * No other TCP handshake with this backend is in progress. Apply the decay to the
+		 * backend's latency estimate now, so that the estimate's timestamp (`cost_at_ns`)
+		 * also records when this handshake began.
 		 */
 		measure->cost_ns = decayed_cost(measure, connection.started_ns);
 		measure->cost_at_ns = connection.started_ns;
@@ -122,8 +122,8 @@ static __always_inline void on_connect(struct bpf_sock_ops *context)
 }
 
 /*
- * Returns the counters of the connection's backend, or NULL if they were deleted or recreated after
- * the connection started.
+ * Returns the traffic counters of a connection's backend. Returns NULL if they were deleted or
+ * recreated after the connection started, because they then do not include this connection.
  */
 static __always_inline struct measure *connection_counters(const struct connection *connection)
 {

@@ -43,8 +43,8 @@ struct quote {
 	__u32 ports;
 	struct ends ends;
 	/*
-	 * The reversed 5-tuple of the packet that the ICMP error quotes. It is the key for the
-	 * connection tracking lookup.
+	 * The 5-tuple of the packet that the ICMP error quotes, with source and destination
+	 * swapped. It is the key under which the connection's NAT entry is looked up.
 	 */
 	struct way way;
 };
@@ -86,7 +86,7 @@ static __always_inline int read_quote(struct __sk_buff *skb, int is_ipv4, struct
 	if (!is_translated(quote->way.protocol) ||
 	    bpf_skb_load_bytes(skb, quote->ports, &ends->source_port_be, 4))
 		return 0;
-	turn_ends(&quote->way.ends, ends);
+	reverse_ends(&quote->way.ends, ends);
 	return 1;
 }
 
@@ -122,12 +122,12 @@ static __always_inline void write_quote(struct __sk_buff *skb, const struct pack
 
 /* Rewrites the destination of an ICMP error from the VIP to the connection's backend. */
 static __always_inline void redirect_error(struct __sk_buff *skb, const struct packet *packet,
-					   const struct tracked *forth)
+					   const struct tracked *request_entry)
 {
 	const struct ends *old = &packet->way.ends;
 	struct ends ends = *old;
 
-	__builtin_memcpy(ends.destination_be, forth->ends.destination_be, 16);
+	__builtin_memcpy(ends.destination_be, request_entry->ends.destination_be, 16);
 
 	__s64 addresses = bpf_csum_diff((__be32 *)old->source_be, 32, (__be32 *)ends.source_be,
 					32, 0);
@@ -141,8 +141,9 @@ static __always_inline void redirect_error(struct __sk_buff *skb, const struct p
 }
 
 /*
- * Translates an ICMP error that concerns a tracked connection. `direction` is REPLY for an error
- * that travels towards the client, and 0 for one that travels towards the backend.
+ * Applies NAT to an ICMP error, if the packet that it quotes belongs to a load-balanced connection.
+ * `direction` is REPLY for an error that travels towards the client, and 0 for one that travels
+ * towards the backend.
  */
 static __always_inline void translate_error(struct __sk_buff *skb, const struct packet *packet,
 					    __u32 direction)
@@ -157,9 +158,9 @@ static __always_inline void translate_error(struct __sk_buff *skb, const struct 
 
 	const struct tracked *known = bpf_map_lookup_elem(&tracked, &quote.way);
 
-	if (!known || (known->marks & (REPLY | TURNS)) != direction)
+	if (!known || (known->marks & (REPLY | HAIRPIN)) != direction)
 		return;
-	turn_ends(&ends, &known->ends);
+	reverse_ends(&ends, &known->ends);
 	write_quote(skb, packet, &quote, &ends);
 	if (direction != REPLY)
 		redirect_error(skb, packet, known);

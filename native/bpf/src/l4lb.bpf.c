@@ -5,8 +5,9 @@
  * so there is no SNAT, no conntrack entry and no cost after connect(). The sock_ops program counts
  * the outcome of each TCP connection.
  *
- * A connected UDP socket sends to one address until it is reconnected. User space reconnects it
- * when its backend is removed, and when its VIP gets a first backend.
+ * A connected UDP socket keeps sending to the address that was chosen in connect(). The daemon
+ * therefore reconnects such a socket when its backend is removed, or when its VIP had no backends
+ * and gains one.
  *
  * The programs use only the kernel's uapi headers, without kernel BTF or CO-RE relocations. The
  * same object loads on Linux 5.10 to 6.18.
@@ -29,8 +30,8 @@
 #include "measure.h"
 
 /*
- * 1 if the kernel offers bpf_set_retval to these programs (Linux 6.1). The loader freezes the value
- * before verification, so with 0 the verifier removes the call as dead code.
+ * 1 if the kernel lets these programs call bpf_set_retval (Linux 6.1 and later). The daemon sets
+ * this constant at load time. If it is 0, the BPF verifier removes the call as dead code.
  */
 const volatile __u32 has_set_retval = 0;
 
@@ -67,9 +68,9 @@ static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *con
 	enum verdict verdict = choose(&client, NULL, chosen, &is_existing_flow);
 
 	/*
-	 * A TCP client that binds its own source port may reach one backend through two VIPs with
-	 * the same 5-tuple. It then needs a substitute backend port (see alias.h). Source ports
-	 * that the kernel picks cannot collide.
+	 * A TCP client that binds its own source port may reach one backend through two VIPs, and
+	 * both connections would have the same 5-tuple. The second one then gets a placeholder
+	 * destination port (see alias.h). Source ports that the kernel picks cannot collide.
 	 */
 	if (verdict == TRANSLATE && !is_udp && source_port(context)) {
 		__u64 owner = ((__u64)source_port(context) << 48) ^ client_identity(&client);

@@ -30,8 +30,9 @@ enum algorithm {
 };
 
 /*
- * A VIP's load balancing settings and the size of its backend selection table, whose entries are
- * called slots. A VIP without slots refuses connections immediately.
+ * A VIP's load balancing settings. A backend is chosen by picking one entry (slot) of the VIP's
+ * backend selection table, which is stored in the `slots` map. A VIP whose table is empty refuses
+ * connections immediately.
  */
 struct vip {
 	__u32 slots;		/*  0: number of slots to pick from */
@@ -120,7 +121,10 @@ struct measure {
 };
 _Static_assert(sizeof(struct measure) == 304, "measures: value");
 
-/* A socket connected to a VIP, keyed by socket cookie. For UDP only `member` is set. */
+/*
+ * The VIP and backend of one connected socket, stored under the socket's cookie. The timestamps are
+ * set only for TCP.
+ */
 struct connection {
 	struct member_key member; /*  0 */
 	__u64 started_ns;	  /* 40: time of the SYN */
@@ -148,22 +152,27 @@ struct way {
 _Static_assert(sizeof(struct way) == 40, "tracked: key");
 
 /*
- * The packet mark (skb->mark) for packets to VIPs and their replies. It is set on at least the
- * first packet of a connection. navstar's accept rules in host firewalls match it
- * (src/firewall/rules.ts). No software known to run alongside Mesos uses this bit.
+ * The firewall mark (skb->mark) that the tc programs set on packets to VIPs and on their replies,
+ * at least on the first packet of a connection. navstar adds rules to the host's firewall that
+ * accept packets with this mark (src/firewall/rules.ts). No software known to run alongside Mesos
+ * uses this bit.
  */
 enum { FORWARDED = 0x1000 };
 
+/* The flags of a NAT entry, stored in the `marks` field of `struct tracked`. */
 enum mark {
 	/* Set on the NAT entry of a connection's reply direction, from backend to client. */
 	REPLY = 1,
-	/* Hairpin: packets leave by their ingress link and bypass the network stack. */
-	TURNS = 2,
+	/*
+	 * The connection's client is also its backend. Its packets are sent straight back out of
+	 * the interface on which they arrived, and bypass the host's network stack.
+	 */
+	HAIRPIN = 2,
 	/* A TCP FIN or RST was seen in this direction of the connection. */
 	ENDED = 4,
 	/*
-	 * The daemon has terminated the connection. Its next packet is answered with a TCP RST or
-	 * an ICMP port unreachable error.
+	 * The daemon has marked this connection for termination. The tc ingress program answers the
+	 * client's next packet with a TCP RST or an ICMP port unreachable error.
 	 */
 	CUT = 8,
 	/*
@@ -177,13 +186,14 @@ enum mark {
 	 */
 	GUEST = 32,
 	/*
-	 * The nftables or IPVS dataplane translates this connection, so the eBPF programs leave it
-	 * unchanged. The daemon sets this flag when it switches to eBPF.
+	 * This connection was opened while the daemon still used nftables or IPVS for load
+	 * balancing, and is still translated there. The eBPF programs leave its packets unchanged.
+	 * The daemon sets this flag when it switches to eBPF.
 	 */
 	FOREIGN = 64,
 	/*
-	 * The destination port is a substitute for the backend's real port, used to avoid a 5-tuple
-	 * collision (see alias.h).
+	 * The client addresses a placeholder port, which NAT rewrites to the backend's real port.
+	 * The placeholder keeps two flows to the same backend distinct (see alias.h).
 	 */
 	ALIASED = 128,
 };
@@ -201,8 +211,9 @@ struct tracked {
 _Static_assert(sizeof(struct tracked) == 48, "tracked: value");
 
 /*
- * The lookup key of a port alias (a substitute backend port, see alias.h): the backend's address,
- * the substitute port and the client's source port.
+ * The key of the `aliases` map, which resolves a placeholder destination port to a backend's real
+ * port (see alias.h). It consists of the backend's address, the placeholder port, the client's
+ * source port and the protocol.
  */
 struct alias_key {
 	__u32 address_be[4];  /*  0 */
@@ -212,12 +223,15 @@ struct alias_key {
 };
 _Static_assert(sizeof(struct alias_key) == 24, "aliases: key");
 
-/* A network interface on which forwarded traffic arrives. The daemon writes these entries. */
+/*
+ * The settings of a network interface on which the tc programs load-balance incoming traffic. The
+ * daemon writes one entry per interface to the `links` map.
+ */
 struct link {
 	__u8 mac[6];	       /*  0: destination MAC of frames for this host */
-	__u8 is_guest;	       /*  6: leads only to containers; includes their transit traffic */
+	__u8 is_guest;	       /*  6: 1 for the bridge port of a container or VM */
 	__u8 pad;	       /*  7 */
-	__u32 upper;	       /*  8: index of its bridge, or its own index */
+	__u32 upper;	       /*  8: ifindex of its bridge, or its own if it has none */
 	__u32 address4_be[4];  /* 12: the host's address on the link; 0 if none */
 	__u32 address6_be[4];  /* 28 */
 };
@@ -232,7 +246,10 @@ struct fragment_key {
 };
 _Static_assert(sizeof(struct fragment_key) == 40, "fragments: key");
 
-/* An address range reserved for VIPs. Connections to unknown destinations in it are refused. */
+/*
+ * An address range that is reserved for VIPs. A connection to an address and port in this range is
+ * refused unless it matches a VIP.
+ */
 struct range {
 	__u32 base_be[4]; /*  0 */
 	__u32 mask_be[4]; /* 16 */

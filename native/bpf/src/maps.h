@@ -1,10 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * The load balancer's maps. Each is pinned under its name, and the loader may override its size.
+ * The load balancer's BPF maps. Each is pinned under its name, and the daemon may override its size
+ * at load time.
  *
- * Without BPF_F_NO_PREALLOC the default sizes would take 100 MB while empty. The drawback is that
- * Linux 6.1 and later may reuse a deleted or replaced element immediately, so a value read during
- * an update may belong to another key. choose.h therefore verifies every backend against `members`.
+ * The large hash maps use BPF_F_NO_PREALLOC, because they would otherwise take 100 MB while empty.
+ * The drawback is that Linux 6.1 and later may immediately reuse the memory of a deleted or
+ * replaced element. A value that is read during an update may therefore belong to another key. For
+ * that reason, choose.h checks each selected backend against the VIP's backends in `members`.
  */
 #ifndef NAVSTAR_MAPS_H
 #define NAVSTAR_MAPS_H
@@ -69,7 +71,7 @@ struct {
 	__uint(pinning, LIBBPF_PIN_BY_NAME);
 } affinities SEC(".maps");
 
-/* The round-robin position of each VIP. */
+/* The round-robin counter of each VIP, which determines the backend of its next connection. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);

@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
- * Per-backend traffic counters, and the latency estimate ("cost") for the peak EWMA algorithm. A
- * backend's first connection creates its counters in the `measures` map. This can race with the
- * backend's removal, in which user space deletes it first from the `members` map and then from
- * `measures`. After creating counters, a program therefore checks `members` again, and deletes the
- * counters if the backend is gone.
+ * Per-backend traffic counters, and the latency estimate ("cost") for the peak EWMA algorithm.
+ *
+ * A backend's first connection creates its counters in the `measures` map. The daemon may remove
+ * the backend at the same time: it deletes it first from the `members` map, which lists all
+ * backends, and then from `measures`. To avoid a leak, a program checks `members` again after
+ * creating counters, and deletes them if the backend is gone.
  */
 #ifndef NAVSTAR_MEASURE_H
 #define NAVSTAR_MEASURE_H
@@ -18,8 +19,9 @@
 /* Without new samples, a backend's latency estimate halves every 2^30 ns, about one second. */
 enum { COST_HALF_LIFE_BITS = 30 };
 /*
- * A constant 1 ms that is added to every backend's latency estimate. Differences below 1 ms are
- * mostly noise. Among backends that are this close, the one with fewer open connections wins.
+ * A constant 1 ms that is added to every backend's latency estimate, because differences below 1 ms
+ * are mostly noise. Among backends with such similar latency, the load balancer then prefers the
+ * one with fewer open connections.
  */
 #define BASE_COST_NS 1000000ULL
 /*
@@ -76,8 +78,8 @@ static __always_inline __u64 decayed_cost(const struct measure *measure, __u64 n
 	cost_ns >>= age_ns >> COST_HALF_LIFE_BITS;
 
 	/*
-	 * The fraction of the current half-life that has elapsed. It is expressed in 1/1024ths, so
-	 * that the multiplication below cannot overflow.
+	 * The latency estimate decays exponentially. `part` is the elapsed fraction of the current
+	 * half-life, in units of 1/1024 so that the multiplication below cannot overflow.
 	 */
 	__u64 part = (age_ns >> (COST_HALF_LIFE_BITS - 10)) & 1023;
 
@@ -130,8 +132,9 @@ static __always_inline __u32 histogram_bucket(__u64 duration_ns)
 }
 
 /*
- * Counts a UDP flow or a forwarded connection in its backend's total of connections. It does not
- * count as an open connection, because no event reports when it closes.
+ * Counts a new UDP flow, or a new connection that the tc programs forward, in its backend's total
+ * number of connections. The number of open connections is not incremented, because no event
+ * reports when such a connection closes.
  */
 static __always_inline void count_flow(const struct member_key *member)
 {

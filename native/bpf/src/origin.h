@@ -17,7 +17,7 @@ static __always_inline void save_origin(__u64 cookie, const struct endpoint *bac
 					const struct endpoint *vip)
 {
 	struct origin_key key = { .cookie = cookie, .backend = *backend };
-	/* The lookup also refreshes the entry's LRU position. */
+	/* Looking up an entry in an LRU map also protects it from eviction. */
 	const struct endpoint *known = bpf_map_lookup_elem(&origins, &key);
 
 	if (!known || !is_same_endpoint(known, vip))
@@ -25,9 +25,10 @@ static __always_inline void save_origin(__u64 cookie, const struct endpoint *bac
 }
 
 /*
- * Records that a UDP socket now sends directly to a backend that it previously reached through a
- * VIP. Its next datagram to the VIP then gets a substitute backend port (see alias.h), so that the
- * two flows have different 5-tuples.
+ * Handles a UDP socket that sends directly to a backend that it previously reached through a VIP.
+ * The socket's reverse translation is changed, so that replies show the backend's own address. If
+ * the socket sends to the VIP again, that flow gets a placeholder port (see alias.h) to keep the
+ * two flows distinct.
  */
 static __always_inline void record_direct_send(__u64 cookie, const struct endpoint *destination)
 {
@@ -37,8 +38,9 @@ static __always_inline void record_direct_send(__u64 cookie, const struct endpoi
 	if (!known || is_same_endpoint(known, destination))
 		return;
 	/*
-	 * Skip connected sockets, whose destination was already translated in connect(). The kernel
-	 * calls the sendmsg hook for them too if they are connected to an IPv4-mapped address.
+	 * Skip connected sockets: their destination is a backend only because connect() translated
+	 * it. The kernel calls the sendmsg hook even for a connected socket if its peer is an
+	 * IPv4-mapped address.
 	 */
 	if (!bpf_map_lookup_elem(&connections, &cookie))
 		bpf_map_update_elem(&origins, &key, destination, BPF_EXIST);
@@ -59,8 +61,8 @@ static __always_inline int reverse_translate(struct bpf_sock_addr *context, stru
 	}
 
 	/*
-	 * Look up the socket's VIP in the `connections` map instead. The reverse translation map
-	 * (`origins`) is an LRU map and may have evicted a long-idle socket.
+	 * The `origins` map, which stores the VIP that a socket addressed, is an LRU map and may
+	 * have evicted a long-idle socket. Fall back to the `connections` map, which never evicts.
 	 */
 	const struct connection *connection = bpf_map_lookup_elem(&connections, &key.cookie);
 

@@ -29,7 +29,7 @@ enum {
 };
 
 /* TCP flag bits, as they appear at byte offset 13 of the TCP header. */
-enum { FIN = 0x01, SYN = 0x02, RST = 0x04, ACKNOWLEDGES = 0x10 };
+enum { FIN = 0x01, SYN = 0x02, RST = 0x04, ACK = 0x10 };
 
 struct packet {
 	struct way way;
@@ -44,9 +44,9 @@ struct packet {
 };
 
 /*
- * Per-CPU storage for the parsed headers of the current packet. They are kept off the stack to
- * reduce the BPF verifier's work: it tracks stack values, and would verify the rest of the program
- * once for each kind of packet.
+ * Per-CPU storage for the parsed headers of the current packet. Using a map instead of the stack
+ * reduces the BPF verifier's work. The verifier tracks values on the stack, and would check the
+ * rest of the program once for each kind of packet.
  */
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);

@@ -26,13 +26,13 @@ enum pick {
 	 * backend or its entry in the backend selection table.
 	 */
 	OUTDATED,
-	/* The backend is at its connection limit. */
+	/* The selected backend already has the maximum number of open connections. */
 	FULL,
 };
 
 /*
- * The least-connections algorithm compares all backends of a VIP that has at most this many. For a
- * larger VIP, it compares a random sample of this size.
+ * The maximum number of backends that the least-connections algorithm compares. If a VIP has more
+ * backends, the algorithm compares a random sample of this size.
  */
 enum { MAX_COMPARED_BACKENDS = 8 };
 /* The maximum number of backends to scan for one that is below its connection limit. */
@@ -57,8 +57,8 @@ static __always_inline const struct member *read_slot(const struct slot_key *key
 }
 
 /*
- * Advances the round-robin cursor. Kernels before 5.12 have no atomic fetch-and-add, so two
- * simultaneous connections may get the same position.
+ * Returns a VIP's round-robin counter and increments it. Kernels before 5.12 have no atomic
+ * fetch-and-add in BPF, so two simultaneous connections may get the same value.
  */
 static __always_inline __u32 advance_cursor(const struct vip_key *vip)
 {
@@ -69,8 +69,8 @@ static __always_inline __u32 advance_cursor(const struct vip_key *vip)
 
 		bpf_map_update_elem(&cursors, vip, &first, BPF_NOEXIST);
 		/*
-		 * Check that the VIP still exists. If user space deleted it concurrently, the new
-		 * round-robin cursor would leak.
+		 * Check that the VIP still exists. If the daemon has just deleted it, nothing would
+		 * ever delete the round-robin counter that was created above.
 		 */
 		if (!bpf_map_lookup_elem(&vips, vip)) {
 			bpf_map_delete_elem(&cursors, vip);
@@ -124,8 +124,8 @@ static __always_inline enum pick pick_least_connections(const struct vip *vip,
 			return OUTDATED;
 
 		/*
-		 * Ignore the weight of a randomly sampled backend. Sampling already favours
-		 * backends in proportion to their weight.
+		 * Use a backend's weight only if all backends are compared. A random sample already
+		 * favours backends in proportion to their weight.
 		 */
 		__u32 weight = compares_all && member->weight ? member->weight : 1;
 		const struct measure *measure = bpf_map_lookup_elem(&measures, candidate);

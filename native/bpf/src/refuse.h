@@ -3,11 +3,12 @@
  * Refuses a forwarded packet as a closed port would: with a TCP RST or, for UDP, an ICMP port
  * unreachable error. The packet is rewritten in place into the response.
  *
- * If the packet has a pending checksum offload, the device still computes a checksum from the
- * original offset. A RST has its TCP header at that offset, so its checksum field is set to the
- * pseudo-header sum, as the device expects. An ICMP error has the quoted UDP header there. The
- * checksum that the device writes makes that header sum to zero, so it is omitted from the ICMP
- * checksum.
+ * Checksum offload needs care. If the original packet was waiting for the device to compute its
+ * checksum, the device still does so for the response, at the original offset.
+ *
+ * In a RST, the TCP header is at that offset. Its checksum field is set to the pseudo-header sum,
+ * as the device expects. In an ICMP error, the quoted UDP header is at that offset. The device's
+ * checksum makes that header sum to zero, so the header is left out of the ICMP checksum.
  *
  * Source: RFC 9293 section 3.10.7.1 (reset), RFC 792, RFC 4443 section 3.1
  */
@@ -36,7 +37,7 @@ enum {
 	ICMPV6_PORT = 4,
 };
 
-static __always_inline __u16 folded(__u64 sum)
+static __always_inline __u16 fold_checksum(__u64 sum)
 {
 	sum = (sum & 0xffffffff) + (sum >> 32);
 	sum = (sum & 0xffff) + (sum >> 16);
@@ -63,10 +64,11 @@ static __always_inline __u64 sum_of_pseudo_header(const struct packet *packet, _
 }
 
 /*
- * Detects checksum offload (CHECKSUM_PARTIAL), in which case bpf_l4_csum_replace ignores changes
- * outside the pseudo-header. The test overwrites the packet's checksum field.
+ * True if the packet's TCP or UDP checksum is left for the device to compute (CHECKSUM_PARTIAL). To
+ * find out, this function zeroes the checksum field and asks bpf_l4_csum_replace to change it,
+ * which the helper ignores for such packets. The original checksum is lost.
  */
-static __always_inline int is_summed_later(struct __sk_buff *skb, __u32 checksum)
+static __always_inline int is_checksum_offloaded(struct __sk_buff *skb, __u32 checksum)
 {
 	__u16 value = 0;
 
@@ -95,7 +97,8 @@ static __always_inline void write_header(struct __sk_buff *skb, const struct pac
 			.daddr = ends->source_be[3],
 		};
 
-		header.check = ~folded(bpf_csum_diff(NULL, 0, (__be32 *)&header, sizeof(header), 0));
+		header.check = ~fold_checksum(
+			bpf_csum_diff(NULL, 0, (__be32 *)&header, sizeof(header), 0));
 		bpf_skb_store_bytes(skb, NETWORK, &header, sizeof(header), 0);
 	} else {
 		struct ipv6hdr header = {
@@ -134,16 +137,16 @@ static __always_inline int refuse_connection(struct __sk_buff *skb, const struct
 
 	__u64 sum = sum_of_pseudo_header(packet, IPPROTO_TCP, sizeof(answer));
 
-	if (is_summed_later(skb, transport + TCP_CHECKSUM))
-		answer.check = folded(sum);
+	if (is_checksum_offloaded(skb, transport + TCP_CHECKSUM))
+		answer.check = fold_checksum(sum);
 	else
-		answer.check = ~folded(
+		answer.check = ~fold_checksum(
 			sum + (__u32)bpf_csum_diff(NULL, 0, (__be32 *)&answer, sizeof(answer), 0));
 	if (bpf_skb_change_tail(skb, transport + sizeof(answer), 0))
 		return TC_ACT_SHOT;
 	write_header(skb, packet, IPPROTO_TCP, sizeof(answer));
 	bpf_skb_store_bytes(skb, transport, &answer, sizeof(answer), 0);
-	return turn(skb);
+	return send_back(skb);
 }
 
 /*
@@ -166,7 +169,7 @@ static __always_inline int refuse_datagram(struct __sk_buff *skb, const struct p
 	if (packet->transport != transport)
 		return TC_ACT_SHOT;
 
-	int is_later = is_summed_later(skb, transport + UDP_CHECKSUM);
+	int is_offloaded = is_checksum_offloaded(skb, transport + UDP_CHECKSUM);
 	__u16 none = 0;
 
 	bpf_skb_store_bytes(skb, transport + UDP_CHECKSUM, &none, sizeof(none), 0);
@@ -174,7 +177,7 @@ static __always_inline int refuse_datagram(struct __sk_buff *skb, const struct p
 	    bpf_skb_adjust_room(skb, room, BPF_ADJ_ROOM_MAC, 0))
 		return TC_ACT_SHOT;
 
-	__u32 summed = is_later ? address_header : quoted;
+	__u32 summed = is_offloaded ? address_header : quoted;
 
 	if (packet->is_ipv4 ? bpf_skb_load_bytes(skb, NETWORK + room, quote, 20 + 8) :
 			      bpf_skb_load_bytes(skb, NETWORK + room, quote, 40 + 8))
@@ -185,10 +188,10 @@ static __always_inline int refuse_datagram(struct __sk_buff *skb, const struct p
 	sum += (__u32)bpf_csum_diff(NULL, 0, (__be32 *)quote, summed, 0);
 	if (!packet->is_ipv4)
 		sum += sum_of_pseudo_header(packet, protocol, sizeof(message) + quoted);
-	message.checksum = ~folded(sum);
+	message.checksum = ~fold_checksum(sum);
 	write_header(skb, packet, protocol, sizeof(message) + quoted);
 	bpf_skb_store_bytes(skb, NETWORK + address_header, &message, sizeof(message), 0);
-	return turn(skb);
+	return send_back(skb);
 }
 
 static __always_inline int refuse(struct __sk_buff *skb, const struct packet *packet)

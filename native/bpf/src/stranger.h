@@ -28,11 +28,12 @@ struct tcp_start {
 };
 
 /*
- * True if a TCP packet can skip NAT, because no forwarded connection has ever used its pair of
- * ports. A SYN to a port at or above `first_port` never skips NAT. Neither do packets that need
- * full parsing: other protocols, fragments, and packets with IP options or extension headers.
+ * True if a TCP packet can skip NAT, because no load-balanced connection has ever used its pair of
+ * ports. Returns false for a SYN to a port at or above `first_port`, because it may start such a
+ * connection. Also returns false for packets that need full parsing: other protocols, fragments,
+ * and packets with IP options or extension headers.
  */
-static __always_inline int is_stranger(const struct __sk_buff *skb, __u16 first_port)
+static __always_inline int can_skip_nat(const struct __sk_buff *skb, __u16 first_port)
 {
 	const void *data = (void *)(long)skb->data;
 	const void *end = (void *)(long)skb->data_end;
@@ -52,7 +53,7 @@ static __always_inline int is_stranger(const struct __sk_buff *skb, __u16 first_
 	} else {
 		return 0;
 	}
-	if ((tcp->flags & (SYN | ACKNOWLEDGES)) == SYN &&
+	if ((tcp->flags & (SYN | ACK)) == SYN &&
 	    bpf_ntohs(tcp->destination_port_be) >= first_port)
 		return 0;
 	return !are_ports_tracked(tcp->source_port_be, tcp->destination_port_be);

@@ -2,11 +2,13 @@
 /*
  * Connection tracking for forwarded traffic. Each connection has one NAT entry per direction.
  *
- * The client's source port is rewritten, normally from the ephemeral range to a port below it. This
- * avoids collisions with direct connections from the same client to the same backend, which are not
- * tracked here and may be open or in TIME_WAIT. Source ports below the ephemeral range are mapped
- * into it. The mapping is fixed, so a backend socket in TIME_WAIT sees increasing TCP timestamps
- * when the client reuses a port.
+ * NAT also rewrites the client's source port. The client may have direct connections to the same
+ * backend, which are not tracked here, and a translated connection must not collide with them.
+ * Direct connections use ephemeral ports, so an ephemeral source port is mapped to a port below
+ * that range, and a lower port is mapped into the range.
+ *
+ * A given client port is normally mapped to the same port every time. If the client reuses a port,
+ * the backend's socket in TIME_WAIT therefore sees increasing TCP timestamps.
  */
 #ifndef NAVSTAR_TRACK_H
 #define NAVSTAR_TRACK_H
@@ -31,9 +33,10 @@ struct {
 } tracked SEC(".maps");
 
 /*
- * Flags the port pairs that forwarded connections have used, indexed by source port XOR destination
- * port. TCP packets with an unflagged pair skip the connection lookup. Flags are never cleared, so
- * on a host that forwards many connections every packet eventually needs the lookup.
+ * A cheap filter in front of the connection tracking table. Each forwarded connection sets the flag
+ * at the index (source port XOR destination port). A TCP packet whose flag is not set cannot belong
+ * to a tracked connection, and skips the table lookup. Flags are never cleared, so the filter loses
+ * its effect on a host that forwards many connections.
  */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -52,7 +55,10 @@ struct {
 	__uint(pinning, LIBBPF_PIN_BY_NAME);
 } fragments SEC(".maps");
 
-/* The links on which new connections to VIPs are translated, keyed by interface index. */
+/*
+ * The network interfaces on which new connections to VIPs are load-balanced, keyed by interface
+ * index.
+ */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
@@ -72,20 +78,22 @@ enum {
 /* A forwarded UDP flow expires after this idle time. */
 #define FLOW_IDLE_NS (120 * 1000000000ULL)
 /*
- * The idle timeout for connections that nftables or IPVS was still translating when the daemon
- * switched to eBPF. The kernel's conntrack may expire them after the same time.
+ * When the daemon switches its load balancer from nftables or IPVS to eBPF, existing connections
+ * stay with nftables or IPVS. The eBPF programs ignore such a connection until it has been idle for
+ * this long, after which the kernel's conntrack may have expired it.
  */
 #define FOREIGN_IDLE_NS (30 * 1000000000ULL)
 /*
  * A connection's last-seen time is updated at most this often, to avoid a write for every packet.
  */
-#define SEEN_STEP_NS 1000000000ULL
+#define LAST_SEEN_INTERVAL_NS 1000000000ULL
 
 /*
- * Maps a client's source port to the port that the backend sees, by adding or subtracting 32768. If
- * either port would be privileged (below 1024), it subtracts 1024 instead, modulo 65536.
+ * Returns the source port that the backend sees for a given client source port. The result is the
+ * port plus or minus 32768, which moves it out of or into the ephemeral range. If the client port
+ * or that result is below 1024, the result is the client port minus 1024, modulo 65536.
  */
-static __always_inline __u16 opposite_port(__u16 port_be)
+static __always_inline __u16 map_source_port(__u16 port_be)
 {
 	__u16 port = bpf_ntohs(port_be);
 
@@ -94,7 +102,7 @@ static __always_inline __u16 opposite_port(__u16 port_be)
 	return bpf_htons(port ^ FIRST_EPHEMERAL_PORT);
 }
 
-static __always_inline __u16 drawn_port(void)
+static __always_inline __u16 random_port(void)
 {
 	__u32 span = FIRST_EPHEMERAL_PORT - FIRST_FREE_PORT;
 
@@ -102,21 +110,21 @@ static __always_inline __u16 drawn_port(void)
 }
 
 /* Swaps source and destination, which gives the addresses and ports of the reverse direction. */
-static __always_inline void turn_ends(struct ends *turned, const struct ends *ends)
+static __always_inline void reverse_ends(struct ends *reversed, const struct ends *ends)
 {
 #pragma unroll
 	for (int word = 0; word < 4; word++) {
-		turned->source_be[word] = ends->destination_be[word];
-		turned->destination_be[word] = ends->source_be[word];
+		reversed->source_be[word] = ends->destination_be[word];
+		reversed->destination_be[word] = ends->source_be[word];
 	}
-	turned->source_port_be = ends->destination_port_be;
-	turned->destination_port_be = ends->source_port_be;
+	reversed->source_port_be = ends->destination_port_be;
+	reversed->destination_port_be = ends->source_port_be;
 }
 
 /*
  * True if one direction of a connection has ended: by FIN or RST for TCP, by idle timeout for UDP.
  */
-static __always_inline int is_done(const struct tracked *half, __u32 protocol)
+static __always_inline int has_ended(const struct tracked *half, __u32 protocol)
 {
 	if (protocol == IPPROTO_UDP)
 		return bpf_ktime_get_ns() - half->seen_ns > FLOW_IDLE_NS;
@@ -124,10 +132,10 @@ static __always_inline int is_done(const struct tracked *half, __u32 protocol)
 }
 
 /*
- * True if the reply 5-tuple `back` can be reused, because the connection that used it has ended or
- * was evicted from the connection tracking table.
+ * True if a new connection may take over the reply 5-tuple `back`. That is the case if the
+ * connection that used it before has ended, or was evicted from the connection tracking table.
  */
-static __always_inline int is_left_over(const struct way *back)
+static __always_inline int is_tuple_reusable(const struct way *back)
 {
 	const struct tracked *held = bpf_map_lookup_elem(&tracked, back);
 	struct way other = { .protocol = back->protocol };
@@ -137,23 +145,24 @@ static __always_inline int is_left_over(const struct way *back)
 	if (held->marks & SHOWS) {
 		other.ends = held->ends;
 
-		const struct tracked *answers = bpf_map_lookup_elem(&tracked, &other);
+		const struct tracked *reply_entry = bpf_map_lookup_elem(&tracked, &other);
 
-		return !answers || answers->hidden_port_be != back->ends.destination_port_be;
+		return !reply_entry ||
+		       reply_entry->hidden_port_be != back->ends.destination_port_be;
 	}
-	if (!(held->marks & REPLY) || !is_done(held, back->protocol))
+	if (!(held->marks & REPLY) || !has_ended(held, back->protocol))
 		return 0;
-	turn_ends(&other.ends, &held->ends);
+	reverse_ends(&other.ends, &held->ends);
 
-	const struct tracked *forth = bpf_map_lookup_elem(&tracked, &other);
+	const struct tracked *request_entry = bpf_map_lookup_elem(&tracked, &other);
 
-	if (forth && !is_done(forth, back->protocol))
+	if (request_entry && !has_ended(request_entry, back->protocol))
 		return 0;
 	bpf_map_delete_elem(&tracked, &other);
 	return 1;
 }
 
-static __always_inline __u8 *mark_of_ports(__u16 source_be, __u16 destination_be)
+static __always_inline __u8 *port_pair_flag(__u16 source_be, __u16 destination_be)
 {
 	__u32 index = source_be ^ destination_be;
 
@@ -162,19 +171,19 @@ static __always_inline __u8 *mark_of_ports(__u16 source_be, __u16 destination_be
 
 static __always_inline int are_ports_tracked(__u16 source_be, __u16 destination_be)
 {
-	const __u8 *mark = mark_of_ports(source_be, destination_be);
+	const __u8 *mark = port_pair_flag(source_be, destination_be);
 
 	return !mark || *mark;
 }
 
 /*
- * Records that a connection's port pair is in use, so that its packets no longer skip the NAT
- * lookup. Call this before adding the NAT entry, because another CPU may process the connection's
- * next packet immediately.
+ * Flags a connection's pair of ports in the `tracked_ports` map. TCP packets are looked up in the
+ * NAT table only if their ports are flagged. Call this before adding the NAT entry, because another
+ * CPU may process the connection's next packet immediately.
  */
-static __always_inline void mark_ports(const struct way *way)
+static __always_inline void flag_port_pair(const struct way *way)
 {
-	__u8 *mark = mark_of_ports(way->ends.source_port_be, way->ends.destination_port_be);
+	__u8 *mark = port_pair_flag(way->ends.source_port_be, way->ends.destination_port_be);
 
 	if (mark)
 		*mark = 1;
@@ -184,45 +193,46 @@ static __always_inline void mark_ports(const struct way *way)
  * Adds the NAT entry for a connection's reply direction. Returns 0 if a live connection already
  * uses that 5-tuple.
  */
-static __always_inline int take_way(const struct way *back, const struct tracked *restored)
+static __always_inline int add_reply_entry(const struct way *back, const struct tracked *restored)
 {
-	mark_ports(back);
+	flag_port_pair(back);
 	if (!bpf_map_update_elem(&tracked, back, restored, BPF_NOEXIST))
 		return 1;
-	return is_left_over(back) && !bpf_map_update_elem(&tracked, back, restored, BPF_ANY);
+	return is_tuple_reusable(back) && !bpf_map_update_elem(&tracked, back, restored, BPF_ANY);
 }
 
 /*
- * Adds the NAT entries for both directions of a new connection. `forth` is the entry for the
- * client-to-backend direction. This function gives it a source port that no other tracked
- * connection to the backend uses, and returns 0 if there is none.
+ * Adds the NAT entries for both directions of a new connection. `request_entry` is the entry for
+ * the client-to-backend direction. This function gives it a source port that no other tracked
+ * connection to the backend uses. Returns 0 if it finds no free port or cannot add an entry.
  */
-static __always_inline int track(const struct way *way, struct tracked *forth)
+static __always_inline int add_nat_entries(const struct way *way, struct tracked *request_entry)
 {
 	struct way back = { .protocol = way->protocol };
 	struct tracked restored = {
-		.marks = REPLY | (forth->marks & (TURNS | GUEST)),
-		.seen_ns = forth->seen_ns,
+		.marks = REPLY | (request_entry->marks & (HAIRPIN | GUEST)),
+		.seen_ns = request_entry->seen_ns,
 	};
 
-	mark_ports(way);
-	turn_ends(&restored.ends, &way->ends);
-	forth->ends.source_port_be = opposite_port(way->ends.source_port_be);
+	flag_port_pair(way);
+	reverse_ends(&restored.ends, &way->ends);
+	request_entry->ends.source_port_be = map_source_port(way->ends.source_port_be);
 	for (int attempt = 0; attempt < PORT_ATTEMPTS; attempt++) {
-		turn_ends(&back.ends, &forth->ends);
-		if (take_way(&back, &restored))
-			return !bpf_map_update_elem(&tracked, way, forth, BPF_ANY);
-		forth->ends.source_port_be = drawn_port();
+		reverse_ends(&back.ends, &request_entry->ends);
+		if (add_reply_entry(&back, &restored))
+			return !bpf_map_update_elem(&tracked, way, request_entry, BPF_ANY);
+		request_entry->ends.source_port_be = random_port();
 	}
 	return 0;
 }
 
 /* Deletes the NAT entries of both directions of a connection. */
-static __always_inline void forget(const struct way *way, const struct tracked *forth)
+static __always_inline void delete_nat_entries(const struct way *way,
+					       const struct tracked *request_entry)
 {
 	struct way back = { .protocol = way->protocol };
 
-	turn_ends(&back.ends, &forth->ends);
+	reverse_ends(&back.ends, &request_entry->ends);
 	bpf_map_delete_elem(&tracked, &back);
 	bpf_map_delete_elem(&tracked, way);
 }

@@ -51,7 +51,7 @@ pub enum NamespaceError {
     Closed,
 }
 
-/// The sockets of a namespace, opened when first used.
+/// The netlink sockets of one network namespace. Each is opened on first use.
 #[derive(Debug, Default)]
 pub struct NamespaceSockets {
     route: Option<NetlinkSocket>,
@@ -152,8 +152,8 @@ impl NetworkNamespaceThread {
             while let Ok(job) = queue.recv() {
                 job(&mut sockets);
             }
-            // Close the sockets before this thread signals its exit, so that they are gone when
-            // `close` returns.
+            // Close the netlink sockets before this worker thread signals its exit. A caller of
+            // `close` waits for that signal and expects the sockets to be gone.
             drop(sockets);
         };
         thread::Builder::new()

@@ -30,5 +30,5 @@ pub fn set_checksum_offloaded(link: &str, is_offloaded: bool) -> Result<(), Errn
 
 fn run(link: &str, command: u32, value: u32) -> Result<u32, Errno> {
     let socket = sys::socket(libc::AF_INET, libc::SOCK_DGRAM, 0)?;
-    sys::ethtool(socket.as_fd(), link, command, value)
+    sys::run_ethtool_command(socket.as_fd(), link, command, value)
 }

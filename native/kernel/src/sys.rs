@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::errno::Errno;
-pub use ethtool::ethtool;
+pub use ethtool::run_ethtool_command;
 pub use foreign_socket::{duplicate_foreign_fd, reconnect_socket, socket_cookie};
 
 mod ethtool;
@@ -23,7 +23,7 @@ pub const DONT_WAIT: i32 = libc::MSG_DONTWAIT;
 
 /// The metadata that `recvmsg` returns for one datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReceivedDatagramInfo {
+pub struct RecvmsgMetadata {
     /// The datagram's full length in bytes. It exceeds the buffer's length after truncation.
     pub length: usize,
     /// True if the datagram did not fit into the receive buffer.
@@ -127,7 +127,7 @@ pub fn receive(
     fd: BorrowedFd<'_>,
     buffer: &mut [u8],
     flags: i32,
-) -> Result<ReceivedDatagramInfo, Errno> {
+) -> Result<RecvmsgMetadata, Errno> {
     let mut address = netlink_address(0);
     let mut vector = libc::iovec {
         iov_base: buffer.as_mut_ptr().cast(),
@@ -145,7 +145,7 @@ pub fn receive(
             unsafe { libc::recvmsg(fd.as_raw_fd(), &raw mut header, flags | libc::MSG_TRUNC) };
         usize::try_from(received).map_err(|_| Errno::last())
     })?;
-    Ok(ReceivedDatagramInfo {
+    Ok(RecvmsgMetadata {
         length,
         is_truncated: header.msg_flags & libc::MSG_TRUNC != 0,
         sender_port: address.nl_pid,

@@ -1,18 +1,19 @@
-//! Detects external changes to a BPF map by comparing it with a baseline of the expected entries.
-//! This requires polling, because the kernel sends no notification when a map is written.
+//! Detects changes that other programs make to a BPF map, by comparing the map with its expected
+//! content. Such a check is called an audit. It has to be repeated periodically, because the kernel
+//! sends no notification when a map is written.
 //!
-//! A full audit reads the map in slices, so that writes do not have to wait for a large map. Each
-//! slice is compared immediately, so our own writes between slices cause no false alarm.
+//! A full audit reads the whole map in chunks, so that writes do not have to wait for a large map.
+//! Each chunk is compared immediately, so this process's writes between chunks cause no false
+//! alarm.
 //!
-//! The cost of a full read grows with the number of hash buckets, even if most are empty. For a
-//! large, sparse map most audits are therefore partial: they only look up the expected keys. This
-//! detects changed and deleted entries immediately, and added entries at the next full audit. For a
-//! map with very many entries a partial audit looks up a sample. It detects a flushed map
-//! immediately, and a single deletion at the next full audit.
+//! Reading a whole map is slow if it has many hash buckets, even empty ones. Most audits of a large
+//! map are therefore partial: they only look up the keys that should exist. This finds changed and
+//! deleted entries, while added entries are found by the next full audit. If a map has very many
+//! entries, a partial audit looks up only a sample, which is enough to notice a flushed map.
 //!
-//! Since Linux 6.4 the reported memory usage of a map reflects its number of entries. If a sparse
-//! map has all expected entries and the same size as at the last full audit, it has no extra ones.
-//! Such a map gets a full audit only after its size has changed.
+//! Since Linux 6.4, a map's reported memory usage reflects its number of entries. If all expected
+//! entries exist and the memory usage is unchanged, no entry was added. A map with few entries then
+//! needs a full audit only after its memory usage has changed.
 
 use super::BpfError;
 use super::map::OpenBpfMap;
@@ -23,25 +24,28 @@ use crate::errno::Errno;
 /// The number of entries read at a time when a BPF map is checked for external changes. One such
 /// read takes about 0.1 ms, and map writes can run between reads.
 const SLICE_ENTRIES: usize = 256;
-/// A BPF map with a lower `max_entries` than this is cheap to read in full (about 0.2 ms).
+/// The `max_entries` from which a BPF map counts as large. Reading a smaller map in full is cheap
+/// (about 0.2 ms).
 const LARGE_MAP_CAPACITY: u32 = 131_072;
 /// A BPF map with at least this many entries is expensive to read in full (about 10 ms).
 const MANY_ENTRIES: usize = 32_768;
-/// Only one in this many checks for external changes (audits) reads an expensive BPF map in full.
-/// The remaining checks look up only the keys that the map should contain.
+/// Large BPF maps are checked for changes by other programs in two ways. One in this many checks
+/// reads the whole map. The remaining checks are cheaper, and only look up keys that the map should
+/// contain.
 pub const AUDITS_PER_FULL_AUDIT: u32 = 16;
 
 /// A running check of one BPF map for changes made by other programs.
 #[derive(Debug)]
-pub struct MapAudit {
-    /// The iterator over the whole map, or `None` if this audit only looks up the expected keys.
+pub struct MapChangeAudit {
+    /// The position of this check within the BPF map. `None` if the check does not read the whole
+    /// map, and only looks up the keys that should exist.
     walk: Option<MapIterator>,
     has_begun: bool,
-    /// The map's memory usage when the audit started, if the kernel reports it.
+    /// The BPF map's memory usage at the start of this check, if the kernel reports it.
     size_bytes: Option<u64>,
 }
 
-impl MapAudit {
+impl MapChangeAudit {
     /// Starts checking a map for external changes. Returns `None` if the map was never dumped,
     /// because its expected content is then unknown.
     #[must_use]
@@ -68,8 +72,9 @@ impl MapAudit {
         })
     }
 
-    /// Compares the next chunk of entries with the expected content. Returns `None` while entries
-    /// remain, and then whether the map matches the last dump plus our successful writes since.
+    /// Compares the next chunk of the BPF map with its expected content, which is the last dump
+    /// plus this process's writes since. Returns `Some(false)` on a difference, `Some(true)` once
+    /// the whole map has matched, and `None` if more chunks remain.
     ///
     /// # Errors
     /// Returns [`BpfError::Map`].
@@ -117,8 +122,8 @@ fn size_bytes(map: &OpenBpfMap) -> Option<u64> {
     read_fdinfo_number(map.fd.as_fd(), "memlock:").filter(|bytes| (1..full).contains(bytes))
 }
 
-/// Looks up the keys that the BPF map should contain and compares their values, without reading
-/// the whole map. This process cannot write to the map during the check.
+/// Looks up keys that the BPF map should contain, and returns true if all have the expected values.
+/// This is cheaper than reading the whole map, but does not notice added entries.
 fn check_expected_keys(map: &OpenBpfMap) -> Result<bool, BpfError> {
     let Some(baseline) = &map.baseline else {
         return Ok(true);

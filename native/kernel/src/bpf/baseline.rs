@@ -8,7 +8,9 @@ use std::hash::{BuildHasherDefault, Hasher};
 struct Entry {
     /// A hash over both the key and the value of the map entry.
     hash: u32,
-    /// The value of the full-scan counter (`round`) when this map entry was last written or read.
+    /// Full scans of the BPF map are numbered. This is the number of the latest scan during which
+    /// the entry was read back or written, so an older number after a scan means that the entry is
+    /// missing.
     round: u32,
 }
 
@@ -16,7 +18,8 @@ struct Entry {
 /// this many in the kernel takes less than a millisecond.
 const MAX_STORED_KEYS: usize = 1024;
 
-/// The expected entries of a BPF map: those of the last dump, plus our successful writes since.
+/// The entries that a BPF map should contain: those found by the last dump, updated with this
+/// process's successful writes since.
 #[derive(Debug, Default)]
 pub(super) struct Baseline {
     /// The expected entries, indexed by a 64-bit hash of the map key. Collisions are ignored: with
@@ -24,11 +27,14 @@ pub(super) struct Baseline {
     entries: HashMap<u64, Entry, BuildHasherDefault<IdentityHasher>>,
     /// The full bytes of up to [`MAX_STORED_KEYS`] map keys, indexed by their hash.
     keys: HashMap<u64, Box<[u8]>, BuildHasherDefault<IdentityHasher>>,
-    /// The number of checks since the last full scan of the map. They looked up only known keys.
+    /// How many checks for external changes have only looked up known keys since the BPF map was
+    /// last read in full.
     pub(super) partial_audits: u32,
-    /// The map's memory usage at its last full scan, or `None` if we have written to it since.
+    /// The BPF map's memory usage when it was last read in full. A different value later indicates
+    /// added or deleted entries. `None` if it is unknown, or if this process has written to the map
+    /// since.
     pub(super) audited_bytes: Option<u64>,
-    /// The number of times that the map has been scanned in full for external changes.
+    /// The number of the current full scan of the BPF map. It is incremented when a scan starts.
     round: u32,
 }
 
@@ -69,7 +75,8 @@ impl Baseline {
         self.round = self.round.wrapping_add(1);
     }
 
-    /// Marks a map entry as seen in the current scan. Returns true if it has the expected value.
+    /// Records that a scan of the BPF map has found this key. Returns true if the key was expected
+    /// and has the expected value.
     pub(super) fn confirm(&mut self, key: &[u8], value: &[u8]) -> bool {
         let (key_hash, hash) = hashes(key, value);
         self.entries.get_mut(&key_hash).is_some_and(|entry| {

@@ -1,5 +1,5 @@
-//! Encodes the values of an object's `const volatile` variables, which the verifier treats as
-//! constants.
+//! Encodes the load-time constants of a BPF object file. They are declared as `const volatile`
+//! variables in C, and user space sets their values before the verifier runs.
 
 use std::collections::HashMap;
 

@@ -16,7 +16,7 @@ use crate::errno::Errno;
 /// The kernel's BPF link type `BPF_LINK_TYPE_CGROUP`.
 const CGROUP_LINK: u32 = 3;
 
-/// The state of a pinned BPF link.
+/// Describes a pinned BPF link, the kernel object that keeps a program attached to a cgroup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PinnedLinkState {
     /// False if the cgroup that the BPF link was attached to has been removed.
@@ -57,8 +57,9 @@ pub fn read_link_state(path: &Path) -> Result<Option<PinnedLinkState>, BpfError>
     }))
 }
 
-/// Checks in three system calls whether `path` pins a link that is attached to a cgroup. Any error
-/// counts as not attached; use [`read_link_state`] to get the error.
+/// Returns true if `path` is a pinned BPF link that is still attached to a cgroup. This is a cheap
+/// check of three system calls, and any error yields false. Use [`read_link_state`] to see the
+/// error.
 #[must_use]
 pub fn is_link_attached(path: &Path) -> bool {
     sys::open_pin(path)
@@ -80,12 +81,12 @@ pub(super) fn program_id_and_tag(program: BorrowedFd<'_>) -> Result<(u32, String
 }
 
 impl LoadedBpfObject {
-    /// Attaches a program to a cgroup2 directory and pins the link. Returns true if an existing
-    /// link was adopted.
+    /// Attaches a program to a cgroup2 directory and pins the resulting BPF link. Returns true if
+    /// an identical link was already pinned and has been kept.
     ///
-    /// The pinned link is adopted if its program, maps, constants and cgroup are the same. If only
-    /// the cgroup is the same, the kernel swaps the program atomically. Otherwise the new program
-    /// is attached first, and its pin then replaces the old one, so there is never a gap.
+    /// A link is identical if its program, maps, constants and cgroup are the same. If only the
+    /// cgroup is the same, the kernel swaps the link's program atomically. Otherwise a new link is
+    /// created before it replaces the old pin, so that a program is attached at all times.
     ///
     /// # Errors
     /// Returns [`BpfError::Unknown`], [`BpfError::Attach`], [`BpfError::Pin`] or
@@ -117,8 +118,8 @@ impl LoadedBpfObject {
         Ok(false)
     }
 
-    /// True if the pinned link has the same program, maps, constants and cgroup, so that
-    /// [`LoadedBpfObject::attach_cgroup`] would adopt it.
+    /// True if the pinned BPF link already has the same program, maps, constants and cgroup, so
+    /// that [`LoadedBpfObject::attach_cgroup`] would change nothing.
     ///
     /// # Errors
     /// Returns [`BpfError::Unknown`], [`BpfError::Attach`], [`BpfError::Pin`] or
@@ -181,7 +182,8 @@ fn attached_state(
     Ok(state.filter(|state| state.is_attached && state.cgroup_id == directory.ino()))
 }
 
-/// Removes a temporary pin left by a process that exited between pinning and renaming.
+/// Removes a leftover temporary pin. A new BPF link is pinned under a temporary name and then
+/// renamed, so a crash between the two steps leaves that name behind.
 fn remove_stale_pin(path: &Path) -> Result<(), BpfError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

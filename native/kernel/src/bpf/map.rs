@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::baseline::Baseline;
 use super::sys::MapFd;
-pub use super::sys::MapLayout;
+pub use super::sys::MapTypeAndSizes;
 use super::walk::MapIterator;
 use super::{BpfError, pin};
 use crate::errno::Errno;
@@ -20,7 +20,7 @@ const ENOTSUPP: i32 = 524;
 
 /// All entries of a map, packed: `n × key_size` and `n × value_size` bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MapEntries {
+pub struct PackedMapEntries {
     /// The keys of all map entries, concatenated.
     pub keys: Vec<u8>,
     /// The values, concatenated in the order of the keys.
@@ -63,8 +63,8 @@ impl OpenBpfMap {
         })
     }
 
-    /// Opens a second handle to the same map. The new handle must dump the map before it can audit
-    /// it.
+    /// Opens a second handle to the same BPF map. The new handle does not know the map's content,
+    /// so it cannot check for external changes until `dump` has been called on it.
     ///
     /// # Errors
     /// Returns [`BpfError::Map`] if the process has run out of descriptors.
@@ -76,7 +76,7 @@ impl OpenBpfMap {
 
     /// Returns the map's type and sizes.
     #[must_use]
-    pub fn layout(&self) -> MapLayout {
+    pub fn layout(&self) -> MapTypeAndSizes {
         self.fd.layout()
     }
 
@@ -103,7 +103,7 @@ impl OpenBpfMap {
     /// Returns [`BpfError::SizeMismatch`] if the buffers do not match the map. Nothing is written
     /// then.
     pub fn update(&mut self, keys: &[u8], values: &[u8]) -> Result<Vec<i32>, BpfError> {
-        let MapLayout {
+        let MapTypeAndSizes {
             key_size,
             value_size,
             ..
@@ -170,9 +170,10 @@ impl OpenBpfMap {
         Ok(failures.errnos)
     }
 
-    /// Processes entries `0..count` in batches if the map supports them, and otherwise one by one.
-    /// A failed entry is recorded and does not stop the rest. `act` receives the map, the start and
-    /// end of a range, and whether to use a batch command.
+    /// Runs a map operation on the entries `0..count`, in batches if the kernel supports that and
+    /// otherwise one by one. A failed entry is recorded in `failures` and does not stop the rest.
+    /// `act` performs the system call. It receives the map, the start and end of a range of
+    /// entries, and whether to use a batch command.
     fn in_chunks(
         &mut self,
         count: usize,
@@ -207,19 +208,19 @@ impl OpenBpfMap {
         }
     }
 
-    /// Reads all entries and records them as the expected content for later audits. The result is
-    /// complete only if the map is not modified during the dump.
+    /// Reads all entries of the BPF map, and remembers them so that later changes by other programs
+    /// can be detected. The result is complete only if the map is not modified during the dump.
     ///
     /// # Errors
     /// Returns [`BpfError::Map`].
-    pub fn dump(&mut self) -> Result<MapEntries, BpfError> {
-        let MapLayout {
+    pub fn dump(&mut self) -> Result<PackedMapEntries, BpfError> {
+        let MapTypeAndSizes {
             key_size,
             value_size,
             ..
         } = self.layout();
         let mut walk = MapIterator::start(self, BATCH_ENTRIES);
-        let mut entries = MapEntries::default();
+        let mut entries = PackedMapEntries::default();
         while let Some((keys, values)) = walk.next(self)? {
             entries.keys.extend_from_slice(keys);
             entries.values.extend_from_slice(values);

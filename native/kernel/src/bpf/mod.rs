@@ -1,7 +1,7 @@
-//! Loads BPF objects, attaches their programs to cgroups, and reads and writes their maps.
+//! Loads BPF object files, attaches their programs to cgroups, and reads and writes their maps.
 //!
-//! Maps and links are pinned, so that they outlive the process. A pinned object is adopted if it is
-//! unchanged, and otherwise replaced without a gap.
+//! Maps and BPF links are pinned in the BPF file system, so that they outlive the process. After a
+//! restart, unchanged ones are reused. A changed program is replaced without interrupting traffic.
 
 use std::path::PathBuf;
 
@@ -67,7 +67,8 @@ pub enum BpfError {
         #[source]
         source: Errno,
     },
-    /// A pinned map differs from its definition in the object. Nothing was changed.
+    /// A map that is already pinned has a different type or size than the BPF object file defines.
+    /// Nothing was changed.
     #[error("the map pinned at {} has {field} {pinned}, not {wanted}", .path.display())]
     PinMismatch {
         /// The map's pin path.
@@ -79,13 +80,13 @@ pub enum BpfError {
         /// The attribute's value that the BPF object file and the load options require.
         wanted: u32,
     },
-    /// An expected pin does not exist.
+    /// No BPF map, program or link is pinned at the given path.
     #[error("nothing is pinned at {}", .path.display())]
     PinMissing {
         /// The pin path, e.g. `/sys/fs/bpf/navstar/vips`.
         path: PathBuf,
     },
-    /// The pin refers to a different kind of BPF object.
+    /// The pinned path refers to the wrong kind of BPF object, e.g. a link instead of a map.
     #[error("the object pinned at {} is not a {wanted}", .path.display())]
     PinKind {
         /// The pin path, e.g. `/sys/fs/bpf/navstar/vips`.
@@ -110,7 +111,7 @@ pub enum BpfError {
         /// The pin directory, e.g. `/sys/fs/bpf/navstar`.
         path: PathBuf,
     },
-    /// The object has no such map or program.
+    /// The BPF object file has no map, program or constant with the requested name.
     #[error("the BPF object has no {kind} {name}")]
     Unknown {
         /// The kind of item that is missing: `map`, `program` or `constant`.
@@ -171,7 +172,7 @@ pub enum BpfError {
     /// Too many BPF operations are already queued for the worker thread.
     #[error("the job queue of the BPF thread is full")]
     Busy,
-    /// The map or object was closed.
+    /// The handle refers to a BPF map or object file that has already been closed.
     #[error("the BPF handle is closed")]
     Closed,
 }

@@ -1,6 +1,6 @@
 //! Loads a BPF object file. Its maps are pinned by name and reused across restarts. Its programs
-//! are loaded on every start: only then does the kernel compute their hashes, which show whether
-//! the programs that are already attached are up to date.
+//! are loaded again on every start, because the kernel computes a program's hash only while loading
+//! it. That hash shows whether an already attached program is up to date.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -66,7 +66,8 @@ impl LoadedBpfObject {
         }
         let mut ebpf = create_maps(options, &constants)?;
         load_programs(options, &mut ebpf)?;
-        // Close aya's descriptors of the maps. The loaded programs now keep the maps alive.
+        // Close the map descriptors that the aya loader library holds. The loaded programs keep the
+        // maps alive.
         let names: Vec<String> = ebpf.maps().map(|(name, _)| name.to_owned()).collect();
         for name in names {
             drop(ebpf.take_map(&name));
@@ -143,7 +144,8 @@ impl LoadedBpfObject {
     }
 }
 
-/// Reports `EOPNOTSUPP` for kernels before 5.7, which attach without creating a link.
+/// Builds an `EOPNOTSUPP` error for the case that attaching a program produced no BPF link. This
+/// happens on kernels before 5.7.
 fn links_unsupported(_: LinkError) -> ProgramError {
     ProgramError::IOError(std::io::Error::from_raw_os_error(libc::EOPNOTSUPP))
 }
@@ -162,7 +164,8 @@ pub(super) fn invalid_object(object: &str, error: &(dyn std::error::Error + 'sta
     }
 }
 
-/// Lists the maps that the object pins by name, with the size overrides applied.
+/// Lists the maps of a BPF object file that are to be pinned by name. Where the load options
+/// specify `max_entries` for a map, that value replaces the one in the file.
 fn map_definitions(
     options: &BpfObjectLoadOptions<'_>,
     parsed: &obj::Object,

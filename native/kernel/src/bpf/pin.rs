@@ -63,7 +63,7 @@ pub(super) fn prepare_directory(path: &Path) -> Result<(), BpfError> {
     fs::create_dir_all(path).map_err(|error| failure("mkdir", path, find_errno(&error)))
 }
 
-/// The definition of a map that an object pins by name.
+/// The pin path, type and sizes that a BPF object file requires for one of its maps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct MapDefinition {
     pub(super) path: PathBuf,

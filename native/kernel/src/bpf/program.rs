@@ -37,7 +37,8 @@ impl LoadedBpfObject {
             Err(error) => return Err(error),
         }
         let temporary = temporary_pin(path);
-        // Remove a temporary pin left by a process that exited between pinning and renaming.
+        // A program is pinned under a temporary name and then renamed. Remove that name in case an
+        // earlier run crashed between the two steps.
         drop(fs::remove_file(&temporary));
         sys::pin(fd.as_fd(), &temporary)
             .map_err(|source| pin::failure("pin", &temporary, source))?;

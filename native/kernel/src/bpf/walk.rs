@@ -2,14 +2,14 @@
 //! key by key where the kernel or the map type does not support them.
 
 use super::BpfError;
-use super::map::{MapLayout, OpenBpfMap, is_batch_unsupported};
+use super::map::{MapTypeAndSizes, OpenBpfMap, is_batch_unsupported};
 use super::sys;
 use crate::errno::Errno;
 
 /// A chunk of BPF map entries: one buffer of concatenated keys and one of concatenated values.
 pub(super) type Packed<'a> = (&'a [u8], &'a [u8]);
 
-/// The state of one iteration over a map.
+/// An iterator that reads all entries of a BPF map, one chunk at a time.
 #[derive(Debug)]
 pub(super) struct MapIterator {
     cursor: sys::Cursor,
@@ -22,7 +22,7 @@ pub(super) struct MapIterator {
 impl MapIterator {
     /// Starts reading all entries, `chunk` at a time.
     pub(super) fn start(map: &OpenBpfMap, chunk: usize) -> Self {
-        let MapLayout {
+        let MapTypeAndSizes {
             key_size,
             value_size,
             ..
@@ -41,7 +41,7 @@ impl MapIterator {
         if self.is_finished {
             return Ok(None);
         }
-        let MapLayout {
+        let MapTypeAndSizes {
             key_size,
             value_size,
             ..
@@ -74,9 +74,10 @@ impl MapIterator {
         self.fill_one_by_one(map)
     }
 
-    /// The fallback for map types and kernels without batch lookups.
+    /// Reads the next chunk of map entries key by key, for map types and kernels without batch
+    /// lookups.
     fn fill_one_by_one(&mut self, map: &OpenBpfMap) -> Result<usize, Errno> {
-        let MapLayout {
+        let MapTypeAndSizes {
             key_size,
             value_size,
             ..

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_cha
 use std::thread;
 
 use super::BpfError;
-use super::audit::MapAudit;
+use super::audit::MapChangeAudit;
 use super::map::OpenBpfMap;
 use super::object::LoadedBpfObject;
 use crate::errno::Errno;
@@ -17,7 +17,7 @@ use crate::errno::Errno;
 /// The maximum number of queued BPF operations. Further ones fail with [`BpfError::Busy`].
 const QUEUE_LIMIT: usize = 4096;
 
-type Job = Box<dyn FnOnce(&mut BpfRegistry) + Send>;
+type Job = Box<dyn FnOnce(&mut BpfHandleTable) + Send>;
 type AuditDone = Box<dyn FnOnce(Result<bool, BpfError>) + Send>;
 
 /// Identifies an open BPF object or map in the worker thread that performs all BPF operations.
@@ -36,19 +36,20 @@ impl BpfHandle {
 
 struct RunningAudit {
     map: BpfHandle,
-    audit: MapAudit,
+    audit: MapChangeAudit,
     done: AuditDone,
 }
 
-/// The state of the BPF worker thread: open objects, open maps, and checks for external changes.
+/// The BPF objects and maps that the BPF worker thread has open, indexed by handle. It also holds
+/// the queued checks of those maps for changes by other programs.
 #[derive(Default)]
-pub struct BpfRegistry {
+pub struct BpfHandleTable {
     objects: HashMap<BpfHandle, LoadedBpfObject>,
     maps: HashMap<BpfHandle, OpenBpfMap>,
     audits: VecDeque<RunningAudit>,
 }
 
-impl BpfRegistry {
+impl BpfHandleTable {
     /// Stores an object until its handle is closed.
     pub fn insert_object(&mut self, handle: BpfHandle, object: LoadedBpfObject) {
         self.objects.insert(handle, object);
@@ -81,10 +82,11 @@ impl BpfRegistry {
         self.maps.remove(&handle);
     }
 
-    /// Queues a check of a map for changes by other programs. `done` receives the result on this
-    /// thread. It is called immediately if the map is closed or has never been read in full.
+    /// Queues a check of whether another program has changed a BPF map. `done` is called with the
+    /// result on the BPF worker thread. It is called immediately if the map is closed, or if it was
+    /// never dumped and so has no expected content.
     pub fn audit(&mut self, handle: BpfHandle, done: AuditDone) {
-        match self.map(handle).map(MapAudit::start) {
+        match self.map(handle).map(MapChangeAudit::start) {
             Err(error) => done(Err(error)),
             Ok(None) => done(Ok(false)),
             Ok(Some(audit)) => self.audits.push_back(RunningAudit {
@@ -95,7 +97,8 @@ impl BpfRegistry {
         }
     }
 
-    /// Advances the oldest queued check for external map changes by one chunk of entries.
+    /// Continues the oldest queued check of a BPF map for changes by other programs. Each call
+    /// compares one chunk of entries, so that map writes can run in between.
     fn step(&mut self) {
         let Some(mut running) = self.audits.pop_front() else {
             return;
@@ -111,11 +114,14 @@ impl BpfRegistry {
     }
 }
 
-/// Queues a job and returns immediately. The first call starts the thread. A job must not panic.
+/// Queues a closure for the thread that performs all BPF operations, and returns immediately. The
+/// first call starts that thread. The closure must not panic.
 ///
 /// # Errors
 /// Returns [`BpfError::Busy`], or [`BpfError::Thread`]; the job is dropped then.
-pub fn queue_bpf_job(job: impl FnOnce(&mut BpfRegistry) + Send + 'static) -> Result<(), BpfError> {
+pub fn queue_bpf_job(
+    job: impl FnOnce(&mut BpfHandleTable) + Send + 'static,
+) -> Result<(), BpfError> {
     static JOBS: OnceLock<Result<SyncSender<Job>, Errno>> = OnceLock::new();
     let jobs = JOBS.get_or_init(start);
     let jobs = jobs
@@ -137,7 +143,7 @@ fn start() -> Result<SyncSender<Job>, Errno> {
 }
 
 fn run(queue: &Receiver<Job>) {
-    let mut registry = BpfRegistry::default();
+    let mut registry = BpfHandleTable::default();
     loop {
         let job = if registry.audits.is_empty() {
             queue.recv().map_err(|_| TryRecvError::Disconnected)

@@ -4,23 +4,24 @@
 use std::collections::{HashMap, HashSet};
 
 use super::codec;
-use super::entry::{ConntrackEntry, FlowFilter};
+use super::entry::{ConntrackEntry, DnatFlowFilter};
 use crate::connection::TransportProtocol;
 use crate::netlink::{NetlinkError, NetlinkSocket, Request};
 
-/// The maximum number of flows that each get their own filtered conntrack dump. Larger sets of
-/// flows share a dump, because the kernel walks the whole table for every dump.
+/// Up to this many flow filters each get their own conntrack dump. More filters share a dump,
+/// because the kernel walks the whole conntrack table for every dump.
 const MAX_SEPARATE_DUMPS: usize = 4;
 
-/// Lists the entries that match these flows, without duplicates. A few flows are dumped
-/// individually. Larger sets are filtered by the fields that they share, e.g. by the backend for
-/// all VIPs of one backend. An entry that is created during the dump may be missed.
+/// Lists the conntrack entries that match any of these flow filters, without duplicates. With only
+/// a few filters, each gets its own dump. With more, the kernel filters a shared dump by the fields
+/// that they have in common, such as the backend address. An entry that is created during the dump
+/// may be missed.
 ///
 /// # Errors
 /// Returns the same errors as [`NetlinkSocket::dump`].
 pub fn list_entries(
     socket: &mut NetlinkSocket,
-    flows: &[FlowFilter],
+    flows: &[DnatFlowFilter],
 ) -> Result<Vec<ConntrackEntry>, NetlinkError> {
     let mut found = Vec::new();
     let mut seen = HashSet::new();
@@ -28,12 +29,12 @@ pub fn list_entries(
         let Some(request) = codec::build_dump_request(&group)? else {
             continue;
         };
-        let wanted: HashSet<&FlowFilter> = group.into_iter().collect();
+        let wanted: HashSet<&DnatFlowFilter> = group.into_iter().collect();
         for message in socket.dump(&request)? {
             let Some(entry) = codec::decode_entry(&message.payload)? else {
                 continue;
             };
-            let flow = FlowFilter::from_entry(&entry);
+            let flow = DnatFlowFilter::from_entry(&entry);
             let is_wanted = wanted.contains(&flow) || wanted.contains(&flow.with_any_backend());
             // A dump may contain an entry twice, and an entry may match several flows.
             if is_wanted && seen.insert((entry.protocol, entry.original, entry.zone)) {
@@ -71,7 +72,7 @@ fn is_unreplied_dnat(entry: &ConntrackEntry) -> bool {
 /// Returns the same errors as [`NetlinkSocket::request_all`]; some may have been deleted.
 pub fn delete_entries(
     socket: &mut NetlinkSocket,
-    flows: &[FlowFilter],
+    flows: &[DnatFlowFilter],
 ) -> Result<usize, NetlinkError> {
     let found = list_entries(socket, flows)?;
     delete_exact_entries(socket, &found)
@@ -83,7 +84,7 @@ pub fn delete_entries(
 /// Returns the same errors as [`delete_entries`].
 pub fn delete_unreplied_entries(
     socket: &mut NetlinkSocket,
-    flows: &[FlowFilter],
+    flows: &[DnatFlowFilter],
 ) -> Result<usize, NetlinkError> {
     let mut found = list_entries(socket, flows)?;
     found.retain(is_unreplied_dnat);
@@ -99,19 +100,20 @@ fn delete_exact_entries(
     Ok(found.len().saturating_sub(gone.len()))
 }
 
-/// Splits flows into groups that share one dump. A group has a single protocol and address family.
-fn group_flows(flows: &[FlowFilter]) -> Vec<Vec<&FlowFilter>> {
+/// Splits flow filters into groups, each of which is served by one conntrack dump. All filters in a
+/// group have the same protocol and address family.
+fn group_flows(flows: &[DnatFlowFilter]) -> Vec<Vec<&DnatFlowFilter>> {
     if flows.len() <= MAX_SEPARATE_DUMPS {
         return flows.iter().map(|flow| vec![flow]).collect();
     }
-    let mut group_flows: HashMap<(TransportProtocol, bool), Vec<&FlowFilter>> = HashMap::new();
+    let mut group_flows: HashMap<(TransportProtocol, bool), Vec<&DnatFlowFilter>> = HashMap::new();
     for flow in flows {
         group_flows.entry(group_key(flow)).or_default().push(flow);
     }
     group_flows.into_values().collect()
 }
 
-fn group_key(flow: &FlowFilter) -> (TransportProtocol, bool) {
+fn group_key(flow: &DnatFlowFilter) -> (TransportProtocol, bool) {
     (flow.protocol, flow.original_destination.address.is_ipv4())
 }
 

@@ -2,11 +2,13 @@
 
 use std::net::IpAddr;
 
-use super::entry::{ConnectionTuple, ConntrackEntry, FlowFilter};
+use super::entry::{ConnectionTuple, ConntrackEntry, DnatFlowFilter};
 use super::tuple::{self, MALFORMED, put_address, put_full_tuple, put_tuple, read_tuple};
 use crate::connection::{Endpoint, TransportProtocol};
 use crate::netlink::message::{CREATE, EXCLUSIVE};
-use crate::netlink::{AttributeListBuilder, NetlinkError, Request, find, require};
+use crate::netlink::{
+    AttributeListBuilder, NetlinkError, Request, find_attribute, require_attribute,
+};
 
 /// The conntrack subsystem (`NFNL_SUBSYS_CTNETLINK`), in the high byte of the message type.
 const SUBSYSTEM: u16 = 1 << 8;
@@ -67,12 +69,14 @@ mod filter {
     pub const DESTINATION_PORT: u32 = 1 << 5;
 }
 
-/// Builds a dump request that filters by the fields common to all flows, or `None` if there are no
-/// flows. The dump may contain additional entries; before Linux 5.8 it contains the whole family.
+/// Builds a conntrack dump request that asks the kernel to filter by the fields that all `flows`
+/// have in common. Returns `None` if `flows` is empty. The caller must filter the result again,
+/// because the dump may contain more entries. Kernels before 5.8 return all entries of the address
+/// family.
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] for an oversized attribute, which cannot occur in practice.
-pub fn build_dump_request(flows: &[&FlowFilter]) -> Result<Option<Request>, NetlinkError> {
+pub fn build_dump_request(flows: &[&DnatFlowFilter]) -> Result<Option<Request>, NetlinkError> {
     let Some(first) = flows.first() else {
         return Ok(None);
     };
@@ -128,10 +132,11 @@ pub fn build_unreplied_dump_request() -> Result<Request, NetlinkError> {
     Request::new(GET, 0, &[FAMILY_ANY, 0, 0, 0], body)
 }
 
-/// Applies `part` to every flow, and returns the resulting endpoint if all flows have the same one.
+/// Extracts one endpoint from each flow filter with the function `part`. Returns that endpoint if
+/// it is the same for all filters.
 fn common_endpoint(
-    flows: &[&FlowFilter],
-    part: impl Fn(&FlowFilter) -> Option<Endpoint>,
+    flows: &[&DnatFlowFilter],
+    part: impl Fn(&DnatFlowFilter) -> Option<Endpoint>,
 ) -> Option<Endpoint> {
     let first = part(flows.first()?)?;
     let is_shared = flows.iter().all(|flow| part(flow) == Some(first));
@@ -202,12 +207,12 @@ pub fn build_create_request(
 /// Returns [`NetlinkError::Malformed`].
 pub fn decode_entry(payload: &[u8]) -> Result<Option<ConntrackEntry>, NetlinkError> {
     let list = payload.get(HEADER_LENGTH..).ok_or(MALFORMED)?;
-    let number = |kind| match find(list, kind)? {
+    let number = |kind| match find_attribute(list, kind)? {
         None => Ok(0),
         Some(attribute) => attribute.u32_be(),
     };
-    let original = read_tuple(&require(list, top::ORIGINAL)?)?;
-    let reply = read_tuple(&require(list, top::REPLY)?)?;
+    let original = read_tuple(&require_attribute(list, top::ORIGINAL)?)?;
+    let reply = read_tuple(&require_attribute(list, top::REPLY)?)?;
     let (Some((protocol, original)), Some((_, reply))) = (original, reply) else {
         return Ok(None);
     };
@@ -218,19 +223,21 @@ pub fn decode_entry(payload: &[u8]) -> Result<Option<ConntrackEntry>, NetlinkErr
         status: number(top::STATUS)?,
         is_over: is_over(list)?,
         timeout_seconds: number(top::TIMEOUT)?,
-        id: find(list, top::ID)?.map(|id| id.u32_be()).transpose()?,
-        zone: find(list, top::ZONE)?.map_or(Ok(0), |zone| zone.u16_be())?,
+        id: find_attribute(list, top::ID)?
+            .map(|id| id.u32_be())
+            .transpose()?,
+        zone: find_attribute(list, top::ZONE)?.map_or(Ok(0), |zone| zone.u16_be())?,
     }))
 }
 
 fn is_over(list: &[u8]) -> Result<bool, NetlinkError> {
-    let Some(protocol) = find(list, top::PROTOCOL_STATE)? else {
+    let Some(protocol) = find_attribute(list, top::PROTOCOL_STATE)? else {
         return Ok(false);
     };
-    let Some(state) = find(protocol.payload, tcp::TCP)? else {
+    let Some(state) = find_attribute(protocol.payload, tcp::TCP)? else {
         return Ok(false);
     };
-    let number = find(state.payload, tcp::STATE)?;
+    let number = find_attribute(state.payload, tcp::STATE)?;
     let number = number.map(|attribute| attribute.u8()).transpose()?;
     Ok(number.is_some_and(|number| tcp::CLOSED_STATES.contains(&number)))
 }

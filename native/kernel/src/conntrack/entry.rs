@@ -1,4 +1,4 @@
-//! The data types for conntrack entries and for the flows that select them.
+//! The data types for conntrack entries, and for the filters that select entries by destination.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ impl ConnectionTuple {
     }
 }
 
-/// A tracked connection.
+/// One entry of the kernel's conntrack table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConntrackEntry {
@@ -32,7 +32,8 @@ pub struct ConntrackEntry {
     pub protocol: TransportProtocol,
     /// The tuple of the first packet, before NAT.
     pub original: ConnectionTuple,
-    /// The tuple of replies before reverse NAT. Its source is the translated destination.
+    /// The addresses and ports that conntrack expects on reply packets. With DNAT, the source is
+    /// the translated destination, i.e. the backend.
     pub reply: ConnectionTuple,
     /// The entry's conntrack status bits (`IPS_…`).
     #[serde(skip)]
@@ -52,7 +53,7 @@ pub struct ConntrackEntry {
 /// Selects conntrack entries by their destination before and after DNAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct FlowFilter {
+pub struct DnatFlowFilter {
     /// TCP or UDP.
     pub protocol: TransportProtocol,
     /// The destination before DNAT, typically a VIP.
@@ -61,7 +62,7 @@ pub struct FlowFilter {
     pub reply_source: Option<Endpoint>,
 }
 
-impl FlowFilter {
+impl DnatFlowFilter {
     /// Returns the filter that matches this entry's protocol and its destination before and after
     /// DNAT.
     #[must_use]

@@ -14,7 +14,7 @@ pub mod tracking;
 mod tuple;
 
 pub use client::{delete_entries, delete_unreplied_entries, list_entries, list_unreplied_entries};
-pub use entry::{ConnectionTuple, ConntrackEntry, FlowFilter};
+pub use entry::{ConnectionTuple, ConntrackEntry, DnatFlowFilter};
 pub use tracking::track_established_connections;
 
 #[cfg(test)]

@@ -5,11 +5,12 @@ use super::codec;
 use super::entry::{ConnectionTuple, ConntrackEntry};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 
-/// Creates entries for established TCP connections without NAT and returns the number created. A
-/// connection is skipped if it is already tracked or if an open connection uses one of its tuples.
+/// Creates conntrack entries for established TCP connections without NAT, and returns the number
+/// created. A connection is skipped if conntrack already has an entry for an open connection with
+/// the same addresses and ports.
 ///
-/// A conflicting entry of a closed connection is deleted first. It would otherwise capture the
-/// replies and break the open connection.
+/// If that entry belongs to a closed connection, it is deleted first. Conntrack would otherwise
+/// apply it to the replies, which would break the established connection.
 ///
 /// # Errors
 /// Returns the same errors as [`NetlinkSocket::request_all`]. Some entries may already have been
@@ -47,8 +48,8 @@ fn insert(
     Ok(refused.copied().collect())
 }
 
-/// Deletes entries of closed connections that use either tuple of `connection`. Returns true if
-/// there were any.
+/// Deletes conntrack entries of closed connections that have the same addresses and ports as
+/// `connection`, in either direction. Returns true if there were any.
 fn delete_closed_conflicts(
     socket: &mut NetlinkSocket,
     connection: &ConnectionTuple,

@@ -4,7 +4,9 @@ use std::net::IpAddr;
 
 use super::entry::ConnectionTuple;
 use crate::connection::{Endpoint, TransportProtocol};
-use crate::netlink::{Attribute, AttributeListBuilder, NetlinkError, find, require};
+use crate::netlink::{
+    Attribute, AttributeListBuilder, NetlinkError, find_attribute, require_attribute,
+};
 
 // The netlink attribute types within a conntrack tuple: `CTA_TUPLE_…`, `CTA_IP_…` and
 // `CTA_PROTO_…`.
@@ -68,30 +70,32 @@ pub(super) fn put_address(ip: &mut AttributeListBuilder, (v4, v6): (u16, u16), a
 pub(super) fn read_tuple(
     attribute: &Attribute<'_>,
 ) -> Result<Option<(TransportProtocol, ConnectionTuple)>, NetlinkError> {
-    let ip = require(attribute.payload, IP)?.payload;
-    let protocol = require(attribute.payload, PROTOCOL)?.payload;
-    let Some(transport) = TransportProtocol::from_number(require(protocol, NUMBER)?.u8()?) else {
+    let ip = require_attribute(attribute.payload, IP)?.payload;
+    let protocol = require_attribute(attribute.payload, PROTOCOL)?.payload;
+    let Some(transport) =
+        TransportProtocol::from_number(require_attribute(protocol, NUMBER)?.u8()?)
+    else {
         return Ok(None);
     };
     let tuple = ConnectionTuple {
         source: Endpoint {
             address: read_address(ip, V4_SOURCE, V6_SOURCE)?,
-            port: require(protocol, SOURCE_PORT)?.u16_be()?,
+            port: require_attribute(protocol, SOURCE_PORT)?.u16_be()?,
         },
         destination: Endpoint {
             address: read_address(ip, V4_DESTINATION, V6_DESTINATION)?,
-            port: require(protocol, DESTINATION_PORT)?.u16_be()?,
+            port: require_attribute(protocol, DESTINATION_PORT)?.u16_be()?,
         },
     };
     Ok(Some((transport, tuple)))
 }
 
 fn read_address(list: &[u8], v4: u16, v6: u16) -> Result<IpAddr, NetlinkError> {
-    if let Some(attribute) = find(list, v4)? {
+    if let Some(attribute) = find_attribute(list, v4)? {
         let octets: [u8; 4] = attribute.payload.try_into().map_err(|_| MALFORMED)?;
         return Ok(octets.into());
     }
-    let octets: [u8; 16] = require(list, v6)?
+    let octets: [u8; 16] = require_attribute(list, v6)?
         .payload
         .try_into()
         .map_err(|_| MALFORMED)?;

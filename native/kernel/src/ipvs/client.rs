@@ -4,7 +4,9 @@ use std::collections::HashSet;
 use std::hash::Hash;
 
 use super::codes::{FAMILY, command, top};
-use super::service::{IpvsOperation, ObservedDestination, VirtualService, VirtualServiceKey};
+use super::service::{
+    IpvsDestinationWithCounters, IpvsOperation, VirtualService, VirtualServiceKey,
+};
 use super::{decode, encode, explain};
 use crate::netlink::{
     AttributeListBuilder, NetlinkError, NetlinkProtocol, NetlinkSocket, Request, generic,
@@ -58,7 +60,7 @@ impl IpvsClient {
     pub fn destinations(
         &mut self,
         key: &VirtualServiceKey,
-    ) -> Result<Vec<ObservedDestination>, NetlinkError> {
+    ) -> Result<Vec<IpvsDestinationWithCounters>, NetlinkError> {
         let mut body = AttributeListBuilder::new();
         encode::put_service_key(&mut body, key);
         let request = encode::request(self.family, command::GET_DESTINATION, body)?;
@@ -154,7 +156,8 @@ impl IpvsClient {
                 .collect::<Result<Vec<T>, _>>()?;
             let names: HashSet<Name> = objects.iter().map(&name).collect();
             let is_distinct = names.len() == objects.len();
-            // A dump that fits one datagram is atomic. `datagrams` excludes the final end marker.
+            // An IPVS dump that fits into one datagram is atomic, and so needs no second dump to
+            // confirm it. `datagrams` does not count the final `NLMSG_DONE`.
             if datagrams <= 1 || (is_distinct && before.as_ref() == Some(&names)) {
                 return Ok(objects);
             }

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 use super::codes::{INFO_ATTR_VERSION, IPV4, IPV6, destination, flag, service, top};
 use super::service::{
-    DestinationStatistics, ForwardingMethod, IpvsDestination, ObservedDestination, VirtualService,
-    VirtualServiceKey,
+    DestinationStatistics, ForwardingMethod, IpvsDestination, IpvsDestinationWithCounters,
+    VirtualService, VirtualServiceKey,
 };
 use crate::connection::TransportProtocol;
 use crate::netlink::generic::HEADER_LENGTH;
-use crate::netlink::{Attribute, NetlinkError, find, require};
+use crate::netlink::{Attribute, NetlinkError, find_attribute, require_attribute};
 
 const MALFORMED: NetlinkError = NetlinkError::Malformed {
     what: "IPVS message",
@@ -17,43 +17,45 @@ const MALFORMED: NetlinkError = NetlinkError::Malformed {
 
 /// Decodes a service. Returns `None` for fwmark services and protocols other than TCP and UDP.
 pub(super) fn service(payload: &[u8]) -> Result<Option<VirtualService>, NetlinkError> {
-    let list = require(body(payload)?, top::SERVICE)?.payload;
+    let list = require_attribute(body(payload)?, top::SERVICE)?.payload;
     let Some(key) = key(list)? else {
         return Ok(None);
     };
-    let flags = require(list, service::FLAGS)?.u32()?;
-    let netmask = require(list, service::NETMASK)?;
+    let flags = require_attribute(list, service::FLAGS)?.u32()?;
+    let netmask = require_attribute(list, service::NETMASK)?;
     let persistence_prefix = match key.address {
         IpAddr::V4(_) => netmask.u32_be()?.leading_ones(),
         IpAddr::V6(_) => netmask.u32()?,
     };
     Ok(Some(VirtualService {
         key,
-        scheduler: require(list, service::SCHEDULER)?.text()?.to_owned(),
+        scheduler: require_attribute(list, service::SCHEDULER)?
+            .text()?
+            .to_owned(),
         is_persistent: flags & flag::PERSISTENT != 0,
         is_one_packet: flags & flag::ONE_PACKET != 0,
         scheduler_flags: (flags >> flag::SCHEDULER_SHIFT & 7) as u8,
-        persistence_seconds: require(list, service::TIMEOUT)?.u32()?,
+        persistence_seconds: require_attribute(list, service::TIMEOUT)?.u32()?,
         persistence_prefix: persistence_prefix.try_into().unwrap_or(u8::MAX),
     }))
 }
 
 fn key(list: &[u8]) -> Result<Option<VirtualServiceKey>, NetlinkError> {
-    if find(list, service::MARK)?.is_some() {
+    if find_attribute(list, service::MARK)?.is_some() {
         return Ok(None);
     }
-    let number = require(list, service::PROTOCOL)?.u16()?;
+    let number = require_attribute(list, service::PROTOCOL)?.u16()?;
     let Some(protocol) = u8::try_from(number)
         .ok()
         .and_then(TransportProtocol::from_number)
     else {
         return Ok(None);
     };
-    let family = require(list, service::FAMILY)?.u16()?;
+    let family = require_attribute(list, service::FAMILY)?.u16()?;
     Ok(Some(VirtualServiceKey {
         protocol,
-        address: address(&require(list, service::ADDRESS)?, family)?,
-        port: require(list, service::PORT)?.u16_be()?,
+        address: address(&require_attribute(list, service::ADDRESS)?, family)?,
+        port: require_attribute(list, service::PORT)?.u16_be()?,
     }))
 }
 
@@ -61,17 +63,17 @@ fn key(list: &[u8]) -> Result<Option<VirtualServiceKey>, NetlinkError> {
 pub(super) fn destination(
     payload: &[u8],
     of: &VirtualServiceKey,
-) -> Result<ObservedDestination, NetlinkError> {
-    let list = require(body(payload)?, top::DESTINATION)?.payload;
-    let number = |kind| require(list, kind)?.u32();
-    let family = match find(list, destination::FAMILY)? {
+) -> Result<IpvsDestinationWithCounters, NetlinkError> {
+    let list = require_attribute(body(payload)?, top::DESTINATION)?.payload;
+    let number = |kind| require_attribute(list, kind)?.u32();
+    let family = match find_attribute(list, destination::FAMILY)? {
         None => family_of(of.address),
         Some(attribute) => attribute.u16()?,
     };
-    Ok(ObservedDestination {
+    Ok(IpvsDestinationWithCounters {
         destination: IpvsDestination {
-            address: address(&require(list, destination::ADDRESS)?, family)?,
-            port: require(list, destination::PORT)?.u16_be()?,
+            address: address(&require_attribute(list, destination::ADDRESS)?, family)?,
+            port: require_attribute(list, destination::PORT)?.u16_be()?,
             forwarding: forwarding(number(destination::FORWARDING)?),
             weight: number(destination::WEIGHT)?,
             upper_threshold: number(destination::UPPER_THRESHOLD)?,
@@ -86,12 +88,12 @@ pub(super) fn destination(
 
 /// Decodes the TCP idle timeout in seconds. Returns 0 if IPVS was built without TCP.
 pub(super) fn tcp_timeout(payload: &[u8]) -> Result<u32, NetlinkError> {
-    find(body(payload)?, top::TIMEOUT_TCP)?.map_or(Ok(0), |seconds| seconds.u32())
+    find_attribute(body(payload)?, top::TIMEOUT_TCP)?.map_or(Ok(0), |seconds| seconds.u32())
 }
 
 /// Decodes the IPVS version, e.g. `1.2.1`.
 pub(super) fn version(payload: &[u8]) -> Result<String, NetlinkError> {
-    let number = require(body(payload)?, INFO_ATTR_VERSION)?.u32()?;
+    let number = require_attribute(body(payload)?, INFO_ATTR_VERSION)?.u32()?;
     let [_, major, minor, patch] = number.to_be_bytes();
     Ok(format!("{major}.{minor}.{patch}"))
 }
@@ -131,11 +133,11 @@ const fn forwarding(code: u32) -> ForwardingMethod {
 /// Decodes a destination's traffic counters. It uses the 64-bit counters if present, and otherwise
 /// the older, partly 32-bit ones of kernels before 4.1.
 fn statistics(list: &[u8]) -> Result<DestinationStatistics, NetlinkError> {
-    let numbers = match find(list, destination::STATISTICS_64)? {
-        None => find(list, destination::STATISTICS)?,
+    let numbers = match find_attribute(list, destination::STATISTICS_64)? {
+        None => find_attribute(list, destination::STATISTICS)?,
         wide => wide,
     };
-    let number = |kind| match find(numbers.map_or(&[], |list| list.payload), kind)? {
+    let number = |kind| match find_attribute(numbers.map_or(&[], |list| list.payload), kind)? {
         None => Ok(0),
         Some(attribute) if attribute.payload.len() < 8 => attribute.u32().map(u64::from),
         Some(attribute) => attribute.u64(),

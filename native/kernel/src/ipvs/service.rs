@@ -46,8 +46,8 @@ pub struct VirtualService {
     pub scheduler_flags: u8,
     /// The persistence timeout; 0 selects the kernel's default.
     pub persistence_seconds: u32,
-    /// Persistence treats clients within a prefix of this length as one: 0 to 32 for IPv4, 1 to 128
-    /// for IPv6.
+    /// The prefix length by which IPVS persistence groups clients: all clients in one prefix go to
+    /// the same real server. 0 to 32 for IPv4, 1 to 128 for IPv6.
     pub persistence_prefix: u8,
 }
 
@@ -83,8 +83,9 @@ pub struct IpvsDestination {
     pub weight: u32,
     /// The connection count at which new connections stop; 0 means no limit.
     pub upper_threshold: u32,
-    /// After the upper threshold was reached, new connections resume below this count. 0 means
-    /// three quarters of the upper threshold.
+    /// A real server that has reached its upper connection threshold gets new connections again
+    /// once its connection count falls below this value. 0 means three quarters of the upper
+    /// threshold.
     pub lower_threshold: u32,
 }
 
@@ -106,7 +107,7 @@ pub struct DestinationStatistics {
     pub connections: u64,
     /// Packets to the destination.
     pub incoming_packets: u64,
-    /// Packets from the destination; only seen when masquerading.
+    /// The number of packets from the real server. IPVS sees them only in NAT mode.
     pub outgoing_packets: u64,
     /// Bytes to the destination.
     pub incoming_bytes: u64,
@@ -116,7 +117,7 @@ pub struct DestinationStatistics {
 
 /// A destination as read from the kernel, with its counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ObservedDestination {
+pub struct IpvsDestinationWithCounters {
     /// The destination's configuration.
     pub destination: IpvsDestination,
     /// The number of established connections.
@@ -131,7 +132,7 @@ pub struct ObservedDestination {
 
 /// Serializes as a compact array for `src/kernel/ipvs.ts`, because a large number of destinations
 /// may be read several times per second.
-impl Serialize for ObservedDestination {
+impl Serialize for IpvsDestinationWithCounters {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let config = &self.destination;
         let counters = &self.statistics;
@@ -155,12 +156,12 @@ impl Serialize for ObservedDestination {
     }
 }
 
-/// A change to an IPVS service or destination.
+/// A change to an IPVS service or destination (real server).
 ///
-/// The kernel keeps a deleted destination in a trash list for two minutes, or while connections use
-/// it. This includes the destinations of a deleted service. Every addition scans that list: after
-/// 10,000 deletions, the rate drops from 140,000 to 2,000 additions per second (Linux 6.1,
-/// `ip_vs_trash_get_dest`).
+/// Deleting many destinations slows down later additions. The kernel keeps each deleted
+/// destination, including those of a deleted service, in a trash list for two minutes or while
+/// connections use it. Every addition scans that list. After 10,000 deletions, the rate drops from
+/// 140,000 to 2,000 additions per second (Linux 6.1, `ip_vs_trash_get_dest`).
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(tag = "kind", rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the variant's documentation covers its fields")]

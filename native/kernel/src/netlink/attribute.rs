@@ -11,7 +11,7 @@ const KIND_MASK: u16 = 0x3fff;
 
 /// Rounds a length up to a multiple of 4 bytes, like `NLMSG_ALIGN`.
 #[must_use]
-pub const fn align_length(length: usize) -> usize {
+pub const fn align_to_four_bytes(length: usize) -> usize {
     length.div_ceil(4) * 4
 }
 
@@ -127,7 +127,7 @@ impl AttributeListBuilder {
             }
             Err(_) => self.is_oversized = true,
         }
-        self.bytes.resize(align_length(self.bytes.len()), 0);
+        self.bytes.resize(align_to_four_bytes(self.bytes.len()), 0);
     }
 }
 
@@ -267,7 +267,7 @@ fn split_first(bytes: &[u8]) -> Option<(Attribute<'_>, &[u8])> {
     let payload = bytes.get(HEADER..length)?;
     Some((
         Attribute { kind, payload },
-        bytes.get(align_length(length)..).unwrap_or_default(),
+        bytes.get(align_to_four_bytes(length)..).unwrap_or_default(),
     ))
 }
 

@@ -60,7 +60,7 @@ pub enum NetlinkError {
     Unreadable {
         /// The kind of object, e.g. `link`.
         object: &'static str,
-        /// The codec's error message.
+        /// The reason why the kernel's message could not be decoded.
         reason: String,
     },
     /// A message or attribute is invalid.
@@ -72,7 +72,7 @@ pub enum NetlinkError {
 }
 
 impl NetlinkError {
-    /// Returns the closest matching errno, for results that carry only a number.
+    /// Returns the errno that best describes this error, for callers that can report only an errno.
     #[must_use]
     pub fn errno(&self) -> Errno {
         match self {

@@ -6,18 +6,18 @@ use super::{Attribute, NetlinkError, parse_attributes};
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] if a preceding attribute is invalid.
-pub fn find(list: &[u8], kind: u16) -> Result<Option<Attribute<'_>>, NetlinkError> {
+pub fn find_attribute(list: &[u8], kind: u16) -> Result<Option<Attribute<'_>>, NetlinkError> {
     parse_attributes(list)
         .find(|attribute| !matches!(attribute, Ok(other) if other.kind != kind))
         .transpose()
 }
 
-/// Like [`find`], but a missing attribute is an error.
+/// Like [`find_attribute`], but a missing attribute is an error.
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`].
-pub fn require(list: &[u8], kind: u16) -> Result<Attribute<'_>, NetlinkError> {
-    find(list, kind)?.ok_or(NetlinkError::Malformed {
+pub fn require_attribute(list: &[u8], kind: u16) -> Result<Attribute<'_>, NetlinkError> {
+    find_attribute(list, kind)?.ok_or(NetlinkError::Malformed {
         what: "object: an attribute is missing",
     })
 }

@@ -3,7 +3,7 @@
 //! **Source:** `include/uapi/linux/netlink.h` (`struct nlmsghdr`, `struct nlmsgerr`, `enum
 //! nlmsgerr_attrs`)
 
-use super::attribute::{align_length, parse_attributes};
+use super::attribute::{align_to_four_bytes, parse_attributes};
 use super::{AttributeListBuilder, NetlinkError};
 use crate::errno::Errno;
 
@@ -59,7 +59,7 @@ impl Request {
         attributes: AttributeListBuilder,
     ) -> Result<Self, NetlinkError> {
         let mut payload = header.to_vec();
-        payload.resize(align_length(payload.len()), 0);
+        payload.resize(align_to_four_bytes(payload.len()), 0);
         payload.extend_from_slice(&attributes.into_bytes()?);
         Ok(Self {
             kind,
@@ -77,7 +77,7 @@ impl Request {
         buffer.extend_from_slice(&sequence.to_ne_bytes());
         buffer.extend_from_slice(&port.to_ne_bytes());
         buffer.extend_from_slice(&self.payload);
-        buffer.resize(align_length(buffer.len()), 0);
+        buffer.resize(align_to_four_bytes(buffer.len()), 0);
     }
 }
 
@@ -110,7 +110,7 @@ pub fn split_messages(datagram: &[u8]) -> impl Iterator<Item = Result<Message, N
                 what: "message length",
             }));
         };
-        rest = rest.get(align_length(length)..).unwrap_or_default();
+        rest = rest.get(align_to_four_bytes(length)..).unwrap_or_default();
         Some(Ok(message))
     })
 }
@@ -199,8 +199,8 @@ pub fn decode_ack_status(message: &Message) -> Result<AckStatus, NetlinkError> {
     })
 }
 
-/// Extracts the extended ack's text. Its attributes follow the echoed request, which is only a
-/// header if `NLM_F_CAPPED` is set.
+/// Extracts the kernel's error text (extended ack) from a netlink error message. The text follows a
+/// copy of the failed request. If `NLM_F_CAPPED` is set, that copy is only the request's header.
 fn extended_text(message: &Message, rest: &[u8]) -> Option<String> {
     let skipped = if message.kind == KIND_DONE {
         0
@@ -210,7 +210,7 @@ fn extended_text(message: &Message, rest: &[u8]) -> Option<String> {
         let length = rest
             .first_chunk::<4>()
             .map(|bytes| u32::from_ne_bytes(*bytes))?;
-        align_length(usize::try_from(length).ok()?)
+        align_to_four_bytes(usize::try_from(length).ok()?)
     };
     parse_attributes(rest.get(skipped..)?)
         .filter_map(Result::ok)

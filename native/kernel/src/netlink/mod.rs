@@ -13,10 +13,10 @@ pub mod socket;
 
 pub use attribute::{Attribute, AttributeListBuilder, parse_attributes};
 pub use error::NetlinkError;
-pub use lookup::{find, require};
+pub use lookup::{find_attribute, require_attribute};
 pub use message::{Message, Request};
 pub use protocol::NetlinkProtocol;
-pub use socket::{BatchReply, NetlinkSocket};
+pub use socket::{BatchMessageAck, NetlinkSocket};
 
 #[cfg(test)]
 mod tests;

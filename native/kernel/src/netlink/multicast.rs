@@ -1,5 +1,5 @@
-//! Receives netlink multicast notifications, with a socket filter that drops those caused by our
-//! own changes.
+//! Receives netlink multicast notifications. A socket filter drops the notifications about changes
+//! that this process made itself.
 
 use std::os::fd::AsFd;
 
@@ -22,7 +22,8 @@ impl NetlinkSocket {
         .map_err(NetlinkError::system("setsockopt NETLINK_ADD_MEMBERSHIP"))
     }
 
-    /// Attaches a socket filter that drops notifications caused by the socket with this port.
+    /// Attaches a socket filter that drops notifications about changes made through the netlink
+    /// socket with the port id `port`.
     ///
     /// # Errors
     /// Returns [`NetlinkError::System`].

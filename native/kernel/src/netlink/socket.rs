@@ -22,7 +22,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The kernel's response to one message of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BatchReply {
+pub struct BatchMessageAck {
     /// The sequence number of the message.
     pub sequence: u32,
     /// The acknowledgement or error.
@@ -198,7 +198,7 @@ impl NetlinkSocket {
     pub fn receive_replies(
         &mut self,
         sequences: RangeInclusive<u32>,
-    ) -> Result<Vec<BatchReply>, NetlinkError> {
+    ) -> Result<Vec<BatchMessageAck>, NetlinkError> {
         let mut replies = Vec::new();
         loop {
             let received = match self.receive_datagram(sys::DONT_WAIT) {
@@ -210,7 +210,7 @@ impl NetlinkSocket {
                 if !is_ours || message.kind != KIND_ERROR {
                     continue;
                 }
-                replies.push(BatchReply {
+                replies.push(BatchMessageAck {
                     sequence: message.sequence,
                     status: decode_ack_status(&message)?,
                 });

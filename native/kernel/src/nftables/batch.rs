@@ -7,7 +7,7 @@ use thiserror::Error;
 use super::codes::{FAMILY_INET, SUBSYSTEM, message, set};
 use super::elements;
 use super::encode::put_expressions;
-use super::operation::{BaseChainHook, NftOperation, SetSpec, TableChange};
+use super::operation::{BaseChainHook, NftOperation, NftSetDefinition, TableChange};
 use crate::netlink::message::{ACK, APPEND, CREATE};
 use crate::netlink::{AttributeListBuilder, NetlinkError, Request};
 
@@ -24,12 +24,13 @@ const HOST_ORDER_TYPES: [u32; 2] = [19, 20];
 
 /// The encoded messages of one transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TransactionBatch {
+pub struct EncodedTransaction {
     /// The number of operations in the transaction.
     pub operations: usize,
     /// The begin marker, the messages of each operation, and the end marker.
     pub messages: Vec<Request>,
-    /// For each message, the index of its operation; `None` for the begin and end markers.
+    /// For each netlink message, the index of the nftables operation that it encodes. `None` for
+    /// the messages that begin and end the batch.
     pub operation_indexes: Vec<Option<usize>>,
 }
 
@@ -49,8 +50,8 @@ pub struct InvalidOperationError {
 /// Returns [`InvalidOperationError`].
 pub fn encode_batch(
     operations: &[NftOperation],
-) -> Result<TransactionBatch, InvalidOperationError> {
-    let mut batch = TransactionBatch {
+) -> Result<EncodedTransaction, InvalidOperationError> {
+    let mut batch = EncodedTransaction {
         operations: operations.len(),
         messages: vec![boundary(BATCH_BEGIN)],
         operation_indexes: vec![None],
@@ -75,7 +76,7 @@ pub fn encode_batch(
     Ok(batch)
 }
 
-impl TransactionBatch {
+impl EncodedTransaction {
     /// Serializes the batch. Its messages get consecutive sequence numbers, starting at `first`.
     #[must_use]
     pub fn bytes(&self, first: u32, port: u32) -> Vec<u8> {
@@ -186,7 +187,7 @@ fn put_hook(body: &mut AttributeListBuilder, hook: &BaseChainHook) {
     });
 }
 
-fn put_set(body: &mut AttributeListBuilder, spec: &SetSpec, index: usize) {
+fn put_set(body: &mut AttributeListBuilder, spec: &NftSetDefinition, index: usize) {
     let is_concatenation = spec.is_interval_concatenation();
     let flags = [
         (spec.is_interval, set::INTERVAL),
@@ -214,7 +215,7 @@ fn put_set(body: &mut AttributeListBuilder, spec: &SetSpec, index: usize) {
     body.put(13, &byte_orders(spec));
 }
 
-fn put_description(body: &mut AttributeListBuilder, spec: &SetSpec) {
+fn put_description(body: &mut AttributeListBuilder, spec: &NftSetDefinition) {
     body.nest(9, |description| {
         if let Some(size) = spec.size_hint {
             description.put_u32_be(1, size);
@@ -231,9 +232,9 @@ fn put_description(body: &mut AttributeListBuilder, spec: &SetSpec) {
     });
 }
 
-/// Encodes the byte order of keys and values as set user data. `nft list` needs it to print
-/// numbers.
-fn byte_orders(spec: &SetSpec) -> Vec<u8> {
+/// Encodes the byte order of a set's keys and values for the set's user data attribute. The kernel
+/// only stores it; `nft list` reads it to print numbers correctly.
+fn byte_orders(spec: &NftSetDefinition) -> Vec<u8> {
     let order = |r#type: u32| u32::from(HOST_ORDER_TYPES.contains(&r#type));
     let key = [
         [USERDATA_KEY_ORDER, 4].as_slice(),

@@ -125,8 +125,8 @@ fn bitwise(body: &NftObjectAttributes<'_>) -> Option<Expression> {
 }
 
 fn lookup(body: &NftObjectAttributes<'_>) -> Option<Expression> {
-    // A lookup into register 0 uses a verdict map. navstar creates no verdict maps, so such a
-    // lookup is decoded as an unknown expression.
+    // A `lookup` whose destination is register 0, the verdict register, reads a verdict map.
+    // navstar creates no verdict maps, so it decodes such a lookup as an unknown expression.
     let dreg = match body.u32(3) {
         None => None,
         Some(number) => Some(Register::from_wire(number)?),

@@ -1,12 +1,13 @@
-//! Converts set elements between packed buffers and netlink attributes.
+//! Converts nftables set elements between netlink attributes and the form that TypeScript uses: one
+//! buffer of concatenated keys and one of concatenated values.
 //!
-//! The packed form stores an interval as its first and last key. For a single-field key, the kernel
-//! instead stores two elements: the start, and the exclusive end with a flag.
+//! In those buffers, an interval is its first and last key. If the key has a single field, the
+//! kernel instead stores an interval as two elements: the start, and the exclusive end with a flag.
 
 use super::body::NftObjectAttributes;
 use super::codes::set::ELEMENT_INTERVAL_END;
 use super::encode::put_value;
-use super::operation::{SetElements, SetSpec};
+use super::operation::{NftSetDefinition, PackedSetElements};
 use crate::netlink::AttributeListBuilder;
 
 /// The maximum size of the set elements in one netlink message. It stays below the 65,535-byte
@@ -26,7 +27,7 @@ const KEY_END: u16 = 10;
 /// # Errors
 /// A description, if the buffers do not hold whole keys and one value per key.
 pub fn encode_element_messages(
-    elements: &SetElements,
+    elements: &PackedSetElements,
     is_addition: bool,
     target: impl Fn(&mut AttributeListBuilder),
 ) -> Result<Vec<AttributeListBuilder>, &'static str> {
@@ -51,7 +52,7 @@ pub fn encode_element_messages(
     Ok(messages)
 }
 
-fn value_length(spec: &SetSpec) -> usize {
+fn value_length(spec: &NftSetDefinition) -> usize {
     if spec.is_map {
         spec.value_length.unwrap_or(0) as usize
     } else {
@@ -59,7 +60,7 @@ fn value_length(spec: &SetSpec) -> usize {
     }
 }
 
-fn count(elements: &SetElements, is_addition: bool) -> Result<usize, &'static str> {
+fn count(elements: &PackedSetElements, is_addition: bool) -> Result<usize, &'static str> {
     let spec = &elements.set_spec;
     let length = spec.record_length();
     let bytes = elements.keys.len();
@@ -74,14 +75,14 @@ fn count(elements: &SetElements, is_addition: bool) -> Result<usize, &'static st
 }
 
 /// Returns an upper bound for the encoded size of an element: headers, key or interval, and value.
-fn max_element_bytes(spec: &SetSpec, value_length: usize) -> usize {
+fn max_element_bytes(spec: &NftSetDefinition, value_length: usize) -> usize {
     let key = (spec.key_length as usize).next_multiple_of(4) + 8;
     4 + key * if spec.is_interval { 2 } else { 1 } + 8 + value_length.next_multiple_of(4) + 16
 }
 
 fn put_element(
     target: &mut AttributeListBuilder,
-    spec: &SetSpec,
+    spec: &NftSetDefinition,
     record: &[u8],
     value: Option<&[u8]>,
 ) {
@@ -131,14 +132,16 @@ fn predecessor(key: &[u8]) -> Vec<u8> {
     previous
 }
 
-/// The elements read from a set, packed as in [`SetElements`].
+/// The elements read from an nftables set, as one buffer of concatenated keys and one of
+/// concatenated values.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SetElementDump {
-    /// The concatenated keys of all elements, [`SetSpec::record_length`] bytes each.
+    /// The concatenated keys of all elements, [`NftSetDefinition::record_length`] bytes each.
     pub keys: Vec<u8>,
     /// The concatenated values of a map's elements. Empty for a plain set.
     pub values: Vec<u8>,
-    /// For a dynamic set, how often rules added or refreshed each element; 0 without a counter.
+    /// For each element of a dynamic set, the number of times that a rule has added it or restarted
+    /// its timeout. 0 if the element has no counter.
     pub counts: Vec<u64>,
 }
 
@@ -150,9 +153,9 @@ struct Bound<'a> {
 
 /// Decodes the messages of a dump. Returns `None` if an element's lengths differ from the set's.
 #[must_use]
-pub fn decode_elements<'a>(
+pub fn decode_set_elements<'a>(
     payloads: impl Iterator<Item = &'a [u8]>,
-    spec: &SetSpec,
+    spec: &NftSetDefinition,
 ) -> Option<SetElementDump> {
     let mut dump = SetElementDump::default();
     let mut bounds = Vec::new();
@@ -186,7 +189,11 @@ pub fn decode_elements<'a>(
 }
 
 /// Pairs the start and end elements of an interval set into inclusive (first key, last key) ranges.
-fn pair(dump: &mut SetElementDump, mut bounds: Vec<Bound<'_>>, spec: &SetSpec) -> Option<()> {
+fn pair(
+    dump: &mut SetElementDump,
+    mut bounds: Vec<Bound<'_>>,
+    spec: &NftSetDefinition,
+) -> Option<()> {
     bounds.sort_by(|a, b| a.key.cmp(b.key).then(b.is_end.cmp(&a.is_end)));
     let mut bounds = bounds.into_iter().peekable();
     while let Some(bound) = bounds.next() {
@@ -206,7 +213,7 @@ fn pair(dump: &mut SetElementDump, mut bounds: Vec<Bound<'_>>, spec: &SetSpec) -
 fn read_data(
     dump: &mut SetElementDump,
     element: &NftObjectAttributes<'_>,
-    spec: &SetSpec,
+    spec: &NftSetDefinition,
 ) -> Option<()> {
     if let Some(length) = spec.value_length {
         let value = bytes(element, DATA, length as usize)?;

@@ -63,17 +63,19 @@ pub enum Expression {
         /// The operand of the bitwise XOR. It must have the same length as `mask`.
         xor: HexBytes,
     },
-    /// Looks up a key in a set. If it is absent (or present, when inverted), the rule does not
-    /// match.
+    /// Looks up a key in a set. The rule stops matching if the key is absent or, for an inverted
+    /// lookup, present.
     ///
-    /// `nft list` 1.0.6 (Debian 12) aborts on a rule whose key comes from another lookup; comparing
-    /// the looked-up value with `cmp` is fine.
+    /// Do not use the result of one lookup as the key of another: `nft list` 1.0.6 (Debian 12)
+    /// aborts on such a rule. Comparing the result with `cmp` is safe.
     Lookup {
         /// The set's or map's name.
         set: String,
-        /// The first register of the key.
+        /// The register at which the lookup key starts. A longer key continues in the next
+        /// registers.
         sreg: Register,
-        /// The first register of the value, for a map.
+        /// For a lookup in a map, the register that receives the value. A longer value continues in
+        /// the next registers.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         dreg: Option<Register>,
         /// Inverts the lookup, so that the rule matches when the key is not in the set.
@@ -86,7 +88,8 @@ pub enum Expression {
         op: DynsetOperation,
         /// The set's name.
         set: String,
-        /// The first register of the key.
+        /// The register at which the element's key starts. A longer key continues in the next
+        /// registers.
         sreg: Register,
         /// The element's timeout.
         timeout_ms: u64,
@@ -122,7 +125,7 @@ pub enum Expression {
     Hash {
         /// The hash function.
         r#type: HashType,
-        /// The first register of the input.
+        /// The register at which the data to hash starts.
         sreg: Register,
         /// The input's length in bytes.
         length: u32,
@@ -158,7 +161,8 @@ pub enum Expression {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         code: Option<u8>,
     },
-    /// Loads a property of the connection. Integers are in host order, `direction` is one byte.
+    /// Loads a property of the packet's conntrack entry into a register. Integers are in host byte
+    /// order, and the `direction` property is a single byte.
     Ct {
         /// The property to load.
         key: CtKey,

@@ -23,8 +23,10 @@ pub use batch::encode_batch;
 pub use elements::SetElementDump;
 pub use expression::Expression;
 pub use generation::read_ruleset_generation;
-pub use operation::{BaseChainHook, NftOperation, SetElements, SetSpec, TableChange};
-pub use table::{ObservedTable, read_elements, read_table};
+pub use operation::{
+    BaseChainHook, NftOperation, NftSetDefinition, PackedSetElements, TableChange,
+};
+pub use table::{ObservedTable, read_set_elements, read_table};
 pub use transaction::commit_batch;
 
 #[cfg(test)]

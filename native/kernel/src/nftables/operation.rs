@@ -30,11 +30,11 @@ pub struct BaseChainHook {
     clippy::struct_excessive_bools,
     reason = "each is a flag of the kernel's set"
 )]
-pub struct SetSpec {
+pub struct NftSetDefinition {
     /// The length of a key in bytes, including padding.
     pub key_length: u32,
-    /// The key's data type id, which `nft` uses for display. A concatenated key has 6 bits per
-    /// field.
+    /// The `nft` data type of the set's keys, which only affects how `nft list` prints them. For a
+    /// concatenated key, the types of its fields are packed into 6 bits each.
     #[serde(default)]
     pub key_type: u32,
     /// The length in bytes of each key field, without padding. Only interval sets with concatenated
@@ -62,7 +62,7 @@ pub struct SetSpec {
     pub size_hint: Option<u32>,
 }
 
-impl SetSpec {
+impl NftSetDefinition {
     /// True for an interval set with a multi-field key, which the kernel matches field by field.
     #[must_use]
     pub fn is_interval_concatenation(&self) -> bool {
@@ -79,13 +79,14 @@ impl SetSpec {
 /// The elements to add to or delete from an nftables set, as concatenated keys and values.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct SetElements {
+pub struct PackedSetElements {
     /// The set's name.
     pub set: String,
-    /// The set's definition, which gives the element boundaries in the buffers.
-    pub set_spec: SetSpec,
-    /// The concatenated keys, [`SetSpec::record_length`] bytes each. They are passed as a buffer,
-    /// separately from the JSON.
+    /// The set's definition. Its key and value lengths are needed to split the buffers into
+    /// elements.
+    pub set_spec: NftSetDefinition,
+    /// The concatenated keys, [`NftSetDefinition::record_length`] bytes each. They are passed as
+    /// a buffer, separately from the JSON.
     #[serde(skip)]
     pub keys: Vec<u8>,
     /// The concatenated values, `value_length` bytes each. Only used when adding to a map.
@@ -132,13 +133,16 @@ pub enum TableChange {
         expressions: Vec<Expression>,
     },
     /// Adds a set or map. Succeeds if it already exists with the same definition.
-    AddSet { set: String, set_spec: SetSpec },
+    AddSet {
+        set: String,
+        set_spec: NftSetDefinition,
+    },
     /// Deletes a set. Fails with `EBUSY` while a rule refers to it.
     DeleteSet { set: String },
     /// Deletes all elements of a set.
     FlushSet { set: String },
     /// Adds elements. Fails with `EEXIST` only if a key already exists with a different value.
-    AddElements(SetElements),
+    AddElements(PackedSetElements),
     /// Deletes set elements. Fails with `ENOENT` if one of them is missing.
-    DeleteElements(SetElements),
+    DeleteElements(PackedSetElements),
 }

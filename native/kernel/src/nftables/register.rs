@@ -40,8 +40,9 @@ impl From<Register> for u32 {
 }
 
 impl Register {
-    /// Returns this register's number as it appears in rule dumps. The kernel reports the number of
-    /// the overlapping 16-byte register (`NFT_REG_1` to `NFT_REG_4`) if one starts here.
+    /// Returns the number by which the kernel refers to this register when it dumps a rule. Every
+    /// fourth 4-byte register is also the start of a legacy 16-byte register (`NFT_REG_1` to
+    /// `NFT_REG_4`), and the kernel then reports the legacy number.
     #[must_use]
     pub const fn wire(self) -> u32 {
         if self.0.is_multiple_of(4) {

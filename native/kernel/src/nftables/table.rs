@@ -12,7 +12,7 @@ use super::decode;
 use super::elements::{self, SetElementDump};
 use super::expression::Expression;
 use super::generation::read_ruleset_generation;
-use super::operation::{BaseChainHook, SetSpec};
+use super::operation::{BaseChainHook, NftSetDefinition};
 use crate::errno::Errno;
 use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkSocket};
 
@@ -65,7 +65,7 @@ pub struct ObservedSet {
     pub name: String,
     /// The set's definition.
     #[serde(flatten)]
-    pub spec: SetSpec,
+    pub spec: NftSetDefinition,
 }
 
 /// Reads an `inet` table. Returns `None` if it does not exist.
@@ -94,7 +94,7 @@ pub fn read_table(
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] if the set's key or value length differs.
-pub fn read_elements(
+pub fn read_set_elements(
     socket: &mut NetlinkSocket,
     table: &str,
     set: &str,
@@ -118,9 +118,10 @@ pub fn read_elements(
         }
         let messages = socket.dump(&request(message::GETSETELEM, 0, target())?)?;
         let payloads = messages.iter().map(|message| message.payload.as_slice());
-        let dump = elements::decode_elements(payloads, &spec).ok_or(NetlinkError::Malformed {
-            what: "set element",
-        })?;
+        let dump =
+            elements::decode_set_elements(payloads, &spec).ok_or(NetlinkError::Malformed {
+                what: "set element",
+            })?;
         if has_duplicates(&dump, &spec) {
             return Err(NetlinkError::Interrupted { attempts: 1 });
         }
@@ -128,10 +129,11 @@ pub fn read_elements(
     })
 }
 
-/// Returns true if a dump of set elements contains a key twice, which means that it also missed
-/// one. This happens if the kernel resizes the set's hash table during the dump, because a dump
-/// resumes by position. Neither the ruleset generation nor the netlink flags reveal it.
-fn has_duplicates(dump: &SetElementDump, spec: &SetSpec) -> bool {
+/// Returns true if a dump of set elements contains a key twice, which means that the dump also
+/// skipped a key. This happens if the kernel resizes the set's hash table during the dump.
+/// Duplicates are the only sign of it: the ruleset generation does not change, and the dump is not
+/// flagged as interrupted.
+fn has_duplicates(dump: &SetElementDump, spec: &NftSetDefinition) -> bool {
     let mut seen = HashSet::with_capacity(dump.keys.len() / spec.record_length().max(1));
     !dump
         .keys
@@ -240,7 +242,7 @@ fn decode_set(body: NftObjectAttributes<'_>) -> Option<ObservedSet> {
     let fields = description.nested(2).unwrap_or(NftObjectAttributes::EMPTY);
     Some(ObservedSet {
         name: body.text(2)?,
-        spec: SetSpec {
+        spec: NftSetDefinition {
             key_length: body.u32(5)?,
             key_type: body.u32(4).unwrap_or(0),
             key_field_lengths: fields

@@ -1,7 +1,7 @@
 //! Commits a batch and maps the kernel's errors back to the operations that caused them.
 
-use super::batch::TransactionBatch;
-use crate::netlink::{BatchReply, NetlinkError, NetlinkSocket};
+use super::batch::EncodedTransaction;
+use crate::netlink::{BatchMessageAck, NetlinkError, NetlinkSocket};
 
 /// The largest batch, in bytes, that is sent without enlarging the socket's send buffer.
 const DEFAULT_SEND_BYTES: usize = 128 << 10;
@@ -18,7 +18,7 @@ const MAX_BUFFER_BYTES: usize = 1 << 29;
 /// After `Overrun` or `TimedOut` the outcome is unknown, and the caller must reread the ruleset.
 pub fn commit_batch(
     socket: &mut NetlinkSocket,
-    batch: &TransactionBatch,
+    batch: &EncodedTransaction,
 ) -> Result<Vec<Result<(), NetlinkError>>, NetlinkError> {
     let mut results = vec![Ok(()); batch.operations];
     if batch.messages.len() == 2 {
@@ -26,7 +26,7 @@ pub fn commit_batch(
         return Ok(results);
     }
     let (first, replies) = exchange(socket, batch)?;
-    for BatchReply { sequence, status } in replies {
+    for BatchMessageAck { sequence, status } in replies {
         let position = sequence.wrapping_sub(first) as usize;
         let owner = batch.operation_indexes.get(position).copied().flatten();
         let outcome = status.into_result();
@@ -44,8 +44,8 @@ pub fn commit_batch(
 
 fn exchange(
     socket: &mut NetlinkSocket,
-    batch: &TransactionBatch,
-) -> Result<(u32, Vec<BatchReply>), NetlinkError> {
+    batch: &EncodedTransaction,
+) -> Result<(u32, Vec<BatchMessageAck>), NetlinkError> {
     let count = u32::try_from(batch.messages.len()).unwrap_or(u32::MAX);
     let sequences = socket.reserve_sequences(count);
     let first = *sequences.start();

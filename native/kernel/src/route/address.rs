@@ -60,8 +60,9 @@ impl Address {
         message
     }
 
-    /// Builds the message that adds the address, with duplicate address detection disabled. IPAM
-    /// already guarantees uniqueness, and processes must be able to bind immediately.
+    /// Builds the rtnetlink message that adds this address. Duplicate address detection is
+    /// disabled, so that processes can bind to the address immediately. navstar's address allocator
+    /// already guarantees that it is unique.
     pub(super) fn add_message(&self) -> AddressMessage {
         let mut message = self.message();
         if self.address.is_ipv6() {

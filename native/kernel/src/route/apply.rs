@@ -27,14 +27,14 @@ pub enum RtnetlinkOperation {
     AddLink(NewLink),
     /// Changes a link's settings. Fails with `ENODEV` if the link is missing.
     SetLink(LinkChange),
-    /// Fails with `ENODEV` if the link is missing.
+    /// Deletes a link. Fails with `ENODEV` if it is missing.
     DeleteLink { index: u32 },
-    /// Fails with `EEXIST` if the rule exists.
+    /// Adds a policy routing rule. Fails with `EEXIST` if it exists.
     AddRule { rule: Rule },
-    /// Fails with `ENOENT` if the rule is missing.
+    /// Deletes a policy routing rule. Fails with `ENOENT` if it is missing.
     DeleteRule { rule: Rule },
-    /// Adds the entry, or replaces the one with the same IP address (for FDB entries, the same
-    /// MAC).
+    /// Adds a neighbour or FDB entry. It replaces a neighbour entry with the same IP address, or an
+    /// FDB entry with the same MAC address.
     ReplaceNeighbour { neighbour: Neighbour },
     /// Deletes a neighbour or FDB entry. Fails with `ENOENT` if it is missing.
     DeleteNeighbour { neighbour: Neighbour },

@@ -1,8 +1,8 @@
-//! Attaches BPF programs to links as direct-action tc filters on the `clsact` qdisc.
+//! Attaches BPF programs to network interfaces as direct-action tc filters on the `clsact` qdisc.
 //!
-//! A link has a single `clsact` qdisc, which we share with other software. Our filters are
-//! identified by name and priority. A filter's handle records whether we created the qdisc for it;
-//! in that case the qdisc is deleted together with the last filter.
+//! An interface has a single `clsact` qdisc, which navstar shares with other software. navstar
+//! recognizes its filters by name and priority. It uses a filter's tc handle to record whether it
+//! also created the qdisc. If so, it deletes the qdisc together with the last filter.
 //!
 //! **Source:** `include/uapi/linux/pkt_cls.h`, `net/sched/cls_bpf.c`
 

@@ -115,8 +115,9 @@ pub fn list_neighbours(
     })
 }
 
-/// Runs one dump per address family and concatenates the results. The `read` callback must filter
-/// by family, because the kernel dumps all families when asked for one that it does not support.
+/// Runs one rtnetlink dump per address family and concatenates the results. The `read` callback
+/// must discard objects of other families: if the kernel does not support the requested family, it
+/// dumps all families instead.
 fn for_each_family<T>(
     families: &[AddressFamily],
     mut read: impl FnMut(AddressFamily) -> Result<Vec<T>, NetlinkError>,

@@ -34,9 +34,9 @@ struct Namespace {
     processes: Vec<i32>,
 }
 
-/// Runs [`client::terminate_sockets`] in every network namespace that has a process in the cgroup
-/// or its descendants, until all targets are handled. It uses a temporary thread, because `setns`
-/// changes the namespace of the calling thread.
+/// Reconnects or destroys the sockets in `targets`. It searches every network namespace that has a
+/// process in the cgroup or its descendants, and stops once all targets are handled. The search
+/// runs on a temporary thread, because `setns` changes the namespace of the calling thread.
 ///
 /// # Errors
 /// Returns [`SockDiagError`]. Some targets may already have been handled.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::cgroup::TerminatedSocketCounts;
-use super::codec::{self, AddressFamily, SocketInfo};
+use super::codec::{self, AddressFamily, ConnectedSocket};
 use super::error::SockDiagError;
 use super::owner::{find_owners, reconnect};
 use crate::connection::{Endpoint, TransportProtocol};
@@ -16,7 +16,7 @@ use crate::netlink::{NetlinkError, NetlinkSocket};
 pub fn list_sockets(
     netlink: &mut NetlinkSocket,
     transport: TransportProtocol,
-) -> Result<Vec<SocketInfo>, SockDiagError> {
+) -> Result<Vec<ConnectedSocket>, SockDiagError> {
     let mut found = Vec::new();
     for family in [AddressFamily::V4, AddressFamily::V6] {
         let listed = netlink.dump(&codec::build_list_request(transport, family));
@@ -30,8 +30,9 @@ pub fn list_sockets(
     Ok(found)
 }
 
-/// The sockets to terminate. Each key is a socket cookie and the remote endpoint that the socket
-/// must still be connected to. The value is an endpoint to reconnect the socket to instead, if any.
+/// The sockets to destroy or reconnect. A key identifies a socket by its cookie and its current
+/// peer. If the value is an endpoint, the socket is reconnected to it; if it is `None`, the socket
+/// is destroyed.
 #[derive(Debug, Clone, Default)]
 pub struct SocketsToTerminate(pub BTreeMap<(u64, Endpoint), Option<Endpoint>>);
 
@@ -39,7 +40,7 @@ pub struct SocketsToTerminate(pub BTreeMap<(u64, Endpoint), Option<Endpoint>>);
 pub const ANY_COOKIE: u64 = 0;
 
 impl SocketsToTerminate {
-    fn find(&self, socket: &SocketInfo) -> Option<(&(u64, Endpoint), Option<Endpoint>)> {
+    fn find(&self, socket: &ConnectedSocket) -> Option<(&(u64, Endpoint), Option<Endpoint>)> {
         let by = |cookie| self.0.get_key_value(&(cookie, socket.peer));
         by(socket.cookie)
             .or_else(|| by(ANY_COOKIE))
@@ -47,9 +48,12 @@ impl SocketsToTerminate {
     }
 }
 
-/// Reconnects or destroys the sockets listed in `targets`. A socket is reconnected if its entry has
-/// a new endpoint and one of `processes` owns it. Otherwise it is destroyed, unless it matched only
-/// [`ANY_COOKIE`]. Handled entries are removed from `targets`, except those with [`ANY_COOKIE`].
+/// Reconnects or destroys the sockets listed in `targets`. A socket is reconnected if its target
+/// specifies a new peer and one of `processes` owns it. Otherwise it is destroyed. Each handled
+/// target is removed from `targets`.
+///
+/// A wildcard target ([`ANY_COOKIE`]) matches all sockets with a given peer. It can only reconnect
+/// sockets, never destroy them, and it stays in `targets`.
 ///
 /// # Errors
 /// Returns [`SockDiagError::NotSupported`] or [`SockDiagError::Netlink`]. Some targets may already
@@ -94,7 +98,7 @@ pub fn terminate_sockets(
 fn destroy(
     netlink: &mut NetlinkSocket,
     transport: TransportProtocol,
-    socket: &SocketInfo,
+    socket: &ConnectedSocket,
 ) -> Result<bool, SockDiagError> {
     match netlink.request(&codec::build_destroy_request(transport, socket)) {
         Ok(_) => Ok(true),
@@ -111,7 +115,7 @@ pub fn probe_socket_destruction(
     netlink: &mut NetlinkSocket,
     transport: TransportProtocol,
 ) -> Result<(), SockDiagError> {
-    let nonexistent = SocketInfo {
+    let nonexistent = ConnectedSocket {
         id: [0; 48],
         family: AddressFamily::V4 as u8,
         cookie: 0,

@@ -41,7 +41,7 @@ pub enum AddressFamily {
 
 /// A socket as reported by `sock_diag`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SocketInfo {
+pub struct ConnectedSocket {
     /// The raw `struct inet_diag_sockid`: endpoints, interface and cookie.
     pub id: [u8; ID_LENGTH],
     /// `AF_INET` or `AF_INET6`.
@@ -69,7 +69,7 @@ pub fn build_list_request(transport: TransportProtocol, family: AddressFamily) -
 
 /// Builds a request that destroys exactly this socket.
 #[must_use]
-pub fn build_destroy_request(transport: TransportProtocol, socket: &SocketInfo) -> Request {
+pub fn build_destroy_request(transport: TransportProtocol, socket: &ConnectedSocket) -> Request {
     let mut payload = vec![socket.family, transport.number(), 0, 0];
     payload.extend(u32::MAX.to_ne_bytes());
     debug_assert_eq!(payload.len(), REQUEST_ID);
@@ -83,7 +83,7 @@ pub fn build_destroy_request(transport: TransportProtocol, socket: &SocketInfo) 
 
 /// Decodes a socket. Returns `None` for a truncated message or an unknown family.
 #[must_use]
-pub fn decode_socket(payload: &[u8]) -> Option<SocketInfo> {
+pub fn decode_socket(payload: &[u8]) -> Option<ConnectedSocket> {
     let family = *payload.first()?;
     let id: [u8; ID_LENGTH] = payload
         .get(RESPONSE_ID..RESPONSE_ID + ID_LENGTH)?
@@ -102,7 +102,7 @@ pub fn decode_socket(payload: &[u8]) -> Option<SocketInfo> {
         let half: [u8; 4] = half.try_into().unwrap_or_default();
         u64::from(u32::from_ne_bytes(half))
     });
-    Some(SocketInfo {
+    Some(ConnectedSocket {
         id,
         family,
         cookie: low | high << 32,

@@ -8,11 +8,11 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 
-use super::codec::SocketInfo;
+use super::codec::ConnectedSocket;
 use crate::connection::Endpoint;
 use crate::sys;
 
-/// A process id and a descriptor number in that process.
+/// Locates a socket in the process that owns it: the process id and the file descriptor number.
 pub type SocketOwner = (i32, i32);
 
 /// Finds the owners of the sockets with these inodes. Skips processes that have exited or whose
@@ -50,7 +50,11 @@ pub fn find_owners(inodes: &HashSet<u32>, processes: &[i32]) -> HashMap<u32, Soc
 
 /// Connects the socket to `to`. Returns false if the owner has closed it, access is denied or the
 /// new address is unreachable. The socket then stays connected to its previous peer.
-pub fn reconnect(socket: &SocketInfo, (process, descriptor): SocketOwner, to: Endpoint) -> bool {
+pub fn reconnect(
+    socket: &ConnectedSocket,
+    (process, descriptor): SocketOwner,
+    to: Endpoint,
+) -> bool {
     let Ok(duplicate) = sys::duplicate_foreign_fd(process, descriptor) else {
         return false;
     };

@@ -29,7 +29,12 @@ struct EthtoolValue {
 ///
 /// # Errors
 /// Returns the errno of `ioctl(SIOCETHTOOL)`: `ENODEV` without the link, `EOPNOTSUPP`.
-pub fn ethtool(fd: BorrowedFd<'_>, link: &str, command: u32, value: u32) -> Result<u32, Errno> {
+pub fn run_ethtool_command(
+    fd: BorrowedFd<'_>,
+    link: &str,
+    command: u32,
+    value: u32,
+) -> Result<u32, Errno> {
     let mut name = [0; LINK_NAME_BYTES];
     // Leave the last byte zero, so that the interface name is NUL-terminated.
     for (slot, byte) in name.iter_mut().take(LINK_NAME_BYTES - 1).zip(link.bytes()) {

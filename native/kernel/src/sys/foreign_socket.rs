@@ -42,7 +42,8 @@ pub fn socket_cookie(fd: BorrowedFd<'_>) -> Result<u64, Errno> {
 /// Returns the errno of `connect`, e.g. `ENETUNREACH`. The socket is then left unconnected.
 pub fn reconnect_socket(fd: BorrowedFd<'_>, family: u8, to: SocketAddr) -> Result<(), Errno> {
     let interface: i32 = option_value(fd, libc::SO_BINDTOIFINDEX)?;
-    // All zeroes is AF_UNSPEC, which clears the peer and also the bound interface.
+    // Disconnect the socket by connecting it to an all-zero address (`AF_UNSPEC`). This also clears
+    // its binding to an interface.
     connect(fd, &[0; 16])?;
     if interface != 0 {
         set_option(fd, libc::SOL_SOCKET, libc::SO_BINDTOIFINDEX, interface)?;

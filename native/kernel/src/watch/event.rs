@@ -183,7 +183,7 @@ fn neighbour_subject(entry: Option<Neighbour>) -> Option<String> {
 }
 
 /// Appends an event, or updates an earlier event for the same object so that the last change wins.
-pub fn merge_event(events: &mut Vec<KernelChangeEvent>, event: KernelChangeEvent) {
+pub fn add_or_merge_event(events: &mut Vec<KernelChangeEvent>, event: KernelChangeEvent) {
     let same = |earlier: &&mut KernelChangeEvent| {
         earlier.kind == event.kind && earlier.subject == event.subject
     };
@@ -209,9 +209,9 @@ mod tests {
     fn merges_events_so_that_the_last_change_wins() {
         let mut events = Vec::new();
         for is_removal in [false, true, false] {
-            merge_event(&mut events, nftables("ours", is_removal));
+            add_or_merge_event(&mut events, nftables("ours", is_removal));
         }
-        merge_event(&mut events, nftables("theirs", true));
+        add_or_merge_event(&mut events, nftables("theirs", true));
         assert_eq!(events, [nftables("ours", false), nftables("theirs", true)]);
     }
 

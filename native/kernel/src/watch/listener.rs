@@ -5,7 +5,9 @@
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
-use super::event::{KernelChangeEvent, KernelChangeKind, decode_rtnetlink_event, merge_event};
+use super::event::{
+    KernelChangeEvent, KernelChangeKind, add_or_merge_event, decode_rtnetlink_event,
+};
 use super::transaction::NftChangeCollector;
 use super::{EventDeliveryStatus, KernelWatchOptions};
 use crate::netlink::{NetlinkError, NetlinkSocket};
@@ -21,7 +23,8 @@ pub(super) struct Listener {
     netfilter: Option<NetlinkSocket>,
     options: KernelWatchOptions,
     transaction: NftChangeCollector,
-    /// The kinds of objects whose events were dropped, until that loss has been reported.
+    /// The kinds of kernel objects (e.g. routes) for which change events were dropped. A kind stays
+    /// listed until the subscriber has received an overflow event for it.
     lost: Vec<KernelChangeKind>,
 }
 
@@ -87,7 +90,7 @@ impl Listener {
                 Ok(decoded) => decoded
                     .into_iter()
                     .flatten()
-                    .for_each(|event| merge_event(events, event)),
+                    .for_each(|event| add_or_merge_event(events, event)),
                 // A notification was lost or unreadable. Tell the subscriber to reread the state.
                 Err(()) => mark_lost(&mut self.lost, &route_kinds(&self.options)),
             }
@@ -105,7 +108,7 @@ impl Listener {
                     for message in &messages {
                         let ended = self.transaction.process(message, &self.options.nft_tables);
                         for event in ended {
-                            merge_event(events, event);
+                            add_or_merge_event(events, event);
                         }
                     }
                 }
@@ -118,8 +121,8 @@ impl Listener {
         }
     }
 
-    /// Reports any earlier loss of events to the subscriber, then delivers `events`. Returns false
-    /// if the subscriber has closed its queue.
+    /// Passes change events to the subscriber. If earlier events were dropped, an overflow event is
+    /// sent first. Returns false if the subscriber has closed its queue.
     fn deliver(
         &mut self,
         events: Vec<KernelChangeEvent>,

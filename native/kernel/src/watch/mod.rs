@@ -1,8 +1,9 @@
-//! Watches a network namespace for external changes to links, addresses, routes and nf_tables.
+//! Watches a network namespace for changes that the kernel or other processes make to links,
+//! addresses, routes and nftables.
 //!
 //! Netlink multicast sockets are opened inside the namespace and read by a dedicated thread. A
-//! socket filter drops the notifications of our own changes in the kernel. Events that are queued
-//! at the same time are merged per object before delivery.
+//! socket filter drops the notifications about this process's own changes. If several notifications
+//! about one object are waiting, they are merged into one event.
 
 pub mod event;
 mod listener;
@@ -85,8 +86,9 @@ pub struct KernelChangeWatch {
 }
 
 impl KernelChangeWatch {
-    /// Subscribes to kernel changes in `namespace`. Reads that are queued after this call run once
-    /// the subscription is active, so no change is missed. `sink` is called on a dedicated thread.
+    /// Subscribes to changes in `namespace`, and calls `sink` for each on a dedicated thread. The
+    /// subscription is active before any later read in that namespace runs, so a caller that
+    /// subscribes first and then reads misses no change.
     ///
     /// # Errors
     /// Returns [`WatchError`]. A failure to open the sockets is not reported; the watch then

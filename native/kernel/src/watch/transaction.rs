@@ -3,7 +3,7 @@
 //!
 //! **Source:** `include/uapi/linux/netfilter/nf_tables.h` (`enum nf_tables_msg_types`)
 
-use super::event::{KernelChangeEvent, KernelChangeKind, merge_event};
+use super::event::{KernelChangeEvent, KernelChangeKind, add_or_merge_event};
 use crate::netlink::{Message, parse_attributes};
 
 const SUBSYSTEM_NFTABLES: u16 = 10;
@@ -23,8 +23,8 @@ pub struct NftChangeCollector {
 }
 
 impl NftChangeCollector {
-    /// Processes a notification. If it ends the transaction, returns one event for each changed
-    /// table in `watched`.
+    /// Processes one nftables notification. Events are held back until the notification that ends a
+    /// transaction, which yields one event for each changed table that is listed in `watched`.
     pub fn process(&mut self, message: &Message, watched: &[String]) -> Vec<KernelChangeEvent> {
         if message.kind >> 8 != SUBSYSTEM_NFTABLES {
             return Vec::new();
@@ -39,8 +39,8 @@ impl NftChangeCollector {
         Vec::new()
     }
 
-    /// Records that an nf_tables table changed. An event for the whole table supersedes one that
-    /// covers only its chains and rules.
+    /// Records that the current transaction has changed an nftables table. A change is reported
+    /// either as "chains and rules only" or as "whole table". If both occur, "whole table" is kept.
     fn record(&mut self, message: u16, subject: String) {
         let is_known =
             |it: &KernelChangeEvent| it.kind == KernelChangeKind::Nftables && it.subject == subject;
@@ -59,7 +59,7 @@ impl NftChangeCollector {
             subject,
             is_removal,
         };
-        merge_event(&mut self.touched, event);
+        add_or_merge_event(&mut self.touched, event);
     }
 }
 

@@ -17,14 +17,14 @@ pub enum XfrmOperation {
     /// Adds an SA. Fails with `EEXIST` if its destination and SPI are in use. Fails with
     /// `EPROTONOSUPPORT` if the kernel lacks ESP, or `ENOSYS` if it lacks AES-GCM.
     AddState { state: SecurityAssociation },
-    /// Fails with `ESRCH` if the SA is missing.
+    /// Deletes a security association. Fails with `ESRCH` if it is missing.
     DeleteState { state: SecurityAssociation },
-    /// Fails with `EEXIST` if any policy, including a third-party one, has this selector and
-    /// direction.
+    /// Adds a security policy. Fails with `EEXIST` if a policy with the same selector and direction
+    /// exists, even one of other software.
     AddPolicy { policy: SecurityPolicy },
     /// Adds the policy, or atomically replaces the one with the same selector and direction.
     ReplacePolicy { policy: SecurityPolicy },
-    /// Fails with `ENOENT` if the policy is missing.
+    /// Deletes a security policy. Fails with `ENOENT` if it is missing.
     DeletePolicy { policy: SecurityPolicy },
 }
 

@@ -43,7 +43,8 @@ pub struct SecurityPolicy {
     pub port: u16,
     /// Policies with lower values take precedence.
     pub priority: u32,
-    /// The request id of the required SA. `None` makes the policy drop the packets.
+    /// The `reqid` of the security association that must protect matching packets. If it is `None`,
+    /// the policy drops them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_id: Option<u32>,
     /// The SPI of the required SA. `None` accepts any SA with the request id.

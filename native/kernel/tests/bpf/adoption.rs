@@ -32,12 +32,13 @@ fn programs_with_other_constants_or_maps_are_replaced() {
             let first = program_ids(&fixture.pins);
 
             let mut other = fixture.load(false);
-            // Simulate a process that exited between pin and rename. Its pin must be removed.
+            // Simulate a crash after a BPF link was pinned under its temporary name but before it
+            // was renamed. The next attach must remove that leftover pin.
             let leftover = fixture.pins.join("link_connect4-new");
             let outcome = other.attach_cgroup("connect4", &fixture.cgroup, &leftover);
             assert_eq!(outcome, Ok(false));
-            // Only the four connect and sendmsg programs use the changed constant, so the links of
-            // the other five programs are reused.
+            // Five of the nine BPF links are reused. The four connect and sendmsg programs are
+            // replaced, because they read the load-time constant that was changed above.
             assert_eq!(attach_all(&mut other, &fixture.cgroup, &fixture.pins), 5);
             let second = program_ids(&fixture.pins);
             assert!(!leftover.exists());

@@ -43,7 +43,7 @@ pub fn with_fixture(test: &str, body: impl FnOnce(&BpfTestFixture) + Send) {
     clear_crashed_runs(&cgroups);
     let before = list_open_descriptors();
     let fixture = BpfTestFixture::new(&cgroups);
-    let outcome = in_fresh_network(|| body(&fixture));
+    let outcome = run_in_new_network_namespace(|| body(&fixture));
     let left = [fixture.cgroup.clone(), fixture.mount.clone()];
     drop(fixture);
     if let Err(panic) = outcome {
@@ -60,7 +60,9 @@ pub fn with_fixture(test: &str, body: impl FnOnce(&BpfTestFixture) + Send) {
 }
 
 /// Runs `body` on a new thread in a new network namespace.
-pub fn in_fresh_network<T: Send>(body: impl FnOnce() -> T + Send) -> std::thread::Result<T> {
+pub fn run_in_new_network_namespace<T: Send>(
+    body: impl FnOnce() -> T + Send,
+) -> std::thread::Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
             sys::unshare_network().expect("unshare");
@@ -100,7 +102,8 @@ impl BpfTestFixture {
         }
     }
 
-    /// Runs `open` in the test's cgroup. Sockets that it opens stay in that cgroup permanently.
+    /// Calls `open` while this process is in the test's cgroup. A socket belongs to the cgroup in
+    /// which it was created, so the test's BPF programs apply to the sockets that `open` creates.
     pub fn in_cgroup<T>(&self, open: impl FnOnce() -> T) -> T {
         join(&self.cgroup);
         let opened = open();
@@ -142,7 +145,8 @@ pub fn link_pin_path(pins: &Path, program: &str) -> PathBuf {
     pins.join(format!("link_{program}"))
 }
 
-/// Attaches every program and returns the number of adopted links.
+/// Attaches every BPF program to the cgroup. Returns how many of them were already attached by an
+/// identical pinned link.
 pub fn attach_all(object: &mut LoadedBpfObject, cgroup: &Path, pins: &Path) -> usize {
     let attached = BPF_PROGRAM_NAMES.map(|program| {
         object

@@ -1,11 +1,12 @@
 //! Tests map writes, per-entry errors, and the detection of external changes by audits.
 
-use navstar_kernel::bpf::audit::{AUDITS_PER_FULL_AUDIT, MapAudit};
+use navstar_kernel::bpf::audit::{AUDITS_PER_FULL_AUDIT, MapChangeAudit};
 use navstar_kernel::bpf::map::OpenBpfMap;
 
 use super::fixture::{BpfTestFixture, load_with, with_fixture};
 
-/// The key size of the backend selection map (`struct slot_key`): a VIP and a table index.
+/// The key size in bytes of the BPF map `slots`, which holds each VIP's backend selection table. A
+/// key consists of a VIP and an index into its table.
 const KEY: usize = 24;
 
 fn slot(number: u32) -> Vec<u8> {
@@ -30,7 +31,7 @@ fn open(fixture: &BpfTestFixture, name: &str) -> OpenBpfMap {
 }
 
 fn audit(map: &mut OpenBpfMap) -> bool {
-    let mut audit = MapAudit::start(map).expect("was dumped");
+    let mut audit = MapChangeAudit::start(map).expect("was dumped");
     loop {
         if let Some(is_same) = audit.step(map).unwrap() {
             return is_same;
@@ -174,7 +175,7 @@ fn an_audit_is_not_confused_by_our_writes_between_its_slices() {
             map.dump().unwrap();
             let mut added = 20_000..;
             let mut audit_while_writing = |map: &mut OpenBpfMap| {
-                let mut audit = MapAudit::start(map).unwrap();
+                let mut audit = MapChangeAudit::start(map).unwrap();
                 added.find_map(|new| {
                     let (changed, gone) = (new - 5_000, new - 10_000);
                     for slot in [new, changed] {

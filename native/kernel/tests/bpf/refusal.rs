@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use super::fixture::{BpfTestFixture, with_fixture};
-use super::service::{ServiceMaps, TCP, UDP, counter};
+use super::service::{TCP, UDP, VipServiceMaps, counter};
 
 const NO_BACKEND: [&str; 3] = ["11.0.0.1:80", "[fd01:c::1]:80", "[::ffff:11.0.0.1]:80"];
 const NO_VIP: [&str; 3] = ["11.0.0.2:80", "[fd01:c::2]:80", "[::ffff:11.0.0.2]:80"];
@@ -21,7 +21,7 @@ fn prepare(
 ) -> navstar_kernel::bpf::object::LoadedBpfObject {
     let mut object = fixture.load(has_set_retval);
     fixture.attach(&mut object);
-    let mut services = ServiceMaps::open(&object);
+    let mut services = VipServiceMaps::open(&object);
     for vip in [NO_BACKEND[0], NO_BACKEND[1]] {
         for protocol in [TCP, UDP] {
             services.write(vip.parse().unwrap(), protocol, None);
@@ -133,7 +133,7 @@ fn never_selects_a_removed_backend_or_one_of_the_other_family() {
             let listener = TcpListener::bind("[::1]:0").unwrap();
             let backend = Some(listener.local_addr().unwrap());
             let vip: SocketAddr = "11.0.0.9:80".parse().unwrap();
-            let mut services = ServiceMaps::open(&object);
+            let mut services = VipServiceMaps::open(&object);
             services.write(vip, TCP, backend);
             let refused = fixture.in_cgroup(|| TcpStream::connect(vip)).unwrap_err();
             assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);

@@ -35,7 +35,7 @@ fn words(words: &[u32]) -> Vec<u8> {
 }
 
 /// Open handles to the maps that define services.
-pub struct ServiceMaps {
+pub struct VipServiceMaps {
     vips: OpenBpfMap,
     slots: OpenBpfMap,
     members: OpenBpfMap,
@@ -46,7 +46,7 @@ fn assert_no_errors(errnos: Result<Vec<i32>, navstar_kernel::bpf::BpfError>) {
     assert_eq!(errnos.unwrap(), Vec::<i32>::new());
 }
 
-impl ServiceMaps {
+impl VipServiceMaps {
     pub fn open(object: &LoadedBpfObject) -> Self {
         let open = |name| object.map(name).unwrap().try_clone().unwrap();
         Self {

@@ -18,7 +18,7 @@ const SUPPORTED_MAP_TYPES: [u32; 7] = [1, 2, PERCPU_HASH, PERCPU_ARRAY, 9, LRU_P
 
 /// A map's type and sizes, as reported by the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MapLayout {
+pub struct MapTypeAndSizes {
     /// `enum bpf_map_type`, e.g. 1 for a hash.
     pub map_type: u32,
     /// The kernel's id of the map.
@@ -52,7 +52,7 @@ pub(in crate::bpf) struct Batch {
 #[derive(Debug)]
 pub(in crate::bpf) struct MapFd {
     fd: OwnedFd,
-    layout: MapLayout,
+    layout: MapTypeAndSizes,
 }
 
 impl MapFd {
@@ -67,7 +67,7 @@ impl MapFd {
         }
         let is_per_cpu = [PERCPU_HASH, PERCPU_ARRAY, LRU_PERCPU_HASH].contains(&info.map_type);
         let value_size = info.value_size as usize;
-        let layout = MapLayout {
+        let layout = MapTypeAndSizes {
             map_type: info.map_type,
             identifier: info.identifier,
             key_size: info.key_size as usize,
@@ -81,7 +81,7 @@ impl MapFd {
         Ok(Self { fd, layout })
     }
 
-    pub(in crate::bpf) fn layout(&self) -> MapLayout {
+    pub(in crate::bpf) fn layout(&self) -> MapTypeAndSizes {
         self.layout
     }
 
@@ -193,8 +193,9 @@ impl MapFd {
             .map_err(|errno| (done_before_failure(&request, count), errno))
     }
 
-    /// Returns a batch lookup cursor at the start of the map. The kernel stores a 4-byte bucket
-    /// index in it for hash maps, and a key for other map types.
+    /// Returns the position from which a batch lookup reads the BPF map from its start. The kernel
+    /// updates this cursor after each batch: with a 4-byte bucket index for hash maps, and with a
+    /// key for other map types.
     pub(in crate::bpf) fn cursor(&self) -> Cursor {
         Cursor {
             next: vec![0; self.layout.key_size.max(4)],
@@ -236,8 +237,9 @@ impl MapFd {
     }
 }
 
-/// Returns the number of entries processed before a batch failed. The kernel leaves `count`
-/// unchanged when it rejects the whole request, so a full count with an error means zero.
+/// Returns the number of map entries that a failed batch command processed before its error. The
+/// kernel reports this in the request's `count` field. If it rejects the whole request, it leaves
+/// that field unchanged, so an unchanged value means zero.
 fn done_before_failure(request: &BatchRequest, count: usize) -> usize {
     let done = request.count as usize;
     if done < count { done } else { 0 }

@@ -36,8 +36,8 @@ fn entry(client: Endpoint, vip: Endpoint, backend: Endpoint) -> ConntrackEntry {
     }
 }
 
-fn flow(vip: Endpoint, backend: Endpoint) -> FlowFilter {
-    FlowFilter {
+fn flow(vip: Endpoint, backend: Endpoint) -> DnatFlowFilter {
+    DnatFlowFilter {
         protocol: TransportProtocol::Udp,
         original_destination: vip,
         reply_source: Some(backend),
@@ -106,7 +106,7 @@ fn decodes_a_captured_entry() {
 }
 
 /// Runs a test with 1000 entries from a VIP to one backend and a single entry to another backend.
-fn with_entries(test: &str, body: impl FnOnce(&mut NetlinkSocket, FlowFilter) + Send) {
+fn with_entries(test: &str, body: impl FnOnce(&mut NetlinkSocket, DnatFlowFilter) + Send) {
     in_fresh_namespace(test, || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
         let (vip, backend) = (end("11.0.0.1", 53), end("10.0.0.1", 5353));

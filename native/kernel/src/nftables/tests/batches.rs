@@ -4,7 +4,7 @@ use super::{add, add_set, number_map, operation, remove};
 use crate::netlink::message::split_messages;
 use crate::nftables::batch::encode_batch;
 use crate::nftables::body::NftObjectAttributes;
-use crate::nftables::operation::{SetSpec, TableChange};
+use crate::nftables::operation::{NftSetDefinition, TableChange};
 use crate::nftables::{Expression, elements};
 
 #[test]
@@ -39,21 +39,21 @@ fn splits_many_elements_into_messages_of_the_same_operation() {
     let payloads = read[2..2 + large]
         .iter()
         .map(|message| message.payload.as_slice());
-    let dump = elements::decode_elements(payloads, &number_map()).expect("elements");
+    let dump = elements::decode_set_elements(payloads, &number_map()).expect("elements");
     assert_eq!((dump.keys, dump.values), (keys.clone(), keys));
 }
 
 #[test]
 fn keeps_both_ends_of_an_interval() {
-    let tree = SetSpec {
+    let tree = NftSetDefinition {
         key_length: 4,
         is_interval: true,
-        ..SetSpec::default()
+        ..NftSetDefinition::default()
     };
     let keys = [
         10, 0, 0, 0, 10, 255, 255, 255, 11, 0, 0, 0, 11, 0, 0, 9, 250, 0, 0, 0, 255, 255, 255, 255,
     ];
-    let fields = SetSpec {
+    let fields = NftSetDefinition {
         key_length: 8,
         key_field_lengths: vec![4, 2],
         ..tree.clone()
@@ -64,7 +64,7 @@ fn keeps_both_ends_of_an_interval() {
             .iter()
             .map(|message| message.payload.as_slice());
         assert_eq!(
-            elements::decode_elements(payloads, &spec)
+            elements::decode_set_elements(payloads, &spec)
                 .expect("elements")
                 .keys,
             keys
@@ -87,10 +87,10 @@ fn does_not_panic_on_truncated_or_corrupted_elements() {
     let batch = encode_batch(&[add("m", &number_map(), &[1; 8], &[2; 8])]).expect("batch");
     let payload = &batch.messages[1].payload;
     for length in 0..payload.len() {
-        let _ = elements::decode_elements(std::iter::once(&payload[..length]), &number_map());
+        let _ = elements::decode_set_elements(std::iter::once(&payload[..length]), &number_map());
         let mut flipped = payload.clone();
         flipped[length] ^= 0xff;
-        let _ = elements::decode_elements(std::iter::once(&flipped[..]), &number_map());
+        let _ = elements::decode_set_elements(std::iter::once(&flipped[..]), &number_map());
         let _ = NftObjectAttributes::from_message(&flipped).u64(3);
     }
 }

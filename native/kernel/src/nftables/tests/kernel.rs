@@ -32,7 +32,7 @@ fn the_nft_command_prints_elements_readably() {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
         // A concatenated key type has six bits per field type: IPv4 address (7), protocol (12),
         // port (13).
-        let spec = SetSpec {
+        let spec = NftSetDefinition {
             key_length: 12,
             key_type: 0x730d,
             ..number_map()

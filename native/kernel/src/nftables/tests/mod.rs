@@ -5,7 +5,7 @@ mod batches;
 mod expressions;
 mod kernel;
 
-use super::operation::{NftOperation, SetElements, SetSpec, TableChange};
+use super::operation::{NftOperation, NftSetDefinition, PackedSetElements, TableChange};
 
 fn operation(action: TableChange) -> NftOperation {
     NftOperation {
@@ -14,15 +14,15 @@ fn operation(action: TableChange) -> NftOperation {
     }
 }
 
-fn add_set(set: &str, spec: &SetSpec) -> NftOperation {
+fn add_set(set: &str, spec: &NftSetDefinition) -> NftOperation {
     operation(TableChange::AddSet {
         set: set.to_owned(),
         set_spec: spec.clone(),
     })
 }
 
-fn elements(set: &str, spec: &SetSpec, keys: &[u8], values: &[u8]) -> SetElements {
-    SetElements {
+fn elements(set: &str, spec: &NftSetDefinition, keys: &[u8], values: &[u8]) -> PackedSetElements {
+    PackedSetElements {
         set: set.to_owned(),
         set_spec: spec.clone(),
         keys: keys.to_vec(),
@@ -30,22 +30,22 @@ fn elements(set: &str, spec: &SetSpec, keys: &[u8], values: &[u8]) -> SetElement
     }
 }
 
-fn add(set: &str, spec: &SetSpec, keys: &[u8], values: &[u8]) -> NftOperation {
+fn add(set: &str, spec: &NftSetDefinition, keys: &[u8], values: &[u8]) -> NftOperation {
     operation(TableChange::AddElements(elements(set, spec, keys, values)))
 }
 
-fn remove(set: &str, spec: &SetSpec, keys: &[u8]) -> NftOperation {
+fn remove(set: &str, spec: &NftSetDefinition, keys: &[u8]) -> NftOperation {
     operation(TableChange::DeleteElements(elements(set, spec, keys, &[])))
 }
 
 /// A map of one 4-byte number to another.
-fn number_map() -> SetSpec {
-    SetSpec {
+fn number_map() -> NftSetDefinition {
+    NftSetDefinition {
         key_length: 4,
         key_type: 19,
         value_length: Some(4),
         value_type: Some(19),
         is_map: true,
-        ..SetSpec::default()
+        ..NftSetDefinition::default()
     }
 }
