@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { buildClusterOverview } from '../src/monitor/monitor.ts'
-import { TRAFFIC_HISTORY_SAMPLES, TrafficHistory } from '../src/monitor/traffic/history.ts'
+import { TRAFFIC_HISTORY_SAMPLE_COUNT, TrafficHistory } from '../src/monitor/traffic/history.ts'
 import { Scene } from '../test/monitor/scene.ts'
 import { Cluster } from '../testbed/cluster/cluster.ts'
 import { VirtualClock } from '../testbed/fakes/clock.ts'
@@ -39,7 +39,7 @@ function historyRow(): Row {
   const counts = { requests: 5, failures: 1 }
   const step = new Map(Array.from({ length: SIZE.services }, (_, at) => [`s${at}:80`, counts]))
   const [history, before] = [new TrafficHistory(), usedBytes()]
-  for (let count = 0; count < TRAFFIC_HISTORY_SAMPLES; count++) history.add(step, {})
+  for (let count = 0; count < TRAFFIC_HISTORY_SAMPLE_COUNT; count++) history.add(step, {})
   const value = digits((usedBytes() - before) / 2 ** 20)
   const subject = `${step.size} services, ${history.of('s0:80').size} steps`
   return { measure: 'history, MiB', subject, value, target: '≤ 16' }

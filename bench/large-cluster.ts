@@ -13,16 +13,16 @@ import { BackendRegistry } from '../src/l4lb/backends/registry.ts'
 import { startBalancer } from '../src/l4lb/balancer/balancer.ts'
 import { L4LB_DEFAULTS } from '../src/l4lb/config.ts'
 import type { Dataplane } from '../src/l4lb/dataplane/dataplane.ts'
-import { LiteralVipAddressPolicy, type RunningBalancer } from '../src/l4lb/l4lb.ts'
-import { toVipRange } from '../src/l4lb/vips/address-space.ts'
+import { FixedVipAddressPolicy, type RunningBalancer } from '../src/l4lb/l4lb.ts'
+import { cidrToVipRange } from '../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../src/l4lb/vips/allocator.ts'
 import type { Member, MemberState } from '../src/model/node.ts'
-import { type OwnRecord, ownRecordIdOf } from '../src/model/record.ts'
+import { type LocalGossipRecord, localGossipRecordIdOf } from '../src/model/record.ts'
 import { ClusterMonitor } from '../src/monitor/collector.ts'
-import type { MonitorGossipApi, MonitorLoadBalancerApi } from '../src/monitor/inputs.ts'
+import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../src/monitor/inputs.ts'
 import { monitorMetrics } from '../src/monitor/metrics.ts'
 import { buildClusterOverview } from '../src/monitor/monitor.ts'
-import { NodeSummaryPublisher } from '../src/monitor/node-summary.ts'
+import { NodeStatusPublisher } from '../src/monitor/node-summary.ts'
 import { announce, nodeOf } from '../test/gossip/engine/nodes.ts'
 import { Owner, Receiver } from '../test/gossip/engine/replication-fixture.ts'
 import { backendAddress, syntheticSet, VIP_RANGE } from './synthetic.ts'
@@ -37,7 +37,7 @@ export class LargeCluster {
   readonly l4lb: RunningBalancer
   readonly #backends: BackendRegistry
   readonly #receiver = new Receiver()
-  readonly #gossip: MonitorGossipApi = {
+  readonly #gossip: GossipApiForMonitor = {
     self: nodeId(NODES),
     clusterId: 'bench',
     members: new Table(),
@@ -49,9 +49,9 @@ export class LargeCluster {
   constructor(dataplane: Dataplane, scope: Scope) {
     const ctx = { clock, random, log, scope, registry: this.registry }
     const ranges = [VIP_RANGE]
-    const own: MonitorLoadBalancerApi['backends'] = new Table()
+    const own: LoadBalancerApiForMonitor['backends'] = new Table()
     own.update([], true)
-    const allocator = new VipAllocator(ranges.map(toVipRange))
+    const allocator = new VipAllocator(ranges.map(cidrToVipRange))
     const cluster = scope.own(
       new BackendRegistry(ctx, { localBackends: own, gossip: this.#gossip, allocator }),
     )
@@ -61,13 +61,13 @@ export class LargeCluster {
       dataplane,
       allocator,
       records,
-      policy: new LiteralVipAddressPolicy({ ranges, allowed: [] }, new Table()),
+      policy: new FixedVipAddressPolicy({ ranges, allowed: [] }, new Table()),
       problems: () => [],
       nodeIp: () => undefined,
     })
     const observer = new ClusterMonitor(ctx, {
       peers: this.#gossip,
-      summary: new NodeSummaryPublisher(),
+      summary: new NodeStatusPublisher(),
       facts: async () => ({ problems: {} }),
       l4lb: {
         backends: records,
@@ -100,10 +100,10 @@ export class LargeCluster {
   }
 
   /** Applies a peer's records by decoding the bytes that it would send. */
-  #receive(node: number, records: readonly OwnRecord[]): void {
+  #receive(node: number, records: readonly LocalGossipRecord[]): void {
     const owner = new Owner(`${node}`)
     owner.localRecords.publish(
-      records.map((record) => [ownRecordIdOf(record), record]),
+      records.map((record) => [localGossipRecordIdOf(record), record]),
       true,
     )
     owner.harness.pass(10)

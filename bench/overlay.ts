@@ -4,7 +4,7 @@
 import { readFile } from 'node:fs/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { execCommand } from '../src/base/exec.ts'
-import type { Peer } from '../src/overlay/peers/peer.ts'
+import type { OverlayPeer } from '../src/overlay/peers/peer.ts'
 import { networkOf, peerOf } from '../test/overlay/cluster.ts'
 import { type Fabric, openFabric } from '../test/system/kernel/tunnel/fabric.ts'
 import { startNode, type TestNode } from '../test/system/kernel/tunnel/node.ts'
@@ -80,8 +80,8 @@ function rowsOf(size: number, costs: Readonly<Record<string, readonly Cost[]>>):
 /** Measures the time from a change of the peer table until the kernel is programmed. */
 async function program(
   { peers: table, tunnel }: TestNode,
-  become: (peer: Peer) => Peer | undefined,
-  peers: readonly Peer[],
+  become: (peer: OverlayPeer) => OverlayPeer | undefined,
+  peers: readonly OverlayPeer[],
 ): Promise<Cost> {
   return costOf(peers.length, async () => {
     table.update(peers.map((peer) => [peer.node, become(peer)]))
@@ -90,7 +90,7 @@ async function program(
 }
 
 /** Programs the same entries on another host, with a device configured as flannel does. */
-async function programFlannel(fabric: Fabric, peers: readonly Peer[]): Promise<Cost> {
+async function programFlannel(fabric: Fabric, peers: readonly OverlayPeer[]): Promise<Cost> {
   const dev = 'dev flannel.1'
   const link = 'type vxlan id 1 dstport 8472 local 10.99.0.2 nolearning'
   const ip = peers.flatMap(({ address, address6, mac, blocks: [block], nodeIp }) => {

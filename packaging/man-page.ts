@@ -4,8 +4,8 @@ import {
   EXIT_CODES_HELP,
   formatFlag,
   formatFlagHelp,
-  formatUsage,
-  PROGRAM_SUMMARY,
+  formatCommandSynopsis,
+  CLI_HELP_TAGLINE,
 } from '../src/cli/commands.ts'
 import { READ_ONLY_COMMAND_FLAGS } from '../src/cli/watch.ts'
 import { DEFAULT_CONFIG_PATH } from '../src/config/load.ts'
@@ -26,7 +26,7 @@ export function manPage(commands: readonly CliCommand[], version: string): strin
     '.SH SYNOPSIS',
     '.B navstar\nCOMMAND [OPTIONS]',
     '.SH DESCRIPTION',
-    escaped(`${PROGRAM_SUMMARY} During an outage, begin with navstar status --cluster.`),
+    escaped(`${CLI_HELP_TAGLINE} During an outage, begin with navstar status --cluster.`),
     ...commands.map(({ name, summary }) => item(name, summary, 16)),
     '.SH COMMANDS',
     ...commands.flatMap(commandLines),
@@ -44,7 +44,7 @@ function commandLines(command: CliCommand): string[] {
   const { summary, description, flags } = command
   const shared = SHARED_FLAGS.filter(([, group]) => group.every((flag) => flags.includes(flag)))
   return [
-    `.SS "${escaped(formatUsage(command))}"`,
+    `.SS "${escaped(formatCommandSynopsis(command))}"`,
     escaped(`${summary}.`),
     ...description.split('\n\n').map((paragraph) => `.PP\n${paragraphOf(paragraph)}`),
     ...flags.filter((flag) => !shared.some(([, group]) => group.includes(flag))).map(flagItem),

@@ -9,7 +9,7 @@ import type { Context } from '../src/base/context.ts'
 import { silentLog } from '../src/base/log.ts'
 import { createSeededRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
-import { StateWriter } from '../src/base/state-dir.ts'
+import { StateFileWriter } from '../src/base/state-dir.ts'
 import { VirtualClock } from '../testbed/fakes/clock.ts'
 
 /**
@@ -21,7 +21,7 @@ export function testContext(clock: Clock = new VirtualClock()): Context {
   const stateDirectory = testDirectory()
   const scope = testScope()
   const log = silentLog
-  const state = new StateWriter({ clock, log, scope })
+  const state = new StateFileWriter({ clock, log, scope })
   return {
     clock,
     random: createSeededRandom(1),

@@ -9,7 +9,7 @@ import { systemClock } from '../../src/base/clock.ts'
 import { createLog } from '../../src/base/log.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
-import { StateWriter } from '../../src/base/state-dir.ts'
+import { StateFileWriter } from '../../src/base/state-dir.ts'
 import { Table } from '../../src/base/table.ts'
 import { GOSSIP_DEFAULTS, GOSSIP_PORT, type GossipOptions } from '../../src/gossip/config.ts'
 import { type Gossip, startGossip } from '../../src/gossip/gossip.ts'
@@ -17,9 +17,9 @@ import { parseIp } from '../../src/model/ip.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import {
   type ClusterRecordId,
-  type OwnRecord,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
   RECORD_KINDS,
 } from '../../src/model/record.ts'
 import type { NodeOrder } from './program.ts'
@@ -37,7 +37,7 @@ const order = JSON.parse(process.argv[2] ?? '') as NodeOrder
 const log = createLog('warn')
 const scope = new Scope((error) => log.error('a part of the node failed', { error }))
 const registry = new Registry()
-const own = new Table<OwnRecordId, OwnRecord>()
+const own = new Table<LocalGossipRecordId, LocalGossipRecord>()
 const saidStates = new Map<NodeId, string>()
 
 say({ kind: 'ready' })
@@ -53,7 +53,7 @@ process.exit()
 
 async function start(): Promise<Gossip> {
   own.update([...ownVips(), valueRow('0')], true)
-  const state = new StateWriter({ clock: systemClock, log, scope })
+  const state = new StateFileWriter({ clock: systemClock, log, scope })
   const ctx = { clock: systemClock, random: systemRandom, registry, log, scope, state }
   const gossip = await startGossip(ctx, options(), { nodeIp: ip(order.address) })
   say({ kind: 'started', name: gossip.self })
@@ -88,7 +88,7 @@ function ip(text: string): NonNullable<ReturnType<typeof parseIp>> {
   return address
 }
 
-function valueRow(value: string): readonly [OwnRecordId, OwnRecord] {
+function valueRow(value: string): readonly [LocalGossipRecordId, LocalGossipRecord] {
   return row({
     kind: RECORD_KINDS.facts,
     schema: 1,
@@ -97,7 +97,7 @@ function valueRow(value: string): readonly [OwnRecordId, OwnRecord] {
   })
 }
 
-function ownVips(): (readonly [OwnRecordId, OwnRecord])[] {
+function ownVips(): (readonly [LocalGossipRecordId, LocalGossipRecord])[] {
   return Array.from({ length: VIPS }, (_, index) =>
     row({
       kind: RECORD_KINDS.backends,
@@ -108,8 +108,8 @@ function ownVips(): (readonly [OwnRecordId, OwnRecord])[] {
   )
 }
 
-function row(record: OwnRecord): readonly [OwnRecordId, OwnRecord] {
-  return [ownRecordIdOf(record), record]
+function row(record: LocalGossipRecord): readonly [LocalGossipRecordId, LocalGossipRecord] {
+  return [localGossipRecordIdOf(record), record]
 }
 
 /** Prints only changed states, because the table also changes with every round-trip time. */

@@ -1,5 +1,5 @@
 /** Every API operation as a type, from which `document.ts` generates `docs/openapi.json`. */
-import type { AccessView } from '../../src/api/client.ts'
+import type { DaemonAccessResponse } from '../../src/api/client.ts'
 import type { DataplaneView } from '../../src/api/routes/dataplane.ts'
 import type {
   DcosHost,
@@ -16,7 +16,7 @@ import type {
   NetworkView,
 } from '../../src/api/routes/networks.ts'
 import type { ForgetNodeResponse, NodesView } from '../../src/api/routes/nodes.ts'
-import type { PlanReport } from '../../src/api/routes/plan.ts'
+import type { UnappliedKernelChanges } from '../../src/api/routes/plan.ts'
 import type { ReadinessView } from '../../src/api/routes/ready.ts'
 import type { StatusView } from '../../src/api/routes/status.ts'
 import type { VipDetailsView, VipsView } from '../../src/api/routes/vips.ts'
@@ -24,7 +24,7 @@ import type { NameExplanation } from '../../src/dns/dns.ts'
 import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
 import type { DataplaneSwitchResult } from '../../src/l4lb/dataplane/migration.ts'
 import type * as cluster from '../../src/model/cluster-view.ts'
-import type { NetworkJson } from '../../src/overlay/config.ts'
+import type { NetworkDefinitionJson } from '../../src/overlay/config.ts'
 
 interface OfNode {
   /** The address of another node to which the request is forwarded. */
@@ -35,7 +35,7 @@ interface Named {
   name: string
 }
 
-type NetworkFields = { [Field in Exclude<keyof NetworkJson, 'name'>]?: NetworkJson[Field] | null }
+type NetworkFields = { [Field in Exclude<keyof NetworkDefinitionJson, 'name'>]?: NetworkDefinitionJson[Field] | null }
 
 /**
  * Keyed like `Resources`. Each operation has either a JSON `answer` or another `media` type, and
@@ -72,7 +72,7 @@ export interface Operations {
   /** The readiness of each component. */
   '/v1/navstar/ready': { answer: ReadinessView }
   /** The changes that a node has yet to program. */
-  '/v1/navstar/plan': { query: OfNode; answer: PlanReport }
+  '/v1/navstar/plan': { query: OfNode; answer: UnappliedKernelChanges }
   /** The desired VIPs of a node, and whether each is served. */
   '/v1/navstar/vips': { query: OfNode; answer: VipsView }
   /** A VIP with the counters of this node. */
@@ -99,7 +99,7 @@ export interface Operations {
   /** A network with the subnets of each node. */
   '/v1/navstar/networks/show': { query: Named; answer: NetworkDetailsView }
   /** Adds a network. */
-  'POST /v1/navstar/networks/add': { body: NetworkJson; answer: NetworkView }
+  'POST /v1/navstar/networks/add': { body: NetworkDefinitionJson; answer: NetworkView }
   /** Changes fields of a network; null resets one. */
   'POST /v1/navstar/networks/set': { body: Named & { fields: NetworkFields }; answer: NetworkView }
   /** Removes a network. */
@@ -119,7 +119,7 @@ export interface Operations {
    */
   '/v1/navstar/events': { query: { path: string[] }; media: 'text/event-stream' }
   /** The path of the Unix socket. */
-  '/v1/navstar/access': { answer: AccessView }
+  '/v1/navstar/access': { answer: DaemonAccessResponse }
 
   /** As dcos-net: the VIPs of the cluster. */
   '/v1/vips': { answer: DcosVip[] }

@@ -11,7 +11,7 @@ import { basename } from 'node:path'
 import { NavstarError } from '../base/errors.ts'
 import { readOptionalFile, replaceFile } from '../base/files.ts'
 import type { Log } from '../base/log.ts'
-import type { StateWriter } from '../base/state-dir.ts'
+import type { StateFileWriter } from '../base/state-dir.ts'
 import { isValidApiToken } from '../model/api-options.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { isLoopback } from '../model/ip.ts'
@@ -89,7 +89,7 @@ function rejectHeader(header: string, value: string | undefined): never {
  */
 export async function loadOrCreateApiToken(
   path: string,
-  state: StateWriter,
+  state: StateFileWriter,
   log: Log,
 ): Promise<string> {
   try {

@@ -16,7 +16,7 @@ const TIMEOUT_MS = 5_000
 export const SOCKET_LOOKUP_API_PATH = '/v1/navstar/access'
 
 /** The response of `/v1/navstar/access`, which tells the CLI how to authenticate to the daemon. */
-export interface AccessView {
+export interface DaemonAccessResponse {
   /** A random id that changes each time the daemon starts. */
   readonly runId: string
   readonly socketPath: string
@@ -44,9 +44,9 @@ interface RequestOptions {
  * @returns undefined if this user cannot open the socket, or if it belongs to a different daemon
  * @throws as {@link fetchApi}
  */
-export async function findDaemonUnixSocket(address: string): Promise<AccessView | undefined> {
-  const { runId, socketPath } = await fetchApi<AccessView>(address, SOCKET_LOOKUP_API_PATH)
-  const response = fetchApi<AccessView>(address, SOCKET_LOOKUP_API_PATH, { socketPath })
+export async function findDaemonUnixSocket(address: string): Promise<DaemonAccessResponse | undefined> {
+  const { runId, socketPath } = await fetchApi<DaemonAccessResponse>(address, SOCKET_LOOKUP_API_PATH)
+  const response = fetchApi<DaemonAccessResponse>(address, SOCKET_LOOKUP_API_PATH, { socketPath })
   const access = await response.catch(() => undefined)
   return access?.runId === runId ? access : undefined
 }

@@ -6,14 +6,14 @@
 import type { Clock } from '../base/clock.ts'
 import type { ExternalTableRow } from '../base/entry-cache.ts'
 import type { NavstarError, Problem } from '../base/errors.ts'
-import type { StateWriter } from '../base/state-dir.ts'
+import type { StateFileWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { EffectiveOptionValue } from '../config/load.ts'
-import type { Discovery } from '../discovery/discovery.ts'
+import type { RunningServiceDiscovery } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
-import type { LiteralVipAddressPolicy, LoadBalancer } from '../l4lb/l4lb.ts'
+import type { FixedVipAddressPolicy, LoadBalancer } from '../l4lb/l4lb.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
@@ -22,7 +22,7 @@ import type { Overlay } from '../overlay/overlay.ts'
 /** The daemon's running components and its configuration, as the API routes use them. */
 export interface DaemonComponents {
   readonly clock: Clock
-  readonly state: StateWriter
+  readonly state: StateFileWriter
   readonly config: DaemonConfig
   /** The effective configuration options, written as on the command line, with secrets redacted. */
   readonly settings?: readonly EffectiveOptionValue[] | undefined
@@ -31,11 +31,11 @@ export interface DaemonComponents {
    * configuration, or undefined if there was none.
    */
   readonly refusedConfig?: (() => Problem | undefined) | undefined
-  readonly discovery: Discovery
+  readonly discovery: RunningServiceDiscovery
   readonly gossip: Gossip
   readonly l4lb: LoadBalancer
   /** Decides whether an IP address that a task requests as its VIP is allowed. */
-  readonly addressPolicy: LiteralVipAddressPolicy
+  readonly addressPolicy: FixedVipAddressPolicy
   readonly dns: DnsComponent
   /**
    * The DNS records that this node serves, and the errors found in DNS data received from peers.

@@ -28,13 +28,13 @@ const STALLED_MS = 60_000
 /** Serves the open event streams, and sends a heartbeat on each of them every five seconds. */
 export class EventStreamServer {
   readonly #subscribers = new Set<Subscriber>()
-  readonly #poller: ApiPathPoller
+  readonly #poller: ApiResponseChangePoller
   readonly #clock: Clock
   #cancelHeartbeat: (() => void) | undefined
 
   constructor(ctx: Pick<Context, 'clock' | 'log'>, routes: ApiRoutes) {
     this.#clock = ctx.clock
-    this.#poller = new ApiPathPoller(ctx, (path) => readJson(routes, path), threadCpuMs)
+    this.#poller = new ApiResponseChangePoller(ctx, (path) => readJson(routes, path), threadCpuMs)
   }
 
   /**
@@ -175,7 +175,7 @@ interface Watch {
  * and each polling round subtracts an equal share of a fixed budget. A path whose bucket is full is
  * skipped, so expensive paths are polled less often while cheap paths keep the full rate.
  */
-export class /*@rename ApiResponseChangePoller*/ ApiPathPoller {
+export class ApiResponseChangePoller {
   readonly #watches = new Map<string, Watch>()
   readonly #read: (path: string) => unknown
   readonly #clock: Clock

@@ -6,7 +6,7 @@
  * release after the renaming.
  */
 import { toCurrentErrorCode, toPreviousErrorCode } from '../base/error-codes.ts'
-import { RENAMED_SUBSYSTEMS } from '../model/cluster-view.ts'
+import { OLD_TO_NEW_SUBSYSTEM_NAMES } from '../model/cluster-view.ts'
 
 /** Describes JSON fields or field values that were renamed since the previous release. */
 interface Rename {
@@ -51,7 +51,7 @@ const RENAMES: Readonly<Record<string, readonly Rename[]>> = {
     { at: 'gossip.members', fields: MEMBER_STATES },
   ],
   ready: [{ at: '', fields: DATAPLANE }],
-  health: [{ at: 'parts', values: { name: RENAMED_SUBSYSTEMS } }],
+  health: [{ at: 'parts', values: { name: OLD_TO_NEW_SUBSYSTEM_NAMES } }],
   plan: [{ at: '', fields: DATAPLANE }],
   vips: VIPS,
   'vips/show': [
@@ -106,7 +106,7 @@ const RENAMES: Readonly<Record<string, readonly Rename[]>> = {
   'cluster/history': [...trafficRenames(''), MISSING],
   'cluster/nodes': [
     { at: 'nodes', fields: DATAPLANE, values: { state: MEMBER_STATES } },
-    { at: 'nodes.problems', values: { part: RENAMED_SUBSYSTEMS } },
+    { at: 'nodes.problems', values: { part: OLD_TO_NEW_SUBSYSTEM_NAMES } },
   ],
   'cluster/drains': [MISSING],
 }

@@ -25,7 +25,7 @@ import {
   authorizeRequest,
   loadOrCreateApiToken,
 } from './auth.ts'
-import { type AccessView, SOCKET_LOOKUP_API_PATH } from './client.ts'
+import { type DaemonAccessResponse, SOCKET_LOOKUP_API_PATH } from './client.ts'
 import { EVENT_STREAM_PATH, EventStreamServer } from './events.ts'
 import { RENAMED_API_PATHS, translateResponseFieldNames } from './previous-spelling.ts'
 import { createMetricsRoutes } from './prometheus/exposition.ts'
@@ -148,7 +148,7 @@ async function listen(server: Server, address: string): Promise<string> {
 interface ServerState extends ApiTokens {
   readonly routes: ApiRoutes
   readonly events: EventStreamServer
-  readonly access: AccessView
+  readonly access: DaemonAccessResponse
   readonly log: Log
 }
 

@@ -59,7 +59,7 @@ export async function waitForCallback(
  * Returns the next monotonic time that is a multiple of `periodMs`. Timers that are aligned this
  * way fire together, so the process wakes up less often.
  */
-export function /*@rename nextAlignedTimeMs*/ nextTickMs(clock: Clock, periodMs: number): number {
+export function nextAlignedTimeMs(clock: Clock, periodMs: number): number {
   return (Math.floor(clock.nowMs() / periodMs) + 1) * periodMs
 }
 
@@ -67,12 +67,12 @@ export function /*@rename nextAlignedTimeMs*/ nextTickMs(clock: Clock, periodMs:
  * Sleeps until the monotonic clock reaches the next multiple of `periodMs`. Throws the abort reason
  * if the signal aborts first.
  */
-export function /*@rename sleepUntilNextPeriod*/ sleepUntilTick(
+export function sleepUntilNextPeriod(
   clock: Clock,
   periodMs: number,
   signal: AbortSignal,
 ): Promise<void> {
-  return clock.sleep(nextTickMs(clock, periodMs) - clock.nowMs(), { signal })
+  return clock.sleep(nextAlignedTimeMs(clock, periodMs) - clock.nowMs(), { signal })
 }
 
 /**
@@ -86,7 +86,7 @@ export async function pollUntil(
 ): Promise<void> {
   const { clock, periodMs, signal } = ticks
   await waitForCallback(signal, (wake, fail) => {
-    const schedulePoll = () => clock.after(nextTickMs(clock, periodMs) - clock.nowMs(), poll)
+    const schedulePoll = () => clock.after(nextAlignedTimeMs(clock, periodMs) - clock.nowMs(), poll)
     const poll = (): void => {
       try {
         if (isDue()) wake()

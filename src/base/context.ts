@@ -3,7 +3,7 @@ import type { Clock } from './clock.ts'
 import type { Log } from './log.ts'
 import type { Random } from './random.ts'
 import type { Scope } from './scope.ts'
-import type { StateWriter } from './state-dir.ts'
+import type { StateFileWriter } from './state-dir.ts'
 
 /**
  * The process-wide facilities, such as the clock and the logger, that every component of the daemon
@@ -25,5 +25,5 @@ export interface Context {
   /**
    * Writes files in the state directory, and retries a failed write, for example on a full disk.
    */
-  readonly state: StateWriter
+  readonly state: StateFileWriter
 }

@@ -10,7 +10,7 @@ export const IS_PACKAGED: boolean = import.meta.filename.endsWith('.js')
 const ROOT = join(import.meta.dirname, IS_PACKAGED ? '..' : '../..')
 
 /** The native Node.js addon. */
-export const /*@rename NATIVE_ADDON_PATH*/ ADDON_PATH: string = join(
+export const NATIVE_ADDON_PATH: string = join(
     ROOT,
     IS_PACKAGED ? 'lib' : 'native/addon',
     'navstar.node',
@@ -26,11 +26,11 @@ export const UI_DIRECTORY: string = join(ROOT, IS_PACKAGED ? 'ui' : '.build/ui')
 export const OPENAPI_PATH: string = join(ROOT, 'docs/openapi.json')
 
 /** The symlink that points to the active navstar release. An upgrade switches it to the new one. */
-export const /*@rename CURRENT_RELEASE_SYMLINK*/ INSTALLED_PATH = '/opt/navstar/current'
+export const CURRENT_RELEASE_SYMLINK = '/opt/navstar/current'
 
 /** The `navstar-cni` executable. In a package, this path stays valid across upgrades. */
 export const CNI_PLUGIN_PATH: string = IS_PACKAGED
-  ? join(INSTALLED_PATH, 'bin/navstar-cni')
+  ? join(CURRENT_RELEASE_SYMLINK, 'bin/navstar-cni')
   : join(ROOT, 'native/cni/navstar-cni')
 
 /** navstar's version, e.g. `0.1.0` in a source checkout or `0.1.0+412.ge2a6d53` in a package. */

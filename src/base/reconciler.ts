@@ -6,7 +6,7 @@
  */
 
 import type { Counter } from 'prom-client'
-import { type Clock, nextTickMs, Wakeup } from './clock.ts'
+import { type Clock, nextAlignedTimeMs, Wakeup } from './clock.ts'
 import type { Context } from './context.ts'
 import { type NavstarError, toNavstarError } from './errors.ts'
 import type { Random } from './random.ts'
@@ -369,6 +369,6 @@ export class Reconciler<Operation> {
     const pauseMs = Math.min(audit.maxIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
     this.#wasAuditRare = target.isAuditRare === true
     const periodMs = this.#wasAuditRare ? audit.maxIntervalMs : audit.minIntervalMs
-    this.#nextAuditMs = pauseMs < periodMs ? nextTickMs(clock, periodMs) : clock.nowMs() + pauseMs
+    this.#nextAuditMs = pauseMs < periodMs ? nextAlignedTimeMs(clock, periodMs) : clock.nowMs() + pauseMs
   }
 }

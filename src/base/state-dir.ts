@@ -25,7 +25,7 @@ const RETRY_MS = 10_000
  * Writes state files and retries failed writes. A file is identified by its name, e.g.
  * `members.json`.
  */
-export class /*@rename StateFileWriter*/ StateWriter {
+export class StateFileWriter {
   readonly #ctx: WriterContext
   /** The state file writes that have not succeeded yet, by file name. Only the newest is kept. */
   readonly #waiting = new Map<string, () => unknown>()

@@ -18,7 +18,7 @@ import {
 } from '../config/config.ts'
 import { type ConfigSources, DEFAULT_CONFIG_PATH, readConfigFile } from '../config/load.ts'
 import { ALL_OPTIONS } from '../config/options.ts'
-import { runIpDetect } from '../discovery/discovery.ts'
+import { runIpDetectScript } from '../discovery/discovery.ts'
 import { escapeControlChars, toSingleLine } from './sanitize.ts'
 
 /** A command-line flag, such as `--json` or `--node HOST`. */
@@ -191,7 +191,7 @@ export async function loadConfigSourcesWithNodeIp(args: ParsedArgs): Promise<Con
 export async function addDetectedNodeIp(sources: ConfigSources): Promise<ConfigSources> {
   const { nodeIp, ipDetect } = composeConfig(sources)
   if (nodeIp !== undefined || ipDetect === undefined) return sources
-  return { ...sources, host: { ip: await runIpDetect(ipDetect) } }
+  return { ...sources, host: { ip: await runIpDetectScript(ipDetect) } }
 }
 
 /**

@@ -10,7 +10,7 @@ import { type CliCommand, type CliFlag, EXIT_USAGE, parseFlags, printErrors } fr
 
 /** Commands are imported lazily, so that the daemon does not keep unused ones in memory. */
 const COMMANDS: ReadonlyMap<string, () => Promise<CliCommand>> = new Map([
-  ['agent', async () => (await import('./commands/agent.ts')).agentCommand],
+  ['agent', async () => (await import('./commands/agent.ts')).runDaemonCommand],
   ['status', async () => (await import('./commands/status.ts')).statusCommand],
   ['ui', async () => (await import('./commands/ui.ts')).printWebUiUrlCommand],
   ['ready', async () => (await import('./commands/check.ts')).readinessCheckCommand],
@@ -101,7 +101,7 @@ async function run(argv: readonly string[]): Promise<number> {
 }
 
 /** The one-line description of navstar in `--help` and in the man page. */
-export const /*@rename CLI_HELP_TAGLINE*/ PROGRAM_SUMMARY =
+export const CLI_HELP_TAGLINE =
     'navstar gives the tasks of a Mesos cluster virtual IPs and DNS records, on every node.'
 
 export const EXIT_CODES_HELP =
@@ -112,7 +112,7 @@ export function formatMainHelp(commands: readonly CliCommand[]): string {
   const width = Math.max(...commands.map(({ name }) => name.length))
   const lines = commands.map(({ name, summary }) => `  ${name.padEnd(width)}  ${summary}`)
   return [
-    PROGRAM_SUMMARY,
+    CLI_HELP_TAGLINE,
     '',
     'Usage: navstar COMMAND [OPTIONS]',
     '',
@@ -125,7 +125,7 @@ export function formatMainHelp(commands: readonly CliCommand[]): string {
 }
 
 /** Returns a command's synopsis, e.g. `navstar nodes [forget ID] [OPTIONS]`. */
-export function /*@rename formatCommandSynopsis*/ formatUsage(
+export function formatCommandSynopsis(
   { name, flags, operands = [] }: CliCommand,
   invocation = `navstar ${name}`,
 ): string {
@@ -137,7 +137,7 @@ export function /*@rename formatCommandSynopsis*/ formatUsage(
 /** Returns the text of `navstar COMMAND --help`. `invocation` replaces `navstar COMMAND` in it. */
 export function formatCommandHelp(command: CliCommand, invocation?: string): string {
   const { description, flags } = command
-  const usage = `Usage: ${formatUsage(command, invocation)}`
+  const usage = `Usage: ${formatCommandSynopsis(command, invocation)}`
   const shown = flags.map((flag) => [formatFlag(flag), flag] as const)
   const width = Math.max(0, ...shown.map(([text]) => text.length))
   const lines = shown.map(([text, flag]) => `  ${text.padEnd(width)}  ${formatFlagHelp(flag)}`)

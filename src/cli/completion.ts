@@ -5,7 +5,7 @@
 import type { CliCommand, CliFlag } from './command.ts'
 
 /** The script generator for each supported shell. */
-export const /*@rename SHELL_COMPLETION_GENERATORS*/ COMPLETION_GENERATORS: Readonly<
+export const SHELL_COMPLETION_GENERATORS: Readonly<
     Record<string, (commands: readonly CliCommand[]) => string>
   > = {
     bash: bashScript,
@@ -30,10 +30,10 @@ export function createCompletionCommand(
       '  source <(navstar completion zsh)    # after compinit',
       '  navstar completion fish | source',
     ].join('\n'),
-    operands: Object.keys(COMPLETION_GENERATORS),
+    operands: Object.keys(SHELL_COMPLETION_GENERATORS),
     flags: [],
     run: async ({ operands: [shell = ''] }) => {
-      console.log(COMPLETION_GENERATORS[shell]?.(await commands()))
+      console.log(SHELL_COMPLETION_GENERATORS[shell]?.(await commands()))
       return 0
     },
   }

@@ -11,7 +11,7 @@ import { NavstarError } from '../base/errors.ts'
 import { replaceFile } from '../base/files.ts'
 import type { NetworkName } from '../model/network.ts'
 import { CNI_DEFAULTS, type CniOptions } from './config.ts'
-import { type IpamWithLocalSubnets, listenDockerIpam } from './docker-ipam.ts'
+import { type IpamWithLocalSubnets, startDockerIpamDriver } from './docker-ipam.ts'
 import { CNI_PLUGIN_TYPE, getJsonObjectArrayField, type JsonObject } from './request.ts'
 import { CniServer, listenForCniRequests } from './server.ts'
 
@@ -35,7 +35,7 @@ export async function startCni(
   await server.processDeferredDels()
   scope.own(await listenForCniRequests(socketPath, (line) => server.handleLine(line)))
   if (dockerSocketPath !== undefined) {
-    scope.own(await listenDockerIpam(log.child('docker'), dockerSocketPath, { addresses, blocks }))
+    scope.own(await startDockerIpamDriver(log.child('docker'), dockerSocketPath, { addresses, blocks }))
   }
 }
 
@@ -56,7 +56,7 @@ export interface CniPluginDirectories {
  * Specifies where to install the `navstar-cni` plugin, and for which overlay networks to write CNI
  * configuration files.
  */
-export interface /*@rename CniPluginInstallOptions*/ CniPluginInstallation
+export interface CniPluginInstallOptions
   extends CniPluginDirectories {
   /**
    * The absolute path of the `navstar-cni` executable. The installer creates a symlink to it, so
@@ -87,7 +87,7 @@ const LIST_VERSIONS = ['1.0.0', '1.1.0'] as const
  * @throws NavstarError CNI_INSTALL_FAILED
  */
 export async function installCniPlugin(
-  installation: CniPluginInstallation,
+  installation: CniPluginInstallOptions,
 ): Promise<readonly string[]> {
   const { configDirectory, binaryDirectory, networks } = installation
   return withInstallError(`install into ${configDirectory} and ${binaryDirectory}`, async () => {
@@ -139,7 +139,7 @@ export async function uninstallCniPlugin(
 }
 
 /** Returns the paths that {@link installCniPlugin} writes. */
-export function listCniPluginPaths(installation: CniPluginInstallation): readonly string[] {
+export function listCniPluginPaths(installation: CniPluginInstallOptions): readonly string[] {
   const { binaryDirectory, networks } = installation
   return [
     join(binaryDirectory, CNI_PLUGIN_TYPE),
@@ -149,14 +149,14 @@ export function listCniPluginPaths(installation: CniPluginInstallation): readonl
 
 function configurationPath(
   network: NetworkName,
-  { configDirectory, format }: CniPluginInstallation,
+  { configDirectory, format }: CniPluginInstallOptions,
 ): string {
   return join(configDirectory, `${network}.${format === 'list' ? 'conflist' : 'conf'}`)
 }
 
 function buildConfiguration(
   network: NetworkName,
-  { format, options }: CniPluginInstallation,
+  { format, options }: CniPluginInstallOptions,
 ): object {
   const { socketPath, queueDirectory } = options
   const plugin = {

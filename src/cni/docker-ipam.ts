@@ -36,7 +36,7 @@ const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.1+json'
  * @param socketPath its file name is the driver's name, e.g. `/run/docker/plugins/navstar.sock`
  * @throws NavstarError CNI_BIND_FAILED
  */
-export async function /*@rename startDockerIpamDriver*/ listenDockerIpam(
+export async function startDockerIpamDriver(
   log: Log,
   socketPath: string,
   ipam: IpamWithLocalSubnets,

@@ -26,7 +26,7 @@ import {
   type ConfigOption,
   type ConfigSectionOptions,
   type ConfigSectionParser,
-  STRING_SCHEMA,
+  STRING_OPTION_SCHEMA,
 } from './option.ts'
 import {
   ALL_OPTIONS,
@@ -142,7 +142,7 @@ export function buildConfigSchema(): Readonly<Record<string, unknown>> {
 
 function toSchemaProperty({
   help,
-  schema = STRING_SCHEMA,
+  schema = STRING_OPTION_SCHEMA,
   defaultText,
   example,
 }: ConfigOption<unknown>): object {

@@ -18,7 +18,7 @@ import {
   type JsonType,
   type OptionValueSchema,
   REDACTED_SECRET_PLACEHOLDER,
-  STRING_SCHEMA,
+  STRING_OPTION_SCHEMA,
   splitCommaList,
   throwInvalidOptionValue,
 } from './option.ts'
@@ -115,7 +115,7 @@ function readEnvironment(environment: RawValues, problems: string[]): RawValues 
 
 function readFileValue(
   value: unknown,
-  { redact, schema = STRING_SCHEMA }: ConfigOption<unknown>,
+  { redact, schema = STRING_OPTION_SCHEMA }: ConfigOption<unknown>,
   { path, mode }: ConfigFile,
 ): string {
   const text = toCommandLineValue(value, schema)
@@ -213,7 +213,7 @@ export interface EffectiveOptionValue {
 }
 
 /** Lists every option that is set or has a default, in the order of `--help`. */
-export function /*@rename listEffectiveOptionValues*/ listEffectiveSettings(
+export function listEffectiveOptionValues(
   sources: ConfigSources,
 ): readonly EffectiveOptionValue[] {
   const settings = collectRawOptionValues(sources, [])
@@ -308,7 +308,7 @@ const TYPE_NAMES: Readonly<Record<JsonType, string>> = {
  */
 export function toCommandLineValue(
   value: unknown,
-  { type, items = STRING_SCHEMA }: OptionValueSchema,
+  { type, items = STRING_OPTION_SCHEMA }: OptionValueSchema,
 ): string {
   const [found, allowed] = [jsonTypeOf(value), [type].flat()]
   if (!allowed.includes(found)) {

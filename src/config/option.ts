@@ -63,12 +63,12 @@ export type ConfigSectionParser = <Part>(options: ConfigSectionOptions<Part>) =>
  */
 export type OptionRequiresOptionRule = readonly [option: string, needed: string, reason?: string]
 
-export const /*@rename STRING_OPTION_SCHEMA*/ STRING_SCHEMA: OptionValueSchema = { type: 'string' }
+export const STRING_OPTION_SCHEMA: OptionValueSchema = { type: 'string' }
 
 /** The schema of a list option: a YAML list, or a string such as `a,b` or `none`. */
 export const LIST_OPTION_SCHEMA: OptionValueSchema = {
   type: ['array', 'string'],
-  items: STRING_SCHEMA,
+  items: STRING_OPTION_SCHEMA,
 }
 
 /** Splits a comma-separated list. An empty string and `none` both yield an empty list. */

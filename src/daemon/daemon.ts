@@ -4,13 +4,13 @@
  */
 import { Registry } from 'prom-client'
 import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
-import { createLocalStatusReader } from '../api/routes/status.ts'
+import { createLocalNodeStatusReader } from '../api/routes/status.ts'
 import { createApiRoutes, createRelayedRequestHandler } from '../api/routes.ts'
 import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { Context } from '../base/context.ts'
-import { StateWriter } from '../base/state-dir.ts'
+import { StateFileWriter } from '../base/state-dir.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
-import { type Discovery, type LocalMesosAgent, startDiscovery } from '../discovery/discovery.ts'
+import { type RunningServiceDiscovery, type LocalMesosAgent, startDiscovery } from '../discovery/discovery.ts'
 import { type DnsComponent, publishDnsRecords, startDns } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
@@ -22,7 +22,7 @@ import {
   startL4lb,
 } from '../l4lb/l4lb.ts'
 import { RECORD_KINDS } from '../model/record.ts'
-import { loadDrains, startMonitor } from '../monitor/monitor.ts'
+import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
 import { toLocalDnsRecordInputs } from './dns-records.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
@@ -71,7 +71,7 @@ export async function startDaemon(
   const networks = networking.topology?.networks
 
   const reserved = await trackReservedAddresses(ctx, { config, gossip, masters, networks })
-  const drains = await loadDrains(ctx)
+  const drains = await loadDrainedBackendStore(ctx)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened }
   const l4lb = await startL4lb(ctx, config.l4lb, l4lbInputs)
   // The load balancer is already running, so do not wait for I/O before publishing its records.
@@ -98,7 +98,7 @@ async function openContext(process: ProcessContext, stateDirectory: string): Pro
   await lockStateDirectory(process, stateDirectory)
   const registry = new Registry()
   registerProcessStatistics(registry, clock.wallMs())
-  return { clock, random, log, scope, registry, stateDirectory, state: new StateWriter(process) }
+  return { clock, random, log, scope, registry, stateDirectory, state: new StateFileWriter(process) }
 }
 
 /** Selects the dataplane (eBPF, nftables or IPVS) and logs the reason for the choice. */
@@ -109,7 +109,7 @@ async function chooseDataplane({ log, stateDirectory }: Context, config: DaemonC
   return selection
 }
 
-type DrainStore = Awaited<ReturnType<typeof loadDrains>>
+type DrainStore = Awaited<ReturnType<typeof loadDrainedBackendStore>>
 
 /** The producers of the records that this node publishes by gossip. */
 interface RecordSources {
@@ -153,7 +153,7 @@ async function startHostFirewall(
 }
 
 interface StartedComponents {
-  readonly discovery: Discovery
+  readonly discovery: RunningServiceDiscovery
   readonly gossip: Gossip
   readonly networking: RunningOverlayNetworking
   readonly reserved: L4lbDependencies['reserved']
@@ -192,7 +192,7 @@ function startMonitorAndServeApi(
   { components, drains }: { components: DaemonComponents; drains: DrainStore },
 ): void {
   const { gossip, l4lb } = components
-  const facts = createLocalStatusReader(components)
+  const facts = createLocalNodeStatusReader(components)
   const read = createRelayedRequestHandler(components)
   const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, read })
   api.serve(createApiRoutes(components, monitor))

@@ -1,7 +1,7 @@
 /** Converts the results of service discovery into the inputs for this node's DNS records. */
 import { hostname } from 'node:os'
 import type { LocalMesosAgent, MasterWatcher } from '../discovery/discovery.ts'
-import type { LocalDnsRecordInputs, MastersDnsData } from '../dns/dns.ts'
+import type { LocalDnsRecordSources, MastersDnsData } from '../dns/dns.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import { parsePort } from '../model/port.ts'
 
@@ -17,7 +17,7 @@ export function toLocalDnsRecordInputs({
   readonly mesos: LocalMesosAgent
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
-}): LocalDnsRecordInputs {
+}): LocalDnsRecordSources {
   return {
     tasks: mesos.tasks,
     nodeIp,

@@ -6,12 +6,12 @@ import { readdirSync } from 'node:fs'
 import type { Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
 import { defineScrapeTimeMetrics, type ScrapeTimeMetric } from '../base/metrics.ts'
-import type { NodeTasks } from '../discovery/discovery.ts'
+import type { LocalTaskSources } from '../discovery/discovery.ts'
 
 const SOURCES = ['docker', 'services'] as const
 
 interface Sources {
-  readonly discovery: Pick<NodeTasks, (typeof SOURCES)[number]>
+  readonly discovery: Pick<LocalTaskSources, (typeof SOURCES)[number]>
   readonly clock: Clock
 }
 

@@ -15,7 +15,7 @@ import type { DaemonConfig } from '../config/config.ts'
 import {
   type LocalMesosAgent,
   type MasterWatcher,
-  pollOverlayModules,
+  pollDcosOverlayModules,
 } from '../discovery/discovery.ts'
 import { DNS_PORT } from '../dns/config.ts'
 import type { Gossip } from '../gossip/gossip.ts'
@@ -24,7 +24,7 @@ import { parseEndpoint } from '../model/endpoint.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
 import {
   type Overlay,
-  type OverlayGossipRecords,
+  type OverlayRecordsToGossip,
   startDcosOverlay,
   startOverlay,
 } from '../overlay/overlay.ts'
@@ -49,7 +49,7 @@ export interface RunningOverlayNetworking {
    */
   readonly topology?: OverlayTopology
   /** The overlay's gossip records, which the daemon must publish. */
-  readonly records: OverlayGossipRecords
+  readonly records: OverlayRecordsToGossip
 }
 
 /**
@@ -99,7 +99,7 @@ async function startWithDcosModules(
   config: DaemonConfig,
   { gossip, mesos, masters, nodeIp }: OverlayNetworkingDependencies,
 ): Promise<RunningOverlayNetworking> {
-  const { own, all } = pollOverlayModules(ctx, config.mesos, { mesos, masters })
+  const { own, all } = pollDcosOverlayModules(ctx, config.mesos, { mesos, masters })
   if (own === undefined) {
     const cause = 'overlay-store mesos requires a Mesos agent: set mesos'
     throw new NavstarError('CONFIG_INVALID', { attempt: 'watch the DC/OS overlay modules', cause })

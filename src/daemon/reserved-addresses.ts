@@ -12,12 +12,12 @@ import type { DaemonConfig } from '../config/config.ts'
 import type { MasterWatcher } from '../discovery/discovery.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import {
-  indexByCidr,
+  indexReservedRangesByCidr,
   parseAddressAsReservedRange,
   type ReservedAddressRangeTable,
   readHostReservedRanges,
-  readReservedAddresses,
-  toReservedHostRange,
+  readAddressesForbiddenForVips,
+  toReservedSingleAddressRange,
 } from '../l4lb/l4lb.ts'
 import type { ReservedRange } from '../model/cidr.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
@@ -48,9 +48,9 @@ const DNS_LOOKUP_INTERVAL_MS = 300_000
 export async function trackReservedAddresses(
   ctx: Pick<Context, 'clock' | 'scope'>,
   sources: ClusterSources,
-): ReturnType<typeof readReservedAddresses> {
+): ReturnType<typeof readAddressesForbiddenForVips> {
   const { l4lb, gossip } = sources.config
-  const reserved = await readReservedAddresses(l4lb, gossip.listen.port)
+  const reserved = await readAddressesForbiddenForVips(l4lb, gossip.listen.port)
   watchReservedAddresses(ctx, reserved.ranges, sources)
   return reserved
 }
@@ -80,7 +80,7 @@ export function watchReservedAddresses(
   scope.run(async (signal) => {
     for (;;) {
       const ranges = [...(await readHostReservedRanges()), ...lookedUp, ...clusterRanges(sources)]
-      replaceChangedRows(reserved, indexByCidr(ranges))
+      replaceChangedRows(reserved, indexReservedRangesByCidr(ranges))
       await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
       await wakeup.wait({ signal, limit: { clock, timeoutMs: HOST_REFRESH_INTERVAL_MS } })
     }
@@ -113,7 +113,7 @@ function clusterRanges(sources: ClusterSources): readonly ReservedRange[] {
     ...(networks ? tunnels.map((cidr) => ({ name: 'the tunnels between nodes', cidr })) : []),
     ...resolvers.flatMap((text) => parseAddressAsReservedRange('a resolver', text)),
     ...listServers(sources).flatMap(({ name, host }) => parseAddressAsReservedRange(name, host)),
-    ...members.map(({ endpoint: { address } }) => toReservedHostRange(`node ${address}`, address)),
+    ...members.map(({ endpoint: { address } }) => toReservedSingleAddressRange(`node ${address}`, address)),
   ]
 }
 

@@ -21,7 +21,7 @@ import type { AgentEvent } from './mesos/master/events.ts'
 import {
   type LocalMesosAgent,
   type MasterWatcher,
-  startMesos,
+  startMesosAgentPolling,
   watchMasters,
 } from './mesos/mesos.ts'
 import { discoveryMetrics } from './metrics.ts'
@@ -40,17 +40,17 @@ export {
 export type { AgentEvent } from './mesos/master/events.ts'
 export type {
   LocalMesosAgent,
-  MasterConnectionStatus as MastersStatus,
+  MasterConnectionStatus,
   MasterWatcher,
 } from './mesos/mesos.ts'
-export { pollDcosOverlayModules as pollOverlayModules } from './mesos/mesos.ts'
-export { findDefaultSourceAddress, runIpDetect } from './node-ip.ts'
+export { pollDcosOverlayModules } from './mesos/mesos.ts'
+export { findDefaultSourceAddress, runIpDetectScript } from './node-ip.ts'
 export type { TaskSourceStatus } from './source.ts'
 
 /**
  * The tasks that run on this node, and their three sources: Mesos, Docker and the services file.
  */
-export interface /*@rename LocalTaskSources*/ NodeTasks {
+export interface LocalTaskSources {
   /**
    * The merged tasks of Mesos, Docker and the services file. The table is marked complete once all
    * three have been loaded.
@@ -64,7 +64,7 @@ export interface /*@rename LocalTaskSources*/ NodeTasks {
 }
 
 /** The running service discovery: this node's tasks, and its view of the Mesos masters. */
-export interface /*@rename RunningServiceDiscovery*/ Discovery extends NodeTasks {
+export interface RunningServiceDiscovery extends LocalTaskSources {
   /** Tracks the leading Mesos master. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   /**
@@ -80,25 +80,25 @@ export interface /*@rename RunningServiceDiscovery*/ Discovery extends NodeTasks
 export async function startDiscovery(
   ctx: DiscoveryContext,
   options: DiscoveryOptions,
-): Promise<Discovery> {
+): Promise<RunningServiceDiscovery> {
   const { tasks, mesos, docker, services, nodeIp } = await startTaskSources(ctx, options)
   const listeners: ((event: AgentEvent) => void)[] = []
   const masters = watchMasters(ctx, options.mesos, (event) => {
     for (const listener of listeners) listener(event)
   })
   discoveryMetrics(ctx.registry, { mesos, masters, clock: ctx.clock })
-  const onAgentEvent: Discovery['onAgentEvent'] = (listener) => void listeners.push(listener)
+  const onAgentEvent: RunningServiceDiscovery['onAgentEvent'] = (listener) => void listeners.push(listener)
   return { tasks, mesos, docker, services, nodeIp, masters, onAgentEvent }
 }
 
 async function startTaskSources(
   ctx: DiscoveryContext,
   options: DiscoveryOptions,
-): Promise<NodeTasks> {
+): Promise<LocalTaskSources> {
   const mesos = await startWithSavedTasks<Task, LocalMesosAgent>(
     ctx,
     'mesos-tasks.json',
-    (savedTasks) => startMesos(ctx, options.mesos, { savedTasks }),
+    (savedTasks) => startMesosAgentPolling(ctx, options.mesos, { savedTasks }),
   )
   const docker = await startWithSavedTasks<TaskWithoutAgentIp, TaskSource>(
     ctx,

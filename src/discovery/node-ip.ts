@@ -7,7 +7,7 @@ import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { networkInterfaces } from 'node:os'
 import { promisify } from 'node:util'
-import { sleepUntilTick } from '../base/clock.ts'
+import { sleepUntilNextPeriod } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
@@ -37,7 +37,7 @@ export async function watchNodeIp(
   let address = await detect()
   scope.run(async (signal) => {
     for (;;) {
-      await sleepUntilTick(clock, POLL_INTERVAL_MS, signal)
+      await sleepUntilNextPeriod(clock, POLL_INTERVAL_MS, signal)
       if (mesos.agentIp() === undefined) address = (await detect()) ?? address
       onPoll()
     }
@@ -86,7 +86,7 @@ export async function findDefaultSourceAddress(listen?: Ip): Promise<Ip | undefi
  *
  * @throws NavstarError `IP_DETECT_FAILED`
  */
-export async function /*@rename runIpDetectScript*/ runIpDetect(
+export async function runIpDetectScript(
   path: string,
   timeoutMs: number = DETECT_TIMEOUT_MS,
 ): Promise<Ip> {

@@ -13,7 +13,7 @@ import { join } from 'node:path'
 import type { Clock } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
-import type { OwnedKernelObjectScan } from '../kernel/owned.ts'
+import type { OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import type { DnsOptions } from './config.ts'
 import {
   findOwnedResolverAddresses,
@@ -36,7 +36,7 @@ import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zo
 export type { NameExplanation } from './explain.ts'
 export type { ResolverFileChange } from './resolver/takeover.ts'
 export type { MastersDnsData } from './zones/codec.ts'
-export type { LocalDnsRecordInputs } from './zones/publisher.ts'
+export type { LocalDnsRecordSources } from './zones/publisher.ts'
 export {
   decodeDnsRecords,
   isNavstarHostResolver,
@@ -88,11 +88,11 @@ export async function startDns(
  * Finds the `navstar-dns` process and the DNS listen addresses that a stopped daemon leaves in
  * place, so that `navstar reset` can remove them.
  */
-export function /*@rename findDnsProcessesAndRoutes*/ findOwnedDnsObjects(
+export function findDnsProcessesAndRoutes(
   host: NetworkNamespaceHandle,
   stateDirectory: string,
   clock: Clock,
-): OwnedKernelObjectScan[] {
+): OwnedKernelObjectIterable[] {
   return [
     findOwnedDnsProcesses(join(stateDirectory, 'dns'), clock),
     ...findOwnedResolverAddresses(host),

@@ -18,7 +18,7 @@ import type { Log } from '../base/log.ts'
 import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import type { NftablesApi } from '../kernel/nftables.ts'
-import { hasNftables, type OwnedKernelObjectScan } from '../kernel/owned.ts'
+import { hasNftables, type OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import {
   type FirewallTableUpdate,
   findJumpRulePositions,
@@ -127,7 +127,7 @@ export async function findDefaultDenyChains(
  */
 export async function* findNavstarFirewallChains({
   nftables,
-}: NetworkNamespaceHandle): OwnedKernelObjectScan {
+}: NetworkNamespaceHandle): OwnedKernelObjectIterable {
   const { firewalls, readError } = await tryReadFirewalls(runHere)
   for (const table of firewalls) {
     const update = planFirewallTableUpdate(table, [])

@@ -4,7 +4,7 @@
  * the node IP is not known yet or may change, a background loop retries and rebinds as needed.
  */
 
-import { pollUntil, sleepUntilTick } from '../base/clock.ts'
+import { pollUntil, sleepUntilNextPeriod } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
@@ -89,7 +89,7 @@ async function watchAddress(
     if (hasChanged && node.joinBlocker !== undefined)
       log.warn('cannot join the cluster yet, will retry', { cause: node.joinBlocker })
     const isWaiting = node.clusterId !== undefined && node.endpoint() === undefined
-    if (isWaiting) await sleepUntilTick(clock, RETRY_MS, signal)
+    if (isWaiting) await sleepUntilNextPeriod(clock, RETRY_MS, signal)
     else await pollUntil(() => isDue(address), { clock, periodMs: WATCH_MS, signal })
   }
 }

@@ -10,8 +10,8 @@ import type { Scope } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
-import type { ClusterSecret, Member, NodeId } from '../model/node.ts'
-import type { ClusterRecord, ClusterRecordId, OwnRecord, OwnRecordId } from '../model/record.ts'
+import type { ClusterKeyDerivationHandle, Member, NodeId } from '../model/node.ts'
+import type { ClusterRecord, ClusterRecordId, LocalGossipRecord, LocalGossipRecordId } from '../model/record.ts'
 import type { GossipOptions } from './config.ts'
 import type { GossipEngineEffect, GossipEngineEvent } from './engine/effects.ts'
 import { GossipEngine } from './engine/engine.ts'
@@ -22,7 +22,7 @@ import { type GossipMetrics, gossipMetrics } from './metrics.ts'
 import { PeerRpcEndpoint } from './rpc.ts'
 import { GossipEngineRunner, logGossipEngineEvent, MemberAndRecordTables } from './runner.ts'
 import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
-import { Transport } from './transport/transport.ts'
+import { GossipTransport } from './transport/transport.ts'
 
 /**
  * The daemon services that gossip uses, such as the clock and the log. Closing `scope` stops gossip
@@ -36,7 +36,7 @@ interface Running {
   readonly runner: GossipEngineRunner
   /** The IP address advertised to peers. It is undefined while gossip rebinds to a new address. */
   address: Ip | undefined
-  transport: Transport | undefined
+  transport: GossipTransport | undefined
 }
 
 /**
@@ -110,7 +110,7 @@ export class GossipNode {
    * The cluster's shared encryption keys by id, from which other components derive their own keys.
    * The table is empty if this node is not in a cluster.
    */
-  get secrets(): Table<string, ClusterSecret> {
+  get secrets(): Table<string, ClusterKeyDerivationHandle> {
     return this.#identity.keys.secrets
   }
 
@@ -262,11 +262,11 @@ export class GossipNode {
     log.info('gossip started', { self: this.self, clusterId: this.clusterId, ...endpoint })
   }
 
-  async #openTransport(address: Ip): Promise<Transport | undefined> {
+  async #openTransport(address: Ip): Promise<GossipTransport | undefined> {
     const { ring } = this.#identity.keys
     const { clusterId, listen, datagramBytes } = this.#options
     if (clusterId === undefined || ring === undefined) return undefined
-    return Transport.open(this.#ctx, {
+    return GossipTransport.open(this.#ctx, {
       listen: { address: listen.address ?? address, port: listen.port },
       node: this.self,
       clusterId,
@@ -382,7 +382,7 @@ export function evictMember(
 export interface RecordTableToPublish {
   /** The record kinds (`RECORD_KINDS`) that this source publishes. No other source may use them. */
   readonly kinds: readonly number[]
-  readonly records: Table<OwnRecordId, OwnRecord>
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
 }
 
 /**
@@ -394,7 +394,7 @@ function publishSources(
   runner: GossipEngineRunner,
   scope: Scope,
 ): void {
-  const publish = (changes: Iterable<readonly [OwnRecordId, OwnRecord | undefined]>): void => {
+  const publish = (changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>): void => {
     const open = sources.filter(({ records }) => !records.snapshot.isComplete)
     const openKinds = new Set(open.flatMap(({ kinds }) => kinds))
     runner.handle({ kind: 'publish', changes, isComplete: true, openKinds })

@@ -108,7 +108,7 @@ interface LinkProgram {
  *
  * **Source:** `include/uapi/linux/pkt_cls.h`
  */
-export interface /*@rename TcBpfProgramApi*/ TcPrograms {
+export interface TcBpfProgramApi {
   /** Lists navstar's tc programs with their kernel IDs. A deleted device has no programs. */
   read(
     linkIndexes: readonly number[],

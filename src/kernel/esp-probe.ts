@@ -1,13 +1,13 @@
 /** Probes whether the kernel supports IPsec ESP with AES-GCM, which overlay encryption needs. */
 
 import type { Ip } from '../model/ip.ts'
-import type { EspState, IpsecXfrmApi } from './xfrm.ts'
+import type { EspSecurityAssociation, IpsecXfrmApi } from './xfrm.ts'
 
 /**
  * A dummy IPsec security association (SA) that is added to test for ESP support. It uses
  * documentation addresses (RFC 5737, TEST-NET-1), which no real host has.
  */
-const PROBE_SA: EspState = {
+const PROBE_SA: EspSecurityAssociation = {
   source: '192.0.2.1' as Ip,
   destination: '192.0.2.2' as Ip,
   spi: 4095,

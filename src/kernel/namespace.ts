@@ -7,7 +7,7 @@
  * converts failures into `NavstarError`.
  */
 
-import type { TcPrograms } from './bpf.ts'
+import type { TcBpfProgramApi } from './bpf.ts'
 import type { ConntrackApi } from './conntrack.ts'
 import type { IpvsApi } from './ipvs.ts'
 import { readIpvsServices } from './ipvs.ts'
@@ -19,9 +19,9 @@ import {
   runKernelRead as read,
   toOperationResults,
 } from './operation.ts'
-import type { Rtnetlink } from './routes.ts'
-import type { Sysctls } from './sysctls.ts'
-import type { IpsecXfrmApi, ObservedEspState, XfrmOperation } from './xfrm.ts'
+import type { RtnetlinkApi } from './routes.ts'
+import type { SysctlApi } from './sysctls.ts'
+import type { IpsecXfrmApi, ObservedEspSecurityAssociation, XfrmOperation } from './xfrm.ts'
 
 /**
  * Provides access to the routes, nftables, IPVS and other kernel state of one network namespace.
@@ -29,12 +29,12 @@ import type { IpsecXfrmApi, ObservedEspState, XfrmOperation } from './xfrm.ts'
  */
 export interface NetworkNamespaceHandle {
   readonly nftables: NftablesApi
-  readonly routes: Rtnetlink
+  readonly routes: RtnetlinkApi
   readonly ipvs: IpvsApi
   readonly conntrack: ConntrackApi
-  readonly sysctls: Sysctls
+  readonly sysctls: SysctlApi
   readonly xfrm: IpsecXfrmApi
-  readonly linkPrograms: TcPrograms
+  readonly linkPrograms: TcBpfProgramApi
   /**
    * Returns whether transmit checksum offload is enabled on a link. If `change` is given, sets the
    * offload to that value first.
@@ -213,7 +213,7 @@ function packedElements(operation: NftOperation): Uint8Array[] {
   return 'keys' in operation ? [operation.keys, operation.values ?? new Uint8Array()] : []
 }
 
-function wrapRoutes(native: NativeNamespace): Rtnetlink {
+function wrapRoutes(native: NativeNamespace): RtnetlinkApi {
   return {
     links: () => readJson('links', () => native.links()),
     addresses: () => readJson('addresses', () => native.addresses()),
@@ -225,7 +225,7 @@ function wrapRoutes(native: NativeNamespace): Rtnetlink {
   }
 }
 
-function wrapLinkPrograms(native: NativeNamespace): TcPrograms {
+function wrapLinkPrograms(native: NativeNamespace): TcBpfProgramApi {
   return {
     read: (linkIndexes) =>
       readJson('programs on links', () => native.linkPrograms([...linkIndexes])),
@@ -256,7 +256,7 @@ function wrapXfrm(native: NativeNamespace): IpsecXfrmApi {
   return {
     states: async (requestId) => {
       const request = () => native.espStates(requestId)
-      const states = await readJson<ObservedEspState[]>('ESP states', request)
+      const states = await readJson<ObservedEspSecurityAssociation[]>('ESP states', request)
       return states.map((state) => ({ ...state, secret: Uint8Array.from(state.secret) }))
     },
     policies: (port) => readJson('IPsec policies', () => native.espPolicies(port)),
@@ -301,7 +301,7 @@ function wrapConntrack(native: NativeNamespace): ConntrackApi {
   }
 }
 
-function wrapSysctls(native: NativeNamespace): Sysctls {
+function wrapSysctls(native: NativeNamespace): SysctlApi {
   return {
     read: (names) =>
       read('network sysctls', async () => {

@@ -1,7 +1,7 @@
 /** Loads the native addon on first use, so that commands without kernel access work without it. */
 import { createRequire } from 'node:module'
 import { NavstarError } from '../base/errors.ts'
-import { ADDON_PATH } from '../base/paths.ts'
+import { NATIVE_ADDON_PATH } from '../base/paths.ts'
 
 /** The addon's classes and functions, as `native/addon/native.d.ts` declares them. */
 export type NativeAddon = typeof import('../../native/addon/native.d.ts')
@@ -12,9 +12,9 @@ let loaded: NativeAddon | undefined
 export function loadNativeAddon(): NativeAddon {
   if (loaded !== undefined) return loaded
   try {
-    loaded = createRequire(import.meta.url)(ADDON_PATH) as NativeAddon
+    loaded = createRequire(import.meta.url)(NATIVE_ADDON_PATH) as NativeAddon
     return loaded
   } catch (cause) {
-    throw new NavstarError('NATIVE_MISSING', { attempt: `load ${ADDON_PATH}`, cause })
+    throw new NavstarError('NATIVE_MISSING', { attempt: `load ${NATIVE_ADDON_PATH}`, cause })
   }
 }

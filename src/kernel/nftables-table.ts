@@ -13,7 +13,7 @@ import {
   type NftOperation,
   type NftSetSpec,
   type NftTable,
-  packedKeyBytesOf,
+  computeSetKeySizeBytes,
 } from './nftables.ts'
 import type { NftChain } from './nftables-expr.ts'
 
@@ -185,7 +185,7 @@ function elementOperations(
 }
 
 function unpack(spec: NftSetSpec, keys: Uint8Array, values: Uint8Array): NftSetContents {
-  const [keyBytes, valueBytes] = [packedKeyBytesOf(spec), spec.valueLength ?? 0]
+  const [keyBytes, valueBytes] = [computeSetKeySizeBytes(spec), spec.valueLength ?? 0]
   const [keyText, valueText] = [keys, values].map((bytes) => Buffer.from(bytes).toString('hex'))
   return new Map(
     Array.from({ length: keys.length / keyBytes }, (_, at) => [

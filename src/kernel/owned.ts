@@ -26,14 +26,14 @@ export interface OwnedKernelObject {
  * Yields navstar's kernel objects of one kind, such as its routes. Iterating reads the kernel and
  * throws if a read fails.
  */
-export type /*@rename OwnedKernelObjectIterable*/ OwnedKernelObjectScan =
+export type OwnedKernelObjectIterable =
   AsyncIterable<OwnedKernelObject>
 
 /** Yields the nftables table of family inet with this name, if it exists. */
 export async function* findOwnedNftTable(
   { nftables }: NetworkNamespaceHandle,
   table: string,
-): OwnedKernelObjectScan {
+): OwnedKernelObjectIterable {
   if (!(await hasNftables(nftables))) return
   const found = await nftables.table(table)
   if (found === undefined) return
@@ -59,7 +59,7 @@ export async function* findOwnedNftTable(
 export async function* findOwnedRoutes(
   kernel: NetworkNamespaceHandle,
   protocol: number,
-): OwnedKernelObjectScan {
+): OwnedKernelObjectIterable {
   for (const rule of await kernel.routes.rules()) {
     if (rule.protocol !== protocol) continue
     const name = `rule from ${rule.source ?? 'all'} lookup ${rule.table}`

@@ -130,7 +130,7 @@ export type LinkOperation =
   | { readonly kind: 'deleteLink'; readonly index: number }
 
 /** The rtnetlink state of one network namespace. Failed reads throw `KERNEL_READ_FAILED`. */
-export interface /*@rename RtnetlinkApi*/ Rtnetlink {
+export interface RtnetlinkApi {
   links(): Promise<readonly Link[]>
   addresses(): Promise<readonly LinkAddress[]>
   /** Lists the routes of all tables, optionally only those with this `RTPROT_…` number. */

@@ -33,7 +33,7 @@ export interface SocketDestroyRequest {
 }
 
 /** The numbers of reconnected and destroyed sockets. */
-export type /*@rename DestroyedSocketCounts*/ SocketDestroyCounts =
+export type DestroyedSocketCounts =
   Readonly<native.DestroyedSockets>
 
 /**
@@ -49,7 +49,7 @@ export async function destroySockets(
   cgroup: string,
   protocol: Protocol,
   targets: readonly SocketDestroyRequest[],
-): Promise<SocketDestroyCounts> {
+): Promise<DestroyedSocketCounts> {
   const nativeTargets = targets.map((target) => {
     const { cookie, peer } = target
     return target.reconnectTo ? { cookie, peer, anew: target.reconnectTo } : { cookie, peer }

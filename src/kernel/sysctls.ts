@@ -9,7 +9,7 @@
  * Reads and writes network sysctls. Each is named by its path below `/proc/sys/net`, such as
  * `ipv4/vs/conntrack`.
  */
-export interface /*@rename SysctlApi*/ Sysctls {
+export interface SysctlApi {
   /**
    * Returns the values by name. Sysctls that this kernel does not have are omitted.
    *

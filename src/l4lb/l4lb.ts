@@ -14,7 +14,7 @@ import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
-import { type OwnRecord, type OwnRecordId, RECORD_KINDS } from '../model/record.ts'
+import { type LocalGossipRecord, type LocalGossipRecordId, RECORD_KINDS } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import { BackendPublisher } from './backends/publisher.ts'
 import { BackendRegistry, type GossipForLoadBalancer } from './backends/registry.ts'
@@ -28,44 +28,44 @@ import { DataplaneSwitcher } from './dataplane/migration.ts'
 import { DATAPLANE_PREFERENCE_ORDER, openDataplane, probeDataplanes } from './dataplane/open.ts'
 import { selectDataplane } from './dataplane/select.ts'
 import { SwitchableDataplane } from './dataplane/switch.ts'
-import { FailureReportExchange } from './health/failure-reports.ts'
+import { BackendFailureGossip } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
-import { explainPortBackendStatus, LocalBackends } from './labels/local-backends.ts'
-import { LiteralVipAddressPolicy } from './vips/address-policy.ts'
-import { toVipRange } from './vips/address-space.ts'
+import { explainTaskPortBackendStatus, LocalTaskBackendTracker } from './labels/local-backends.ts'
+import { FixedVipAddressPolicy } from './vips/address-policy.ts'
+import { cidrToVipRange } from './vips/address-space.ts'
 import { VipAllocator } from './vips/allocator.ts'
-import { AddressClaimFile } from './vips/claims.ts'
+import { VipAddressReservationFile } from './vips/claims.ts'
 import {
   type AddressesForbiddenForVips,
   indexReservedRangesByCidr,
   parseAddressAsReservedRange,
   readHostReservedRanges,
-  readReservedAddresses,
+  readAddressesForbiddenForVips,
   toReservedSingleAddressRange,
 } from './vips/host-addresses.ts'
 
-export type { ServiceProgrammingStatus as ServiceStatus } from './balancer/balancer.ts'
+export type { ServiceProgrammingStatus } from './balancer/balancer.ts'
 export type { BackendStatistics, DataplaneKind } from './dataplane/dataplane.ts'
 export type { DataplaneSwitcher, DataplaneSwitchResult } from './dataplane/migration.ts'
 export type { DataplaneChoice } from './dataplane/open.ts'
-export type { TaskPortBackendStatus as PortBackendStatus } from './labels/local-backends.ts'
+export type { TaskPortBackendStatus } from './labels/local-backends.ts'
 export type { ReservedAddressRangeTable } from './vips/address-policy.ts'
 export {
   DATAPLANE_PREFERENCE_ORDER,
   describeDataplanes,
   dryRunFromBackendRecords,
   dryRunFromServices,
-  explainPortBackendStatus,
+  explainTaskPortBackendStatus,
   findDataplaneObjects,
-  indexReservedRangesByCidr as indexByCidr,
-  LiteralVipAddressPolicy,
+  indexReservedRangesByCidr,
+  FixedVipAddressPolicy,
   openDataplane,
   parseAddressAsReservedRange,
   probeDataplanes,
   readHostReservedRanges,
-  readReservedAddresses,
+  readAddressesForbiddenForVips,
   selectDataplane,
-  toReservedSingleAddressRange as toReservedHostRange,
+  toReservedSingleAddressRange,
 }
 
 type BackendTable = Table<BackendRecordKey, BackendRecord>
@@ -112,7 +112,7 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   /** The records that gossip must publish for this node. */
   readonly records: readonly {
     readonly kinds: readonly number[]
-    readonly records: Table<OwnRecordId, OwnRecord>
+    readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
   }[]
   /**
    * Returns errors for invalid task labels, invalid records from peers, and an unreadable
@@ -148,9 +148,9 @@ export async function startL4lb(
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
   const localBackends = drains.apply(taskBackends.records)
 
-  const allocator = new VipAllocator(options.ranges.map(toVipRange))
+  const allocator = new VipAllocator(options.ranges.map(cidrToVipRange))
   const registry = scope.own(new BackendRegistry(ctx, { localBackends, gossip, allocator }))
-  const file = new AddressClaimFile(ctx.stateDirectory)
+  const file = new VipAddressReservationFile(ctx.stateDirectory)
   const publisher = await BackendPublisher.start(ctx, options, {
     localBackends,
     gossip,
@@ -160,7 +160,7 @@ export async function startL4lb(
   const problems = () => [taskBackends, registry, publisher].flatMap((each) => each.problems())
 
   const dataplane = new SwitchableDataplane(opened, clock)
-  const failureReports = scope.own(new FailureReportExchange(gossip))
+  const failureReports = scope.own(new BackendFailureGossip(gossip))
   const balancer = startBalancer(ctx, options, {
     dataplane,
     records: registry.records,
@@ -213,9 +213,9 @@ export function watchTaskBackends(
   {
     tasks,
     policy,
-  }: { readonly tasks: Table<TaskKey, Task>; readonly policy: LiteralVipAddressPolicy },
-): LocalBackends {
+  }: { readonly tasks: Table<TaskKey, Task>; readonly policy: FixedVipAddressPolicy },
+): LocalTaskBackendTracker {
   return ctx.scope.own(
-    new LocalBackends({ log: ctx.log.child('l4lb') }, options, { tasks, policy }),
+    new LocalTaskBackendTracker({ log: ctx.log.child('l4lb') }, options, { tasks, policy }),
   )
 }

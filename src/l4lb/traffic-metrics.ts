@@ -9,7 +9,7 @@ import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
 import type { MetricSample } from '../base/metrics.ts'
 import { formatEndpoint, parseServiceKey, type ServiceKey } from '../model/vip.ts'
-import type { BackendStatistics, DataplaneStatistics } from './dataplane/dataplane.ts'
+import type { BackendStatistics, BackendStatisticsByService } from './dataplane/dataplane.ts'
 
 const LIMITS: PrometheusSeriesLimits = { backend: 1_000, vip: 200 }
 
@@ -170,7 +170,7 @@ function buildHistogram({ labels: sharedLabels, counters }: Series): MetricSampl
 /** Provides the dataplane's counters to the traffic metrics. */
 export interface TrafficCounterSource {
   /** @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED` */
-  readonly statistics: () => Promise<DataplaneStatistics>
+  readonly statistics: () => Promise<BackendStatisticsByService>
   /** Returns the DNS name of a service's VIP without the zone suffix, such as `web.marathon`. */
   readonly nameOf: (key: ServiceKey) => string | undefined
   readonly clock: Clock
@@ -244,7 +244,7 @@ class TrafficReader {
     const nowMs = traffic?.clock.nowMs() ?? 0
     if (this.#reused && nowMs < this.#reused.untilMs) return this.#reused.reading
     // Do not fail the whole scrape if the kernel cannot be read. The health monitor logs the error.
-    const statistics: DataplaneStatistics =
+    const statistics: BackendStatisticsByService =
       (await traffic?.statistics().catch(() => undefined)) ?? new Map()
     const backends = this.#backends.choose(statistics, (key, rows) =>
       rows.map((backend) => ({ key, backend, counters: [backend] })),
@@ -287,7 +287,7 @@ class SeriesSelector {
   }
 
   choose(
-    statistics: DataplaneStatistics,
+    statistics: BackendStatisticsByService,
     candidatesOf: (key: ServiceKey, rows: readonly BackendStatistics[]) => readonly Candidate[],
   ): readonly Series[] {
     const before = this.#retained

@@ -197,7 +197,7 @@ export interface NodeProblem {
  * Maps the old names of subsystems in problem reports to their current names. Nodes still gossip
  * the old names, which older releases expect.
  */
-export const /*@rename OLD_TO_NEW_SUBSYSTEM_NAMES*/ RENAMED_SUBSYSTEMS: Readonly<
+export const OLD_TO_NEW_SUBSYSTEM_NAMES: Readonly<
     Record<string, string>
   > = {
     plane: 'dataplane',
@@ -209,7 +209,7 @@ export const /*@rename OLD_TO_NEW_SUBSYSTEM_NAMES*/ RENAMED_SUBSYSTEMS: Readonly
  * `dataplane`.
  */
 export function toCurrentSubsystemName(part: string): string {
-  return new Map(Object.entries(RENAMED_SUBSYSTEMS)).get(part) ?? part
+  return new Map(Object.entries(OLD_TO_NEW_SUBSYSTEM_NAMES)).get(part) ?? part
 }
 
 /** A node of the cluster. Fields that the node has not published are absent. */

@@ -46,7 +46,7 @@ export function parseNetworkId(text: string): NetworkId | undefined {
 /**
  * A network's address range for one family, and the size of the subnets that nodes lease from it.
  */
-export interface /*@rename OverlayAddressRange*/ NetworkRange {
+export interface OverlayAddressRange {
   /** The overlay network's whole address range, e.g. `9.0.0.0/8`. */
   readonly cidr: Cidr
   /** The prefix length of one node's subnet, e.g. 24. */
@@ -57,7 +57,7 @@ export interface /*@rename OverlayAddressRange*/ NetworkRange {
 export interface NetworkDefinition {
   readonly name: NetworkName
   /** The network's address ranges: IPv4, IPv6 or both, with IPv4 first. */
-  readonly ranges: readonly NetworkRange[]
+  readonly ranges: readonly OverlayAddressRange[]
   /** The MTU of container interfaces in bytes. Defaults to the largest that the underlay allows. */
   readonly mtu?: number
   /** Blocks traffic to and from other networks, unless either side lists the other in `allows`. */
@@ -131,7 +131,7 @@ export function subnetCidrsOf({ ranges }: Pick<Network, 'ranges'>, index: number
   return ranges.map((range) => subnetOf(range, index))
 }
 
-function subnetOf({ cidr, blockLength }: NetworkRange, index: number): Cidr {
+function subnetOf({ cidr, blockLength }: OverlayAddressRange, index: number): Cidr {
   const family = familyOf(cidr.base)
   const offset = BigInt(index) << BigInt(addressBitsOf(family) - blockLength)
   return { base: ipFromBigint(ipToBigint(cidr.base) + offset, family), prefixLength: blockLength }

@@ -56,7 +56,7 @@ export interface Member {
  * How this node uses a member's gossip records, such as its backends: normally (`shown`), only as a
  * last resort (`suspect`), or not at all (`hidden`).
  */
-export type /*@rename MemberRecordVisibility*/ RecordVisibility = 'shown' | 'suspect' | 'hidden'
+export type MemberRecordVisibility = 'shown' | 'suspect' | 'hidden'
 
 /**
  * Decides from a member's state whether its gossip records, such as its backends, are used. If this
@@ -65,10 +65,10 @@ export type /*@rename MemberRecordVisibility*/ RecordVisibility = 'shown' | 'sus
  *
  * @param isIsolated true if all other members appear to be down
  */
-export function /*@rename memberRecordVisibilityOf*/ recordVisibilityOf(
+export function memberRecordVisibilityOf(
   member: Member | undefined,
   isIsolated: boolean,
-): RecordVisibility {
+): MemberRecordVisibility {
   if (member === undefined || member.state === 'left') return 'hidden'
   if (isIsolated || member.state === 'alive') return 'shown'
   return member.state === 'suspect' ? 'suspect' : 'hidden'
@@ -91,7 +91,7 @@ export function parseLocalityZone(text: string): LocalityZone | undefined {
  * A handle on a cluster key, the shared secret that encrypts gossip. Other components can derive
  * their own keys from it, but cannot read the secret itself.
  */
-export interface /*@rename ClusterKeyDerivationHandle*/ ClusterSecret {
+export interface ClusterKeyDerivationHandle {
   /** The key's id, 8 hex digits, as `navstar keys` lists it. */
   readonly id: string
   /** True for the one cluster key with which this node encrypts outgoing gossip. */

@@ -53,7 +53,7 @@ export const RECORD_KINDS = {
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */
-export interface /*@rename LocalGossipRecord*/ OwnRecord {
+export interface LocalGossipRecord {
   /** The record's type, which determines the format of its value: one of {@link RECORD_KINDS}. */
   readonly kind: number
   /** The version of the value's format, starting at 1. */
@@ -65,7 +65,7 @@ export interface /*@rename LocalGossipRecord*/ OwnRecord {
 }
 
 /** Identifies a record on its node as `<kind>/<key>`, e.g. `1/tcp/named:/web@marathon:80`. */
-export type /*@rename LocalGossipRecordId*/ OwnRecordId = Brand<string, 'OwnRecordId'>
+export type LocalGossipRecordId = Brand<string, 'OwnRecordId'>
 
 /** Identifies a record in the cluster as `<node id>/<kind>/<key>`. */
 export type ClusterRecordId = Brand<string, 'ClusterRecordId'>
@@ -74,20 +74,20 @@ export type ClusterRecordId = Brand<string, 'ClusterRecordId'>
  * A gossip record of any node in the cluster. Do not copy it with `{ ...record }`, which would lose
  * the getters `key` and `value`.
  */
-export interface ClusterRecord extends OwnRecord {
+export interface ClusterRecord extends LocalGossipRecord {
   readonly node: NodeId
   /** The publishing node's sequence number for the latest change to this record. */
   readonly version: number
 }
 
-export function /*@rename localGossipRecordIdOf*/ ownRecordIdOf({
+export function localGossipRecordIdOf({
   kind,
   key,
-}: Pick<OwnRecord, 'kind' | 'key'>): OwnRecordId {
-  return `${kind}/${key}` as OwnRecordId
+}: Pick<LocalGossipRecord, 'kind' | 'key'>): LocalGossipRecordId {
+  return `${kind}/${key}` as LocalGossipRecordId
 }
 
-export function clusterRecordIdOf(node: NodeId, id: OwnRecordId): ClusterRecordId {
+export function clusterRecordIdOf(node: NodeId, id: LocalGossipRecordId): ClusterRecordId {
   // `join` makes V8 copy both parts into one string, whereas `+` would keep both inputs in memory.
   return [node, id].join('/') as ClusterRecordId
 }

@@ -16,9 +16,9 @@ import { ClockSkewDetector } from './clock-skew.ts'
 import { assessClusterHealth, type ClusterHealthAssessment } from './health/assessment.ts'
 import { ClusterNodeAndServiceIndex } from './health/inventory.ts'
 import { FailingServiceProber } from './health/probes.ts'
-import type { MonitorGossipApi, MonitorLoadBalancerApi } from './inputs.ts'
+import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts'
 import { asObjectOrEmpty } from './json.ts'
-import type { LocalNodeStatus, NodeSummaryPublisher } from './node-summary.ts'
+import type { LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
 import { ClusterTrafficAggregator } from './traffic/aggregate.ts'
 import type { TrafficCountsByKey } from './traffic/counts.ts'
 import { TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
@@ -26,9 +26,9 @@ import { countLocalTraffic, TrafficMeter } from './traffic/meter.ts'
 import { TtlCache } from './ttl-cache.ts'
 
 export interface ClusterMonitorDependencies {
-  readonly peers: MonitorGossipApi
-  readonly l4lb: MonitorLoadBalancerApi
-  readonly summary: NodeSummaryPublisher
+  readonly peers: GossipApiForMonitor
+  readonly l4lb: LoadBalancerApiForMonitor
+  readonly summary: NodeStatusPublisher
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
   readonly facts: () => Promise<LocalNodeStatus>
 }
@@ -68,15 +68,15 @@ const RPC_TIMEOUT_MS = 4_000
 
 /** Computes the health and traffic of the whole cluster, from gossip and from queries to peers. */
 export class ClusterMonitor {
-  readonly peers: MonitorGossipApi
-  readonly l4lb: MonitorLoadBalancerApi
+  readonly peers: GossipApiForMonitor
+  readonly l4lb: LoadBalancerApiForMonitor
   readonly inventory: ClusterNodeAndServiceIndex
   readonly clock: Clock
   readonly prober: FailingServiceProber
   readonly #handlers = new Map<unknown, RequestHandler>()
   readonly #assessments = new SerialQueue()
   readonly #log: Log
-  readonly #summary: NodeSummaryPublisher
+  readonly #summary: NodeStatusPublisher
   readonly #facts: ClusterMonitorDependencies['facts']
   readonly #meter: TrafficMeter
   readonly #aggregation: ClusterTrafficAggregator

@@ -14,7 +14,7 @@ import { formatList } from '../base/text.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import type { DrainRequest, DrainsView } from '../model/cluster-view.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { type NodeId, recordVisibilityOf } from '../model/node.ts'
+import { type NodeId, memberRecordVisibilityOf } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { type DrainedBackendStore, findBackendsByEndpoint } from './drains.ts'
@@ -45,7 +45,7 @@ const GOSSIP_TIMEOUT_MS = 2_000
  * `guarded-drain` drains any host or backend, after checking that no service would lose its last
  * working backend.
  */
-export function /*@rename registerDrainRpcHandlers*/ handleDrainRequests(
+export function registerDrainRpcHandlers(
   monitor: ClusterMonitor,
   drains: Pick<DrainedBackendStore, 'set'>,
 ): void {
@@ -177,7 +177,7 @@ function assertNoOutage(
   // A node's backends may still be listed shortly after gossip has marked the node as failed, so
   // check the node's membership state too.
   const isNodeAlive = ({ node = peers.self }: BackendRecord) =>
-    recordVisibilityOf(peers.members.snapshot.rows.get(node), isIsolated) === 'shown'
+    memberRecordVisibilityOf(peers.members.snapshot.rows.get(node), isIsolated) === 'shown'
   const isWorking = (record: BackendRecord) =>
     !isDrained(record) &&
     isNodeAlive(record) &&

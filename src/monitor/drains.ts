@@ -14,7 +14,7 @@ import { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { buildLenientArraySchema, buildLenientObjectSchema, lenientNumberSchema } from './json.ts'
-import { NodeSummaryPublisher, WHOLE_HOST_DRAIN_TARGET } from './node-summary.ts'
+import { NodeStatusPublisher, WHOLE_HOST_DRAIN_TARGET } from './node-summary.ts'
 
 const FILE = 'drains.json'
 
@@ -70,7 +70,7 @@ export function findBackendsByEndpoint(
 /**
  * Loads the list of drained backends from `drains.json`. If it is unreadable, nothing is drained.
  */
-export async function /*@rename loadDrainedBackendStore*/ loadDrains(
+export async function loadDrainedBackendStore(
   ctx: DrainsContext,
 ): Promise<DrainedBackendStore> {
   const path = join(ctx.stateDirectory, FILE)
@@ -88,7 +88,7 @@ export class DrainedBackendStore {
    * Gossips this node's status, which includes the list of drained backends. This class owns the
    * publisher because gossip needs it at start-up, before the rest of the cluster monitor exists.
    */
-  readonly summary: NodeSummaryPublisher = new NodeSummaryPublisher()
+  readonly summary: NodeStatusPublisher = new NodeStatusPublisher()
   readonly #ctx: DrainsContext
   readonly #drains: Map<string, Drain>
   #input: BackendTable = new Table()

@@ -9,7 +9,7 @@ import type { ClusterRecord, ClusterRecordId } from '../model/record.ts'
 import type { Backend, Service, ServiceKey } from '../model/vip.ts'
 
 /** The gossip features that the cluster monitor uses: membership, replicated data and RPC. */
-export interface /*@rename GossipApiForMonitor*/ MonitorGossipApi {
+export interface GossipApiForMonitor {
   readonly self: NodeId
   readonly clusterId: string | undefined
   readonly members: Table<NodeId, Member>
@@ -32,7 +32,7 @@ export interface BackendTrafficCounters extends BackendAddress {
 }
 
 /** The part of the load balancer that the monitor uses. */
-export interface /*@rename LoadBalancerApiForMonitor*/ MonitorLoadBalancerApi {
+export interface LoadBalancerApiForMonitor {
   /** The backends of all nodes that are not dead. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
   readonly services: Table<ServiceKey, Service>

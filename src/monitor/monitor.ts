@@ -6,9 +6,9 @@
  */
 import type { Context } from '../base/context.ts'
 import { ClusterMonitor } from './collector.ts'
-import { handleDrainRequests, listDrainedHostsAndBackends, requestDrain } from './drain-requests.ts'
-import { type DrainedBackendStore, loadDrains } from './drains.ts'
-import type { MonitorGossipApi, MonitorLoadBalancerApi } from './inputs.ts'
+import { registerDrainRpcHandlers, listDrainedHostsAndBackends, requestDrain } from './drain-requests.ts'
+import { type DrainedBackendStore, loadDrainedBackendStore } from './drains.ts'
+import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
 import type { LocalNodeStatus } from './node-summary.ts'
 import {
@@ -22,16 +22,16 @@ export type { ClusterMonitor, LocalNodeStatus }
 export {
   buildClusterOverview,
   describeService,
-  listDrainedHostsAndBackends as listDrains,
+  listDrainedHostsAndBackends,
   listServices,
-  loadDrains,
+  loadDrainedBackendStore,
   queryTrafficHistory,
   requestDrain,
 }
 
 export interface MonitorDependencies {
-  readonly gossip: MonitorGossipApi
-  readonly l4lb: MonitorLoadBalancerApi
+  readonly gossip: GossipApiForMonitor
+  readonly l4lb: LoadBalancerApiForMonitor
   readonly drains: DrainedBackendStore
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
   readonly facts: () => Promise<LocalNodeStatus>
@@ -52,7 +52,7 @@ export function startMonitor(
   const monitor = ctx.scope.own(
     new ClusterMonitor(ctx, { peers: gossip, l4lb, summary: drains.summary, facts }),
   )
-  handleDrainRequests(monitor, drains)
+  registerDrainRpcHandlers(monitor, drains)
   monitor.handle('read', ({ path, query }) => read(String(path), String(query)))
   ctx.scope.run((signal) => monitor.run(signal))
   monitorMetrics(ctx.registry, () => buildClusterOverview(monitor))

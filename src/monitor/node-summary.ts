@@ -8,7 +8,7 @@ import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import { Table } from '../base/table.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
-import { type OwnRecord, type OwnRecordId, ownRecordIdOf, RECORD_KINDS } from '../model/record.ts'
+import { type LocalGossipRecord, type LocalGossipRecordId, localGossipRecordIdOf, RECORD_KINDS } from '../model/record.ts'
 import {
   buildLenientArraySchema,
   buildLenientObjectSchema,
@@ -26,7 +26,7 @@ import type { TrafficCountsByKey } from './traffic/counts.ts'
 export const WHOLE_HOST_DRAIN_TARGET = 'host'
 
 /** The status that a node gossips about itself, as JSON. The keys are part of the wire format. */
-export interface /*@rename GossipedNodeStatus*/ NodeSummary {
+export interface GossipedNodeStatus {
   readonly hostname?: string | undefined
   readonly zone?: string | undefined
   readonly version?: string | undefined
@@ -84,9 +84,9 @@ const summarySchema = buildLenientObjectSchema({
   ),
 })
 
-export function /*@rename encodeGossipedNodeStatus*/ encodeNodeSummary(
-  summary: NodeSummary,
-): OwnRecord {
+export function encodeGossipedNodeStatus(
+  summary: GossipedNodeStatus,
+): LocalGossipRecord {
   const value = new TextEncoder().encode(JSON.stringify(summary))
   return { kind: RECORD_KINDS.summary, schema: 1, key: '', value }
 }
@@ -95,10 +95,10 @@ export function /*@rename encodeGossipedNodeStatus*/ encodeNodeSummary(
  * Decodes a peer's status summary and never throws. Invalid JSON is reported as a problem in the
  * result. Timestamps that are missing or in the future are replaced with `nowMs`.
  */
-export function /*@rename decodeGossipedNodeStatus*/ decodeNodeSummary(
-  { value }: OwnRecord,
+export function decodeGossipedNodeStatus(
+  { value }: LocalGossipRecord,
   nowMs: number,
-): NodeSummary {
+): GossipedNodeStatus {
   let json: unknown
   try {
     json = JSON.parse(new TextDecoder().decode(value))
@@ -124,7 +124,7 @@ export function /*@rename decodeGossipedNodeStatus*/ decodeNodeSummary(
 
 /** This node's hostname, zone, version, dataplane and problems, for its gossiped status summary. */
 export interface LocalNodeStatus
-  extends Pick<NodeSummary, 'hostname' | 'zone' | 'version' | 'plane'> {
+  extends Pick<GossipedNodeStatus, 'hostname' | 'zone' | 'version' | 'plane'> {
   /** An error message for each part of the daemon, or undefined if that part is healthy. */
   readonly problems: Readonly<Record<string, string | undefined>>
 }
@@ -141,10 +141,10 @@ const PERCENTS = [90, 50, 20, 5]
 const MIN_FAILURES_PER_SECOND = 0.25
 
 /** Publishes this node's status summary by gossip, and republishes it only when it changes. */
-export class /*@rename NodeStatusPublisher*/ NodeSummaryPublisher {
+export class NodeStatusPublisher {
   /** Holds this node's encoded status as its only row. Gossip replicates that row to all peers. */
-  readonly records: Table<OwnRecordId, OwnRecord> = new Table()
-  #summary: NodeSummary = { problems: [], failing: [], drains: [] }
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  #summary: GossipedNodeStatus = { problems: [], failing: [], drains: [] }
 
   /**
    * Updates this node's gossiped status with its current problems and the services that it fails to
@@ -168,24 +168,24 @@ export class /*@rename NodeStatusPublisher*/ NodeSummaryPublisher {
     this.#change({ ...facts, problems: own, failing })
   }
 
-  setDrains(drains: NodeSummary['drains']): void {
+  setDrains(drains: GossipedNodeStatus['drains']): void {
     this.#change({ drains })
   }
 
-  #change(change: Partial<NodeSummary>): void {
+  #change(change: Partial<GossipedNodeStatus>): void {
     const summary = { ...this.#summary, ...change }
     if (isDeepStrictEqual(summary, this.#summary)) return
     this.#summary = summary
-    const record = encodeNodeSummary(summary)
-    this.records.update([[ownRecordIdOf(record), record]], true)
+    const record = encodeGossipedNodeStatus(summary)
+    this.records.update([[localGossipRecordIdOf(record), record]], true)
   }
 }
 
 function findFailingServices(
   traffic: TrafficCountsByKey,
-  before: NodeSummary['failing'],
+  before: GossipedNodeStatus['failing'],
   nowMs: number,
-): NodeSummary['failing'] {
+): GossipedNodeStatus['failing'] {
   const failing = [...traffic].flatMap(([service, { requests = 0, failures = 0 }]) => {
     if (service === ALL_SERVICES_TOTAL_KEY || failures < MIN_FAILURES_PER_SECOND) return []
     const percent = PERCENTS.find((each) => failures * 100 >= requests * each)

@@ -24,7 +24,7 @@ import {
   type TrafficCounts,
   toApiTrafficStatistics,
 } from './traffic/counts.ts'
-import { TRAFFIC_HISTORY_SAMPLES, TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
+import { TRAFFIC_HISTORY_SAMPLE_COUNT, TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
 
 const MAX_UNHEALTHY = 50
 const MAX_NAMED = 20
@@ -241,8 +241,8 @@ export async function queryTrafficHistory(
   const id =
     name === ALL_SERVICES_TOTAL_KEY ? ALL_SERVICES_TOTAL_KEY : (await findService(monitor, name)).id
   const { totals, missing, atMs } = await monitor.queryTraffic('history', id)
-  const steps = Array.from({ length: TRAFFIC_HISTORY_SAMPLES }, (_, at) =>
-    toApiTrafficStatistics(totals.get(String(TRAFFIC_HISTORY_SAMPLES - 1 - at))),
+  const steps = Array.from({ length: TRAFFIC_HISTORY_SAMPLE_COUNT }, (_, at) =>
+    toApiTrafficStatistics(totals.get(String(TRAFFIC_HISTORY_SAMPLE_COUNT - 1 - at))),
   )
   const series = (measure: keyof Traffic) => steps.map((step) => step[measure] ?? null)
   return {

@@ -15,7 +15,7 @@ import { familyOf, type Ipv4, type Ipv6, isIpv4 } from '../model/ip.ts'
 import {
   type NetworkDefinition,
   type NetworkName,
-  type NetworkRange,
+  type OverlayAddressRange,
   parseNetworkName,
 } from '../model/network.ts'
 import type { ZooKeeperUrl } from '../zookeeper/url.ts'
@@ -80,7 +80,7 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
  * The JSON form of an overlay network's definition. It is used in the configuration file, the API
  * and the cluster's shared database.
  */
-export interface /*@rename NetworkDefinitionJson*/ NetworkJson {
+export interface NetworkDefinitionJson {
   readonly name: string
   /**
    * The network's address ranges, at most one per IP family. For example, `9.0.0.0/8/24` means that
@@ -167,9 +167,9 @@ export function parseNetworkDefinition(
 }
 
 /** Converts a definition to the JSON that {@link parseNetworkDefinition} accepts. */
-export function /*@rename toNetworkDefinitionJson*/ toNetworkJson(
+export function toNetworkDefinitionJson(
   definition: NetworkDefinition,
-): NetworkJson {
+): NetworkDefinitionJson {
   const { name, ranges, mtu, isIsolated, allows, isEncrypted } = definition
   return {
     name,
@@ -182,11 +182,11 @@ export function /*@rename toNetworkDefinitionJson*/ toNetworkJson(
 }
 
 /** Formats a range with the prefix length of its per-node subnets, e.g. `9.0.0.0/8/24`. */
-export function formatNetworkRange({ cidr, blockLength }: NetworkRange): string {
+export function formatNetworkRange({ cidr, blockLength }: OverlayAddressRange): string {
   return `${formatCidr(cidr)}/${blockLength}`
 }
 
-function parseRanges(value: unknown, problems: string[]): readonly NetworkRange[] {
+function parseRanges(value: unknown, problems: string[]): readonly OverlayAddressRange[] {
   const texts: readonly unknown[] = Array.isArray(value) ? value : []
   if (texts.length === 0) problems.push('subnets: expected a list such as ["9.0.0.0/8/24"]')
   const ranges = texts.flatMap((text) => {
@@ -203,7 +203,7 @@ function parseRanges(value: unknown, problems: string[]): readonly NetworkRange[
 /**
  * Parses a network range such as `9.0.0.0/8/24`. Returns an error message if the text is invalid.
  */
-function parseRange(text: string): NetworkRange | string {
+function parseRange(text: string): OverlayAddressRange | string {
   const [, prefix = '', length] = /^(.+)\/(\d{1,3})$/.exec(text) ?? []
   const cidr = parseCidr(prefix)
   const blockLength = Number(length)

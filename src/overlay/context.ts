@@ -10,7 +10,7 @@ import type { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
-import type { Peer } from './peers/peer.ts'
+import type { OverlayPeer } from './peers/peer.ts'
 
 /** The daemon's shared services, such as its clock and logger, without access to state files. */
 export type ContextWithoutStateFiles = Omit<Context, 'state' | 'stateDirectory'>
@@ -30,7 +30,7 @@ export interface OverlayTopologyTables {
    */
   readonly vteps: Table<NodeId, Vtep>
   /** The VTEPs and subnets of all nodes except this one. */
-  readonly peers: Table<NodeId, Peer>
+  readonly peers: Table<NodeId, OverlayPeer>
   /** Returns this node's underlay address, or undefined until it is known. It can change. */
   readonly nodeIp: () => Ip | undefined
 }

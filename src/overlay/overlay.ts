@@ -15,13 +15,13 @@ import {
   findOwnedNftTable,
   findOwnedRoutes,
   isSubsystemSupported,
-  type OwnedKernelObjectScan,
+  type OwnedKernelObjectIterable,
   toOwnedKernelObject,
 } from '../kernel/owned.ts'
 import type { Cidr, ReservedRange } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import { type NodeOverlayAllocation, type SubnetKey, subnetKeyOf } from '../model/network.ts'
-import { type OwnRecord, type OwnRecordId, RECORD_KINDS } from '../model/record.ts'
+import { type LocalGossipRecord, type LocalGossipRecordId, RECORD_KINDS } from '../model/record.ts'
 import type { AllocationStoreLocation, OverlayOptions, VtepRanges } from './config.ts'
 import { type OverlayTopologyTables, readHostBootIdAndUptime } from './context.ts'
 import { Ipam } from './ipam/ipam.ts'
@@ -31,17 +31,17 @@ import { NetworkRegistry } from './networks/networks.ts'
 import { listHostSubnets } from './networks/registry.ts'
 import { describeAddressOwner, describeContainersUsingNetwork } from './peers/peer.ts'
 import {
-  startMesosAgentVtepRelay,
-  startVtepRecordExchange,
-  type VtepRecordExchange,
+  startMesosAgentVtepAdvertiser,
+  startVtepAdvertisementExchange,
+  type VtepAdvertisementExchange,
 } from './peers/peers.ts'
-import { type OverlayPolicy, startOverlayPolicy } from './policy/policy.ts'
+import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from './policy/policy.ts'
 import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
 import { SqliteStore } from './store/sqlite.ts'
 import type { KeyValueStore } from './store/store.ts'
 import { ZooKeeperStore } from './store/zookeeper.ts'
 import { SubnetAllocator } from './subnets/allocator.ts'
-import type { SubnetUsage } from './subnets/demand.ts'
+import type { SubnetAddressUsage } from './subnets/demand.ts'
 import {
   ENCRYPTED_VXLAN_DEVICE,
   NAVSTAR_INTERFACE_ALIAS,
@@ -49,7 +49,7 @@ import {
 } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
-export type { PacketExplanation, PacketToExplain as PacketQuery } from './policy/explain.ts'
+export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
 
 interface NodeDependencies extends Pick<OverlayTopologyTables, 'nodeIp'> {
   readonly gossip: IpsecPeerAndKeyTables & {
@@ -80,9 +80,9 @@ interface OverlayDependencies extends NodeDependencies {
  * The data that the overlay publishes to other nodes by gossip, such as this node's VTEP and IPsec
  * public keys. There is one table for each type of record.
  */
-export type /*@rename OverlayRecordsToGossip*/ OverlayGossipRecords = readonly {
+export type OverlayRecordsToGossip = readonly {
   readonly kinds: readonly number[]
-  readonly records: Table<OwnRecordId, OwnRecord>
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
 }[]
 
 /**
@@ -95,10 +95,10 @@ export interface Overlay {
   readonly allocation: SubnetAllocator
   /** Assigns container addresses. The CNI and Docker IPAM servers call it. */
   readonly addresses: Ipam
-  readonly peers: VtepRecordExchange
+  readonly peers: VtepAdvertisementExchange
   readonly tunnel: VxlanTunnels
-  readonly policy: OverlayPolicy
-  readonly records: OverlayGossipRecords
+  readonly policy: OverlayPolicyEnforcer
+  readonly records: OverlayRecordsToGossip
   problems(): readonly NavstarError[]
 }
 
@@ -133,7 +133,7 @@ export async function startOverlay(
       ),
   })
   const networks = registry.table
-  const usage = new Table<SubnetKey, SubnetUsage>()
+  const usage = new Table<SubnetKey, SubnetAddressUsage>()
   const allocator = new SubnetAllocator(ctx, options, { gossip, store, networks, usage, boot })
   const { ownSubnets, vteps } = allocator
   const ipam = new Ipam(ctx, {
@@ -149,7 +149,7 @@ export async function startOverlay(
       if (portMappings.length > 0) await policy.applied()
     },
   })
-  const peers: VtepRecordExchange = startVtepRecordExchange(ctx, {
+  const peers: VtepAdvertisementExchange = startVtepAdvertisementExchange(ctx, {
     gossip,
     nodeIp,
     ownSubnets,
@@ -158,7 +158,7 @@ export async function startOverlay(
   })
   const { xfrm } = ctx.scope.own(await openNamespace())
   const ipsec = startIpsec(ctx, { xfrm, gossip, nodeIp, networks, vteps, peers: peers.peers })
-  const policy: OverlayPolicy = await startOverlayPolicy(ctx, {
+  const policy: OverlayPolicyEnforcer = await startOverlayPolicyEnforcer(ctx, {
     networks,
     ownSubnets,
     peers: peers.peers,
@@ -204,7 +204,7 @@ interface DcosOverlayDependencies extends NodeDependencies {
  * the addresses.
  */
 export interface DcosManagedOverlay extends Omit<OverlayTopologyTables, 'nodeIp'> {
-  readonly records: OverlayGossipRecords
+  readonly records: OverlayRecordsToGossip
 }
 
 /**
@@ -231,8 +231,8 @@ export async function startDcosOverlay(
   }
   ctx.scope.defer(localAgent.onChange(copyAllocation))
   copyAllocation()
-  const navstarPeers = startVtepRecordExchange(ctx, { gossip, nodeIp, ownSubnets, vteps })
-  const agents = startMesosAgentVtepRelay(ctx, {
+  const navstarPeers = startVtepAdvertisementExchange(ctx, { gossip, nodeIp, ownSubnets, vteps })
+  const agents = startMesosAgentVtepAdvertiser(ctx, {
     gossip,
     nodeIp,
     peers: navstarPeers.peers,
@@ -280,7 +280,7 @@ const CONTAINER_LINK = /^nv[0-9a-f]{13}$/
  * Finds all kernel objects of the overlay, for `navstar reset`. Links are removed first, so that
  * containers cannot send packets once routes, isolation and encryption are gone.
  */
-export function findOverlayKernelObjects(host: NetworkNamespaceHandle): OwnedKernelObjectScan[] {
+export function findOverlayKernelObjects(host: NetworkNamespaceHandle): OwnedKernelObjectIterable[] {
   return [
     findLinks(host),
     findOwnedRoutes(host, OVERLAY_ROUTE_PROTOCOL_ID),
@@ -289,14 +289,14 @@ export function findOverlayKernelObjects(host: NetworkNamespaceHandle): OwnedKer
   ]
 }
 
-async function* findLinks(host: NetworkNamespaceHandle): OwnedKernelObjectScan {
+async function* findLinks(host: NetworkNamespaceHandle): OwnedKernelObjectIterable {
   for (const { name, index, kind, alias } of await host.routes.links()) {
     if (alias === NAVSTAR_INTERFACE_ALIAS || (kind === 'veth' && CONTAINER_LINK.test(name)))
       yield toOwnedKernelObject(host, `link ${name}`, [{ kind: 'deleteLink', index }])
   }
 }
 
-async function* findIpsecObjects({ xfrm }: NetworkNamespaceHandle): OwnedKernelObjectScan {
+async function* findIpsecObjects({ xfrm }: NetworkNamespaceHandle): OwnedKernelObjectIterable {
   const found = new InstalledXfrmStateCache(xfrm, ENCRYPTED_VXLAN_DEVICE.port)
   if (!(await isSubsystemSupported(found.observe()))) return
   const [states, policies] = [[...found.states.values()], [...found.policies.values()]]

@@ -86,7 +86,7 @@ export class ZooKeeperConnection implements Closeable {
   async #run(): Promise<void> {
     const { place, clock, random, timing } = this.#options
     const { signal } = this.#closed
-    const rotation = new ServerRotation(timing.backoff, random)
+    const rotation = new ZooKeeperServerRoundRobin(timing.backoff, random)
     while (!signal.aborted) {
       const wasStable = await this.#runSession(rotation.next(place.servers))
       await clock.sleep(rotation.waitMs(wasStable), { signal }).catch(() => undefined)
@@ -143,7 +143,7 @@ async function ended(signal: AbortSignal): Promise<void> {
 const NEXT_SERVER_MS = 100
 
 /** Picks the servers of an ensemble round-robin, and backs off after each round of failures. */
-export class /*@rename ZooKeeperServerRoundRobin*/ ServerRotation {
+export class ZooKeeperServerRoundRobin {
   readonly #backoff: BackoffPolicy
   readonly #random: Random
   /**

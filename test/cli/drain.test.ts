@@ -1,7 +1,7 @@
 import { Readable } from 'node:stream'
 import { expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
-import { awaitDrained } from '../../src/cli/commands/drain.ts'
+import { waitUntilConnectionsDrained } from '../../src/cli/commands/drain.ts'
 import type { DaemonPollResult } from '../../src/cli/watch.ts'
 import type { DrainsView } from '../../src/model/cluster-view.ts'
 import { SAMPLE_UNREACHABLE_NODES } from './cluster-views.ts'
@@ -20,7 +20,7 @@ const lasting = (answer: DaemonPollResult<DrainsView>) => Array(5).fill(answer)
 
 async function wait(answers: readonly DaemonPollResult<DrainsView>[]) {
   const lines: string[] = []
-  const last = await awaitDrained('10.0.0.8', Readable.from(answers), (line) => lines.push(line))
+  const last = await waitUntilConnectionsDrained('10.0.0.8', Readable.from(answers), (line) => lines.push(line))
   return { isDrained: last !== undefined, lines }
 }
 

@@ -3,7 +3,7 @@ import { request } from 'node:http'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { beforeEach, expect, test } from 'vitest'
-import { listenDockerIpam } from '../../src/cni/docker-ipam.ts'
+import { startDockerIpamDriver } from '../../src/cni/docker-ipam.ts'
 import type { Attachment } from '../../src/model/attachment.ts'
 import { blockOf, DCOS, tableOfBlocks } from '../overlay/cluster.ts'
 import { openAddresses } from './calls.ts'
@@ -16,7 +16,7 @@ beforeEach(async () => {
   attachments = open.attachments
   socketPath = join(directory, 'plugins/navstar.sock')
   const blocks = tableOfBlocks([blockOf(DCOS, 1)])
-  ctx.scope.own(await listenDockerIpam(ctx.log, socketPath, { addresses, blocks }))
+  ctx.scope.own(await startDockerIpamDriver(ctx.log, socketPath, { addresses, blocks }))
 })
 
 async function call(method: string, body?: object): Promise<Record<string, unknown>> {

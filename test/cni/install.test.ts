@@ -2,7 +2,7 @@ import { mkdir, readdir, readFile, readlink, rm, stat, writeFile } from 'node:fs
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import {
-  type CniPluginInstallation,
+  type CniPluginInstallOptions,
   installCniPlugin,
   uninstallCniPlugin,
 } from '../../src/cni/cni.ts'
@@ -10,7 +10,7 @@ import { CNI_DEFAULTS } from '../../src/cni/config.ts'
 import type { NetworkName } from '../../src/model/network.ts'
 import { testDirectory } from '../context.ts'
 
-async function places(): Promise<CniPluginInstallation> {
+async function places(): Promise<CniPluginInstallOptions> {
   const root = testDirectory()
   const executable = join(root, 'built')
   await writeFile(executable, 'plugin', { mode: 0o755 })

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import { parseFlags } from '../../src/cli/command.ts'
-import { agentCommand } from '../../src/cli/commands/agent.ts'
+import { runDaemonCommand } from '../../src/cli/commands/agent.ts'
 import { formatCommandHelp } from '../../src/cli/commands.ts'
 import { composeConfig } from '../../src/config/config.ts'
 import { decodeLastGoodConfig } from '../../src/config/load.ts'
@@ -19,7 +19,7 @@ describe.each([
   const expected = () => composeConfig({ ...NOTHING, flags: { ...flags, [name]: String(value) } })
 
   test('works as a flag', () => {
-    expect(parseFlags(agentCommand, [`--${alias}=${value}`]).values).toEqual({ [name]: `${value}` })
+    expect(parseFlags(runDaemonCommand, [`--${alias}=${value}`]).values).toEqual({ [name]: `${value}` })
   })
 
   test('works as an environment variable', () => {
@@ -34,8 +34,8 @@ describe.each([
   })
 
   test('does not appear in the help', () => {
-    expect(formatCommandHelp(agentCommand)).toContain(`--${name} `)
-    expect(formatCommandHelp(agentCommand)).not.toContain(`--${alias} `)
+    expect(formatCommandHelp(runDaemonCommand)).toContain(`--${name} `)
+    expect(formatCommandHelp(runDaemonCommand)).not.toContain(`--${alias} `)
   })
 })
 
@@ -45,7 +45,7 @@ test('prefers the current name if one source has both', () => {
 })
 
 test('lets a flag with the previous name override the environment', () => {
-  const { values: flags } = parseFlags(agentCommand, ['--plane', 'ebpf'])
+  const { values: flags } = parseFlags(runDaemonCommand, ['--plane', 'ebpf'])
   const environment = { NAVSTAR_DATAPLANE: 'ipvs' }
   expect(composeConfig({ flags, environment }).l4lb.dataplane).toBe('ebpf')
 })

@@ -2,7 +2,7 @@ import { Ajv } from 'ajv'
 import { expect, test } from 'vitest'
 import { buildConfigSchema } from '../../src/config/config.ts'
 import { toCommandLineValue } from '../../src/config/load.ts'
-import { STRING_SCHEMA } from '../../src/config/option.ts'
+import { STRING_OPTION_SCHEMA } from '../../src/config/option.ts'
 import { ALL_OPTIONS } from '../../src/config/options.ts'
 
 const isValid = new Ajv({ allowUnionTypes: true }).compile(buildConfigSchema())
@@ -15,7 +15,7 @@ const VALUES = [
 
 test.each(ALL_OPTIONS.map((option) => [option.name, option] as const))(
   '%s has the same kinds of values in the schema and in the reader',
-  (name, { schema = STRING_SCHEMA, parse }) => {
+  (name, { schema = STRING_OPTION_SCHEMA, parse }) => {
     const isRead = (value: unknown) => {
       try {
         const text = toCommandLineValue(value, schema)

@@ -7,7 +7,7 @@ import type {
   Neighbour,
   Route,
   RoutingRule,
-  Rtnetlink,
+  RtnetlinkApi,
 } from '../../src/kernel/routes.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import { type Mac, parseMac } from '../../src/model/mac.ts'
@@ -24,9 +24,9 @@ const VXLAN = {
 } as const satisfies LinkOperation
 
 /** @param open returns, for each test, a namespace that has at most `lo`, which is up */
-export function routesContract(name: string, open: (ctx: TestContext) => Promise<Rtnetlink>): void {
+export function routesContract(name: string, open: (ctx: TestContext) => Promise<RtnetlinkApi>): void {
   describe(name, () => {
-    let routes: Rtnetlink
+    let routes: RtnetlinkApi
     beforeEach(async (ctx) => {
       routes = await open(ctx)
     })
@@ -173,28 +173,28 @@ function via(linkIndex: number): Route {
 }
 
 async function names(
-  routes: Rtnetlink,
-  operations: Parameters<Rtnetlink['applyRoutes']>[0],
+  routes: RtnetlinkApi,
+  operations: Parameters<RtnetlinkApi['applyRoutes']>[0],
 ): Promise<readonly string[]> {
   return (await routes.applyRoutes(operations)).map(({ name }) => name)
 }
 
 /** Creates a VXLAN device, sets it up and returns its index. */
-async function makeTunnel(routes: Rtnetlink): Promise<number> {
+async function makeTunnel(routes: RtnetlinkApi): Promise<number> {
   await names(routes, [VXLAN])
   const { index } = await linkOf(routes, 'nsv-vtep')
   await names(routes, [{ kind: 'setLink', index, isUp: true }])
   return index
 }
 
-async function linkOf(routes: Rtnetlink, name: string): Promise<Link> {
+async function linkOf(routes: RtnetlinkApi, name: string): Promise<Link> {
   const link = (await routes.links()).find((each) => each.name === name)
   if (link === undefined) throw new Error(`no link ${name}`)
   return link
 }
 
 /** Lists neighbours, except the multicast entries that the kernel adds. */
-async function permanent(routes: Rtnetlink, link: number): Promise<readonly Neighbour[]> {
+async function permanent(routes: RtnetlinkApi, link: number): Promise<readonly Neighbour[]> {
   const all = await routes.neighbours([link])
   return all
     .filter(({ state }) => state === 0x80)

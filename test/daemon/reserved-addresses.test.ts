@@ -3,7 +3,7 @@ import { Table } from '../../src/base/table.ts'
 import { composeConfig } from '../../src/config/config.ts'
 import { watchReservedAddresses } from '../../src/daemon/reserved-addresses.ts'
 import type { Gossip } from '../../src/gossip/gossip.ts'
-import { readReservedAddresses } from '../../src/l4lb/vips/host-addresses.ts'
+import { readAddressesForbiddenForVips } from '../../src/l4lb/vips/host-addresses.ts'
 import type { Network, NetworkName } from '../../src/model/network.ts'
 import type { Member } from '../../src/model/node.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
@@ -17,7 +17,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
     mesos: 'http://127.0.0.1:5051',
   }
   const config = composeConfig({ environment: {}, flags })
-  const { ranges: taken, policy: rules } = await readReservedAddresses(
+  const { ranges: taken, policy: rules } = await readAddressesForbiddenForVips(
     config.l4lb,
     config.gossip.listen.port,
   )
@@ -64,7 +64,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
 
 test('so are broadcasts, metadata servers and the port of gossip', async () => {
   const { l4lb, gossip } = composeConfig({ environment: {}, flags: {} })
-  const { ranges: taken, policy: rules } = await readReservedAddresses(l4lb, gossip.listen.port)
+  const { ranges: taken, policy: rules } = await readAddressesForbiddenForVips(l4lb, gossip.listen.port)
   expect(taken.snapshot.rows.get('127.255.255.255/32')?.name).toBe('broadcasts in 127.0.0.0/8')
   expect(rules.refusalOf(ip('fd00:ec2::254'))).toContain('metadata')
   expect(rules.refusalOf(ip('10.50.0.9'), 62501)).toBe('nodes gossip on port 62501')

@@ -4,13 +4,13 @@
  */
 import { expect, test } from 'vitest'
 import {
-  type DnsSourceData,
-  decodeDnsSourceData,
-  encodeDnsSourceData,
+  type DnsGossipPayload,
+  decodeDnsGossipPayload,
+  encodeDnsGossipPayload,
 } from '../../src/dns/zones/codec.ts'
 import { ip, port } from '../l4lb/records.ts'
 
-const GOLDEN: readonly { key: string; source: DnsSourceData; hex: string }[] = [
+const GOLDEN: readonly { key: string; source: DnsGossipPayload; hex: string }[] = [
   {
     key: 'task/3',
     source: {
@@ -59,6 +59,6 @@ const GOLDEN: readonly { key: string; source: DnsSourceData; hex: string }[] = [
 
 test.for(GOLDEN)('encodes and decodes the record $key like d0d424b', ({ key, source, hex }) => {
   const record = { kind: 3, schema: 1, key, value: new Uint8Array(Buffer.from(hex, 'hex')) }
-  expect(encodeDnsSourceData(key, source)).toEqual(record)
-  expect(decodeDnsSourceData(record)).toEqual(source)
+  expect(encodeDnsGossipPayload(key, source)).toEqual(record)
+  expect(decodeDnsGossipPayload(record)).toEqual(source)
 })

@@ -3,15 +3,15 @@
  * output of the same samples at commit d0d424b. Never regenerate that file: add entries to it.
  */
 import { createPrivateKey, createPublicKey } from 'node:crypto'
-import { DigestTree } from '../../src/gossip/engine/replication/digest-tree.ts'
-import { RecordSet, StoredRecord } from '../../src/gossip/engine/replication/record-set.ts'
+import { MemberListHashTree } from '../../src/gossip/engine/replication/digest-tree.ts'
+import { NodeRecordSet, CompactGossipRecord } from '../../src/gossip/engine/replication/record-set.ts'
 import {
   createClusterKey,
   createKeyRingSnapshot,
-  deriveSecrets,
+  createKeyDerivationHandles,
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
-import { createSigner, exportPublicKey, signCertificate } from '../../src/gossip/identity/signer.ts'
+import { createMessageSigner, exportPublicKey, signCertificate } from '../../src/gossip/identity/signer.ts'
 import { deriveSessionKey, PacketCipher } from '../../src/gossip/transport/aead.ts'
 import { encodeFrameLength } from '../../src/gossip/transport/framing.ts'
 import { encodeChallenge, encodeChallengeResponse } from '../../src/gossip/transport/handshake.ts'
@@ -44,9 +44,9 @@ function fixedKey(byte: number) {
 
 const privateKey = fixedKey(1)
 const caPrivateKey = fixedKey(2)
-const { node } = createSigner({ privateKey, clusterId: CLUSTER_ID })
+const { node } = createMessageSigner({ privateKey, clusterId: CLUSTER_ID })
 export const IDENTITY_PEM = privateKey.export({ format: 'pem', type: 'pkcs8' }) as string
-export const signer = createSigner({
+export const signer = createMessageSigner({
   privateKey,
   clusterId: CLUSTER_ID,
   caKey: exportPublicKey(createPublicKey(caPrivateKey)),
@@ -79,9 +79,9 @@ const records = [
     value: Uint8Array.of(9),
   },
 ]
-const set = new RecordSet(node)
+const set = new NodeRecordSet(node)
 set.apply(
-  records.map((record) => new StoredRecord(node, record)),
+  records.map((record) => new CompactGossipRecord(node, record)),
   { tombstoneHorizon: 7, bucketBits: 2 },
 )
 
@@ -129,7 +129,7 @@ const rows = [
   { node, incarnation: 2 ** 33 + 1, isSuspected: false, storedVersion: 2 ** 40 + 3 },
   { node: PEER, incarnation: 5, isSuspected: true, storedVersion: 0 },
 ]
-const tree = new DigestTree()
+const tree = new MemberListHashTree()
 for (const row of rows) tree.toggle(row)
 const digest = tree.root
 
@@ -190,6 +190,6 @@ export function encodeSamples() {
     packets: packets.map(hex),
     framePrefixes: packets.map((packet) => hex(encodeFrameLength(packet))),
     keyFile: formatKeyFile(KEYS),
-    secrets: [...deriveSecrets(KEYS).values()].map((secret) => hex(secret.derive(derivation))),
+    secrets: [...createKeyDerivationHandles(KEYS).values()].map((secret) => hex(secret.derive(derivation))),
   }
 }

@@ -7,7 +7,7 @@ import { systemClock } from '../../src/base/clock.ts'
 import { createLog } from '../../src/base/log.ts'
 import { systemRandom } from '../../src/base/random.ts'
 import { Scope } from '../../src/base/scope.ts'
-import { StateWriter } from '../../src/base/state-dir.ts'
+import { StateFileWriter } from '../../src/base/state-dir.ts'
 import { Table } from '../../src/base/table.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../../src/gossip/config.ts'
 import { type Gossip, startGossip } from '../../src/gossip/gossip.ts'
@@ -17,14 +17,14 @@ import {
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
-import { type OwnRecord, type OwnRecordId, ownRecordIdOf } from '../../src/model/record.ts'
+import { type LocalGossipRecord, type LocalGossipRecordId, localGossipRecordIdOf } from '../../src/model/record.ts'
 
 export const LOOPBACK: Ip = parseIp('127.0.0.1') as Ip
 
 export interface RunningNode {
   readonly gossip: Gossip
   /** The records that the node publishes. */
-  readonly own: Table<OwnRecordId, OwnRecord>
+  readonly own: Table<LocalGossipRecordId, LocalGossipRecord>
   readonly registry: Registry
   /** The node's log lines. */
   readonly lines: readonly string[]
@@ -74,12 +74,12 @@ export class RunningNodes {
     const log = createLog('debug', { write: (line) => void lines.push(line) })
     const scope = new Scope((error) => log.error('failed', { error }))
     const registry = new Registry()
-    const state = new StateWriter({ clock: systemClock, log, scope })
+    const state = new StateFileWriter({ clock: systemClock, log, scope })
     const ctx = { clock: systemClock, random: systemRandom, log, scope, registry, state }
     const stop = () => scope.close()
     this.#stops.push(stop)
     const gossip = await startGossip(ctx, this.options(name, options), { nodeIp: address })
-    const own = new Table<OwnRecordId, OwnRecord>()
+    const own = new Table<LocalGossipRecordId, LocalGossipRecord>()
     gossip.publish([{ kinds: [4], records: own }])
     return { gossip, own, registry, lines, stop }
   }
@@ -98,9 +98,9 @@ export function seedOf({ gossip }: RunningNode): NonNullable<ReturnType<Gossip['
 }
 
 /** Builds a test record. */
-export function fact(key: string, value: string): [OwnRecordId, OwnRecord] {
+export function fact(key: string, value: string): [LocalGossipRecordId, LocalGossipRecord] {
   const record = { kind: 4, schema: 1, key, value: Buffer.from(value) }
-  return [ownRecordIdOf(record), record]
+  return [localGossipRecordIdOf(record), record]
 }
 
 /** Returns all records that a node stores, as `<node id> <key> <value>`. */

@@ -3,13 +3,13 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
-import { decodeBackendSet, encodeBackendSet } from '../../src/l4lb/backends/codec.ts'
-import { FailureReportExchange } from '../../src/l4lb/health/failure-reports.ts'
-import { endpointKeyOf } from '../../src/l4lb/health/outlier-detector.ts'
-import { decodeAddressClaim, encodeAddressClaim } from '../../src/l4lb/vips/allocator.ts'
-import { AddressClaimFile } from '../../src/l4lb/vips/claims.ts'
+import { decodeBackendsFromGossipRecord, encodeBackendsAsGossipRecord } from '../../src/l4lb/backends/codec.ts'
+import { BackendFailureGossip } from '../../src/l4lb/health/failure-reports.ts'
+import { formatBackendEndpointKey } from '../../src/l4lb/health/outlier-detector.ts'
+import { decodeVipAddressReservation, encodeVipAddressReservation } from '../../src/l4lb/vips/allocator.ts'
+import { VipAddressReservationFile } from '../../src/l4lb/vips/claims.ts'
 import { type LocalityZone, parseLocalityZone } from '../../src/model/node.ts'
-import type { OwnRecord } from '../../src/model/record.ts'
+import type { LocalGossipRecord } from '../../src/model/record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { testDirectory } from '../context.ts'
 import { ip, nodeId, port, record } from './records.ts'
@@ -20,7 +20,7 @@ const CLAIM = {
   releasedAtMs: 1_700_000_001_000,
 }
 
-const toHex = (own?: OwnRecord) => own && { ...own, value: Buffer.from(own.value).toString('hex') }
+const toHex = (own?: LocalGossipRecord) => own && { ...own, value: Buffer.from(own.value).toString('hex') }
 
 test('a backend set keeps its encoding', () => {
   const golden = {
@@ -51,9 +51,9 @@ test('a backend set keeps its encoding', () => {
       taskKey: taskKeyOf('f', 'u'),
     },
   ] as const
-  expect(toHex(encodeBackendSet(fields.map((each) => record(each))).record)).toEqual(golden)
+  expect(toHex(encodeBackendsAsGossipRecord(fields.map((each) => record(each))).record)).toEqual(golden)
   const node = nodeId(2)
-  expect(decodeBackendSet({ ...golden, node, value: Buffer.from(golden.value, 'hex') })).toEqual({
+  expect(decodeBackendsFromGossipRecord({ ...golden, node, value: Buffer.from(golden.value, 'hex') })).toEqual({
     backends: fields.map((each) => record({ ...each, node })),
   })
 })
@@ -65,18 +65,18 @@ test('an address claim keeps its encoding', () => {
     key: '4/web.marathon',
     value: '040b0000250000018bcfe568000000018bcfe56be8',
   }
-  expect(toHex(encodeAddressClaim(golden.key, CLAIM))).toEqual(golden)
+  expect(toHex(encodeVipAddressReservation(golden.key, CLAIM))).toEqual(golden)
   const value = Buffer.from(golden.value, 'hex')
-  expect(decodeAddressClaim({ ...golden, node: nodeId(2), value })).toEqual({ claim: CLAIM })
+  expect(decodeVipAddressReservation({ ...golden, node: nodeId(2), value })).toEqual({ claim: CLAIM })
 })
 
 test('a failure report keeps its encoding', () => {
-  const reports = new FailureReportExchange({
+  const reports = new BackendFailureGossip({
     self: nodeId(1),
     records: new Table(),
     members: new Table(),
   })
-  reports.publish(new Set([endpointKeyOf('tcp', record())]))
+  reports.publish(new Set([formatBackendEndpointKey('tcp', record())]))
   expect([...reports.records.snapshot.rows.values()].map(toHex)).toEqual([
     { kind: 7, schema: 1, key: 'tcp/10.0.0.1:8080', value: '' },
   ])
@@ -85,9 +85,9 @@ test('a failure report keeps its encoding', () => {
 test('address-claims.json keeps its format', async () => {
   const directory = testDirectory()
   const claims = new Map([['4/web.marathon', CLAIM]])
-  await new AddressClaimFile(directory).write(claims)
+  await new VipAddressReservationFile(directory).write(claims)
   expect(readFileSync(join(directory, 'address-claims.json'), 'utf8')).toBe(
     '{"4/web.marathon":{"address":"11.0.0.37","claimedAtMs":1700000000000,"releasedAtMs":1700000001000}}',
   )
-  expect(await new AddressClaimFile(directory).read()).toEqual({ claims })
+  expect(await new VipAddressReservationFile(directory).read()).toEqual({ claims })
 })

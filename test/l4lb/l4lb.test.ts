@@ -8,10 +8,10 @@ import { startBalancer } from '../../src/l4lb/balancer/balancer.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
 import type { RunningBalancer } from '../../src/l4lb/l4lb.ts'
 import {
-  LiteralVipAddressPolicy,
+  FixedVipAddressPolicy,
   type ReservedAddressRangeTable,
 } from '../../src/l4lb/vips/address-policy.ts'
-import { toVipRange } from '../../src/l4lb/vips/address-space.ts'
+import { cidrToVipRange } from '../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord, BackendRecordKey } from '../../src/model/backend.ts'
 import type { Ip } from '../../src/model/ip.ts'
@@ -39,7 +39,7 @@ afterEach(() => scope.close())
 
 /** Starts a new balancer, as a restarted daemon does. */
 async function start(
-  addresses = new VipAllocator(RANGES.map(toVipRange)),
+  addresses = new VipAllocator(RANGES.map(cidrToVipRange)),
   rules = RULES,
 ): Promise<RunningBalancer> {
   const ctx = {
@@ -133,7 +133,7 @@ describe('VIPs', () => {
 
   test('are removed when their address becomes reserved', async () => {
     const taken: ReservedAddressRangeTable = new Table()
-    const l4lb = await start(undefined, new LiteralVipAddressPolicy(L4LB_DEFAULTS, taken))
+    const l4lb = await start(undefined, new FixedVipAddressPolicy(L4LB_DEFAULTS, taken))
     put(record({ vip: vip('10.1.2.3') }))
     await clock.advance(0)
     expect([...l4lb.services.snapshot.rows.keys()]).toEqual(['tcp/10.1.2.3/80'])
@@ -144,7 +144,7 @@ describe('VIPs', () => {
   })
 
   test('move with the cluster’s claims, and stay at their previous address for the drain time', async () => {
-    const addresses = new VipAllocator(RANGES.map(toVipRange))
+    const addresses = new VipAllocator(RANGES.map(cidrToVipRange))
     const l4lb = await start(addresses)
     put(record())
     await clock.advance(0)

@@ -3,8 +3,8 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { createSeededRandom } from '../../src/base/random.ts'
-import { loadDrains } from '../../src/monitor/drains.ts'
-import { decodeNodeSummary } from '../../src/monitor/node-summary.ts'
+import { loadDrainedBackendStore } from '../../src/monitor/drains.ts'
+import { decodeGossipedNodeStatus } from '../../src/monitor/node-summary.ts'
 import { ClusterTrafficAggregator } from '../../src/monitor/traffic/aggregate.ts'
 import { testContext } from '../context.ts'
 import { nodeId } from '../l4lb/records.ts'
@@ -18,13 +18,13 @@ const RESPONSE =
   '{"tally":[["web:80",{"requests":2,"failures":1,"open":3,"times":{"9":1}}]],"missing":[["00000000000000000000000000000002","it is starting"]]}'
 
 const decode = (json: string) =>
-  decodeNodeSummary({ kind: 5, schema: 1, key: '', value: Buffer.from(json) }, 3000)
+  decodeGossipedNodeStatus({ kind: 5, schema: 1, key: '', value: Buffer.from(json) }, 3000)
 
 test('drains.json and the summary record keep their formats', async () => {
   const ctx = testContext()
   const path = join(ctx.stateDirectory, 'drains.json')
   writeFileSync(path, DRAINS)
-  const drains = await loadDrains(ctx)
+  const drains = await loadDrainedBackendStore(ctx)
   writeFileSync(path, '')
   await drains.set('host', true)
   expect(readFileSync(path, 'utf8')).toBe(DRAINS)

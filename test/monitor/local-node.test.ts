@@ -4,10 +4,10 @@ import { Table } from '../../src/base/table.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { ClockSkewDetector } from '../../src/monitor/clock-skew.ts'
-import { loadDrains } from '../../src/monitor/monitor.ts'
+import { loadDrainedBackendStore } from '../../src/monitor/monitor.ts'
 import {
-  decodeNodeSummary,
-  NodeSummaryPublisher,
+  decodeGossipedNodeStatus,
+  NodeStatusPublisher,
   WHOLE_HOST_DRAIN_TARGET,
 } from '../../src/monitor/node-summary.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
@@ -33,7 +33,7 @@ it.each([
 })
 
 it('a summary changes with the failure rate, not with the traffic volume', () => {
-  const summary = new NodeSummaryPublisher()
+  const summary = new NodeStatusPublisher()
   const revisions = [
     [100, 0],
     [900, 1],
@@ -50,7 +50,7 @@ it('a summary changes with the failure rate, not with the traffic volume', () =>
   })
   expect(revisions).toEqual([1, 1, 1, 2, 2])
   const published = [...summary.records.snapshot.rows.values()].map((each) =>
-    decodeNodeSummary(each, 9),
+    decodeGossipedNodeStatus(each, 9),
   )
   expect(published).toMatchObject([{ failing: [{ service: 'web', percent: 20, sinceMs: 3 }] }])
 })
@@ -59,7 +59,7 @@ describe('a drain', () => {
   const [one, other] = [record(), record({ port: port(9090) })]
   async function open(stateDirectory: string) {
     const advertised = new Table<BackendRecord['key'], BackendRecord>()
-    const drains = await loadDrains({ ...testContext(), stateDirectory })
+    const drains = await loadDrainedBackendStore({ ...testContext(), stateDirectory })
     const records = drains.apply(advertised)
     const weightsOf = (...all: BackendRecord[]) => {
       advertised.replace(new Map(all.map((each) => [each.key, each])))

@@ -9,19 +9,19 @@ import type { BackendRecord } from '../../src/model/backend.ts'
 import type { MemberState, NodeId } from '../../src/model/node.ts'
 import {
   clusterRecordIdOf,
-  type OwnRecord,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  localGossipRecordIdOf,
   RECORD_KINDS,
 } from '../../src/model/record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { formatEndpoint } from '../../src/model/vip.ts'
 import { ClusterMonitor } from '../../src/monitor/collector.ts'
-import { handleDrainRequests } from '../../src/monitor/drain-requests.ts'
-import type { MonitorGossipApi, MonitorLoadBalancerApi } from '../../src/monitor/inputs.ts'
+import { registerDrainRpcHandlers } from '../../src/monitor/drain-requests.ts'
+import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../../src/monitor/inputs.ts'
 import {
-  encodeNodeSummary,
-  type NodeSummary,
-  NodeSummaryPublisher,
+  encodeGossipedNodeStatus,
+  type GossipedNodeStatus,
+  NodeStatusPublisher,
 } from '../../src/monitor/node-summary.ts'
 import { ip, nodeId, port, record, vip } from '../l4lb/records.ts'
 
@@ -35,9 +35,9 @@ export class Scene {
   isIsolated = false
   /** The result of the first node's probes. */
   isAccepted = true
-  readonly #members: MonitorGossipApi['members'] = new Table()
-  readonly #records: MonitorGossipApi['records'] = new Table()
-  readonly #backends: MonitorLoadBalancerApi['backends'] = new Table()
+  readonly #members: GossipApiForMonitor['members'] = new Table()
+  readonly #records: GossipApiForMonitor['records'] = new Table()
+  readonly #backends: LoadBalancerApiForMonitor['backends'] = new Table()
   readonly #published = new Map<NodeId | undefined, Map<string, BackendRecord>>()
   #tasks = 0
   #turning: NodeId | undefined
@@ -50,7 +50,7 @@ export class Scene {
     this.monitor = new ClusterMonitor(
       { clock, log: silentLog, random: createSeededRandom(1) },
       {
-        summary: new NodeSummaryPublisher(),
+        summary: new NodeStatusPublisher(),
         facts: async () => ({ problems: {} }),
         peers: {
           self: nodeId(1),
@@ -76,7 +76,7 @@ export class Scene {
         },
       },
     )
-    handleDrainRequests(this.monitor, { set: async () => {} })
+    registerDrainRpcHandlers(this.monitor, { set: async () => {} })
   }
 
   /** Completes the initial sync. Earlier changes count as predating the daemon. */
@@ -128,18 +128,18 @@ export class Scene {
     this.#turning = undefined
   }
 
-  publishSummary(host: number, summary: Partial<NodeSummary>): void {
+  publishSummary(host: number, summary: Partial<GossipedNodeStatus>): void {
     const zone = 'abc'[Math.floor((host - 1) / 3) % 3]
     this.publish(
       host,
-      encodeNodeSummary({ zone, problems: [], failing: [], drains: [], ...summary }),
+      encodeGossipedNodeStatus({ zone, problems: [], failing: [], drains: [], ...summary }),
     )
   }
 
-  publish(host: number, own: OwnRecord): void {
+  publish(host: number, own: LocalGossipRecord): void {
     const node = nodeId(host)
     this.#records.update([
-      [clusterRecordIdOf(node, ownRecordIdOf(own)), { ...own, node, version: 1 }],
+      [clusterRecordIdOf(node, localGossipRecordIdOf(own)), { ...own, node, version: 1 }],
     ])
   }
 }

@@ -5,10 +5,10 @@ import { Table } from '../../src/base/table.ts'
 import { PeerRpcEndpoint } from '../../src/gossip/rpc.ts'
 import type { Member, NodeId } from '../../src/model/node.ts'
 import { serviceKeyOf } from '../../src/model/vip.ts'
-import type { BackendTrafficCounters, MonitorLoadBalancerApi } from '../../src/monitor/inputs.ts'
+import type { BackendTrafficCounters, LoadBalancerApiForMonitor } from '../../src/monitor/inputs.ts'
 import { ClusterTrafficAggregator } from '../../src/monitor/traffic/aggregate.ts'
 import { toApiTrafficStatistics } from '../../src/monitor/traffic/counts.ts'
-import { TRAFFIC_HISTORY_SAMPLES, TrafficHistory } from '../../src/monitor/traffic/history.ts'
+import { TRAFFIC_HISTORY_SAMPLE_COUNT, TrafficHistory } from '../../src/monitor/traffic/history.ts'
 import { TrafficMeter } from '../../src/monitor/traffic/meter.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { ip, nodeId, port } from '../l4lb/records.ts'
@@ -40,11 +40,11 @@ describe('history', () => {
   it('has gaps for unmeasured steps, and no samples from the previous user of a slot', () => {
     const history = new TrafficHistory()
     for (let step = 0; step < 5; step++) history.add(new Map([['old', { requests: 5 }]]), IDLE)
-    for (let step = 0; step < TRAFFIC_HISTORY_SAMPLES; step++) history.add(new Map(), IDLE)
+    for (let step = 0; step < TRAFFIC_HISTORY_SAMPLE_COUNT; step++) history.add(new Map(), IDLE)
     history.add(new Map([['new', { requests: 2 }]]), IDLE)
     history.add(new Map(), undefined)
     const steps = history.of('new')
-    expect([steps.size, steps.has('0')]).toEqual([TRAFFIC_HISTORY_SAMPLES - 1, false])
+    expect([steps.size, steps.has('0')]).toEqual([TRAFFIC_HISTORY_SAMPLE_COUNT - 1, false])
     expect([...steps].filter(([, { requests }]) => requests)).toEqual([
       ['1', { requests: 2, failures: 0 }],
     ])
@@ -59,7 +59,7 @@ it('the meter counts neither old counters nor a reset as traffic', async () => {
     protocol: 'tcp',
     backends: [],
   } as const
-  const services: MonitorLoadBalancerApi['services'] = new Table()
+  const services: LoadBalancerApiForMonitor['services'] = new Table()
   services.update([[serviceKeyOf(service), service]])
   let rows: BackendTrafficCounters[] = []
   const statistics = async () => new Map([[serviceKeyOf(service), rows]])

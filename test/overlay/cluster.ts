@@ -15,7 +15,7 @@ import { deriveVtepMac } from '../../src/model/mac.ts'
 import {
   type Network,
   type NetworkName,
-  type NetworkRange,
+  type OverlayAddressRange,
   type NodeSubnet,
   parseNetworkId,
   parseNetworkName,
@@ -25,7 +25,7 @@ import {
 } from '../../src/model/network.ts'
 import { type NodeId, parseNodeId } from '../../src/model/node.ts'
 import { NetworkCatalog } from '../../src/overlay/networks/registry.ts'
-import type { Peer } from '../../src/overlay/peers/peer.ts'
+import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
 
 /** Returns a deterministic node id for an index. */
 export function nodeIdOf(index: number): NodeId {
@@ -46,7 +46,7 @@ export function networkOf(name: string, ranges: readonly string[], generation = 
   return { id, name: parsed, ranges: ranges.map(rangeOf) }
 }
 
-function rangeOf(text: string): NetworkRange {
+function rangeOf(text: string): OverlayAddressRange {
   const [block = '', length] = text.split(' ')
   return { cidr: cidr(block), blockLength: Number(length) }
 }
@@ -105,8 +105,8 @@ export function attachedOf(
 export function peerOf(
   number: number,
   networks: readonly Network[] = [DCOS],
-  changes: Partial<Peer> = {},
-): Peer {
+  changes: Partial<OverlayPeer> = {},
+): OverlayPeer {
   const node = nodeIdOf(number)
   const [high, low] = [number >> 8, number & 255]
   return {

@@ -6,7 +6,7 @@ import { createPrivateKey } from 'node:crypto'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { ClusterSecret } from '../../src/model/node.ts'
+import type { ClusterKeyDerivationHandle } from '../../src/model/node.ts'
 import {
   decodeKeyAdvertisement,
   deriveEspSecret,
@@ -55,12 +55,12 @@ test('encodes and decodes the key advertisement', () => {
 test('derives the ESP secret', () => {
   const der = Buffer.from(`302e020100300506032b656e04220420${'11'.repeat(32)}`, 'hex')
   const privateKey = createPrivateKey({ key: der, format: 'der', type: 'pkcs8' })
-  const derive: ClusterSecret['derive'] = ({ purpose, lengthBytes }) =>
+  const derive: ClusterKeyDerivationHandle['derive'] = ({ purpose, lengthBytes }) =>
     Buffer.alloc(lengthBytes, purpose)
   const bytes = deriveEspSecret({
     own: { number: 1, hex: 'ab'.repeat(32), privateKey },
     theirs: { number: 2, hex: '09'.padEnd(64, '0') },
-    secret: { derive } as ClusterSecret,
+    secret: { derive } as ClusterKeyDerivationHandle,
     sender: nodeIdOf(1),
     receiver: nodeIdOf(2),
     isSender: true,

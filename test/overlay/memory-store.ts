@@ -2,7 +2,7 @@
 import { NavstarError } from '../../src/base/errors.ts'
 import type { KeyValueStore, VersionedValue } from '../../src/overlay/store/store.ts'
 import { getParentPath, StoreWatchListeners } from '../../src/overlay/store/store.ts'
-import type { StoreRequest } from '../../src/overlay/subnets/schema.ts'
+import type { KeyValueStoreRequest } from '../../src/overlay/subnets/schema.ts'
 
 class Entry {
   value: string
@@ -58,7 +58,7 @@ export class MemoryTree {
   }
 
   /** Executes a request of the allocation engine. */
-  execute(request: StoreRequest): VersionedValue | undefined {
+  execute(request: KeyValueStoreRequest): VersionedValue | undefined {
     const { path } = request
     switch (request.kind) {
       case 'read':

@@ -4,13 +4,13 @@
  * name.
  */
 import type { GossipEngineEffect, GossipEngineInput } from '../../src/gossip/engine/effects.ts'
-import { decodeAddressClaim, VipAllocator } from '../../src/l4lb/vips/allocator.ts'
-import { LocalAddressClaims, type SavedAddressClaims } from '../../src/l4lb/vips/claims.ts'
+import { decodeVipAddressReservation, VipAllocator } from '../../src/l4lb/vips/allocator.ts'
+import { LocalVipAddressReservations, type SavedVipAddressReservations } from '../../src/l4lb/vips/claims.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
-  type OwnRecordId,
+  type LocalGossipRecordId,
   RECORD_KINDS,
 } from '../../src/model/record.ts'
 import type { Host } from './host.ts'
@@ -27,7 +27,7 @@ const TURN_MS = 1
 /** The VIP allocation state of one daemon. */
 interface Allocation {
   readonly book: VipAllocator
-  readonly claims: LocalAddressClaims
+  readonly claims: LocalVipAddressReservations
   /** The VIP name of each backend record in the cluster. */
   readonly backends: Map<ClusterRecordId, string>
   isComplete: boolean
@@ -38,7 +38,7 @@ interface Allocation {
 export class Addresses implements Watcher {
   readonly #simulation: Simulation
   readonly #allocations = new Map<Host, Allocation>()
-  readonly #kept = new Map<Host, SavedAddressClaims>()
+  readonly #kept = new Map<Host, SavedVipAddressReservations>()
 
   constructor(simulation: Simulation) {
     this.#simulation = simulation
@@ -47,7 +47,7 @@ export class Addresses implements Watcher {
   /** Adds or removes a host's backend for the name with this index. */
   change(host: Host, index: number): void {
     const name = NAMES[index % NAMES.length] ?? ''
-    const id = `${RECORD_KINDS.backends}/${name}` as OwnRecordId
+    const id = `${RECORD_KINDS.backends}/${name}` as LocalGossipRecordId
     const isUp = !host.own.has(id)
     const record = { kind: RECORD_KINDS.backends, schema: 1, key: name, value: new Uint8Array(4) }
     this.#simulation.publish(host, [[id, isUp ? record : undefined]])
@@ -58,7 +58,7 @@ export class Addresses implements Watcher {
   onStarted(host: Host): void {
     if (host.node === undefined) return
     const book = new VipAllocator(RANGES)
-    const claims = new LocalAddressClaims({
+    const claims = new LocalVipAddressReservations({
       self: host.node,
       addresses: book,
       coolDownMs: COOL_DOWN_MS,
@@ -141,7 +141,7 @@ export class Addresses implements Watcher {
   ): void {
     const node = id.slice(0, 32) as ClusterRecord['node']
     const [, , name = ''] = /^([46])\/(.+)$/.exec(key) ?? []
-    const claim = record && decodeAddressClaim(record).claim
+    const claim = record && decodeVipAddressReservation(record).claim
     book.claim([{ family: 4, name, node, claim }])
   }
 

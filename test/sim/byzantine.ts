@@ -4,7 +4,7 @@ import type {
   AliveMessage,
   EvictionMessage,
   Message,
-  RecordDelta,
+  NodeRecordsDelta,
   SuspectMessage,
   VersionedRecord,
 } from '../../src/gossip/wire/messages.ts'
@@ -76,7 +76,7 @@ export class Tamperer {
     return old === undefined || this.#random.next() < 0.8 ? [] : [old]
   }
 
-  #alterDelta(delta: RecordDelta): RecordDelta {
+  #alterDelta(delta: NodeRecordsDelta): NodeRecordsDelta {
     const { signedDigest, records } = delta
     switch (this.#below(7)) {
       case 0:

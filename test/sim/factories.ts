@@ -2,9 +2,9 @@
 
 import type { GossipEngineOptions } from '../../src/gossip/engine/context.ts'
 import type { GossipEngine } from '../../src/gossip/engine/engine.ts'
-import type { Signer } from '../../src/gossip/wire/messages.ts'
+import type { MessageSigner } from '../../src/gossip/wire/messages.ts'
 
 export type OpenEngine = (options: GossipEngineOptions) => GossipEngine
 
 /** Creates the signer for an identity name. The same name must give the same identity. */
-export type CreateSigner = (identity: string) => Signer
+export type CreateSigner = (identity: string) => MessageSigner

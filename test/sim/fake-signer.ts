@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto'
 import type {
   SignedMessage,
   SignedRecordSetDigest,
-  Signer,
+  MessageSigner,
   UnsignedMessage,
 } from '../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../src/model/node.ts'
@@ -17,7 +17,7 @@ const NO_CERTIFICATE = new Uint8Array(0)
 const genuine = new WeakMap<object, Uint8Array>()
 
 /** Creates the signer for an identity name, e.g. `7/n12/1`. */
-export function createFakeSigner(identity: string): Signer {
+export function createFakeSigner(identity: string): MessageSigner {
   const publicKey = new Uint8Array(createHash('sha256').update(`sim ${identity}`).digest())
   const node = idOf(publicKey)
   return {

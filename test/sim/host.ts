@@ -3,22 +3,22 @@
 import type { GossipEngineInput } from '../../src/gossip/engine/effects.ts'
 import type { GossipEngine } from '../../src/gossip/engine/engine.ts'
 import type { Timer } from '../../src/gossip/engine/timers.ts'
-import type { AliveMessage, Signer } from '../../src/gossip/wire/messages.ts'
+import type { AliveMessage, MessageSigner } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
 import type { NodeId } from '../../src/model/node.ts'
-import type { OwnRecord, OwnRecordId } from '../../src/model/record.ts'
+import type { LocalGossipRecord, LocalGossipRecordId } from '../../src/model/record.ts'
 import { View } from './views.ts'
 
 /** The state that survives a crash. */
 export interface Disk {
-  readonly signer: Signer
+  readonly signer: MessageSigner
   readonly incarnation: number
   readonly version: number
   readonly members: readonly AliveMessage[]
 }
 
 /** Changes of a host's own records. An undefined record is a deletion. */
-export type Changes = readonly (readonly [OwnRecordId, OwnRecord | undefined])[]
+export type Changes = readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[]
 
 /** The state of a host. Only the simulation modifies it. */
 export class Host {
@@ -30,7 +30,7 @@ export class Host {
   /** The number of identities so far. Losing the disk creates a new one. */
   identity = 0
   engine: GossipEngine | undefined
-  signer: Signer | undefined
+  signer: MessageSigner | undefined
   disk: Disk | undefined
   /** The offset of the host's monotonic clock from the simulation's time. */
   clockOffsetMs = 0
@@ -46,7 +46,7 @@ export class Host {
   queuedDueMs: number = Number.POSITIVE_INFINITY
   tick: Timer | undefined
   /** The records that the host publishes. They survive restarts of the daemon. */
-  readonly own: Map<OwnRecordId, OwnRecord> = new Map()
+  readonly own: Map<LocalGossipRecordId, LocalGossipRecord> = new Map()
   /** True once the current run has published all of {@link own}. */
   isPublished = false
   /** True if the host tampers with its outgoing messages. */

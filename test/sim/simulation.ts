@@ -10,7 +10,7 @@ import type { GossipEngineEffect, GossipEngineInput } from '../../src/gossip/eng
 import { GossipEngine } from '../../src/gossip/engine/engine.ts'
 import type { GossipEngineSettings } from '../../src/gossip/engine/settings.ts'
 import { type Timer, TimerQueue } from '../../src/gossip/engine/timers.ts'
-import type { AliveMessage, SignedMessage, Signer } from '../../src/gossip/wire/messages.ts'
+import type { AliveMessage, SignedMessage, MessageSigner } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import type { Tamperer } from './byzantine.ts'
@@ -112,7 +112,7 @@ export class Simulation {
   }
 
   /** Returns the signer for the host's next start. */
-  #signerOf(host: Host): Signer {
+  #signerOf(host: Host): MessageSigner {
     const { createSigner = createFakeSigner, seed } = this.options
     host.signer ??= createSigner(`${seed}/${host.index}/${++host.identity}`)
     return host.signer
@@ -133,7 +133,7 @@ export class Simulation {
   }
 
   /** Wraps a signer, so that the watchers are notified of every signature. */
-  #listenTo(host: Host, signer: Signer): Signer {
+  #listenTo(host: Host, signer: MessageSigner): MessageSigner {
     return {
       ...signer,
       sign: (signedMessage) => {

@@ -1,6 +1,6 @@
 /** Generates realistic records and random changes to them. */
 import type { Random } from '../../src/base/random.ts'
-import { type OwnRecord, ownRecordIdOf, RECORD_KINDS } from '../../src/model/record.ts'
+import { type LocalGossipRecord, localGossipRecordIdOf, RECORD_KINDS } from '../../src/model/record.ts'
 import type { Changes, Host } from './host.ts'
 import { below, oneOf } from './random.ts'
 import type { Simulation } from './simulation.ts'
@@ -12,7 +12,7 @@ const KEYS_PER_KIND = 8
 const LARGE_BYTES = 90_000
 
 /** Returns a record with a random value. */
-export function randomRecord(random: Random, sizeBytes: number): OwnRecord {
+export function randomRecord(random: Random, sizeBytes: number): LocalGossipRecord {
   const kind = oneOf(random, KINDS)
   const key = `tcp/named:/web-${below(random, KEYS_PER_KIND)}@marathon:80`
   return { kind, schema: 1, key, value: randomBytes(random, sizeBytes) }
@@ -36,7 +36,7 @@ function drawChange(random: Random, host: Host): Changes[number] {
   if (ids.length > 2 && random.next() < 0.35) return [oneOf(random, ids), undefined]
   const isLarge = random.next() < 0.01
   const record = randomRecord(random, isLarge ? LARGE_BYTES : 8 + below(random, 300))
-  return [ownRecordIdOf(record), record]
+  return [localGossipRecordIdOf(record), record]
 }
 
 /** Makes each host change its records at random times until the end of the run. */

@@ -8,7 +8,7 @@ import {
   type NftOperation,
   type NftSetSpec,
   type NftTable,
-  packedKeyBytesOf,
+  computeSetKeySizeBytes,
 } from '../../src/kernel/nftables.ts'
 import type { ErrnoName } from './errno.ts'
 import { splitHex } from './hex.ts'
@@ -157,7 +157,7 @@ export class FakeNftTable {
     if (found === undefined || !hasMatchingLengths(found.spec, step, isAdding)) return 'EINVAL'
     const elements = new Map(found.elements)
     const values = isAdding ? valuesOf(step) : []
-    for (const [index, key] of splitHex(step.keys, packedKeyBytesOf(found.spec)).entries()) {
+    for (const [index, key] of splitHex(step.keys, computeSetKeySizeBytes(found.spec)).entries()) {
       const error = isAdding
         ? this.#addElement(step.set, elements, { key, value: values[index] ?? '' })
         : deleteElement(elements, key)

@@ -10,7 +10,7 @@ import {
   type NftSetDumpRequest,
   type NftTable,
   type PackedNftSetElements,
-  packedKeyBytesOf,
+  computeSetKeySizeBytes,
 } from '../../src/kernel/nftables.ts'
 import { type OperationResult, runKernelRead } from '../../src/kernel/operation.ts'
 import { type ErrnoName, toOperationResult } from './errno.ts'
@@ -86,7 +86,7 @@ function isStep(operation: NftOperation): operation is Step {
 function assertWhole(operation: NftOperation): void {
   if (operation.kind !== 'addElements' && operation.kind !== 'deleteElements') return
   const { keys, values, setSpec } = operation
-  const count = keys.length / packedKeyBytesOf(setSpec)
+  const count = keys.length / computeSetKeySizeBytes(setSpec)
   const valueCount = values === undefined ? count : values.length / (setSpec.valueLength ?? 0)
   if (Number.isInteger(count) && valueCount === count) return
   throw Object.assign(new Error('no whole elements'), { code: 'INVALID_ARGUMENT' })

@@ -8,7 +8,7 @@ import type {
   Route,
   RouteOperation,
   RoutingRule,
-  Rtnetlink,
+  RtnetlinkApi,
 } from '../../src/kernel/routes.ts'
 import { isIpv4 } from '../../src/model/ip.ts'
 import { toOperationResult } from './errno.ts'
@@ -18,7 +18,7 @@ import { changeLinks, changeRows, type Outcome, type RouteState } from './links.
 export type FakeRouteState = Pick<RouteState, 'links' | 'addresses' | 'routes'> &
   Partial<RouteState>
 
-export class FakeRouteTables implements Rtnetlink {
+export class FakeRouteTables implements RtnetlinkApi {
   #state: RouteState
 
   constructor(state: FakeRouteState) {

@@ -1,9 +1,9 @@
 /** In-memory network sysctls. */
 import { NavstarError } from '../../src/base/errors.ts'
-import type { Sysctls } from '../../src/kernel/sysctls.ts'
+import type { SysctlApi } from '../../src/kernel/sysctls.ts'
 
 /** Only the sysctls passed to the constructor exist. Writing any other fails with ENOENT. */
-export class FakeSysctls implements Sysctls {
+export class FakeSysctls implements SysctlApi {
   readonly #texts: Map<string, string>
 
   constructor(texts: Readonly<Record<string, string>>) {

@@ -5,27 +5,27 @@
 import type { OperationResult } from '../../src/kernel/operation.ts'
 import {
   type EspPolicy,
-  type EspState,
+  type EspSecurityAssociation,
   formatPolicySelector,
   formatSaId,
   type IpsecXfrmApi,
-  type ObservedEspState,
+  type ObservedEspSecurityAssociation,
   type XfrmOperation,
 } from '../../src/kernel/xfrm.ts'
 import { type ErrnoName, toOperationResult } from './errno.ts'
 
 export class FakeXfrm implements IpsecXfrmApi {
-  readonly #states = new Map<string, ObservedEspState>()
+  readonly #states = new Map<string, ObservedEspSecurityAssociation>()
   readonly #policies = new Map<string, EspPolicy>()
   readonly #hasEsp: boolean
   /** Every SA that was ever added, in order. */
-  readonly made: EspState[] = []
+  readonly made: EspSecurityAssociation[] = []
 
   constructor({ hasEsp = true }: { readonly hasEsp?: boolean } = {}) {
     this.#hasEsp = hasEsp
   }
 
-  async states(requestId: number): Promise<readonly ObservedEspState[]> {
+  async states(requestId: number): Promise<readonly ObservedEspSecurityAssociation[]> {
     return [...this.#states.values()].filter((state) => state.requestId === requestId)
   }
 

@@ -1,6 +1,6 @@
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
-import type { PlanReport } from '../../src/api/routes/plan.ts'
+import type { UnappliedKernelChanges } from '../../src/api/routes/plan.ts'
 import type {
   ClusterEvent,
   ClusterNodesView,
@@ -137,7 +137,7 @@ function Services({ host }: { host: string }): VNode {
  */
 function Plan({ host }: { host: string }): VNode {
   const [refreshCount, setRefreshCount] = useState(0)
-  const result = useApiFetch<PlanReport>(appendQueryString('plan', { node: host }), refreshCount)
+  const result = useApiFetch<UnappliedKernelChanges>(appendQueryString('plan', { node: host }), refreshCount)
   const plan = result.value
   const refreshButton = (
     <button type="button" class="button" onClick={() => setRefreshCount(refreshCount + 1)}>

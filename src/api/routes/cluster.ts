@@ -9,7 +9,7 @@ import {
   buildClusterOverview,
   type ClusterMonitor,
   describeService,
-  listDrains,
+  listDrainedHostsAndBackends,
   listServices,
   queryTrafficHistory,
   requestDrain,
@@ -34,7 +34,7 @@ export function createClusterRoutes(monitor: ClusterMonitor, zone: string): ApiR
       describeService(monitor, query.get('name') ?? '', zone),
     '/v1/navstar/cluster/history': (query) => queryTrafficHistory(monitor, query.get('name') ?? ''),
     '/v1/navstar/cluster/nodes': async () => ({ nodes: (await monitor.assess()).nodes }),
-    '/v1/navstar/cluster/drains': () => listDrains(monitor),
+    '/v1/navstar/cluster/drains': () => listDrainedHostsAndBackends(monitor),
     'POST /v1/navstar/cluster/drains': (_query, body) => requestDrain(monitor, body),
     '/v1/nodes': () => dcosNodes(monitor),
   }

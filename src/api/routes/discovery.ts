@@ -9,9 +9,9 @@ import type { DaemonConfig } from '../../config/config.ts'
 import { DEFAULT_AGENT_URL } from '../../discovery/config.ts'
 import type {
   AgentPollStatus,
-  MastersStatus,
+  MasterConnectionStatus,
   MasterWatcher,
-  NodeTasks,
+  LocalTaskSources,
   TaskSourceStatus,
 } from '../../discovery/discovery.ts'
 
@@ -112,7 +112,7 @@ function describeLeader({
   source: from,
   state,
   ...status
-}: MastersStatus['leader']): MesosSourceView {
+}: MasterConnectionStatus['leader']): MesosSourceView {
   const { sinceWallMs, leaderSinceWallMs, problem, leader: known } = status
   const leader = known && { leader: stripScheme(known) }
   if (state === 'current' && leader !== undefined) {
@@ -125,7 +125,7 @@ function describeLeader({
   return { source: 'leader', from, state, since, ...leader, ...(problem && describeError(problem)) }
 }
 
-function describeStream({ leader, ...status }: MastersStatus['stream']): MesosSourceView {
+function describeStream({ leader, ...status }: MasterConnectionStatus['stream']): MesosSourceView {
   const from = leader === undefined ? 'no leader' : stripScheme(leader)
   const { state, staleSinceWallMs, wasCurrent, lastError } = status
   if (staleSinceWallMs === undefined) return { source: 'stream', from, state: 'current' }
@@ -183,13 +183,13 @@ export interface TaskSourceView {
  * Task discovery from Docker and from the YAML file of static services, with the configured paths
  * of Docker's socket and of that file.
  */
-export interface DockerAndFileTaskSources extends Pick<NodeTasks, TaskSourceView['source']> {
+export interface DockerAndFileTaskSources extends Pick<LocalTaskSources, TaskSourceView['source']> {
   readonly config: Pick<DaemonConfig, TaskSourceView['source']>
 }
 
 /** Returns the status of task discovery from Docker and from the services file, in that order. */
 export function describeDockerAndFileSources(
-  discovery: Pick<NodeTasks, TaskSourceView['source']>,
+  discovery: Pick<LocalTaskSources, TaskSourceView['source']>,
   config: DockerAndFileTaskSources['config'],
 ): readonly TaskSourceView[] {
   return (['docker', 'services'] as const).map((source) => {

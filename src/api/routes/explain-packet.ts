@@ -8,7 +8,7 @@ import type { RunningBalancer } from '../../l4lb/l4lb.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import { parsePort, parseProtocol } from '../../model/port.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import type { Overlay, PacketExplanation, PacketQuery } from '../../overlay/overlay.ts'
+import type { Overlay, PacketExplanation, PacketToExplain } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** An address, and the container, node or network to which it belongs. */
@@ -44,7 +44,7 @@ export function createExplainPacketRoutes(components: PacketRouteInputs): ApiRou
   return { '/v1/navstar/explain': (query) => explainPacket(components, parseQuery(query)) }
 }
 
-function explainPacket({ overlay, l4lb }: PacketRouteInputs, packet: PacketQuery) {
+function explainPacket({ overlay, l4lb }: PacketRouteInputs, packet: PacketToExplain) {
   const attempt = `explain a packet from ${packet.from} to ${packet.to}`
   if (overlay === undefined) {
     const cause = 'this node has no overlay networks'
@@ -122,7 +122,7 @@ function describeRule({ rule, from, to, destinations, isMasqueraded }: PacketExp
   return reasons[rule] + hidden
 }
 
-function parseQuery(query: URLSearchParams): PacketQuery {
+function parseQuery(query: URLSearchParams): PacketToExplain {
   const port = query.get('port')
   const number = port === null ? undefined : parsePort(port)
   const protocol = parseProtocol(query.get('protocol') ?? 'tcp')

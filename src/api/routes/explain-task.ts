@@ -9,9 +9,9 @@ import type { Table } from '../../base/table.ts'
 import type { LocalMesosAgent } from '../../discovery/discovery.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
 import {
-  explainPortBackendStatus,
-  type LiteralVipAddressPolicy,
-  type PortBackendStatus,
+  explainTaskPortBackendStatus,
+  type FixedVipAddressPolicy,
+  type TaskPortBackendStatus,
 } from '../../l4lb/l4lb.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
@@ -31,7 +31,7 @@ export interface LocalTaskView extends Pick<Task, 'name' | 'phase' | 'health' | 
   readonly agentIp: string
   /** The IP addresses of the task's container, as opposed to the address of its host. */
   readonly addresses: readonly string[]
-  readonly ports: readonly PortBackendStatus[]
+  readonly ports: readonly TaskPortBackendStatus[]
 }
 
 /** A VIP backend that a node of the cluster publishes by gossip. */
@@ -81,7 +81,7 @@ export interface ExplainTaskDependencies extends DockerAndFileTaskSources {
   readonly tasks: Table<TaskKey, Task>
   readonly mesos: Pick<LocalMesosAgent, 'agentUrl' | 'status'>
   readonly gossip: Pick<Gossip, 'members'>
-  readonly rules: LiteralVipAddressPolicy
+  readonly rules: FixedVipAddressPolicy
   /** The VIP backends that all nodes publish by gossip. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
 }
@@ -90,7 +90,7 @@ export function createExplainTaskRoutes(components: ExplainTaskDependencies): Ap
   return {
     '/v1/navstar/mesos/tasks': (query) => {
       const task = query.get('task')
-      if (task !== null && task !== '') return explainTasks(task, components)
+      if (task !== null && task !== '') return explainTaskBackendStatus(task, components)
       const cause = 'which task? Add ?task=ID'
       throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'explain a task', cause })
     },
@@ -102,7 +102,7 @@ export function createExplainTaskRoutes(components: ExplainTaskDependencies): Ap
  * `<framework id>/<task id>` or a task name, or a unique prefix of one of these. Names are known
  * only for the tasks on this node.
  */
-export function /*@rename explainTaskBackendStatus*/ explainTasks(
+export function explainTaskBackendStatus(
   query: string,
   components: ExplainTaskDependencies,
 ): TaskExplanations {
@@ -164,9 +164,9 @@ function explain(
   }
 }
 
-function describeLocalTask(task: Task, rules: LiteralVipAddressPolicy): LocalTaskView {
+function describeLocalTask(task: Task, rules: FixedVipAddressPolicy): LocalTaskView {
   const { name, phase, health, runtime, agentIp, addresses, frameworkName: framework } = task
-  const ports = explainPortBackendStatus(task, rules)
+  const ports = explainTaskPortBackendStatus(task, rules)
   return { name, framework, phase, health, runtime, agentIp, addresses, ports }
 }
 

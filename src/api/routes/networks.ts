@@ -9,12 +9,12 @@ import type { Gossip } from '../../gossip/gossip.ts'
 import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
-import { type NetworkJson, toNetworkJson } from '../../overlay/config.ts'
+import { type NetworkDefinitionJson, toNetworkDefinitionJson } from '../../overlay/config.ts'
 import type { Overlay } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A network as `navstar networks list` shows it. */
-export interface NetworkView extends NetworkJson {
+export interface NetworkView extends NetworkDefinitionJson {
   /** An identifier of the overlay network that changes whenever its address ranges change. */
   readonly id: string
   /** The number of nodes that lease a subnet of this network. */
@@ -85,7 +85,7 @@ export function describeOverlayStatus({
   networks,
   peers,
   problems,
-}: OverlayStateReader): OverlayStatusView {
+}: OverlayNetworksAndLeases): OverlayStatusView {
   return {
     networks: networks.table.snapshot.rows.size,
     nodes: peers.peers.snapshot.rows.size,
@@ -94,7 +94,7 @@ export function describeOverlayStatus({
 }
 
 /** The read-only parts of the overlay component that the API's network routes use. */
-export interface /*@rename OverlayNetworksAndLeases*/ OverlayStateReader
+export interface OverlayNetworksAndLeases
   extends Pick<Overlay, 'networks' | 'problems'> {
   readonly allocation: Pick<Overlay['allocation'], 'ownSubnets' | 'vteps'>
   readonly addresses: Pick<Overlay['addresses'], 'usage'>
@@ -107,7 +107,7 @@ interface NetworkRouteInputs {
   /** Returns this node's underlay address, or undefined until it is known. */
   readonly nodeIp: () => Ip | undefined
   /** Read access to overlay networks and leases. Undefined unless navstar manages the overlay. */
-  readonly overlay: OverlayStateReader | undefined
+  readonly overlay: OverlayNetworksAndLeases | undefined
 }
 
 /**
@@ -144,7 +144,7 @@ export function createOverlayNetworkRoutes(components: NetworkRouteInputs): ApiR
   }
 }
 
-function requireOverlay({ overlay }: NetworkRouteInputs): OverlayStateReader {
+function requireOverlay({ overlay }: NetworkRouteInputs): OverlayNetworksAndLeases {
   if (overlay !== undefined) return overlay
   const hint = 'This node has no overlay networks: set --overlay-store.'
   throw new NavstarError('ADMIN_NOT_FOUND', { attempt: 'access overlay networks', hint })
@@ -164,7 +164,7 @@ function parseObject(body: unknown): Readonly<Record<string, unknown>> {
 function networkView(network: Network, nodes: readonly NetworkNodeView[]): NetworkView {
   const leases = nodes.flatMap((node) => node.leases)
   const used = leases.reduce((sum, lease) => sum + (lease.used ?? 0), 0)
-  return { ...toNetworkJson(network), id: network.id, nodes: nodes.length, used }
+  return { ...toNetworkDefinitionJson(network), id: network.id, nodes: nodes.length, used }
 }
 
 /** Lists the nodes that lease subnets of a network, starting with this node. */
@@ -196,7 +196,7 @@ interface LeasedSubnet extends Pick<NodeSubnet, 'networkId' | 'subnets'> {
 
 function localLeases(
   { gossip: { self: id }, nodeIp }: NetworkRouteInputs,
-  { allocation, addresses, tunnel }: OverlayStateReader,
+  { allocation, addresses, tunnel }: OverlayNetworksAndLeases,
 ): NodeLeases {
   const usage = addresses.usage.snapshot.rows
   const vtep = allocation.vteps.snapshot.rows.get(id)

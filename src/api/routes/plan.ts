@@ -12,7 +12,7 @@ import { listVipProblems } from './vips.ts'
  * The output of `navstar plan`: the desired load balancer state, and the operations that would
  * bring the kernel and `navstar-dns` up to date, as lines of text.
  */
-export interface PlanReport {
+export interface UnappliedKernelChanges {
   readonly dataplane: { readonly kind: string; readonly reason: string }
   readonly desired: readonly string[]
   readonly operations: readonly string[]
@@ -24,7 +24,7 @@ type PlanInputs = Pick<
   'config' | 'discovery' | 'l4lb' | 'overlay' | 'dns' | 'zones'
 >
 
-export async function computeUnappliedKernelChanges(components: PlanInputs): Promise<PlanReport> {
+export async function computeUnappliedKernelChanges(components: PlanInputs): Promise<UnappliedKernelChanges> {
   const { config, discovery, l4lb, overlay, dns, zones } = components
   const { kind, reason } = l4lb.dataplaneSwitch.choice
   const services = new Map(l4lb.services.snapshot.rows)

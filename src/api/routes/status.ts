@@ -91,7 +91,7 @@ const DRIFT_REPORT_MS = 300_000
  * Returns a function that reads this node's hostname, zone, version, dataplane and current
  * problems. The cluster monitor calls it periodically and gossips the result to all peers.
  */
-export function /*@rename createLocalNodeStatusReader*/ createLocalStatusReader(
+export function createLocalNodeStatusReader(
   components: DaemonComponents,
 ): () => Promise<LocalNodeStatus> {
   const { config, clock, discovery, l4lb, dns, overlay, state, refusedConfig } = components

@@ -4,7 +4,7 @@
  */
 
 import { NavstarError, type Problem } from '../../base/errors.ts'
-import type { BackendStatistics, RunningBalancer, ServiceStatus } from '../../l4lb/l4lb.ts'
+import type { BackendStatistics, RunningBalancer, ServiceProgrammingStatus } from '../../l4lb/l4lb.ts'
 import { formatEndpoint, formatVipOptions, type Service, serviceKeyOf } from '../../model/vip.ts'
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
@@ -111,14 +111,14 @@ function vipsView({ l4lb, config, zones }: VipRouteInputs): VipsView {
 function findServices(
   l4lb: RunningBalancer,
   matches: (service: Service) => boolean,
-): ServiceStatus[] {
+): ServiceProgrammingStatus[] {
   return [...l4lb.services.snapshot.rows].flatMap(([key, service]) =>
     matches(service) ? (l4lb.statusOf(key) ?? []) : [],
   )
 }
 
 function describeVip(
-  { service, isServed, error }: ServiceStatus,
+  { service, isServed, error }: ServiceProgrammingStatus,
   zone: string,
 ): Omit<VipView, 'backends'> {
   const state = isServed ? 'served' : error === undefined ? 'pending' : 'failed'
@@ -155,7 +155,7 @@ async function detailsView(components: VipRouteInputs, query: string): Promise<V
 
 function describeVipDetails(
   { l4lb, config, clock }: VipRouteInputs,
-  status: ServiceStatus,
+  status: ServiceProgrammingStatus,
   counted: readonly BackendStatistics[],
 ): VipDetails {
   const { service } = status

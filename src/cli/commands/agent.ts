@@ -17,7 +17,7 @@ import { createJournalStream, createLog, type Log, type LogLevel } from '../../b
 import { VERSION } from '../../base/paths.ts'
 import { systemRandom } from '../../base/random.ts'
 import { Scope } from '../../base/scope.ts'
-import type { StateWriter } from '../../base/state-dir.ts'
+import type { StateFileWriter } from '../../base/state-dir.ts'
 import { composeConfig, type DaemonConfig } from '../../config/config.ts'
 import {
   type ConfigFile,
@@ -25,7 +25,7 @@ import {
   decodeLastGoodConfig,
   type EffectiveOptionValue,
   encodeLastGoodConfig,
-  listEffectiveSettings,
+  listEffectiveOptionValues,
 } from '../../config/load.ts'
 import { startDaemon } from '../../daemon/daemon.ts'
 import { notifySystemd } from '../../kernel/systemd.ts'
@@ -91,7 +91,7 @@ class ConfigLoader {
    * Saves a configuration with which the daemon started successfully, as a fallback for later
    * starts.
    */
-  async saveLastGood(good: Configuration, state: StateWriter): Promise<void> {
+  async saveLastGood(good: Configuration, state: StateFileWriter): Promise<void> {
     this.lastGood = good
     const path = this.#lastGoodPath
     const text = encodeLastGoodConfig(good.file)
@@ -132,10 +132,10 @@ class ConfigLoader {
 
 async function buildConfiguration(sources: ConfigSources): Promise<Configuration> {
   const all = await addDetectedNodeIp(sources)
-  return { file: sources.file, config: composeConfig(all), settings: listEffectiveSettings(all) }
+  return { file: sources.file, config: composeConfig(all), settings: listEffectiveOptionValues(all) }
 }
 
-export const /*@rename runDaemonCommand*/ agentCommand: CliCommand = {
+export const runDaemonCommand: CliCommand = {
     name: 'agent',
     summary: 'Run the daemon of this node',
     description: [

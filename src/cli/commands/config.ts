@@ -8,7 +8,7 @@ import { buildConfigSchema, composeConfig } from '../../config/config.ts'
 import {
   DEFAULT_CONFIG_PATH,
   type EffectiveOptionValue,
-  listEffectiveSettings,
+  listEffectiveOptionValues,
 } from '../../config/load.ts'
 import {
   checkServicesFile,
@@ -75,7 +75,7 @@ async function detectSettings(args: ParsedArgs): Promise<readonly EffectiveOptio
     mesos.agentUrl === 'auto' ? await findLocalAgentUrl(mesos, silentLog) : mesos.agentUrl
   const usesSourceAddress = nodeIp === undefined && agentUrl === undefined
   const ip = usesSourceAddress ? await findDefaultSourceAddress(gossip.listen.address) : undefined
-  return listEffectiveSettings(ip === undefined ? sources : { ...sources, host: { ip } })
+  return listEffectiveOptionValues(ip === undefined ? sources : { ...sources, host: { ip } })
 }
 
 function settingsText(settings: readonly EffectiveOptionValue[]): string {

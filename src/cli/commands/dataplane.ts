@@ -6,7 +6,7 @@
 import { Registry } from 'prom-client'
 import { fetchApi } from '../../api/client.ts'
 import type { DataplaneView } from '../../api/routes/dataplane.ts'
-import { formatErrorCodeAndMessage, type PlanReport } from '../../api/routes/plan.ts'
+import { formatErrorCodeAndMessage, type UnappliedKernelChanges } from '../../api/routes/plan.ts'
 import { systemClock } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -18,7 +18,7 @@ import { startDiscovery } from '../../discovery/discovery.ts'
 import {
   type DataplaneSwitchResult,
   dryRunFromBackendRecords,
-  readReservedAddresses,
+  readAddressesForbiddenForVips,
   selectDataplane,
   watchTaskBackends,
 } from '../../l4lb/l4lb.ts'
@@ -134,7 +134,7 @@ async function runPlan(args: ParsedArgs): Promise<number> {
   })
 }
 
-async function loadPlan(args: ParsedArgs): Promise<PlanReport> {
+async function loadPlan(args: ParsedArgs): Promise<UnappliedKernelChanges> {
   const { node } = args.values
   if (node !== undefined) return callDaemonApi(args, appendQueryString('plan', { node }))
   const asked = args.switches.has('local')
@@ -147,7 +147,7 @@ async function loadPlan(args: ParsedArgs): Promise<PlanReport> {
  * Returns the kernel changes that are not applied yet (`navstar plan`). They come from the running
  * daemon or, if there is none, from a dry run in this process.
  */
-export async function loadUnappliedKernelChanges(config: DaemonConfig): Promise<PlanReport> {
+export async function loadUnappliedKernelChanges(config: DaemonConfig): Promise<UnappliedKernelChanges> {
   return (await fetchDaemonPlan(config.api.listen)) ?? computeLocalPlan(config)
 }
 
@@ -155,9 +155,9 @@ export async function loadUnappliedKernelChanges(config: DaemonConfig): Promise<
  * Asks the daemon for the kernel changes that it has not applied yet. Returns undefined if no
  * daemon is running.
  */
-async function fetchDaemonPlan(address: string): Promise<PlanReport | undefined> {
+async function fetchDaemonPlan(address: string): Promise<UnappliedKernelChanges | undefined> {
   try {
-    return await fetchApi<PlanReport>(address, '/v1/navstar/plan')
+    return await fetchApi<UnappliedKernelChanges>(address, '/v1/navstar/plan')
   } catch (error) {
     const isAbsent =
       error instanceof NavstarError && ['ADMIN_UNREACHABLE', 'ADMIN_NOT_FOUND'].includes(error.code)
@@ -166,7 +166,7 @@ async function fetchDaemonPlan(address: string): Promise<PlanReport | undefined>
   }
 }
 
-async function computeLocalPlan(config: DaemonConfig): Promise<PlanReport> {
+async function computeLocalPlan(config: DaemonConfig): Promise<UnappliedKernelChanges> {
   const failed = Promise.withResolvers<never>()
   const scope = new Scope((error) => failed.reject(error))
   try {
@@ -188,7 +188,7 @@ const POLL_MS = 10
 async function dryRun(
   ctx: Pick<Context, 'clock' | 'random' | 'log' | 'scope'>,
   config: DaemonConfig,
-): Promise<PlanReport> {
+): Promise<UnappliedKernelChanges> {
   const { choice } = await selectDataplane(config.l4lb, config.gossip.stateDirectory)
   const { kind, reason } = choice
   const { clock, random, log, scope } = ctx
@@ -206,7 +206,7 @@ async function dryRun(
     for (const { status } of [docker, services]) if (status.state === 'stale') throw status.error
   } while (![mesos, docker, services].every((source) => source.tasks.snapshot.isComplete))
   const options = config.l4lb
-  const { policy: rules } = await readReservedAddresses(options, config.gossip.listen.port)
+  const { policy: rules } = await readAddressesForbiddenForVips(options, config.gossip.listen.port)
   const taskBackends = watchTaskBackends(ctx, {}, { tasks, policy: rules })
   const plan = await dryRunFromBackendRecords(kind, {
     options,
@@ -218,7 +218,7 @@ async function dryRun(
   return { dataplane: { kind, reason }, ...plan, problems: texts }
 }
 
-function formatPlan({ dataplane, desired, operations, problems }: PlanReport): string {
+function formatPlan({ dataplane, desired, operations, problems }: UnappliedKernelChanges): string {
   return [
     `dataplane ${dataplane.kind}: ${dataplane.reason}`,
     '',

@@ -46,7 +46,7 @@ function formatOpenCount(open: number | undefined, missing: readonly MissingNode
  *
  * @returns the last response, or undefined if the drain was cancelled
  */
-export async function /*@rename waitUntilConnectionsDrained*/ awaitDrained(
+export async function waitUntilConnectionsDrained(
   target: string,
   results: AsyncIterable<DaemonPollResult<DrainsView>>,
   report: (text: string) => void,
@@ -125,7 +125,7 @@ async function drain(args: ParsedArgs): Promise<number> {
   const report = (text: string) =>
     log(escapeControlChars(`${formatTime(systemClock.wallMs())}  ${text}`))
   report(head)
-  const last = await awaitDrained(
+  const last = await waitUntilConnectionsDrained(
     await normalizeTarget(args, target),
     pollDaemon(fetch, systemClock),
     report,

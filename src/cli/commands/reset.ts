@@ -11,7 +11,7 @@ import { silentLog } from '../../base/log.ts'
 import { Scope } from '../../base/scope.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { lockStateDirectory } from '../../daemon/state-lock.ts'
-import { findOwnedDnsObjects, isNavstarHostResolver } from '../../dns/dns.ts'
+import { findDnsProcessesAndRoutes, isNavstarHostResolver } from '../../dns/dns.ts'
 import { findNavstarFirewallChains } from '../../firewall/firewall.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { OwnedKernelObject } from '../../kernel/owned.ts'
@@ -112,7 +112,7 @@ export async function forEachNavstarKernelObject(
     findNavstarFirewallChains(host),
     ...(await findDataplaneObjects(host, config.l4lb)),
     ...findOverlayKernelObjects(host),
-    ...findOwnedDnsObjects(host, config.gossip.stateDirectory, systemClock),
+    ...findDnsProcessesAndRoutes(host, config.gossip.stateDirectory, systemClock),
   ]
   for (const search of searches) {
     try {

@@ -1,7 +1,7 @@
 /** `navstar rollback` runs the package's installer to restore the previous version. */
 import { spawnSync } from 'node:child_process'
 import { join } from 'node:path'
-import { INSTALLED_PATH } from '../../base/paths.ts'
+import { CURRENT_RELEASE_SYMLINK } from '../../base/paths.ts'
 import type { CliCommand } from '../command.ts'
 
 export const rollbackCommand: CliCommand = {
@@ -13,7 +13,7 @@ export const rollbackCommand: CliCommand = {
   ].join('\n'),
   flags: [],
   run: async () => {
-    const installer = join(INSTALLED_PATH, 'install')
+    const installer = join(CURRENT_RELEASE_SYMLINK, 'install')
     return spawnSync('sh', [installer, '--rollback'], { stdio: 'inherit' }).status ?? 1
   },
 }

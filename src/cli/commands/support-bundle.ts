@@ -14,7 +14,7 @@ import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { execCommand } from '../../base/exec.ts'
 import { VERSION } from '../../base/paths.ts'
 import type { DaemonConfig } from '../../config/config.ts'
-import { listEffectiveSettings, listRawOptionValues } from '../../config/load.ts'
+import { listEffectiveOptionValues, listRawOptionValues } from '../../config/load.ts'
 import { REDACTED_SECRET_PLACEHOLDER } from '../../config/option.ts'
 import { runDoctorChecks } from '../../doctor/doctor.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
@@ -109,7 +109,7 @@ async function collectContents(lenient: BestEffortConfig): Promise<Contents> {
   // contain a secret. For the same reason, configuration errors show only the file and line.
   const file = sources.file && { ...sources.file, mode: 0o600 }
   await Promise.all([
-    add('config.json', () => listEffectiveSettings({ ...sources, file })),
+    add('config.json', () => listEffectiveOptionValues({ ...sources, file })),
     add('config-problems.json', () => problems.map((problem) => problem.split(': ')[0])),
     add('host.json', () => ({
       hostname: hostname(),

@@ -19,7 +19,7 @@ import {
   type Network,
   type NetworkId,
   type NetworkName,
-  type NetworkRange,
+  type OverlayAddressRange,
   type NodeOverlayAllocation,
   type NodeSubnet,
   parseNetworkName,
@@ -63,7 +63,7 @@ export function pollAgentOverlayModule(
   agentUrl: () => string | undefined,
 ): Table<Ip, NodeOverlayAllocation> {
   const url = () => URL.parse('/overlay-agent/overlay', agentUrl()) ?? undefined
-  return pollModule(ctx, options, url, (json, skip) => [parseOverlayNode(json, skip)])
+  return pollModule(ctx, options, url, (json, skip) => [parseNodeOverlayAllocation(json, skip)])
 }
 
 /**
@@ -81,7 +81,7 @@ export function pollMasterOverlayModule(
     const master = leader()
     return master === undefined ? undefined : new URL('/overlay-master/state', master)
   }
-  return pollModule(ctx, options, url, parseOverlayNodes)
+  return pollModule(ctx, options, url, parseClusterOverlayAllocations)
 }
 
 /**
@@ -159,7 +159,7 @@ export type InvalidOverlayCallback = (subject: string, problem: string) => void
  *
  * @throws FieldError if the message has no valid node IP
  */
-export function /*@rename parseNodeOverlayAllocation*/ parseOverlayNode(
+export function parseNodeOverlayAllocation(
   json: unknown,
   skip: InvalidOverlayCallback,
 ): NodeOverlayAllocation {
@@ -183,12 +183,12 @@ export function /*@rename parseNodeOverlayAllocation*/ parseOverlayNode(
  * Parses every node's overlay subnets and VTEP from the response of DC/OS' `/overlay-master/state`.
  * Invalid nodes are skipped.
  */
-export function /*@rename parseClusterOverlayAllocations*/ parseOverlayNodes(
+export function parseClusterOverlayAllocations(
   json: unknown,
   skip: InvalidOverlayCallback,
 ): readonly NodeOverlayAllocation[] {
   return getObjectsAt(toJsonObject(json, 'State'), ['agents']).flatMap(
-    (agent, index) => orSkip(() => parseOverlayNode(agent, skip), `agents[${index}]`, skip) ?? [],
+    (agent, index) => orSkip(() => parseNodeOverlayAllocation(agent, skip), `agents[${index}]`, skip) ?? [],
   )
 }
 
@@ -251,14 +251,14 @@ function parseOverlay(entry: JsonObject): ModuleOverlay | undefined {
 }
 
 /** Derives an id from a network's name and address ranges. DC/OS overlay networks have no id. */
-function deriveNetworkId(name: NetworkName, ranges: readonly NetworkRange[]): NetworkId {
+function deriveNetworkId(name: NetworkName, ranges: readonly OverlayAddressRange[]): NetworkId {
   const text = [name, ...ranges.map(({ cidr }) => formatCidr(cidr))].join(' ')
   return hash('sha256', text).slice(0, 16) as NetworkId
 }
 
 /** The range of a network and the node's subnet in it, for one address family. */
 interface RangePair {
-  readonly range: NetworkRange
+  readonly range: OverlayAddressRange
   readonly subnet: Cidr
 }
 

@@ -5,12 +5,12 @@
  * Tasks are read from the local agent, never from the master. The agent is authoritative for its
  * own tasks, and the load of polling is spread over all agents however large the cluster is.
  */
-import { sleepUntilTick } from '../../base/clock.ts'
+import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
 import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeOverlayAllocation } from '../../model/network.ts'
-import type { OwnRecord, OwnRecordId } from '../../model/record.ts'
+import type { LocalGossipRecord, LocalGossipRecordId } from '../../model/record.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
 import { DEFAULT_AGENT_URL, type MesosOptions } from '../config.ts'
 import { leaderMetrics, masterMetrics } from '../metrics.ts'
@@ -20,7 +20,7 @@ import { type AgentApiCaller, MesosClient } from './client.ts'
 import { pollAgentOverlayModule, pollMasterOverlayModule } from './dcos-overlay.ts'
 import {
   DEFAULT_LEADER_DETECTION_TIMING,
-  describeMasters,
+  formatMastersOption,
   detectLeader,
 } from './master/detector.ts'
 import { MasterEventStream, type MasterEventStreamStatus } from './master/event-stream.ts'
@@ -35,7 +35,7 @@ export interface LocalMesosAgent {
   /** The tasks that the local Mesos agent has launched. */
   readonly tasks: Table<TaskKey, Task>
   /** The gossip record through which this node tells its peers the id of its Mesos agent. */
-  readonly records: Table<OwnRecordId, OwnRecord>
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
   /** Returns the local Mesos agent's URL, or undefined while this host has no agent. */
   agentUrl(): string | undefined
   /** Returns the Mesos agent's IP address, or undefined until it is configured or reported. */
@@ -70,7 +70,7 @@ const AGENT_SEARCH_INTERVAL_MS = 3000
  * Polls the local Mesos agent until `ctx.scope` closes. With `--mesos auto`, it first detects the
  * agent's URL.
  */
-export function /*@rename startMesosAgentPolling*/ startMesos(
+export function startMesosAgentPolling(
   ctx: MesosContext,
   options: MesosOptions,
   { savedTasks, find = findLocalAgentUrl }: AgentDependencies = {},
@@ -103,7 +103,7 @@ export function /*@rename startMesosAgentPolling*/ startMesos(
       isAbsent = true
       poller.tasks.replace(new Map())
       poller.records.replace(new Map())
-      await sleepUntilTick(clock, AGENT_SEARCH_INTERVAL_MS, signal)
+      await sleepUntilNextPeriod(clock, AGENT_SEARCH_INTERVAL_MS, signal)
     }
     if (isAbsent) log.info('mesos agent found', { url })
     isAbsent = false
@@ -115,7 +115,7 @@ export function /*@rename startMesosAgentPolling*/ startMesos(
 /** Returns a stub for a host without a Mesos agent. It reports an empty list of tasks. */
 function withoutAgent(agentIp: Ip | undefined): LocalMesosAgent {
   const tasks = new Table<TaskKey, Task>()
-  const records = new Table<OwnRecordId, OwnRecord>()
+  const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   tasks.replace(new Map())
   records.replace(new Map())
   return {
@@ -158,7 +158,7 @@ export function watchMasters(
 ): MasterWatcher | undefined {
   const { masters, credential, caPem, agentUrl } = options
   if (masters === undefined) return undefined
-  const leader = new LeadingMasterTracker(describeMasters(masters), {
+  const leader = new LeadingMasterTracker(formatMastersOption(masters), {
     clock,
     log: log.child('mesos-leader'),
     metrics: leaderMetrics(registry),

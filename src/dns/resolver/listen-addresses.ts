@@ -34,7 +34,7 @@ import {
 import {
   findOwnedNftTable,
   findOwnedRoutes,
-  type OwnedKernelObjectScan,
+  type OwnedKernelObjectIterable,
 } from '../../kernel/owned.ts'
 import type { Route, RouteOperation } from '../../kernel/routes.ts'
 import { addressBitsOf, type Cidr, formatCidr } from '../../model/cidr.ts'
@@ -283,7 +283,7 @@ export async function removeResolverAddresses(): Promise<void> {
 /**
  * Finds the local routes and the nftables table of the DNS listen addresses, for `navstar reset`.
  */
-export function findOwnedResolverAddresses(host: NetworkNamespaceHandle): OwnedKernelObjectScan[] {
+export function findOwnedResolverAddresses(host: NetworkNamespaceHandle): OwnedKernelObjectIterable[] {
   return [findOwnedRoutes(host, ROUTE_PROTOCOL), findOwnedNftTable(host, TABLE.name)]
 }
 

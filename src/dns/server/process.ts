@@ -10,7 +10,7 @@ import { basename, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { DNS_SERVER_PATH } from '../../base/paths.ts'
-import type { OwnedKernelObjectScan } from '../../kernel/owned.ts'
+import type { OwnedKernelObjectIterable } from '../../kernel/owned.ts'
 import type { DnsServerStatus } from './client.ts'
 
 /**
@@ -74,7 +74,7 @@ const STOP_TIMEOUT_MS = 10_000
 export async function* findOwnedDnsProcesses(
   directory: string,
   clock: Clock,
-): OwnedKernelObjectScan {
+): OwnedKernelObjectIterable {
   let pids = await findServerPids(directory)
   if (pids.length === 0) return
   const name = `navstar-dns (process ${pids.join(', ')})`

@@ -8,7 +8,7 @@
  * it.
  */
 import { join } from 'node:path'
-import { sleepUntilTick } from '../../base/clock.ts'
+import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
 import type { ExternalTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -144,7 +144,7 @@ export async function superviseDnsServer(
   scope.run(async (signal) => {
     for (;;) {
       await sync.waitForChange(signal)
-      await sleepUntilTick(clock, AUDIT_PAUSE_MS, signal)
+      await sleepUntilNextPeriod(clock, AUDIT_PAUSE_MS, signal)
       reconciler.auditSoon()
     }
   })
@@ -187,7 +187,7 @@ async function maintainSettings(
   if (isStatic) return
   scope.run(async (signal) => {
     for (;;) {
-      await sleepUntilTick(clock, HOST_RESOLVER_POLL_MS, signal)
+      await sleepUntilNextPeriod(clock, HOST_RESOLVER_POLL_MS, signal)
       await update()
     }
   })
@@ -237,6 +237,6 @@ async function logProblems(
     for (const problem of problems) if (!logged.includes(problem)) log.warn(`DNS: ${problem}`)
     if (logged.length > 0 && problems.length === 0) log.info('DNS server recovered')
     logged = problems
-    await sleepUntilTick(clock, HEALTH_POLL_MS, signal)
+    await sleepUntilNextPeriod(clock, HEALTH_POLL_MS, signal)
   }
 }

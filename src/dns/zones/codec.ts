@@ -20,7 +20,7 @@
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../model/port.ts'
-import { type OwnRecord, RECORD_KINDS } from '../../model/record.ts'
+import { type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
 import type { Task, TaskPort } from '../../model/task.ts'
 
 /** The fields of a task from which its DNS records are built. */
@@ -65,7 +65,7 @@ export interface MastersDnsData {
  * The decoded content of a gossip record from which every node generates DNS records. It describes
  * a task, a node or the Mesos masters.
  */
-export type /*@rename DnsGossipPayload*/ DnsSourceData = TaskDnsData | NodeDnsData | MastersDnsData
+export type DnsGossipPayload = TaskDnsData | NodeDnsData | MastersDnsData
 
 /**
  * The version of the gossip record format that this node writes, and the only one that it accepts.
@@ -81,16 +81,16 @@ const MAX_VALUE_BYTES = 65_536
  *
  * @param key `node`, `masters`, or `task/<n>` with a number that is unique on the node
  */
-export function /*@rename encodeDnsGossipPayload*/ encodeDnsSourceData(
+export function encodeDnsGossipPayload(
   key: string,
-  source: DnsSourceData,
-): OwnRecord {
+  source: DnsGossipPayload,
+): LocalGossipRecord {
   const writer = new FieldWriter()
   switch (source.kind) {
     case 'task':
       writeTask(writer, source)
       if (writer.sizeBytes > MAX_VALUE_BYTES)
-        return encodeDnsSourceData(key, { ...source, ports: [] })
+        return encodeDnsGossipPayload(key, { ...source, ports: [] })
       break
     case 'node':
       writeAddresses(writer, [source.address])
@@ -140,17 +140,17 @@ function writeList<T>(writer: FieldWriter, all: readonly T[], write: (item: T) =
  * Decodes the DNS data in a gossip record. Returns undefined for an unknown key or format version,
  * or for a malformed value. Never throws.
  */
-export function /*@rename decodeDnsGossipPayload*/ decodeDnsSourceData({
+export function decodeDnsGossipPayload({
   key,
   schema,
   value,
-}: Pick<OwnRecord, 'key' | 'schema' | 'value'>): DnsSourceData | undefined {
+}: Pick<LocalGossipRecord, 'key' | 'schema' | 'value'>): DnsGossipPayload | undefined {
   const reader = new FieldReader(value)
   const source = readNameSource(reader, key)
   return schema === SCHEMA && !reader.hasFailed ? source : undefined
 }
 
-function readNameSource(reader: FieldReader, key: string): DnsSourceData | undefined {
+function readNameSource(reader: FieldReader, key: string): DnsGossipPayload | undefined {
   if (key === 'node') return readNode(reader)
   if (key !== 'masters') return key.startsWith('task/') ? readTask(reader) : undefined
   const sinceMs = reader.u53()

@@ -10,22 +10,22 @@ import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import {
-  type OwnRecord,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
   RECORD_KINDS,
 } from '../../model/record.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
 import {
-  type DnsSourceData,
-  encodeDnsSourceData,
+  type DnsGossipPayload,
+  encodeDnsGossipPayload,
   type MastersDnsData,
   type NodeDnsData,
   type TaskDnsData,
 } from './codec.ts'
 
 /** The local data from which this node's DNS records are generated. */
-export interface /*@rename LocalDnsRecordSources*/ LocalDnsRecordInputs {
+export interface LocalDnsRecordSources {
   readonly tasks: Table<TaskKey, Task>
   /** Returns this node's address, or undefined until it is known. The address can change. */
   readonly nodeIp: () => Ip | undefined
@@ -44,10 +44,10 @@ const POLL_MS = 1000
  */
 export function publishDnsRecords(
   { clock, scope }: Pick<Context, 'clock' | 'scope'>,
-  sources: LocalDnsRecordInputs,
-): Table<OwnRecordId, OwnRecord> {
+  sources: LocalDnsRecordSources,
+): Table<LocalGossipRecordId, LocalGossipRecord> {
   const { tasks } = sources
-  const records = new Table<OwnRecordId, OwnRecord>()
+  const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   const slots = new RecordKeyPool()
   const poll = () => JSON.stringify([sources.nodeIp(), sources.agentPort(), sources.masters()])
   let published = ''
@@ -58,7 +58,7 @@ export function publishDnsRecords(
     const { rows, isComplete } = tasks.snapshot
     const named = [...keys].map((key) => [key, buildTaskSource(rows.get(key))] as const)
     const removed = named.filter(([, task]) => task === undefined)
-    const updates: (readonly [string, DnsSourceData | undefined])[] = [
+    const updates: (readonly [string, DnsGossipPayload | undefined])[] = [
       ...removed.flatMap(([key]) => slots.free(key)).map((slot) => [slot, undefined] as const),
       ...named.flatMap(([key, task]) => (task ? [[slots.take(key), task] as const] : [])),
       ['node', buildNodeSource(sources)],
@@ -83,12 +83,12 @@ export function publishDnsRecords(
  * update is published.
  */
 function toRecordChange(
-  { snapshot }: Table<OwnRecordId, OwnRecord>,
+  { snapshot }: Table<LocalGossipRecordId, LocalGossipRecord>,
   key: string,
-  source: DnsSourceData | undefined,
-): readonly [OwnRecordId, OwnRecord | undefined] {
-  const id = ownRecordIdOf({ kind: RECORD_KINDS.names, key })
-  const record = source && encodeDnsSourceData(key, source)
+  source: DnsGossipPayload | undefined,
+): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
+  const id = localGossipRecordIdOf({ kind: RECORD_KINDS.names, key })
+  const record = source && encodeDnsGossipPayload(key, source)
   const before = snapshot.rows.get(id)
   const isSame = record && before && Buffer.compare(record.value, before.value) === 0
   return [id, isSame ? before : record]
@@ -122,7 +122,7 @@ class RecordKeyPool {
   }
 }
 
-function buildNodeSource(sources: LocalDnsRecordInputs): NodeDnsData | undefined {
+function buildNodeSource(sources: LocalDnsRecordSources): NodeDnsData | undefined {
   const { tasks, hostName } = sources
   const [address, agentPort] = [sources.nodeIp(), sources.agentPort()]
   if (address === undefined) return undefined

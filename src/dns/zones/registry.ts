@@ -11,17 +11,17 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type Member, type RecordVisibility, recordVisibilityOf } from '../../model/node.ts'
+import { type Member, type MemberRecordVisibility, memberRecordVisibilityOf } from '../../model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
   clusterRecordIdOf,
-  type OwnRecord,
-  type OwnRecordId,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
-import { decodeDnsSourceData } from './codec.ts'
+import { decodeDnsGossipPayload } from './codec.ts'
 import type { DnsNameConflictResolver } from './records.ts'
 
 /** The tables with the gossip records that carry the DNS data of all nodes. */
@@ -29,7 +29,7 @@ export interface DnsGossipTables {
   /**
    * This node's own gossip records, read directly so that local changes reach DNS without delay.
    */
-  readonly ownRecords: Table<OwnRecordId, OwnRecord>
+  readonly ownRecords: Table<LocalGossipRecordId, LocalGossipRecord>
   readonly gossip: {
     readonly self: NodeId
     /** The gossip records of all nodes, including this one. */
@@ -51,8 +51,8 @@ export interface DnsGossipRecord {
    * The gossip record, still encoded. It is decoded on each use, because keeping it decoded would
    * take 60 MB more for 100,000 tasks.
    */
-  readonly record: OwnRecord
-  readonly view: RecordVisibility
+  readonly record: LocalGossipRecord
+  readonly view: MemberRecordVisibility
 }
 
 /**
@@ -125,7 +125,7 @@ export class DnsGossipWatcher {
     this.#onChange(ownRecords.snapshot.isComplete && gossip.records.snapshot.isComplete)
   }
 
-  #applyOwnRecords(ids: Iterable<OwnRecordId>): void {
+  #applyOwnRecords(ids: Iterable<LocalGossipRecordId>): void {
     const { ownRecords, gossip } = this.#sources
     for (const id of ids)
       this.#read(clusterRecordIdOf(gossip.self, id), ownRecords.snapshot.rows.get(id))
@@ -168,16 +168,16 @@ export class DnsGossipWatcher {
     }
   }
 
-  #viewOf(node: NodeId): RecordVisibility {
+  #viewOf(node: NodeId): MemberRecordVisibility {
     const { self, members } = this.#sources.gossip
     return node === self
       ? 'shown'
-      : recordVisibilityOf(members.snapshot.rows.get(node), this.#isIsolated)
+      : memberRecordVisibilityOf(members.snapshot.rows.get(node), this.#isIsolated)
   }
 
-  #read(id: ClusterRecordId, record: OwnRecord | undefined): void {
+  #read(id: ClusterRecordId, record: LocalGossipRecord | undefined): void {
     const { node } = parseClusterRecordId(id)
-    const isReadable = record !== undefined && decodeDnsSourceData(record) !== undefined
+    const isReadable = record !== undefined && decodeDnsGossipPayload(record) !== undefined
     this.#replace(id, isReadable ? { node, record, view: this.#viewOf(node) } : undefined)
     if (record === undefined || isReadable) this.#problems.delete(id)
     else if (this.#problems.size < MAX_PROBLEMS)

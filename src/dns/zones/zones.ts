@@ -14,7 +14,7 @@ import { toDnsLabel, type VipDnsName } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Cname } from '../config.ts'
-import { decodeDnsSourceData } from './codec.ts'
+import { decodeDnsGossipPayload } from './codec.ts'
 import {
   buildAddressRecords,
   buildPtrRecords,
@@ -111,7 +111,7 @@ function buildClaims(
   { record, node, view }: DnsGossipRecord,
   self: NodeId,
 ): readonly DnsNameOwnershipRequest[] {
-  const source = view === 'hidden' ? undefined : decodeDnsSourceData(record)
+  const source = view === 'hidden' ? undefined : decodeDnsGossipPayload(record)
   switch (source?.kind) {
     case 'task': {
       // Containers on different nodes can have the same private IP, but only one gets its PTR

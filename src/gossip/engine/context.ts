@@ -7,16 +7,16 @@ import { createSeededRandom, type Random } from '../../base/random.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { MemberState, NodeId } from '../../model/node.ts'
 import type { ClusterRecord, ClusterRecordId } from '../../model/record.ts'
-import type { Signer } from '../wire/messages.ts'
+import type { MessageSigner } from '../wire/messages.ts'
 import type { GossipEngineEffect, GossipEngineEvent, MessageDestination } from './effects.ts'
 import { MessageOutbox } from './outbox.ts'
-import { RingNeighbours } from './rings.ts'
+import { HashRingNeighbours } from './rings.ts'
 import { GOSSIP_ENGINE_DEFAULTS, type GossipEngineSettings } from './settings.ts'
-import { Membership } from './swim/members.ts'
+import { MemberList } from './swim/members.ts'
 import { TimerQueue } from './timers.ts'
 
 export interface GossipEngineOptions {
-  readonly signer: Signer
+  readonly signer: MessageSigner
   /** The endpoint that this node advertises to its peers. */
   readonly endpoint: Endpoint
   /**
@@ -37,20 +37,20 @@ export interface GossipEngineOptions {
 /** The node id, settings, timers, outbox and member list that all gossip engine modules share. */
 export class GossipEngineSharedState {
   readonly self: NodeId
-  readonly signer: Signer
+  readonly signer: MessageSigner
   readonly settings: GossipEngineSettings
   readonly random: Random
   readonly step: GossipEffectCollector = new GossipEffectCollector()
   readonly timers: TimerQueue = new TimerQueue(() => this.step.nowMs)
   readonly outbox: MessageOutbox
-  readonly membership: Membership
+  readonly membership: MemberList
   /**
    * This node's neighbours in the gossip topology, chosen among the alive and suspect members. The
    * failure detector picks its regular ping targets from them.
    */
-  readonly probeTargets: RingNeighbours
+  readonly probeTargets: HashRingNeighbours
   /** This node's alive neighbours in the gossip topology, to which it sends broadcasts. */
-  readonly peers: RingNeighbours
+  readonly peers: HashRingNeighbours
 
   constructor(options: GossipEngineOptions) {
     const { signer, seed, settings = GOSSIP_ENGINE_DEFAULTS } = options
@@ -59,7 +59,7 @@ export class GossipEngineSharedState {
     this.settings = settings
     this.random = createSeededRandom(seed)
     this.outbox = new MessageOutbox(settings, this.timers)
-    this.membership = new Membership((node) => this.step.touch(node), settings.maxReporters)
+    this.membership = new MemberList((node) => this.step.touch(node), settings.maxReporters)
     this.probeTargets = this.#createRings('alive', 'suspect')
     this.peers = this.#createRings('alive')
   }
@@ -93,9 +93,9 @@ export class GossipEngineSharedState {
     }
   }
 
-  #createRings(...states: readonly MemberState[]): RingNeighbours {
+  #createRings(...states: readonly MemberState[]): HashRingNeighbours {
     const { self, membership } = this
-    return new RingNeighbours(self, {
+    return new HashRingNeighbours(self, {
       nodes: () => membership.nodes(),
       isEligible: (node) => states.some((state) => state === membership.stateOf(node)),
     })

@@ -5,7 +5,7 @@
  */
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import type { ClusterRecord, ClusterRecordId, OwnRecord, OwnRecordId } from '../../model/record.ts'
+import type { ClusterRecord, ClusterRecordId, LocalGossipRecord, LocalGossipRecordId } from '../../model/record.ts'
 import type { AliveMessage, Message, MessageKind } from '../wire/messages.ts'
 
 /**
@@ -46,7 +46,7 @@ export type GossipEngineInput =
    */
   | {
       readonly kind: 'publish'
-      readonly changes: Iterable<readonly [OwnRecordId, OwnRecord | undefined]>
+      readonly changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>
       readonly isComplete: boolean
       /**
        * The kinds of records that this node has not finished loading after a restart. Its old

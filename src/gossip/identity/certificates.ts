@@ -10,7 +10,7 @@ import { createFileIfAbsent } from '../../base/files.ts'
 import { silentLog } from '../../base/log.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipOptions } from '../config.ts'
-import { createSigner, exportPublicKey, generateNodeKeyPair, signCertificate } from './signer.ts'
+import { createMessageSigner, exportPublicKey, generateNodeKeyPair, signCertificate } from './signer.ts'
 import { loadOrCreateIdentityKey } from './state.ts'
 
 export interface IssueCertificateOptions {
@@ -50,7 +50,7 @@ export async function issueNodeCertificate(
 export async function loadNodeId(stateDirectory: string): Promise<NodeId> {
   try {
     const privateKey = await loadOrCreateIdentityKey(stateDirectory, silentLog)
-    return createSigner({ privateKey, clusterId: '' }).node
+    return createMessageSigner({ privateKey, clusterId: '' }).node
   } catch (cause) {
     if (cause instanceof NavstarError) throw cause
     throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `use ${stateDirectory}`, cause })

@@ -16,19 +16,19 @@ import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipOptions } from '../config.ts'
 import type { TransportMetricsListener } from '../transport/context.ts'
-import { Transport } from '../transport/transport.ts'
-import type { Signer } from '../wire/messages.ts'
+import { GossipTransport } from '../transport/transport.ts'
+import type { MessageSigner } from '../wire/messages.ts'
 import { readCaKeyAndCertificate } from './certificates.ts'
 import { type KeyRing, type KeyRingAndDerivedSecrets, loadClusterKeys } from './keyring.ts'
-import { createSigner, generateNodeKeyPair } from './signer.ts'
-import { type GossipCountersFile, openStateDirectory, type StateDirectory } from './state.ts'
+import { createMessageSigner, generateNodeKeyPair } from './signer.ts'
+import { type GossipCountersFile, openStateDirectory, type PersistedGossipState } from './state.ts'
 
 type IdentityContext = Pick<Context, 'clock' | 'random' | 'log' | 'scope' | 'state'>
 
 /** The node's saved state, signing key and cluster keys, which it needs before it can gossip. */
 export interface NodeIdentity {
-  readonly state: StateDirectory
-  readonly signer: Signer
+  readonly state: PersistedGossipState
+  readonly signer: MessageSigner
   readonly keys: KeyRingAndDerivedSecrets
   /**
    * True while this host still has to check whether another host uses the same private key, e.g.
@@ -55,7 +55,7 @@ export async function loadIdentity(
   const keys = await loadClusterKeys(ctx, keyFile)
   const credentials = await readCaKeyAndCertificate(options)
   const identityWithKey = (privateKey: string): NodeIdentity => {
-    const signer = createSigner({ privateKey, clusterId, ...credentials })
+    const signer = createMessageSigner({ privateKey, clusterId, ...credentials })
     return { state, keys, signer, isCloneCheckPending: false }
   }
   const identity = identityWithKey(state.privateKeyPem)
@@ -194,7 +194,7 @@ async function queryForOriginal(
   let clone: CloneCheckResult | undefined
   let firstResponseMs = Number.POSITIVE_INFINITY
   const any = members.some((member) => familyOf(member.address) === 6) ? '::' : '0.0.0.0'
-  const opening = Transport.open(
+  const opening = GossipTransport.open(
     { clock, random, log },
     {
       node: generateNodeKeyPair().node,

@@ -18,7 +18,7 @@ import {
 import type { Log } from '../../base/log.ts'
 import { parseJson } from '../../base/schema.ts'
 import { Table } from '../../base/table.ts'
-import type { ClusterSecret } from '../../model/node.ts'
+import type { ClusterKeyDerivationHandle } from '../../model/node.ts'
 
 const KEY_BYTES = 32
 
@@ -335,7 +335,7 @@ function refused(path: string, cause: string): NavstarError {
  */
 export interface KeyRingAndDerivedSecrets {
   readonly ring: KeyRing | undefined
-  readonly secrets: Table<string, ClusterSecret>
+  readonly secrets: Table<string, ClusterKeyDerivationHandle>
 }
 
 /** Reads and watches the key file, if one is set. @throws NavstarError `KEYRING_INVALID` */
@@ -343,12 +343,12 @@ export async function loadClusterKeys(
   ctx: KeyFileContext,
   path: string | undefined,
 ): Promise<KeyRingAndDerivedSecrets> {
-  const secrets = new Table<string, ClusterSecret>()
+  const secrets = new Table<string, ClusterKeyDerivationHandle>()
   if (path === undefined) {
     secrets.replace(new Map())
     return { ring: undefined, secrets }
   }
-  const onKeys = (keys: KeyRingSnapshot) => secrets.replace(deriveSecrets(keys))
+  const onKeys = (keys: KeyRingSnapshot) => secrets.replace(createKeyDerivationHandles(keys))
   return { ring: await watchKeyFile(ctx, { path, onKeys }), secrets }
 }
 
@@ -356,11 +356,11 @@ export async function loadClusterKeys(
  * Returns one HKDF function per cluster key, so that other components can derive secrets without
  * access to the key itself.
  */
-export function /*@rename createKeyDerivationHandles*/ deriveSecrets({
+export function createKeyDerivationHandles({
   keys,
   sending,
-}: KeyRingSnapshot): Map<string, ClusterSecret> {
-  const secrets = keys.map((key): [string, ClusterSecret] => [
+}: KeyRingSnapshot): Map<string, ClusterKeyDerivationHandle> {
+  const secrets = keys.map((key): [string, ClusterKeyDerivationHandle] => [
     key.id,
     {
       id: key.id,

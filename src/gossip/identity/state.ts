@@ -8,7 +8,7 @@ import { createPrivateKey } from 'node:crypto'
 import { mkdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as v from 'valibot'
-import { sleepUntilTick } from '../../base/clock.ts'
+import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import {
@@ -21,14 +21,14 @@ import {
 } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { nonNegativeIntegerSchema } from '../../base/schema.ts'
-import type { StateWriter } from '../../base/state-dir.ts'
+import type { StateFileWriter } from '../../base/state-dir.ts'
 import type { GossipEngine } from '../engine/engine.ts'
 import { decodeMessages, encodeMessages } from '../wire/codec.ts'
 import type { AliveMessage } from '../wire/messages.ts'
 import { generateNodeKeyPair } from './signer.ts'
 
 /** The gossip state that survives a restart. */
-export interface /*@rename PersistedGossipState*/ StateDirectory {
+export interface PersistedGossipState {
   readonly privateKeyPem: string
   readonly counters: GossipCountersFile
   readonly members: MemberCache
@@ -56,7 +56,7 @@ export async function openStateDirectory(
   ctx: StateContext,
   path: string,
   clusterId: string | undefined,
-): Promise<StateDirectory> {
+): Promise<PersistedGossipState> {
   const privateKeyPem = await loadOrCreateIdentityKey(path, ctx.log).catch((error) => {
     if (error instanceof NavstarError) throw error
     if (clusterId !== undefined && NOT_A_DIRECTORY.includes(error.code))
@@ -160,10 +160,10 @@ const VERSIONS_PER_SECOND = 2 ** 20
  */
 export class GossipCountersFile {
   readonly #path: string
-  readonly #state: StateWriter
+  readonly #state: StateFileWriter
   #reserved: Reserved
 
-  private constructor(path: string, state: StateWriter, reserved: Reserved) {
+  private constructor(path: string, state: StateFileWriter, reserved: Reserved) {
     this.#path = path
     this.#state = state
     this.#reserved = reserved
@@ -285,7 +285,7 @@ class MemberCache {
   ): void {
     scope.run(async (signal) => {
       while (!signal.aborted) {
-        await sleepUntilTick(clock, SAVE_INTERVAL_MS, signal)
+        await sleepUntilNextPeriod(clock, SAVE_INTERVAL_MS, signal)
         await this.write(engine.aliveMessages())
       }
     })

@@ -15,7 +15,7 @@ import type { KeyRing } from '../identity/keyring.ts'
 import { computeMessageSize, decodeMessages } from '../wire/codec.ts'
 import type { Message, MessageKind } from '../wire/messages.ts'
 import { type DecryptedPacket, PacketCipher } from './aead.ts'
-import { encodeChallenge, type HandshakeChallenge, OutgoingSession } from './handshake.ts'
+import { encodeChallenge, type HandshakeChallenge, OutgoingEncryptionSession } from './handshake.ts'
 
 export interface TransportOptions {
   /** The endpoint to bind. Port 0 selects a port that is free for both UDP and TCP. */
@@ -58,7 +58,7 @@ const EXPLANATIONS: Partial<Record<PacketRejectionReason, string>> = {
 }
 
 /** The options, cipher and packet handlers that a transport's UDP and TCP channels share. */
-export class /*@rename UdpAndTcpSharedContext*/ SharedTransportState {
+export class UdpAndTcpSharedContext {
   readonly clock: Clock
   readonly random: Random
   readonly log: Log
@@ -70,7 +70,7 @@ export class /*@rename UdpAndTcpSharedContext*/ SharedTransportState {
    * The encryption session in which this node sends its anti-replay challenges (random bytes that a
    * peer must echo). One session serves all peers, because replaying a challenge is harmless.
    */
-  #session: OutgoingSession | undefined
+  #session: OutgoingEncryptionSession | undefined
   readonly #warnings = new Map<PacketRejectionReason, { untilMs: number; heldBack: number }>()
 
   constructor(
@@ -92,7 +92,7 @@ export class /*@rename UdpAndTcpSharedContext*/ SharedTransportState {
     const { keys } = this.options
     const nowMs = this.clock.nowMs()
     if (this.#session?.key.id !== keys.sending.id)
-      this.#session = new OutgoingSession(keys.sending, this.sealer, nowMs)
+      this.#session = new OutgoingEncryptionSession(keys.sending, this.sealer, nowMs)
     return this.#session.seal('challenge', encodeChallenge(challenge), nowMs)
   }
 

@@ -88,7 +88,7 @@ const FRESH_MS = 2000
  * The sender's state for encrypting packets: a random session id, an AES key derived from it, and a
  * packet counter that serves as the nonce.
  */
-export class /*@rename OutgoingEncryptionSession*/ OutgoingSession {
+export class OutgoingEncryptionSession {
   readonly key: ClusterKey
   readonly id: Uint8Array
   readonly #sealer: PacketCipher
@@ -143,7 +143,7 @@ export class /*@rename OutgoingEncryptionSession*/ OutgoingSession {
 /** An outgoing UDP encryption session and the peer to which it sends. */
 export interface OutgoingSessionWithDestination {
   readonly to: MessageDestination
-  readonly session: OutgoingSession
+  readonly session: OutgoingEncryptionSession
 }
 
 /**
@@ -163,7 +163,7 @@ export class OutgoingSessionTable {
    * Returns the encryption session for a destination. Creates a new one if there is none, or if the
    * existing one uses a key other than `key`.
    */
-  to(to: MessageDestination, key: ClusterKey, create: () => OutgoingSession): OutgoingSession {
+  to(to: MessageDestination, key: ClusterKey, create: () => OutgoingEncryptionSession): OutgoingEncryptionSession {
     const name = formatDestinationAsMapKey(to)
     const known = this.#byDestination.get(name)
     this.#byDestination.delete(name)

@@ -10,14 +10,14 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf } from '../../model/ip.ts'
 import type { MessageDestination } from '../engine/effects.ts'
 import { deriveSessionKey, type PacketType, parsePacketHeader, readSessionId } from './aead.ts'
-import type { SharedTransportState } from './context.ts'
+import type { UdpAndTcpSharedContext } from './context.ts'
 import { encodeFrameLength, FrameReader, MAX_HANDSHAKE_BYTES } from './framing.ts'
 import {
   decodeChallenge,
   encodeChallengeResponse,
   formatDestinationAsMapKey,
   type HandshakeChallenge,
-  OutgoingSession,
+  OutgoingEncryptionSession,
 } from './handshake.ts'
 
 /**
@@ -52,7 +52,7 @@ export interface SendQueueByteBudget {
 /** The send queue and the current TCP connection to one peer. */
 export class OutgoingTcpStream {
   readonly #to: MessageDestination
-  readonly #context: SharedTransportState
+  readonly #context: UdpAndTcpSharedContext
   readonly #queue: FrameQueue
   #connection: OutgoingConnection | undefined
   /** No new connection is attempted before this time. */
@@ -65,7 +65,7 @@ export class OutgoingTcpStream {
    */
   #isLossy = false
 
-  constructor(to: MessageDestination, context: SharedTransportState, shared: SendQueueByteBudget) {
+  constructor(to: MessageDestination, context: UdpAndTcpSharedContext, shared: SendQueueByteBudget) {
     this.#to = to
     this.#context = context
     this.#queue = new FrameQueue(shared)
@@ -247,11 +247,11 @@ const MAX_TOTAL_BYTES = 33_554_432
 
 /** The outgoing TCP connections and their send queues, one per peer. */
 export class OutgoingTcpStreamPool {
-  readonly #context: SharedTransportState
+  readonly #context: UdpAndTcpSharedContext
   readonly #streams = new Map<string, OutgoingTcpStream>()
   readonly #shared: SendQueueByteBudget = { bytes: 0, maxBytes: MAX_TOTAL_BYTES }
 
-  constructor(context: SharedTransportState) {
+  constructor(context: UdpAndTcpSharedContext) {
     this.#context = context
   }
 
@@ -324,16 +324,16 @@ export interface OutgoingConnectionCallbacks {
 export class OutgoingConnection {
   readonly #socket: Socket
   readonly #to: MessageDestination
-  readonly #context: SharedTransportState
+  readonly #context: UdpAndTcpSharedContext
   readonly #events: OutgoingConnectionCallbacks
-  readonly #session: OutgoingSession
+  readonly #session: OutgoingEncryptionSession
   readonly #frames = new FrameReader()
   #state: OutgoingConnectionState = 'connecting'
   #sinceMs: number
 
   constructor(
     to: MessageDestination,
-    context: SharedTransportState,
+    context: UdpAndTcpSharedContext,
     events: OutgoingConnectionCallbacks,
   ) {
     const { clock } = context
@@ -342,7 +342,7 @@ export class OutgoingConnection {
     this.#context = context
     this.#events = events
     this.#sinceMs = clock.nowMs()
-    this.#session = new OutgoingSession(keys.sending, context.sealer, this.#sinceMs)
+    this.#session = new OutgoingEncryptionSession(keys.sending, context.sealer, this.#sinceMs)
     this.#socket = connectTo(to.endpoint, context.listen)
     this.#socket.on('error', () => undefined)
     this.#socket.once('connect', () => {

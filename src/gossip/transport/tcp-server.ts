@@ -12,7 +12,7 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type DecryptedPacket, deriveSessionKey, parsePacketHeader, readSessionId } from './aead.ts'
-import type { PacketRejectionReason, SharedTransportState } from './context.ts'
+import type { PacketRejectionReason, UdpAndTcpSharedContext } from './context.ts'
 import { encodeFrameLength, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES } from './framing.ts'
 import { decodeChallengeResponse, generateHandshakeNonce, matchesChallenge } from './handshake.ts'
 
@@ -43,7 +43,7 @@ interface IncomingStreamDependencies {
 export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   readonly address: Ip
   readonly #socket: Socket
-  readonly #context: SharedTransportState
+  readonly #context: UdpAndTcpSharedContext
   readonly #scheduler: ReceivedFrameScheduler
   readonly #onAuthenticated: (sender: NodeId) => void
   readonly #frames = new FrameReader()
@@ -56,7 +56,7 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   #sinceMs: number
 
   constructor(
-    context: SharedTransportState,
+    context: UdpAndTcpSharedContext,
     socket: Socket,
     address: Ip,
     { scheduler, onAuthenticated, onClosed }: IncomingStreamDependencies,
@@ -202,12 +202,12 @@ const MAX_STREAMS_PER_NODE = 2
 /** Accepts connections and enforces the connection limits. */
 export class TcpConnectionAcceptor {
   readonly #server: Server
-  readonly #context: SharedTransportState
+  readonly #context: UdpAndTcpSharedContext
   readonly #scheduler: ReceivedFrameScheduler
   readonly #pending = new Set<IncomingTcpConnection>()
   readonly #authenticated = new Map<IncomingTcpConnection, NodeId>()
 
-  constructor(server: Server, context: SharedTransportState, scheduler: ReceivedFrameScheduler) {
+  constructor(server: Server, context: UdpAndTcpSharedContext, scheduler: ReceivedFrameScheduler) {
     this.#server = server
     this.#context = context
     this.#scheduler = scheduler

@@ -7,7 +7,7 @@
 import { createSocket, type Socket } from 'node:dgram'
 import { createServer, type Server } from 'node:net'
 import { setImmediate as nextIteration } from 'node:timers/promises'
-import { type Clock, nextTickMs, Wakeup } from '../../base/clock.ts'
+import { type Clock, nextAlignedTimeMs, Wakeup } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { Scope } from '../../base/scope.ts'
@@ -17,7 +17,7 @@ import type { MessageDestination, TransportChannel } from '../engine/effects.ts'
 import { computeMessageSize, encodeMessages } from '../wire/codec.ts'
 import type { Message } from '../wire/messages.ts'
 import { PACKET_OVERHEAD_BYTES } from './aead.ts'
-import { SharedTransportState, type TransportOptions } from './context.ts'
+import { UdpAndTcpSharedContext, type TransportOptions } from './context.ts'
 import { MAX_BATCHED_FRAME_BYTES, MAX_FRAME_CONTENT_BYTES } from './framing.ts'
 import { OutgoingTcpStreamPool } from './tcp-client.ts'
 import { ReceivedFrameScheduler, TcpConnectionAcceptor } from './tcp-server.ts'
@@ -29,7 +29,7 @@ const EXPIRE_MS = 1000
 const SENDING_EXPIRE_MS = 100
 
 /** The bound UDP and TCP sockets of one node. */
-export class /*@rename GossipTransport*/ Transport {
+export class GossipTransport {
   /** The local address and port on which gossip listens. */
   readonly endpoint: Endpoint
   readonly #options: TransportOptions
@@ -48,7 +48,7 @@ export class /*@rename GossipTransport*/ Transport {
     this.endpoint = endpoint
     const { log, clock } = ctx
     this.#scope = new Scope((error) => log.error('gossip transport task failed', { error }))
-    const context = new SharedTransportState(ctx, options, endpoint)
+    const context = new UdpAndTcpSharedContext(ctx, options, endpoint)
     this.#datagrams = new DatagramChannel(datagrams, context)
     this.#incoming = new TcpConnectionAcceptor(
       streams,
@@ -63,8 +63,8 @@ export class /*@rename GossipTransport*/ Transport {
   static async open(
     ctx: Pick<Context, 'clock' | 'random' | 'log'>,
     options: TransportOptions,
-  ): Promise<Transport> {
-    return new Transport(ctx, options, await bindSockets(options.listen))
+  ): Promise<GossipTransport> {
+    return new GossipTransport(ctx, options, await bindSockets(options.listen))
   }
 
   /**
@@ -114,7 +114,7 @@ export class /*@rename GossipTransport*/ Transport {
 
   async #expire(clock: Clock, signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
-      const tickMs = nextTickMs(clock, EXPIRE_MS)
+      const tickMs = nextAlignedTimeMs(clock, EXPIRE_MS)
       const limit = { clock, timeoutMs: tickMs - clock.nowMs() }
       if (this.#outgoing.isFlushed) await this.#sending.wait({ signal, limit })
       if (clock.nowMs() < tickMs) await clock.sleep(SENDING_EXPIRE_MS, { signal })

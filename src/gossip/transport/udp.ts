@@ -17,7 +17,7 @@ import {
   parsePacketHeader,
   readSessionId,
 } from './aead.ts'
-import type { PacketRejectionReason, SharedTransportState } from './context.ts'
+import type { PacketRejectionReason, UdpAndTcpSharedContext } from './context.ts'
 import {
   decodeChallenge,
   decodeChallengeResponse,
@@ -25,7 +25,7 @@ import {
   generateHandshakeNonce,
   type HandshakeChallenge,
   matchesChallenge,
-  OutgoingSession,
+  OutgoingEncryptionSession,
   OutgoingSessionTable,
 } from './handshake.ts'
 import {
@@ -40,12 +40,12 @@ export const MAX_QUEUED_DATAGRAMS = 1024
 /** Sends and receives encrypted datagrams on one UDP socket. */
 export class DatagramChannel {
   readonly #socket: Socket
-  readonly #context: SharedTransportState
+  readonly #context: UdpAndTcpSharedContext
   readonly #sending = new OutgoingSessionTable()
   readonly #receiver: PacketReceiver
   #isOpen = true
 
-  constructor(socket: Socket, context: SharedTransportState) {
+  constructor(socket: Socket, context: UdpAndTcpSharedContext) {
     this.#socket = socket
     this.#context = context
     this.#receiver = new PacketReceiver({
@@ -65,7 +65,7 @@ export class DatagramChannel {
     const { keys } = options
     const nowMs = clock.nowMs()
     const key = keys.sending
-    const session = this.#sending.to(to, key, () => new OutgoingSession(key, sealer, nowMs))
+    const session = this.#sending.to(to, key, () => new OutgoingEncryptionSession(key, sealer, nowMs))
     this.#sendPacket(session.seal('messages', messages, nowMs), to.endpoint)
   }
 

@@ -21,7 +21,7 @@ import type {
   AntiEntropyRangesMessage,
   EvictionMessage,
   MemberListDigest,
-  MemberSyncState,
+  AntiEntropyMemberSummary,
   Message,
   MessageKind,
   RecordsSinceVersionRequest,
@@ -149,7 +149,7 @@ const range: WireLayout<AntiEntropyRangesMessage['ranges'][number]> = (to, { dig
 
 const rangeNumber: WireLayout<number> = (to, value) => to.u8(value)
 
-const row: WireLayout<MemberSyncState> = (
+const row: WireLayout<AntiEntropyMemberSummary> = (
   to,
   { node, incarnation, isSuspected, storedVersion },
 ) => ({

@@ -48,7 +48,7 @@ export interface IndirectPingResult {
  * An update of one node's gossip records. Each node numbers its changes with an increasing version.
  * This message carries the changes after version `from`, up to and including version `through`.
  */
-export interface /*@rename NodeRecordsDelta*/ RecordDelta {
+export interface NodeRecordsDelta {
   readonly kind: 'delta'
   readonly signedDigest: SignedRecordSetDigest
   /**
@@ -124,7 +124,7 @@ export interface AntiEntropyRangesMessage {
 }
 
 /** The fields of a member that two nodes compare during anti-entropy to find differences. */
-export interface /*@rename AntiEntropyMemberSummary*/ MemberSyncState {
+export interface AntiEntropyMemberSummary {
   readonly node: NodeId
   readonly incarnation: number
   readonly isSuspected: boolean
@@ -138,7 +138,7 @@ export interface /*@rename AntiEntropyMemberSummary*/ MemberSyncState {
 export interface AntiEntropyMembersMessage {
   readonly kind: 'sync-rows'
   readonly ranges: readonly number[]
-  readonly rows: readonly MemberSyncState[]
+  readonly rows: readonly AntiEntropyMemberSummary[]
 }
 
 /**
@@ -182,7 +182,7 @@ export type Message =
   | IndirectPingResult
   | AliveMessage
   | SuspectMessage
-  | RecordDelta
+  | NodeRecordsDelta
   | RecordVersionAdvertisement
   | RecordRequestMessage
   | MemberStateRequest
@@ -213,7 +213,7 @@ export type MessageKind = Message['kind']
  * The number of hash rings in which all nodes are arranged. A node's gossip neighbours are the
  * nodes before and after it in each ring (`../engine/rings.ts`).
  */
-export const /*@rename NEIGHBOUR_HASH_RING_COUNT*/ NEIGHBOUR_RING_COUNT = 4
+export const NEIGHBOUR_HASH_RING_COUNT = 4
 
 /**
  * SWIM's alive message, in which a node announces its address and public key. A message with a
@@ -289,7 +289,7 @@ export type SignedMessage = AliveMessage | SuspectMessage | EvictionMessage | Si
 export type UnsignedMessage<S extends SignedMessage> = Omit<S, 'signature'>
 
 /** Signs this node's messages and verifies those of peers. Both operations are deterministic. */
-export interface /*@rename MessageSigner*/ Signer {
+export interface MessageSigner {
   readonly node: NodeId
   readonly publicKey: Uint8Array
   /** This node's certificate from the cluster CA, or empty without a CA. */

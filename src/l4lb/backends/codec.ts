@@ -31,7 +31,7 @@ import {
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type LocalityZone, type NodeId, parseLocalityZone } from '../../model/node.ts'
 import { parseProtocol } from '../../model/port.ts'
-import { type ClusterRecord, type OwnRecord, RECORD_KINDS } from '../../model/record.ts'
+import { type ClusterRecord, type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
 import type { TaskKey } from '../../model/task.ts'
 import {
   BALANCING_ALGORITHMS,
@@ -47,7 +47,7 @@ import { parseVipLabel } from '../labels/labels.ts'
 const BACKEND_SET_SCHEMA = 1
 
 /** The most backends in one gossip record. Additional backends are neither encoded nor decoded. */
-export const /*@rename MAX_BACKENDS_PER_GOSSIP_RECORD*/ MAX_BACKENDS_PER_SET = 15_000
+export const MAX_BACKENDS_PER_GOSSIP_RECORD = 15_000
 const MAX_KEY_BYTES = 512
 const MAX_VALUE_BYTES = 1_048_576
 const MAX_TASK_KEY_BYTES = 768
@@ -63,10 +63,10 @@ const DRAIN_SHIFT = 4
  * @returns no record if the VIP's gossip key is too long, and an error in `problem` if any data had
  * to be omitted
  */
-export function /*@rename encodeBackendsAsGossipRecord*/ encodeBackendSet(
+export function encodeBackendsAsGossipRecord(
   backends: readonly BackendRecord[],
 ): {
-  readonly record?: OwnRecord
+  readonly record?: LocalGossipRecord
   readonly problem?: NavstarError
 } {
   const ordered = backends.toSorted(byTaskAndKey)
@@ -109,7 +109,7 @@ function writeBackends(
   let written = 0
   for (const backend of backends) {
     const taskKey = Buffer.from(backend.taskKey)
-    if (written === MAX_BACKENDS_PER_SET || writer.sizeBytes > MAX_VALUE_BYTES - 1024) break
+    if (written === MAX_BACKENDS_PER_GOSSIP_RECORD || writer.sizeBytes > MAX_VALUE_BYTES - 1024) break
     if (taskKey.length > MAX_TASK_KEY_BYTES) continue
     const lengthAt = writer.sizeBytes
     writer.u16(0)
@@ -170,7 +170,7 @@ export interface DecodedPeerBackends {
  * and never thrown. Backends with a loopback or other non-routable address are skipped. The decoded
  * objects use at most about 50 times as much memory as the input bytes.
  */
-export function /*@rename decodeBackendsFromGossipRecord*/ decodeBackendSet(
+export function decodeBackendsFromGossipRecord(
   record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>,
 ): DecodedPeerBackends {
   const identity = parseVipKey(record.key)
@@ -199,7 +199,7 @@ function readBackends(reader: FieldReader, context: SetContext) {
   const backends = new Map<string, PeerBackendRecord>()
   let previous: Uint8Array = new Uint8Array()
   let skipped = 0
-  while (reader.remainingBytes > 0 && backends.size < MAX_BACKENDS_PER_SET) {
+  while (reader.remainingBytes > 0 && backends.size < MAX_BACKENDS_PER_GOSSIP_RECORD) {
     const part = reader.subReader(reader.u16())
     const endpoints = readEndpoints(part)
     const taskKey = readTaskKey(part, previous)

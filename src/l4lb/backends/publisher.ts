@@ -18,16 +18,16 @@ import {
 } from '../../model/backend.ts'
 import { familyOf } from '../../model/ip.ts'
 import {
-  type OwnRecord,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
   RECORD_KINDS,
 } from '../../model/record.ts'
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
-import { type AddressClaimFile, LocalAddressClaims } from '../vips/claims.ts'
-import { encodeBackendSet } from './codec.ts'
+import { type VipAddressReservationFile, LocalVipAddressReservations } from '../vips/claims.ts'
+import { encodeBackendsAsGossipRecord } from './codec.ts'
 import type { GossipForLoadBalancer } from './registry.ts'
 
 type PublisherContext = Pick<Context, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
@@ -37,7 +37,7 @@ export interface BackendPublisherDependencies {
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
   readonly gossip: Pick<GossipForLoadBalancer, 'self' | 'records'>
   readonly allocator: VipAllocator
-  readonly file: Pick<AddressClaimFile, 'read' | 'write'>
+  readonly file: Pick<VipAddressReservationFile, 'read' | 'write'>
 }
 
 const COOL_DOWN_CHECK_MS = 10_000
@@ -51,7 +51,7 @@ export class BackendPublisher {
    * that it reserves for named VIPs. `isComplete` on this table becomes true once the local
    * backends and the peers' gossip records have been loaded.
    */
-  readonly records: Table<OwnRecordId, OwnRecord> = new Table()
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
   readonly #ctx: PublisherContext
   readonly #localBackends: BackendPublisherDependencies['localBackends']
   readonly #gossip: BackendPublisherDependencies['gossip']
@@ -60,7 +60,7 @@ export class BackendPublisher {
   /** This node's backends as of the previous change notification, used to compute differences. */
   #lastBackends: ReadonlyMap<BackendRecordKey, BackendRecord> = new Map()
   readonly #sets = new LocalBackendSets()
-  readonly #claims: LocalAddressClaims
+  readonly #claims: LocalVipAddressReservations
   readonly #wakeup = new Wakeup()
   readonly #saveWakeup = new Wakeup()
   readonly #unsubscribers: readonly (() => void)[]
@@ -79,7 +79,7 @@ export class BackendPublisher {
     this.#gossip = gossip
     this.#file = file
     this.#log = ctx.log.child('l4lb')
-    this.#claims = new LocalAddressClaims({
+    this.#claims = new LocalVipAddressReservations({
       self: gossip.self,
       addresses: allocator,
       coolDownMs: options.addressCoolDownMs,
@@ -200,7 +200,7 @@ export class BackendPublisher {
 
 interface LocalSet {
   readonly backends: Map<BackendRecordKey, BackendRecord>
-  record?: OwnRecord | undefined
+  record?: LocalGossipRecord | undefined
   problem?: NavstarError | undefined
 }
 
@@ -228,17 +228,17 @@ class LocalBackendSets {
    * bytes are the same as before, the old record object is returned, so that gossip does not send
    * it again.
    */
-  flush(): readonly (readonly [OwnRecordId, OwnRecord | undefined])[] {
+  flush(): readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[] {
     const vips = [...this.#changed]
     this.#changed.clear()
     return vips.map((vip) => {
       const set: LocalSet = this.#sets.get(vip) ?? { backends: new Map() }
-      const { record, problem } = encodeBackendSet([...set.backends.values()])
+      const { record, problem } = encodeBackendsAsGossipRecord([...set.backends.values()])
       const isSame = record && set.record && Buffer.compare(record.value, set.record.value) === 0
       if (!isSame) set.record = record
       set.problem = problem
       if (set.backends.size === 0) this.#sets.delete(vip)
-      return [ownRecordIdOf({ kind: RECORD_KINDS.backends, key: vip }), set.record] as const
+      return [localGossipRecordIdOf({ kind: RECORD_KINDS.backends, key: vip }), set.record] as const
     })
   }
 }

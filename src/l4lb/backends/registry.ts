@@ -20,8 +20,8 @@ import type { Ip } from '../../model/ip.ts'
 import {
   type Member,
   type NodeId,
-  type RecordVisibility,
-  recordVisibilityOf,
+  type MemberRecordVisibility,
+  memberRecordVisibilityOf,
 } from '../../model/node.ts'
 import {
   type ClusterRecord,
@@ -32,12 +32,12 @@ import {
 import { isSameVipOptions, type Vip } from '../../model/vip.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import {
-  decodeAddressClaim,
+  decodeVipAddressReservation,
   parseVipReservationKey,
   type VipAddressReservationChange,
   type VipAllocator,
 } from '../vips/allocator.ts'
-import { decodeBackendSet, type PeerBackendRecord } from './codec.ts'
+import { decodeBackendsFromGossipRecord, type PeerBackendRecord } from './codec.ts'
 
 /** The part of the gossip component that the load balancer reads. */
 export interface GossipForLoadBalancer {
@@ -98,7 +98,7 @@ export class BackendRegistry {
    * For each node, whether its backends are treated as healthy or as suspect. The backends of nodes
    * that are missing from this map are not served.
    */
-  readonly #views = new Map<NodeId, RecordVisibility>()
+  readonly #views = new Map<NodeId, MemberRecordVisibility>()
   readonly #problems = new Map<ClusterRecordId, NavstarError>()
   readonly #unsubscribers: readonly (() => void)[]
   #isIsolated = false
@@ -178,7 +178,7 @@ export class BackendRegistry {
       const record = rows.get(id)
       if (kind === RECORD_KINDS.backends) this.#replaceSet(id, record)
       if (kind !== RECORD_KINDS.addressClaim) continue
-      const decoded = record && decodeAddressClaim(record)
+      const decoded = record && decodeVipAddressReservation(record)
       this.#setProblem(id, decoded?.problem)
       const subject = parseVipReservationKey(key)
       if (subject !== undefined) claims.push({ ...subject, node, claim: decoded?.claim })
@@ -192,7 +192,7 @@ export class BackendRegistry {
     const { node } = record ?? parseClusterRecordId(id)
     const old = this.#sets.ofNode(node).get(id)
     const known = new Map(old?.map((each) => [each.key, each] as const))
-    const decoded = record && decodeBackendSet(record)
+    const decoded = record && decodeBackendsFromGossipRecord(record)
     this.#setProblem(id, decoded?.problem)
     const backends = this.#sets.intern(node, decoded?.backends ?? []).map((backend) => {
       const before = known.get(backend.key)
@@ -217,7 +217,7 @@ export class BackendRegistry {
     const changed: NodeId[] = []
     for (const node of hasIsolationChanged ? [...keys, ...rows.keys()] : keys) {
       const member = rows.get(node)
-      const view = recordVisibilityOf(member, isIsolated)
+      const view = memberRecordVisibilityOf(member, isIsolated)
       if (view === this.#viewOf(node)) continue
       if (view === 'hidden') this.#views.delete(node)
       else this.#views.set(node, view)
@@ -234,7 +234,7 @@ export class BackendRegistry {
     } else this.#log.warn('peers reachable again, updating their backends', { peers })
   }
 
-  #viewOf(node: NodeId): RecordVisibility {
+  #viewOf(node: NodeId): MemberRecordVisibility {
     return this.#views.get(node) ?? 'hidden'
   }
 
@@ -271,7 +271,7 @@ export class BackendRegistry {
     return count
   }
 
-  #stage(backends: readonly BackendRecord[], view: RecordVisibility): void {
+  #stage(backends: readonly BackendRecord[], view: MemberRecordVisibility): void {
     for (const backend of backends) {
       if (view === 'hidden') this.#changes.set(backend.key, undefined)
       else

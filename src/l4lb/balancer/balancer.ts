@@ -25,11 +25,11 @@ import { formatEndpoint, type Service, type ServiceKey } from '../../model/vip.t
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneOperation } from '../dataplane/dataplane.ts'
 import { DeadConnectionReaper } from '../health/dead-connections.ts'
-import type { FailureReportExchange } from '../health/failure-reports.ts'
+import type { BackendFailureGossip } from '../health/failure-reports.ts'
 import { HealthMonitor, isBackendHostReachable } from '../health/monitor.ts'
 import type { EjectedBackendState } from '../health/outlier-detector.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
-import type { LiteralVipAddressPolicy } from '../vips/address-policy.ts'
+import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import {
   type BackendRecordChanges,
@@ -46,7 +46,7 @@ type BalancerOptions = Pick<L4lbOptions, 'addressDrainMs' | 'zone'>
 export interface BalancerDependencies {
   readonly dataplane: Dataplane
   readonly allocator: VipAllocator
-  readonly policy: LiteralVipAddressPolicy
+  readonly policy: FixedVipAddressPolicy
   /** The backend records of all nodes. */
   readonly records: Table<BackendRecordKey, BackendRecord>
   /**
@@ -58,7 +58,7 @@ export interface BalancerDependencies {
   readonly nodeIp: () => Ip | undefined
   /** Called when a backend on a peer fails health checks, because the whole peer may be down. */
   readonly onRemoteFailure?: (node: NodeId) => void
-  readonly failureReports?: Pick<FailureReportExchange, 'reportedByPeers' | 'publish' | 'onChange'>
+  readonly failureReports?: Pick<BackendFailureGossip, 'reportedByPeers' | 'publish' | 'onChange'>
 }
 
 /** A service as it should be in the kernel, and whether programming it succeeded. */

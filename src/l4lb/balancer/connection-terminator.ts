@@ -14,13 +14,13 @@ import type { Context } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import {
-  acceptsConnections,
+  hasBackendAcceptingConnections,
   formatEndpoint,
   parseServiceKey,
   type Service,
   type ServiceKey,
 } from '../../model/vip.ts'
-import type { Dataplane, ServiceBackend } from '../dataplane/dataplane.ts'
+import type { Dataplane, ServiceKeyAndBackend } from '../dataplane/dataplane.ts'
 
 type TerminatingDataplane = Pick<Dataplane, 'terminateConnections' | 'terminateStaleFlows'>
 
@@ -42,7 +42,7 @@ const MAX_ATTEMPTS = 10
  * service's flows to backends that no longer exist.
  */
 interface Termination {
-  readonly of: ServiceBackend | ServiceKey
+  readonly of: ServiceKeyAndBackend | ServiceKey
   readonly dueMs: number
   readonly isRepeated?: true
   readonly failures: number
@@ -228,7 +228,7 @@ function drainTimeoutMs(service: Service | undefined): number | undefined {
   return drain === 'reset' ? 0 : drain * 1_000
 }
 
-type WeightedBackend = ServiceBackend & { readonly weight: number }
+type WeightedBackend = ServiceKeyAndBackend & { readonly weight: number }
 
 function listBackends(key: ServiceKey, service: Service | undefined): readonly WeightedBackend[] {
   const backends = service?.backends ?? []
@@ -241,14 +241,14 @@ function listBackends(key: ServiceKey, service: Service | undefined): readonly W
  */
 function mayHaveStaleFlows(before: Service | undefined, after: Service | undefined): boolean {
   const isAddedOrDeleted = before === undefined || after === undefined
-  return isAddedOrDeleted || (!acceptsConnections(before) && acceptsConnections(after))
+  return isAddedOrDeleted || (!hasBackendAcceptingConnections(before) && hasBackendAcceptingConnections(after))
 }
 
 function findRemovedBackends(
   key: ServiceKey,
   before: Service | undefined,
   after: Service | undefined,
-): readonly ServiceBackend[] {
+): readonly ServiceKeyAndBackend[] {
   if (before === undefined) return []
   const present = new Set(listBackends(key, after).map(formatKey))
   const gone = listBackends(key, before).filter((entry) => !present.has(formatKey(entry)))

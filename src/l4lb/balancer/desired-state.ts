@@ -26,7 +26,7 @@ import {
   type VipOptionName,
   type VipOptions,
 } from '../../model/vip.ts'
-import type { LiteralVipAddressPolicy } from '../vips/address-policy.ts'
+import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import { PreviousVipAddresses } from '../vips/previous-addresses.ts'
 
@@ -66,7 +66,7 @@ export function* toBackendRecordChanges({
 }
 
 /** Maps the key of each changed service to its new value, or to undefined if it was deleted. */
-export type /*@rename ChangedServicesByKey*/ ServiceChanges = ReadonlyMap<
+export type ChangedServicesByKey = ReadonlyMap<
   ServiceKey,
   Service | undefined
 >
@@ -89,7 +89,7 @@ export interface ServiceRecalculationOptions extends NodeAddressAndZone {
 /** Keeps the desired services up to date as backends and the addresses of named VIPs change. */
 export class DesiredServiceCalculator {
   readonly #allocator: VipAllocator
-  readonly #policy: Pick<LiteralVipAddressPolicy, 'refusalOf'>
+  readonly #policy: Pick<FixedVipAddressPolicy, 'refusalOf'>
   readonly #previous: PreviousVipAddresses
   readonly #groups = new Map<GroupKey, Group>()
   /**
@@ -105,7 +105,7 @@ export class DesiredServiceCalculator {
    */
   constructor(
     addresses: VipAllocator,
-    rules: Pick<LiteralVipAddressPolicy, 'refusalOf'>,
+    rules: Pick<FixedVipAddressPolicy, 'refusalOf'>,
     drainMs: number = 0,
   ) {
     this.#allocator = addresses
@@ -140,7 +140,7 @@ export class DesiredServiceCalculator {
   update(
     changes: BackendRecordChanges,
     { nodeIp, zone, nowMs = 0, moved = [], isPolicyChanged }: ServiceRecalculationOptions,
-  ): ServiceChanges {
+  ): ChangedServicesByKey {
     const touched = new Set(nodeIp === this.#location.nodeIp ? [] : this.#groups.keys())
     this.#location = { nodeIp, zone }
     for (const name of [...moved, ...this.#previous.expire(nowMs)]) touched.add(`named:${name}`)
@@ -272,12 +272,12 @@ export class DesiredServiceCalculator {
     accepted: readonly BackendRecord[],
   ): ReadonlyMap<ServiceKey, Service> {
     const addressOf: VipAddressLookup = (name, family) => this.#allocator.addressOf(name, family)
-    const services = buildServices(accepted, addressOf, this.#location)
+    const services = buildServicesFromBackendRecords(accepted, addressOf, this.#location)
     for (const address of extractNames([key]).flatMap((name) => this.#previous.of(name))) {
       if (this.#allocator.isNeeded(address)) continue
       const atPrevious: VipAddressLookup = (_, family) =>
         family === familyOf(address) ? address : undefined
-      for (const [each, service] of buildServices(accepted, atPrevious, this.#location)) {
+      for (const [each, service] of buildServicesFromBackendRecords(accepted, atPrevious, this.#location)) {
         services.set(each, { ...service, isPrevious: true })
       }
     }
@@ -362,7 +362,7 @@ export type VipAddressLookup = (name: string, family: IpFamily) => Ip | undefine
  * has no other active backend. A task that is being killed gets new connections only if the service
  * has no active backend at all.
  */
-export function /*@rename buildServicesFromBackendRecords*/ buildServices(
+export function buildServicesFromBackendRecords(
   records: Iterable<BackendRecord>,
   addressOf: VipAddressLookup,
   location: NodeAddressAndZone,

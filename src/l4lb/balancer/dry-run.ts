@@ -6,10 +6,10 @@ import type { NavstarError } from '../../base/errors.ts'
 import type { BackendRecord } from '../../model/backend.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { DataplaneKind } from '../dataplane/dataplane.ts'
-import { describeOperation, formatService, planDataplaneOperations } from '../dataplane/diff.ts'
+import { formatDataplaneOperation, formatServiceBackendsAndOptions, planDataplaneOperations } from '../dataplane/diff.ts'
 import { type OpenDataplaneOptions, openDataplaneReadOnly } from '../dataplane/open.ts'
-import type { LiteralVipAddressPolicy } from '../vips/address-policy.ts'
-import { toVipRange } from '../vips/address-space.ts'
+import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
+import { cidrToVipRange } from '../vips/address-space.ts'
 import { VipAllocator } from '../vips/allocator.ts'
 import { DesiredServiceCalculator } from './desired-state.ts'
 
@@ -27,12 +27,12 @@ export async function dryRunFromBackendRecords(
   kind: DataplaneKind,
   inputs: OpenDataplaneOptions & {
     readonly records: Iterable<BackendRecord>
-    readonly rules: LiteralVipAddressPolicy
+    readonly rules: FixedVipAddressPolicy
   },
 ): Promise<DataplaneDryRunResult & { readonly problems: readonly NavstarError[] }> {
   const { options, nodeIp, records, rules } = inputs
   const desired = new DesiredServiceCalculator(
-    new VipAllocator(options.ranges.map(toVipRange)),
+    new VipAllocator(options.ranges.map(cidrToVipRange)),
     rules,
   )
   const changes = desired.update(
@@ -61,8 +61,8 @@ export async function dryRunFromServices(
       mayPrune: true,
     })
     return {
-      desired: [...services].map(([key, service]) => `${key}: ${formatService(service)}`),
-      operations: operations.map(describeOperation),
+      desired: [...services].map(([key, service]) => `${key}: ${formatServiceBackendsAndOptions(service)}`),
+      operations: operations.map(formatDataplaneOperation),
     }
   } finally {
     await dataplane.close()

@@ -15,7 +15,7 @@ import type { Service, ServiceKey } from '../../model/vip.ts'
 import {
   type Dataplane,
   type DataplaneOperation,
-  isServiceOperation,
+  isPutOrRemoveServiceOperation,
 } from '../dataplane/dataplane.ts'
 import { planDataplaneOperations } from '../dataplane/diff.ts'
 import { ConnectionTerminator } from './connection-terminator.ts'
@@ -113,7 +113,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
       keys,
       mayPrune: isComplete,
     })
-    const pending = new Set(operations.filter(isServiceOperation).map(({ key }) => key))
+    const pending = new Set(operations.filter(isPutOrRemoveServiceOperation).map(({ key }) => key))
     const compared = new Set([...this.#unreported, ...(keys === undefined ? rows.keys() : [])])
     this.#pending = pending
     this.#upToDate = [...compared].filter((key) => !pending.has(key))

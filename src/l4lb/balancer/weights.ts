@@ -12,12 +12,12 @@ import {
   type ServiceKey,
 } from '../../model/vip.ts'
 import {
-  type EndpointKey,
-  endpointKeyOf,
+  type BackendEndpointKey,
+  formatBackendEndpointKey,
   type OutlierDetector,
   parseBackendEndpointKey,
 } from '../health/outlier-detector.ts'
-import type { ServiceChanges } from './desired-state.ts'
+import type { ChangedServicesByKey } from './desired-state.ts'
 
 /**
  * A service before and after its backend weights were adjusted for health, locality and slow start.
@@ -42,7 +42,7 @@ export class BackendWeightCalculator {
   readonly #services = new Map<ServiceKey, ServiceWithAdjustedWeights>()
   /** The services that have a backend in slow start. */
   readonly #inSlowStart = new Set<ServiceKey>()
-  #failing: ReadonlySet<EndpointKey> = new Set()
+  #failing: ReadonlySet<BackendEndpointKey> = new Set()
   #isInitialSyncDone = false
 
   get(key: ServiceKey): ServiceWithAdjustedWeights | undefined {
@@ -57,7 +57,7 @@ export class BackendWeightCalculator {
     this.#isInitialSyncDone = true
   }
 
-  update(changes: ServiceChanges, nowMs: number): ServiceChanges {
+  update(changes: ChangedServicesByKey, nowMs: number): ChangedServicesByKey {
     const weighted = new Map<ServiceKey, Service | undefined>()
     for (const [key, desired] of changes) {
       if (desired === undefined) {
@@ -70,7 +70,7 @@ export class BackendWeightCalculator {
   }
 
   /** Replaces the set of ejected backends, and returns the services whose weights change. */
-  setFailing(failing: ReadonlySet<EndpointKey>, nowMs: number): ServiceChanges {
+  setFailing(failing: ReadonlySet<BackendEndpointKey>, nowMs: number): ChangedServicesByKey {
     const before = this.#failing
     const changed = new Set(
       [...before, ...failing].filter((key) => before.has(key) !== failing.has(key)),
@@ -80,7 +80,7 @@ export class BackendWeightCalculator {
     const addresses = new Set([...changed].map((key) => parseBackendEndpointKey(key)?.address))
     const isTouched = ({ protocol, backends }: Service) =>
       backends.some(
-        (each) => addresses.has(each.address) && changed.has(endpointKeyOf(protocol, each)),
+        (each) => addresses.has(each.address) && changed.has(formatBackendEndpointKey(protocol, each)),
       )
     const touched = [...this.#services].filter(([, { desired }]) => isTouched(desired))
     return this.#recalculate(
@@ -90,7 +90,7 @@ export class BackendWeightCalculator {
   }
 
   /** Raises the weights of backends in slow start, and returns the services that changed. */
-  tick(nowMs: number): ServiceChanges {
+  tick(nowMs: number): ChangedServicesByKey {
     return this.#recalculate([...this.#inSlowStart], nowMs)
   }
 
@@ -106,7 +106,7 @@ export class BackendWeightCalculator {
     return Math.min(...times)
   }
 
-  #recalculate(keys: Iterable<ServiceKey>, nowMs: number): ServiceChanges {
+  #recalculate(keys: Iterable<ServiceKey>, nowMs: number): ChangedServicesByKey {
     const changes = new Map<ServiceKey, Service | undefined>()
     for (const key of keys) {
       const before = this.#services.get(key)
@@ -122,7 +122,7 @@ export class BackendWeightCalculator {
 
   #calculate(key: ServiceKey, desired: Service, nowMs: number): Service {
     const isFailing = (backend: Backend) =>
-      this.#failing.size > 0 && this.#failing.has(endpointKeyOf(desired.protocol, backend))
+      this.#failing.size > 0 && this.#failing.has(formatBackendEndpointKey(desired.protocol, backend))
     const { service: healthy, isInPanicMode } = ejectFailing(desired, isFailing)
     const near = preferNear(healthy)
     const transitionsMs = this.#updateTransitionTimes(key, near, nowMs)
@@ -265,7 +265,7 @@ export function describeBackends(
   return desired.backends.map((backend, at) => {
     const { address, port } = backend
     const weight = weights[at] ?? 0
-    const key = endpointKeyOf(desired.protocol, backend)
+    const key = formatBackendEndpointKey(desired.protocol, backend)
     const ejection = ejected.get(key)
     const sinceMs = ejection?.sinceMs ?? transitionsMs[at]
     const status = (state: BackendStatus['state'], reason: string): BackendStatus => {

@@ -12,7 +12,7 @@ import { assertKernelOperationsSucceeded, runKernelWrite } from '../../kernel/op
 import {
   findOwnedNftTable,
   findOwnedRoutes,
-  type OwnedKernelObjectScan,
+  type OwnedKernelObjectIterable,
 } from '../../kernel/owned.ts'
 import { listIsolatedNamespaces } from '../balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from '../config.ts'
@@ -36,7 +36,7 @@ const DUMPED_MAPS = ['vips', 'slots', 'members']
 export async function findDataplaneObjects(
   host: NetworkNamespaceHandle,
   options: L4lbOptions,
-): Promise<OwnedKernelObjectScan[]> {
+): Promise<OwnedKernelObjectIterable[]> {
   const containers = await listIsolatedNamespaces(options.namespaceDirectory)
   return [
     linkPrograms(host),
@@ -46,7 +46,7 @@ export async function findDataplaneObjects(
   ]
 }
 
-function findPacketDataplaneObjects(kernel: NetworkNamespaceHandle): OwnedKernelObjectScan[] {
+function findPacketDataplaneObjects(kernel: NetworkNamespaceHandle): OwnedKernelObjectIterable[] {
   return [
     findIpvsServices(kernel),
     ...[NFTABLES_ROUTES, IPVS_ROUTES].map((protocol) => findOwnedRoutes(kernel, protocol)),
@@ -54,7 +54,7 @@ function findPacketDataplaneObjects(kernel: NetworkNamespaceHandle): OwnedKernel
   ]
 }
 
-async function* findInContainer(path: string): OwnedKernelObjectScan {
+async function* findInContainer(path: string): OwnedKernelObjectIterable {
   const kernel = await openNamespace(path)
   try {
     for (const scan of findPacketDataplaneObjects(kernel)) {
@@ -65,7 +65,7 @@ async function* findInContainer(path: string): OwnedKernelObjectScan {
   }
 }
 
-async function* findIpvsServices({ ipvs }: NetworkNamespaceHandle): OwnedKernelObjectScan {
+async function* findIpvsServices({ ipvs }: NetworkNamespaceHandle): OwnedKernelObjectIterable {
   if ((await ipvs.version()) === undefined) return
   for (const service of await listOwnIpvsServices(ipvs)) {
     const { key } = service
@@ -82,7 +82,7 @@ async function* findIpvsServices({ ipvs }: NetworkNamespaceHandle): OwnedKernelO
 async function* linkPrograms({
   routes,
   linkPrograms: programs,
-}: NetworkNamespaceHandle): OwnedKernelObjectScan {
+}: NetworkNamespaceHandle): OwnedKernelObjectIterable {
   for (const link of await routes.links()) {
     const found = await programs.read([link.index])
     const name = `BPF programs on link ${link.name}`
@@ -96,7 +96,7 @@ async function* linkPrograms({
  * Lists navstar's BPF pins for removal. Unpinning a BPF link also detaches its program from the
  * cgroup. The directory is removed only if it is empty, because it may contain third-party pins.
  */
-async function* pins(directory: string): OwnedKernelObjectScan {
+async function* pins(directory: string): OwnedKernelObjectIterable {
   for (const version of await listBpfPinVersionDirectories(directory)) {
     const path = join(directory, version)
     const unpin = async () => {

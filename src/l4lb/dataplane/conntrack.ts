@@ -8,24 +8,24 @@ import { openNamespace } from '../../kernel/namespace.ts'
 import { findOpenConnectionsTo } from '../../kernel/sockets.ts'
 import { toPort } from '../../model/port.ts'
 import {
-  acceptsConnections,
+  hasBackendAcceptingConnections,
   formatEndpoint,
   parseServiceKey,
   type Service,
   type ServiceKey,
   serviceKeyOf,
 } from '../../model/vip.ts'
-import type { BackendStatistics, ServiceBackend } from './dataplane.ts'
+import type { BackendStatistics, ServiceKeyAndBackend } from './dataplane.ts'
 
 /** Builds a conntrack filter that matches the connections through a VIP to one backend. */
-export function buildBackendConntrackFilter({ key, backend }: ServiceBackend): ConntrackFilter {
+export function buildBackendConntrackFilter({ key, backend }: ServiceKeyAndBackend): ConntrackFilter {
   const { protocol, address, port } = parseServiceKey(key)
   return { protocol, originalDestination: { address, port }, replySource: backend }
 }
 
 /** Counts the conntrack entries that lead to each backend, in the order of `backends`. */
 export function countConntrackEntriesPerBackend(
-  backends: readonly ServiceBackend[],
+  backends: readonly ServiceKeyAndBackend[],
   entries: readonly ConntrackEntry[],
 ): readonly number[] {
   const byBackend = Map.groupBy(entries, ({ protocol, original, reply }) => {
@@ -79,7 +79,7 @@ function isStale(
   const service = byVip.get(`${protocol}/${address}/${port}`)
   const replySource = formatConntrackEndpoint(reply.source)
   if (service === undefined) return false
-  if (replySource === formatConntrackEndpoint(original.destination) && !acceptsConnections(service))
+  if (replySource === formatConntrackEndpoint(original.destination) && !hasBackendAcceptingConnections(service))
     return false
   return service.backends.every((backend) => formatEndpoint(backend) !== replySource)
 }

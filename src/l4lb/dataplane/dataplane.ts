@@ -26,7 +26,7 @@ export type DataplaneOperation =
 /** An operation that creates, updates or removes one service. */
 export type PutOrRemoveServiceOperation = Extract<DataplaneOperation, { readonly key: ServiceKey }>
 
-export function /*@rename isPutOrRemoveServiceOperation*/ isServiceOperation(
+export function isPutOrRemoveServiceOperation(
   operation: DataplaneOperation,
 ): operation is PutOrRemoveServiceOperation {
   return 'key' in operation
@@ -100,13 +100,13 @@ export interface BackendStatistics extends Pick<Backend, 'address' | 'port'> {
 }
 
 /** A backend's address and port, with the key of the service (VIP, port, protocol) that uses it. */
-export interface /*@rename ServiceKeyAndBackend*/ ServiceBackend {
+export interface ServiceKeyAndBackend {
   readonly key: ServiceKey
   readonly backend: Pick<Backend, 'address' | 'port'>
 }
 
 /** The counters of each service's backends. */
-export type /*@rename BackendStatisticsByService*/ DataplaneStatistics = ReadonlyMap<
+export type BackendStatisticsByService = ReadonlyMap<
   ServiceKey,
   readonly BackendStatistics[]
 >
@@ -118,14 +118,14 @@ export interface Dataplane {
   /** Returns the options of this service that the dataplane ignores. */
   unsupported(service: Service): readonly UnsupportedVipOption[]
   /** Reads the kernel's counters. @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED` */
-  statistics(): Promise<DataplaneStatistics>
+  statistics(): Promise<BackendStatisticsByService>
   /**
    * Reads only the counters that reveal failing backends, such as refused and unanswered
    * connections. Called several times per second.
    *
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
-  healthCounters(): Promise<DataplaneStatistics>
+  healthCounters(): Promise<BackendStatisticsByService>
   /**
    * Reads the services that are currently in the kernel, and caches them in {@link programmed}.
    *
@@ -140,18 +140,18 @@ export interface Dataplane {
    *
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
-  connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]>
+  connectedBackends(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]>
   /**
    * Counts the open TCP connections to each backend.
    *
    * @throws NavstarError as {@link connectedBackends}
    */
-  openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]>
+  openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]>
   /**
    * Terminates the connections to these backends. The client and the backend, if still running, get
    * a socket error either immediately or when they next send.
    */
-  terminateConnections(backends: readonly ServiceBackend[]): Promise<void>
+  terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void>
   /**
    * Terminates the flows of these services that do not lead to a current backend. Such a flow
    * either uses a removed backend, or is a UDP flow that started before the service had any
@@ -189,7 +189,7 @@ export interface Dataplane {
  * for its open connections. This happens after `navstar dataplane switch`, or after the daemon
  * restarts with a different dataplane.
  */
-export interface /*@rename DrainingDataplane*/ RetiredDataplane {
+export interface DrainingDataplane {
   readonly kind: DataplaneKind
   /**
    * Stops the dataplane from taking new connections. Open connections continue. Idempotent.

@@ -52,7 +52,7 @@ export function planDataplaneOperations({
 }
 
 /** Formats an operation as one line for `navstar plan` and the log. */
-export function /*@rename formatDataplaneOperation*/ describeOperation(
+export function formatDataplaneOperation(
   operation: DataplaneOperation,
 ): string {
   switch (operation.kind) {
@@ -61,7 +61,7 @@ export function /*@rename formatDataplaneOperation*/ describeOperation(
     case 'put': {
       const { key, service } = operation
       const name = service.name === undefined ? '' : ` (${service.name})`
-      return `put    ${key}${name}: ${formatService(service)}`
+      return `put    ${key}${name}: ${formatServiceBackendsAndOptions(service)}`
     }
     case 'remove':
       return `remove ${operation.key}`
@@ -76,7 +76,7 @@ export function /*@rename formatDataplaneOperation*/ describeOperation(
  * Formats the backends, sorted by endpoint, followed by the options. For example:
  * `10.0.0.1:80, 10.0.0.2:80 ×3, 10.0.0.3:80 draining; algorithm=rr`.
  */
-export function /*@rename formatServiceBackendsAndOptions*/ formatService({
+export function formatServiceBackendsAndOptions({
   backends,
   options = {},
 }: Service): string {

@@ -13,7 +13,7 @@ import {
   type VipOptions,
 } from '../../model/vip.ts'
 import type { Dataplane, DataplaneKind } from './dataplane.ts'
-import { type DataplaneProbe, type OpenDataplaneOptions, openDataplaneReadOnly } from './open.ts'
+import { type DataplaneUsability, type OpenDataplaneOptions, openDataplaneReadOnly } from './open.ts'
 
 /**
  * A sample value for each VIP option, used to ask a dataplane whether it supports the option.
@@ -56,7 +56,7 @@ function buildSampleService(options: VipOptions): Service {
 /**
  * Whether a dataplane (eBPF, nftables or IPVS) works on this host, and the features that it lacks.
  */
-export interface DataplaneUsabilityAndLimitations extends DataplaneProbe {
+export interface DataplaneUsabilityAndLimitations extends DataplaneUsability {
   /** The features that the dataplane does not support, such as `algorithms rr, maglev`. */
   readonly unsupported: readonly string[]
 }
@@ -66,7 +66,7 @@ export interface DataplaneUsabilityAndLimitations extends DataplaneProbe {
  * read.
  */
 export function describeDataplanes(
-  probes: readonly DataplaneProbe[],
+  probes: readonly DataplaneUsability[],
   options: OpenDataplaneOptions,
 ): Promise<readonly DataplaneUsabilityAndLimitations[]> {
   return Promise.all(

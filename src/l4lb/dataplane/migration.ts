@@ -17,7 +17,7 @@ import type { Balancer } from '../balancer/balancer.ts'
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
 import { addOpenConnectionsToConntrack } from './conntrack.ts'
-import type { DataplaneKind, RetiredDataplane } from './dataplane.ts'
+import type { DataplaneKind, DrainingDataplane } from './dataplane.ts'
 import {
   chooseDataplane,
   type DataplaneChoice,
@@ -231,7 +231,7 @@ interface RetiredDataplanesDependencies {
    * used dataplane must keep taking connections, because it may be the only one that works.
    */
   readonly isReady: () => boolean
-  readonly open: (kind: DataplaneKind) => Promise<RetiredDataplane>
+  readonly open: (kind: DataplaneKind) => Promise<DrainingDataplane>
 }
 
 /**
@@ -332,7 +332,7 @@ export class DrainingDataplaneCleaner {
     }
   }
 
-  async #retire(retired: RetiredDataplane): Promise<void> {
+  async #retire(retired: DrainingDataplane): Promise<void> {
     const hasState = await retired.retire()
     if (!hasState) this.#retiredAtMs.delete(retired.kind)
     else if (!this.#retiredAtMs.has(retired.kind)) {
@@ -343,7 +343,7 @@ export class DrainingDataplaneCleaner {
 
   async #open(
     kind: DataplaneKind,
-    use: (retired: RetiredDataplane) => Promise<void>,
+    use: (retired: DrainingDataplane) => Promise<void>,
   ): Promise<void> {
     const retired = await this.#dependencies.open(kind)
     try {

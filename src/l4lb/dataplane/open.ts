@@ -10,16 +10,16 @@ import { findBpfMount, findCgroupRoot } from '../../kernel/procfs.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
 import type { Service } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
-import type { Dataplane, DataplaneKind, RetiredDataplane } from './dataplane.ts'
+import type { Dataplane, DataplaneKind, DrainingDataplane } from './dataplane.ts'
 import { EbpfDataplane } from './ebpf/ebpf.ts'
 import { loadEbpfKernelApi, openReadOnlyEbpfKernelApi, probeEbpf } from './ebpf/loader.ts'
-import { RetiredEbpfDataplane } from './ebpf/retire.ts'
+import { DrainingEbpfDataplane } from './ebpf/retire.ts'
 import { IpvsDataplane } from './ipvs/ipvs.ts'
 import { probeIpvs } from './ipvs/probe.ts'
-import { RetiredIpvsDataplane } from './ipvs/retire.ts'
+import { DrainingIpvsDataplane } from './ipvs/retire.ts'
 import { NftablesDataplane } from './nftables/nftables.ts'
 import { probeNftables } from './nftables/probe.ts'
-import { RetiredNftablesDataplane } from './nftables/retire.ts'
+import { DrainingNftablesDataplane } from './nftables/retire.ts'
 
 /** The configuration and collaborators for opening a dataplane. */
 export interface OpenDataplaneOptions {
@@ -29,7 +29,7 @@ export interface OpenDataplaneOptions {
 }
 
 /** Probes every dataplane and returns the results in order of preference. */
-export async function probeDataplanes(options: L4lbOptions): Promise<DataplaneProbe[]> {
+export async function probeDataplanes(options: L4lbOptions): Promise<DataplaneUsability[]> {
   return probeEach({
     ebpf: async () => probeEbpf(await resolveCgroup(options)),
     nftables: () => probeNftables(),
@@ -130,11 +130,11 @@ export interface OpenDrainingDataplaneOptions {
 export async function openDrainingDataplane(
   kind: DataplaneKind,
   { options, beforeDetaching, services }: OpenDrainingDataplaneOptions,
-): Promise<RetiredDataplane> {
-  if (kind === 'nftables') return new RetiredNftablesDataplane(await openNamespace(), services)
-  if (kind === 'ipvs') return new RetiredIpvsDataplane(await openNamespace())
+): Promise<DrainingDataplane> {
+  if (kind === 'nftables') return new DrainingNftablesDataplane(await openNamespace(), services)
+  if (kind === 'ipvs') return new DrainingIpvsDataplane(await openNamespace())
   const paths = { cgroup: await resolveCgroup(options), pinDirectory: options.pinDirectory }
-  return new RetiredEbpfDataplane(paths, { beforeDetaching, services }, await openNamespace())
+  return new DrainingEbpfDataplane(paths, { beforeDetaching, services }, await openNamespace())
 }
 
 async function resolveCgroup({ cgroup }: L4lbOptions): Promise<string> {
@@ -162,7 +162,7 @@ async function preparePinDirectory(path: string): Promise<void> {
 }
 
 /** Whether a dataplane works on this host. */
-export interface /*@rename DataplaneUsability*/ DataplaneProbe {
+export interface DataplaneUsability {
   readonly kind: DataplaneKind
   readonly isUsable: boolean
   /** Why the dataplane is unusable, or how it balances traffic if it is usable. */
@@ -180,8 +180,8 @@ export const DATAPLANE_PREFERENCE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nf
 
 async function probeEach(
   candidates: Readonly<Record<DataplaneKind, Probe>>,
-): Promise<DataplaneProbe[]> {
-  const probes: DataplaneProbe[] = []
+): Promise<DataplaneUsability[]> {
+  const probes: DataplaneUsability[] = []
   for (const kind of DATAPLANE_PREFERENCE_ORDER) {
     try {
       probes.push({ kind, isUsable: true, reason: await candidates[kind]() })
@@ -204,7 +204,7 @@ export interface OperatorDataplanePreference {
 }
 
 /** The chosen dataplane and the reason for the choice. */
-export interface DataplaneChoice extends DataplaneProbe {
+export interface DataplaneChoice extends DataplaneUsability {
   /** Why this dataplane was chosen, such as `first usable dataplane`. */
   readonly selectionReason: string
   /** Explains why the dataplane chosen with `navstar dataplane switch` was not used. */
@@ -218,7 +218,7 @@ export interface DataplaneChoice extends DataplaneProbe {
  * @throws NavstarError `DATAPLANE_UNAVAILABLE`, with the reason why each candidate is unusable
  */
 export function chooseDataplane(
-  probes: readonly DataplaneProbe[],
+  probes: readonly DataplaneUsability[],
   { configured, switched }: OperatorDataplanePreference,
 ): DataplaneChoice {
   const usable = probes.filter(({ isUsable }) => isUsable)
@@ -245,7 +245,7 @@ export function chooseDataplane(
   return { ...forced, selectionReason, note }
 }
 
-function unavailableError(probes: readonly DataplaneProbe[], wanted: string): NavstarError {
+function unavailableError(probes: readonly DataplaneUsability[], wanted: string): NavstarError {
   const cause = probes.map(({ kind, reason }) => `${kind}: ${reason}`).join('; ')
   return new NavstarError('DATAPLANE_UNAVAILABLE', {
     attempt: `choose a dataplane (${wanted})`,

@@ -12,7 +12,7 @@ import {
   chooseDataplane,
   DATAPLANE_PREFERENCE_ORDER,
   type DataplaneChoice,
-  type DataplaneProbe,
+  type DataplaneUsability,
   probeDataplanes,
 } from './open.ts'
 
@@ -22,7 +22,7 @@ import {
  */
 export interface StartupDataplaneSelection {
   readonly choice: DataplaneChoice
-  readonly probes: readonly DataplaneProbe[]
+  readonly probes: readonly DataplaneUsability[]
   /** The state file that keeps the result of `navstar dataplane switch` across restarts. */
   readonly override: DataplaneChoiceFile
 }

@@ -17,9 +17,9 @@ import type {
   DataplaneKind,
   DataplaneOperation,
   DataplaneOperationOutcome,
-  DataplaneStatistics,
+  BackendStatisticsByService,
   ExternalKernelChange,
-  ServiceBackend,
+  ServiceKeyAndBackend,
   ServicesProgrammedInKernel,
   UnsupportedVipOption,
 } from './dataplane.ts'
@@ -88,11 +88,11 @@ export class SwitchableDataplane implements Dataplane {
     return this.#active.unsupported(service)
   }
 
-  statistics(): Promise<DataplaneStatistics> {
+  statistics(): Promise<BackendStatisticsByService> {
     return this.#active.statistics()
   }
 
-  healthCounters(): Promise<DataplaneStatistics> {
+  healthCounters(): Promise<BackendStatisticsByService> {
     return this.#active.healthCounters()
   }
 
@@ -104,15 +104,15 @@ export class SwitchableDataplane implements Dataplane {
     return this.#changes.run(() => this.#active.apply(operations))
   }
 
-  openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
+  openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
     return this.#active.openConnections(backends)
   }
 
-  connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
+  connectedBackends(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
     return this.#active.connectedBackends(backends)
   }
 
-  terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
+  terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void> {
     if (backends.some(({ key }) => key.startsWith('udp'))) this.onUdpTermination?.()
     return this.#changes.run(() => this.#active.terminateConnections(backends))
   }

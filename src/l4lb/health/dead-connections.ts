@@ -18,13 +18,13 @@ import {
   type Service,
   type ServiceKey,
 } from '../../model/vip.ts'
-import type { Dataplane, ServiceBackend } from '../dataplane/dataplane.ts'
+import type { Dataplane, ServiceKeyAndBackend } from '../dataplane/dataplane.ts'
 
 export interface DeadConnectionReaperDependencies {
   readonly services: Table<ServiceKey, Service>
   readonly dataplane: Pick<Dataplane, 'connectedBackends' | 'terminateConnections'>
   /** Resolves to true on any response from the endpoint, including a refused connection. */
-  readonly isReachable: (endpoint: ServiceBackend['backend']) => Promise<boolean>
+  readonly isReachable: (endpoint: ServiceKeyAndBackend['backend']) => Promise<boolean>
 }
 
 /**
@@ -45,7 +45,7 @@ const EARLY_MS = 750
 const MAX_TIMEOUTS = 2
 
 interface RemovedBackend {
-  readonly member: ServiceBackend
+  readonly member: ServiceKeyAndBackend
   dueMs: number
   intervalMs: number
   timeouts: number
@@ -148,7 +148,7 @@ export class DeadConnectionReaper {
    * Probes the IP address that the given backends share, and terminates their connections if it
    * times out repeatedly.
    */
-  async #probe(members: readonly ServiceBackend[]): Promise<void> {
+  async #probe(members: readonly ServiceKeyAndBackend[]): Promise<void> {
     const [first] = members
     if (first === undefined) return
     const isResponding = await this.#isReachable(first.backend)
@@ -170,6 +170,6 @@ export class DeadConnectionReaper {
   }
 }
 
-function formatKey({ key, backend }: ServiceBackend): string {
+function formatKey({ key, backend }: ServiceKeyAndBackend): string {
   return `${key} ${formatEndpoint(backend)}`
 }

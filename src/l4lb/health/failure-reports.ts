@@ -7,14 +7,14 @@ import { Table } from '../../base/table.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
   type ClusterRecordId,
-  type OwnRecord,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
 import type { GossipForLoadBalancer } from '../backends/registry.ts'
-import type { EndpointKey } from './outlier-detector.ts'
+import type { BackendEndpointKey } from './outlier-detector.ts'
 
 type Gossip = Pick<GossipForLoadBalancer, 'self' | 'records' | 'members'>
 
@@ -22,14 +22,14 @@ const SCHEMA = 1
 const NO_VALUE = new Uint8Array()
 
 /** Gossips which backends fail for this node, and tracks which backends fail for its peers. */
-export class /*@rename BackendFailureGossip*/ FailureReportExchange {
+export class BackendFailureGossip {
   /**
    * One gossip record per backend that fails for this node. The key names the backend, and the
    * value is empty.
    */
-  readonly records: Table<OwnRecordId, OwnRecord> = new Table()
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
   readonly #gossip: Gossip
-  readonly #reporters = new Map<EndpointKey, Set<NodeId>>()
+  readonly #reporters = new Map<BackendEndpointKey, Set<NodeId>>()
   readonly #unsubscribe: () => void
   #listener: (() => void) | undefined
 
@@ -44,7 +44,7 @@ export class /*@rename BackendFailureGossip*/ FailureReportExchange {
   }
 
   /** Returns the backends that at least one live peer reports as failing. */
-  reportedByPeers(): ReadonlySet<EndpointKey> {
+  reportedByPeers(): ReadonlySet<BackendEndpointKey> {
     const { rows } = this.#gossip.members.snapshot
     const isAlive = (node: NodeId) => rows.get(node)?.state === 'alive'
     const reported = [...this.#reporters].filter(([, nodes]) => [...nodes].some(isAlive))
@@ -57,15 +57,15 @@ export class /*@rename BackendFailureGossip*/ FailureReportExchange {
   }
 
   /** Reports the given backends to peers as failing, and withdraws this node's other reports. */
-  publish(failing: ReadonlySet<EndpointKey>): void {
-    const changes = new Map<OwnRecordId, OwnRecord | undefined>()
+  publish(failing: ReadonlySet<BackendEndpointKey>): void {
+    const changes = new Map<LocalGossipRecordId, LocalGossipRecord | undefined>()
     const { rows } = this.records.snapshot
     for (const [id, { key }] of rows) {
-      if (!failing.has(key as EndpointKey)) changes.set(id, undefined)
+      if (!failing.has(key as BackendEndpointKey)) changes.set(id, undefined)
     }
     for (const key of failing) {
       const record = { kind: RECORD_KINDS.failureReport, schema: SCHEMA, key, value: NO_VALUE }
-      const id = ownRecordIdOf(record)
+      const id = localGossipRecordIdOf(record)
       if (!rows.has(id)) changes.set(id, record)
     }
     if (changes.size > 0) this.records.update(changes)
@@ -80,7 +80,7 @@ export class /*@rename BackendFailureGossip*/ FailureReportExchange {
     for (const id of ids) {
       const { node, kind, key } = parseClusterRecordId(id)
       if (kind !== RECORD_KINDS.failureReport || node === self) continue
-      const backend = key as EndpointKey
+      const backend = key as BackendEndpointKey
       const nodes = this.#reporters.get(backend) ?? new Set()
       if (records.snapshot.rows.has(id)) nodes.add(node)
       else nodes.delete(node)

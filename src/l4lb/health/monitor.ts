@@ -16,12 +16,12 @@ import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type Backend, parseServiceKey } from '../../model/vip.ts'
-import type { BackendStatistics, Dataplane, DataplaneStatistics } from '../dataplane/dataplane.ts'
-import type { FailureReportExchange } from './failure-reports.ts'
+import type { BackendStatistics, Dataplane, BackendStatisticsByService } from '../dataplane/dataplane.ts'
+import type { BackendFailureGossip } from './failure-reports.ts'
 import {
   type BackendConnectionCounters,
-  type EndpointKey,
-  endpointKeyOf,
+  type BackendEndpointKey,
+  formatBackendEndpointKey,
   isHandshakeOverdue,
   OutlierDetector,
   parseBackendEndpointKey,
@@ -36,12 +36,12 @@ export interface HealthMonitorDependencies {
   readonly records: Table<BackendRecordKey, BackendRecord>
   /** Exchanges reports of failing backends with peers, by gossip. */
   readonly failureReports?:
-    | Pick<FailureReportExchange, 'reportedByPeers' | 'publish' | 'onChange'>
+    | Pick<BackendFailureGossip, 'reportedByPeers' | 'publish' | 'onChange'>
     | undefined
   /** Resolves to true if the backend responds. The default opens a TCP connection. */
-  readonly probe?: (key: EndpointKey) => Promise<boolean>
+  readonly probe?: (key: BackendEndpointKey) => Promise<boolean>
   /** Called with all ejected backends whenever that set changes. */
-  readonly onChange: (failing: ReadonlySet<EndpointKey>) => void
+  readonly onChange: (failing: ReadonlySet<BackendEndpointKey>) => void
   /** Called when a backend on a peer fails health checks, because the whole peer may be down. */
   readonly onRemoteFailure?: ((node: NodeId) => void) | undefined
 }
@@ -81,10 +81,10 @@ export class HealthMonitor {
   readonly #dataplane: HealthMonitorDependencies['dataplane']
   readonly #records: HealthMonitorDependencies['records']
   readonly #failureReports: HealthMonitorDependencies['failureReports']
-  readonly #probeEndpoint: (key: EndpointKey) => Promise<boolean>
+  readonly #probeEndpoint: (key: BackendEndpointKey) => Promise<boolean>
   readonly #onChange: HealthMonitorDependencies['onChange']
   readonly #onRemoteFailure: HealthMonitorDependencies['onRemoteFailure']
-  readonly #probing = new Set<EndpointKey>()
+  readonly #probing = new Set<BackendEndpointKey>()
   readonly #wakeup = new Wakeup()
   #isFailing = false
   #intervalMs = INTERVAL_MS
@@ -162,7 +162,7 @@ export class HealthMonitor {
    * Sends a test connection to each given backend that was taken out of rotation, to see whether it
    * has recovered. Backends that no longer exist are forgotten.
    */
-  #probeEjected(due: readonly EndpointKey[]): void {
+  #probeEjected(due: readonly BackendEndpointKey[]): void {
     const records = this.#findRecords(due)
     for (const key of due) {
       if (records.has(key)) void this.#probeOne(key)
@@ -173,7 +173,7 @@ export class HealthMonitor {
 
   /** Returns the delay until the next read of the backend counters. New traffic can shorten it. */
   #intervalAfter(
-    all: ReadonlyMap<EndpointKey, BackendConnectionCounters>,
+    all: ReadonlyMap<BackendEndpointKey, BackendConnectionCounters>,
     hasUnanswered: boolean,
   ): number {
     const { ejected, reported } = this.detector
@@ -186,7 +186,7 @@ export class HealthMonitor {
     return isIdle ? IDLE_INTERVAL_MS : INTERVAL_MS
   }
 
-  async #probeOne(key: EndpointKey): Promise<void> {
+  async #probeOne(key: BackendEndpointKey): Promise<void> {
     if (this.#probing.has(key)) return
     this.#probing.add(key)
     // A local error, such as running out of sockets, must not change the backend's state.
@@ -199,7 +199,7 @@ export class HealthMonitor {
     this.#notify()
   }
 
-  #onEjected(out: readonly EndpointKey[]): void {
+  #onEjected(out: readonly BackendEndpointKey[]): void {
     for (const key of out) {
       const { reason = '' } = this.detector.ejected.get(key) ?? {}
       this.#log.warn('backend ejected', { backend: key, reason })
@@ -221,14 +221,14 @@ export class HealthMonitor {
   }
 
   /** Finds the backend records of all nodes, including this one, for the given endpoints. */
-  #findRecords(endpoints: readonly EndpointKey[]): ReadonlyMap<EndpointKey, BackendRecord[]> {
-    const found = new Map<EndpointKey, BackendRecord[]>()
+  #findRecords(endpoints: readonly BackendEndpointKey[]): ReadonlyMap<BackendEndpointKey, BackendRecord[]> {
+    const found = new Map<BackendEndpointKey, BackendRecord[]>()
     if (endpoints.length === 0) return found
     const wanted = new Set(endpoints)
     const addresses = new Set(endpoints.map((key) => parseBackendEndpointKey(key)?.address))
     for (const record of this.#records.snapshot.rows.values()) {
       if (!addresses.has(record.address)) continue
-      const key = endpointKeyOf(record.protocol, record)
+      const key = formatBackendEndpointKey(record.protocol, record)
       if (wanted.has(key)) found.set(key, [...(found.get(key) ?? []), record])
     }
     return found
@@ -237,27 +237,27 @@ export class HealthMonitor {
 
 /** The counters of each backend, summed over all services that use it. */
 interface Sums {
-  readonly counters: Map<EndpointKey, BackendConnectionCounters>
+  readonly counters: Map<BackendEndpointKey, BackendConnectionCounters>
   /**
    * The number of unfinished TCP handshakes per backend. Filled only for dataplanes that report no
    * failure counts to the health check (nftables and IPVS).
    */
-  readonly pending: Map<EndpointKey, number>
-  readonly refusing: Set<EndpointKey>
+  readonly pending: Map<BackendEndpointKey, number>
+  readonly refusing: Set<BackendEndpointKey>
 }
 
-function sumByBackend(statistics: DataplaneStatistics): Sums {
+function sumByBackend(statistics: BackendStatisticsByService): Sums {
   const sums: Sums = { counters: new Map(), pending: new Map(), refusing: new Set() }
   for (const [service, backends] of statistics) {
     const { protocol } = parseServiceKey(service)
-    for (const backend of backends) add(sums, endpointKeyOf(protocol, backend), backend)
+    for (const backend of backends) add(sums, formatBackendEndpointKey(protocol, backend), backend)
   }
   return sums
 }
 
 function add(
   { counters, pending, refusing }: Sums,
-  key: EndpointKey,
+  key: BackendEndpointKey,
   row: BackendStatistics,
 ): void {
   const { connectTimes, failures, pendingConnections = 0 } = row
@@ -295,7 +295,7 @@ const TIMEOUT_MS = 300
 const REACH_TIMEOUT_MS = 1_500
 
 /** Returns true if the backend accepts a TCP connection. UDP backends always pass. */
-export async function probeEndpoint(key: EndpointKey): Promise<boolean> {
+export async function probeEndpoint(key: BackendEndpointKey): Promise<boolean> {
   const endpoint = parseBackendEndpointKey(key)
   if (endpoint === undefined || !key.startsWith('tcp/')) return true
   return acceptsTcpConnection(endpoint)

@@ -13,17 +13,17 @@ import type { Protocol } from '../../model/port.ts'
 import { type Backend, formatEndpoint } from '../../model/vip.ts'
 
 /** Identifies a backend independently of its VIPs, as in `tcp/10.0.0.1:8080`. */
-export type /*@rename BackendEndpointKey*/ EndpointKey = Brand<string, 'EndpointKey'>
+export type BackendEndpointKey = Brand<string, 'EndpointKey'>
 
-export function /*@rename formatBackendEndpointKey*/ endpointKeyOf(
+export function formatBackendEndpointKey(
   protocol: Protocol,
   endpoint: Pick<Backend, 'address' | 'port'>,
-): EndpointKey {
-  return `${protocol}/${formatEndpoint(endpoint)}` as EndpointKey
+): BackendEndpointKey {
+  return `${protocol}/${formatEndpoint(endpoint)}` as BackendEndpointKey
 }
 
 /** Parses a key such as `tcp/10.0.0.1:8080`. Returns undefined if it is malformed. */
-export function parseBackendEndpointKey(key: EndpointKey): Endpoint | undefined {
+export function parseBackendEndpointKey(key: BackendEndpointKey): Endpoint | undefined {
   return parseEndpoint(key.slice(key.indexOf('/') + 1))
 }
 
@@ -51,33 +51,33 @@ const MAX_PROBE_INTERVAL_MS = 2_000
 
 /** Tracks the recent connection outcomes of each backend, and the set of ejected backends. */
 export class OutlierDetector {
-  readonly #histories = new Map<EndpointKey, BackendConnectionHistory>()
-  readonly #ejected = new Map<EndpointKey, EjectedBackendState>()
+  readonly #histories = new Map<BackendEndpointKey, BackendConnectionHistory>()
+  readonly #ejected = new Map<BackendEndpointKey, EjectedBackendState>()
   /**
    * The number of unfinished TCP handshakes per backend. Filled only for dataplanes that report no
    * failure counts to the health check (nftables and IPVS).
    */
-  #pending: ReadonlyMap<EndpointKey, number> = new Map()
+  #pending: ReadonlyMap<BackendEndpointKey, number> = new Map()
   /**
    * For each backend, the number of TCP handshakes that were unfinished when a test connection to
    * it last succeeded. They are ignored from then on, because conntrack keeps abandoned handshakes
    * for two minutes.
    */
-  readonly #hungBefore = new Map<EndpointKey, number>()
+  readonly #hungBefore = new Map<BackendEndpointKey, number>()
   /**
    * The backends that this node found failing by itself: client connections hung or were refused,
    * and a test connection then failed too.
    */
-  readonly #failedLocally = new Set<EndpointKey>()
-  #refusing: ReadonlySet<EndpointKey> = new Set()
-  #reported: ReadonlySet<EndpointKey> = new Set()
+  readonly #failedLocally = new Set<BackendEndpointKey>()
+  #refusing: ReadonlySet<BackendEndpointKey> = new Set()
+  #reported: ReadonlySet<BackendEndpointKey> = new Set()
 
-  get ejected(): ReadonlyMap<EndpointKey, EjectedBackendState> {
+  get ejected(): ReadonlyMap<BackendEndpointKey, EjectedBackendState> {
     return this.#ejected
   }
 
   /** The backends that peers report as failing. */
-  get reported(): ReadonlySet<EndpointKey> {
+  get reported(): ReadonlySet<BackendEndpointKey> {
     return this.#reported
   }
 
@@ -91,11 +91,11 @@ export class OutlierDetector {
    * Returns the backends that were ejected because this node's own connections failed. The result
    * is empty while most backends fail, because the fault is then probably on this node.
    */
-  locallyFailed(): ReadonlySet<EndpointKey> {
+  locallyFailed(): ReadonlySet<BackendEndpointKey> {
     return new Set(this.isCutOff ? [] : this.#localEjections())
   }
 
-  #localEjections(): readonly EndpointKey[] {
+  #localEjections(): readonly BackendEndpointKey[] {
     return [...this.#ejected.keys()].filter((key) => this.hasLocalEvidence(key))
   }
 
@@ -106,7 +106,7 @@ export class OutlierDetector {
    *
    * @returns the newly reported backends that are still in rotation; the caller should probe them
    */
-  setPeerReports(reported: ReadonlySet<EndpointKey>): readonly EndpointKey[] {
+  setPeerReports(reported: ReadonlySet<BackendEndpointKey>): readonly BackendEndpointKey[] {
     const fresh = [...reported].filter((key) => !this.#reported.has(key) && !this.#ejected.has(key))
     this.#reported = reported
     for (const key of this.#ejected.keys()) {
@@ -124,9 +124,9 @@ export class OutlierDetector {
    * @returns the backends that the caller should probe
    */
   recordUnanswered(
-    pending: ReadonlyMap<EndpointKey, number>,
-    refusing: Iterable<EndpointKey>,
-  ): readonly EndpointKey[] {
+    pending: ReadonlyMap<BackendEndpointKey, number>,
+    refusing: Iterable<BackendEndpointKey>,
+  ): readonly BackendEndpointKey[] {
     this.#pending = pending
     this.#refusing = new Set(refusing)
     for (const [key, before] of this.#hungBefore) {
@@ -143,7 +143,7 @@ export class OutlierDetector {
    * Records the result of probing a backend. Returns `out` if the backend is ejected as a result,
    * and `back` if it is restored.
    */
-  recordProbe(key: EndpointKey, isAnswered: boolean, nowMs: number): 'out' | 'back' | undefined {
+  recordProbe(key: BackendEndpointKey, isAnswered: boolean, nowMs: number): 'out' | 'back' | undefined {
     const ejection = this.#ejected.get(key)
     if (isAnswered) {
       const pending = this.#pending.get(key) ?? 0
@@ -171,11 +171,11 @@ export class OutlierDetector {
    * forgotten.
    */
   observe(
-    all: ReadonlyMap<EndpointKey, BackendConnectionCounters>,
+    all: ReadonlyMap<BackendEndpointKey, BackendConnectionCounters>,
     nowMs: number,
-  ): readonly EndpointKey[] {
+  ): readonly BackendEndpointKey[] {
     for (const key of this.#histories.keys()) if (!all.has(key)) this.forget(key)
-    const failing: EndpointKey[] = []
+    const failing: BackendEndpointKey[] = []
     for (const [key, counters] of all) {
       const before = this.#histories.get(key)
       const history = before
@@ -190,19 +190,19 @@ export class OutlierDetector {
     return failing
   }
 
-  dueProbes(nowMs: number): readonly EndpointKey[] {
+  dueProbes(nowMs: number): readonly BackendEndpointKey[] {
     return [...this.#ejected]
       .filter(([, { nextProbeMs }]) => nextProbeMs <= nowMs)
       .map(([key]) => key)
   }
 
-  forget(key: EndpointKey): void {
+  forget(key: BackendEndpointKey): void {
     this.#histories.delete(key)
     this.#ejected.delete(key)
     this.#failedLocally.delete(key)
   }
 
-  #explainFailedProbe(key: EndpointKey): string {
+  #explainFailedProbe(key: BackendEndpointKey): string {
     const pending = this.#pending.get(key) ?? 0
     if (pending === 0 && this.#reported.has(key))
       return 'it answers neither this node nor its peers'
@@ -211,13 +211,13 @@ export class OutlierDetector {
     return this.#refusing.has(key) ? 'it refuses connections' : 'it does not answer this node'
   }
 
-  #eject(key: EndpointKey, reason: string, nowMs: number): void {
+  #eject(key: BackendEndpointKey, reason: string, nowMs: number): void {
     const nextProbeMs = nowMs + FIRST_PROBE_MS
     this.#ejected.set(key, { sinceMs: nowMs, reason, probes: 0, nextProbeMs })
   }
 
   /** True if this node has itself seen the backend fail, rather than only a peer reporting it. */
-  hasLocalEvidence(key: EndpointKey): boolean {
+  hasLocalEvidence(key: BackendEndpointKey): boolean {
     return this.#histories.has(key) || this.#failedLocally.has(key)
   }
 }

@@ -21,7 +21,7 @@ import type { LocalityZone } from '../../model/node.ts'
 import type { Task, TaskKey, TaskPort } from '../../model/task.ts'
 import { type DrainReason, formatEndpoint } from '../../model/vip.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
-import type { LiteralVipAddressPolicy } from '../vips/address-policy.ts'
+import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
 import { parseVipLabel, parseVipOptionLabels } from './labels.ts'
 
 /** The backend records of one task, and an error for each label or option that is unusable. */
@@ -39,7 +39,7 @@ type Endpoint = Pick<BackendRecord, 'address' | 'port' | 'local'>
 /** This node's availability zone, and the policy for the IP addresses allowed in VIP labels. */
 export interface NodeZoneAndVipPolicy {
   readonly zone?: LocalityZone | undefined
-  readonly rules: Pick<LiteralVipAddressPolicy, 'refusalOf'>
+  readonly rules: Pick<FixedVipAddressPolicy, 'refusalOf'>
 }
 
 /** Returns the backend records of a task. A task has none unless it is running or being killed. */
@@ -135,7 +135,7 @@ function findEndpoints(task: Task, { port, hostPort, hostIp }: TaskPort): Endpoi
 }
 
 /** Keeps this node's backend records up to date as its tasks and the address policy change. */
-export class /*@rename LocalTaskBackendTracker*/ LocalBackends {
+export class LocalTaskBackendTracker {
   /**
    * The backends of this node's tasks. `isComplete` on this table is true once all tasks are
    * loaded.
@@ -153,7 +153,7 @@ export class /*@rename LocalTaskBackendTracker*/ LocalBackends {
     {
       tasks,
       policy,
-    }: { readonly tasks: Table<TaskKey, Task>; readonly policy: LiteralVipAddressPolicy },
+    }: { readonly tasks: Table<TaskKey, Task>; readonly policy: FixedVipAddressPolicy },
   ) {
     this.#log = ctx.log
     this.#tasks = tasks
@@ -227,7 +227,7 @@ export interface TaskPortBackendStatus {
 }
 
 /** Explains whether each port of a task is a backend, with one result per port and VIP label. */
-export function /*@rename explainTaskPortBackendStatus*/ explainPortBackendStatus(
+export function explainTaskPortBackendStatus(
   task: Task,
   rules: NodeZoneAndVipPolicy['rules'],
 ): readonly TaskPortBackendStatus[] {

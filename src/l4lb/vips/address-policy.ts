@@ -29,7 +29,7 @@ type AddressOptions = Pick<L4lbOptions, 'ranges' | 'allowed'> & { readonly gossi
  * Decides whether a VIP label may use a given IP address, based on the configured and reserved
  * ranges.
  */
-export class /*@rename FixedVipAddressPolicy*/ LiteralVipAddressPolicy {
+export class FixedVipAddressPolicy {
   readonly #options: AddressOptions
   readonly #reserved: ReservedAddressRangeTable
   /**

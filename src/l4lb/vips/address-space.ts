@@ -12,7 +12,7 @@ export interface VipRange {
   readonly last: Ip
 }
 
-export function /*@rename cidrToVipRange*/ toVipRange(cidr: Cidr): VipRange {
+export function cidrToVipRange(cidr: Cidr): VipRange {
   return { first: cidr.base, last: lastAddressOf(cidr) }
 }
 

@@ -22,7 +22,7 @@ import { NavstarError } from '../../base/errors.ts'
 import { toDnsName } from '../../model/dns-name.ts'
 import { familyOf, type Ip, type IpFamily, isIpv4 } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type ClusterRecord, type OwnRecord, RECORD_KINDS } from '../../model/record.ts'
+import { type ClusterRecord, type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
 import {
   addressToOffset,
   hashVipNameToOffset,
@@ -38,7 +38,7 @@ import {
  */
 export interface VipAddressReservationChange extends VipNameAndFamily {
   readonly node: NodeId
-  readonly claim: VipAddressClaim | undefined
+  readonly claim: VipAddressReservation | undefined
 }
 
 /** Indicates that a named VIP now needs, or no longer needs, an IPv4 or IPv6 address. */
@@ -96,7 +96,7 @@ export class VipAllocator {
    * Several nodes can reserve an IP address for the same named VIP. Returns the oldest of these
    * reservations, ignoring any made by the node `except`.
    */
-  claimOf({ name, family }: VipNameAndFamily, except?: NodeId): VipAddressClaim | undefined {
+  claimOf({ name, family }: VipNameAndFamily, except?: NodeId): VipAddressReservation | undefined {
     return this.#allocators.get(family)?.claimOf(name, except)
   }
 
@@ -212,7 +212,7 @@ export class SingleFamilyVipAllocator {
    * Sets or withdraws a node's reservation of an address for a named VIP. It takes effect when
    * {@link settle} is called. An address outside the VIP range is ignored.
    */
-  claim(name: string, node: NodeId, claim: VipAddressClaim | undefined): void {
+  claim(name: string, node: NodeId, claim: VipAddressReservation | undefined): void {
     const offset = claim && addressToOffset(claim.address, this.#space)
     const before = this.#bids.get(name) ?? []
     const bids = before.filter((bid) => bid.node !== node)
@@ -237,7 +237,7 @@ export class SingleFamilyVipAllocator {
    * Several nodes can reserve an IP address for the same named VIP. Returns the oldest of these
    * reservations, ignoring any made by the node `except`.
    */
-  claimOf(name: string, except?: NodeId): VipAddressClaim | undefined {
+  claimOf(name: string, except?: NodeId): VipAddressReservation | undefined {
     const bid = this.#bids.get(name)?.find(({ node }) => node !== except)
     return (
       bid && { address: offsetToAddress(bid.offset, this.#space), claimedAtMs: bid.claimedAtMs }
@@ -358,7 +358,7 @@ const MAX_NAME_LENGTH = 255
  * A node's reservation of an IP address for a named VIP. The property names are part of the format
  * of `address-claims.json`.
  */
-export interface /*@rename VipAddressReservation*/ VipAddressClaim {
+export interface VipAddressReservation {
   readonly address: Ip
   /**
    * When this VIP's address was first reserved by any node, in milliseconds since 1970. If two VIPs
@@ -379,7 +379,7 @@ export interface VipNameAndFamily {
 /**
  * Formats the gossip key of a VIP's address reservation as IP version and name: `4/web.marathon`.
  */
-export function /*@rename formatVipReservationKey*/ formatAddressClaimKey({
+export function formatVipReservationKey({
   family,
   name,
 }: VipNameAndFamily): string {
@@ -404,10 +404,10 @@ export function parseVipReservationKey(key: string): VipNameAndFamily | undefine
  *
  * @param key the result of {@link formatVipReservationKey}
  */
-export function /*@rename encodeVipAddressReservation*/ encodeAddressClaim(
+export function encodeVipAddressReservation(
   key: string,
-  claim: VipAddressClaim,
-): OwnRecord {
+  claim: VipAddressReservation,
+): LocalGossipRecord {
   const writer = new FieldWriter()
   writer.u8(isIpv4(claim.address) ? 4 : 16)
   writer.ip(claim.address)
@@ -418,9 +418,9 @@ export function /*@rename encodeVipAddressReservation*/ encodeAddressClaim(
 }
 
 /** Decodes a peer's VIP address reservation. Invalid input is reported in `problem`, not thrown. */
-export function /*@rename decodeVipAddressReservation*/ decodeAddressClaim(
+export function decodeVipAddressReservation(
   record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>,
-): { readonly claim?: VipAddressClaim; readonly problem?: NavstarError } {
+): { readonly claim?: VipAddressReservation; readonly problem?: NavstarError } {
   const subject = parseVipReservationKey(record.key)
   const reader = new FieldReader(record.value)
   const address = reader.ip(reader.u8() === 4 ? 4 : 6)

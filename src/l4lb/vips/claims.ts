@@ -17,16 +17,16 @@ import { createParsedStringSchema, nonNegativeIntegerSchema } from '../../base/s
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
-  type OwnRecord,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
   RECORD_KINDS,
 } from '../../model/record.ts'
 import {
-  encodeAddressClaim,
-  formatAddressClaimKey,
+  encodeVipAddressReservation,
+  formatVipReservationKey,
   parseVipReservationKey,
-  type VipAddressClaim,
+  type VipAddressReservation,
   type VipAllocator,
   type VipNameAndFamily,
 } from './allocator.ts'
@@ -53,20 +53,20 @@ export interface VipReservationUpdateOptions {
 type ClaimKey = string
 
 /** The addresses reserved for named VIPs, keyed by IP version and name: `4/web.marathon`. */
-export type /*@rename SavedVipAddressReservations*/ SavedAddressClaims = ReadonlyMap<
+export type SavedVipAddressReservations = ReadonlyMap<
   ClaimKey,
-  VipAddressClaim
+  VipAddressReservation
 >
 
-type ClaimChange = readonly [ClaimKey, VipAddressClaim | undefined]
+type ClaimChange = readonly [ClaimKey, VipAddressReservation | undefined]
 
 /** Decides which addresses this node reserves for named VIPs. It performs no I/O. */
-export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
+export class LocalVipAddressReservations {
   readonly #self: NodeId
   readonly #allocator: VipAllocator
   readonly #coolDownMs: number
   readonly #onMoved: LocalVipAddressReservationsOptions['onMoved']
-  readonly #claims = new Map<ClaimKey, VipAddressClaim>()
+  readonly #claims = new Map<ClaimKey, VipAddressReservation>()
   readonly #useCounts = new Map<ClaimKey, number>()
   /**
    * The named VIPs whose backends or address changed, so that this node's address reservation for
@@ -81,7 +81,7 @@ export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
     this.#onMoved = onMoved
   }
 
-  get claims(): SavedAddressClaims {
+  get claims(): SavedVipAddressReservations {
     return this.#claims
   }
 
@@ -98,13 +98,13 @@ export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
    * Restores the IP addresses that this node had reserved for named VIPs before a restart, and
    * passes them to the address allocator.
    */
-  restore(saved: SavedAddressClaims): void {
+  restore(saved: SavedVipAddressReservations): void {
     this.#apply([...saved])
   }
 
   /** Records that a named VIP has gained or lost a local backend in an address family. */
   count({ family, name }: VipNameAndFamily, change: 1 | -1): void {
-    const key = formatAddressClaimKey({ family, name })
+    const key = formatVipReservationKey({ family, name })
     const count = (this.#useCounts.get(key) ?? 0) + change
     if (count > 0) this.#useCounts.set(key, count)
     else this.#useCounts.delete(key)
@@ -113,8 +113,8 @@ export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
 
   markMoved(names: Iterable<string>): void {
     for (const name of names) {
-      this.#touch(formatAddressClaimKey({ family: 4, name }))
-      this.#touch(formatAddressClaimKey({ family: 6, name }))
+      this.#touch(formatVipReservationKey({ family: 4, name }))
+      this.#touch(formatVipReservationKey({ family: 6, name }))
     }
   }
 
@@ -138,7 +138,7 @@ export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
   /** Re-evaluates this node's VIP address reservations, and returns the changed gossip records. */
   flush(
     moment: VipReservationUpdateOptions,
-  ): readonly (readonly [OwnRecordId, OwnRecord | undefined])[] {
+  ): readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[] {
     for (const [key] of this.#idle()) this.#touched.add(key)
     const changes = [...this.#touched].flatMap((key): ClaimChange[] => {
       const before = this.#claims.get(key)
@@ -150,17 +150,17 @@ export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
     return changes.map(toRecordChange)
   }
 
-  records(): readonly (readonly [OwnRecordId, OwnRecord | undefined])[] {
+  records(): readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[] {
     return [...this.#claims].map(toRecordChange)
   }
 
   #desired(
     subject: VipNameAndFamily,
-    before: VipAddressClaim | undefined,
+    before: VipAddressReservation | undefined,
     { wallMs, isOwnComplete }: VipReservationUpdateOptions,
-  ): VipAddressClaim | undefined {
+  ): VipAddressReservation | undefined {
     const allocated = this.#allocator.addressOf(subject.name, subject.family)
-    if (this.#useCounts.has(formatAddressClaimKey(subject))) {
+    if (this.#useCounts.has(formatVipReservationKey(subject))) {
       if (allocated === undefined) return before
       const first = this.#allocator.claimOf(subject)?.claimedAtMs ?? wallMs
       return this.#inUse(subject.name, before, {
@@ -185,9 +185,9 @@ export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
    */
   #inUse(
     name: string,
-    before: VipAddressClaim | undefined,
-    after: VipAddressClaim,
-  ): VipAddressClaim {
+    before: VipAddressReservation | undefined,
+    after: VipAddressReservation,
+  ): VipAddressReservation {
     if (before === undefined) return after
     const { address: from, claimedAtMs, releasedAtMs } = before
     if (from !== after.address) this.#onMoved({ name, from, to: after.address })
@@ -196,7 +196,7 @@ export class /*@rename LocalVipAddressReservations*/ LocalAddressClaims {
   }
 
   /** Returns this node's address reservations for VIPs that no longer have a local backend. */
-  #idle(): readonly (readonly [ClaimKey, VipAddressClaim])[] {
+  #idle(): readonly (readonly [ClaimKey, VipAddressReservation])[] {
     return [...this.#claims].filter(([, { releasedAtMs }]) => releasedAtMs !== undefined)
   }
 
@@ -218,9 +218,9 @@ function splitClaimKey(key: ClaimKey): VipNameAndFamily {
   return { family: key.startsWith('4') ? 4 : 6, name: key.slice(2) }
 }
 
-function toRecordChange([key, claim]: ClaimChange): readonly [OwnRecordId, OwnRecord | undefined] {
-  const id = ownRecordIdOf({ kind: RECORD_KINDS.addressClaim, key })
-  return [id, claim && encodeAddressClaim(key, claim)]
+function toRecordChange([key, claim]: ClaimChange): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
+  const id = localGossipRecordIdOf({ kind: RECORD_KINDS.addressClaim, key })
+  return [id, claim && encodeVipAddressReservation(key, claim)]
 }
 
 /**
@@ -242,7 +242,7 @@ const savedClaimSchema = v.object({
  * Reads and writes `address-claims.json` in the state directory:
  * `{"4/web.marathon": {"address": "11.0.0.37", "claimedAtMs": 1700000000000}, …}`
  */
-export class /*@rename VipAddressReservationFile*/ AddressClaimFile {
+export class VipAddressReservationFile {
   readonly #directory: string
   readonly #path: string
 
@@ -256,8 +256,8 @@ export class /*@rename VipAddressReservationFile*/ AddressClaimFile {
    * Reads the saved VIP address reservations and never throws. Malformed ones are skipped and
    * reported in `problem`. A missing file yields an empty result.
    */
-  async read(): Promise<{ readonly claims: SavedAddressClaims; readonly problem?: NavstarError }> {
-    const claims = new Map<string, VipAddressClaim>()
+  async read(): Promise<{ readonly claims: SavedVipAddressReservations; readonly problem?: NavstarError }> {
+    const claims = new Map<string, VipAddressReservation>()
     const withProblem = (cause: unknown) => {
       const attempt = `read ${this.#path}`
       return { claims, problem: new NavstarError('ADDRESS_CLAIMS_UNREADABLE', { attempt, cause }) }
@@ -276,7 +276,7 @@ export class /*@rename VipAddressReservationFile*/ AddressClaimFile {
   }
 
   /** Replaces `address-claims.json` atomically. @throws Error from the file system */
-  async write(claims: SavedAddressClaims): Promise<void> {
+  async write(claims: SavedVipAddressReservations): Promise<void> {
     await mkdir(this.#directory, { recursive: true, mode: 0o700 })
     await replaceFile(this.#path, JSON.stringify(Object.fromEntries(claims)))
   }
@@ -286,7 +286,7 @@ export class /*@rename VipAddressReservationFile*/ AddressClaimFile {
  * Parses one saved VIP address reservation. Returns undefined if it is malformed, or if its address
  * does not match the IP version in `key`.
  */
-function parseClaim(key: string, json: unknown): VipAddressClaim | undefined {
+function parseClaim(key: string, json: unknown): VipAddressReservation | undefined {
   const result = v.safeParse(savedClaimSchema, json)
   if (!result.success) return undefined
   return familyOf(result.output.address) === parseVipReservationKey(key)?.family

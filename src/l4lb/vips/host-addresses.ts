@@ -19,7 +19,7 @@ import {
   parseIp,
 } from '../../model/ip.ts'
 import type { L4lbOptions } from '../config.ts'
-import { LiteralVipAddressPolicy, type ReservedAddressRangeTable } from './address-policy.ts'
+import { FixedVipAddressPolicy, type ReservedAddressRangeTable } from './address-policy.ts'
 
 /**
  * The network interface on which Minuteman, DC/OS's own load balancer, configures its VIPs.
@@ -38,21 +38,21 @@ const METADATA_SERVERS = ['100.100.100.200', 'fd00:ec2::254', 'fd20:ce::254']
 /** The address ranges that VIP labels must not use, and the policy that enforces them. */
 export interface AddressesForbiddenForVips {
   readonly ranges: ReservedAddressRangeTable
-  readonly policy: LiteralVipAddressPolicy
+  readonly policy: FixedVipAddressPolicy
 }
 
 /**
  * Reads this host's addresses, gateways and resolvers, which VIPs must not use, and creates the
  * policy that enforces this. The daemon later adds other nodes' addresses to the returned `ranges`.
  */
-export async function /*@rename readAddressesForbiddenForVips*/ readReservedAddresses(
+export async function readAddressesForbiddenForVips(
   options: Pick<L4lbOptions, 'ranges' | 'allowed'>,
   gossipPort: number,
 ): Promise<AddressesForbiddenForVips> {
   const ranges: ReservedAddressRangeTable = new Table()
   ranges.replace(indexReservedRangesByCidr(await readHostReservedRanges()))
   const policyOptions = { ranges: options.ranges, allowed: options.allowed, gossipPort }
-  return { ranges, policy: new LiteralVipAddressPolicy(policyOptions, ranges) }
+  return { ranges, policy: new FixedVipAddressPolicy(policyOptions, ranges) }
 }
 
 /** Returns this host's addresses, container subnets, gateways, resolvers and metadata servers. */

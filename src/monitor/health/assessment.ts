@@ -12,7 +12,7 @@ import { toCurrentSubsystemName } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
-import type { MonitorGossipApi, MonitorLoadBalancerApi } from '../inputs.ts'
+import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
 import type { ClusterNodeAndServiceIndex, ServiceBackendSet } from './inventory.ts'
 import { type FailingServiceProber, OUTAGE_THRESHOLD_PERCENT } from './probes.ts'
@@ -23,8 +23,8 @@ import { isWholeHostDrained } from './timeline.ts'
 interface AssessmentInputs {
   readonly inventory: ClusterNodeAndServiceIndex
   readonly prober: FailingServiceProber
-  readonly peers: MonitorGossipApi
-  readonly l4lb: MonitorLoadBalancerApi
+  readonly peers: GossipApiForMonitor
+  readonly l4lb: LoadBalancerApiForMonitor
 }
 
 const STATE_RANK = { active: 0, draining: 1, inactive: 2 }

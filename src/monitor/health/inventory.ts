@@ -11,8 +11,8 @@ import type { ClusterEvent } from '../../model/cluster-view.ts'
 import type { MemberState, NodeId } from '../../model/node.ts'
 import { type ClusterRecordId, parseClusterRecordId, RECORD_KINDS } from '../../model/record.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import type { MonitorGossipApi, MonitorLoadBalancerApi } from '../inputs.ts'
-import { decodeNodeSummary, type NodeSummary } from '../node-summary.ts'
+import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
+import { decodeGossipedNodeStatus, type GossipedNodeStatus } from '../node-summary.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
 import type { ServiceFailureReport } from './service-health.ts'
 import {
@@ -53,7 +53,7 @@ const MAX_EVENTS_AT_ONCE = 200
 /** Keeps an up-to-date index of the cluster's nodes, services and reported backend failures. */
 export class ClusterNodeAndServiceIndex {
   readonly nodes: Map<NodeId, NodeAddressAndLiveness> = new Map()
-  readonly summaries: Map<NodeId, NodeSummary> = new Map()
+  readonly summaries: Map<NodeId, GossipedNodeStatus> = new Map()
   readonly services: Map<string, ServiceBackendSet> = new Map()
   /**
    * The backends that nodes report as failing, keyed as in `tcp/10.0.0.1:8080`. Each value has the
@@ -72,8 +72,8 @@ export class ClusterNodeAndServiceIndex {
   > = new WeakMap()
   readonly timeline: ClusterEventTimeline = new ClusterEventTimeline()
   readonly startMs: number
-  readonly #peers: MonitorGossipApi
-  readonly #registry: MonitorLoadBalancerApi['registry']
+  readonly #peers: GossipApiForMonitor
+  readonly #registry: LoadBalancerApiForMonitor['registry']
   readonly #clock: Clock
   readonly #unsubscribers: readonly (() => void)[]
   /**
@@ -83,8 +83,8 @@ export class ClusterNodeAndServiceIndex {
   #isComplete = false
 
   constructor(
-    peers: MonitorGossipApi,
-    { backends, registry }: Pick<MonitorLoadBalancerApi, 'backends' | 'registry'>,
+    peers: GossipApiForMonitor,
+    { backends, registry }: Pick<LoadBalancerApiForMonitor, 'backends' | 'registry'>,
     clock: Clock,
   ) {
     this.#registry = registry
@@ -152,11 +152,11 @@ export class ClusterNodeAndServiceIndex {
       if (kind === RECORD_KINDS.failureReport)
         this.#updateFailureReport(key, node, record !== undefined)
       if (kind === RECORD_KINDS.summary && key === '')
-        this.#updateSummary(node, record && decodeNodeSummary(record, this.#clock.wallMs()))
+        this.#updateSummary(node, record && decodeGossipedNodeStatus(record, this.#clock.wallMs()))
     }
   }
 
-  #updateSummary(node: NodeId, summary: NodeSummary | undefined): void {
+  #updateSummary(node: NodeId, summary: GossipedNodeStatus | undefined): void {
     const before = this.summaries.get(node)
     if (summary === undefined) this.summaries.delete(node)
     else this.summaries.set(node, summary)

@@ -2,7 +2,7 @@
  * Probes a service when another host reports that nearly all of its connections to it fail. The
  * result distinguishes an outage of the service from a network problem of the reporting host.
  */
-import type { MonitorLoadBalancerApi } from '../inputs.ts'
+import type { LoadBalancerApiForMonitor } from '../inputs.ts'
 import type { ClusterNodeAndServiceIndex } from './inventory.ts'
 
 /**
@@ -21,9 +21,9 @@ export class FailingServiceProber {
   /** The ids of the services for which all TCP test connections failed in the latest round. */
   failed: ReadonlySet<string> = new Set()
   readonly #inventory: ClusterNodeAndServiceIndex
-  readonly #l4lb: MonitorLoadBalancerApi
+  readonly #l4lb: LoadBalancerApiForMonitor
 
-  constructor(inventory: ClusterNodeAndServiceIndex, l4lb: MonitorLoadBalancerApi) {
+  constructor(inventory: ClusterNodeAndServiceIndex, l4lb: LoadBalancerApiForMonitor) {
     this.#inventory = inventory
     this.#l4lb = l4lb
   }

@@ -6,7 +6,7 @@ import type { BackendRecord } from '../../model/backend.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 import type { MemberState } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
-import { type NodeSummary, WHOLE_HOST_DRAIN_TARGET } from '../node-summary.ts'
+import { type GossipedNodeStatus, WHOLE_HOST_DRAIN_TARGET } from '../node-summary.ts'
 
 /** When the timeline is full, the oldest event is dropped. */
 const MAX_EVENTS = 1_000
@@ -70,11 +70,11 @@ export function buildBackendChangeEvent(
  */
 export function buildNodeStatusChangeEvents(
   host: string,
-  before: NodeSummary,
-  now: NodeSummary,
+  before: GossipedNodeStatus,
+  now: GossipedNodeStatus,
 ): Change[] {
   const event = (text: string, isWarning = false): Change => ({ text, host, isWarning })
-  const onlyIn = (one: NodeSummary, other: NodeSummary) =>
+  const onlyIn = (one: GossipedNodeStatus, other: GossipedNodeStatus) =>
     one.problems.filter(({ part }) => !other.problems.some((each) => each.part === part))
   const fresh = now.failing.filter(
     ({ service }) => !before.failing.some((each) => each.service === service),
@@ -99,6 +99,6 @@ export function buildNodeStatusChangeEvents(
 }
 
 /** True if an operator has drained the whole host. */
-export function isWholeHostDrained(summary: NodeSummary | undefined): boolean {
+export function isWholeHostDrained(summary: GossipedNodeStatus | undefined): boolean {
   return summary?.drains.some(({ target }) => target === WHOLE_HOST_DRAIN_TARGET) === true
 }

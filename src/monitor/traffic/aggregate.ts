@@ -6,7 +6,7 @@
 import { toNavstarError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
-import type { MonitorGossipApi } from '../inputs.ts'
+import type { GossipApiForMonitor } from '../inputs.ts'
 import { asArrayOrEmpty, asObjectOrEmpty, toSanitizedText } from '../json.ts'
 import { addPeerTrafficCounts, type TrafficCountsByKey } from './counts.ts'
 
@@ -31,7 +31,7 @@ interface AggregationResult {
 
 /** Collects and sums the traffic counters of all nodes, and relays such queries for peers. */
 export class ClusterTrafficAggregator {
-  readonly #peers: Pick<MonitorGossipApi, 'self' | 'rpc'>
+  readonly #peers: Pick<GossipApiForMonitor, 'self' | 'rpc'>
   readonly #count: (topic: TrafficQuery) => Promise<TrafficCountsByKey>
   /**
    * A traffic query goes to one node in each group of peers, which relays it to the rest of the
@@ -42,7 +42,7 @@ export class ClusterTrafficAggregator {
 
   /** @param count returns this node's own traffic counters for a query */
   constructor(
-    peers: Pick<MonitorGossipApi, 'self' | 'rpc'>,
+    peers: Pick<GossipApiForMonitor, 'self' | 'rpc'>,
     random: Random,
     count: (topic: TrafficQuery) => Promise<TrafficCountsByKey>,
   ) {

@@ -13,7 +13,7 @@ import {
 /** The interval between two traffic samples. */
 export const TRAFFIC_SAMPLE_INTERVAL_MS = 10_000
 /** The number of traffic samples kept per service: one hour, at one sample every 10 s. */
-export const /*@rename TRAFFIC_HISTORY_SAMPLE_COUNT*/ TRAFFIC_HISTORY_SAMPLES = 360
+export const TRAFFIC_HISTORY_SAMPLE_COUNT = 360
 
 /**
  * The maximum number of services for which traffic history is stored. A service's history is
@@ -43,11 +43,11 @@ export class TrafficHistory {
    */
   add(used: TrafficCountsByKey, idle: TrafficCounts | undefined): void {
     this.#step++
-    if (this.#idle.unshift(idle) > TRAFFIC_HISTORY_SAMPLES) this.#idle.pop()
+    if (this.#idle.unshift(idle) > TRAFFIC_HISTORY_SAMPLE_COUNT) this.#idle.pop()
     for (const [id, { requests, failures }] of used) if (requests || failures) this.#use(id)
     for (const [id, { slot, usedAt }] of this.#rings) {
-      this.#ringAt(slot)[this.#step % TRAFFIC_HISTORY_SAMPLES] = pack(used.get(id))
-      if (this.#step - usedAt < TRAFFIC_HISTORY_SAMPLES) continue
+      this.#ringAt(slot)[this.#step % TRAFFIC_HISTORY_SAMPLE_COUNT] = pack(used.get(id))
+      if (this.#step - usedAt < TRAFFIC_HISTORY_SAMPLE_COUNT) continue
       // This service has been idle for an hour, so its ring buffer can be reused for another one.
       this.#rings.delete(id)
       this.#freeSlots.push(slot)
@@ -61,7 +61,7 @@ export class TrafficHistory {
     if (slot === undefined && this.#rings.size >= MAX_SERVICES) return totals
     const ring = slot === undefined ? undefined : this.#ringAt(slot)
     for (const [age, idle] of this.#idle.entries()) {
-      const packed = ring?.[(this.#step - age) % TRAFFIC_HISTORY_SAMPLES]
+      const packed = ring?.[(this.#step - age) % TRAFFIC_HISTORY_SAMPLE_COUNT]
       if (idle !== undefined) totals.set(String(age), packed ? unpack(packed, idle) : idle)
     }
     return totals
@@ -76,9 +76,9 @@ export class TrafficHistory {
 
   #ringAt(slot: number): Uint32Array {
     const index = Math.floor(slot / SERVICES_PER_BLOCK)
-    this.#blocks[index] ??= new Uint32Array(SERVICES_PER_BLOCK * TRAFFIC_HISTORY_SAMPLES)
-    const start = (slot % SERVICES_PER_BLOCK) * TRAFFIC_HISTORY_SAMPLES
-    return this.#blocks[index].subarray(start, start + TRAFFIC_HISTORY_SAMPLES)
+    this.#blocks[index] ??= new Uint32Array(SERVICES_PER_BLOCK * TRAFFIC_HISTORY_SAMPLE_COUNT)
+    const start = (slot % SERVICES_PER_BLOCK) * TRAFFIC_HISTORY_SAMPLE_COUNT
+    return this.#blocks[index].subarray(start, start + TRAFFIC_HISTORY_SAMPLE_COUNT)
   }
 }
 

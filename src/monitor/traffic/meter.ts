@@ -8,7 +8,7 @@ import { parseEndpoint } from '../../model/endpoint.ts'
 import { formatEndpoint, serviceKeyOf } from '../../model/vip.ts'
 import { findBackendsByEndpoint } from '../drains.ts'
 import type { ClusterNodeAndServiceIndex } from '../health/inventory.ts'
-import type { BackendTrafficCounters, MonitorLoadBalancerApi } from '../inputs.ts'
+import type { BackendTrafficCounters, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { ALL_SERVICES_TOTAL_KEY, formatServiceId, serviceIdOfBackend } from '../service-id.ts'
 import { TtlCache } from '../ttl-cache.ts'
 import type { TrafficQuery } from './aggregate.ts'
@@ -51,13 +51,13 @@ const MAX_REMOVED_BACKENDS = 1_000
 /** Computes traffic rates from the kernel's counters, every 10 s and on demand. */
 export class TrafficMeter {
   readonly history: TrafficHistory = new TrafficHistory()
-  readonly #l4lb: Pick<MonitorLoadBalancerApi, 'services' | 'dataplane'>
+  readonly #l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>
   readonly #clock: Clock
   readonly #cache: TtlCache<Promise<readonly BackendTraffic[]>>
   /** The last two periodic readings of the kernel's counters, oldest first. */
   #snapshots: readonly Snapshot[] = []
 
-  constructor(l4lb: Pick<MonitorLoadBalancerApi, 'services' | 'dataplane'>, clock: Clock) {
+  constructor(l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>, clock: Clock) {
     this.#l4lb = l4lb
     this.#clock = clock
     this.#cache = new TtlCache(clock)
@@ -173,7 +173,7 @@ interface TrafficSources {
   readonly self: string
   readonly meter: TrafficMeter
   readonly inventory: ClusterNodeAndServiceIndex
-  readonly l4lb: MonitorLoadBalancerApi
+  readonly l4lb: LoadBalancerApiForMonitor
 }
 
 /**

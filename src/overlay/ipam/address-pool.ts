@@ -13,7 +13,7 @@ import {
 import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../../model/ip.ts'
 import type { NodeSubnet } from '../../model/network.ts'
-import type { SubnetUsage } from '../subnets/demand.ts'
+import type { SubnetAddressUsage } from '../subnets/demand.ts'
 
 /**
  * Tracks which addresses of one subnet are free for containers. The network, gateway and broadcast
@@ -97,7 +97,7 @@ export class SubnetAddressPool {
    * Counts the subnet's used, leaked, recently released and free addresses. `dead` lists addresses
    * whose containers no longer exist, which count as leaked.
    */
-  usage(cooldownCutoffMs: number, dead: readonly Ip[] = []): SubnetUsage {
+  usage(cooldownCutoffMs: number, dead: readonly Ip[] = []): SubnetAddressUsage {
     let resting = 0
     for (const atMs of this.#released.values()) if (atMs > cooldownCutoffMs) resting++
     const used = this.#used.size

@@ -14,7 +14,7 @@ import {
   type AttachmentRequest,
   attachmentKeyOf,
   type ContainerInterfaceAddress,
-  hostAddressOf,
+  portMappingHostAddressOf,
   type PortMapping,
 } from '../../model/attachment.ts'
 import { cidrContains } from '../../model/cidr.ts'
@@ -22,7 +22,7 @@ import { type Ip, writeIpAs16Bytes } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import type { Network, NetworkId, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
 import type { HostBootIdAndUptime } from '../context.ts'
-import type { SubnetUsage } from '../subnets/demand.ts'
+import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import {
   chooseContainerAddresses,
   type DescribeAddressOwnerCallback,
@@ -53,7 +53,7 @@ export interface StoredContainerInterface {
  * The database and settings of {@link ContainerAddressAllocator}, and the tables in which it
  * publishes the assigned addresses and the address counts per subnet.
  */
-export interface /*@rename ContainerAddressAllocatorOptions*/ IpAllocationsOptions {
+export interface ContainerAddressAllocatorOptions {
   readonly file: Pick<
     ContainerInterfaceDatabase,
     'records' | 'released' | 'put' | 'remove' | 'close'
@@ -65,12 +65,12 @@ export interface /*@rename ContainerAddressAllocatorOptions*/ IpAllocationsOptio
   /** Returns the inode of the namespace at a path, or undefined if there is none. */
   readonly findNamespace: (path: string) => number | undefined
   readonly attachments: Table<AttachmentKey, Attachment>
-  readonly usage: Table<SubnetKey, SubnetUsage>
+  readonly usage: Table<SubnetKey, SubnetAddressUsage>
 }
 
 /** The IP addresses and host ports assigned to the container interfaces on this node. */
-export class /*@rename ContainerAddressAllocator*/ IpAllocations {
-  readonly #options: IpAllocationsOptions
+export class ContainerAddressAllocator {
+  readonly #options: ContainerAddressAllocatorOptions
   readonly #records = new Map<AttachmentKey, StoredContainerInterface>()
   readonly #holders = new Map<Ip, AttachmentKey>()
   /** The host uptime in milliseconds at which each address was released, oldest first. */
@@ -83,7 +83,7 @@ export class /*@rename ContainerAddressAllocator*/ IpAllocations {
    *
    * @throws Error if the database is unreadable
    */
-  constructor(options: IpAllocationsOptions) {
+  constructor(options: ContainerAddressAllocatorOptions) {
     this.#options = options
     const { file, boot, attachments } = options
     for (const { address, boot: released, uptimeMs } of file.released()) {
@@ -286,7 +286,7 @@ export class /*@rename ContainerAddressAllocator*/ IpAllocations {
 
 function overlaps(left: PortMapping, right: PortMapping): boolean {
   const isSamePort = left.protocol === right.protocol && left.hostPort === right.hostPort
-  const [one, other] = [hostAddressOf(left), hostAddressOf(right)]
+  const [one, other] = [portMappingHostAddressOf(left), portMappingHostAddressOf(right)]
   return isSamePort && (one === undefined || other === undefined || one === other)
 }
 

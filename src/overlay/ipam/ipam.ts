@@ -20,9 +20,9 @@ import {
 import type { Network, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
 import { DeletionGracePeriod, type HostBootIdAndUptime } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
-import type { SubnetUsage } from '../subnets/demand.ts'
+import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import type { DescribeAddressOwnerCallback } from './address-pool.ts'
-import { ContainerInterfaceDatabase, IpAllocations } from './allocations.ts'
+import { ContainerInterfaceDatabase, ContainerAddressAllocator } from './allocations.ts'
 
 type IpamContext = Omit<Context, 'random' | 'state'>
 
@@ -36,7 +36,7 @@ export interface IpamDependencies {
    */
   readonly isFresh: () => boolean
   /** The table in which IPAM publishes the number of used and free addresses of each subnet. */
-  readonly usage: Table<SubnetKey, SubnetUsage>
+  readonly usage: Table<SubnetKey, SubnetAddressUsage>
   /**
    * Resolves once the container's port mappings are installed in the kernel. If it rejects, the
    * address assignment is rolled back.
@@ -77,13 +77,13 @@ export class Ipam implements ContainerIpam {
    * the database has been read.
    */
   readonly attachments: Table<AttachmentKey, Attachment> = new Table()
-  readonly usage: Table<SubnetKey, SubnetUsage>
+  readonly usage: Table<SubnetKey, SubnetAddressUsage>
   readonly #ctx: IpamContext
   readonly #deps: IpamDependencies
   readonly #log: Log
   readonly #metrics: OverlayMetrics
   readonly #leakGrace = new DeletionGracePeriod<AttachmentKey>(LEAK_GRACE_MS)
-  #allocations: IpAllocations | undefined
+  #allocations: ContainerAddressAllocator | undefined
   #problem: NavstarError | undefined
 
   constructor(ctx: IpamContext, deps: IpamDependencies) {
@@ -189,12 +189,12 @@ export class Ipam implements ContainerIpam {
   }
 
   /** Opens the database unless it is already open. @throws NavstarError `ATTACHMENTS_UNREADABLE` */
-  #open(): IpAllocations {
+  #open(): ContainerAddressAllocator {
     if (this.#allocations !== undefined) return this.#allocations
     const { boot, describeOwner, usage, ownSubnets } = this.#deps
     const path = join(this.#ctx.stateDirectory, 'attachments.sqlite')
     try {
-      const allocations = new IpAllocations({
+      const allocations = new ContainerAddressAllocator({
         file: new ContainerInterfaceDatabase(path),
         boot,
         cooldownMs: ADDRESS_COOLDOWN_MS,
@@ -226,7 +226,7 @@ export class Ipam implements ContainerIpam {
    * each subnet.
    */
   #collectGarbage(): void {
-    let allocations: IpAllocations
+    let allocations: ContainerAddressAllocator
     try {
       allocations = this.#open()
     } catch {
@@ -250,7 +250,7 @@ export class Ipam implements ContainerIpam {
     this.#release(this.#allocations, this.#allocations.findOrphans(rows.values()))
   }
 
-  #release(allocations: IpAllocations, unused: readonly AttachmentKey[]): void {
+  #release(allocations: ContainerAddressAllocator, unused: readonly AttachmentKey[]): void {
     for (const attachment of unused) {
       try {
         allocations.detach(attachment)

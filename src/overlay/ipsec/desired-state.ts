@@ -12,11 +12,11 @@
 import { NavstarError } from '../../base/errors.ts'
 import {
   type EspPolicy,
-  type EspState,
+  type EspSecurityAssociation,
   formatPolicySelector,
   formatSaId,
   type IpsecXfrmApi,
-  type ObservedEspState,
+  type ObservedEspSecurityAssociation,
   type XfrmOperation,
 } from '../../kernel/xfrm.ts'
 import { familyOf } from '../../model/ip.ts'
@@ -156,7 +156,7 @@ export class XfrmUpdatePlan {
     else this.#needPolicy({ ...policy, requestId: XFRM_REQUEST_ID, spi })
   }
 
-  #spiTo(peer: IpsecPeer, policy: EspPolicy, target: EspState | undefined): number | undefined {
+  #spiTo(peer: IpsecPeer, policy: EspPolicy, target: EspSecurityAssociation | undefined): number | undefined {
     const { states, policies } = this.#programmed
     const spi = policies.get(formatPolicySelector(policy))?.spi
     const key = formatSaId({ destination: peer.ip, spi: spi ?? 0 })
@@ -184,7 +184,7 @@ export class XfrmUpdatePlan {
     return !hasKey || this.#bestOffer(advertisement.offers) === undefined
   }
 
-  #outboundState(peer: IpsecPeer): EspState | undefined {
+  #outboundState(peer: IpsecPeer): EspSecurityAssociation | undefined {
     const { self, sending: own, secrets } = this.#inputs
     const theirs = this.#bestOffer(peer.advertisement?.offers ?? [])
     const secret = theirs && secrets.get(theirs.secretId)
@@ -208,10 +208,10 @@ export class XfrmUpdatePlan {
   }
 
   #state(
-    addresses: Pick<EspState, 'source' | 'destination'>,
+    addresses: Pick<EspSecurityAssociation, 'source' | 'destination'>,
     spi: number,
     secret: Uint8Array,
-  ): EspState {
+  ): EspSecurityAssociation {
     return { ...addresses, spi, secret, requestId: XFRM_REQUEST_ID, port: this.#inputs.port }
   }
 
@@ -220,7 +220,7 @@ export class XfrmUpdatePlan {
    * Returns false if the SA was installed earlier and has disappeared. Such an SA is not
    * reinstalled, because AES-GCM would then reuse nonces.
    */
-  #needState(state: EspState): boolean {
+  #needState(state: EspSecurityAssociation): boolean {
     const key = formatSaId(state)
     this.wanted.add(key)
     const programmed = this.#programmed.states.get(key)
@@ -256,7 +256,7 @@ export function computeIpsecPolicyUpdate(
   return isSame ? [] : [{ kind: 'replacePolicy', policy }]
 }
 
-function isSameState(programmed: EspState, state: EspState): boolean {
+function isSameState(programmed: EspSecurityAssociation, state: EspSecurityAssociation): boolean {
   const isSecretHidden = programmed.secret.every((byte) => byte === 0)
   return (
     programmed.source === state.source &&
@@ -275,7 +275,7 @@ export class InstalledXfrmStateCache {
   /**
    * The installed IPsec SAs, indexed by their kernel identifier (destination and SPI) in text form.
    */
-  states: Map<string, ObservedEspState> = new Map()
+  states: Map<string, ObservedEspSecurityAssociation> = new Map()
   policies: Map<string, EspPolicy> = new Map()
   readonly #xfrm: IpsecXfrmApi
   readonly #port: number

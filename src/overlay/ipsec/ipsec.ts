@@ -16,11 +16,11 @@ import {
 import { replaceChangedRows, Table } from '../../base/table.ts'
 import type { IpsecXfrmApi, XfrmOperation } from '../../kernel/xfrm.ts'
 import type { Network, NetworkName } from '../../model/network.ts'
-import type { ClusterSecret } from '../../model/node.ts'
+import type { ClusterKeyDerivationHandle } from '../../model/node.ts'
 import {
-  type OwnRecord,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
   RECORD_KINDS,
 } from '../../model/record.ts'
 import type { ContextWithoutStateFiles, OverlayTopologyTables } from '../context.ts'
@@ -30,12 +30,12 @@ import { ENCRYPTED_VXLAN_DEVICE } from '../vxlan/devices.ts'
 import type { IpsecEndpoint } from './keys.ts'
 import {
   encodeKeyAdvertisement,
-  getVtepIndex,
+  getVtepAddressLowBits,
   type IpsecKeyAdvertisement,
   KEY_ADVERTISEMENT_VERSION,
 } from './keys.ts'
 import { IpsecPeerTracker } from './peers.ts'
-import { EncryptedNetworkFilter, IpsecReconciler, type IpsecRekeyDelays } from './sync.ts'
+import { NetworksReadyForSetupTracker, IpsecReconciler, type IpsecRekeyDelays } from './sync.ts'
 
 /**
  * The cluster members, their gossip records with IPsec public keys, and the pre-shared cluster
@@ -43,7 +43,7 @@ import { EncryptedNetworkFilter, IpsecReconciler, type IpsecRekeyDelays } from '
  */
 export interface IpsecPeerAndKeyTables extends GossipMemberAndRecordTables {
   /** The cluster's pre-shared keys, by key id. */
-  readonly secrets: Table<string, ClusterSecret>
+  readonly secrets: Table<string, ClusterKeyDerivationHandle>
 }
 
 interface IpsecDependencies extends Omit<OverlayTopologyTables, 'ownSubnets'> {
@@ -73,7 +73,7 @@ export interface IpsecSubsystem {
    */
   readonly networks: Table<NetworkName, Network>
   /** The gossip record that contains this node's IPsec public keys. */
-  readonly records: Table<OwnRecordId, OwnRecord>
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
   /**
    * Reports whether the kernel's IPsec configuration matches the desired one. `isInSync` is false
    * during a rekey, and while unused SAs are waiting to be deleted.
@@ -101,11 +101,11 @@ export function startIpsec(
   const { secrets } = gossip
   const log = ctx.log.child('encryption')
   const metrics = overlayMetrics(ctx.registry)
-  const records = new Table<OwnRecordId, OwnRecord>()
+  const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   const peers = new IpsecPeerTracker(gossip, vtepPeers, (node) =>
     log.warn('failed to decode a peer’s IPsec key advertisement', { node }),
   )
-  const gate = new EncryptedNetworkFilter(networks, () => sync.decision)
+  const gate = new NetworksReadyForSetupTracker(networks, () => sync.decision)
   const sync = new IpsecReconciler(
     ctx,
     { port: ENCRYPTED_VXLAN_DEVICE.port, timing },
@@ -178,7 +178,7 @@ function findOwnEndpoint({
 }: Pick<IpsecDependencies, 'gossip' | 'nodeIp' | 'vteps'>): IpsecEndpoint | undefined {
   const ip = nodeIp()
   const vtep = vteps.snapshot.rows.get(gossip.self)
-  return ip && vtep && { node: gossip.self, ip, index: getVtepIndex(vtep.address) }
+  return ip && vtep && { node: gossip.self, ip, index: getVtepAddressLowBits(vtep.address) }
 }
 
 const RECORD = {
@@ -192,11 +192,11 @@ const RECORD = {
  * the keys from before the daemon restarted.
  */
 function publish(
-  records: Table<OwnRecordId, OwnRecord>,
+  records: Table<LocalGossipRecordId, LocalGossipRecord>,
   advertisement: IpsecKeyAdvertisement | undefined,
 ): void {
   const record = advertisement && { ...RECORD, value: encodeKeyAdvertisement(advertisement) }
-  replaceChangedRows(records, new Map(record && [[ownRecordIdOf(record), record]]))
+  replaceChangedRows(records, new Map(record && [[localGossipRecordIdOf(record), record]]))
 }
 
 function listProblems({ missingFeature, blockedPeers }: IpsecReconciler): readonly NavstarError[] {

@@ -17,7 +17,7 @@ import {
   randomInt,
 } from 'node:crypto'
 import { type Ip, type Ipv4, ipToBigint } from '../../model/ip.ts'
-import type { ClusterSecret, NodeId } from '../../model/node.ts'
+import type { ClusterKeyDerivationHandle, NodeId } from '../../model/node.ts'
 
 /** An X25519 public key that a node publishes by gossip. */
 export interface IpsecPublicKey {
@@ -61,7 +61,7 @@ export interface EspKeyDerivationParameters {
    */
   readonly theirs: IpsecPublicKey
   /** A pre-shared cluster key that both nodes have. */
-  readonly secret: ClusterSecret
+  readonly secret: ClusterKeyDerivationHandle
   readonly sender: NodeId
   readonly receiver: NodeId
   readonly isSender: boolean
@@ -386,7 +386,7 @@ export interface IpsecKeysAndPeers {
    */
   readonly peerHasSendingKey: (node: NodeId) => boolean
   readonly offers: readonly IpsecReceivingKeyPair[]
-  readonly secrets: ReadonlyMap<string, ClusterSecret>
+  readonly secrets: ReadonlyMap<string, ClusterKeyDerivationHandle>
   readonly peers: readonly IpsecPeer[]
 }
 
@@ -410,7 +410,7 @@ export interface SpiFields {
  * Returns the low 20 bits of a VTEP address. They identify the sending node within an IPsec SPI,
  * and are unique if the VTEP address range is a /12 or smaller.
  */
-export function /*@rename getVtepAddressLowBits*/ getVtepIndex(address: Ipv4): number {
+export function getVtepAddressLowBits(address: Ipv4): number {
   return Number(ipToBigint(address) & 0xfffffn)
 }
 

@@ -7,10 +7,10 @@ import type { Table } from '../../base/table.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type ClusterRecordId, parseClusterRecordId, RECORD_KINDS } from '../../model/record.ts'
 import type { GossipMemberAndRecordTables } from '../peers/conflicts.ts'
-import type { Peer } from '../peers/peer.ts'
+import type { OverlayPeer } from '../peers/peer.ts'
 import {
   decodeKeyAdvertisement,
-  getVtepIndex,
+  getVtepAddressLowBits,
   type IpsecKeyAdvertisement,
   type IpsecPeer,
 } from './keys.ts'
@@ -21,9 +21,9 @@ import {
  */
 export class IpsecPeerTracker {
   readonly #gossip: GossipMemberAndRecordTables
-  readonly #peers: Table<NodeId, Peer>
+  readonly #peers: Table<NodeId, OverlayPeer>
   readonly #onInvalidRecord: (node: NodeId) => void
-  readonly #vteps = new Map<NodeId, Peer>()
+  readonly #vteps = new Map<NodeId, OverlayPeer>()
   readonly #advertisements = new Map<NodeId, IpsecKeyAdvertisement>()
 
   /**
@@ -31,7 +31,7 @@ export class IpsecPeerTracker {
    */
   constructor(
     gossip: GossipMemberAndRecordTables,
-    peers: Table<NodeId, Peer>,
+    peers: Table<NodeId, OverlayPeer>,
     onInvalidRecord: (node: NodeId) => void,
   ) {
     this.#gossip = gossip
@@ -56,7 +56,7 @@ export class IpsecPeerTracker {
       const advertisement = this.#advertisements.get(node)
       const isPresent = peers.has(node)
       const isAlive = members.get(node)?.state === 'alive'
-      const peer = { node, ip, index: getVtepIndex(address), isPresent, isAlive }
+      const peer = { node, ip, index: getVtepAddressLowBits(address), isPresent, isAlive }
       return advertisement === undefined ? peer : { ...peer, advertisement }
     })
   }

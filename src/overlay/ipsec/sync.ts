@@ -14,7 +14,7 @@ import { replaceChangedRows, Table } from '../../base/table.ts'
 import { findEspSupportError } from '../../kernel/esp-probe.ts'
 import { formatPolicySelector, type IpsecXfrmApi, type XfrmOperation } from '../../kernel/xfrm.ts'
 import type { Network, NetworkId, NetworkName } from '../../model/network.ts'
-import type { ClusterSecret, NodeId } from '../../model/node.ts'
+import type { ClusterKeyDerivationHandle, NodeId } from '../../model/node.ts'
 import { DeletionGracePeriod } from '../context.ts'
 import {
   buildPlaintextDropPolicies,
@@ -56,7 +56,7 @@ interface IpsecSyncOptions {
 
 interface IpsecSyncDependencies {
   readonly xfrm: IpsecXfrmApi
-  readonly secrets: Table<string, ClusterSecret>
+  readonly secrets: Table<string, ClusterKeyDerivationHandle>
   /** Returns this node as an IPsec endpoint, or undefined until it has an IP address and a VTEP. */
   readonly self: () => IpsecEndpoint | undefined
   readonly peers: () => readonly IpsecPeer[]
@@ -121,7 +121,7 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
    * Whether encrypted networks may be set up: `pass` once the IPsec policies that drop plaintext
    * are installed, `stop` if the kernel lacks ESP support, and `undecided` otherwise.
    */
-  get decision(): EncryptionReadiness {
+  get decision(): IpsecReadiness {
     if (this.#missingFeature !== undefined)
       return this.#missingFeature === NOT_TRIED ? 'undecided' : 'stop'
     const guards = buildPlaintextDropPolicies(this.#options.port).map(formatPolicySelector)
@@ -274,22 +274,22 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
  * Whether encrypted networks may carry traffic: `pass` if IPsec protects them, `stop` if the kernel
  * lacks ESP support, and `undecided` while IPsec is being set up.
  */
-export type /*@rename IpsecReadiness*/ EncryptionReadiness = 'pass' | 'stop' | 'undecided'
+export type IpsecReadiness = 'pass' | 'stop' | 'undecided'
 
 /**
  * Tracks which overlay networks this node may set up. Unencrypted networks are always allowed. An
  * encrypted network is allowed only once IPsec policies prevent it from sending plaintext.
  */
-export class /*@rename NetworksReadyForSetupTracker*/ EncryptedNetworkFilter {
+export class NetworksReadyForSetupTracker {
   /**
    * The networks that may be set up on this node. Once an encrypted network is listed, it stays
    * listed even if IPsec fails later, because removing its bridge would disconnect its containers.
    */
   readonly allowedNetworks: Table<NetworkName, Network> = new Table()
   readonly #networks: Table<NetworkName, Network>
-  readonly #decide: () => EncryptionReadiness
+  readonly #decide: () => IpsecReadiness
 
-  constructor(networks: Table<NetworkName, Network>, decide: () => EncryptionReadiness) {
+  constructor(networks: Table<NetworkName, Network>, decide: () => IpsecReadiness) {
     this.#networks = networks
     this.#decide = decide
   }

@@ -31,7 +31,7 @@ import {
   formatNetworkRange,
   parseNetworkDefinition,
   parseNetworkDefinitions,
-  toNetworkJson,
+  toNetworkDefinitionJson,
 } from '../config.ts'
 
 type Fields = Readonly<Record<string, unknown>>
@@ -96,7 +96,7 @@ export class NetworkCatalog {
 
   /** Returns a copy of the network definitions in which the given network is added or replaced. */
   with(definition: NetworkDefinition, id: NetworkId): NetworkCatalog {
-    const { name, ...json } = toNetworkJson(definition)
+    const { name, ...json } = toNetworkDefinitionJson(definition)
     const before = asObject(this.#entries[name])
     const kept = Object.entries(before).filter(([key]) => !KNOWN_FIELDS.includes(key))
     const gone = before['id'] === id ? [] : [before]
@@ -235,7 +235,7 @@ export function addConfiguredNetworks(
     const attempt = `have network ${definition.name} as configured`
     const existing = completed.networks.get(definition.name)
     if (existing !== undefined && !matchesDefinition(existing, definition)) {
-      const cause = `it is ${JSON.stringify(toNetworkJson(existing))}`
+      const cause = `it is ${JSON.stringify(toNetworkDefinitionJson(existing))}`
       onProblem(new NavstarError('NETWORK_CONFIG_MISMATCH', { attempt, cause }))
       return completed
     }
@@ -261,7 +261,7 @@ export function updateNetwork(
 ): NetworkCatalog {
   const attempt = `change network ${name}`
   const existing = getNetwork(document, name, attempt)
-  const merged = Object.entries({ ...toNetworkJson(existing), ...fields })
+  const merged = Object.entries({ ...toNetworkDefinitionJson(existing), ...fields })
   const json = Object.fromEntries(merged.filter(([, value]) => value !== null))
   const definition = parseNetworkDefinitionOrThrow(json, attempt)
   if (matchesDefinition(existing, definition)) return document
@@ -292,7 +292,7 @@ export function parseNetworkDefinitionOrThrow(json: unknown, attempt: string): N
 }
 
 function matchesDefinition(network: Network, definition: NetworkDefinition): boolean {
-  return isDeepStrictEqual(toNetworkJson(network), toNetworkJson(definition))
+  return isDeepStrictEqual(toNetworkDefinitionJson(network), toNetworkDefinitionJson(definition))
 }
 
 function assertNoOverlaps(attempt: string, conflicts: readonly string[]): void {

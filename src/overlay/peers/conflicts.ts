@@ -18,7 +18,7 @@ import {
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
-import { decodeVtepRecord, type Peer } from './peer.ts'
+import { decodeVtepRecord, type OverlayPeer } from './peer.ts'
 
 /**
  * This node's id, the list of cluster members, and the records that all nodes publish by gossip.
@@ -39,10 +39,10 @@ export class OverlayPeerTracker {
    * The VTEPs and subnets of all other nodes. The table is marked as fully loaded once gossip has
    * received the records of the cluster.
    */
-  readonly peers: Table<NodeId, Peer> = new Table()
+  readonly peers: Table<NodeId, OverlayPeer> = new Table()
   readonly #sources: GossipMemberAndRecordTables
   readonly #onProblem: (problem: NavstarError) => void
-  readonly #advertised = new Map<NodeId, Peer>()
+  readonly #advertised = new Map<NodeId, OverlayPeer>()
   readonly #resolver = new ConflictResolver()
   readonly #unreadable = new Map<NodeId, NavstarError>()
   readonly #conflicts = new Map<NodeId, NavstarError>()
@@ -70,7 +70,7 @@ export class OverlayPeerTracker {
    * Sets this node's own VTEP and subnets. They take precedence over any conflicting advertisement
    * from a peer.
    */
-  setOwn(own: Peer | undefined): void {
+  setOwn(own: OverlayPeer | undefined): void {
     const { self } = this.#sources
     const candidate = own && { peer: own, state: 'alive' as const, isSelf: true }
     this.#publishPeers(this.#resolver.set(self, candidate))
@@ -150,7 +150,7 @@ function conflictError(node: NodeId, lost: readonly LostConflict[]): NavstarErro
  * the same one.
  */
 interface Candidate {
-  readonly peer: Peer
+  readonly peer: OverlayPeer
   readonly state: MemberState
   readonly isSelf: boolean
 }
@@ -193,7 +193,7 @@ class ConflictResolver {
    * describes the node without those subnets. `peer` is absent if the node's VTEP address, node IP
    * or MAC went to another node, because no tunnel to it is then possible.
    */
-  resolve(node: NodeId): { readonly peer?: Peer; readonly lost: readonly LostConflict[] } {
+  resolve(node: NodeId): { readonly peer?: OverlayPeer; readonly lost: readonly LostConflict[] } {
     const candidate = this.#candidates.get(node)
     if (candidate === undefined || candidate.isSelf) return { lost: [] }
     const { peer } = candidate

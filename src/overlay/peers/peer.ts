@@ -21,19 +21,19 @@ import {
   parseNetworkName,
   type TunnelPeer,
 } from '../../model/network.ts'
-import { type ClusterRecord, type OwnRecord, RECORD_KINDS } from '../../model/record.ts'
-import type { SubnetUsage } from '../subnets/demand.ts'
+import { type ClusterRecord, type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
+import type { SubnetAddressUsage } from '../subnets/demand.ts'
 
 /**
  * A peer's subnet with its counts of used and free addresses, which are up to a minute old and may
  * be absent.
  */
 interface PeerSubnet extends NodeSubnet {
-  readonly usage?: Pick<SubnetUsage, 'used' | 'leaked' | 'free'>
+  readonly usage?: Pick<SubnetAddressUsage, 'used' | 'leaked' | 'free'>
 }
 
 /** Another node of the overlay, with its VTEP and the subnets leased to it. */
-export interface /*@rename OverlayPeer*/ Peer extends TunnelPeer {
+export interface OverlayPeer extends TunnelPeer {
   readonly blocks: readonly PeerSubnet[]
 }
 
@@ -41,7 +41,7 @@ export interface /*@rename OverlayPeer*/ Peer extends TunnelPeer {
  * Names the peer whose subnet contains the address, for an error message. Returns undefined if
  * there is none.
  */
-export function describeAddressOwner(address: Ip, peers: Iterable<Peer>): string | undefined {
+export function describeAddressOwner(address: Ip, peers: Iterable<OverlayPeer>): string | undefined {
   for (const { nodeIp, blocks } of peers) {
     const cidrs = blocks.flatMap(({ subnets }) => subnets)
     if (cidrs.some((cidr) => cidrContains(cidr, address))) return `it belongs to node ${nodeIp}`
@@ -58,7 +58,7 @@ export function describeAddressOwner(address: Ip, peers: Iterable<Peer>): string
 export function describeContainersUsingNetwork(
   network: Pick<Network, 'id'>,
   own: number,
-  peers: Iterable<Peer>,
+  peers: Iterable<OverlayPeer>,
 ): readonly string[] {
   const counts = [...peers].map(({ node, blocks }): [string, number] => {
     const ofIt = blocks.filter(({ networkId }) => networkId === network.id)
@@ -115,7 +115,7 @@ export function encodeVtepRecord({
   address6,
   mac,
   blocks,
-}: Omit<Peer, 'node'>): OwnRecord {
+}: Omit<OverlayPeer, 'node'>): LocalGossipRecord {
   const content = {
     nodeIp,
     address,
@@ -140,7 +140,7 @@ export function encodeVtepRecord({
  */
 export interface DecodedVtepRecord {
   /** The decoded VTEP and subnets. Absent if the gossip record has no usable VTEP. */
-  readonly peer?: Peer
+  readonly peer?: OverlayPeer
   /** A `RECORD_INVALID` error if all or part of the record was rejected. */
   readonly problem?: NavstarError
 }

@@ -11,9 +11,9 @@ import type { Ip } from '../../model/ip.ts'
 import type { NodeOverlayAllocation, SubnetKey } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
-  type OwnRecord,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
@@ -23,9 +23,9 @@ import {
   onNodeIpChange,
 } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import type { SubnetUsage } from '../subnets/demand.ts'
+import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import { type GossipMemberAndRecordTables, OverlayPeerTracker } from './conflicts.ts'
-import { decodeVtepRecord, encodeVtepRecord, type Peer } from './peer.ts'
+import { decodeVtepRecord, encodeVtepRecord, type OverlayPeer } from './peer.ts'
 
 interface PeersDependencies extends Omit<OverlayTopologyTables, 'networks' | 'peers'> {
   readonly gossip: GossipMemberAndRecordTables
@@ -33,24 +33,24 @@ interface PeersDependencies extends Omit<OverlayTopologyTables, 'networks' | 'pe
    * The counts of used and free addresses in this node's subnets. They are published once a minute,
    * and immediately when a subnet gets its first container or loses its last.
    */
-  readonly usage?: Table<SubnetKey, SubnetUsage>
+  readonly usage?: Table<SubnetKey, SubnetAddressUsage>
 }
 
 /**
  * The running subsystem that publishes this node's VTEP by gossip and learns the VTEPs of its
  * peers.
  */
-export interface /*@rename VtepAdvertisementExchange*/ VtepRecordExchange {
+export interface VtepAdvertisementExchange {
   /**
    * The gossip record that advertises this node's VTEP and subnets. The table has at most one row,
    * and is marked as fully loaded once this node knows its subnets.
    */
-  readonly records: Table<OwnRecordId, OwnRecord>
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
   /**
    * The VTEPs and subnets of all other nodes. The table is marked as fully loaded once gossip has
    * received the records of the cluster.
    */
-  readonly peers: Table<NodeId, Peer>
+  readonly peers: Table<NodeId, OverlayPeer>
   /**
    * Returns the current errors: invalid gossip records (`RECORD_INVALID`), and subnets or addresses
    * that two nodes advertise (`PEER_CONFLICT`).
@@ -63,10 +63,10 @@ const USAGE_INTERVAL_MS = 60_000
 /**
  * Publishes this node's VTEP and subnets by gossip, and watches those of its peers until shutdown.
  */
-export function /*@rename startVtepAdvertisementExchange*/ startVtepRecordExchange(
+export function startVtepAdvertisementExchange(
   ctx: ContextWithoutStateFiles,
   { gossip, vteps, ownSubnets, usage = new Table(), nodeIp }: PeersDependencies,
-): VtepRecordExchange {
+): VtepAdvertisementExchange {
   const { clock, scope } = ctx
   const log = ctx.log.child('overlay')
   const { peerProblems } = overlayMetrics(ctx.registry)
@@ -74,8 +74,8 @@ export function /*@rename startVtepAdvertisementExchange*/ startVtepRecordExchan
     peerProblems.inc({ code: error.code })
     log.warn('ignoring all or part of a peer’s VTEP record', { error })
   })
-  const records = new Table<OwnRecordId, OwnRecord>()
-  let publishedUsage: ReadonlyMap<SubnetKey, SubnetUsage> = new Map()
+  const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
+  let publishedUsage: ReadonlyMap<SubnetKey, SubnetAddressUsage> = new Map()
   const publish = (): void => {
     const vtep = vteps.snapshot.rows.get(gossip.self)
     const ip = nodeIp()
@@ -88,7 +88,7 @@ export function /*@rename startVtepAdvertisementExchange*/ startVtepRecordExchan
     set.setOwn(own)
     // While this node has no VTEP or no IP address, its previously published gossip record is left
     // unchanged.
-    const rows = record ? new Map([[ownRecordIdOf(record), record]]) : records.snapshot.rows
+    const rows = record ? new Map([[localGossipRecordIdOf(record), record]]) : records.snapshot.rows
     replaceChangedRows(records, rows, ownSubnets.snapshot.isComplete)
   }
   const publishUsage = (): void => {
@@ -121,7 +121,7 @@ export function /*@rename startVtepAdvertisementExchange*/ startVtepRecordExchan
 interface AgentsDependencies {
   readonly gossip: GossipMemberAndRecordTables
   /** The peers that run navstar. */
-  readonly peers: Table<NodeId, Peer>
+  readonly peers: Table<NodeId, OverlayPeer>
   /**
    * The VTEPs and subnets of all Mesos agents, as reported by the leading Mesos master. Undefined
    * if this node does not query the master.
@@ -134,30 +134,30 @@ interface AgentsDependencies {
  * The running subsystem that advertises VTEPs by gossip on behalf of Mesos agents that do not run
  * navstar.
  */
-export interface /*@rename MesosAgentVtepAdvertiser*/ MesosAgentVtepRelay {
+export interface MesosAgentVtepAdvertiser {
   /** The VTEP records that this node publishes by gossip on behalf of Mesos agents. */
-  readonly records: Table<OwnRecordId, OwnRecord>
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
   /** All other nodes, whether or not they run navstar. */
-  readonly peers: Table<NodeId, Peer>
+  readonly peers: Table<NodeId, OverlayPeer>
 }
 
 /**
  * Makes Mesos agents that do not run navstar reachable as overlay peers in DC/OS clusters. Nodes
  * that query the leading Mesos master learn these agents' VTEPs and publish them by gossip.
  */
-export function /*@rename startMesosAgentVtepAdvertiser*/ startMesosAgentVtepRelay(
+export function startMesosAgentVtepAdvertiser(
   { scope }: Pick<Context, 'scope'>,
   { gossip, peers, allAgents, nodeIp }: AgentsDependencies,
-): MesosAgentVtepRelay {
-  const records = new Table<OwnRecordId, OwnRecord>()
-  const joined = new Table<NodeId, Peer>()
+): MesosAgentVtepAdvertiser {
+  const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
+  const joined = new Table<NodeId, OverlayPeer>()
   const publish = (): void => {
     const nodes = [...(allAgents?.snapshot.rows.values() ?? [])]
     // Skip nodes without a VTEP, such as a Mesos master whose overlay is not configured yet.
     const encoded = nodes.flatMap(({ nodeIp: key, vtep, blocks }) =>
       vtep ? [{ ...encodeVtepRecord({ ...vtep, nodeIp: key, blocks }), kind: KIND, key }] : [],
     )
-    records.replace(new Map(encoded.map((record) => [ownRecordIdOf(record), record])))
+    records.replace(new Map(encoded.map((record) => [localGossipRecordIdOf(record), record])))
   }
   const join = (): void => {
     const navstarPeers = [...peers.snapshot.rows.values()]
@@ -189,8 +189,8 @@ const KIND = RECORD_KINDS.agentVtep
  */
 function decodeAgents(
   gossip: GossipMemberAndRecordTables,
-  own: Table<OwnRecordId, OwnRecord>,
-): readonly Peer[] {
+  own: Table<LocalGossipRecordId, LocalGossipRecord>,
+): readonly OverlayPeer[] {
   const received = [...gossip.records.snapshot.rows.values()].filter(({ kind }) => kind === KIND)
   return [...received, ...own.snapshot.rows.values()].flatMap(({ key, schema, value }) => {
     const node = hash('sha256', `agent ${key}`).slice(0, 32) as NodeId

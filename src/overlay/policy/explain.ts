@@ -102,7 +102,7 @@ export interface PacketExplanation {
  *
  * @param services all VIPs of the cluster with their backends
  */
-export function /*@rename explainPacketVerdict*/ explainPacket(
+export function explainPacketVerdict(
   facts: NetworkPolicySnapshot,
   services: Iterable<Service>,
   query: PacketToExplain,

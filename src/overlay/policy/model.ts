@@ -8,7 +8,7 @@ import type { Table } from '../../base/table.ts'
 import {
   type Attachment,
   type AttachmentKey,
-  hostAddressOf,
+  portMappingHostAddressOf,
   type PortMapping,
 } from '../../model/attachment.ts'
 import { type Cidr, cidrContains, parseCidr } from '../../model/cidr.ts'
@@ -18,13 +18,13 @@ import type { Network, NodeSubnet } from '../../model/network.ts'
 import type { Protocol } from '../../model/port.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { OverlayTopologyTables } from '../context.ts'
-import type { Peer } from '../peers/peer.ts'
+import type { OverlayPeer } from '../peers/peer.ts'
 
 /**
  * The overlay state and address ranges that determine the isolation, masquerading and port mapping
  * rules.
  */
-export interface /*@rename NetworkPolicySourceTables*/ NetworkPolicyInputs
+export interface NetworkPolicySourceTables
   extends Omit<OverlayTopologyTables, 'vteps' | 'nodeIp'> {
   readonly attachments: Table<AttachmentKey, Attachment>
   /** The VTEP ranges, e.g. 44.128.0.0/20 and fd01:a::/64. */
@@ -41,7 +41,7 @@ export interface NetworkPolicySnapshot {
   readonly networks: readonly Network[]
   readonly ownSubnets: readonly NodeSubnet[]
   readonly vtepRanges: readonly Cidr[]
-  readonly peers: readonly Peer[]
+  readonly peers: readonly OverlayPeer[]
   /**
    * True once the list of cluster nodes is fully loaded. While it is false, node IPs that are
    * already in the nftables sets are kept, because they may belong to nodes that are not loaded
@@ -64,7 +64,7 @@ export interface NetworkPolicySnapshot {
  * @param hostAddresses the addresses of all of the host's links
  */
 export function takeNetworkPolicySnapshot(
-  inputs: NetworkPolicyInputs,
+  inputs: NetworkPolicySourceTables,
   hostAddresses: readonly Ip[],
 ): NetworkPolicySnapshot | undefined {
   const { vtepRanges, reserved } = inputs
@@ -76,7 +76,7 @@ export function takeNetworkPolicySnapshot(
   const mapped = hostAddresses.filter((address) =>
     [...reserved, ...UNMAPPED].every((range) => !cidrContains(range, address)),
   )
-  const { maps, problems } = bindPortMappingsToAddresses(attachments.rows.values(), mapped)
+  const { maps, problems } = expandPortMappingsPerHostAddress(attachments.rows.values(), mapped)
   return {
     networks: [...networks.rows.values()],
     ownSubnets: [...ownSubnets.rows.values()],
@@ -113,7 +113,7 @@ export interface PortMappingWithHostAddress {
  *
  * @param hostAddresses the host's addresses, including loopback
  */
-export function /*@rename expandPortMappingsPerHostAddress*/ bindPortMappingsToAddresses(
+export function expandPortMappingsPerHostAddress(
   attachments: Iterable<Attachment>,
   hostAddresses: readonly Ip[],
 ): {
@@ -139,7 +139,7 @@ function expandPortMapping(
   hostAddresses: readonly Ip[],
 ): PortMappingWithHostAddress[] {
   const { protocol, hostPort, containerPort } = mapping
-  const only = hostAddressOf(mapping)
+  const only = portMappingHostAddressOf(mapping)
   const addresses = only === undefined ? hostAddresses : [only]
   return addresses.flatMap((address) => {
     const target = attachment.attached.find((each) => familyOf(each.address) === familyOf(address))

@@ -9,8 +9,8 @@ import { openNamespace } from '../../kernel/namespace.ts'
 import type { Service } from '../../model/vip.ts'
 import type { ContextWithoutStateFiles } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
-import { explainPacket, type PacketExplanation, type PacketToExplain } from './explain.ts'
-import type { NetworkPolicyInputs } from './model.ts'
+import { explainPacketVerdict, type PacketExplanation, type PacketToExplain } from './explain.ts'
+import type { NetworkPolicySourceTables } from './model.ts'
 import { POLICY_NFT_TABLE_NAME } from './ruleset.ts'
 import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
 
@@ -18,7 +18,7 @@ import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
  * The running subsystem that maintains the nftables rules for isolation, masquerading and port
  * mappings.
  */
-export interface /*@rename OverlayPolicyEnforcer*/ OverlayPolicy {
+export interface OverlayPolicyEnforcer {
   status(): ReconcileStatus
   /** Reports port mappings that conflict with those of another container. */
   problems(): readonly NavstarError[]
@@ -52,11 +52,11 @@ const MAX_BACKOFF_MS = 10_000
  *
  * @param namespacePath the host's network namespace; defaults to that of the process
  */
-export async function /*@rename startOverlayPolicyEnforcer*/ startOverlayPolicy(
+export async function startOverlayPolicyEnforcer(
   ctx: ContextWithoutStateFiles,
-  inputs: NetworkPolicyInputs,
+  inputs: NetworkPolicySourceTables,
   namespacePath?: string,
-): Promise<OverlayPolicy> {
+): Promise<OverlayPolicyEnforcer> {
   const { clock, random, scope } = ctx
   const { networks, ownSubnets, peers, attachments } = inputs
   const log = ctx.log.child('policy')
@@ -114,7 +114,7 @@ export async function /*@rename startOverlayPolicyEnforcer*/ startOverlayPolicy(
     applied: () => loop.waitUntilApplied(),
     explain: (query, services) => {
       const { facts } = sync
-      return facts && explainPacket(facts, services, query)
+      return facts && explainPacketVerdict(facts, services, query)
     },
   }
 }

@@ -18,12 +18,12 @@ import {
 } from '../../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
 import type { Link } from '../../kernel/routes.ts'
-import type { Sysctls } from '../../kernel/sysctls.ts'
+import type { SysctlApi } from '../../kernel/sysctls.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import {
-  type NetworkPolicyInputs,
+  type NetworkPolicySourceTables,
   type NetworkPolicySnapshot,
   takeNetworkPolicySnapshot,
 } from './model.ts'
@@ -65,7 +65,7 @@ const PROTOCOL_ROUTER_ADVERTISEMENT = 9
  */
 export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOperation> {
   readonly #kernel: NetworkNamespaceHandle
-  readonly #inputs: NetworkPolicyInputs
+  readonly #inputs: NetworkPolicySourceTables
   readonly #onSetting: () => void
   #poll: { readonly wanted: string; readonly end: () => void } | undefined
   #programmed: ObservedNftTable = NO_TABLE
@@ -92,7 +92,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   #settled: NetworkPolicySnapshot | undefined
 
   /** `onSetting` is called repeatedly while a required sysctl has the wrong value. */
-  constructor(kernel: NetworkNamespaceHandle, inputs: NetworkPolicyInputs, onSetting: () => void) {
+  constructor(kernel: NetworkNamespaceHandle, inputs: NetworkPolicySourceTables, onSetting: () => void) {
     this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs
@@ -145,7 +145,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     // need conntrack.
     const isNeeded = facts.networks.length > 0
     const elements = isNeeded
-      ? addStaleUdpFlowSets(buildOverlayNftSetElements(facts, programmed), programmed)
+      ? addStaleUdpFlowNftSets(buildOverlayNftSetElements(facts, programmed), programmed)
       : undefined
     const { defects, operations } = diffNftTable(STRUCTURE, elements, this.#programmed)
     const flows = buildStaleFlowConntrackFilters(elements ?? new Map())
@@ -307,7 +307,7 @@ export interface MismatchedSysctl extends RequiredSysctl {
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
 async function findMismatchedSysctls(
-  sysctls: Sysctls,
+  sysctls: SysctlApi,
   desired: readonly RequiredSysctl[],
 ): Promise<MismatchedSysctl[]> {
   const texts = await sysctls.read(desired.map(({ name }) => name))
@@ -328,7 +328,7 @@ const UDP = '11'
  * the old destination. No rule uses the two sets. They keep the list in the kernel, so that a
  * daemon that crashes before deleting the entries can do so after its restart.
  */
-export function /*@rename addStaleUdpFlowNftSets*/ addStaleUdpFlowSets(
+export function addStaleUdpFlowNftSets(
   wanted: NftElementsBySet,
   programmed: NftElementsBySet,
 ): NftElementsBySet {

@@ -8,7 +8,7 @@
 import { type FSWatcher, mkdirSync, statSync, utimesSync, watch } from 'node:fs'
 import { dirname } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
-import { type Clock, nextTickMs } from '../../base/clock.ts'
+import { type Clock, nextAlignedTimeMs } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { KeyValueStore, VersionedValue } from './store.ts'
 import { getParentPath, StoreWatchListeners } from './store.ts'
@@ -221,7 +221,7 @@ export class SqliteStore implements KeyValueStore {
     this.#checkForChanges()
     const periodMs = this.#open?.notifier === undefined ? POLL_MS : AUDIT_MS
     this.#cancelAudit = this.#clock.after(
-      nextTickMs(this.#clock, periodMs) - this.#clock.nowMs(),
+      nextAlignedTimeMs(this.#clock, periodMs) - this.#clock.nowMs(),
       () => this.#audit(),
     )
   }

@@ -21,7 +21,7 @@ import type { OverlayOptions } from '../config.ts'
 import type { HostBootIdAndUptime } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
 import type { KeyValueStore } from '../store/store.ts'
-import type { SubnetUsage } from './demand.ts'
+import type { SubnetAddressUsage } from './demand.ts'
 import {
   buildVtep,
   convertAllocationsToSubnets,
@@ -34,8 +34,8 @@ import {
   type MonotonicAndWallTime,
   parseLease,
   type SavedLeaseAndAllocations,
-  type StoreRequest,
-  type StoreResponse,
+  type KeyValueStoreRequest,
+  type KeyValueStoreResponse,
   type SubnetAllocatorAction,
   type SubnetAllocatorEvent,
   VTEP_OWNERS_STORE_PATH,
@@ -62,7 +62,7 @@ interface AllocatorDependencies {
    * The used and free addresses of each subnet, which determine when to lease another subnet or
    * release an empty one.
    */
-  readonly usage: Table<SubnetKey, SubnetUsage>
+  readonly usage: Table<SubnetKey, SubnetAddressUsage>
   readonly boot: HostBootIdAndUptime
 }
 
@@ -254,7 +254,7 @@ export class SubnetAllocator {
     })
   }
 
-  async #send(request: StoreRequest): Promise<StoreResponse> {
+  async #send(request: KeyValueStoreRequest): Promise<KeyValueStoreResponse> {
     const { random } = this.#ctx
     const { store, gossip } = this.#deps
     // Hold back a deletion in the database while the local state file (`overlay-claims.json`) is

@@ -10,7 +10,7 @@
  * The counts of used and free addresses in a subnet. For a dual-stack network they refer to the IP
  * family with fewer addresses.
  */
-export interface /*@rename SubnetAddressUsage*/ SubnetUsage {
+export interface SubnetAddressUsage {
   readonly used: number
   /**
    * The number of used addresses whose container no longer exists, but which the runtime has not
@@ -31,7 +31,7 @@ export interface /*@rename SubnetAddressUsage*/ SubnetUsage {
  */
 export interface SubnetWithAddressUsage {
   readonly path: string
-  readonly usage: SubnetUsage | undefined
+  readonly usage: SubnetAddressUsage | undefined
 }
 
 /** A node leases another subnet when less than 1/SPARE_SHARE of its addresses are free. */

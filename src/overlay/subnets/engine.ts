@@ -30,7 +30,7 @@ import type { VtepRanges } from '../config.ts'
 import { NetworkCatalog } from '../networks/registry.ts'
 import {
   areSubnetsNearlyFull,
-  type SubnetUsage,
+  type SubnetAddressUsage,
   type SubnetWithAddressUsage,
   SurplusSubnetTracker,
 } from './demand.ts'
@@ -43,8 +43,8 @@ import {
   NODE_LEASES_STORE_PATH,
   type SavedLeaseAndAllocations,
   type SavedSubnetOrVtepAllocation,
-  type StoreRequest,
-  type StoreResponse,
+  type KeyValueStoreRequest,
+  type KeyValueStoreResponse,
   SUBNET_OWNERS_STORE_PATH,
   type SubnetAllocatorAction,
   type SubnetAllocatorEvent,
@@ -96,9 +96,9 @@ export class SubnetAllocationEngine {
   readonly #lease: LocalSubnetLeaseTracker
   readonly #claims: SubnetAndVtepReservations
   readonly #surplus: SurplusSubnetTracker
-  readonly #pools = new Map<string, SubnetOrVtepCandidateIterator>()
+  readonly #pools = new Map<string, FreeSubnetOrVtepSearch>()
   #areNetworksKnown = false
-  #usage: ReadonlyMap<SubnetKey, SubnetUsage> = new Map()
+  #usage: ReadonlyMap<SubnetKey, SubnetAddressUsage> = new Map()
   #saved: SavedLeaseAndAllocations | undefined
   #pending: TimestampedKeyValueRequest | undefined
   /**
@@ -120,7 +120,7 @@ export class SubnetAllocationEngine {
     this.#surplus = new SurplusSubnetTracker(surplusGraceMs)
     this.#pools.set(
       VTEP_OWNERS_STORE_PATH,
-      new SubnetOrVtepCandidateIterator(
+      new FreeSubnetOrVtepSearch(
         { path: VTEP_OWNERS_STORE_PATH, first: 1, count: vtepCount },
         node,
       ),
@@ -212,7 +212,7 @@ export class SubnetAllocationEngine {
    * Processes the store's response to the request in flight. A response to any other request is
    * ignored.
    */
-  #onResponse(request: StoreRequest, response: StoreResponse): void {
+  #onResponse(request: KeyValueStoreRequest, response: KeyValueStoreResponse): void {
     const pending = this.#pending
     if (request !== pending?.request) return
     this.#pending = undefined
@@ -258,7 +258,7 @@ export class SubnetAllocationEngine {
     for (const [path, count] of counts) {
       const pool =
         this.#pools.get(path) ??
-        new SubnetOrVtepCandidateIterator({ path, first: 0, count }, this.#settings.node)
+        new FreeSubnetOrVtepSearch({ path, first: 0, count }, this.#settings.node)
       pool.isClosed = false
       this.#pools.set(path, pool)
     }
@@ -280,7 +280,7 @@ export class SubnetAllocationEngine {
     return [...this.#pools.values()].flatMap((pool) => this.#claimFrom(pool))
   }
 
-  #claimFrom(pool: SubnetOrVtepCandidateIterator): readonly SubnetAllocatorAction[] {
+  #claimFrom(pool: FreeSubnetOrVtepSearch): readonly SubnetAllocatorAction[] {
     const claims = this.#claims.inPool(pool.path)
     const isMissing =
       claims.length === 0 ||
@@ -340,7 +340,7 @@ const FULL_MS = 60_000
  * order is pseudo-random and derived from the node id. Thousands of nodes that start together
  * therefore rarely collide, and a node tends to get its previous subnets back.
  */
-export class /*@rename FreeSubnetOrVtepSearch*/ SubnetOrVtepCandidateIterator {
+export class FreeSubnetOrVtepSearch {
   /**
    * The path in the shared store under which these subnets or VTEP addresses are allocated, e.g.
    * `vteps`.

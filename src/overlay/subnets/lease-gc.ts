@@ -26,7 +26,7 @@ import {
   parseAllocationOwner,
   parseLease,
   RELEASED_ALLOCATION_MARKER,
-  type StoreRequest,
+  type KeyValueStoreRequest,
 } from './schema.ts'
 
 /**
@@ -136,7 +136,7 @@ export class LeaseGarbageCollector {
     for (const transaction of transactions) await this.#execute(transaction)
   }
 
-  async #execute(transaction: StoreRequestSequence): Promise<void> {
+  async #execute(transaction: LeaseCleanupRequestGenerator): Promise<void> {
     for (let step = transaction.next(); step.done !== true; ) {
       const { value: request } = step
       const stored = await executeKeyValueStoreRequest(request, this.#deps.store)
@@ -163,8 +163,8 @@ export interface LeasesWithNodeReachability {
  * each yielded request and passes the response back in. The requests are not a transaction, and the
  * generator stops early if the lease's node returns.
  */
-export type /*@rename LeaseCleanupRequestGenerator*/ StoreRequestSequence = Generator<
-  StoreRequest,
+export type LeaseCleanupRequestGenerator = Generator<
+  KeyValueStoreRequest,
   void,
   VersionedValue | undefined
 >
@@ -205,7 +205,7 @@ export class LeaseExpiryDetector {
   scan(
     { leases, isReachable }: LeasesWithNodeReachability,
     nowMs: number,
-  ): readonly StoreRequestSequence[] {
+  ): readonly LeaseCleanupRequestGenerator[] {
     // If this node has not read the subnet leases for several scan intervals, restart the expiry
     // timer of every lease. The cause may have been a database outage, during which other nodes
     // could not renew their leases either.
@@ -232,13 +232,13 @@ export class LeaseExpiryDetector {
  * Marks an unreachable node's subnet lease as expired in the cluster's database. If that node
  * returns, its next renewal fails the compare-and-set, and it rechecks which subnets it still owns.
  */
-function* markExpired(node: NodeId, { value, version }: VersionedValue): StoreRequestSequence {
+function* markExpired(node: NodeId, { value, version }: VersionedValue): LeaseCleanupRequestGenerator {
   const expired = encodeLease({ ...parseLease(value), isExpired: true })
   yield { kind: 'replace', path: `${NODE_LEASES_STORE_PATH}/${node}`, value: expired, version }
 }
 
 /** Releases every subnet and VTEP address that an expired lease lists, then removes the lease. */
-function* freeClaims(node: NodeId, lease: VersionedValue): StoreRequestSequence {
+function* freeClaims(node: NodeId, lease: VersionedValue): LeaseCleanupRequestGenerator {
   const leasePath = `${NODE_LEASES_STORE_PATH}/${node}`
   const { holds, frees } = parseLease(lease.value)
   for (const [pool, numbers] of [...holds, ...frees]) {

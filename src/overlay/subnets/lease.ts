@@ -20,7 +20,7 @@ import {
   type NodeSubnetLease,
   parseLease,
   RELEASED_ALLOCATION_MARKER,
-  type StoreRequest,
+  type KeyValueStoreRequest,
   SUBNET_OWNERS_STORE_PATH,
   type SubnetOrVtepId,
   type TimestampedKeyValueRequest,
@@ -119,7 +119,7 @@ export class LocalSubnetLeaseTracker {
   next(
     claims: Iterable<SubnetOrVtepReservation>,
     at: MonotonicAndWallTime,
-  ): StoreRequest | undefined {
+  ): KeyValueStoreRequest | undefined {
     const { path, confirmed } = this
     if (this.#known === 'unknown') return { kind: 'read', path }
     const value = encodeLease({
@@ -216,7 +216,7 @@ function toLeaseContent(claims: Iterable<SubnetOrVtepReservation>): LeasedSubnet
  * Returns true if the stored value and version are exactly those that the given write request would
  * have produced.
  */
-function isResultOf(request: StoreRequest, stored: VersionedValue): boolean {
+function isResultOf(request: KeyValueStoreRequest, stored: VersionedValue): boolean {
   if (!('value' in request) || request.value !== stored.value) return false
   return stored.version === (request.kind === 'replace' ? request.version + 1 : 0)
 }
@@ -315,7 +315,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
     this.#accepted = { version, term }
   }
 
-  next(term: number): StoreRequest | undefined {
+  next(term: number): KeyValueStoreRequest | undefined {
     const { path, isToBeFreed } = this
     if (this.isGone || this.isConfirmedIn(term) || this.needsNetworkCheck) return undefined
     if (this.isNetworkGone && !isToBeFreed) return undefined
@@ -342,7 +342,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
    * @param term the current value of {@link LocalSubnetLeaseTracker.term}, which is saved with a
    *   successful reservation
    */
-  onResponse(request: StoreRequest, stored: VersionedValue | undefined, term: number): void {
+  onResponse(request: KeyValueStoreRequest, stored: VersionedValue | undefined, term: number): void {
     this.#known = stored ?? (request.kind === 'read' ? 'absent' : 'unknown')
     if (stored === undefined || this.isToBeFreed || request.kind === 'read') return
     this.#written = { version: stored.version, term }
@@ -456,7 +456,7 @@ export class SubnetAndVtepReservations {
    * Passes a response from the database to the reservation of the subnet or VTEP address that the
    * request was for.
    */
-  onResponse(request: StoreRequest, stored: VersionedValue | undefined, term: number): void {
+  onResponse(request: KeyValueStoreRequest, stored: VersionedValue | undefined, term: number): void {
     this.#postponed.clear()
     this.#byPath.get(request.path)?.onResponse(request, stored, term)
   }
@@ -475,8 +475,8 @@ export class SubnetAndVtepReservations {
    * VTEP addresses, or undefined if there is nothing to do. The caller must first have listed them
    * all in the node's lease.
    */
-  next(term: number): StoreRequest | undefined {
-    const requests: StoreRequest[] = this.all.flatMap((claim) => claim.next(term) ?? [])
+  next(term: number): KeyValueStoreRequest | undefined {
+    const requests: KeyValueStoreRequest[] = this.all.flatMap((claim) => claim.next(term) ?? [])
     // A newly reserved subnet becomes usable only after the node has reread the network definitions
     // and found that its network still exists. Send that read first, so that it does not wait
     // behind a long search for a free subnet in another network.

@@ -15,7 +15,7 @@ import { parseJson } from '../../base/schema.ts'
 import type { Network, NetworkId, SubnetKey } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { KeyValueStore, VersionedValue } from '../store/store.ts'
-import type { SubnetUsage } from './demand.ts'
+import type { SubnetAddressUsage } from './demand.ts'
 
 /** The path, in the cluster's database, of the JSON value that defines all overlay networks. */
 export const NETWORK_DEFINITIONS_STORE_PATH = 'networks'
@@ -141,7 +141,7 @@ export function parseLease(value: string): NodeSubnetLease {
  * subnets and VTEP addresses. `replace` and `remove` succeed only if the stored value still has the
  * given version.
  */
-export type /*@rename KeyValueStoreRequest*/ StoreRequest =
+export type KeyValueStoreRequest =
   | { readonly kind: 'read'; readonly path: string }
   | { readonly kind: 'create'; readonly path: string; readonly value: string }
   | {
@@ -159,7 +159,7 @@ export type /*@rename KeyValueStoreRequest*/ StoreRequest =
  * @throws NavstarError like {@link KeyValueStore}
  */
 export async function executeKeyValueStoreRequest(
-  request: StoreRequest,
+  request: KeyValueStoreRequest,
   store: KeyValueStore,
 ): Promise<VersionedValue | undefined> {
   switch (request.kind) {
@@ -179,7 +179,7 @@ export async function executeKeyValueStoreRequest(
  * The outcome of a request to the cluster's key-value store. If it is `failed`, a write may or may
  * not have been applied.
  */
-export type /*@rename KeyValueStoreResponse*/ StoreResponse =
+export type KeyValueStoreResponse =
   | { readonly kind: 'done'; readonly claim: VersionedValue | undefined }
   | { readonly kind: 'failed'; readonly retryMs: number }
 
@@ -207,7 +207,7 @@ export function computeElapsedMs(
  * renewal, the lease duration is counted from that time.
  */
 export interface TimestampedKeyValueRequest {
-  readonly request: StoreRequest
+  readonly request: KeyValueStoreRequest
   readonly sentAt: MonotonicAndWallTime
 }
 
@@ -258,7 +258,7 @@ export type SubnetAllocatorEvent =
    * A timer fired or the address usage of a subnet changed. The event carries the current usage of
    * all subnets.
    */
-  | { readonly kind: 'tick'; readonly usage: ReadonlyMap<SubnetKey, SubnetUsage> }
+  | { readonly kind: 'tick'; readonly usage: ReadonlyMap<SubnetKey, SubnetAddressUsage> }
   /**
    * This event carries the allocations that were saved to disk before the daemon restarted. It must
    * precede all other events.
@@ -266,7 +266,7 @@ export type SubnetAllocatorEvent =
   | { readonly kind: 'restored'; readonly saved: SavedLeaseAndAllocations }
   /** This event carries the current list of all overlay networks. */
   | { readonly kind: 'networks'; readonly networks: readonly Network[] }
-  | { readonly kind: 'response'; readonly request: StoreRequest; readonly response: StoreResponse }
+  | { readonly kind: 'response'; readonly request: KeyValueStoreRequest; readonly response: KeyValueStoreResponse }
 
 /**
  * An action that the subnet allocation state machine asks its caller to perform. Actions must be
@@ -281,7 +281,7 @@ export type SubnetAllocatorAction =
   /**
    * This action sends a request to the shared database. Only one request is in flight at a time.
    */
-  | { readonly kind: 'request'; readonly request: StoreRequest }
+  | { readonly kind: 'request'; readonly request: KeyValueStoreRequest }
   /** This action reports that a subnet or VTEP address of this node now belongs to another node. */
   | { readonly kind: 'lost'; readonly number: SubnetOrVtepId }
   /** This action reports that all subnets of a network, or all VTEP addresses, are taken. */

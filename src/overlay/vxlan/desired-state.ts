@@ -17,7 +17,7 @@ import {
   type Vtep,
 } from '../../model/network.ts'
 import type { VtepRanges } from '../config.ts'
-import type { Peer } from '../peers/peer.ts'
+import type { OverlayPeer } from '../peers/peer.ts'
 import {
   CONTAINER_TO_NODE_ROUTING_TABLE,
   computeTunnelMtu,
@@ -147,7 +147,7 @@ function networkEntries(network: Network): readonly RoutingEntrySpec[] {
  * Returns true if the peer's underlay address has the same IP family as this node's, which VXLAN
  * requires.
  */
-export function hasSameUnderlayFamily(peer: Peer, { nodeIp }: LocalNodeTunnelConfig): boolean {
+export function hasSameUnderlayFamily(peer: OverlayPeer, { nodeIp }: LocalNodeTunnelConfig): boolean {
   return familyOf(peer.nodeIp) === familyOf(nodeIp)
 }
 
@@ -158,7 +158,7 @@ export function hasSameUnderlayFamily(peer: Peer, { nodeIp }: LocalNodeTunnelCon
  * their destination network is unencrypted.
  */
 export function buildPeerRoutingEntries(
-  peer: Peer,
+  peer: OverlayPeer,
   here: LocalNodeTunnelConfig,
 ): readonly RoutingEntrySpec[] {
   if (!hasSameUnderlayFamily(peer, here)) return []
@@ -183,7 +183,7 @@ export function buildPeerRoutingEntries(
  * different VXLAN devices. A subnet is skipped if this node does not know its network, or if it
  * lies outside that network's address range.
  */
-function groupSubnetsByDevice({ blocks }: Peer, { networks }: LocalNodeTunnelConfig) {
+function groupSubnetsByDevice({ blocks }: OverlayPeer, { networks }: LocalNodeTunnelConfig) {
   const subnets = { plaintext: [] as Cidr[], encrypted: [] as Cidr[] }
   for (const { network: name, networkId, subnets: advertised } of blocks) {
     const network = networks.get(name)
@@ -228,7 +228,7 @@ function toHostPrefix(address: Ip): Cidr {
  * peer's link-local address instead. Linux would reject the IPv6 VTEP address there, because its
  * prefix is on the other VXLAN device.
  */
-function gatewaysOf({ address, address6, mac }: Peer, device: VxlanDevice): readonly Ip[] {
+function gatewaysOf({ address, address6, mac }: OverlayPeer, device: VxlanDevice): readonly Ip[] {
   if (device === ENCRYPTED_VXLAN_DEVICE) return [address, linkLocalOf(mac)]
   return address6 === undefined ? [address] : [address, address6]
 }
@@ -241,7 +241,7 @@ function linkLocalOf(mac: Mac): Ip {
   return ipFromBigint(BigInt(`0xfe80000000000000${identifier}`), 6)
 }
 
-function vtepEntries(peer: Peer, device: VxlanDevice): readonly RoutingEntrySpec[] {
+function vtepEntries(peer: OverlayPeer, device: VxlanDevice): readonly RoutingEntrySpec[] {
   const { mac, nodeIp } = peer
   const { name: link } = device
   return [
@@ -257,7 +257,7 @@ function vtepEntries(peer: Peer, device: VxlanDevice): readonly RoutingEntrySpec
  * is skipped if the peer has no IPv6 next-hop address.
  */
 function routes(
-  peer: Peer,
+  peer: OverlayPeer,
   device: VxlanDevice,
   table: number,
   subnets: readonly Cidr[],

@@ -12,7 +12,7 @@ import type { RouteOperation } from '../../kernel/routes.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { VtepRanges } from '../config.ts'
 import type { OverlayTopologyTables } from '../context.ts'
-import type { Peer } from '../peers/peer.ts'
+import type { OverlayPeer } from '../peers/peer.ts'
 import {
   buildDesiredLinks,
   buildLocalRoutingEntries,
@@ -57,7 +57,7 @@ import {
  */
 interface EntryOwner {
   readonly here: LocalNodeTunnelConfig
-  readonly peer?: Peer
+  readonly peer?: OverlayPeer
 }
 
 type EntryOwnerKey = 'here' | NodeId

@@ -4,7 +4,7 @@ import { formatPacketExplanation } from '../../../src/cli/commands/explain.ts'
 import type { NetworkName } from '../../../src/model/network.ts'
 import type { Port } from '../../../src/model/port.ts'
 import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
-import { explainPacket } from '../../../src/overlay/policy/explain.ts'
+import { explainPacketVerdict } from '../../../src/overlay/policy/explain.ts'
 import { ip } from '../../l4lb/records.ts'
 import { attachment, factsWith, network } from '../../overlay/policy/facts.ts'
 
@@ -33,7 +33,7 @@ async function explain(query: string): Promise<string> {
   const resource = createExplainPacketRoutes({
     overlay: {
       policy: {
-        explain: (question, services) => explainPacket(FACTS, services, question),
+        explain: (question, services) => explainPacketVerdict(FACTS, services, question),
         status: () => ({ isInSync: true, failures: 0, drifts: 0 }),
         problems: () => [],
         applied: async () => undefined,

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import {
   createExplainTaskRoutes,
   type ExplainTaskDependencies,
-  explainTasks,
+  explainTaskBackendStatus,
 } from '../../../src/api/routes/explain-task.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
@@ -48,11 +48,11 @@ function buildInputs(given: Partial<ExplainTaskDependencies> = {}): ExplainTaskD
 }
 
 test.for(['web', 'web.1', 'f1/web.1'])('a task is found as %s', (wanted) => {
-  expect(explainTasks(wanted, buildInputs()).tasks).toMatchObject([{ key: 'f1/web.1' }])
+  expect(explainTaskBackendStatus(wanted, buildInputs()).tasks).toMatchObject([{ key: 'f1/web.1' }])
 })
 
 test('names the source of each fact', () => {
-  expect(formatTaskExplanations('web', explainTasks('web', buildInputs()))).toBe(
+  expect(formatTaskExplanations('web', explainTaskBackendStatus('web', buildInputs()))).toBe(
     [
       'task f1/web.1',
       '  agent 10.0.0.1: web of marathon, running, healthy, mesos, 9.0.1.5',
@@ -74,14 +74,14 @@ test('lists the published backends of a remote task, and the node to query for d
     ),
   )
   const parts = buildInputs({ tasks: new Table(), backends })
-  const text = formatTaskExplanations('web.1', explainTasks('web.1', parts))
+  const text = formatTaskExplanations('web.1', explainTaskBackendStatus('web.1', parts))
   expect(text).toContain('this node’s agent does not run it')
   expect(text).toContain('more on its node, 10.0.0.7: navstar mesos --explain f1/web.1')
   expect(text).toContain('node bbbbbbbb publishes: 9.0.1.5:80')
 })
 
 test('reports an unknown task', () => {
-  expect(formatTaskExplanations('x', explainTasks('x', buildInputs()))).toBe(
+  expect(formatTaskExplanations('x', explainTaskBackendStatus('x', buildInputs()))).toBe(
     [
       'unknown task x',
       '  this node’s agent does not run it',
@@ -105,17 +105,17 @@ function withTasks(...ids: readonly string[]): ExplainTaskDependencies {
 
 test('accepts a unique prefix of a task id', () => {
   const parts = withTasks('api.aa1', 'api.aa2', 'db.bb')
-  expect(explainTasks('db', parts)).toMatchObject({ tasks: [{ key: 'f1/db.bb' }], candidates: [] })
-  const several = explainTasks('api.', parts)
+  expect(explainTaskBackendStatus('db', parts)).toMatchObject({ tasks: [{ key: 'f1/db.bb' }], candidates: [] })
+  const several = explainTaskBackendStatus('api.', parts)
   expect(several).toMatchObject({ tasks: [], candidates: ['f1/api.aa1', 'f1/api.aa2'] })
   expect(formatTaskExplanations('api.', several)).toBe(
     'no task is called api.; these have that prefix:\n  f1/api.aa1\n  f1/api.aa2',
   )
-  expect(explainTasks('api.aa1', parts).tasks).toHaveLength(1)
+  expect(explainTaskBackendStatus('api.aa1', parts).tasks).toHaveLength(1)
 })
 
 test('prefers an exact id to a prefix match', () => {
-  const { tasks } = explainTasks('web.1', withTasks('web.10'))
+  const { tasks } = explainTaskBackendStatus('web.1', withTasks('web.10'))
   expect(tasks.map(({ key }) => key)).toEqual(['f1/web.1'])
 })
 
@@ -123,8 +123,8 @@ test('explains both tasks if two frameworks share an id; a full key selects one'
   const parts = buildInputs()
   const other = { ...WEB, frameworkId: 'f2', key: taskKeyOf('f2', 'web.1') }
   parts.tasks.update([[other.key, other]])
-  expect(explainTasks('web.1', parts).tasks.map(({ key }) => key)).toEqual(['f1/web.1', 'f2/web.1'])
-  expect(explainTasks('f2/web.1', parts).tasks).toHaveLength(1)
+  expect(explainTaskBackendStatus('web.1', parts).tasks.map(({ key }) => key)).toEqual(['f1/web.1', 'f2/web.1'])
+  expect(explainTaskBackendStatus('f2/web.1', parts).tasks).toHaveLength(1)
 })
 
 const SINCE = '2026-01-31T00:00:00.000Z'
@@ -145,7 +145,7 @@ function withUnreachableAgent(
 
 test('warns that an unreachable agent may be running the task', () => {
   const text = (parts: ExplainTaskDependencies, task: string) =>
-    formatTaskExplanations(task, explainTasks(task, parts))
+    formatTaskExplanations(task, explainTaskBackendStatus(task, parts))
   expect(text(withUnreachableAgent(5), 'web')).toContain(
     `(as it was before ${SINCE}: the agent is not read)`,
   )
@@ -163,7 +163,7 @@ test('warns that an unreachable agent may be running the task', () => {
 test('does not report a task as healthy unless it is running', () => {
   const parts = buildInputs()
   parts.tasks.update([[KEY, { ...WEB, phase: 'other' }]])
-  expect(formatTaskExplanations('web', explainTasks('web', parts))).toContain(
+  expect(formatTaskExplanations('web', explainTaskBackendStatus('web', parts))).toContain(
     'web of marathon, not running, mesos',
   )
 })
@@ -172,7 +172,7 @@ test('explains the error in a malformed label', () => {
   const parts = buildInputs()
   const ports = [{ protocol: 'tcp', port: port(80), vips: ['/web'] }] as const
   parts.tasks.update([[KEY, { ...WEB, ports }]])
-  expect(formatTaskExplanations('web', explainTasks('web', parts))).toContain(
+  expect(formatTaskExplanations('web', explainTaskBackendStatus('web', parts))).toContain(
     'port tcp 80 for VIP /web: no backend: a VIP label is malformed: it has no port',
   )
 })

@@ -4,7 +4,7 @@ import { describeMesosStatus, type MesosSourceView } from '../../../src/api/rout
 import type { ErrorCode } from '../../../src/base/error-codes.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { formatMesosSourceStatus } from '../../../src/cli/commands/status.ts'
-import type { AgentPollStatus, MastersStatus } from '../../../src/discovery/discovery.ts'
+import type { AgentPollStatus, MasterConnectionStatus } from '../../../src/discovery/discovery.ts'
 
 const since = '2026-01-31T00:00:00.000Z'
 const SINCE_MS = Date.parse(since)
@@ -31,7 +31,7 @@ function agent(
  * Returns the status of Mesos leader detection and of the master's event stream. Both are up to
  * date unless overridden.
  */
-function masters({ leader = {}, stream = {} }: Partial<Record<keyof MastersStatus, object>>) {
+function masters({ leader = {}, stream = {} }: Partial<Record<keyof MasterConnectionStatus, object>>) {
   const url = 'http://10.0.0.9:5050'
   const status = {
     leader: {
@@ -53,7 +53,7 @@ function masters({ leader = {}, stream = {} }: Partial<Record<keyof MastersStatu
       lastEventWallMs: undefined,
       ...stream,
     },
-  } as MastersStatus
+  } as MasterConnectionStatus
   const idle = { lastSuccessMs: 5, staleSinceWallMs: undefined, lastError: undefined }
   const own = { ...idle, consecutiveFailures: 0, skipped: [] }
   return describeMesosStatus(AGENT_URL, own, { status: () => status }).sources.slice(1)

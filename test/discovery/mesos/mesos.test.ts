@@ -5,7 +5,7 @@ import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { MESOS_DEFAULTS, parseMasters } from '../../../src/discovery/config.ts'
-import { startMesos, watchMasters } from '../../../src/discovery/mesos/mesos.ts'
+import { startMesosAgentPolling, watchMasters } from '../../../src/discovery/mesos/mesos.ts'
 import { discoveryMetrics } from '../../../src/discovery/metrics.ts'
 import { sumMetric } from '../../metrics.ts'
 import { HOST, openMesos } from './simulated-mesos.ts'
@@ -23,7 +23,7 @@ describe('startMesos', () => {
     const errors: unknown[] = []
     const scope = new Scope((error) => errors.push(error))
     const { mesos, agentUrl } = await openMesos()
-    const node = startMesos(createContext(scope), {
+    const node = startMesosAgentPolling(createContext(scope), {
       ...MESOS_DEFAULTS,
       agentUrl,
       pollIntervalMs: 5,
@@ -69,7 +69,7 @@ describe('startMesos', () => {
     const scope = new Scope(() => undefined)
     onTestFinished(() => scope.close())
     const { mesos, agentUrl } = await openMesos()
-    const node = startMesos(createContext(scope), {
+    const node = startMesosAgentPolling(createContext(scope), {
       ...MESOS_DEFAULTS,
       agentUrl,
       pollIntervalMs: 600_000,
@@ -86,7 +86,7 @@ describe('startMesos', () => {
 })
 
 test('reports an empty, complete table at once on a node without an agent', () => {
-  const node = startMesos(createContext(new Scope(() => undefined)), {
+  const node = startMesosAgentPolling(createContext(new Scope(() => undefined)), {
     ...MESOS_DEFAULTS,
     agentUrl: undefined,
   })
@@ -105,7 +105,7 @@ describe('watchMasters', () => {
     // Two nodes poll the same agent. One relies on hints, and the other receives none.
     const nodeThatPolls = (pollIntervalMs: number) => {
       const options = { ...MESOS_DEFAULTS, agentUrl, pollIntervalMs, workDirectory: undefined }
-      return startMesos(createContext(scope), options)
+      return startMesosAgentPolling(createContext(scope), options)
     }
     const [hinted, deaf] = [nodeThatPolls(600_000), nodeThatPolls(20)]
     await expect.poll(() => hinted.tasks.snapshot.isComplete).toBe(true)

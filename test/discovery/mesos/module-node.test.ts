@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest'
 import {
   type InvalidOverlayCallback,
-  parseOverlayNode,
-  parseOverlayNodes,
+  parseNodeOverlayAllocation,
+  parseClusterOverlayAllocations,
 } from '../../../src/discovery/mesos/dcos-overlay.ts'
 import { captureText } from './fixtures.ts'
 
@@ -35,7 +35,7 @@ const cidr = (base: string, prefixLength: number) => ({ base, prefixLength })
 
 describe('the response of an agent’s overlay module', () => {
   test('yields its networks, subnets and VTEP', () => {
-    expect(reading(parseOverlayNode, { ip: '10.0.0.3:5051', overlays: [DUAL] })).toEqual({
+    expect(reading(parseNodeOverlayAllocation, { ip: '10.0.0.3:5051', overlays: [DUAL] })).toEqual({
       found: {
         nodeIp: '10.0.0.3',
         networks: [
@@ -65,7 +65,7 @@ describe('the response of an agent’s overlay module', () => {
   })
 
   test('yields only the address before the node has registered', () => {
-    const { found: node } = reading(parseOverlayNode, { ip: '10.0.0.3' })
+    const { found: node } = reading(parseNodeOverlayAllocation, { ip: '10.0.0.3' })
     expect(node).toEqual({ nodeIp: '10.0.0.3', networks: [], blocks: [] })
   })
 
@@ -75,7 +75,7 @@ describe('the response of an agent’s overlay module', () => {
     ['has no block here', { subnet: undefined, subnet6: undefined }],
   ] as const)('omits a network that %s', ([, change]) => {
     const overlays = [{ ...DUAL, ...change }, DUAL]
-    const { found: node, skipped } = reading(parseOverlayNode, { ip: '10.0.0.3', overlays })
+    const { found: node, skipped } = reading(parseNodeOverlayAllocation, { ip: '10.0.0.3', overlays })
     expect(node.networks).toHaveLength(1)
     expect(skipped).toEqual([])
   })
@@ -88,7 +88,7 @@ describe('the response of an agent’s overlay module', () => {
     ['a number for text', { subnet6: 5 }],
   ] as const)('skips %s and keeps the rest', ([, change]) => {
     const overlays = [{ ...DUAL, ...change }, DUAL]
-    const { found: node, skipped } = reading(parseOverlayNode, { ip: '10.0.0.3', overlays })
+    const { found: node, skipped } = reading(parseNodeOverlayAllocation, { ip: '10.0.0.3', overlays })
     expect(node.blocks).toHaveLength(1)
     expect(skipped).toEqual([
       { subject: expect.stringContaining('10.0.0.3'), problem: expect.any(String) },
@@ -98,7 +98,7 @@ describe('the response of an agent’s overlay module', () => {
 
 test('parses the capture of a node with a subnet', (ctx) => {
   const json = JSON.parse(captureText(ctx, 'overlay/overlay-agent.node2.json'))
-  const { found: node, skipped } = reading(parseOverlayNode, json)
+  const { found: node, skipped } = reading(parseNodeOverlayAllocation, json)
   expect(skipped).toEqual([])
   expect(node.blocks).toMatchObject([{ network: 'dcos', index: 2, subnets: [cidr('9.0.2.0', 24)] }])
   expect(node.vtep).toEqual({ address: '44.128.0.2', mac: '70:b3:d5:80:00:02' })
@@ -106,7 +106,7 @@ test('parses the capture of a node with a subnet', (ctx) => {
 
 test('parses the capture of a whole cluster', (ctx) => {
   const json = JSON.parse(captureText(ctx, 'overlay/overlay-master.2017-12-20.json'))
-  const { found: nodes, skipped } = reading(parseOverlayNodes, json)
+  const { found: nodes, skipped } = reading(parseClusterOverlayAllocations, json)
   expect(skipped).toEqual([])
   expect(nodes).toHaveLength(json.agents.length)
   const blocks = nodes.flatMap((node) => node.blocks.map((block) => block.subnets[0]?.base))
@@ -114,7 +114,7 @@ test('parses the capture of a whole cluster', (ctx) => {
 })
 
 test('skips a malformed node and keeps the other nodes', () => {
-  const { found: nodes, skipped } = reading(parseOverlayNodes, {
+  const { found: nodes, skipped } = reading(parseClusterOverlayAllocations, {
     agents: [{ ip: 'x' }, { ip: '10.0.0.3' }],
   })
   expect(nodes.map(({ nodeIp }) => nodeIp)).toEqual(['10.0.0.3'])

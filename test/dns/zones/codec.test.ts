@@ -1,8 +1,8 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
-  decodeDnsSourceData,
-  encodeDnsSourceData,
+  decodeDnsGossipPayload,
+  encodeDnsGossipPayload,
   type TaskDnsData,
 } from '../../../src/dns/zones/codec.ts'
 import { ip, port } from '../../l4lb/records.ts'
@@ -11,14 +11,14 @@ import { arbitraryDnsSourceData, getGossipRecordKey } from './any-name-source.ts
 test('a name source round-trips through its encoding', () => {
   fc.assert(
     fc.property(arbitraryDnsSourceData, (source) => {
-      const record = encodeDnsSourceData(getGossipRecordKey(source), source)
-      expect(decodeDnsSourceData(record)).toEqual(source)
-      expect(decodeDnsSourceData({ ...record, schema: 2 })).toBeUndefined()
-      expect(decodeDnsSourceData({ ...record, key: 'something new' })).toBeUndefined()
+      const record = encodeDnsGossipPayload(getGossipRecordKey(source), source)
+      expect(decodeDnsGossipPayload(record)).toEqual(source)
+      expect(decodeDnsGossipPayload({ ...record, schema: 2 })).toBeUndefined()
+      expect(decodeDnsGossipPayload({ ...record, key: 'something new' })).toBeUndefined()
       const longer = Buffer.concat([record.value, Buffer.from('of a newer node')])
-      expect(decodeDnsSourceData({ ...record, value: longer })).toEqual(source)
+      expect(decodeDnsGossipPayload({ ...record, value: longer })).toEqual(source)
       const cut = record.value.subarray(0, -1)
-      expect(decodeDnsSourceData({ ...record, value: cut })).toBeUndefined()
+      expect(decodeDnsGossipPayload({ ...record, value: cut })).toBeUndefined()
     }),
   )
 })
@@ -37,12 +37,12 @@ const WEB: TaskDnsData = {
 }
 
 test('a typical task encodes to about 50 bytes', () => {
-  expect(encodeDnsSourceData('task/1', WEB).value.length).toBeLessThan(60)
+  expect(encodeDnsGossipPayload('task/1', WEB).value.length).toBeLessThan(60)
 })
 
 test('a task with too many labels is published without its ports', () => {
   const vips = Array.from({ length: 255 }, (_, index) => `/${'x'.repeat(250)}${index}:80`)
   const ports = [1, 2, 3].map((number) => ({ protocol: 'tcp' as const, port: port(number), vips }))
-  const record = encodeDnsSourceData('task/1', { ...WEB, ports })
-  expect(decodeDnsSourceData(record)).toEqual({ ...WEB, ports: [] })
+  const record = encodeDnsGossipPayload('task/1', { ...WEB, ports })
+  expect(decodeDnsGossipPayload(record)).toEqual({ ...WEB, ports: [] })
 })

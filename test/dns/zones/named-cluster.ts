@@ -4,14 +4,14 @@ import type { ExternalTableRow } from '../../../src/base/entry-cache.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { MastersDnsData } from '../../../src/dns/zones/codec.ts'
-import { type LocalDnsRecordInputs, publishDnsRecords } from '../../../src/dns/zones/publisher.ts'
+import { type LocalDnsRecordSources, publishDnsRecords } from '../../../src/dns/zones/publisher.ts'
 import {
   type DnsZoneOptions,
   type DnsZones,
   maintainDnsZones,
 } from '../../../src/dns/zones/zones.ts'
 import type { VipDnsName } from '../../../src/model/dns-name.ts'
-import type { OwnRecord, OwnRecordId } from '../../../src/model/record.ts'
+import type { LocalGossipRecord, LocalGossipRecordId } from '../../../src/model/record.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port } from '../../l4lb/records.ts'
@@ -24,11 +24,11 @@ export class DnsPublishingTestNode {
   readonly scope: Scope = new Scope((error) => {
     throw error
   })
-  readonly records: Table<OwnRecordId, OwnRecord>
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
   masters: MastersDnsData | undefined
 
   /** @param number the last octet of the node's address, 10.0.0.x */
-  constructor(number: number, overrides: Partial<LocalDnsRecordInputs> = {}) {
+  constructor(number: number, overrides: Partial<LocalDnsRecordSources> = {}) {
     const { tasks, clock, scope } = this
     this.records = publishDnsRecords(
       { clock, scope },

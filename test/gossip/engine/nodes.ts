@@ -1,14 +1,14 @@
 /** Named test nodes with cheap fake signatures, and builders for their signed messages. */
-import type { AliveMessage, Signer, SuspectMessage } from '../../../src/gossip/wire/messages.ts'
+import type { AliveMessage, MessageSigner, SuspectMessage } from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { createFakeSigner } from '../../sim/fake-signer.ts'
 
-const opened = new Map<string, Signer>()
+const opened = new Map<string, MessageSigner>()
 
 /** Returns the signer of a named node, e.g. `a`. The same name always gives the same node. */
-export function signerOf(name: string): Signer {
+export function signerOf(name: string): MessageSigner {
   const known = opened.get(name) ?? createFakeSigner(name)
   opened.set(name, known)
   return known
@@ -26,7 +26,7 @@ export function endpointOf(number: number): Endpoint {
 
 /** Builds a node's signed alive message. */
 export function announce(
-  signer: Signer,
+  signer: MessageSigner,
   {
     incarnation = 1,
     isLeaving = false,
@@ -45,7 +45,7 @@ export function announce(
 }
 
 /** Builds a signed suspect message. */
-export function suspect(reporter: Signer, subject: NodeId, incarnation = 1): SuspectMessage {
+export function suspect(reporter: MessageSigner, subject: NodeId, incarnation = 1): SuspectMessage {
   return reporter.sign<SuspectMessage>({
     kind: 'accusation',
     subject,

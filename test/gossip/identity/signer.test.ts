@@ -2,7 +2,7 @@ import { generateKeyPairSync } from 'node:crypto'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
-  createSigner,
+  createMessageSigner,
   deriveNodeId,
   generateNodeKeyPair,
   PublicKeyCache,
@@ -13,7 +13,7 @@ import type {
   EvictionMessage,
   SignedMessage,
   SignedRecordSetDigest,
-  Signer,
+  MessageSigner,
   SuspectMessage,
   UnsignedMessage,
 } from '../../../src/gossip/wire/messages.ts'
@@ -23,10 +23,10 @@ const clusterId = 'test'
 const one = generateNodeKeyPair()
 const other = generateNodeKeyPair()
 const ca = generateNodeKeyPair()
-const signer = createSigner({ privateKey: one.privateKeyPem, clusterId })
-const reader = createSigner({ privateKey: other.privateKeyPem, clusterId })
+const signer = createMessageSigner({ privateKey: one.privateKeyPem, clusterId })
+const reader = createMessageSigner({ privateKey: other.privateKeyPem, clusterId })
 
-function aliveMessageOf({ node, publicKey, certificate }: Signer): UnsignedMessage<AliveMessage> {
+function aliveMessageOf({ node, publicKey, certificate }: MessageSigner): UnsignedMessage<AliveMessage> {
   const endpoint = { address: '10.0.0.1' as never, port: 62501 }
   const incarnation = 5
   return {
@@ -77,7 +77,7 @@ test.for(signedMessages)('rejects a $kind under the key of a different node', (s
 })
 
 test.for(signedMessages)('rejects a $kind from another cluster', (signedMessage) => {
-  const foreign = createSigner({ privateKey: other.privateKeyPem, clusterId: 'test2' })
+  const foreign = createMessageSigner({ privateKey: other.privateKeyPem, clusterId: 'test2' })
   expect(foreign.isValid(signedMessage, one.publicKey)).toBe(false)
 })
 
@@ -122,8 +122,8 @@ test('accepts only certified nodes when a CA is set', () => {
     node: one.node,
   })
   const caKey = ca.publicKey
-  const strict = createSigner({ privateKey: other.privateKeyPem, clusterId, caKey })
-  const certified = createSigner({ privateKey: one.privateKeyPem, clusterId, caKey, certificate })
+  const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKey })
+  const certified = createMessageSigner({ privateKey: one.privateKeyPem, clusterId, caKey, certificate })
   const valid: AliveMessage = certified.sign(aliveMessageOf(certified))
   expect(strict.isValid(valid, one.publicKey)).toBe(true)
   expect(strict.isValid(aliveMessage, one.publicKey)).toBe(false)
@@ -142,8 +142,8 @@ test.for([
     node,
   })
   const caKey = ca.publicKey
-  const strict = createSigner({ privateKey: other.privateKeyPem, clusterId, caKey })
-  const claimant = createSigner({ privateKey: one.privateKeyPem, clusterId, certificate })
+  const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKey })
+  const claimant = createMessageSigner({ privateKey: one.privateKeyPem, clusterId, certificate })
   const claim: AliveMessage = claimant.sign(aliveMessageOf(claimant))
   expect(strict.isValid(claim, one.publicKey)).toBe(false)
 })
@@ -178,7 +178,7 @@ test.for([
   ['a public key', { privateKey: generateKeyPairSync('ed25519').publicKey, clusterId }],
   ['a short CA key', { privateKey: one.privateKeyPem, clusterId, caKey: new Uint8Array(31) }],
 ] as const)('rejects %s', ([, options]) => {
-  expect(() => createSigner(options)).toThrow(
+  expect(() => createMessageSigner(options)).toThrow(
     expect.objectContaining({ code: 'IDENTITY_KEY_INVALID' }),
   )
 })

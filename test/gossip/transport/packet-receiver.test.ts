@@ -4,7 +4,7 @@ import { deriveSessionKey, PacketCipher } from '../../../src/gossip/transport/ae
 import {
   encodeChallenge,
   encodeChallengeResponse,
-  OutgoingSession,
+  OutgoingEncryptionSession,
 } from '../../../src/gossip/transport/handshake.ts'
 import {
   MAX_UNAUTHENTICATED_SESSIONS,
@@ -36,15 +36,15 @@ function newReception(): PacketReceiver {
   })
 }
 
-function sessionOf(node: NodeId, key: ClusterKey = KEY): OutgoingSession {
-  return new OutgoingSession(key, new PacketCipher({ clusterId: 'blue', node, port: 7 }), nowMs)
+function sessionOf(node: NodeId, key: ClusterKey = KEY): OutgoingEncryptionSession {
+  return new OutgoingEncryptionSession(key, new PacketCipher({ clusterId: 'blue', node, port: 7 }), nowMs)
 }
 
-function say(session: OutgoingSession, text: string): Buffer {
+function say(session: OutgoingEncryptionSession, text: string): Buffer {
   return session.seal('messages', Buffer.from(text), nowMs)
 }
 
-function respond(session: OutgoingSession, random: Buffer = RANDOM): Buffer {
+function respond(session: OutgoingEncryptionSession, random: Buffer = RANDOM): Buffer {
   const response = { random, freshFrom: session.freshFrom(nowMs) }
   return session.seal('response', encodeChallengeResponse(response), nowMs)
 }
@@ -59,7 +59,7 @@ function textsOf(verdict: ReceivedDatagramAction): readonly string[] | string {
   return verdict.kind === 'rejected' ? verdict.reason : verdict.kind
 }
 
-function prove(session: OutgoingSession): void {
+function prove(session: OutgoingEncryptionSession): void {
   receive(say(session, 'first'))
   expect(textsOf(receive(respond(session)))).toEqual(['first'])
 }

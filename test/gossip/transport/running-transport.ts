@@ -9,8 +9,8 @@ import {
   createKeyRingSnapshot,
 } from '../../../src/gossip/identity/keyring.ts'
 import type { TransportOptions } from '../../../src/gossip/transport/context.ts'
-import { Transport } from '../../../src/gossip/transport/transport.ts'
-import type { Message, Ping, RecordDelta } from '../../../src/gossip/wire/messages.ts'
+import { GossipTransport } from '../../../src/gossip/transport/transport.ts'
+import type { Message, Ping, NodeRecordsDelta } from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'
@@ -28,7 +28,7 @@ interface Received {
 }
 
 /** A transport with its recorded callbacks. */
-export interface RunningTransport extends Pick<Transport, 'endpoint' | 'send' | 'close'> {
+export interface RunningTransport extends Pick<GossipTransport, 'endpoint' | 'send' | 'close'> {
   readonly node: NodeId
   readonly received: readonly Received[]
   readonly unreachable: readonly MessageDestination[]
@@ -41,7 +41,7 @@ export interface RunningTransport extends Pick<Transport, 'endpoint' | 'send' | 
   readonly destination: MessageDestination
 }
 
-const open: Transport[] = []
+const open: GossipTransport[] = []
 
 /** Opens a transport that {@link closeAll} closes. */
 export async function startTransport(
@@ -58,7 +58,7 @@ export async function startTransport(
   const dropped = new Map<string, number>()
   const id = nodeId(node)
   const ctx = { clock, random: createSeededRandom(node), log }
-  const transport = await Transport.open(ctx, {
+  const transport = await GossipTransport.open(ctx, {
     listen: { address: LOOPBACK, port: 0 },
     node: id,
     clusterId: 'blue',
@@ -107,7 +107,7 @@ export function ping(sequence: number): Ping {
 }
 
 /** Builds a message of about this size. */
-export function delta(bytes: number): RecordDelta {
+export function delta(bytes: number): NodeRecordsDelta {
   const signedDigest = {
     kind: 'head',
     node: nodeId(1),

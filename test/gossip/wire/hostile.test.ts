@@ -7,7 +7,7 @@ import {
   MAX_RECORD_VALUE_BYTES,
   MESSAGE_KINDS,
 } from '../../../src/gossip/wire/codec.ts'
-import type { Message, MessageKind, RecordDelta } from '../../../src/gossip/wire/messages.ts'
+import type { Message, MessageKind, NodeRecordsDelta } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { ANY_OF_KINDS } from './any-message.ts'
 
@@ -122,7 +122,7 @@ test.for([
 })
 
 /** Builds a delta with one record that has this key and value. */
-function deltaOf(key: string, value: Uint8Array): RecordDelta {
+function deltaOf(key: string, value: Uint8Array): NodeRecordsDelta {
   const signedDigest = {
     kind: 'head',
     node,

@@ -1,14 +1,14 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
-  decodeBackendSet,
-  encodeBackendSet,
+  decodeBackendsFromGossipRecord,
+  encodeBackendsAsGossipRecord,
   hashRemoteBackendKey,
-  MAX_BACKENDS_PER_SET,
+  MAX_BACKENDS_PER_GOSSIP_RECORD,
 } from '../../../src/l4lb/backends/codec.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../../../src/model/backend.ts'
 import { parseLocalityZone } from '../../../src/model/node.ts'
-import type { OwnRecord } from '../../../src/model/record.ts'
+import type { LocalGossipRecord } from '../../../src/model/record.ts'
 import { taskKeyOf } from '../../../src/model/task.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 import { anySet } from './backend-sets.ts'
@@ -21,14 +21,14 @@ function foreign(backend: BackendRecord): BackendRecord {
   return { key: hashRemoteBackendKey(node, backendRecordKeyOf(fields)), ...fields }
 }
 
-function written(...backends: readonly BackendRecord[]): OwnRecord {
-  const { record: own, problem } = encodeBackendSet(backends)
+function written(...backends: readonly BackendRecord[]): LocalGossipRecord {
+  const { record: own, problem } = encodeBackendsAsGossipRecord(backends)
   if (own === undefined) throw problem
   return own
 }
 
-function read(own: OwnRecord) {
-  return decodeBackendSet({ ...own, node })
+function read(own: LocalGossipRecord) {
+  return decodeBackendsFromGossipRecord({ ...own, node })
 }
 
 function byKey(left: BackendRecord, right: BackendRecord): number {
@@ -79,7 +79,7 @@ describe('a backend set', () => {
     const backends = Array.from({ length: 12 }, (_, index) =>
       record({ port: port(8000 + index), options: { drain: 10 + index } }),
     )
-    const { record: own, problem } = encodeBackendSet(backends)
+    const { record: own, problem } = encodeBackendsAsGossipRecord(backends)
     expect(problem?.message).toContain('3 sets of options do not fit')
     const found = own === undefined ? [] : read(own).backends
     expect(found).toHaveLength(12)
@@ -115,7 +115,7 @@ describe('a backend set', () => {
     )
     fc.assert(
       fc.property(anyKey, anyBytes, (key, value) => {
-        const { backends } = decodeBackendSet({ node, key, schema: 1, value })
+        const { backends } = decodeBackendsFromGossipRecord({ node, key, schema: 1, value })
         expect(backends.length).toBeLessThanOrEqual(value.length / 15)
         for (const { key: each } of backends) expect(each.length).toBeLessThan(1500)
       }),
@@ -162,14 +162,14 @@ describe('a backend set', () => {
   })
 
   test('reports backends that do not fit', () => {
-    const long = encodeBackendSet([record({ vip: vip(`/${'x'.repeat(600)}`) })])
+    const long = encodeBackendsAsGossipRecord([record({ vip: vip(`/${'x'.repeat(600)}`) })])
     expect(long).toMatchObject({ problem: { code: 'RECORD_TOO_LARGE' } })
     expect(long.record).toBeUndefined()
-    const many = Array.from({ length: MAX_BACKENDS_PER_SET + 2 }, (_, index) =>
+    const many = Array.from({ length: MAX_BACKENDS_PER_GOSSIP_RECORD + 2 }, (_, index) =>
       record({ taskKey: taskKeyOf('f', `${index}`) }),
     )
-    const { record: own, problem } = encodeBackendSet(many)
-    expect(problem?.message).toContain(`2 of ${MAX_BACKENDS_PER_SET + 2} do not fit`)
+    const { record: own, problem } = encodeBackendsAsGossipRecord(many)
+    expect(problem?.message).toContain(`2 of ${MAX_BACKENDS_PER_GOSSIP_RECORD + 2} do not fit`)
     expect(own && read(own).problem).toBeUndefined()
     expect(own?.value.length).toBeLessThan(1_048_576)
   })

@@ -3,14 +3,14 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import {
-  decodeAddressClaim,
-  encodeAddressClaim,
-  type VipAddressClaim,
+  decodeVipAddressReservation,
+  encodeVipAddressReservation,
+  type VipAddressReservation,
 } from '../../../src/l4lb/vips/allocator.ts'
-import type { SavedAddressClaims } from '../../../src/l4lb/vips/claims.ts'
-import { AddressClaimFile } from '../../../src/l4lb/vips/claims.ts'
+import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.ts'
+import { VipAddressReservationFile } from '../../../src/l4lb/vips/claims.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
-import { type OwnRecordId, ownRecordIdOf, RECORD_KINDS } from '../../../src/model/record.ts'
+import { type LocalGossipRecordId, localGossipRecordIdOf, RECORD_KINDS } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 import { FakeNode, settled } from '../vips/cluster-nodes.ts'
@@ -29,7 +29,7 @@ beforeEach(() => {
 })
 afterEach(() => node.close())
 
-async function start(saved?: SavedAddressClaims): Promise<void> {
+async function start(saved?: SavedVipAddressReservations): Promise<void> {
   const fields = { number: 1, ranges: RANGES, clock, coolDownMs: COOL_DOWN_MS }
   node = await FakeNode.start(saved ? { ...fields, saved } : fields)
 }
@@ -47,9 +47,9 @@ function toldIds(): string[] {
 }
 
 /** Returns the published claim for `web.marathon`. */
-function webClaim(): VipAddressClaim | undefined {
-  const record = node.published.get(`${RECORD_KINDS.addressClaim}/4/web.marathon` as OwnRecordId)
-  return record && decodeAddressClaim({ ...record, node: node.id }).claim
+function webClaim(): VipAddressReservation | undefined {
+  const record = node.published.get(`${RECORD_KINDS.addressClaim}/4/web.marathon` as LocalGossipRecordId)
+  return record && decodeVipAddressReservation({ ...record, node: node.id }).claim
 }
 
 /** Adds or removes a local backend. */
@@ -59,9 +59,9 @@ async function change(backend: BackendRecord, isPresent: boolean): Promise<void>
 }
 
 /** Replaces all claims of a peer. */
-async function hearClaims(claims: Readonly<Record<string, VipAddressClaim>>): Promise<void> {
-  const records = Object.entries(claims).map((claim) => encodeAddressClaim(...claim))
-  node.gossip.receiveRecords(nodeId(2), new Map(records.map((each) => [ownRecordIdOf(each), each])))
+async function hearClaims(claims: Readonly<Record<string, VipAddressReservation>>): Promise<void> {
+  const records = Object.entries(claims).map((claim) => encodeVipAddressReservation(...claim))
+  node.gossip.receiveRecords(nodeId(2), new Map(records.map((each) => [localGossipRecordIdOf(each), each])))
   await settled()
 }
 
@@ -185,9 +185,9 @@ describe('the claim file', () => {
   afterEach(() => rm(directory, { recursive: true }))
 
   test('returns the written claims and leaves no other file behind', async () => {
-    const file = new AddressClaimFile(join(directory, 'state'))
+    const file = new VipAddressReservationFile(join(directory, 'state'))
     expect(await file.read()).toEqual({ claims: new Map() })
-    const claims: SavedAddressClaims = new Map([
+    const claims: SavedVipAddressReservations = new Map([
       ['4/web.marathon', { address: ip('11.0.0.1'), claimedAtMs: 1 }],
       ['6/web.marathon', { address: ip('fd01:c::1'), claimedAtMs: 1, releasedAtMs: 2 }],
     ])
@@ -211,7 +211,7 @@ describe('the claim file', () => {
   ])('with %s yields its valid claims and reports a problem', async (_, content, count) => {
     const path = join(directory, 'address-claims.json')
     await writeFile(path, content)
-    const { claims, problem } = await new AddressClaimFile(directory).read()
+    const { claims, problem } = await new VipAddressReservationFile(directory).read()
     expect(claims.size).toBe(count)
     expect(problem?.code).toBe('ADDRESS_CLAIMS_UNREADABLE')
     expect(await readFile(path, 'utf8')).toBe(content)

@@ -1,7 +1,7 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { encodeBackendSet, hashRemoteBackendKey } from '../../../src/l4lb/backends/codec.ts'
+import { encodeBackendsAsGossipRecord, hashRemoteBackendKey } from '../../../src/l4lb/backends/codec.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
-import { type OwnRecord, type OwnRecordId, ownRecordIdOf } from '../../../src/model/record.ts'
+import { type LocalGossipRecord, type LocalGossipRecordId, localGossipRecordIdOf } from '../../../src/model/record.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 import { FakeNode } from '../vips/cluster-nodes.ts'
@@ -18,10 +18,10 @@ beforeEach(async () => {
   return () => node.close()
 })
 
-function published(...backends: readonly BackendRecord[]): Map<OwnRecordId, OwnRecord> {
+function published(...backends: readonly BackendRecord[]): Map<LocalGossipRecordId, LocalGossipRecord> {
   const groups = Map.groupBy(backends, (backend) => JSON.stringify([backend.vip, backend.vipPort]))
-  const records = [...groups.values()].map((group) => encodeBackendSet(group).record)
-  return new Map(records.flatMap((each) => (each ? [[ownRecordIdOf(each), each] as const] : [])))
+  const records = [...groups.values()].map((group) => encodeBackendsAsGossipRecord(group).record)
+  return new Map(records.flatMap((each) => (each ? [[localGossipRecordIdOf(each), each] as const] : [])))
 }
 
 /** Lists the endpoints, such as `10.0.0.2:8080`, with a `?` after those on suspect nodes. */
@@ -136,7 +136,7 @@ describe('the backends of the cluster', () => {
   test('skip invalid records and report them', () => {
     const garbage = { kind: 1, schema: 1, key: 'tcp/web:80', value: new Uint8Array(3) }
     const claim = { kind: 6, schema: 1, key: '4/web.marathon', value: new Uint8Array(3) }
-    const records = [garbage, claim].map((each) => [ownRecordIdOf(each), each] as const)
+    const records = [garbage, claim].map((each) => [localGossipRecordIdOf(each), each] as const)
     node.gossip.receiveRecords(other, new Map([...published(there), ...records]))
     expect(shown()).toEqual(['10.0.0.2:8080'])
     expect(node.logged).toHaveLength(2)

@@ -2,7 +2,7 @@ import { expect, test } from 'vitest'
 import { describeBackends } from '../../../src/l4lb/balancer/weights.ts'
 import {
   type EjectedBackendState,
-  endpointKeyOf,
+  formatBackendEndpointKey,
 } from '../../../src/l4lb/health/outlier-detector.ts'
 import type { Backend, Service } from '../../../src/model/vip.ts'
 import { service } from '../services.ts'
@@ -30,7 +30,7 @@ function ejectionOf(sinceMs: number): EjectedBackendState {
 test('each backend has a state, a reason and a share', () => {
   const desired = draining(serviceOf(3, 0, 0, 1, 1, 1), [undefined, 'killing', 'suspect'])
   const weighted = serviceOf(24, 0, 0, 2, 0, 0)
-  const [, , , , failing] = weighted.backends.map((each) => endpointKeyOf('tcp', each))
+  const [, , , , failing] = weighted.backends.map((each) => formatBackendEndpointKey('tcp', each))
   const transitionsMs = [undefined, 7]
   const statuses = describeBackends(
     { desired, weighted, transitionsMs, isInPanicMode: false },
@@ -59,7 +59,7 @@ test('the last backend takes connections while its task is being killed', () => 
 test('a failing backend that stays active has a reason', () => {
   const desired = serviceOf(1, 1)
   const shaped = { desired, weighted: desired, transitionsMs: [], isInPanicMode: true }
-  const [first, second] = desired.backends.map((each) => endpointKeyOf('tcp', each))
+  const [first, second] = desired.backends.map((each) => formatBackendEndpointKey('tcp', each))
   const ejected = new Map(first && [[first, ejectionOf(1)]])
   const statuses = describeBackends(shaped, { ejected, reported: new Set(second && [second]) })
   expect(statuses.map(({ state, reason }) => `${state}: ${reason}`)).toEqual([

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { buildServices } from '../../../src/l4lb/balancer/desired-state.ts'
+import { buildServicesFromBackendRecords } from '../../../src/l4lb/balancer/desired-state.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import { parseLocalityZone } from '../../../src/model/node.ts'
 import { type DrainReason, formatEndpoint } from '../../../src/model/vip.ts'
@@ -14,7 +14,7 @@ function addressOf(name: string, family: 4 | 6) {
 
 /** Formats each service as its key, followed by its endpoints and their weights. */
 function desired(...records: readonly BackendRecord[]): Record<string, string[]> {
-  const services = buildServices(records, addressOf, { nodeIp })
+  const services = buildServicesFromBackendRecords(records, addressOf, { nodeIp })
   return Object.fromEntries(
     [...services].map(([key, { backends }]) => [
       key,
@@ -118,7 +118,7 @@ describe('a service that prefers nearby backends', () => {
   const far = { nodeIp: ip('10.0.0.9'), address: ip('10.0.0.9') }
 
   function nearOf(record: BackendRecord): string | undefined {
-    const [service] = buildServices([record], addressOf, { nodeIp, zone }).values()
+    const [service] = buildServicesFromBackendRecords([record], addressOf, { nodeIp, zone }).values()
     return service?.backends[0]?.near
   }
 

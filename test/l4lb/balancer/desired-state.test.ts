@@ -2,11 +2,11 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import {
-  buildServices,
+  buildServicesFromBackendRecords,
   DesiredServiceCalculator,
-  type ServiceChanges,
+  type ChangedServicesByKey,
 } from '../../../src/l4lb/balancer/desired-state.ts'
-import { LiteralVipAddressPolicy } from '../../../src/l4lb/vips/address-policy.ts'
+import { FixedVipAddressPolicy } from '../../../src/l4lb/vips/address-policy.ts'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
@@ -80,7 +80,7 @@ function apply(batch: readonly Step[], model: Model) {
 }
 
 /** Applies service changes, and asserts that none of them is redundant. */
-function follow(held: Map<ServiceKey, Service>, changes: ServiceChanges): void {
+function follow(held: Map<ServiceKey, Service>, changes: ChangedServicesByKey): void {
   for (const [key, service] of changes) {
     expect(held.get(key)).not.toEqual(service)
     if (service === undefined) held.delete(key)
@@ -102,7 +102,7 @@ function fromScratch(
   for (const group of [...groups.keys()].sort().reverse()) {
     const owned = ownedOf(groups.get(group) ?? [])
     const addressOf = (name: string, family: 4 | 6) => book.addressOf(name, family)
-    for (const [key, service] of buildServices(owned, addressOf, { nodeIp })) {
+    for (const [key, service] of buildServicesFromBackendRecords(owned, addressOf, { nodeIp })) {
       if (!services.has(key)) services.set(key, service)
     }
   }
@@ -209,7 +209,7 @@ describe('the desired services of changing records', () => {
   })
 
   test('reject a peer’s literal VIP on the gossip port, and serve its other ports', () => {
-    const rules = new LiteralVipAddressPolicy(
+    const rules = new FixedVipAddressPolicy(
       { ranges: [], allowed: [], gossipPort: 62501 },
       new Table(),
     )

@@ -8,10 +8,10 @@ import { DataplaneServiceSynchronizer } from '../../../src/l4lb/balancer/sync.ts
 import {
   type DataplaneOperation,
   type DataplaneOperationOutcome,
-  isServiceOperation,
-  type ServiceBackend,
+  isPutOrRemoveServiceOperation,
+  type ServiceKeyAndBackend,
 } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { formatService } from '../../../src/l4lb/dataplane/diff.ts'
+import { formatServiceBackendsAndOptions } from '../../../src/l4lb/dataplane/diff.ts'
 import type { Service, ServiceKey } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { service, servicesOf } from '../services.ts'
@@ -28,7 +28,7 @@ class TextDataplane {
   readonly refused = new Set<ServiceKey | 'repair'>()
   defects: string[] = []
   readonly programmed = new ExternalTableCache<ServiceKey, Service>((each) => [
-    { table: 'texts', key: '', value: formatService(each) },
+    { table: 'texts', key: '', value: formatServiceBackendsAndOptions(each) },
   ])
 
   async observe(): Promise<readonly string[]> {
@@ -46,14 +46,14 @@ class TextDataplane {
     operations: readonly DataplaneOperation[],
   ): Promise<readonly DataplaneOperationOutcome[]> {
     return operations.map((operation) => {
-      const subject = isServiceOperation(operation) ? operation.key : 'repair'
+      const subject = isPutOrRemoveServiceOperation(operation) ? operation.key : 'repair'
       if (this.refused.has(subject)) return { operation, error: FAILURE }
-      if (!isServiceOperation(operation)) this.defects = []
+      if (!isPutOrRemoveServiceOperation(operation)) this.defects = []
       else {
         const wanted = operation.kind === 'put' ? operation.service : undefined
         this.programmed.change(operation.key, wanted)
         if (wanted === undefined) this.kernel.delete(operation.key)
-        else this.kernel.set(operation.key, formatService(wanted))
+        else this.kernel.set(operation.key, formatServiceBackendsAndOptions(wanted))
       }
       return { operation }
     })
@@ -67,7 +67,7 @@ class TextDataplane {
     return []
   }
 
-  async terminateConnections(members: readonly ServiceBackend[]): Promise<void> {
+  async terminateConnections(members: readonly ServiceKeyAndBackend[]): Promise<void> {
     ended.push(...members.map(({ key }) => key))
   }
 
@@ -105,14 +105,14 @@ async function round(): Promise<string[]> {
   const operations = target.plan()
   await target.apply(operations)
   return operations.map((each) =>
-    isServiceOperation(each) ? `${each.kind} ${each.key}` : each.kind,
+    isPutOrRemoveServiceOperation(each) ? `${each.kind} ${each.key}` : each.kind,
   )
 }
 
 describe('the service sync', () => {
   test('compares all services after reading the kernel, and afterwards only changed ones', async () => {
     services.replace(servicesOf(A, B))
-    dataplane.kernel.set(A_KEY, formatService(A))
+    dataplane.kernel.set(A_KEY, formatServiceBackendsAndOptions(A))
     await target.observe()
     expect(await round()).toEqual([`put ${B_KEY}`])
     expect(served).toContain(A_KEY)

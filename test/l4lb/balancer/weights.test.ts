@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { BackendWeightCalculator } from '../../../src/l4lb/balancer/weights.ts'
-import { endpointKeyOf } from '../../../src/l4lb/health/outlier-detector.ts'
+import { formatBackendEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
 import type { VipOptions } from '../../../src/model/vip.ts'
 import { type Backend, type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ip, port } from '../records.ts'
@@ -39,7 +39,7 @@ function weightsIn(changes: ReturnType<BackendWeightCalculator['tick']>): number
 }
 
 function fail(...indexes: readonly number[]) {
-  return new Set(indexes.map((index) => endpointKeyOf('tcp', backend(index, [1]))))
+  return new Set(indexes.map((index) => formatBackendEndpointKey('tcp', backend(index, [1]))))
 }
 
 test('without options and failures a service stays the same object', () => {

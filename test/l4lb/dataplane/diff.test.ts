@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
 import { ExternalTableCache } from '../../../src/base/entry-cache.ts'
 import {
-  describeOperation,
-  formatService,
+  formatDataplaneOperation,
+  formatServiceBackendsAndOptions,
   planDataplaneOperations,
 } from '../../../src/l4lb/dataplane/diff.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../src/model/vip.ts'
@@ -13,7 +13,7 @@ const EMPTY = service('tcp/11.0.0.2/80')
 
 test('plans a repair, then missing or changed services, then removals', () => {
   const entriesOf = (each: Service) => [
-    { table: 'services', key: serviceKeyOf(each), value: formatService(each) },
+    { table: 'services', key: serviceKeyOf(each), value: formatServiceBackendsAndOptions(each) },
   ]
   const held = new ExternalTableCache<ServiceKey, Service>(entriesOf)
   const found = [service('tcp/11.0.0.1/80', '10.0.0.9:8080'), service('tcp/11.0.0.3/80')]
@@ -31,7 +31,7 @@ test('plans a repair, then missing or changed services, then removals', () => {
     defects,
     mayPrune: true,
   })
-  expect(operations.map(describeOperation)).toEqual([
+  expect(operations.map(formatDataplaneOperation)).toEqual([
     'repair table missing; route missing',
     'put    tcp/11.0.0.2/80: no backends',
     'put    tcp/11.0.0.1/80 (web.marathon): 10.0.0.1:8080',
@@ -45,5 +45,5 @@ test.each([
   [['10.0.0.2:80', '10.0.0.1:80'], '10.0.0.1:80, 10.0.0.2:80'],
   [['10.0.0.1:80 x3', '[fd00::1]:80 x0'], '10.0.0.1:80 ×3, [fd00::1]:80 draining'],
 ])('backends %j are rendered as %j', (backends, expected) => {
-  expect(formatService(service('tcp/11.0.0.1/80', ...backends))).toBe(expected)
+  expect(formatServiceBackendsAndOptions(service('tcp/11.0.0.1/80', ...backends))).toBe(expected)
 })

@@ -2,13 +2,13 @@
 
 import type { BpfMap } from '../../../src/kernel/bpf.ts'
 import type { SocketDestroyRequest } from '../../../src/kernel/sockets.ts'
-import type { SocketTrackingMaps } from '../../../src/l4lb/dataplane/ebpf/connections.ts'
+import type { SocketTrackingBpfMaps } from '../../../src/l4lb/dataplane/ebpf/connections.ts'
 import { EbpfDataplane, type EbpfKernelApi } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
 import {
   BPF_STRUCT_SIZES,
-  encodeVipMapValue,
+  encodeVipBpfMapValue,
   MAX_VIP_RANGES,
-  type VipMapValue,
+  type VipBpfMapValue,
 } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import { type Cidr, parseCidr } from '../../../src/model/cidr.ts'
 import type { Protocol } from '../../../src/model/port.ts'
@@ -27,7 +27,7 @@ export function uint32(...numbers: readonly number[]): Uint8Array {
 }
 
 /** Encodes a `struct vip` for a VIP without options. */
-export function vipValue(value: Partial<VipMapValue>): Uint8Array {
+export function vipValue(value: Partial<VipBpfMapValue>): Uint8Array {
   const none = {
     slots: 0,
     firstHead: 0,
@@ -35,7 +35,7 @@ export function vipValue(value: Partial<VipMapValue>): Uint8Array {
     affinitySeconds: 0,
     connectionLimit: 0,
   } as const
-  return encodeVipMapValue({ ...none, algorithm: 'random', ...value })
+  return encodeVipBpfMapValue({ ...none, algorithm: 'random', ...value })
 }
 
 export const MAP_NAMES = [
@@ -86,7 +86,7 @@ export class FakeEbpf {
   }
 
   /** Opens the maps that only the BPF programs write. */
-  socketMaps(): SocketTrackingMaps {
+  socketMaps(): SocketTrackingBpfMaps {
     const { origins, flows, affinities, connections } = this.#kernel().maps
     return { origins, flows, affinities, connections }
   }

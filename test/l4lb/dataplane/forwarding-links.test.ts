@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Link, LinkAddress } from '../../../src/kernel/routes.ts'
-import { buildLinkMapEntries } from '../../../src/l4lb/dataplane/ebpf/forwarding-links.ts'
+import { buildInterfaceBpfMapEntries } from '../../../src/l4lb/dataplane/ebpf/forwarding-links.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 
 const MAC = '02:00:00:00:00:0'
@@ -34,7 +34,7 @@ describe('links of forwarded traffic', () => {
       chosen: [],
     },
   ])('are: $what', ({ links, chosen }) => {
-    expect([...buildLinkMapEntries({ links, addresses: [] }).keys()]).toEqual(chosen)
+    expect([...buildInterfaceBpfMapEntries({ links, addresses: [] }).keys()]).toEqual(chosen)
   })
 
   it('know what is sent to the host, and its addresses there', () => {
@@ -45,7 +45,7 @@ describe('links of forwarded traffic', () => {
       address(1, 'fd00::1'),
       address(3, '192.0.2.1'),
     ]
-    const found = buildLinkMapEntries({ links, addresses })
+    const found = buildInterfaceBpfMapEntries({ links, addresses })
     const hex = (index: number) => Buffer.from(found.get(index) ?? []).toString('hex')
     const [mapped, none] = ['00000000000000000000ffff', '0'.repeat(32)]
     // MAC, whether only guests are behind it, the link with the addresses, IPv4, IPv6.

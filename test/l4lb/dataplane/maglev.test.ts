@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { buildEbpfSelectionTable } from '../../../src/l4lb/dataplane/ebpf/entries.ts'
-import { buildMaglevTable, maglevTableSize } from '../../../src/l4lb/dataplane/slots.ts'
+import { buildEbpfBackendSelectionTable } from '../../../src/l4lb/dataplane/ebpf/entries.ts'
+import { buildMaglevTable, computeMaglevTableSize } from '../../../src/l4lb/dataplane/slots.ts'
 import { type Backend, formatEndpoint } from '../../../src/model/vip.ts'
 import { service } from '../services.ts'
 
@@ -21,7 +21,7 @@ test.each([
   [1024, 16_384],
   [20_000, 32_768],
 ])('a table for %i backends has %i slots', (count, size) => {
-  expect(maglevTableSize(count)).toBe(size)
+  expect(computeMaglevTableSize(count)).toBe(size)
 })
 
 test('fills all slots by weight, with at least one for each backend', () => {
@@ -31,7 +31,7 @@ test('fills all slots by weight, with at least one for each backend', () => {
       (weights) => {
         const all = backends(weights.length, (at) => weights[at] ?? 1)
         const table = buildMaglevTable(all)
-        expect(table.length).toBe(maglevTableSize(all.length))
+        expect(table.length).toBe(computeMaglevTableSize(all.length))
         const total = weights.reduce((sum, weight) => sum + weight)
         for (const backend of all) {
           const share = table.filter((each) => each === backend).length
@@ -63,11 +63,11 @@ test('the first slots contain each backend once, regardless of input order', () 
       connectionLimit: 0,
       drain: 'graceful',
     } as const
-    const { slots, value } = buildEbpfSelectionTable(all, choosing)
+    const { slots, value } = buildEbpfBackendSelectionTable(all, choosing)
     const heads = slots.slice(value.firstHead, value.firstHead + value.heads)
     expect(heads.map(formatEndpoint).sort()).toEqual(
       all.filter(({ weight }) => weight > 0).map(formatEndpoint),
     )
-    expect(buildEbpfSelectionTable(all.toReversed(), choosing)).toEqual({ slots, value })
+    expect(buildEbpfBackendSelectionTable(all.toReversed(), choosing)).toEqual({ slots, value })
   }
 })

@@ -8,7 +8,7 @@ import {
   encodeVipKey,
 } from '../../../src/l4lb/dataplane/nftables/entries.ts'
 import { NFT_TABLE_NAME } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
-import { buildNftSelectionTable } from '../../../src/l4lb/dataplane/nftables/slot-chains.ts'
+import { buildNftBackendSelectionTable } from '../../../src/l4lb/dataplane/nftables/slot-chains.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
 import { familyOf } from '../../../src/model/ip.ts'
 import { anyServices, type Services, service, servicesOf } from '../services.ts'
@@ -240,7 +240,7 @@ describe('an element that the kernel rejects', () => {
 /** Expects every service with slots to be dispatched to the matching slot chain. */
 async function expectReachable(network: FakeNetwork, services: Services): Promise<void> {
   for (const [key, service] of services) {
-    const { selector: draw } = buildNftSelectionTable(service)
+    const { selector: draw } = buildNftBackendSelectionTable(service)
     if (draw.slots > 0) {
       expect(await network.leadsToSlots(familyOf(service.address), draw), key).toBe(true)
     }

@@ -8,8 +8,8 @@ import {
   encodeVipKey,
 } from '../../../src/l4lb/dataplane/nftables/entries.ts'
 import {
-  buildSetDefinitions,
-  getSetSpec,
+  buildNftSetDefinitions,
+  getNftSetSpecByName,
   NFT_TABLE_NAME,
 } from '../../../src/l4lb/dataplane/nftables/ruleset.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
@@ -24,7 +24,7 @@ export interface Tampering {
   readonly inflict: (network: FakeNetwork) => Promise<unknown>
 }
 
-const SETS = buildSetDefinitions().map(({ name }) => name)
+const SETS = buildNftSetDefinitions().map(({ name }) => name)
 const anySet = fc.constantFrom(...SETS)
 const pick = fc.nat(50)
 const number = fc.oneof(fc.integer({ min: 0, max: 6 }), fc.constantFrom(70_000, 0xffff_ffff))
@@ -53,7 +53,7 @@ const brokenElement = fc.tuple(anySet, pick, fc.option(fc.nat(255))).map(([set, 
   tampering(
     `${set} element ${index} ${fill === null ? 'deleted' : `filled with ${fill}`}`,
     async (network) => {
-      const { keyLength, valueLength = 0 } = getSetSpec(set)
+      const { keyLength, valueLength = 0 } = getNftSetSpecByName(set)
       const request = { table: NFT_TABLE_NAME, set, keyLength, valueLength }
       const { keys } = await network.nftables
         .elements(request)
@@ -97,7 +97,7 @@ const junkSlot = fc.tuple(anyService, number).map(([service, slot]) => {
 const junkPair = fc
   .tuple(fc.constantFrom('self4', 'self6', 'hairpin'), fc.nat(3), fc.nat(3))
   .map(([set, left, right]) => {
-    const half = getSetSpec(set).keyLength / 2
+    const half = getNftSetSpecByName(set).keyLength / 2
     const keys = new Uint8Array([...Array(half).fill(left), ...Array(half).fill(right)])
     return write(`${set} has ${left}, ${right}`, buildAddElementsOperation(set, { keys }))
   })

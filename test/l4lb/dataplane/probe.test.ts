@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest'
-import { chooseDataplane, type DataplaneProbe } from '../../../src/l4lb/dataplane/open.ts'
+import { chooseDataplane, type DataplaneUsability } from '../../../src/l4lb/dataplane/open.ts'
 
-const EBPF: DataplaneProbe = { kind: 'ebpf', isUsable: true, reason: 'programs load' }
-const NFTABLES: DataplaneProbe = { kind: 'nftables', isUsable: true, reason: 'it translates' }
-const NO_EBPF: DataplaneProbe = { ...EBPF, isUsable: false, reason: 'the kernel lacks cgroup_link' }
+const EBPF: DataplaneUsability = { kind: 'ebpf', isUsable: true, reason: 'programs load' }
+const NFTABLES: DataplaneUsability = { kind: 'nftables', isUsable: true, reason: 'it translates' }
+const NO_EBPF: DataplaneUsability = { ...EBPF, isUsable: false, reason: 'the kernel lacks cgroup_link' }
 
 describe('choosing a dataplane', () => {
   test('selects the first usable one', () => {

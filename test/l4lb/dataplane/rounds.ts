@@ -2,7 +2,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Dataplane, DataplaneOperationOutcome } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { describeOperation, planDataplaneOperations } from '../../../src/l4lb/dataplane/diff.ts'
+import { formatDataplaneOperation, planDataplaneOperations } from '../../../src/l4lb/dataplane/diff.ts'
 import { type Services, service, servicesOf } from '../services.ts'
 
 export async function round(
@@ -44,7 +44,7 @@ export async function expectExactly(fresh: Dataplane, desired: Services): Promis
     defects,
     mayPrune: true,
   })
-  expect(operations.map(describeOperation)).toEqual([])
+  expect(operations.map(formatDataplaneOperation)).toEqual([])
   expect([...fresh.programmed.keys()].sort()).toEqual([...desired.keys()].sort())
 }
 

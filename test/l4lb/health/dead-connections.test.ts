@@ -1,7 +1,7 @@
 import { beforeEach, expect, test } from 'vitest'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
-import type { ServiceBackend } from '../../../src/l4lb/dataplane/dataplane.ts'
+import type { ServiceKeyAndBackend } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { DeadConnectionReaper } from '../../../src/l4lb/health/dead-connections.ts'
 import { formatEndpoint, type Service, type ServiceKey } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
@@ -28,7 +28,7 @@ beforeEach(async () => {
   asked = []
   ended = []
   services.replace(servicesOf(BOTH, DATAGRAMS))
-  const textsOf = (members: readonly ServiceBackend[]) =>
+  const textsOf = (members: readonly ServiceKeyAndBackend[]) =>
     members.map(({ backend }) => formatEndpoint(backend))
   const lost = new DeadConnectionReaper(
     { clock, log: silentLog },

@@ -6,10 +6,10 @@ import { Table } from '../../../src/base/table.ts'
 import type {
   BackendStatistics,
   DataplaneKind,
-  DataplaneStatistics,
+  BackendStatisticsByService,
 } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { HealthMonitor, probeEndpoint } from '../../../src/l4lb/health/monitor.ts'
-import { type EndpointKey, endpointKeyOf } from '../../../src/l4lb/health/outlier-detector.ts'
+import { type BackendEndpointKey, formatBackendEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import type { ServiceKey } from '../../../src/model/vip.ts'
@@ -17,27 +17,27 @@ import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port, record } from '../records.ts'
 
 const ENDPOINT = { address: ip('10.0.0.1'), port: port(8080) }
-const KEY = endpointKeyOf('tcp', ENDPOINT)
+const KEY = formatBackendEndpointKey('tcp', ENDPOINT)
 
 let clock: VirtualClock
 let health: HealthMonitor
 let ended: AbortController
 let running: Promise<void> | undefined
-let statistics: DataplaneStatistics
+let statistics: BackendStatisticsByService
 let failure: Error | undefined
 let isAnswering: boolean
-let seen: (readonly EndpointKey[])[]
+let seen: (readonly BackendEndpointKey[])[]
 let probes: number
 let records: Table<BackendRecordKey, BackendRecord>
 let suspects: NodeId[]
 /** The duration of the next poll. */
 let readingMs: number
-let reported: ReadonlySet<EndpointKey>
+let reported: ReadonlySet<BackendEndpointKey>
 let kind: DataplaneKind
 let polls: number
 let onTraffic: () => void
 let onReports: () => void
-let published: (readonly EndpointKey[])[]
+let published: (readonly BackendEndpointKey[])[]
 
 beforeEach(() => {
   clock = new VirtualClock()
@@ -184,7 +184,7 @@ describe('the health monitor', () => {
   test('probes a known backend that a peer reports, and ejects it if the probe fails', async () => {
     count({})
     await pass(300)
-    reported = new Set([KEY, 'tcp/10.0.0.1:22' as EndpointKey])
+    reported = new Set([KEY, 'tcp/10.0.0.1:22' as BackendEndpointKey])
     onReports()
     await pass(600)
     expect(seen[0]).toEqual([KEY])
@@ -271,9 +271,9 @@ test('a probe returns whether a TCP connection was established', async () => {
   server.listen(0, '127.0.0.1', resolve)
   await promise
   const at = { address: ip('127.0.0.1'), port: port((server.address() as AddressInfo).port) }
-  expect(await probeEndpoint(endpointKeyOf('tcp', at))).toBe(true)
+  expect(await probeEndpoint(formatBackendEndpointKey('tcp', at))).toBe(true)
   const closed = Promise.withResolvers<void>()
   server.close(() => closed.resolve())
   await closed.promise
-  expect(await probeEndpoint(endpointKeyOf('tcp', at))).toBe(false)
+  expect(await probeEndpoint(formatBackendEndpointKey('tcp', at))).toBe(false)
 })

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { explainPortBackendStatus } from '../../../src/l4lb/labels/local-backends.ts'
+import { explainTaskPortBackendStatus } from '../../../src/l4lb/labels/local-backends.ts'
 import type { Task, TaskPort } from '../../../src/model/task.ts'
 import { ip, port, RULES, task } from '../records.ts'
 
@@ -19,7 +19,7 @@ test.for<readonly [name: string, Partial<Task>, Partial<TaskPort>, expected: Reg
   ['another family', {}, { vips: ['[fd00::7]:80'] }, new RegExp(`: none at , .*${FITS}$`)],
 ])('%s is explained', ([, fields, given, expected]) => {
   const ports = [{ ...WEB, ...given }]
-  const verdicts = explainPortBackendStatus(
+  const verdicts = explainTaskPortBackendStatus(
     task({ addresses: [ip('9.0.1.5')], ...fields, ports }),
     RULES,
   )
@@ -32,7 +32,7 @@ test.for<readonly [name: string, Partial<Task>, Partial<TaskPort>, expected: Reg
 test('explains each label of a port separately', () => {
   const ports = [{ ...WEB, vips: ['/web:80', 'web'] }]
   expect(
-    explainPortBackendStatus(task({ ports }), RULES).map(({ vip, verdict }) => [vip, verdict]),
+    explainTaskPortBackendStatus(task({ ports }), RULES).map(({ vip, verdict }) => [vip, verdict]),
   ).toEqual([
     ['/web:80', 'backend'],
     ['web', 'none'],

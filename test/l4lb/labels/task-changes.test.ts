@@ -2,9 +2,9 @@ import { expect, test } from 'vitest'
 import { type LogFields, silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import { L4LB_DEFAULTS } from '../../../src/l4lb/config.ts'
-import { LocalBackends } from '../../../src/l4lb/labels/local-backends.ts'
+import { LocalTaskBackendTracker } from '../../../src/l4lb/labels/local-backends.ts'
 import {
-  LiteralVipAddressPolicy,
+  FixedVipAddressPolicy,
   type ReservedAddressRangeTable,
 } from '../../../src/l4lb/vips/address-policy.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
@@ -14,10 +14,10 @@ function web(id: string, ...vips: readonly string[]): Task {
   return task({ id, ports: [{ protocol: 'tcp', port: port(8080), vips }] })
 }
 
-function follow(tasks: Table<TaskKey, Task>): { advertiser: LocalBackends; problems: string[] } {
+function follow(tasks: Table<TaskKey, Task>): { advertiser: LocalTaskBackendTracker; problems: string[] } {
   const problems: string[] = []
   const warn = (_: string, fields: LogFields = {}) => problems.push(`${fields['task']}`)
-  const advertiser = new LocalBackends(
+  const advertiser = new LocalTaskBackendTracker(
     { log: { ...silentLog, warn } },
     {},
     { tasks, policy: RULES },
@@ -25,7 +25,7 @@ function follow(tasks: Table<TaskKey, Task>): { advertiser: LocalBackends; probl
   return { advertiser, problems }
 }
 
-function labelsOf({ records }: LocalBackends): string[] {
+function labelsOf({ records }: LocalTaskBackendTracker): string[] {
   return [...records.snapshot.rows.keys()].map((key) => key.split('/').slice(1, 3).join('/')).sort()
 }
 
@@ -55,8 +55,8 @@ test('updates the records as tasks are added, changed and removed', () => {
 test('withdraws a VIP while its address is reserved', () => {
   const tasks = new Table<TaskKey, Task>()
   const taken: ReservedAddressRangeTable = new Table()
-  const rules = new LiteralVipAddressPolicy(L4LB_DEFAULTS, taken)
-  const advertiser = new LocalBackends({ log: silentLog }, {}, { tasks, policy: rules })
+  const rules = new FixedVipAddressPolicy(L4LB_DEFAULTS, taken)
+  const advertiser = new LocalTaskBackendTracker({ log: silentLog }, {}, { tasks, policy: rules })
   const own = web('1', '10.0.0.8:80', '/web:80')
   tasks.update([[own.key, own]])
   expect(labelsOf(advertiser)).toEqual([

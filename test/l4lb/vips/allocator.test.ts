@@ -5,7 +5,7 @@ import {
   toNumericVipRange,
   type VipRange,
 } from '../../../src/l4lb/vips/address-space.ts'
-import type { VipAddressClaim } from '../../../src/l4lb/vips/allocator.ts'
+import type { VipAddressReservation } from '../../../src/l4lb/vips/allocator.ts'
 import { SingleFamilyVipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'
@@ -14,7 +14,7 @@ import { ip, nodeId } from '../records.ts'
 interface Claim {
   readonly name: string
   readonly node: NodeId
-  readonly claim: VipAddressClaim | undefined
+  readonly claim: VipAddressReservation | undefined
 }
 
 type Step = Claim | { readonly name: string; readonly isWanted: boolean }
@@ -22,7 +22,7 @@ type Step = Claim | { readonly name: string; readonly isWanted: boolean }
 /** The current claims, and the names that need an address. */
 interface Model {
   /** By name and node. */
-  readonly claims: Map<string, Claim & { readonly claim: VipAddressClaim }>
+  readonly claims: Map<string, Claim & { readonly claim: VipAddressReservation }>
   readonly wanted: Set<string>
 }
 
@@ -41,7 +41,7 @@ const anyWish = fc.record({ name: anyName, isWanted: fc.boolean() })
 const anyCourse = fc
   .tuple(fc.constantFrom(ip('11.0.0.0'), ip('fd01:c::')), fc.nat(9))
   .chain(([first, size]) => {
-    const anyClaim: fc.Arbitrary<VipAddressClaim> = fc.record({
+    const anyClaim: fc.Arbitrary<VipAddressReservation> = fc.record({
       address: fc.nat(10).map((offset) => addressAt(first, offset)),
       claimedAtMs: fc.nat(4),
     })

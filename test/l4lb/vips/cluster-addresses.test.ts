@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
-import { decodeAddressClaim } from '../../../src/l4lb/vips/allocator.ts'
+import { decodeVipAddressReservation } from '../../../src/l4lb/vips/allocator.ts'
 import { RECORD_KINDS } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, record, vip } from '../records.ts'
@@ -105,7 +105,7 @@ function claimsOf({ published, own }: FakeNode): Record<string, string> {
   const claims: Record<string, string> = {}
   for (const each of published.values()) {
     if (each.kind !== RECORD_KINDS.addressClaim) continue
-    const read = decodeAddressClaim({ ...each, node: '' as FakeNode['id'] })
+    const read = decodeVipAddressReservation({ ...each, node: '' as FakeNode['id'] })
     if (read.claim === undefined) throw read.problem
     const label = each.key.replace(/^4\/|\.marathon$/g, '')
     if (used.has(JSON.stringify(vip(`/${label}`)))) claims[label] = read.claim.address

@@ -2,7 +2,7 @@
 import { Registry } from 'prom-client'
 import { type Log, type LogFields, silentLog } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
-import { StateWriter } from '../../../src/base/state-dir.ts'
+import { StateFileWriter } from '../../../src/base/state-dir.ts'
 import { Table } from '../../../src/base/table.ts'
 import { BackendPublisher } from '../../../src/l4lb/backends/publisher.ts'
 import { BackendRegistry, type GossipForLoadBalancer } from '../../../src/l4lb/backends/registry.ts'
@@ -12,15 +12,15 @@ import {
 } from '../../../src/l4lb/balancer/desired-state.ts'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
-import type { SavedAddressClaims } from '../../../src/l4lb/vips/claims.ts'
+import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
   clusterRecordIdOf,
-  type OwnRecord,
-  type OwnRecordId,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
 } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port, RULES } from '../records.ts'
@@ -51,7 +51,7 @@ export class FakeGossip implements GossipForLoadBalancer {
   }
 
   /** Replaces all records of a node. */
-  receiveRecords(node: NodeId, records: ReadonlyMap<OwnRecordId, OwnRecord>): void {
+  receiveRecords(node: NodeId, records: ReadonlyMap<LocalGossipRecordId, LocalGossipRecord>): void {
     if (!this.members.snapshot.rows.has(node)) this.setState(node, 'alive')
     const changes = new Map<ClusterRecordId, ClusterRecord | undefined>()
     for (const [id, record] of this.records.snapshot.rows) {
@@ -73,7 +73,7 @@ export interface FakeNodeOptions {
   readonly clock?: VirtualClock
   readonly coolDownMs?: number
   /** The claims in the node's claim file. */
-  readonly saved?: SavedAddressClaims
+  readonly saved?: SavedVipAddressReservations
 }
 
 /** A node with all parts of the load balancer above the dataplane. */
@@ -88,7 +88,7 @@ export class FakeNode {
     throw error
   })
   publisher: BackendPublisher | undefined
-  saved: SavedAddressClaims
+  saved: SavedVipAddressReservations
 
   get #log(): Log {
     const note = (message: string, fields?: LogFields) => this.logged.push([message, fields])
@@ -114,7 +114,7 @@ export class FakeNode {
   static async start(fields: FakeNodeOptions): Promise<FakeNode> {
     const node = new FakeNode(fields)
     const clock = fields.clock ?? new VirtualClock()
-    const state = new StateWriter({ clock, log: silentLog, scope: node.#scope })
+    const state = new StateFileWriter({ clock, log: silentLog, scope: node.#scope })
     const ctx = { clock, state, log: node.#log, registry: new Registry(), scope: node.#scope }
     const options = { addressCoolDownMs: fields.coolDownMs ?? 60_000 }
     node.publisher = await BackendPublisher.start(ctx, options, {
@@ -132,7 +132,7 @@ export class FakeNode {
   }
 
   /** The records that the node publishes. */
-  get published(): ReadonlyMap<OwnRecordId, OwnRecord> {
+  get published(): ReadonlyMap<LocalGossipRecordId, LocalGossipRecord> {
     return new Map(this.publisher?.records.snapshot.rows)
   }
 

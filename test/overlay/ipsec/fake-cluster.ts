@@ -7,10 +7,10 @@ import { Table } from '../../../src/base/table.ts'
 import {
   createClusterKey,
   createKeyRingSnapshot,
-  deriveSecrets,
+  createKeyDerivationHandles,
 } from '../../../src/gossip/identity/keyring.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { ClusterSecret, NodeId } from '../../../src/model/node.ts'
+import type { ClusterKeyDerivationHandle, NodeId } from '../../../src/model/node.ts'
 import type { IpsecEndpoint, IpsecPeer } from '../../../src/overlay/ipsec/keys.ts'
 import {
   decodeKeyAdvertisement,
@@ -44,7 +44,7 @@ interface DaemonRun {
 export class FakeNode {
   readonly endpoint: IpsecEndpoint
   readonly xfrm: FakeXfrm = new FakeXfrm()
-  readonly secrets: Table<string, ClusterSecret> = new Table()
+  readonly secrets: Table<string, ClusterKeyDerivationHandle> = new Table()
   readonly #cluster: FakeCluster
   #run: DaemonRun | undefined
   #stoppedMs = 0
@@ -68,7 +68,7 @@ export class FakeNode {
     const keys = new Map(all.map((byte) => [byte, createClusterKey(Buffer.alloc(32, byte))]))
     const sending = keys.get(used)
     if (sending === undefined) throw new Error(`no key ${used}`)
-    this.secrets.replace(deriveSecrets(createKeyRingSnapshot([...keys.values()], sending)))
+    this.secrets.replace(createKeyDerivationHandles(createKeyRingSnapshot([...keys.values()], sending)))
   }
 
   stop(): void {

@@ -8,10 +8,10 @@ import {
   type ClusterRecordId,
   clusterRecordIdOf,
 } from '../../../src/model/record.ts'
-import type { Peer } from '../../../src/overlay/peers/peer.ts'
+import type { OverlayPeer } from '../../../src/overlay/peers/peer.ts'
 import {
-  type MesosAgentVtepRelay,
-  startMesosAgentVtepRelay,
+  type MesosAgentVtepAdvertiser,
+  startMesosAgentVtepAdvertiser,
 } from '../../../src/overlay/peers/peers.ts'
 import { testScope } from '../../context.ts'
 import { nodeIdOf, peerOf } from '../cluster.ts'
@@ -30,10 +30,10 @@ function start() {
   const begin = (
     number: number,
     other: number,
-  ): { agents: MesosAgentVtepRelay; peers: Table<NodeId, Peer> } => {
-    const peers = new Table<NodeId, Peer>()
+  ): { agents: MesosAgentVtepAdvertiser; peers: Table<NodeId, OverlayPeer> } => {
+    const peers = new Table<NodeId, OverlayPeer>()
     peers.replace(new Map([[nodeIdOf(other), peerOf(other)]]))
-    const agents = startMesosAgentVtepRelay(
+    const agents = startMesosAgentVtepAdvertiser(
       { scope: testScope() },
       {
         gossip: { self: nodeIdOf(number), records, members },
@@ -54,7 +54,7 @@ function start() {
       }),
     )
   })
-  const seenBy = ({ agents }: { readonly agents: MesosAgentVtepRelay }) =>
+  const seenBy = ({ agents }: { readonly agents: MesosAgentVtepAdvertiser }) =>
     [...agents.peers.snapshot.rows.values()].map(({ nodeIp }) => nodeIp).sort()
   return { all, first, second, seenBy }
 }

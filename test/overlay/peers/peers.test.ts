@@ -8,13 +8,13 @@ import {
   type ClusterRecord,
   type ClusterRecordId,
   clusterRecordIdOf,
-  ownRecordIdOf,
+  localGossipRecordIdOf,
 } from '../../../src/model/record.ts'
-import type { Peer } from '../../../src/overlay/peers/peer.ts'
+import type { OverlayPeer } from '../../../src/overlay/peers/peer.ts'
 import { decodeVtepRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
 import {
-  startVtepRecordExchange,
-  type VtepRecordExchange,
+  startVtepAdvertisementExchange,
+  type VtepAdvertisementExchange,
 } from '../../../src/overlay/peers/peers.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
@@ -29,7 +29,7 @@ describe('peers', () => {
   let blocks: Table<SubnetKey, NodeSubnet>
   let nodeIp: Ip | undefined
   let clock: VirtualClock
-  let peers: VtepRecordExchange
+  let peers: VtepAdvertisementExchange
 
   beforeEach(() => {
     records = new Table()
@@ -39,7 +39,7 @@ describe('peers', () => {
     nodeIp = peerOf(1).nodeIp
     clock = new VirtualClock()
     const gossip = { self, records, members }
-    peers = startVtepRecordExchange(testContext(clock), {
+    peers = startVtepAdvertisementExchange(testContext(clock), {
       gossip,
       vteps,
       ownSubnets: blocks,
@@ -47,9 +47,9 @@ describe('peers', () => {
     })
   })
 
-  function publish(published: Peer, version = 1): void {
+  function publish(published: OverlayPeer, version = 1): void {
     const record = { ...encodeVtepRecord(published), node: published.node, version }
-    records.update([[clusterRecordIdOf(published.node, ownRecordIdOf(record)), record]], true)
+    records.update([[clusterRecordIdOf(published.node, localGossipRecordIdOf(record)), record]], true)
   }
 
   function setState(number: number, state: MemberState | undefined): void {
@@ -83,7 +83,7 @@ describe('peers', () => {
       node: nodeIdOf(3),
       version: 1,
     }
-    records.update([[clusterRecordIdOf(nodeIdOf(3), ownRecordIdOf(record)), record]])
+    records.update([[clusterRecordIdOf(nodeIdOf(3), localGossipRecordIdOf(record)), record]])
     expect(found()).toEqual([peerOf(2)])
     expect(peers.problems().map(({ code }) => code)).toEqual(['RECORD_INVALID'])
     publish(peerOf(3))

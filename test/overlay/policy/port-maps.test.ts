@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import type { PortMapping } from '../../../src/model/attachment.ts'
 import type { Port } from '../../../src/model/port.ts'
-import { bindPortMappingsToAddresses } from '../../../src/overlay/policy/model.ts'
+import { expandPortMappingsPerHostAddress } from '../../../src/overlay/policy/model.ts'
 import { ip } from '../../l4lb/records.ts'
 import { attachment } from './facts.ts'
 
@@ -19,7 +19,7 @@ test.each([
   ['nowhere if the container lacks that IP family', 'fd00::1', []],
 ])('a port is mapped %s', (...row) => {
   const [, hostIp, expected] = row
-  const { maps } = bindPortMappingsToAddresses(
+  const { maps } = expandPortMappingsPerHostAddress(
     [attachment('a', '9.1.1.2', [mapping(hostIp)])],
     HOST,
   )
@@ -30,7 +30,7 @@ test('gives a contested host port to the first container and reports the second'
   const [first, second] = ['9.1.1.2', '9.1.1.3'].map((address) =>
     attachment(address, address, [mapping()]),
   )
-  const { maps, problems } = bindPortMappingsToAddresses(
+  const { maps, problems } = expandPortMappingsPerHostAddress(
     [first, second].flatMap((each) => each ?? []),
     HOST,
   )

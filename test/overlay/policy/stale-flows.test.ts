@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest'
 import type { NftElementsBySet } from '../../../src/kernel/nftables-table.ts'
 import type { Port, Protocol } from '../../../src/model/port.ts'
-import { bindPortMappingsToAddresses } from '../../../src/overlay/policy/model.ts'
+import { expandPortMappingsPerHostAddress } from '../../../src/overlay/policy/model.ts'
 import { buildOverlayNftSetElements } from '../../../src/overlay/policy/ruleset.ts'
 import {
-  addStaleUdpFlowSets,
+  addStaleUdpFlowNftSets,
   buildStaleFlowConntrackFilters,
 } from '../../../src/overlay/policy/sync.ts'
 import { ip } from '../../l4lb/records.ts'
@@ -19,12 +19,12 @@ function elementsFor(address: string, ...ports: readonly [Protocol, number][]): 
     hostPort: port as Port,
     containerPort: 80 as Port,
   }))
-  const { maps } = bindPortMappingsToAddresses([attachment('c', address, mappings)], HOST)
+  const { maps } = expandPortMappingsPerHostAddress([attachment('c', address, mappings)], HOST)
   return buildOverlayNftSetElements(factsWith({ ports: maps }), new Map())
 }
 
 function flowsOf(wanted: NftElementsBySet, held: NftElementsBySet): string[] {
-  return buildStaleFlowConntrackFilters(addStaleUdpFlowSets(wanted, held)).map(
+  return buildStaleFlowConntrackFilters(addStaleUdpFlowNftSets(wanted, held)).map(
     ({ protocol, originalDestination: to, replySource: by }) =>
       `${protocol} ${to.address}:${to.port} by ${by?.address}:${by?.port}`,
   )
@@ -42,7 +42,7 @@ test('flushes UDP flows to the previous container and to the host, but not to th
 test('finishes the flushes of a previous daemon, except where the mapping has been restored', () => {
   const port = elementsFor('9.1.1.2', ['udp', 53])
   const without = elementsFor('9.1.1.2')
-  const left = addStaleUdpFlowSets(without, port)
+  const left = addStaleUdpFlowNftSets(without, port)
   expect(flowsOf(without, left)).toHaveLength(2)
   expect(flowsOf(port, left)).toEqual(['udp 10.0.0.1:53 by 10.0.0.1:53'])
 })

@@ -6,7 +6,7 @@ import { formatCidr } from '../../../src/model/cidr.ts'
 import type { SubnetKey } from '../../../src/model/network.ts'
 import { OVERLAY_DEFAULTS } from '../../../src/overlay/config.ts'
 import { SubnetAllocator } from '../../../src/overlay/subnets/allocator.ts'
-import type { SubnetUsage } from '../../../src/overlay/subnets/demand.ts'
+import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { DCOS, documentOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
@@ -20,7 +20,7 @@ let runs = 0
 class Machine {
   readonly directory: string = testDirectory()
   readonly networks = tableOfNetworks([DCOS])
-  readonly usage = new Table<SubnetKey, SubnetUsage>()
+  readonly usage = new Table<SubnetKey, SubnetAddressUsage>()
   readonly #index: number
   readonly #tree: MemoryTree
   readonly #clock: VirtualClock
@@ -206,6 +206,6 @@ function heldBy({ ownSubnets: blocks, vteps }: SubnetAllocator) {
   }
 }
 
-function usageOf(used: number): SubnetUsage {
+function usageOf(used: number): SubnetAddressUsage {
   return { used, leaked: 0, resting: 0, free: 253 - used }
 }

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import type { Network } from '../../../src/model/network.ts'
 import { SubnetAllocationEngine } from '../../../src/overlay/subnets/engine.ts'
-import type { StoreRequest, SubnetAllocatorEvent } from '../../../src/overlay/subnets/schema.ts'
+import type { KeyValueStoreRequest, SubnetAllocatorEvent } from '../../../src/overlay/subnets/schema.ts'
 import {
   buildSubnetOwnersStorePath,
   encodeAllocationOwner,
@@ -30,7 +30,7 @@ class Node {
     vtepCount: 6,
   })
   #nowMs = 0
-  #pending: StoreRequest | undefined
+  #pending: KeyValueStoreRequest | undefined
   /** Selects the paths for which store requests fail. */
   isRefused: (path: string) => boolean = () => false
 
@@ -92,7 +92,7 @@ class Node {
   }
 
   /** A claim must be listed in the lease before it is written. */
-  #expectListed(request: StoreRequest): void {
+  #expectListed(request: KeyValueStoreRequest): void {
     if (!('value' in request) || request.value !== encodeAllocationOwner(SELF)) return
     const lease = this.tree.read(`${NODE_LEASES_STORE_PATH}/${SELF}`)
     const [pool, index] = splitPath(request.path)

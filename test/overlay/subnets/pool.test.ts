@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest'
-import { SubnetOrVtepCandidateIterator } from '../../../src/overlay/subnets/engine.ts'
+import { FreeSubnetOrVtepSearch } from '../../../src/overlay/subnets/engine.ts'
 import { nodeIdOf } from '../cluster.ts'
 
 test('thousands of nodes that start together rarely collide on a subnet', () => {
   const taken = new Set<number>()
   let tries = 0
   for (let node = 0; node < 5000; node++) {
-    const pool = new SubnetOrVtepCandidateIterator(
+    const pool = new FreeSubnetOrVtepSearch(
       { path: 'blocks/x', first: 0, count: 65_536 },
       nodeIdOf(node),
     )
@@ -20,7 +20,7 @@ test('thousands of nodes that start together rarely collide on a subnet', () => 
 
 test('tries every index once before it reports the pool as full', () => {
   for (const count of [1, 6, 16, 4094]) {
-    const pool = new SubnetOrVtepCandidateIterator(
+    const pool = new FreeSubnetOrVtepSearch(
       { path: 'vteps', first: 1, count },
       nodeIdOf(count),
     )

@@ -4,13 +4,13 @@
  */
 
 import type { VersionedValue } from '../../../src/overlay/store/store.ts'
-import type { StoreRequest, StoreResponse } from '../../../src/overlay/subnets/schema.ts'
+import type { KeyValueStoreRequest, KeyValueStoreResponse } from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
 
-type Listener = (response: StoreResponse) => void
+type Listener = (response: KeyValueStoreResponse) => void
 
 interface PendingRequest {
-  readonly request: StoreRequest
+  readonly request: KeyValueStoreRequest
   readonly onResponse: Listener
   /** The store's result. Undefined until the store has received the request. */
   done?: { readonly claim: VersionedValue | undefined }
@@ -23,7 +23,7 @@ export class StoreConnection {
   readonly #tree: MemoryTree
   #pending: PendingRequest[] = []
   /** Requests that their sender considers failed, but that may still reach the store. */
-  #abandoned: StoreRequest[] = []
+  #abandoned: KeyValueStoreRequest[] = []
   isCut = false
 
   constructor(tree: MemoryTree) {
@@ -34,7 +34,7 @@ export class StoreConnection {
     return this.#pending.length
   }
 
-  send(request: StoreRequest, onResponse: Listener): void {
+  send(request: KeyValueStoreRequest, onResponse: Listener): void {
     this.#pending.push({ request, onResponse })
   }
 

@@ -11,15 +11,15 @@ import type { Network, NodeSubnet, SubnetKey } from '../../../src/model/network.
 import type { NodeId } from '../../../src/model/node.ts'
 import { DeletionGracePeriod } from '../../../src/overlay/context.ts'
 import { buildContainerAddressAtOffset } from '../../../src/overlay/ipam/address-pool.ts'
-import { IpAllocations } from '../../../src/overlay/ipam/allocations.ts'
-import type { SubnetUsage } from '../../../src/overlay/subnets/demand.ts'
+import { ContainerAddressAllocator } from '../../../src/overlay/ipam/allocations.ts'
+import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
 import {
   convertAllocationsToSubnets,
   SubnetAllocationEngine,
 } from '../../../src/overlay/subnets/engine.ts'
 import {
   LeaseExpiryDetector,
-  type StoreRequestSequence,
+  type LeaseCleanupRequestGenerator,
 } from '../../../src/overlay/subnets/lease-gc.ts'
 import type {
   MonotonicAndWallTime,
@@ -54,10 +54,10 @@ export class Killed extends Error {}
 /** Wires the allocation engine, IPAM and lease expiry as the real daemon does. */
 export class Daemon {
   readonly engine: SubnetAllocationEngine
-  readonly allocations: IpAllocations
+  readonly allocations: ContainerAddressAllocator
   readonly connection: StoreConnection
   readonly blocks: Table<SubnetKey, NodeSubnet> = new Table()
-  readonly usage: Table<SubnetKey, SubnetUsage> = new Table()
+  readonly usage: Table<SubnetKey, SubnetAddressUsage> = new Table()
   readonly attachments: Table<AttachmentKey, Attachment> = new Table()
   readonly #machine: Machine
   readonly #expiry: LeaseExpiryDetector
@@ -81,7 +81,7 @@ export class Daemon {
       vtepCount: 6,
     })
     this.#expiry = new LeaseExpiryDetector(node, LEASE_MS)
-    this.allocations = new IpAllocations({
+    this.allocations = new ContainerAddressAllocator({
       file: disk,
       boot: { id: boot, uptimeMs: () => machine.now().nowMs },
       cooldownMs: ADDRESS_COOLDOWN_MS,
@@ -152,7 +152,7 @@ export class Daemon {
     for (const transaction of transactions) this.#follow(transaction, transaction.next())
   }
 
-  #follow(transaction: StoreRequestSequence, step: ReturnType<StoreRequestSequence['next']>): void {
+  #follow(transaction: LeaseCleanupRequestGenerator, step: ReturnType<LeaseCleanupRequestGenerator['next']>): void {
     if (step.done === true) return
     this.connection.send(step.value, (response) => {
       if (response.kind === 'done') this.#follow(transaction, transaction.next(response.claim))

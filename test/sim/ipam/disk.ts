@@ -6,7 +6,7 @@ import type { AttachmentKey } from '../../../src/model/attachment.ts'
 import { attachmentKeyOf } from '../../../src/model/attachment.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type {
-  IpAllocationsOptions,
+  ContainerAddressAllocatorOptions,
   ReleasedAddress,
   StoredContainerInterface,
 } from '../../../src/overlay/ipam/allocations.ts'
@@ -19,7 +19,7 @@ export interface DiskContent {
   readonly released: ReadonlyMap<Ip, ReleasedAddress>
 }
 
-type AttachmentsDatabase = IpAllocationsOptions['file']
+type AttachmentsDatabase = ContainerAddressAllocatorOptions['file']
 
 /** Implements the attachments database in memory. Its writes fail while `isFull` is set. */
 export class Disk implements AttachmentsDatabase {

@@ -3,7 +3,7 @@ import {
   GOSSIP_ENGINE_DEFAULTS,
   type GossipEngineSettings,
 } from '../../../src/gossip/engine/settings.ts'
-import { ownRecordIdOf, RECORD_KINDS } from '../../../src/model/record.ts'
+import { localGossipRecordIdOf, RECORD_KINDS } from '../../../src/model/record.ts'
 import { haveEqualDigests } from '../convergence.ts'
 import type { Host } from '../host.ts'
 import { LAN, type NetworkSettings } from '../network.ts'
@@ -78,5 +78,5 @@ function giveRecord(
     key: `tcp/named:/service-${count}@marathon:80`,
     value: randomBytes(random, valueBytes),
   }
-  host.own.set(ownRecordIdOf(record), record)
+  host.own.set(localGossipRecordIdOf(record), record)
 }

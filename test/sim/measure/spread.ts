@@ -2,7 +2,7 @@
 import type { GossipEngineEffect, GossipEngineInput } from '../../../src/gossip/engine/effects.ts'
 import { encodeVersionedRecord } from '../../../src/gossip/wire/codec.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import type { OwnRecord } from '../../../src/model/record.ts'
+import type { LocalGossipRecord } from '../../../src/model/record.ts'
 import type { Host } from '../host.ts'
 import { oneOf } from '../random.ts'
 import type { Simulation, Watcher } from '../simulation.ts'
@@ -50,7 +50,7 @@ export function measureSpread(options: MeasureOptions, changes: number): Replica
 function changeOne(simulation: Simulation, arrivals: Arrivals, host: Host): number {
   const [id, before] = oneOf(simulation.random, [...host.own])
   const value = randomBytes(simulation.random, before.value.length)
-  const record: OwnRecord = { ...before, value }
+  const record: LocalGossipRecord = { ...before, value }
   simulation.publish(host, [[id, record]])
   const version = host.engine?.version ?? 0
   arrivals.expect(host, version)

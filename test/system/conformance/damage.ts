@@ -9,8 +9,8 @@ import {
   encodeEndpoint,
   encodeVipBackendKey,
   encodeVipKey,
-  encodeVipMapValue,
-  type VipMapValue,
+  encodeVipBpfMapValue,
+  type VipBpfMapValue,
 } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'
 import type { Service } from '../../../src/model/vip.ts'
@@ -63,7 +63,7 @@ const NFTABLES: readonly Tampering[] = [
 ]
 
 /** An entry without options. */
-const PLAIN: VipMapValue = {
+const PLAIN: VipBpfMapValue = {
   slots: 0,
   algorithm: 'random',
   firstHead: 0,
@@ -80,15 +80,15 @@ const EBPF: readonly Tampering[] = [
       ['has another limit', { connectionLimit: 5 }],
       ['has heads elsewhere', { firstHead: 1 }],
       ['has fewer heads', { heads: 1 }],
-    ] satisfies [string, Partial<VipMapValue>][]
+    ] satisfies [string, Partial<VipBpfMapValue>][]
   ).map(([what, wrong]) =>
     map(`a VIP ${what}`, 'vips', (vips) => {
-      const value = encodeVipMapValue({ ...PLAIN, slots: 2, heads: 2, ...wrong })
+      const value = encodeVipBpfMapValue({ ...PLAIN, slots: 2, heads: 2, ...wrong })
       return vips.update(encodeVipKey(VICTIM), value)
     }),
   ),
   map('a VIP has an unknown algorithm', 'vips', async (vips) => {
-    const value = encodeVipMapValue(PLAIN)
+    const value = encodeVipBpfMapValue(PLAIN)
     await vips.update(encodeVipKey(VICTIM), value.fill(255, 4, 8))
   }),
   map('an entry of vips is deleted', 'vips', (vips) => vips.delete(encodeVipKey(VICTIM))),
@@ -104,7 +104,7 @@ const EBPF: readonly Tampering[] = [
   map('a VIP is added', 'vips', (vips) =>
     vips.update(
       encodeVipKey({ ...VICTIM, port: 99 as never }),
-      encodeVipMapValue({ ...PLAIN, slots: 2 }),
+      encodeVipBpfMapValue({ ...PLAIN, slots: 2 }),
     ),
   ),
   map('a slot is added', 'slots', (slots) =>

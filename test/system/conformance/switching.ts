@@ -3,10 +3,10 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { Table } from '../../../src/base/table.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
 import { addOpenConnectionsToConntrack } from '../../../src/l4lb/dataplane/conntrack.ts'
-import type { DataplaneKind, RetiredDataplane } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { RetiredEbpfDataplane } from '../../../src/l4lb/dataplane/ebpf/retire.ts'
-import { RetiredIpvsDataplane } from '../../../src/l4lb/dataplane/ipvs/retire.ts'
-import { RetiredNftablesDataplane } from '../../../src/l4lb/dataplane/nftables/retire.ts'
+import type { DataplaneKind, DrainingDataplane } from '../../../src/l4lb/dataplane/dataplane.ts'
+import { DrainingEbpfDataplane } from '../../../src/l4lb/dataplane/ebpf/retire.ts'
+import { DrainingIpvsDataplane } from '../../../src/l4lb/dataplane/ipvs/retire.ts'
+import { DrainingNftablesDataplane } from '../../../src/l4lb/dataplane/nftables/retire.ts'
 import { SwitchableDataplane } from '../../../src/l4lb/dataplane/switch.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../src/model/vip.ts'
 import type { SandboxPaths } from './network.ts'
@@ -18,18 +18,18 @@ export async function openRetiredAt(
   kind: DataplaneKind,
   places: SandboxPaths,
   services: Iterable<Service> = [],
-): Promise<RetiredDataplane> {
+): Promise<DrainingDataplane> {
   const namespace = await openNamespace(places.hostNamespace)
   if (kind === 'ebpf') {
     const beforeDetaching = () => addOpenConnectionsToConntrack(services, places.hostNamespace)
-    return new RetiredEbpfDataplane(
+    return new DrainingEbpfDataplane(
       { ...places, cgroup: places.inside },
       { beforeDetaching, services: () => services },
       namespace,
     )
   }
-  if (kind === 'ipvs') return new RetiredIpvsDataplane(namespace)
-  return new RetiredNftablesDataplane(namespace, () => services)
+  if (kind === 'ipvs') return new DrainingIpvsDataplane(namespace)
+  return new DrainingNftablesDataplane(namespace, () => services)
 }
 
 /** Retires a dataplane. @returns true if kernel state remains */

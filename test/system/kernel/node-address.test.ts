@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status.ts'
 import { execCommand } from '../../../src/base/exec.ts'
-import { runIpDetect } from '../../../src/discovery/node-ip.ts'
+import { runIpDetectScript } from '../../../src/discovery/node-ip.ts'
 import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
 import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
 import { ipIn } from '../../../testbed/network/ip-command.ts'
@@ -81,7 +81,7 @@ test.each([
 ])('reports an error for an ip-detect %s', async (_name, script, message) => {
   const path = join(testDirectory(), 'ip-detect')
   await writeFile(path, `#!/bin/sh\n${script}\n`, { mode: 0o755 })
-  await expect(runIpDetect(path, 200)).rejects.toMatchObject({
+  await expect(runIpDetectScript(path, 200)).rejects.toMatchObject({
     code: 'IP_DETECT_FAILED',
     message: expect.stringContaining(message),
   })

@@ -9,9 +9,9 @@ import type { NodeId } from '../../../model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
-  type OwnRecord,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../../model/record.ts'
@@ -20,9 +20,9 @@ const AGENT_ID_RECORD = { kind: RECORD_KINDS.facts, key: 'mesos-agent' } as cons
 const SCHEMA = 1
 
 /** Builds the gossip record that publishes this node's agent id, e.g. `0c8a…-S12`. */
-export function buildAgentIdRecord(agentId: string): ReadonlyMap<OwnRecordId, OwnRecord> {
+export function buildAgentIdRecord(agentId: string): ReadonlyMap<LocalGossipRecordId, LocalGossipRecord> {
   const record = { ...AGENT_ID_RECORD, schema: SCHEMA, value: Buffer.from(agentId) }
-  return new Map([[ownRecordIdOf(record), record]])
+  return new Map([[localGossipRecordIdOf(record), record]])
 }
 
 /**

@@ -14,7 +14,7 @@ import type { Log } from '../../../base/log.ts'
 import { computeBackoffMs } from '../../../base/random.ts'
 import { Table } from '../../../base/table.ts'
 import type { Ip } from '../../../model/ip.ts'
-import type { OwnRecord, OwnRecordId } from '../../../model/record.ts'
+import type { LocalGossipRecord, LocalGossipRecordId } from '../../../model/record.ts'
 import type { Task, TaskKey } from '../../../model/task.ts'
 import type { MesosOptions } from '../../config.ts'
 import { type AgentPollResult, type MesosMetrics, mesosMetrics } from '../../metrics.ts'
@@ -73,7 +73,7 @@ type PollerContext = Pick<Context, 'clock' | 'random' | 'log' | 'registry'>
  */
 export class AgentPoller {
   readonly tasks: Table<TaskKey, Task> = new Table<TaskKey, Task>()
-  readonly records: Table<OwnRecordId, OwnRecord> = new Table<OwnRecordId, OwnRecord>()
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table<LocalGossipRecordId, LocalGossipRecord>()
   readonly #call: AgentApiCaller
   readonly #ctx: PollerContext
   readonly #options: MesosOptions

@@ -150,7 +150,7 @@ async function queryLeader(
 }
 
 /** Formats the `--masters` setting for display, without passwords: `zk://a:2181,b:2181/mesos`. */
-export function /*@rename formatMastersOption*/ describeMasters(
+export function formatMastersOption(
   masters: MasterDiscoveryMethod,
 ): string {
   switch (masters.kind) {

@@ -8,7 +8,7 @@ import type { Context } from '../../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
 import type { Closeable } from '../../../base/scope.ts'
 import type { HostPort } from '../../../model/endpoint.ts'
-import { ServerRotation } from '../../../zookeeper/client.ts'
+import { ZooKeeperServerRoundRobin } from '../../../zookeeper/client.ts'
 import {
   listChildren,
   readZnode,
@@ -37,13 +37,13 @@ export interface ZooKeeperReader extends Closeable {
  * @param onChange called when any watch of the session fires
  * @throws NavstarError ZOOKEEPER_UNREACHABLE; the signal's reason when aborted
  */
-export type /*@rename ZooKeeperReaderFactory*/ OpenZooKeeperReader = (
+export type ZooKeeperReaderFactory = (
   options: ZooKeeperSessionOptions,
   onChange: () => void,
 ) => Promise<ZooKeeperReader>
 
 /** Opens a session with a real ZooKeeper server. */
-export const openZooKeeperReader: OpenZooKeeperReader = async (options, onChange) => {
+export const openZooKeeperReader: ZooKeeperReaderFactory = async (options, onChange) => {
   const session = await ZooKeeperSession.open(options)
   return {
     signal: session.signal,
@@ -66,7 +66,7 @@ export interface ZooKeeperDetectionOptions {
   /** Whether masters use TLS. Neither ZooKeeper nor a `master_list` gives a URL scheme. */
   readonly isTls: boolean
   readonly timing: LeaderDetectionTiming
-  readonly openSession: OpenZooKeeperReader
+  readonly openSession: ZooKeeperReaderFactory
   readonly signal: AbortSignal
 }
 
@@ -85,7 +85,7 @@ export async function watchZooKeeperLeader(
 ): Promise<void> {
   const { clock, random } = ctx
   const { signal, timing } = options
-  const rotation = new ServerRotation(timing.backoff, random)
+  const rotation = new ZooKeeperServerRoundRobin(timing.backoff, random)
   for (;;) {
     let wasStable = false
     try {

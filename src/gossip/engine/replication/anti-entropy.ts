@@ -11,17 +11,17 @@ import type {
   AntiEntropyRangesMessage,
   AntiEntropyStartMessage,
   MemberListDigest,
-  MemberSyncState,
+  AntiEntropyMemberSummary,
   Message,
   RecordVersionAdvertisement,
 } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { MemberEvictionProtocol } from '../swim/evictions.ts'
-import type { Membership } from '../swim/members.ts'
+import type { MemberList } from '../swim/members.ts'
 import {
   computeDigestTreeLeafIndex,
   DIGEST_TREE_FANOUT,
-  isSameDigest,
+  isSameMemberListDigest,
   ZERO_DIGEST,
 } from './digest-tree.ts'
 import type { MissingRecordFetcher } from './replicas.ts'
@@ -67,7 +67,7 @@ export class AntiEntropyProtocol {
    */
   onDigest(from: NodeId, digest: MemberListDigest): void {
     const { membership, step } = this.#ctx
-    if (isSameDigest(digest, membership.digests.root)) {
+    if (isSameMemberListDigest(digest, membership.digests.root)) {
       this.#mismatches.delete(from)
       return
     }
@@ -94,7 +94,7 @@ export class AntiEntropyProtocol {
   onOpen(from: NodeId, { digests }: AntiEntropyStartMessage): void {
     const own = this.#ctx.membership.digests
     const differing = own.ranges.flatMap((digest, digit) =>
-      isSameDigest(digest, digests[digit]) ? [] : [digit],
+      isSameMemberListDigest(digest, digests[digit]) ? [] : [digit],
     )
     const ranges = differing.map((digit) => ({ digit, digests: own.below(digit) }))
     this.#send(from, ranges.length > 0 ? { kind: 'sync-ranges', ranges } : { kind: 'sync-end' })
@@ -106,7 +106,7 @@ export class AntiEntropyProtocol {
       membership.digests
         .below(digit)
         .flatMap((digest, second) =>
-          isSameDigest(digest, digests[second] ?? ZERO_DIGEST)
+          isSameMemberListDigest(digest, digests[second] ?? ZERO_DIGEST)
             ? []
             : [digit * DIGEST_TREE_FANOUT + second],
         ),
@@ -133,14 +133,14 @@ export class AntiEntropyProtocol {
   #compareBatch(
     from: NodeId,
     work: {
-      readonly peerRows: ReadonlyMap<NodeId, MemberSyncState>
+      readonly peerRows: ReadonlyMap<NodeId, AntiEntropyMemberSummary>
       readonly nodes: NodeId[]
       readonly unknownNodes: NodeId[]
     },
   ): void {
     const nodes = work.nodes.splice(0, ROWS_PER_STEP)
     const unknownNodes = work.unknownNodes.splice(0, ROWS_PER_STEP)
-    const { messages, missing } = compareMemberSyncStates(this.#ctx.membership, {
+    const { messages, missing } = compareMemberListWithPeer(this.#ctx.membership, {
       nodes,
       unknownNodes,
       peerRows: work.peerRows,
@@ -188,8 +188,8 @@ export class AntiEntropyProtocol {
  * @param unknownNodes the nodes that only the peer lists
  * @returns the messages for the peer, and the record versions that only the peer stores
  */
-export function /*@rename compareMemberListWithPeer*/ compareMemberSyncStates(
-  membership: Membership,
+export function compareMemberListWithPeer(
+  membership: MemberList,
   {
     nodes,
     unknownNodes,
@@ -197,7 +197,7 @@ export function /*@rename compareMemberListWithPeer*/ compareMemberSyncStates(
   }: {
     readonly nodes: readonly NodeId[]
     readonly unknownNodes: readonly NodeId[]
-    readonly peerRows: ReadonlyMap<NodeId, MemberSyncState>
+    readonly peerRows: ReadonlyMap<NodeId, AntiEntropyMemberSummary>
   },
 ): {
   messages: readonly Message[]
@@ -235,9 +235,9 @@ export function /*@rename compareMemberListWithPeer*/ compareMemberSyncStates(
  * entry for `node` in that peer's member list.
  */
 function updatesFor(
-  membership: Membership,
+  membership: MemberList,
   node: NodeId,
-  peerRow: MemberSyncState | undefined,
+  peerRow: AntiEntropyMemberSummary | undefined,
 ): readonly Message[] {
   const aliveMessage = membership.aliveMessageOf(node)
   if (aliveMessage === undefined) return []
@@ -251,7 +251,7 @@ function updatesFor(
   ]
 }
 
-function isBehind(own: MemberSyncState, peerRow: MemberSyncState | undefined): boolean {
+function isBehind(own: AntiEntropyMemberSummary, peerRow: AntiEntropyMemberSummary | undefined): boolean {
   if (peerRow === undefined || peerRow.incarnation < own.incarnation) return false
   return peerRow.incarnation > own.incarnation || (peerRow.isSuspected && !own.isSuspected)
 }

@@ -8,12 +8,12 @@ import type { NodeId } from '../../../model/node.ts'
 import type {
   AliveMessage,
   EvictionMessage,
-  RecordDelta,
+  NodeRecordsDelta,
   RecordVersionAdvertisement,
   SuspectMessage,
 } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
-import type { RingNeighbours } from '../rings.ts'
+import type { HashRingNeighbours } from '../rings.ts'
 
 /** Sends a broadcast message to this node's neighbours in the gossip topology. */
 export class NeighbourBroadcaster {
@@ -38,7 +38,7 @@ export class NeighbourBroadcaster {
    * (Plumtree's eager peers) get the records. The remaining neighbours get only the new version
    * number, so that they can request changes that they missed.
    */
-  broadcast(delta: RecordDelta, source?: NodeId): void {
+  broadcast(delta: NodeRecordsDelta, source?: NodeId): void {
     const { node, version } = delta.signedDigest
     const isPartial = delta.through < version
     for (const peer of this.#links.peers) {
@@ -71,10 +71,10 @@ const MAX_STALE_LINKS = 64
  * sent every record change, and a lazy one only version numbers. New neighbours are eager.
  */
 export class BroadcastTreeLinks {
-  readonly #rings: RingNeighbours
+  readonly #rings: HashRingNeighbours
   readonly #links = new Map<NodeId, Link>()
 
-  constructor(rings: RingNeighbours) {
+  constructor(rings: HashRingNeighbours) {
     this.#rings = rings
   }
 

@@ -5,7 +5,7 @@
  * differences, and signatures decide which data is accepted.
  */
 import type { NodeId } from '../../../model/node.ts'
-import type { MemberListDigest, MemberSyncState } from '../../wire/messages.ts'
+import type { MemberListDigest, AntiEntropyMemberSummary } from '../../wire/messages.ts'
 
 /** The number of children of each inner node of the hash tree, one per hex digit of a node id. */
 export const DIGEST_TREE_FANOUT = 16
@@ -16,12 +16,12 @@ const LEAVES = DIGEST_TREE_FANOUT * DIGEST_TREE_FANOUT
 export const ZERO_DIGEST: MemberListDigest = { high: 0, low: 0 }
 
 /** A hash tree over the member list that is updated incrementally. */
-export class /*@rename MemberListHashTree*/ DigestTree {
+export class MemberListHashTree {
   /** All 64-bit hashes of the tree, as 32-bit pairs: 256 leaves, 16 inner nodes, then the root. */
   readonly #words = new Int32Array(2 * (LEAVES + DIGEST_TREE_FANOUT + 1))
 
   /** XORs a member's hash into the tree, which adds the member or, if present, removes it. */
-  toggle(row: MemberSyncState): void {
+  toggle(row: AntiEntropyMemberSummary): void {
     const { high, low } = rowDigest(row)
     const leaf = computeDigestTreeLeafIndex(row.node)
     for (const range of [leaf, LEAVES + (leaf >> 4), LEAVES + DIGEST_TREE_FANOUT]) {
@@ -61,7 +61,7 @@ export function computeDigestTreeLeafIndex(node: NodeId): number {
   return Number.parseInt(node.slice(0, 2), 16)
 }
 
-export function /*@rename isSameMemberListDigest*/ isSameDigest(
+export function isSameMemberListDigest(
   left: MemberListDigest | undefined,
   right: MemberListDigest | undefined,
 ): boolean {
@@ -73,7 +73,7 @@ function rowDigest({
   incarnation,
   isSuspected,
   storedVersion,
-}: MemberSyncState): MemberListDigest {
+}: AntiEntropyMemberSummary): MemberListDigest {
   const words = [
     Number.parseInt(node.slice(0, 8), 16) | 0,
     Number.parseInt(node.slice(8, 16), 16) | 0,

@@ -4,12 +4,12 @@
  * it first fetches its old records from its peers, so that unchanged records are not sent again. A
  * deleted record leaves a marker (tombstone), which is purged after `retentionMs`.
  */
-import type { OwnRecord, OwnRecordId } from '../../../model/record.ts'
+import type { LocalGossipRecord, LocalGossipRecordId } from '../../../model/record.ts'
 import type { SignedRecordSetDigest } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { Timer } from '../timers.ts'
 import type { NeighbourBroadcaster } from './broadcast.ts'
-import { chooseHashBucketCountLog2, RecordSet, StoredRecord } from './record-set.ts'
+import { chooseHashBucketCountLog2, NodeRecordSet, CompactGossipRecord } from './record-set.ts'
 import type { RecordReplicaStore } from './replicas.ts'
 
 /**
@@ -45,12 +45,12 @@ export class LocalRecordPublisher {
   readonly #replicas: RecordReplicaStore
   readonly #broadcaster: NeighbourBroadcaster
   readonly #hasJoined: () => boolean
-  readonly #desired = new Map<OwnRecordId, OwnRecord>()
+  readonly #desired = new Map<LocalGossipRecordId, LocalGossipRecord>()
   /**
    * The ids of the records to check for changes before the next broadcast. If undefined, all
    * records are checked.
    */
-  #pending: Set<OwnRecordId> | undefined
+  #pending: Set<LocalGossipRecordId> | undefined
   #isComplete = false
   /**
    * The kinds of records that this node has not finished loading after a restart. Its old records
@@ -107,7 +107,7 @@ export class LocalRecordPublisher {
    * case of `GossipEngineInput` describes the parameters.
    */
   publish(
-    changes: Iterable<readonly [OwnRecordId, OwnRecord | undefined]>,
+    changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>,
     isComplete: boolean,
     openKinds: ReadonlySet<number> = NO_KINDS,
   ): void {
@@ -157,7 +157,7 @@ export class LocalRecordPublisher {
   #commit(): void {
     if (!this.#hasPublished) this.#adopt()
     const { self } = this.#ctx
-    const set = this.#replicas.of(self)?.set ?? new RecordSet(self)
+    const set = this.#replicas.of(self)?.set ?? new NodeRecordSet(self)
     const entries = this.#changes(set)
     if (entries.length === 0 && !this.#mustPublish) {
       // A peer may still send this node's records from before its restart. Any of them could be
@@ -192,11 +192,11 @@ export class LocalRecordPublisher {
    * Compares the records that this node should publish with those already published. Returns the
    * new and changed records, and a deletion marker for each removed one.
    */
-  #changes(set: RecordSet): StoredRecord[] {
+  #changes(set: NodeRecordSet): CompactGossipRecord[] {
     const candidates = this.#pending ?? this.#allIds(set)
     let version = this.#version
-    const entries: StoredRecord[] = []
-    const deferredDeletions = new Set<OwnRecordId>()
+    const entries: CompactGossipRecord[] = []
+    const deferredDeletions = new Set<LocalGossipRecordId>()
     for (const id of candidates) {
       const desired = this.#desired.get(id)
       const published = set.get(id)
@@ -208,18 +208,18 @@ export class LocalRecordPublisher {
       const isDeleted = desired === undefined
       const { kind, schema, key, value } = desired ?? published ?? EMPTY_RECORD
       const record = { kind, schema, key, isDeleted, value: isDeleted ? EMPTY : value }
-      entries.push(new StoredRecord(this.#ctx.self, { ...record, version: ++version }))
+      entries.push(new CompactGossipRecord(this.#ctx.self, { ...record, version: ++version }))
       if (isDeleted) this.#addTombstone(version)
     }
     this.#pending = deferredDeletions
     return entries
   }
 
-  #mayRemove(published: OwnRecord | undefined): boolean {
+  #mayRemove(published: LocalGossipRecord | undefined): boolean {
     return this.#isComplete && !(published !== undefined && this.#openKinds.has(published.kind))
   }
 
-  #allIds(set: RecordSet): Set<OwnRecordId> {
+  #allIds(set: NodeRecordSet): Set<LocalGossipRecordId> {
     return new Set([...this.#desired.keys(), ...[...set.entries()].map(({ id }) => id)])
   }
 
@@ -239,7 +239,7 @@ export class LocalRecordPublisher {
   /**
    * Stores changed records, signs a hash of all of this node's records and broadcasts the changes.
    */
-  #signAndBroadcast(set: RecordSet, entries: readonly StoredRecord[], from: number): void {
+  #signAndBroadcast(set: NodeRecordSet, entries: readonly CompactGossipRecord[], from: number): void {
     const { self, signer, step } = this.#ctx
     const bucketBits = chooseHashBucketCountLog2(set.size + entries.length, set.bucketBits)
     const tombstoneHorizon = this.#tombstoneHorizon
@@ -301,8 +301,8 @@ export class LocalRecordPublisher {
 const EMPTY_RECORD = { kind: 0, schema: 0, key: '', value: EMPTY } as const
 
 function isPublished(
-  desired: OwnRecord | undefined,
-  published: (OwnRecord & { readonly isDeleted: boolean }) | undefined,
+  desired: LocalGossipRecord | undefined,
+  published: (LocalGossipRecord & { readonly isDeleted: boolean }) | undefined,
 ): boolean {
   if (desired === undefined) return published === undefined || published.isDeleted
   if (published === undefined || published.isDeleted || desired.schema !== published.schema)

@@ -10,7 +10,7 @@ import type { NodeId } from '../../../model/node.ts'
 import { computeMessageSize } from '../../wire/codec.ts'
 import type {
   Message,
-  RecordDelta,
+  NodeRecordsDelta,
   RecordRequestMessage,
   RecordVersionAdvertisement,
   SignedRecordSetDigest,
@@ -69,7 +69,7 @@ export class PlumtreeProtocol {
     this.#missing = dependencies.missing
   }
 
-  onDelta(from: NodeId, delta: RecordDelta): void {
+  onDelta(from: NodeId, delta: NodeRecordsDelta): void {
     const { signedDigest, through } = delta
     const { self, membership, step } = this.#ctx
     this.#links.cancelHave(from, signedDigest.node, signedDigest.version)
@@ -170,7 +170,7 @@ export class PlumtreeProtocol {
    * Forwards received record changes to the other neighbours. The message is rebuilt from this
    * node's verified copy of the records, so that unverified data is never passed on.
    */
-  #forward(delta: RecordDelta, previousVersion: number, source: NodeId): void {
+  #forward(delta: NodeRecordsDelta, previousVersion: number, source: NodeId): void {
     const { node, tombstoneHorizon } = delta.signedDigest
     const isWider = delta.from < previousVersion && delta.from >= Math.max(tombstoneHorizon, 1)
     const storedVersion = isWider ? delta.from : previousVersion

@@ -10,8 +10,8 @@ import {
   type ClusterRecord,
   type ClusterRecordId,
   clusterRecordIdOf,
-  type OwnRecordId,
-  ownRecordIdOf,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
 } from '../../../model/record.ts'
 import { encodeVersionedRecord } from '../../wire/codec.ts'
 import type { VersionedRecord } from '../../wire/messages.ts'
@@ -47,16 +47,16 @@ export function chooseHashBucketCountLog2(size: number, presentBits: number): nu
 }
 
 /** All gossip records that one node has published, with a hash over them. */
-export class /*@rename NodeRecordSet*/ RecordSet {
+export class NodeRecordSet {
   readonly #node: NodeId
   /** The records, divided into buckets that are hashed separately. */
-  #buckets: Map<ClusterRecordId, StoredRecord>[] = [new Map()]
+  #buckets: Map<ClusterRecordId, CompactGossipRecord>[] = [new Map()]
   #bucketDigests: (Buffer | undefined)[] = [undefined]
   #bucketBits = 0
   #size = 0
   #liveCount = 0
   /** The records in version order. Overwritten records remain until the next compaction. */
-  #log: StoredRecord[] = []
+  #log: CompactGossipRecord[] = []
 
   constructor(node: NodeId) {
     this.#node = node
@@ -75,13 +75,13 @@ export class /*@rename NodeRecordSet*/ RecordSet {
     return this.#bucketBits
   }
 
-  get(id: OwnRecordId): StoredRecord | undefined {
+  get(id: LocalGossipRecordId): CompactGossipRecord | undefined {
     const rowId = clusterRecordIdOf(this.#node, id)
     return this.#buckets[this.#bucketOf(rowId)]?.get(rowId)
   }
 
   /** Yields all records, including markers for deleted records (tombstones). */
-  *entries(): Iterable<StoredRecord> {
+  *entries(): Iterable<CompactGossipRecord> {
     for (const bucket of this.#buckets) yield* bucket.values()
   }
 
@@ -91,12 +91,12 @@ export class /*@rename NodeRecordSet*/ RecordSet {
    * @returns a function that rolls the change back
    */
   apply(
-    records: readonly StoredRecord[],
+    records: readonly CompactGossipRecord[],
     { tombstoneHorizon, bucketBits }: RecordSetHashParameters,
   ): () => void {
     const before = { bits: this.#bucketBits, log: this.#log, length: this.#log.length }
     this.#rebucket(bucketBits)
-    const replaced: (readonly [ClusterRecordId, StoredRecord | undefined])[] = []
+    const replaced: (readonly [ClusterRecordId, CompactGossipRecord | undefined])[] = []
     for (const entry of records) {
       replaced.push([entry.rowId, this.#put(entry.rowId, entry)])
       this.#log.push(entry)
@@ -146,7 +146,7 @@ export class /*@rename NodeRecordSet*/ RecordSet {
     return { records, isAll: true }
   }
 
-  #isPresent(entry: StoredRecord): boolean {
+  #isPresent(entry: CompactGossipRecord): boolean {
     return this.#buckets[this.#bucketOf(entry.rowId)]?.get(entry.rowId) === entry
   }
 
@@ -167,16 +167,16 @@ export class /*@rename NodeRecordSet*/ RecordSet {
   }
 
   /** Returns the deletion markers that may be purged: those up to version `tombstoneHorizon`. */
-  #expired(tombstoneHorizon: number): readonly StoredRecord[] {
+  #expired(tombstoneHorizon: number): readonly CompactGossipRecord[] {
     if (this.#size === this.#liveCount) return []
-    const expired: StoredRecord[] = []
+    const expired: CompactGossipRecord[] = []
     for (const entry of this.entries()) {
       if (entry.isDeleted && entry.version <= tombstoneHorizon) expired.push(entry)
     }
     return expired
   }
 
-  #put(id: ClusterRecordId, entry: StoredRecord | undefined): StoredRecord | undefined {
+  #put(id: ClusterRecordId, entry: CompactGossipRecord | undefined): CompactGossipRecord | undefined {
     const index = this.#bucketOf(id)
     const bucket = this.#buckets[index]
     const previous = bucket?.get(id)
@@ -203,11 +203,11 @@ export class /*@rename NodeRecordSet*/ RecordSet {
   }
 }
 
-function liveness(entry: StoredRecord | undefined): number {
+function liveness(entry: CompactGossipRecord | undefined): number {
   return entry === undefined || entry.isDeleted ? 0 : 1
 }
 
-function bucketDigest(bucket: ReadonlyMap<ClusterRecordId, StoredRecord>): Buffer {
+function bucketDigest(bucket: ReadonlyMap<ClusterRecordId, CompactGossipRecord>): Buffer {
   const hashes = [...bucket.values()].map((entry) => entry.hash).sort()
   return hash('sha256', Buffer.from(hashes.join(''), 'binary'), 'buffer')
 }
@@ -225,7 +225,7 @@ const HASH_BYTES = 16
  * A replicated record in memory. The representation is compact, because every node stores two
  * records for each task in the cluster.
  */
-export class /*@rename CompactGossipRecord*/ StoredRecord implements ClusterRecord {
+export class CompactGossipRecord implements ClusterRecord {
   readonly node: NodeId
   readonly rowId: ClusterRecordId
   readonly kind: number
@@ -241,7 +241,7 @@ export class /*@rename CompactGossipRecord*/ StoredRecord implements ClusterReco
   constructor(node: NodeId, record: VersionedRecord) {
     const digest = hash('sha256', encodeVersionedRecord(record), 'buffer').subarray(0, HASH_BYTES)
     this.node = node
-    this.rowId = clusterRecordIdOf(node, ownRecordIdOf(record))
+    this.rowId = clusterRecordIdOf(node, localGossipRecordIdOf(record))
     this.kind = record.kind
     this.schema = record.schema
     this.version = record.version
@@ -249,8 +249,8 @@ export class /*@rename CompactGossipRecord*/ StoredRecord implements ClusterReco
     this.packed = Buffer.concat([digest, record.value]).toString('latin1')
   }
 
-  get id(): OwnRecordId {
-    return this.rowId.slice(this.node.length + 1) as OwnRecordId
+  get id(): LocalGossipRecordId {
+    return this.rowId.slice(this.node.length + 1) as LocalGossipRecordId
   }
 
   get key(): string {

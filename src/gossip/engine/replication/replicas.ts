@@ -7,7 +7,7 @@
 import type { NodeId } from '../../../model/node.ts'
 import type { ClusterRecord } from '../../../model/record.ts'
 import type {
-  RecordDelta,
+  NodeRecordsDelta,
   RecordsSinceVersionRequest,
   SignedRecordSetDigest,
 } from '../../wire/messages.ts'
@@ -15,12 +15,12 @@ import type { GossipEngineSharedState } from '../context.ts'
 import type { MessageRejectionReason } from '../effects.ts'
 import type { Timer } from '../timers.ts'
 import type { BroadcastTreeLinks } from './broadcast.ts'
-import { RecordSet, StoredRecord } from './record-set.ts'
+import { NodeRecordSet, CompactGossipRecord } from './record-set.ts'
 
 /** A local copy of one node's records, with that node's signed hash of them. */
 export interface RecordSetReplica {
   readonly signedDigest: SignedRecordSetDigest
-  readonly set: RecordSet
+  readonly set: NodeRecordSet
   /** The time at which the originating node last changed these records, on this node's clock. */
   readonly committedMs: number
 }
@@ -43,7 +43,7 @@ export type RecordDeltaApplyOutcome =
 
 interface Staging {
   readonly isFull: boolean
-  readonly records: StoredRecord[]
+  readonly records: CompactGossipRecord[]
   through: number
   bytes: number
 }
@@ -103,7 +103,7 @@ export class RecordReplicaStore {
    * Builds the reply to a peer's request for a node's records, up to the message size limit.
    * Returns undefined if this node has nothing newer than the peer.
    */
-  chunkFor({ node, storedVersion, isStaged }: RecordsSinceVersionRequest): RecordDelta | undefined {
+  chunkFor({ node, storedVersion, isStaged }: RecordsSinceVersionRequest): NodeRecordsDelta | undefined {
     const replica = this.#replicas.get(node)
     if (replica === undefined || replica.signedDigest.version <= storedVersion) return undefined
     const { signedDigest, set, committedMs } = replica
@@ -122,7 +122,7 @@ export class RecordReplicaStore {
    * Verifies and buffers one part of an update of a node's records. The update is applied when its
    * last part arrives.
    */
-  receive(delta: RecordDelta): RecordDeltaApplyOutcome {
+  receive(delta: NodeRecordsDelta): RecordDeltaApplyOutcome {
     const { signedDigest, from } = delta
     const { membership, signer } = this.#ctx
     const publicKey = membership.aliveMessageOf(signedDigest.node)?.publicKey
@@ -139,13 +139,13 @@ export class RecordReplicaStore {
   }
 
   #stage(
-    { signedDigest, through, records, ageMs }: RecordDelta,
+    { signedDigest, through, records, ageMs }: NodeRecordsDelta,
     staging: Staging,
   ): RecordDeltaApplyOutcome {
     const { node } = signedDigest
     for (const record of records) {
       if (record.version <= staging.through) continue
-      staging.records.push(new StoredRecord(node, record))
+      staging.records.push(new CompactGossipRecord(node, record))
       staging.bytes += record.value.length + record.key.length
       staging.through = record.version
     }
@@ -178,7 +178,7 @@ export class RecordReplicaStore {
     ageMs: number,
   ): boolean {
     const before = this.#replicas.get(signedDigest.node)
-    const set = isFull || before === undefined ? new RecordSet(signedDigest.node) : before.set
+    const set = isFull || before === undefined ? new NodeRecordSet(signedDigest.node) : before.set
     const storedVersion = isFull ? 0 : (before?.signedDigest.version ?? 0)
     const newer = records.filter(({ version }) => version > storedVersion)
     const undo = set.apply(newer, signedDigest)
@@ -213,11 +213,11 @@ export class RecordReplicaStore {
   }
 
   /** Notifies the rest of the daemon that a record has changed or was deleted. */
-  report(record: StoredRecord): void {
+  report(record: CompactGossipRecord): void {
     this.#ctx.step.changeRecord(record.rowId, record.isDeleted ? undefined : record)
   }
 
-  #reportReplaced(before: RecordSet, after: RecordSet): void {
+  #reportReplaced(before: NodeRecordSet, after: NodeRecordSet): void {
     const { step } = this.#ctx
     for (const { id, rowId, isDeleted } of before.entries()) {
       if (!isDeleted && after.get(id) === undefined) step.changeRecord(rowId, undefined)

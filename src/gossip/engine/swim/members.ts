@@ -7,11 +7,11 @@ import type { Random } from '../../../base/random.ts'
 import type { MemberState, NodeId } from '../../../model/node.ts'
 import type {
   AliveMessage,
-  MemberSyncState,
+  AntiEntropyMemberSummary,
   SuspectMessage,
   UnsignedMessage,
 } from '../../wire/messages.ts'
-import { DigestTree } from '../replication/digest-tree.ts'
+import { MemberListHashTree } from '../replication/digest-tree.ts'
 import type { GossipEngineSettings } from '../settings.ts'
 
 /**
@@ -31,8 +31,8 @@ const MAX_FORGOTTEN = 100_000
  * The member list. Callers must verify a message's signature before applying it. Every change
  * updates the list's hash tree immediately and is reported to `onChange`.
  */
-export class /*@rename MemberList*/ Membership {
-  readonly digests: DigestTree = new DigestTree()
+export class MemberList {
+  readonly digests: MemberListHashTree = new MemberListHashTree()
   readonly #aliveMessages = new Map<NodeId, AliveMessage>()
   /** The member ids as an array, for random selection in constant time. */
   #nodes: NodeId[] = []
@@ -229,7 +229,7 @@ export class /*@rename MemberList*/ Membership {
    * Returns the summary of a member that two nodes compare to find differences in their member
    * lists.
    */
-  rowOf(node: NodeId): MemberSyncState | undefined {
+  rowOf(node: NodeId): AntiEntropyMemberSummary | undefined {
     const aliveMessage = this.#aliveMessages.get(node)
     if (aliveMessage === undefined) return undefined
     const { incarnation } = aliveMessage

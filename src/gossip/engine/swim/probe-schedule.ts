@@ -8,9 +8,9 @@
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { Ack, Ping } from '../../wire/messages.ts'
-import { NEIGHBOUR_RING_COUNT } from '../../wire/messages.ts'
+import { NEIGHBOUR_HASH_RING_COUNT } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
-import { isSameDigest } from '../replication/digest-tree.ts'
+import { isSameMemberListDigest } from '../replication/digest-tree.ts'
 import type { Timer } from '../timers.ts'
 import type { SwimFailureDetector } from './failure-detector.ts'
 import type { LocalHealthMultiplier } from './lifeguard.ts'
@@ -101,7 +101,7 @@ export class ProbeSchedule {
   /** Stores whether a monitored node is idle (has no application traffic), from its ping or ack. */
   onPingOrAck(from: NodeId, { isIdle, digest }: Ping | Ack): void {
     if (!this.#timers.has(from)) return
-    if (isIdle && isSameDigest(digest, this.#ctx.membership.digests.root)) {
+    if (isIdle && isSameMemberListDigest(digest, this.#ctx.membership.digests.root)) {
       this.#idleTargets.add(from)
     } else if (this.#idleTargets.delete(from)) this.#expedite(from)
   }
@@ -140,7 +140,7 @@ export class ProbeSchedule {
       return target === first ? settings.idleProbeIntervalMs : KEEP_ALIVE_MS
     }
     if (target === RANDOM_TARGET) return settings.randomProbeIntervalMs
-    const probers = Math.min(NEIGHBOUR_RING_COUNT, Math.max(1, membership.size - 1))
+    const probers = Math.min(NEIGHBOUR_HASH_RING_COUNT, Math.max(1, membership.size - 1))
     return settings.probeIntervalMs * probers * this.#health.factor
   }
 

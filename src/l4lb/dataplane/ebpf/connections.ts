@@ -9,17 +9,17 @@
 import { NavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
 import type { BpfMap, BpfMapEntries } from '../../../kernel/bpf.ts'
-import type { SocketDestroyCounts, SocketDestroyRequest } from '../../../kernel/sockets.ts'
+import type { DestroyedSocketCounts, SocketDestroyRequest } from '../../../kernel/sockets.ts'
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { type Protocol, protocolToNumber } from '../../../model/port.ts'
 import {
-  acceptsConnections,
+  hasBackendAcceptingConnections,
   parseServiceKey,
   type Service,
   type ServiceKey,
   serviceKeyOf,
 } from '../../../model/vip.ts'
-import type { ServiceBackend } from '../dataplane.ts'
+import type { ServiceKeyAndBackend } from '../dataplane.ts'
 import { toBinaryString } from '../slots.ts'
 import type { EbpfKernelCapabilities } from './entries.ts'
 import { ForwardedConnectionTable } from './forwarded-flows.ts'
@@ -34,7 +34,7 @@ import {
 
 /** The BPF maps and kernel operations that are needed to count and terminate connections. */
 export interface EbpfConnectionKernelApi {
-  readonly maps: SocketTrackingMaps
+  readonly maps: SocketTrackingBpfMaps
   readonly features: EbpfKernelCapabilities
   /**
    * The tc programs and maps that balance forwarded traffic, or the reason why they failed to load.
@@ -46,7 +46,7 @@ export interface EbpfConnectionKernelApi {
   destroySockets(
     protocol: Protocol,
     targets: readonly SocketDestroyRequest[],
-  ): Promise<SocketDestroyCounts>
+  ): Promise<DestroyedSocketCounts>
 }
 
 /**
@@ -74,7 +74,7 @@ export class EbpfConnectionTerminator {
   }
 
   /** Returns those of `backends` that have an open TCP connection. */
-  async connected(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
+  async connected(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
     const counts = this.#canTerminate() ? await this.#snapshot().sockets.count(backends) : []
     return backends.filter((_, index) => counts[index])
   }
@@ -83,7 +83,7 @@ export class EbpfConnectionTerminator {
    * Counts the open TCP connections to each backend. The per-backend BPF counters are not used for
    * this, because they reset when a backend is removed and added again.
    */
-  async count(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
+  async count(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
     if (this.#kernel.features.tracksConnections) return this.#snapshot().sockets.count(backends)
     const cause = 'this kernel does not report TCP events to the ebpf dataplane'
     throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections', cause })
@@ -91,7 +91,7 @@ export class EbpfConnectionTerminator {
 
   /** Terminates all connections to the given backends. */
   async terminate(
-    backends: readonly ServiceBackend[],
+    backends: readonly ServiceKeyAndBackend[],
     snapshot: MapSnapshot = this.#snapshot(),
   ): Promise<void> {
     if (!this.#canTerminate()) return
@@ -119,17 +119,17 @@ export class EbpfConnectionTerminator {
     if (!this.#canTerminate()) return
     const snapshot = this.#snapshot()
     const byKey = new Map(services.map((each) => [serviceKeyOf(each), each]))
-    const stale: ServiceBackend[] = []
+    const stale: ServiceKeyAndBackend[] = []
     for (const protocol of new Set(services.map((each) => each.protocol))) {
       const backends = await snapshot.sockets.backends(protocol)
       const forwarded = (await snapshot.forwarded?.members(protocol)) ?? []
-      const isStale = ({ key, backend }: ServiceBackend) =>
+      const isStale = ({ key, backend }: ServiceKeyAndBackend) =>
         byKey.get(key)?.backends.every((each) => !isSameEndpoint(each, backend)) === true
       stale.push(...[...backends, ...forwarded].filter(isStale))
     }
     // Also find UDP sockets that connected to a VIP's address before the VIP existed. The BPF
     // programs never redirected them, so their remote address is still the VIP itself.
-    const activeUdp = services.filter((each) => each.protocol === 'udp' && acceptsConnections(each))
+    const activeUdp = services.filter((each) => each.protocol === 'udp' && hasBackendAcceptingConnections(each))
     stale.push(...activeUdp.map((each) => ({ key: serviceKeyOf(each), backend: each })))
     if (stale.length > 0) await this.terminate(stale, snapshot)
   }
@@ -183,7 +183,7 @@ function dumpOnce(map: BpfMap): BpfMap {
  * The BPF maps that record which backend each socket was sent to. The BPF programs add the entries,
  * and the daemon only deletes them.
  */
-export interface /*@rename SocketTrackingBpfMaps*/ SocketTrackingMaps {
+export interface SocketTrackingBpfMaps {
   /**
    * A BPF map from a socket and its backend to the VIP that the application sent to. The BPF
    * programs use it to show the VIP, not the backend, as the remote address.
@@ -201,16 +201,16 @@ export interface /*@rename SocketTrackingBpfMaps*/ SocketTrackingMaps {
 export interface BackendSocketLookup {
   findTargets(
     protocol: Protocol,
-    removed: readonly ServiceBackend[],
+    removed: readonly ServiceKeyAndBackend[],
   ): Promise<SocketDestroyRequest[]>
   /** Counts the open TCP connections to each backend. */
-  count(backends: readonly ServiceBackend[]): Promise<readonly number[]>
+  count(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]>
   /** Lists the backends to which the BPF programs have sent sockets of this protocol. */
-  backends(protocol: Protocol): Promise<readonly ServiceBackend[]>
+  backends(protocol: Protocol): Promise<readonly ServiceKeyAndBackend[]>
   /** Deletes the entries of UDP flows to these backends. */
-  deleteFlows(removed: readonly ServiceBackend[]): Promise<void>
+  deleteFlows(removed: readonly ServiceKeyAndBackend[]): Promise<void>
   /** Deletes the session affinity entries that bind clients to these backends. */
-  deleteAffinities(removed: readonly ServiceBackend[]): Promise<void>
+  deleteAffinities(removed: readonly ServiceKeyAndBackend[]): Promise<void>
 }
 
 /**
@@ -274,11 +274,11 @@ const FIRST_ALIAS = 64512
 /**
  * Returns an object that looks up sockets by backend. Each lookup dumps the BPF maps that it needs.
  */
-export function createBackendSocketLookup(maps: SocketTrackingMaps): BackendSocketLookup {
+export function createBackendSocketLookup(maps: SocketTrackingBpfMaps): BackendSocketLookup {
   const deleteMatching = async (
     map: BpfMap,
     layout: MapLayout,
-    removed: readonly ServiceBackend[],
+    removed: readonly ServiceKeyAndBackend[],
   ) => {
     const found = matching(await map.dump(), layout, toMemberKeySet(removed))
     if (found.length > 0) await map.delete(Buffer.concat(found.map(({ key }) => key)))
@@ -361,11 +361,11 @@ function matching(dump: BpfMapEntries, layout: MapLayout, backends: ReadonlySet<
   )
 }
 
-function toMemberKeySet(removed: readonly ServiceBackend[]): ReadonlySet<string> {
+function toMemberKeySet(removed: readonly ServiceKeyAndBackend[]): ReadonlySet<string> {
   return new Set(removed.map((backend) => toBinaryString(encodeBackend(backend))))
 }
 
-function encodeBackend({ key, backend }: ServiceBackend): Uint8Array {
+function encodeBackend({ key, backend }: ServiceKeyAndBackend): Uint8Array {
   return encodeVipBackendKey(encodeVipKey(parseServiceKey(key)), backend)
 }
 
@@ -388,7 +388,7 @@ function toSocketTarget({ key, memberKey }: Entry): SocketDestroyRequest {
 function untranslatedTargets({
   key,
   backend: { address, port },
-}: ServiceBackend): SocketDestroyRequest[] {
+}: ServiceKeyAndBackend): SocketDestroyRequest[] {
   const vip = parseServiceKey(key)
   const peer = { address, port }
   return vip.address === address && vip.port === port

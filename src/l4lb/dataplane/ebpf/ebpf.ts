@@ -16,16 +16,16 @@ import {
   type Dataplane,
   type DataplaneOperation,
   type DataplaneOperationOutcome,
-  type DataplaneStatistics,
+  type BackendStatisticsByService,
   type ExternalKernelChange,
-  isServiceOperation,
+  isPutOrRemoveServiceOperation,
   type PutOrRemoveServiceOperation,
-  type ServiceBackend,
+  type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import { fromBinaryStrings, packUint32s } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
-import type { EbpfConnectionKernelApi, SocketTrackingMaps } from './connections.ts'
+import type { EbpfConnectionKernelApi, SocketTrackingBpfMaps } from './connections.ts'
 import { EbpfConnectionTerminator } from './connections.ts'
 import {
   buildBpfMapEntries,
@@ -64,7 +64,7 @@ export const CGROUP_BPF_PROGRAMS = [
  * programs to a cgroup.
  */
 export interface EbpfKernelApi extends EbpfConnectionKernelApi {
-  readonly maps: ServiceBpfMaps & SocketTrackingMaps & { readonly ranges: BpfMap }
+  readonly maps: ServiceBpfMaps & SocketTrackingBpfMaps & { readonly ranges: BpfMap }
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
   attach(program: string): Promise<void>
   /** The pinned BPF maps and links that an older navstar version left behind, if any. */
@@ -126,7 +126,7 @@ export class EbpfDataplane implements Dataplane {
     })
   }
 
-  async statistics(): Promise<DataplaneStatistics> {
+  async statistics(): Promise<BackendStatisticsByService> {
     const { maps, features } = this.#kernel
     const nowNs = Number(process.hrtime.bigint())
     return decodeBackendCounters(await maps.measures.dump(), {
@@ -136,7 +136,7 @@ export class EbpfDataplane implements Dataplane {
     })
   }
 
-  healthCounters(): Promise<DataplaneStatistics> {
+  healthCounters(): Promise<BackendStatisticsByService> {
     return this.statistics()
   }
 
@@ -155,7 +155,7 @@ export class EbpfDataplane implements Dataplane {
   async apply(
     operations: readonly DataplaneOperation[],
   ): Promise<readonly DataplaneOperationOutcome[]> {
-    const outcomes = await this.#applyServices(operations.filter(isServiceOperation))
+    const outcomes = await this.#applyServices(operations.filter(isPutOrRemoveServiceOperation))
     for (const operation of operations) {
       if (operation.kind === 'repair') outcomes.push(await this.#repair(operation))
       if (operation.kind !== 'sweep') continue
@@ -165,15 +165,15 @@ export class EbpfDataplane implements Dataplane {
     return outcomes
   }
 
-  connectedBackends(members: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
+  connectedBackends(members: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
     return this.#connections.connected(members)
   }
 
-  openConnections(members: readonly ServiceBackend[]): Promise<readonly number[]> {
+  openConnections(members: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
     return this.#connections.count(members)
   }
 
-  terminateConnections(members: readonly ServiceBackend[]): Promise<void> {
+  terminateConnections(members: readonly ServiceKeyAndBackend[]): Promise<void> {
     return this.#connections.terminate(members)
   }
 

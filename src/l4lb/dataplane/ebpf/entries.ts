@@ -21,7 +21,7 @@ import {
 } from '../../../model/vip.ts'
 import {
   buildMaglevTable,
-  buildWeightedSelectionTable,
+  buildWeightedBackendTable,
   fromBinaryStrings,
   toBinaryString,
   toBinaryStrings,
@@ -32,8 +32,8 @@ import {
   decodeVipKey,
   encodeEndpoints,
   encodeVipKey,
-  encodeVipMapValue,
-  type VipMapValue,
+  encodeVipBpfMapValue,
+  type VipBpfMapValue,
 } from './maps.ts'
 
 /** The BPF maps that hold the services and their per-backend state. */
@@ -76,13 +76,13 @@ export function buildBpfMapEntries(
   features: EbpfKernelCapabilities,
 ): readonly ExternalTableRow[] {
   const vip = toBinaryString(encodeVipKey(service))
-  const { slots, value } = buildEbpfSelectionTable(
+  const { slots, value } = buildEbpfBackendSelectionTable(
     service.backends,
     resolveOptions(service, features),
   )
   const texts = toBinaryStrings(encodeEndpoints(service.backends), BPF_STRUCT_SIZES.endpoint)
   const endpoints = new Map(service.backends.map((each, at) => [each, texts[at] ?? '']))
-  const entries = [{ table: 'vips', key: vip, value: toBinaryString(encodeVipMapValue(value)) }]
+  const entries = [{ table: 'vips', key: vip, value: toBinaryString(encodeVipBpfMapValue(value)) }]
   for (const [slot, backend] of slots.entries()) {
     const key = vip + uint32ToBinaryString(slot)
     entries.push({ table: 'slots', key, value: endpoints.get(backend) ?? '' })
@@ -318,7 +318,7 @@ interface EffectiveOptions {
 /** A VIP's backend selection table, and the settings that tell the BPF programs how to use it. */
 interface SlotLayout {
   readonly slots: readonly Backend[]
-  readonly value: VipMapValue
+  readonly value: VipBpfMapValue
 }
 
 /** The balancing algorithms that need per-connection state, and are thus unavailable for UDP. */
@@ -371,14 +371,14 @@ function resolveOptions(
  * Algorithms such as least connections must visit each backend once, so the array starts with one
  * entry per active backend. With Maglev hashing, those entries follow the Maglev table instead.
  */
-export function /*@rename buildEbpfBackendSelectionTable*/ buildEbpfSelectionTable(
+export function buildEbpfBackendSelectionTable(
   backends: readonly Backend[],
   effective: EffectiveOptions,
 ): SlotLayout {
   const { affinitySeconds, connectionLimit, algorithm } = effective
   // Sort the backends, so that every node builds the same selection table.
   const ordered = backends.toSorted(compareEndpoints)
-  const weighted = interleave(buildWeightedSelectionTable(ordered))
+  const weighted = interleave(buildWeightedBackendTable(ordered))
   const heads = new Set(weighted).size
   const options = { algorithm, heads, affinitySeconds, connectionLimit }
   if (algorithm !== 'maglev') {

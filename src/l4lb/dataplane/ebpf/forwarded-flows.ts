@@ -9,7 +9,7 @@ import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { writeIpAs16Bytes } from '../../../model/ip.ts'
 import { type Protocol, protocolToNumber } from '../../../model/port.ts'
 import { parseServiceKey } from '../../../model/vip.ts'
-import type { ServiceBackend } from '../dataplane.ts'
+import type { ServiceKeyAndBackend } from '../dataplane.ts'
 import { readUint32, toBinaryString } from '../slots.ts'
 import {
   BPF_STRUCT_SIZES,
@@ -54,7 +54,7 @@ export class ForwardedConnectionTable {
    * next datagram is balanced again. TCP connections are flagged, so that the next packet gets a
    * reset.
    */
-  async end(protocol: Protocol, leavers: readonly ServiceBackend[]): Promise<void> {
+  async end(protocol: Protocol, leavers: readonly ServiceKeyAndBackend[]): Promise<void> {
     const members = new Set(
       leavers.map(({ key, backend }) =>
         toBinaryString(encodeVipBackendKey(encodeVipKey(parseServiceKey(key)), backend)),
@@ -80,7 +80,7 @@ export class ForwardedConnectionTable {
   }
 
   /** Returns the backends to which forwarded connections of this protocol lead, with duplicates. */
-  async members(protocol: Protocol): Promise<readonly ServiceBackend[]> {
+  async members(protocol: Protocol): Promise<readonly ServiceKeyAndBackend[]> {
     const own = (await this.#all(protocol)).filter(isOwn)
     return own.flatMap((entry) => toMember(memberOf(entry)) ?? [])
   }

@@ -35,7 +35,7 @@ export interface NetworkInterfacesAndAddresses {
  *
  * @returns the encoded `struct link` of each selected link, by interface index
  */
-export function /*@rename buildInterfaceBpfMapEntries*/ buildLinkMapEntries({
+export function buildInterfaceBpfMapEntries({
   links,
   addresses,
 }: NetworkInterfacesAndAddresses): Map<number, Uint8Array> {

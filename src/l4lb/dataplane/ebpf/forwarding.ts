@@ -6,15 +6,15 @@
 import { errorMessageOf } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
 import { SerialQueue } from '../../../base/state-dir.ts'
-import type { BpfMap, TcDirection, TcPrograms } from '../../../kernel/bpf.ts'
+import type { BpfMap, TcDirection, TcBpfProgramApi } from '../../../kernel/bpf.ts'
 import type { ConntrackApi, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { KernelEvent } from '../../../kernel/operation.ts'
-import type { Rtnetlink } from '../../../kernel/routes.ts'
+import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import { parseServiceKey, type ServiceKey } from '../../../model/vip.ts'
 import type { ExternalKernelChange } from '../dataplane.ts'
 import { packUint32s, readUint32 } from '../slots.ts'
 import { ForwardedConnectionTable } from './forwarded-flows.ts'
-import { buildLinkMapEntries, INTERFACE_BPF_MAP_VALUE_BYTES } from './forwarding-links.ts'
+import { buildInterfaceBpfMapEntries, INTERFACE_BPF_MAP_VALUE_BYTES } from './forwarding-links.ts'
 
 /** The BPF maps, tc programs and netlink operations that balancing forwarded traffic requires. */
 export interface TcForwardingKernelApi {
@@ -26,8 +26,8 @@ export interface TcForwardingKernelApi {
   /** The NAT table for forwarded connections, with one entry per direction. */
   readonly tracked: BpfMap
   readonly programs: readonly PinnedTcProgram[]
-  readonly routes: Pick<Rtnetlink, 'links' | 'addresses'>
-  readonly linkPrograms: TcPrograms
+  readonly routes: Pick<RtnetlinkApi, 'links' | 'addresses'>
+  readonly linkPrograms: TcBpfProgramApi
   readonly conntrack: Pick<ConntrackApi, 'entries'>
   watchLinks(listener: (event: KernelEvent) => void): void
   /**
@@ -177,7 +177,7 @@ export class TcProgramAttacher {
   async #wanted(): Promise<Map<number, Uint8Array>> {
     const { routes } = this.#kernel
     if (!this.#kernel.isWanted()) return new Map()
-    return buildLinkMapEntries({ links: await routes.links(), addresses: await routes.addresses() })
+    return buildInterfaceBpfMapEntries({ links: await routes.links(), addresses: await routes.addresses() })
   }
 
   /**

@@ -11,7 +11,7 @@ import { familyOf, type Ip, readIpFrom16Bytes, writeIpAs16Bytes } from '../../..
 import { type Port, protocolFromNumber, protocolToNumber } from '../../../model/port.ts'
 import type { BalancingAlgorithm, ServiceAddress } from '../../../model/vip.ts'
 import { serviceKeyOf } from '../../../model/vip.ts'
-import type { ServiceBackend } from '../dataplane.ts'
+import type { ServiceKeyAndBackend } from '../dataplane.ts'
 import { packUint32s } from '../slots.ts'
 
 /** The sizes of the structs in `layout.h`, in bytes. */
@@ -35,7 +35,7 @@ export interface Endpoint {
 }
 
 /** A value of the BPF map `vips`: the size of a VIP's backend selection table, and its options. */
-export interface /*@rename VipBpfMapValue*/ VipMapValue {
+export interface VipBpfMapValue {
   /**
    * The size of the VIP's backend selection table. Each new connection picks one of its entries.
    */
@@ -86,7 +86,7 @@ export function decodeVipKey(bytes: Uint8Array, offset: number): ServiceAddress 
 }
 
 /** Encodes a VIP's balancing settings as a value of the BPF map `vips` (`struct vip`). */
-export function /*@rename encodeVipBpfMapValue*/ encodeVipMapValue(value: VipMapValue): Uint8Array {
+export function encodeVipBpfMapValue(value: VipBpfMapValue): Uint8Array {
   const { slots, firstHead, heads, affinitySeconds, connectionLimit } = value
   const algorithm = ALGORITHM_NUMBERS.indexOf(value.algorithm)
   return packUint32s([slots, algorithm, firstHead, heads, affinitySeconds, connectionLimit])
@@ -162,7 +162,7 @@ function readPort(bytes: Uint8Array, offset: number): Port {
 /**
  * Decodes the VIP and backend in a `struct member_key`. Returns undefined unless it is TCP or UDP.
  */
-export function decodeVipBackendKey(bytes: Uint8Array): ServiceBackend | undefined {
+export function decodeVipBackendKey(bytes: Uint8Array): ServiceKeyAndBackend | undefined {
   const vip = decodeVipKey(bytes, 0)
   return vip && { key: serviceKeyOf(vip), backend: decodeEndpoint(bytes, BPF_STRUCT_SIZES.vipKey) }
 }

@@ -17,7 +17,7 @@ import type { NetworkNamespaceHandle } from '../../../kernel/namespace.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { parseServiceKey, type Service, serviceKeyOf } from '../../../model/vip.ts'
-import type { RetiredDataplane, ServiceBackend } from '../dataplane.ts'
+import type { DrainingDataplane, ServiceKeyAndBackend } from '../dataplane.ts'
 import { createBackendSocketLookup } from './connections.ts'
 import { ForwardedConnectionTable } from './forwarded-flows.ts'
 import { BPF_MAP_LAYOUT_VERSION, type EbpfCgroupAndPinPaths } from './loader.ts'
@@ -47,7 +47,7 @@ interface Successor {
 }
 
 /** Drains and removes the eBPF dataplane after nftables or IPVS has replaced it. */
-export class /*@rename DrainingEbpfDataplane*/ RetiredEbpfDataplane implements RetiredDataplane {
+export class DrainingEbpfDataplane implements DrainingDataplane {
   readonly kind = 'ebpf'
   readonly #paths: EbpfCgroupAndPinPaths
   readonly #successor: Successor
@@ -182,7 +182,7 @@ async function handOverFlows(
   exempt: Iterable<Service>,
 ): Promise<void> {
   const services = new Map([...exempt].map((each) => [serviceKeyOf(each), each]))
-  const isStale = ({ key, backend }: ServiceBackend) =>
+  const isStale = ({ key, backend }: ServiceKeyAndBackend) =>
     [parseServiceKey(key), ...(services.get(key)?.backends ?? [])].every(
       (each) => !isSameEndpoint(each, backend),
     )

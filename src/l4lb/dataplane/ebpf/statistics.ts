@@ -5,7 +5,7 @@
 import { repeatInTimeSlices } from '../../../base/time-slice.ts'
 import type { BpfMapEntries } from '../../../kernel/bpf.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
-import type { BackendStatistics, DataplaneStatistics } from '../dataplane.ts'
+import type { BackendStatistics, BackendStatisticsByService } from '../dataplane.ts'
 import { BPF_STRUCT_SIZES, decodeEndpoint, decodeVipKey, type Endpoint } from './maps.ts'
 
 /** The number of buckets in the handshake time histogram: `CONNECT_TIMES` in `layout.h`. */
@@ -30,7 +30,7 @@ export interface BpfCounterDecodingOptions {
 export async function decodeBackendCounters(
   { keys, values }: BpfMapEntries,
   { nowNs, tracksConnections, serviceAt }: BpfCounterDecodingOptions,
-): Promise<DataplaneStatistics> {
+): Promise<BackendStatisticsByService> {
   const statistics = new Map<ServiceKey, BackendStatistics[]>()
   const counters = new DataView(values.buffer, values.byteOffset, values.length)
   await repeatInTimeSlices(keys.length / BPF_STRUCT_SIZES.memberKey, (index) => {

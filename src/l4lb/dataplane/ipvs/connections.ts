@@ -11,7 +11,7 @@ import {
 } from '../../../kernel/ipvs.ts'
 import { assertKernelOperationsSucceeded } from '../../../kernel/operation.ts'
 import { formatEndpoint, parseServiceKey, type Service, serviceKeyOf } from '../../../model/vip.ts'
-import type { ServiceBackend } from '../dataplane.ts'
+import type { ServiceKeyAndBackend } from '../dataplane.ts'
 import { isAlreadyDeletedError } from './entries.ts'
 import {
   buildVirtualService,
@@ -29,7 +29,7 @@ export const IPVS_CONNECTION_EXPIRY_WAIT_MS = 100
 
 /** Counts the established connections to each backend, including removed backends. */
 export function countConnectionsPerBackend(
-  serviceBackends: readonly ServiceBackend[],
+  serviceBackends: readonly ServiceKeyAndBackend[],
   observed: readonly ObservedIpvsService[],
 ): readonly number[] {
   const wanted = new Set(serviceBackends.map(({ key }) => key))
@@ -47,7 +47,7 @@ export function countConnectionsPerBackend(
 }
 
 /** Returns the operation that deletes a backend's IPVS destination, which ends its connections. */
-export function planDestinationDeletion({ key, backend }: ServiceBackend): IpvsOperation {
+export function planDestinationDeletion({ key, backend }: ServiceKeyAndBackend): IpvsOperation {
   return { kind: 'deleteDestination', key: parseServiceKey(key), endpoint: backend }
 }
 
@@ -57,7 +57,7 @@ export function planDestinationDeletion({ key, backend }: ServiceBackend): IpvsO
  * the kernel has expired the old connections, or they would resume.
  */
 export function planDeletedDestinationRecreation(
-  { key, backend }: ServiceBackend,
+  { key, backend }: ServiceKeyAndBackend,
   service: Service | undefined,
 ): readonly IpvsOperation[] {
   const destination =

@@ -15,18 +15,18 @@ import type { IpvsApi } from '../../../kernel/ipvs.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import type { NftTableDiff } from '../../../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded, type KernelEvent } from '../../../kernel/operation.ts'
-import type { LinkAddress, Route, RouteOperation, Rtnetlink } from '../../../kernel/routes.ts'
-import type { Sysctls } from '../../../kernel/sysctls.ts'
+import type { LinkAddress, Route, RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
+import type { SysctlApi } from '../../../kernel/sysctls.ts'
 import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
-import { planIpvsNftTableRepair, supportsIpvsNftTable } from './nft-rules.ts'
+import { planIpvsNftTableRepair, kernelSupportsIpvsNftTable } from './nft-rules.ts'
 
 /** The kernel interface of the IPVS dataplane. */
 export interface IpvsKernelApi {
   readonly ipvs: IpvsApi
-  readonly routes: Rtnetlink
+  readonly routes: RtnetlinkApi
   readonly nftables: NftablesApi
-  readonly sysctls: Sysctls
+  readonly sysctls: SysctlApi
   readonly conntrack: Pick<ConntrackApi, 'count' | 'unanswered' | 'entries' | 'delete'>
   /** Reports external changes to routes, addresses and links. */
   watch(listener: (event: KernelEvent) => void): void
@@ -83,7 +83,7 @@ export class IpvsHostConfigurator {
             desiredRoutes({ ranges, vips, addresses, nodeIp: own }),
             await routes.routes(),
           )
-    this.#supportsHelperTable ??= await supportsIpvsNftTable(nftables)
+    this.#supportsHelperTable ??= await kernelSupportsIpvsNftTable(nftables)
     const literals = literalVips({ ranges, vips, addresses })
     const helperRules = this.#supportsHelperTable
       ? await planIpvsNftTableRepair(nftables, { ranges, literals, links: await routes.links() })
@@ -198,7 +198,7 @@ export function listRequiredSysctls(kernelRelease: string = release()): readonly
  * Finds the sysctls that differ from the values that IPVS needs, skipping any that do not exist.
  */
 async function planSysctls(
-  sysctls: Sysctls,
+  sysctls: SysctlApi,
   ipvs: IpvsApi,
   desired: readonly RequiredSysctl[] = listRequiredSysctls(),
 ): Promise<SysctlPlan> {
@@ -223,7 +223,7 @@ async function planSysctls(
  */
 async function applySysctls(
   { sysctls: wrong, tcpSeconds }: SysctlPlan,
-  sysctls: Sysctls,
+  sysctls: SysctlApi,
   ipvs: IpvsApi,
 ): Promise<void> {
   for (const { name, value } of wrong) await sysctls.write(name, value)

@@ -29,11 +29,11 @@ import {
   type Dataplane,
   type DataplaneOperation,
   type DataplaneOperationOutcome,
-  type DataplaneStatistics,
+  type BackendStatisticsByService,
   type ExternalKernelChange,
-  isServiceOperation,
+  isPutOrRemoveServiceOperation,
   type PutOrRemoveServiceOperation,
-  type ServiceBackend,
+  type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
@@ -103,16 +103,16 @@ export class IpvsDataplane implements Dataplane {
     return unsupportedByIpvs(options)
   }
 
-  async statistics(): Promise<DataplaneStatistics> {
+  async statistics(): Promise<BackendStatisticsByService> {
     return this.#withPending(toBackendStatistics(await this.#kernel.ipvs.observe()))
   }
 
-  async healthCounters(): Promise<DataplaneStatistics> {
+  async healthCounters(): Promise<BackendStatisticsByService> {
     const observed = await this.#kernel.ipvs.observe()
     return this.#refusals.mark(await this.#withPending(toBackendStatistics(observed)), observed)
   }
 
-  async #withPending(counted: DataplaneStatistics): Promise<DataplaneStatistics> {
+  async #withPending(counted: BackendStatisticsByService): Promise<BackendStatisticsByService> {
     if ([...counted.values()].every(({ length }) => length <= 1)) return counted
     // Ignore a failed conntrack dump, which some kernels do not support, and report the IPVS
     // counters.
@@ -154,7 +154,7 @@ export class IpvsDataplane implements Dataplane {
       const error = await this.#repairHost()
       outcomes.push(error === undefined ? { operation } : { operation, error })
     }
-    const changes = operations.filter(isServiceOperation)
+    const changes = operations.filter(isPutOrRemoveServiceOperation)
     const literal = new Set(changes.filter((change) => this.#isLiteral(addressOf(change))))
     const arriving = [...literal].filter(({ kind }) => kind === 'put').map(addressOf)
     const setupError = arriving.length > 0 ? await this.#repairHost(arriving) : undefined
@@ -174,16 +174,16 @@ export class IpvsDataplane implements Dataplane {
    * Returns those of `backends` that have an established connection. This includes removed
    * backends, whose IPVS destinations stay until they are idle.
    */
-  async connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
+  async connectedBackends(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
     const counts = await this.openConnections(backends)
     return backends.filter((_, index) => counts[index] !== 0)
   }
 
-  async openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
+  async openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
     return countConnectionsPerBackend(backends, await listOwnIpvsServices(this.#kernel.ipvs))
   }
 
-  terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
+  terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void> {
     return this.#serial.run(async () => {
       const { clock = systemClock } = this.#options
       const draining = backends.flatMap((each) =>

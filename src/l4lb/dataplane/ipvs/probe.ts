@@ -1,6 +1,6 @@
 /** Probes whether the kernel has IPVS, and whether it supports our nftables helper rules. */
 import { openNamespace } from '../../../kernel/namespace.ts'
-import { IPVS_LIMITATIONS_WITHOUT_NFTABLES, supportsIpvsNftTable } from './nft-rules.ts'
+import { IPVS_LIMITATIONS_WITHOUT_NFTABLES, kernelSupportsIpvsNftTable } from './nft-rules.ts'
 
 /**
  * Queries the IPVS version, which loads the module if possible. Leaves no kernel objects behind.
@@ -14,7 +14,7 @@ export async function probeIpvs(): Promise<string> {
     const version = await namespace.ipvs.version()
     if (version === undefined) throw new Error('this kernel has no IPVS (module ip_vs)')
     const description = `IPVS ${version} translates connections in this network namespace`
-    if (await supportsIpvsNftTable(namespace.nftables)) return description
+    if (await kernelSupportsIpvsNftTable(namespace.nftables)) return description
     return `${description}; without nf_tables of family inet ${IPVS_LIMITATIONS_WITHOUT_NFTABLES.join('; ')}`
   } finally {
     namespace.close()

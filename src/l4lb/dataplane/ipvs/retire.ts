@@ -5,7 +5,7 @@
  */
 import type { IpvsOperation } from '../../../kernel/ipvs.ts'
 import { assertKernelOperationsSucceeded } from '../../../kernel/operation.ts'
-import type { RetiredDataplane } from '../dataplane.ts'
+import type { DrainingDataplane } from '../dataplane.ts'
 import {
   IpvsObjectsPendingDeletion,
   ipvsDumpToComparableRows,
@@ -24,7 +24,7 @@ export type IpvsCleanupKernelApi = Omit<IpvsKernelApi, 'sysctls' | 'conntrack' |
  * Drains and removes navstar's IPVS services, routes and nftables table after eBPF or nftables has
  * replaced IPVS as the dataplane.
  */
-export class /*@rename DrainingIpvsDataplane*/ RetiredIpvsDataplane implements RetiredDataplane {
+export class DrainingIpvsDataplane implements DrainingDataplane {
   readonly kind = 'ipvs'
   readonly #kernel: IpvsCleanupKernelApi
 

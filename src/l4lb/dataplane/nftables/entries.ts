@@ -30,8 +30,8 @@ import {
   toBinaryStrings,
   uint32ToBinaryString,
 } from '../slots.ts'
-import { getSetSpec, NFT_TABLE_NAME, SET_ELEMENT_BYTE_LENGTHS } from './ruleset.ts'
-import { buildNftSelectionTable, formatBackendSelectionChainId } from './slot-chains.ts'
+import { getNftSetSpecByName, NFT_TABLE_NAME, SET_ELEMENT_BYTE_LENGTHS } from './ruleset.ts'
+import { buildNftBackendSelectionTable, formatBackendSelectionChainId } from './slot-chains.ts'
 import { encodeBackendSelectionSettings } from './slot-selector.ts'
 
 /**
@@ -63,7 +63,7 @@ export const NFT_SET_ELEMENT_CACHE_OPTIONS: ExternalTableCacheOptions = {
  */
 export function buildNftSetEntries(service: Service): readonly ExternalTableRow[] {
   const family = familyOf(service.address)
-  const { selector, slots } = buildNftSelectionTable(service)
+  const { selector, slots } = buildNftBackendSelectionTable(service)
   const vip = toBinaryString(encodeVipKey(service))
   const entries = [
     {
@@ -109,7 +109,7 @@ export async function readNftSetEntries(
     return { table: SELECTION_CHAIN_PSEUDO_SET_NAME, key, value: '' }
   })
   for (const set of SERVICE_SETS.filter((each) => sets.has(each))) {
-    const { keyLength, valueLength = 0 } = getSetSpec(set)
+    const { keyLength, valueLength = 0 } = getNftSetSpecByName(set)
     const elements = await nftables.elements({ table: NFT_TABLE_NAME, set, keyLength, valueLength })
     const [keys, values] = [toBinaryString(elements.keys), toBinaryString(elements.values)]
     const { vipKey } = SET_ELEMENT_BYTE_LENGTHS[familyIn(set)]
@@ -150,7 +150,7 @@ export function diffToNftSetOperations({ puts, drops }: TableRowDiff): NftSetEle
       buildDeleteElementsOperation(set, packKeys(own)),
     ),
     ...[...Map.groupBy(puts.filter(isElement), ({ table }) => table)].map(([set, own]) => {
-      const isMap = getSetSpec(set).isMap === true
+      const isMap = getNftSetSpecByName(set).isMap === true
       return buildAddElementsOperation(set, {
         keys: packKeys(own),
         ...(isMap && { values: fromBinaryStrings(own.map(({ value }) => value)) }),
@@ -274,7 +274,7 @@ export function buildAddElementsOperation(
   set: string,
   elements: NftSetElementsToAdd,
 ): NftSetElementOperation {
-  return { kind: 'addElements', table: NFT_TABLE_NAME, set, setSpec: getSetSpec(set), ...elements }
+  return { kind: 'addElements', table: NFT_TABLE_NAME, set, setSpec: getNftSetSpecByName(set), ...elements }
 }
 
 /** Returns an operation that deletes packed keys from a set of table `navstar`. */
@@ -282,7 +282,7 @@ export function buildDeleteElementsOperation(
   set: string,
   keys: Uint8Array,
 ): NftSetElementOperation {
-  return { kind: 'deleteElements', table: NFT_TABLE_NAME, set, setSpec: getSetSpec(set), keys }
+  return { kind: 'deleteElements', table: NFT_TABLE_NAME, set, setSpec: getNftSetSpecByName(set), keys }
 }
 
 /** Adds or deletes elements of one set. */

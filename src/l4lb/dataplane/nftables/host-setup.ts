@@ -15,7 +15,7 @@ import type {
   NftTable,
 } from '../../../kernel/nftables.ts'
 import type { NftChain } from '../../../kernel/nftables-expr.ts'
-import type { Link, LinkAddress, Route, RouteOperation, Rtnetlink } from '../../../kernel/routes.ts'
+import type { Link, LinkAddress, Route, RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
 import { type Cidr, formatCidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
 import { readUint32 } from '../slots.ts'
@@ -28,7 +28,7 @@ import {
 import { buildVipDispatchRule } from './rules.ts'
 import {
   buildBackendSelectionChain,
-  buildSetDefinitions,
+  buildNftSetDefinitions,
   buildStaticChains,
   NFT_TABLE_NAME,
   SET_ELEMENT_BYTE_LENGTHS,
@@ -63,7 +63,7 @@ export interface NftTableDefectsAndRepairs {
 
 /** The names of all sets in table `navstar`. */
 export const NFT_SET_NAMES: ReadonlySet<string> = new Set(
-  buildSetDefinitions().map(({ name }) => name),
+  buildNftSetDefinitions().map(({ name }) => name),
 )
 
 const SLOT_CHAIN = /^slots([46])-(.+)$/
@@ -78,7 +78,7 @@ export function inspectNftTable(
   table: NftTable | undefined,
   ranges: readonly Cidr[],
 ): NftTableDefectsAndRepairs {
-  const mistyped = buildSetDefinitions().filter(({ name, spec }) => {
+  const mistyped = buildNftSetDefinitions().filter(({ name, spec }) => {
     const found = table?.sets.find((set) => set.name === name)
     return found !== undefined && !isSameSetType(found, spec)
   })
@@ -89,7 +89,7 @@ export function inspectNftTable(
   const hasServices = table.chains.some(({ name }) => name === VIP_DISPATCH_CHAIN_NAME)
   if (!hasServices)
     repairs.push({ kind: 'addChain', table: NFT_TABLE_NAME, chain: VIP_DISPATCH_CHAIN_NAME })
-  for (const { name, spec } of buildSetDefinitions()) {
+  for (const { name, spec } of buildNftSetDefinitions()) {
     if (table.sets.some((set) => set.name === name)) continue
     defects.push(`set ${name} is missing`)
     repairs.push({ kind: 'addSet', table: NFT_TABLE_NAME, set: name, setSpec: spec })
@@ -118,7 +118,7 @@ export function planTableRecreation(
   ranges: readonly Cidr[],
 ): NftTableDefectsAndRepairs {
   const remove: NftOperation[] = table ? [{ kind: 'deleteTable', table: NFT_TABLE_NAME }] : []
-  const sets = buildSetDefinitions().map(
+  const sets = buildNftSetDefinitions().map(
     ({ name, spec }): NftOperation => ({
       kind: 'addSet',
       table: NFT_TABLE_NAME,
@@ -290,7 +290,7 @@ export interface VipRouteRepairPlan {
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
 export async function inspectVipRoutes(
-  tables: Pick<Rtnetlink, 'addresses' | 'routes'>,
+  tables: Pick<RtnetlinkApi, 'addresses' | 'routes'>,
   ranges: readonly Cidr[],
   nodeIp: Ip | undefined,
 ): Promise<VipRouteRepairPlan> {

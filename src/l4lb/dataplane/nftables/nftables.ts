@@ -12,7 +12,7 @@ import type { ConntrackApi } from '../../../kernel/conntrack.ts'
 import type { NetworkNamespaceHandle } from '../../../kernel/namespace.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
 import { type KernelEvent, type OperationResult, toKernelError } from '../../../kernel/operation.ts'
-import type { Rtnetlink } from '../../../kernel/routes.ts'
+import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import { type Cidr, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
 import type { Service, ServiceKey } from '../../../model/vip.ts'
@@ -25,11 +25,11 @@ import {
   type Dataplane,
   type DataplaneOperation,
   type DataplaneOperationOutcome,
-  type DataplaneStatistics,
+  type BackendStatisticsByService,
   type ExternalKernelChange,
-  isServiceOperation,
+  isPutOrRemoveServiceOperation,
   type PutOrRemoveServiceOperation,
-  type ServiceBackend,
+  type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import {
@@ -64,7 +64,7 @@ import { NftablesStatisticsReader, RECENT_TCP_ACTIVITY_SET_ELEMENT } from './sta
 /** The kernel interface of the nftables dataplane. */
 export interface NftablesKernelApi {
   readonly nftables: NftablesApi
-  readonly routes: Rtnetlink
+  readonly routes: RtnetlinkApi
   readonly conntrack: ConntrackApi
   /** Reports external changes to our table, and to routes, addresses and links. */
   watch(listener: (event: KernelEvent) => void): void
@@ -128,11 +128,11 @@ export class NftablesDataplane implements Dataplane {
     return findOptionsUnsupportedByNftables(options)
   }
 
-  statistics(): Promise<DataplaneStatistics> {
+  statistics(): Promise<BackendStatisticsByService> {
     return this.#reader.statistics()
   }
 
-  healthCounters(): Promise<DataplaneStatistics> {
+  healthCounters(): Promise<BackendStatisticsByService> {
     return this.#reader.healthCounters()
   }
 
@@ -180,7 +180,7 @@ export class NftablesDataplane implements Dataplane {
     for (const operation of operations) {
       if (operation.kind === 'repair') outcomes.push(await this.#repair(operation))
     }
-    outcomes.push(...(await this.#applyServices(operations.filter(isServiceOperation))))
+    outcomes.push(...(await this.#applyServices(operations.filter(isPutOrRemoveServiceOperation))))
     for (const operation of operations) {
       if (operation.kind === 'sweep') outcomes.push(await this.#sweep(operation))
     }
@@ -194,13 +194,13 @@ export class NftablesDataplane implements Dataplane {
    * Returns those of `backends` that have a conntrack entry. This includes backends whose
    * connections closed in the last two minutes.
    */
-  async connectedBackends(backends: readonly ServiceBackend[]): Promise<readonly ServiceBackend[]> {
+  async connectedBackends(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
     const entries = await this.#kernel.conntrack.entries(backends.map(buildBackendConntrackFilter))
     const counts = countConntrackEntriesPerBackend(backends, entries)
     return backends.filter((_, index) => counts[index] !== 0)
   }
 
-  async openConnections(backends: readonly ServiceBackend[]): Promise<readonly number[]> {
+  async openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
     const entries = await this.#kernel.conntrack.entries(backends.map(buildBackendConntrackFilter))
     return countConntrackEntriesPerBackend(
       backends,
@@ -212,7 +212,7 @@ export class NftablesDataplane implements Dataplane {
    * Deletes the conntrack entries of the connections to these backends. The next packet of such a
    * connection is balanced again, and for TCP the new backend answers it with a reset.
    */
-  async terminateConnections(backends: readonly ServiceBackend[]): Promise<void> {
+  async terminateConnections(backends: readonly ServiceKeyAndBackend[]): Promise<void> {
     await this.#kernel.conntrack.delete(backends.map(buildBackendConntrackFilter))
   }
 

@@ -5,11 +5,11 @@ import type { NftChain } from '../../../kernel/nftables-expr.ts'
 import { buildVipDispatchRule } from './rules.ts'
 import {
   buildBackendSelectionChain,
-  buildSetDefinitions,
+  buildNftSetDefinitions,
   buildStaticChains,
   VIP_DISPATCH_CHAIN_NAME,
 } from './ruleset.ts'
-import type { BackendSelector } from './slot-selector.ts'
+import type { BackendSelectionSettings } from './slot-selector.ts'
 
 /**
  * Creates the rule set in a temporary table and deletes that table in the same transaction, so the
@@ -37,7 +37,7 @@ const SELECTORS = [
   { slots: 2, method: 'random' },
   { slots: 2, method: 'turns0' },
   { slots: 64, method: 'client' },
-] as const satisfies readonly BackendSelector[]
+] as const satisfies readonly BackendSelectionSettings[]
 
 function buildProbeOperations(table: string): NftOperation[] {
   const slotChains = ([4, 6] as const).flatMap((family) =>
@@ -48,7 +48,7 @@ function buildProbeOperations(table: string): NftOperation[] {
   const chains: NftChain[] = [services, ...buildStaticChains([]), ...slotChains]
   return [
     { kind: 'addTable', table },
-    ...buildSetDefinitions().map(
+    ...buildNftSetDefinitions().map(
       ({ name, spec }): NftOperation => ({ kind: 'addSet', table, set: name, setSpec: spec }),
     ),
     ...chains.map(

@@ -12,9 +12,9 @@
 import type { ConntrackApi, ConntrackEntry, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { NftablesApi, NftOperation, NftTable } from '../../../kernel/nftables.ts'
 import { assertKernelOperationsSucceeded } from '../../../kernel/operation.ts'
-import type { RouteOperation, Rtnetlink } from '../../../kernel/routes.ts'
+import type { RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
 import type { Service } from '../../../model/vip.ts'
-import type { RetiredDataplane } from '../dataplane.ts'
+import type { DrainingDataplane } from '../dataplane.ts'
 import { planVipRouteRepairs } from './host-setup.ts'
 import { buildAcceptEstablishedRule } from './rules.ts'
 import { NFT_TABLE_NAME } from './ruleset.ts'
@@ -22,7 +22,7 @@ import { NFT_TABLE_NAME } from './ruleset.ts'
 /** The kernel operations that are needed to drain and remove the nftables dataplane. */
 export interface NftablesCleanupKernelApi {
   readonly nftables: NftablesApi
-  readonly routes: Rtnetlink
+  readonly routes: RtnetlinkApi
   readonly conntrack: ConntrackApi
   close(): void
 }
@@ -31,8 +31,8 @@ export interface NftablesCleanupKernelApi {
  * Drains and removes navstar's nftables table and routes after eBPF or IPVS has replaced nftables
  * as the dataplane.
  */
-export class /*@rename DrainingNftablesDataplane*/ RetiredNftablesDataplane
-  implements RetiredDataplane
+export class DrainingNftablesDataplane
+  implements DrainingDataplane
 {
   readonly kind = 'nftables'
   readonly #kernel: NftablesCleanupKernelApi

@@ -27,7 +27,7 @@ import {
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
 import {
-  type BackendSelector,
+  type BackendSelectionSettings,
   encodeBackendSelectionSettings,
   formatBackendSelectionSettings,
 } from './slot-selector.ts'
@@ -39,9 +39,9 @@ const R0 = FIRST_NFT_REGISTER
  * For example, `slots4-3` picks one of 3 at random for IPv4, and `slots6-64-client` picks one of 64
  * by client address hash for IPv6.
  */
-export function /*@rename formatBackendSelectionChainName*/ formatSelectionChainName(
+export function formatBackendSelectionChainName(
   family: IpFamily,
-  selector: BackendSelector,
+  selector: BackendSelectionSettings,
 ): string {
   return `slots${family}-${formatBackendSelectionSettings(selector)}`
 }
@@ -51,7 +51,7 @@ export function /*@rename formatBackendSelectionChainName*/ formatSelectionChain
  * rule serves all VIPs with the same number of backend table entries and the same selection method
  * (random, round-robin or client hash).
  */
-export function buildVipDispatchRule(family: IpFamily, selector: BackendSelector): NftRule {
+export function buildVipDispatchRule(family: IpFamily, selector: BackendSelectionSettings): NftRule {
   const { key, next } = buildDestinationLoadExpressions(family)
   return [
     ...key,
@@ -62,12 +62,12 @@ export function buildVipDispatchRule(family: IpFamily, selector: BackendSelector
       sreg: next,
       bytes: uint32ToHex(encodeBackendSelectionSettings(selector)),
     },
-    gotoChain(formatSelectionChainName(family, selector)),
+    gotoChain(formatBackendSelectionChainName(family, selector)),
   ]
 }
 
 /** Returns the rule that picks an entry of the VIP's backend selection table and DNATs to it. */
-export function buildBackendDnatRule(family: IpFamily, selector: BackendSelector): NftRule {
+export function buildBackendDnatRule(family: IpFamily, selector: BackendSelectionSettings): NftRule {
   const { key, next } = buildDestinationLoadExpressions(family)
   const value = next + 1
   return [
@@ -84,7 +84,7 @@ const CLIENT_SEED = 0x6e76_7374
 function selectSlot(
   dreg: number,
   family: IpFamily,
-  { slots, method }: BackendSelector,
+  { slots, method }: BackendSelectionSettings,
 ): NftExpression[] {
   if (method !== 'client') {
     const type = method === 'random' ? 'random' : 'inc'

@@ -44,9 +44,9 @@ import {
   buildSelfConnectionMasqueradeRule,
   buildUdpClosedPortRedirectRules,
   buildUntranslatedVipPacketRules,
-  formatSelectionChainName,
+  formatBackendSelectionChainName,
 } from './rules.ts'
-import type { BackendSelector } from './slot-selector.ts'
+import type { BackendSelectionSettings } from './slot-selector.ts'
 
 /** The name of the nftables dataplane's table. navstar owns all of its content. */
 export const NFT_TABLE_NAME = 'navstar'
@@ -78,7 +78,7 @@ const REFUSED_MS = 1_000
 const MAX_COUNTED = 16_384
 
 /** Returns the declarations of all sets and maps in the table. */
-export function /*@rename buildNftSetDefinitions*/ buildSetDefinitions(): NftSetDefinition[] {
+export function buildNftSetDefinitions(): NftSetDefinition[] {
   const families = ([4, 6] as const).flatMap((family): NftSetDefinition[] => {
     const { addressType } = NFT_FAMILY_CONSTANTS[family]
     const vipType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
@@ -144,7 +144,7 @@ export function /*@rename buildNftSetDefinitions*/ buildSetDefinitions(): NftSet
  *
  * @throws Error if the table has no such set
  */
-export function /*@rename getNftSetSpecByName*/ getSetSpec(set: string): NftSetSpec {
+export function getNftSetSpecByName(set: string): NftSetSpec {
   const definition = SPECS.get(set)
   if (definition === undefined) throw new Error(`the table has no set ${set}`)
   return definition
@@ -220,9 +220,9 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
 }
 
 /** Returns the chain that picks an entry of the VIP's backend selection table and DNATs to it. */
-export function buildBackendSelectionChain(family: IpFamily, selector: BackendSelector): NftChain {
+export function buildBackendSelectionChain(family: IpFamily, selector: BackendSelectionSettings): NftChain {
   return {
-    name: formatSelectionChainName(family, selector),
+    name: formatBackendSelectionChainName(family, selector),
     rules: [buildBackendDnatRule(family, selector)],
   }
 }
@@ -232,5 +232,5 @@ function nat(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook
 }
 
 const SPECS: ReadonlyMap<string, NftSetSpec> = new Map(
-  buildSetDefinitions().map(({ name, spec }) => [name, spec]),
+  buildNftSetDefinitions().map(({ name, spec }) => [name, spec]),
 )

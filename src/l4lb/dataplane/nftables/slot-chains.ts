@@ -17,13 +17,13 @@ import {
   type VipOptions,
 } from '../../../model/vip.ts'
 import type { UnsupportedVipOption } from '../dataplane.ts'
-import { buildMaglevTable, buildWeightedSelectionTable } from '../slots.ts'
+import { buildMaglevTable, buildWeightedBackendTable } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
-import { buildVipDispatchRule, formatSelectionChainName } from './rules.ts'
+import { buildVipDispatchRule, formatBackendSelectionChainName } from './rules.ts'
 import { buildBackendSelectionChain, NFT_TABLE_NAME, VIP_DISPATCH_CHAIN_NAME } from './ruleset.ts'
 import {
   assignRoundRobinCounter,
-  type BackendSelector,
+  type BackendSelectionSettings,
   formatBackendSelectionSettings,
   parseBackendSelectionSettings,
 } from './slot-selector.ts'
@@ -37,7 +37,7 @@ export type BackendSelectionChainId = `${IpFamily}/${string}`
 
 export function formatBackendSelectionChainId(
   family: IpFamily,
-  selector: BackendSelector,
+  selector: BackendSelectionSettings,
 ): BackendSelectionChainId {
   return `${family}/${formatBackendSelectionSettings(selector)}`
 }
@@ -49,7 +49,7 @@ export function formatBackendSelectionChainId(
 export function listRequiredBackendSelectionChains(
   service: Service,
 ): readonly BackendSelectionChainId[] {
-  const { selector } = buildNftSelectionTable(service)
+  const { selector } = buildNftBackendSelectionTable(service)
   return selector.slots === 0
     ? []
     : [formatBackendSelectionChainId(familyOf(service.address), selector)]
@@ -61,7 +61,7 @@ export function isBackendSelectionChainId(text: string): text is BackendSelectio
 
 function parseSlotClass(text: BackendSelectionChainId): {
   family: IpFamily
-  selector: BackendSelector
+  selector: BackendSelectionSettings
 } {
   const selector = parseBackendSelectionSettings(text.slice(2))
   if (selector === undefined) throw new Error(`${text} is not a slot class`)
@@ -152,7 +152,7 @@ function chainOperations(slotClass: BackendSelectionChainId): NftOperation[] {
 
 function removalOperations(slotClass: BackendSelectionChainId): NftOperation[] {
   const { family, selector } = parseSlotClass(slotClass)
-  const object = { table: NFT_TABLE_NAME, chain: formatSelectionChainName(family, selector) }
+  const object = { table: NFT_TABLE_NAME, chain: formatBackendSelectionChainName(family, selector) }
   return [
     { kind: 'flushChain', ...object },
     { kind: 'deleteChain', ...object },
@@ -161,7 +161,7 @@ function removalOperations(slotClass: BackendSelectionChainId): NftOperation[] {
 
 /** A service's backend selection table, and the method by which a connection picks an entry. */
 export interface NftBackendSelectionTable {
-  readonly selector: BackendSelector
+  readonly selector: BackendSelectionSettings
   /**
    * The backends from which a new connection picks one; a backend may be repeated to weight it. The
    * order matters if the index is a hash of the client address.
@@ -183,7 +183,7 @@ const REASONS: Readonly<Partial<Record<VipOptionName, string>>> = {
  * how it picks. For session affinity and the `maglev` algorithm, the list is a Maglev consistent
  * hashing table that is indexed by a hash of the client address.
  */
-export function /*@rename buildNftBackendSelectionTable*/ buildNftSelectionTable(
+export function buildNftBackendSelectionTable(
   service: Service,
 ): NftBackendSelectionTable {
   const { backends, options: { algorithm, affinitySeconds = 0 } = {} } = service
@@ -193,7 +193,7 @@ export function /*@rename buildNftBackendSelectionTable*/ buildNftSelectionTable
     const slots = buildMaglevTable(active.toSorted(compareEndpoints))
     return { slots, selector: { slots: slots.length, method: 'client' } }
   }
-  const slots = buildWeightedSelectionTable(active)
+  const slots = buildWeightedBackendTable(active)
   // With a single backend, round-robin is pointless, so no nftables counter is used.
   const isRoundRobin = active.length > 1 && algorithm === 'rr'
   return {

@@ -17,7 +17,7 @@ export type BackendSelectionMethod = 'random' | 'client' | `turns${number}`
  * How nftables picks a VIP's backend: the number of table entries to choose from (`slots`), and the
  * method (random, round-robin or client address hash).
  */
-export interface /*@rename BackendSelectionSettings*/ BackendSelector {
+export interface BackendSelectionSettings {
   readonly slots: number
   readonly method: BackendSelectionMethod
 }
@@ -42,7 +42,7 @@ export function assignRoundRobinCounter(service: ServiceAddress): BackendSelecti
  * Encodes how a VIP's backend is picked as a 32-bit nftables map value. The low 24 bits are the
  * number of backend table entries, and the high 8 bits are the selection method.
  */
-export function encodeBackendSelectionSettings({ slots, method }: BackendSelector): number {
+export function encodeBackendSelectionSettings({ slots, method }: BackendSelectionSettings): number {
   if (method === 'random') return slots
   if (method === 'client') return slots + BY_CLIENT * METHOD_MULTIPLIER
   return slots + (FIRST_COUNTER + Number(method.slice('turns'.length))) * METHOD_MULTIPLIER
@@ -52,7 +52,7 @@ export function encodeBackendSelectionSettings({ slots, method }: BackendSelecto
  * Formats the number of backend table entries and the selection method as the suffix of an nftables
  * chain name: `3` (random), `64-client` (client hash) or `3-turns0` (round-robin).
  */
-export function formatBackendSelectionSettings({ slots, method }: BackendSelector): string {
+export function formatBackendSelectionSettings({ slots, method }: BackendSelectionSettings): string {
   return method === 'random' ? `${slots}` : `${slots}-${method}`
 }
 
@@ -60,7 +60,7 @@ export function formatBackendSelectionSettings({ slots, method }: BackendSelecto
  * Parses an nftables chain name suffix such as `64-client` into the number of backend table entries
  * and the selection method. Returns undefined if it is malformed.
  */
-export function parseBackendSelectionSettings(text: string): BackendSelector | undefined {
+export function parseBackendSelectionSettings(text: string): BackendSelectionSettings | undefined {
   const [slots = '', method = 'random', ...rest] = text.split('-')
   const isValid = /^\d{1,7}$/.test(slots) && METHOD_PATTERN.test(method) && rest.length === 0
   return isValid ? { slots: Number(slots), method: method as BackendSelectionMethod } : undefined

@@ -16,9 +16,9 @@ import {
   type UnansweredConnectionCounts,
   UnansweredConnectionReader,
 } from '../conntrack.ts'
-import type { BackendStatistics, DataplaneStatistics } from '../dataplane.ts'
+import type { BackendStatistics, BackendStatisticsByService } from '../dataplane.ts'
 import { decodeBackendFromCounterKey, decodeVipFromSetKey } from './entries.ts'
-import { getSetSpec, NFT_TABLE_NAME } from './ruleset.ts'
+import { getNftSetSpecByName, NFT_TABLE_NAME } from './ruleset.ts'
 
 /**
  * The nftables rules add this set element whenever a TCP connection to a VIP starts, and it expires
@@ -70,7 +70,7 @@ export class NftablesStatisticsReader {
    * Reads all per-backend counters. `failures` counts refused connections, plus those that were
    * still unanswered when their backend stopped receiving new connections.
    */
-  async statistics(): Promise<DataplaneStatistics> {
+  async statistics(): Promise<BackendStatisticsByService> {
     const connected = await readCounts(this.#nftables, 'connected', this.#sets())
     const failed = await readCounts(this.#nftables, 'failed', this.#sets())
     const counted = { connected, failed, swept: this.#sweep.swept }
@@ -82,7 +82,7 @@ export class NftablesStatisticsReader {
    * result is empty if no service has a second backend to fail over to. This also deletes the
    * conntrack entries of unanswered connections to backends that are out of rotation.
    */
-  async healthCounters(): Promise<DataplaneStatistics> {
+  async healthCounters(): Promise<BackendStatisticsByService> {
     if (await this.#isIdle()) return new Map()
     const pending = await this.#pending.read()
     await this.#sweep.update(pending)
@@ -99,7 +99,7 @@ export class NftablesStatisticsReader {
     return !(await this.#nftables.elements(request)).keys.includes(protocolToNumber('tcp'))
   }
 
-  async #read(raw: Omit<RawCounts, 'refused'>): Promise<DataplaneStatistics> {
+  async #read(raw: Omit<RawCounts, 'refused'>): Promise<BackendStatisticsByService> {
     const refused = await readCounts(this.#nftables, 'refused', this.#sets())
     return buildStatistics((key) => this.#programmed.get(key), { ...raw, refused })
   }
@@ -119,7 +119,7 @@ async function readCounts(
   for (const family of [4, 6] as const) {
     const set = `${kind}${family}`
     if (!sets.has(set)) continue
-    const { keyLength } = getSetSpec(set)
+    const { keyLength } = getNftSetSpecByName(set)
     const found = await nftables.elements({ table: NFT_TABLE_NAME, set, keyLength, valueLength: 0 })
     await repeatInTimeSlices(found.keys.length / keyLength, (at) => {
       const vip = decodeVipFromSetKey(found.keys, at * keyLength, family)
@@ -137,7 +137,7 @@ async function readCounts(
 async function buildStatistics(
   serviceAt: (key: ServiceKey) => Service | undefined,
   { pending, refused, counted }: RawCounts,
-): Promise<DataplaneStatistics> {
+): Promise<BackendStatisticsByService> {
   const keys = [
     ...new Set([...pending.keys(), ...refused.keys(), ...(counted?.connected.keys() ?? [])]),
   ]

@@ -6,7 +6,7 @@ import { createFileIfAbsent } from '../../../../src/base/files.ts'
 import { silentLog } from '../../../../src/base/log.ts'
 import { MESOS_DEFAULTS } from '../../../../src/discovery/config.ts'
 import { findLocalAgentUrl } from '../../../../src/discovery/mesos/agent/locate.ts'
-import { startMesos } from '../../../../src/discovery/mesos/mesos.ts'
+import { startMesosAgentPolling } from '../../../../src/discovery/mesos/mesos.ts'
 import { VirtualClock } from '../../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../../context.ts'
 import { HOST, openMesos } from '../simulated-mesos.ts'
@@ -31,7 +31,7 @@ test.each([
 test('reports no tasks on a host without an agent, and polls an agent that starts later', async () => {
   const clock = new VirtualClock()
   let url: string | undefined
-  const node = startMesos(testContext(clock), MESOS_DEFAULTS, { find: async () => url })
+  const node = startMesosAgentPolling(testContext(clock), MESOS_DEFAULTS, { find: async () => url })
   await expect.poll(() => node.tasks.snapshot.isComplete).toBe(true)
   expect(node.agentUrl()).toBeUndefined()
   const { mesos, agentUrl } = await openMesos()

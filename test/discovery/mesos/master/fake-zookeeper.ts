@@ -1,6 +1,6 @@
 import { NavstarError } from '../../../../src/base/errors.ts'
 import type {
-  OpenZooKeeperReader,
+  ZooKeeperReaderFactory,
   ZooKeeperReader,
 } from '../../../../src/discovery/mesos/master/zookeeper.ts'
 
@@ -25,7 +25,7 @@ export class FakeZooKeeper {
   readonly attempts: string[] = []
   readings = 0
 
-  readonly open: OpenZooKeeperReader = async ({ server: { host } }, onChange) => {
+  readonly open: ZooKeeperReaderFactory = async ({ server: { host } }, onChange) => {
     this.attempts.push(host)
     if (this.down.has(host)) throw gone(host)
     const ended = new AbortController()

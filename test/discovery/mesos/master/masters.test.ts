@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import { parseMasters } from '../../../../src/discovery/config.ts'
-import { describeMasters } from '../../../../src/discovery/mesos/master/detector.ts'
+import { formatMastersOption } from '../../../../src/discovery/mesos/master/detector.ts'
 
 const zookeeper = (host: string, port = 2181) => ({ host, port })
 
@@ -81,6 +81,6 @@ describe('parseMasters', () => {
     ['/etc/master_list', '/etc/master_list'],
     ['http://a/exhibitor/v1/cluster/list', 'http://a/exhibitor/v1/cluster/list#/mesos'],
   ])('%s is shown without its password', (text, shown) => {
-    expect(describeMasters(parseMasters(text))).toBe(shown)
+    expect(formatMastersOption(parseMasters(text))).toBe(shown)
   })
 })

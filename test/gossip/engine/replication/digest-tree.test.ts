@@ -2,16 +2,16 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
   DIGEST_TREE_FANOUT,
-  DigestTree,
-  isSameDigest,
+  MemberListHashTree,
+  isSameMemberListDigest,
   ZERO_DIGEST,
 } from '../../../../src/gossip/engine/replication/digest-tree.ts'
-import type { MemberListDigest, MemberSyncState } from '../../../../src/gossip/wire/messages.ts'
+import type { MemberListDigest, AntiEntropyMemberSummary } from '../../../../src/gossip/wire/messages.ts'
 import { anyNode } from '../../wire/any-message.ts'
 import { idOf } from '../nodes.ts'
 
 const anyVersion = fc.integer({ min: 0, max: 2 ** 31 - 1 })
-const anyRow: fc.Arbitrary<MemberSyncState> = fc.record({
+const anyRow: fc.Arbitrary<AntiEntropyMemberSummary> = fc.record({
   node: anyNode,
   incarnation: anyVersion,
   isSuspected: fc.boolean(),
@@ -19,14 +19,14 @@ const anyRow: fc.Arbitrary<MemberSyncState> = fc.record({
 })
 const anyRows = fc.uniqueArray(anyRow, { selector: ({ node }) => node, maxLength: 30 })
 
-function treeOf(rows: readonly MemberSyncState[]): DigestTree {
-  const tree = new DigestTree()
+function treeOf(rows: readonly AntiEntropyMemberSummary[]): MemberListHashTree {
+  const tree = new MemberListHashTree()
   for (const row of rows) tree.toggle(row)
   return tree
 }
 
 /** Returns the digests of the 256 leaf ranges. */
-function leavesOf(tree: DigestTree): MemberListDigest[] {
+function leavesOf(tree: MemberListHashTree): MemberListDigest[] {
   return Array.from({ length: DIGEST_TREE_FANOUT }, (_, digit) => tree.below(digit)).flat()
 }
 
@@ -34,10 +34,10 @@ function differences(
   left: readonly MemberListDigest[],
   right: readonly MemberListDigest[],
 ): number[] {
-  return left.flatMap((digest, index) => (isSameDigest(digest, right[index]) ? [] : [index]))
+  return left.flatMap((digest, index) => (isSameMemberListDigest(digest, right[index]) ? [] : [index]))
 }
 
-test.each<[string, (row: MemberSyncState) => Partial<MemberSyncState>]>([
+test.each<[string, (row: AntiEntropyMemberSummary) => Partial<AntiEntropyMemberSummary>]>([
   ['incarnation', ({ incarnation }) => ({ incarnation: incarnation ^ 1 })],
   ['high bits of the incarnation', ({ incarnation }) => ({ incarnation: incarnation + 2 ** 40 })],
   ['accusation', ({ isSuspected }) => ({ isSuspected: !isSuspected })],
@@ -52,7 +52,7 @@ test.each<[string, (row: MemberSyncState) => Partial<MemberSyncState>]>([
       const others = rows.filter(({ node }) => node !== row.node)
       const before = treeOf([...others, row])
       const after = treeOf([{ ...row, ...change(row) }, ...others])
-      expect(isSameDigest(before.root, after.root)).toBe(false)
+      expect(isSameMemberListDigest(before.root, after.root)).toBe(false)
       const range = Number.parseInt(row.node.slice(0, 2), 16)
       expect(differences(before.ranges, after.ranges)).toEqual([range >> 4])
       expect(differences(leavesOf(before), leavesOf(after))).toEqual([range])

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { type OwnRecord, type OwnRecordId, ownRecordIdOf } from '../../../../src/model/record.ts'
+import { type LocalGossipRecord, type LocalGossipRecordId, localGossipRecordIdOf } from '../../../../src/model/record.ts'
 import { Owner, Receiver, summarizeReplica } from '../replication-fixture.ts'
 import { change } from './record-sets.ts'
 
@@ -54,9 +54,9 @@ describe('local records', () => {
     const owner = new Owner('owner').publish({ a: '1', b: '2' })
     const [, record] = change('c', '3')
     if (record === undefined) throw new Error('no record')
-    const id = ownRecordIdOf({ kind: 2, key: 'c' })
+    const id = localGossipRecordIdOf({ kind: 2, key: 'c' })
     const publish = (
-      changes: readonly (readonly [OwnRecordId, OwnRecord | undefined])[],
+      changes: readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[],
       ...openKinds: number[]
     ) => {
       owner.harness.call(() => owner.localRecords.publish(changes, true, new Set(openKinds)))

@@ -4,7 +4,7 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
   chooseHashBucketCountLog2,
-  RecordSet,
+  NodeRecordSet,
 } from '../../../../src/gossip/engine/replication/record-set.ts'
 import { encodeVersionedRecord } from '../../../../src/gossip/wire/codec.ts'
 import type { VersionedRecord } from '../../../../src/gossip/wire/messages.ts'
@@ -35,7 +35,7 @@ const anySteps = fc.array(anyStep, { maxLength: 15 })
 
 /** A record set with a reference model, which maps each key to its latest record. */
 class SetAndModel {
-  readonly set: RecordSet = new RecordSet(nodeOf('owner'))
+  readonly set: NodeRecordSet = new NodeRecordSet(nodeOf('owner'))
   model = new Map<string, VersionedRecord>()
   version = 0
   tombstoneHorizon = 0
@@ -138,7 +138,7 @@ describe('a record set', () => {
 
   test('releases overwritten records even if it is never read', () => {
     class Value extends Uint8Array {}
-    const set = new RecordSet(nodeOf('owner'))
+    const set = new NodeRecordSet(nodeOf('owner'))
     for (let version = 1; version <= 10_000; version++) {
       const record = { ...recordOf('a', version, 'x'), value: new Value(1) }
       set.apply(hashed(record), { tombstoneHorizon: 0, bucketBits: 0 })

@@ -1,8 +1,8 @@
 /** Builders for records and record sets. */
-import { RecordSet, StoredRecord } from '../../../../src/gossip/engine/replication/record-set.ts'
+import { NodeRecordSet, CompactGossipRecord } from '../../../../src/gossip/engine/replication/record-set.ts'
 import type { VersionedRecord } from '../../../../src/gossip/wire/messages.ts'
-import type { OwnRecord, OwnRecordId } from '../../../../src/model/record.ts'
-import { ownRecordIdOf } from '../../../../src/model/record.ts'
+import type { LocalGossipRecord, LocalGossipRecordId } from '../../../../src/model/record.ts'
+import { localGossipRecordIdOf } from '../../../../src/model/record.ts'
 import { nodeOf } from '../nodes.ts'
 
 const EMPTY = new Uint8Array(0)
@@ -20,15 +20,15 @@ export function recordOf(key: string, version: number, value?: string): Versione
 }
 
 /** Builds a change for `publish`, or a deletion if there is no value. */
-export function change(key: string, value?: string): readonly [OwnRecordId, OwnRecord | undefined] {
-  const id = ownRecordIdOf({ kind: 1, key })
+export function change(key: string, value?: string): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
+  const id = localGossipRecordIdOf({ kind: 1, key })
   if (value === undefined) return [id, undefined]
   return [id, { kind: 1, schema: 1, key, value: new Uint8Array(Buffer.from(value)) }]
 }
 
 /** Converts records to their stored form. */
-export function hashed(...records: readonly VersionedRecord[]): StoredRecord[] {
-  return records.map((record) => new StoredRecord(nodeOf('owner'), record))
+export function hashed(...records: readonly VersionedRecord[]): CompactGossipRecord[] {
+  return records.map((record) => new CompactGossipRecord(nodeOf('owner'), record))
 }
 
 /** Builds a set from records in version order. */
@@ -36,14 +36,14 @@ export function setOf(
   records: readonly VersionedRecord[],
   tombstoneHorizon = 0,
   bucketBits = 0,
-): RecordSet {
-  const set = new RecordSet(nodeOf('owner'))
+): NodeRecordSet {
+  const set = new NodeRecordSet(nodeOf('owner'))
   set.apply(hashed(...records), { tombstoneHorizon, bucketBits })
   return set
 }
 
 /** Returns the contents of a set by id, for comparisons. */
-export function contentsOf(set: RecordSet): readonly unknown[] {
+export function contentsOf(set: NodeRecordSet): readonly unknown[] {
   return [...set.entries()]
     .map((stored) => ({ id: stored.id, record: stored.unpack() }))
     .sort((left, right) => (left.id < right.id ? -1 : 1))

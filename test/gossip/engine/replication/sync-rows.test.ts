@@ -1,23 +1,23 @@
 import { describe, expect, test } from 'vitest'
-import { compareMemberSyncStates } from '../../../../src/gossip/engine/replication/anti-entropy.ts'
-import { Membership } from '../../../../src/gossip/engine/swim/members.ts'
-import type { MemberSyncState } from '../../../../src/gossip/wire/messages.ts'
+import { compareMemberListWithPeer } from '../../../../src/gossip/engine/replication/anti-entropy.ts'
+import { MemberList } from '../../../../src/gossip/engine/swim/members.ts'
+import type { AntiEntropyMemberSummary } from '../../../../src/gossip/wire/messages.ts'
 import { announce, nodeOf, signerOf, suspect } from '../nodes.ts'
 
 const A = nodeOf('a')
 
 /** Returns the messages for a peer with the given row of `a`. */
 function said(
-  own: Partial<MemberSyncState>,
-  their: Partial<MemberSyncState> | undefined,
+  own: Partial<AntiEntropyMemberSummary>,
+  their: Partial<AntiEntropyMemberSummary> | undefined,
 ): Record<string, unknown> {
-  const membership = new Membership(() => undefined, 4)
+  const membership = new MemberList(() => undefined, 4)
   const { incarnation = 2, isSuspected = false, storedVersion = 5 } = own
   membership.announce(announce(signerOf('a'), { incarnation }))
   if (isSuspected) membership.suspect(suspect(signerOf('b'), A, incarnation), 0)
   membership.setStoredVersion(A, storedVersion)
   const row = { node: A, incarnation: 2, isSuspected: false, storedVersion: 5, ...their }
-  const { messages, missing } = compareMemberSyncStates(membership, {
+  const { messages, missing } = compareMemberListWithPeer(membership, {
     nodes: [A],
     unknownNodes: [],
     peerRows: new Map(their === undefined ? [] : [[A, row]]),
@@ -101,7 +101,7 @@ describe('a comparison of rows', () => {
   })
 
   test('requests unknown nodes, and their records if they have any', () => {
-    const membership = new Membership(() => undefined, 4)
+    const membership = new MemberList(() => undefined, 4)
     const row = { incarnation: 1, isSuspected: false }
     const [b, c] = [nodeOf('b'), nodeOf('c')]
     const peerRows = new Map([
@@ -109,7 +109,7 @@ describe('a comparison of rows', () => {
       [c, { ...row, node: c, storedVersion: 0 }],
     ])
     expect(
-      compareMemberSyncStates(membership, { nodes: [], unknownNodes: [b, c], peerRows }),
+      compareMemberListWithPeer(membership, { nodes: [], unknownNodes: [b, c], peerRows }),
     ).toEqual({
       messages: [{ kind: 'want-members', nodes: [b, c] }],
       missing: [{ node: b, version: 3 }],

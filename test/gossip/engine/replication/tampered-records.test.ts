@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { RecordDelta, SignedRecordSetDigest } from '../../../../src/gossip/wire/messages.ts'
+import type { NodeRecordsDelta, SignedRecordSetDigest } from '../../../../src/gossip/wire/messages.ts'
 import { signerOf } from '../nodes.ts'
 import {
   ownerOf,
@@ -16,7 +16,7 @@ describe('records', () => {
       signerOf('owner').sign<SignedRecordSetDigest>({ ...signedDigest, ...fields })
     const lies: readonly {
       readonly when: string
-      readonly alter: (delta: RecordDelta) => RecordDelta
+      readonly alter: (delta: NodeRecordsDelta) => NodeRecordsDelta
       readonly reason: string
     }[] = [
       {

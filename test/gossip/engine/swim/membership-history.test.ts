@@ -1,8 +1,8 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { createSeededRandom } from '../../../../src/base/random.ts'
-import { DigestTree } from '../../../../src/gossip/engine/replication/digest-tree.ts'
-import { Membership } from '../../../../src/gossip/engine/swim/members.ts'
+import { MemberListHashTree } from '../../../../src/gossip/engine/replication/digest-tree.ts'
+import { MemberList } from '../../../../src/gossip/engine/swim/members.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import { announce, nodeOf, signerOf, suspect } from '../nodes.ts'
 
@@ -30,7 +30,7 @@ const anyStep = fc.record({
 
 /** Applies an operation as the engine would: a message only if it is new. */
 function take(
-  membership: Membership,
+  membership: MemberList,
   step: typeof anyStep extends fc.Arbitrary<infer S> ? S : never,
 ): void {
   const node = nodeOf(step.name)
@@ -59,9 +59,9 @@ function take(
 test('digests, counts and random selection stay consistent after any operations', () => {
   fc.assert(
     fc.property(fc.array(anyStep, { maxLength: 60 }), (steps) => {
-      const membership = new Membership(() => undefined, 4)
+      const membership = new MemberList(() => undefined, 4)
       for (const step of steps) take(membership, step)
-      const tree = new DigestTree()
+      const tree = new MemberListHashTree()
       for (const node of membership.nodes()) {
         const row = membership.rowOf(node)
         if (row !== undefined) tree.toggle(row)
@@ -84,7 +84,7 @@ test('digests, counts and random selection stay consistent after any operations'
 test('the incarnation of a member never decreases, and is higher after it was forgotten', () => {
   fc.assert(
     fc.property(fc.array(anyStep, { maxLength: 60 }), (steps) => {
-      const membership = new Membership(() => undefined, 4)
+      const membership = new MemberList(() => undefined, 4)
       const highest = new Map<NodeId, number>()
       for (const step of steps) {
         const node = nodeOf(step.name)

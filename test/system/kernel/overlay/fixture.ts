@@ -6,7 +6,7 @@ import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
 import { Scope } from '../../../../src/base/scope.ts'
 import { findCgroupRoot } from '../../../../src/kernel/procfs.ts'
-import { type OverlayPolicy, startOverlayPolicy } from '../../../../src/overlay/policy/policy.ts'
+import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from '../../../../src/overlay/policy/policy.ts'
 import { requireFeature } from '../../../feature.ts'
 import { required } from '../../conformance/open-dataplane.ts'
 import type { Destination, Visit } from '../../conformance/traffic.ts'
@@ -32,7 +32,7 @@ export interface Way extends Omit<Destination, 'address' | 'port'> {
 /** A host's input tables and its running policy reconciler. */
 export interface FixtureHost {
   readonly tables: HostTables
-  readonly policy: OverlayPolicy
+  readonly policy: OverlayPolicyEnforcer
   readonly scope: Scope
 }
 
@@ -84,7 +84,7 @@ export class PolicyFixture {
       log: silentLog,
       scope,
     }
-    const policy = await startOverlayPolicy(context, tables.inputs, namespace)
+    const policy = await startOverlayPolicyEnforcer(context, tables.inputs, namespace)
     this.#hosts.set(host, { tables, policy, scope })
     await policy.applied()
   }

@@ -10,8 +10,8 @@ import { deriveVtepMac } from '../../../../src/model/mac.ts'
 import type { Network, NetworkName } from '../../../../src/model/network.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import type { Port, Protocol } from '../../../../src/model/port.ts'
-import type { Peer } from '../../../../src/overlay/peers/peer.ts'
-import type { NetworkPolicyInputs } from '../../../../src/overlay/policy/model.ts'
+import type { OverlayPeer } from '../../../../src/overlay/peers/peer.ts'
+import type { NetworkPolicySourceTables } from '../../../../src/overlay/policy/model.ts'
 import { cidr, peerOf, tableOfBlocks, tableOfNetworks } from '../../../overlay/cluster.ts'
 import {
   attachedAt,
@@ -27,13 +27,13 @@ import {
 /** The policy inputs of one host. All tables are complete. */
 export class HostTables {
   readonly host: FixtureHostName
-  readonly inputs: NetworkPolicyInputs
+  readonly inputs: NetworkPolicySourceTables
 
   constructor(host: FixtureHostName) {
     this.host = host
     const networks = tableOfNetworks(NETWORKS.map(networkNamed))
     const blocks = tableOfBlocks(NETWORKS.map((network) => blockOn(host, network)))
-    const peers = new Table<NodeId, Peer>()
+    const peers = new Table<NodeId, OverlayPeer>()
     const attachments = new Table<AttachmentKey, Attachment>()
     const other = peerOf(host === 'h1' ? 2 : 1, NETWORKS.map(networkNamed))
     peers.replace(new Map([[other.node, other]]))

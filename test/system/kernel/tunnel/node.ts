@@ -18,7 +18,7 @@ import type {
 } from '../../../../src/model/network.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import type { VtepRanges } from '../../../../src/overlay/config.ts'
-import type { Peer } from '../../../../src/overlay/peers/peer.ts'
+import type { OverlayPeer } from '../../../../src/overlay/peers/peer.ts'
 import { startVxlan, type VxlanTunnels } from '../../../../src/overlay/vxlan/vxlan.ts'
 import { cidr, networkOf, tableOfBlocks, tableOfNetworks } from '../../../overlay/cluster.ts'
 
@@ -41,7 +41,7 @@ export interface TestNode {
   readonly networks: Table<NetworkName, Network>
   readonly blocks: Table<SubnetKey, NodeSubnet>
   readonly vteps: Table<NodeId, Vtep>
-  readonly peers: Table<NodeId, Peer>
+  readonly peers: Table<NodeId, OverlayPeer>
   readonly tunnel: VxlanTunnels
   readonly registry: Registry
   /** Changes the underlay address that the node reports. */
@@ -54,7 +54,7 @@ export interface TestNode {
 /** The networks and peers with which a node starts. */
 export interface Cluster {
   readonly networks: readonly Network[]
-  readonly peers: readonly Peer[]
+  readonly peers: readonly OverlayPeer[]
   /** False leaves the peer table incomplete. */
   readonly isComplete?: boolean
 }
@@ -62,7 +62,7 @@ export interface Cluster {
 /** Starts the VXLAN reconciler in a namespace. */
 export async function startNode(
   namespacePath: string,
-  self: Peer,
+  self: OverlayPeer,
   { networks, peers, isComplete = true }: Cluster,
 ): Promise<TestNode> {
   const scope = new Scope((error) => {
@@ -72,7 +72,7 @@ export async function startNode(
     networks: tableOfNetworks(networks),
     blocks: tableOfBlocks(self.blocks),
     vteps: new Table<NodeId, Vtep>(),
-    peers: new Table<NodeId, Peer>(),
+    peers: new Table<NodeId, OverlayPeer>(),
   }
   const { address, address6, mac } = self
   tables.vteps.update([[self.node, { address, ...(address6 && { address6 }), mac }]])

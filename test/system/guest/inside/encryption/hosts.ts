@@ -11,10 +11,10 @@ import { Table } from '../../../../../src/base/table.ts'
 import {
   createClusterKey,
   createKeyRingSnapshot,
-  deriveSecrets,
+  createKeyDerivationHandles,
 } from '../../../../../src/gossip/identity/keyring.ts'
 import { openNamespace } from '../../../../../src/kernel/namespace.ts'
-import type { ClusterSecret, Member, NodeId } from '../../../../../src/model/node.ts'
+import type { ClusterKeyDerivationHandle, Member, NodeId } from '../../../../../src/model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
@@ -45,7 +45,7 @@ export class EncryptedHosts {
   readonly #records = new Table<ClusterRecordId, ClusterRecord>()
   readonly #members = new Table<NodeId, Member>()
   readonly #secrets = new Map(
-    NUMBERS.map((number) => [number, new Table<string, ClusterSecret>()] as const),
+    NUMBERS.map((number) => [number, new Table<string, ClusterKeyDerivationHandle>()] as const),
   )
   readonly #running = new Map<
     HostNumber,
@@ -85,7 +85,7 @@ export class EncryptedHosts {
   setKeys(number: HostNumber, { all, used }: { all: readonly number[]; used: number }): void {
     const keys = all.map((byte) => createClusterKey(Buffer.alloc(32, byte)))
     const sending = createClusterKey(Buffer.alloc(32, used))
-    this.#secrets.get(number)?.replace(deriveSecrets(createKeyRingSnapshot(keys, sending)))
+    this.#secrets.get(number)?.replace(createKeyDerivationHandles(createKeyRingSnapshot(keys, sending)))
   }
 
   /** Starts a host's IPsec subsystem. */
