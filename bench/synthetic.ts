@@ -1,5 +1,8 @@
 /** Generates deterministic VIPs and backends. */
-import { decodeBackendsFromGossipRecord, encodeBackendsAsGossipRecord } from '../src/l4lb/backends/codec.ts'
+import {
+  decodeBackendsFromGossipRecord,
+  encodeBackendsAsGossipRecord,
+} from '../src/l4lb/backends/codec.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../src/model/backend.ts'
 import { type Cidr, parseCidr } from '../src/model/cidr.ts'
 import { type Ip, ipFromBigint } from '../src/model/ip.ts'
@@ -52,12 +55,19 @@ export function syntheticRecords(
   backends: readonly number[],
   weight = 1,
 ): readonly BackendRecord[] {
-  return decodeBackendsFromGossipRecord({ ...syntheticSet(vip, backends, weight), node: NODE_ID }).backends
+  return decodeBackendsFromGossipRecord({ ...syntheticSet(vip, backends, weight), node: NODE_ID })
+    .backends
 }
 
 /** Returns the same backends as the gossip record that their node would publish. */
-export function syntheticSet(vip: number, backends: readonly number[], weight = 1): LocalGossipRecord {
-  const { record } = encodeBackendsAsGossipRecord(backends.map((each) => statedRecord(vip, each, weight)))
+export function syntheticSet(
+  vip: number,
+  backends: readonly number[],
+  weight = 1,
+): LocalGossipRecord {
+  const { record } = encodeBackendsAsGossipRecord(
+    backends.map((each) => statedRecord(vip, each, weight)),
+  )
   if (record === undefined) throw new Error('a VIP without backends has no record')
   return record
 }

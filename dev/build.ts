@@ -3,7 +3,12 @@ import { existsSync, globSync, readFileSync, statSync } from 'node:fs'
 import { rename, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { generateTypeDef } from '@napi-rs/cli'
-import { NATIVE_ADDON_PATH, CNI_PLUGIN_PATH, DNS_SERVER_PATH, UI_DIRECTORY } from '../src/base/paths.ts'
+import {
+  CNI_PLUGIN_PATH,
+  DNS_SERVER_PATH,
+  NATIVE_ADDON_PATH,
+  UI_DIRECTORY,
+} from '../src/base/paths.ts'
 import type { Step } from './steps.ts'
 
 /** All cargo commands use these flags, so that they share their compiled crates. */

@@ -1,11 +1,11 @@
 /** Generates navstar(8) from the command definitions. **Source:** groff_man(7) */
 import { type CliCommand, type CliFlag, CONFIG_FLAGS } from '../src/cli/command.ts'
 import {
+  CLI_HELP_TAGLINE,
   EXIT_CODES_HELP,
+  formatCommandSynopsis,
   formatFlag,
   formatFlagHelp,
-  formatCommandSynopsis,
-  CLI_HELP_TAGLINE,
 } from '../src/cli/commands.ts'
 import { READ_ONLY_COMMAND_FLAGS } from '../src/cli/watch.ts'
 import { DEFAULT_CONFIG_PATH } from '../src/config/load.ts'

@@ -35,7 +35,9 @@ interface Named {
   name: string
 }
 
-type NetworkFields = { [Field in Exclude<keyof NetworkDefinitionJson, 'name'>]?: NetworkDefinitionJson[Field] | null }
+type NetworkFields = {
+  [Field in Exclude<keyof NetworkDefinitionJson, 'name'>]?: NetworkDefinitionJson[Field] | null
+}
 
 /**
  * Keyed like `Resources`. Each operation has either a JSON `answer` or another `media` type, and

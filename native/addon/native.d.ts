@@ -24,17 +24,20 @@ export declare class BpfMap {
    */
   delete(keys: Uint8Array): Promise<Array<number>>
   /**
-   * Reads all entries and stores them as the baseline for [`BpfMap::audit`]. The result is
-   * complete only if the map is not modified during the dump.
+   * Reads all entries of the map. They are also remembered as its expected content, with which
+   * [`BpfMap::audit`] compares it later. The result is complete only if the map is not modified
+   * during the dump.
    *
    * Rejects with code `BPF_MAP` or `BPF_CLOSED`.
    */
   dump(): Promise<BpfEntries>
   /**
-   * Checks the map for external changes. Resolves with true if it matches the last dump plus the
-   * successful writes through this handle, and with false if it differs or was never dumped. All
-   * other operations take priority. In a large, sparse map, an added entry may take up to 16
-   * audits to detect.
+   * Checks whether another program has changed the map. The expected content is the last dump
+   * plus the successful writes through this handle. Resolves with true if the map has that
+   * content, and with false if it differs or was never dumped.
+   *
+   * The check runs only while no other BPF operation is queued. In a large, sparse map, it may
+   * take up to 16 checks to detect an added entry.
    *
    * Rejects with code `BPF_MAP` or `BPF_CLOSED`.
    */
@@ -54,20 +57,23 @@ export declare class BpfObject {
    */
   static load(options: BpfLoadOptions): Promise<BpfObject>
   /**
-   * Returns a new handle to one of the object's maps, with its own audit baseline. If the map
-   * does not exist, every operation on the handle rejects with code `BPF_CLOSED`.
+   * Returns a new handle to one of this BPF object's maps. Each handle separately tracks the
+   * content that it expects, for `BpfMap.audit`. If the map does not exist, every operation on
+   * the handle rejects with code `BPF_CLOSED`.
    */
   map(name: string): BpfMap
   /**
-   * Attaches a program to a cgroup and pins the link. An existing pinned link is adopted if its
-   * program, maps, constants and cgroup are the same. Otherwise it is replaced without a gap.
+   * Attaches a program to a cgroup and pins the resulting BPF link. If a link is already pinned
+   * with the same program, maps, constants and cgroup, it is kept. Otherwise it is replaced, and
+   * a program stays attached throughout.
    *
    * Rejects with code `BPF_UNKNOWN`, `BPF_ATTACH`, `BPF_PIN` or `BPF_FACTS`. The previous
    * program then stays attached.
    */
   attachCgroup(options: BpfAttachOptions): Promise<undefined>
   /**
-   * True if the pinned link already runs this program, so that `attachCgroup` would adopt it.
+   * True if the pinned BPF link already attaches an identical program to this cgroup, so that
+   * `attachCgroup` would change nothing.
    *
    * Rejects with code `BPF_UNKNOWN`, `BPF_ATTACH`, `BPF_PIN` or `BPF_FACTS`.
    */
@@ -78,8 +84,9 @@ export declare class BpfObject {
    */
   close(): void
   /**
-   * Pins a program that is attached without a BPF link, and resolves with its kernel id. An
-   * existing pin is kept if its instructions, maps and constants are the same.
+   * Pins a program in the BPF file system, so that it can be attached as a tc filter, and
+   * resolves with its kernel id. A program that is already pinned there is kept if it has the
+   * same instructions, maps and constants.
    *
    * Rejects with code `BPF_UNKNOWN`, `BPF_PIN` or `BPF_FACTS`.
    */
@@ -131,8 +138,9 @@ export declare class NetworkNamespace {
    */
   ipvsServices(): Promise<Array<string>>
   /**
-   * Lists the destinations of the IPVS services in one JSON chunk that `ipvsServices` returned.
-   * A deleted service has an empty list. Rejects with the same codes as `ipvsServices`.
+   * Lists the destinations (real servers) of several IPVS services. The services are given as
+   * one of the JSON strings that `ipvsServices` returned. A service that has since been deleted
+   * has an empty list. Rejects with the same codes as `ipvsServices`.
    */
   ipvsDestinations(services: string): Promise<string>
   /**
@@ -154,8 +162,9 @@ export declare class NetworkNamespace {
   /** Lists navstar's tc BPF programs on the given interfaces. Deleted interfaces are skipped. */
   linkPrograms(linkIndexes: Array<number>): Promise<string>
   /**
-   * Attaches programs to links, atomically replacing navstar's previous program on each.
-   * Third-party programs are not affected. Resolves with the failed attachments.
+   * Attaches BPF programs to network interfaces as tc filters. Each atomically replaces
+   * navstar's previous program on the same hook, and filters of other software are not affected.
+   * Resolves with the attachments that failed.
    */
   attachToLinks(attachments: string): Promise<Array<Refusal>>
   /** Detaches navstar's tc BPF programs from the given interfaces. Resolves with the failures. */
@@ -187,17 +196,18 @@ export declare class NetworkNamespace {
    */
   nftElements(table: string, set: string, keyLength: number, valueLength: number): Promise<NftElements>
   /**
-   * Applies all operations in one atomic transaction and resolves with the failed ones.
-   * `operations` is JSON without element data. `elements` holds two packed buffers, keys and
-   * values, for each operation that adds or deletes elements.
+   * Applies a list of nftables operations in one atomic transaction, and resolves with those
+   * that the kernel rejected. `operations` is the list as JSON. Set elements are passed
+   * separately: for each operation that adds or deletes elements, `elements` holds one buffer of
+   * keys and one of values.
    *
    * Rejects with code `INVALID_ARGUMENT` before sending anything. After `NETLINK_OVERRUN` or
    * `NETLINK_TIMED_OUT` it is unknown whether the transaction was committed.
    */
   nftTransaction(operations: string, elements: Array<Uint8Array>): Promise<Array<Refusal>>
   /**
-   * Calls `callback` every `intervalMs` while any sysctl in `wanted` exists with a different
-   * value.
+   * Checks the sysctls in `wanted` every `intervalMs`, and calls `callback` if any of them
+   * differs from its wanted value. Sysctls that this kernel lacks are ignored.
    */
   pollSettings(wanted: Record<string, string>, intervalMs: number, callback: () => void): Promise<Poll>
   /** Calls `callback` every `intervalMs` while the given element is present in its nf_tables set. */
@@ -236,8 +246,9 @@ export declare class NetworkNamespace {
   /** Writes one sysctl below `/proc/sys/net`. */
   sysctlWrite(name: string, value: string): Promise<undefined>
   /**
-   * Calls `callback`, which must not throw, for each external change. Reads that are issued
-   * after `watch()` returns run after the subscription is active, so no change is missed.
+   * Calls `callback`, which must not throw, whenever the kernel or another process changes a
+   * watched object. The subscription is active before any later read on this namespace runs, so
+   * a caller that watches first and then reads misses no change.
    *
    * Throws with code `NAMESPACE_…` or `WATCH_SYSTEM`.
    */
@@ -304,7 +315,7 @@ export declare function bpfFeatures(): Promise<Array<string>>
  */
 export declare function bpfLinkState(pin: string): Promise<BpfLinkState | undefined | null>
 
-/** The state of a pinned BPF link. */
+/** Describes a pinned BPF link, the kernel object that keeps a program attached to a cgroup. */
 export interface BpfLinkState {
   /** False if the cgroup that the BPF link was attached to has been removed. */
   isAttached: boolean
@@ -329,7 +340,20 @@ export interface BpfLoadOptions {
   leftOut?: Array<string>
 }
 
-/** The result of `destroySockets`. */
+/**
+ * The argument of `destroySockets`: the sockets to abort or reconnect, and the cgroup in whose
+ * network namespaces to look for them.
+ */
+export interface DestroyedSocketCounts {
+  /** A cgroup2 directory. The network namespaces of its processes are searched. */
+  cgroup: string
+  /** The transport protocol of all sockets in `targets`. */
+  protocol: 'tcp' | 'udp'
+  /** The sockets to terminate or reconnect. */
+  targets: Array<SocketTarget>
+}
+
+/** The numbers of sockets that `destroySockets` has reconnected and destroyed. */
 export interface DestroyedSockets {
   /** The number of sockets that were reconnected to a new address. */
   reconnected: number
@@ -338,16 +362,20 @@ export interface DestroyedSockets {
 }
 
 /**
- * Destroys matching sockets in every network namespace that has a process in the cgroup. Their
- * owners get `ECONNABORTED`. A target with `anew` is reconnected instead, unless its owning
- * process cannot be found.
+ * Aborts the given sockets, like `ss --kill`, in every network namespace that has a process in the
+ * cgroup. The processes that own them get `ECONNABORTED`. If a target specifies a new peer
+ * (`anew`), its socket is reconnected to that peer instead, provided that the owning process can
+ * be found.
  *
  * Rejects with code `INVALID_ARGUMENT`, `SOCK_DIAG_NOT_SUPPORTED`, `SOCK_DIAG_GROUP`, `NETLINK_…`
  * or `NAMESPACE_…`. Some sockets may already have been destroyed by then.
  */
-export declare function destroySockets(request: SocketDestruction): Promise<DestroyedSockets>
+export declare function destroySockets(request: DestroyedSocketCounts): Promise<DestroyedSockets>
 
-/** A change to the kernel's network state that was not made through this `NetworkNamespace`. */
+/**
+ * A notification that the kernel or another process has changed a network object, such as a route.
+ * Changes made through this `NetworkNamespace` are filtered out.
+ */
 export interface KernelEvent {
   /**
    * The kind of object that changed. The special value `overflow` means that events were lost:
@@ -355,8 +383,10 @@ export interface KernelEvent {
    */
   kind: 'link' | 'filter' | 'address' | 'route' | 'rule' | 'neighbour' | 'nftables' | 'chains' | 'overflow'
   /**
-   * Identifies the object: a link's name, a filter's link index, `address/length`, a route's
-   * destination, a rule's `priority table`, a neighbour's `link address mac`, or a table's name.
+   * Identifies the object that changed. The format depends on its kind: the name of an interface
+   * or nftables table, the interface index of a tc filter, `address/length` for an IP address,
+   * the destination of a route, `priority table` for a routing rule, or `ifindex address mac`
+   * for a neighbour.
    */
   subject: string
   /**
@@ -366,13 +396,19 @@ export interface KernelEvent {
   isRemoval: boolean
 }
 
-/** The elements of a set, packed into buffers in no particular order. */
+/** The elements of an nftables set, packed into buffers in no particular order. */
 export interface NftElements {
-  /** The concatenated keys. An interval set has a pair of keys per element. */
+  /**
+   * The keys of all set elements, concatenated. In an interval set, each element consists of its
+   * first and last key.
+   */
   keys: Uint8Array
   /** The concatenated values of a map. Empty for a plain set. */
   values: Uint8Array
-  /** How often rules added or refreshed each element. Only dynamic sets have these counters. */
+  /**
+   * For each set element, the number of times that a rule has added it or restarted its timeout.
+   * Only dynamic sets, which rules fill while processing packets, have these counters.
+   */
   counts?: Float64Array
 }
 
@@ -391,7 +427,7 @@ export interface Refusal {
   message?: string
 }
 
-/** Identifies one element of a plain nf_tables set. */
+/** Identifies one element of an nftables set by table, set name and key. */
 export interface SetElement {
   /** The name of an `inet` table. */
   table: string
@@ -401,17 +437,7 @@ export interface SetElement {
   key: Uint8Array
 }
 
-/** The argument of `destroySockets`. */
-export interface SocketDestruction {
-  /** A cgroup2 directory. The network namespaces of its processes are searched. */
-  cgroup: string
-  /** The transport protocol of all sockets in `targets`. */
-  protocol: 'tcp' | 'udp'
-  /** The sockets to terminate or reconnect. */
-  targets: Array<SocketTarget>
-}
-
-/** An address and port. */
+/** The remote address and port of a connected socket. */
 export interface SocketPeer {
   /** An IPv4 or IPv6 address, e.g. `10.0.0.1`. */
   address: string

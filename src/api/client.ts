@@ -44,8 +44,13 @@ interface RequestOptions {
  * @returns undefined if this user cannot open the socket, or if it belongs to a different daemon
  * @throws as {@link fetchApi}
  */
-export async function findDaemonUnixSocket(address: string): Promise<DaemonAccessResponse | undefined> {
-  const { runId, socketPath } = await fetchApi<DaemonAccessResponse>(address, SOCKET_LOOKUP_API_PATH)
+export async function findDaemonUnixSocket(
+  address: string,
+): Promise<DaemonAccessResponse | undefined> {
+  const { runId, socketPath } = await fetchApi<DaemonAccessResponse>(
+    address,
+    SOCKET_LOOKUP_API_PATH,
+  )
   const response = fetchApi<DaemonAccessResponse>(address, SOCKET_LOOKUP_API_PATH, { socketPath })
   const access = await response.catch(() => undefined)
   return access?.runId === runId ? access : undefined

@@ -11,10 +11,10 @@ const ROOT = join(import.meta.dirname, IS_PACKAGED ? '..' : '../..')
 
 /** The native Node.js addon. */
 export const NATIVE_ADDON_PATH: string = join(
-    ROOT,
-    IS_PACKAGED ? 'lib' : 'native/addon',
-    'navstar.node',
-  )
+  ROOT,
+  IS_PACKAGED ? 'lib' : 'native/addon',
+  'navstar.node',
+)
 
 /** The `navstar-dns` executable. */
 export const DNS_SERVER_PATH: string = join(ROOT, IS_PACKAGED ? 'bin' : 'native/dns', 'navstar-dns')

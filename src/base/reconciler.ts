@@ -369,6 +369,7 @@ export class Reconciler<Operation> {
     const pauseMs = Math.min(audit.maxIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
     this.#wasAuditRare = target.isAuditRare === true
     const periodMs = this.#wasAuditRare ? audit.maxIntervalMs : audit.minIntervalMs
-    this.#nextAuditMs = pauseMs < periodMs ? nextAlignedTimeMs(clock, periodMs) : clock.nowMs() + pauseMs
+    this.#nextAuditMs =
+      pauseMs < periodMs ? nextAlignedTimeMs(clock, periodMs) : clock.nowMs() + pauseMs
   }
 }

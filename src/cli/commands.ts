@@ -102,7 +102,7 @@ async function run(argv: readonly string[]): Promise<number> {
 
 /** The one-line description of navstar in `--help` and in the man page. */
 export const CLI_HELP_TAGLINE =
-    'navstar gives the tasks of a Mesos cluster virtual IPs and DNS records, on every node.'
+  'navstar gives the tasks of a Mesos cluster virtual IPs and DNS records, on every node.'
 
 export const EXIT_CODES_HELP =
   'Exit codes: 0 success, 1 failure, 64 invalid usage or configuration. navstar check has its own.'

@@ -6,12 +6,12 @@ import type { CliCommand, CliFlag } from './command.ts'
 
 /** The script generator for each supported shell. */
 export const SHELL_COMPLETION_GENERATORS: Readonly<
-    Record<string, (commands: readonly CliCommand[]) => string>
-  > = {
-    bash: bashScript,
-    zsh: zshScript,
-    fish: fishScript,
-  }
+  Record<string, (commands: readonly CliCommand[]) => string>
+> = {
+  bash: bashScript,
+  zsh: zshScript,
+  fish: fishScript,
+}
 
 /**
  * Creates the `navstar completion` command. The function that loads all CLI commands is a

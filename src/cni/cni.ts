@@ -35,7 +35,9 @@ export async function startCni(
   await server.processDeferredDels()
   scope.own(await listenForCniRequests(socketPath, (line) => server.handleLine(line)))
   if (dockerSocketPath !== undefined) {
-    scope.own(await startDockerIpamDriver(log.child('docker'), dockerSocketPath, { addresses, blocks }))
+    scope.own(
+      await startDockerIpamDriver(log.child('docker'), dockerSocketPath, { addresses, blocks }),
+    )
   }
 }
 
@@ -56,8 +58,7 @@ export interface CniPluginDirectories {
  * Specifies where to install the `navstar-cni` plugin, and for which overlay networks to write CNI
  * configuration files.
  */
-export interface CniPluginInstallOptions
-  extends CniPluginDirectories {
+export interface CniPluginInstallOptions extends CniPluginDirectories {
   /**
    * The absolute path of the `navstar-cni` executable. The installer creates a symlink to it, so
    * that upgrading navstar also upgrades the plugin.

@@ -213,9 +213,7 @@ export interface EffectiveOptionValue {
 }
 
 /** Lists every option that is set or has a default, in the order of `--help`. */
-export function listEffectiveOptionValues(
-  sources: ConfigSources,
-): readonly EffectiveOptionValue[] {
+export function listEffectiveOptionValues(sources: ConfigSources): readonly EffectiveOptionValue[] {
   const settings = collectRawOptionValues(sources, [])
   return ALL_OPTIONS.flatMap((option) => {
     const { name, defaultText } = option

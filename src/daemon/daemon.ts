@@ -10,7 +10,11 @@ import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { Context } from '../base/context.ts'
 import { StateFileWriter } from '../base/state-dir.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
-import { type RunningServiceDiscovery, type LocalMesosAgent, startDiscovery } from '../discovery/discovery.ts'
+import {
+  type LocalMesosAgent,
+  type RunningServiceDiscovery,
+  startDiscovery,
+} from '../discovery/discovery.ts'
 import { type DnsComponent, publishDnsRecords, startDns } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
@@ -98,7 +102,15 @@ async function openContext(process: ProcessContext, stateDirectory: string): Pro
   await lockStateDirectory(process, stateDirectory)
   const registry = new Registry()
   registerProcessStatistics(registry, clock.wallMs())
-  return { clock, random, log, scope, registry, stateDirectory, state: new StateFileWriter(process) }
+  return {
+    clock,
+    random,
+    log,
+    scope,
+    registry,
+    stateDirectory,
+    state: new StateFileWriter(process),
+  }
 }
 
 /** Selects the dataplane (eBPF, nftables or IPVS) and logs the reason for the choice. */

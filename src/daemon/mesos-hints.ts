@@ -6,7 +6,11 @@
  * Duplicate hints are harmless, and a lost hint only delays the update until the next regular poll.
  */
 import type { Context } from '../base/context.ts'
-import { type RunningServiceDiscovery, indexNodesByAgent, type LocalMesosAgent } from '../discovery/discovery.ts'
+import {
+  indexNodesByAgent,
+  type LocalMesosAgent,
+  type RunningServiceDiscovery,
+} from '../discovery/discovery.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 
 /** The poller of the local Mesos agent, and the Mesos master's event stream. */

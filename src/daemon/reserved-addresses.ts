@@ -15,8 +15,8 @@ import {
   indexReservedRangesByCidr,
   parseAddressAsReservedRange,
   type ReservedAddressRangeTable,
-  readHostReservedRanges,
   readAddressesForbiddenForVips,
+  readHostReservedRanges,
   toReservedSingleAddressRange,
 } from '../l4lb/l4lb.ts'
 import type { ReservedRange } from '../model/cidr.ts'
@@ -113,7 +113,9 @@ function clusterRanges(sources: ClusterSources): readonly ReservedRange[] {
     ...(networks ? tunnels.map((cidr) => ({ name: 'the tunnels between nodes', cidr })) : []),
     ...resolvers.flatMap((text) => parseAddressAsReservedRange('a resolver', text)),
     ...listServers(sources).flatMap(({ name, host }) => parseAddressAsReservedRange(name, host)),
-    ...members.map(({ endpoint: { address } }) => toReservedSingleAddressRange(`node ${address}`, address)),
+    ...members.map(({ endpoint: { address } }) =>
+      toReservedSingleAddressRange(`node ${address}`, address),
+    ),
   ]
 }
 

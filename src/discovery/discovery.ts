@@ -87,7 +87,8 @@ export async function startDiscovery(
     for (const listener of listeners) listener(event)
   })
   discoveryMetrics(ctx.registry, { mesos, masters, clock: ctx.clock })
-  const onAgentEvent: RunningServiceDiscovery['onAgentEvent'] = (listener) => void listeners.push(listener)
+  const onAgentEvent: RunningServiceDiscovery['onAgentEvent'] = (listener) =>
+    void listeners.push(listener)
   return { tasks, mesos, docker, services, nodeIp, masters, onAgentEvent }
 }
 

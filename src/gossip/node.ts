@@ -11,7 +11,12 @@ import type { Table } from '../base/table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { ClusterKeyDerivationHandle, Member, NodeId } from '../model/node.ts'
-import type { ClusterRecord, ClusterRecordId, LocalGossipRecord, LocalGossipRecordId } from '../model/record.ts'
+import type {
+  ClusterRecord,
+  ClusterRecordId,
+  LocalGossipRecord,
+  LocalGossipRecordId,
+} from '../model/record.ts'
 import type { GossipOptions } from './config.ts'
 import type { GossipEngineEffect, GossipEngineEvent } from './engine/effects.ts'
 import { GossipEngine } from './engine/engine.ts'
@@ -394,7 +399,9 @@ function publishSources(
   runner: GossipEngineRunner,
   scope: Scope,
 ): void {
-  const publish = (changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>): void => {
+  const publish = (
+    changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>,
+  ): void => {
     const open = sources.filter(({ records }) => !records.snapshot.isComplete)
     const openKinds = new Set(open.flatMap(({ kinds }) => kinds))
     runner.handle({ kind: 'publish', changes, isComplete: true, openKinds })

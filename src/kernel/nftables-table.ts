@@ -9,11 +9,11 @@
 import { ExternalTableCache, type ExternalTableRow } from '../base/entry-cache.ts'
 import { toCanonicalJson } from '../base/table.ts'
 import {
+  computeSetKeySizeBytes,
   type NftablesApi,
   type NftOperation,
   type NftSetSpec,
   type NftTable,
-  computeSetKeySizeBytes,
 } from './nftables.ts'
 import type { NftChain } from './nftables-expr.ts'
 

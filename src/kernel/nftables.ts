@@ -137,10 +137,7 @@ export interface NftSetSpec {
 /**
  * Returns the size in bytes of one set element's key. An interval has a start key and an end key.
  */
-export function computeSetKeySizeBytes({
-  keyLength,
-  isInterval,
-}: NftSetSpec): number {
+export function computeSetKeySizeBytes({ keyLength, isInterval }: NftSetSpec): number {
   return isInterval === true ? 2 * keyLength : keyLength
 }
 

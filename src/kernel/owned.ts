@@ -26,8 +26,7 @@ export interface OwnedKernelObject {
  * Yields navstar's kernel objects of one kind, such as its routes. Iterating reads the kernel and
  * throws if a read fails.
  */
-export type OwnedKernelObjectIterable =
-  AsyncIterable<OwnedKernelObject>
+export type OwnedKernelObjectIterable = AsyncIterable<OwnedKernelObject>
 
 /** Yields the nftables table of family inet with this name, if it exists. */
 export async function* findOwnedNftTable(

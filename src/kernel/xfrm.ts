@@ -79,7 +79,10 @@ export interface IpsecXfrmApi {
 }
 
 /** Formats the fields that identify an SA, for example `10.0.0.2 0x1001`. */
-export function formatSaId({ destination, spi }: Pick<EspSecurityAssociation, 'destination' | 'spi'>): string {
+export function formatSaId({
+  destination,
+  spi,
+}: Pick<EspSecurityAssociation, 'destination' | 'spi'>): string {
   return `${destination} 0x${spi.toString(16)}`
 }
 

@@ -39,8 +39,8 @@ import {
   type AddressesForbiddenForVips,
   indexReservedRangesByCidr,
   parseAddressAsReservedRange,
-  readHostReservedRanges,
   readAddressesForbiddenForVips,
+  readHostReservedRanges,
   toReservedSingleAddressRange,
 } from './vips/host-addresses.ts'
 
@@ -56,14 +56,14 @@ export {
   dryRunFromBackendRecords,
   dryRunFromServices,
   explainTaskPortBackendStatus,
+  FixedVipAddressPolicy,
   findDataplaneObjects,
   indexReservedRangesByCidr,
-  FixedVipAddressPolicy,
   openDataplane,
   parseAddressAsReservedRange,
   probeDataplanes,
-  readHostReservedRanges,
   readAddressesForbiddenForVips,
+  readHostReservedRanges,
   selectDataplane,
   toReservedSingleAddressRange,
 }

@@ -43,9 +43,7 @@ export interface PortMapping {
  * Returns the host address to which a port mapping is restricted, or undefined if it applies to
  * all.
  */
-export function portMappingHostAddressOf({
-  hostIp,
-}: PortMapping): Ip | undefined {
+export function portMappingHostAddressOf({ hostIp }: PortMapping): Ip | undefined {
   return hostIp === '0.0.0.0' || hostIp === '::' ? undefined : hostIp
 }
 

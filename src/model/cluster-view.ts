@@ -197,12 +197,10 @@ export interface NodeProblem {
  * Maps the old names of subsystems in problem reports to their current names. Nodes still gossip
  * the old names, which older releases expect.
  */
-export const OLD_TO_NEW_SUBSYSTEM_NAMES: Readonly<
-    Record<string, string>
-  > = {
-    plane: 'dataplane',
-    names: 'dns',
-  }
+export const OLD_TO_NEW_SUBSYSTEM_NAMES: Readonly<Record<string, string>> = {
+  plane: 'dataplane',
+  names: 'dns',
+}
 
 /**
  * Translates a subsystem name in a node's problem report to its current name, e.g. `plane` to

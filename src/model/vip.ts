@@ -114,9 +114,7 @@ export interface Service extends ServiceAddress {
 }
 
 /** Returns true if at least one backend can accept new connections. */
-export function hasBackendAcceptingConnections(
-  service: Service | undefined,
-): boolean {
+export function hasBackendAcceptingConnections(service: Service | undefined): boolean {
   return service?.backends.some(({ weight }) => weight > 0) === true
 }
 

@@ -70,9 +70,7 @@ export function findBackendsByEndpoint(
 /**
  * Loads the list of drained backends from `drains.json`. If it is unreadable, nothing is drained.
  */
-export async function loadDrainedBackendStore(
-  ctx: DrainsContext,
-): Promise<DrainedBackendStore> {
+export async function loadDrainedBackendStore(ctx: DrainsContext): Promise<DrainedBackendStore> {
   const path = join(ctx.stateDirectory, FILE)
   const file = await readStateFile(path, fileSchema)
   if (file.kind === 'invalid')

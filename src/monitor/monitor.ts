@@ -6,7 +6,11 @@
  */
 import type { Context } from '../base/context.ts'
 import { ClusterMonitor } from './collector.ts'
-import { registerDrainRpcHandlers, listDrainedHostsAndBackends, requestDrain } from './drain-requests.ts'
+import {
+  listDrainedHostsAndBackends,
+  registerDrainRpcHandlers,
+  requestDrain,
+} from './drain-requests.ts'
 import { type DrainedBackendStore, loadDrainedBackendStore } from './drains.ts'
 import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'

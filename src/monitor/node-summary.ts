@@ -8,7 +8,12 @@ import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import { Table } from '../base/table.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
-import { type LocalGossipRecord, type LocalGossipRecordId, localGossipRecordIdOf, RECORD_KINDS } from '../model/record.ts'
+import {
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
+  RECORD_KINDS,
+} from '../model/record.ts'
 import {
   buildLenientArraySchema,
   buildLenientObjectSchema,
@@ -84,9 +89,7 @@ const summarySchema = buildLenientObjectSchema({
   ),
 })
 
-export function encodeGossipedNodeStatus(
-  summary: GossipedNodeStatus,
-): LocalGossipRecord {
+export function encodeGossipedNodeStatus(summary: GossipedNodeStatus): LocalGossipRecord {
   const value = new TextEncoder().encode(JSON.stringify(summary))
   return { kind: RECORD_KINDS.summary, schema: 1, key: '', value }
 }

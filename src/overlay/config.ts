@@ -167,9 +167,7 @@ export function parseNetworkDefinition(
 }
 
 /** Converts a definition to the JSON that {@link parseNetworkDefinition} accepts. */
-export function toNetworkDefinitionJson(
-  definition: NetworkDefinition,
-): NetworkDefinitionJson {
+export function toNetworkDefinitionJson(definition: NetworkDefinition): NetworkDefinitionJson {
   const { name, ranges, mtu, isIsolated, allows, isEncrypted } = definition
   return {
     name,

@@ -280,7 +280,9 @@ const CONTAINER_LINK = /^nv[0-9a-f]{13}$/
  * Finds all kernel objects of the overlay, for `navstar reset`. Links are removed first, so that
  * containers cannot send packets once routes, isolation and encryption are gone.
  */
-export function findOverlayKernelObjects(host: NetworkNamespaceHandle): OwnedKernelObjectIterable[] {
+export function findOverlayKernelObjects(
+  host: NetworkNamespaceHandle,
+): OwnedKernelObjectIterable[] {
   return [
     findLinks(host),
     findOwnedRoutes(host, OVERLAY_ROUTE_PROTOCOL_ID),

@@ -20,7 +20,9 @@ const lasting = (answer: DaemonPollResult<DrainsView>) => Array(5).fill(answer)
 
 async function wait(answers: readonly DaemonPollResult<DrainsView>[]) {
   const lines: string[] = []
-  const last = await waitUntilConnectionsDrained('10.0.0.8', Readable.from(answers), (line) => lines.push(line))
+  const last = await waitUntilConnectionsDrained('10.0.0.8', Readable.from(answers), (line) =>
+    lines.push(line),
+  )
   return { isDrained: last !== undefined, lines }
 }
 

@@ -19,7 +19,9 @@ describe.each([
   const expected = () => composeConfig({ ...NOTHING, flags: { ...flags, [name]: String(value) } })
 
   test('works as a flag', () => {
-    expect(parseFlags(runDaemonCommand, [`--${alias}=${value}`]).values).toEqual({ [name]: `${value}` })
+    expect(parseFlags(runDaemonCommand, [`--${alias}=${value}`]).values).toEqual({
+      [name]: `${value}`,
+    })
   })
 
   test('works as an environment variable', () => {

@@ -170,7 +170,8 @@ describe('the configuration', () => {
     ['gossip-datagram-bytes', '8900', { gossip: { datagramBytes: 8900 } }],
   ])('accepts --%s %s from a flag, the environment and the file', (name, text, expected) => {
     expect(compose({ flags: { [name]: text } })).toMatchObject(expected)
-    const { schema = STRING_OPTION_SCHEMA } = ALL_OPTIONS.find((option) => option.name === name) ?? {}
+    const { schema = STRING_OPTION_SCHEMA } =
+      ALL_OPTIONS.find((option) => option.name === name) ?? {}
     expect(compose({ file: { [name]: toConfigFileValue(text, schema) } })).toMatchObject(expected)
     const variable = `NAVSTAR_${name.toUpperCase().replaceAll('-', '_')}`
     expect(compose({ environment: { [variable]: text } })).toMatchObject(expected)

@@ -108,5 +108,7 @@ test.for([
   const refusal = await read.then(composeConfig).catch((error) => error)
   expect(refusal.message).toContain(`${path}:1: `)
   expect(inspect(refusal)).not.toContain('hunter2')
-  expect(JSON.stringify(await read.then(listEffectiveOptionValues, () => []))).not.toContain('hunter2')
+  expect(JSON.stringify(await read.then(listEffectiveOptionValues, () => []))).not.toContain(
+    'hunter2',
+  )
 })

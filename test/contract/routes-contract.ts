@@ -24,7 +24,10 @@ const VXLAN = {
 } as const satisfies LinkOperation
 
 /** @param open returns, for each test, a namespace that has at most `lo`, which is up */
-export function routesContract(name: string, open: (ctx: TestContext) => Promise<RtnetlinkApi>): void {
+export function routesContract(
+  name: string,
+  open: (ctx: TestContext) => Promise<RtnetlinkApi>,
+): void {
   describe(name, () => {
     let routes: RtnetlinkApi
     beforeEach(async (ctx) => {

@@ -6,7 +6,10 @@ const TTL = 'ipv4/ip_default_ttl'
 const MISSING = 'ipv4/no_such_setting'
 
 /** @param open returns sysctls in which `ipv4/ip_default_ttl` is 64 */
-export function sysctlsContract(name: string, open: (ctx: TestContext) => Promise<SysctlApi>): void {
+export function sysctlsContract(
+  name: string,
+  open: (ctx: TestContext) => Promise<SysctlApi>,
+): void {
   test(`${name} return written values and omit missing names`, async (ctx) => {
     const sysctls = await open(ctx)
     expect(await sysctls.read([MISSING, TTL])).toEqual(new Map([[TTL, '64']]))

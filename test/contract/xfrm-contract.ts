@@ -22,7 +22,11 @@ const STATE: EspSecurityAssociation = {
   port: PORT,
   secret: Uint8Array.from({ length: 36 }, (_, index) => index + 1),
 }
-const STATE6: EspSecurityAssociation = { ...STATE, source: 'fd00::1' as Ip, destination: 'fd00::2' as Ip }
+const STATE6: EspSecurityAssociation = {
+  ...STATE,
+  source: 'fd00::1' as Ip,
+  destination: 'fd00::2' as Ip,
+}
 
 const CLOSED: EspPolicy = { direction: 'out', family: 4, port: PORT, priority: 2000 }
 const DEMANDED: EspPolicy = {
@@ -90,7 +94,9 @@ export function xfrmContract(
   })
 }
 
-function byAddress(states: readonly ObservedEspSecurityAssociation[]): ObservedEspSecurityAssociation[] {
+function byAddress(
+  states: readonly ObservedEspSecurityAssociation[],
+): ObservedEspSecurityAssociation[] {
   const plain = states.map((state) => ({ ...state, secret: Uint8Array.from(state.secret) }))
   return plain.sort((one, other) => one.source.localeCompare(other.source))
 }

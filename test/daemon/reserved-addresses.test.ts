@@ -64,7 +64,10 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
 
 test('so are broadcasts, metadata servers and the port of gossip', async () => {
   const { l4lb, gossip } = composeConfig({ environment: {}, flags: {} })
-  const { ranges: taken, policy: rules } = await readAddressesForbiddenForVips(l4lb, gossip.listen.port)
+  const { ranges: taken, policy: rules } = await readAddressesForbiddenForVips(
+    l4lb,
+    gossip.listen.port,
+  )
   expect(taken.snapshot.rows.get('127.255.255.255/32')?.name).toBe('broadcasts in 127.0.0.0/8')
   expect(rules.refusalOf(ip('fd00:ec2::254'))).toContain('metadata')
   expect(rules.refusalOf(ip('10.50.0.9'), 62501)).toBe('nodes gossip on port 62501')

@@ -1,6 +1,9 @@
 /** Fuzz targets for the load balancer's gossip records: backend sets and address claims. */
 import fc from 'fast-check'
-import { decodeBackendsFromGossipRecord, encodeBackendsAsGossipRecord } from '../../src/l4lb/backends/codec.ts'
+import {
+  decodeBackendsFromGossipRecord,
+  encodeBackendsAsGossipRecord,
+} from '../../src/l4lb/backends/codec.ts'
 import {
   decodeVipAddressReservation,
   encodeVipAddressReservation,

@@ -4,14 +4,21 @@
  */
 import { createPrivateKey, createPublicKey } from 'node:crypto'
 import { MemberListHashTree } from '../../src/gossip/engine/replication/digest-tree.ts'
-import { NodeRecordSet, CompactGossipRecord } from '../../src/gossip/engine/replication/record-set.ts'
+import {
+  CompactGossipRecord,
+  NodeRecordSet,
+} from '../../src/gossip/engine/replication/record-set.ts'
 import {
   createClusterKey,
-  createKeyRingSnapshot,
   createKeyDerivationHandles,
+  createKeyRingSnapshot,
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
-import { createMessageSigner, exportPublicKey, signCertificate } from '../../src/gossip/identity/signer.ts'
+import {
+  createMessageSigner,
+  exportPublicKey,
+  signCertificate,
+} from '../../src/gossip/identity/signer.ts'
 import { deriveSessionKey, PacketCipher } from '../../src/gossip/transport/aead.ts'
 import { encodeFrameLength } from '../../src/gossip/transport/framing.ts'
 import { encodeChallenge, encodeChallengeResponse } from '../../src/gossip/transport/handshake.ts'
@@ -190,6 +197,8 @@ export function encodeSamples() {
     packets: packets.map(hex),
     framePrefixes: packets.map((packet) => hex(encodeFrameLength(packet))),
     keyFile: formatKeyFile(KEYS),
-    secrets: [...createKeyDerivationHandles(KEYS).values()].map((secret) => hex(secret.derive(derivation))),
+    secrets: [...createKeyDerivationHandles(KEYS).values()].map((secret) =>
+      hex(secret.derive(derivation)),
+    ),
   }
 }

@@ -17,7 +17,11 @@ import {
   formatKeyFile,
 } from '../../src/gossip/identity/keyring.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
-import { type LocalGossipRecord, type LocalGossipRecordId, localGossipRecordIdOf } from '../../src/model/record.ts'
+import {
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
+} from '../../src/model/record.ts'
 
 export const LOOPBACK: Ip = parseIp('127.0.0.1') as Ip
 

@@ -3,10 +3,16 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
-import { decodeBackendsFromGossipRecord, encodeBackendsAsGossipRecord } from '../../src/l4lb/backends/codec.ts'
+import {
+  decodeBackendsFromGossipRecord,
+  encodeBackendsAsGossipRecord,
+} from '../../src/l4lb/backends/codec.ts'
 import { BackendFailureGossip } from '../../src/l4lb/health/failure-reports.ts'
 import { formatBackendEndpointKey } from '../../src/l4lb/health/outlier-detector.ts'
-import { decodeVipAddressReservation, encodeVipAddressReservation } from '../../src/l4lb/vips/allocator.ts'
+import {
+  decodeVipAddressReservation,
+  encodeVipAddressReservation,
+} from '../../src/l4lb/vips/allocator.ts'
 import { VipAddressReservationFile } from '../../src/l4lb/vips/claims.ts'
 import { type LocalityZone, parseLocalityZone } from '../../src/model/node.ts'
 import type { LocalGossipRecord } from '../../src/model/record.ts'
@@ -20,7 +26,8 @@ const CLAIM = {
   releasedAtMs: 1_700_000_001_000,
 }
 
-const toHex = (own?: LocalGossipRecord) => own && { ...own, value: Buffer.from(own.value).toString('hex') }
+const toHex = (own?: LocalGossipRecord) =>
+  own && { ...own, value: Buffer.from(own.value).toString('hex') }
 
 test('a backend set keeps its encoding', () => {
   const golden = {
@@ -51,9 +58,13 @@ test('a backend set keeps its encoding', () => {
       taskKey: taskKeyOf('f', 'u'),
     },
   ] as const
-  expect(toHex(encodeBackendsAsGossipRecord(fields.map((each) => record(each))).record)).toEqual(golden)
+  expect(toHex(encodeBackendsAsGossipRecord(fields.map((each) => record(each))).record)).toEqual(
+    golden,
+  )
   const node = nodeId(2)
-  expect(decodeBackendsFromGossipRecord({ ...golden, node, value: Buffer.from(golden.value, 'hex') })).toEqual({
+  expect(
+    decodeBackendsFromGossipRecord({ ...golden, node, value: Buffer.from(golden.value, 'hex') }),
+  ).toEqual({
     backends: fields.map((each) => record({ ...each, node })),
   })
 })
@@ -67,7 +78,9 @@ test('an address claim keeps its encoding', () => {
   }
   expect(toHex(encodeVipAddressReservation(golden.key, CLAIM))).toEqual(golden)
   const value = Buffer.from(golden.value, 'hex')
-  expect(decodeVipAddressReservation({ ...golden, node: nodeId(2), value })).toEqual({ claim: CLAIM })
+  expect(decodeVipAddressReservation({ ...golden, node: nodeId(2), value })).toEqual({
+    claim: CLAIM,
+  })
 })
 
 test('a failure report keeps its encoding', () => {

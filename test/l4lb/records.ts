@@ -83,7 +83,4 @@ export function task(fields: Partial<Task> = {}): Task {
 }
 
 /** A policy without reserved ranges, which allows all private addresses and the VIP ranges. */
-export const RULES: FixedVipAddressPolicy = new FixedVipAddressPolicy(
-  L4LB_DEFAULTS,
-  new Table(),
-)
+export const RULES: FixedVipAddressPolicy = new FixedVipAddressPolicy(L4LB_DEFAULTS, new Table())

@@ -15,8 +15,8 @@ import { deriveVtepMac } from '../../src/model/mac.ts'
 import {
   type Network,
   type NetworkName,
-  type OverlayAddressRange,
   type NodeSubnet,
+  type OverlayAddressRange,
   parseNetworkId,
   parseNetworkName,
   type SubnetKey,

@@ -5,7 +5,10 @@
  */
 import type { GossipEngineEffect, GossipEngineInput } from '../../src/gossip/engine/effects.ts'
 import { decodeVipAddressReservation, VipAllocator } from '../../src/l4lb/vips/allocator.ts'
-import { LocalVipAddressReservations, type SavedVipAddressReservations } from '../../src/l4lb/vips/claims.ts'
+import {
+  LocalVipAddressReservations,
+  type SavedVipAddressReservations,
+} from '../../src/l4lb/vips/claims.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import {
   type ClusterRecord,

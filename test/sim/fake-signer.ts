@@ -4,9 +4,9 @@
  */
 import { createHash } from 'node:crypto'
 import type {
+  MessageSigner,
   SignedMessage,
   SignedRecordSetDigest,
-  MessageSigner,
   UnsignedMessage,
 } from '../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../src/model/node.ts'

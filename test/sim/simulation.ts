@@ -10,7 +10,7 @@ import type { GossipEngineEffect, GossipEngineInput } from '../../src/gossip/eng
 import { GossipEngine } from '../../src/gossip/engine/engine.ts'
 import type { GossipEngineSettings } from '../../src/gossip/engine/settings.ts'
 import { type Timer, TimerQueue } from '../../src/gossip/engine/timers.ts'
-import type { AliveMessage, SignedMessage, MessageSigner } from '../../src/gossip/wire/messages.ts'
+import type { AliveMessage, MessageSigner, SignedMessage } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import type { Tamperer } from './byzantine.ts'

@@ -1,6 +1,10 @@
 /** Generates realistic records and random changes to them. */
 import type { Random } from '../../src/base/random.ts'
-import { type LocalGossipRecord, localGossipRecordIdOf, RECORD_KINDS } from '../../src/model/record.ts'
+import {
+  type LocalGossipRecord,
+  localGossipRecordIdOf,
+  RECORD_KINDS,
+} from '../../src/model/record.ts'
 import type { Changes, Host } from './host.ts'
 import { below, oneOf } from './random.ts'
 import type { Simulation } from './simulation.ts'

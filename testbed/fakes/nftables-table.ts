@@ -3,12 +3,12 @@
  * the kernel's errno for invalid ones.
  */
 import {
+  computeSetKeySizeBytes,
   type NftBaseChainHook,
   type NftExpression,
   type NftOperation,
   type NftSetSpec,
   type NftTable,
-  computeSetKeySizeBytes,
 } from '../../src/kernel/nftables.ts'
 import type { ErrnoName } from './errno.ts'
 import { splitHex } from './hex.ts'

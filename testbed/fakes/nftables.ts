@@ -5,12 +5,12 @@
  * Packets are not modelled, and expressions are checked only for the sets and chains they name.
  */
 import {
+  computeSetKeySizeBytes,
   type NftablesApi,
   type NftOperation,
   type NftSetDumpRequest,
   type NftTable,
   type PackedNftSetElements,
-  computeSetKeySizeBytes,
 } from '../../src/kernel/nftables.ts'
 import { type OperationResult, runKernelRead } from '../../src/kernel/operation.ts'
 import { type ErrnoName, toOperationResult } from './errno.ts'

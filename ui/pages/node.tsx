@@ -137,7 +137,10 @@ function Services({ host }: { host: string }): VNode {
  */
 function Plan({ host }: { host: string }): VNode {
   const [refreshCount, setRefreshCount] = useState(0)
-  const result = useApiFetch<UnappliedKernelChanges>(appendQueryString('plan', { node: host }), refreshCount)
+  const result = useApiFetch<UnappliedKernelChanges>(
+    appendQueryString('plan', { node: host }),
+    refreshCount,
+  )
   const plan = result.value
   const refreshButton = (
     <button type="button" class="button" onClick={() => setRefreshCount(refreshCount + 1)}>

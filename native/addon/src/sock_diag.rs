@@ -47,7 +47,7 @@ pub struct SocketTarget {
 /// The argument of `destroySockets`: the sockets to abort or reconnect, and the cgroup in whose
 /// network namespaces to look for them.
 #[napi(object, object_to_js = false)]
-pub struct SocketDestruction {
+pub struct DestroyedSocketCounts {
     /// A cgroup2 directory. The network namespaces of its processes are searched.
     pub cgroup: String,
     /// The transport protocol of all sockets in `targets`.
@@ -76,7 +76,7 @@ pub struct DestroyedSockets {
 #[napi(catch_unwind)]
 pub fn destroy_sockets(
     env: &Env,
-    request: SocketDestruction,
+    request: DestroyedSocketCounts,
 ) -> Result<PromiseRaw<'_, DestroyedSockets>> {
     create_promise(env, move |deferred| {
         let transport = parse_transport(&request.protocol)?;

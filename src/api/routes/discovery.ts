@@ -9,9 +9,9 @@ import type { DaemonConfig } from '../../config/config.ts'
 import { DEFAULT_AGENT_URL } from '../../discovery/config.ts'
 import type {
   AgentPollStatus,
+  LocalTaskSources,
   MasterConnectionStatus,
   MasterWatcher,
-  LocalTaskSources,
   TaskSourceStatus,
 } from '../../discovery/discovery.ts'
 

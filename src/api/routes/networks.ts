@@ -94,8 +94,7 @@ export function describeOverlayStatus({
 }
 
 /** The read-only parts of the overlay component that the API's network routes use. */
-export interface OverlayNetworksAndLeases
-  extends Pick<Overlay, 'networks' | 'problems'> {
+export interface OverlayNetworksAndLeases extends Pick<Overlay, 'networks' | 'problems'> {
   readonly allocation: Pick<Overlay['allocation'], 'ownSubnets' | 'vteps'>
   readonly addresses: Pick<Overlay['addresses'], 'usage'>
   readonly peers: Pick<Overlay['peers'], 'peers'>

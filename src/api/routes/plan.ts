@@ -24,7 +24,9 @@ type PlanInputs = Pick<
   'config' | 'discovery' | 'l4lb' | 'overlay' | 'dns' | 'zones'
 >
 
-export async function computeUnappliedKernelChanges(components: PlanInputs): Promise<UnappliedKernelChanges> {
+export async function computeUnappliedKernelChanges(
+  components: PlanInputs,
+): Promise<UnappliedKernelChanges> {
   const { config, discovery, l4lb, overlay, dns, zones } = components
   const { kind, reason } = l4lb.dataplaneSwitch.choice
   const services = new Map(l4lb.services.snapshot.rows)

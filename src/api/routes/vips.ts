@@ -4,7 +4,11 @@
  */
 
 import { NavstarError, type Problem } from '../../base/errors.ts'
-import type { BackendStatistics, RunningBalancer, ServiceProgrammingStatus } from '../../l4lb/l4lb.ts'
+import type {
+  BackendStatistics,
+  RunningBalancer,
+  ServiceProgrammingStatus,
+} from '../../l4lb/l4lb.ts'
 import { formatEndpoint, formatVipOptions, type Service, serviceKeyOf } from '../../model/vip.ts'
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'

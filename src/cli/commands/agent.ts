@@ -132,20 +132,24 @@ class ConfigLoader {
 
 async function buildConfiguration(sources: ConfigSources): Promise<Configuration> {
   const all = await addDetectedNodeIp(sources)
-  return { file: sources.file, config: composeConfig(all), settings: listEffectiveOptionValues(all) }
+  return {
+    file: sources.file,
+    config: composeConfig(all),
+    settings: listEffectiveOptionValues(all),
+  }
 }
 
 export const runDaemonCommand: CliCommand = {
-    name: 'agent',
-    summary: 'Run the daemon of this node',
-    description: [
-      'Reads this host’s tasks, serves their VIPs in the kernel and resolves their names.',
-      'Stopping it, or killing it, leaves the data path as it is; the next start adopts it.',
-      'SIGHUP reloads the configuration; if the new one does not work, the old one stays in use.',
-    ].join('\n'),
-    flags: CONFIG_FLAGS,
-    run,
-  }
+  name: 'agent',
+  summary: 'Run the daemon of this node',
+  description: [
+    'Reads this host’s tasks, serves their VIPs in the kernel and resolves their names.',
+    'Stopping it, or killing it, leaves the data path as it is; the next start adopts it.',
+    'SIGHUP reloads the configuration; if the new one does not work, the old one stays in use.',
+  ].join('\n'),
+  flags: CONFIG_FLAGS,
+  run,
+}
 
 async function run(args: ParsedArgs): Promise<number> {
   const hangups = on(process, 'SIGHUP')

@@ -147,7 +147,9 @@ async function loadPlan(args: ParsedArgs): Promise<UnappliedKernelChanges> {
  * Returns the kernel changes that are not applied yet (`navstar plan`). They come from the running
  * daemon or, if there is none, from a dry run in this process.
  */
-export async function loadUnappliedKernelChanges(config: DaemonConfig): Promise<UnappliedKernelChanges> {
+export async function loadUnappliedKernelChanges(
+  config: DaemonConfig,
+): Promise<UnappliedKernelChanges> {
   return (await fetchDaemonPlan(config.api.listen)) ?? computeLocalPlan(config)
 }
 

@@ -19,9 +19,9 @@ import {
   type Network,
   type NetworkId,
   type NetworkName,
-  type OverlayAddressRange,
   type NodeOverlayAllocation,
   type NodeSubnet,
+  type OverlayAddressRange,
   parseNetworkName,
   type Vtep,
 } from '../../model/network.ts'
@@ -188,7 +188,8 @@ export function parseClusterOverlayAllocations(
   skip: InvalidOverlayCallback,
 ): readonly NodeOverlayAllocation[] {
   return getObjectsAt(toJsonObject(json, 'State'), ['agents']).flatMap(
-    (agent, index) => orSkip(() => parseNodeOverlayAllocation(agent, skip), `agents[${index}]`, skip) ?? [],
+    (agent, index) =>
+      orSkip(() => parseNodeOverlayAllocation(agent, skip), `agents[${index}]`, skip) ?? [],
   )
 }
 

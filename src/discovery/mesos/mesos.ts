@@ -20,8 +20,8 @@ import { type AgentApiCaller, MesosClient } from './client.ts'
 import { pollAgentOverlayModule, pollMasterOverlayModule } from './dcos-overlay.ts'
 import {
   DEFAULT_LEADER_DETECTION_TIMING,
-  formatMastersOption,
   detectLeader,
+  formatMastersOption,
 } from './master/detector.ts'
 import { MasterEventStream, type MasterEventStreamStatus } from './master/event-stream.ts'
 import type { AgentEvent } from './master/events.ts'

@@ -283,7 +283,9 @@ export async function removeResolverAddresses(): Promise<void> {
 /**
  * Finds the local routes and the nftables table of the DNS listen addresses, for `navstar reset`.
  */
-export function findOwnedResolverAddresses(host: NetworkNamespaceHandle): OwnedKernelObjectIterable[] {
+export function findOwnedResolverAddresses(
+  host: NetworkNamespaceHandle,
+): OwnedKernelObjectIterable[] {
   return [findOwnedRoutes(host, ROUTE_PROTOCOL), findOwnedNftTable(host, TABLE.name)]
 }
 

@@ -81,10 +81,7 @@ const MAX_VALUE_BYTES = 65_536
  *
  * @param key `node`, `masters`, or `task/<n>` with a number that is unique on the node
  */
-export function encodeDnsGossipPayload(
-  key: string,
-  source: DnsGossipPayload,
-): LocalGossipRecord {
+export function encodeDnsGossipPayload(key: string, source: DnsGossipPayload): LocalGossipRecord {
   const writer = new FieldWriter()
   switch (source.kind) {
     case 'task':

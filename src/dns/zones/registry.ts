@@ -11,7 +11,11 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type Member, type MemberRecordVisibility, memberRecordVisibilityOf } from '../../model/node.ts'
+import {
+  type Member,
+  type MemberRecordVisibility,
+  memberRecordVisibilityOf,
+} from '../../model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,

@@ -5,7 +5,12 @@
  */
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import type { ClusterRecord, ClusterRecordId, LocalGossipRecord, LocalGossipRecordId } from '../../model/record.ts'
+import type {
+  ClusterRecord,
+  ClusterRecordId,
+  LocalGossipRecord,
+  LocalGossipRecordId,
+} from '../../model/record.ts'
 import type { AliveMessage, Message, MessageKind } from '../wire/messages.ts'
 
 /**

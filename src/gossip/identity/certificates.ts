@@ -10,7 +10,12 @@ import { createFileIfAbsent } from '../../base/files.ts'
 import { silentLog } from '../../base/log.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipOptions } from '../config.ts'
-import { createMessageSigner, exportPublicKey, generateNodeKeyPair, signCertificate } from './signer.ts'
+import {
+  createMessageSigner,
+  exportPublicKey,
+  generateNodeKeyPair,
+  signCertificate,
+} from './signer.ts'
 import { loadOrCreateIdentityKey } from './state.ts'
 
 export interface IssueCertificateOptions {

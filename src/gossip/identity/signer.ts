@@ -23,7 +23,12 @@ import {
   PUBLIC_KEY_BYTES,
   SIGNATURE_BYTES,
 } from '../wire/codec.ts'
-import type { AliveMessage, SignedMessage, MessageSigner, UnsignedMessage } from '../wire/messages.ts'
+import type {
+  AliveMessage,
+  MessageSigner,
+  SignedMessage,
+  UnsignedMessage,
+} from '../wire/messages.ts'
 
 /** A node's key pair and the id derived from it. */
 export interface NodeKeyPair {
@@ -83,9 +88,7 @@ export function signCertificate(request: CertificateRequest): Uint8Array {
  *
  * @throws NavstarError `IDENTITY_KEY_INVALID`
  */
-export function createMessageSigner(
-  options: MessageSignerOptions,
-): MessageSigner {
+export function createMessageSigner(options: MessageSignerOptions): MessageSigner {
   const { clusterId, certificate = NO_CERTIFICATE, caKey } = options
   const privateKey = parsePrivateKey(options.privateKey, 'read the private key of this node')
   const publicKey = exportPublicKey(createPublicKey(privateKey))

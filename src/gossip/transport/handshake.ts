@@ -163,7 +163,11 @@ export class OutgoingSessionTable {
    * Returns the encryption session for a destination. Creates a new one if there is none, or if the
    * existing one uses a key other than `key`.
    */
-  to(to: MessageDestination, key: ClusterKey, create: () => OutgoingEncryptionSession): OutgoingEncryptionSession {
+  to(
+    to: MessageDestination,
+    key: ClusterKey,
+    create: () => OutgoingEncryptionSession,
+  ): OutgoingEncryptionSession {
     const name = formatDestinationAsMapKey(to)
     const known = this.#byDestination.get(name)
     this.#byDestination.delete(name)

@@ -65,7 +65,11 @@ export class OutgoingTcpStream {
    */
   #isLossy = false
 
-  constructor(to: MessageDestination, context: UdpAndTcpSharedContext, shared: SendQueueByteBudget) {
+  constructor(
+    to: MessageDestination,
+    context: UdpAndTcpSharedContext,
+    shared: SendQueueByteBudget,
+  ) {
     this.#to = to
     this.#context = context
     this.#queue = new FrameQueue(shared)

@@ -65,7 +65,11 @@ export class DatagramChannel {
     const { keys } = options
     const nowMs = clock.nowMs()
     const key = keys.sending
-    const session = this.#sending.to(to, key, () => new OutgoingEncryptionSession(key, sealer, nowMs))
+    const session = this.#sending.to(
+      to,
+      key,
+      () => new OutgoingEncryptionSession(key, sealer, nowMs),
+    )
     this.#sendPacket(session.seal('messages', messages, nowMs), to.endpoint)
   }
 

@@ -18,10 +18,10 @@ import {
 import type { NodeId } from '../../model/node.ts'
 import type {
   AliveMessage,
+  AntiEntropyMemberSummary,
   AntiEntropyRangesMessage,
   EvictionMessage,
   MemberListDigest,
-  AntiEntropyMemberSummary,
   Message,
   MessageKind,
   RecordsSinceVersionRequest,

@@ -63,9 +63,7 @@ const DRAIN_SHIFT = 4
  * @returns no record if the VIP's gossip key is too long, and an error in `problem` if any data had
  * to be omitted
  */
-export function encodeBackendsAsGossipRecord(
-  backends: readonly BackendRecord[],
-): {
+export function encodeBackendsAsGossipRecord(backends: readonly BackendRecord[]): {
   readonly record?: LocalGossipRecord
   readonly problem?: NavstarError
 } {
@@ -109,7 +107,8 @@ function writeBackends(
   let written = 0
   for (const backend of backends) {
     const taskKey = Buffer.from(backend.taskKey)
-    if (written === MAX_BACKENDS_PER_GOSSIP_RECORD || writer.sizeBytes > MAX_VALUE_BYTES - 1024) break
+    if (written === MAX_BACKENDS_PER_GOSSIP_RECORD || writer.sizeBytes > MAX_VALUE_BYTES - 1024)
+      break
     if (taskKey.length > MAX_TASK_KEY_BYTES) continue
     const lengthAt = writer.sizeBytes
     writer.u16(0)

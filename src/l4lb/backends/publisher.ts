@@ -26,7 +26,7 @@ import {
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
-import { type VipAddressReservationFile, LocalVipAddressReservations } from '../vips/claims.ts'
+import { LocalVipAddressReservations, type VipAddressReservationFile } from '../vips/claims.ts'
 import { encodeBackendsAsGossipRecord } from './codec.ts'
 import type { GossipForLoadBalancer } from './registry.ts'
 

@@ -19,9 +19,9 @@ import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Ip } from '../../model/ip.ts'
 import {
   type Member,
-  type NodeId,
   type MemberRecordVisibility,
   memberRecordVisibilityOf,
+  type NodeId,
 } from '../../model/node.ts'
 import {
   type ClusterRecord,

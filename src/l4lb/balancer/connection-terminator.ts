@@ -14,8 +14,8 @@ import type { Context } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import {
-  hasBackendAcceptingConnections,
   formatEndpoint,
+  hasBackendAcceptingConnections,
   parseServiceKey,
   type Service,
   type ServiceKey,
@@ -241,7 +241,10 @@ function listBackends(key: ServiceKey, service: Service | undefined): readonly W
  */
 function mayHaveStaleFlows(before: Service | undefined, after: Service | undefined): boolean {
   const isAddedOrDeleted = before === undefined || after === undefined
-  return isAddedOrDeleted || (!hasBackendAcceptingConnections(before) && hasBackendAcceptingConnections(after))
+  return (
+    isAddedOrDeleted ||
+    (!hasBackendAcceptingConnections(before) && hasBackendAcceptingConnections(after))
+  )
 }
 
 function findRemovedBackends(

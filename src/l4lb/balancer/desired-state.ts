@@ -66,10 +66,7 @@ export function* toBackendRecordChanges({
 }
 
 /** Maps the key of each changed service to its new value, or to undefined if it was deleted. */
-export type ChangedServicesByKey = ReadonlyMap<
-  ServiceKey,
-  Service | undefined
->
+export type ChangedServicesByKey = ReadonlyMap<ServiceKey, Service | undefined>
 
 /**
  * The node address, time and address changes to apply when the desired services are recalculated.
@@ -277,7 +274,11 @@ export class DesiredServiceCalculator {
       if (this.#allocator.isNeeded(address)) continue
       const atPrevious: VipAddressLookup = (_, family) =>
         family === familyOf(address) ? address : undefined
-      for (const [each, service] of buildServicesFromBackendRecords(accepted, atPrevious, this.#location)) {
+      for (const [each, service] of buildServicesFromBackendRecords(
+        accepted,
+        atPrevious,
+        this.#location,
+      )) {
         services.set(each, { ...service, isPrevious: true })
       }
     }

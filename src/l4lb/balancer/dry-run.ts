@@ -6,7 +6,11 @@ import type { NavstarError } from '../../base/errors.ts'
 import type { BackendRecord } from '../../model/backend.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { DataplaneKind } from '../dataplane/dataplane.ts'
-import { formatDataplaneOperation, formatServiceBackendsAndOptions, planDataplaneOperations } from '../dataplane/diff.ts'
+import {
+  formatDataplaneOperation,
+  formatServiceBackendsAndOptions,
+  planDataplaneOperations,
+} from '../dataplane/diff.ts'
 import { type OpenDataplaneOptions, openDataplaneReadOnly } from '../dataplane/open.ts'
 import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
 import { cidrToVipRange } from '../vips/address-space.ts'
@@ -61,7 +65,9 @@ export async function dryRunFromServices(
       mayPrune: true,
     })
     return {
-      desired: [...services].map(([key, service]) => `${key}: ${formatServiceBackendsAndOptions(service)}`),
+      desired: [...services].map(
+        ([key, service]) => `${key}: ${formatServiceBackendsAndOptions(service)}`,
+      ),
       operations: operations.map(formatDataplaneOperation),
     }
   } finally {

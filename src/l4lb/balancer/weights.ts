@@ -80,7 +80,8 @@ export class BackendWeightCalculator {
     const addresses = new Set([...changed].map((key) => parseBackendEndpointKey(key)?.address))
     const isTouched = ({ protocol, backends }: Service) =>
       backends.some(
-        (each) => addresses.has(each.address) && changed.has(formatBackendEndpointKey(protocol, each)),
+        (each) =>
+          addresses.has(each.address) && changed.has(formatBackendEndpointKey(protocol, each)),
       )
     const touched = [...this.#services].filter(([, { desired }]) => isTouched(desired))
     return this.#recalculate(
@@ -122,7 +123,8 @@ export class BackendWeightCalculator {
 
   #calculate(key: ServiceKey, desired: Service, nowMs: number): Service {
     const isFailing = (backend: Backend) =>
-      this.#failing.size > 0 && this.#failing.has(formatBackendEndpointKey(desired.protocol, backend))
+      this.#failing.size > 0 &&
+      this.#failing.has(formatBackendEndpointKey(desired.protocol, backend))
     const { service: healthy, isInPanicMode } = ejectFailing(desired, isFailing)
     const near = preferNear(healthy)
     const transitionsMs = this.#updateTransitionTimes(key, near, nowMs)

@@ -8,8 +8,8 @@ import { openNamespace } from '../../kernel/namespace.ts'
 import { findOpenConnectionsTo } from '../../kernel/sockets.ts'
 import { toPort } from '../../model/port.ts'
 import {
-  hasBackendAcceptingConnections,
   formatEndpoint,
+  hasBackendAcceptingConnections,
   parseServiceKey,
   type Service,
   type ServiceKey,
@@ -18,7 +18,10 @@ import {
 import type { BackendStatistics, ServiceKeyAndBackend } from './dataplane.ts'
 
 /** Builds a conntrack filter that matches the connections through a VIP to one backend. */
-export function buildBackendConntrackFilter({ key, backend }: ServiceKeyAndBackend): ConntrackFilter {
+export function buildBackendConntrackFilter({
+  key,
+  backend,
+}: ServiceKeyAndBackend): ConntrackFilter {
   const { protocol, address, port } = parseServiceKey(key)
   return { protocol, originalDestination: { address, port }, replySource: backend }
 }
@@ -79,7 +82,10 @@ function isStale(
   const service = byVip.get(`${protocol}/${address}/${port}`)
   const replySource = formatConntrackEndpoint(reply.source)
   if (service === undefined) return false
-  if (replySource === formatConntrackEndpoint(original.destination) && !hasBackendAcceptingConnections(service))
+  if (
+    replySource === formatConntrackEndpoint(original.destination) &&
+    !hasBackendAcceptingConnections(service)
+  )
     return false
   return service.backends.every((backend) => formatEndpoint(backend) !== replySource)
 }

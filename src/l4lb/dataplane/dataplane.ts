@@ -106,10 +106,7 @@ export interface ServiceKeyAndBackend {
 }
 
 /** The counters of each service's backends. */
-export type BackendStatisticsByService = ReadonlyMap<
-  ServiceKey,
-  readonly BackendStatistics[]
->
+export type BackendStatisticsByService = ReadonlyMap<ServiceKey, readonly BackendStatistics[]>
 
 /** A kernel mechanism that balances VIP traffic: eBPF, nftables or IPVS. */
 export interface Dataplane {
@@ -140,7 +137,9 @@ export interface Dataplane {
    *
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
-  connectedBackends(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]>
+  connectedBackends(
+    backends: readonly ServiceKeyAndBackend[],
+  ): Promise<readonly ServiceKeyAndBackend[]>
   /**
    * Counts the open TCP connections to each backend.
    *

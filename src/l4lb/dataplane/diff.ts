@@ -52,9 +52,7 @@ export function planDataplaneOperations({
 }
 
 /** Formats an operation as one line for `navstar plan` and the log. */
-export function formatDataplaneOperation(
-  operation: DataplaneOperation,
-): string {
+export function formatDataplaneOperation(operation: DataplaneOperation): string {
   switch (operation.kind) {
     case 'repair':
       return `repair ${operation.defects.join('; ')}`
@@ -76,10 +74,7 @@ export function formatDataplaneOperation(
  * Formats the backends, sorted by endpoint, followed by the options. For example:
  * `10.0.0.1:80, 10.0.0.2:80 ×3, 10.0.0.3:80 draining; algorithm=rr`.
  */
-export function formatServiceBackendsAndOptions({
-  backends,
-  options = {},
-}: Service): string {
+export function formatServiceBackendsAndOptions({ backends, options = {} }: Service): string {
   const backendText = backends.map(formatBackend).sort().join(', ') || 'no backends'
   const optionTexts = Object.entries(options).map(([name, value]) => `${name}=${value}`)
   return optionTexts.length === 0 ? backendText : `${backendText}; ${optionTexts.join(', ')}`

@@ -13,7 +13,11 @@ import {
   type VipOptions,
 } from '../../model/vip.ts'
 import type { Dataplane, DataplaneKind } from './dataplane.ts'
-import { type DataplaneUsability, type OpenDataplaneOptions, openDataplaneReadOnly } from './open.ts'
+import {
+  type DataplaneUsability,
+  type OpenDataplaneOptions,
+  openDataplaneReadOnly,
+} from './open.ts'
 
 /**
  * A sample value for each VIP option, used to ask a dataplane whether it supports the option.

@@ -18,9 +18,7 @@ export const MAX_WEIGHTED_BACKEND_TABLE_SIZE = 1024
  * all weights by their greatest common divisor. A backend with weight 0 is omitted, and every other
  * backend appears at least once.
  */
-export function buildWeightedBackendTable(
-  backends: readonly Backend[],
-): Backend[] {
+export function buildWeightedBackendTable(backends: readonly Backend[]): Backend[] {
   const active = backends.filter((backend) => backend.weight > 0)
   const divisor = active.reduce((common, { weight }) => greatestCommonDivisor(common, weight), 0)
   const total = active.reduce((sum, { weight }) => sum + weight / divisor, 0)

@@ -13,11 +13,11 @@ import { SerialQueue } from '../../base/state-dir.ts'
 import type { TableSnapshot } from '../../base/table.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type {
+  BackendStatisticsByService,
   Dataplane,
   DataplaneKind,
   DataplaneOperation,
   DataplaneOperationOutcome,
-  BackendStatisticsByService,
   ExternalKernelChange,
   ServiceKeyAndBackend,
   ServicesProgrammedInKernel,
@@ -108,7 +108,9 @@ export class SwitchableDataplane implements Dataplane {
     return this.#active.openConnections(backends)
   }
 
-  connectedBackends(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
+  connectedBackends(
+    backends: readonly ServiceKeyAndBackend[],
+  ): Promise<readonly ServiceKeyAndBackend[]> {
     return this.#active.connectedBackends(backends)
   }
 

@@ -16,7 +16,11 @@ import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type Backend, parseServiceKey } from '../../model/vip.ts'
-import type { BackendStatistics, Dataplane, BackendStatisticsByService } from '../dataplane/dataplane.ts'
+import type {
+  BackendStatistics,
+  BackendStatisticsByService,
+  Dataplane,
+} from '../dataplane/dataplane.ts'
 import type { BackendFailureGossip } from './failure-reports.ts'
 import {
   type BackendConnectionCounters,
@@ -221,7 +225,9 @@ export class HealthMonitor {
   }
 
   /** Finds the backend records of all nodes, including this one, for the given endpoints. */
-  #findRecords(endpoints: readonly BackendEndpointKey[]): ReadonlyMap<BackendEndpointKey, BackendRecord[]> {
+  #findRecords(
+    endpoints: readonly BackendEndpointKey[],
+  ): ReadonlyMap<BackendEndpointKey, BackendRecord[]> {
     const found = new Map<BackendEndpointKey, BackendRecord[]>()
     if (endpoints.length === 0) return found
     const wanted = new Set(endpoints)

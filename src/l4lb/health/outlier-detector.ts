@@ -143,7 +143,11 @@ export class OutlierDetector {
    * Records the result of probing a backend. Returns `out` if the backend is ejected as a result,
    * and `back` if it is restored.
    */
-  recordProbe(key: BackendEndpointKey, isAnswered: boolean, nowMs: number): 'out' | 'back' | undefined {
+  recordProbe(
+    key: BackendEndpointKey,
+    isAnswered: boolean,
+    nowMs: number,
+  ): 'out' | 'back' | undefined {
     const ejection = this.#ejected.get(key)
     if (isAnswered) {
       const pending = this.#pending.get(key) ?? 0

@@ -379,10 +379,7 @@ export interface VipNameAndFamily {
 /**
  * Formats the gossip key of a VIP's address reservation as IP version and name: `4/web.marathon`.
  */
-export function formatVipReservationKey({
-  family,
-  name,
-}: VipNameAndFamily): string {
+export function formatVipReservationKey({ family, name }: VipNameAndFamily): string {
   return `${family}/${name}`
 }
 

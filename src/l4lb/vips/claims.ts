@@ -53,10 +53,7 @@ export interface VipReservationUpdateOptions {
 type ClaimKey = string
 
 /** The addresses reserved for named VIPs, keyed by IP version and name: `4/web.marathon`. */
-export type SavedVipAddressReservations = ReadonlyMap<
-  ClaimKey,
-  VipAddressReservation
->
+export type SavedVipAddressReservations = ReadonlyMap<ClaimKey, VipAddressReservation>
 
 type ClaimChange = readonly [ClaimKey, VipAddressReservation | undefined]
 
@@ -218,7 +215,10 @@ function splitClaimKey(key: ClaimKey): VipNameAndFamily {
   return { family: key.startsWith('4') ? 4 : 6, name: key.slice(2) }
 }
 
-function toRecordChange([key, claim]: ClaimChange): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
+function toRecordChange([key, claim]: ClaimChange): readonly [
+  LocalGossipRecordId,
+  LocalGossipRecord | undefined,
+] {
   const id = localGossipRecordIdOf({ kind: RECORD_KINDS.addressClaim, key })
   return [id, claim && encodeVipAddressReservation(key, claim)]
 }
@@ -256,7 +256,10 @@ export class VipAddressReservationFile {
    * Reads the saved VIP address reservations and never throws. Malformed ones are skipped and
    * reported in `problem`. A missing file yields an empty result.
    */
-  async read(): Promise<{ readonly claims: SavedVipAddressReservations; readonly problem?: NavstarError }> {
+  async read(): Promise<{
+    readonly claims: SavedVipAddressReservations
+    readonly problem?: NavstarError
+  }> {
     const claims = new Map<string, VipAddressReservation>()
     const withProblem = (cause: unknown) => {
       const attempt = `read ${this.#path}`

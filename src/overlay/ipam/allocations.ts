@@ -14,8 +14,8 @@ import {
   type AttachmentRequest,
   attachmentKeyOf,
   type ContainerInterfaceAddress,
-  portMappingHostAddressOf,
   type PortMapping,
+  portMappingHostAddressOf,
 } from '../../model/attachment.ts'
 import { cidrContains } from '../../model/cidr.ts'
 import { type Ip, writeIpAs16Bytes } from '../../model/ip.ts'

@@ -22,7 +22,7 @@ import { DeletionGracePeriod, type HostBootIdAndUptime } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
 import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import type { DescribeAddressOwnerCallback } from './address-pool.ts'
-import { ContainerInterfaceDatabase, ContainerAddressAllocator } from './allocations.ts'
+import { ContainerAddressAllocator, ContainerInterfaceDatabase } from './allocations.ts'
 
 type IpamContext = Omit<Context, 'random' | 'state'>
 

@@ -156,7 +156,11 @@ export class XfrmUpdatePlan {
     else this.#needPolicy({ ...policy, requestId: XFRM_REQUEST_ID, spi })
   }
 
-  #spiTo(peer: IpsecPeer, policy: EspPolicy, target: EspSecurityAssociation | undefined): number | undefined {
+  #spiTo(
+    peer: IpsecPeer,
+    policy: EspPolicy,
+    target: EspSecurityAssociation | undefined,
+  ): number | undefined {
     const { states, policies } = this.#programmed
     const spi = policies.get(formatPolicySelector(policy))?.spi
     const key = formatSaId({ destination: peer.ip, spi: spi ?? 0 })

@@ -35,7 +35,7 @@ import {
   KEY_ADVERTISEMENT_VERSION,
 } from './keys.ts'
 import { IpsecPeerTracker } from './peers.ts'
-import { NetworksReadyForSetupTracker, IpsecReconciler, type IpsecRekeyDelays } from './sync.ts'
+import { IpsecReconciler, type IpsecRekeyDelays, NetworksReadyForSetupTracker } from './sync.ts'
 
 /**
  * The cluster members, their gossip records with IPsec public keys, and the pre-shared cluster

@@ -41,7 +41,10 @@ export interface OverlayPeer extends TunnelPeer {
  * Names the peer whose subnet contains the address, for an error message. Returns undefined if
  * there is none.
  */
-export function describeAddressOwner(address: Ip, peers: Iterable<OverlayPeer>): string | undefined {
+export function describeAddressOwner(
+  address: Ip,
+  peers: Iterable<OverlayPeer>,
+): string | undefined {
   for (const { nodeIp, blocks } of peers) {
     const cidrs = blocks.flatMap(({ subnets }) => subnets)
     if (cidrs.some((cidr) => cidrContains(cidr, address))) return `it belongs to node ${nodeIp}`

@@ -8,8 +8,8 @@ import type { Table } from '../../base/table.ts'
 import {
   type Attachment,
   type AttachmentKey,
-  portMappingHostAddressOf,
   type PortMapping,
+  portMappingHostAddressOf,
 } from '../../model/attachment.ts'
 import { type Cidr, cidrContains, parseCidr } from '../../model/cidr.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
@@ -24,8 +24,7 @@ import type { OverlayPeer } from '../peers/peer.ts'
  * The overlay state and address ranges that determine the isolation, masquerading and port mapping
  * rules.
  */
-export interface NetworkPolicySourceTables
-  extends Omit<OverlayTopologyTables, 'vteps' | 'nodeIp'> {
+export interface NetworkPolicySourceTables extends Omit<OverlayTopologyTables, 'vteps' | 'nodeIp'> {
   readonly attachments: Table<AttachmentKey, Attachment>
   /** The VTEP ranges, e.g. 44.128.0.0/20 and fd01:a::/64. */
   readonly vtepRanges: readonly Cidr[]

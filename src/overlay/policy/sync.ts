@@ -23,8 +23,8 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import {
-  type NetworkPolicySourceTables,
   type NetworkPolicySnapshot,
+  type NetworkPolicySourceTables,
   takeNetworkPolicySnapshot,
 } from './model.ts'
 import { buildOverlayNftSetElements, buildOverlayNftTable } from './ruleset.ts'
@@ -92,7 +92,11 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   #settled: NetworkPolicySnapshot | undefined
 
   /** `onSetting` is called repeatedly while a required sysctl has the wrong value. */
-  constructor(kernel: NetworkNamespaceHandle, inputs: NetworkPolicySourceTables, onSetting: () => void) {
+  constructor(
+    kernel: NetworkNamespaceHandle,
+    inputs: NetworkPolicySourceTables,
+    onSetting: () => void,
+  ) {
     this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs

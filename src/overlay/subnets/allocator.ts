@@ -31,11 +31,11 @@ import {
 import { LeaseGarbageCollector } from './lease-gc.ts'
 import {
   executeKeyValueStoreRequest,
+  type KeyValueStoreRequest,
+  type KeyValueStoreResponse,
   type MonotonicAndWallTime,
   parseLease,
   type SavedLeaseAndAllocations,
-  type KeyValueStoreRequest,
-  type KeyValueStoreResponse,
   type SubnetAllocatorAction,
   type SubnetAllocatorEvent,
   VTEP_OWNERS_STORE_PATH,

@@ -22,11 +22,11 @@ import type { KeyValueStore, VersionedValue } from '../store/store.ts'
 import {
   encodeLease,
   executeKeyValueStoreRequest,
+  type KeyValueStoreRequest,
   NODE_LEASES_STORE_PATH,
   parseAllocationOwner,
   parseLease,
   RELEASED_ALLOCATION_MARKER,
-  type KeyValueStoreRequest,
 } from './schema.ts'
 
 /**
@@ -232,7 +232,10 @@ export class LeaseExpiryDetector {
  * Marks an unreachable node's subnet lease as expired in the cluster's database. If that node
  * returns, its next renewal fails the compare-and-set, and it rechecks which subnets it still owns.
  */
-function* markExpired(node: NodeId, { value, version }: VersionedValue): LeaseCleanupRequestGenerator {
+function* markExpired(
+  node: NodeId,
+  { value, version }: VersionedValue,
+): LeaseCleanupRequestGenerator {
   const expired = encodeLease({ ...parseLease(value), isExpired: true })
   yield { kind: 'replace', path: `${NODE_LEASES_STORE_PATH}/${node}`, value: expired, version }
 }

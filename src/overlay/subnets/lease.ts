@@ -14,13 +14,13 @@ import {
   computeElapsedMs,
   encodeAllocationOwner,
   encodeLease,
+  type KeyValueStoreRequest,
   type LastLeaseRenewal,
   type MonotonicAndWallTime,
   NETWORK_DEFINITIONS_STORE_PATH,
   type NodeSubnetLease,
   parseLease,
   RELEASED_ALLOCATION_MARKER,
-  type KeyValueStoreRequest,
   SUBNET_OWNERS_STORE_PATH,
   type SubnetOrVtepId,
   type TimestampedKeyValueRequest,
@@ -342,7 +342,11 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
    * @param term the current value of {@link LocalSubnetLeaseTracker.term}, which is saved with a
    *   successful reservation
    */
-  onResponse(request: KeyValueStoreRequest, stored: VersionedValue | undefined, term: number): void {
+  onResponse(
+    request: KeyValueStoreRequest,
+    stored: VersionedValue | undefined,
+    term: number,
+  ): void {
     this.#known = stored ?? (request.kind === 'read' ? 'absent' : 'unknown')
     if (stored === undefined || this.isToBeFreed || request.kind === 'read') return
     this.#written = { version: stored.version, term }
@@ -456,7 +460,11 @@ export class SubnetAndVtepReservations {
    * Passes a response from the database to the reservation of the subnet or VTEP address that the
    * request was for.
    */
-  onResponse(request: KeyValueStoreRequest, stored: VersionedValue | undefined, term: number): void {
+  onResponse(
+    request: KeyValueStoreRequest,
+    stored: VersionedValue | undefined,
+    term: number,
+  ): void {
     this.#postponed.clear()
     this.#byPath.get(request.path)?.onResponse(request, stored, term)
   }

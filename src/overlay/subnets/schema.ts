@@ -266,7 +266,11 @@ export type SubnetAllocatorEvent =
   | { readonly kind: 'restored'; readonly saved: SavedLeaseAndAllocations }
   /** This event carries the current list of all overlay networks. */
   | { readonly kind: 'networks'; readonly networks: readonly Network[] }
-  | { readonly kind: 'response'; readonly request: KeyValueStoreRequest; readonly response: KeyValueStoreResponse }
+  | {
+      readonly kind: 'response'
+      readonly request: KeyValueStoreRequest
+      readonly response: KeyValueStoreResponse
+    }
 
 /**
  * An action that the subnet allocation state machine asks its caller to perform. Actions must be

@@ -147,7 +147,10 @@ function networkEntries(network: Network): readonly RoutingEntrySpec[] {
  * Returns true if the peer's underlay address has the same IP family as this node's, which VXLAN
  * requires.
  */
-export function hasSameUnderlayFamily(peer: OverlayPeer, { nodeIp }: LocalNodeTunnelConfig): boolean {
+export function hasSameUnderlayFamily(
+  peer: OverlayPeer,
+  { nodeIp }: LocalNodeTunnelConfig,
+): boolean {
   return familyOf(peer.nodeIp) === familyOf(nodeIp)
 }
 

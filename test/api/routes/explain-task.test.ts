@@ -105,7 +105,10 @@ function withTasks(...ids: readonly string[]): ExplainTaskDependencies {
 
 test('accepts a unique prefix of a task id', () => {
   const parts = withTasks('api.aa1', 'api.aa2', 'db.bb')
-  expect(explainTaskBackendStatus('db', parts)).toMatchObject({ tasks: [{ key: 'f1/db.bb' }], candidates: [] })
+  expect(explainTaskBackendStatus('db', parts)).toMatchObject({
+    tasks: [{ key: 'f1/db.bb' }],
+    candidates: [],
+  })
   const several = explainTaskBackendStatus('api.', parts)
   expect(several).toMatchObject({ tasks: [], candidates: ['f1/api.aa1', 'f1/api.aa2'] })
   expect(formatTaskExplanations('api.', several)).toBe(
@@ -123,7 +126,10 @@ test('explains both tasks if two frameworks share an id; a full key selects one'
   const parts = buildInputs()
   const other = { ...WEB, frameworkId: 'f2', key: taskKeyOf('f2', 'web.1') }
   parts.tasks.update([[other.key, other]])
-  expect(explainTaskBackendStatus('web.1', parts).tasks.map(({ key }) => key)).toEqual(['f1/web.1', 'f2/web.1'])
+  expect(explainTaskBackendStatus('web.1', parts).tasks.map(({ key }) => key)).toEqual([
+    'f1/web.1',
+    'f2/web.1',
+  ])
   expect(explainTaskBackendStatus('f2/web.1', parts).tasks).toHaveLength(1)
 })
 

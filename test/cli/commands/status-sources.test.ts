@@ -31,7 +31,10 @@ function agent(
  * Returns the status of Mesos leader detection and of the master's event stream. Both are up to
  * date unless overridden.
  */
-function masters({ leader = {}, stream = {} }: Partial<Record<keyof MasterConnectionStatus, object>>) {
+function masters({
+  leader = {},
+  stream = {},
+}: Partial<Record<keyof MasterConnectionStatus, object>>) {
   const url = 'http://10.0.0.9:5050'
   const status = {
     leader: {

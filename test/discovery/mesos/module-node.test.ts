@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest'
 import {
   type InvalidOverlayCallback,
-  parseNodeOverlayAllocation,
   parseClusterOverlayAllocations,
+  parseNodeOverlayAllocation,
 } from '../../../src/discovery/mesos/dcos-overlay.ts'
 import { captureText } from './fixtures.ts'
 
@@ -75,7 +75,10 @@ describe('the response of an agent’s overlay module', () => {
     ['has no block here', { subnet: undefined, subnet6: undefined }],
   ] as const)('omits a network that %s', ([, change]) => {
     const overlays = [{ ...DUAL, ...change }, DUAL]
-    const { found: node, skipped } = reading(parseNodeOverlayAllocation, { ip: '10.0.0.3', overlays })
+    const { found: node, skipped } = reading(parseNodeOverlayAllocation, {
+      ip: '10.0.0.3',
+      overlays,
+    })
     expect(node.networks).toHaveLength(1)
     expect(skipped).toEqual([])
   })
@@ -88,7 +91,10 @@ describe('the response of an agent’s overlay module', () => {
     ['a number for text', { subnet6: 5 }],
   ] as const)('skips %s and keeps the rest', ([, change]) => {
     const overlays = [{ ...DUAL, ...change }, DUAL]
-    const { found: node, skipped } = reading(parseNodeOverlayAllocation, { ip: '10.0.0.3', overlays })
+    const { found: node, skipped } = reading(parseNodeOverlayAllocation, {
+      ip: '10.0.0.3',
+      overlays,
+    })
     expect(node.blocks).toHaveLength(1)
     expect(skipped).toEqual([
       { subject: expect.stringContaining('10.0.0.3'), problem: expect.any(String) },

@@ -1,5 +1,9 @@
 /** Named test nodes with cheap fake signatures, and builders for their signed messages. */
-import type { AliveMessage, MessageSigner, SuspectMessage } from '../../../src/gossip/wire/messages.ts'
+import type {
+  AliveMessage,
+  MessageSigner,
+  SuspectMessage,
+} from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'

@@ -25,7 +25,10 @@ function neighboursOf(
   return { successors, all }
 }
 
-function expectNeighbours(rings: HashRingNeighbours, expected: ReturnType<typeof neighboursOf>): void {
+function expectNeighbours(
+  rings: HashRingNeighbours,
+  expected: ReturnType<typeof neighboursOf>,
+): void {
   expect(new Set(rings.successors)).toEqual(expected.successors)
   expect(new Set(rings.all)).toEqual(expected.all)
 }

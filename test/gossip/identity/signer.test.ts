@@ -11,9 +11,9 @@ import {
 import type {
   AliveMessage,
   EvictionMessage,
+  MessageSigner,
   SignedMessage,
   SignedRecordSetDigest,
-  MessageSigner,
   SuspectMessage,
   UnsignedMessage,
 } from '../../../src/gossip/wire/messages.ts'
@@ -26,7 +26,11 @@ const ca = generateNodeKeyPair()
 const signer = createMessageSigner({ privateKey: one.privateKeyPem, clusterId })
 const reader = createMessageSigner({ privateKey: other.privateKeyPem, clusterId })
 
-function aliveMessageOf({ node, publicKey, certificate }: MessageSigner): UnsignedMessage<AliveMessage> {
+function aliveMessageOf({
+  node,
+  publicKey,
+  certificate,
+}: MessageSigner): UnsignedMessage<AliveMessage> {
   const endpoint = { address: '10.0.0.1' as never, port: 62501 }
   const incarnation = 5
   return {
@@ -123,7 +127,12 @@ test('accepts only certified nodes when a CA is set', () => {
   })
   const caKey = ca.publicKey
   const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKey })
-  const certified = createMessageSigner({ privateKey: one.privateKeyPem, clusterId, caKey, certificate })
+  const certified = createMessageSigner({
+    privateKey: one.privateKeyPem,
+    clusterId,
+    caKey,
+    certificate,
+  })
   const valid: AliveMessage = certified.sign(aliveMessageOf(certified))
   expect(strict.isValid(valid, one.publicKey)).toBe(true)
   expect(strict.isValid(aliveMessage, one.publicKey)).toBe(false)

@@ -4,7 +4,10 @@ import { beforeEach, describe, expect, test, vi } from 'vitest'
 import { createLog } from '../../../src/base/log.ts'
 import { StateFileWriter } from '../../../src/base/state-dir.ts'
 import { createMessageSigner } from '../../../src/gossip/identity/signer.ts'
-import { openStateDirectory, type PersistedGossipState } from '../../../src/gossip/identity/state.ts'
+import {
+  openStateDirectory,
+  type PersistedGossipState,
+} from '../../../src/gossip/identity/state.ts'
 import type { AliveMessage } from '../../../src/gossip/wire/messages.ts'
 import { type Ip, parseIp } from '../../../src/model/ip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'

@@ -154,7 +154,9 @@ describe('datagrams', () => {
     node.send({ endpoint: mirror.endpoint }, 'datagram', [ping(1)])
     await until(() => node.rejected.get('own-node') === 1)
     const impostor = new PacketCipher({ clusterId: 'blue', node: node.node, port: 7 })
-    mirror.say(new OutgoingEncryptionSession(KEY, impostor, 0).seal('messages', Buffer.alloc(30), 0))
+    mirror.say(
+      new OutgoingEncryptionSession(KEY, impostor, 0).seal('messages', Buffer.alloc(30), 0),
+    )
     await until(() => node.rejected.get('own-node') === 2)
     expect(node.received).toEqual([])
   })

@@ -37,7 +37,11 @@ function newReception(): PacketReceiver {
 }
 
 function sessionOf(node: NodeId, key: ClusterKey = KEY): OutgoingEncryptionSession {
-  return new OutgoingEncryptionSession(key, new PacketCipher({ clusterId: 'blue', node, port: 7 }), nowMs)
+  return new OutgoingEncryptionSession(
+    key,
+    new PacketCipher({ clusterId: 'blue', node, port: 7 }),
+    nowMs,
+  )
 }
 
 function say(session: OutgoingEncryptionSession, text: string): Buffer {

@@ -10,7 +10,7 @@ import {
 } from '../../../src/gossip/identity/keyring.ts'
 import type { TransportOptions } from '../../../src/gossip/transport/context.ts'
 import { GossipTransport } from '../../../src/gossip/transport/transport.ts'
-import type { Message, Ping, NodeRecordsDelta } from '../../../src/gossip/wire/messages.ts'
+import type { Message, NodeRecordsDelta, Ping } from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'

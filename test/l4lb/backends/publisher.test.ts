@@ -10,7 +10,11 @@ import {
 import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.ts'
 import { VipAddressReservationFile } from '../../../src/l4lb/vips/claims.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
-import { type LocalGossipRecordId, localGossipRecordIdOf, RECORD_KINDS } from '../../../src/model/record.ts'
+import {
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
+  RECORD_KINDS,
+} from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 import { FakeNode, settled } from '../vips/cluster-nodes.ts'
@@ -48,7 +52,9 @@ function toldIds(): string[] {
 
 /** Returns the published claim for `web.marathon`. */
 function webClaim(): VipAddressReservation | undefined {
-  const record = node.published.get(`${RECORD_KINDS.addressClaim}/4/web.marathon` as LocalGossipRecordId)
+  const record = node.published.get(
+    `${RECORD_KINDS.addressClaim}/4/web.marathon` as LocalGossipRecordId,
+  )
   return record && decodeVipAddressReservation({ ...record, node: node.id }).claim
 }
 
@@ -61,7 +67,10 @@ async function change(backend: BackendRecord, isPresent: boolean): Promise<void>
 /** Replaces all claims of a peer. */
 async function hearClaims(claims: Readonly<Record<string, VipAddressReservation>>): Promise<void> {
   const records = Object.entries(claims).map((claim) => encodeVipAddressReservation(...claim))
-  node.gossip.receiveRecords(nodeId(2), new Map(records.map((each) => [localGossipRecordIdOf(each), each])))
+  node.gossip.receiveRecords(
+    nodeId(2),
+    new Map(records.map((each) => [localGossipRecordIdOf(each), each])),
+  )
   await settled()
 }
 

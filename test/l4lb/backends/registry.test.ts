@@ -1,7 +1,14 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { encodeBackendsAsGossipRecord, hashRemoteBackendKey } from '../../../src/l4lb/backends/codec.ts'
+import {
+  encodeBackendsAsGossipRecord,
+  hashRemoteBackendKey,
+} from '../../../src/l4lb/backends/codec.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
-import { type LocalGossipRecord, type LocalGossipRecordId, localGossipRecordIdOf } from '../../../src/model/record.ts'
+import {
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
+} from '../../../src/model/record.ts'
 import { formatEndpoint } from '../../../src/model/vip.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
 import { FakeNode } from '../vips/cluster-nodes.ts'
@@ -18,10 +25,14 @@ beforeEach(async () => {
   return () => node.close()
 })
 
-function published(...backends: readonly BackendRecord[]): Map<LocalGossipRecordId, LocalGossipRecord> {
+function published(
+  ...backends: readonly BackendRecord[]
+): Map<LocalGossipRecordId, LocalGossipRecord> {
   const groups = Map.groupBy(backends, (backend) => JSON.stringify([backend.vip, backend.vipPort]))
   const records = [...groups.values()].map((group) => encodeBackendsAsGossipRecord(group).record)
-  return new Map(records.flatMap((each) => (each ? [[localGossipRecordIdOf(each), each] as const] : [])))
+  return new Map(
+    records.flatMap((each) => (each ? [[localGossipRecordIdOf(each), each] as const] : [])),
+  )
 }
 
 /** Lists the endpoints, such as `10.0.0.2:8080`, with a `?` after those on suspect nodes. */

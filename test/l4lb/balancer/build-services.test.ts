@@ -118,7 +118,10 @@ describe('a service that prefers nearby backends', () => {
   const far = { nodeIp: ip('10.0.0.9'), address: ip('10.0.0.9') }
 
   function nearOf(record: BackendRecord): string | undefined {
-    const [service] = buildServicesFromBackendRecords([record], addressOf, { nodeIp, zone }).values()
+    const [service] = buildServicesFromBackendRecords([record], addressOf, {
+      nodeIp,
+      zone,
+    }).values()
     return service?.backends[0]?.near
   }
 

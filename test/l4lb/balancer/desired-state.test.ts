@@ -3,8 +3,8 @@ import { describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import {
   buildServicesFromBackendRecords,
-  DesiredServiceCalculator,
   type ChangedServicesByKey,
+  DesiredServiceCalculator,
 } from '../../../src/l4lb/balancer/desired-state.ts'
 import { FixedVipAddressPolicy } from '../../../src/l4lb/vips/address-policy.ts'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'

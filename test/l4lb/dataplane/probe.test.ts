@@ -3,7 +3,11 @@ import { chooseDataplane, type DataplaneUsability } from '../../../src/l4lb/data
 
 const EBPF: DataplaneUsability = { kind: 'ebpf', isUsable: true, reason: 'programs load' }
 const NFTABLES: DataplaneUsability = { kind: 'nftables', isUsable: true, reason: 'it translates' }
-const NO_EBPF: DataplaneUsability = { ...EBPF, isUsable: false, reason: 'the kernel lacks cgroup_link' }
+const NO_EBPF: DataplaneUsability = {
+  ...EBPF,
+  isUsable: false,
+  reason: 'the kernel lacks cgroup_link',
+}
 
 describe('choosing a dataplane', () => {
   test('selects the first usable one', () => {

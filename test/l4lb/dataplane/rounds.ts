@@ -2,7 +2,10 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { Dataplane, DataplaneOperationOutcome } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { formatDataplaneOperation, planDataplaneOperations } from '../../../src/l4lb/dataplane/diff.ts'
+import {
+  formatDataplaneOperation,
+  planDataplaneOperations,
+} from '../../../src/l4lb/dataplane/diff.ts'
 import { type Services, service, servicesOf } from '../services.ts'
 
 export async function round(

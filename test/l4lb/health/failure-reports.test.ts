@@ -1,6 +1,9 @@
 import { beforeEach, expect, test } from 'vitest'
 import { BackendFailureGossip } from '../../../src/l4lb/health/failure-reports.ts'
-import { type BackendEndpointKey, formatBackendEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
+import {
+  type BackendEndpointKey,
+  formatBackendEndpointKey,
+} from '../../../src/l4lb/health/outlier-detector.ts'
 import { ip, nodeId, port } from '../records.ts'
 import { FakeGossip } from '../vips/cluster-nodes.ts'
 

@@ -5,11 +5,14 @@ import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type {
   BackendStatistics,
-  DataplaneKind,
   BackendStatisticsByService,
+  DataplaneKind,
 } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { HealthMonitor, probeEndpoint } from '../../../src/l4lb/health/monitor.ts'
-import { type BackendEndpointKey, formatBackendEndpointKey } from '../../../src/l4lb/health/outlier-detector.ts'
+import {
+  type BackendEndpointKey,
+  formatBackendEndpointKey,
+} from '../../../src/l4lb/health/outlier-detector.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import type { ServiceKey } from '../../../src/model/vip.ts'

@@ -26,7 +26,9 @@ beforeEach(() => {
 })
 
 /** Advances by one tick, adds to the counters and sets the number of pending connections. */
-function tick(...changes: readonly Partial<BackendConnectionCounters>[]): readonly BackendEndpointKey[] {
+function tick(
+  ...changes: readonly Partial<BackendConnectionCounters>[]
+): readonly BackendEndpointKey[] {
   for (const [index, key] of [WEB, OTHER].entries()) {
     const { connections = 0, failures = 0 } = counters.get(key) ?? {}
     const change = changes[index] ?? {}

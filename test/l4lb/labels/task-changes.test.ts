@@ -14,7 +14,10 @@ function web(id: string, ...vips: readonly string[]): Task {
   return task({ id, ports: [{ protocol: 'tcp', port: port(8080), vips }] })
 }
 
-function follow(tasks: Table<TaskKey, Task>): { advertiser: LocalTaskBackendTracker; problems: string[] } {
+function follow(tasks: Table<TaskKey, Task>): {
+  advertiser: LocalTaskBackendTracker
+  problems: string[]
+} {
   const problems: string[] = []
   const warn = (_: string, fields: LogFields = {}) => problems.push(`${fields['task']}`)
   const advertiser = new LocalTaskBackendTracker(

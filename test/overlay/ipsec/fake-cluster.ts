@@ -6,8 +6,8 @@ import { createSeededRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
 import {
   createClusterKey,
-  createKeyRingSnapshot,
   createKeyDerivationHandles,
+  createKeyRingSnapshot,
 } from '../../../src/gossip/identity/keyring.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { ClusterKeyDerivationHandle, NodeId } from '../../../src/model/node.ts'
@@ -68,7 +68,9 @@ export class FakeNode {
     const keys = new Map(all.map((byte) => [byte, createClusterKey(Buffer.alloc(32, byte))]))
     const sending = keys.get(used)
     if (sending === undefined) throw new Error(`no key ${used}`)
-    this.secrets.replace(createKeyDerivationHandles(createKeyRingSnapshot([...keys.values()], sending)))
+    this.secrets.replace(
+      createKeyDerivationHandles(createKeyRingSnapshot([...keys.values()], sending)),
+    )
   }
 
   stop(): void {

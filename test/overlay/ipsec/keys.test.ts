@@ -2,8 +2,8 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
   createClusterKey,
-  createKeyRingSnapshot,
   createKeyDerivationHandles,
+  createKeyRingSnapshot,
 } from '../../../src/gossip/identity/keyring.ts'
 import type { Ipv4 } from '../../../src/model/ip.ts'
 import type { ClusterKeyDerivationHandle, NodeId } from '../../../src/model/node.ts'

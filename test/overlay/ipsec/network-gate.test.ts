@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import {
-  NetworksReadyForSetupTracker,
   type IpsecReadiness,
+  NetworksReadyForSetupTracker,
 } from '../../../src/overlay/ipsec/sync.ts'
 import { networkOf, tableOfNetworks } from '../cluster.ts'
 

@@ -49,7 +49,10 @@ describe('peers', () => {
 
   function publish(published: OverlayPeer, version = 1): void {
     const record = { ...encodeVtepRecord(published), node: published.node, version }
-    records.update([[clusterRecordIdOf(published.node, localGossipRecordIdOf(record)), record]], true)
+    records.update(
+      [[clusterRecordIdOf(published.node, localGossipRecordIdOf(record)), record]],
+      true,
+    )
   }
 
   function setState(number: number, state: MemberState | undefined): void {

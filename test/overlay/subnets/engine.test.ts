@@ -1,7 +1,10 @@
 import { expect, test } from 'vitest'
 import type { Network } from '../../../src/model/network.ts'
 import { SubnetAllocationEngine } from '../../../src/overlay/subnets/engine.ts'
-import type { KeyValueStoreRequest, SubnetAllocatorEvent } from '../../../src/overlay/subnets/schema.ts'
+import type {
+  KeyValueStoreRequest,
+  SubnetAllocatorEvent,
+} from '../../../src/overlay/subnets/schema.ts'
 import {
   buildSubnetOwnersStorePath,
   encodeAllocationOwner,

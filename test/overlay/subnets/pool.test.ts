@@ -20,10 +20,7 @@ test('thousands of nodes that start together rarely collide on a subnet', () => 
 
 test('tries every index once before it reports the pool as full', () => {
   for (const count of [1, 6, 16, 4094]) {
-    const pool = new FreeSubnetOrVtepSearch(
-      { path: 'vteps', first: 1, count },
-      nodeIdOf(count),
-    )
+    const pool = new FreeSubnetOrVtepSearch({ path: 'vteps', first: 1, count }, nodeIdOf(count))
     const tried = Array.from({ length: count }, () => pool.next(0) ?? 0)
     expect(tried.toSorted((left, right) => left - right)).toEqual(
       Array.from({ length: count }, (_, index) => index + 1),

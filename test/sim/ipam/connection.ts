@@ -4,7 +4,10 @@
  */
 
 import type { VersionedValue } from '../../../src/overlay/store/store.ts'
-import type { KeyValueStoreRequest, KeyValueStoreResponse } from '../../../src/overlay/subnets/schema.ts'
+import type {
+  KeyValueStoreRequest,
+  KeyValueStoreResponse,
+} from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
 
 type Listener = (response: KeyValueStoreResponse) => void

@@ -18,8 +18,8 @@ import {
   SubnetAllocationEngine,
 } from '../../../src/overlay/subnets/engine.ts'
 import {
-  LeaseExpiryDetector,
   type LeaseCleanupRequestGenerator,
+  LeaseExpiryDetector,
 } from '../../../src/overlay/subnets/lease-gc.ts'
 import type {
   MonotonicAndWallTime,
@@ -152,7 +152,10 @@ export class Daemon {
     for (const transaction of transactions) this.#follow(transaction, transaction.next())
   }
 
-  #follow(transaction: LeaseCleanupRequestGenerator, step: ReturnType<LeaseCleanupRequestGenerator['next']>): void {
+  #follow(
+    transaction: LeaseCleanupRequestGenerator,
+    step: ReturnType<LeaseCleanupRequestGenerator['next']>,
+  ): void {
     if (step.done === true) return
     this.connection.send(step.value, (response) => {
       if (response.kind === 'done') this.#follow(transaction, transaction.next(response.claim))

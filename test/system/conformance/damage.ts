@@ -8,8 +8,8 @@ import {
   BPF_STRUCT_SIZES,
   encodeEndpoint,
   encodeVipBackendKey,
-  encodeVipKey,
   encodeVipBpfMapValue,
+  encodeVipKey,
   type VipBpfMapValue,
 } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import { packUint32s } from '../../../src/l4lb/dataplane/slots.ts'

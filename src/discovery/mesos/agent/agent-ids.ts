@@ -20,7 +20,9 @@ const AGENT_ID_RECORD = { kind: RECORD_KINDS.facts, key: 'mesos-agent' } as cons
 const SCHEMA = 1
 
 /** Builds the gossip record that publishes this node's agent id, e.g. `0c8a…-S12`. */
-export function buildAgentIdRecord(agentId: string): ReadonlyMap<LocalGossipRecordId, LocalGossipRecord> {
+export function buildAgentIdRecord(
+  agentId: string,
+): ReadonlyMap<LocalGossipRecordId, LocalGossipRecord> {
   const record = { ...AGENT_ID_RECORD, schema: SCHEMA, value: Buffer.from(agentId) }
   return new Map([[localGossipRecordIdOf(record), record]])
 }

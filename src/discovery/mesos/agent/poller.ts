@@ -73,7 +73,10 @@ type PollerContext = Pick<Context, 'clock' | 'random' | 'log' | 'registry'>
  */
 export class AgentPoller {
   readonly tasks: Table<TaskKey, Task> = new Table<TaskKey, Task>()
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table<LocalGossipRecordId, LocalGossipRecord>()
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table<
+    LocalGossipRecordId,
+    LocalGossipRecord
+  >()
   readonly #call: AgentApiCaller
   readonly #ctx: PollerContext
   readonly #options: MesosOptions

@@ -150,9 +150,7 @@ async function queryLeader(
 }
 
 /** Formats the `--masters` setting for display, without passwords: `zk://a:2181,b:2181/mesos`. */
-export function formatMastersOption(
-  masters: MasterDiscoveryMethod,
-): string {
+export function formatMastersOption(masters: MasterDiscoveryMethod): string {
   switch (masters.kind) {
     case 'zookeeper':
       return `zk://${masters.servers.map(formatHostPort).join(',')}${masters.path}`

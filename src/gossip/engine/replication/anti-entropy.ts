@@ -7,11 +7,11 @@
  */
 import type { NodeId } from '../../../model/node.ts'
 import type {
+  AntiEntropyMemberSummary,
   AntiEntropyMembersMessage,
   AntiEntropyRangesMessage,
   AntiEntropyStartMessage,
   MemberListDigest,
-  AntiEntropyMemberSummary,
   Message,
   RecordVersionAdvertisement,
 } from '../../wire/messages.ts'
@@ -251,7 +251,10 @@ function updatesFor(
   ]
 }
 
-function isBehind(own: AntiEntropyMemberSummary, peerRow: AntiEntropyMemberSummary | undefined): boolean {
+function isBehind(
+  own: AntiEntropyMemberSummary,
+  peerRow: AntiEntropyMemberSummary | undefined,
+): boolean {
   if (peerRow === undefined || peerRow.incarnation < own.incarnation) return false
   return peerRow.incarnation > own.incarnation || (peerRow.isSuspected && !own.isSuspected)
 }

@@ -5,7 +5,7 @@
  * differences, and signatures decide which data is accepted.
  */
 import type { NodeId } from '../../../model/node.ts'
-import type { MemberListDigest, AntiEntropyMemberSummary } from '../../wire/messages.ts'
+import type { AntiEntropyMemberSummary, MemberListDigest } from '../../wire/messages.ts'
 
 /** The number of children of each inner node of the hash tree, one per hex digit of a node id. */
 export const DIGEST_TREE_FANOUT = 16

@@ -9,7 +9,7 @@ import type { SignedRecordSetDigest } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { Timer } from '../timers.ts'
 import type { NeighbourBroadcaster } from './broadcast.ts'
-import { chooseHashBucketCountLog2, NodeRecordSet, CompactGossipRecord } from './record-set.ts'
+import { CompactGossipRecord, chooseHashBucketCountLog2, NodeRecordSet } from './record-set.ts'
 import type { RecordReplicaStore } from './replicas.ts'
 
 /**
@@ -239,7 +239,11 @@ export class LocalRecordPublisher {
   /**
    * Stores changed records, signs a hash of all of this node's records and broadcasts the changes.
    */
-  #signAndBroadcast(set: NodeRecordSet, entries: readonly CompactGossipRecord[], from: number): void {
+  #signAndBroadcast(
+    set: NodeRecordSet,
+    entries: readonly CompactGossipRecord[],
+    from: number,
+  ): void {
     const { self, signer, step } = this.#ctx
     const bucketBits = chooseHashBucketCountLog2(set.size + entries.length, set.bucketBits)
     const tombstoneHorizon = this.#tombstoneHorizon

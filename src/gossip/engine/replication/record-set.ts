@@ -176,7 +176,10 @@ export class NodeRecordSet {
     return expired
   }
 
-  #put(id: ClusterRecordId, entry: CompactGossipRecord | undefined): CompactGossipRecord | undefined {
+  #put(
+    id: ClusterRecordId,
+    entry: CompactGossipRecord | undefined,
+  ): CompactGossipRecord | undefined {
     const index = this.#bucketOf(id)
     const bucket = this.#buckets[index]
     const previous = bucket?.get(id)

@@ -15,7 +15,7 @@ import type { GossipEngineSharedState } from '../context.ts'
 import type { MessageRejectionReason } from '../effects.ts'
 import type { Timer } from '../timers.ts'
 import type { BroadcastTreeLinks } from './broadcast.ts'
-import { NodeRecordSet, CompactGossipRecord } from './record-set.ts'
+import { CompactGossipRecord, NodeRecordSet } from './record-set.ts'
 
 /** A local copy of one node's records, with that node's signed hash of them. */
 export interface RecordSetReplica {
@@ -103,7 +103,11 @@ export class RecordReplicaStore {
    * Builds the reply to a peer's request for a node's records, up to the message size limit.
    * Returns undefined if this node has nothing newer than the peer.
    */
-  chunkFor({ node, storedVersion, isStaged }: RecordsSinceVersionRequest): NodeRecordsDelta | undefined {
+  chunkFor({
+    node,
+    storedVersion,
+    isStaged,
+  }: RecordsSinceVersionRequest): NodeRecordsDelta | undefined {
     const replica = this.#replicas.get(node)
     if (replica === undefined || replica.signedDigest.version <= storedVersion) return undefined
     const { signedDigest, set, committedMs } = replica

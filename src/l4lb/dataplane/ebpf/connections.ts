@@ -74,7 +74,9 @@ export class EbpfConnectionTerminator {
   }
 
   /** Returns those of `backends` that have an open TCP connection. */
-  async connected(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
+  async connected(
+    backends: readonly ServiceKeyAndBackend[],
+  ): Promise<readonly ServiceKeyAndBackend[]> {
     const counts = this.#canTerminate() ? await this.#snapshot().sockets.count(backends) : []
     return backends.filter((_, index) => counts[index])
   }
@@ -129,7 +131,9 @@ export class EbpfConnectionTerminator {
     }
     // Also find UDP sockets that connected to a VIP's address before the VIP existed. The BPF
     // programs never redirected them, so their remote address is still the VIP itself.
-    const activeUdp = services.filter((each) => each.protocol === 'udp' && hasBackendAcceptingConnections(each))
+    const activeUdp = services.filter(
+      (each) => each.protocol === 'udp' && hasBackendAcceptingConnections(each),
+    )
     stale.push(...activeUdp.map((each) => ({ key: serviceKeyOf(each), backend: each })))
     if (stale.length > 0) await this.terminate(stale, snapshot)
   }

@@ -13,10 +13,10 @@ import type { BpfMap } from '../../../kernel/bpf.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import {
+  type BackendStatisticsByService,
   type Dataplane,
   type DataplaneOperation,
   type DataplaneOperationOutcome,
-  type BackendStatisticsByService,
   type ExternalKernelChange,
   isPutOrRemoveServiceOperation,
   type PutOrRemoveServiceOperation,
@@ -165,7 +165,9 @@ export class EbpfDataplane implements Dataplane {
     return outcomes
   }
 
-  connectedBackends(members: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
+  connectedBackends(
+    members: readonly ServiceKeyAndBackend[],
+  ): Promise<readonly ServiceKeyAndBackend[]> {
     return this.#connections.connected(members)
   }
 

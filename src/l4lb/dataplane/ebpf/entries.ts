@@ -31,8 +31,8 @@ import {
   BPF_STRUCT_SIZES,
   decodeVipKey,
   encodeEndpoints,
-  encodeVipKey,
   encodeVipBpfMapValue,
+  encodeVipKey,
   type VipBpfMapValue,
 } from './maps.ts'
 

@@ -6,7 +6,7 @@
 import { errorMessageOf } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
 import { SerialQueue } from '../../../base/state-dir.ts'
-import type { BpfMap, TcDirection, TcBpfProgramApi } from '../../../kernel/bpf.ts'
+import type { BpfMap, TcBpfProgramApi, TcDirection } from '../../../kernel/bpf.ts'
 import type { ConntrackApi, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { KernelEvent } from '../../../kernel/operation.ts'
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
@@ -177,7 +177,10 @@ export class TcProgramAttacher {
   async #wanted(): Promise<Map<number, Uint8Array>> {
     const { routes } = this.#kernel
     if (!this.#kernel.isWanted()) return new Map()
-    return buildInterfaceBpfMapEntries({ links: await routes.links(), addresses: await routes.addresses() })
+    return buildInterfaceBpfMapEntries({
+      links: await routes.links(),
+      addresses: await routes.addresses(),
+    })
   }
 
   /**

@@ -19,7 +19,7 @@ import type { LinkAddress, Route, RouteOperation, RtnetlinkApi } from '../../../
 import type { SysctlApi } from '../../../kernel/sysctls.ts'
 import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
-import { planIpvsNftTableRepair, kernelSupportsIpvsNftTable } from './nft-rules.ts'
+import { kernelSupportsIpvsNftTable, planIpvsNftTableRepair } from './nft-rules.ts'
 
 /** The kernel interface of the IPVS dataplane. */
 export interface IpvsKernelApi {

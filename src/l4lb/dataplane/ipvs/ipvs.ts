@@ -26,10 +26,10 @@ import {
   UnansweredConnectionReader,
 } from '../conntrack.ts'
 import {
+  type BackendStatisticsByService,
   type Dataplane,
   type DataplaneOperation,
   type DataplaneOperationOutcome,
-  type BackendStatisticsByService,
   type ExternalKernelChange,
   isPutOrRemoveServiceOperation,
   type PutOrRemoveServiceOperation,
@@ -174,7 +174,9 @@ export class IpvsDataplane implements Dataplane {
    * Returns those of `backends` that have an established connection. This includes removed
    * backends, whose IPVS destinations stay until they are idle.
    */
-  async connectedBackends(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
+  async connectedBackends(
+    backends: readonly ServiceKeyAndBackend[],
+  ): Promise<readonly ServiceKeyAndBackend[]> {
     const counts = await this.openConnections(backends)
     return backends.filter((_, index) => counts[index] !== 0)
   }

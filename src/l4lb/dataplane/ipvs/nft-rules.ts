@@ -172,9 +172,7 @@ export async function readIpvsNftTable(nftables: NftablesApi): Promise<NftTable 
  * but lack the `inet` family. The test creates the table `navstar-ipvs` and deletes it in the same
  * transaction; it is skipped if the table already exists.
  */
-export async function kernelSupportsIpvsNftTable(
-  nftables: NftablesApi,
-): Promise<boolean> {
+export async function kernelSupportsIpvsNftTable(nftables: NftablesApi): Promise<boolean> {
   if ((await readIpvsNftTable(nftables)) !== undefined) return true
   const missing = { exists: false, isIntact: false, elements: new Map() }
   const results = await nftables.transaction([

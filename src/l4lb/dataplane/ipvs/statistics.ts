@@ -21,7 +21,9 @@ import {
  * Returns the counters of our services' backends. Byte counts include headers and open connections.
  * UDP backends have no `activeConnections`, because a UDP flow is never established.
  */
-export function toBackendStatistics(observed: readonly ObservedIpvsService[]): BackendStatisticsByService {
+export function toBackendStatistics(
+  observed: readonly ObservedIpvsService[],
+): BackendStatisticsByService {
   const rows = new Map<ServiceKey, readonly BackendStatistics[]>()
   for (const service of observed) {
     const key = getServiceKeyIfNavstarOwned(service)
@@ -64,7 +66,10 @@ export class ConnectionRefusalDetector {
    * exactly one client packet per new connection (the SYN), and some replies (the resets). An
    * unfinished handshake looks the same, so the caller must confirm with a test connection.
    */
-  mark(rows: BackendStatisticsByService, observed: readonly ObservedIpvsService[]): BackendStatisticsByService {
+  mark(
+    rows: BackendStatisticsByService,
+    observed: readonly ObservedIpvsService[],
+  ): BackendStatisticsByService {
     const now = new Map<string, IpvsStatistics>()
     const refusing = new Set<string>()
     for (const service of observed) {

@@ -274,7 +274,13 @@ export function buildAddElementsOperation(
   set: string,
   elements: NftSetElementsToAdd,
 ): NftSetElementOperation {
-  return { kind: 'addElements', table: NFT_TABLE_NAME, set, setSpec: getNftSetSpecByName(set), ...elements }
+  return {
+    kind: 'addElements',
+    table: NFT_TABLE_NAME,
+    set,
+    setSpec: getNftSetSpecByName(set),
+    ...elements,
+  }
 }
 
 /** Returns an operation that deletes packed keys from a set of table `navstar`. */
@@ -282,7 +288,13 @@ export function buildDeleteElementsOperation(
   set: string,
   keys: Uint8Array,
 ): NftSetElementOperation {
-  return { kind: 'deleteElements', table: NFT_TABLE_NAME, set, setSpec: getNftSetSpecByName(set), keys }
+  return {
+    kind: 'deleteElements',
+    table: NFT_TABLE_NAME,
+    set,
+    setSpec: getNftSetSpecByName(set),
+    keys,
+  }
 }
 
 /** Adds or deletes elements of one set. */

@@ -15,7 +15,13 @@ import type {
   NftTable,
 } from '../../../kernel/nftables.ts'
 import type { NftChain } from '../../../kernel/nftables-expr.ts'
-import type { Link, LinkAddress, Route, RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
+import type {
+  Link,
+  LinkAddress,
+  Route,
+  RouteOperation,
+  RtnetlinkApi,
+} from '../../../kernel/routes.ts'
 import { type Cidr, formatCidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
 import { readUint32 } from '../slots.ts'

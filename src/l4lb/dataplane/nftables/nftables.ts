@@ -22,10 +22,10 @@ import {
   deleteStaleFlows,
 } from '../conntrack.ts'
 import {
+  type BackendStatisticsByService,
   type Dataplane,
   type DataplaneOperation,
   type DataplaneOperationOutcome,
-  type BackendStatisticsByService,
   type ExternalKernelChange,
   isPutOrRemoveServiceOperation,
   type PutOrRemoveServiceOperation,
@@ -194,7 +194,9 @@ export class NftablesDataplane implements Dataplane {
    * Returns those of `backends` that have a conntrack entry. This includes backends whose
    * connections closed in the last two minutes.
    */
-  async connectedBackends(backends: readonly ServiceKeyAndBackend[]): Promise<readonly ServiceKeyAndBackend[]> {
+  async connectedBackends(
+    backends: readonly ServiceKeyAndBackend[],
+  ): Promise<readonly ServiceKeyAndBackend[]> {
     const entries = await this.#kernel.conntrack.entries(backends.map(buildBackendConntrackFilter))
     const counts = countConntrackEntriesPerBackend(backends, entries)
     return backends.filter((_, index) => counts[index] !== 0)

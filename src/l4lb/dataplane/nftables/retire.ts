@@ -31,9 +31,7 @@ export interface NftablesCleanupKernelApi {
  * Drains and removes navstar's nftables table and routes after eBPF or IPVS has replaced nftables
  * as the dataplane.
  */
-export class DrainingNftablesDataplane
-  implements DrainingDataplane
-{
+export class DrainingNftablesDataplane implements DrainingDataplane {
   readonly kind = 'nftables'
   readonly #kernel: NftablesCleanupKernelApi
   readonly #services: () => Iterable<Service>

@@ -51,7 +51,10 @@ export function formatBackendSelectionChainName(
  * rule serves all VIPs with the same number of backend table entries and the same selection method
  * (random, round-robin or client hash).
  */
-export function buildVipDispatchRule(family: IpFamily, selector: BackendSelectionSettings): NftRule {
+export function buildVipDispatchRule(
+  family: IpFamily,
+  selector: BackendSelectionSettings,
+): NftRule {
   const { key, next } = buildDestinationLoadExpressions(family)
   return [
     ...key,
@@ -67,7 +70,10 @@ export function buildVipDispatchRule(family: IpFamily, selector: BackendSelectio
 }
 
 /** Returns the rule that picks an entry of the VIP's backend selection table and DNATs to it. */
-export function buildBackendDnatRule(family: IpFamily, selector: BackendSelectionSettings): NftRule {
+export function buildBackendDnatRule(
+  family: IpFamily,
+  selector: BackendSelectionSettings,
+): NftRule {
   const { key, next } = buildDestinationLoadExpressions(family)
   const value = next + 1
   return [

@@ -220,7 +220,10 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
 }
 
 /** Returns the chain that picks an entry of the VIP's backend selection table and DNATs to it. */
-export function buildBackendSelectionChain(family: IpFamily, selector: BackendSelectionSettings): NftChain {
+export function buildBackendSelectionChain(
+  family: IpFamily,
+  selector: BackendSelectionSettings,
+): NftChain {
   return {
     name: formatBackendSelectionChainName(family, selector),
     rules: [buildBackendDnatRule(family, selector)],

@@ -183,9 +183,7 @@ const REASONS: Readonly<Partial<Record<VipOptionName, string>>> = {
  * how it picks. For session affinity and the `maglev` algorithm, the list is a Maglev consistent
  * hashing table that is indexed by a hash of the client address.
  */
-export function buildNftBackendSelectionTable(
-  service: Service,
-): NftBackendSelectionTable {
+export function buildNftBackendSelectionTable(service: Service): NftBackendSelectionTable {
   const { backends, options: { algorithm, affinitySeconds = 0 } = {} } = service
   const active = backends.filter(({ weight }) => weight > 0)
   if (active.length > 1 && (affinitySeconds > 0 || algorithm === 'maglev')) {

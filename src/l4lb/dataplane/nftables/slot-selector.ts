@@ -42,7 +42,10 @@ export function assignRoundRobinCounter(service: ServiceAddress): BackendSelecti
  * Encodes how a VIP's backend is picked as a 32-bit nftables map value. The low 24 bits are the
  * number of backend table entries, and the high 8 bits are the selection method.
  */
-export function encodeBackendSelectionSettings({ slots, method }: BackendSelectionSettings): number {
+export function encodeBackendSelectionSettings({
+  slots,
+  method,
+}: BackendSelectionSettings): number {
   if (method === 'random') return slots
   if (method === 'client') return slots + BY_CLIENT * METHOD_MULTIPLIER
   return slots + (FIRST_COUNTER + Number(method.slice('turns'.length))) * METHOD_MULTIPLIER
@@ -52,7 +55,10 @@ export function encodeBackendSelectionSettings({ slots, method }: BackendSelecti
  * Formats the number of backend table entries and the selection method as the suffix of an nftables
  * chain name: `3` (random), `64-client` (client hash) or `3-turns0` (round-robin).
  */
-export function formatBackendSelectionSettings({ slots, method }: BackendSelectionSettings): string {
+export function formatBackendSelectionSettings({
+  slots,
+  method,
+}: BackendSelectionSettings): string {
   return method === 'random' ? `${slots}` : `${slots}-${method}`
 }
 

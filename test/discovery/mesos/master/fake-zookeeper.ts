@@ -1,7 +1,7 @@
 import { NavstarError } from '../../../../src/base/errors.ts'
 import type {
-  ZooKeeperReaderFactory,
   ZooKeeperReader,
+  ZooKeeperReaderFactory,
 } from '../../../../src/discovery/mesos/master/zookeeper.ts'
 
 /** One session with one server. */

@@ -2,11 +2,14 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
   DIGEST_TREE_FANOUT,
-  MemberListHashTree,
   isSameMemberListDigest,
+  MemberListHashTree,
   ZERO_DIGEST,
 } from '../../../../src/gossip/engine/replication/digest-tree.ts'
-import type { MemberListDigest, AntiEntropyMemberSummary } from '../../../../src/gossip/wire/messages.ts'
+import type {
+  AntiEntropyMemberSummary,
+  MemberListDigest,
+} from '../../../../src/gossip/wire/messages.ts'
 import { anyNode } from '../../wire/any-message.ts'
 import { idOf } from '../nodes.ts'
 
@@ -34,7 +37,9 @@ function differences(
   left: readonly MemberListDigest[],
   right: readonly MemberListDigest[],
 ): number[] {
-  return left.flatMap((digest, index) => (isSameMemberListDigest(digest, right[index]) ? [] : [index]))
+  return left.flatMap((digest, index) =>
+    isSameMemberListDigest(digest, right[index]) ? [] : [index],
+  )
 }
 
 test.each<[string, (row: AntiEntropyMemberSummary) => Partial<AntiEntropyMemberSummary>]>([

@@ -1,6 +1,10 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { type LocalGossipRecord, type LocalGossipRecordId, localGossipRecordIdOf } from '../../../../src/model/record.ts'
+import {
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
+} from '../../../../src/model/record.ts'
 import { Owner, Receiver, summarizeReplica } from '../replication-fixture.ts'
 import { change } from './record-sets.ts'
 

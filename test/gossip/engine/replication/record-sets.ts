@@ -1,5 +1,8 @@
 /** Builders for records and record sets. */
-import { NodeRecordSet, CompactGossipRecord } from '../../../../src/gossip/engine/replication/record-set.ts'
+import {
+  CompactGossipRecord,
+  NodeRecordSet,
+} from '../../../../src/gossip/engine/replication/record-set.ts'
 import type { VersionedRecord } from '../../../../src/gossip/wire/messages.ts'
 import type { LocalGossipRecord, LocalGossipRecordId } from '../../../../src/model/record.ts'
 import { localGossipRecordIdOf } from '../../../../src/model/record.ts'
@@ -20,7 +23,10 @@ export function recordOf(key: string, version: number, value?: string): Versione
 }
 
 /** Builds a change for `publish`, or a deletion if there is no value. */
-export function change(key: string, value?: string): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
+export function change(
+  key: string,
+  value?: string,
+): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
   const id = localGossipRecordIdOf({ kind: 1, key })
   if (value === undefined) return [id, undefined]
   return [id, { kind: 1, schema: 1, key, value: new Uint8Array(Buffer.from(value)) }]

@@ -1,5 +1,8 @@
 import { describe, expect, test } from 'vitest'
-import type { NodeRecordsDelta, SignedRecordSetDigest } from '../../../../src/gossip/wire/messages.ts'
+import type {
+  NodeRecordsDelta,
+  SignedRecordSetDigest,
+} from '../../../../src/gossip/wire/messages.ts'
 import { signerOf } from '../nodes.ts'
 import {
   ownerOf,

@@ -6,7 +6,10 @@ import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
 import { Scope } from '../../../../src/base/scope.ts'
 import { findCgroupRoot } from '../../../../src/kernel/procfs.ts'
-import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from '../../../../src/overlay/policy/policy.ts'
+import {
+  type OverlayPolicyEnforcer,
+  startOverlayPolicyEnforcer,
+} from '../../../../src/overlay/policy/policy.ts'
 import { requireFeature } from '../../../feature.ts'
 import { required } from '../../conformance/open-dataplane.ts'
 import type { Destination, Visit } from '../../conformance/traffic.ts'

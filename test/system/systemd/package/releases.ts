@@ -3,7 +3,7 @@ import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { writePackage } from '../../../../packaging/archives.ts'
 import { seal, writeTree } from '../../../../packaging/tree.ts'
-import { NATIVE_ADDON_PATH, CNI_PLUGIN_PATH, DNS_SERVER_PATH } from '../../../../src/base/paths.ts'
+import { CNI_PLUGIN_PATH, DNS_SERVER_PATH, NATIVE_ADDON_PATH } from '../../../../src/base/paths.ts'
 
 /** A text replacement in one file of a release that makes the release faulty. */
 export type Fault = readonly [file: string, text: string, replacement: string]

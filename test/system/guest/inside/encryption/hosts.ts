@@ -10,8 +10,8 @@ import { Scope } from '../../../../../src/base/scope.ts'
 import { Table } from '../../../../../src/base/table.ts'
 import {
   createClusterKey,
-  createKeyRingSnapshot,
   createKeyDerivationHandles,
+  createKeyRingSnapshot,
 } from '../../../../../src/gossip/identity/keyring.ts'
 import { openNamespace } from '../../../../../src/kernel/namespace.ts'
 import type { ClusterKeyDerivationHandle, Member, NodeId } from '../../../../../src/model/node.ts'
@@ -85,7 +85,9 @@ export class EncryptedHosts {
   setKeys(number: HostNumber, { all, used }: { all: readonly number[]; used: number }): void {
     const keys = all.map((byte) => createClusterKey(Buffer.alloc(32, byte)))
     const sending = createClusterKey(Buffer.alloc(32, used))
-    this.#secrets.get(number)?.replace(createKeyDerivationHandles(createKeyRingSnapshot(keys, sending)))
+    this.#secrets
+      .get(number)
+      ?.replace(createKeyDerivationHandles(createKeyRingSnapshot(keys, sending)))
   }
 
   /** Starts a host's IPsec subsystem. */
