@@ -4,8 +4,7 @@
  */
 
 import type { Clock } from '../base/clock.ts'
-import type { ExternalTableRow } from '../base/entry-cache.ts'
-import type { NavstarError, Problem } from '../base/errors.ts'
+import type { Problem } from '../base/errors.ts'
 import type { StateFileWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
@@ -40,10 +39,7 @@ export interface DaemonComponents {
   /**
    * The DNS records that this node serves, and the errors found in DNS data received from peers.
    */
-  readonly zones: {
-    readonly entries: Table<string, ExternalTableRow>
-    problems(): readonly NavstarError[]
-  }
+  readonly zones: DnsComponent['zones']
   /**
    * The overlay network component. Undefined if overlay networks are disabled, or if DC/OS' Mesos
    * modules manage them instead of navstar.

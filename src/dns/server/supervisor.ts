@@ -32,7 +32,7 @@ import {
   sendDnsControlRequest,
 } from './client.ts'
 import { spawnDnsServer, stopDnsServer, throwDnsServiceNotRunning } from './process.ts'
-import { DnsConfigReconciler } from './sync.ts'
+import { DnsConfigReconciler, type DnsConfigTable } from './sync.ts'
 
 interface ServerHealth {
   /** The state of each listen address. Empty while no server is running. */
@@ -83,7 +83,7 @@ const ROOT_ZONE = '.'
 export async function superviseDnsServer(
   ctx: Omit<Context, 'state'>,
   options: DnsOptions,
-  { zoneEntries }: { readonly zoneEntries: Table<string, ExternalTableRow> },
+  { zoneEntries }: { readonly zoneEntries: DnsConfigTable },
 ): Promise<DnsServer> {
   const { clock, random, scope, registry } = ctx
   const log = ctx.log.child('dns')

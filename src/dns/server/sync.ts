@@ -3,14 +3,22 @@
  * addresses) equal to the desired one. The configuration is a set of key-value entries. All of them
  * are read once; from then on, only changed keys are compared and sent. The server's revision
  * number reveals whether it has restarted or another client has changed it.
+ *
+ * A large cluster has hundreds of thousands of entries, so the daemon keeps no copy of the server's
+ * configuration. It compares the entries while they are read, and remembers only the differences.
  */
-import { ExternalTableCache, type ExternalTableRow } from '../../base/entry-cache.ts'
+import type { ExternalTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { PackedStringMap } from '../../base/packed-map.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
-import type { Table } from '../../base/table.ts'
+import { writeInBatches } from '../../base/time-slice.ts'
 import { type DnsConfigUpdate, sendDnsControlRequest, streamControlReplies } from './client.ts'
 
-const MAX_CHANGES_PER_REQUEST = 2000
+/** One request carries at most 2,000 changes. */
+const BATCHES = { sizeOf: () => 1, batchSize: 2000 } as const
+
+/** A placeholder that differs from every valid configuration value. */
+const UNKNOWN_VALUE = '?'
 
 /**
  * The order in which the configuration tables of `navstar-dns` are written; removals use the
@@ -19,17 +27,33 @@ const MAX_CHANGES_PER_REQUEST = 2000
  */
 const WRITE_ORDER: readonly string[] = ['record', 'alias', 'rule', 'zone', 'listen']
 
-/** Sets one key in the configuration of `navstar-dns`, or removes it if `entry` is undefined. */
+/** Sets or removes one key, such as `record web.marathon.mesos A`, in `navstar-dns`. */
 export interface DnsConfigOperation {
+  readonly kind: 'put' | 'remove'
   readonly key: string
-  readonly entry: ExternalTableRow | undefined
 }
 
 /**
- * The desired configuration of the `navstar-dns` server, split over several key-value tables. Each
- * key, such as `record web.marathon.mesos A`, occurs in only one of them.
+ * A part of the desired configuration of `navstar-dns`, keyed by `<table> <key>`. A `Table`
+ * implements this interface, but other implementations may change their rows in place, so an
+ * iteration must finish before the reader yields to the event loop.
  */
-export type DesiredDnsConfig = readonly Table<string, ExternalTableRow>[]
+export interface DnsConfigTable {
+  readonly snapshot: {
+    readonly rows: {
+      get(key: string): ExternalTableRow | undefined
+      keys(): Iterable<string>
+      values(): Iterable<ExternalTableRow>
+    }
+    /** False while rows are still being loaded. */
+    readonly isComplete: boolean
+  }
+  /** Subscribes to the keys of changed rows. Returns a function that unsubscribes. */
+  onChange(listener: (change: { readonly keys: Iterable<string> }) => void): () => void
+}
+
+/** The desired configuration of `navstar-dns`. Each key occurs in only one of the tables. */
+export type DesiredDnsConfig = readonly DnsConfigTable[]
 
 /**
  * Reads the configuration of `navstar-dns`, compares it with the desired one, and applies the
@@ -39,12 +63,14 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
   readonly #directory: string
   readonly #desired: DesiredDnsConfig
   readonly #start: (directory: string) => Promise<void>
-  readonly #observed = new ExternalTableCache<string, ExternalTableRow>((entry) => [entry])
+  /** The configuration keys that may differ from those in `navstar-dns`. */
+  #dirtyKeys = new Set<string>()
   /**
-   * The configuration keys that may differ from those in `navstar-dns`. Undefined means that all
-   * keys must be compared.
+   * The entries that `navstar-dns` has, but the desired configuration lacks. They are removed once
+   * the desired configuration is fully loaded. A value is {@link UNKNOWN_VALUE} unless it was read
+   * from the server.
    */
-  #dirtyKeys: Set<string> | undefined
+  readonly #surplus = new PackedStringMap()
   #revision = 0
 
   /** @param start starts `navstar-dns`; it is called if no server answers on the control socket */
@@ -62,59 +88,71 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
    * Marks configuration keys whose desired value may have changed, so that they are compared again.
    */
   markDirty(keys: Iterable<string>): void {
-    for (const key of keys) this.#dirtyKeys?.add(key)
+    for (const key of keys) this.#dirtyKeys.add(key)
   }
 
   async observe(): Promise<void> {
-    const entries = await this.#readAll().catch(async (error: unknown) => {
-      emptyIfNotRunning(error)
+    await this.#compareAll().catch(async (error: unknown) => {
+      throwUnlessNotRunning(error)
       await this.#start(this.#directory)
-      return this.#readAll()
+      await this.#compareAll()
     })
-    this.#observed.loadObserved(entries)
-    this.#dirtyKeys = undefined
   }
 
   plan(): readonly DnsConfigOperation[] {
-    const isComplete = this.#desired.every(({ snapshot }) => snapshot.isComplete)
-    const all = () => [
-      ...this.#desired.flatMap(({ snapshot }) => [...snapshot.rows.keys()]),
-      ...this.#observed.keys(),
-    ]
     const operations: DnsConfigOperation[] = []
-    for (const key of this.#dirtyKeys ?? new Set(all())) {
-      const entry = this.#desired.map(({ snapshot }) => snapshot.rows.get(key)).find(Boolean)
-      const isDue =
-        entry === undefined ? this.#observed.has(key) : !this.#observed.isUpToDate(key, entry)
-      if (isDue && (entry !== undefined || isComplete)) operations.push({ key, entry })
+    for (const key of this.#dirtyKeys) {
+      const [entry, served] = [this.#desiredEntry(key), this.#surplus.get(key)]
+      if (entry === undefined) this.#surplus.set(key, served ?? UNKNOWN_VALUE)
+      else {
+        this.#surplus.delete(key)
+        if (entry.value !== served) operations.push({ kind: 'put', key })
+      }
     }
-    // Nothing is removed from `navstar-dns` until the desired configuration is fully loaded. Until
-    // then, every reconciliation compares all configuration keys instead of only the changed ones.
-    this.#dirtyKeys = isComplete ? new Set() : undefined
+    this.#dirtyKeys = new Set()
+    // Nothing is removed from `navstar-dns` until the desired configuration is fully loaded.
+    if (this.#desired.every(({ snapshot }) => snapshot.isComplete)) {
+      for (const key of this.#surplus.keys()) operations.push({ kind: 'remove', key })
+      this.#surplus.clear()
+    }
     return operations
   }
 
   async apply(operations: readonly DnsConfigOperation[]): Promise<readonly NavstarError[]> {
-    const changes = operations.map(({ key, entry }) => this.#observed.change(key, entry))
-    const puts = sortByTable(changes.flatMap((change) => change.puts))
-    const drops = sortByTable(changes.flatMap((change) => change.drops)).reverse()
-    const all: readonly DnsConfigUpdate[] = [
-      ...puts,
-      ...drops.map(({ table, key }) => ({ table, key })),
-    ]
     const errors: NavstarError[] = []
-    for (let start = 0; start < all.length; start += MAX_CHANGES_PER_REQUEST) {
-      const some = all.slice(start, start + MAX_CHANGES_PER_REQUEST)
-      const { results = [], revision = 0 } = await sendDnsControlRequest(this.#directory, {
-        apply: some,
-      })
+    await writeInBatches(this.#toUpdates(operations), BATCHES, async (apply) => {
+      const { results = [], revision = 0 } = await sendDnsControlRequest(this.#directory, { apply })
       this.#revision = revision
       for (const [index, cause] of results.entries()) {
-        const attempt = `write ${some[index]?.table} ${some[index]?.key}`
-        if (cause !== null) errors.push(new NavstarError('DNS_ENTRY_REFUSED', { attempt, cause }))
+        if (cause === null) continue
+        const attempt = `write ${apply[index]?.table} ${apply[index]?.key}`
+        errors.push(new NavstarError('DNS_ENTRY_REFUSED', { attempt, cause }))
       }
-    }
+    })
     return errors
+  }
+
+  /**
+   * Yields the updates in {@link WRITE_ORDER}. To bound memory, an RRset is looked up only when its
+   * turn comes. All other entries are looked up at the start: a zone that becomes complete in the
+   * meantime must wait for the next round, which also writes the rest of its records.
+   */
+  *#toUpdates(operations: readonly DnsConfigOperation[]): Generator<DnsConfigUpdate> {
+    const keysOf = (wanted: DnsConfigOperation['kind'], table: string) =>
+      operations
+        .filter(({ kind, key }) => kind === wanted && key.startsWith(`${table} `))
+        .map(({ key }) => key)
+    const settings = WRITE_ORDER.filter((table) => table !== 'record')
+      .flatMap((table) => keysOf('put', table))
+      .flatMap((key) => this.#desiredEntry(key) ?? [])
+    for (const key of keysOf('put', 'record')) {
+      const entry = this.#desiredEntry(key)
+      if (entry !== undefined) yield entry
+    }
+    yield* settings
+    for (const table of WRITE_ORDER.toReversed()) {
+      for (const key of keysOf('remove', table)) yield { table, key: key.slice(table.length + 1) }
+    }
   }
 
   /**
@@ -123,8 +161,17 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
    */
   async preview(): Promise<readonly string[]> {
     const fresh = new DnsConfigReconciler(this.#directory, this.#desired, this.#start)
-    fresh.#observed.loadObserved(await fresh.#readAll().catch(emptyIfNotRunning))
-    return fresh.plan().map(({ key, entry }) => `${entry ? 'put' : 'remove'} ${key}`)
+    // This copy is not notified of changes that happen while it reads, so it subscribes itself.
+    const stops = this.#desired.map((table) => table.onChange(({ keys }) => fresh.markDirty(keys)))
+    try {
+      await fresh.#compareAll()
+    } catch (error) {
+      throwUnlessNotRunning(error)
+      for (const { snapshot } of this.#desired) fresh.markDirty(snapshot.rows.keys())
+    } finally {
+      for (const stop of stops) stop()
+    }
+    return fresh.plan().map(({ kind, key }) => `${kind} ${key}`)
   }
 
   /**
@@ -144,28 +191,39 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     return (await sendDnsControlRequest(this.#directory, 'status')).revision === this.#revision
   }
 
-  async #readAll(): Promise<readonly (ExternalTableRow & { readonly owner: string })[]> {
-    const found: (ExternalTableRow & { readonly owner: string })[] = []
+  #desiredEntry(key: string): ExternalTableRow | undefined {
+    for (const { snapshot } of this.#desired) {
+      const entry = snapshot.rows.get(key)
+      if (entry !== undefined) return entry
+    }
+    return undefined
+  }
+
+  /** Reads the server's whole configuration and notes each difference from the desired one. */
+  async #compareAll(): Promise<void> {
+    this.#dirtyKeys = new Set()
+    this.#surplus.clear()
+    const matching = new PackedStringMap()
     for await (const { entries = [], revision } of streamControlReplies(this.#directory, 'read')) {
-      for (const entry of entries) found.push({ ...entry, owner: `${entry.table} ${entry.key}` })
+      for (const entry of entries) this.#compare(entry, matching)
       this.#revision = revision ?? this.#revision
     }
-    return found
+    for (const { snapshot } of this.#desired) {
+      for (const key of snapshot.rows.keys()) if (!matching.has(key)) this.#dirtyKeys.add(key)
+    }
+    matching.clear()
+  }
+
+  #compare(served: ExternalTableRow, matching: PackedStringMap): void {
+    const key = `${served.table} ${served.key}`
+    const entry = this.#desiredEntry(key)
+    if (entry === undefined) this.#surplus.set(key, served.value)
+    else if (entry.value === served.value) matching.set(key, '')
   }
 }
 
-/**
- * Returns an empty list if the error means that `navstar-dns` is not running, and else rethrows it.
- */
-function emptyIfNotRunning(error: unknown): readonly [] {
+/** Rethrows an error, unless it means that `navstar-dns` is not running. */
+function throwUnlessNotRunning(error: unknown): void {
   const { code } = error as NodeJS.ErrnoException
   if (code !== 'ENOENT' && code !== 'ECONNREFUSED') throw error
-  return []
-}
-
-function sortByTable(entries: readonly ExternalTableRow[]): ExternalTableRow[] {
-  const ranks = new Map(WRITE_ORDER.map((table, rank) => [table, rank]))
-  return entries.toSorted(
-    (left, right) => (ranks.get(left.table) ?? 0) - (ranks.get(right.table) ?? 0),
-  )
 }

@@ -2,13 +2,11 @@
  * Builds DNS records in the form that `navstar-dns` accepts: a key such as `web.marathon.mesos A`,
  * and the RDATA in base64.
  *
- * Two classes combine the records of all tasks and nodes. {@link DnsNameConflictResolver} picks one
- * winner when different services map to the same DNS name. {@link RrSetTable} merges the winners'
- * records into RRsets, with reference counts, because several tasks can contribute the same record.
+ * {@link DnsNameConflictResolver} picks one winner when different services map to the same DNS
+ * name. `rrsets.ts` merges the winners' records into RRsets.
  */
 import { type Answer, decode, encode } from 'dns-packet'
 import type { ExternalTableRow } from '../../base/entry-cache.ts'
-import { Table } from '../../base/table.ts'
 import { type Ip, ipToBigint, isIpv4, writeIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 
@@ -28,7 +26,7 @@ type Data<Type> = Extract<Answer, { readonly type: Type }> extends { data: infer
 
 /** Checks the length limits for names and labels. **Source:** RFC 1035 §2.3.4 */
 function isValidName(name: string): boolean {
-  return name.length <= 253 && !/[^.]{64}/.test(name)
+  return name.length <= 253 && (name.length < 64 || !/(?:^|\.)[^.]{64}/.test(name))
 }
 
 /**
@@ -37,7 +35,7 @@ function isValidName(name: string): boolean {
 const RDATA_OFFSET = 12 + 1 + 10
 
 /** Returns a record's RDATA in base64, without the length field. */
-export function encodeRdata<Type extends 'CNAME' | 'NS' | 'PTR' | 'SOA' | 'SRV'>(
+export function encodeRdata<Type extends 'CNAME' | 'NS' | 'SOA' | 'SRV'>(
   type: Type,
   data: Data<Type>,
 ): string {
@@ -97,19 +95,43 @@ export function buildSrvRecords(
   target: string,
 ): readonly DnsResourceRecord[] {
   if (!isValidName(target)) return []
-  const data = encodeRdata('SRV', { priority: 1, weight: 1, port, target })
-  return names.flatMap((name) => (isValidName(name) ? { key: `${name} SRV`, data } : []))
+  scratch.writeUInt16BE(1, 0) // Priority
+  scratch.writeUInt16BE(1, 2) // Weight
+  scratch.writeUInt16BE(port, 4)
+  const data = scratch.toString('base64', 0, writeName(target, 6))
+  return names.filter(isValidName).map((name) => ({ key: `${name} SRV`, data }))
+}
+
+const DOT = 46
+
+/**
+ * Writes an ASCII domain name to the scratch buffer and returns the offset after it. This runs
+ * twice for every task in the cluster, and is five times faster than {@link encodeRdata}.
+ *
+ * **Source:** RFC 1035 §3.1
+ */
+function writeName(name: string, start: number): number {
+  const end = start + 1 + scratch.write(name, start + 1, 'latin1')
+  let lengthAt = start
+  for (let at = start + 1; at <= end; at++) {
+    if (at < end && scratch[at] !== DOT) continue
+    scratch[lengthAt] = at - lengthAt - 1
+    lengthAt = at
+  }
+  scratch[end] = 0
+  return end + 1
 }
 
 /** Returns the PTR record of an address, or none if the target is too long for DNS. */
 export function buildPtrRecords(address: Ip, target: string): readonly DnsResourceRecord[] {
   if (!isValidName(target)) return []
-  return [{ key: `${toReverseDnsName(address)} PTR`, data: encodeRdata('PTR', target) }]
+  const data = scratch.toString('base64', 0, writeName(target, 0))
+  return [{ key: `${toReverseDnsName(address)} PTR`, data }]
 }
 
 /** `10.0.0.1` → `1.0.0.10.in-addr.arpa`. **Source:** RFC 1035 §3.5, RFC 3596 §2.5 */
 export function toReverseDnsName(address: Ip): string {
-  if (isIpv4(address)) return `${address.split('.').reverse().join('.')}.in-addr.arpa`
+  if (isIpv4(address)) return [...address.split('.').reverse(), 'in-addr.arpa'].join('.')
   const digits = ipToBigint(address).toString(16).padStart(32, '0')
   return `${[...digits].reverse().join('.')}.ip6.arpa`
 }
@@ -118,97 +140,6 @@ export function toReverseDnsName(address: Ip): string {
  * The TTL of all DNS records that navstar serves, except NS. **Source:** dcos-net `dcos_dns.erl`
  */
 export const DNS_TTL_SECONDS = 5
-const NS_TTL_SECONDS = 3600
-
-/**
- * Counts how many tasks or nodes contribute each record of an RRset, keyed by the record's RDATA in
- * base64. A key that starts with `-` denotes a record that goes last in DNS answers, such as that
- * of an unhealthy task.
- */
-type Counts = ReadonlyMap<string, number>
-
-/** An RRset (all DNS records with one name and type), encoded for the `navstar-dns` server. */
-interface RrSet extends ExternalTableRow {
-  /**
-   * How many tasks or nodes contribute each record of the RRset. To save memory, this is omitted in
-   * the common case that every record has exactly one contributor, and that one is healthy.
-   */
-  readonly counts?: Counts
-}
-
-/** Merges individual DNS records into RRsets. A change rebuilds only the RRsets that it affects. */
-export class RrSetTable {
-  /**
-   * The RRsets, zones and aliases for `navstar-dns`, with keys such as `record web.marathon.mesos
-   * A`.
-   */
-  readonly entries: Table<string, ExternalTableRow> = new Table()
-  /**
-   * The RRsets that were modified but not yet published by {@link flush}. For each record in them,
-   * it holds the number of tasks or nodes that contribute the record.
-   */
-  readonly #changed = new Map<string, Map<string, number>>()
-
-  put(records: readonly DnsResourceRecord[]): void {
-    for (const record of records) this.#count(record, 1)
-  }
-
-  /** Withdraws DNS records that were added with {@link put}. */
-  drop(records: readonly DnsResourceRecord[]): void {
-    for (const record of records) this.#count(record, -1)
-  }
-
-  /**
-   * Publishes all modified RRsets in one update of `entries`, from which they are sent to
-   * `navstar-dns`. `extraEntries` adds zone and alias definitions to the same update.
-   */
-  flush(extraEntries: readonly ExternalTableRow[], isComplete: boolean): void {
-    const { rows } = this.entries.snapshot
-    const changes = new Map<string, ExternalTableRow | undefined>()
-    for (const [row, counts] of this.#changed) changes.set(row, buildRrSet(row, counts))
-    for (const entry of extraEntries) {
-      const row = `${entry.table} ${entry.key}`
-      if (rows.get(row)?.value !== entry.value) changes.set(row, entry)
-    }
-    this.#changed.clear()
-    this.entries.update(changes, isComplete)
-  }
-
-  #count({ key, data, isLastResort }: DnsResourceRecord, change: 1 | -1): void {
-    const row = `record ${key}`
-    const counts = this.#changed.get(row) ?? readCounts(this.entries.snapshot.rows.get(row))
-    const text = isLastResort ? `-${data}` : data
-    const count = (counts.get(text) ?? 0) + change
-    if (count === 0) counts.delete(text)
-    else counts.set(text, count)
-    this.#changed.set(row, counts)
-  }
-}
-
-function readCounts(set: RrSet | undefined): Map<string, number> {
-  if (set?.counts !== undefined) return new Map(set.counts)
-  const [, list] = set?.value.split(' ') ?? []
-  return new Map(list?.split(',').map((data) => [data, 1]))
-}
-
-/**
- * Encodes an RRset for `navstar-dns` as up to three fields: the TTL, the preferred records, and the
- * records that go last in answers (such as those of unhealthy tasks). Returns undefined if the
- * RRset is empty.
- */
-function buildRrSet(row: string, counts: Counts): RrSet | undefined {
-  if (counts.size === 0) return undefined
-  const texts = [...counts.keys()]
-  const first = texts.filter((text) => !text.startsWith('-'))
-  const last = texts.flatMap((text) =>
-    text.startsWith('-') && !counts.has(text.slice(1)) ? text.slice(1) : [],
-  )
-  const ttlSeconds = row.endsWith(' NS') ? NS_TTL_SECONDS : DNS_TTL_SECONDS
-  const lists = [first, last].filter(({ length }) => length > 0).map((list) => list.sort().join())
-  const set = { table: 'record', key: row.slice(7), value: [ttlSeconds, ...lists].join(' ') }
-  const isPlain = first.length === counts.size && [...counts.values()].every((count) => count === 1)
-  return isPlain ? set : { ...set, counts }
-}
 
 /**
  * The DNS records that one task or node wants to publish under a DNS name. If different services
@@ -228,6 +159,12 @@ export interface DnsNameOwnershipRequest {
   readonly records: readonly DnsResourceRecord[]
 }
 
+/** Receives the DNS records that are served. */
+interface DnsRecordSink {
+  put(records: readonly DnsResourceRecord[]): void
+  drop(records: readonly DnsResourceRecord[]): void
+}
+
 interface Claimant<Source> {
   readonly claimant: string
   /**
@@ -243,19 +180,27 @@ interface Claimant<Source> {
  * same service.
  */
 export class DnsNameConflictResolver<Source> {
-  readonly #sets: RrSetTable
+  readonly #sets: DnsRecordSink
   readonly #claimsOf: (source: Source) => readonly DnsNameOwnershipRequest[]
   /**
    * For each DNS name, the services or nodes that want to publish it; usually only one. Only the
    * records of the first in the list are served.
    */
   readonly #claimants = new Map<string, readonly Claimant<Source>[]>()
+  /**
+   * The DNS names that only one task or node has requested, such as the reverse name of nearly
+   * every container. They are kept out of `#claimants`, where a name takes four times the memory.
+   */
+  readonly #soleSources = new Map<string, Source>()
 
   /**
    * @param claimsOf returns the DNS names, with their records, that a task or node wants to
    * publish. It must be a pure function, because it is called again to withdraw those records.
    */
-  constructor(sets: RrSetTable, claimsOf: (source: Source) => readonly DnsNameOwnershipRequest[]) {
+  constructor(
+    sets: DnsRecordSink,
+    claimsOf: (source: Source) => readonly DnsNameOwnershipRequest[],
+  ) {
     this.#sets = sets
     this.#claimsOf = claimsOf
   }
@@ -272,18 +217,30 @@ export class DnsNameConflictResolver<Source> {
 
   put(source: Source): void {
     for (const { subject, claimant, records } of this.#claimsOf(source)) {
-      const claimants = this.#claimants.get(subject) ?? []
+      const claimants = this.#claimants.get(subject) ?? this.#promoteSoleSource(subject)
       const [winner] = claimants
       const own = claimants.find((each) => each.claimant === claimant)
-      if (own !== undefined) own.sources.push(source)
+      if (winner === undefined) this.#soleSources.set(subject, source)
+      else if (own !== undefined) own.sources.push(source)
       else {
         const all = [...claimants, { claimant, sources: [source] }]
-        this.#claimants.set(subject, all.length === 1 ? all : all.sort(compareClaimants))
-        if (winner !== undefined && claimant < winner.claimant)
-          this.#sets.drop(this.#recordsOf(subject, winner))
+        this.#claimants.set(subject, all.sort(compareClaimants))
+        if (claimant < winner.claimant) this.#sets.drop(this.#recordsOf(subject, winner))
       }
       if (winner === undefined || claimant <= winner.claimant) this.#sets.put(records)
     }
+  }
+
+  /** Moves a DNS name from `#soleSources` to `#claimants`, and returns its list of claimants. */
+  #promoteSoleSource(subject: string): readonly Claimant<Source>[] {
+    const source = this.#soleSources.get(subject)
+    if (source === undefined) return []
+    // If a source requests a name twice, its first request is the one that was stored.
+    const { claimant = '' } = this.#claimsOf(source).find((each) => each.subject === subject) ?? {}
+    const claimants = [{ claimant, sources: [source] }]
+    this.#soleSources.delete(subject)
+    this.#claimants.set(subject, claimants)
+    return claimants
   }
 
   /**
@@ -295,6 +252,11 @@ export class DnsNameConflictResolver<Source> {
   }
 
   #drop({ subject, claimant, records }: DnsNameOwnershipRequest, source: Source): void {
+    if (this.#soleSources.get(subject) === source) {
+      this.#soleSources.delete(subject)
+      this.#sets.drop(records)
+      return
+    }
     const claimants = this.#claimants.get(subject) ?? []
     const own = claimants.find((each) => each.claimant === claimant)
     const at = own?.sources.indexOf(source) ?? -1

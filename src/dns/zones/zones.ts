@@ -14,6 +14,7 @@ import { toDnsLabel, type VipDnsName } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Cname } from '../config.ts'
+import type { DnsConfigTable } from '../server/sync.ts'
 import { decodeDnsGossipPayload } from './codec.ts'
 import {
   buildAddressRecords,
@@ -25,12 +26,12 @@ import {
   type DnsResourceRecord,
   encodeRdata,
   MESOS_ZONE,
-  RrSetTable,
   THIS_NODE_ZONE,
   THISDCOS_DIRECTORY_ZONE,
   VIP_DNS_ZONE,
 } from './records.ts'
 import { type DnsGossipRecord, type DnsGossipTables, DnsGossipWatcher } from './registry.ts'
+import { RrSetTable } from './rrsets.ts'
 import { buildMastersDnsNames, buildNodeDnsNames, buildTaskDnsNames } from './task-records.ts'
 
 export interface DnsZoneOptions {
@@ -50,7 +51,7 @@ export interface DnsZones {
    * The zones, RRsets and domain aliases that `navstar-dns` must serve, with keys such as `record
    * web.marathon.mesos A`.
    */
-  readonly entries: Table<string, ExternalTableRow>
+  readonly entries: DnsConfigTable
   /**
    * Returns an error for each undecodable gossip record (`RECORD_INVALID`), and for tasks whose DNS
    * name is taken by a different service (`NAME_COLLISION`).
@@ -95,7 +96,7 @@ export function maintainDnsZones(
     }),
   )
   const problems = () => [...registry.problems(), ...findCollisions(claims)]
-  return { entries: sets.entries, problems }
+  return { entries: sets, problems }
 }
 
 function vipRecords(vip: VipDnsName | undefined): readonly DnsResourceRecord[] {

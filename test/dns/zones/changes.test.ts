@@ -59,7 +59,10 @@ const anyChange: fc.Arbitrary<Change> = fc.oneof(
 )
 
 function contentOf({ entries }: DnsZones): readonly Pick<ExternalTableRow, 'key' | 'value'>[] {
-  const rows = [...entries.snapshot.rows].map(([key, { value }]) => ({ key, value }))
+  const rows = [...entries.snapshot.rows.values()].map(({ table, key, value }) => ({
+    key: `${table} ${key}`,
+    value,
+  }))
   return rows.sort((left, right) => (left.key < right.key ? -1 : 1))
 }
 

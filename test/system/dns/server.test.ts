@@ -103,11 +103,13 @@ test('an absent listen address can be removed and added again, and the server st
 
 test('a local CNAME can point to a forwarded name', async () => {
   const other = await startNode(
-    new Map([['www', { table: 'record', key: 'www.example A', value: '60 wAACAQ==' }]]),
+    new Map([
+      ['record www.example A', { table: 'record', key: 'www.example A', value: '60 wAACAQ==' }],
+    ]),
   )
   const target = Buffer.from('\x03www\x07example\0').toString('base64')
   const shop = { table: 'record', key: `shop.${ZONE} CNAME`, value: `5 ${target}` }
-  const { resolver } = await startNode(entriesOf({}).set('shop', shop), other.address)
+  const { resolver } = await startNode(entriesOf({}).set(`record ${shop.key}`, shop), other.address)
   expect(await resolver.resolve4(`shop.${ZONE}`)).toEqual(['192.0.2.1'])
 })
 
@@ -120,7 +122,7 @@ test('serves a name with more addresses than fit into a UDP response', async () 
 
 test('reports a rejected entry and applies the remaining ones', async () => {
   const wrong: ExternalTableRow = { table: 'record', key: `a..b.${ZONE} A`, value: '5 CwAAAQ==' }
-  const names = entriesOf({ web: ['11.0.0.1'] }).set('wrong', wrong)
+  const names = entriesOf({ web: ['11.0.0.1'] }).set(`record ${wrong.key}`, wrong)
   const { daemon, resolver } = await startNode(names)
   expect(daemon.dns.status.lastError?.code).toBe('DNS_ENTRY_REFUSED')
   expect(daemon.dns.status.lastError?.message).toContain(`a..b.${ZONE}`)
@@ -140,7 +142,10 @@ test('accepts every kind of cluster name and resolves it correctly', async () =>
   cluster.complete()
   const cname = { name: 'registry.component.thisdcos.directory', target: 'master.mesos' }
   const { entries } = cluster.build({ clusterId: 'blue', cnames: [cname] })
-  const { daemon, resolver } = await startNode(new Map(entries.snapshot.rows))
+  const rows = [...entries.snapshot.rows.values()].map(
+    (row) => [`${row.table} ${row.key}`, row] as const,
+  )
+  const { daemon, resolver } = await startNode(new Map(rows))
   expect(daemon.dns.status.lastError).toBeUndefined()
 
   const vip = `${name}.${ZONE}`

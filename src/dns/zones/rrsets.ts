@@ -1,0 +1,179 @@
+/**
+ * Merges the DNS records of all tasks, nodes and VIPs into RRsets (all records with one name and
+ * type). Records are reference-counted, because several tasks can contribute the same record.
+ *
+ * A cluster with 100,000 tasks has more than 400,000 RRsets, so they are stored as text in a
+ * {@link PackedStringMap}. Objects exist only for the RRsets that are being modified or read.
+ */
+import type { ExternalTableRow } from '../../base/entry-cache.ts'
+import { PackedStringMap } from '../../base/packed-map.ts'
+import type { DnsConfigTable } from '../server/sync.ts'
+import { DNS_TTL_SECONDS, type DnsResourceRecord } from './records.ts'
+
+/**
+ * Counts how many tasks or nodes contribute each record of an RRset, keyed by the record's RDATA in
+ * base64. A key that starts with `-` denotes a record that goes last in DNS answers, such as that
+ * of an unhealthy task.
+ */
+type Counts = Map<string, number>
+
+const NS_TTL_SECONDS = 3600
+/** The prefix that turns the name and type of an RRset into a key of the server's configuration. */
+const RECORD_PREFIX = 'record '
+/** A larger RRset, such as that of `slave.mesos`, stays unpacked, so that a change is cheap. */
+const MAX_PACKED_RECORDS = 64
+/** When more RRsets than this are modified, they are packed without waiting for the next flush. */
+const MAX_MODIFIED_SETS = 1024
+
+/**
+ * The RRsets, zones and aliases for `navstar-dns`, with keys such as `record web.marathon.mesos A`.
+ * A change rebuilds only the RRsets that it affects.
+ */
+export class RrSetTable implements DnsConfigTable {
+  /** The RRsets by name and type, in the format of {@link packCounts}. */
+  readonly #packed = new PackedStringMap()
+  /** The RRsets with more than {@link MAX_PACKED_RECORDS} records. */
+  readonly #large = new Map<string, Counts>()
+  /** The RRsets that were modified since the listeners were last called. */
+  readonly #modified = new Map<string, { readonly before?: string; readonly counts: Counts }>()
+  /** The definitions of zones and aliases. */
+  readonly #definitions = new Map<string, ExternalTableRow>()
+  readonly #listeners = new Set<(change: { readonly keys: Iterable<string> }) => void>()
+  #isComplete = false
+
+  get snapshot(): DnsConfigTable['snapshot'] {
+    return { rows: this, isComplete: this.#isComplete }
+  }
+
+  get(row: string): ExternalTableRow | undefined {
+    if (!row.startsWith(RECORD_PREFIX)) return this.#definitions.get(row)
+    const key = row.slice(RECORD_PREFIX.length)
+    const large = this.#large.get(key)
+    const records = large ? formatRecords(large) : formatPackedRecords(this.#packed.get(key))
+    if (records === undefined) return undefined
+    const ttlSeconds = key.endsWith(' NS') ? NS_TTL_SECONDS : DNS_TTL_SECONDS
+    return { table: 'record', key, value: `${ttlSeconds} ${records}` }
+  }
+
+  *keys(): Generator<string> {
+    yield* this.#definitions.keys()
+    for (const sets of [this.#large, this.#packed])
+      for (const key of sets.keys()) yield RECORD_PREFIX + key
+  }
+
+  *values(): Generator<ExternalTableRow> {
+    for (const row of this.keys()) {
+      const entry = this.get(row)
+      if (entry !== undefined) yield entry
+    }
+  }
+
+  onChange(listener: (change: { readonly keys: Iterable<string> }) => void): () => void {
+    this.#listeners.add(listener)
+    return () => this.#listeners.delete(listener)
+  }
+
+  /** Adds DNS records. The caller must call {@link flush} before it yields to the event loop. */
+  put(records: readonly DnsResourceRecord[]): void {
+    for (const record of records) this.#count(record, 1)
+    if (this.#modified.size > MAX_MODIFIED_SETS) this.flush([], this.#isComplete)
+  }
+
+  /** Withdraws DNS records that were added with {@link put}. */
+  drop(records: readonly DnsResourceRecord[]): void {
+    for (const record of records) this.#count(record, -1)
+  }
+
+  /**
+   * Stores all modified RRsets and reports their keys to the listeners, which send them to
+   * `navstar-dns`. `definitions` adds zones and aliases to the same update.
+   */
+  flush(definitions: readonly ExternalTableRow[], isComplete: boolean): void {
+    const keys: string[] = []
+    for (const [key, { before, counts }] of this.#modified) {
+      if (this.#store(key, counts, before)) keys.push(RECORD_PREFIX + key)
+    }
+    this.#modified.clear()
+    for (const entry of definitions) {
+      const row = `${entry.table} ${entry.key}`
+      if (this.#definitions.get(row)?.value === entry.value) continue
+      this.#definitions.set(row, entry)
+      keys.push(row)
+    }
+    if (keys.length === 0 && isComplete === this.#isComplete) return
+    this.#isComplete = isComplete
+    for (const listener of this.#listeners) listener({ keys })
+  }
+
+  #count({ key, data, isLastResort }: DnsResourceRecord, change: 1 | -1): void {
+    const { counts } = this.#modified.get(key) ?? this.#unpack(key)
+    const text = isLastResort ? `-${data}` : data
+    const count = (counts.get(text) ?? 0) + change
+    if (count === 0) counts.delete(text)
+    else counts.set(text, count)
+  }
+
+  #unpack(key: string): { readonly counts: Counts } {
+    const before = this.#packed.get(key)
+    const set =
+      before === undefined
+        ? { counts: this.#large.get(key) ?? new Map() }
+        : { before, counts: unpackCounts(before) }
+    this.#modified.set(key, set)
+    return set
+  }
+
+  /** Stores a modified RRset. Returns false if DNS answers are known to be the same as before. */
+  #store(key: string, counts: Counts, before: string | undefined): boolean {
+    if (counts.size > MAX_PACKED_RECORDS) {
+      this.#large.set(key, counts)
+      this.#packed.delete(key)
+      return true
+    }
+    const wasLarge = this.#large.delete(key)
+    const after = counts.size === 0 ? undefined : packCounts(counts)
+    if (after === before) return wasLarge
+    if (after === undefined) this.#packed.delete(key)
+    else this.#packed.set(key, after)
+    return before === undefined || formatPackedRecords(before) !== formatPackedRecords(after)
+  }
+}
+
+/**
+ * Converts an RRset to a sorted, comma-separated list. A record with several contributors is
+ * followed by `*` and their number. Base64 contains neither `*` nor `-`.
+ */
+function packCounts(counts: Counts): string {
+  const texts: string[] = []
+  for (const [text, count] of counts) texts.push(count === 1 ? text : `${text}*${count}`)
+  return texts.sort().join()
+}
+
+function unpackCounts(packed: string): Counts {
+  const counts: Counts = new Map()
+  for (const text of packed.split(',')) {
+    const countAt = text.indexOf('*')
+    if (countAt < 0) counts.set(text, 1)
+    else counts.set(text.slice(0, countAt), Number(text.slice(countAt + 1)))
+  }
+  return counts
+}
+
+function formatPackedRecords(packed: string | undefined): string | undefined {
+  return packed !== undefined && /[*-]/.test(packed) ? formatRecords(unpackCounts(packed)) : packed
+}
+
+/**
+ * Encodes an RRset for `navstar-dns` as up to two fields: the preferred records, and the records
+ * that go last in answers (such as those of unhealthy tasks).
+ */
+function formatRecords(counts: Counts): string {
+  const first: string[] = []
+  const last: string[] = []
+  for (const text of counts.keys()) {
+    if (!text.startsWith('-')) first.push(text)
+    else if (!counts.has(text.slice(1))) last.push(text.slice(1))
+  }
+  const lists = [first, last].filter(({ length }) => length > 0)
+  return lists.map((list) => list.sort().join()).join(' ')
+}
