@@ -42,6 +42,14 @@ groups:
           summary: "Nodes that their peers cannot reach: {{ $value }}"
           runbook: docs/runbook.md#navstarnodesunreachable
 
+      - alert: NavstarNodesUnmanaged
+        expr: floor(quantile by (job) (0.5, navstar_gossip_members{state="unmanaged"})) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Hosts that run without a responding daemon: {{ $value }}"
+          runbook: docs/runbook.md#navstarnodesunmanaged
+
       - alert: NavstarManyNodesUnreachable
         expr: |
           quantile by (job) (0.5, sum by (job, instance) (navstar_gossip_members{state=~"suspect|dead"})) >= 2

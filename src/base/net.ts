@@ -2,6 +2,7 @@
  * Socket functions that several components share: TCP reachability probes and private Unix sockets.
  */
 
+import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { chmod, mkdir, rm } from 'node:fs/promises'
 import { connect, type Server } from 'node:net'
@@ -26,9 +27,32 @@ export function probeTcpPort(
     resolve(result)
   }
   socket.once('connect', () => end('connected'))
-  socket.once('timeout', () => end('timeout'))
+  // After a stall of this process, the answer may be waiting unread, so poll the socket once more.
+  socket.once('timeout', () => setImmediate(end, 'timeout'))
   socket.once('error', (error: NodeJS.ErrnoException) => end(error.code ?? error.message))
   return promise
+}
+
+/**
+ * Sends an empty UDP datagram. Returns `ECONNREFUSED` if an ICMP error shows that the port is
+ * closed, `connected` on a reply, `timeout` if nothing comes back, or another error code.
+ */
+export async function probeUdpPort(
+  { address, port }: TcpProbeTarget,
+  timeoutMs: number,
+): Promise<string> {
+  const { promise, resolve } = Promise.withResolvers<string>()
+  const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4')
+  const fail = (error: NodeJS.ErrnoException) => resolve(error.code ?? error.message)
+  const timer = setTimeout(() => setImmediate(resolve, 'timeout'), timeoutMs)
+  socket.on('error', fail)
+  socket.once('message', () => resolve('connected'))
+  socket.once('connect', () => socket.send('', (error) => error && fail(error)))
+  socket.connect(port, address)
+  const outcome = await promise
+  clearTimeout(timer)
+  socket.close()
+  return outcome
 }
 
 /**
@@ -47,14 +71,14 @@ const NO_RESPONSE: ReadonlySet<string> = new Set([
  *
  * **Source:** RFC 7805 §2
  */
-const CLOSED_PORT = 1
+export const UNUSED_TCP_PORT = 1
 
 /**
  * Returns true if a host answers a TCP SYN, even with a reset. Both the target port and a port that
  * is normally closed are probed, in case a firewall drops one of them.
  */
 export async function isHostReachable(target: TcpProbeTarget, timeoutMs: number): Promise<boolean> {
-  const ports = [target.port, CLOSED_PORT]
+  const ports = [target.port, UNUSED_TCP_PORT]
   const answers = await Promise.all(
     ports.map((port) => probeTcpPort({ ...target, port }, timeoutMs)),
   )

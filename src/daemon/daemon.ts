@@ -140,6 +140,7 @@ function publishGossipRecords(
   gossip: Gossip,
   { dnsRecords, l4lb, mesos, drains, networking }: RecordSources,
 ): void {
+  gossip.probeBackendsFrom((node) => l4lb.registry.publishedBy(node))
   gossip.publish([
     { kinds: [RECORD_KINDS.names], records: dnsRecords },
     ...l4lb.records,

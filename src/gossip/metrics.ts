@@ -4,7 +4,7 @@
  */
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { Table } from '../base/table.ts'
-import type { Member, MemberState, NodeId } from '../model/node.ts'
+import { MEMBER_STATES, type Member, type NodeId } from '../model/node.ts'
 import type { ClusterRecord, ClusterRecordId } from '../model/record.ts'
 import type { GossipEngineEvent } from './engine/effects.ts'
 import type { TransportMetricsListener } from './transport/context.ts'
@@ -22,7 +22,6 @@ export interface GossipMetrics extends TransportMetricsListener {
   readonly onEvent: (event: GossipEngineEvent) => void
 }
 
-const STATES: readonly MemberState[] = ['alive', 'suspect', 'dead', 'left']
 const LAG_BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60, 600]
 const RTT_BUCKETS = [0.0002, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1]
 
@@ -79,7 +78,7 @@ function defineGauges(registry: Registry, source?: GossipMetricsSource): void {
     registers,
     collect() {
       const byState = Object.groupBy(members(), ({ state }) => state)
-      for (const state of STATES) this.set({ state }, byState[state]?.length ?? 0)
+      for (const state of MEMBER_STATES) this.set({ state }, byState[state]?.length ?? 0)
     },
   })
   gauge(

@@ -8,19 +8,23 @@ import type { Context } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { Scope } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
-import type { Endpoint } from '../model/endpoint.ts'
+import type { Endpoint, TransportEndpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { ClusterKeyDerivationHandle, Member, NodeId } from '../model/node.ts'
-import type {
-  ClusterRecord,
-  ClusterRecordId,
-  LocalGossipRecord,
-  LocalGossipRecordId,
+import {
+  type ClusterRecord,
+  type ClusterRecordId,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  RECORD_KINDS,
 } from '../model/record.ts'
 import type { GossipOptions } from './config.ts'
+import type { GossipEngineOptions } from './engine/context.ts'
 import type { GossipEngineEffect, GossipEngineEvent } from './engine/effects.ts'
 import { GossipEngine } from './engine/engine.ts'
 import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
+import { HostProber } from './host-probes/host-prober.ts'
+import { socketProbes } from './host-probes/probe.ts'
 import { loadIdentity, type NodeIdentity, retryClonedIdentityCheck } from './identity/identity.ts'
 import { HostIdleDetector, watchHostIdleState } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
@@ -31,7 +35,7 @@ import { GossipTransport } from './transport/transport.ts'
 
 /**
  * The daemon services that gossip uses, such as the clock and the log. Closing `scope` stops gossip
- * without notice, so peers treat the node as failed unless {@link GossipNode.leave} was called.
+ * without notice, so call {@link GossipNode.announceStop} or {@link GossipNode.leave} first.
  */
 export type GossipContext = Omit<Context, 'stateDirectory'>
 
@@ -49,6 +53,8 @@ interface Running {
  * the message receive it through anti-entropy.
  */
 const LEAVE_MS = 1000
+/** The time to wait for the announcement of a stop to reach this node's neighbours. */
+const STOP_MS = 50
 
 /** The local member of the gossip cluster. It starts gossiping with {@link GossipNode.listen}. */
 export class GossipNode {
@@ -64,6 +70,7 @@ export class GossipNode {
   readonly #identity: NodeIdentity
   readonly #metrics: GossipMetrics
   readonly #tables: MemberAndRecordTables
+  readonly #hostProber: HostProber
   readonly #idleDetector = new HostIdleDetector()
   #sources: readonly RecordTableToPublish[] = []
   readonly #hintListeners = new Set<() => void>()
@@ -77,6 +84,13 @@ export class GossipNode {
     this.#options = options
     this.#identity = identity
     this.#tables = new MemberAndRecordTables(ctx.scope)
+    this.#hostProber = new HostProber(ctx, {
+      self: this.self,
+      swimMembers: this.#tables.members,
+      records: this.#tables.records,
+      isIsolated: () => this.isIsolated(),
+      network: socketProbes,
+    })
     this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
@@ -121,7 +135,7 @@ export class GossipNode {
 
   /** This node's view of all members, including itself. */
   get members(): Table<NodeId, Member> {
-    return this.#tables.members
+    return this.#hostProber.members
   }
 
   /**
@@ -134,7 +148,11 @@ export class GossipNode {
 
   /** Returns the members with up-to-date RTTs. The RTTs in the `members` table can be stale. */
   currentMembers(): readonly Member[] {
-    return [...(this.#running?.engine.members() ?? [])]
+    const { rows } = this.members.snapshot
+    return [...(this.#running?.engine.members() ?? [])].map((member) => {
+      const { state, incarnation } = rows.get(member.id) ?? member
+      return incarnation === member.incarnation ? { ...member, state } : member
+    })
   }
 
   /** Returns the bound endpoint, or undefined before binding and on a standalone node. */
@@ -153,13 +171,33 @@ export class GossipNode {
    * finished loading.
    */
   publish(sources: readonly RecordTableToPublish[]): void {
-    this.#sources = sources
-    if (this.#running !== undefined) publishSources(sources, this.#running.runner, this.#ctx.scope)
+    const hostProbes = { kinds: [RECORD_KINDS.hostProbe], records: this.#hostProber.records }
+    this.#sources = this.clusterId === undefined ? sources : [...sources, hostProbes]
+    if (this.#running !== undefined)
+      publishSources(this.#sources, this.#running.runner, this.#ctx.scope)
+  }
+
+  /** Supplies each node's backends, which are probed while that node's daemon is down. */
+  probeBackendsFrom(backendsOf: (node: NodeId) => readonly TransportEndpoint[]): void {
+    this.#hostProber.backendsOf = backendsOf
+  }
+
+  /**
+   * Announces that this daemon stops while its host keeps running, and waits briefly for the
+   * message to be sent. Peers then list this node as unmanaged and keep using its backends.
+   */
+  async announceStop(): Promise<void> {
+    const { clock, scope } = this.#ctx
+    if (this.#running?.transport === undefined) return
+    this.#hostProber.announceStop(this.#running.engine.incarnation)
+    await clock.sleep(STOP_MS, { signal: scope.signal })
   }
 
   /** Probes a node immediately, because load-balanced connections to it have failed. */
   report(node: NodeId): void {
-    this.#running?.runner.handle({ kind: 'report', node })
+    if (this.members.snapshot.rows.get(node)?.state === 'unmanaged')
+      this.#hostProber.checkPath(node)
+    else this.#running?.runner.handle({ kind: 'report', node })
   }
 
   /** Prompts an alive member to poll its Mesos agent, because a master reported a task change. */
@@ -250,7 +288,10 @@ export class GossipNode {
     const transport = await this.#openTransport(address)
     const endpoint = { address, port: transport?.endpoint.port ?? options.listen.port }
     this.#identity.state.counters.moveTo(address)
-    const engine = createEngine(this.#ctx, options, this.#identity, endpoint)
+    const engine = createEngine(this.#ctx, options, this.#identity, {
+      endpoint,
+      isHostUp: (node) => this.members.snapshot.rows.get(node)?.state === 'unmanaged',
+    })
     const runner = new GossipEngineRunner(clock, {
       engine,
       onHandled: () => this.#identity.state.counters.reserve(engine),
@@ -301,6 +342,9 @@ export class GossipNode {
     if (event.kind === 'agent-gone') {
       for (const listener of this.#goneListeners) listener(event.agent, event.from)
     }
+    if (event.kind === 'probe-overdue') this.#hostProber.checkSilentDaemon(event.node)
+    if (event.kind === 'probe-relayed') this.#hostProber.checkPath(event.node)
+    if (event.kind === 'probe-answered') this.#hostProber.onDirectAck(event.node)
     this.#metrics.onEvent(event)
     if (event.kind === 'cloned') this.#reportClone(event.endpoint)
     else logGossipEngineEvent(this.#ctx.log, event)
@@ -322,7 +366,7 @@ function createEngine(
   { clock, random }: Pick<Context, 'clock' | 'random'>,
   options: GossipOptions,
   { state, signer }: NodeIdentity,
-  endpoint: Endpoint,
+  { endpoint, isHostUp }: Required<Pick<GossipEngineOptions, 'endpoint' | 'isHostUp'>>,
 ): GossipEngine {
   const { incarnation, version } = state.counters.first(clock.wallMs())
   const { probeIntervalMs, idleProbeIntervalMs } = options
@@ -330,6 +374,7 @@ function createEngine(
   return new GossipEngine({
     signer,
     endpoint,
+    isHostUp,
     incarnation,
     firstVersion: version,
     seed: Math.floor(random.next() * 2 ** 32),

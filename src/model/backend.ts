@@ -31,11 +31,8 @@ export interface BackendRecord {
   readonly taskKey: TaskKey
   /** The id of the node that published this backend. Absent if it is the local node. */
   readonly node?: NodeId
-  /**
-   * Set if gossip suspects that the backend's node has failed. The backend then gets new
-   * connections only if no other backend is available.
-   */
-  readonly isSuspect?: true
+  /** Set if the backend or its host fails probes. Absent while the backend is usable. */
+  readonly reachability?: BackendReachability
   /**
    * The container's own address and port, if the backend is published through a host port mapping.
    * Clients on the container's own node connect to this address instead of the host port.
@@ -79,3 +76,12 @@ type RecordIdentity = Pick<
 export function backendRecordKeyOf(record: RecordIdentity): BackendRecordKey {
   return `${vipKeyOf(record)}/${formatEndpoint(record)}/${record.taskKey}` as BackendRecordKey
 }
+
+/**
+ * Why a peer's backend is avoided.
+ *
+ * - `suspect`: it may be down. It gets new connections only if its service has no better backend.
+ * - `dead`: its host is down. It is removed from its service unless no other backend is left.
+ * - `closed`: its port refused connections while its node's daemon was down. It is never used.
+ */
+export type BackendReachability = 'suspect' | 'dead' | 'closed'

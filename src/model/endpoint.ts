@@ -1,6 +1,6 @@
 /** Parses `address:port` endpoints, and `host:port` pairs in which the host can also be a name. */
 import { type Ip, parseIp } from './ip.ts'
-import { type Port, parsePort } from './port.ts'
+import { type Port, type Protocol, parsePort } from './port.ts'
 
 /**
  * The IP address and port of a socket. When listening, port 0 lets the kernel choose a free port.
@@ -23,6 +23,16 @@ export function parseEndpoint(text: string, defaultPort?: number): Endpoint | un
   const given = bare === undefined ? parts?.[3] : undefined
   const port = given === undefined ? defaultPort : Number(given) === 0 ? 0 : parsePort(given)
   return address === undefined || port === undefined ? undefined : { address, port }
+}
+
+/** An IP address and port together with the transport protocol. */
+export interface TransportEndpoint extends Endpoint {
+  readonly protocol: Protocol
+}
+
+/** Formats an endpoint as `tcp/10.0.0.1:8080` or `udp/[fd01::1]:53`. */
+export function formatTransportEndpoint({ protocol, address, port }: TransportEndpoint): string {
+  return `${protocol}/${address.includes(':') ? `[${address}]` : address}:${port}`
 }
 
 export function isSameEndpoint(left: Endpoint, right: Endpoint): boolean {

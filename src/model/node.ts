@@ -14,11 +14,18 @@ export function parseNodeId(text: string): NodeId | undefined {
 }
 
 /**
- * A member's state as seen by this node. A `suspect` member has stopped answering pings, and its
- * backends get no new connections. It becomes `dead` unless it responds within a timeout. `left`
- * means that the member announced its departure.
+ * A member's state as seen by this node.
+ *
+ * - `alive`: its daemon responds.
+ * - `unmanaged`: its daemon has stopped or does not respond, but its host still answers TCP probes.
+ * - `suspect`: its daemon does not respond, and nothing shows that its host still runs.
+ * - `dead`: its daemon has been silent for some seconds, and its host answers no probe.
+ * - `left`: it announced its departure.
  */
-export type MemberState = 'alive' | 'suspect' | 'dead' | 'left'
+export type MemberState = (typeof MEMBER_STATES)[number]
+
+/** The member states, from the healthiest to the least healthy. */
+export const MEMBER_STATES = ['alive', 'unmanaged', 'suspect', 'dead', 'left'] as const
 
 /** A node of the cluster, as this node's gossip sees it. */
 export interface Member {
@@ -50,28 +57,38 @@ export interface Member {
    */
   readonly knownVersion: number
   readonly recordCount: number
+  /**
+   * Set if this node uses the member's records differently than its state implies. For example, an
+   * alive member is avoided if only this node cannot reach it.
+   */
+  readonly visibility?: MemberRecordVisibility
+  /**
+   * The backends of an unmanaged member that currently fail their probes, keyed as in
+   * `tcp/10.0.0.1:8080`.
+   */
+  readonly failingBackends?: ReadonlySet<string>
+  /**
+   * The backends whose port was found closed while the member's daemon was down. They stay unused
+   * even if the port opens again, because it may then belong to another task.
+   */
+  readonly closedBackends?: ReadonlySet<string>
 }
 
 /**
- * How this node uses a member's gossip records, such as its backends: normally (`shown`), only as a
- * last resort (`suspect`), or not at all (`hidden`).
- */
-export type MemberRecordVisibility = 'shown' | 'suspect' | 'hidden'
-
-/**
- * Decides from a member's state whether its gossip records, such as its backends, are used. If this
- * node is partitioned, it keeps using the records of all members that have not announced their
- * departure.
+ * How this node uses a member's gossip records, such as its backends.
  *
- * @param isIsolated true if all other members appear to be down
+ * - `shown`: as published.
+ * - `suspect`: for new connections only if a service has no better backend. Open ones continue.
+ * - `dead`: only if a service has no other backend at all.
+ * - `hidden`: not at all.
  */
-export function memberRecordVisibilityOf(
-  member: Member | undefined,
-  isIsolated: boolean,
-): MemberRecordVisibility {
+export type MemberRecordVisibility = 'shown' | 'suspect' | 'dead' | 'hidden'
+
+/** Returns how a member's gossip records are used. Those of an unknown node are hidden. */
+export function memberRecordVisibilityOf(member: Member | undefined): MemberRecordVisibility {
   if (member === undefined || member.state === 'left') return 'hidden'
-  if (isIsolated || member.state === 'alive') return 'shown'
-  return member.state === 'suspect' ? 'suspect' : 'hidden'
+  const { state, visibility } = member
+  return visibility ?? (state === 'alive' || state === 'unmanaged' ? 'shown' : state)
 }
 
 /**

@@ -50,6 +50,11 @@ export const RECORD_KINDS = {
    * it on that agent's behalf. The record's key is the agent's address.
    */
   agentVtep: 9,
+  /**
+   * The result of probing a host whose daemon does not respond. The record's key is the id of the
+   * probed node. With an empty key, the record announces that the publishing node sends such probes.
+   */
+  hostProbe: 10,
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */

@@ -63,8 +63,8 @@ export interface Backend {
    */
   readonly weight: number
   /**
-   * Why the backend should get no new connections. `suspect` means that its node has stopped
-   * answering pings. The other values describe its task. A task that is being killed still gets
+   * Why the backend should get no new connections. `suspect` means that it or its host has
+   * stopped answering probes. The other values describe its task. A task that is being killed still gets
    * connections if the service has no better backend.
    */
   readonly drainReason?: DrainReason | 'suspect'
@@ -85,7 +85,7 @@ export function describeDrainReason({ drainReason }: Backend): string {
     case 'unchecked':
       return 'its health check has no result yet'
     case 'suspect':
-      return 'its node is suspect'
+      return 'it or its host does not respond'
     case undefined:
       return 'an operator drained it'
     default:

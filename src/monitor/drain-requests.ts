@@ -167,7 +167,6 @@ function assertNoOutage(
   isTarget: ResolvedTarget['isTarget'],
 ): void {
   const { inventory, l4lb, peers } = monitor
-  const isIsolated = peers.isIsolated()
   // A drain reaches this node in two gossip updates: its node's list of drains, and the backend's
   // weight of 0. The list may arrive first, so check it in addition to the weight.
   const isDrained = (record: BackendRecord) =>
@@ -177,11 +176,11 @@ function assertNoOutage(
   // A node's backends may still be listed shortly after gossip has marked the node as failed, so
   // check the node's membership state too.
   const isNodeAlive = ({ node = peers.self }: BackendRecord) =>
-    memberRecordVisibilityOf(peers.members.snapshot.rows.get(node), isIsolated) === 'shown'
+    memberRecordVisibilityOf(peers.members.snapshot.rows.get(node)) === 'shown'
   const isWorking = (record: BackendRecord) =>
     !isDrained(record) &&
     isNodeAlive(record) &&
-    !record.isSuspect &&
+    record.reachability === undefined &&
     !l4lb.isEjected(`${record.protocol}/${formatEndpoint(record.local ?? record)}`)
   const emptied = [...inventory.services].filter(([, { records }]) => {
     const active = [...records].filter(({ weight }) => weight > 0)

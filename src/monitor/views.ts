@@ -40,6 +40,7 @@ export async function buildClusterOverview(monitor: ClusterMonitor): Promise<Ove
   const down = unhealthy.filter(({ health }) => health === 'down').length
   const members = nodes.filter(({ state }) => state !== 'left')
   const alive = members.filter(({ state }) => state === 'alive')
+  const unmanaged = members.filter(({ state }) => state === 'unmanaged').length
   const sum = (state: keyof ServiceRow['backends']) =>
     services.reduce((count, { backends }) => count + backends[state], 0)
   return {
@@ -48,8 +49,8 @@ export async function buildClusterOverview(monitor: ClusterMonitor): Promise<Ove
     isComplete: l4lb.backends.snapshot.isComplete,
     nodes: {
       total: members.length,
-      unreachable: members.length - alive.length,
-      withProblems: alive.filter(({ problems }) => problems.length > 0).length,
+      unreachable: members.length - alive.length - unmanaged,
+      withProblems: alive.filter(({ problems }) => problems.length > 0).length + unmanaged,
     },
     services: { total: services.length, degraded: unhealthy.length - down, down },
     backends: { active: sum('active'), draining: sum('draining'), inactive: sum('inactive') },

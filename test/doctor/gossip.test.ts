@@ -48,7 +48,7 @@ test('passes on a standalone node', async () => {
 })
 
 test('reports the daemon’s cluster if the configuration has none', async () => {
-  const members = { alive: 3, suspect: 0, dead: 0, left: 0 }
+  const members = { alive: 3, unmanaged: 0, suspect: 0, dead: 0, left: 0 }
   const running = {
     self: '0a',
     clusterId: 'blue',

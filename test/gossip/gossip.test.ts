@@ -51,7 +51,7 @@ describe('nodes on one network', () => {
       Array.from({ length: 5000 }, (_, index) => fact(`key ${index}`, 'x'.repeat(100))),
       true,
     )
-    await vi.waitFor(() => expect(second.gossip.records.snapshot.rows.size).toBe(5000), SOON)
+    await vi.waitFor(() => expect(recordsStoredBy(second)).toHaveLength(5000), SOON)
     expect(second.gossip.records.snapshot.revision - before).toBeLessThan(500)
   })
 

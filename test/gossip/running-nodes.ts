@@ -107,9 +107,9 @@ export function fact(key: string, value: string): [LocalGossipRecordId, LocalGos
   return [localGossipRecordIdOf(record), record]
 }
 
-/** Returns all records that a node stores, as `<node id> <key> <value>`. */
+/** Returns all test records that a node stores, as `<node id> <key> <value>`. */
 export function recordsStoredBy({ gossip }: RunningNode): string[] {
-  const rows = [...gossip.records.snapshot.rows.values()]
+  const rows = [...gossip.records.snapshot.rows.values()].filter(({ kind }) => kind === 4)
   return rows
     .map(({ node, key, value }) => `${node} ${key} ${Buffer.from(value).toString()}`)
     .sort()

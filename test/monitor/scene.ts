@@ -122,8 +122,8 @@ export class Scene {
     this.#members.update([[id, { id, state, endpoint, isSelf: host === 1, ...counts }]])
     this.#turning = id
     for (const each of this.#published.get(id)?.values() ?? []) {
-      const shown = state === 'suspect' ? ({ ...each, isSuspect: true } as const) : each
-      this.#backends.update([[each.key, state === 'dead' ? undefined : shown]])
+      const isAvoided = state === 'suspect' || state === 'dead'
+      this.#backends.update([[each.key, isAvoided ? { ...each, reachability: state } : each]])
     }
     this.#turning = undefined
   }

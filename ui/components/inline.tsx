@@ -15,6 +15,7 @@ const TONES: Readonly<Record<string, Tone>> = {
   pending: 'warning',
   troubled: 'warning',
   unreachable: 'critical',
+  unmanaged: 'warning',
   suspect: 'critical',
   dead: 'critical',
   down: 'critical',

@@ -86,13 +86,13 @@ export const DCOS_METRIC_ALIASES: Readonly<Record<string, Readonly<Record<string
   lashup: {
     gm_members: {
       from: 'navstar_gossip_members',
-      only: ['state', 'alive', 'suspect', 'dead'],
+      only: ['state', 'alive', 'unmanaged', 'suspect', 'dead'],
       help: 'Nodes that have not left',
     },
     gm_unreachable_nodes: {
       from: 'navstar_gossip_members',
-      only: ['state', 'suspect', 'dead'],
-      help: 'Unreachable nodes',
+      only: ['state', 'unmanaged', 'suspect', 'dead'],
+      help: 'Nodes whose daemon is unreachable',
     },
   },
   mesos_listener: {

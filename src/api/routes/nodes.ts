@@ -12,7 +12,11 @@ import { formatEndpoint } from '../../model/vip.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A node as `navstar nodes` shows it. */
-export interface NodeView extends Omit<Member, 'id' | 'endpoint' | 'recordCount'> {
+export interface NodeView
+  extends Omit<
+    Member,
+    'id' | 'endpoint' | 'recordCount' | 'visibility' | 'failingBackends' | 'closedBackends'
+  > {
   readonly id: string
   /** The node's gossip endpoint, e.g. `10.0.0.1:62501`. */
   readonly address: string
@@ -56,7 +60,7 @@ export interface GossipStatusView {
    * A diagnostic message for the operator, for example that another host uses this node's identity.
    */
   readonly reason?: string
-  /** The number of cluster members that are alive, suspect or dead, or that have left. */
+  /** The number of cluster members in each state. */
   readonly members: Readonly<Record<MemberState, number>>
   readonly records: number
   /** The number of members whose newest gossip records have not reached this node yet. */
@@ -74,7 +78,7 @@ export function createMembershipRoutes(gossip: Gossip): ApiRoutes {
 export function describeGossipStatus(gossip: Gossip): GossipStatusView {
   const { self, clusterId, records, note } = gossip
   const listen = gossip.endpoint()
-  const members = { alive: 0, suspect: 0, dead: 0, left: 0 }
+  const members = { alive: 0, unmanaged: 0, suspect: 0, dead: 0, left: 0 }
   const all = gossip.currentMembers()
   for (const { state } of all) members[state]++
   return {

@@ -223,6 +223,7 @@ async function runDaemon(
     const reason = await Promise.race([awaitStop(), failed.promise])
     if (typeof reason === 'string') log.info('stopping', { signal: reason })
     else log.info('reloading the configuration')
+    await daemon.gossip.announceStop()
     return reason
   } finally {
     await scope.close()

@@ -85,7 +85,7 @@ function nodesText({ clusterId, isIsolated, isComplete, nodes }: NodesView): str
     clusterId === undefined ? 'no cluster: this node is standalone' : `cluster ${clusterId}`
   const note = isComplete ? '' : ' (still syncing the records of its peers)'
   const alarm = isIsolated
-    ? ['PARTITIONED: all peers are unreachable. This node keeps its last known state.']
+    ? ['PARTITIONED: no peer daemon responds. This node keeps its last known state.']
     : []
   const headings = ['  id', 'address', 'state', 'incarnation', 'rtt ms', 'records', 'unsynced']
   return [...alarm, `${where}${note}`, ...alignColumns([headings, ...nodes.map(nodeCells)])].join(

@@ -2,19 +2,21 @@
  * Watches the gossip records that carry DNS data (kind `names`) and the cluster membership, and
  * updates the DNS records to match.
  *
- * A node's DNS records are served normally while it is alive, listed last while it is suspect, and
- * withdrawn once it is dead or has left. A state change can affect thousands of records, so it is
- * applied in batches. Only the restoration of withdrawn records is immediate.
+ * A node's DNS records are served normally while its host runs, and listed last while it is suspect.
+ * Those of a dead node are served only if no other node has records for the same task name. A state
+ * change can affect thousands of records, so it is applied in batches. Only the restoration of
+ * withdrawn records is immediate.
  */
 
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
-import type { NodeId } from '../../model/node.ts'
+import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import {
   type Member,
   type MemberRecordVisibility,
   memberRecordVisibilityOf,
+  type NodeId,
 } from '../../model/node.ts'
 import {
   type ClusterRecord,
@@ -39,15 +41,12 @@ export interface DnsGossipTables {
     /** The gossip records of all nodes, including this one. */
     readonly records: Table<ClusterRecordId, ClusterRecord>
     readonly members: Table<NodeId, Member>
-    /** Returns true if this node seems cut off from the cluster: all peers are suspect or dead. */
-    isIsolated(): boolean
   }
 }
 
 /**
  * A gossip record from which DNS records are generated, and the node that published it. `view`
- * reflects that node's health: the DNS records of a suspect node go last in answers, and those of a
- * dead node are not served.
+ * reflects the health of that node and, for a task, of its ports.
  */
 export interface DnsGossipRecord {
   readonly node: NodeId
@@ -76,7 +75,7 @@ export class DnsGossipWatcher {
    * The gossip records with DNS data, by node. Records of dead nodes are kept in case they return.
    */
   readonly #published = new Map<NodeId, Map<ClusterRecordId, DnsGossipRecord>>()
-  /** The nodes that were dead or had left, and whose DNS records have not been restored since. */
+  /** The nodes of which some DNS records are withdrawn. */
   readonly #hidden = new Set<NodeId>()
   /**
    * A queue of nodes that became alive, suspect or dead, and whose DNS records must be updated to
@@ -89,7 +88,6 @@ export class DnsGossipWatcher {
   )
   readonly #problems = new Map<ClusterRecordId, NavstarError>()
   readonly #unsubscribes: readonly (() => void)[]
-  #isIsolated: boolean
 
   /**
    * @param onChange called after DNS records have changed. Its argument is true once the initial
@@ -104,11 +102,10 @@ export class DnsGossipWatcher {
     this.#sources = sources
     this.#claims = claims
     this.#onChange = onChange
-    this.#isIsolated = gossip.isIsolated()
     this.#unsubscribes = [
       ownRecords.onChange(({ keys }) => this.#applyOwnRecords(keys)),
       gossip.records.onChange(({ keys }) => this.#applyPeerRecords(keys)),
-      gossip.members.onChange(({ keys }) => this.#applyMemberChanges(keys)),
+      gossip.members.onChange(({ keys }) => this.#applyMemberChanges([...keys])),
     ]
     this.#applyOwnRecords(ownRecords.snapshot.rows.keys())
     this.#applyPeerRecords(gossip.records.snapshot.rows.keys())
@@ -151,38 +148,37 @@ export class DnsGossipWatcher {
    * restored immediately, so that queries for them do not get NXDOMAIN. All other changes are
    * queued and applied in batches.
    */
-  #applyMemberChanges(changed: Iterable<NodeId>): void {
-    const { gossip } = this.#sources
-    const hasIsolationChanged = gossip.isIsolated() !== this.#isIsolated
-    this.#isIsolated = gossip.isIsolated()
-    const nodes = [...(hasIsolationChanged ? this.#published.keys() : changed)]
+  #applyMemberChanges(nodes: readonly NodeId[]): void {
     for (const node of nodes) {
-      const isBack = this.#viewOf(node) !== 'hidden' && this.#hidden.delete(node)
-      if (isBack) Array.from(this.#applyVisibility(node))
+      if (this.#hidden.delete(node)) Array.from(this.#applyVisibility(node))
     }
     this.#backlog.add(nodes)
   }
 
   *#applyVisibility(node: NodeId): Generator<number> {
-    const view = this.#viewOf(node)
     for (const [id, published] of this.#published.get(node) ?? []) {
+      const view = this.#viewOf(node, published.record)
+      if (view === 'hidden') this.#hidden.add(node)
       if (published.view === view) continue
       this.#replace(id, { ...published, view })
       yield 1
     }
   }
 
-  #viewOf(node: NodeId): MemberRecordVisibility {
+  #viewOf(node: NodeId, record: LocalGossipRecord): MemberRecordVisibility {
     const { self, members } = this.#sources.gossip
-    return node === self
-      ? 'shown'
-      : memberRecordVisibilityOf(members.snapshot.rows.get(node), this.#isIsolated)
+    if (node === self) return 'shown'
+    const member = members.snapshot.rows.get(node)
+    const closed = member?.closedBackends
+    return closed && areTaskPortsClosed(record, closed)
+      ? 'hidden'
+      : memberRecordVisibilityOf(member)
   }
 
   #read(id: ClusterRecordId, record: LocalGossipRecord | undefined): void {
     const { node } = parseClusterRecordId(id)
     const isReadable = record !== undefined && decodeDnsGossipPayload(record) !== undefined
-    this.#replace(id, isReadable ? { node, record, view: this.#viewOf(node) } : undefined)
+    this.#replace(id, isReadable ? { node, record, view: this.#viewOf(node, record) } : undefined)
     if (record === undefined || isReadable) this.#problems.delete(id)
     else if (this.#problems.size < MAX_PROBLEMS)
       this.#problems.set(id, new NavstarError('RECORD_INVALID', { attempt: `read names: ${id}` }))
@@ -204,4 +200,24 @@ export class DnsGossipWatcher {
       this.#hidden.delete(node)
     } else this.#published.set(node, all)
   }
+}
+
+/**
+ * True if the gossip record describes a task whose ports with VIPs were all found closed.
+ *
+ * @param closed the closed backends of the task's node, as in `tcp/10.0.0.1:8080`
+ */
+function areTaskPortsClosed(record: LocalGossipRecord, closed: ReadonlySet<string>): boolean {
+  const task = decodeDnsGossipPayload(record)
+  if (task?.kind !== 'task') return false
+  const { agentIp, addresses } = task
+  const probed = task.ports.filter(({ vips }) => vips.length > 0)
+  const isClosed = ({ protocol, port, hostPort }: (typeof probed)[number]) =>
+    [
+      { address: agentIp, port: hostPort },
+      ...(addresses.length > 0 ? addresses : [agentIp]).map((address) => ({ address, port })),
+    ].some(({ address, port = 0 }) =>
+      closed.has(formatTransportEndpoint({ protocol, address, port })),
+    )
+  return probed.length > 0 && probed.every(isClosed)
 }

@@ -119,17 +119,29 @@ function buildClaims(
       // record: the one whose node id sorts first. Local tasks pass an empty id, so that they
       // always win.
       const claims = buildTaskDnsNames(source, node === self ? '' : node)
+      if (view === 'dead') return claims.map(asClaimOfDeadNode)
       return view === 'suspect' || source.isUnhealthy ? claims.map(asLastResort) : claims
     }
     case 'node': {
+      if (view === 'dead') return []
       const claims = buildNodeDnsNames(source, { node, isSelf: node === self })
       return view === 'suspect' ? claims.map(asLastResort) : claims
     }
-    case 'masters':
-      return buildMastersDnsNames(source)
+    case 'masters': {
+      const claims = buildMastersDnsNames(source)
+      return view === 'dead' ? claims.map(asClaimOfDeadNode) : claims
+    }
     case undefined:
       return []
   }
+}
+
+/** A prefix that makes a claimant sort after all claimants without it. */
+const DEAD_CLAIMANT_PREFIX = '\uffff'
+
+/** Makes a dead node's request for a DNS name lose against every request from another node. */
+function asClaimOfDeadNode(claim: DnsNameOwnershipRequest): DnsNameOwnershipRequest {
+  return { ...claim, claimant: DEAD_CLAIMANT_PREFIX + claim.claimant }
 }
 
 function asLastResort(claim: DnsNameOwnershipRequest): DnsNameOwnershipRequest {
@@ -141,8 +153,9 @@ function asLastResort(claim: DnsNameOwnershipRequest): DnsNameOwnershipRequest {
  * are reported by the load balancer.
  */
 function findCollisions(claims: DnsNameConflictResolver<DnsGossipRecord>): readonly NavstarError[] {
-  return [...claims.conflicts()].flatMap(([subject, [winner, ...losers]]) => {
-    if (!subject.startsWith('task ')) return []
+  return [...claims.conflicts()].flatMap(([subject, claimants]) => {
+    const [winner, ...losers] = claimants.filter((each) => !each.startsWith(DEAD_CLAIMANT_PREFIX))
+    if (!subject.startsWith('task ') || losers.length === 0) return []
     const attempt = `name ${losers.join(', ')} ${subject.slice(5)}`
     return new NavstarError('NAME_COLLISION', { attempt, cause: `${winner} has the name` })
   })

@@ -32,6 +32,11 @@ export interface GossipEngineOptions {
   /** The seed of the engine's random source. */
   readonly seed: number
   readonly settings?: GossipEngineSettings
+  /**
+   * Returns true if a node's host still runs although its daemon is silent. Such a node stays in
+   * the member list beyond the retention period, because its backends are still in use.
+   */
+  readonly isHostUp?: (node: NodeId) => boolean
 }
 
 /** The node id, settings, timers, outbox and member list that all gossip engine modules share. */
@@ -40,6 +45,7 @@ export class GossipEngineSharedState {
   readonly signer: MessageSigner
   readonly settings: GossipEngineSettings
   readonly random: Random
+  readonly isHostUp: (node: NodeId) => boolean
   readonly step: GossipEffectCollector = new GossipEffectCollector()
   readonly timers: TimerQueue = new TimerQueue(() => this.step.nowMs)
   readonly outbox: MessageOutbox
@@ -57,6 +63,7 @@ export class GossipEngineSharedState {
     this.self = signer.node
     this.signer = signer
     this.settings = settings
+    this.isHostUp = options.isHostUp ?? (() => false)
     this.random = createSeededRandom(seed)
     this.outbox = new MessageOutbox(settings, this.timers)
     this.membership = new MemberList((node) => this.step.touch(node), settings.maxReporters)

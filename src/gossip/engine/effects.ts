@@ -85,6 +85,10 @@ export type GossipEngineInput =
 export type GossipEngineEvent =
   | { readonly kind: 'probe-sent'; readonly node: NodeId; readonly isIndirect: boolean }
   | { readonly kind: 'probe-answered'; readonly node: NodeId; readonly rttMs: number }
+  /** A node has answered neither direct nor indirect pings so far, and may soon be suspect. */
+  | { readonly kind: 'probe-overdue'; readonly node: NodeId }
+  /** A node answered a peer's ping on this node's behalf, but none of this node's own pings. */
+  | { readonly kind: 'probe-relayed'; readonly node: NodeId }
   | { readonly kind: 'probe-missed'; readonly node: NodeId }
   | { readonly kind: 'stalled'; readonly lateMs: number }
   | { readonly kind: 'suspected'; readonly node: NodeId; readonly reporter: NodeId }

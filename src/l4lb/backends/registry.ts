@@ -2,9 +2,9 @@
  * Merges this node's backends with those that peers publish by gossip, into one table for the whole
  * cluster. It also tells the VIP allocator which addresses the peers reserve for named VIPs.
  *
- * A peer's backends are removed if the peer is dead or has left, and are flagged as suspect if it
- * has stopped answering gossip probes. If all peers appear unreachable, this node assumes that it
- * is itself partitioned. It then keeps using the backends of all peers that have not left.
+ * A peer's backends are removed only if the peer has left the cluster or was evicted. If probes of
+ * the peer's host or of a backend fail, the backend stays in the table with its `reachability` set,
+ * and the balancer decides whether its service can do without it.
  *
  * A membership change that affects many backends is applied over several turns of the event loop.
  * All backends of one VIP are updated together, so that the balancer never sees half a change.
@@ -15,14 +15,10 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { Table, type TableChange } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
-import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
+import type { BackendReachability, BackendRecord, BackendRecordKey } from '../../model/backend.ts'
+import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
-import {
-  type Member,
-  type MemberRecordVisibility,
-  memberRecordVisibilityOf,
-  type NodeId,
-} from '../../model/node.ts'
+import { type Member, memberRecordVisibilityOf, type NodeId } from '../../model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
@@ -62,7 +58,7 @@ export interface BackendRegistryDependencies {
 const BACKENDS_PER_SLICE = 200
 const MAX_PROBLEMS = 100
 
-/** Holds the backends of all nodes, except nodes that are dead or have left the cluster. */
+/** Holds the backends of all nodes, except nodes that have left the cluster. */
 export class BackendRegistry {
   /**
    * The backends of all nodes. `isComplete` on this table becomes true once the local backends and
@@ -94,11 +90,6 @@ export class BackendRegistry {
    * change in the next write to the cluster-wide backend table.
    */
   readonly #changingNodes = new Set<NodeId>()
-  /**
-   * For each node, whether its backends are treated as healthy or as suspect. The backends of nodes
-   * that are missing from this map are not served.
-   */
-  readonly #views = new Map<NodeId, MemberRecordVisibility>()
   readonly #problems = new Map<ClusterRecordId, NavstarError>()
   readonly #unsubscribers: readonly (() => void)[]
   #isIsolated = false
@@ -112,11 +103,11 @@ export class BackendRegistry {
     this.#gossip = gossip
     this.#log = ctx.log.child('l4lb')
     this.#metrics = l4lbMetrics(ctx.registry)
-    this.#onMembersChanged(gossip.members.snapshot.rows.keys())
+    this.#onMembersChanged([], new Map())
     this.#onRecordsChanged(gossip.records.snapshot.rows.keys())
     this.records.update(localBackends.snapshot.rows)
     this.#unsubscribers = [
-      gossip.members.onChange(({ keys }) => this.#onMembersChanged(keys)),
+      gossip.members.onChange(({ keys, before }) => this.#onMembersChanged(keys, before)),
       gossip.records.onChange(({ keys }) => this.#onRecordsChanged(keys)),
       localBackends.onChange((change) => this.#onLocalChanged(change)),
     ]
@@ -205,47 +196,44 @@ export class BackendRegistry {
     for (const key of known.keys()) this.#changes.set(key, undefined)
     if (old !== undefined) this.#sets.delete(id, old)
     if (isNonEmpty(backends)) this.#sets.add(id, backends)
-    this.#stage(backends, this.#viewOf(node))
+    this.#stage(backends)
   }
 
-  #onMembersChanged(keys: Iterable<NodeId>): void {
+  #onMembersChanged(keys: Iterable<NodeId>, before: ReadonlyMap<NodeId, Member>): void {
     const gossip = this.#gossip
     const { rows } = gossip.members.snapshot
-    const isIsolated = gossip.isIsolated()
-    const hasIsolationChanged = isIsolated !== this.#isIsolated
-    this.#isIsolated = isIsolated
-    const changed: NodeId[] = []
-    for (const node of hasIsolationChanged ? [...keys, ...rows.keys()] : keys) {
-      const member = rows.get(node)
-      const view = memberRecordVisibilityOf(member, isIsolated)
-      if (view === this.#viewOf(node)) continue
-      if (view === 'hidden') this.#views.delete(node)
-      else this.#views.set(node, view)
-      if (this.#sets.ofNode(node).size > 0) changed.push(node)
-    }
-    this.#backlog.add(changed)
+    const hasIsolationChanged = gossip.isIsolated() !== this.#isIsolated
+    this.#isIsolated = gossip.isIsolated()
+    const isAffected = (node: NodeId) =>
+      this.#sets.ofNode(node).size > 0 && !hasSameReachability(before.get(node), rows.get(node))
+    this.#backlog.add([...keys].filter(isAffected))
     if (hasIsolationChanged) this.#reportIsolation(rows.size - 1)
   }
 
   #reportIsolation(peers: number): void {
     this.#metrics.isolation.set(this.#isIsolated ? 1 : 0)
     if (this.#isIsolated) {
-      this.#log.warn('all peers unreachable, keeping their backends', { peers })
-    } else this.#log.warn('peers reachable again, updating their backends', { peers })
+      this.#log.warn('no peer daemon responds, probing their hosts', { peers })
+    } else this.#log.warn('peer daemons respond again', { peers })
   }
 
-  #viewOf(node: NodeId): MemberRecordVisibility {
-    return this.#views.get(node) ?? 'hidden'
+  /** Returns how a peer's backend is to appear in the table. `hidden` means that it is left out. */
+  #reachabilityOf(backend: PeerBackendRecord): BackendReachability | 'hidden' | undefined {
+    const member = this.#gossip.members.snapshot.rows.get(backend.node)
+    const visibility = memberRecordVisibilityOf(member)
+    if (visibility === 'hidden') return visibility
+    if (member?.closedBackends?.has(formatTransportEndpoint(backend))) return 'closed'
+    if (visibility !== 'shown') return visibility
+    return member?.failingBackends?.has(formatTransportEndpoint(backend)) ? 'suspect' : undefined
   }
 
-  /**
-   * True if a peer's backends need no update: they are served, flagged as suspect or removed, as
-   * the peer's current gossip state (alive, suspect or dead) requires.
-   */
-  #isCaughtUp([{ key, node }]: NonEmptyPeerBackendList): boolean {
-    const row = (this.#changes.has(key) ? this.#changes : this.records.snapshot.rows).get(key)
-    const view = this.#viewOf(node)
-    return row === undefined ? view === 'hidden' : view === (row.isSuspect ? 'suspect' : 'shown')
+  /** True if the table already reflects the latest probe results for these backends of a peer. */
+  #isCaughtUp(backends: NonEmptyPeerBackendList): boolean {
+    return backends.every((backend) => {
+      const { key } = backend
+      const row = (this.#changes.has(key) ? this.#changes : this.records.snapshot.rows).get(key)
+      return (row === undefined ? 'hidden' : row.reachability) === this.#reachabilityOf(backend)
+    })
   }
 
   *#catchUpNode(node: NodeId): Generator<number> {
@@ -255,7 +243,7 @@ export class BackendRegistry {
   }
 
   /**
-   * Brings a VIP's backends in line with the gossip state of their nodes, for example by removing
+   * Brings a VIP's backends in line with the gossip state of their nodes, for example by flagging
    * those of a dead node. Returns the number of backends examined.
    */
   #catchUpVip(vip: Vip): number {
@@ -266,16 +254,16 @@ export class BackendRegistry {
       if (this.#isCaughtUp(set)) continue
       const [{ node }] = set
       this.#changingNodes.add(node)
-      this.#stage(set, this.#viewOf(node))
+      this.#stage(set)
     }
     return count
   }
 
-  #stage(backends: readonly BackendRecord[], view: MemberRecordVisibility): void {
+  #stage(backends: readonly PeerBackendRecord[]): void {
     for (const backend of backends) {
-      if (view === 'hidden') this.#changes.set(backend.key, undefined)
-      else
-        this.#changes.set(backend.key, view === 'shown' ? backend : { isSuspect: true, ...backend })
+      const reachability = this.#reachabilityOf(backend)
+      if (reachability === 'hidden') this.#changes.set(backend.key, undefined)
+      else this.#changes.set(backend.key, reachability ? { reachability, ...backend } : backend)
     }
   }
 
@@ -305,6 +293,15 @@ export class BackendRegistry {
     this.#log.debug('invalid record from peer', { error: problem })
     if (this.#problems.size < MAX_PROBLEMS) this.#problems.set(id, problem)
   }
+}
+
+/** True if a change to a member leaves the reachability of all its backends as it was. */
+function hasSameReachability(before: Member | undefined, after: Member | undefined): boolean {
+  return (
+    memberRecordVisibilityOf(before) === memberRecordVisibilityOf(after) &&
+    isDeepStrictEqual(before?.closedBackends, after?.closedBackends) &&
+    isDeepStrictEqual(before?.failingBackends, after?.failingBackends)
+  )
 }
 
 /**

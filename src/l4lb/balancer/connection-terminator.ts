@@ -90,8 +90,8 @@ export class ConnectionTerminator {
   }
 
   #scheduleDraining(key: ServiceKey, service: Service | undefined, drainMs?: number): void {
-    for (const { weight, ...entry } of listBackends(key, service)) {
-      if (weight > 0 || drainMs === undefined) this.#scheduled.delete(formatKey(entry))
+    for (const { isDraining, ...entry } of listBackends(key, service)) {
+      if (!isDraining || drainMs === undefined) this.#scheduled.delete(formatKey(entry))
       else this.#schedule(entry, drainMs)
     }
   }
@@ -228,11 +228,15 @@ function drainTimeoutMs(service: Service | undefined): number | undefined {
   return drain === 'reset' ? 0 : drain * 1_000
 }
 
-type WeightedBackend = ServiceKeyAndBackend & { readonly weight: number }
+type ListedBackend = ServiceKeyAndBackend & { readonly isDraining: boolean }
 
-function listBackends(key: ServiceKey, service: Service | undefined): readonly WeightedBackend[] {
+function listBackends(key: ServiceKey, service: Service | undefined): readonly ListedBackend[] {
   const backends = service?.backends ?? []
-  return backends.map(({ address, port, weight }) => ({ key, backend: { address, port }, weight }))
+  // A suspect backend gets no new connections, but its open ones may well be working.
+  return backends.map(({ address, port, weight, drainReason }) => {
+    const isDraining = weight === 0 && drainReason !== 'suspect'
+    return { key, backend: { address, port }, isDraining }
+  })
 }
 
 /**

@@ -316,12 +316,17 @@ function extractNames(groups: Iterable<GroupKey>): string[] {
 function resolveNameCollisions(key: GroupKey, records: readonly BackendRecord[]): Accepted {
   const formatLabel = (vip: Vip) =>
     vip.kind === 'named' ? `${vip.rawLabel}@${vip.framework}` : vip.address
-  const vips = new Set(records.map(({ vip }) => vip))
-  const [owner, ...losers] = [...new Set([...vips].map(formatLabel))].sort()
-  if (losers.length === 0) return { accepted: records, problems: [] }
+  const listLabels = (of: readonly BackendRecord[]) =>
+    [...new Set([...new Set(of.map(({ vip }) => vip))].map(formatLabel))].sort()
+  if (listLabels(records).length <= 1) return { accepted: records, problems: [] }
+  // A label whose backends are all gone does not keep the name from a label with running ones.
+  const running = records.filter((record) => !isGone(record))
+  const [owner, ...losers] = listLabels(running.length > 0 ? running : records)
+  const accepted = records.filter(({ vip }) => formatLabel(vip) === owner)
+  if (losers.length === 0) return { accepted, problems: [] }
   const attempt = `serve ${key.slice(6)} for ${losers.join(', ')}`
   const problem = new NavstarError('LABEL_COLLISION', { attempt, cause: `${owner} owns the name` })
-  return { accepted: records.filter(({ vip }) => formatLabel(vip) === owner), problems: [problem] }
+  return { accepted, problems: [problem] }
 }
 
 /**
@@ -359,9 +364,9 @@ export type VipAddressLookup = (name: string, family: IpFamily) => Ip | undefine
  * Groups backend records into services, each with a sorted list of distinct backends. If two
  * records have the same address and port, the one with the higher weight is kept.
  *
- * A backend on a node that has stopped answering gossip probes gets weight 0, unless the service
- * has no other active backend. A task that is being killed gets new connections only if the service
- * has no active backend at all.
+ * A suspect backend gets weight 0 and one on a dead host is left out, unless the service has no
+ * better backend. A task that is being killed gets new connections only if the service has no
+ * active backend at all.
  */
 export function buildServicesFromBackendRecords(
   records: Iterable<BackendRecord>,
@@ -390,12 +395,31 @@ function buildServiceFields(
   location: NodeAddressAndZone,
 ): Omit<Service, keyof ServiceAddress> {
   const vip = records[0]?.vip
-  const { options } = resolveOptions(records)
+  const usable = selectUsableRecords(records)
+  const { options } = resolveOptions(usable.length > 0 ? usable : records)
   return {
     ...(vip?.kind === 'named' && { name: vip.name }),
-    backends: buildBackends(records, location, (options?.locality ?? 'none') !== 'none'),
+    backends: buildBackends(usable, location, (options?.locality ?? 'none') !== 'none'),
     ...(options && { options }),
   }
+}
+
+/** True if probes have shown that the backend's host is down or that its port is closed. */
+function isGone({ reachability }: BackendRecord): boolean {
+  return reachability === 'dead' || reachability === 'closed'
+}
+
+/**
+ * Leaves out the backends that are gone. Those on dead hosts stay if no other backend could take a
+ * connection, because this node may be wrong about the hosts. The result is empty if all ports are
+ * closed, and the service then refuses connections.
+ */
+function selectUsableRecords(records: readonly BackendRecord[]): readonly BackendRecord[] {
+  if (!records.some(isGone)) return records
+  const remaining = records.filter((record) => !isGone(record))
+  if (remaining.some(({ weight, drainReason }) => weight > 0 || drainReason === 'killing'))
+    return remaining
+  return records.filter(({ reachability }) => reachability !== 'closed')
 }
 
 /**
@@ -409,7 +433,7 @@ function buildBackends(
   location: NodeAddressAndZone,
   isLocal: boolean,
 ): Backend[] {
-  const hasTrustedBackend = records.some(({ weight, isSuspect }) => weight > 0 && !isSuspect)
+  const hasTrustedBackend = records.some(({ weight, reachability }) => weight > 0 && !reachability)
   const hasNoActiveBackend = records.every(({ weight }) => weight === 0)
   const backends = records.map((record): Backend => {
     const near = isLocal && proximityOf(record, location)
@@ -441,7 +465,7 @@ function effectiveWeight(
   hasTrustedBackend: boolean,
   hasNoActiveBackend: boolean,
 ): Pick<Backend, 'weight' | 'drainReason'> {
-  if (hasTrustedBackend && record.isSuspect) return ON_SUSPECT_NODE
+  if (hasTrustedBackend && record.reachability && record.weight > 0) return ON_SUSPECT_NODE
   return hasNoActiveBackend && record.drainReason === 'killing' ? { ...record, weight: 1 } : record
 }
 
@@ -483,7 +507,7 @@ function resolveOptions(records: readonly BackendRecord[]): ResolvedOptions {
 
 /** Returns an error for each VIP option that the VIP's backends set to different values. */
 function findOptionConflicts(records: readonly BackendRecord[]): readonly NavstarError[] {
-  const published = records.filter(({ options }) => options !== undefined)
+  const published = records.filter((record) => record.options !== undefined && !isGone(record))
   if (published.length < 2) return []
   return [...Map.groupBy(published, vipKeyOf)].flatMap(([vip, own]) => {
     const { options, conflicting } = resolveOptions(own)

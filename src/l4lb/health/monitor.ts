@@ -90,6 +90,8 @@ export class HealthMonitor {
   readonly #onRemoteFailure: HealthMonitorDependencies['onRemoteFailure']
   readonly #probing = new Set<BackendEndpointKey>()
   readonly #wakeup = new Wakeup()
+  /** Returns true if the kernel's latest counters show connections from this node to a backend. */
+  #isInUse: (key: BackendEndpointKey) => boolean = () => false
   #isFailing = false
   #intervalMs = INTERVAL_MS
 
@@ -146,6 +148,7 @@ export class HealthMonitor {
     for (const key of this.#findRecords(reported).keys()) void this.#probeOne(key)
     try {
       const { counters, pending, refusing } = sumByBackend(await this.#dataplane.healthCounters())
+      this.#isInUse = (key) => counters.has(key) || pending.has(key) || refusing.has(key)
       for (const key of this.detector.recordUnanswered(pending, refusing)) void this.#probeOne(key)
       const out = this.detector.observe(counters, clock.nowMs())
       if (out.length > 0) this.#onEjected(out)
@@ -220,6 +223,14 @@ export class HealthMonitor {
     }
   }
 
+  /**
+   * A backend that is already known to be unreachable is probed only while this node's clients try
+   * it. Otherwise every node would probe it for as long as its host stays in the member list.
+   */
+  #isWorthProbing({ reachability }: BackendRecord, key: BackendEndpointKey): boolean {
+    return reachability === undefined || reachability === 'suspect' || this.#isInUse(key)
+  }
+
   #notify(): void {
     this.#onChange(new Set(this.detector.ejected.keys()))
   }
@@ -235,7 +246,8 @@ export class HealthMonitor {
     for (const record of this.#records.snapshot.rows.values()) {
       if (!addresses.has(record.address)) continue
       const key = formatBackendEndpointKey(record.protocol, record)
-      if (wanted.has(key)) found.set(key, [...(found.get(key) ?? []), record])
+      if (wanted.has(key) && this.#isWorthProbing(record, key))
+        found.set(key, [...(found.get(key) ?? []), record])
     }
     return found
   }

@@ -10,7 +10,7 @@ import type { BackendRecord } from '../../model/backend.ts'
 import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts'
 import { toCurrentSubsystemName } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
-import type { NodeId } from '../../model/node.ts'
+import { type MemberState, memberRecordVisibilityOf, type NodeId } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
 import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
@@ -49,11 +49,7 @@ export async function assessClusterHealth(
 ): Promise<ClusterHealthAssessment> {
   const isIsolated = inputs.peers.isIsolated()
   const nodes = await buildNodeRows(inputs)
-  const evaluator = new HealthEvaluator(
-    inputs,
-    isIsolated ? new Map() : await findDeadNodeBackends(inputs),
-    nowMs,
-  )
+  const evaluator = new HealthEvaluator(inputs, nowMs)
   const backends: BackendWithHealth[] = []
   const services = await evaluator.services(backends)
   const failing: BackendWithHealth[] = []
@@ -70,42 +66,20 @@ export async function assessClusterHealth(
   }
 }
 
-/** The backends of dead nodes, by service id. */
-type DeadNodeBackends = ReadonlyMap<string, readonly BackendRecord[]>
-
-async function findDeadNodeBackends({
-  inventory,
-  l4lb,
-}: AssessmentInputs): Promise<DeadNodeBackends> {
-  const lost = new Map<string, BackendRecord[]>()
-  await forEachInTimeSlices(inventory.nodes, ([node, { state }]) => {
-    if (state !== 'dead') return
-    for (const record of l4lb.registry.publishedBy(node)) {
-      const id = serviceIdOfBackend(record)
-      const known = lost.get(id)
-      if (known === undefined) lost.set(id, [record])
-      else known.push(record)
-    }
-  })
-  return lost
-}
-
 /** Computes the health of backends and services. A new instance is used for each evaluation. */
 class HealthEvaluator {
   readonly #inputs: AssessmentInputs
   readonly #nowMs: number
-  readonly #lost: DeadNodeBackends
   /**
    * Services with a confirmed outage: a peer reports them as failing, and this node's probes fail
    * too. `sinceMs` is the time of the first report.
    */
   readonly #outages: ReadonlyMap<string, { readonly sinceMs: number }>
 
-  constructor(inputs: AssessmentInputs, lost: DeadNodeBackends, nowMs: number) {
+  constructor(inputs: AssessmentInputs, nowMs: number) {
     const { inventory } = inputs
     this.#inputs = inputs
     this.#nowMs = nowMs
-    this.#lost = lost
     const confirmed = inventory.serviceReports().filter(({ service, host, percent }) => {
       const isOfOther = host !== inventory.hostOf() || inventory.nodes.size === 1
       return isOfOther && percent >= OUTAGE_THRESHOLD_PERCENT && inputs.prober.failed.has(service)
@@ -120,12 +94,13 @@ class HealthEvaluator {
    */
   recordsOf(id: string): readonly BackendRecord[] {
     const { services, nodes, startMs } = this.#inputs.inventory
-    const alive = [...(services.get(id)?.records ?? [])]
-    const lost = (this.#lost.get(id) ?? []).filter(({ node }) => {
-      const sinceMs = (node && nodes.get(node)?.sinceMs) ?? startMs
-      return alive.length === 0 || this.#nowMs - sinceMs < DEAD_HOST_RETENTION_MS
+    const all = [...(services.get(id)?.records ?? [])]
+    const current = all.filter(({ node }) => {
+      const { state, sinceMs = startMs } = (node && nodes.get(node)) ?? {}
+      return state !== 'dead' || this.#nowMs - sinceMs < DEAD_HOST_RETENTION_MS
     })
-    return [...alive, ...lost]
+    const hasOthers = current.some(({ reachability }) => reachability !== 'dead')
+    return hasOthers ? current : all
   }
 
   /**
@@ -149,8 +124,7 @@ class HealthEvaluator {
       [...inventory.failureReports.keys()].map((key) => parseEndpoint(key.slice(4))?.address),
     )
     const rowOf = (id: string): ServiceRow | undefined => {
-      const needsDetail = this.#lost.has(id) || reports.has(id)
-      const count = needsDetail
+      const count = reports.has(id)
         ? undefined
         : countHealthyEndpoints(inventory.services.get(id), reported)
       if (count)
@@ -161,9 +135,8 @@ class HealthEvaluator {
       if (row.health !== 'healthy') for (const backend of backends) troubled.push(backend)
       return row
     }
-    const onlyLost = [...this.#lost.keys()].filter((id) => !inventory.services.has(id))
     const rows: Record<ServiceRow['health'], ServiceRow[]> = { down: [], degraded: [], healthy: [] }
-    await forEachInTimeSlices([...inventory.services.keys(), ...onlyLost].sort(), (id) => {
+    await forEachInTimeSlices([...inventory.services.keys()].sort(), (id) => {
       const row = rowOf(id)
       if (row !== undefined) rows[row.health].push(row)
     })
@@ -188,9 +161,14 @@ class HealthEvaluator {
       return { state: 'draining', reason, drained }
     }
     const { state = 'alive', sinceMs, host } = inventory.nodes.get(node) ?? {}
-    if (state !== 'alive' && !peers.isIsolated()) {
-      const reason = state === 'left' ? 'its host left the cluster' : `its host is ${state}`
-      return { state: 'inactive', reason, sinceMs, fault: 'unreachable', ...(host && { host }) }
+    if (memberRecordVisibilityOf(peers.members.snapshot.rows.get(node)) !== 'shown' && host) {
+      const reason = UNREACHABLE_REASONS[state]
+      return { state: 'inactive', reason, sinceMs, fault: 'unreachable', host }
+    }
+    if (record.reachability !== undefined) {
+      const finding = record.reachability === 'closed' ? 'its port was closed' : 'it fails probes'
+      const reason = `${finding} while the daemon of its host is down`
+      return { state: 'inactive', reason, fault: 'unanswered' }
     }
     if (weight > 0) return this.#verdictOfClients(record)
     const reason = describeDrainReason(record)
@@ -234,6 +212,15 @@ class HealthEvaluator {
 
 type Verdict = Pick<BackendWithHealth, 'state' | 'reason'> & Partial<BackendWithHealth>
 
+/** Why the backends of a host are avoided, by the state of that host. */
+const UNREACHABLE_REASONS: Readonly<Record<MemberState, string>> = {
+  alive: 'this node cannot reach its host',
+  unmanaged: 'this node cannot reach its host',
+  suspect: 'its host is suspect',
+  dead: 'its host is dead',
+  left: 'its host left the cluster',
+}
+
 const HEALTHY: Verdict = { state: 'active', reason: 'it is healthy' }
 
 /**
@@ -249,7 +236,7 @@ function countHealthyEndpoints(
   if (reported.size > 0 && [...service.records].some(mayBeReported)) return undefined
   if (service.healthyEndpoints === undefined) {
     const records = [...service.records]
-    const isHealthy = records.every(({ weight, isSuspect }) => weight > 0 && !isSuspect)
+    const isHealthy = records.every(({ weight, reachability }) => weight > 0 && !reachability)
     if (isHealthy) service.healthyEndpoints = new Set(records.map(formatEndpoint)).size
   }
   return service.healthyEndpoints

@@ -50,7 +50,9 @@ type Rule = (failing: readonly BackendWithHealth[], facts: RootCauseAnalysisInpu
 
 /** Returns the likely causes of backend failures, starting with the one that explains the most. */
 export async function findRootCauses(facts: RootCauseAnalysisInput): Promise<RootCause[]> {
-  if (facts.isIsolated) return [describePartition(facts)]
+  // If peers' hosts still answer, only their daemons are down or the gossip port is blocked.
+  const isCutOff = facts.isIsolated && !facts.nodes.some(isUnmanaged)
+  if (isCutOff) return [describePartition(facts)]
   const findings: Finding[] = []
   let { failing } = facts
   for (const rule of [
@@ -74,7 +76,7 @@ export async function findRootCauses(facts: RootCauseAnalysisInput): Promise<Roo
     ...cause,
     services: servicesOf(explained),
   }))
-  return [...causes, ...problemCauses(facts.nodes)]
+  return [...causes, ...describeUnmanagedHosts(facts.nodes), ...problemCauses(facts.nodes)]
 }
 
 function describePartition({ nodes }: RootCauseAnalysisInput): RootCause {
@@ -85,7 +87,7 @@ function describePartition({ nodes }: RootCauseAnalysisInput): RootCause {
     sinceMs: listStartTimesAscending(unreachable).at(-1),
     evidence: [
       `It cannot reach any of the ${unreachable.length} other nodes.`,
-      'It keeps all backends that it knew, so what it shows may be stale.',
+      'It keeps the last backends of every service, and its view of the cluster may be stale.',
     ],
     hint: 'Check the status from another node. Check the network and the firewall of this host.',
     services: [],
@@ -138,7 +140,7 @@ function findUnreachableHosts(
       ],
       hint: isZone
         ? 'Check the power of the zone, and the network to it.'
-        : 'Check power, network and `systemctl status navstar` there. If it is gone for good: `navstar nodes forget`.',
+        : 'Check power and network there. If it is gone for good: `navstar nodes forget`.',
     }
   })
 }
@@ -213,7 +215,7 @@ function findFaultyHosts(
       sinceMs: listStartTimesAscending(explained)[0],
       title: `${describeShare(explained, facts)} on host ${host}`,
       evidence: [
-        `The host is alive, but ${explained.length} of its ${total} backends fail.`,
+        `The host is running, but ${explained.length} of its ${total} backends fail.`,
         ...describeReasons(explained),
         describeImpact(explained),
       ],
@@ -278,6 +280,28 @@ function describeReasons(backends: readonly BackendWithHealth[]): string[] {
   return [...byReason].slice(0, 2).map(([reason, address]) => `Backend ${address}: ${reason}.`)
 }
 
+/** Returns one cause for all hosts that keep running without a responding daemon, if any. */
+function describeUnmanagedHosts(nodes: readonly NodeRow[]): RootCause[] {
+  const unmanaged = nodes.filter(isUnmanaged)
+  if (unmanaged.length === 0) return []
+  const hosts = unmanaged.map(({ host }) => host)
+  return [
+    {
+      kind: 'node',
+      title: `The daemon does not respond on ${describeHosts(hosts, nodes)}`,
+      sinceMs: listStartTimesAscending(unmanaged)[0],
+      evidence: [
+        `TCP probes are still answered by ${formatList(hosts)}, so the tasks there stay in service.`,
+        'New tasks there are not published, and clients there see no changes.',
+      ],
+      hint: 'Run `systemctl status navstar` there. If the daemon runs, check that the firewall lets the gossip port pass.',
+      services: [],
+      hosts,
+    },
+  ]
+}
+
+const isUnmanaged = ({ state }: NodeRow) => state === 'unmanaged'
 const isUnreachable = ({ state }: NodeRow) => state === 'suspect' || state === 'dead'
 const servicesOf = (all: readonly BackendWithHealth[]) =>
   removeDuplicates(all.map(({ service }) => service))

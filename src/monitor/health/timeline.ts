@@ -30,6 +30,7 @@ type Change = Omit<ClusterEvent, 'atMs'>
 
 const STATE_TEXTS = {
   alive: 'is back',
+  unmanaged: 'is unmanaged: its daemon is down, but its tasks stay in service',
   suspect: 'is suspect',
   dead: 'is dead',
   left: 'left the cluster',
@@ -42,7 +43,7 @@ export function buildMemberChangeEvent(
   now: MemberState,
 ): Change {
   const change = before === undefined && now === 'alive' ? 'joined the cluster' : STATE_TEXTS[now]
-  return { text: `host ${host} ${change}`, host, isWarning: now === 'suspect' || now === 'dead' }
+  return { text: `host ${host} ${change}`, host, isWarning: now !== 'alive' && now !== 'left' }
 }
 
 /**

@@ -11,7 +11,7 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Scope } from '../../base/scope.ts'
 import { Table } from '../../base/table.ts'
 import { subnetKeyOf } from '../../model/network.ts'
-import type { Member, MemberState, NodeId } from '../../model/node.ts'
+import { MEMBER_STATES, type Member, type MemberState, type NodeId } from '../../model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
@@ -155,8 +155,6 @@ interface Candidate {
   readonly isSelf: boolean
 }
 
-const STATES: readonly MemberState[] = ['alive', 'suspect', 'dead', 'left']
-
 /** Assigns each advertised subnet, VTEP address, MAC and node IP to exactly one node. */
 class ConflictResolver {
   readonly #candidates = new Map<NodeId, Candidate>()
@@ -257,7 +255,7 @@ function compare(left: Candidate, right: Candidate, resource: string): number {
   if (left.isSelf !== right.isSelf) return left.isSelf ? -1 : 1
   const versions = versionOf(right, resource) - versionOf(left, resource)
   if (versions !== 0) return versions
-  const states = STATES.indexOf(left.state) - STATES.indexOf(right.state)
+  const states = MEMBER_STATES.indexOf(left.state) - MEMBER_STATES.indexOf(right.state)
   if (states !== 0) return states
   return left.peer.node < right.peer.node ? -1 : 1
 }

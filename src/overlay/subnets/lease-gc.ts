@@ -130,7 +130,7 @@ export class LeaseGarbageCollector {
     const leases = await store.readAll(NODE_LEASES_STORE_PATH)
     const isReachable = (node: NodeId) => {
       const state = members.snapshot.rows.get(node)?.state
-      return state === 'alive' || state === 'suspect'
+      return state === 'alive' || state === 'unmanaged' || state === 'suspect'
     }
     const transactions = this.#expiry.scan({ leases, isReachable }, this.#ctx.clock.nowMs())
     for (const transaction of transactions) await this.#execute(transaction)

@@ -43,6 +43,8 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     endpoint: () => ({ address: ip('10.0.0.1'), port: 62_501 }),
     isIsolated: () => false,
     publish: () => undefined,
+    probeBackendsFrom: () => undefined,
+    announceStop: async () => undefined,
     report: () => undefined,
     hint: () => undefined,
     onHint: () => () => undefined,
@@ -106,7 +108,7 @@ test('the status counts members by state, and those with missing records', () =>
     listen: '10.0.0.1:62501',
     isIsolated: false,
     isComplete: true,
-    members: { alive: 1, suspect: 0, dead: 1, left: 1 },
+    members: { alive: 1, unmanaged: 0, suspect: 0, dead: 1, left: 1 },
     records: 0,
     missingVersions: 1,
   })

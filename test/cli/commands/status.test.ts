@@ -12,7 +12,7 @@ const VIEW: StatusView = {
     clusterId: 'blue',
     isIsolated: false,
     isComplete: true,
-    members: { alive: 3, suspect: 0, dead: 1, left: 0 },
+    members: { alive: 3, unmanaged: 0, suspect: 0, dead: 1, left: 0 },
     records: 4,
     missingVersions: 0,
   },

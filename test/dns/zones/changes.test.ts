@@ -2,6 +2,7 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import type { ExternalTableRow } from '../../../src/base/entry-cache.ts'
 import type { DnsZones } from '../../../src/dns/zones/zones.ts'
+import { MEMBER_STATES } from '../../../src/model/node.ts'
 import { type Task, taskKeyOf } from '../../../src/model/task.ts'
 import { ip, nodeId, port, task } from '../../l4lb/records.ts'
 import { settled } from '../../l4lb/vips/cluster-nodes.ts'
@@ -44,16 +45,13 @@ const anyChange: fc.Arbitrary<Change> = fc.oneof(
     return cluster.receive(number, ...tasks)
   }),
   fc
-    .tuple(
-      anyNode,
-      fc.constantFrom('alive' as const, 'suspect' as const, 'dead' as const, undefined),
-    )
+    .tuple(anyNode, fc.constantFrom(...MEMBER_STATES, undefined))
     .map(([number, state]) => (cluster: DnsTestCluster) => {
       cluster.gossip.setState(nodeId(number), state)
     }),
-  fc.boolean().map((isCutOff) => (cluster: DnsTestCluster) => {
-    cluster.gossip.isCutOff = isCutOff
-    cluster.gossip.setState(nodeId(4), isCutOff ? 'dead' : 'alive')
+  anyNode.map((number) => (cluster: DnsTestCluster) => {
+    const closedBackends = new Set(['tcp/10.0.0.1:80'])
+    cluster.gossip.setState(nodeId(number), 'unmanaged', { closedBackends })
   }),
   anyVip.map((vip) => (cluster: DnsTestCluster) => cluster.vips.update([[vip.name, vip]])),
 )
@@ -80,7 +78,7 @@ test('incrementally updated zones equal zones that are built from scratch', asyn
   )
 })
 
-test('removes the names of a dead node in slices, and restores them at once', async () => {
+test('removes the names of a node that left in slices, and restores them at once', async () => {
   const cluster = new DnsTestCluster()
   const names = Array.from({ length: 50 }, (_, at) => `app${at}`)
   const answered = () =>
@@ -90,15 +88,43 @@ test('removes the names of a dead node in slices, and restores them at once', as
     2,
     ...names.map((name) => task({ name, id: name, key: taskKeyOf('f', name) })),
   )
-  cluster.gossip.setState(nodeId(2), 'dead')
+  cluster.gossip.setState(nodeId(2), 'left')
   expect(answered()).toBeGreaterThan(0)
   expect(answered()).toBeLessThan(50)
   cluster.gossip.setState(nodeId(2), 'alive')
   expect(answered()).toBe(50)
   await settled()
   expect(answered()).toBe(50)
-  cluster.gossip.setState(nodeId(2), 'dead')
+  cluster.gossip.setState(nodeId(2), 'left')
   await settled()
   expect(answered()).toBe(0)
+  await cluster.close()
+})
+
+test('serves the tasks of a dead node only while their name has no other task', async () => {
+  const cluster = new DnsTestCluster()
+  const answers = () => cluster.answers('web.marathon.agentip.dcos.thisdcos.directory')
+  await cluster.receive(2, task({ name: 'web', agentIp: ip('10.0.0.2') }))
+  const ofDeadNode = answers()
+  cluster.gossip.setState(nodeId(2), 'dead')
+  await settled()
+  expect(answers()).toEqual(ofDeadNode)
+  await cluster.receive(3, task({ name: 'web', agentIp: ip('10.0.0.3') }))
+  expect(answers()).toEqual([expect.stringContaining('10.0.0.3')])
+  expect(cluster.zones.problems()).toEqual([])
+  await cluster.close()
+})
+
+test('serves the tasks of an unmanaged node until their ports are closed', async () => {
+  const cluster = new DnsTestCluster()
+  const answers = () => cluster.answers('web.marathon.agentip.dcos.thisdcos.directory')
+  const ports = [{ protocol: 'tcp', port: port(80), vips: ['/web:80'] }] as const
+  await cluster.receive(2, task({ name: 'web', addresses: [ip('fd00::5')], ports }))
+  cluster.gossip.setState(nodeId(2), 'unmanaged')
+  await settled()
+  expect(answers()).toHaveLength(1)
+  cluster.gossip.setState(nodeId(2), 'unmanaged', { closedBackends: new Set(['tcp/[fd00::5]:80']) })
+  await settled()
+  expect(answers()).toEqual([])
   await cluster.close()
 })

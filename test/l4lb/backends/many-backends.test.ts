@@ -22,8 +22,10 @@ beforeEach(async () => {
   return () => node.close()
 })
 
-const rows = () => [...node.cluster.records.snapshot.rows.values()]
-const suspect = () => rows().filter(({ isSuspect }) => isSuspect).length
+/** Lists the backends that are not on dead nodes. */
+const rows = () =>
+  [...node.cluster.records.snapshot.rows.values()].filter((each) => each.reachability !== 'dead')
+const suspect = () => rows().filter(({ reachability }) => reachability === 'suspect').length
 
 async function caughtUp(): Promise<void> {
   for (let turn = 0; turn < 100; turn++) await endOfTurn()

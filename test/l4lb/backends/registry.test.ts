@@ -35,10 +35,10 @@ function published(
   )
 }
 
-/** Lists the endpoints, such as `10.0.0.2:8080`, with a `?` after those on suspect nodes. */
+/** Lists the endpoints, such as `10.0.0.2:8080`, each followed by its reachability if it has one. */
 function shown(): string[] {
   const rows = [...node.cluster.records.snapshot.rows.values()]
-  return rows.map((each) => `${formatEndpoint(each)}${each.isSuspect === true ? '?' : ''}`).sort()
+  return rows.map((each) => `${formatEndpoint(each)} ${each.reachability ?? ''}`.trim()).sort()
 }
 
 describe('the backends of the cluster', () => {
@@ -86,8 +86,9 @@ describe('the backends of the cluster', () => {
 
   test.each([
     ['alive', ['10.0.0.2:8080', '10.0.0.3:8080']],
-    ['suspect', ['10.0.0.2:8080?', '10.0.0.3:8080']],
-    ['dead', ['10.0.0.3:8080']],
+    ['unmanaged', ['10.0.0.2:8080', '10.0.0.3:8080']],
+    ['suspect', ['10.0.0.2:8080 suspect', '10.0.0.3:8080']],
+    ['dead', ['10.0.0.2:8080 dead', '10.0.0.3:8080']],
     ['left', ['10.0.0.3:8080']],
     [undefined, ['10.0.0.3:8080']],
   ] as const)('of a node that is %s are %j, and back when it is alive again', (state, expected) => {
@@ -120,27 +121,29 @@ describe('the backends of the cluster', () => {
     expect(changes).toEqual([[hashRemoteBackendKey(other, second.key)]])
   })
 
-  test('stay unmarked during a partition, except those of nodes that left', () => {
-    node.gossip.receiveRecords(other, published(there))
-    node.gossip.receiveRecords(third, published(record({ address: ip('10.0.0.3') })))
-    const fourth = nodeId(4)
-    node.gossip.receiveRecords(fourth, published(record({ address: ip('10.0.0.4') })))
-    node.gossip.setState(fourth, 'left')
+  test('of an unmanaged node are flagged one by one when their probes fail', () => {
+    const ports = [8080, 8081, 8082].map((each) => record({ ...there, port: port(each) }))
+    node.gossip.receiveRecords(other, published(...ports))
+    node.gossip.setState(other, 'unmanaged', {
+      failingBackends: new Set(['tcp/10.0.0.2:8081']),
+      closedBackends: new Set(['tcp/10.0.0.2:8082', 'udp/10.0.0.2:8080']),
+    })
+    expect(shown()).toEqual(['10.0.0.2:8080', '10.0.0.2:8081 suspect', '10.0.0.2:8082 closed'])
+    node.gossip.setState(other, 'alive')
+    expect(shown()).toEqual(['10.0.0.2:8080', '10.0.0.2:8081', '10.0.0.2:8082'])
+  })
+
+  test('report a partition for as long as it lasts', () => {
     node.gossip.setState(other, 'suspect')
     node.gossip.isCutOff = true
     node.gossip.setState(third, 'suspect')
-    expect(shown()).toEqual(['10.0.0.2:8080', '10.0.0.3:8080'])
-    node.gossip.setState(other, 'dead')
-    expect(shown()).toEqual(['10.0.0.2:8080', '10.0.0.3:8080'])
     expect(node.cluster.problems().map(({ code }) => code)).toEqual(['CLUSTER_ISOLATED'])
-    expect(node.logged).toHaveLength(1)
     node.gossip.isCutOff = false
     node.gossip.setState(third, 'alive')
-    expect(shown()).toEqual(['10.0.0.3:8080'])
     expect(node.cluster.problems()).toEqual([])
     expect(node.logged.map(([message]) => message)).toEqual([
-      'all peers unreachable, keeping their backends',
-      'peers reachable again, updating their backends',
+      'no peer daemon responds, probing their hosts',
+      'peer daemons respond again',
     ])
   })
 

@@ -42,7 +42,7 @@ test('each backend has a state, a reason and a share', () => {
   expect(texts).toEqual([
     'active: it is healthy, 24 of 26 since undefined',
     'draining: its task is being killed, 0 of 26 since 7',
-    'draining: its node is suspect, 0 of 26 since undefined',
+    'draining: it or its host does not respond, 0 of 26 since undefined',
     'active: it is new and starts slowly, 2 of 26 since undefined',
     'inactive: 3 of the last 3 connections got no answer, 0 of 26 since 9',
     'inactive: other backends are closer, 0 of 26 since undefined',

@@ -80,7 +80,7 @@ describe('desired services', () => {
       record({
         address: ip(`10.0.0.${index + 1}`),
         weight: Number(text[1]),
-        ...(text.endsWith('?') && { isSuspect: true }),
+        ...(text.endsWith('?') && { reachability: 'suspect' }),
       }),
     )
     const weights = desired(...records)['tcp/11.0.0.37/80']?.map((each) => each.split(' ')[1])
@@ -103,9 +103,33 @@ describe('desired services', () => {
     expect(weights).toEqual(expected)
   })
 
+  test.each([
+    ['dead none', ['2 x1']],
+    ['dead dead', ['1 x1', '2 x1']],
+    ['dead suspect', ['2 x1']],
+    ['dead killing', ['2 x1']],
+    ['dead unhealthy', ['1 x1', '2 x0']],
+    ['closed none', ['2 x1']],
+    ['closed dead', ['2 x1']],
+    ['closed', []],
+  ])('with backends that are %s keep the backends %j', (given, expected) => {
+    const variants: Record<string, Partial<BackendRecord>> = {
+      dead: { reachability: 'dead' },
+      suspect: { reachability: 'suspect' },
+      closed: { reachability: 'closed' },
+      killing: { weight: 0, drainReason: 'killing' },
+      unhealthy: { weight: 0, drainReason: 'unhealthy' },
+    }
+    const records = given
+      .split(' ')
+      .map((name, index) => record({ address: ip(`10.0.0.${index + 1}`), ...variants[name] }))
+    const backends = desired(...records)['tcp/11.0.0.37/80']
+    expect(backends?.map((each) => each.replace(/10\.0\.0\.(\d):8080/, '$1'))).toEqual(expected)
+  })
+
   test('avoid suspect nodes per family, and keep an endpoint that a live node also publishes', () => {
-    const suspect = record({ address: ip('fd00::2'), isSuspect: true })
-    const known = { node: nodeId(2), isSuspect: true } as const
+    const suspect = record({ address: ip('fd00::2'), reachability: 'suspect' })
+    const known = { node: nodeId(2), reachability: 'suspect' } as const
     expect(desired(record(), record(known), suspect)).toEqual({
       'tcp/11.0.0.37/80': ['10.0.0.1:8080 x1'],
       'tcp/fd01:c::37/80': ['[fd00::2]:8080 x1'],

@@ -182,6 +182,20 @@ test.each([
   expect(left()).toEqual(saved)
 })
 
+test.each([TCP, UDP])(
+  'a suspect backend of %s keeps its connections despite `reset`',
+  async (key) => {
+    serve(key, BOTH, { drain: 'reset' })
+    await clock.advance(1_000)
+    const open = flow(key, FIRST)
+    const { backends, ...rest } = web(key, [`${FIRST} x0`, SECOND], { drain: 'reset' })
+    const suspect = backends.map((each) => ({ ...each, drainReason: 'suspect' as const }))
+    follow(servicesOf({ ...rest, backends: suspect }))
+    await clock.advance(10_000)
+    expect(left()).toEqual([open])
+  },
+)
+
 test('graceful draining terminates no TCP connection, even after the backend is removed', async () => {
   serve(TCP, BOTH)
   const open = flow(TCP, FIRST)

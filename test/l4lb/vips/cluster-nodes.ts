@@ -42,11 +42,11 @@ export class FakeGossip implements GossipForLoadBalancer {
   }
 
   /** Sets a node's membership state. Undefined removes the node. */
-  setState(id: NodeId, state: MemberState | undefined): void {
+  setState(id: NodeId, state: MemberState | undefined, probed: Partial<Member> = {}): void {
     const endpoint = { address: ip('10.0.0.1'), port: port(1) }
     const versions = { incarnation: 1, replicatedVersion: 1, knownVersion: 1, recordCount: 1 }
     const isSelf = id === this.self
-    const member = state && { id, endpoint, state, isSelf, ...versions }
+    const member = state && { id, endpoint, state, isSelf, ...versions, ...probed }
     this.members.update([[id, member]])
   }
 

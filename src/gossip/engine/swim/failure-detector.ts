@@ -159,8 +159,10 @@ export class SwimFailureDetector {
     const { probe } = open
     this.#open.delete(sequence)
     probe.hasRelayReport = true
-    if (isAcked) this.#succeed(probe)
-    else if (probe.pendingRelays > 0) {
+    if (isAcked) {
+      this.#ctx.step.emit({ kind: 'probe-relayed', node: probe.node })
+      this.#succeed(probe)
+    } else if (probe.pendingRelays > 0) {
       probe.pendingRelays--
       probe.nacks++
     }
@@ -217,6 +219,7 @@ export class SwimFailureDetector {
     const { pingEvidence, relayEvidence } = this.#loss
     probe.evidence += pingEvidence * (1 + probe.nacks) + relayEvidence * probe.pendingRelays
     probe.round++
+    if (probe.round > 1) this.#ctx.step.emit({ kind: 'probe-overdue', node: probe.node })
     if (probe.evidence < settings.suspicionEvidence || probe.round < settings.minRounds) {
       this.#startRound(probe)
       return

@@ -175,7 +175,10 @@ export class MembershipUpdateHandler {
     this.#timers.get(node)?.cancel()
     this.#timers.set(
       node,
-      timers.after(settings.retentionMs, () => this.#forget(node)),
+      timers.after(settings.retentionMs, () => {
+        if (this.#ctx.isHostUp(node)) this.#scheduleForgetting(node)
+        else this.#forget(node)
+      }),
     )
   }
 }

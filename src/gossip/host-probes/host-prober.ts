@@ -1,0 +1,372 @@
+/**
+ * Probes the hosts whose daemon does not respond, and shares the results by gossip (ADR 19).
+ *
+ * Each such host is assigned to the two running nodes whose ids follow its own. They probe the host
+ * and its backends once a second, so the load on a backend is the same in a cluster of any size.
+ * A node also probes a host briefly when its own pings to that host fail. That result is available
+ * before SWIM's suspicion spreads, so the backends of a crashed daemon never lose their weight.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import type { Context } from '../../base/context.ts'
+import { Table } from '../../base/table.ts'
+import { formatTransportEndpoint, type TransportEndpoint } from '../../model/endpoint.ts'
+import { type Member, type NodeId, parseNodeId } from '../../model/node.ts'
+import {
+  type ClusterRecord,
+  type ClusterRecordId,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  localGossipRecordIdOf,
+  parseClusterRecordId,
+  RECORD_KINDS,
+} from '../../model/record.ts'
+import { HostWatch } from './host-watch.ts'
+import { ProbedMemberView } from './member-view.ts'
+import type { BackendProbeResult, HostProbeNetwork } from './probe.ts'
+import {
+  decodeHostProbeReport,
+  decodeProberAnnouncement,
+  encodeHostProbeRecord,
+  type HostProbeReport,
+  MAX_PROBED_BACKENDS,
+  PROBER_RECORD_KEY,
+  type ProberAnnouncement,
+} from './records.ts'
+
+export interface HostProberDependencies {
+  readonly self: NodeId
+  /** The members as SWIM sees them, without the results of host probes. */
+  readonly swimMembers: Table<NodeId, Member>
+  readonly records: Table<ClusterRecordId, ClusterRecord>
+  /** Returns true while the daemons of all peers are silent. */
+  readonly isIsolated: () => boolean
+  readonly network: HostProbeNetwork
+}
+
+const INTERVAL_MS = 1000
+/** A host that has been unreachable for a minute is probed at this longer interval. */
+const DEAD_INTERVAL_MS = 5000
+const DEAD_BACKOFF_AFTER_MS = 60_000
+/** The timeout of a host's first probe. It is short, because traffic may be waiting for the result. */
+const FIRST_TIMEOUT_MS = 250
+const TIMEOUT_MS = 500
+/**
+ * The minimum time between the starts of two repeated probes of any hosts, and the time added for
+ * each backend. They limit the load on the few running nodes when most daemons are down.
+ */
+const SPACING_MS = 100
+const SPACING_PER_BACKEND_MS = 2
+const MAX_CONCURRENT_HOSTS = 32
+const MAX_CONCURRENT_BACKENDS = 64
+/** How long a host is probed after this node's pings or connections to it have failed. */
+const HOLD_MS = 2000
+/** How long a port stays marked as closed after its daemon returned without publishing changes. */
+const RETURN_GRACE_MS = 3000
+/** After this time, a host that only this node cannot reach is treated like a dead one. */
+const LOCALLY_DEAD_MS = 5000
+/** The minimum time between two reviews of the probe assignments that peers' changes trigger. */
+const REVIEW_SPACING_MS = 20
+
+/** Decides which hosts this node probes, runs the probes and publishes their results. */
+export class HostProber {
+  /** The gossip records that this node publishes: its announcement and its reports. */
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
+  /** Returns the backends that a node has published. The load balancer supplies this function. */
+  backendsOf: (node: NodeId) => readonly TransportEndpoint[] = () => []
+  readonly #ctx: Pick<Context, 'clock' | 'scope'>
+  readonly #dependencies: HostProberDependencies
+  readonly #view: ProbedMemberView
+  readonly #watches = new Map<NodeId, HostWatch>()
+  readonly #published = new Map<NodeId, HostProbeReport>()
+  #probing = 0
+  #nextStartMs = 0
+  #reviewedMs = Number.NEGATIVE_INFINITY
+  #timer: { readonly dueMs: number; cancel(): void } | undefined
+
+  constructor(ctx: Pick<Context, 'clock' | 'scope'>, dependencies: HostProberDependencies) {
+    const { swimMembers, records, isIsolated } = dependencies
+    this.#ctx = ctx
+    this.#dependencies = dependencies
+    this.#view = new ProbedMemberView(swimMembers, isIsolated)
+    this.#announce({})
+    const onMembersChanged = (nodes: Iterable<NodeId>) => {
+      for (const node of nodes) this.#view.touch(node)
+      this.#onPeersChanged()
+    }
+    ctx.scope.defer(swimMembers.onChange(({ keys }) => onMembersChanged(keys)))
+    ctx.scope.defer(records.onChange(({ keys }) => this.#onRecordsChanged(keys)))
+    ctx.scope.defer(() => this.#timer?.cancel())
+  }
+
+  /** The members, with the state that follows from SWIM and from all nodes' host probes. */
+  get members(): Table<NodeId, Member> {
+    return this.#view.members
+  }
+
+  /** Publishes that this daemon is about to stop while its host keeps running. */
+  announceStop(incarnation: number): void {
+    this.#announce({ stoppedIncarnation: incarnation })
+  }
+
+  /** Probes a host because this node's own packets to it go unanswered. Peers may still reach it. */
+  checkPath(node: NodeId): void {
+    const watch = this.#watch(node)
+    if (watch !== undefined) watch.holdUntilMs = this.#ctx.clock.nowMs() + HOLD_MS
+    this.#reviewAt(0)
+  }
+
+  /** Probes a host because its daemon is about to become suspect, and publishes the result. */
+  checkSilentDaemon(node: NodeId): void {
+    this.checkPath(node)
+    const watch = this.#watches.get(node)
+    if (watch === undefined) return
+    const nowMs = this.#ctx.clock.nowMs()
+    if (watch.reportUntilMs <= nowMs && !this.#view.daemonless.has(node)) {
+      // An earlier answer says nothing about the cause of this silence.
+      if (watch.isReachable) watch.isReachable = undefined
+      watch.isUrgent = true
+      if (watch.dueMs < Number.POSITIVE_INFINITY) watch.dueMs = nowMs
+    }
+    watch.reportUntilMs = watch.holdUntilMs
+  }
+
+  /** Notes that a node's daemon has answered a ping from this node, so its host is reachable. */
+  onDirectAck(node: NodeId): void {
+    const watch = this.#watches.get(node)
+    if (watch === undefined) return
+    watch.recordHostProbe(true, this.#ctx.clock.nowMs())
+    watch.reportUntilMs = 0
+    this.#reviewAt(0)
+  }
+
+  #announce(announcement: ProberAnnouncement): void {
+    const record = encodeHostProbeRecord(PROBER_RECORD_KEY, announcement)
+    this.records.update([[localGossipRecordIdOf(record), record]])
+  }
+
+  #onRecordsChanged(ids: Iterable<ClusterRecordId>): void {
+    const { records } = this.#dependencies
+    for (const id of ids) {
+      const { node, kind, key } = parseClusterRecordId(id)
+      if (kind === RECORD_KINDS.hostProbe)
+        this.#readRecord(node, key, records.snapshot.rows.get(id))
+    }
+    this.#onPeersChanged()
+    if (records.snapshot.isComplete && !this.records.snapshot.isComplete) {
+      this.#review()
+      this.records.update([], true)
+    }
+  }
+
+  #readRecord(node: NodeId, key: string, record: ClusterRecord | undefined): void {
+    const isOwn = node === this.#dependencies.self
+    if (key === PROBER_RECORD_KEY && !isOwn)
+      this.#view.setAnnouncement(node, record && decodeProberAnnouncement(record))
+    const subject = parseNodeId(key)
+    if (subject === undefined) return
+    const report = record && decodeHostProbeReport(record)
+    if (!isOwn) this.#view.setReport(node, subject, report)
+    else if (report && !this.records.snapshot.isComplete) this.#resume(subject, report)
+  }
+
+  /** Takes over the closed ports from a report that this node published before it restarted. */
+  #resume(node: NodeId, report: HostProbeReport): void {
+    const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
+    if (member?.incarnation !== report.incarnation || report.closed.length === 0) return
+    const watch = this.#watch(node)
+    if (watch === undefined) return
+    for (const key of report.closed) watch.closed.add(key)
+    watch.holdUntilMs = this.#ctx.clock.nowMs() + RETURN_GRACE_MS
+    this.#publish(node, watch.toReport())
+  }
+
+  #onPeersChanged(): void {
+    this.#view.flush()
+    if (this.#view.daemonless.size + this.#watches.size > 0)
+      this.#reviewAt(this.#reviewedMs + REVIEW_SPACING_MS)
+  }
+
+  #watch(node: NodeId): HostWatch | undefined {
+    const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
+    if (member === undefined || member.isSelf) return undefined
+    const watch = this.#watches.get(node) ?? new HostWatch(member, this.#ctx.clock.nowMs())
+    this.#watches.set(node, watch)
+    return watch
+  }
+
+  #reviewAt(dueMs: number): void {
+    const { clock, scope } = this.#ctx
+    if (scope.signal.aborted || dueMs >= (this.#timer?.dueMs ?? Number.POSITIVE_INFINITY)) return
+    this.#timer?.cancel()
+    const cancel = clock.after(Math.max(0, dueMs - clock.nowMs()), () => {
+      this.#timer = undefined
+      this.#review()
+    })
+    this.#timer = { dueMs, cancel }
+  }
+
+  /** Updates the set of probed hosts, publishes changed results and starts the due probes. */
+  #review(): void {
+    const { daemonless } = this.#view
+    this.#reviewedMs = this.#ctx.clock.nowMs()
+    const isAssigned = daemonless.size > 0 ? this.#computeAssignment() : () => false
+    for (const node of daemonless) if (isAssigned(node)) this.#watch(node)
+    for (const [node, watch] of this.#watches) {
+      watch.isAssigned = daemonless.has(node) && isAssigned(node)
+      if (this.#update(node, watch)) continue
+      this.#watches.delete(node)
+      this.#publish(node, undefined)
+      this.#view.setUnreachable(node, undefined)
+    }
+    this.#view.flush()
+    this.#startDueProbes()
+  }
+
+  /**
+   * Returns a test for whether this node is one of the two running nodes whose ids follow a host's
+   * id, in circular order. That holds for the ids after this node's second running predecessor.
+   */
+  #computeAssignment(): (node: NodeId) => boolean {
+    const { self, swimMembers } = this.#dependencies
+    const isCloser = (node: NodeId, other: NodeId | undefined) =>
+      other === undefined || (node < self === other < self ? node > other : node < self)
+    let first: NodeId | undefined
+    let second: NodeId | undefined
+    for (const node of swimMembers.snapshot.rows.keys()) {
+      if (node === self || !isCloser(node, second) || !this.#view.isProber(node)) continue
+      if (isCloser(node, first)) [first, second] = [node, first]
+      else second = node
+    }
+    return (node) => isCloser(node, second)
+  }
+
+  /** Publishes or withdraws this node's findings about a host. Returns whether to keep probing it. */
+  #update(node: NodeId, watch: HostWatch): boolean {
+    const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
+    if (member === undefined || member.state === 'left') return false
+    const nowMs = this.#ctx.clock.nowMs()
+    const hasDaemon = !this.#view.daemonless.has(node)
+    watch.follow(member, hasDaemon)
+    if (hasDaemon && nowMs >= watch.holdUntilMs) watch.forgetBackends()
+    const mustReport = hasDaemon
+      ? nowMs < watch.reportUntilMs || watch.closed.size > 0
+      : this.#keepsReporting(member, watch)
+    watch.isReporting = mustReport
+    this.#publish(node, mustReport ? watch.toReport() : undefined)
+    const isUnreachable = watch.isReachable === false
+    const isLong = nowMs - watch.unreachableSinceMs >= LOCALLY_DEAD_MS
+    this.#view.setUnreachable(node, isUnreachable ? (isLong ? 'dead' : 'suspect') : undefined)
+    if (mustReport || nowMs < watch.holdUntilMs) return true
+    // A host that peers can reach is avoided only by this node, which must notice its return.
+    const state = this.members.snapshot.rows.get(node)?.state
+    return watch.misses > 0 && (state === 'alive' || state === 'unmanaged')
+  }
+
+  /**
+   * Returns whether this node must report on a host whose daemon is down. A node that is not
+   * assigned to the host keeps its report until an assigned node's report has replaced it.
+   */
+  #keepsReporting(member: Member, watch: HostWatch): boolean {
+    const nowMs = this.#ctx.clock.nowMs()
+    if (watch.closed.size > 0 && watch.isAssigned) watch.holdUntilMs = nowMs + RETURN_GRACE_MS
+    if (watch.isAssigned) {
+      for (const key of this.#view.closedBackendsOf(member)) watch.closed.add(key)
+      return true
+    }
+    const isReplaced = this.#listAssignedPeerReports(member).some(
+      ({ closed }) => new Set([...closed, ...watch.closed]).size === closed.length,
+    )
+    if (isReplaced) watch.forgetBackends()
+    return (
+      !isReplaced && (watch.isReporting || nowMs < watch.reportUntilMs || watch.closed.size > 0)
+    )
+  }
+
+  /** Returns the current reports of the other nodes that probe a host's backends. */
+  #listAssignedPeerReports({ id, incarnation }: Member): readonly HostProbeReport[] {
+    return this.#view
+      .reportsOn(id)
+      .filter(({ reporter, isCurrent }) => isCurrent && reporter !== this.#dependencies.self)
+      .map(({ report }) => report)
+      .filter((report) => report.isAssigned && report.incarnation === incarnation)
+  }
+
+  #publish(node: NodeId, report: HostProbeReport | undefined): void {
+    if (isDeepStrictEqual(this.#published.get(node), report)) return
+    if (report === undefined) this.#published.delete(node)
+    else this.#published.set(node, report)
+    this.#view.setReport(this.#dependencies.self, node, report)
+    const id = localGossipRecordIdOf({ kind: RECORD_KINDS.hostProbe, key: node })
+    this.records.update([[id, report && encodeHostProbeRecord(node, report)]])
+  }
+
+  /** Starts probes, the most overdue first. Only a host's first probe is exempt from the spacing. */
+  #startDueProbes(): void {
+    const nowMs = this.#ctx.clock.nowMs()
+    const byDueTime = [...this.#watches].sort(([, left], [, right]) => left.dueMs - right.dueMs)
+    for (const [node, watch] of byDueTime) {
+      const startMs = watch.isUrgent ? watch.dueMs : Math.max(watch.dueMs, this.#nextStartMs)
+      if (startMs > nowMs) this.#reviewAt(startMs)
+      else if (this.#probing < MAX_CONCURRENT_HOSTS)
+        this.#ctx.scope.run(() => this.#probe(node, watch))
+    }
+  }
+
+  async #probe(node: NodeId, watch: HostWatch): Promise<void> {
+    const { isUrgent: isFirst } = watch
+    const { clock } = this.#ctx
+    const { swimMembers, network } = this.#dependencies
+    const member = swimMembers.snapshot.rows.get(node)
+    if (member === undefined) return
+    const startMs = clock.nowMs()
+    const published = this.backendsOf(node).slice(0, MAX_PROBED_BACKENDS)
+    const backends = new Map(published.map((each) => [formatTransportEndpoint(each), each]))
+    const withBackends = watch.isAssigned && !isFirst
+    if (!isFirst) {
+      const extraMs = withBackends ? backends.size * SPACING_PER_BACKEND_MS : 0
+      this.#nextStartMs = startMs + SPACING_MS + extraMs
+    }
+    watch.dueMs = Number.POSITIVE_INFINITY
+    watch.isUrgent = false
+    this.#probing++
+    const timeoutMs = Math.max(isFirst ? FIRST_TIMEOUT_MS : TIMEOUT_MS, 3 * (member.rttMs ?? 0))
+    const isAnswered = await network.probeHost(member.endpoint, [...backends.values()], timeoutMs)
+    if (isAnswered !== undefined) watch.recordHostProbe(isAnswered, clock.nowMs())
+    if (isAnswered && withBackends) await this.#probeBackends(member, watch, backends)
+    this.#probing--
+    const isBackendProbeDue = isFirst && isAnswered === true && watch.isAssigned
+    watch.dueMs = startMs + (isBackendProbeDue ? 0 : computeProbeIntervalMs(watch, startMs))
+    this.#reviewAt(this.#reviewedMs + (this.#probing > 0 ? REVIEW_SPACING_MS : 0))
+  }
+
+  async #probeBackends(
+    member: Member,
+    watch: HostWatch,
+    backends: ReadonlyMap<string, TransportEndpoint>,
+  ): Promise<void> {
+    const { network, swimMembers } = this.#dependencies
+    const timeoutMs = Math.max(TIMEOUT_MS, 3 * (member.rttMs ?? 0))
+    const results = new Map<string, BackendProbeResult>()
+    const queue = [...backends].filter(([key]) => !watch.closed.has(key))
+    const work = async () => {
+      for (let next = queue.pop(); next && !this.#ctx.scope.signal.aborted; next = queue.pop())
+        results.set(
+          next[0],
+          await network.probeBackend(next[1], member.endpoint.address, timeoutMs),
+        )
+    }
+    await Promise.all(Array.from({ length: Math.min(queue.length, MAX_CONCURRENT_BACKENDS) }, work))
+    // If the daemon has returned meanwhile, its own records are more recent than these results.
+    if (swimMembers.snapshot.rows.get(member.id)?.incarnation !== member.incarnation) return
+    const ofPeers = this.#listAssignedPeerReports(member)
+      .filter(({ isReachable }) => isReachable)
+      .map(({ failing }) => new Set(failing))
+    watch.recordBackendProbes(results, (key) => ofPeers.every((failing) => failing.has(key)))
+  }
+}
+
+/** Returns the time between two probes of a host. A first missed probe is repeated at once. */
+function computeProbeIntervalMs(watch: HostWatch, nowMs: number): number {
+  if (watch.isReachable !== false) return watch.misses > 0 ? 0 : INTERVAL_MS
+  return nowMs - watch.unreachableSinceMs > DEAD_BACKOFF_AFTER_MS ? DEAD_INTERVAL_MS : INTERVAL_MS
+}

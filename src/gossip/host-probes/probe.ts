@@ -1,0 +1,100 @@
+/**
+ * Sends the probes that show whether a host and its backends work while its daemon does not
+ * respond. A running kernel answers a TCP SYN with a handshake or a reset, without any help from
+ * the daemon.
+ */
+import { systemClock } from '../../base/clock.ts'
+import { probeTcpPort, probeUdpPort, UNUSED_TCP_PORT } from '../../base/net.ts'
+import type { Endpoint, TransportEndpoint } from '../../model/endpoint.ts'
+
+/**
+ * The outcome of probing a backend. `unknown` means that this node could not send the probe, for
+ * example because it has no IPv6 route or no free socket.
+ */
+export type BackendProbeResult = 'accepted' | 'refused' | 'unanswered' | 'unknown'
+
+/** The network operations of the host prober. Tests replace them. */
+export interface HostProbeNetwork {
+  /**
+   * Returns whether anything at a host answers a TCP SYN, or undefined if no probe could be sent.
+   *
+   * @param gossip the address and port of the host's daemon
+   * @param backends tried as well if the host is slow to answer, because a firewall may drop
+   * everything else
+   */
+  probeHost(
+    gossip: Endpoint,
+    backends: readonly TransportEndpoint[],
+    timeoutMs: number,
+  ): Promise<boolean | undefined>
+  /** @param host the address of the backend's host */
+  probeBackend(
+    backend: TransportEndpoint,
+    host: Endpoint['address'],
+    timeoutMs: number,
+  ): Promise<BackendProbeResult>
+}
+
+/** The number of backends that are tried when a host's own ports do not answer. */
+const FALLBACK_BACKENDS = 4
+/** Backends are tried after this fraction of a host probe's timeout has passed without an answer. */
+const FALLBACK_DELAY_FRACTION = 0.2
+
+/** Probes with real sockets. */
+export const socketProbes: HostProbeNetwork = {
+  async probeHost(gossip, backends, timeoutMs) {
+    const ports = [gossip, { address: gossip.address, port: UNUSED_TCP_PORT }]
+    const ofHost = isAnyAnswered(ports, timeoutMs)
+    const delayMs = timeoutMs * FALLBACK_DELAY_FRACTION
+    const delay = Promise.withResolvers<undefined>()
+    const cancel = systemClock.after(delayMs, () => delay.resolve(undefined))
+    const isPrompt = await Promise.race([ofHost, delay.promise])
+    cancel()
+    if (isPrompt) return true
+    const step = Math.ceil(backends.length / FALLBACK_BACKENDS)
+    const sample = backends.filter((_, index) => index % step === 0).map(toTcpTarget)
+    const answers = await Promise.all([ofHost, isAnyAnswered(sample, timeoutMs - delayMs)])
+    return answers.includes(true) || answers[0]
+  },
+
+  async probeBackend(backend, host, timeoutMs) {
+    if (backend.protocol === 'tcp') return classify(await probeTcpPort(backend, timeoutMs))
+    // An open UDP port stays silent, and so does a container that no longer exists. A TCP probe of
+    // the container's address tells the two apart.
+    const [port, isPresent] = await Promise.all([
+      probeUdpPort(backend, timeoutMs),
+      backend.address === host || isAnyAnswered([toTcpTarget(backend)], timeoutMs),
+    ])
+    if (port !== 'timeout') return classify(port)
+    return isPresent === false ? 'unanswered' : 'accepted'
+  },
+}
+
+function toTcpTarget({ protocol, address, port }: TransportEndpoint) {
+  return { address, port: protocol === 'tcp' ? port : UNUSED_TCP_PORT }
+}
+
+/**
+ * Resolves to true as soon as one target completes the handshake or resets it. Resolves to
+ * undefined if a probe could not be sent and none of the rest was answered.
+ */
+async function isAnyAnswered(
+  targets: readonly { readonly address: string; readonly port: number }[],
+  timeoutMs: number,
+): Promise<boolean | undefined> {
+  const answered = Promise.withResolvers<true>()
+  const results = targets.map(async (target) => {
+    const result = classify(await probeTcpPort(target, timeoutMs))
+    if (result === 'accepted' || result === 'refused') answered.resolve(true)
+    return result
+  })
+  const all = await Promise.race([answered.promise, Promise.all(results)])
+  return all === true || (all.includes('unknown') ? undefined : false)
+}
+
+function classify(outcome: string): BackendProbeResult {
+  if (outcome === 'connected' || outcome === 'ECONNRESET') return 'accepted'
+  if (outcome === 'ECONNREFUSED') return 'refused'
+  const isSilent = ['timeout', 'ETIMEDOUT', 'EHOSTUNREACH', 'EHOSTDOWN'].includes(outcome)
+  return isSilent ? 'unanswered' : 'unknown'
+}

@@ -1,0 +1,215 @@
+import { describe, expect, test } from 'vitest'
+import { memberRecordVisibilityOf } from '../../../src/model/node.ts'
+import { nodeId } from '../../l4lb/records.ts'
+import { ProbingCluster } from './probing-cluster.ts'
+
+// Host 3 is assigned to nodes 4 and 5, whose ids follow its own. Node 1 only reads their reports.
+const WEB = 'tcp/10.0.0.3:80'
+
+async function openCluster(size = 6): Promise<ProbingCluster> {
+  const cluster = new ProbingCluster(size)
+  await cluster.clock.advance(10)
+  return cluster
+}
+
+async function loseDaemon(cluster: ProbingCluster, number = 3): Promise<void> {
+  await cluster.crash(number)
+  cluster.setSwim(number, { state: 'dead' })
+  await cluster.clock.advance(2000)
+}
+
+/** Returns e.g. `unmanaged shown`. */
+function verdict(cluster: ProbingCluster, observer = 1, number = 3): string {
+  const member = cluster.view(observer, number)
+  return `${member?.state} ${memberRecordVisibilityOf(member)}`
+}
+
+/** Collects every visibility that node 1 gives to host 3 from now on. */
+function watchVisibility(cluster: ProbingCluster): ReadonlySet<string> {
+  const seen = new Set<string>()
+  cluster.prober(1).members.onChange(() => seen.add(memberRecordVisibilityOf(cluster.view(1, 3))))
+  return seen
+}
+
+const closedOf = (cluster: ProbingCluster) => [...(cluster.view(1, 3)?.closedBackends ?? [])]
+
+describe('a host whose daemon is down', () => {
+  test('is unmanaged as soon as its daemon announces a stop', async () => {
+    const cluster = await openCluster()
+    cluster.prober(3).announceStop(1)
+    await cluster.clock.advance(1)
+    expect(verdict(cluster)).toBe('unmanaged shown')
+    cluster.setSwim(3, { incarnation: 2 })
+    expect(verdict(cluster)).toBe('alive shown')
+  })
+
+  test('is never avoided after a crash, even when the nodes that probe it crash too', async () => {
+    const cluster = await openCluster(12)
+    const seen = watchVisibility(cluster)
+    await cluster.crash(3)
+    cluster.prober(2).checkSilentDaemon(nodeId(3))
+    await cluster.clock.advance(100)
+    cluster.setSwim(3, { state: 'suspect' })
+    for (const prober of [4, 5]) await loseDaemon(cluster, prober)
+    await cluster.clock.advance(10_000)
+    expect(verdict(cluster)).toBe('unmanaged shown')
+    expect([...seen]).toEqual(['shown'])
+  })
+
+  test('is dead within three seconds of losing power, and unmanaged again when it boots', async () => {
+    const cluster = await openCluster()
+    await loseDaemon(cluster)
+    cluster.isHostUp = (_, host) => host !== 3
+    await cluster.clock.advance(3000)
+    expect(verdict(cluster)).toBe('dead dead')
+    cluster.isHostUp = () => true
+    await cluster.clock.advance(1100)
+    expect(verdict(cluster)).toBe('unmanaged shown')
+  })
+
+  test('is avoided only by the node that cannot reach it', async () => {
+    const cluster = await openCluster()
+    cluster.isHostUp = (from) => from !== 4
+    await loseDaemon(cluster)
+    expect([verdict(cluster, 1), verdict(cluster, 4)]).toEqual([
+      'unmanaged shown',
+      'unmanaged suspect',
+    ])
+  })
+
+  test.each([4, 40])('gets two probes per backend and second from %i nodes', async (size) => {
+    const cluster = await openCluster(size)
+    await loseDaemon(cluster)
+    cluster.probeCounts.clear()
+    await cluster.clock.advance(10_000)
+    expect(cluster.probeCounts.get(WEB)).toBe(20)
+  })
+
+  test('leaves no report and no timer behind once its daemon is back', async () => {
+    const cluster = await openCluster()
+    await loseDaemon(cluster)
+    cluster.setSwim(3, { state: 'alive', incarnation: 2 })
+    await cluster.clock.advance(5000)
+    expect([...cluster.records.snapshot.rows.values()].filter(({ key }) => key)).toEqual([])
+    expect(cluster.clock.sleeperCount).toBe(0)
+  })
+})
+
+describe('a silent host without probe results', () => {
+  test('is avoided at once, unless more than a third of the nodes are silent', async () => {
+    const cluster = await openCluster()
+    for (const number of [2, 3]) cluster.setSwim(number, { state: 'dead' })
+    expect(verdict(cluster)).toBe('suspect suspect')
+    cluster.setSwim(4, { state: 'dead' })
+    expect(verdict(cluster)).toBe('suspect shown')
+  })
+})
+
+test('a node that reaches no peer avoids their backends, but removes none', async () => {
+  const cluster = await openCluster(3)
+  cluster.isHostUp = () => false
+  for (const number of [2, 3]) await loseDaemon(cluster, number)
+  await cluster.clock.advance(10_000)
+  expect(verdict(cluster)).toBe('dead suspect')
+})
+
+test('the last running node limits its probes when all other daemons are down', async () => {
+  const cluster = await openCluster(60)
+  for (let number = 2; number <= 60; number++) await cluster.crash(number)
+  for (let number = 2; number <= 60; number++) cluster.setSwim(number, { state: 'dead' })
+  await cluster.clock.advance(10_000)
+  const counts = [...cluster.probeCounts.values()]
+  expect(counts).toHaveLength(2 * 59)
+  expect(Math.max(...counts)).toBeLessThanOrEqual(2)
+  expect(verdict(cluster, 1, 60)).toBe('unmanaged shown')
+})
+
+describe('a backend of an unmanaged host', () => {
+  async function closePortBriefly(cluster: ProbingCluster): Promise<void> {
+    cluster.backendResult = (_, key) => (key === WEB ? 'refused' : 'accepted')
+    await cluster.clock.advance(2500)
+    cluster.backendResult = () => 'accepted'
+    await cluster.clock.advance(2500)
+  }
+
+  test('stays closed when its port opens again, and when its probers are replaced', async () => {
+    const cluster = await openCluster(12)
+    await loseDaemon(cluster)
+    await closePortBriefly(cluster)
+    expect(closedOf(cluster)).toEqual([WEB])
+    for (const prober of [4, 5]) await loseDaemon(cluster, prober)
+    expect(closedOf(cluster)).toEqual([WEB])
+  })
+
+  test('stays closed when its only prober restarts', async () => {
+    const cluster = await openCluster(3)
+    for (const number of [2, 3]) await loseDaemon(cluster, number)
+    await closePortBriefly(cluster)
+    await cluster.crash(1)
+    cluster.start(1)
+    await cluster.clock.advance(10_000)
+    expect(closedOf(cluster)).toEqual([WEB])
+  })
+
+  test('is closed even if it never accepted a probe', async () => {
+    const cluster = await openCluster()
+    await cluster.crash(3)
+    cluster.setSwim(3, { state: 'dead' })
+    await closePortBriefly(cluster)
+    expect(closedOf(cluster)).toEqual([WEB])
+  })
+
+  test('stays closed until the returning daemon publishes newer records', async () => {
+    const cluster = await openCluster()
+    await loseDaemon(cluster)
+    await closePortBriefly(cluster)
+    cluster.setSwim(3, { state: 'alive', incarnation: 2 })
+    await cluster.clock.advance(1000)
+    expect(closedOf(cluster)).toEqual([WEB])
+    cluster.setSwim(3, { replicatedVersion: 2 })
+    expect(closedOf(cluster)).toEqual([])
+  })
+
+  test('is used again soon if the returning daemon has nothing to correct', async () => {
+    const cluster = await openCluster()
+    await loseDaemon(cluster)
+    await closePortBriefly(cluster)
+    cluster.setSwim(3, { state: 'alive', incarnation: 2 })
+    await cluster.clock.advance(4500)
+    expect(closedOf(cluster)).toEqual([])
+  })
+
+  test('is unaffected if a firewall rejects only one of its probers', async () => {
+    const cluster = await openCluster()
+    cluster.backendResult = (from) => (from === 4 ? 'refused' : 'accepted')
+    await loseDaemon(cluster)
+    await cluster.clock.advance(5000)
+    expect(cluster.view(1, 3)).not.toHaveProperty('closedBackends')
+    expect(cluster.view(1, 3)).not.toHaveProperty('failingBackends')
+  })
+
+  test('is avoided only for as long as its probes time out', async () => {
+    const cluster = await openCluster()
+    cluster.backendResult = (_, key) => (key === WEB ? 'unanswered' : 'accepted')
+    await loseDaemon(cluster)
+    expect(cluster.view(1, 3)?.failingBackends).toEqual(new Set([WEB]))
+    cluster.backendResult = () => 'accepted'
+    await cluster.clock.advance(1100)
+    expect(cluster.view(1, 3)).not.toHaveProperty('failingBackends')
+  })
+})
+
+test('a host that only one node cannot reach is avoided there, and nothing is published', async () => {
+  const cluster = await openCluster()
+  const { revision } = cluster.records.snapshot
+  cluster.isHostUp = (from) => from !== 1
+  cluster.prober(1).checkPath(nodeId(3))
+  await cluster.clock.advance(500)
+  expect([verdict(cluster, 1), verdict(cluster, 2)]).toEqual(['alive suspect', 'alive shown'])
+  await cluster.clock.advance(6000)
+  expect(verdict(cluster)).toBe('alive dead')
+  cluster.isHostUp = () => true
+  await cluster.clock.advance(1100)
+  expect(verdict(cluster)).toBe('alive shown')
+  expect(cluster.records.snapshot.revision).toBe(revision)
+})
