@@ -1,7 +1,7 @@
 /**
- * `npm run bench [-- NAME…] [--large] [--repeats N] [--seconds S]` runs all benchmarks, or the
- * named ones, and prints one table. It asserts nothing, because times depend on the machine. Ratios
- * are more stable.
+ * `npm run bench [-- NAME…] [--large] [--repeats N] [--seconds S] [--nodes N,…]` runs all
+ * benchmarks, or the named ones, and prints one table. It asserts nothing, because times depend on
+ * the machine. Ratios are more stable.
  */
 import '../src/cli/node-version.ts'
 import { parseArgs } from 'node:util'
@@ -20,6 +20,7 @@ import { describeLoad, describeMachine } from './machine.ts'
 import { measureOverlay } from './overlay.ts'
 import { inSandbox } from './places.ts'
 import { measureReach } from './reach.ts'
+import { measureScale } from './scale.ts'
 import type { Measure } from './settings.ts'
 import { measureSize } from './size.ts'
 import { measureSync } from './sync.ts'
@@ -41,6 +42,7 @@ const MEASURES: Readonly<Record<string, Measure>> = {
   reach: measureReach,
   gossip: measureGossip,
   cluster: measureCluster,
+  scale: measureScale,
   cni: measureCni,
   overlay: measureOverlay,
   dns: measureDns,
@@ -53,6 +55,7 @@ const { values, positionals } = parseArgs({
     large: { type: 'boolean', default: false },
     repeats: { type: 'string', default: '5' },
     seconds: { type: 'string', default: '2' },
+    nodes: { type: 'string', default: '1000,3000,10000' },
   },
 })
 const unknown = positionals.filter((name) => MEASURES[name] === undefined)
@@ -64,6 +67,7 @@ const settings = {
   isLarge: values.large,
   repeats: Number(values.repeats),
   seconds: Number(values.seconds),
+  nodes: values.nodes.split(',').map(Number),
   say: (line: string) => console.error(`bench: ${line}`),
 }
 

@@ -17,6 +17,12 @@ export async function rssMib(pid: number | undefined): Promise<number> {
   return Number(/VmRSS:\s+(\d+)/.exec(text)?.[1]) / 1024
 }
 
+/** The highest resident memory since the process started. **Source:** proc(5), `VmHWM` */
+export async function peakRssMib(pid: number | undefined): Promise<number> {
+  const text = await readFile(`/proc/${pid}/status`, 'utf8')
+  return Number(/VmHWM:\s+(\d+)/.exec(text)?.[1]) / 1024
+}
+
 /**
  * Anonymous resident memory, which excludes the executable.
  *

@@ -8,6 +8,8 @@ export interface Settings {
   readonly repeats: number
   /** The duration of one repeat. */
   readonly seconds: number
+  /** The cluster sizes of the `scale` benchmark. */
+  readonly nodes: readonly number[]
   /** Prints a progress message. */
   readonly say: (line: string) => void
 }

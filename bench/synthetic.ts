@@ -15,6 +15,9 @@ import type { Service } from '../src/model/vip.ts'
 /** The range that contains all synthetic VIPs. */
 export const VIP_RANGE: Cidr = known(parseCidr('11.0.0.0/8'))
 
+/** The number of backends of each VIP in the `scale` benchmark. */
+export const TASKS_PER_VIP = 10
+
 const FIRST_BACKEND = 0x0a_80_00_00n // 10.128.0.0
 const FIRST_VIP = 0x0b_80_00_00n // 11.128.0.0
 const NODE = '10.77.0.1' as Ip

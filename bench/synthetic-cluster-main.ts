@@ -1,0 +1,165 @@
+/**
+ * `synthetic-cluster-main.ts CLUSTER_ID KEY_FILE ADDRESS NETWORK_ID NODES TASKS_PER_NODE` runs one
+ * real gossip engine and transport that hold the signed records of many synthetic nodes. A daemon
+ * that uses it as its seed receives what it would receive in a real cluster of that size. The
+ * synthetic nodes answer no probes, and this engine suspects none of them.
+ */
+import { systemClock as clock } from '../src/base/clock.ts'
+import { silentLog as log } from '../src/base/log.ts'
+import { systemRandom as random } from '../src/base/random.ts'
+import { Scope } from '../src/base/scope.ts'
+import { encodeDnsGossipPayload } from '../src/dns/zones/codec.ts'
+import type { GossipEngineInput } from '../src/gossip/engine/effects.ts'
+import { GossipEngine } from '../src/gossip/engine/engine.ts'
+import { CompactGossipRecord, NodeRecordSet } from '../src/gossip/engine/replication/record-set.ts'
+import { GOSSIP_ENGINE_DEFAULTS } from '../src/gossip/engine/settings.ts'
+import { loadClusterKeys } from '../src/gossip/identity/keyring.ts'
+import { createMessageSigner, generateNodeKeyPair } from '../src/gossip/identity/signer.ts'
+import { GossipTransport } from '../src/gossip/transport/transport.ts'
+import type {
+  MessageSigner,
+  NodeRecordsDelta,
+  SignedRecordSetDigest,
+} from '../src/gossip/wire/messages.ts'
+import { encodeVipAddressReservation } from '../src/l4lb/vips/allocator.ts'
+import type { Ip, Ipv4 } from '../src/model/ip.ts'
+import type { Mac } from '../src/model/mac.ts'
+import type { NetworkId, NetworkName } from '../src/model/network.ts'
+import type { Port } from '../src/model/port.ts'
+import type { LocalGossipRecord } from '../src/model/record.ts'
+import { encodeVtepRecord } from '../src/overlay/peers/peer.ts'
+import { announce } from '../test/gossip/engine/nodes.ts'
+import { backendAddress, syntheticSet, TASKS_PER_VIP, vipAddress } from './synthetic.ts'
+
+const GOSSIP_PORT = 62_501
+const NEVER = 1e8
+
+const [clusterId = '', keyFile = '', address = '', networkId = '', ...sizes] = process.argv.slice(2)
+const [nodes = 0, tasksPerNode = 0] = sizes.map(Number)
+
+function createSigner(): MessageSigner {
+  return createMessageSigner({ privateKey: generateNodeKeyPair().privateKeyPem, clusterId })
+}
+
+/** Returns the last two octets of an IPv4 address. */
+function octetsOf(number: number): string {
+  return `${number >> 8}.${number & 255}`
+}
+
+/** Returns a node's DNS record and its VTEP record. The real daemon has the first VTEP and subnet. */
+function buildNodeRecords(index: number, nodeIp: Ip): LocalGossipRecord[] {
+  const subnet = {
+    network: 'dcos' as NetworkName,
+    networkId: networkId as NetworkId,
+    index: index + 1,
+    version: 0,
+    subnets: [{ base: `9.${octetsOf(index + 1)}.0` as Ip, prefixLength: 24 }],
+  }
+  const suffix = index.toString(16).padStart(4, '0')
+  return [
+    encodeDnsGossipPayload('node', {
+      kind: 'node',
+      address: nodeIp,
+      hostName: `agent-${index}`,
+      agentPort: 5051 as Port,
+      schedulers: [],
+    }),
+    encodeVtepRecord({
+      nodeIp,
+      address: `44.128.${octetsOf(index + 2)}` as Ipv4,
+      mac: `02:5c:a1:e0:${suffix.slice(0, 2)}:${suffix.slice(2)}` as Mac,
+      blocks: [subnet],
+    }),
+  ]
+}
+
+/** Returns a task's backend, its reservation of the VIP's address, and its DNS record. */
+function buildTaskRecords(index: number, task: number, agentIp: Ip): LocalGossipRecord[] {
+  const backend = task * nodes + index
+  const vip = Math.floor(backend / TASKS_PER_VIP)
+  const name = `service-${vip}`
+  return [
+    syntheticSet(vip, [backend]),
+    encodeVipAddressReservation(`4/${name}.marathon`, { address: vipAddress(vip), claimedAtMs: 1 }),
+    encodeDnsGossipPayload(`task/${task}`, {
+      kind: 'task',
+      isUnhealthy: false,
+      suffix: `t${task}-s${index}`,
+      frameworkName: 'marathon',
+      name,
+      agentIp,
+      addresses: [backendAddress(backend)],
+      ports: [{ protocol: 'tcp', port: 8080 as Port, name: 'http', vips: [`/${name}:80`] }],
+    }),
+  ]
+}
+
+function signRecords(signer: MessageSigner, own: readonly LocalGossipRecord[]): NodeRecordsDelta {
+  const { node } = signer
+  const records = own.map((record, at) => ({ ...record, version: at + 1, isDeleted: false }))
+  const parameters = { tombstoneHorizon: 0, bucketBits: 0 }
+  const set = new NodeRecordSet(node)
+  set.apply(
+    records.map((record) => new CompactGossipRecord(node, record)),
+    parameters,
+  )
+  const version = records.length
+  const head = { kind: 'head', node, version, ...parameters, digest: set.digest() } as const
+  const signedDigest = signer.sign<SignedRecordSetDigest>(head)
+  return { kind: 'delta', signedDigest, from: 0, through: version, ageMs: 0, records }
+}
+
+const signer = createSigner()
+const endpoint = { address: address as Ip, port: GOSSIP_PORT }
+const engine = new GossipEngine({
+  // Only the daemon under test verifies signatures.
+  signer: { ...signer, isValid: () => true },
+  endpoint,
+  incarnation: 1,
+  firstVersion: 1,
+  seed: 1,
+  settings: {
+    ...GOSSIP_ENGINE_DEFAULTS,
+    suspicionEvidence: NEVER,
+    minRounds: NEVER,
+    minSuspicionMs: NEVER,
+    probeIntervalMs: NEVER,
+    randomProbeIntervalMs: NEVER,
+  },
+})
+let transport: GossipTransport | undefined
+
+function handle(input: GossipEngineInput): void {
+  for (const effect of engine.handle(input, clock.nowMs())) {
+    if (effect.kind === 'send' && effect.to.endpoint.address.startsWith('10.99.'))
+      transport?.send(effect.to, effect.channel, effect.messages)
+  }
+}
+
+handle({ kind: 'start', seeds: [], members: [] })
+for (let index = 0; index < nodes; index++) {
+  const peer = createSigner()
+  const at = { address: `10.98.${octetsOf(index)}` as Ip, port: GOSSIP_PORT }
+  const records = buildNodeRecords(index, at.address)
+  for (let task = 0; task < tasksPerNode; task++)
+    records.push(...buildTaskRecords(index, task, at.address))
+  const messages = [announce(peer, { endpoint: at }), signRecords(peer, records)]
+  handle({ kind: 'received', from: peer.node, endpoint: at, messages })
+}
+
+const ctx = { clock, random, log, scope: new Scope(console.error) }
+const { ring: keys } = await loadClusterKeys(ctx, keyFile)
+if (keys === undefined) throw new Error('the key file is missing')
+const ignore = () => undefined
+transport = await GossipTransport.open(ctx, {
+  listen: endpoint,
+  node: signer.node,
+  clusterId,
+  keys,
+  datagramBytes: 1400,
+  onReceived: (received) => handle({ kind: 'received', ...received }),
+  onUnreachable: ignore,
+  events: { sent: ignore, received: ignore, rejected: ignore, dropped: ignore },
+})
+setInterval(() => handle({ kind: 'tick' }), 10)
+console.log('ready')
