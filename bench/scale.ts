@@ -6,6 +6,7 @@
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
+import type { NetworksView } from '../src/api/routes/networks.ts'
 import { type DnsServerStatus, sendDnsControlRequest } from '../src/dns/server/client.ts'
 import { VIP_DNS_ZONE } from '../src/dns/zones/records.ts'
 import { Cluster } from '../testbed/cluster/cluster.ts'
@@ -66,7 +67,8 @@ async function startSyntheticCluster(
 ): Promise<SupervisedProcess> {
   const [seed, host] = [cluster.host('h1'), cluster.host('h2')]
   await cluster.startDaemon(host, DAEMON_OPTIONS)
-  const findId = (text: string) => /"name":\s*"dcos"[^}]*?"id":\s*"(\w+)"/.exec(text)?.[1]
+  const findId = (text: string) =>
+    (JSON.parse(text) as NetworksView).networks.find(({ name }) => name === 'dcos')?.id
   const networkId = findId(await host.waitFor('/v1/navstar/networks', (text) => !!findId(text)))
   await host.killDaemon()
   const program = fileURLToPath(new URL('synthetic-cluster-main.ts', import.meta.url))
@@ -88,7 +90,7 @@ async function measureDaemon(cluster: Cluster, nodes: number): Promise<Omit<Row,
   await sleep(SETTLE_MS)
   const joined = await describeUsage('join', host)
 
-  await host.stopDaemon()
+  await host.killDaemon()
   const [fewest] = await Promise.all([
     findMinimum(host, joinMs + RESTART_MARGIN_MS),
     cluster.startDaemon(host, DAEMON_OPTIONS),

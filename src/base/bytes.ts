@@ -257,8 +257,12 @@ export class FieldReader implements FieldCodec {
 
   #utf8(sizeBytes: number): string {
     const at = this.#at
-    this.expect(isUtf8(this.view(sizeBytes)))
-    return this.#hasFailed ? '' : this.#buffer.toString('utf8', at, at + sizeBytes)
+    this.#take(sizeBytes)
+    if (this.#hasFailed) return ''
+    const text = this.#buffer.toString('utf8', at, at + sizeBytes)
+    // Invalid input decodes to U+FFFD, so the bytes need checking only if that character occurs.
+    if (text.includes('\ufffd')) this.expect(isUtf8(this.#bytes.subarray(at, at + sizeBytes)))
+    return this.#hasFailed ? '' : text
   }
 
   /**
@@ -298,6 +302,16 @@ export class FieldWriter implements FieldCodec {
     if (this.#buffer === undefined) return EMPTY
     const bytes = new Uint8Array(this.#buffer.buffer, 0, this.sizeBytes)
     return this.sizeBytes === this.#buffer.length ? bytes : bytes.slice()
+  }
+
+  /**
+   * Encodes a value in place of everything that was written before. The result is a view of the
+   * writer's buffer, so it is valid only until the next write.
+   */
+  overwrite<T>(layout: WireLayout<T>, value: T): Uint8Array {
+    this.sizeBytes = 0
+    layout(this, value)
+    return this.#buffer?.subarray(0, this.sizeBytes) ?? EMPTY
   }
 
   /** Overwrites a u16 at an earlier offset, for example to fill in a length. */

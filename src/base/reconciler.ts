@@ -42,6 +42,12 @@ export interface ReconcileTarget<Operation> {
    * allows. Set this if the kernel sends notifications about such changes anyway.
    */
   readonly isAuditRare?: boolean
+  /**
+   * Returns the minimum time between a successful round and the next one, so that a burst of
+   * changes is applied in a few large rounds. `planMs` is the time that `plan` took. A repair and
+   * {@link Reconciler.waitUntilApplied} end the pause.
+   */
+  pauseAfterRoundMs?(round: { readonly planMs: number; readonly operations: number }): number
 }
 
 /** Callbacks through which a component logs and measures its reconcile rounds. */
@@ -170,6 +176,8 @@ const AUDITS_COMPARED = 4
 export class Reconciler<Operation> {
   readonly #options: ReconcilerOptions<Operation>
   readonly #wakeup = new Wakeup()
+  readonly #endOfPause = new Wakeup()
+  #pauseMs = 0
   #isStale = true
   #failures = 0
   #drifts = 0
@@ -224,6 +232,7 @@ export class Reconciler<Operation> {
    */
   invalidate(found: string): void {
     this.#invalidationReason = found
+    this.#endOfPause.wake()
     this.refresh()
   }
 
@@ -242,6 +251,7 @@ export class Reconciler<Operation> {
   waitUntilApplied(): Promise<void> {
     const waiter = { ...Promise.withResolvers<void>(), after: this.#rounds }
     this.#waiting = [...this.#waiting, waiter]
+    this.#endOfPause.wake()
     this.wake()
     return waiter.promise
   }
@@ -291,7 +301,10 @@ export class Reconciler<Operation> {
         await target.observe()
         events?.onObserved?.(clock.nowMs() - startMs)
       }
+      const planStartMs = clock.nowMs()
       const operations = target.plan()
+      const planMs = clock.nowMs() - planStartMs
+      this.#pauseMs = target.pauseAfterRoundMs?.({ planMs, operations: operations.length }) ?? 0
       this.#detectDrift(operations)
       if (operations.length > 0) {
         const startMs = clock.nowMs()
@@ -338,6 +351,8 @@ export class Reconciler<Operation> {
    */
   async #waitForWork(signal: AbortSignal): Promise<void> {
     const { clock, target } = this.#options
+    if (this.#pauseMs > 0)
+      await this.#endOfPause.wait({ signal, limit: { clock, timeoutMs: this.#pauseMs } })
     if (this.#auditing !== undefined) return this.#wakeup.wait({ signal })
     if (this.#wasAuditRare && !target.isAuditRare) this.#nextAuditMs = 0
     const timeoutMs = Math.max(0, this.#nextAuditMs - clock.nowMs())

@@ -217,11 +217,12 @@ export function matchAddressRange(range: Cidr): NftExpression[] {
   ]
 }
 
+const addressScratch = Buffer.alloc(16)
+
 /** Encodes an address in network byte order: 11.0.0.1 becomes `0b000001`. */
 export function addressToHex(address: Ip): string {
-  const bytes = Buffer.alloc(NFT_FAMILY_CONSTANTS[familyOf(address)].addressBytes)
-  writeIp(address, bytes, 0)
-  return bytes.toString('hex')
+  writeIp(address, addressScratch, 0)
+  return addressScratch.toString('hex', 0, NFT_FAMILY_CONSTANTS[familyOf(address)].addressBytes)
 }
 
 function netmaskToHex({ base, prefixLength }: Cidr): string {

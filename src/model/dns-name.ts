@@ -30,6 +30,7 @@ export function toDnsLabel(text: string): string {
 
 /** Converts each label of a dotted name and drops empty labels: `My_App.v2` → `my-app.v2`. */
 export function toDnsName(text: string): string {
+  if (MANGLED.test(text)) return text
   return text
     .split('.')
     .map(toDnsLabel)

@@ -17,6 +17,9 @@ import { type DnsConfigUpdate, sendDnsControlRequest, streamControlReplies } fro
 /** One request carries at most 2,000 changes. */
 const BATCHES = { sizeOf: () => 1, batchSize: 2000 } as const
 
+const LARGE_ROUND_OPERATIONS = 1000
+const PAUSE_AFTER_LARGE_ROUND_MS = 200
+
 /** A placeholder that differs from every valid configuration value. */
 const UNKNOWN_VALUE = '?'
 
@@ -41,6 +44,7 @@ export interface DnsConfigOperation {
 export interface DnsConfigTable {
   readonly snapshot: {
     readonly rows: {
+      has(key: string): boolean
       get(key: string): ExternalTableRow | undefined
       keys(): Iterable<string>
       values(): Iterable<ExternalTableRow>
@@ -102,11 +106,13 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
   plan(): readonly DnsConfigOperation[] {
     const operations: DnsConfigOperation[] = []
     for (const key of this.#dirtyKeys) {
-      const [entry, served] = [this.#desiredEntry(key), this.#surplus.get(key)]
-      if (entry === undefined) this.#surplus.set(key, served ?? UNKNOWN_VALUE)
+      const served = this.#surplus.get(key)
+      if (!this.#desired.some(({ snapshot }) => snapshot.rows.has(key)))
+        this.#surplus.set(key, served ?? UNKNOWN_VALUE)
+      else if (served === undefined) operations.push({ kind: 'put', key })
       else {
         this.#surplus.delete(key)
-        if (entry.value !== served) operations.push({ kind: 'put', key })
+        if (this.#desiredEntry(key)?.value !== served) operations.push({ kind: 'put', key })
       }
     }
     this.#dirtyKeys = new Set()
@@ -116,6 +122,14 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
       this.#surplus.clear()
     }
     return operations
+  }
+
+  /**
+   * While many nodes join, nearly every round rewrites RRsets that list all nodes, such as that of
+   * `slave.mesos`. A short pause after a large round makes such rounds rarer.
+   */
+  pauseAfterRoundMs({ operations }: { readonly operations: number }): number {
+    return operations > LARGE_ROUND_OPERATIONS ? PAUSE_AFTER_LARGE_ROUND_MS : 0
   }
 
   async apply(operations: readonly DnsConfigOperation[]): Promise<readonly NavstarError[]> {

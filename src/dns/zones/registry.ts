@@ -129,7 +129,7 @@ export class DnsGossipWatcher {
   #applyOwnRecords(ids: Iterable<LocalGossipRecordId>): void {
     const { ownRecords, gossip } = this.#sources
     for (const id of ids)
-      this.#read(clusterRecordIdOf(gossip.self, id), ownRecords.snapshot.rows.get(id))
+      this.#read(gossip.self, clusterRecordIdOf(gossip.self, id), ownRecords.snapshot.rows.get(id))
     this.#notify()
   }
 
@@ -137,8 +137,10 @@ export class DnsGossipWatcher {
     const { self, records } = this.#sources.gossip
     for (const id of ids) {
       const { node, kind } = parseClusterRecordId(id)
-      if (kind === RECORD_KINDS.names && node !== self)
-        this.#read(id, records.snapshot.rows.get(id))
+      if (kind !== RECORD_KINDS.names || node === self) continue
+      const record = records.snapshot.rows.get(id)
+      // All records of a node share one `node` string, whereas the parsed id is a new one.
+      this.#read(record?.node ?? node, id, record)
     }
     this.#notify()
   }
@@ -175,8 +177,7 @@ export class DnsGossipWatcher {
       : memberRecordVisibilityOf(member)
   }
 
-  #read(id: ClusterRecordId, record: LocalGossipRecord | undefined): void {
-    const { node } = parseClusterRecordId(id)
+  #read(node: NodeId, id: ClusterRecordId, record: LocalGossipRecord | undefined): void {
     const isReadable = record !== undefined && decodeDnsGossipPayload(record) !== undefined
     this.#replace(id, isReadable ? { node, record, view: this.#viewOf(node, record) } : undefined)
     if (record === undefined || isReadable) this.#problems.delete(id)
@@ -185,7 +186,7 @@ export class DnsGossipWatcher {
   }
 
   #replace(id: ClusterRecordId, published: DnsGossipRecord | undefined): void {
-    const { node } = parseClusterRecordId(id)
+    const { node } = published ?? parseClusterRecordId(id)
     const all = this.#published.get(node) ?? new Map<ClusterRecordId, DnsGossipRecord>()
     const before = all.get(id)
     if (before !== undefined) this.#claims.drop(before)

@@ -45,6 +45,12 @@ export class RrSetTable implements DnsConfigTable {
     return { rows: this, isComplete: this.#isComplete }
   }
 
+  has(row: string): boolean {
+    if (!row.startsWith(RECORD_PREFIX)) return this.#definitions.has(row)
+    const key = row.slice(RECORD_PREFIX.length)
+    return this.#large.has(key) || this.#packed.has(key)
+  }
+
   get(row: string): ExternalTableRow | undefined {
     if (!row.startsWith(RECORD_PREFIX)) return this.#definitions.get(row)
     const key = row.slice(RECORD_PREFIX.length)

@@ -7,6 +7,7 @@
  * **Source:** `docs/gossip.md`, Bytes
  */
 
+import { hash } from 'node:crypto'
 import {
   encodeWithLayout,
   type FieldCodec,
@@ -260,6 +261,13 @@ export function isMesosAgentId(id: string): boolean {
 /** Encodes a gossip record for the wire. The same bytes go into the hash that its node signs. */
 export function encodeVersionedRecord(value: VersionedRecord): Uint8Array {
   return encodeWithLayout(record, value)
+}
+
+const recordScratch = new FieldWriter()
+
+/** Returns the SHA-256 of a gossip record's wire encoding, as a Latin-1 string. */
+export function hashVersionedRecord(value: VersionedRecord): string {
+  return hash('sha256', recordScratch.overwrite(record, value), 'binary')
 }
 
 /**

@@ -172,7 +172,8 @@ export class BackendRegistry {
       const decoded = record && decodeVipAddressReservation(record)
       this.#setProblem(id, decoded?.problem)
       const subject = parseVipReservationKey(key)
-      if (subject !== undefined) claims.push({ ...subject, node, claim: decoded?.claim })
+      if (subject !== undefined)
+        claims.push({ ...subject, node: record?.node ?? node, claim: decoded?.claim })
     }
     if (claims.length > 0) this.#allocator.claim(claims)
     this.#publish()

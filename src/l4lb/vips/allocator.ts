@@ -215,11 +215,13 @@ export class SingleFamilyVipAllocator {
   claim(name: string, node: NodeId, claim: VipAddressReservation | undefined): void {
     const offset = claim && addressToOffset(claim.address, this.#space)
     const before = this.#bids.get(name) ?? []
-    const bids = before.filter((bid) => bid.node !== node)
-    if (claim && offset !== undefined) {
-      bids.push({ node, offset, claimedAtMs: claim.claimedAtMs })
-      bids.sort(compareBids)
-    }
+    const own =
+      claim && offset !== undefined ? [{ node, offset, claimedAtMs: claim.claimedAtMs }] : []
+    // Unlike `push`, `concat` leaves no spare capacity, which adds up over many VIPs.
+    const bids = before
+      .filter((bid) => bid.node !== node)
+      .concat(own)
+      .sort(compareBids)
     if (bids.length === 0) this.#bids.delete(name)
     else this.#bids.set(name, bids)
     const [old, now] = [before[0], bids[0]]

@@ -59,6 +59,10 @@ const SETTINGS_INTERVAL_MS = 600
  */
 const PROTOCOL_ROUTER_ADVERTISEMENT = 9
 
+const MAX_PEERS_WITHOUT_PAUSE = 200
+const MAX_PLANNING_SHARE = 0.02
+const MAX_PAUSE_MS = 3000
+
 /**
  * Keeps the overlay's nftables table and the required sysctls correct. It also deletes stale UDP
  * conntrack entries after a container's port mapping has changed.
@@ -159,6 +163,15 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
       ...settings,
       ...(flows.length > 0 ? [{ kind: 'endFlows', flows } as const] : []),
     ]
+  }
+
+  /**
+   * Planning compares the addresses of all nodes. In a large cluster, it is therefore limited to a
+   * small share of the time while many nodes join or leave.
+   */
+  pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
+    const isLargeCluster = this.#inputs.peers.snapshot.rows.size > MAX_PEERS_WITHOUT_PAUSE
+    return isLargeCluster ? Math.min(planMs / MAX_PLANNING_SHARE, MAX_PAUSE_MS) : 0
   }
 
   async apply(operations: readonly NetworkPolicyOperation[]): Promise<readonly NavstarError[]> {

@@ -13,7 +13,7 @@ import {
   type LocalGossipRecordId,
   localGossipRecordIdOf,
 } from '../../../model/record.ts'
-import { encodeVersionedRecord } from '../../wire/codec.ts'
+import { encodeVersionedRecord, hashVersionedRecord } from '../../wire/codec.ts'
 import type { VersionedRecord } from '../../wire/messages.ts'
 
 /**
@@ -26,6 +26,15 @@ export interface RecordSetHashParameters {
   readonly bucketBits: number
 }
 
+/** The encoded size of a record without its key and value. */
+const EMPTY_RECORD_BYTES = encodeVersionedRecord({
+  kind: 0,
+  schema: 0,
+  isDeleted: false,
+  version: 0,
+  key: '',
+  value: new Uint8Array(),
+}).length
 const RECORDS_PER_BUCKET = 64
 const MAX_BUCKET_BITS = 16
 /**
@@ -51,7 +60,8 @@ export class NodeRecordSet {
   readonly #node: NodeId
   /** The records, divided into buckets that are hashed separately. */
   #buckets: Map<ClusterRecordId, CompactGossipRecord>[] = [new Map()]
-  #bucketDigests: (Buffer | undefined)[] = [undefined]
+  /** The SHA-256 of each bucket as a Latin-1 string, or undefined after a change. */
+  #bucketDigests: (string | undefined)[] = [undefined]
   #bucketBits = 0
   #size = 0
   #liveCount = 0
@@ -121,7 +131,7 @@ export class NodeRecordSet {
       this.#bucketDigests[index] = digest
       return digest
     })
-    return hash('sha256', Buffer.concat(digests), 'buffer')
+    return hash('sha256', Buffer.from(digests.join(''), 'binary'), 'buffer')
   }
 
   /**
@@ -139,7 +149,7 @@ export class NodeRecordSet {
       const entry = this.#log[index]
       if (entry === undefined || !this.#isPresent(entry)) continue
       const record = entry.unpack()
-      bytes += encodeVersionedRecord(record).length
+      bytes += EMPTY_RECORD_BYTES + Buffer.byteLength(record.key) + record.value.length
       if (records.length > 0 && bytes > maxBytes) return { records, isAll: false }
       records.push(record)
     }
@@ -201,8 +211,8 @@ export class NodeRecordSet {
   }
 
   #bucketOf(rowId: ClusterRecordId): number {
-    const id = rowId.slice(this.#node.length + 1)
-    return this.#bucketBits === 0 ? 0 : fnv1a(id) >>> (32 - this.#bucketBits)
+    if (this.#bucketBits === 0) return 0
+    return fnv1a(rowId.slice(this.#node.length + 1)) >>> (32 - this.#bucketBits)
   }
 }
 
@@ -210,9 +220,9 @@ function liveness(entry: CompactGossipRecord | undefined): number {
   return entry === undefined || entry.isDeleted ? 0 : 1
 }
 
-function bucketDigest(bucket: ReadonlyMap<ClusterRecordId, CompactGossipRecord>): Buffer {
+function bucketDigest(bucket: ReadonlyMap<ClusterRecordId, CompactGossipRecord>): string {
   const hashes = [...bucket.values()].map((entry) => entry.hash).sort()
-  return hash('sha256', Buffer.from(hashes.join(''), 'binary'), 'buffer')
+  return hash('sha256', Buffer.from(hashes.join(''), 'binary'), 'binary')
 }
 
 /** Returns the 32-bit FNV-1a hash of the text's UTF-8 bytes. **Source:** Fowler, Noll, Vo */
@@ -242,14 +252,16 @@ export class CompactGossipRecord implements ClusterRecord {
   readonly packed: string
 
   constructor(node: NodeId, record: VersionedRecord) {
-    const digest = hash('sha256', encodeVersionedRecord(record), 'buffer').subarray(0, HASH_BYTES)
+    const bytes = Buffer.allocUnsafe(HASH_BYTES + record.value.length)
+    bytes.write(hashVersionedRecord(record), 0, HASH_BYTES, 'latin1')
+    bytes.set(record.value, HASH_BYTES)
     this.node = node
     this.rowId = clusterRecordIdOf(node, localGossipRecordIdOf(record))
     this.kind = record.kind
     this.schema = record.schema
     this.version = record.version
     this.isDeleted = record.isDeleted
-    this.packed = Buffer.concat([digest, record.value]).toString('latin1')
+    this.packed = bytes.toString('latin1')
   }
 
   get id(): LocalGossipRecordId {
@@ -260,9 +272,13 @@ export class CompactGossipRecord implements ClusterRecord {
     return this.rowId.slice(this.rowId.indexOf('/', this.node.length + 1) + 1)
   }
 
-  /** The record's value. Every access allocates a new copy. */
+  /**
+   * The record's value. Every access makes a new copy in Node's shared buffer pool, so a reader that
+   * keeps the bytes should copy them.
+   */
   get value(): Uint8Array {
-    return new Uint8Array(Buffer.from(this.packed.slice(HASH_BYTES), 'latin1'))
+    const { buffer, byteOffset, length } = Buffer.from(this.packed, 'latin1')
+    return new Uint8Array(buffer, byteOffset + HASH_BYTES, length - HASH_BYTES)
   }
 
   /** The record's truncated SHA-256 as a Latin-1 string, which sorts like the raw bytes. */
