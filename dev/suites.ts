@@ -70,6 +70,12 @@ export const SUITES: readonly Suite[] = [
     description: 'the CLI in a terminal, completion and the man page',
     tools: ['shells'],
   },
+  {
+    name: 'chaos',
+    description: 'one fault of each kind under continuous load; any failed request counts',
+    tools: ['netfilter', 'zookeeper'],
+    isTimed: true,
+  },
   { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], isTimed: true },
   {
     name: 'timing',

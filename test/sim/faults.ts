@@ -2,9 +2,9 @@
  * Injects random faults into a simulated cluster. Every fault ends before the convergence check.
  */
 
+import { below, between, oneOf, shuffled, someOf } from '../../testbed/random.ts'
 import type { Host } from './host.ts'
 import type { NetworkSettings } from './network.ts'
-import { below, between, oneOf, shuffled, someOf } from './random.ts'
 import type { Simulation } from './simulation.ts'
 import type { Stage } from './stage.ts'
 import { repeat } from './workload.ts'

@@ -14,12 +14,12 @@
  */
 import '../../src/cli/node-version.ts'
 import { parseArgs } from 'node:util'
+import { seedsOf } from '../../testbed/seeds.ts'
 import { playAllIpam } from './ipam/main.ts'
 import { printTable } from './measure/table.ts'
 import { createRealSigner } from './real-signer.ts'
 import { type RunOptions, type RunResult, runScenario } from './run.ts'
 import { SCENARIOS } from './scenarios.ts'
-import { seedsOf } from './seeds.ts'
 
 /** Up to this cluster size every message passes through the codec by default. */
 const MAX_NODES_WITH_CODEC = 50

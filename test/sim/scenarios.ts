@@ -1,9 +1,10 @@
 /** The gossip scenarios, which the simulation tests and `npm run sim` select by name. */
+
+import { below, between, oneOf, shuffled, someOf } from '../../testbed/random.ts'
 import { Addresses } from './addresses.ts'
 import { evict } from './evict.ts'
 import { injectFaults } from './faults.ts'
 import { WAN } from './network.ts'
-import { below, between, oneOf, shuffled, someOf } from './random.ts'
 import { bringUp, type Scenario, type Scene } from './scenario.ts'
 import { keepChanging, randomChanges, repeat } from './workload.ts'
 

@@ -2,8 +2,8 @@
 import type { AliveMessage } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
 import { localGossipRecordIdOf } from '../../src/model/record.ts'
+import { below, between } from '../../testbed/random.ts'
 import type { Host } from './host.ts'
-import { below, between } from './random.ts'
 import type { Simulation } from './simulation.ts'
 import { randomRecord } from './workload.ts'
 

@@ -5,8 +5,8 @@ import {
   localGossipRecordIdOf,
   RECORD_KINDS,
 } from '../../src/model/record.ts'
+import { below, oneOf } from '../../testbed/random.ts'
 import type { Changes, Host } from './host.ts'
-import { below, oneOf } from './random.ts'
 import type { Simulation } from './simulation.ts'
 
 /** Kind 99 stands for an unknown kind from a newer version. */

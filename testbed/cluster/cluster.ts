@@ -27,6 +27,8 @@ export interface ClusterOptions {
 export interface DaemonOptions {
   /** Whether daemons on master hosts subscribe to the leading master. Defaults to true. */
   readonly followsMasters?: boolean
+  /** Whether all hosts are gossip seeds, as in a shared configuration file. Defaults to one seed. */
+  readonly seedsAll?: boolean
   /** Additional command-line flags for the daemon. */
   readonly flags?: readonly string[]
 }
@@ -109,17 +111,18 @@ export class Cluster {
     await settleAll(this.#hosts.map((host) => this.startDaemon(host, options)))
   }
 
-  /** Starts a host's daemon with one gossip seed and the cluster key, and waits until it runs. */
+  /** Starts a host's daemon with its gossip seeds and the cluster key, and waits until it runs. */
   async startDaemon(
     host: ClusterHost,
-    { followsMasters = true, flags = [] }: DaemonOptions = {},
+    { followsMasters = true, seedsAll = false, flags = [] }: DaemonOptions = {},
   ): Promise<void> {
     const others = this.running.filter((other) => other !== host)
     const isFirst = this.running[0] === host
     const seed = (isFirst ? others.find(({ daemonPid }) => daemonPid) : others[0]) ?? host
+    const seeds = seedsAll ? this.#hosts : [seed]
     await host.startDaemon(
       ...['--ip', host.ip, '--cluster-id', this.id, '--gossip-key-file', this.#keyFile],
-      ...['--gossip-seed', `${seed.ip}:${GOSSIP_PORT}`],
+      ...['--gossip-seed', seeds.map(({ ip }) => `${ip}:${GOSSIP_PORT}`).join()],
       ...host.overlay.daemonOptions,
       ...(host.hasMaster && followsMasters ? ['--masters', this.#formatMasterUrls()] : []),
       ...flags,

@@ -164,9 +164,23 @@ export class ClusterHost {
     throw new Error(`${name} did not start: ${await readLog()}`)
   }
 
-  /** Sends SIGKILL to the daemon and waits for it to exit. */
-  async killDaemon(): Promise<void> {
-    await this.#daemon?.stop()
+  /** Sends a signal that ends the daemon, and waits for it to exit. */
+  async killDaemon(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
+    await this.#daemon?.stop(signal)
+  }
+
+  /** Freezes or resumes the daemon. */
+  signalDaemon(signal: 'SIGSTOP' | 'SIGCONT'): void {
+    this.#daemon?.child.kill(signal)
+  }
+
+  /** Makes the daemon reload its configuration, and waits until it runs again. */
+  async reloadDaemon(): Promise<void> {
+    const child = this.#daemon?.child
+    const { length } = await readFile(this.logPath)
+    const readLog = async () => (await readFile(this.logPath)).subarray(length).toString()
+    if (child?.kill('SIGHUP') && (await isStarted(child, readLog))) return
+    throw new Error(`the daemon of ${this.name} did not reload: ${await readLog()}`)
   }
 
   /**

@@ -55,6 +55,11 @@ export class HostOverlay {
     await this.#start(network)
   }
 
+  /** Attaches a container without a backend or a task. `name` must be unique on the host. */
+  attachEmpty(network: string, name: string): Promise<OverlayContainer> {
+    return attachContainer(this.#host, network, this.#cniDirectory, name)
+  }
+
   /** Restarts the backends and tasks after the host was powered off. */
   async restart(): Promise<void> {
     for (const network of this.#running.keys()) await this.#start(network)
@@ -100,8 +105,9 @@ export async function attachContainer(
   host: HostSandbox,
   network: string,
   cniDirectory: string,
+  name = network,
 ): Promise<OverlayContainer> {
-  const namespace = `${host.namespace}-${network}`
+  const namespace = `${host.namespace}-${name}`
   await execCommand('ip', ['netns', 'add', namespace])
   await execCommand('ip', ['-n', namespace, 'link', 'set', 'lo', 'up'])
   await writeResolvConf({ namespace })

@@ -5,7 +5,7 @@
  * `npm run sim -- ipam [--seeds A..B | --seed S [--only STEPS]] [--steps N] [--trace]`
  */
 import { parseArgs } from 'node:util'
-import { seedsOf } from '../seeds.ts'
+import { seedsOf } from '../../../testbed/seeds.ts'
 import { parseSteps, shrinkRun, textOfSteps } from '../shrink.ts'
 import { drawRun, type IpamRun, playIpam } from './run.ts'
 import { STEP_KINDS } from './steps.ts'

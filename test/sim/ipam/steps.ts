@@ -5,7 +5,7 @@
 import type { Random } from '../../../src/base/random.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { parseIp } from '../../../src/model/ip.ts'
-import { below, oneOf } from '../random.ts'
+import { below, oneOf } from '../../../testbed/random.ts'
 import type { Cluster, SimulatedName } from './cluster.ts'
 import type { Daemon } from './daemon.ts'
 import type { Host } from './host.ts'

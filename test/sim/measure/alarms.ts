@@ -1,8 +1,8 @@
 /** Measures how often a healthy node is suspected. */
 import type { SignedMessage } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
+import { between, shuffled } from '../../../testbed/random.ts'
 import type { Host } from '../host.ts'
-import { between, shuffled } from '../random.ts'
 import type { Simulation, Watcher } from '../simulation.ts'
 import { type MeasureOptions, openCluster } from './cluster.ts'
 

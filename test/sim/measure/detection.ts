@@ -1,8 +1,8 @@
 /** Measures the time until all nodes stop sending new connections to a dead node. */
 import type { GossipEngineEffect, GossipEngineInput } from '../../../src/gossip/engine/effects.ts'
 import type { NodeId } from '../../../src/model/node.ts'
+import { between, oneOf } from '../../../testbed/random.ts'
 import type { Host } from '../host.ts'
-import { between, oneOf } from '../random.ts'
 import type { Simulation, Watcher } from '../simulation.ts'
 import { type MeasureOptions, openCluster } from './cluster.ts'
 import { Sample } from './percentile.ts'

@@ -3,9 +3,9 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { ZooKeeperStore } from '../../../src/overlay/store/zookeeper.ts'
 import { parseZooKeeperUrl } from '../../../src/zookeeper/url.ts'
+import { ZooKeeperEnsemble } from '../../../testbed/zookeeper.ts'
 import { claimStoreContract } from '../../contract/claim-store-contract.ts'
 import { requireFeature } from '../../feature.ts'
-import { ZooKeeperEnsemble } from './zookeeper-server.ts'
 
 let started: Promise<ZooKeeperEnsemble> | undefined
 let roots = 0

@@ -5,9 +5,9 @@ import { systemClock } from '../../../src/base/clock.ts'
 import type { LeadingMasterTracker } from '../../../src/discovery/mesos/master/leader.ts'
 import { createZnode, ZooKeeperSession } from '../../../src/zookeeper/session.ts'
 import { parseZooKeeperUrl } from '../../../src/zookeeper/url.ts'
+import { ZooKeeperEnsemble } from '../../../testbed/zookeeper.ts'
 import { startLeaderFixture } from '../../discovery/mesos/master/leader-fixture.ts'
 import { requireFeature } from '../../feature.ts'
-import { ZooKeeperEnsemble } from './zookeeper-server.ts'
 
 const TIMEOUT = { timeout: 60_000 }
 const POLL_OPTIONS = { timeout: 15_000, interval: 20 }

@@ -6,8 +6,8 @@ import { NavstarError } from '../../../src/base/errors.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { ZooKeeperStore } from '../../../src/overlay/store/zookeeper.ts'
 import { parseZooKeeperUrl } from '../../../src/zookeeper/url.ts'
+import { ZooKeeperEnsemble } from '../../../testbed/zookeeper.ts'
 import { requireFeature } from '../../feature.ts'
-import { ZooKeeperEnsemble } from './zookeeper-server.ts'
 
 const LONG = { timeout: 240_000 }
 const POLL_OPTIONS = { timeout: 60_000, interval: 50 }

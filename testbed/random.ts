@@ -1,5 +1,5 @@
 /** Random choices from a seeded source, so that a simulation is reproducible. */
-import type { Random } from '../../src/base/random.ts'
+import type { Random } from '../src/base/random.ts'
 
 /** Returns an integer from 0 to `limit` − 1. */
 export function below(random: Random, limit: number): number {

@@ -1,4 +1,4 @@
-/** Runs real ZooKeeper servers from Debian's package on free loopback ports. */
+/** Runs real ZooKeeper servers from Debian's package on free loopback ports or in a sandbox. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
@@ -7,7 +7,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
+import { execCommand } from '../src/base/exec.ts'
+import { SupervisedProcess } from './host/supervised-process.ts'
+import type { Sandbox } from './sandbox/layout.ts'
 
 /** The manifest of this jar references all the other jars. */
 const ZOOKEEPER_JAR = '/usr/share/java/zookeeper.jar'
@@ -23,7 +25,7 @@ const JAVA_FLAGS = [
 const CONFIGURATION = [
   'tickTime=200', // All timeouts are multiples of the tick, so keep it short.
   ...['initLimit=50', 'syncLimit=15', 'maxSessionTimeout=60000'],
-  ...['clientPortAddress=127.0.0.1', 'admin.enableServer=false', '4lw.commands.whitelist=srvr'],
+  ...['admin.enableServer=false', '4lw.commands.whitelist=srvr'],
 ]
 
 /** Three JVMs start slowly on a busy machine. */
@@ -33,23 +35,40 @@ const START_MS = 100_000
 export class ZooKeeperServer {
   readonly port: number
   readonly #directory: string
+  /** The network namespace of a sandbox's fabric, if the server runs there. */
+  readonly #fabric: string | undefined
   #process: SupervisedProcess | undefined
 
-  constructor(port: number, directory: string) {
+  constructor(port: number, directory: string, fabric?: string) {
+    this.#fabric = fabric
     this.port = port
     this.#directory = directory
   }
 
-  /** `127.0.0.1:PORT` */
+  /** Configures a standalone server that all hosts of a sandbox can reach, without starting it. */
+  static async createOnFabric({ stateDirectory, fabric }: Sandbox): Promise<ZooKeeperServer> {
+    const home = join(stateDirectory, 'zookeeper')
+    const own = [`dataDir=${home}`, 'clientPort=2181', 'preAllocSize=256']
+    await mkdir(home)
+    await writeFile(join(home, 'zoo.cfg'), [...CONFIGURATION, ...own].join('\n'))
+    return new ZooKeeperServer(2181, home, fabric)
+  }
+
+  /** The address and port for clients, e.g. `127.0.0.1:2181`. */
   get host(): string {
-    return `127.0.0.1:${this.port}`
+    return `${this.#fabric === undefined ? '127.0.0.1' : '10.99.0.254'}:${this.port}`
+  }
+
+  /** The directory with the server's snapshots and transaction logs. */
+  get dataDirectory(): string {
+    return join(this.#directory, 'version-2')
   }
 
   start(): void {
     const main = 'org.apache.zookeeper.server.quorum.QuorumPeerMain'
     const parameters = [...JAVA_FLAGS, '-cp', ZOOKEEPER_JAR, main, './zoo.cfg']
     // The server dies with the test process, even if that is killed.
-    const command = ['--pdeathsig', 'KILL', 'java', ...parameters]
+    const command = ['--pdeathsig', 'KILL', ...this.#enterFabric(), 'java', ...parameters]
     const child = spawn('setpriv', command, { cwd: this.#directory })
     this.#process = new SupervisedProcess(`ZooKeeper ${this.host}`, child)
   }
@@ -73,7 +92,16 @@ export class ZooKeeperServer {
     await this.#process?.stop()
   }
 
+  #enterFabric(): readonly string[] {
+    return this.#fabric === undefined ? [] : ['nsenter', `--net=/run/netns/${this.#fabric}`]
+  }
+
   async #mode(): Promise<string> {
+    if (this.#fabric !== undefined) {
+      const script = `exec 3<>/dev/tcp/127.0.0.1/${this.port} && printf srvr >&3 && cat <&3`
+      const command = ['1', ...this.#enterFabric(), 'bash', '-c', script]
+      return execCommand('timeout', command).catch(() => '')
+    }
     const socket = connect(this.port, '127.0.0.1')
     // Do not half-close: the server would drop the connection without responding.
     socket.write('srvr')
@@ -102,7 +130,7 @@ export class ZooKeeperEnsemble {
     const servers: ZooKeeperServer[] = []
     for (const [index, port] of ports.entries()) {
       const home = join(directory, String(index + 1))
-      const own = [`dataDir=${home}`, `clientPort=${port}`]
+      const own = ['clientPortAddress=127.0.0.1', `dataDir=${home}`, `clientPort=${port}`]
       await mkdir(home)
       await writeFile(join(home, 'myid'), String(index + 1))
       await writeFile(

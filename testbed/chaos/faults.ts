@@ -1,0 +1,225 @@
+/**
+ * The faults of the chaos test. Each one breaks something, lets some seconds pass and repairs it.
+ * A control-plane fault must not fail any request. A data-path fault declares which requests it
+ * may fail.
+ */
+import { cp, readdir, rm, stat, truncate, writeFile } from 'node:fs/promises'
+import { join, relative } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { execCommand } from '../../src/base/exec.ts'
+import type { Random } from '../../src/base/random.ts'
+import type { Cluster } from '../cluster/cluster.ts'
+import type { ClusterHost } from '../host/cluster-host.ts'
+import { below, between, oneOf, shuffled } from '../random.ts'
+import type { ZooKeeperServer } from '../zookeeper.ts'
+import type { HostRequestFailure } from './clients.ts'
+import type { ChaosWorkload } from './workload.ts'
+
+/** The running system, and the operations on it that the faults share. */
+export interface FaultTarget {
+  readonly random: Random
+  readonly cluster: Cluster
+  readonly workload: ChaosWorkload
+  readonly zooKeeper: ZooKeeperServer
+  /** A copy of ZooKeeper's data from before any container or most subnets existed. */
+  readonly zooKeeperBackup: string
+  startDaemon(host: ClusterHost): Promise<void>
+  /** Starts a host's tasks and clients. */
+  startWorkload(host: ClusterHost): Promise<void>
+}
+
+/** What a fault has done. */
+export interface InjectedFault {
+  /** The affected hosts or files, for the log. */
+  readonly details: string
+  /** Returns true for a request that this fault may fail. Absent for a control-plane fault. */
+  readonly excuses?: (failure: HostRequestFailure) => boolean
+}
+
+/** Long enough for gossip to declare a silent node dead in a small cluster. */
+const LONG_MS = 7000
+
+/** All kinds of faults, by the name that `--only` accepts. */
+export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<InjectedFault>>> = {
+  'daemon-crash': (target) => stopDaemons(target, 'SIGKILL'),
+  'daemon-stop': (target) => stopDaemons(target, 'SIGTERM'),
+
+  async 'daemon-freeze'(target) {
+    const hosts = pickHosts(target)
+    for (const host of hosts) host.signalDaemon('SIGSTOP')
+    await pause(target)
+    for (const host of hosts) host.signalDaemon('SIGCONT')
+    return { details: namesOf(hosts) }
+  },
+
+  async 'daemon-reload'(target) {
+    const hosts = pickHosts(target)
+    await Promise.all(hosts.map((host) => host.reloadDaemon()))
+    return { details: namesOf(hosts) }
+  },
+
+  /** The first daemon to return runs alone for longer than its attempt to join lasts. */
+  async 'all-daemons-down'({ cluster, random, startDaemon }) {
+    const hosts = shuffled(random, cluster.hosts)
+    await Promise.all(hosts.map((host) => host.killDaemon(oneOf(random, ['SIGKILL', 'SIGTERM']))))
+    for (const [index, host] of hosts.entries()) {
+      await startDaemon(host)
+      await sleep(index === 0 ? 5000 : between(random, 0, 1000))
+    }
+    return { details: `restarted in the order ${namesOf(hosts)}` }
+  },
+
+  async 'gossip-blocked'(target) {
+    const hosts = pickHosts(target)
+    const rules = ['meta l4proto { tcp, udp } th dport 62501 drop']
+    await withFirewallRules(hosts, rules, () => pause(target))
+    return { details: namesOf(hosts) }
+  },
+
+  async 'mesos-agent-down'(target) {
+    const host = oneOf(target.random, target.cluster.hosts)
+    await withFirewallRules([host], ['tcp dport 5051 reject with tcp reset'], async () => {
+      await host.killDaemon()
+      await target.startDaemon(host)
+      await sleep(between(target.random, 1000, 4000))
+    })
+    return { details: `${host.name}, whose daemon restarts meanwhile` }
+  },
+
+  'store-down': (target) => restartStore(target, () => sleep(between(target.random, 500, 4000))),
+  'store-emptied': (target) => restartStore(target, (data) => rm(data, { recursive: true })),
+  'store-restored': (target) =>
+    restartStore(target, async (data) => {
+      await rm(data, { recursive: true })
+      await cp(target.zooKeeperBackup, data, { recursive: true })
+    }),
+
+  async 'state-file-damaged'({ cluster, random, startDaemon }) {
+    const host = oneOf(random, cluster.hosts)
+    await host.killDaemon()
+    const path = oneOf(random, await listStateFiles(host))
+    const [damage, apply] = oneOf(random, Object.entries(FILE_DAMAGE))
+    await apply(path, (await stat(path)).size)
+    await startDaemon(host)
+    return { details: `${host.name}: ${relative(host.statePath, path)} is ${damage}` }
+  },
+
+  async 'state-directory-lost'({ cluster, random, startDaemon }) {
+    const host = oneOf(random, cluster.hosts)
+    await host.killDaemon()
+    for (const path of await listStateFiles(host)) await rm(path)
+    await startDaemon(host)
+    return { details: host.name }
+  },
+
+  async 'power-loss'({ cluster, random, startDaemon, startWorkload }) {
+    const host = oneOf(random, cluster.hosts)
+    await host.powerOff()
+    await sleep(between(random, 1000, LONG_MS))
+    await host.powerOn()
+    await startDaemon(host)
+    await startWorkload(host)
+    const excuses = (failure: HostRequestFailure) =>
+      failure.host === host.name || failure.label === 'web' || failure.label.endsWith(host.name)
+    return { details: host.name, excuses }
+  },
+
+  async partition(target) {
+    const hosts = pickHosts(target).slice(0, target.cluster.hosts.length - 1)
+    const side = hosts.map(({ name }) => name)
+    await target.cluster.cut([side])
+    await pause(target)
+    await target.cluster.heal()
+    const isAcross = ({ host, label }: HostRequestFailure) =>
+      side.includes(host) !== side.some((name) => label.endsWith(name))
+    // Names must keep resolving, because silence never removes a service.
+    const excuses = (failure: HostRequestFailure) =>
+      failure.kind !== 'dns' && (failure.label === 'web' || isAcross(failure))
+    return { details: namesOf(hosts), excuses }
+  },
+
+  /** A task dies while its host has no daemon, and an unrelated program takes its port. */
+  async 'port-taken-over'({ cluster, random, workload, startDaemon }) {
+    const host = oneOf(random, cluster.hosts)
+    await host.killDaemon()
+    await sleep(between(random, 0, 2000))
+    await workload.killServer(host, 'db')
+    await sleep(5000)
+    await workload.startServer(host, 'db', { name: `intruder@${host.name}` })
+    await sleep(2000)
+    await workload.killServer(host, 'db')
+    await workload.startServer(host, 'db')
+    await startDaemon(host)
+    // Without a daemon, the host's own clients cannot learn that the port has changed hands.
+    const excuses = (failure: HostRequestFailure) =>
+      failure.label === `db-${host.name}` && (!failure.isMisdirected || failure.host === host.name)
+    return { details: host.name, excuses }
+  },
+}
+
+const FILE_DAMAGE: Readonly<Record<string, (path: string, sizeBytes: number) => Promise<void>>> = {
+  missing: (path) => rm(path),
+  empty: (path) => truncate(path),
+  torn: (path, sizeBytes) => truncate(path, Math.floor(sizeBytes / 2)),
+  'zero-filled': (path, sizeBytes) => writeFile(path, Buffer.alloc(sizeBytes)),
+}
+
+async function stopDaemons(target: FaultTarget, signal: NodeJS.Signals): Promise<InjectedFault> {
+  const hosts = pickHosts(target).slice(0, target.cluster.hosts.length - 1)
+  await Promise.all(hosts.map((host) => host.killDaemon(signal)))
+  await sleep(signal === 'SIGKILL' ? LONG_MS : between(target.random, 0, LONG_MS))
+  await Promise.all(hosts.map(target.startDaemon))
+  return { details: namesOf(hosts) }
+}
+
+/** Kills ZooKeeper, lets `change` modify its data directory, and starts it again. */
+async function restartStore(
+  { zooKeeper }: FaultTarget,
+  change: (dataDirectory: string) => Promise<void>,
+): Promise<InjectedFault> {
+  await zooKeeper.stop()
+  await change(zooKeeper.dataDirectory)
+  zooKeeper.start()
+  await zooKeeper.serving()
+  return { details: 'ZooKeeper' }
+}
+
+/** Applies nftables rules to the packets that the hosts receive or send, while `work` runs. */
+async function withFirewallRules(
+  hosts: readonly ClusterHost[],
+  rules: readonly string[],
+  work: () => Promise<void>,
+): Promise<void> {
+  const apply = (script: string) =>
+    Promise.all(
+      hosts.map(({ sandbox }) =>
+        execCommand('nsenter', [`--net=${sandbox.namespacePath}`, 'nft', '-f', '-'], script),
+      ),
+    )
+  const chains = ['input', 'output'].map(
+    (hook) => `chain ${hook} { type filter hook ${hook} priority -10\n${rules.join('\n')}\n}\n`,
+  )
+  await apply(`table inet chaos {\n${chains.join('')}}\n`)
+  await work()
+  await apply('delete table inet chaos\n')
+}
+
+/** Lists the daemon's state files. Those of `navstar-dns` are left out, because it keeps running. */
+async function listStateFiles({ statePath }: ClusterHost): Promise<readonly string[]> {
+  const entries = await readdir(statePath, { recursive: true, withFileTypes: true })
+  const paths = entries.filter((each) => each.isFile()).map((e) => join(e.parentPath, e.name))
+  return paths.filter((path) => !relative(statePath, path).startsWith('dns')).sort()
+}
+
+/** Picks between one host and all of them. */
+function pickHosts({ cluster, random }: FaultTarget): readonly ClusterHost[] {
+  return shuffled(random, cluster.hosts).slice(0, 1 + below(random, cluster.hosts.length))
+}
+
+function pause({ random }: FaultTarget): Promise<void> {
+  return sleep(between(random, 200, LONG_MS))
+}
+
+function namesOf(hosts: readonly ClusterHost[]): string {
+  return hosts.map(({ name }) => name).join(' ')
+}
