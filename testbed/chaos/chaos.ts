@@ -116,6 +116,7 @@ class ChaosRun {
     const target: FaultTarget = {
       random: createSeededRandom(seed),
       cluster,
+      fabric: sandbox.fabric,
       workload,
       zooKeeper,
       zooKeeperBackup: join(sandbox.stateDirectory, 'zookeeper-backup'),

@@ -10,6 +10,7 @@ import { execCommand } from '../../src/base/exec.ts'
 import type { Random } from '../../src/base/random.ts'
 import type { Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
+import { monotonicMs } from '../load/monotonic.ts'
 import { below, between, oneOf, shuffled } from '../random.ts'
 import type { ZooKeeperServer } from '../zookeeper.ts'
 import type { HostRequestFailure } from './clients.ts'
@@ -19,6 +20,8 @@ import type { ChaosWorkload } from './workload.ts'
 export interface FaultTarget {
   readonly random: Random
   readonly cluster: Cluster
+  /** The network namespace of the bridge that connects the hosts. */
+  readonly fabric: string
   readonly workload: ChaosWorkload
   readonly zooKeeper: ZooKeeperServer
   /** A copy of ZooKeeper's data from before any container or most subnets existed. */
@@ -38,6 +41,8 @@ export interface InjectedFault {
 
 /** Long enough for gossip to declare a silent node dead in a small cluster. */
 const LONG_MS = 7000
+/** A generous limit for the time until clients stop using an unreachable backend. */
+const FAILOVER_MS = 4000
 
 /** All kinds of faults, by the name that `--only` accepts. */
 export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<InjectedFault>>> = {
@@ -71,14 +76,14 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
 
   async 'gossip-blocked'(target) {
     const hosts = pickHosts(target)
-    const rules = ['meta l4proto { tcp, udp } th dport 62501 drop']
-    await withFirewallRules(hosts, rules, () => pause(target))
+    const rule = 'meta l4proto { tcp, udp } th dport 62501 drop'
+    await withFirewallRule(hosts, rule, () => pause(target))
     return { details: namesOf(hosts) }
   },
 
   async 'mesos-agent-down'(target) {
     const host = oneOf(target.random, target.cluster.hosts)
-    await withFirewallRules([host], ['tcp dport 5051 reject with tcp reset'], async () => {
+    await withFirewallRule([host], 'tcp dport 5051 reject with tcp reset', async () => {
       await host.killDaemon()
       await target.startDaemon(host)
       await sleep(between(target.random, 1000, 4000))
@@ -114,28 +119,30 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
 
   async 'power-loss'({ cluster, random, startDaemon, startWorkload }) {
     const host = oneOf(random, cluster.hosts)
+    const offMs = monotonicMs()
     await host.powerOff()
     await sleep(between(random, 1000, LONG_MS))
     await host.powerOn()
     await startDaemon(host)
     await startWorkload(host)
     const excuses = (failure: HostRequestFailure) =>
-      failure.host === host.name || failure.label === 'web' || failure.label.endsWith(host.name)
+      !failure.isMisdirected &&
+      (failure.host === host.name ||
+        failure.label.endsWith(host.name) ||
+        isBeforeFailover(failure, offMs))
     return { details: host.name, excuses }
   },
 
-  async partition(target) {
-    const hosts = pickHosts(target).slice(0, target.cluster.hosts.length - 1)
-    const side = hosts.map(({ name }) => name)
-    await target.cluster.cut([side])
-    await pause(target)
-    await target.cluster.heal()
-    const isAcross = ({ host, label }: HostRequestFailure) =>
-      side.includes(host) !== side.some((name) => label.endsWith(name))
-    // Names must keep resolving, because silence never removes a service.
-    const excuses = (failure: HostRequestFailure) =>
-      failure.kind !== 'dns' && (failure.label === 'web' || isAcross(failure))
-    return { details: namesOf(hosts), excuses }
+  partition(target) {
+    const hosts = shuffled(target.random, target.cluster.hosts)
+    const size = 1 + below(target.random, hosts.length - 1)
+    return cutBetween(target, hosts.slice(0, size), hosts.slice(size))
+  },
+
+  /** Two hosts cannot reach each other, but gossip lists both as alive, because peers reach them. */
+  'one-link-cut'(target) {
+    const hosts = shuffled(target.random, target.cluster.hosts)
+    return cutBetween(target, hosts.slice(0, 1), hosts.slice(1, 2))
   },
 
   /** A task dies while its host has no daemon, and an unrelated program takes its port. */
@@ -164,6 +171,39 @@ const FILE_DAMAGE: Readonly<Record<string, (path: string, sizeBytes: number) => 
   'zero-filled': (path, sizeBytes) => writeFile(path, Buffer.alloc(sizeBytes)),
 }
 
+/** Drops all packets between two groups of hosts. */
+async function cutBetween(
+  { fabric }: FaultTarget,
+  leftHosts: readonly ClusterHost[],
+  rightHosts: readonly ClusterHost[],
+): Promise<InjectedFault> {
+  const [left, right] = [leftHosts.map(({ name }) => name), rightHosts.map(({ name }) => name)]
+  const drop = (from: string[], to: string[]) => `iifname { ${from} } oifname { ${to} } drop;`
+  const rules = `${drop(left, right)} ${drop(right, left)}`
+  const chains = [`chain forward { type filter hook forward priority 0; ${rules} }`]
+  const cutMs = monotonicMs()
+  await withNftTable([fabric], { family: 'bridge', chains }, () => sleep(LONG_MS))
+  const excuses = (failure: HostRequestFailure) => {
+    const { kind, host, label } = failure
+    const across = left.includes(host) ? right : right.includes(host) ? left : []
+    // Names must keep resolving, because silence never removes a service.
+    if (kind === 'dns' || failure.isMisdirected || across.length === 0) return false
+    return isBeforeFailover(failure, cutMs) || across.some((name) => label.endsWith(name))
+  }
+  return { details: `${left.join(' ')} | ${right.join(' ')}`, excuses }
+}
+
+/**
+ * True for a request to `web` that may still have been sent to a backend that became unreachable at
+ * `faultMs`. Connections that were already open fail at any time.
+ */
+function isBeforeFailover(
+  { label, kind, startedMs }: HostRequestFailure,
+  faultMs: number,
+): boolean {
+  return label === 'web' && (kind.startsWith('open') || startedMs < faultMs + FAILOVER_MS)
+}
+
 async function stopDaemons(target: FaultTarget, signal: NodeJS.Signals): Promise<InjectedFault> {
   const hosts = pickHosts(target).slice(0, target.cluster.hosts.length - 1)
   await Promise.all(hosts.map((host) => host.killDaemon(signal)))
@@ -184,24 +224,32 @@ async function restartStore(
   return { details: 'ZooKeeper' }
 }
 
-/** Applies nftables rules to the packets that the hosts receive or send, while `work` runs. */
-async function withFirewallRules(
+/** Applies an nftables rule to the packets that the hosts receive or send, while `work` runs. */
+function withFirewallRule(
   hosts: readonly ClusterHost[],
-  rules: readonly string[],
+  rule: string,
+  work: () => Promise<void>,
+): Promise<void> {
+  const chains = ['input', 'output'].map(
+    (hook) => `chain ${hook} { type filter hook ${hook} priority -10; ${rule}; }`,
+  )
+  const namespaces = hosts.map(({ sandbox }) => sandbox.namespace)
+  return withNftTable(namespaces, { family: 'inet', chains }, work)
+}
+
+/** Adds an nftables table to each network namespace, and deletes it again after `work`. */
+async function withNftTable(
+  namespaces: readonly string[],
+  { family, chains }: { readonly family: string; readonly chains: readonly string[] },
   work: () => Promise<void>,
 ): Promise<void> {
   const apply = (script: string) =>
     Promise.all(
-      hosts.map(({ sandbox }) =>
-        execCommand('nsenter', [`--net=${sandbox.namespacePath}`, 'nft', '-f', '-'], script),
-      ),
+      namespaces.map((each) => execCommand('ip', ['netns', 'exec', each, 'nft', '-f-'], script)),
     )
-  const chains = ['input', 'output'].map(
-    (hook) => `chain ${hook} { type filter hook ${hook} priority -10\n${rules.join('\n')}\n}\n`,
-  )
-  await apply(`table inet chaos {\n${chains.join('')}}\n`)
+  await apply(`table ${family} chaos {\n${chains.join('\n')}\n}\n`)
   await work()
-  await apply('delete table inet chaos\n')
+  await apply(`delete table ${family} chaos\n`)
 }
 
 /** Lists the daemon's state files. Those of `navstar-dns` are left out, because it keeps running. */

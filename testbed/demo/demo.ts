@@ -12,6 +12,7 @@ import { killProcesses } from '../sandbox/processes.ts'
 import { createSandbox, type OwnedSandbox } from '../sandbox/sandbox.ts'
 import { relayUi } from '../ui/relay.ts'
 import { startBackgroundTraffic } from '../ui/traffic.ts'
+import { showDaemonFailure } from './daemon-failure.ts'
 import { showKill } from './host-failure.ts'
 import { formatInstructions } from './instructions.ts'
 import { showJoin } from './join.ts'
@@ -128,6 +129,8 @@ async function showFailures(
 ): Promise<CheckFailure[]> {
   const { cluster } = scenario
   const checks: CheckFailure[] = await showMasters(scenario)
+  signal.throwIfAborted()
+  if (cluster.running.length > 1) checks.push(...(await showDaemonFailure(scenario)))
   signal.throwIfAborted()
   if (cluster.running.length > 1) checks.push(...(await showKill(scenario)))
   signal.throwIfAborted()

@@ -331,8 +331,10 @@ export class HostProber {
     this.#probing++
     const timeoutMs = Math.max(isFirst ? FIRST_TIMEOUT_MS : TIMEOUT_MS, 3 * (member.rttMs ?? 0))
     const isAnswered = await network.probeHost(member.endpoint, [...backends.values()], timeoutMs)
-    if (isAnswered !== undefined) watch.recordHostProbe(isAnswered, clock.nowMs())
+    // A host that answers again may have rebooted without its tasks. Probe those before the answer
+    // is recorded, so that no report declares the host reachable without listing them.
     if (isAnswered && withBackends) await this.#probeBackends(member, watch, backends)
+    if (isAnswered !== undefined) watch.recordHostProbe(isAnswered, clock.nowMs())
     this.#probing--
     const isBackendProbeDue = isFirst && isAnswered === true && watch.isAssigned
     watch.dueMs = startMs + (isBackendProbeDue ? 0 : computeProbeIntervalMs(watch, startMs))
