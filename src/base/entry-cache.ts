@@ -137,6 +137,11 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
     return this.#observed.has(key)
   }
 
+  /** Returns the dumped rows of a service or node that {@link isAwaitingDiff}. */
+  observedRows(key: Key): Iterable<E> {
+    return this.#observed.get(key)?.values() ?? []
+  }
+
   /** Returns how many services or nodes use each row of a table (such as a BPF map), by row key. */
   referenceCounts(table: string): ReadonlyMap<string, number> {
     return this.#uses.get(table) ?? new Map()

@@ -361,6 +361,10 @@ export const GENERAL_ERROR_CODES = {
     summary: 'The services file cannot be used',
     hint: 'The last good services are kept. Correct the file; `navstar config check` lists its problems.',
   },
+  STATE_FILE_LOST: {
+    summary: 'A file in the state directory was lost or damaged',
+    hint: 'The daemon has continued without it. Check the disk; docs/runbook.md lists the effect of each lost file.',
+  },
   STATE_IN_USE: {
     summary: 'Another daemon uses the state directory',
     hint: 'Run one daemon per host: stop the other first, or give this one a separate --state-directory.',

@@ -32,6 +32,7 @@ export class StateFileWriter {
   /** The last error of each file whose write failed. */
   readonly #causes = new Map<string, unknown>()
   readonly #serial = new SerialQueue()
+  readonly #losses = new Map<string, NavstarError>()
   #cancelRetry: (() => void) | undefined
 
   constructor(ctx: WriterContext) {
@@ -68,6 +69,19 @@ export class StateFileWriter {
     if (cause === undefined) return []
     const attempt = `write ${[...this.#causes.keys()].join(', ')}`
     return [new NavstarError('STATE_WRITE_FAILED', { attempt, cause })]
+  }
+
+  /** Logs that a state file was damaged at start-up, and keeps the error for the node's status. */
+  reportLoss(name: string, cause: unknown): void {
+    if (this.#losses.has(name)) return
+    const error = new NavstarError('STATE_FILE_LOST', { attempt: `read ${name}`, cause })
+    this.#losses.set(name, error)
+    this.#ctx.log.warn('state file is lost or damaged, continuing without it', { name, error })
+  }
+
+  /** Returns a `STATE_FILE_LOST` error for each state file that this daemon found damaged. */
+  losses(): readonly NavstarError[] {
+    return [...this.#losses.values()]
   }
 
   async #attempt(name: string): Promise<void> {

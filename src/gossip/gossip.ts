@@ -22,7 +22,13 @@ export { applyKeyRotationStep, issueNodeCertificate, loadNodeId, readKeyIds }
 type NodeIpSource = Ip | (() => Ip | undefined)
 
 /** The running gossip component, without the methods that only `startGossip` may call. */
-export type Gossip = Omit<GossipNode, 'listen' | 'checkClone' | 'joinBlocker'>
+export type Gossip = Omit<GossipNode, 'listen' | 'checkClone' | 'joinBlocker' | 'completeWhenAlone'>
+
+interface GossipDependencies {
+  readonly nodeIp: NodeIpSource
+  /** See {@link GossipNode.completeWhenAlone}. */
+  readonly whenHostHasNoPeerState?: Promise<void>
+}
 
 /** How often to check whether this node's IP address is available, until the sockets are bound. */
 const RETRY_MS = 200
@@ -40,12 +46,13 @@ const WATCH_MS = 1000
 export async function startGossip(
   ctx: GossipContext,
   options: GossipOptions,
-  { nodeIp }: { readonly nodeIp: NodeIpSource },
+  { nodeIp, whenHostHasNoPeerState }: GossipDependencies,
 ): Promise<Gossip> {
   const gossipCtx = { ...ctx, log: ctx.log.child('gossip') }
   const address = chooseAdvertisedAddress(options, nodeIp)
   const currentAddress = typeof address === 'function' ? address : () => address
   const node = await GossipNode.open(gossipCtx, options, currentAddress())
+  node.completeWhenAlone(whenHostHasNoPeerState)
   if (typeof address === 'function' || node.isCloneCheckPending) {
     ctx.scope.run((signal) => watchAddress(gossipCtx, options, { node, currentAddress }, signal))
   } else await node.listen(address)

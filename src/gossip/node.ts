@@ -25,6 +25,7 @@ import { GossipEngine } from './engine/engine.ts'
 import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
 import { HostProber } from './host-probes/host-prober.ts'
 import { socketProbes } from './host-probes/probe.ts'
+import { ClusterJournal } from './identity/cluster-journal.ts'
 import { loadIdentity, type NodeIdentity, retryClonedIdentityCheck } from './identity/identity.ts'
 import { HostIdleDetector, watchHostIdleState } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
@@ -75,6 +76,9 @@ export class GossipNode {
   #sources: readonly RecordTableToPublish[] = []
   readonly #hintListeners = new Set<() => void>()
   readonly #goneListeners = new Set<(agent: string, from: NodeId) => void>()
+  readonly #journal: ClusterJournal | undefined
+  /** True if a missing journal means that this node may have peers that it does not know. */
+  #mayHaveUnknownPeers = false
   #running: Running | undefined
 
   private constructor(ctx: GossipContext, options: GossipOptions, identity: NodeIdentity) {
@@ -91,12 +95,14 @@ export class GossipNode {
       isIsolated: () => this.isIsolated(),
       network: socketProbes,
     })
+    if (options.clusterId !== undefined)
+      this.#journal = new ClusterJournal(ctx, options.stateDirectory, options.clusterId)
     this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
-    // This node cannot join until it has reached a peer, which may take long. Mark the empty member
-    // and record tables as loaded, so that other components can start.
-    if (identity.isCloneCheckPending) this.#tables.markComplete()
+    // This node cannot join until it has reached a peer, which may take long. Other components
+    // must serve the local tasks in the meantime.
+    if (identity.isCloneCheckPending) this.#tables.markSettled()
     this.#metrics = gossipMetrics(ctx.registry, this)
   }
 
@@ -140,10 +146,35 @@ export class GossipNode {
 
   /**
    * The key-value records that all nodes have published. The table is marked as complete once this
-   * node has fetched them after startup, or has found no peer.
+   * node has fetched them after startup, or is known to be alone. Until then it holds the records
+   * that were saved before the restart.
    */
   get records(): Table<ClusterRecordId, ClusterRecord> {
     return this.#tables.records
+  }
+
+  /**
+   * Resolves once the first attempt to join the cluster has ended, even if no peer has answered.
+   * The member and record tables may then remain incomplete for a long time.
+   */
+  get whenJoinSettled(): Promise<void> {
+    return this.#tables.whenSettled
+  }
+
+  /**
+   * Lets a node that finds no peer conclude that it is alone, and mark its tables as complete. That
+   * requires either a journal which lists no peer, or a host without traces of former peers.
+   *
+   * @param whenHostHasNoPeerState resolves once the kernel and the DNS server are known to hold no
+   * entries of other nodes; if undefined, that is assumed
+   */
+  completeWhenAlone(whenHostHasNoPeerState: Promise<void> | undefined): void {
+    this.#mayHaveUnknownPeers = whenHostHasNoPeerState !== undefined
+    void this.whenJoinSettled.then(async () => {
+      if (!this.#journal?.wasComplete) await whenHostHasNoPeerState
+      const members = [...this.members.snapshot.rows.values()]
+      if (members.every(({ isSelf, state }) => isSelf || state === 'left')) this.#markComplete()
+    })
   }
 
   /** Returns the members with up-to-date RTTs. The RTTs in the `members` table can be stale. */
@@ -284,7 +315,8 @@ export class GossipNode {
     const { clock, scope, log } = this.#ctx
     const options = this.#options
     const { members } = this.#identity.state
-    const known = await members.read()
+    const saved = (await this.#journal?.read()) ?? []
+    const cached = await members.read()
     const transport = await this.#openTransport(address)
     const endpoint = { address, port: transport?.endpoint.port ?? options.listen.port }
     this.#identity.state.counters.moveTo(address)
@@ -292,6 +324,8 @@ export class GossipNode {
       endpoint,
       isHostUp: (node) => this.members.snapshot.rows.get(node)?.state === 'unmanaged',
     })
+    engine.restore(saved, clock.nowMs())
+    const restoredNodes = new Set(engine.savedNodes())
     const runner = new GossipEngineRunner(clock, {
       engine,
       onHandled: () => this.#identity.state.counters.reserve(engine),
@@ -299,7 +333,12 @@ export class GossipNode {
     })
     this.#running = { engine, runner, address, transport }
     scope.defer(() => this.#running?.transport?.close())
-    runner.handle({ kind: 'start', seeds: options.seeds, members: known })
+    const hasJournal = this.#journal?.wasComplete === true
+    const mayHaveUnknownPeers = this.#mayHaveUnknownPeers && !hasJournal
+    const known = hasJournal ? [] : cached
+    runner.handle({ kind: 'start', seeds: options.seeds, members: known, mayHaveUnknownPeers })
+    restoredNodes.delete(this.self)
+    this.#journal?.startSaving(engine, restoredNodes)
     publishSources(this.#sources, runner, scope)
     if (transport === undefined) this.#tables.markComplete()
     else watchHostIdleState(this.#ctx, this.#idleDetector, runner)
@@ -332,9 +371,17 @@ export class GossipNode {
       this.#idleDetector.countGossipPacket()
       this.#running?.transport?.send(effect.to, effect.channel, effect.messages)
     } else if (effect.kind === 'records') this.#tables.updateRecords(effect.changes)
-    else if (effect.kind === 'members') this.#tables.updateMembers(effect.changes)
-    else if (effect.kind === 'complete') this.#tables.markComplete()
+    else if (effect.kind === 'members') {
+      this.#tables.updateMembers(effect.changes)
+      for (const [node] of effect.changes) this.#journal?.markChanged(node)
+    } else if (effect.kind === 'settled') this.#tables.markSettled()
+    else if (effect.kind === 'complete') this.#markComplete()
     else this.#onEvent(effect.event)
+  }
+
+  #markComplete(): void {
+    this.#tables.markComplete()
+    this.#journal?.markComplete()
   }
 
   #onEvent(event: GossipEngineEvent): void {

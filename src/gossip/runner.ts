@@ -120,6 +120,10 @@ export class MemberAndRecordTables {
   readonly #scope: Scope
   readonly #members = new Map<NodeId, Member | undefined>()
   readonly #records = new Map<ClusterRecordId, ClusterRecord | undefined>()
+  readonly #settled = Promise.withResolvers<void>()
+  /** Resolves once the first attempt to join has ended and its result is in both tables. */
+  readonly whenSettled: Promise<void> = this.#settled.promise
+  #isSettled = false
   #isComplete = false
   #isScheduled = false
 
@@ -145,6 +149,12 @@ export class MemberAndRecordTables {
    */
   markComplete(): void {
     this.#isComplete = true
+    this.markSettled()
+  }
+
+  /** Notes that the first attempt to join has ended. The tables may still be incomplete. */
+  markSettled(): void {
+    this.#isSettled = true
     this.#schedule()
   }
 
@@ -168,6 +178,7 @@ export class MemberAndRecordTables {
     this.#records.clear()
     this.members.update(members, this.#isComplete)
     this.records.update(records, this.#isComplete)
+    if (this.#isSettled) this.#settled.resolve()
   }
 }
 

@@ -151,6 +151,11 @@ export class GossipEffectCollector {
     this.#effects.push(effect)
   }
 
+  /** Drops the collected events, so that restoring saved state does not log old events again. */
+  discardEvents(): void {
+    this.#effects = this.#effects.filter(({ kind }) => kind !== 'event')
+  }
+
   /** Marks a member as changed during the current `GossipEngine.handle` call. */
   touch(node: NodeId): void {
     this.#members.add(node)

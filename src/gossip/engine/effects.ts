@@ -34,6 +34,11 @@ export type GossipEngineInput =
       readonly kind: 'start'
       readonly seeds: readonly Endpoint[]
       readonly members: readonly AliveMessage[]
+      /**
+       * True if the saved state was lost. An empty list of seeds and members then does not prove
+       * that this node is alone.
+       */
+      readonly mayHaveUnknownPeers?: boolean
     }
   /** The engine's earliest timer is due. */
   | { readonly kind: 'tick' }
@@ -166,8 +171,8 @@ export type GossipEngineEffect =
       readonly kind: 'members'
       readonly changes: readonly (readonly [NodeId, Member | undefined])[]
     }
-  /**
-   * This node has fetched the cluster's records after startup, or has given up waiting for peers.
-   */
+  /** The first attempt to join has ended without yielding the cluster's whole state. */
+  | { readonly kind: 'settled' }
+  /** This node has fetched the cluster's current members and records after startup. */
   | { readonly kind: 'complete' }
   | { readonly kind: 'event'; readonly event: GossipEngineEvent }

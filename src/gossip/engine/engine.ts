@@ -5,7 +5,6 @@
  * replicated by Plumtree and anti-entropy (`replication/`). `docs/gossip.md` states the protocol's
  * guarantees.
  */
-import type { Endpoint } from '../../model/endpoint.ts'
 import type { Member, NodeId } from '../../model/node.ts'
 import type { ClusterRecord } from '../../model/record.ts'
 import type { AliveMessage, MemberListDigest, Message } from '../wire/messages.ts'
@@ -17,6 +16,7 @@ import { BroadcastTreeLinks, NeighbourBroadcaster } from './replication/broadcas
 import { LocalRecordPublisher } from './replication/local-records.ts'
 import { PlumtreeProtocol } from './replication/plumtree.ts'
 import { MissingRecordFetcher, RecordReplicaStore } from './replication/replicas.ts'
+import { exportNodeState, restoreNodeState, type SavedNodeState } from './saved-state.ts'
 import { MemberEvictionProtocol } from './swim/evictions.ts'
 import { IndirectPingRelay, SwimFailureDetector } from './swim/failure-detector.ts'
 import { JoinProtocol } from './swim/join.ts'
@@ -105,6 +105,27 @@ export class GossipEngine {
     return membership.aliveMembers().filter(({ node }) => node !== self)
   }
 
+  /** Returns the members and the removed members, whose state must survive a restart. */
+  savedNodes(): readonly NodeId[] {
+    const { membership } = this.#ctx
+    return [...membership.nodes(), ...membership.forgottenNodes()]
+  }
+
+  /** Returns a node's state for saving, with the changes to its records after `savedVersion`. */
+  exportNode(node: NodeId, savedVersion: number): SavedNodeState {
+    return exportNodeState(this.#ctx, this.#modules, node, savedVersion)
+  }
+
+  /**
+   * Loads the state that an earlier run exported. Call it before the `start` input, whose effects
+   * then include the restored members and records.
+   */
+  restore(entries: Iterable<SavedNodeState>, nowMs: number): void {
+    this.#ctx.step.begin(nowMs)
+    for (const entry of entries) restoreNodeState(this.#ctx, this.#modules, entry)
+    this.#ctx.step.discardEvents()
+  }
+
   /**
    * Processes one input and fires all due timers.
    *
@@ -123,7 +144,7 @@ export class GossipEngine {
   #applyInput(input: GossipEngineInput): void {
     switch (input.kind) {
       case 'start':
-        this.#start(input.seeds, input.members)
+        this.#start(input)
         break
       case 'tick':
         break
@@ -161,11 +182,11 @@ export class GossipEngine {
     }
   }
 
-  #start(seeds: readonly Endpoint[], members: readonly AliveMessage[]): void {
+  #start({ seeds, members, mayHaveUnknownPeers = false }: Extract<GossipEngineInput, { kind: 'start' }>): void {
     this.#modules.localMember.start()
     for (const member of members) this.#modules.updates.onAlive(this.#ctx.self, member)
     this.#modules.schedule.start()
-    this.#modules.joining.start(seeds, members)
+    this.#modules.joining.start(seeds, mayHaveUnknownPeers)
     this.#expireForgotten()
   }
 
@@ -197,6 +218,7 @@ export class GossipEngine {
 
   #finish(): readonly GossipEngineEffect[] {
     const { step, outbox } = this.#ctx
+    this.#modules.evictions.evictPredecessors(this.#modules.localRecords.hasPublishedAll)
     this.#ctx.updateRings()
     if (step.touched.size > 0) this.#modules.schedule.refresh()
     this.#reportIsolation()
@@ -284,7 +306,7 @@ export function dispatchMessage(
       antiEntropy.onRows(from, message)
       break
     case 'sync-end':
-      joining.onSynced()
+      joining.onSynced(message.isPartial)
       break
     case 'join':
       joining.onJoin(from, message.aliveMessage)
@@ -343,7 +365,7 @@ export function createGossipProtocolModules(
   const localRecords: LocalRecordPublisher = new LocalRecordPublisher(ctx, options.firstVersion, {
     replicas,
     broadcaster,
-    hasJoined: () => joining.isComplete,
+    hasJoined: () => joining.mayPublish,
   })
   const missing = new MissingRecordFetcher(ctx, { replicas, links })
   const plumtree = new PlumtreeProtocol(ctx, {
@@ -359,15 +381,16 @@ export function createGossipProtocolModules(
   const forgottenMembers = new RemovedMemberTracker(ctx)
   const verifier = new SuspicionAndEvictionVerifier(ctx, { memberRequests, forgottenMembers })
   const forget = (node: NodeId): void => modules.forget(node)
-  const evictions = new MemberEvictionProtocol(ctx, {
+  const evictions: MemberEvictionProtocol = new MemberEvictionProtocol(ctx, {
     verifier,
     broadcaster,
     localMember,
     memberRequests,
     prober,
     forget,
+    isUnconfirmed: (node) => joining.isUnconfirmed(node),
   })
-  const antiEntropy = new AntiEntropyProtocol(ctx, { evictions, missing })
+  const antiEntropy: AntiEntropyProtocol = new AntiEntropyProtocol(ctx, { evictions, missing, isComplete: () => joining.isComplete })
   const updates = new MembershipUpdateHandler(ctx, {
     verifier,
     broadcaster,
@@ -387,6 +410,7 @@ export function createGossipProtocolModules(
   })
   const hints = new MesosEventForwarder(ctx)
 
+  const rejoinBlockMs = FORGOTTEN_RETENTIONS * ctx.settings.retentionMs
   const modules = {
     health,
     links,
@@ -412,9 +436,12 @@ export function createGossipProtocolModules(
      */
     forget(node: NodeId, blocksRejoin = true): void {
       for (const module of [updates, prober, replicas, missing, ctx.outbox]) module.drop(node)
-      const untilMs = ctx.step.nowMs + FORGOTTEN_RETENTIONS * ctx.settings.retentionMs
-      ctx.membership.forget(node, blocksRejoin ? untilMs : undefined)
+      ctx.membership.forget(node, blocksRejoin ? ctx.step.nowMs + rejoinBlockMs : undefined)
       ctx.step.emit({ kind: 'forgotten', node })
+    },
+    /** Rejects the old messages of a member that was removed before this node restarted. */
+    blockRejoin(node: NodeId, incarnation: number): void {
+      ctx.membership.blockRejoin(node, incarnation, ctx.step.nowMs + rejoinBlockMs)
     },
   }
   return modules

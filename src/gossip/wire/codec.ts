@@ -229,7 +229,10 @@ const LAYOUTS: Layouts = {
     kind: 'welcome',
     aliveMessages: to.list('u8', aliveMessage, aliveMessages),
   }),
-  'sync-end': () => ({ kind: 'sync-end' }),
+  'sync-end': (to, { isPartial = false }) => ({
+    kind: 'sync-end',
+    ...(to.lastFlag(isPartial) && { isPartial: true }),
+  }),
   hint: () => ({ kind: 'hint' }),
   eviction: (to, value): EvictionMessage => ({
     ...SIGNED.eviction(to, value),

@@ -194,8 +194,11 @@ export type Message =
   | AntiEntropyStartMessage
   | AntiEntropyRangesMessage
   | AntiEntropyMembersMessage
-  /** Ends a comparison of two member lists (anti-entropy). */
-  | { readonly kind: 'sync-end' }
+  /**
+   * Ends a comparison of two member lists (anti-entropy). `isPartial` is set if the sender has not
+   * fetched the cluster's state since its own start. Old versions omit it.
+   */
+  | { readonly kind: 'sync-end'; readonly isPartial?: true }
   /** Asks to join the cluster. The receiver replies with a sample of its members. */
   | { readonly kind: 'join'; readonly aliveMessage: AliveMessage }
   | JoinResponse

@@ -3,8 +3,8 @@
  * The daemon's generic reconciliation loop calls this code to read, compare and write.
  *
  * Normally only the services that changed are compared. After the kernel's state has been reread,
- * all services are. No service is removed from the kernel until all backends are known, so a
- * restarting daemon does not interrupt traffic.
+ * all services are. A service that an earlier daemon left in the kernel is not removed until all
+ * backends are known, so a restarting daemon does not interrupt traffic.
  */
 import type { Context } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
@@ -53,6 +53,8 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
   #pending: ReadonlySet<ServiceKey> = new Set()
   /** The services that have changed and are not yet confirmed as programmed in the kernel. */
   readonly #unreported = new Set<ServiceKey>()
+  /** The services that were removed from the desired services before those were fully loaded. */
+  readonly #withdrawn = new Set<ServiceKey>()
   readonly #failed = new Map<ServiceKey, NavstarError>()
 
   constructor(
@@ -87,8 +89,10 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
       if (isOwn) reconciler.invalidate(subject)
       else reconciler.refresh()
     })
-    return this.#services.onChange(({ keys }) => {
+    return this.#services.onChange(({ keys, snapshot }) => {
+      if (snapshot.isComplete) this.#withdrawn.clear()
       for (const key of keys) {
+        if (!snapshot.isComplete && !snapshot.rows.has(key)) this.#withdrawn.add(key)
         this.#dirty?.add(key)
         this.#unreported.add(key)
       }
@@ -112,6 +116,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
       defects: this.#defects,
       keys,
       mayPrune: isComplete,
+      withdrawn: this.#withdrawn,
     })
     const pending = new Set(operations.filter(isPutOrRemoveServiceOperation).map(({ key }) => key))
     const compared = new Set([...this.#unreported, ...(keys === undefined ? rows.keys() : [])])

@@ -130,6 +130,11 @@ export interface Dataplane {
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
   observe(): Promise<readonly string[]>
+  /**
+   * Returns a service's backends as `observe` found them in the kernel, before this process has
+   * written the service. Weights are relative, and backends with weight 0 may be omitted.
+   */
+  observedBackends?(key: ServiceKey): readonly Backend[]
   /** Applies operations and returns an outcome for each. A failure does not stop the rest. */
   apply(operations: readonly DataplaneOperation[]): Promise<readonly DataplaneOperationOutcome[]>
   /**

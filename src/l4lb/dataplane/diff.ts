@@ -14,6 +14,8 @@ interface DiffInput {
   readonly keys?: Iterable<ServiceKey> | undefined
   /** Whether services may be removed. False until the list of desired services is fully loaded. */
   readonly mayPrune: boolean
+  /** The services that were desired earlier. They may be removed even if `mayPrune` is false. */
+  readonly withdrawn?: ReadonlySet<ServiceKey>
 }
 
 /**
@@ -27,6 +29,7 @@ export function planDataplaneOperations({
   defects,
   keys,
   mayPrune,
+  withdrawn,
 }: DiffInput): DataplaneOperation[] {
   const puts: Extract<DataplaneOperation, { kind: 'put' }>[] = []
   const removals: DataplaneOperation[] = []
@@ -38,7 +41,7 @@ export function planDataplaneOperations({
   for (const key of new Set(keys ?? [...desired.keys(), ...held.keys()])) {
     const service = desired.get(key)
     if (service === undefined) {
-      if (mayPrune && held.has(key)) removals.push({ kind: 'remove', key })
+      if ((mayPrune || withdrawn?.has(key)) && held.has(key)) removals.push({ kind: 'remove', key })
     } else if (!isPresent(key, service)) puts.push({ kind: 'put', key, service })
   }
   const isFullDiff = mayPrune && keys === undefined

@@ -44,6 +44,7 @@ export class AntiEntropyProtocol {
   readonly #ctx: GossipEngineSharedState
   readonly #evictions: MemberEvictionProtocol
   readonly #missing: MissingRecordFetcher
+  readonly #isComplete: () => boolean
   /** For each peer, the time since which its member list digest has differed from this node's. */
   readonly #mismatches = new Map<NodeId, number>()
   #nextMs = 0
@@ -55,11 +56,18 @@ export class AntiEntropyProtocol {
     {
       evictions,
       missing,
-    }: { readonly evictions: MemberEvictionProtocol; readonly missing: MissingRecordFetcher },
+      isComplete = () => true,
+    }: {
+      readonly evictions: MemberEvictionProtocol
+      readonly missing: MissingRecordFetcher
+      /** Returns true if this node has fetched the cluster's state since it started. */
+      readonly isComplete?: () => boolean
+    },
   ) {
     this.#ctx = ctx
     this.#evictions = evictions
     this.#missing = missing
+    this.#isComplete = isComplete
   }
 
   /**
@@ -97,7 +105,7 @@ export class AntiEntropyProtocol {
       isSameMemberListDigest(digest, digests[digit]) ? [] : [digit],
     )
     const ranges = differing.map((digit) => ({ digit, digests: own.below(digit) }))
-    this.#send(from, ranges.length > 0 ? { kind: 'sync-ranges', ranges } : { kind: 'sync-end' })
+    this.#send(from, ranges.length > 0 ? { kind: 'sync-ranges', ranges } : this.#endMessage())
   }
 
   onRanges(from: NodeId, { ranges }: AntiEntropyRangesMessage): void {
@@ -152,7 +160,11 @@ export class AntiEntropyProtocol {
       return
     }
     this.#comparisons--
-    this.#send(from, { kind: 'sync-end' })
+    this.#send(from, this.#endMessage())
+  }
+
+  #endMessage(): Message {
+    return { kind: 'sync-end', ...(!this.#isComplete() && { isPartial: true }) }
   }
 
   #isKnown(node: NodeId): boolean {

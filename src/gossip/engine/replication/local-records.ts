@@ -94,6 +94,17 @@ export class LocalRecordPublisher {
     return this.#hasPublished
   }
 
+  /** True once all sources of this node's records have been loaded and broadcast. */
+  get hasPublishedAll(): boolean {
+    const isLoaded = this.#isComplete && this.#openKinds.size === 0
+    return isLoaded && this.#hasPublished && this.#commitTimer === undefined
+  }
+
+  /** True while a source of this node's records is still loading. */
+  get isLoading(): boolean {
+    return !this.#isComplete || this.#openKinds.size > 0
+  }
+
   /**
    * The version number of the latest change to this node's records. Before the first change, it is
    * one less than the initial version.

@@ -103,17 +103,16 @@ export class RecordReplicaStore {
    * Builds the reply to a peer's request for a node's records, up to the message size limit.
    * Returns undefined if this node has nothing newer than the peer.
    */
-  chunkFor({
-    node,
-    storedVersion,
-    isStaged,
-  }: RecordsSinceVersionRequest): NodeRecordsDelta | undefined {
+  chunkFor(
+    { node, storedVersion, isStaged }: RecordsSinceVersionRequest,
+    maxBytes: number = this.#ctx.settings.chunkBytes,
+  ): NodeRecordsDelta | undefined {
     const replica = this.#replicas.get(node)
     if (replica === undefined || replica.signedDigest.version <= storedVersion) return undefined
     const { signedDigest, set, committedMs } = replica
-    const { settings, step } = this.#ctx
+    const { step } = this.#ctx
     const from = isStaged || storedVersion >= signedDigest.tombstoneHorizon ? storedVersion : 0
-    const { records, isAll } = set.since(from, settings.chunkBytes)
+    const { records, isAll } = set.since(from, maxBytes)
     const through = isAll ? signedDigest.version : (records.at(-1)?.version ?? signedDigest.version)
     const ageMs = Math.min(
       MAX_RECORD_DELTA_AGE_MS,
@@ -124,9 +123,9 @@ export class RecordReplicaStore {
 
   /**
    * Verifies and buffers one part of an update of a node's records. The update is applied when its
-   * last part arrives.
+   * last part arrives. `isVerified` skips the signature check for an update from this node's disk.
    */
-  receive(delta: NodeRecordsDelta): RecordDeltaApplyOutcome {
+  receive(delta: NodeRecordsDelta, { isVerified = false }: { isVerified?: boolean } = {}): RecordDeltaApplyOutcome {
     const { signedDigest, from } = delta
     const { membership, signer } = this.#ctx
     const publicKey = membership.aliveMessageOf(signedDigest.node)?.publicKey
@@ -136,7 +135,7 @@ export class RecordReplicaStore {
     const staging = this.#staging.get(signedDigest.node)
     const isNext = staging !== undefined && staging.through === from && from > 0
     if (!isNext && from > storedVersion) return { kind: 'gap' }
-    if (!signer.isValid(signedDigest, publicKey))
+    if (!isVerified && !signer.isValid(signedDigest, publicKey))
       return { kind: 'rejected', reason: 'bad-signature' }
     const isFull = isNext ? staging.isFull : from === 0
     return this.#stage(delta, isNext ? staging : { isFull, records: [], through: from, bytes: 0 })
@@ -259,6 +258,8 @@ const MAX_SOURCES = 4
 
 /** Requests record changes that peers have announced but that no broadcast has delivered. */
 export class MissingRecordFetcher {
+  /** The number of requests that were given up because no peer delivered the records. */
+  abandonedCount = 0
   readonly #ctx: GossipEngineSharedState
   readonly #replicas: RecordReplicaStore
   readonly #links: BroadcastTreeLinks
@@ -379,6 +380,7 @@ export class MissingRecordFetcher {
     const source = entry.sources.shift()
     if (source !== undefined && entry.attempts++ < MAX_ATTEMPTS) this.#request(node, entry, source)
     else {
+      this.abandonedCount++
       this.#replicas.unstage(node)
       this.#remove(node, entry)
     }

@@ -2,8 +2,13 @@
  * Evictions. A dead member normally stays in the member list for a day. An eviction is a signed
  * message that removes it sooner, because an operator or Mesos has declared it permanently gone. It
  * cannot remove a working member: each node applies it only once it sees the member as dead or
- * departed, and an alive member refutes it.
+ * departed, and an alive member refutes it. The exception is a member that a restarted node knows
+ * only from its disk, which is removed at once.
+ *
+ * A node also evicts its predecessors, the silent members that have this node's gossip endpoint.
+ * They result from a reinstalled host or a lost identity key.
  */
+import { isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
 import type { EvictionMessage } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
@@ -32,6 +37,8 @@ interface EvictionsDependencies {
   readonly memberRequests: MemberStateRequestHandler
   readonly prober: SwimFailureDetector
   readonly forget: (node: NodeId) => void
+  /** Returns true if a member is known only from this node's disk. */
+  readonly isUnconfirmed?: (node: NodeId) => boolean
 }
 
 /** Issues, verifies and stores evictions, which remove dead members from all member lists early. */
@@ -48,6 +55,9 @@ export class MemberEvictionProtocol {
    * removal.
    */
   readonly #evictions = new Map<NodeId, StoredEviction>()
+  readonly #isUnconfirmed: EvictionsDependencies['isUnconfirmed']
+  /** The other members that have announced this node's gossip endpoint. */
+  readonly #predecessors = new Set<NodeId>()
 
   constructor(ctx: GossipEngineSharedState, dependencies: EvictionsDependencies) {
     this.#ctx = ctx
@@ -57,6 +67,38 @@ export class MemberEvictionProtocol {
     this.#memberRequests = dependencies.memberRequests
     this.#prober = dependencies.prober
     this.#forget = dependencies.forget
+    this.#isUnconfirmed = dependencies.isUnconfirmed
+  }
+
+  /** Returns the SWIM incarnation number in which a node was last evicted, if it was. */
+  evictedIncarnationOf(node: NodeId): number | undefined {
+    return this.#evictions.get(node)?.incarnation
+  }
+
+  /** Stores an eviction that this node verified before its restart. */
+  restore(node: NodeId, incarnation: number): void {
+    const { nowMs } = this.#ctx.step
+    this.#evictions.set(node, { incarnation, sinceMs: nowMs, forwardedMs: nowMs })
+  }
+
+  /**
+   * Evicts the silent members that have this node's gossip endpoint.
+   *
+   * @param hasPublishedAll whether this node has broadcast all of its own records. Until then, the
+   * records of a predecessor keep the tasks on this host in service.
+   */
+  evictPredecessors(hasPublishedAll: boolean): void {
+    const { membership, step, self } = this.#ctx
+    const isPredecessor = (node: NodeId) => {
+      const endpoint = membership.aliveMessageOf(node)?.endpoint
+      const own = this.#localMember.aliveMessage.endpoint
+      return node !== self && endpoint !== undefined && isSameEndpoint(endpoint, own)
+    }
+    for (const node of step.touched) if (isPredecessor(node)) this.#predecessors.add(node)
+    for (const node of hasPublishedAll ? this.#predecessors : []) {
+      if (!isPredecessor(node)) this.#predecessors.delete(node)
+      else if (!this.isEvicted(node)) this.issue(node)
+    }
   }
 
   /**
@@ -97,7 +139,7 @@ export class MemberEvictionProtocol {
     }
     if (!this.#verifier.isSigned(from, eviction)) return
     const state = membership.stateOf(subject)
-    const isPending = state === 'alive' || state === 'suspect'
+    const isPending = (state === 'alive' || state === 'suspect') && !this.#isUnconfirmed?.(subject)
     this.#evictions.set(subject, { incarnation, sinceMs: step.nowMs, forwardedMs: step.nowMs })
     this.#broadcaster.flood(eviction, from)
     step.emit({ kind: 'evicted', node: subject, issuer, isPending })

@@ -1,8 +1,12 @@
 /**
  * Joins the cluster at startup and after losing contact with it. The node sends join requests to
  * the configured seed addresses and to members saved before its restart. It then fetches the member
- * list and all records from the first peer that replies (anti-entropy). The join is complete when
- * they have arrived, or after a timeout.
+ * list and all records from the first peer that replies (anti-entropy).
+ *
+ * The join has two milestones. It is *settled* when the first attempt has ended, possibly with a
+ * timeout; the node then publishes its own records. It is *complete* only when the cluster's
+ * current state has arrived. A timeout never completes it, because a complete state allows other
+ * components to delete kernel entries.
  */
 import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
@@ -48,8 +52,14 @@ export class JoinProtocol {
   #candidates: readonly Endpoint[] = []
   #isWelcomed = false
   #isTrying = false
-  #isSynced = false
+  /** The latest finished exchange with a peer. It is undefined while another one is needed. */
+  #exchange: { readonly isPartial: boolean; readonly abandonedCount: number } | undefined
+  #isSyncing = false
+  #hasTimedOut = false
+  #isSettled = false
   #isComplete = false
+  /** The SWIM incarnation numbers of the members that were loaded from disk. */
+  readonly #savedIncarnations = new Map<NodeId, number>()
 
   constructor(ctx: GossipEngineSharedState, dependencies: JoinDependencies) {
     this.#ctx = ctx
@@ -60,22 +70,45 @@ export class JoinProtocol {
     this.#localRecords = dependencies.localRecords
   }
 
-  /** True once this node has fetched the cluster's state after startup, or has given up waiting. */
+  /** True once this node has fetched the cluster's state after startup. */
   get isComplete(): boolean {
     return this.#isComplete
   }
 
-  start(seeds: readonly Endpoint[], members: readonly AliveMessage[]): void {
+  /**
+   * True once this node may broadcast its records. A node without a copy of its old records also
+   * waits for its sources, because a peer that is still joining takes the first broadcast for all.
+   */
+  get mayPublish(): boolean {
+    if (this.#isComplete || this.#hasTimedOut) return true
+    const hasOldRecords = this.#ctx.membership.storedVersionOf(this.#ctx.self) > 0
+    return this.#isSettled && (hasOldRecords || !this.#localRecords.isLoading)
+  }
+
+  /** True if a member was loaded from disk, and no newer information about it has arrived. */
+  isUnconfirmed(node: NodeId): boolean {
+    const incarnation = this.#ctx.membership.aliveMessageOf(node)?.incarnation
+    return incarnation !== undefined && incarnation === this.#savedIncarnations.get(node)
+  }
+
+  /** @param mayHaveUnknownPeers see the `start` case of `GossipEngineInput` */
+  start(seeds: readonly Endpoint[], mayHaveUnknownPeers: boolean): void {
+    const { membership, timers, settings, self } = this.#ctx
+    const peers = [...membership.aliveMessages()].filter(({ node }) => node !== self)
+    for (const { node, incarnation } of peers) this.#savedIncarnations.set(node, incarnation)
+    const reachable = peers.filter(({ isLeaving, endpoint }) => !isLeaving && !this.#isOwn(endpoint))
+    const alive = reachable.filter(({ node }) => membership.stateOf(node) === 'alive')
     this.#seeds = seeds.filter((seed) => !this.#isOwn(seed))
-    this.#candidates = members.slice(0, MAX_CANDIDATES).map(({ endpoint }) => endpoint)
-    if (this.#seeds.length + this.#candidates.length === 0) {
-      this.#complete()
-    } else {
+    this.#candidates = this.#ctx
+      .pickRandom(alive.length > 0 ? alive : reachable, MAX_CANDIDATES)
+      .map(({ endpoint }) => endpoint)
+    if (this.#seeds.length + this.#candidates.length > 0) {
       this.#sendJoins()
-      this.#ctx.timers.after(this.#ctx.settings.joinTimeoutMs, () => {
-        if (!this.#isWelcomed) this.#complete()
+      timers.after(settings.joinTimeoutMs, () => {
+        if (!this.#isWelcomed) this.#timeOut()
       })
-    }
+    } else if (mayHaveUnknownPeers) this.#timeOut()
+    else this.#complete()
     this.#watchSeeds()
   }
 
@@ -100,36 +133,51 @@ export class JoinProtocol {
     for (const aliveMessage of aliveMessages) this.#updates.onAlive(from, aliveMessage)
     if (this.#isWelcomed || this.#ctx.membership.aliveMessageOf(from) === undefined) return
     this.#isWelcomed = true
-    this.#syncWith(from)
-    this.#ctx.timers.after(SYNC_TIMEOUT_MS, () => this.#complete())
+    this.#antiEntropy.open(from)
+    this.#keepSyncing(from)
+    this.#ctx.timers.after(SYNC_TIMEOUT_MS, () => this.#timeOut())
   }
 
-  /**
-   * Fetches the cluster's state from a peer (anti-entropy). Retries with a random peer until one
-   * exchange finishes.
-   */
-  #syncWith(peer: NodeId): void {
-    this.#antiEntropy.open(peer)
+  /** Repeats the exchange (anti-entropy) with random peers until the join is complete. */
+  #keepSyncing(firstPeer?: NodeId): void {
+    if (this.#isSyncing || this.#isComplete) return
+    this.#isSyncing = true
     const { timers, membership, self } = this.#ctx
     timers.after(this.#ctx.jitter(SYNC_RETRY_MS), () => {
-      if (this.#isSynced || this.#isComplete) return
+      this.#isSyncing = false
+      if (this.#isComplete) return
       const aliveMembers = membership.aliveMembers().filter(({ node }) => node !== self)
-      const [next] = this.#ctx.pickRandom(aliveMembers, 1)
-      this.#syncWith(next?.node ?? peer)
+      const peer = this.#ctx.pickRandom(aliveMembers, 1)[0]?.node ?? firstPeer
+      if (peer !== undefined && this.#exchange === undefined) this.#antiEntropy.open(peer)
+      this.#keepSyncing(firstPeer)
     })
   }
 
-  onSynced(): void {
-    this.#isSynced = true
+  /** @param isPartial true if the peer has not completed its own join */
+  onSynced(isPartial = false): void {
+    this.#exchange = { isPartial, abandonedCount: this.#missing.abandonedCount }
     this.check()
   }
 
   /**
-   * Marks the join as complete once this node has synchronized with a peer and no record is
-   * missing.
+   * Completes the join once an exchange with a peer has ended and all records that it announced
+   * have arrived. If that peer has just restarted too, both nodes may lack a member's records, so
+   * this node must also have records of every member.
    */
   check(): void {
-    if (!this.#isComplete && this.#isSynced && this.#missing.size === 0) this.#complete()
+    if (this.#isComplete || this.#exchange === undefined || this.#missing.size > 0) return
+    const { isPartial, abandonedCount } = this.#exchange
+    this.#exchange = undefined
+    if (abandonedCount !== this.#missing.abandonedCount) return
+    if (!isPartial || this.#hasRecordsOfAllPeers()) this.#complete()
+    else this.#settle()
+  }
+
+  #hasRecordsOfAllPeers(): boolean {
+    const { membership, self } = this.#ctx
+    return [...membership.aliveMessages()].every(
+      ({ node, isLeaving }) => node === self || isLeaving || membership.storedVersionOf(node) > 0,
+    )
   }
 
   /**
@@ -159,7 +207,7 @@ export class JoinProtocol {
       ...this.#ctx.pickRandom(this.#candidates, SEEDS_PER_TRY),
     ]
     for (const endpoint of endpoints) outbox.urgent({ endpoint }, { kind: 'join', aliveMessage })
-    const retryMs = this.#isComplete ? LONE_RETRY_MS : RETRY_MS
+    const retryMs = this.#isSettled ? LONE_RETRY_MS : RETRY_MS
     timers.after(retryMs, () => this.#sendJoins())
   }
 
@@ -187,10 +235,22 @@ export class JoinProtocol {
     return isSameEndpoint(endpoint, this.#localMember.aliveMessage.endpoint)
   }
 
+  #timeOut(): void {
+    this.#hasTimedOut = true
+    this.#settle()
+    this.#keepSyncing()
+  }
+
   #complete(): void {
-    if (this.#isComplete) return
     this.#isComplete = true
+    this.#savedIncarnations.clear()
     this.#ctx.step.effect({ kind: 'complete' })
+    this.#settle()
+  }
+
+  #settle(): void {
+    if (!this.#isSettled && !this.#isComplete) this.#ctx.step.effect({ kind: 'settled' })
+    this.#isSettled = true
     this.#localRecords.onPreviousRun()
   }
 }

@@ -210,8 +210,17 @@ export class MemberList {
       this.#storedVersions.delete(node)
     })
     this.#nodes = this.#nodes.filter((other) => other !== node)
-    if (untilMs === undefined) return
-    this.#forgotten.set(node, { incarnation: aliveMessage.incarnation, untilMs })
+    if (untilMs !== undefined) this.blockRejoin(node, aliveMessage.incarnation, untilMs)
+  }
+
+  /** Returns the removed members whose old messages are still rejected. */
+  forgottenNodes(): Iterable<NodeId> {
+    return this.#forgotten.keys()
+  }
+
+  /** Rejects a removed member's messages up to a SWIM incarnation number, until `untilMs`. */
+  blockRejoin(node: NodeId, incarnation: number, untilMs: number): void {
+    this.#forgotten.set(node, { incarnation, untilMs })
     const [oldest] = this.#forgotten.keys()
     if (this.#forgotten.size > MAX_FORGOTTEN && oldest !== undefined) this.#forgotten.delete(oldest)
   }

@@ -118,6 +118,14 @@ export class MembershipUpdateHandler {
     this.onSuspect(self, signer.sign<SuspectMessage>(unsigned))
   }
 
+  /** Restarts the suspicion or retention timer of a member that was restored from disk. */
+  resumeTimer(node: NodeId): void {
+    const state = this.#ctx.membership.stateOf(node)
+    this.drop(node)
+    if (state === 'suspect') this.#scheduleDeath(node)
+    if (state === 'dead' || state === 'left') this.#scheduleForgetting(node)
+  }
+
   /** Cancels the timer of a node that was removed from the member list. */
   drop(node: NodeId): void {
     this.#timers.get(node)?.cancel()
