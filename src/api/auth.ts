@@ -98,6 +98,7 @@ export async function loadOrCreateApiToken(
   } catch (error) {
     const hint = 'give the new token to the clients that used the old one'
     log.warn('failed to read API token, generating a new one', { path, error, hint })
+    state.reportLoss(basename(path), error)
   }
   const token = randomBytes(32).toString('hex')
   await state.write(basename(path), () => replaceFile(path, `${token}\n`))

@@ -31,6 +31,7 @@ import { toLocalDnsRecordInputs } from './dns-records.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
 import { type RunningOverlayNetworking, startOverlayNetworking } from './overlay.ts'
+import { watchForPeerState } from './peer-state.ts'
 import { trackReservedAddresses } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
 
@@ -64,7 +65,8 @@ export async function startDaemon(
   const discovery = await startDiscovery(ctx, toDiscoveryOptions(config))
   const { tasks, mesos, masters, nodeIp } = discovery
   daemonMetrics(ctx.registry, { discovery, clock: ctx.clock })
-  const gossip = await startGossip(ctx, config.gossip, { nodeIp })
+  const noPeerState = Promise.withResolvers<void>()
+  const gossip = await startGossip(ctx, config.gossip, { nodeIp, whenHostHasNoPeerState: noPeerState.promise })
   forwardMesosAgentEvents(ctx, discovery, gossip)
 
   // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
@@ -84,7 +86,8 @@ export async function startDaemon(
 
   await startHostFirewall(ctx, config, { l4lb, networks })
   const { clusterId } = config.gossip
-  const dns = await startDns(ctx, config.dns, { gossip, ownRecords, vips: l4lb.names, clusterId })
+  const dns = await startDns(ctx, config.dns, { gossip, ownRecords, vips: l4lb.names, clusterId, whenJoinSettled: gossip.whenJoinSettled })
+  watchForPeerState(ctx, { gossip, l4lb, dns }, noPeerState.resolve)
 
   const started = { discovery, gossip, networking, reserved, l4lb, dns }
   const components = toDaemonComponents(ctx, config, loadStatus, started)
@@ -114,8 +117,10 @@ async function openContext(process: ProcessContext, stateDirectory: string): Pro
 }
 
 /** Selects the dataplane (eBPF, nftables or IPVS) and logs the reason for the choice. */
-async function chooseDataplane({ log, stateDirectory }: Context, config: DaemonConfig) {
+async function chooseDataplane({ log, state, stateDirectory }: Context, config: DaemonConfig) {
   const selection = await selectDataplane(config.l4lb, stateDirectory)
+  const { damage } = selection.override
+  if (damage !== undefined) state.reportLoss('plane.json', damage)
   const { kind, reason, selectionReason, note } = selection.choice
   log.info('dataplane chosen', { dataplane: kind, reason, selectionReason, ...(note && { note }) })
   return selection

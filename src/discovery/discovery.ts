@@ -165,14 +165,14 @@ function tasksOfBootSchema(bootId: string) {
  * an empty list if the host has rebooted since, and undefined if there is no usable state file.
  */
 async function startWithSavedTasks<T, Source extends { readonly tasks: Table<TaskKey, T> }>(
-  { stateDirectory, state, log, scope }: DiscoveryContext,
+  { stateDirectory, state, scope }: DiscoveryContext,
   fileName: string,
   start: (savedTasks: readonly T[] | undefined) => Source,
 ): Promise<Source> {
   const path = join(stateDirectory, fileName)
   const bootId = (await readFile('/proc/sys/kernel/random/boot_id', 'utf8')).trim()
   const file = await readStateFile(path, tasksOfBootSchema(bootId))
-  if (file.kind === 'invalid') log.warn('failed to read saved tasks', { path, error: file.error })
+  if (file.kind === 'invalid') state?.reportLoss(fileName, file.error)
   const source = start(file.kind === 'valid' ? (file.value ?? undefined) : undefined)
   const save = () =>
     scope.run(async () => {

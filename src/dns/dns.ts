@@ -70,7 +70,8 @@ export async function startDns(
     ownRecords,
     vips,
     clusterId,
-  }: DnsZoneSources & { readonly clusterId: string | undefined },
+    whenJoinSettled,
+  }: DnsZoneSources & { readonly clusterId: string | undefined; readonly whenJoinSettled?: Promise<void> },
 ): Promise<DnsComponent> {
   await maintainResolverAddresses(ctx, { listen: options.listen })
   const zones = maintainDnsZones(
@@ -78,7 +79,7 @@ export async function startDns(
     { cnames: options.cnames, clusterId },
     { gossip, ownRecords, vips },
   )
-  const server = await superviseDnsServer(ctx, options, { zoneEntries: zones.entries })
+  const server = await superviseDnsServer(ctx, options, { zoneEntries: zones.entries, whenJoinSettled })
   // Use `Object.assign` instead of spread syntax, which would freeze `server.status` (a getter) at
   // its current value.
   return Object.assign(server, { zones })

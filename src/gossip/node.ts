@@ -169,11 +169,16 @@ export class GossipNode {
    * entries of other nodes; if undefined, that is assumed
    */
   completeWhenAlone(whenHostHasNoPeerState: Promise<void> | undefined): void {
-    this.#mayHaveUnknownPeers = whenHostHasNoPeerState !== undefined
+    this.#mayHaveUnknownPeers = this.clusterId !== undefined && whenHostHasNoPeerState !== undefined
     void this.whenJoinSettled.then(async () => {
       if (!this.#journal?.wasComplete) await whenHostHasNoPeerState
-      const members = [...this.members.snapshot.rows.values()]
-      if (members.every(({ isSelf, state }) => isSelf || state === 'left')) this.#markComplete()
+      const check = (): void => {
+        const { rows, isComplete } = this.#tables.members.snapshot
+        if (isComplete) stop()
+        else if (rows.size <= 1) this.#markComplete()
+      }
+      const stop = this.#tables.members.onChange(check)
+      check()
     })
   }
 

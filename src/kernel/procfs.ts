@@ -27,6 +27,14 @@ export function readSentPacketCounts(): ReadonlyMap<string, number> {
   return counts
 }
 
+/** True if a link with a matching name has a permanent IPv4 neighbour entry. */
+export function hasPermanentNeighbours(linkName: RegExp): boolean {
+  // The columns are the address, hardware type, flags, hardware address, mask and device. The flags
+  // 0x6 are ATF_COM and ATF_PERM.
+  const rows = readFileSync('/proc/net/arp', 'utf8').split('\n').map((line) => line.split(/ +/))
+  return rows.some(([, , flags, , , link = '']) => flags === '0x6' && linkName.test(link))
+}
+
 /**
  * Returns the number of UDP datagrams that processes have read, over IPv4, IPv6 and loopback.
  *

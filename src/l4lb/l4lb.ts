@@ -20,6 +20,7 @@ import { BackendPublisher } from './backends/publisher.ts'
 import { BackendRegistry, type GossipForLoadBalancer } from './backends/registry.ts'
 import { type Balancer, startBalancer } from './balancer/balancer.ts'
 import { dryRunFromBackendRecords, dryRunFromServices } from './balancer/dry-run.ts'
+import { InheritedServices } from './balancer/inherited-services.ts'
 import { IsolatedNamespaceBalancer } from './balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from './config.ts'
 import { findDataplaneObjects } from './dataplane/cleanup.ts'
@@ -32,6 +33,7 @@ import { BackendFailureGossip } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
 import { explainTaskPortBackendStatus, LocalTaskBackendTracker } from './labels/local-backends.ts'
 import { FixedVipAddressPolicy } from './vips/address-policy.ts'
+import { openVipAddressQuarantine } from './vips/address-quarantine.ts'
 import { cidrToVipRange } from './vips/address-space.ts'
 import { VipAllocator } from './vips/allocator.ts'
 import { VipAddressReservationFile } from './vips/claims.ts'
@@ -121,6 +123,8 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   problems(): readonly NavstarError[]
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
+  /** True if the kernel has backends from before the daemon's start that no record lists. */
+  hasUnexplainedBackends(): boolean
   /**
    * True after a switch of dataplanes, while the previous dataplane still has state in the kernel.
    */
@@ -145,6 +149,8 @@ export async function startL4lb(
 ): Promise<LoadBalancer> {
   const { scope, clock } = ctx
   const { policy } = reserved
+  const inKernel = await InheritedServices.readKernel(opened)
+  const quarantine = await openVipAddressQuarantine(ctx)
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
   const localBackends = drains.apply(taskBackends.records)
 
@@ -161,6 +167,7 @@ export async function startL4lb(
 
   const dataplane = new SwitchableDataplane(opened, clock)
   const failureReports = scope.own(new BackendFailureGossip(gossip))
+  const inherited = new InheritedServices(inKernel.splice(0), [...localBackends.snapshot.rows.values()])
   const balancer = startBalancer(ctx, options, {
     dataplane,
     records: registry.records,
@@ -169,6 +176,12 @@ export async function startL4lb(
     problems,
     nodeIp,
     failureReports,
+    quarantine,
+    startup: {
+      inherited,
+      whenJoinSettled: gossip.whenJoinSettled,
+      areLocalTasksKnown: () => localBackends.snapshot.isComplete,
+    },
     onRemoteFailure: (node) => gossip.report(node),
   })
   const { services, names } = balancer
@@ -198,6 +211,7 @@ export async function startL4lb(
     ],
     problems,
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
+    hasUnexplainedBackends: () => inherited.hasUnexplainedBackends(nodeIp()),
     hasRetiredDataplane: () => dataplaneSwitch.retired.length > 0,
     isEjected: (backend) => balancer.health.ejected.has(backend),
     isAccepting: acceptsTcpConnection,

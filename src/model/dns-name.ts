@@ -51,3 +51,8 @@ export interface VipDnsName {
   /** The VIP's addresses, at most one per family. Several VIPs can share the same DNS name. */
   readonly addresses: readonly Ip[]
 }
+
+/**
+ * The TTL of all DNS records that navstar serves, except NS. **Source:** dcos-net `dcos_dns.erl`
+ */
+export const DNS_TTL_SECONDS = 5

@@ -108,6 +108,11 @@ export interface Service extends ServiceAddress {
    * address keeps working for a while, for clients with a cached DNS answer.
    */
   readonly isPrevious?: true
+  /**
+   * Set if another VIP name had this address until recently. The service has no backends and no DNS
+   * record until the cached DNS answers for that name have expired.
+   */
+  readonly isQuarantined?: true
   readonly backends: readonly Backend[]
   /** The VIP options from the tasks' labels, if there are any. */
   readonly options?: VipOptions

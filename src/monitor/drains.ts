@@ -74,7 +74,7 @@ export async function loadDrainedBackendStore(ctx: DrainsContext): Promise<Drain
   const path = join(ctx.stateDirectory, FILE)
   const file = await readStateFile(path, fileSchema)
   if (file.kind === 'invalid')
-    ctx.log.warn('failed to read saved drains, nothing is drained', { path, error: file.error })
+    ctx.state.reportLoss(FILE, file.error)
   return new DrainedBackendStore(ctx, file.kind === 'valid' ? file.value : new Map())
 }
 

@@ -205,10 +205,11 @@ export class Checks implements Watcher {
 
   /**
    * A member may be forgotten only if it is dead or has left, after the retention period or an
-   * eviction.
+   * eviction. A member that was restored from disk may be evicted in any state.
    */
   #checkForgetting(host: Host, node: NodeId, { incarnation, goneMs }: Seen): void {
     const what = `${host} forgets ${this.nameOf(node)}@${incarnation}`
+    if (isOnDisk(host, node, incarnation) && this.oracle.isEvicted(node, incarnation)) return
     if (goneMs === undefined) throw new Violation('eviction', `${what}, which is not dead there`)
     const forMs = this.#simulation.nowMs - goneMs
     // Due times are sums on the host's clock, so allow for a rounding error.
@@ -278,4 +279,11 @@ export class Checks implements Watcher {
       `${host} holds version ${held} of ${this.nameOf(owner)}: ${difference}`,
     )
   }
+}
+
+function isOnDisk({ disk }: Host, node: NodeId, incarnation: number): boolean {
+  const saved = disk?.journal?.entries.flatMap(({ messages }) => messages) ?? []
+  return [...saved, ...(disk?.members ?? [])].some(
+    (each) => each.kind === 'announcement' && each.node === node && each.incarnation === incarnation,
+  )
 }

@@ -2,6 +2,7 @@
 
 import type { GossipEngineInput } from '../../src/gossip/engine/effects.ts'
 import type { GossipEngine } from '../../src/gossip/engine/engine.ts'
+import type { SavedNodeState } from '../../src/gossip/engine/saved-state.ts'
 import type { Timer } from '../../src/gossip/engine/timers.ts'
 import type { AliveMessage, MessageSigner } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
@@ -15,6 +16,13 @@ export interface Disk {
   readonly incarnation: number
   readonly version: number
   readonly members: readonly AliveMessage[]
+  /** The saved members and records. They may be outdated, or undefined if the file was lost. */
+  readonly journal: Journal | undefined
+}
+
+export interface Journal {
+  readonly entries: readonly SavedNodeState[]
+  readonly savedMs: number
 }
 
 /** Changes of a host's own records. An undefined record is a deletion. */

@@ -17,7 +17,7 @@ import type { Tamperer } from './byzantine.ts'
 import { Delivery } from './delivery.ts'
 import type { CreateSigner, OpenEngine } from './factories.ts'
 import { createFakeSigner } from './fake-signer.ts'
-import { type Changes, Host } from './host.ts'
+import { type Changes, Host, type Journal } from './host.ts'
 import { Network, type NetworkSettings } from './network.ts'
 import { Traffic } from './traffic.ts'
 
@@ -165,6 +165,9 @@ export class Simulation {
       settings: this.options.engineSettings,
     })
     for (const watcher of this.watchers) watcher.onStarted?.(host)
+    const { entries = [], savedMs = 0 } = host.disk?.journal ?? {}
+    if (this.#nowMs - savedMs <= this.options.engineSettings.retentionMs)
+      host.engine.restore(entries, this.#nowMs + host.clockOffsetMs)
     this.#handle(host, host.engine, { kind: 'start', seeds, members })
     if (this.options.isIdle?.(host)) this.input(host, { kind: 'traffic', isIdle: true })
   }
@@ -180,6 +183,7 @@ export class Simulation {
           incarnation: engine.incarnation,
           version: engine.version,
           members: engine.aliveMessages(),
+          journal: this.#journalAfterCrash(host, engine),
         }
       : undefined
     if (!keepsDisk) host.signer = undefined
@@ -187,6 +191,13 @@ export class Simulation {
     host.inbox = []
     host.inboxDatagrams = 0
     host.queuedDueMs = Number.POSITIVE_INFINITY
+  }
+
+  /** Every third crash of a host leaves the journal of its previous run, or none after its first. */
+  #journalAfterCrash(host: Host, engine: GossipEngine): Journal | undefined {
+    if ((host.index + host.life) % 3 === 2) return host.disk?.journal
+    const entries = engine.savedNodes().map((node) => engine.exportNode(node, 0))
+    return { entries, savedMs: this.#nowMs }
   }
 
   /** Stalls the daemon. It handles no input, and detects the stall through a late tick. */

@@ -35,10 +35,12 @@ export function createReadinessRoutes(components: ReadinessInputs): ApiRoutes {
  * applied do not make a component unready, because a busy cluster always has some in progress.
  */
 function readiness({ l4lb, dns, overlay }: ReadinessInputs): ReadinessView {
+  // A node whose peers are all down never learns the cluster's whole state, but serves what it has.
+  const isWithoutPeers = l4lb.balancer.hasStarted && !l4lb.services.snapshot.isComplete
   return {
-    tasks: l4lb.services.snapshot.isComplete,
+    tasks: l4lb.services.snapshot.isComplete || isWithoutPeers,
     dataplane: l4lb.balancer.status().lastError === undefined,
-    zones: l4lb.names.snapshot.isComplete && dns.status.lastError === undefined,
+    zones: (l4lb.names.snapshot.isComplete || isWithoutPeers) && dns.status.lastError === undefined,
     ...(overlay && { overlay: overlay.problems().length === 0 }),
   }
 }

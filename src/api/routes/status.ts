@@ -51,13 +51,19 @@ export interface StatusView {
   readonly agentIp?: string | undefined
   readonly dns: DnsStatusView
   /** The state directory, and the errors of state files that could not be written. */
-  readonly state: { readonly directory: string; readonly problems: readonly Problem[] }
+  readonly state: {
+    readonly directory: string
+    readonly problems: readonly Problem[]
+    /** The state files that were lost or damaged when the daemon started. Absent if none was. */
+    readonly losses?: readonly Problem[]
+  }
 }
 
 export async function describeNodeStatus(components: DaemonComponents): Promise<StatusView> {
   const { config, discovery, gossip, l4lb, dns, zones, overlay, state, refusedConfig } = components
   const { mesos, masters } = discovery
   const { kind, reason } = l4lb.dataplaneSwitch.choice
+  const losses = state.losses()
   return {
     dataplane: { kind, reason },
     l4lb: l4lb.balancer.status(),
@@ -76,7 +82,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     refusedConfig: refusedConfig?.(),
     agentIp: mesos.agentIp(),
     dns: await describeDnsStatus(dns),
-    state: { directory: config.gossip.stateDirectory, problems: state.problems() },
+    state: { directory: config.gossip.stateDirectory, problems: state.problems(), ...(losses.length > 0 && { losses }) },
   }
 }
 

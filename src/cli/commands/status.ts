@@ -204,6 +204,7 @@ export function formatNodeStatus(view: StatusView): string {
     ...sourceRows(view),
     ...(configError ? [['config', 'stale', `the last good one is used: ${configError}`]] : []),
     ...state.problems.map(({ message }) => ['state', 'failing', message]),
+    ...(state.losses ?? []).map(({ message }) => ['state', 'recovered', message]),
   ]).join('\n')
 }
 

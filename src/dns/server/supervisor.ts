@@ -53,6 +53,14 @@ export interface DnsServer {
   explain(question: DnsQuestion): Promise<NameExplanation>
   /** Removes a name and its subdomains from the DNS cache; see {@link flushDnsCacheForName}. */
   flush(name: string): Promise<number>
+  /** True if `navstar-dns` has records from before the daemon's start that are not desired. */
+  hasUnexplainedRecords(): boolean
+}
+
+interface DnsServerDependencies {
+  readonly zoneEntries: DnsConfigTable
+  /** Resolves once the first attempt to join the cluster has ended, even without success. */
+  readonly whenJoinSettled?: Promise<void> | undefined
 }
 
 /**
@@ -76,14 +84,14 @@ const ROOT_ZONE = '.'
  * `ctx.scope` closes. The server keeps running after that. If `options.listen` is empty, a server
  * left over from a previous run of the daemon is stopped.
  *
- * @param zoneEntries keyed by `<table> <key>`; no entry is removed until this table is complete
+ * @param zoneEntries keyed by `<table> <key>`; no inherited entry is removed until it is complete
  * @returns after the first sync has succeeded or failed
  * @throws NavstarError `CONFIG_INVALID`
  */
 export async function superviseDnsServer(
   ctx: Omit<Context, 'state'>,
   options: DnsOptions,
-  { zoneEntries }: { readonly zoneEntries: DnsConfigTable },
+  { zoneEntries, whenJoinSettled }: DnsServerDependencies,
 ): Promise<DnsServer> {
   const { clock, random, scope, registry } = ctx
   const log = ctx.log.child('dns')
@@ -113,6 +121,7 @@ export async function superviseDnsServer(
   }
   const server: DnsServer = {
     inspect: readHealth,
+    hasUnexplainedRecords: () => sync.hasUnexplainedRecords(),
     get status() {
       return reconciler.status
     },
@@ -138,6 +147,10 @@ export async function superviseDnsServer(
     )
   }
   await maintainSettings(ctx, options, settings)
+  void whenJoinSettled?.then(() => {
+    sync.markJoinSettled()
+    reconciler.wake()
+  })
   dnsMetrics(registry, readStatus)
   reconciler.start(scope)
   await reconciler.waitUntilApplied().catch(() => undefined) // The reconciler has logged the error.

@@ -13,6 +13,7 @@ import { PackedStringMap } from '../../base/packed-map.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import { writeInBatches } from '../../base/time-slice.ts'
 import { type DnsConfigUpdate, sendDnsControlRequest, streamControlReplies } from './client.ts'
+import { InheritedDnsEntries } from './inherited-entries.ts'
 
 /** One request carries at most 2,000 changes. */
 const BATCHES = { sizeOf: () => 1, batchSize: 2000 } as const
@@ -75,6 +76,9 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
    * from the server.
    */
   readonly #surplus = new PackedStringMap()
+  readonly #inherited = new InheritedDnsEntries()
+  /** True once the server's configuration has been read in full. */
+  #hasRead = false
   #revision = 0
 
   /** @param start starts `navstar-dns`; it is called if no server answers on the control socket */
@@ -95,6 +99,21 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     for (const key of keys) this.#dirtyKeys.add(key)
   }
 
+  /** Notes that the first attempt to join the cluster has ended, so that changes are now applied. */
+  markJoinSettled(): void {
+    this.#inherited.isSettled = true
+    this.markDirty(this.#inherited.keys())
+    this.markDirty(this.#surplus.keys())
+  }
+
+  /** True if the server has records from before the daemon's start that are not desired. */
+  hasUnexplainedRecords(): boolean {
+    for (const key of this.#inherited.keys()) {
+      if (key.startsWith('record ') && this.#desiredEntry(key) === undefined) return true
+    }
+    return false
+  }
+
   async observe(): Promise<void> {
     await this.#compareAll().catch(async (error: unknown) => {
       throwUnlessNotRunning(error)
@@ -104,24 +123,34 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
   }
 
   plan(): readonly DnsConfigOperation[] {
-    const operations: DnsConfigOperation[] = []
-    for (const key of this.#dirtyKeys) {
-      const served = this.#surplus.get(key)
-      if (!this.#desired.some(({ snapshot }) => snapshot.rows.has(key)))
-        this.#surplus.set(key, served ?? UNKNOWN_VALUE)
-      else if (served === undefined) operations.push({ kind: 'put', key })
-      else {
-        this.#surplus.delete(key)
-        if (this.#desiredEntry(key)?.value !== served) operations.push({ kind: 'put', key })
-      }
+    const isComplete = this.#isComplete()
+    if (isComplete) {
+      this.markDirty(this.#inherited.keys())
+      this.#inherited.clear()
     }
+    const operations = [...this.#dirtyKeys].flatMap((key) => this.#planKey(key) ?? [])
     this.#dirtyKeys = new Set()
-    // Nothing is removed from `navstar-dns` until the desired configuration is fully loaded.
-    if (this.#desired.every(({ snapshot }) => snapshot.isComplete)) {
+    // Inherited entries are not removed until the desired configuration is fully loaded.
+    if (isComplete) {
       for (const key of this.#surplus.keys()) operations.push({ kind: 'remove', key })
       this.#surplus.clear()
     }
     return operations
+  }
+
+  #planKey(key: string): DnsConfigOperation | undefined {
+    const served = this.#surplus.get(key)
+    // Skip building the RRset if its value cannot affect the outcome.
+    const isPlain = served === undefined && !this.#inherited.has(key)
+    if (isPlain && this.#desired.some(({ snapshot }) => snapshot.rows.has(key)))
+      return { kind: 'put', key }
+    const desired = this.#desiredEntry(key)
+    const entry = this.#inherited.merge(key, desired)
+    const isWithdrawn = entry === undefined && this.#inherited.isSettled
+    if (desired !== undefined || isWithdrawn) this.#surplus.delete(key)
+    else this.#surplus.set(key, entry?.value ?? served ?? UNKNOWN_VALUE)
+    if (isWithdrawn) return { kind: 'remove', key }
+    return entry !== undefined && entry.value !== served ? { kind: 'put', key } : undefined
   }
 
   /**
@@ -130,6 +159,14 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
    */
   pauseAfterRoundMs({ operations }: { readonly operations: number }): number {
     return operations > LARGE_ROUND_OPERATIONS ? PAUSE_AFTER_LARGE_ROUND_MS : 0
+  }
+
+  #isComplete(): boolean {
+    return this.#desired.every(({ snapshot }) => snapshot.isComplete)
+  }
+
+  #entryToServe(key: string): ExternalTableRow | undefined {
+    return this.#inherited.merge(key, this.#desiredEntry(key))
   }
 
   async apply(operations: readonly DnsConfigOperation[]): Promise<readonly NavstarError[]> {
@@ -158,9 +195,9 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
         .map(({ key }) => key)
     const settings = WRITE_ORDER.filter((table) => table !== 'record')
       .flatMap((table) => keysOf('put', table))
-      .flatMap((key) => this.#desiredEntry(key) ?? [])
+      .flatMap((key) => this.#entryToServe(key) ?? [])
     for (const key of keysOf('put', 'record')) {
-      const entry = this.#desiredEntry(key)
+      const entry = this.#entryToServe(key)
       if (entry !== undefined) yield entry
     }
     yield* settings
@@ -220,12 +257,20 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     const matching = new PackedStringMap()
     for await (const { entries = [], revision } of streamControlReplies(this.#directory, 'read')) {
       for (const entry of entries) this.#compare(entry, matching)
+      if (!this.#hasRead && !this.#isComplete()) this.#inherit(entries, matching)
       this.#revision = revision ?? this.#revision
     }
     for (const { snapshot } of this.#desired) {
       for (const key of snapshot.rows.keys()) if (!matching.has(key)) this.#dirtyKeys.add(key)
     }
     matching.clear()
+    this.#hasRead = true
+  }
+
+  #inherit(entries: readonly ExternalTableRow[], matching: PackedStringMap): void {
+    for (const { table, key, value } of entries) {
+      if (!matching.has(`${table} ${key}`)) this.#inherited.add(`${table} ${key}`, value)
+    }
   }
 
   #compare(served: ExternalTableRow, matching: PackedStringMap): void {

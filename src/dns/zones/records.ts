@@ -136,10 +136,6 @@ export function toReverseDnsName(address: Ip): string {
   return `${[...digits].reverse().join('.')}.ip6.arpa`
 }
 
-/**
- * The TTL of all DNS records that navstar serves, except NS. **Source:** dcos-net `dcos_dns.erl`
- */
-export const DNS_TTL_SECONDS = 5
 
 /**
  * The DNS records that one task or node wants to publish under a DNS name. If different services

@@ -6,6 +6,7 @@
  * A zone is marked `filling` until all of its data has been loaded, so that the server does not
  * return NXDOMAIN for a name that merely has not arrived yet.
  */
+import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
 import type { Context } from '../../base/context.ts'
 import type { ExternalTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -20,7 +21,6 @@ import {
   buildAddressRecords,
   buildPtrRecords,
   DCOS_ZONE,
-  DNS_TTL_SECONDS,
   DnsNameConflictResolver,
   type DnsNameOwnershipRequest,
   type DnsResourceRecord,

@@ -5,7 +5,8 @@
  * releases. A failed write does not stop the node, and is retried.
  */
 import { createPrivateKey } from 'node:crypto'
-import { mkdir, readFile, stat } from 'node:fs/promises'
+import { existsSync } from 'node:fs'
+import { mkdir, readFile, rename, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as v from 'valibot'
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
@@ -50,13 +51,14 @@ const NOT_A_DIRECTORY: readonly unknown[] = ['EEXIST', 'ENOTDIR']
  * be written is used from memory, and the write is retried.
  *
  * @param clusterId the cluster of the cached members, or undefined on a standalone node
- * @throws NavstarError `GOSSIP_STATE_UNUSABLE` if the key is invalid or the path is not a directory
+ * @throws NavstarError `GOSSIP_STATE_UNUSABLE` if the key is exposed or the path is not a directory
  */
 export async function openStateDirectory(
   ctx: StateContext,
   path: string,
   clusterId: string | undefined,
 ): Promise<PersistedGossipState> {
+  await setAsideDamagedKey(ctx, path)
   const privateKeyPem = await loadOrCreateIdentityKey(path, ctx.log).catch((error) => {
     if (error instanceof NavstarError) throw error
     if (clusterId !== undefined && NOT_A_DIRECTORY.includes(error.code))
@@ -86,14 +88,36 @@ export async function loadOrCreateIdentityKey(directory: string, log: Log): Prom
   const exposure = checkSecretFileMode(path, (await stat(path)).mode)
   if (exposure !== undefined)
     throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `read ${path}`, cause: exposure })
+  const cause = findKeyDefect(pem)
+  if (cause === undefined) return pem
+  const hint = 'Restart the daemon. It generates a new key and replaces the old node in the cluster.'
+  throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `read ${path}`, cause, hint })
+}
+
+/** Returns the reason why a text is not an Ed25519 private key, or undefined if it is one. */
+function findKeyDefect(pem: string): string | undefined {
   try {
     const { asymmetricKeyType } = createPrivateKey(pem)
-    if (asymmetricKeyType !== 'ed25519') throw new Error(`a key of type ${asymmetricKeyType}`)
-  } catch (cause) {
-    const hint = `Restore ${path}, or remove it: the node then joins as a new one.`
-    throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `read ${path}`, cause, hint })
+    return asymmetricKeyType === 'ed25519' ? undefined : `a key of type ${asymmetricKeyType}`
+  } catch (error) {
+    return errorMessageOf(error)
   }
-  return pem
+}
+
+/**
+ * Reports a lost identity key, and renames a damaged one to `identity.damaged.pem`. The node then
+ * starts with a new key, and evicts its former identity from the cluster.
+ */
+async function setAsideDamagedKey({ state }: StateContext, directory: string): Promise<void> {
+  const path = join(directory, IDENTITY_FILE)
+  const pem = await readOptionalFile(path).catch(() => undefined)
+  if (pem === undefined && !existsSync(join(directory, COUNTERS_FILE))) return
+  const defect = pem === undefined ? 'the file is missing or unreadable' : findKeyDefect(pem)
+  if (defect === undefined) return
+  state.reportLoss(IDENTITY_FILE, `${defect}; this node gets a new identity`)
+  // If the directory is read-only, the rename fails and the caller reports the damaged key.
+  if (pem !== undefined)
+    await rename(path, join(directory, 'identity.damaged.pem')).catch(() => undefined)
 }
 
 async function generateUnsavedIdentity(
@@ -173,11 +197,10 @@ export class GossipCountersFile {
    * Reads `counters.json`. An unreadable file is ignored. The counters are also initialized from
    * the clock, so their values stay unique unless the clock went back.
    */
-  static async open({ state, log }: StateContext, directory: string): Promise<GossipCountersFile> {
+  static async open({ state }: StateContext, directory: string): Promise<GossipCountersFile> {
     const path = join(directory, COUNTERS_FILE)
     const file = await readStateFile(path, countersSchema)
-    if (file.kind === 'invalid')
-      log.warn('ignoring invalid counters file', { path, cause: errorMessageOf(file.error) })
+    if (file.kind === 'invalid') state.reportLoss(COUNTERS_FILE, file.error)
     const reserved = file.kind === 'valid' ? file.value : { incarnation: 0, version: 0 }
     return new GossipCountersFile(path, state, reserved)
   }
@@ -267,10 +290,7 @@ class MemberCache {
     const path = this.#path
     if (path === undefined) return []
     const file = await readStateFile(path, membersSchema)
-    if (file.kind === 'invalid') {
-      const cause = errorMessageOf(file.error)
-      this.#ctx.log.warn('ignoring invalid members file', { path, cause })
-    }
+    if (file.kind === 'invalid') this.#ctx.state.reportLoss(MEMBERS_FILE, file.error)
     if (file.kind !== 'valid') return []
     const { clusterId, members } = file.value
     if (clusterId !== this.#clusterId || members === undefined) return []

@@ -3,7 +3,7 @@
  * and one address claim (a reservation of an IP address) per VIP name and address family.
  *
  * All changes within one turn of the event loop are published together. Address claims are
- * published only once those of the peers are known, and are saved to disk to survive a restart.
+ * published only after the attempt to join the cluster, and are saved to disk to survive a restart.
  */
 import { Wakeup } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -25,7 +25,7 @@ import {
 } from '../../model/record.ts'
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
-import type { VipAllocator } from '../vips/allocator.ts'
+import { decodeVipAddressReservation, type VipAllocator } from '../vips/allocator.ts'
 import { LocalVipAddressReservations, type VipAddressReservationFile } from '../vips/claims.ts'
 import { encodeBackendsAsGossipRecord } from './codec.ts'
 import type { GossipForLoadBalancer } from './registry.ts'
@@ -35,7 +35,7 @@ type PublisherOptions = Pick<L4lbOptions, 'addressCoolDownMs'>
 
 export interface BackendPublisherDependencies {
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
-  readonly gossip: Pick<GossipForLoadBalancer, 'self' | 'records'>
+  readonly gossip: Pick<GossipForLoadBalancer, 'self' | 'records' | 'whenJoinSettled'>
   readonly allocator: VipAllocator
   readonly file: Pick<VipAddressReservationFile, 'read' | 'write'>
 }
@@ -64,6 +64,7 @@ export class BackendPublisher {
   readonly #wakeup = new Wakeup()
   readonly #saveWakeup = new Wakeup()
   readonly #unsubscribers: readonly (() => void)[]
+  #isJoinSettled = false
   #isReady = false
   #isSaved = true
   #problem: NavstarError | undefined
@@ -112,7 +113,12 @@ export class BackendPublisher {
   ): Promise<BackendPublisher> {
     const { claims, problem } = await dependencies.file.read()
     const publisher = new BackendPublisher(ctx, options, dependencies)
-    publisher.#claims.restore(claims)
+    const isLost = problem !== undefined || claims.size === 0
+    publisher.#claims.restore(isLost ? new Map([...findOwnClaims(dependencies.gossip), ...claims]) : claims)
+    void dependencies.gossip.whenJoinSettled?.then(() => {
+      publisher.#isJoinSettled = true
+      publisher.#wakeup.wake()
+    })
     publisher.#onBackendsChanged(dependencies.localBackends.snapshot.rows.keys())
     if (problem !== undefined)
       publisher.#log.warn('failed to restore saved address claims', { error: problem })
@@ -177,7 +183,7 @@ export class BackendPublisher {
   #flush(): void {
     const { clock } = this.#ctx
     const isOwnComplete = this.#localBackends.snapshot.isComplete
-    const isReady = this.#gossip.records.snapshot.isComplete
+    const isReady = this.#gossip.records.snapshot.isComplete || this.#isJoinSettled
     const isFirst = isReady && !this.#isReady
     this.#isReady = isReady
     if (isFirst) this.#claims.deferToPeers()
@@ -196,6 +202,15 @@ export class BackendPublisher {
     if (await this.#ctx.state.write('address-claims.json', write)) this.#problem = undefined
     else this.#isSaved = false
   }
+}
+
+/** Returns this node's address claims from its gossip records, which replace a lost claims file. */
+function findOwnClaims({ self, records }: BackendPublisherDependencies['gossip']) {
+  return [...records.snapshot.rows.values()].flatMap((record) => {
+    if (record.node !== self || record.kind !== RECORD_KINDS.addressClaim) return []
+    const { claim } = decodeVipAddressReservation(record)
+    return claim === undefined ? [] : [[record.key, claim] as const]
+  })
 }
 
 interface LocalSet {

@@ -44,6 +44,8 @@ export interface GossipForLoadBalancer {
   readonly members: Table<NodeId, Member>
   /** True while all peers appear suspect or dead, which suggests that this node is partitioned. */
   isIsolated(): boolean
+  /** Resolves once the first attempt to join the cluster has ended, even without success. */
+  readonly whenJoinSettled?: Promise<void>
 }
 
 export interface BackendRegistryDependencies {

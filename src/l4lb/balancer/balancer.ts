@@ -30,6 +30,7 @@ import { HealthMonitor, isBackendHostReachable } from '../health/monitor.ts'
 import type { EjectedBackendState } from '../health/outlier-detector.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
+import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import {
   type BackendRecordChanges,
@@ -37,6 +38,7 @@ import {
   type ServiceRecalculationOptions,
   toBackendRecordChanges,
 } from './desired-state.ts'
+import type { InheritedServices } from './inherited-services.ts'
 import { DataplaneServiceSynchronizer } from './sync.ts'
 import { type BackendStatus, BackendWeightCalculator, describeBackends } from './weights.ts'
 
@@ -59,6 +61,14 @@ export interface BalancerDependencies {
   /** Called when a backend on a peer fails health checks, because the whole peer may be down. */
   readonly onRemoteFailure?: (node: NodeId) => void
   readonly failureReports?: Pick<BackendFailureGossip, 'reportedByPeers' | 'publish' | 'onChange'>
+  readonly quarantine?: VipAddressQuarantine
+  readonly startup?: {
+    /** The services that an earlier daemon left in the kernel. */
+    readonly inherited: InheritedServices
+    /** Resolves once the first attempt to join the cluster has ended. */
+    readonly whenJoinSettled: Promise<void> | undefined
+    readonly areLocalTasksKnown: () => boolean
+  }
 }
 
 /** A service as it should be in the kernel, and whether programming it succeeded. */
@@ -118,6 +128,8 @@ export class Balancer {
   readonly #timer = new Wakeup()
   readonly #weights = new BackendWeightCalculator()
   readonly #health: HealthMonitor
+  readonly #startup: BalancerDependencies['startup']
+  #isJoinSettled = false
   #nodeIp: Ip | undefined
 
   constructor(ctx: BalancerContext, options: BalancerOptions, dependencies: BalancerDependencies) {
@@ -131,13 +143,17 @@ export class Balancer {
     this.#records = records
     this.#readNodeIp = dependencies.nodeIp
     this.dataplane = dataplane
-    this.#desired = new DesiredServiceCalculator(allocator, policy, options.addressDrainMs)
+    this.#desired = new DesiredServiceCalculator(allocator, policy, options.addressDrainMs, dependencies.quarantine)
+    this.#startup = dependencies.startup
     this.#sync = new DataplaneServiceSynchronizer(
       { clock, log },
       {
         dataplane,
         services,
-        onServed: (keys) => this.#namePublisher.publish(keys, services.snapshot),
+        onServed: (keys, isAllApplied) => {
+          const isComplete = isAllApplied || this.names.snapshot.isComplete
+          this.#namePublisher.publish(keys, { rows: services.snapshot.rows, isComplete })
+        },
         checkNodeIp: () => this.#checkNodeIp(),
       },
     )
@@ -194,7 +210,20 @@ export class Balancer {
     return this.#health.detector
   }
 
+  /**
+   * True once this node serves all services that it can know. That includes a node whose peers are
+   * all down, and which therefore serves its local tasks and the state from before its restart.
+   */
+  get hasStarted(): boolean {
+    const areLocalTasksKnown = this.#startup?.areLocalTasksKnown() === true
+    return this.services.snapshot.isComplete || (this.#isJoinSettled && areLocalTasksKnown)
+  }
+
   async run(signal: AbortSignal): Promise<void> {
+    void this.#startup?.whenJoinSettled?.then(() => {
+      this.#isJoinSettled = true
+      this.#timer.wake()
+    })
     await Promise.all([
       this.#reconciler.run(signal),
       this.#health.run(signal),
@@ -256,8 +285,14 @@ export class Balancer {
     if (nodeIp !== this.#nodeIp) this.#reconciler.refresh()
     this.#nodeIp = nodeIp
     const nowMs = this.#clock.nowMs()
-    const desired = this.#desired.update(changes, { ...inputs, nodeIp, zone: this.#zone, nowMs })
-    this.services.update(this.#weights.update(desired, nowMs), isComplete)
+    const moment = { nodeIp, zone: this.#zone, nowMs, isComplete }
+    const desired = this.#desired.update(changes, { ...inputs, ...moment })
+    const merged = this.#startup?.inherited.merge(desired, {
+      isSettled: this.#isJoinSettled,
+      isComplete,
+      nodeIp: this.#startup.areLocalTasksKnown() ? nodeIp : undefined,
+    })
+    this.services.update(this.#weights.update(merged ?? desired, nowMs), isComplete)
     if (isComplete) this.#weights.finishInitialSync()
   }
 
@@ -363,7 +398,8 @@ export class VipDnsNamePublisher {
   ): void {
     const names = new Map<string, VipDnsName | undefined>()
     for (const key of keys) {
-      const [before, after] = [this.#services.get(key), rows.get(key)]
+      const [before, row] = [this.#services.get(key), rows.get(key)]
+      const after = row?.isQuarantined ? undefined : row
       if (after === undefined) this.#services.delete(key)
       else this.#services.set(key, after)
       if (before?.name === after?.name && before?.isPrevious === after?.isPrevious) continue

@@ -27,6 +27,7 @@ import {
   type VipOptions,
 } from '../../model/vip.ts'
 import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
+import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import { PreviousVipAddresses } from '../vips/previous-addresses.ts'
 
@@ -74,6 +75,8 @@ export type ChangedServicesByKey = ReadonlyMap<ServiceKey, Service | undefined>
 export interface ServiceRecalculationOptions extends NodeAddressAndZone {
   /** The current time on the monotonic clock. */
   readonly nowMs?: number
+  /** True once the backends of all nodes are known. */
+  readonly isComplete?: boolean
   /** The names of the VIPs whose allocated address has changed since the last update. */
   readonly moved?: Iterable<string>
   /**
@@ -88,6 +91,9 @@ export class DesiredServiceCalculator {
   readonly #allocator: VipAllocator
   readonly #policy: Pick<FixedVipAddressPolicy, 'refusalOf'>
   readonly #previous: PreviousVipAddresses
+  readonly #quarantine: VipAddressQuarantine | undefined
+  /** The named VIPs that are not served at an address because another name still owns it. */
+  readonly #waiting = new Set<GroupKey>()
   readonly #groups = new Map<GroupKey, Group>()
   /**
    * For each address, port and protocol, the VIPs that want to use it, in order of priority. Only
@@ -99,12 +105,15 @@ export class DesiredServiceCalculator {
 
   /**
    * @param drainMs how long a named VIP is still served at its old address after an address change
+   * @param quarantine delays the reuse of an address by another VIP; without it, there is no delay
    */
   constructor(
     addresses: VipAllocator,
     rules: Pick<FixedVipAddressPolicy, 'refusalOf'>,
     drainMs: number = 0,
+    quarantine?: VipAddressQuarantine,
   ) {
+    this.#quarantine = quarantine
     this.#allocator = addresses
     this.#policy = rules
     this.#previous = new PreviousVipAddresses(drainMs)
@@ -127,16 +136,16 @@ export class DesiredServiceCalculator {
 
   /**
    * When a named VIP's address changes, its old address is still served for a while. This is the
-   * earliest time at which such a period ends, or Infinity if there is none.
+   * earliest time at which such a period or an address's quarantine ends, or Infinity if there is none.
    */
   get nextDueMs(): number {
-    return this.#previous.nextDueMs
+    return Math.min(this.#previous.nextDueMs, this.#quarantine?.nextDueMs ?? Number.POSITIVE_INFINITY)
   }
 
   /** Applies changes of backend records, and returns the services that changed as a result. */
   update(
     changes: BackendRecordChanges,
-    { nodeIp, zone, nowMs = 0, moved = [], isPolicyChanged }: ServiceRecalculationOptions,
+    { nodeIp, zone, nowMs = 0, moved = [], isPolicyChanged, isComplete = true }: ServiceRecalculationOptions,
   ): ChangedServicesByKey {
     const touched = new Set(nodeIp === this.#location.nodeIp ? [] : this.#groups.keys())
     this.#location = { nodeIp, zone }
@@ -156,13 +165,46 @@ export class DesiredServiceCalculator {
     this.#updateAllocation(touched)
     this.#trackPreviousAddresses(touched, nowMs)
     const before = new Map<ServiceKey, Service | undefined>()
-    for (const key of touched) this.#rebuild(key, before)
+    for (const key of [...this.#endQuarantines(nowMs), ...touched]) this.#rebuild(key, before)
+    if (isComplete) this.#quarantine?.startPeriods(nowMs)
     const services = new Map<ServiceKey, Service | undefined>()
     for (const [key, previous] of before) {
       const service = this.#candidates.get(key)?.[0]?.service
       if (!isDeepStrictEqual(previous, service)) services.set(key, service)
     }
     return services
+  }
+
+  /** Ends the expired quarantines of addresses, and returns the VIPs that may be waiting for them. */
+  #endQuarantines(nowMs: number): readonly GroupKey[] {
+    const free = this.#quarantine?.expire(nowMs) ?? []
+    return free.length === 0 ? [] : [...this.#waiting, ...free.map((each) => `address:${each}`)]
+  }
+
+  /**
+   * Empties a VIP's services at addresses that another name still owns, and updates the addresses
+   * that the VIP owns itself.
+   *
+   * @returns the addresses that the VIP has just released
+   */
+  #applyQuarantine(key: GroupKey, group: Group, services: Map<ServiceKey, Service>): readonly Ip[] {
+    const quarantine = this.#quarantine
+    if (quarantine === undefined) return []
+    const [name] = extractNames([key])
+    this.#waiting.delete(key)
+    for (const [serviceKey, service] of services) {
+      if (quarantine.allows(service.address, name)) continue
+      services.set(serviceKey, { ...service, backends: [], isQuarantined: true })
+      if (name !== undefined) this.#waiting.add(key)
+    }
+    if (name === undefined) return []
+    const addressesOf = (all: ReadonlyMap<ServiceKey, Service>) =>
+      [...all.values()].filter((each) => !each.isQuarantined).map(({ address }) => address)
+    const served = addressesOf(services)
+    const released = addressesOf(group.services).filter((address) => !served.includes(address))
+    for (const address of served) quarantine.acquire(address, name)
+    for (const address of released) quarantine.release(address)
+    return released
   }
 
   #put(key: GroupKey, changes: BackendRecordChanges): void {
@@ -211,7 +253,7 @@ export class DesiredServiceCalculator {
   #servedAt(name: string): readonly Ip[] {
     const { records, services = NONE } = this.#groups.get(`named:${name}`) ?? {}
     if (!records?.length) return []
-    const present = [...services.values()].filter(({ isPrevious }) => !isPrevious)
+    const present = [...services.values()].filter((each) => !each.isPrevious && !each.isQuarantined)
     return present.map(({ address }) => address)
   }
 
@@ -228,6 +270,7 @@ export class DesiredServiceCalculator {
       ? this.#applyPolicy(address, records)
       : resolveNameCollisions(key, records)
     const services = this.#buildServices(key, accepted)
+    const released = this.#applyQuarantine(key, group, services)
     for (const each of new Set([...group.services.keys(), ...services.keys()])) {
       const candidates = this.#candidates.get(each) ?? []
       if (!before.has(each)) before.set(each, candidates[0]?.service)
@@ -240,6 +283,8 @@ export class DesiredServiceCalculator {
     group.services = services
     group.problems = [...problems, ...findOptionConflicts(accepted)]
     if (records.length === 0) this.#groups.delete(key)
+    // A literal VIP at a released address must not take over that address's clients either.
+    for (const each of released) this.#rebuild(`address:${each}`, before)
   }
 
   /**
@@ -267,7 +312,7 @@ export class DesiredServiceCalculator {
   #buildServices(
     key: GroupKey,
     accepted: readonly BackendRecord[],
-  ): ReadonlyMap<ServiceKey, Service> {
+  ): Map<ServiceKey, Service> {
     const addressOf: VipAddressLookup = (name, family) => this.#allocator.addressOf(name, family)
     const services = buildServicesFromBackendRecords(accepted, addressOf, this.#location)
     for (const address of extractNames([key]).flatMap((name) => this.#previous.of(name))) {

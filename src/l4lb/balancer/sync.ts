@@ -31,8 +31,9 @@ export interface ServiceSynchronizerDependencies {
   /**
    * Called with the keys of services that are now programmed correctly in the kernel. It is not
    * called while BPF programs, nftables chains or routes that the services need are missing.
+   * `isAllApplied` is true if the complete set of desired services has been applied to the kernel.
    */
-  readonly onServed?: (keys: Iterable<ServiceKey>) => void
+  readonly onServed?: (keys: Iterable<ServiceKey>, isAllApplied: boolean) => void
 }
 
 /** Plans and applies the operations that make one dataplane match the desired services. */
@@ -184,6 +185,6 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
   }
 
   #report(keys: readonly ServiceKey[]): void {
-    if (this.#defects.length === 0) this.#onServed?.(keys)
+    if (this.#defects.length === 0) this.#onServed?.(keys, this.#wasComplete && this.#pending.size === 0)
   }
 }

@@ -132,7 +132,7 @@ export interface Dataplane {
   observe(): Promise<readonly string[]>
   /**
    * Returns a service's backends as `observe` found them in the kernel, before this process has
-   * written the service. Weights are relative, and backends with weight 0 may be omitted.
+   * written the service. The weight of an active backend is 1, and draining ones may be omitted.
    */
   observedBackends?(key: ServiceKey): readonly Backend[]
   /** Applies operations and returns an outcome for each. A failure does not stop the rest. */

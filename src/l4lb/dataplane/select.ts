@@ -49,6 +49,8 @@ const overrideSchema = v.object({ plane: v.picklist(DATAPLANE_PREFERENCE_ORDER) 
 export class DataplaneChoiceFile {
   readonly #directory: string
   readonly #path: string
+  /** The error with which the last `read` found the file damaged, if it did. */
+  damage: unknown
 
   /** @param directory the directory of `plane.json`, which the first write creates if necessary */
   constructor(directory: string) {
@@ -59,6 +61,7 @@ export class DataplaneChoiceFile {
   /** Returns the saved dataplane, or undefined if its file is missing, unreadable or invalid. */
   async read(): Promise<DataplaneKind | undefined> {
     const file = await readStateFile(this.#path, overrideSchema)
+    this.damage = file.kind === 'invalid' ? file.error : undefined
     // A damaged file is ignored. That causes no outage; the operator only has to switch dataplanes
     // again.
     return file.kind === 'valid' ? file.value.plane : undefined

@@ -36,6 +36,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     clusterId: 'blue',
     note: undefined,
     isCloneCheckPending: false,
+    whenJoinSettled: Promise.resolve(),
     members: new Table(),
     records,
     secrets: new Table(),

@@ -26,7 +26,7 @@ export class Owner {
     const { replicas, localRecords, joining, broadcaster } = this.harness.modules
     this.replicas = replicas
     this.localRecords = localRecords
-    overrideGetter(joining, 'isComplete', () => true)
+    overrideGetter(joining, 'mayPublish', () => true)
     broadcaster.broadcast = (delta) => this.deltas.push(delta)
   }
 

@@ -46,13 +46,16 @@ describe('the identity', () => {
     expect(one.privateKeyPem).toBe(other.privateKeyPem)
   })
 
-  test.each([['nonsense'], ['']])(
-    'that is %j causes an error and is not overwritten',
+  test.each([['nonsense'], [''], ['\0\0\0\0'], ['-----BEGIN PRIVATE KEY-----\nMC4C']])(
+    'that is %j is set aside, reported and replaced',
     async (content) => {
       await open()
       await writeFile(join(path, 'identity.pem'), content)
-      await expect(open()).rejects.toMatchObject({ code: 'GOSSIP_STATE_UNUSABLE' })
-      expect(await readFile(join(path, 'identity.pem'), 'utf8')).toBe(content)
+      const { privateKeyPem } = await open()
+      expect(state.losses()).toMatchObject([{ code: 'STATE_FILE_LOST' }])
+      expect(await readFile(join(path, 'identity.damaged.pem'), 'utf8')).toBe(content)
+      expect((await open()).privateKeyPem).toBe(privateKeyPem)
+      expect(state.losses()).toEqual([])
     },
   )
 
@@ -147,7 +150,7 @@ describe('incarnations and versions', () => {
     await writeFile(join(path, 'counters.json'), content)
     const { counters } = await open()
     expect(counters.first(NOW).incarnation).toBe(1_800_000_000)
-    expect(lines.join('')).toContain('ignoring invalid counters file')
+    expect(lines.join('')).toContain('STATE_FILE_LOST')
   })
 })
 

@@ -135,6 +135,7 @@ const GOLDEN: readonly (readonly [Message, string])[] = [
   [{ kind: 'join', aliveMessage: ANNOUNCEMENT }, `0f 0000008f ${ANNOUNCEMENT_HEX}`],
   [{ kind: 'welcome', aliveMessages: [ANNOUNCEMENT] }, `10 00000090 01 ${ANNOUNCEMENT_HEX}`],
   [{ kind: 'sync-end' }, '11 00000000'],
+  [{ kind: 'sync-end', isPartial: true }, '11 00000001 01'],
   [{ kind: 'hint' }, '12 00000000'],
   [
     {

@@ -71,7 +71,8 @@ test.for(MESSAGE_KINDS)('trailing bytes of a %s are skipped', (kind) => {
       (message, more) => {
         const whole = encodeMessages([message])
         // A version that appends fields must also write the optional last flag.
-        const flag = 'digest' in message && !message.isIdle ? [0] : []
+        const lacksFlag = 'digest' in message ? !message.isIdle : message.kind === 'sync-end'
+        const flag = lacksFlag ? [0] : []
         const body = Buffer.concat([whole.subarray(5), Uint8Array.from(flag), more])
         const packet = Buffer.concat([packetOf(whole[0] ?? 0, body), encodeMessages([ping])])
         expect(decodeMessages(packet)).toEqual({ messages: [message, ping], unreadable: 0 })

@@ -169,16 +169,12 @@ describe('the service sync', () => {
     expect(served).toContain(B_KEY)
   })
 
-  test('terminates no connections of a programmed service until the desired set is complete', async () => {
+  test('removes a withdrawn service even while the desired set is incomplete', async () => {
     const options = { drain: 'reset' } as const
     services.replace(servicesOf({ ...A, options }, B))
     await target.observe()
     await round()
     services.update([[A_KEY, undefined]], false)
-    await round()
-    await clock.advance(1_000)
-    expect(ended).toEqual([])
-    services.replace(servicesOf(B))
     expect(await round()).toEqual([`remove ${A_KEY}`])
     await clock.advance(1_000)
     expect(new Set(ended)).toEqual(new Set([A_KEY]))

@@ -140,9 +140,9 @@ export class JoinProtocol {
 
   /** Repeats the exchange (anti-entropy) with random peers until the join is complete. */
   #keepSyncing(firstPeer?: NodeId): void {
-    if (this.#isSyncing || this.#isComplete) return
-    this.#isSyncing = true
     const { timers, membership, self } = this.#ctx
+    if (this.#isSyncing || this.#isComplete || membership.size <= 1) return
+    this.#isSyncing = true
     timers.after(this.#ctx.jitter(SYNC_RETRY_MS), () => {
       this.#isSyncing = false
       if (this.#isComplete) return
@@ -165,6 +165,7 @@ export class JoinProtocol {
    * this node must also have records of every member.
    */
   check(): void {
+    if (this.#isSettled) this.#keepSyncing()
     if (this.#isComplete || this.#exchange === undefined || this.#missing.size > 0) return
     const { isPartial, abandonedCount } = this.#exchange
     this.#exchange = undefined
@@ -238,7 +239,6 @@ export class JoinProtocol {
   #timeOut(): void {
     this.#hasTimedOut = true
     this.#settle()
-    this.#keepSyncing()
   }
 
   #complete(): void {

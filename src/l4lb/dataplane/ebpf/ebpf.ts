@@ -11,7 +11,7 @@ import { NavstarError } from '../../../base/errors.ts'
 import { type Log, silentLog } from '../../../base/log.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
 import type { Cidr } from '../../../model/cidr.ts'
-import { type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
+import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import {
   type BackendStatisticsByService,
   type Dataplane,
@@ -27,7 +27,7 @@ import { fromBinaryStrings, packUint32s } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import type { EbpfConnectionKernelApi, SocketTrackingBpfMaps } from './connections.ts'
 import { EbpfConnectionTerminator } from './connections.ts'
-import {
+import { decodeBackendsFromBpfMapEntries,
   buildBpfMapEntries,
   deleteBpfMapEntries,
   findOrphanedMapKeys,
@@ -163,6 +163,10 @@ export class EbpfDataplane implements Dataplane {
       outcomes.push({ operation, ...(errno && { error: mapFailure('sweep', errno) }) })
     }
     return outcomes
+  }
+
+  observedBackends(key: ServiceKey): readonly Backend[] {
+    return decodeBackendsFromBpfMapEntries(this.programmed.observedRows(key))
   }
 
   connectedBackends(

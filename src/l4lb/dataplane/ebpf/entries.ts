@@ -29,6 +29,7 @@ import {
 } from '../slots.ts'
 import {
   BPF_STRUCT_SIZES,
+  decodeEndpoint,
   decodeVipKey,
   encodeEndpoints,
   encodeVipBpfMapValue,
@@ -91,6 +92,16 @@ export function buildBpfMapEntries(
     entries.push({ table: 'members', key: vip + endpoint, value: uint32ToBinaryString(weight) })
   }
   return entries
+}
+
+/** Returns the backends in one service's map entries, with weight 1 or 0. */
+export function decodeBackendsFromBpfMapEntries(entries: Iterable<ExternalTableRow>): Backend[] {
+  return [...entries]
+    .filter(({ table }) => table === 'members')
+    .map(({ key, value }) => ({
+      ...decodeEndpoint(fromBinaryStrings([key]), BPF_STRUCT_SIZES.vipKey),
+      weight: value === uint32ToBinaryString(0) ? 0 : 1,
+    }))
 }
 
 /**

@@ -23,7 +23,7 @@ import type {
 } from '../../../kernel/ipvs.ts'
 import type { OperationResult } from '../../../kernel/operation.ts'
 import type { Port } from '../../../model/port.ts'
-import { parseServiceKey, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
+import { type Backend, parseServiceKey, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import {
   buildDestinationPendingDeletion,
   buildServicePendingDeletion,
@@ -205,6 +205,18 @@ function toEntries({
       value: `${each.forwarding} ${each.weight} ${each.upperThreshold} ${each.lowerThreshold}`,
     })),
   ]
+}
+
+/** Returns the active backends in one service's comparable rows, each with weight 1. */
+export function decodeBackendsFromIpvsRows(
+  key: ServiceKey,
+  rows: Iterable<ExternalTableRow>,
+): Backend[] {
+  return [...rows]
+    .filter(({ table, value }) => table === DESTINATION && value.split(' ')[1] !== '0')
+    .map((row) => parseDestinationFromKey(row.key))
+    .filter((endpoint) => !isTcpResetDestination({ key: parseServiceKey(key) }, endpoint))
+    .map(({ address, port }) => ({ address, port: port as Port, weight: 1 }))
 }
 
 /** True if a deletion failed because the object is gone. ESRCH means that its service is gone. */

@@ -14,7 +14,7 @@ import type { IpvsApi, IpvsOperation } from '../../../kernel/ipvs.ts'
 import { toKernelError } from '../../../kernel/operation.ts'
 import { cidrContains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
-import {
+import { type Backend,
   parseServiceKey,
   type Service,
   type ServiceKey,
@@ -45,7 +45,7 @@ import {
   planDestinationDeletion,
   planStaleDestinationDeletions,
 } from './connections.ts'
-import {
+import { decodeBackendsFromIpvsRows,
   IpvsServiceCache,
   type IpvsServiceChangePlan,
   ipvsDumpToComparableRows,
@@ -125,6 +125,10 @@ export class IpvsDataplane implements Dataplane {
 
   observe(): Promise<readonly string[]> {
     return this.#dumps.run(() => this.#serial.run(() => this.#observe()))
+  }
+
+  observedBackends(key: ServiceKey): readonly Backend[] {
+    return decodeBackendsFromIpvsRows(key, this.programmed.observedRows(key))
   }
 
   async #observe(): Promise<readonly string[]> {

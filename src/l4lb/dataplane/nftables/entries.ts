@@ -96,6 +96,16 @@ export function buildNftSetEntries(service: Service): readonly ExternalTableRow[
   return entries
 }
 
+/** Returns the active backends in one service's set elements, each with weight 1. */
+export function decodeBackendsFromNftSetEntries(entries: Iterable<ExternalTableRow>): Backend[] {
+  const slots = [...entries].filter(({ table }) => table.startsWith('slots'))
+  const family = slots[0]?.table === 'slots4' ? 4 : 6
+  return [...new Set(slots.map(({ value }) => value))].map((endpoint) => ({
+    ...decodeEndpoint(fromBinaryStrings([endpoint]), 0, family),
+    weight: 1,
+  }))
+}
+
 /**
  * Dumps the elements of the given nftables sets, and attributes each element to its service.
  *

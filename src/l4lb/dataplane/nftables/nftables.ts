@@ -15,7 +15,7 @@ import { type KernelEvent, type OperationResult, toKernelError } from '../../../
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import { type Cidr, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
-import type { Service, ServiceKey } from '../../../model/vip.ts'
+import type { Backend, Service, ServiceKey } from '../../../model/vip.ts'
 import {
   buildBackendConntrackFilter,
   countConntrackEntriesPerBackend,
@@ -32,7 +32,7 @@ import {
   type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
-import {
+import { decodeBackendsFromNftSetEntries,
   buildNftSetEntries,
   diffToNftSetOperations,
   mergeOperationsBySet,
@@ -142,6 +142,10 @@ export class NftablesDataplane implements Dataplane {
     if (this.#areElementsStale) await this.#readElements()
     this.#haveChainsChanged = false
     return [...this.#inspection.defects, ...this.#routePlan.defects]
+  }
+
+  observedBackends(key: ServiceKey): readonly Backend[] {
+    return decodeBackendsFromNftSetEntries(this.programmed.observedRows(key))
   }
 
   async #readElements(): Promise<void> {

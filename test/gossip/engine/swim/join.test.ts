@@ -26,7 +26,8 @@ class Newcomer {
   }
 
   start(seeds: readonly Endpoint[], members: readonly AliveMessage[] = []): this {
-    this.harness.call(() => this.joining.start(seeds, members))
+    for (const member of members) this.harness.ctx.membership.announce(member)
+    this.harness.call(() => this.joining.start(seeds, false))
     return this
   }
 
@@ -83,12 +84,38 @@ describe('joining', () => {
     expect(newcomer.joining.isComplete).toBe(true)
   })
 
-  test('completes after a timeout if the sync never ends', () => {
+  test('publishes after a timeout if the sync never ends, but does not complete', () => {
     const newcomer = new Newcomer().start(SEEDS)
     newcomer.welcome('a')
     newcomer.harness.pass(9000)
+    expect(newcomer.joining.mayPublish).toBe(false)
+    newcomer.harness.pass(100_000)
+    expect(newcomer.joining.mayPublish).toBe(true)
     expect(newcomer.completions).toBe(0)
+  })
+
+  test('does not complete if a request for records was given up', () => {
+    const newcomer = new Newcomer().start(SEEDS)
+    newcomer.isBehind = true
+    newcomer.welcome('a')
+    newcomer.harness.call(() => newcomer.joining.onSynced())
+    newcomer.harness.modules.missing.abandonedCount++
+    newcomer.isBehind = false
+    newcomer.harness.call(() => newcomer.joining.check())
     newcomer.harness.pass(2000)
+    expect(newcomer.completions).toBe(0)
+    expect(newcomer.synced).toHaveLength(2)
+  })
+
+  test('completes with a peer that is still joining only if all members have records', () => {
+    const newcomer = new Newcomer().start(SEEDS)
+    const { membership } = newcomer.harness.ctx
+    newcomer.welcome('a', 'b')
+    membership.setStoredVersion(nodeOf('a'), 1)
+    newcomer.harness.call(() => newcomer.joining.onSynced(true))
+    expect(newcomer.completions).toBe(0)
+    membership.setStoredVersion(nodeOf('b'), 1)
+    newcomer.harness.call(() => newcomer.joining.onSynced(true))
     expect(newcomer.completions).toBe(1)
   })
 
@@ -105,15 +132,18 @@ describe('joining', () => {
   test('proceeds alone after a timeout and keeps retrying', () => {
     const newcomer = new Newcomer().start(SEEDS)
     newcomer.harness.pass(2999)
-    expect(newcomer.completions).toBe(0)
+    expect(newcomer.joining.mayPublish).toBe(false)
     newcomer.harness.pass(1)
-    expect(newcomer.completions).toBe(1)
+    expect(newcomer.joining.mayPublish).toBe(true)
+    expect(newcomer.completions).toBe(0)
     newcomer.asked()
     newcomer.harness.pass(20_000)
     const count = newcomer.asked().length
     expect(count).toBeGreaterThan(10)
     expect(count).toBeLessThan(30)
     newcomer.welcome('a')
+    newcomer.harness.call(() => newcomer.joining.onSynced())
+    expect(newcomer.completions).toBe(1)
     newcomer.harness.pass(5000)
     newcomer.asked()
     newcomer.harness.pass(20_000)
