@@ -66,7 +66,10 @@ export async function startDaemon(
   const { tasks, mesos, masters, nodeIp } = discovery
   daemonMetrics(ctx.registry, { discovery, clock: ctx.clock })
   const noPeerState = Promise.withResolvers<void>()
-  const gossip = await startGossip(ctx, config.gossip, { nodeIp, whenHostHasNoPeerState: noPeerState.promise })
+  const gossip = await startGossip(ctx, config.gossip, {
+    nodeIp,
+    whenHostHasNoPeerState: noPeerState.promise,
+  })
   forwardMesosAgentEvents(ctx, discovery, gossip)
 
   // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
@@ -86,7 +89,13 @@ export async function startDaemon(
 
   await startHostFirewall(ctx, config, { l4lb, networks })
   const { clusterId } = config.gossip
-  const dns = await startDns(ctx, config.dns, { gossip, ownRecords, vips: l4lb.names, clusterId, whenJoinSettled: gossip.whenJoinSettled })
+  const dns = await startDns(ctx, config.dns, {
+    gossip,
+    ownRecords,
+    vips: l4lb.names,
+    clusterId,
+    whenJoinSettled: gossip.whenJoinSettled,
+  })
   watchForPeerState(ctx, { gossip, l4lb, dns }, noPeerState.resolve)
 
   const started = { discovery, gossip, networking, reserved, l4lb, dns }

@@ -71,7 +71,10 @@ export async function startDns(
     vips,
     clusterId,
     whenJoinSettled,
-  }: DnsZoneSources & { readonly clusterId: string | undefined; readonly whenJoinSettled?: Promise<void> },
+  }: DnsZoneSources & {
+    readonly clusterId: string | undefined
+    readonly whenJoinSettled?: Promise<void>
+  },
 ): Promise<DnsComponent> {
   await maintainResolverAddresses(ctx, { listen: options.listen })
   const zones = maintainDnsZones(
@@ -79,7 +82,10 @@ export async function startDns(
     { cnames: options.cnames, clusterId },
     { gossip, ownRecords, vips },
   )
-  const server = await superviseDnsServer(ctx, options, { zoneEntries: zones.entries, whenJoinSettled })
+  const server = await superviseDnsServer(ctx, options, {
+    zoneEntries: zones.entries,
+    whenJoinSettled,
+  })
   // Use `Object.assign` instead of spread syntax, which would freeze `server.status` (a getter) at
   // its current value.
   return Object.assign(server, { zones })

@@ -31,7 +31,9 @@ export function readSentPacketCounts(): ReadonlyMap<string, number> {
 export function hasPermanentNeighbours(linkName: RegExp): boolean {
   // The columns are the address, hardware type, flags, hardware address, mask and device. The flags
   // 0x6 are ATF_COM and ATF_PERM.
-  const rows = readFileSync('/proc/net/arp', 'utf8').split('\n').map((line) => line.split(/ +/))
+  const rows = readFileSync('/proc/net/arp', 'utf8')
+    .split('\n')
+    .map((line) => line.split(/ +/))
   return rows.some(([, , flags, , , link = '']) => flags === '0x6' && linkName.test(link))
 }
 

@@ -167,7 +167,9 @@ export async function startL4lb(
 
   const dataplane = new SwitchableDataplane(opened, clock)
   const failureReports = scope.own(new BackendFailureGossip(gossip))
-  const inherited = new InheritedServices(inKernel.splice(0), [...localBackends.snapshot.rows.values()])
+  const inherited = new InheritedServices(inKernel.splice(0), [
+    ...localBackends.snapshot.rows.values(),
+  ])
   const balancer = startBalancer(ctx, options, {
     dataplane,
     records: registry.records,

@@ -73,8 +73,7 @@ export function findBackendsByEndpoint(
 export async function loadDrainedBackendStore(ctx: DrainsContext): Promise<DrainedBackendStore> {
   const path = join(ctx.stateDirectory, FILE)
   const file = await readStateFile(path, fileSchema)
-  if (file.kind === 'invalid')
-    ctx.state.reportLoss(FILE, file.error)
+  if (file.kind === 'invalid') ctx.state.reportLoss(FILE, file.error)
   return new DrainedBackendStore(ctx, file.kind === 'valid' ? file.value : new Map())
 }
 

@@ -82,7 +82,11 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     refusedConfig: refusedConfig?.(),
     agentIp: mesos.agentIp(),
     dns: await describeDnsStatus(dns),
-    state: { directory: config.gossip.stateDirectory, problems: state.problems(), ...(losses.length > 0 && { losses }) },
+    state: {
+      directory: config.gossip.stateDirectory,
+      problems: state.problems(),
+      ...(losses.length > 0 && { losses }),
+    },
   }
 }
 

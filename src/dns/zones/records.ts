@@ -136,7 +136,6 @@ export function toReverseDnsName(address: Ip): string {
   return `${[...digits].reverse().join('.')}.ip6.arpa`
 }
 
-
 /**
  * The DNS records that one task or node wants to publish under a DNS name. If different services
  * want the same name, only one service's records are served.

@@ -5,11 +5,12 @@
  * A cluster with 100,000 tasks has more than 400,000 RRsets, so they are stored as text in a
  * {@link PackedStringMap}. Objects exist only for the RRsets that are being modified or read.
  */
-import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
+
 import type { ExternalTableRow } from '../../base/entry-cache.ts'
 import { PackedStringMap } from '../../base/packed-map.ts'
+import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
 import type { DnsConfigTable } from '../server/sync.ts'
-import { type DnsResourceRecord } from './records.ts'
+import type { DnsResourceRecord } from './records.ts'
 
 /**
  * Counts how many tasks or nodes contribute each record of an RRset, keyed by the record's RDATA in

@@ -6,12 +6,12 @@
  * A zone is marked `filling` until all of its data has been loaded, so that the server does not
  * return NXDOMAIN for a name that merely has not arrived yet.
  */
-import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
+
 import type { Context } from '../../base/context.ts'
 import type { ExternalTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
-import { toDnsLabel, type VipDnsName } from '../../model/dns-name.ts'
+import { DNS_TTL_SECONDS, toDnsLabel, type VipDnsName } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Cname } from '../config.ts'

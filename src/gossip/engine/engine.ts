@@ -182,7 +182,11 @@ export class GossipEngine {
     }
   }
 
-  #start({ seeds, members, mayHaveUnknownPeers = false }: Extract<GossipEngineInput, { kind: 'start' }>): void {
+  #start({
+    seeds,
+    members,
+    mayHaveUnknownPeers = false,
+  }: Extract<GossipEngineInput, { kind: 'start' }>): void {
     this.#modules.localMember.start()
     for (const member of members) this.#modules.updates.onAlive(this.#ctx.self, member)
     this.#modules.schedule.start()
@@ -390,7 +394,11 @@ export function createGossipProtocolModules(
     forget,
     isUnconfirmed: (node) => joining.isUnconfirmed(node),
   })
-  const antiEntropy: AntiEntropyProtocol = new AntiEntropyProtocol(ctx, { evictions, missing, isComplete: () => joining.isComplete })
+  const antiEntropy: AntiEntropyProtocol = new AntiEntropyProtocol(ctx, {
+    evictions,
+    missing,
+    isComplete: () => joining.isComplete,
+  })
   const updates = new MembershipUpdateHandler(ctx, {
     verifier,
     broadcaster,

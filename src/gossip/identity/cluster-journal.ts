@@ -80,7 +80,9 @@ export class ClusterJournal {
       const [bytes, { mtimeMs }] = await Promise.all([readFile(this.#path), stat(this.#path)])
       // After the retention period, the peers may have removed members without keeping an eviction
       // for them. The members in an older journal could therefore never be corrected.
-      return clock.wallMs() - mtimeMs > GOSSIP_ENGINE_DEFAULTS.retentionMs ? [] : this.#decode(bytes)
+      return clock.wallMs() - mtimeMs > GOSSIP_ENGINE_DEFAULTS.retentionMs
+        ? []
+        : this.#decode(bytes)
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code !== 'ENOENT') state.reportLoss(JOURNAL_FILE, error)
       return []
@@ -153,7 +155,9 @@ export class ClusterJournal {
     const mustRewrite = this.#mustRewrite || isBloated
     this.#mustRewrite = true // A failed write can leave a partial frame.
     // If the append fails, the file may have been deleted while the daemon was running.
-    await (mustRewrite ? this.#rewrite(engine) : this.#append(engine).catch(() => this.#rewrite(engine)))
+    await (mustRewrite
+      ? this.#rewrite(engine)
+      : this.#append(engine).catch(() => this.#rewrite(engine)))
     this.#mustRewrite = false
   }
 
@@ -161,8 +165,8 @@ export class ClusterJournal {
     await using file = await open(this.#path, constants.O_WRONLY | constants.O_APPEND)
     if ((await file.stat()).size !== this.#sizeBytes) throw new Error('the journal was modified')
     await this.#writeChanges(file, engine)
-    const now = new Date(this.#ctx.clock.wallMs())
-    await utimes(this.#path, now, now)
+    const nowSeconds = this.#ctx.clock.wallMs() / 1000
+    await utimes(this.#path, nowSeconds, nowSeconds)
   }
 
   async #rewrite(engine: JournalEngine): Promise<void> {

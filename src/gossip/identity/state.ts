@@ -90,7 +90,8 @@ export async function loadOrCreateIdentityKey(directory: string, log: Log): Prom
     throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `read ${path}`, cause: exposure })
   const cause = findKeyDefect(pem)
   if (cause === undefined) return pem
-  const hint = 'Restart the daemon. It generates a new key and replaces the old node in the cluster.'
+  const hint =
+    'Restart the daemon. It generates a new key and replaces the old node in the cluster.'
   throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `read ${path}`, cause, hint })
 }
 

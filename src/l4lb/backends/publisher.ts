@@ -114,11 +114,9 @@ export class BackendPublisher {
     const { claims, problem } = await dependencies.file.read()
     const publisher = new BackendPublisher(ctx, options, dependencies)
     const isLost = problem !== undefined || claims.size === 0
-    publisher.#claims.restore(isLost ? new Map([...findOwnClaims(dependencies.gossip), ...claims]) : claims)
-    void dependencies.gossip.whenJoinSettled?.then(() => {
-      publisher.#isJoinSettled = true
-      publisher.#wakeup.wake()
-    })
+    publisher.#claims.restore(
+      isLost ? new Map([...findOwnClaims(dependencies.gossip), ...claims]) : claims,
+    )
     publisher.#onBackendsChanged(dependencies.localBackends.snapshot.rows.keys())
     if (problem !== undefined)
       publisher.#log.warn('failed to restore saved address claims', { error: problem })
@@ -139,6 +137,10 @@ export class BackendPublisher {
 
   /** Publishes changed gossip records and expires unused VIP address reservations until aborted. */
   async #run(signal: AbortSignal): Promise<void> {
+    void this.#gossip.whenJoinSettled?.then(() => {
+      this.#isJoinSettled = true
+      this.#wakeup.wake()
+    })
     const limit = { clock: this.#ctx.clock, timeoutMs: COOL_DOWN_CHECK_MS }
     for (;;) {
       await this.#wakeup.wait({ signal, limit })

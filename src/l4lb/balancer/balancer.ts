@@ -143,7 +143,12 @@ export class Balancer {
     this.#records = records
     this.#readNodeIp = dependencies.nodeIp
     this.dataplane = dataplane
-    this.#desired = new DesiredServiceCalculator(allocator, policy, options.addressDrainMs, dependencies.quarantine)
+    this.#desired = new DesiredServiceCalculator(
+      allocator,
+      policy,
+      options.addressDrainMs,
+      dependencies.quarantine,
+    )
     this.#startup = dependencies.startup
     this.#sync = new DataplaneServiceSynchronizer(
       { clock, log },

@@ -139,13 +139,23 @@ export class DesiredServiceCalculator {
    * earliest time at which such a period or an address's quarantine ends, or Infinity if there is none.
    */
   get nextDueMs(): number {
-    return Math.min(this.#previous.nextDueMs, this.#quarantine?.nextDueMs ?? Number.POSITIVE_INFINITY)
+    return Math.min(
+      this.#previous.nextDueMs,
+      this.#quarantine?.nextDueMs ?? Number.POSITIVE_INFINITY,
+    )
   }
 
   /** Applies changes of backend records, and returns the services that changed as a result. */
   update(
     changes: BackendRecordChanges,
-    { nodeIp, zone, nowMs = 0, moved = [], isPolicyChanged, isComplete = true }: ServiceRecalculationOptions,
+    {
+      nodeIp,
+      zone,
+      nowMs = 0,
+      moved = [],
+      isPolicyChanged,
+      isComplete = true,
+    }: ServiceRecalculationOptions,
   ): ChangedServicesByKey {
     const touched = new Set(nodeIp === this.#location.nodeIp ? [] : this.#groups.keys())
     this.#location = { nodeIp, zone }
@@ -272,19 +282,22 @@ export class DesiredServiceCalculator {
     const services = this.#buildServices(key, accepted)
     const released = this.#applyQuarantine(key, group, services)
     for (const each of new Set([...group.services.keys(), ...services.keys()])) {
-      const candidates = this.#candidates.get(each) ?? []
-      if (!before.has(each)) before.set(each, candidates[0]?.service)
-      const service = services.get(each)
-      const others = candidates.filter((candidate) => candidate.group !== key)
-      const all = service === undefined ? others : others.concat({ group: key, service })
-      if (all.length === 0) this.#candidates.delete(each)
-      else this.#candidates.set(each, all.length === 1 ? all : all.sort(byRank))
+      if (!before.has(each)) before.set(each, this.#candidates.get(each)?.[0]?.service)
+      this.#setCandidate(each, key, services.get(each))
     }
     group.services = services
     group.problems = [...problems, ...findOptionConflicts(accepted)]
     if (records.length === 0) this.#groups.delete(key)
     // A literal VIP at a released address must not take over that address's clients either.
     for (const each of released) this.#rebuild(`address:${each}`, before)
+  }
+
+  /** Sets or removes the service that one VIP wants at an address, port and protocol. */
+  #setCandidate(key: ServiceKey, group: GroupKey, service: Service | undefined): void {
+    const others = this.#candidates.get(key)?.filter((candidate) => candidate.group !== group) ?? []
+    const all = service === undefined ? others : others.concat({ group, service })
+    if (all.length === 0) this.#candidates.delete(key)
+    else this.#candidates.set(key, all.length === 1 ? all : all.sort(byRank))
   }
 
   /**
@@ -309,10 +322,7 @@ export class DesiredServiceCalculator {
    * Builds a VIP's services at its current addresses. It also builds them at the VIP's previous
    * addresses, unless another VIP now needs those.
    */
-  #buildServices(
-    key: GroupKey,
-    accepted: readonly BackendRecord[],
-  ): Map<ServiceKey, Service> {
+  #buildServices(key: GroupKey, accepted: readonly BackendRecord[]): Map<ServiceKey, Service> {
     const addressOf: VipAddressLookup = (name, family) => this.#allocator.addressOf(name, family)
     const services = buildServicesFromBackendRecords(accepted, addressOf, this.#location)
     for (const address of extractNames([key]).flatMap((name) => this.#previous.of(name))) {

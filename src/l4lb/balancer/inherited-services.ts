@@ -110,7 +110,9 @@ export class InheritedServices {
     const current = listed.filter((each) => !this.#outdated.get(key)?.has(formatEndpoint(each)))
     if (unexplained.length === 0 && current.length === desired?.backends.length) return desired
     const service = { ...template, backends: [...current, ...unexplained].sort(compareEndpoints) }
-    return hasBackendAcceptingConnections(service) ? service : (desired ?? (isSettled ? undefined : template))
+    return hasBackendAcceptingConnections(service)
+      ? service
+      : (desired ?? (isSettled ? undefined : template))
   }
 
   #findOutdated(key: ServiceKey, listed: ReadonlySet<string>, inKernel: readonly Backend[]): void {

@@ -185,6 +185,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
   }
 
   #report(keys: readonly ServiceKey[]): void {
-    if (this.#defects.length === 0) this.#onServed?.(keys, this.#wasComplete && this.#pending.size === 0)
+    if (this.#defects.length === 0)
+      this.#onServed?.(keys, this.#wasComplete && this.#pending.size === 0)
   }
 }

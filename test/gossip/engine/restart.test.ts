@@ -4,7 +4,8 @@ import { type Cluster, recordsOf, three, viewOf } from './cluster.ts'
 
 /** Restarts the node without its counters and journal, and with a wrong clock, so it counts from 1. */
 function forgetNumbers(host: Host): void {
-  if (host.disk !== undefined) host.disk = { ...host.disk, incarnation: 0, version: 0, journal: undefined }
+  if (host.disk !== undefined)
+    host.disk = { ...host.disk, incarnation: 0, version: 0, journal: undefined }
   host.dateOffsetMs = -1e15
 }
 

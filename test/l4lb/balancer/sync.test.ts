@@ -78,6 +78,7 @@ class TextDataplane {
 let dataplane: TextDataplane
 let services: Table<ServiceKey, Service>
 let served: ServiceKey[]
+let isAllApplied: boolean
 let ended: ServiceKey[]
 let clock: VirtualClock
 let target: DataplaneServiceSynchronizer
@@ -93,7 +94,10 @@ beforeEach(() => {
     {
       dataplane,
       services,
-      onServed: (keys) => void served.push(...keys),
+      onServed: (keys, isAll) => {
+        served.push(...keys)
+        isAllApplied = isAll
+      },
     },
   )
   target.subscribe({ wake: () => undefined } as Reconciler<DataplaneOperation>)
@@ -167,6 +171,26 @@ describe('the service sync', () => {
     await target.observe()
     await round()
     expect(served).toContain(B_KEY)
+  })
+
+  test('terminates no connections of an inherited service until the desired set is complete', async () => {
+    dataplane.kernel.set(A_KEY, formatServiceBackendsAndOptions(A))
+    services.update(servicesOf(B), false)
+    await target.observe()
+    expect(await round()).toEqual([`put ${B_KEY}`])
+    await clock.advance(1_000)
+    expect(ended).toEqual([])
+    services.replace(servicesOf(B))
+    expect(await round()).toEqual([`remove ${A_KEY}`])
+  })
+
+  test('reports that all services are applied only after the kernel was written', async () => {
+    services.replace(servicesOf(A))
+    await target.observe()
+    const operations = target.plan()
+    expect(isAllApplied).toBe(false)
+    await target.apply(operations)
+    expect(isAllApplied).toBe(true)
   })
 
   test('removes a withdrawn service even while the desired set is incomplete', async () => {

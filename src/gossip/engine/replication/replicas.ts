@@ -125,7 +125,10 @@ export class RecordReplicaStore {
    * Verifies and buffers one part of an update of a node's records. The update is applied when its
    * last part arrives. `isVerified` skips the signature check for an update from this node's disk.
    */
-  receive(delta: NodeRecordsDelta, { isVerified = false }: { isVerified?: boolean } = {}): RecordDeltaApplyOutcome {
+  receive(
+    delta: NodeRecordsDelta,
+    { isVerified = false }: { isVerified?: boolean } = {},
+  ): RecordDeltaApplyOutcome {
     const { signedDigest, from } = delta
     const { membership, signer } = this.#ctx
     const publicKey = membership.aliveMessageOf(signedDigest.node)?.publicKey

@@ -96,7 +96,9 @@ export class JoinProtocol {
     const { membership, timers, settings, self } = this.#ctx
     const peers = [...membership.aliveMessages()].filter(({ node }) => node !== self)
     for (const { node, incarnation } of peers) this.#savedIncarnations.set(node, incarnation)
-    const reachable = peers.filter(({ isLeaving, endpoint }) => !isLeaving && !this.#isOwn(endpoint))
+    const reachable = peers.filter(
+      ({ isLeaving, endpoint }) => !isLeaving && !this.#isOwn(endpoint),
+    )
     const alive = reachable.filter(({ node }) => membership.stateOf(node) === 'alive')
     this.#seeds = seeds.filter((seed) => !this.#isOwn(seed))
     this.#candidates = this.#ctx

@@ -27,8 +27,9 @@ import { fromBinaryStrings, packUint32s } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import type { EbpfConnectionKernelApi, SocketTrackingBpfMaps } from './connections.ts'
 import { EbpfConnectionTerminator } from './connections.ts'
-import { decodeBackendsFromBpfMapEntries,
+import {
   buildBpfMapEntries,
+  decodeBackendsFromBpfMapEntries,
   deleteBpfMapEntries,
   findOrphanedMapKeys,
   listSupportedAlgorithms,

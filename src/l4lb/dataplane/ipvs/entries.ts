@@ -23,7 +23,13 @@ import type {
 } from '../../../kernel/ipvs.ts'
 import type { OperationResult } from '../../../kernel/operation.ts'
 import type { Port } from '../../../model/port.ts'
-import { type Backend, parseServiceKey, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
+import {
+  type Backend,
+  parseServiceKey,
+  type Service,
+  type ServiceKey,
+  serviceKeyOf,
+} from '../../../model/vip.ts'
 import {
   buildDestinationPendingDeletion,
   buildServicePendingDeletion,

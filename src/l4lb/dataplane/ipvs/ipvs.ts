@@ -14,7 +14,8 @@ import type { IpvsApi, IpvsOperation } from '../../../kernel/ipvs.ts'
 import { toKernelError } from '../../../kernel/operation.ts'
 import { cidrContains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
-import { type Backend,
+import {
+  type Backend,
   parseServiceKey,
   type Service,
   type ServiceKey,
@@ -45,7 +46,8 @@ import {
   planDestinationDeletion,
   planStaleDestinationDeletions,
 } from './connections.ts'
-import { decodeBackendsFromIpvsRows,
+import {
+  decodeBackendsFromIpvsRows,
   IpvsServiceCache,
   type IpvsServiceChangePlan,
   ipvsDumpToComparableRows,

@@ -32,8 +32,9 @@ import {
   type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
-import { decodeBackendsFromNftSetEntries,
+import {
   buildNftSetEntries,
+  decodeBackendsFromNftSetEntries,
   diffToNftSetOperations,
   mergeOperationsBySet,
   NFT_SET_ELEMENT_CACHE_OPTIONS,
