@@ -53,7 +53,7 @@ export const API_ERROR_CODES = {
 export const OVERLAY_ERROR_CODES = {
   ADDRESSES_EXHAUSTED: {
     summary: 'A network has no free address for a container on this node',
-    hint: 'The node claims another subnet if one is free; see navstar networks show, and enlarge the network.',
+    hint: 'The node claims another subnet if one is free; see navstar networks show. Otherwise use another node or add a network.',
   },
   ADDRESS_OUTSIDE: {
     summary: 'A container requested an address outside this node’s subnets',
@@ -69,7 +69,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   ATTACHMENTS_UNREADABLE: {
     summary: 'The database of container addresses cannot be read',
-    hint: 'To avoid duplicates, no addresses are assigned. See the cause: free disk space, or restore or remove the file.',
+    hint: 'To avoid duplicates, no addresses are assigned. See the cause: free disk space, fix the file’s permissions, or run the version that wrote it.',
   },
   ATTACHMENTS_WRITE_FAILED: {
     summary: 'An address cannot be saved to disk, so it is not assigned',
@@ -126,7 +126,11 @@ export const OVERLAY_ERROR_CODES = {
   },
   NETWORK_IN_USE: {
     summary: 'A network is in use',
-    hint: 'Stop its containers first. With --force they lose their network.',
+    hint: 'Move its containers to another network first; navstar networks show lists their nodes.',
+  },
+  NETWORK_LOST: {
+    summary: 'Containers on this node use a network that the allocation store has lost',
+    hint: 'They stay connected, but this node’s overlay is frozen. Add the network again with its previous settings: navstar networks add.',
   },
   NETWORK_UNKNOWN: {
     summary: 'There is no such network',
@@ -138,7 +142,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   PEER_CONFLICT: {
     summary: 'Two nodes claim the same part of the overlay',
-    hint: 'The cause shows the owner. If this persists, restart the daemon on the other node so that it rechecks the store.',
+    hint: 'The cause shows the owner. Both nodes recheck the store by themselves; if this persists, check that they can reach it.',
   },
   PEER_UNREACHABLE: {
     summary: 'A node cannot be reached through the tunnel',
@@ -159,7 +163,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   SUBNETS_EXHAUSTED: {
     summary: 'All subnets of a network are allocated to other nodes',
-    hint: 'Enlarge the network or use smaller subnets. Subnets of lost nodes are freed when their lease expires.',
+    hint: 'Add another network; the ranges of a network in use cannot change. Subnets of lost nodes are freed when their lease expires.',
   },
 } as const
 

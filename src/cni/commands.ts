@@ -97,15 +97,19 @@ function check(
 ): CniCommandOutput {
   const id = parseContainerInterfaceId(request, configuration.network)
   const key = attachmentKeyOf(id)
-  const attachment = addresses
-    .attachmentsOf(configuration.network)
-    .find((each) => attachmentKeyOf(each) === key)
-  if (attachment === undefined) {
-    throw new NavstarError('CNI_CONTAINER_UNKNOWN', { attempt: `check ${key}` })
-  }
   const returned = getJsonObjectArrayField(configuration.previousResult ?? {}, 'ips').map(
     (ip) => ip['address'],
   )
+  // The container id of a recovered interface is unknown, so it is identified by its address.
+  const isRecovered = ({ runtime, attached }: Attachment) =>
+    runtime === 'recovered' &&
+    attached.some(({ address, prefixLength }) => returned.includes(`${address}/${prefixLength}`))
+  const attachments = addresses.attachmentsOf(configuration.network)
+  const attachment =
+    attachments.find((each) => attachmentKeyOf(each) === key) ?? attachments.find(isRecovered)
+  if (attachment === undefined) {
+    throw new NavstarError('CNI_CONTAINER_UNKNOWN', { attempt: `check ${key}` })
+  }
   for (const { address, prefixLength } of attachment.attached) {
     if (!returned.includes(`${address}/${prefixLength}`)) {
       throw createInvalidFieldError(

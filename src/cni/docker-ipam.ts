@@ -182,7 +182,8 @@ async function releaseAddress(
   const attachments = network === undefined ? [] : ipam.addresses.attachmentsOf(network)
   const attachment = attachments.find(
     ({ runtime, attached }) =>
-      runtime === 'docker' && attached.some((entry) => entry.address === address),
+      (runtime === 'docker' || runtime === 'recovered') &&
+      attached.some((entry) => entry.address === address),
   )
   if (attachment !== undefined) await ipam.addresses.detach(attachment)
   return {}

@@ -21,6 +21,7 @@ import {
 } from '../l4lb/l4lb.ts'
 import type { ReservedRange } from '../model/cidr.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
+import { extendVtepRange } from '../overlay/config.ts'
 
 interface ClusterSources {
   readonly config: DaemonConfig
@@ -106,7 +107,7 @@ function clusterRanges(sources: ClusterSources): readonly ReservedRange[] {
   const containers = [...(networks?.snapshot.rows.values() ?? [])].flatMap(({ name, ranges }) =>
     ranges.map(({ cidr }) => ({ name: `container network ${name}`, cidr })),
   )
-  const tunnels = [overlay.vtepRange, overlay.vtepRange6]
+  const tunnels = [extendVtepRange(overlay), overlay.vtepRange6]
   const resolvers = [...dns.listen, ...(dns.upstreams ?? []).map(({ server }) => server)]
   return [
     ...containers,

@@ -50,6 +50,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
   dataplanes: checkDataplanes,
   forwarding: checkForwarding,
   'encrypted networks': checkEncryption,
+  'neighbour tables': (_, running) => checkNeighbourTables(running?.gossip.members.alive ?? 0),
   firewalls: () => checkFirewalls(),
   daemon: checkDaemon,
   'DNS addresses': checkDnsAddresses,
@@ -145,6 +146,35 @@ async function checkForwarding(): Promise<DoctorCheckResult[]> {
   const hint =
     'With the nftables and ipvs dataplanes, containers need sysctl net.ipv4.ip_forward=1 to reach VIPs.'
   return [createWarningCheckResult(check, 'off', hint)]
+}
+
+/** The neighbour entries to allow for containers and other machines, in addition to the nodes. */
+const SPARE_NEIGHBOURS = 512
+
+/**
+ * Checks the size limit of the ARP and NDP tables, which all namespaces of a host share. A full
+ * table drops packets to new neighbours. Gossip needs one entry per node on the same link. The
+ * tunnels' permanent entries count too before Linux 5.0, so the suggested limit includes them.
+ *
+ * @param read returns the content of a file below `/proc`
+ */
+export async function checkNeighbourTables(
+  nodeCount: number,
+  read = (path: string): Promise<string> => readFile(path, 'utf8'),
+): Promise<DoctorCheckResult[]> {
+  const needed = nodeCount + SPARE_NEIGHBOURS
+  const results = ['ipv4', 'ipv6'].map(async (family) => {
+    const check = `${family} neighbour table`
+    const text = await read(`/proc/sys/net/${family}/neigh/default/gc_thresh3`).catch(() => '')
+    if (text === '') return createPassedCheckResult(check, 'no limit is visible in this namespace')
+    const limit = Number(text)
+    const found = `gc_thresh3 is ${limit}, ${nodeCount} nodes need ${needed}`
+    if (limit >= needed) return createPassedCheckResult(check, found)
+    const setting = `net.${family}.neigh.default.gc_thresh`
+    const hint = `Run sysctl -w ${setting}3=${8 * needed} ${setting}2=${4 * needed}, and add both to /etc/sysctl.d.`
+    return createWarningCheckResult(check, found, hint)
+  })
+  return Promise.all(results)
 }
 
 async function checkEncryption(): Promise<DoctorCheckResult[]> {

@@ -49,9 +49,10 @@ export function portMappingHostAddressOf({ hostIp }: PortMapping): Ip | undefine
 
 /**
  * The container runtime that requested an overlay interface. One runtime never releases the
- * addresses of another.
+ * addresses of another. `recovered` marks an interface that was found in the kernel after its record
+ * was lost; its addresses are released when it disappears.
  */
-export type AttachmentRuntime = 'mesos' | 'cni' | 'docker'
+export type AttachmentRuntime = 'mesos' | 'cni' | 'docker' | 'recovered'
 
 /** A container runtime's request to attach a container to an overlay network. */
 export interface AttachmentRequest extends AttachmentId {

@@ -77,6 +77,16 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
 })
 
 /**
+ * Returns the range of all IPv4 VTEP addresses. DC/OS' default range has room for 4,094 nodes, so
+ * further nodes get addresses from the surrounding /18, for a total of 16,376. The prefix on the
+ * VXLAN device remains a /20. A range that an operator has chosen is never extended.
+ */
+export function extendVtepRange({ vtepRange }: Pick<VtepRanges, 'vtepRange'>): Cidr {
+  const isDefault = formatCidr(vtepRange) === formatCidr(OVERLAY_DEFAULTS.vtepRange)
+  return isDefault ? { base: vtepRange.base, prefixLength: 18 } : vtepRange
+}
+
+/**
  * The JSON form of an overlay network's definition. It is used in the configuration file, the API
  * and the cluster's shared database.
  */

@@ -4,12 +4,13 @@
  */
 import { readFile } from 'node:fs/promises'
 import { uptime } from 'node:os'
-import { pollUntil } from '../base/clock.ts'
+import { formatWallTime, pollUntil } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
 import type { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
+import { overlayMetrics } from './metrics.ts'
 import type { OverlayPeer } from './peers/peer.ts'
 
 /** The daemon's shared services, such as its clock and logger, without access to state files. */
@@ -62,6 +63,33 @@ export interface HostBootIdAndUptime {
 export async function readHostBootIdAndUptime(): Promise<HostBootIdAndUptime> {
   const id = (await readFile('/proc/sys/kernel/random/boot_id', 'utf8')).trim()
   return { id, uptimeMs: () => uptime() * 1000 }
+}
+
+/** The repairs of lost overlay state that this daemon has made since it started. */
+export interface RepairSummary {
+  readonly count: number
+  /** The time of the last repair, in ISO 8601 format. */
+  readonly lastAt: string
+  /** A description of the last repair, e.g. `the store had lost changes to web`. */
+  readonly last: string
+}
+
+/** Logs and counts each repair of the shared store or of a local file, for `navstar status`. */
+export class RepairLog {
+  summary: RepairSummary | undefined
+  readonly #ctx: Pick<Context, 'clock' | 'log' | 'registry'>
+
+  constructor(ctx: Pick<Context, 'clock' | 'log' | 'registry'>) {
+    this.#ctx = ctx
+  }
+
+  add(kind: 'network' | 'claim' | 'address' | 'file', description: string): void {
+    const { clock, log, registry } = this.#ctx
+    const count = (this.summary?.count ?? 0) + 1
+    this.summary = { count, lastAt: formatWallTime(clock.wallMs()), last: description }
+    overlayMetrics(registry).repairs.inc({ kind })
+    log.child('overlay').warn('repaired lost overlay state', { kind, description })
+  }
 }
 
 /** Delays the deletion of objects until they have been unused for `durationMs` without a break. */

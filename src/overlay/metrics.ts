@@ -32,6 +32,7 @@ export interface OverlayMetrics {
   readonly leakedAddresses: Counter
   readonly storeFailures: Counter
   readonly lostClaims: Counter
+  readonly repairs: Counter<'kind'>
 }
 
 const DURATION_BUCKETS = [0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5]
@@ -105,6 +106,11 @@ function defineMetrics(registry: Registry): OverlayMetrics {
       'Attachments that no runtime released, removed because their container or network was gone',
     ),
     storeFailures: counter('claims_failures', 'Failed requests to the allocation store'),
+    repairs: counter(
+      'repairs',
+      'Repairs of state that the allocation store or a local file had lost, by kind: network, claim, address, file',
+      'kind',
+    ),
     lostClaims: counter(
       'claims_lost',
       'Subnets and VTEP addresses that this node lost to another node',

@@ -22,8 +22,13 @@ import type { Cidr, ReservedRange } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import { type NodeOverlayAllocation, type SubnetKey, subnetKeyOf } from '../model/network.ts'
 import { type LocalGossipRecord, type LocalGossipRecordId, RECORD_KINDS } from '../model/record.ts'
-import type { AllocationStoreLocation, OverlayOptions, VtepRanges } from './config.ts'
-import { type OverlayTopologyTables, readHostBootIdAndUptime } from './context.ts'
+import {
+  type AllocationStoreLocation,
+  extendVtepRange,
+  type OverlayOptions,
+  type VtepRanges,
+} from './config.ts'
+import { type OverlayTopologyTables, RepairLog, readHostBootIdAndUptime } from './context.ts'
 import { Ipam } from './ipam/ipam.ts'
 import { InstalledXfrmStateCache } from './ipsec/desired-state.ts'
 import { type IpsecPeerAndKeyTables, startIpsec } from './ipsec/ipsec.ts'
@@ -32,11 +37,13 @@ import { listHostSubnets } from './networks/registry.ts'
 import { describeAddressOwner, describeContainersUsingNetwork } from './peers/peer.ts'
 import {
   startMesosAgentVtepAdvertiser,
+  startPeerTracker,
   startVtepAdvertisementExchange,
   type VtepAdvertisementExchange,
 } from './peers/peers.ts'
 import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from './policy/policy.ts'
 import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
+import { observeOverlay } from './recovery.ts'
 import { SqliteStore } from './store/sqlite.ts'
 import type { KeyValueStore } from './store/store.ts'
 import { ZooKeeperStore } from './store/zookeeper.ts'
@@ -99,6 +106,7 @@ export interface Overlay {
   readonly tunnel: VxlanTunnels
   readonly policy: OverlayPolicyEnforcer
   readonly records: OverlayRecordsToGossip
+  readonly repairs: RepairLog
   problems(): readonly NavstarError[]
 }
 
@@ -116,8 +124,13 @@ export async function startOverlay(
 ): Promise<Overlay> {
   const store = ctx.scope.own(openStore(ctx, options.store))
   const boot = await readHostBootIdAndUptime()
-  const vtepRanges = [options.vtepRange, options.vtepRange6]
-  const currentPeers = () => peers.peers.snapshot.rows.values()
+  const vtepRanges = [extendVtepRange(options), options.vtepRange6]
+  const host = ctx.scope.own(await openNamespace())
+  const kernel = await observeOverlay(host)
+  const repairs = new RepairLog(ctx)
+  const tracker = startPeerTracker(ctx, gossip, { nodeIp, inheritedMac: kernel.vtep?.mac })
+  const peersLoaded = waitForPeers(ctx, tracker.peers)
+  const currentPeers = () => tracker.peers.snapshot.rows.values()
   const registry = await NetworkRegistry.start(ctx, options.networks, {
     store,
     reserved: () => [
@@ -131,16 +144,35 @@ export async function startOverlay(
         ipam.attachmentsOf(network.name).length,
         currentPeers(),
       ),
+    peerSubnets: () => [...currentPeers()].flatMap(({ blocks }) => blocks),
+    peersLoaded,
+    bridgesInUse: kernel.bridges
+      .filter(({ portCount }) => portCount > 0)
+      .map(({ network }) => network),
+    repairs,
   })
   const networks = registry.table
   const usage = new Table<SubnetKey, SubnetAddressUsage>()
-  const allocator = new SubnetAllocator(ctx, options, { gossip, store, networks, usage, boot })
+  const allocator = new SubnetAllocator(ctx, options, {
+    gossip,
+    store,
+    networks,
+    usage,
+    boot,
+    kernel,
+    peers: tracker,
+    peersLoaded,
+    repairs,
+  })
   const { ownSubnets, vteps } = allocator
   const ipam = new Ipam(ctx, {
     networks,
     ownSubnets: ownSubnets,
     usage,
     boot,
+    kernel,
+    observeKernel: () => observeOverlay(host),
+    repairs,
     isFresh: () => allocator.isFresh(),
     describeOwner: (address) => describeAddressOwner(address, currentPeers()),
     // Delay the response to the container runtime only if the container has port mappings, which
@@ -155,8 +187,9 @@ export async function startOverlay(
     ownSubnets,
     vteps,
     usage,
+    tracker,
   })
-  const { xfrm } = ctx.scope.own(await openNamespace())
+  const { xfrm } = host
   const ipsec = startIpsec(ctx, { xfrm, gossip, nodeIp, networks, vteps, peers: peers.peers })
   const policy: OverlayPolicyEnforcer = await startOverlayPolicyEnforcer(ctx, {
     networks,
@@ -181,12 +214,30 @@ export async function startOverlay(
     peers,
     tunnel,
     policy,
+    repairs,
     records: [
       { kinds: [RECORD_KINDS.vtep], records: peers.records },
       { kinds: [RECORD_KINDS.encryption], records: ipsec.records },
     ],
     problems: () => subsystems.flatMap((subsystem) => subsystem.problems()),
   }
+}
+
+/**
+ * The longest time for which a starting node defers new claims until it has its peers' records.
+ * After that it relies on the store alone, and resolves a conflict when gossip reveals one.
+ */
+const PEER_WAIT_MS = 5000
+
+function waitForPeers(
+  { clock, scope }: Context,
+  peers: OverlayTopologyTables['peers'],
+): Promise<void> {
+  const { promise, resolve } = Promise.withResolvers<void>()
+  if (peers.snapshot.isComplete) resolve()
+  scope.defer(peers.onChange(({ snapshot }) => snapshot.isComplete && resolve()))
+  scope.defer(clock.after(PEER_WAIT_MS, resolve))
+  return promise
 }
 
 interface DcosOverlayDependencies extends NodeDependencies {

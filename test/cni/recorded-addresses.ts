@@ -2,6 +2,7 @@ import { Registry } from 'prom-client'
 import type { Context } from '../../src/base/context.ts'
 import { silentLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
+import { RepairLog } from '../../src/overlay/context.ts'
 import { Ipam, type IpamDependencies } from '../../src/overlay/ipam/ipam.ts'
 import { blockOf, DCOS, tableOfBlocks, tableOfNetworks } from '../overlay/cluster.ts'
 
@@ -23,6 +24,9 @@ export function recordedAddresses({
     isFresh: () => true,
     waitUntilProgrammed: async () => undefined,
     describeOwner: () => undefined,
+    kernel: { bridges: [], containers: [] },
+    observeKernel: async () => ({ bridges: [], containers: [] }),
+    repairs: new RepairLog(ctx),
     boot: { id: '1', uptimeMs: () => clock.nowMs() },
     ...overrides,
   })

@@ -16,7 +16,7 @@ class Entry {
 
 /** The stored values of one cluster. Each call is synchronous and atomic. */
 export class MemoryTree {
-  readonly #root = new Entry('')
+  #root = new Entry('')
   readonly #listeners = new Set<(parent: string) => void>()
 
   read(path: string): VersionedValue | undefined {
@@ -55,6 +55,15 @@ export class MemoryTree {
     this.#find(parentPath)?.below.delete(name)
     this.#notify(parentPath)
     return true
+  }
+
+  /** Takes a backup, and returns a function that restores it. */
+  backUp(): () => void {
+    const backup = copyEntry(this.#root)
+    return () => {
+      this.#root = copyEntry(backup)
+      this.#notify('')
+    }
   }
 
   /** Executes a request of the allocation engine. */
@@ -143,6 +152,13 @@ export class MemoryStore implements KeyValueStore {
     this.#end()
     this.#watches.clear()
   }
+}
+
+function copyEntry({ value, version, below }: Entry): Entry {
+  const copy = new Entry(value)
+  copy.version = version
+  for (const [name, child] of below) copy.below.set(name, copyEntry(child))
+  return copy
 }
 
 function toVersionedValue({ value, version }: Entry): VersionedValue {

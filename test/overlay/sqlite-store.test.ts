@@ -1,6 +1,6 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { rename, rm, writeFile } from 'node:fs/promises'
+import { rename, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { expect, onTestFinished, test } from 'vitest'
@@ -68,8 +68,17 @@ test('reopens the database after its file is replaced', async () => {
   await expect.poll(() => calls).toBeGreaterThan(before)
 })
 
-test('reports a file that is not a database, with its path', async () => {
+test('sets a damaged database aside and starts an empty one', async () => {
   const path = join(testDirectory(), 'claims.db')
+  await writeFile(path, Buffer.alloc(8192))
+  const store = open(path)
+  await expect(store.read('a')).rejects.toMatchObject({ code: 'STORE_UNREACHABLE' })
+  expect(await store.create('a', 'x')).toEqual({ value: 'x', version: 0 })
+  expect((await stat(`${path}.damaged`)).size).toBe(8192)
+})
+
+test('reports a file that is not a database, with its path', async () => {
+  const path = join(testDirectory(), 'notes.txt')
   await writeFile(path, 'no database, but longer than the head of one: '.repeat(10))
   await expect(open(path).read('a')).rejects.toMatchObject({
     code: 'STORE_UNREACHABLE',

@@ -10,6 +10,7 @@ import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
 import { type NetworkDefinitionJson, toNetworkDefinitionJson } from '../../overlay/config.ts'
+import type { RepairSummary } from '../../overlay/context.ts'
 import type { Overlay } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
@@ -79,22 +80,27 @@ export interface OverlayStatusView {
   readonly nodes: number
   /** Errors that keep overlay changes from being applied. Existing connectivity is unaffected. */
   readonly problems: readonly Problem[]
+  /** Present if this daemon has repaired state that the store or a local file had lost. */
+  readonly repairs?: RepairSummary | undefined
 }
 
 export function describeOverlayStatus({
   networks,
   peers,
+  repairs,
   problems,
 }: OverlayNetworksAndLeases): OverlayStatusView {
   return {
     networks: networks.table.snapshot.rows.size,
     nodes: peers.peers.snapshot.rows.size,
     problems: problems(),
+    repairs: repairs?.summary,
   }
 }
 
 /** The read-only parts of the overlay component that the API's network routes use. */
 export interface OverlayNetworksAndLeases extends Pick<Overlay, 'networks' | 'problems'> {
+  readonly repairs?: Pick<Overlay['repairs'], 'summary'>
   readonly allocation: Pick<Overlay['allocation'], 'ownSubnets' | 'vteps'>
   readonly addresses: Pick<Overlay['addresses'], 'usage'>
   readonly peers: Pick<Overlay['peers'], 'peers'>

@@ -251,10 +251,13 @@ function vipsText({ count, problems }: StatusView['vips']): string {
   return `${count} served; ${what}: see navstar vips`
 }
 
-function overlayCells({ networks, nodes, problems }: OverlayStatusView): string[] {
+function overlayCells({ networks, nodes, problems, repairs }: OverlayStatusView): string[] {
   const [first] = problems
   if (first !== undefined) return ['overlay', 'failing', first.message]
-  return ['overlay', 'current', `${networks} networks, tunnels to ${nodes} nodes`]
+  const repaired = repairs
+    ? `; ${repairs.count} repairs, last at ${repairs.lastAt}: ${repairs.last}`
+    : ''
+  return ['overlay', 'current', `${networks} networks, tunnels to ${nodes} nodes${repaired}`]
 }
 
 function dnsCells({ dns, missing }: StatusView): string[] {

@@ -17,11 +17,12 @@ import {
   type PortMapping,
   portMappingHostAddressOf,
 } from '../../model/attachment.ts'
-import { cidrContains } from '../../model/cidr.ts'
+import { type Cidr, cidrContains, cidrsOverlap } from '../../model/cidr.ts'
 import { type Ip, writeIpAs16Bytes } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import type { Network, NetworkId, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
 import type { HostBootIdAndUptime } from '../context.ts'
+import type { ObservedContainer, ObservedOverlay } from '../recovery.ts'
 import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import {
   chooseContainerAddresses,
@@ -77,6 +78,9 @@ export class ContainerAddressAllocator {
   readonly #released = new Map<Ip, number>()
   readonly #pools = new Map<SubnetKey, SubnetAddressPool>()
   #dead: ReadonlySet<AttachmentKey> = new Set()
+  /** The subnets of bridges that have a container with unknown addresses. They count as full. */
+  #uncertain: readonly Cidr[] = []
+  #hasRecovered = false
 
   /**
    * Loads all address assignments from the database.
@@ -95,6 +99,97 @@ export class ContainerAddressAllocator {
     )
   }
 
+  /** True while the kernel must be read periodically, because no runtime will report a change. */
+  get dependsOnKernel(): boolean {
+    return this.#uncertain.length > 0 || [...this.#records.values()].some(isRecovered)
+  }
+
+  /**
+   * Records the containers in the kernel whose addresses the database lacks, and releases such
+   * records once their container is gone. Returns the new records.
+   *
+   * @param networks the known networks, whose ids are saved with the records
+   */
+  recover(
+    { bridges, containers }: ObservedOverlay,
+    networks: ReadonlyMap<NetworkName, Network>,
+  ): readonly Attachment[] {
+    const recovered = this.reserve(containers, networks)
+    const seen = new Set(containers.flatMap(({ attached }) => attached.map((each) => each.address)))
+    const unseen = [...this.#records.values()].filter(
+      ({ attachment }) => !attachment.attached.some(({ address }) => seen.has(address)),
+    )
+    // A bridge port without a visible container is harmless if the database has a live record for it.
+    const incomplete = bridges.filter(({ network, portCount }) => {
+      const recorded = unseen.filter(
+        (each) => each.attachment.network === network && !isRecovered(each) && this.#isAlive(each),
+      )
+      return (
+        portCount > containers.filter((each) => each.network === network).length + recorded.length
+      )
+    })
+    const isFirst = !this.#hasRecovered
+    this.#hasRecovered = true
+    // A subnet that was leased after the start cannot contain an unknown container.
+    this.#uncertain = incomplete
+      .flatMap(({ subnets }) => subnets)
+      .filter((subnet) => isFirst || this.#uncertain.some((old) => cidrsOverlap(old, subnet)))
+    for (const { attachment } of unseen.filter(isRecovered)) {
+      const isGone = !incomplete.some(({ network }) => network === attachment.network)
+      if (isGone) this.#tryWrite(() => this.detach(attachmentKeyOf(attachment)))
+    }
+    this.refreshUsage()
+    return recovered
+  }
+
+  /** Records running containers whose addresses have no record. Returns the new records. */
+  reserve(
+    containers: readonly ObservedContainer[],
+    networks: ReadonlyMap<NetworkName, Network>,
+  ): readonly Attachment[] {
+    return containers.flatMap((container) =>
+      this.#recoverContainer(container, networks.get(container.network)?.id ?? UNKNOWN_NETWORK_ID),
+    )
+  }
+
+  #recoverContainer(container: ObservedContainer, networkId: NetworkId): readonly Attachment[] {
+    const { file, boot, attachments } = this.#options
+    const { network, mac, portMappings } = container
+    // An outdated database can attribute the address to a container that has since stopped.
+    for (const { address } of container.attached) {
+      const holder = this.#records.get(this.#holders.get(address) ?? ('' as AttachmentKey))
+      if (holder === undefined || this.#isAlive(holder)) continue
+      this.#tryWrite(() => file.remove(attachmentKeyOf(holder.attachment), boot.id, 0))
+      this.#forget(holder, boot.uptimeMs())
+    }
+    const attached = container.attached.filter(({ address }) => !this.#holders.has(address))
+    if (attached.length === 0) return []
+    const id = { network, containerId: `recovered-${attached[0]?.address}`, interfaceName: 'eth0' }
+    const isWhole = attached.length === container.attached.length
+    const attachment: Attachment = {
+      ...id,
+      runtime: 'recovered',
+      addresses: [],
+      portMappings: isWhole ? portMappings : [],
+      attached,
+      mac,
+    }
+    const record = { attachment, networkId, boot: boot.id }
+    this.#tryWrite(() => file.put(record, boot.uptimeMs()))
+    this.#put(record, boot.uptimeMs())
+    attachments.update([[attachmentKeyOf(id), attachment]])
+    return [attachment]
+  }
+
+  /** Ignores a failed write during recovery, because the next start reads the kernel again. */
+  #tryWrite(write: () => void): void {
+    try {
+      write()
+    } catch {
+      // The disk is full or read-only.
+    }
+  }
+
   /**
    * Returns the container interfaces whose network namespace no longer exists. Their addresses have
    * leaked. If the runtime supplied no namespace path for an interface, it is returned only after
@@ -109,7 +204,9 @@ export class ContainerAddressAllocator {
   /** Returns the container interfaces whose overlay network has been removed or recreated. */
   findOrphans(networks: Iterable<Network>): readonly AttachmentKey[] {
     const ids = new Set([...networks].map(({ id }) => id))
-    const orphans = [...this.#records].filter(([, { networkId }]) => !ids.has(networkId))
+    const orphans = [...this.#records].filter(
+      ([, record]) => !ids.has(record.networkId) && !isRecovered(record),
+    )
     return orphans.map(([key]) => key)
   }
 
@@ -164,14 +261,23 @@ export class ContainerAddressAllocator {
   detach(key: AttachmentKey): boolean {
     const record = this.#records.get(key)
     if (record === undefined) return false
-    const { file, boot, attachments } = this.#options
+    const { file, boot } = this.#options
     const uptimeMs = boot.uptimeMs()
     file.remove(key, boot.id, uptimeMs)
-    this.#records.delete(key)
-    for (const { address } of record.attachment.attached) this.#release(address, uptimeMs)
-    attachments.update([[key, undefined]])
+    this.#forget(record, uptimeMs)
     this.refreshUsage()
     return true
+  }
+
+  #forget({ attachment }: StoredContainerInterface, uptimeMs: number): void {
+    const key = attachmentKeyOf(attachment)
+    this.#records.delete(key)
+    for (const { address } of attachment.attached) this.#release(address, uptimeMs)
+    this.#options.attachments.update([[key, undefined]])
+  }
+
+  #isUncertain({ subnet }: SubnetAddressPool): boolean {
+    return subnet.subnets.some((cidr) => this.#uncertain.some((each) => cidrsOverlap(each, cidr)))
   }
 
   /**
@@ -183,9 +289,11 @@ export class ContainerAddressAllocator {
     const cooldownCutoffMs = boot.uptimeMs() - cooldownMs
     const dead = [...this.#dead].flatMap((key) => this.#records.get(key)?.attachment.attached ?? [])
     const addresses = dead.map(({ address }) => address)
-    const rows = [...this.#pools].map(
-      ([key, pool]) => [key, pool.usage(cooldownCutoffMs, addresses)] as const,
-    )
+    const rows = [...this.#pools].map(([key, pool]) => {
+      const counts = pool.usage(cooldownCutoffMs, addresses)
+      const full = { ...counts, used: counts.used + counts.free, free: 0 }
+      return [key, this.#isUncertain(pool) ? full : counts] as const
+    })
     replaceChangedRows(usage, new Map(rows))
   }
 
@@ -211,7 +319,8 @@ export class ContainerAddressAllocator {
     if (!isFresh) throw new NavstarError('ALLOCATION_UNCONFIRMED', { attempt: `attach ${key}` })
     const { boot, cooldownMs, describeOwner } = this.#options
     const pools = [...this.#pools.values()].filter(
-      ({ subnet }) => subnet.isOpen && subnet.network === request.network,
+      (pool) =>
+        pool.subnet.isOpen && pool.subnet.network === request.network && !this.#isUncertain(pool),
     )
     const cooldownCutoffMs = boot.uptimeMs() - cooldownMs
     const choice = { pools, holders: this.#holders, describeOwner, cooldownCutoffMs }
@@ -282,6 +391,13 @@ export class ContainerAddressAllocator {
     this.#released.set(address, atMs)
     for (const pool of this.#pools.values()) pool.release(address, atMs)
   }
+}
+
+/** The network id of a container that was recovered before the networks were loaded. */
+const UNKNOWN_NETWORK_ID = '0000000000000000' as NetworkId
+
+function isRecovered({ attachment }: StoredContainerInterface): boolean {
+  return attachment.runtime === 'recovered'
 }
 
 function overlaps(left: PortMapping, right: PortMapping): boolean {
@@ -433,7 +549,7 @@ function open(path: string): DatabaseSync {
     // when the disk is full.
     if (version < FORMAT) database.exec(SCHEMA)
     const check = database.prepare('PRAGMA quick_check').get()?.['quick_check']
-    if (check !== 'ok') throw new Error(String(check))
+    if (check !== 'ok') throw new SyntaxError(String(check))
     return database
   } catch (error) {
     database.close()

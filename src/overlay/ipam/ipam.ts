@@ -2,6 +2,8 @@
  * IP address management (IPAM) for this node's containers. This file performs the I/O around
  * `ContainerAddressAllocator`: it opens the database, retries requests while the node waits for a
  * subnet, and periodically releases addresses whose container or network no longer exists.
+ * At start-up it compares the database with the containers in the kernel, so that a lost or damaged
+ * database cannot cause a duplicate address.
  */
 import { statfsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
@@ -18,8 +20,10 @@ import {
   attachmentKeyOf,
 } from '../../model/attachment.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
-import { DeletionGracePeriod, type HostBootIdAndUptime } from '../context.ts'
+import { DeletionGracePeriod, type HostBootIdAndUptime, type RepairLog } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
+import type { ObservedOverlay } from '../recovery.ts'
+import { isDatabaseDamaged, setDatabaseAside } from '../store/sqlite.ts'
 import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import type { DescribeAddressOwnerCallback } from './address-pool.ts'
 import { ContainerAddressAllocator, ContainerInterfaceDatabase } from './allocations.ts'
@@ -44,6 +48,11 @@ export interface IpamDependencies {
   readonly waitUntilProgrammed: (attachment: Attachment) => Promise<void>
   readonly describeOwner: DescribeAddressOwnerCallback
   readonly boot: HostBootIdAndUptime
+  /** The bridges and containers that were in the kernel when the daemon started. */
+  readonly kernel: ObservedOverlay
+  /** Reads the bridges and containers from the kernel again. */
+  readonly observeKernel: () => Promise<ObservedOverlay>
+  readonly repairs: RepairLog
 }
 
 /**
@@ -113,6 +122,7 @@ export class Ipam implements ContainerIpam {
       while (!signal.aborted) {
         this.#collectGarbage()
         await clock.sleep(GC_INTERVAL_MS, { signal })
+        await this.#rereadKernel()
       }
     })
   }
@@ -126,6 +136,8 @@ export class Ipam implements ContainerIpam {
   }
 
   async attach(request: AttachmentRequest): Promise<Attachment> {
+    // The requested port or address may belong to a recovered container that has just stopped.
+    if (request.portMappings.length + request.addresses.length > 0) await this.#rereadKernel()
     const attachment = await this.#attachWithRetry(request)
     try {
       await this.#deps.waitUntilProgrammed(attachment)
@@ -195,7 +207,7 @@ export class Ipam implements ContainerIpam {
     const path = join(this.#ctx.stateDirectory, 'attachments.sqlite')
     try {
       const allocations = new ContainerAddressAllocator({
-        file: new ContainerInterfaceDatabase(path),
+        file: this.#openDatabase(path),
         boot,
         cooldownMs: ADDRESS_COOLDOWN_MS,
         describeOwner,
@@ -210,6 +222,7 @@ export class Ipam implements ContainerIpam {
         allocations,
         stale.map(([key]) => key),
       )
+      this.#recover(allocations, this.#deps.kernel)
       allocations.setSubnets(ownSubnets.snapshot.rows)
       this.#allocations = allocations
       this.#problem = undefined
@@ -218,6 +231,41 @@ export class Ipam implements ContainerIpam {
       this.#problem = new NavstarError('ATTACHMENTS_UNREADABLE', { attempt: `read ${path}`, cause })
       this.#log.debug('failed to read the attachments database', { error: this.#problem })
       throw this.#problem
+    }
+  }
+
+  /** Opens the database, and replaces it with an empty one if its content is damaged. */
+  #openDatabase(path: string): ContainerInterfaceDatabase {
+    let database: ContainerInterfaceDatabase | undefined
+    try {
+      database = new ContainerInterfaceDatabase(path)
+      database.records()
+      return database
+    } catch (error) {
+      database?.close()
+      if (!isDatabaseDamaged(error)) throw error
+      setDatabaseAside(path)
+      this.#deps.repairs.add('file', `${path} was damaged and has been rebuilt from the kernel`)
+      return new ContainerInterfaceDatabase(path)
+    }
+  }
+
+  #recover(allocations: ContainerAddressAllocator, kernel: ObservedOverlay): void {
+    const recovered = allocations.recover(kernel, this.#deps.networks.snapshot.rows)
+    for (const { attached } of recovered) {
+      const addresses = attached.map(({ address }) => address).join(' and ')
+      this.#deps.repairs.add('address', `the container with ${addresses} had no record`)
+    }
+  }
+
+  /** Updates the records of recovered containers, which a runtime cannot release by their id. */
+  async #rereadKernel(): Promise<void> {
+    const allocations = this.#allocations
+    if (allocations?.dependsOnKernel !== true) return
+    try {
+      this.#recover(allocations, await this.#deps.observeKernel())
+    } catch (error) {
+      this.#log.warn('failed to read containers from the kernel, will retry', { error })
     }
   }
 
@@ -247,7 +295,12 @@ export class Ipam implements ContainerIpam {
   #releaseOrphans(): void {
     const { rows, isComplete } = this.#deps.networks.snapshot
     if (this.#allocations === undefined || !isComplete) return
-    this.#release(this.#allocations, this.#allocations.findOrphans(rows.values()))
+    const orphans = this.#allocations.findOrphans(rows.values())
+    const attachments = orphans.flatMap((key) => this.attachments.snapshot.rows.get(key) ?? [])
+    this.#release(this.#allocations, orphans)
+    // If a network has been replaced by one of the same name, its bridge and containers remain.
+    const remaining = attachments.filter(({ network }) => rows.has(network))
+    this.#allocations.reserve(remaining, rows)
   }
 
   #release(allocations: ContainerAddressAllocator, unused: readonly AttachmentKey[]): void {

@@ -2,11 +2,13 @@
  * Watches and edits the cluster's overlay network definitions. They form one JSON value in the
  * shared store (ZooKeeper or SQLite), the network catalog, which is updated by compare-and-set.
  * Each node caches the catalog in `networks.json` and uses that copy while the store is
- * unreachable, even after a restart.
+ * unreachable, even after a restart. If the store is emptied or restored from a backup, the nodes
+ * write the lost changes back from their copies.
  */
 
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import { Wakeup } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
@@ -15,9 +17,18 @@ import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
 import { SerialQueue } from '../../base/state-dir.ts'
 import { replaceChangedRows, Table } from '../../base/table.ts'
 import type { ReservedRange } from '../../model/cidr.ts'
-import type { Network, NetworkDefinition, NetworkId, NetworkName } from '../../model/network.ts'
+import {
+  type Network,
+  type NetworkDefinition,
+  type NetworkId,
+  type NetworkName,
+  type NodeSubnet,
+  subnetCidrsOf,
+} from '../../model/network.ts'
+import type { RepairLog } from '../context.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import {
+  buildSubnetOwnersStorePath,
   NETWORK_DEFINITIONS_STORE_PATH,
   RELEASED_ALLOCATION_MARKER,
   SUBNET_OWNERS_STORE_PATH,
@@ -49,6 +60,13 @@ export interface NetworkRegistryDependencies {
    * Lists the number of containers in a network on each node, e.g. `3 containers on node 3f9a01c2`.
    */
   readonly describeUsers: (network: Network) => readonly string[]
+  /** Returns the subnets that other nodes advertise by gossip. */
+  readonly peerSubnets: () => readonly NodeSubnet[]
+  /** Resolves once gossip has had time to deliver the advertisements of other nodes. */
+  readonly peersLoaded: Promise<void>
+  /** The networks whose bridge on this host had containers when the daemon started. */
+  readonly bridgesInUse: readonly NetworkName[]
+  readonly repairs: RepairLog
 }
 
 /** The cluster's overlay networks, with the operations to add, change and remove them. */
@@ -66,13 +84,19 @@ export class NetworkRegistry {
    * each that could not be created, or that already exists in the cluster with different settings.
    */
   #configProblems: readonly NavstarError[] = []
+  /** The networks that have containers on this host, but are unknown to the catalog. */
+  #lost: readonly NetworkName[] = []
 
   private constructor(ctx: Context, deps: NetworkRegistryDependencies) {
     this.#ctx = ctx
     this.#deps = deps
-    this.#shared = new NetworkDefinitionsReplica(ctx, deps.store, ({ networks }, isCurrent) =>
-      replaceChangedRows(this.table, networks, isCurrent),
-    )
+    this.#shared = new NetworkDefinitionsReplica(ctx, deps, (document, isCurrent) => {
+      // Kernel state is pruned only once the table is complete, so the bridge of a lost network
+      // stays connected until an operator adds or removes the network.
+      const isChecked = isCurrent && !this.table.snapshot.isComplete
+      this.#lost = isChecked ? deps.bridgesInUse.filter((name) => !document.hasRecordOf(name)) : []
+      replaceChangedRows(this.table, document.networks, isCurrent && this.#lost.length === 0)
+    })
   }
 
   /**
@@ -112,6 +136,9 @@ export class NetworkRegistry {
     return [
       ...(problem === undefined ? [] : [problem]),
       ...this.#configProblems,
+      ...this.#lost.map(
+        (name) => new NavstarError('NETWORK_LOST', { attempt: `find network ${name}` }),
+      ),
       ...[...conflicts, ...reasons].map(
         (cause) => new NavstarError('NETWORK_INVALID', { attempt, cause }),
       ),
@@ -128,7 +155,7 @@ export class NetworkRegistry {
     const attempt = 'add a network'
     const definition = parseNetworkDefinitionOrThrow(json, attempt)
     const document = await this.#shared.change((current) =>
-      addNetwork(current, definition, this.#rules()),
+      addNetwork(current, definition, this.#rules(current)),
     )
     return getNetwork(document, definition.name, attempt)
   }
@@ -145,7 +172,7 @@ export class NetworkRegistry {
   async set(name: string, fields: Readonly<Record<string, unknown>>): Promise<Network> {
     const attempt = `change network ${name}`
     const document = await this.#shared.change((current) => {
-      const next = updateNetwork(current, { ...fields, name }, this.#rules())
+      const next = updateNetwork(current, { ...fields, name }, this.#rules(current))
       const network = getNetwork(current, name, attempt)
       const { isEncrypted } = getNetwork(next, name, attempt)
       const isRecreated = !next.ids.has(network.id) || isEncrypted !== network.isEncrypted
@@ -165,6 +192,8 @@ export class NetworkRegistry {
     const attempt = `remove network ${name}`
     await this.#shared.change((current) => {
       if (current.unusable.has(name)) return current.without(name)
+      if (isForced && this.#lost.some((lost) => lost === name))
+        return current.withTombstone(name, this.#generateId(), this.#ctx.clock.wallMs())
       const network = getNetwork(current, name, attempt)
       if (!isForced) this.#assertUnused(network, attempt)
       return current.without(name)
@@ -179,10 +208,16 @@ export class NetworkRegistry {
     found: NetworkCatalog,
     configured: readonly NetworkDefinition[] | undefined,
   ): NetworkCatalog {
-    const wanted = configured ?? (found.isNew ? DEFAULT_NETWORKS : [])
+    // If peers advertise subnets, the store was emptied and the cluster is not new. A default
+    // network that no peer uses has then been removed or redefined, and must not come back.
+    const isNewCluster = () => this.#deps.peerSubnets().length === 0
+    const defaults = (found.isNew ? DEFAULT_NETWORKS : []).filter(
+      (network) => isNewCluster() || this.#findAdvertisedId(network) !== undefined,
+    )
+    const wanted = configured ?? defaults
     const problems: NavstarError[] = []
     const onProblem = (problem: NavstarError) => problems.push(problem)
-    const document = addConfiguredNetworks(found, wanted, this.#rules(), onProblem)
+    const document = addConfiguredNetworks(found, wanted, this.#rules(found), onProblem)
     this.#configProblems = problems
     return document
   }
@@ -193,13 +228,25 @@ export class NetworkRegistry {
     throw new NavstarError('NETWORK_IN_USE', { attempt, cause: uses.join(', ') })
   }
 
-  #rules(): ReservedRangesAndIdGenerator {
-    const { random } = this.#ctx
-    const { reserved } = this.#deps
-    const half = () => Math.floor(random.next() * 2 ** 32)
-    const newId = () =>
-      [half(), half()].map((each) => each.toString(16).padStart(8, '0')).join('') as NetworkId
-    return { reserved: reserved(), newId }
+  /** Returns the id under which peers advertise subnets of a network with this name and ranges. */
+  #findAdvertisedId(definition: NetworkDefinition): NetworkId | undefined {
+    const isOfNetwork = ({ network, index, subnets }: NodeSubnet) =>
+      network === definition.name && isDeepStrictEqual(subnets, subnetCidrsOf(definition, index))
+    return this.#deps.peerSubnets().find(isOfNetwork)?.networkId
+  }
+
+  #rules(document: NetworkCatalog): ReservedRangesAndIdGenerator {
+    // A network that the store has lost gets its previous id back, so that claims stay valid.
+    const newId = (definition: NetworkDefinition) => {
+      const id = this.#findAdvertisedId(definition)
+      return id === undefined || document.hasRecordOfId(id) ? this.#generateId() : id
+    }
+    return { reserved: this.#deps.reserved(), newId }
+  }
+
+  #generateId(): NetworkId {
+    const half = () => Math.floor(this.#ctx.random.next() * 2 ** 32)
+    return [half(), half()].map((each) => each.toString(16).padStart(8, '0')).join('') as NetworkId
   }
 }
 
@@ -232,6 +279,7 @@ export class NetworkDefinitionsReplica {
   problem: NavstarError | undefined
   readonly #ctx: Context
   readonly #store: KeyValueStore
+  readonly #deps: NetworkRegistryDependencies
   readonly #onChange: (document: NetworkCatalog, isCurrent: boolean) => void
   readonly #path: string
   /**
@@ -247,11 +295,12 @@ export class NetworkDefinitionsReplica {
    */
   constructor(
     ctx: Context,
-    store: KeyValueStore,
+    deps: NetworkRegistryDependencies,
     onChange: (document: NetworkCatalog, isCurrent: boolean) => void,
   ) {
     this.#ctx = ctx
-    this.#store = store
+    this.#store = deps.store
+    this.#deps = deps
     this.#onChange = onChange
     this.#path = join(ctx.stateDirectory, FILE)
   }
@@ -286,7 +335,7 @@ export class NetworkDefinitionsReplica {
     let edit = first
     for (let failures = 0; !signal.aborted; ) {
       try {
-        await this.change(edit)
+        await this.#serial.run(() => this.#change(edit))
         edit = (document) => document
         failures = 0
         this.problem = undefined
@@ -302,22 +351,18 @@ export class NetworkDefinitionsReplica {
 
   /**
    * Reads the network definitions from the cluster's database, applies `edit` and writes them back.
-   * If the database is new or has been wiped, this node's cached definitions are edited and written
-   * instead.
+   * Changes that the database has lost are first restored from this node's copy.
    *
    * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`, and any
    *   error from `edit`
    */
   async change(edit: NetworkDefinitionsEditFunction): Promise<NetworkCatalog> {
-    const before = this.document
     const document = await this.#serial.run(() => this.#change(edit))
-    // Clean up the subnet allocations of removed networks. If this fails or is incomplete,
-    // `LeaseGarbageCollector` retries later.
-    if (document !== before) {
-      await deleteSubnetsOfRemovedNetworks(this.#store).catch((error) =>
-        this.#ctx.log.warn('failed to delete claims of removed networks, will retry', { error }),
-      )
-    }
+    // Only the editing node deletes the claims of removed networks, because that reads every claim.
+    // If this fails or is incomplete, `LeaseGarbageCollector` retries later.
+    await deleteSubnetsOfRemovedNetworks(this.#store).catch((error) =>
+      this.#ctx.log.warn('failed to delete claims of removed networks, will retry', { error }),
+    )
     return document
   }
 
@@ -325,14 +370,17 @@ export class NetworkDefinitionsReplica {
     const store = this.#store
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
       const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
-      const current = stored === undefined ? this.document : NetworkCatalog.parse(stored.value)
-      const next = edit(current)
+      const found = NetworkCatalog.parse(stored?.value)
+      if (found.isNew && this.document.isNew) await this.#deps.peersLoaded
+      const current = stored === undefined ? this.document : await this.#repair(found)
+      const next = edit(current).revisedSince(current, Math.floor(this.#ctx.clock.wallMs()))
       const written =
         stored === undefined
           ? await store.create(NETWORK_DEFINITIONS_STORE_PATH, next.text)
-          : next === current ||
+          : next === found ||
             (await store.replace(NETWORK_DEFINITIONS_STORE_PATH, next.text, stored.version))
       if (written === undefined) continue
+      this.#reportRepair(found, current)
       if (next.text !== this.document.text) this.document = next
       this.#onChange(this.document, true)
       await this.#save(this.document.text)
@@ -340,6 +388,38 @@ export class NetworkDefinitionsReplica {
     }
     const cause = 'too many concurrent changes to the networks'
     throw new NavstarError('STORE_UNREACHABLE', { attempt: 'change the networks', cause })
+  }
+
+  /**
+   * Merges this node's copy into the stored catalog. If another node has meanwhile created a
+   * conflicting network in an emptied store, the network that more nodes use is kept.
+   */
+  async #repair(stored: NetworkCatalog): Promise<NetworkCatalog> {
+    const { peersLoaded, peerSubnets, describeUsers } = this.#deps
+    const rivals = new Set<NetworkId>()
+    const merged = stored.repairedFrom(this.document, (_, rival) => {
+      rivals.add(rival.id)
+      return true
+    })
+    if (rivals.size === 0) return merged
+    await peersLoaded
+    const claimCounts = new Map<NetworkId, number>()
+    for (const id of rivals)
+      claimCounts.set(id, (await this.#store.readAll(buildSubnetOwnersStorePath(id))).size)
+    return stored.repairedFrom(this.document, (own, rival) => {
+      const subnetCount = 1 + peerSubnets().filter(({ networkId }) => networkId === own.id).length
+      const bySubnets = subnetCount - (claimCounts.get(rival.id) ?? 0)
+      return (bySubnets || describeUsers(own).length - describeUsers(rival).length) > 0
+    })
+  }
+
+  #reportRepair(stored: NetworkCatalog, repaired: NetworkCatalog): void {
+    const names = new Set([...stored.networks.keys(), ...repaired.networks.keys()])
+    const changed = [...names].filter(
+      (name) => !isDeepStrictEqual(stored.networks.get(name), repaired.networks.get(name)),
+    )
+    if (changed.length === 0) return
+    this.#deps.repairs.add('network', `the store had lost changes to ${changed.join(', ')}`)
   }
 
   /**

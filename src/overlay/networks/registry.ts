@@ -7,6 +7,10 @@
  *
  * `former` lists removed networks whose subnets may still be claimed by nodes. An edit preserves
  * fields and entries that this version of navstar does not understand.
+ *
+ * A third field, `"revisions":{"<id>":{"name":"dcos","revision":1}}`, lists every network id with
+ * the revision of its last change. An id that is listed there but not under `networks` is a
+ * tombstone. Older daemons preserve the field, so their removals leave tombstones too.
  */
 
 import { networkInterfaces } from 'node:os'
@@ -35,6 +39,15 @@ import {
 } from '../config.ts'
 
 type Fields = Readonly<Record<string, unknown>>
+
+/** The last change of a network. The revision is 1 at creation, and later a Unix time in ms. */
+interface NetworkRevision {
+  readonly name: string
+  readonly revision: number
+}
+
+/** The number of tombstones that a catalog keeps. The oldest are dropped first. */
+const MAX_TOMBSTONES = 1000
 
 /** An immutable set of all overlay network definitions. Each edit returns a new instance. */
 export class NetworkCatalog {
@@ -130,6 +143,117 @@ export class NetworkCatalog {
     return new NetworkCatalog({ ...this.#fields, former: Object.fromEntries(left) })
   }
 
+  /** Returns true if the id belongs to an existing network or has a tombstone. */
+  hasRecordOfId(id: string): boolean {
+    return this.ids.has(id) || this.#revisions.has(id)
+  }
+
+  /** Returns true if a network of this name exists or has a tombstone. */
+  hasRecordOf(name: string): boolean {
+    return name in this.#entries || [...this.#revisions.values()].some((each) => each.name === name)
+  }
+
+  /** Returns a copy with a tombstone for a network that the catalog does not contain. */
+  withTombstone(name: string, id: NetworkId, wallMs: number): NetworkCatalog {
+    return this.#withRevisions(this.#revisions.set(id, { name, revision: wallMs }))
+  }
+
+  /** Returns a copy that has a new revision for each network that differs from `before`. */
+  revisedSince(before: NetworkCatalog, wallMs: number): NetworkCatalog {
+    const revisions = this.#revisions
+    const [old, now] = [before.#entriesById, this.#entriesById]
+    for (const [id, [name]] of [...old, ...now]) {
+      const revision = revisions.get(id)?.revision ?? 0
+      const isChanged = old.has(id) && !isDeepStrictEqual(old.get(id), now.get(id))
+      revisions.set(id, {
+        name,
+        revision: isChanged ? Math.max(revision + 1, wallMs) : revision || 1,
+      })
+    }
+    return this.#withRevisions(revisions)
+  }
+
+  /**
+   * Adds to this stored catalog the changes that only a node's own copy has, because the store has
+   * lost them. A tombstone always wins; otherwise the higher revision does. Returns this object if
+   * the store lacks nothing.
+   *
+   * @param prefersOwn decides between two networks that were created independently and have the
+   *   same name or overlapping ranges; the loser gets a tombstone
+   */
+  repairedFrom(
+    own: NetworkCatalog,
+    prefersOwn: (own: Network, stored: Network) => boolean,
+  ): NetworkCatalog {
+    const revisions = this.#revisions
+    const [entries, ownEntries] = [this.#entriesById, own.#entriesById]
+    for (const [id, change] of own.#revisions) {
+      const [stored, entry] = [revisions.get(id), ownEntries.get(id)]
+      const isNewer = change.revision > (stored?.revision ?? 0)
+      if (isNewer) revisions.set(id, change)
+      if (entry === undefined) entries.delete(id)
+      else if (isNewer && entries.has(id)) entries.set(id, entry)
+      else if (stored === undefined) this.#restore(entries, { own, id }, prefersOwn)
+    }
+    if (isDeepStrictEqual(entries, this.#entriesById)) return this.#withRevisions(revisions)
+    const gone = [...this.#entriesById].filter(([id]) => !entries.has(id))
+    const former = { ...asObject(own.#fields['former']), ...asObject(this.#fields['former']) }
+    return new NetworkCatalog({ ...this.#fields, former })
+      .#withNetworks(
+        gone.map(([, [, entry]]) => entry),
+        Object.fromEntries(entries.values()),
+      )
+      .#withRevisions(revisions)
+  }
+
+  /** Adds a network that only a node's own copy has to `entries`, unless a rival prevails. */
+  #restore(
+    entries: Map<string, readonly [name: string, entry: Fields]>,
+    { own, id }: { readonly own: NetworkCatalog; readonly id: string },
+    prefersOwn: (own: Network, stored: Network) => boolean,
+  ): void {
+    const entry = own.#entriesById.get(id)
+    const network = [...own.networks.values()].find((each) => each.id === id)
+    // A network that only a newer version can parse cannot be checked for overlaps.
+    if (entry === undefined || (network === undefined && entry[0] in this.#entries)) return
+    const rivals = [...this.networks.values()].filter(
+      (other) =>
+        network &&
+        entries.has(other.id) &&
+        !own.hasRecordOfId(other.id) &&
+        areRivals(network, other),
+    )
+    if (network !== undefined && !rivals.every((rival) => prefersOwn(network, rival))) return
+    for (const rival of rivals) entries.delete(rival.id)
+    entries.set(id, entry)
+  }
+
+  /** Returns a new map on each call, so the caller may modify it. */
+  get #revisions(): Map<string, NetworkRevision> {
+    const listed = Object.entries(asObject(this.#fields['revisions']))
+    return new Map(
+      listed.map(([id, json]) => {
+        const { name, revision } = asObject(json)
+        return [id, { name: String(name), revision: Number(revision) || 1 }]
+      }),
+    )
+  }
+
+  #withRevisions(revisions: Map<string, NetworkRevision>): NetworkCatalog {
+    const tombstones = [...revisions].filter(([id]) => !this.ids.has(id))
+    tombstones.sort(([a, left], [b, right]) => right.revision - left.revision || (a < b ? -1 : 1))
+    for (const [id] of tombstones.slice(MAX_TOMBSTONES)) revisions.delete(id)
+    if (isDeepStrictEqual(revisions, this.#revisions)) return this
+    return new NetworkCatalog({ ...this.#fields, revisions: Object.fromEntries(revisions) })
+  }
+
+  get #entriesById(): Map<string, readonly [name: string, entry: Fields]> {
+    const entries = Object.entries(this.#entries).map(
+      ([name, json]) => [name, asObject(json)] as const,
+    )
+    return new Map(entries.map((entry) => [String(entry[1]['id']), entry]))
+  }
+
   get #entries(): Fields {
     return asObject(this.#fields['networks'])
   }
@@ -139,6 +263,13 @@ export class NetworkCatalog {
     const all = { ...asObject(this.#fields['former']), ...Object.fromEntries(former) }
     return new NetworkCatalog({ ...this.#fields, networks, former: all })
   }
+}
+
+/** Returns true if two networks cannot coexist, because they share a name or addresses. */
+function areRivals(left: Network, right: Network): boolean {
+  const overlaps = ({ cidr }: Network['ranges'][number]) =>
+    right.ranges.some((range) => cidrsOverlap(range.cidr, cidr))
+  return left.name === right.name || left.ranges.some(overlaps)
 }
 
 const KNOWN_FIELDS = ['id', 'subnets', 'mtu', 'isolated', 'allow', 'encrypted']
@@ -181,8 +312,8 @@ function asObject(value: unknown): Fields {
  */
 export interface ReservedRangesAndIdGenerator {
   readonly reserved: readonly ReservedRange[]
-  /** Generates a network id that has never been used. */
-  readonly newId: () => NetworkId
+  /** Returns the id for a network that is added to the catalog. */
+  readonly newId: (definition: NetworkDefinition) => NetworkId
 }
 
 /**
@@ -215,7 +346,7 @@ export function addNetwork(
     attempt,
     findNetworkOverlaps(definition, [...document.networks.values()], rules.reserved),
   )
-  return document.with(definition, rules.newId())
+  return document.with(definition, rules.newId(definition))
 }
 
 /**
@@ -270,7 +401,7 @@ export function updateNetwork(
     findNetworkOverlaps(definition, [...document.networks.values()], rules.reserved),
   )
   const hasSameRanges = isDeepStrictEqual(existing.ranges, definition.ranges)
-  return document.with(definition, hasSameRanges ? existing.id : rules.newId())
+  return document.with(definition, hasSameRanges ? existing.id : rules.newId(definition))
 }
 
 /** Looks up a network by name. @throws NavstarError `NETWORK_UNKNOWN` */

@@ -10,7 +10,9 @@ import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
 import type { Scope } from '../../base/scope.ts'
 import { Table } from '../../base/table.ts'
-import { subnetKeyOf } from '../../model/network.ts'
+import type { Ip } from '../../model/ip.ts'
+import { deriveVtepMac, type Mac } from '../../model/mac.ts'
+import { type SubnetKey, subnetKeyOf } from '../../model/network.ts'
 import { MEMBER_STATES, type Member, type MemberState, type NodeId } from '../../model/node.ts'
 import {
   type ClusterRecord,
@@ -18,6 +20,7 @@ import {
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
+import type { PeerAdvertisement } from '../subnets/schema.ts'
 import { decodeVtepRecord, type OverlayPeer } from './peer.ts'
 
 /**
@@ -27,6 +30,13 @@ export interface GossipMemberAndRecordTables {
   readonly self: NodeId
   readonly records: Table<ClusterRecordId, ClusterRecord>
   readonly members: Table<NodeId, Member>
+}
+
+/** The addresses by which the advertisement of an earlier identity of this host is recognized. */
+export interface HostAddresses {
+  readonly nodeIp: () => Ip | undefined
+  /** The MAC of the VXLAN device that was in the kernel when the daemon started. */
+  readonly inheritedMac: Mac | undefined
 }
 
 /**
@@ -46,13 +56,19 @@ export class OverlayPeerTracker {
   readonly #resolver = new ConflictResolver()
   readonly #unreadable = new Map<NodeId, NavstarError>()
   readonly #conflicts = new Map<NodeId, NavstarError>()
+  readonly #listeners = new Set<() => void>()
+  readonly #host: HostAddresses | undefined
+  /** The last advertisements of other node ids at this host's address, kept after an eviction. */
+  readonly #predecessors = new Map<NodeId, OverlayPeer>()
 
   /** Watches the gossip records and the membership for changes until shutdown. */
   constructor(
     sources: GossipMemberAndRecordTables,
     scope: Scope,
     onProblem: (problem: NavstarError) => void,
+    host?: HostAddresses,
   ) {
+    this.#host = host
     const { records, members } = sources
     this.#sources = sources
     this.#onProblem = onProblem
@@ -76,6 +92,52 @@ export class OverlayPeerTracker {
     this.#publishPeers(this.#resolver.set(self, candidate))
   }
 
+  /** Lists the nodes on other hosts that advertise a subnet, whether or not they win it. */
+  advertisersOfSubnet(key: SubnetKey): readonly PeerAdvertisement[] {
+    return this.#advertisersOf(SUBNET_PREFIX + key, (subnet) => subnetKeyOf(subnet) === key)
+  }
+
+  /** Lists the nodes on other hosts that advertise a VTEP address. */
+  advertisersOfAddress(address: Ip): readonly PeerAdvertisement[] {
+    return this.#advertisersOf(`address ${address}`, () => true)
+  }
+
+  /**
+   * Returns true if the node id belonged to this host before its identity was lost, or to a machine
+   * that had this host's address and no longer responds.
+   */
+  isPredecessor(node: NodeId): boolean {
+    const inheritedMac = this.#host?.inheritedMac
+    const peer = this.#predecessors.get(node)
+    const mac = peer?.mac ?? (/^[0-9a-f]{32}$/.test(node) ? deriveVtepMac(node) : undefined)
+    if (inheritedMac !== undefined && mac === inheritedMac) return true
+    return peer !== undefined && this.#sources.members.snapshot.rows.get(node)?.state !== 'alive'
+  }
+
+  /** The advertisement that describes this host's kernel under its previous node id, if any. */
+  get inherited(): OverlayPeer | undefined {
+    return [...this.#predecessors.values()].findLast(({ mac }) => mac === this.#host?.inheritedMac)
+  }
+
+  /** Calls the listener when a peer's advertisement changes. Returns a function that cancels it. */
+  onAdvertisement(listener: () => void): () => void {
+    this.#listeners.add(listener)
+    return () => this.#listeners.delete(listener)
+  }
+
+  #advertisersOf(
+    resource: string,
+    isConcerned: (subnet: OverlayPeer['blocks'][number]) => boolean,
+  ): readonly PeerAdvertisement[] {
+    const nodeIp = this.#host?.nodeIp()
+    return this.#resolver.holdersOf(resource).flatMap((node) => {
+      const peer = this.#advertised.get(node)
+      if (peer === undefined || peer.nodeIp === nodeIp) return []
+      const isUsed = peer.blocks.some((each) => isConcerned(each) && (each.usage?.used ?? 0) > 0)
+      return [{ node, isUsed }]
+    })
+  }
+
   #applyRecords(ids: Iterable<ClusterRecordId>): void {
     const { self, records } = this.#sources
     const changed = new Set<NodeId>()
@@ -86,10 +148,20 @@ export class OverlayPeerTracker {
       const { peer, problem } = record === undefined ? {} : decodeVtepRecord(record)
       if (peer === undefined) this.#advertised.delete(node)
       else this.#advertised.set(node, peer)
+      if (peer !== undefined) this.#notePredecessor(peer)
       this.#setProblem(this.#unreadable, node, problem)
       changed.add(node)
     }
     this.#updateCandidates(changed)
+    if (changed.size > 0) for (const listener of this.#listeners) listener()
+  }
+
+  #notePredecessor(peer: OverlayPeer): void {
+    const nodeIp = this.#host?.nodeIp()
+    const isHere =
+      nodeIp === undefined ? peer.mac === this.#host?.inheritedMac : peer.nodeIp === nodeIp
+    if (isHere) this.#predecessors.set(peer.node, peer)
+    else this.#predecessors.delete(peer.node)
   }
 
   /**
@@ -175,7 +247,7 @@ class ConflictResolver {
     if (candidate === undefined) this.#candidates.delete(node)
     else this.#candidates.set(node, candidate)
     for (const resource of new Set([...old, ...now])) {
-      const others = this.#holdersOf(resource).filter((each) => each !== node)
+      const others = this.holdersOf(resource).filter((each) => each !== node)
       for (const other of others) affected.add(other)
       const holders = now.has(resource) ? [...others, node] : others
       const [only] = holders
@@ -195,11 +267,11 @@ class ConflictResolver {
     const candidate = this.#candidates.get(node)
     if (candidate === undefined || candidate.isSelf) return { lost: [] }
     const { peer } = candidate
+    // A node that has been replaced at its underlay address is not in conflict with its successor.
+    if (this.#isReplaced(candidate)) return { lost: [] }
     const lost = [...listResources(candidate)].flatMap((resource): LostConflict[] => {
-      const candidates = this.#holdersOf(resource).flatMap(
-        (each) => this.#candidates.get(each) ?? [],
-      )
-      const [first] = candidates.toSorted((left, right) => compare(left, right, resource))
+      if (this.holdersOf(resource).length === 1) return []
+      const [first] = this.#rank(resource).filter((each) => !this.#isReplaced(each))
       return first === undefined || first === candidate
         ? []
         : [{ resource, holder: first.peer.node }]
@@ -213,7 +285,25 @@ class ConflictResolver {
     return { peer: { ...peer, blocks }, lost }
   }
 
-  #holdersOf(resource: string): readonly NodeId[] {
+  /**
+   * Returns true if another node has taken over the candidate's underlay address: either the same
+   * host under a new node id, which keeps its MAC, or a new machine after the old one went silent.
+   */
+  #isReplaced(candidate: Candidate): boolean {
+    const resource = `node ${candidate.peer.nodeIp}`
+    if (this.holdersOf(resource).length === 1) return false
+    const [first = candidate] = this.#rank(resource)
+    const isSuccessor = first.peer.mac === candidate.peer.mac || candidate.state !== 'alive'
+    return first !== candidate && isSuccessor
+  }
+
+  /** Returns the nodes that advertise a subnet or address, with the winner first. */
+  #rank(resource: string): readonly Candidate[] {
+    const candidates = this.holdersOf(resource).flatMap((each) => this.#candidates.get(each) ?? [])
+    return candidates.toSorted((left, right) => compare(left, right, resource))
+  }
+
+  holdersOf(resource: string): readonly NodeId[] {
     const holders = this.#holders.get(resource) ?? []
     return typeof holders === 'string' ? [holders] : holders
   }

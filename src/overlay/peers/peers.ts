@@ -24,7 +24,11 @@ import {
 } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { SubnetAddressUsage } from '../subnets/demand.ts'
-import { type GossipMemberAndRecordTables, OverlayPeerTracker } from './conflicts.ts'
+import {
+  type GossipMemberAndRecordTables,
+  type HostAddresses,
+  OverlayPeerTracker,
+} from './conflicts.ts'
 import { decodeVtepRecord, encodeVtepRecord, type OverlayPeer } from './peer.ts'
 
 interface PeersDependencies extends Omit<OverlayTopologyTables, 'networks' | 'peers'> {
@@ -34,6 +38,8 @@ interface PeersDependencies extends Omit<OverlayTopologyTables, 'networks' | 'pe
    * and immediately when a subnet gets its first container or loses its last.
    */
   readonly usage?: Table<SubnetKey, SubnetAddressUsage>
+  /** Passed if other subsystems need the peers before this node has subnets to publish. */
+  readonly tracker?: OverlayPeerTracker
 }
 
 /**
@@ -60,20 +66,30 @@ export interface VtepAdvertisementExchange {
 
 const USAGE_INTERVAL_MS = 60_000
 
+/** Starts decoding the VTEP records of other nodes. Invalid records are logged and counted. */
+export function startPeerTracker(
+  ctx: ContextWithoutStateFiles,
+  gossip: GossipMemberAndRecordTables,
+  host?: HostAddresses,
+): OverlayPeerTracker {
+  const log = ctx.log.child('overlay')
+  const { peerProblems } = overlayMetrics(ctx.registry)
+  const onProblem = (error: NavstarError) => {
+    peerProblems.inc({ code: error.code })
+    log.warn('ignoring all or part of a peer’s VTEP record', { error })
+  }
+  return new OverlayPeerTracker(gossip, ctx.scope, onProblem, host)
+}
+
 /**
  * Publishes this node's VTEP and subnets by gossip, and watches those of its peers until shutdown.
  */
 export function startVtepAdvertisementExchange(
   ctx: ContextWithoutStateFiles,
-  { gossip, vteps, ownSubnets, usage = new Table(), nodeIp }: PeersDependencies,
+  { gossip, vteps, ownSubnets, usage = new Table(), nodeIp, tracker }: PeersDependencies,
 ): VtepAdvertisementExchange {
   const { clock, scope } = ctx
-  const log = ctx.log.child('overlay')
-  const { peerProblems } = overlayMetrics(ctx.registry)
-  const set = new OverlayPeerTracker(gossip, scope, (error) => {
-    peerProblems.inc({ code: error.code })
-    log.warn('ignoring all or part of a peer’s VTEP record', { error })
-  })
+  const set = tracker ?? startPeerTracker(ctx, gossip)
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   let publishedUsage: ReadonlyMap<SubnetKey, SubnetAddressUsage> = new Map()
   const publish = (): void => {
@@ -84,7 +100,10 @@ export function startVtepAdvertisementExchange(
       return used === undefined ? subnet : { ...subnet, usage: used }
     })
     const own = vtep && ip && { ...vtep, node: gossip.self, nodeIp: ip, blocks: leased }
-    const record = own && encodeVtepRecord(own)
+    // After losing its identity, the node repeats its predecessor's advertisement until the store
+    // has confirmed its claims. Peers then keep their routes even if the store is unreachable.
+    const advertised = own ?? set.inherited
+    const record = advertised && encodeVtepRecord(advertised)
     set.setOwn(own)
     // While this node has no VTEP or no IP address, its previously published gossip record is left
     // unchanged.
@@ -101,6 +120,11 @@ export function startVtepAdvertisementExchange(
     )
   }
   scope.defer(vteps.onChange(publish))
+  scope.defer(
+    set.onAdvertisement(() => {
+      if (records.snapshot.rows.size === 0 && set.inherited !== undefined) publish()
+    }),
+  )
   scope.defer(ownSubnets.onChange(publish))
   scope.defer(
     usage.onChange(({ keys }) => {

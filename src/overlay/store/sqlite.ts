@@ -5,7 +5,15 @@
  * After a change, the writer touches the file. The other daemons are woken by inotify and check
  * `PRAGMA data_version`. They also poll, in case a writer died before touching the file.
  */
-import { type FSWatcher, mkdirSync, statSync, utimesSync, watch } from 'node:fs'
+import {
+  existsSync,
+  type FSWatcher,
+  mkdirSync,
+  renameSync,
+  statSync,
+  utimesSync,
+  watch,
+} from 'node:fs'
 import { dirname } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { type Clock, nextAlignedTimeMs } from '../../base/clock.ts'
@@ -53,6 +61,30 @@ const AUDIT_MS = 5_000
  */
 const POLL_MS = 250
 
+/** SQLITE_CORRUPT and SQLITE_NOTADB. */
+const DAMAGED: readonly unknown[] = [11, 26]
+
+/** Only a file with such a name is set aside, because a mistyped path may name an unrelated file. */
+const DATABASE_NAME = /\.(db|sqlite3?)$/
+
+function resultCodeOf(error: unknown): number {
+  return Number((error as { readonly errcode?: unknown } | undefined)?.errcode) & 0xff
+}
+
+/**
+ * Returns true if an error shows that the content of an SQLite file is damaged, as opposed to the
+ * file being locked or unwritable. A `SyntaxError` stands for a row that cannot be parsed.
+ */
+export function isDatabaseDamaged(error: unknown): boolean {
+  return error instanceof SyntaxError || DAMAGED.includes(resultCodeOf(error))
+}
+
+/** Renames a damaged SQLite file and its journal to `….damaged`, so that a new one is created. */
+export function setDatabaseAside(path: string): void {
+  for (const file of [`${path}-wal`, `${path}-shm`, path])
+    if (existsSync(file)) renameSync(file, `${file}.damaged`)
+}
+
 interface OpenFile {
   readonly database: DatabaseSync
   readonly inode: bigint
@@ -69,6 +101,8 @@ export class SqliteStore implements KeyValueStore {
   readonly #watches = new StoreWatchListeners()
   readonly #closed = new AbortController()
   #open: OpenFile | undefined
+  /** The inode of the file that was last opened, even if opening it failed. */
+  #lastInode: bigint | undefined
   #dataVersion: unknown
   #cancelAudit: (() => void) | undefined
 
@@ -143,7 +177,8 @@ export class SqliteStore implements KeyValueStore {
       try {
         return work(this.#database())
       } catch (cause) {
-        const code = Number((cause as { readonly errcode?: unknown } | undefined)?.errcode) & 0xff
+        const code = resultCodeOf(cause)
+        if (isDatabaseDamaged(cause) && DATABASE_NAME.test(this.#path)) this.#discardFile()
         if (!LOCKED.includes(code) || this.#clock.nowMs() > deadlineMs) {
           const kind = FORBIDDEN.includes(code) ? 'STORE_FORBIDDEN' : 'STORE_UNREACHABLE'
           throw new NavstarError(kind, { attempt: `${attempt} in ${this.#path}`, cause })
@@ -193,11 +228,13 @@ export class SqliteStore implements KeyValueStore {
     const inode = statSync(path, { bigint: true, throwIfNoEntry: false })?.ino
     if (this.#open !== undefined && this.#open.inode === inode) return this.#open.database
     this.#closeFile()
+    this.#lastInode = inode
     mkdirSync(dirname(path), { recursive: true })
     const database = new DatabaseSync(path, { timeout: 0 })
     try {
       database.exec(SCHEMA)
       const { ino } = statSync(path, { bigint: true })
+      this.#lastInode = ino
       this.#open = { database, inode: ino, notifier: this.#notifier() }
       // The database file may have been replaced, so check for changed values after opening it.
       this.#clock.after(0, () => this.#checkForChanges())
@@ -236,6 +273,20 @@ export class SqliteStore implements KeyValueStore {
       if (hasChanged) this.#watches.notifyAll()
     } catch {
       // Ignore the error: the next read of the database reports it, and the next poll tries again.
+    }
+  }
+
+  /**
+   * Sets a damaged file aside, unless another daemon has already replaced it. The nodes then fill
+   * the new file from their own state.
+   */
+  #discardFile(): void {
+    try {
+      this.#closeFile()
+      if (statSync(this.#path, { bigint: true }).ino === this.#lastInode)
+        setDatabaseAside(this.#path)
+    } catch {
+      // The request fails with the original error, and the next one tries again.
     }
   }
 

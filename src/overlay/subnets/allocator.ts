@@ -15,29 +15,46 @@ import { readStateFileSync, replaceFileSync } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { computeBackoffMs, type Random } from '../../base/random.ts'
 import { replaceChangedRows, Table } from '../../base/table.ts'
-import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../../model/network.ts'
+import { addressBitsOf, type Cidr, cidrContains } from '../../model/cidr.ts'
+import { familyOf, ipToBigint } from '../../model/ip.ts'
+import { deriveVtepMac, type Mac } from '../../model/mac.ts'
+import {
+  countSubnets,
+  type Network,
+  type NetworkName,
+  type NodeSubnet,
+  type SubnetKey,
+  type Vtep,
+} from '../../model/network.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import type { OverlayOptions } from '../config.ts'
-import type { HostBootIdAndUptime } from '../context.ts'
+import { extendVtepRange, type OverlayOptions } from '../config.ts'
+import type { HostBootIdAndUptime, RepairLog } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
+import type { OverlayPeerTracker } from '../peers/conflicts.ts'
+import type { ObservedOverlay } from '../recovery.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import type { SubnetAddressUsage } from './demand.ts'
 import {
   buildVtep,
   convertAllocationsToSubnets,
-  countVtepAddresses,
+  listVtepIndexes,
   SubnetAllocationEngine,
 } from './engine.ts'
 import { LeaseGarbageCollector } from './lease-gc.ts'
 import {
+  buildSubnetOwnersStorePath,
   executeKeyValueStoreRequest,
   type KeyValueStoreRequest,
   type KeyValueStoreResponse,
   type MonotonicAndWallTime,
   parseLease,
+  RELEASED_ALLOCATION_MARKER,
   type SavedLeaseAndAllocations,
+  SUBNET_OWNERS_STORE_PATH,
   type SubnetAllocatorAction,
   type SubnetAllocatorEvent,
+  type SubnetOrVtepId,
+  type SubnetOrVtepInKernel,
   VTEP_OWNERS_STORE_PATH,
 } from './schema.ts'
 
@@ -52,7 +69,7 @@ interface AllocatorDependencies {
     readonly isCloneCheckPending: boolean
     /**
      * The cluster members and their health according to gossip. A node's subnets are never taken
-     * away while gossip lists it as alive or suspect.
+     * away while gossip lists it as alive, suspect or unmanaged.
      */
     readonly members: Table<NodeId, Member>
   }
@@ -64,6 +81,15 @@ interface AllocatorDependencies {
    */
   readonly usage: Table<SubnetKey, SubnetAddressUsage>
   readonly boot: HostBootIdAndUptime
+  /** The VTEP and the subnets that were in the kernel when the daemon started. */
+  readonly kernel: ObservedOverlay
+  readonly peers: Pick<
+    OverlayPeerTracker,
+    'advertisersOfSubnet' | 'advertisersOfAddress' | 'isPredecessor' | 'onAdvertisement'
+  >
+  /** Resolves once gossip has had time to deliver the advertisements of other nodes. */
+  readonly peersLoaded: Promise<void>
+  readonly repairs: RepairLog
 }
 
 const RETRY = { baseMs: 100, maxMs: 15_000 } as const
@@ -109,14 +135,18 @@ export class SubnetAllocator {
   #cancelTick: (() => void) | undefined
   #cancelDebounce: (() => void) | undefined
   #failures = 0
+  #hasResumed = false
+  /** The VTEP keeps the MAC that it has in the kernel, so that neighbour caches remain valid. */
+  readonly #mac: Mac
 
   constructor(ctx: Context, options: OverlayOptions, deps: AllocatorDependencies) {
     const { clock, random, scope } = ctx
-    const { gossip, store, networks, usage, boot } = deps
+    const { gossip, store, networks, usage, boot, kernel, peers, peersLoaded } = deps
     const { self, members } = gossip
     this.#ctx = ctx
     this.#options = options
     this.#deps = deps
+    this.#mac = kernel.vtep?.mac ?? deriveVtepMac(self)
     this.#log = ctx.log.child('overlay')
     this.#metrics = overlayMetrics(ctx.registry)
     this.#metrics.gauges.areClaimsConfirmed = () => this.isFresh()
@@ -130,11 +160,19 @@ export class SubnetAllocator {
           : parseLease(saved.lease.claim.value).instanceId,
       leaseMs: options.leaseMs,
       surplusGraceMs: options.blockRestMs,
-      vtepCount: countVtepAddresses(options),
+      vtepIndexes: listVtepIndexes(options),
     })
     if (saved !== undefined) this.#handle({ kind: 'restored', saved })
     scope.defer(networks.onChange(() => this.#onNetworksChanged()))
     scope.defer(usage.onChange(() => this.#tickSoon()))
+    scope.defer(peers.onAdvertisement(() => this.#tickSoon()))
+    // The watch fires in each new session, and when the network catalog changes or is repaired.
+    scope.defer(store.watch('', () => this.#handle({ kind: 'verify' })))
+    void peersLoaded.then(() => {
+      const advertisersOf = (id: SubnetOrVtepId) => this.#findAdvertisers(id)
+      const isPredecessor = (node: string) => peers.isPredecessor(node as NodeId)
+      this.#handle({ kind: 'peers', peers: { advertisersOf, isPredecessor } })
+    })
     scope.defer(() => {
       this.#cancelTick?.()
       this.#cancelDebounce?.()
@@ -175,7 +213,21 @@ export class SubnetAllocator {
 
   #onNetworksChanged(): void {
     const { rows, isComplete } = this.#deps.networks.snapshot
-    if (isComplete) this.#handle({ kind: 'networks', networks: [...rows.values()] })
+    if (!isComplete) return
+    const networks = [...rows.values()]
+    const inKernel = this.#hasResumed
+      ? []
+      : listKernelAllocations(this.#deps.kernel, networks, this.#options)
+    this.#hasResumed = true
+    this.#handle({ kind: 'networks', networks, inKernel })
+  }
+
+  #findAdvertisers({ pool, index }: SubnetOrVtepId) {
+    const { peers } = this.#deps
+    if (pool === VTEP_OWNERS_STORE_PATH)
+      return peers.advertisersOfAddress(buildVtep(this.#mac, index, this.#options).address)
+    const networkId = pool.slice(SUBNET_OWNERS_STORE_PATH.length + 1)
+    return peers.advertisersOfSubnet(`${networkId}/${index}` as SubnetKey)
   }
 
   #tick(): void {
@@ -209,17 +261,16 @@ export class SubnetAllocator {
     const { self } = this.#deps.gossip
     const held = this.#engine.claimedIndexes()
     const isComplete = this.ownSubnets.snapshot.isComplete || this.#engine.isSettled
-    replaceChangedRows(
-      this.ownSubnets,
-      convertAllocationsToSubnets(held, networks.snapshot.rows.values()),
-      isComplete,
-    )
+    const subnets = convertAllocationsToSubnets(held, networks.snapshot.rows.values())
+    replaceChangedRows(this.ownSubnets, subnets, isComplete)
+    // Peers delete the route to a subnet that this node's record omits. The VTEP, without which
+    // nothing is advertised, is therefore withheld until the subnets in the kernel are known again.
+    const isWhole = this.#hasResumed ? !this.#engine.isRecovering : subnets.size === held.length - 1
     const vtep = held.find(({ pool }) => pool === VTEP_OWNERS_STORE_PATH)
-    replaceChangedRows(
-      this.vteps,
-      new Map(vtep && [[self, buildVtep(self, vtep.index, this.#options)]]),
-      isComplete,
-    )
+    if (isWhole || isComplete) {
+      const rows = new Map(vtep && [[self, buildVtep(this.#mac, vtep.index, this.#options)]])
+      replaceChangedRows(this.vteps, rows, isComplete)
+    }
     for (const { pool } of held) this.#full.delete(pool)
   }
 
@@ -239,11 +290,35 @@ export class SubnetAllocator {
           ...effect.number,
         })
         return
+      case 'list':
+        this.#list(effect.pool)
+        return
+      case 'repaired':
+        this.#deps.repairs.add(
+          'claim',
+          `the store did not list this node as owner of ${effect.path}`,
+        )
+        return
       case 'full':
         this.#full.add(effect.pool)
         this.#log.error('no free subnet or VTEP address', { pool: effect.pool })
         return
     }
+  }
+
+  #list(pool: string): void {
+    const { clock, scope } = this.#ctx
+    if (scope.signal.aborted) return
+    this.#deps.store.readAll(pool).then(
+      (claims) => this.#handle({ kind: 'listed', pool, claims }),
+      () => {
+        this.#metrics.storeFailures.inc()
+        clock.sleep(RETRY.maxMs, { signal: scope.signal }).then(
+          () => this.#list(pool),
+          () => undefined, // The daemon is shutting down.
+        )
+      },
+    )
   }
 
   #save(saved: SavedLeaseAndAllocations | undefined): void {
@@ -257,10 +332,11 @@ export class SubnetAllocator {
   async #send(request: KeyValueStoreRequest): Promise<KeyValueStoreResponse> {
     const { random } = this.#ctx
     const { store, gossip } = this.#deps
-    // Hold back a deletion in the database while the local state file (`overlay-claims.json`) is
+    // Hold back a release in the database while the local state file (`overlay-claims.json`) is
     // out of date, so that a restarted daemon cannot restore an allocation that it no longer owns.
     // Hold back all requests while another host may be using the same node id.
-    const isEarly = request.kind === 'remove' && !this.#isSaved
+    const isRelease = request.kind === 'replace' && request.value === RELEASED_ALLOCATION_MARKER
+    const isEarly = isRelease && !this.#isSaved
     if (isEarly || gossip.isCloneCheckPending) return { kind: 'failed', retryMs: DEFERRED_RETRY_MS }
     try {
       const claim = await executeKeyValueStoreRequest(request, store)
@@ -278,6 +354,34 @@ export class SubnetAllocator {
     const { clock } = this.#ctx
     return { nowMs: clock.nowMs(), wallMs: clock.wallMs() }
   }
+}
+
+/** Converts the kernel's VTEP address and bridge subnets to indexes within their ranges. */
+function listKernelAllocations(
+  { vtep, bridges }: ObservedOverlay,
+  networks: readonly Network[],
+  options: OverlayOptions,
+): readonly SubnetOrVtepInKernel[] {
+  const subnets = bridges.flatMap(({ network: name, subnets: onBridge, portCount }) => {
+    const network = networks.find((each) => each.name === name)
+    if (network === undefined || network.awaits !== undefined) return []
+    const pool = buildSubnetOwnersStorePath(network.id)
+    const indexes = onBridge.flatMap((subnet) => findSubnetIndex(network, subnet) ?? [])
+    return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 }))
+  })
+  const range = extendVtepRange(options)
+  if (vtep === undefined || !cidrContains(range, vtep.address)) return subnets
+  const index = Number(ipToBigint(vtep.address) - ipToBigint(range.base))
+  const isUsed = subnets.some((subnet) => subnet.isUsed)
+  return [{ pool: VTEP_OWNERS_STORE_PATH, index, isUsed }, ...subnets]
+}
+
+function findSubnetIndex(network: Network, { base, prefixLength }: Cidr): number | undefined {
+  const range = network.ranges.find(({ cidr }) => cidrContains(cidr, base))
+  if (range?.blockLength !== prefixLength) return undefined
+  const hostBits = BigInt(addressBitsOf(familyOf(base)) - prefixLength)
+  const index = Number((ipToBigint(base) - ipToBigint(range.cidr.base)) >> hostBits)
+  return index < countSubnets(network) ? index : undefined
 }
 
 function generateInstanceId(random: Random): string {

@@ -9,13 +9,16 @@
  * Releasing one takes four steps, in this order. The node stops using it, removes it from
  * `overlay-claims.json`, marks it in the lease as being released, and finally clears the
  * reservation.
+ *
+ * The store can lose data, so gossip and the kernel serve as second sources. The node never claims
+ * a subnet that a peer advertises, rereads its claims in each new session, and writes back those
+ * that the store has lost (`docs/adr/0021-store-repair.md`).
  */
 
-import { createHash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import type { Cidr } from '../../model/cidr.ts'
 import { familyOf, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from '../../model/ip.ts'
-import { deriveVtepMac } from '../../model/mac.ts'
+import type { Mac } from '../../model/mac.ts'
 import {
   countSubnets,
   type Network,
@@ -26,7 +29,7 @@ import {
   type Vtep,
 } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { VtepRanges } from '../config.ts'
+import { extendVtepRange, type VtepRanges } from '../config.ts'
 import { NetworkCatalog } from '../networks/registry.ts'
 import {
   areSubnetsNearlyFull,
@@ -34,7 +37,11 @@ import {
   type SubnetWithAddressUsage,
   SurplusSubnetTracker,
 } from './demand.ts'
-import { LocalSubnetLeaseTracker, SubnetAndVtepReservations } from './lease.ts'
+import {
+  LocalSubnetLeaseTracker,
+  SubnetAndVtepReservations,
+  type SubnetOrVtepReservation,
+} from './lease.ts'
 import {
   buildSubnetOwnersStorePath,
   computeElapsedMs,
@@ -43,14 +50,19 @@ import {
   type MonotonicAndWallTime,
   NETWORK_DEFINITIONS_STORE_PATH,
   NODE_LEASES_STORE_PATH,
+  type PeerClaims,
+  parseAllocationOwner,
+  parseLease,
   type SavedLeaseAndAllocations,
   type SavedSubnetOrVtepAllocation,
   SUBNET_OWNERS_STORE_PATH,
   type SubnetAllocatorAction,
   type SubnetAllocatorEvent,
+  type SubnetOrVtepInKernel,
   type TimestampedKeyValueRequest,
   VTEP_OWNERS_STORE_PATH,
 } from './schema.ts'
+import { FreeSubnetOrVtepSearch, type IndexRange } from './search.ts'
 
 /**
  * The maximum interval at which this node renews the lease on its subnets in the cluster's
@@ -62,10 +74,12 @@ const MAX_RENEW_MS = 300_000
  * this delay.
  */
 const UNREADABLE_MS = 5000
+/** While a peer advertises one of this node's claims, the claims are reread at this interval. */
+const CONFLICT_CHECK_MS = 5000
 
 /**
  * The settings for allocating this node's subnets and VTEP address: the node's id, the lease
- * duration, the delay before releasing an empty subnet, and the number of VTEP addresses.
+ * duration, the delay before releasing an empty subnet, and the available VTEP addresses.
  */
 export interface SubnetAllocationSettings {
   readonly node: NodeId
@@ -73,8 +87,8 @@ export interface SubnetAllocationSettings {
   readonly leaseMs: number
   /** How long a subnet that the node no longer needs must stay empty before it is released. */
   readonly surplusGraceMs: number
-  /** The number of allocatable VTEP addresses. Their indexes range from 1 to this value. */
-  readonly vtepCount: number
+  /** The indexes of the allocatable VTEP addresses, in order of preference. */
+  readonly vtepIndexes: readonly IndexRange[]
 }
 
 /** A subnet or VTEP address that this node has reserved in the shared store. */
@@ -98,6 +112,12 @@ export class SubnetAllocationEngine {
   readonly #surplus: SurplusSubnetTracker
   readonly #pools = new Map<string, FreeSubnetOrVtepSearch>()
   #areNetworksKnown = false
+  #peers: PeerClaims | undefined
+  #isVerificationDue = false
+  #renewedAt: MonotonicAndWallTime | undefined
+  #conflictCheckMs = Number.POSITIVE_INFINITY
+  /** True if the lease may have expired, so that the kernel's subnets may have new owners. */
+  #wasExpired = false
   #usage: ReadonlyMap<SubnetKey, SubnetAddressUsage> = new Map()
   #saved: SavedLeaseAndAllocations | undefined
   #pending: TimestampedKeyValueRequest | undefined
@@ -108,7 +128,7 @@ export class SubnetAllocationEngine {
   #nowMs = 0
 
   constructor(settings: SubnetAllocationSettings) {
-    const { node, instanceId, leaseMs, surplusGraceMs, vtepCount } = settings
+    const { node, instanceId, leaseMs, surplusGraceMs, vtepIndexes } = settings
     this.#settings = settings
     this.#renewMs = Math.min(MAX_RENEW_MS, leaseMs / 12)
     this.#lease = new LocalSubnetLeaseTracker(
@@ -120,10 +140,7 @@ export class SubnetAllocationEngine {
     this.#surplus = new SurplusSubnetTracker(surplusGraceMs)
     this.#pools.set(
       VTEP_OWNERS_STORE_PATH,
-      new FreeSubnetOrVtepSearch(
-        { path: VTEP_OWNERS_STORE_PATH, first: 1, count: vtepCount },
-        node,
-      ),
+      new FreeSubnetOrVtepSearch(VTEP_OWNERS_STORE_PATH, vtepIndexes, node),
     )
   }
 
@@ -152,8 +169,15 @@ export class SubnetAllocationEngine {
    */
   get isSettled(): boolean {
     if (this.#lease.confirmed === undefined || !this.#areNetworksKnown) return false
-    return this.#claims.all.every(({ version, isToBeFreed }) => {
-      return version !== undefined || isToBeFreed
+    const isPending = ({ version, isToBeFreed }: SubnetOrVtepReservation) =>
+      version === undefined && !isToBeFreed
+    return !this.#claims.all.some(isPending)
+  }
+
+  /** True while a subnet or VTEP address that was found in the kernel awaits confirmation. */
+  get isRecovering(): boolean {
+    return this.#claims.all.some(({ inKernel, version, isToBeFreed }) => {
+      return inKernel !== undefined && version === undefined && !isToBeFreed
     })
   }
 
@@ -167,18 +191,100 @@ export class SubnetAllocationEngine {
     return Math.min(
       this.#pending === undefined ? requestMs : Number.POSITIVE_INFINITY,
       this.#surplus.dueMs,
+      this.#conflictCheckMs,
       ...[...this.#pools.values()].map(({ fullUntilMs }) => fullUntilMs),
     )
   }
 
   handle(input: SubnetAllocatorEvent, at: MonotonicAndWallTime): readonly SubnetAllocatorAction[] {
     this.#nowMs = at.nowMs
+    this.#updateProtection(at)
     this.#apply(input)
     this.#claims.adopt(this.#lease.takeFound())
+    this.#updateProtection(at)
+    if (this.#peers !== undefined) this.#resolveConflicts(this.#peers, input.kind === 'tick')
     const gone = this.#claims.dropGone(this.#pending?.request.path)
-    const lost = gone.map((number) => ({ kind: 'lost', number }) as const)
-    const full = this.#lease.isRead ? this.#updateClaims() : []
-    return [...lost, ...full, ...this.#save(), ...this.#nextRequest(at)]
+    const lost = gone.map(({ pool, index }) => ({ kind: 'lost', number: { pool, index } }) as const)
+    const searches = this.#lease.isRead ? this.#updateClaims() : []
+    return [...lost, ...this.#takeRepairs(), ...searches, ...this.#save(), ...this.#nextRequest(at)]
+  }
+
+  /** Protects confirmed claims while the lease is fresh, and none once it may have expired. */
+  #updateProtection(at: MonotonicAndWallTime): void {
+    if (this.#lease.confirmed !== undefined) this.#renewedAt = this.#lease.confirmed.since
+    const ageMs = this.#renewedAt === undefined ? 0 : computeElapsedMs(this.#renewedAt, at)
+    const mayHaveExpired = this.isSuperseded || ageMs >= this.#settings.leaseMs * 0.75
+    this.#wasExpired ||= mayHaveExpired
+    for (const claim of this.#claims.all) {
+      if (mayHaveExpired) claim.isProtected = false
+      else if (claim.isConfirmedIn(this.#lease.term)) claim.isProtected = true
+    }
+  }
+
+  /** Resolves all conflicts, and schedules checks of the store for as long as one persists. */
+  #resolveConflicts(peers: PeerClaims, isUsageCurrent: boolean): void {
+    for (const claim of this.#claims.all)
+      if (!claim.isToBeFreed) this.#resolveConflict(claim, peers, isUsageCurrent)
+    const hasConflict = this.#claims.all.some(
+      (claim) => !claim.isToBeFreed && peers.advertisersOf(claim).length > 0,
+    )
+    if (!hasConflict) this.#conflictCheckMs = Number.POSITIVE_INFINITY
+    else if (this.#nowMs >= this.#conflictCheckMs || !Number.isFinite(this.#conflictCheckMs)) {
+      this.#conflictCheckMs = this.#nowMs + CONFLICT_CHECK_MS
+      this.#isVerificationDue = true
+    }
+  }
+
+  /**
+   * Decides about a subnet or VTEP address that the store or gossip attributes to another node. A
+   * node with containers prevails over one without. If both have containers, or neither has, the
+   * owner in the store prevails.
+   *
+   * @param isUsageCurrent true if the address usage was updated by the current event
+   */
+  #resolveConflict(
+    claim: SubnetOrVtepReservation,
+    peers: PeerClaims,
+    isUsageCurrent: boolean,
+  ): void {
+    const { rival, version, inKernel } = claim
+    const advertisers = peers.advertisersOf(claim)
+    const isUsedHere = this.#isUsed(claim)
+    const users = advertisers.filter(({ isUsed }) => isUsed).map(({ node }) => node)
+    const isNew = version === undefined && inKernel === undefined
+    claim.isToBeFreed = isNew
+      ? advertisers.length > 0
+      : isUsageCurrent && !isUsedHere && users.length > 0
+    if (claim.isToBeFreed || rival === undefined) return
+    const isEntitled = (claim.isProtected || rival.isOlder) && isUsedHere
+    claim.isTakingOver =
+      peers.isPredecessor(rival.node) || (isEntitled && !users.includes(rival.node))
+    claim.needsRepair ||= claim.isTakingOver
+  }
+
+  /** Returns true if containers may depend on a subnet or VTEP address. */
+  #isUsed(claim: SubnetOrVtepReservation): boolean {
+    if (claim.version === undefined) return claim.inKernel?.isUsed === true
+    if (isSubnetPool(claim.pool)) return this.#usageOf(claim.path)?.used !== 0
+    return this.#claims.all.some((each) => isSubnetPool(each.pool) && this.#isUsed(each))
+  }
+
+  #takeRepairs(): readonly SubnetAllocatorAction[] {
+    const { term } = this.#lease
+    const repaired = this.#claims.all.filter(
+      (claim) => claim.needsRepair && claim.isConfirmedIn(term),
+    )
+    for (const claim of repaired) claim.needsRepair = false
+    return repaired.map(({ path }) => ({ kind: 'repaired', path }))
+  }
+
+  /** Claims the subnets and the VTEP address that the kernel already uses. */
+  #resume(inKernel: readonly SubnetOrVtepInKernel[]): void {
+    for (const { pool, index, isUsed } of inKernel) {
+      const claim = this.#claims.add({ pool, index })
+      claim.inKernel = { isUsed }
+      claim.isProtected ||= !this.#wasExpired
+    }
   }
 
   #apply(input: SubnetAllocatorEvent): void {
@@ -201,7 +307,23 @@ export class SubnetAllocationEngine {
       }
       case 'networks':
         this.#setNetworks(input.networks)
+        this.#resume(input.inKernel ?? [])
         return
+      case 'peers':
+        this.#peers = input.peers
+        return
+      case 'verify':
+        this.#isVerificationDue = true
+        return
+      case 'listed': {
+        const taken = [...input.claims].filter(([, { value }]) => {
+          const owner = parseAllocationOwner(value)
+          const isOurs = owner === this.#settings.node || this.#peers?.isPredecessor(owner ?? '')
+          return owner !== undefined && !isOurs
+        })
+        this.#pools.get(input.pool)?.setTaken(new Set(taken.map(([index]) => Number(index))))
+        return
+      }
       case 'response':
         this.#onResponse(input.request, input.response)
         return
@@ -223,6 +345,7 @@ export class SubnetAllocationEngine {
       else this.#claims.postpone(request.path)
     } else if (isOfLease) {
       this.#lease.onResponse(pending, response.claim)
+      this.#wasExpired ||= parseLease(response.claim?.value ?? '').isExpired
       if (this.isSuperseded) this.#backoffUntilMs = this.#nowMs + 2 * this.#renewMs
     } else if (request.path === NETWORK_DEFINITIONS_STORE_PATH)
       this.#checkNetworks(response.claim?.value)
@@ -239,27 +362,24 @@ export class SubnetAllocationEngine {
   }
 
   #used(pool: string): readonly SubnetWithAddressUsage[] {
-    return this.#claims.inPool(pool).map(({ path }) => {
-      return {
-        path,
-        usage: this.#usage.get(path.slice(SUBNET_OWNERS_STORE_PATH.length + 1) as SubnetKey),
-      }
-    })
+    return this.#claims.inPool(pool).map(({ path }) => ({ path, usage: this.#usageOf(path) }))
+  }
+
+  #usageOf(path: string): SubnetAddressUsage | undefined {
+    return this.#usage.get(path.slice(SUBNET_OWNERS_STORE_PATH.length + 1) as SubnetKey)
   }
 
   #setNetworks(networks: readonly Network[]): void {
-    const ready = networks.filter(({ awaits }) => awaits === undefined)
-    const counts = new Map(
-      ready.map((network) => [buildSubnetOwnersStorePath(network.id), countSubnets(network)]),
-    )
+    const byPool = new Map(networks.map((each) => [buildSubnetOwnersStorePath(each.id), each]))
     for (const path of this.#pools.keys()) {
-      if (isSubnetPool(path) && !counts.has(path)) this.#pools.delete(path)
+      if (isSubnetPool(path) && !byPool.has(path)) this.#pools.delete(path)
     }
-    for (const [path, count] of counts) {
+    for (const [path, network] of byPool) {
+      const indexes = [{ first: 0, count: countSubnets(network) }]
       const pool =
-        this.#pools.get(path) ??
-        new FreeSubnetOrVtepSearch({ path, first: 0, count }, this.#settings.node)
-      pool.isClosed = false
+        this.#pools.get(path) ?? new FreeSubnetOrVtepSearch(path, indexes, this.#settings.node)
+      // A network that waits for a removed one gains no subnets, but keeps those that it has.
+      pool.isClosed = network.awaits !== undefined
       this.#pools.set(path, pool)
     }
     this.#areNetworksKnown = true
@@ -270,17 +390,18 @@ export class SubnetAllocationEngine {
    * subnets whose network no longer exists.
    */
   #updateClaims(): readonly SubnetAllocatorAction[] {
-    if (this.#areNetworksKnown) {
-      for (const claim of this.#claims.all) {
-        const pool = this.#pools.get(claim.pool)
-        if (pool === undefined) claim.isToBeFreed = true
-        else if (claim.isNetworkGone) pool.isClosed = true
-      }
-    }
-    return [...this.#pools.values()].flatMap((pool) => this.#claimFrom(pool))
+    // The VTEP address also waits for the networks, whose event lists the kernel's allocations.
+    if (!this.#areNetworksKnown) return []
+    for (const claim of this.#claims.all) if (!this.#pools.has(claim.pool)) claim.isToBeFreed = true
+    // An outdated lease can list a second VTEP address. The one in the kernel takes precedence.
+    const vteps = this.#claims.inPool(VTEP_OWNERS_STORE_PATH)
+    const kept = vteps.find(({ inKernel }) => inKernel !== undefined) ?? vteps[0]
+    for (const claim of vteps) if (claim !== kept) claim.isToBeFreed = true
+    const peers = this.#peers
+    return peers ? [...this.#pools.values()].flatMap((pool) => this.#claimFrom(pool, peers)) : []
   }
 
-  #claimFrom(pool: FreeSubnetOrVtepSearch): readonly SubnetAllocatorAction[] {
+  #claimFrom(pool: FreeSubnetOrVtepSearch, peers: PeerClaims): readonly SubnetAllocatorAction[] {
     const claims = this.#claims.inPool(pool.path)
     const isMissing =
       claims.length === 0 ||
@@ -292,11 +413,14 @@ export class SubnetAllocationEngine {
       if (claims.every(({ version }) => version !== undefined)) pool.rewind()
       return []
     }
+    const isGone = this.#claims.all.some((claim) => claim.pool === pool.path && claim.isNetworkGone)
+    if (isGone) pool.isRemoved = true
     const wasFull = pool.isFull
-    let index = pool.next(this.#nowMs)
-    while (index !== undefined && this.#claims.get(`${pool.path}/${index}`) !== undefined) {
-      index = pool.next(this.#nowMs)
-    }
+    const isExcluded = (index: number) =>
+      this.#claims.get(`${pool.path}/${index}`) !== undefined ||
+      peers.advertisersOf({ pool: pool.path, index }).length > 0
+    const index = pool.next(this.#nowMs, isExcluded)
+    if (index === 'list') return [{ kind: 'list', pool: pool.path }]
     if (index !== undefined) this.#claims.add({ pool: pool.path, index })
     return pool.isFull && !wasFull ? [{ kind: 'full', pool: pool.path }] : []
   }
@@ -317,9 +441,17 @@ export class SubnetAllocationEngine {
 
   #nextRequest(at: MonotonicAndWallTime): readonly SubnetAllocatorAction[] {
     if (this.#pending !== undefined || at.nowMs < this.#backoffUntilMs) return []
+    // Verification starts between requests, so that no response from the old session can pass for it.
+    if (this.#isVerificationDue) {
+      this.#isVerificationDue = false
+      this.#lease.verify()
+      for (const claim of this.#claims.all) claim.verify()
+      for (const pool of this.#pools.values()) pool.isRemoved = false
+    }
     // Send any pending update of this node's lease first. The lease lists the node's subnets and
     // VTEP address, and each must appear in that list before it is reserved in the database.
-    const request = this.#lease.next(this.#claims.all, at) ?? this.#claims.next(this.#lease.term)
+    const request =
+      this.#lease.next(this.#claims.all, at) ?? (this.#peers && this.#claims.next(this.#lease.term))
     if (request === undefined) return []
     this.#pending = { request, sentAt: at }
     return [{ kind: 'request', request }]
@@ -328,100 +460,6 @@ export class SubnetAllocationEngine {
 
 function isSubnetPool(pool: string): boolean {
   return pool !== VTEP_OWNERS_STORE_PATH
-}
-
-/**
- * The delay before searching again for a free subnet or VTEP address after all were found taken.
- */
-const FULL_MS = 60_000
-
-/**
- * Produces the candidates that a node tries when it searches for a free subnet or VTEP address. The
- * order is pseudo-random and derived from the node id. Thousands of nodes that start together
- * therefore rarely collide, and a node tends to get its previous subnets back.
- */
-export class FreeSubnetOrVtepSearch {
-  /**
-   * The path in the shared store under which these subnets or VTEP addresses are allocated, e.g.
-   * `vteps`.
-   */
-  readonly path: string
-  /**
-   * True if the overlay network has been removed, so that no more of its subnets may be allocated.
-   */
-  isClosed = false
-  /**
-   * The time at which to search again after all subnets or VTEP addresses were found taken.
-   * Infinity if no such retry is pending.
-   */
-  fullUntilMs: number = Number.POSITIVE_INFINITY
-  readonly #first: number
-  readonly #count: number
-  readonly #start: number
-  readonly #stride: number
-  #tried = 0
-
-  /**
-   * Creates a search over `count` subnets or VTEP addresses, which are numbered consecutively
-   * starting at `first`.
-   */
-  constructor(
-    {
-      path,
-      first,
-      count,
-    }: { readonly path: string; readonly first: number; readonly count: number },
-    node: NodeId,
-  ) {
-    this.path = path
-    this.#first = first
-    this.#count = count
-    const seed = createHash('sha256').update(`${node}/${path}`).digest()
-    this.#start = seed.readUInt32BE(0) % count
-    this.#stride = coprimeFrom(1 + (seed.readUInt32BE(4) % count), count)
-  }
-
-  /** True if the last search found every subnet or VTEP address already allocated. */
-  get isFull(): boolean {
-    return this.fullUntilMs < Number.POSITIVE_INFINITY
-  }
-
-  /**
-   * Restarts the search for a free subnet or VTEP address at this node's first choice, which is
-   * derived from its node id.
-   */
-  rewind(): void {
-    this.#tried = 0
-    this.fullUntilMs = Number.POSITIVE_INFINITY
-  }
-
-  /**
-   * Returns the index of the next subnet or VTEP address to try. Returns undefined if the network
-   * was removed, or if all candidates were recently found taken.
-   */
-  next(nowMs: number): number | undefined {
-    if (this.isClosed) return undefined
-    if (nowMs >= this.fullUntilMs) this.rewind()
-    if (this.#tried === this.#count) {
-      if (!this.isFull) this.fullUntilMs = nowMs + FULL_MS
-      return undefined
-    }
-    return this.#first + ((this.#start + this.#tried++ * this.#stride) % this.#count)
-  }
-}
-
-/**
- * Returns the smallest integer of at least `least` that is coprime to `count`. Stepping by it
- * modulo `count` visits every index once.
- */
-function coprimeFrom(least: number, count: number): number {
-  let stride = least
-  while (commonDivisor(stride, count) !== 1) stride++
-  return stride
-}
-
-function commonDivisor(left: number, right: number): number {
-  return right === 0 ? left : commonDivisor(right, left % right)
 }
 
 /**
@@ -449,17 +487,22 @@ export function convertAllocationsToSubnets(
  * Returns the IP addresses and MAC of a node's VTEP. `index` is the offset within the VTEP address
  * ranges and starts at 1.
  */
-export function buildVtep(node: NodeId, index: number, ranges: VtepRanges): Vtep {
+export function buildVtep(mac: Mac, index: number, ranges: VtepRanges): Vtep {
   return {
     address: addressAt(ranges.vtepRange, index) as Ipv4,
     address6: addressAt(ranges.vtepRange6, index) as Ipv6,
-    mac: deriveVtepMac(node),
+    mac,
   }
 }
 
-/** Returns the number of VTEP addresses, excluding the IPv4 network and broadcast addresses. */
-export function countVtepAddresses({ vtepRange }: VtepRanges): number {
-  return 2 ** (32 - vtepRange.prefixLength) - 2
+/**
+ * Returns the indexes of all VTEP addresses, without network and broadcast addresses. The configured
+ * range comes first, because nodes of older versions and of DC/OS have no route to its extension.
+ */
+export function listVtepIndexes(ranges: VtepRanges): readonly IndexRange[] {
+  const size = 2 ** (32 - ranges.vtepRange.prefixLength)
+  const length = 2 ** (ranges.vtepRange.prefixLength - extendVtepRange(ranges).prefixLength)
+  return Array.from({ length }, (_, part) => ({ first: part * size + 1, count: size - 2 }))
 }
 
 function addressAt({ base }: Cidr, index: number): string {

@@ -19,6 +19,7 @@ import {
   type MonotonicAndWallTime,
   NETWORK_DEFINITIONS_STORE_PATH,
   type NodeSubnetLease,
+  parseAllocationOwner,
   parseLease,
   RELEASED_ALLOCATION_MARKER,
   SUBNET_OWNERS_STORE_PATH,
@@ -101,6 +102,11 @@ export class LocalSubnetLeaseTracker {
     const found = this.#found
     this.#found = NOTHING
     return found
+  }
+
+  /** Makes the next request a read, which reveals whether the store still has the lease. */
+  verify(): void {
+    this.#known = 'unknown'
   }
 
   /** Resumes a lease that was saved to disk before the daemon restarted. */
@@ -189,6 +195,8 @@ export class LocalSubnetLeaseTracker {
    */
   #isFromClone(stored: VersionedValue | undefined): boolean {
     if (stored === undefined || isSame(stored, this.#cloneLease)) return false
+    // A clone increases the version. A lower one means that the store was restored from a backup.
+    if (stored.version < (this.confirmed?.claim.version ?? 0)) return false
     const { instanceId, isExpired } = parseLease(stored.value)
     const wasHeldHere = this.confirmed !== undefined || this.#cloneLease !== undefined
     return wasHeldHere && !isExpired && instanceId !== this.#instanceId
@@ -244,6 +252,17 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
   isToBeFreed = false
   /** True if the overlay network to which this subnet belongs has been removed. */
   isNetworkGone = false
+  /** Set if the subnet or VTEP address was configured in the kernel when the daemon started. */
+  inKernel: { readonly isUsed: boolean } | undefined
+  /**
+   * True while no other node can have acquired the subnet or VTEP address legitimately, because
+   * this node's lease cannot have expired. Another owner in the store then means lost data.
+   */
+  isProtected = false
+  /** True if the next write replaces the claim of another node. */
+  isTakingOver = false
+  /** True from finding the claim missing in the store until it has been written again. */
+  needsRepair = false
   /**
    * The value that this node writes to the store to mark itself as the owner of the subnet or VTEP
    * address.
@@ -299,7 +318,25 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
   get isGone(): boolean {
     if (typeof this.#known !== 'object') return this.#known === 'absent' && this.isToBeFreed
     const { value } = this.#known
-    return value === RELEASED_ALLOCATION_MARKER ? this.isToBeFreed : value !== this.#own
+    if (value === this.#own) return false
+    return this.isToBeFreed || (value !== RELEASED_ALLOCATION_MARKER && !this.isTakingOver)
+  }
+
+  /**
+   * The other node that the store names as the owner, if any. `isOlder` is true if that claim has a
+   * lower version than this node's, which proves that the store has gone back in time.
+   */
+  get rival(): { readonly node: string; readonly isOlder: boolean } | undefined {
+    if (typeof this.#known !== 'object' || this.#known.value === this.#own) return undefined
+    const node = parseAllocationOwner(this.#known.value)
+    const isOlder = this.#known.version < (this.#accepted?.version ?? 0)
+    return node === undefined ? undefined : { node, isOlder }
+  }
+
+  /** Rereads the claim from the store. It stays usable unless the store's value differs. */
+  verify(): void {
+    if (this.#known !== 'untried') this.#known = 'unknown'
+    this.isNetworkGone = false
   }
 
   get needsNetworkCheck(): boolean {
@@ -317,7 +354,9 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
 
   next(term: number): KeyValueStoreRequest | undefined {
     const { path, isToBeFreed } = this
-    if (this.isGone || this.isConfirmedIn(term) || this.needsNetworkCheck) return undefined
+    if (this.isGone || this.needsNetworkCheck) return undefined
+    if (this.isConfirmedIn(term))
+      return this.#known === 'unknown' ? { kind: 'read', path } : undefined
     if (this.isNetworkGone && !isToBeFreed) return undefined
     const value = isToBeFreed ? RELEASED_ALLOCATION_MARKER : this.#own
     if (typeof this.#known === 'object') {
@@ -348,7 +387,15 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
     term: number,
   ): void {
     this.#known = stored ?? (request.kind === 'read' ? 'absent' : 'unknown')
+    this.isTakingOver = false
+    const accepted = this.#accepted
+    const isIntact = accepted && isSame(stored, { value: this.#own, version: accepted.version })
+    if (request.kind === 'read' && accepted !== undefined && !isIntact) {
+      this.#accepted = { version: accepted.version, term: 0 }
+      this.needsRepair = stored?.value !== this.#own
+    }
     if (stored === undefined || this.isToBeFreed || request.kind === 'read') return
+    if (request.kind === 'create' && this.inKernel !== undefined) this.needsRepair = true
     this.#written = { version: stored.version, term }
     if (this.pool === VTEP_OWNERS_STORE_PATH) this.#accept()
   }
@@ -368,7 +415,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
     // The subnet's overlay network has been removed. A newly reserved subnet has no containers, so
     // release it now. A subnet that was already in use is released later, when this node's list of
     // networks is updated.
-    if (this.#accepted === undefined) this.isToBeFreed = true
+    if (this.#accepted === undefined && this.inKernel === undefined) this.isToBeFreed = true
   }
 
   #accept(): void {
@@ -445,7 +492,9 @@ export class SubnetAndVtepReservations {
   dropGone(pendingPath: string | undefined): readonly SubnetOrVtepId[] {
     const gone = this.all.filter(({ isGone, path }) => isGone && path !== pendingPath)
     for (const { path } of gone) this.#byPath.delete(path)
-    return gone.filter(({ version }) => version !== undefined)
+    return gone.filter(({ version, inKernel, isToBeFreed }) => {
+      return version !== undefined || (inKernel?.isUsed === true && !isToBeFreed)
+    })
   }
 
   /**

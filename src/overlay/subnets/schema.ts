@@ -252,6 +252,27 @@ export interface SavedLeaseAndAllocations {
   readonly held: readonly SavedSubnetOrVtepAllocation[]
 }
 
+/** Another node's gossip advertisement of a subnet or VTEP address. */
+export interface PeerAdvertisement {
+  readonly node: string
+  /** True if the subnet has containers. A VTEP address counts as used if any subnet has. */
+  readonly isUsed: boolean
+}
+
+/** The gossip data with which a node detects that the store's claims are outdated. */
+export interface PeerClaims {
+  /** Lists the nodes on other hosts that advertise a subnet or VTEP address. */
+  advertisersOf(id: SubnetOrVtepId): readonly PeerAdvertisement[]
+  /** Returns true if the node id is an earlier identity of this host or of its underlay address. */
+  isPredecessor(node: string): boolean
+}
+
+/** A subnet or VTEP address that is configured in this host's kernel. */
+export interface SubnetOrVtepInKernel extends SubnetOrVtepId {
+  /** True if containers depend on it. */
+  readonly isUsed: boolean
+}
+
 /** An event that the subnet allocation state machine processes. */
 export type SubnetAllocatorEvent =
   /**
@@ -264,8 +285,25 @@ export type SubnetAllocatorEvent =
    * precede all other events.
    */
   | { readonly kind: 'restored'; readonly saved: SavedLeaseAndAllocations }
-  /** This event carries the current list of all overlay networks. */
-  | { readonly kind: 'networks'; readonly networks: readonly Network[] }
+  /**
+   * This event carries the current list of all overlay networks. The first one also lists the
+   * allocations that were found in the kernel.
+   */
+  | {
+      readonly kind: 'networks'
+      readonly networks: readonly Network[]
+      readonly inKernel?: readonly SubnetOrVtepInKernel[]
+    }
+  /** Gossip has had time to load. No claim is made or checked before this event. */
+  | { readonly kind: 'peers'; readonly peers: PeerClaims }
+  /** The store may have been replaced, for example because a new session has begun. */
+  | { readonly kind: 'verify' }
+  /** This event answers a `list` action with the value of each claim, by index. */
+  | {
+      readonly kind: 'listed'
+      readonly pool: string
+      readonly claims: ReadonlyMap<string, VersionedValue>
+    }
   | {
       readonly kind: 'response'
       readonly request: KeyValueStoreRequest
@@ -288,5 +326,9 @@ export type SubnetAllocatorAction =
   | { readonly kind: 'request'; readonly request: KeyValueStoreRequest }
   /** This action reports that a subnet or VTEP address of this node now belongs to another node. */
   | { readonly kind: 'lost'; readonly number: SubnetOrVtepId }
+  /** This action reads all claims of a pool. It is retried until a `listed` event answers it. */
+  | { readonly kind: 'list'; readonly pool: string }
+  /** This action reports that the node has written a claim that the store had lost. */
+  | { readonly kind: 'repaired'; readonly path: string }
   /** This action reports that all subnets of a network, or all VTEP addresses, are taken. */
   | { readonly kind: 'full'; readonly pool: string }

@@ -6,7 +6,7 @@
 
 import { BlockList } from 'node:net'
 import type { VxlanParameters } from '../../kernel/routes.ts'
-import { type Cidr, formatCidr } from '../../model/cidr.ts'
+import { type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint, isIpv4 } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import {
@@ -16,7 +16,7 @@ import {
   type NodeSubnet,
   type Vtep,
 } from '../../model/network.ts'
-import type { VtepRanges } from '../config.ts'
+import { extendVtepRange, type VtepRanges } from '../config.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
   CONTAINER_TO_NODE_ROUTING_TABLE,
@@ -168,6 +168,7 @@ export function buildPeerRoutingEntries(
   const { plaintext, encrypted } = groupSubnetsByDevice(peer, here)
   const node = toHostPrefix(peer.nodeIp)
   const hosts = peer.address6 === undefined ? [peer.address] : [peer.address, peer.address6]
+  const vtep = needsHostRoute(peer, here) ? [toHostPrefix(peer.address)] : []
   return here.devices.flatMap((device) => {
     const isPlaintext = device === PLAINTEXT_VXLAN_DEVICE
     const [table, others] = isPlaintext
@@ -175,10 +176,28 @@ export function buildPeerRoutingEntries(
       : [ENCRYPTED_TRAFFIC_ROUTING_TABLE, [...hosts.map(toHostPrefix), ...plaintext]]
     return [
       ...vtepEntries(peer, device),
-      ...routes(peer, device, MAIN_ROUTING_TABLE, isPlaintext ? plaintext : encrypted),
+      ...routes(
+        peer,
+        device,
+        MAIN_ROUTING_TABLE,
+        isPlaintext ? [...plaintext, ...vtep] : encrypted,
+      ),
       ...routes(peer, device, table, [node, ...others]),
     ]
   })
+}
+
+/**
+ * Returns true if a peer's VTEP address is valid, but not covered by the connected route of the
+ * VXLAN device. This happens in clusters that have outgrown the default range of 4,094 addresses.
+ */
+function needsHostRoute(
+  { address }: OverlayPeer,
+  { vtep, ranges }: LocalNodeTunnelConfig,
+): boolean {
+  const hostBits = BigInt(32 - ranges.vtepRange.prefixLength)
+  if (ipToBigint(address) >> hostBits === ipToBigint(vtep.address) >> hostBits) return false
+  return cidrContains(extendVtepRange(ranges), address)
 }
 
 /**

@@ -250,7 +250,28 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
       return this.#change(id, peer && { here, peer })
     })
     this.#dirty.clear()
-    return operations
+    return this.#keepTransferred(operations)
+  }
+
+  /**
+   * Handles entries that pass from one peer to another, as when a host gets a new node id. Such an
+   * entry is updated in place, because deleting it for the old peer would cut off the new one.
+   */
+  #keepTransferred(operations: readonly TunnelConfigChange[]): readonly TunnelConfigChange[] {
+    const removed = new Map<string, ComparableRoutingEntry>()
+    for (const each of operations)
+      if (each.kind === 'remove') removed.set(each.entry.key, each.entry)
+    if (removed.size === 0) return operations
+    const kept = operations.flatMap((operation): TunnelConfigChange[] => {
+      if (operation.kind !== 'put') return []
+      const { entry } = operation
+      const before = removed.get(entry.key)
+      if (before === undefined) return [operation]
+      removed.delete(entry.key)
+      this.#expected.set(entry.key, entry.value)
+      return before.value === entry.value ? [] : [{ kind: 'put', entry: { ...entry, before } }]
+    })
+    return [...[...removed.values()].map((entry) => ({ kind: 'remove', entry }) as const), ...kept]
   }
 
   #change(key: EntryOwnerKey, owner: EntryOwner | undefined): readonly TunnelConfigChange[] {

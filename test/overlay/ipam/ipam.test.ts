@@ -1,4 +1,4 @@
-import { rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { beforeEach, describe, expect, test } from 'vitest'
@@ -9,6 +9,7 @@ import { parseIp } from '../../../src/model/ip.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import { toPort } from '../../../src/model/port.ts'
+import type { ObservedOverlay } from '../../../src/overlay/recovery.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { recordedAddresses } from '../../cni/recorded-addresses.ts'
 import { testContext, testDirectory } from '../../context.ts'
@@ -23,11 +24,13 @@ let directory = ''
 let scope: Scope | undefined
 let isFresh = true
 let bootId = 'first'
+let kernel: ObservedOverlay
 
 beforeEach(() => {
   directory = testDirectory()
   isFresh = true
   bootId = 'first'
+  kernel = { bridges: [], containers: [] }
   hold(blockOf(DCOS, 5), blockOf(SMALL, 3))
 })
 
@@ -195,7 +198,7 @@ describe('no address is assigned', () => {
 
   test('while the database is unreadable, which is reported', async () => {
     const path = join(directory, 'attachments.sqlite')
-    writeFileSync(path, 'not a database'.repeat(1000))
+    mkdirSync(path)
     const { service, attachments, problems } = await start()
     await expect(service.attach(requestOf('a'))).rejects.toMatchObject({
       code: 'ATTACHMENTS_UNREADABLE',
@@ -204,7 +207,7 @@ describe('no address is assigned', () => {
     expect(await service.detach(requestOf('a')), 'a container can end').toBe(true)
     expect(attachments.snapshot.isComplete).toBe(false)
     expect(problems()).toMatchObject([{ code: 'ATTACHMENTS_UNREADABLE' }])
-    rmSync(path)
+    rmSync(path, { recursive: true })
     await clock.advance(15_000)
     expect(problems()).toEqual([])
     await service.attach(requestOf('a'))
@@ -214,6 +217,44 @@ describe('no address is assigned', () => {
     const { service } = await start()
     const request = { ...requestOf('a'), network: networkOf('other', []).name }
     await expect(service.attach(request)).rejects.toMatchObject({ code: 'NETWORK_UNKNOWN' })
+  })
+})
+
+describe('after the database is lost', () => {
+  const bridge = { network: DCOS.name, subnets: blockOf(DCOS, 5).subnets, portCount: 1 }
+  const damages: Record<string, (path: string) => void> = {
+    missing: (path) => rmSync(path),
+    empty: (path) => writeFileSync(path, ''),
+    torn: (path) => writeFileSync(path, readFileSync(path).subarray(0, 5000)),
+    'zero-filled': (path) => writeFileSync(path, readFileSync(path).fill(0)),
+    garbage: (path) => writeFileSync(path, readFileSync(path).fill('garbage', 100)),
+  }
+
+  test.each(Object.keys(damages))(
+    'a running container keeps its address and port: %s',
+    async (damage) => {
+      const running = await (await start()).service.attach(requestOf('a', { hostPort: 8080 }))
+      await scope?.close()
+      damages[damage]?.(join(directory, 'attachments.sqlite'))
+      kernel = { bridges: [bridge], containers: [running] }
+      const { service, problems } = await start()
+      expect(problems()).toEqual([])
+      expect((await service.attach(requestOf('b'))).attached[0]?.address).toBe('9.0.5.3')
+      const samePort = requestOf('c', { hostPort: 8080 })
+      await expect(service.attach(samePort)).rejects.toMatchObject({ code: 'PORT_TAKEN' })
+      kernel = { bridges: [bridge], containers: [] }
+      await service.attach(samePort)
+    },
+  )
+
+  test('a subnet counts as full while it has a container whose address is unknown', async () => {
+    kernel = { bridges: [bridge], containers: [] }
+    const { service, usage } = await start()
+    expect(usage.snapshot.rows.get(subnetKeyOf(blockOf(DCOS, 5)))?.free).toBe(0)
+    expect(() => service.assertReady(DCOS.name)).toThrow()
+    kernel = { bridges: [{ ...bridge, portCount: 0 }], containers: [] }
+    await clock.advance(15_000)
+    service.assertReady(DCOS.name)
   })
 })
 
@@ -229,6 +270,8 @@ async function start(
     scope,
     stateDirectory: directory,
     ownSubnets: blocks,
+    kernel,
+    observeKernel: async () => kernel,
     waitUntilProgrammed: settle,
     isFresh: () => isFresh,
     networks,

@@ -1,18 +1,22 @@
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
+import { createSeededRandom } from '../../../src/base/random.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { Network, NetworkDefinition, NetworkName } from '../../../src/model/network.ts'
 import { parseNetworkDefinition } from '../../../src/overlay/config.ts'
+import { RepairLog } from '../../../src/overlay/context.ts'
 import {
   NetworkRegistry,
   type NetworkRegistryDependencies,
 } from '../../../src/overlay/networks/networks.ts'
 import { testContext, testDirectory } from '../../context.ts'
+import { seenBlockOf } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 
 interface Node {
   readonly networks: NetworkRegistry
   readonly store: MemoryStore
+  readonly repairs: RepairLog
   stop(): Promise<void>
 }
 
@@ -21,18 +25,26 @@ interface Overrides extends Partial<NetworkRegistryDependencies> {
   readonly stateDirectory?: string
 }
 
+let runs = 0
+
 async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {
   const ctx = {
     ...testContext(systemClock),
+    random: createSeededRandom(runs++),
     stateDirectory: given.stateDirectory ?? testDirectory(),
   }
   const store = ctx.scope.own(new MemoryStore(tree))
+  const repairs = new RepairLog(ctx)
   const networks = await NetworkRegistry.start(ctx, given.configured, {
     store: given.store ?? store,
     reserved: given.reserved ?? (() => []),
     describeUsers: given.describeUsers ?? (() => []),
+    peerSubnets: given.peerSubnets ?? (() => []),
+    peersLoaded: Promise.resolve(),
+    bridgesInUse: given.bridgesInUse ?? [],
+    repairs,
   })
-  return { networks, store, stop: () => ctx.scope.close() }
+  return { networks, store, repairs, stop: () => ctx.scope.close() }
 }
 
 /** Starts a node and waits until it has read the store. */
@@ -54,6 +66,14 @@ function definition(json: object): NetworkDefinition {
   const parsed = parseNetworkDefinition(json)
   if (parsed.kind === 'problems') throw new Error(parsed.problems.join())
   return parsed.definition
+}
+
+function storedIn(tree: MemoryTree): { networks: Record<string, unknown>; former: object } {
+  return JSON.parse(tree.read('networks')?.value ?? '')
+}
+
+function overwrite(tree: MemoryTree, text: string): void {
+  tree.replace('networks', text, tree.read('networks')?.version ?? 0)
 }
 
 const WEB = { name: 'web', subnets: ['10.7.0.0/16/24'] }
@@ -170,11 +190,11 @@ describe('a network', () => {
     })
     for (const pool of [id, other]) tree.create(`blocks/${pool}/0`, '{"node":"a"}')
     await networks.remove('web', { isForced: false })
-    expect(tree.read('networks')?.value).not.toContain('web')
+    expect(JSON.stringify(storedIn(tree).networks)).not.toContain('web')
     tree.replace(`blocks/${id}/0`, '{}', 0)
     await networks.set('db', { isolated: true })
     expect([...tree.readAll('blocks').keys()]).toEqual([other])
-    expect(tree.read('networks')?.value).not.toContain(id)
+    expect(storedIn(tree).former).toEqual({})
   })
 
   test('waits until the subnets of a removed network in its range are released', async () => {
@@ -246,6 +266,93 @@ describe('while the store is unreachable', () => {
     expect(networkOf(after, 'web')).toEqual(added)
     expect(namesOf(after)).toEqual(['dcos', 'dcos6', 'web'])
   })
+})
+
+describe('a store that has lost changes', () => {
+  test('gets back additions, changes and removals, and the repair is reported', async () => {
+    const tree = new MemoryTree()
+    const node = await startCurrent(tree)
+    const backup = tree.read('networks')?.value ?? ''
+    await node.networks.add(WEB)
+    await node.networks.set('dcos', { isolated: true })
+    await node.networks.remove('dcos6', { isForced: false })
+    const { networks } = storedIn(tree)
+    const { revision } = node.networks.table.snapshot
+    overwrite(tree, backup)
+    await expect.poll(() => storedIn(tree).networks).toEqual(networks)
+    expect(node.networks.table.snapshot.revision, 'the node never used the backup').toBe(revision)
+    expect(node.repairs.summary).toMatchObject({ count: 1, last: expect.stringContaining('web') })
+  })
+
+  test('is repaired by a daemon that was down, and keeps the edits made since', async () => {
+    const [tree, stateDirectory] = [new MemoryTree(), testDirectory()]
+    const before = await startCurrent(tree, { stateDirectory })
+    const backup = tree.read('networks')?.value ?? ''
+    await before.networks.add(WEB)
+    await before.stop()
+    overwrite(tree, backup)
+    const other = await startCurrent(tree)
+    await other.networks.add({ name: 'db', subnets: ['10.8.0.0/16/24'] })
+    await other.networks.remove('dcos6', { isForced: false })
+    expect(namesOf(await startCurrent(tree, { stateDirectory }))).toEqual(['db', 'dcos', 'web'])
+    await expect.poll(() => namesOf(other)).toEqual(['db', 'dcos', 'web'])
+  })
+
+  test('does not get back a network that an older version removed', async () => {
+    const tree = new MemoryTree()
+    const node = await startCurrent(tree)
+    const stored = storedIn(tree)
+    overwrite(tree, JSON.stringify({ ...stored, networks: { dcos: stored.networks['dcos'] } }))
+    await expect.poll(() => namesOf(node)).toEqual(['dcos'])
+    expect(node.repairs.summary).toBeUndefined()
+  })
+
+  test('gets from a new node only the default networks that peers use, with their ids', async () => {
+    const dcos = networkOf(await startCurrent(new MemoryTree()), 'dcos') as Network
+    const node = await startCurrent(new MemoryTree(), { peerSubnets: () => [seenBlockOf(dcos, 1)] })
+    expect([...node.networks.table.snapshot.rows.values()]).toEqual([dcos])
+  })
+
+  test.each([
+    { claimCount: 1, winner: 'returning' },
+    { claimCount: 3, winner: 'stored' },
+  ])('keeps the $winner one of two networks of one name', async ({ claimCount, winner }) => {
+    const stateDirectory = testDirectory()
+    const before = await startCurrent(new MemoryTree(), { stateDirectory })
+    const returning = await before.networks.add(WEB)
+    await before.stop()
+    const tree = new MemoryTree()
+    const stored = { id: '00000000000000ff', subnets: WEB.subnets }
+    tree.create('networks', JSON.stringify({ networks: { web: stored } }))
+    for (let index = 0; index < claimCount; index++)
+      tree.create(`blocks/${stored.id}/${index}`, '{"node":"a"}')
+    const peerSubnets = () => [seenBlockOf(returning, 1)]
+    const node = await startCurrent(tree, { stateDirectory, peerSubnets })
+    expect(networkOf(node, 'web')?.id).toBe(winner === 'stored' ? stored.id : returning.id)
+  })
+
+  test('cannot remove a bridge with containers if no node remembers its network', async () => {
+    const { networks } = await start(new MemoryTree(), { bridgesInUse: ['web' as NetworkName] })
+    await expect.poll(() => networks.problems()).toMatchObject([{ code: 'NETWORK_LOST' }])
+    expect(networks.table.snapshot.isComplete).toBe(false)
+    await networks.add(WEB)
+    expect(networks.table.snapshot.isComplete).toBe(true)
+    expect(networks.problems()).toEqual([])
+  })
+})
+
+test('only the node that removes a network reads its claims', async () => {
+  const tree = new MemoryTree()
+  const nodes = await Promise.all([1, 2, 3, 4].map(() => startCurrent(tree)))
+  const { networks } = await startCurrent(tree)
+  const { id } = await networks.add(WEB)
+  await expect.poll(() => nodes.every((node) => networkOf(node, 'web'))).toBe(true)
+  tree.create(`blocks/${id}/0`, '{"node":"a"}')
+  const readAll = vi.spyOn(tree, 'readAll')
+  await networks.remove('web', { isForced: true })
+  await expect.poll(() => nodes.some((node) => networkOf(node, 'web'))).toBe(false)
+  await Promise.all(nodes.map((node) => node.stop()))
+  expect(readAll.mock.calls.filter(([path]) => path === `blocks/${id}`)).toHaveLength(1)
 })
 
 test('an edit preserves fields written by a newer version', async () => {

@@ -125,6 +125,19 @@ describe('peers', () => {
     expect(found().map(({ node }) => node)).toEqual([nodeIdOf(3)])
   })
 
+  test('that are one host under two node ids never lose its subnet', () => {
+    for (const [old, successor] of [
+      [2, 3],
+      [5, 4],
+    ] as const) {
+      for (const number of [old, successor]) setState(number, 'alive')
+      publish(peerOf(old))
+      publish({ ...peerOf(old), node: nodeIdOf(successor), blocks: [seenBlockOf(DCOS, old, 2)] })
+    }
+    expect(found().flatMap(({ blocks }) => blocks.map(({ index }) => index))).toEqual([2, 5])
+    expect(peers.problems()).toEqual([])
+  })
+
   test('lose every conflict with this node', () => {
     setState(2, 'alive')
     blocks.update([[subnetKeyOf(seenBlockOf(DCOS, 1)), seenBlockOf(DCOS, 1, 1)]], true)

@@ -1,12 +1,17 @@
-import { describe, expect, test } from 'vitest'
+import { mkdirSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { describe, expect, test, vi } from 'vitest'
 import { createSeededRandom } from '../../../src/base/random.ts'
 import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { formatCidr } from '../../../src/model/cidr.ts'
 import type { SubnetKey } from '../../../src/model/network.ts'
 import { OVERLAY_DEFAULTS } from '../../../src/overlay/config.ts'
+import { RepairLog } from '../../../src/overlay/context.ts'
+import type { ObservedOverlay } from '../../../src/overlay/recovery.ts'
 import { SubnetAllocator } from '../../../src/overlay/subnets/allocator.ts'
 import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
+import type { PeerAdvertisement } from '../../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { DCOS, documentOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
@@ -28,6 +33,10 @@ class Machine {
   leaseMs: number = OVERLAY_DEFAULTS.leaseMs
   #scope: Scope | undefined
   store: MemoryStore
+  kernel: ObservedOverlay = { bridges: [], containers: [] }
+  advertisers: (key: SubnetKey) => readonly PeerAdvertisement[] = () => []
+  predecessor: string | undefined
+  repairs: RepairLog | undefined
 
   constructor(index: number, tree: MemoryTree, clock: VirtualClock) {
     this.#index = index
@@ -48,7 +57,17 @@ class Machine {
     this.store = new MemoryStore(this.#tree)
     this.store.isReachable = isReachable
     const options = { ...OVERLAY_DEFAULTS, leaseMs: this.leaseMs }
+    this.repairs = new RepairLog(ctx)
     const allocation = new SubnetAllocator(ctx, options, {
+      kernel: this.kernel,
+      peers: {
+        advertisersOfSubnet: (key) => this.advertisers(key),
+        advertisersOfAddress: () => [],
+        isPredecessor: (node) => node === this.predecessor,
+        onAdvertisement: () => () => undefined,
+      },
+      peersLoaded: Promise.resolve(),
+      repairs: this.repairs,
       gossip: { self: nodeIdOf(this.#index), members: new Table(), isCloneCheckPending: false },
       store: this.store,
       networks: this.networks,
@@ -197,6 +216,111 @@ describe('a node', () => {
     const values = [...(await machine.store.readAll(`blocks/${DCOS.id}`)).values()]
     expect(values.map(({ value }) => value)).toEqual(['{}'])
   })
+})
+
+describe('after data is lost, a node', () => {
+  const owner = (index: number) => `{"node":"${nodeIdOf(index)}"}`
+  const setUp = async (used = 1) => {
+    const [tree, clock] = [new MemoryTree(), new VirtualClock()]
+    const machine = new Machine(0, tree, clock)
+    const restore = tree.backUp()
+    const allocation = await machine.start()
+    const held = heldBy(allocation)
+    machine.usage.replace(new Map(held.blocks.map((key) => [key, usageOf(used)])))
+    await clock.advance(100)
+    return { tree, clock, machine, restore, allocation, held, path: `blocks/${held.blocks[0]}` }
+  }
+
+  test('writes its claims back within a second and reports the repair', async () => {
+    const { tree, clock, machine, restore, allocation, held, path } = await setUp()
+    restore()
+    await clock.advance(1000)
+    expect(tree.read(path)?.value).toBe(owner(0))
+    expect(heldBy(allocation)).toEqual(held)
+    expect(machine.repairs?.summary?.count).toBe(2)
+  })
+
+  test('only reads in a new session if the store is intact', async () => {
+    const { tree, clock, machine } = await setUp()
+    const onWrite = vi.fn()
+    tree.onChange(onWrite)
+    machine.store.isReachable = true
+    await clock.advance(1000)
+    expect(onWrite).not.toHaveBeenCalled()
+  })
+
+  test('does not mistake its lease from an earlier boot for a clone', async () => {
+    const { tree, clock, machine } = await setUp()
+    const restore = tree.backUp()
+    machine.reboot()
+    const allocation = await machine.start()
+    restore()
+    await clock.advance(1000)
+    expect(allocation.problems()).toEqual([])
+  })
+
+  test.each([
+    { used: 1, isUsed: false, winner: 0 },
+    { used: 0, isUsed: false, winner: 1 },
+    { used: 1, isUsed: true, winner: 1 },
+  ])('resolves a claim that names another owner: %o', async ({ used, isUsed, winner }) => {
+    const { tree, clock, machine, restore, held, path } = await setUp(used)
+    machine.advertisers = (key) => (key === held.blocks[0] ? [{ node: nodeIdOf(1), isUsed }] : [])
+    restore()
+    tree.create(path, owner(1))
+    await clock.advance(1000)
+    expect(tree.read(path)?.value).toBe(owner(winner))
+  })
+
+  test('never claims a subnet that a peer advertises', async () => {
+    const machine = new Machine(0, new MemoryTree(), new VirtualClock())
+    const free: SubnetKey = `${DCOS.id}/77`
+    machine.advertisers = (key) => (key === free ? [] : [{ node: nodeIdOf(1), isUsed: false }])
+    expect(heldBy(await machine.start()).blocks).toEqual([free])
+  })
+
+  test('takes over the subnet, VTEP and MAC of its previous identity from the kernel', async () => {
+    const { tree, clock, machine, allocation, held, path } = await setUp()
+    await machine.stop()
+    const [vtep] = allocation.vteps.snapshot.rows.values()
+    const subnets = [...allocation.ownSubnets.snapshot.rows.values()].flatMap(
+      (each) => each.subnets,
+    )
+    const successor = new Machine(1, tree, clock)
+    successor.predecessor = nodeIdOf(0)
+    const bridges = [{ network: DCOS.name, subnets, portCount: 0 }]
+    successor.kernel = { ...(vtep && { vtep }), bridges, containers: [] }
+    const after = await successor.start()
+    expect(heldBy(after)).toEqual(held)
+    expect([...after.vteps.snapshot.rows.values()]).toEqual([vtep])
+    expect(tree.read(path)?.value).toBe(owner(1))
+  })
+
+  test('does not release a subnet while its claims file is outdated', async () => {
+    const { tree, clock, machine, path } = await setUp()
+    const file = join(machine.directory, 'overlay-claims.json')
+    rmSync(file)
+    mkdirSync(file)
+    machine.networks.replace(new Map())
+    await clock.advance(5000)
+    expect(tree.read(path)?.value).toBe(owner(0))
+    rmSync(file, { recursive: true })
+    await clock.advance(15_000)
+    expect(tree.read(path)?.value).toBe('{}')
+  })
+})
+
+test.each([
+  { taken: 4094, vteps: [expect.stringMatching(/^44\.128\.(1[6-9]|2\d|3[01])\./)] },
+  { taken: 16_384, vteps: [] },
+])('makes few writes when $taken VTEP addresses are taken', async ({ taken, vteps }) => {
+  const [tree, clock, onWrite] = [new MemoryTree(), new VirtualClock(), vi.fn()]
+  for (let index = 1; index <= taken; index++) tree.create(`vteps/${index}`, '{"node":"a"}')
+  tree.onChange(onWrite)
+  const allocation = await new Machine(0, tree, clock).start()
+  await clock.advance(19_000)
+  expect(heldBy(allocation).vteps).toEqual(vteps)
+  expect(onWrite.mock.calls.length).toBeLessThan(80)
 })
 
 function heldBy({ ownSubnets: blocks, vteps }: SubnetAllocator) {

@@ -30,7 +30,7 @@ class Node {
     instanceId: 'first',
     leaseMs: 86_400_000,
     surplusGraceMs: 600_000,
-    vtepCount: 6,
+    vtepIndexes: [{ first: 1, count: 6 }],
   })
   #nowMs = 0
   #pending: KeyValueStoreRequest | undefined
@@ -39,6 +39,7 @@ class Node {
 
   constructor(networks: readonly Network[]) {
     this.tree.create('networks', documentOf(networks).text)
+    this.handle({ kind: 'peers', peers: { advertisersOf: () => [], isPredecessor: () => false } })
   }
 
   /** The path of the request in flight. */

@@ -11,11 +11,12 @@ import type { Daemon } from './daemon.ts'
 import type { Host } from './host.ts'
 
 /** Checks all invariants on all hosts. @throws Violation */
-export function checkCluster({ hosts, environment }: Cluster): void {
+export function checkCluster({ hosts, environment, hasLostData }: Cluster): void {
   const owners = new Map<string, Host>()
   const users = new Map<string, Host>()
   for (const host of hosts) {
-    checkClaims(host, owners, (path) => environment.tree.read(path)?.value)
+    // A restored store is wrong until it has been repaired, which `checkConverged` verifies.
+    if (!hasLostData) checkClaims(host, owners, (path) => environment.tree.read(path)?.value)
     checkLosses(host)
     checkContainers(host, users)
   }
@@ -81,6 +82,8 @@ function isRecorded(
   key: AttachmentKey,
   attached: readonly ContainerInterfaceAddress[],
 ): boolean {
-  const recorded = daemon.attachments.snapshot.rows.get(key)?.attached ?? []
+  const { rows } = daemon.attachments.snapshot
+  const recovered = [...rows.values()].filter(({ runtime }) => runtime === 'recovered')
+  const recorded = rows.get(key)?.attached ?? recovered.flatMap((each) => each.attached)
   return attached.every(({ address }) => recorded.some((each) => each.address === address))
 }

@@ -1,7 +1,10 @@
 /** A simulated cluster: hosts, their store, and the networks that operators add and remove. */
 import type { Network } from '../../../src/model/network.ts'
 import { NetworkCatalog } from '../../../src/overlay/networks/registry.ts'
-import { RELEASED_ALLOCATION_MARKER } from '../../../src/overlay/subnets/schema.ts'
+import {
+  RELEASED_ALLOCATION_MARKER,
+  type SubnetOrVtepId,
+} from '../../../src/overlay/subnets/schema.ts'
 import { networkOf, nodeIdOf } from '../../overlay/cluster.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
 import { LEASE_MS } from './daemon.ts'
@@ -17,14 +20,22 @@ export class Cluster {
   readonly hosts: readonly Host[]
   #document = NetworkCatalog.parse(undefined)
   #generations = 0
+  readonly #backups: (() => void)[] = []
+  /** True once the store has been restored, after which it is no longer the only authority. */
+  hasLostData = false
 
   constructor(hostCount: number, tree: MemoryTree) {
-    this.environment = { tree, nowMs: 0 }
+    this.environment = {
+      tree,
+      nowMs: 0,
+      advertisersOf: (id, host) => this.#advertisersOf(id, host),
+    }
     this.hosts = Array.from(
       { length: hostCount },
       (_, index) => new Host(nodeIdOf(index), this.environment),
     )
     this.environment.tree.create('networks', '')
+    this.backUpStore() // Restoring this backup empties the store.
     this.makeNetwork('dcos')
     this.makeNetwork('web')
     for (const host of this.hosts) this.start(host)
@@ -47,6 +58,35 @@ export class Cluster {
 
   removeNetwork(name: SimulatedName): void {
     this.#write(this.#document.without(name))
+  }
+
+  backUpStore(): void {
+    this.#backups.push(this.environment.tree.backUp())
+  }
+
+  /**
+   * Restores a backup. This ends every session, so requests in flight fail. The catalog is repaired
+   * at once, because its repair is not part of the allocation engine.
+   */
+  restoreStore(which: number): void {
+    this.hasLostData = true
+    this.#backups[which % this.#backups.length]?.()
+    this.#write(this.#document)
+    for (const host of this.hosts) {
+      host.act((daemon) => {
+        for (let left = daemon.connection.count; left > 0; left--) daemon.connection.lose(0)
+        daemon.connection.forget()
+        daemon.handle({ kind: 'verify' })
+      })
+    }
+  }
+
+  #advertisersOf({ pool, index }: SubnetOrVtepId, observer: Host) {
+    const others = observer.isReachable ? this.hosts.filter((host) => host !== observer) : []
+    return others.flatMap(({ node, inKernel, isReachable }) => {
+      const found = inKernel.find((each) => each.pool === pool && each.index === index)
+      return found && isReachable ? [{ node, isUsed: found.isUsed }] : []
+    })
   }
 
   /** Mirrors `deleteSubnetsOfRemovedNetworks` in `src/overlay/networks/networks.ts`. */

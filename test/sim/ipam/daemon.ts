@@ -12,6 +12,7 @@ import type { NodeId } from '../../../src/model/node.ts'
 import { DeletionGracePeriod } from '../../../src/overlay/context.ts'
 import { buildContainerAddressAtOffset } from '../../../src/overlay/ipam/address-pool.ts'
 import { ContainerAddressAllocator } from '../../../src/overlay/ipam/allocations.ts'
+import type { ObservedContainer } from '../../../src/overlay/recovery.ts'
 import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
 import {
   convertAllocationsToSubnets,
@@ -23,8 +24,10 @@ import {
 } from '../../../src/overlay/subnets/lease-gc.ts'
 import type {
   MonotonicAndWallTime,
+  PeerClaims,
   SubnetAllocatorAction,
   SubnetAllocatorEvent,
+  SubnetOrVtepInKernel,
 } from '../../../src/overlay/subnets/schema.ts'
 import { parseLease } from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
@@ -46,6 +49,10 @@ export interface Machine {
   readonly now: () => MonotonicAndWallTime
   /** Returns the inode of the namespace at this path. */
   readonly findNamespace: (path: string) => number | undefined
+  readonly peers: PeerClaims
+  /** The subnets and the VTEP address that are configured in the kernel. */
+  readonly inKernel: readonly SubnetOrVtepInKernel[]
+  readonly containers: () => readonly ObservedContainer[]
 }
 
 /** Thrown to simulate a daemon that is killed in the middle of an operation. */
@@ -60,6 +67,8 @@ export class Daemon {
   readonly usage: Table<SubnetKey, SubnetAddressUsage> = new Table()
   readonly attachments: Table<AttachmentKey, Attachment> = new Table()
   readonly #machine: Machine
+  readonly #tree: MemoryTree
+  #inKernel: readonly SubnetOrVtepInKernel[]
   readonly #expiry: LeaseExpiryDetector
   readonly #leakGrace = new DeletionGracePeriod<AttachmentKey>(LEAK_GRACE_MS)
   #networks: readonly Network[] = []
@@ -69,6 +78,8 @@ export class Daemon {
 
   constructor(machine: Machine, tree: MemoryTree, instanceId: string) {
     this.#machine = machine
+    this.#tree = tree
+    this.#inKernel = machine.inKernel
     const { node, disk, boot } = machine
     this.connection = new StoreConnection(tree)
     const { claims } = disk.content
@@ -78,7 +89,7 @@ export class Daemon {
       instanceId: saved === undefined ? instanceId : parseLease(saved.lease.claim.value).instanceId,
       leaseMs: LEASE_MS,
       surplusGraceMs: SURPLUS_GRACE_MS,
-      vtepCount: 6,
+      vtepIndexes: [{ first: 1, count: 6 }],
     })
     this.#expiry = new LeaseExpiryDetector(node, LEASE_MS)
     this.allocations = new ContainerAddressAllocator({
@@ -91,7 +102,10 @@ export class Daemon {
     })
     const former = [...this.allocations.findDead()].filter(([, record]) => record.boot !== boot)
     this.#release(former.map(([key]) => key))
+    this.#recover()
     if (saved !== undefined) this.handle({ kind: 'restored', saved })
+    this.handle({ kind: 'peers', peers: machine.peers })
+    this.handle({ kind: 'verify' })
     this.tick()
   }
 
@@ -106,7 +120,9 @@ export class Daemon {
 
   setNetworks(networks: readonly Network[]): void {
     this.#networks = networks
-    this.handle({ kind: 'networks', networks })
+    const inKernel = this.#inKernel
+    this.#inKernel = []
+    this.handle({ kind: 'networks', networks, inKernel })
   }
 
   tick(): void {
@@ -135,7 +151,12 @@ export class Daemon {
   collect(): void {
     const dead = this.allocations.findDead().keys()
     this.#release(this.#leakGrace.findExpired(dead, this.#machine.now().nowMs))
+    if (this.allocations.dependsOnKernel) this.#recover()
     this.allocations.refreshUsage()
+  }
+
+  #recover(): void {
+    this.allocations.recover({ bridges: [], containers: this.#machine.containers() }, new Map())
   }
 
   /** While the disk is full nothing is released. The next scan finds the same attachments. */
@@ -167,6 +188,8 @@ export class Daemon {
     if (effect.kind === 'save') {
       const { disk, boot } = this.#machine
       disk.keep(effect.saved && { boot, saved: effect.saved })
+    } else if (effect.kind === 'list') {
+      this.handle({ kind: 'listed', pool: effect.pool, claims: this.#tree.readAll(effect.pool) })
     } else if (effect.kind === 'request') {
       const { request } = effect
       this.connection.send(request, (response) =>

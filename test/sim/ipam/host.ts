@@ -1,10 +1,16 @@
 /** A simulated host that can crash, with its own containers, disk and clocks. */
 import type { Attachment, AttachmentKey } from '../../../src/model/attachment.ts'
 import { attachmentKeyOf } from '../../../src/model/attachment.ts'
+import { cidrContains } from '../../../src/model/cidr.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { Network, NetworkName } from '../../../src/model/network.ts'
+import { type Network, type NetworkName, subnetCidrsOf } from '../../../src/model/network.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import type { MonotonicAndWallTime } from '../../../src/overlay/subnets/schema.ts'
+import type {
+  MonotonicAndWallTime,
+  PeerAdvertisement,
+  SubnetOrVtepId,
+  SubnetOrVtepInKernel,
+} from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
 import { Daemon, Killed, LEASE_MS } from './daemon.ts'
 import { Disk, type DiskContent } from './disk.ts'
@@ -13,6 +19,8 @@ import { Disk, type DiskContent } from './disk.ts'
 export interface Environment {
   readonly tree: MemoryTree
   nowMs: number
+  /** Lists the other nodes whose advertisement of a subnet or VTEP address the observer has. */
+  readonly advertisersOf: (id: SubnetOrVtepId, observer: Host) => readonly PeerAdvertisement[]
 }
 
 /** Runs a daemon and containers, and tracks how long it has been out of contact. */
@@ -34,6 +42,9 @@ export class Host {
   /** The running containers, with the addresses that they were given. */
   readonly containers: Map<AttachmentKey, Attachment> = new Map()
   wallOffsetMs = 0
+  /** The subnets and the VTEP address in the kernel. They are also what the node advertises. */
+  #programmed: readonly SubnetOrVtepId[] = []
+  #networks: readonly Network[] = []
   readonly #environment: Environment
   /** The inode of each network namespace, by path. */
   readonly #namespaces = new Map<string, number>()
@@ -62,10 +73,30 @@ export class Host {
     if (daemon === undefined) return
     try {
       acting(daemon)
+      if (daemon.engine.isSettled) this.#programmed = daemon.engine.claimedIndexes()
     } catch (error) {
       if (!(error instanceof Killed)) throw error
       this.kill()
     }
+  }
+
+  get inKernel(): readonly SubnetOrVtepInKernel[] {
+    const addresses = [...this.containers.values()].flatMap(({ attached }) => attached)
+    return this.#programmed.map(({ pool, index }) => {
+      const network = this.#networks.find(({ id }) => pool === `blocks/${id}`)
+      const isInside = ({ address }: { address: Ip }) =>
+        pool === 'vteps' ||
+        (network && subnetCidrsOf(network, index).some((cidr) => cidrContains(cidr, address)))
+      return { pool, index, isUsed: addresses.some(isInside) }
+    })
+  }
+
+  /** Kills the daemon and deletes its claims file, its address database, or both. */
+  loseFiles(which: number): void {
+    this.kill()
+    if (which % 3 !== 0) this.disk.keep(undefined)
+    if (which % 3 !== 1)
+      this.disk.content = { ...this.disk.content, records: new Map(), released: new Map() }
   }
 
   start(): void {
@@ -76,6 +107,12 @@ export class Host {
       boot: `${this.#boots}`,
       now: () => this.now(),
       findNamespace: (path: string) => this.#namespaces.get(path),
+      peers: {
+        advertisersOf: (id: SubnetOrVtepId) => this.#environment.advertisersOf(id, this),
+        isPredecessor: () => false,
+      },
+      inKernel: this.inKernel,
+      containers: () => [...this.containers.values()],
     }
     this.daemon = new Daemon(
       machine,
@@ -94,6 +131,7 @@ export class Host {
   crash(): void {
     this.kill()
     this.containers.clear()
+    this.#programmed = []
     this.#namespaces.clear()
     this.#boots++
     this.#bootedMs = this.#environment.nowMs
@@ -175,7 +213,10 @@ export class Host {
   setNetworks(networks: readonly Network[]): void {
     this.act((daemon) => {
       // Removing a network's bridge also disconnects its containers.
-      for (const key of daemon.allocations.findOrphans(networks)) this.endContainer(key, true)
+      const removed = this.#networks.filter(({ id }) => networks.every((each) => each.id !== id))
+      for (const [key, { network }] of [...this.containers])
+        if (removed.some(({ name }) => name === network)) this.endContainer(key, true)
+      this.#networks = networks
       daemon.setNetworks(networks)
     })
   }

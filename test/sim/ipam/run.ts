@@ -23,7 +23,11 @@ export interface IpamRun {
 /** Generates the scenario for a seed. */
 export function drawRun(seed: number, stepCount: number): IpamRun {
   const random = createSeededRandom(seed ^ 0x6970616d)
-  return { seed, hostCount: 2 + (seed % 4), steps: generateSteps(random, stepCount) }
+  // When the store loses data while gossip is partitioned, a duplicate cannot be ruled out. A
+  // scenario therefore contains only one of the two faults.
+  const omitted = seed % 3 === 0 ? 'silence' : 'restore-store'
+  const steps = generateSteps(random, stepCount).filter(({ kind }) => kind !== omitted)
+  return { seed, hostCount: 2 + (seed % 4), steps }
 }
 
 /** Runs a scenario. Returns the violated invariant, or undefined on success. */

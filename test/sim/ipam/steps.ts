@@ -54,6 +54,9 @@ const WEIGHTS = {
   'make-network': 4,
   'set-networks': 8,
   sweep: 4,
+  'lose-files': 2,
+  'back-up-store': 2,
+  'restore-store': 2,
 } as const
 
 export type StepKind = keyof typeof WEIGHTS
@@ -126,6 +129,9 @@ const ACTS: Readonly<Record<StepKind, Act>> = {
     if (amount % 3 === 0) cluster.removeNetwork(nameOf(amount))
   },
   'make-network': (cluster, _, amount) => cluster.makeNetwork(nameOf(amount)),
+  'lose-files': (_, host, amount) => host.loseFiles(amount),
+  'back-up-store': (cluster) => cluster.backUpStore(),
+  'restore-store': (cluster, _, amount) => cluster.restoreStore(amount),
   sweep: (cluster) => cluster.sweep(),
   'set-networks': (cluster, host) => {
     if (!host.isCut) host.setNetworks(cluster.networks)
