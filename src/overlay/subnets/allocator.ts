@@ -364,7 +364,7 @@ function listKernelAllocations(
 ): readonly SubnetOrVtepInKernel[] {
   const subnets = bridges.flatMap(({ network: name, subnets: onBridge, portCount }) => {
     const network = networks.find((each) => each.name === name)
-    if (network === undefined || network.awaits !== undefined) return []
+    if (network === undefined) return []
     const pool = buildSubnetOwnersStorePath(network.id)
     const indexes = onBridge.flatMap((subnet) => findSubnetIndex(network, subnet) ?? [])
     return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 }))

@@ -42,7 +42,7 @@ interface DaemonRun {
 
 /** A node whose kernel state survives restarts of its daemon. */
 export class FakeNode {
-  readonly endpoint: IpsecEndpoint
+  endpoint: IpsecEndpoint
   readonly xfrm: FakeXfrm = new FakeXfrm()
   readonly secrets: Table<string, ClusterKeyDerivationHandle> = new Table()
   readonly #cluster: FakeCluster

@@ -1,6 +1,7 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import { createSeededRandom } from '../../../src/base/random.ts'
 import { XFRM_REQUEST_ID } from '../../../src/overlay/ipsec/keys.ts'
+import { nodeIdOf } from '../cluster.ts'
 import {
   FakeCluster,
   type FakeKeyring,
@@ -55,6 +56,16 @@ test('nodes that have exchanged keys reach each other, with one secret per direc
   await nothingIsLost()
   noSecretTwice()
   expect(new Set(cluster.nodes.flatMap(secretsOf)).size).toBe(6)
+})
+
+test('loses no packet when a host restarts with a new node id and its previous VTEP', async () => {
+  for (const node of cluster.nodes) {
+    node.stop()
+    node.endpoint = { ...node.endpoint, node: nodeIdOf(node.endpoint.index) }
+    node.start()
+    await cluster.run(ALL_MS, nothingIsLost)
+  }
+  noSecretTwice()
 })
 
 test('rotates the cluster key without packet loss, one node at a time', async () => {
