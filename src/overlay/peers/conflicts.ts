@@ -102,11 +102,18 @@ export class OverlayPeerTracker {
     return this.#advertisersOf(`address ${address}`, () => true)
   }
 
+  /** Lists the nodes on other hosts that advertise a VTEP MAC. */
+  advertisersOfMac(mac: Mac): readonly PeerAdvertisement[] {
+    return this.#advertisersOf(`MAC ${mac}`, () => true)
+  }
+
   /**
    * Returns true if the node id belonged to this host before its identity was lost, or to a machine
    * that had this host's address and no longer responds.
    */
   isPredecessor(node: NodeId): boolean {
+    // The original of a cloned host has the inherited MAC too, but advertises another address.
+    if (this.#advertised.has(node) && !this.#predecessors.has(node)) return false
     const inheritedMac = this.#host?.inheritedMac
     const peer = this.#predecessors.get(node)
     const mac = peer?.mac ?? (/^[0-9a-f]{32}$/.test(node) ? deriveVtepMac(node) : undefined)
@@ -132,7 +139,7 @@ export class OverlayPeerTracker {
     const nodeIp = this.#host?.nodeIp()
     return this.#resolver.holdersOf(resource).flatMap((node) => {
       const peer = this.#advertised.get(node)
-      if (peer === undefined || peer.nodeIp === nodeIp) return []
+      if (peer === undefined || peer.nodeIp === nodeIp || this.#predecessors.has(node)) return []
       const isUsed = peer.blocks.some((each) => isConcerned(each) && (each.usage?.used ?? 0) > 0)
       return [{ node, isUsed }]
     })

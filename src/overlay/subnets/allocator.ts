@@ -85,7 +85,11 @@ interface AllocatorDependencies {
   readonly kernel: ObservedOverlay
   readonly peers: Pick<
     OverlayPeerTracker,
-    'advertisersOfSubnet' | 'advertisersOfAddress' | 'isPredecessor' | 'onAdvertisement'
+    | 'advertisersOfSubnet'
+    | 'advertisersOfAddress'
+    | 'advertisersOfMac'
+    | 'isPredecessor'
+    | 'onAdvertisement'
   >
   /** Resolves once gossip has had time to deliver the advertisements of other nodes. */
   readonly peersLoaded: Promise<void>
@@ -136,17 +140,14 @@ export class SubnetAllocator {
   #cancelDebounce: (() => void) | undefined
   #failures = 0
   #hasResumed = false
-  /** The VTEP keeps the MAC that it has in the kernel, so that neighbour caches remain valid. */
-  readonly #mac: Mac
 
   constructor(ctx: Context, options: OverlayOptions, deps: AllocatorDependencies) {
     const { clock, random, scope } = ctx
-    const { gossip, store, networks, usage, boot, kernel, peers, peersLoaded } = deps
+    const { gossip, store, networks, usage, boot, peers, peersLoaded } = deps
     const { self, members } = gossip
     this.#ctx = ctx
     this.#options = options
     this.#deps = deps
-    this.#mac = kernel.vtep?.mac ?? deriveVtepMac(self)
     this.#log = ctx.log.child('overlay')
     this.#metrics = overlayMetrics(ctx.registry)
     this.#metrics.gauges.areClaimsConfirmed = () => this.isFresh()
@@ -220,6 +221,16 @@ export class SubnetAllocator {
       : listKernelAllocations(this.#deps.kernel, networks, this.#options)
     this.#hasResumed = true
     this.#handle({ kind: 'networks', networks, inKernel })
+  }
+
+  /**
+   * The VTEP keeps the MAC that it has in the kernel, so that neighbour caches remain valid. The
+   * exception is a MAC that another host advertises, as the original of a cloned host does.
+   */
+  get #mac(): Mac {
+    const { kernel, peers, gossip } = this.#deps
+    const mac = kernel.vtep?.mac
+    return mac && peers.advertisersOfMac(mac).length === 0 ? mac : deriveVtepMac(gossip.self)
   }
 
   #findAdvertisers({ pool, index }: SubnetOrVtepId) {
@@ -367,7 +378,8 @@ function listKernelAllocations(
     if (network === undefined) return []
     const pool = buildSubnetOwnersStorePath(network.id)
     const indexes = onBridge.flatMap((subnet) => findSubnetIndex(network, subnet) ?? [])
-    return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 }))
+    // Without a VTEP of its own, the host may be a live clone, which must not displace its original.
+    return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 && vtep !== undefined }))
   })
   const range = extendVtepRange(options)
   if (vtep === undefined || !cidrContains(range, vtep.address)) return subnets

@@ -13,6 +13,7 @@ import {
 import type { OverlayPeer } from '../../../src/overlay/peers/peer.ts'
 import { decodeVtepRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
 import {
+  startPeerTracker,
   startVtepAdvertisementExchange,
   type VtepAdvertisementExchange,
 } from '../../../src/overlay/peers/peers.ts'
@@ -136,6 +137,19 @@ describe('peers', () => {
     }
     expect(found().flatMap(({ blocks }) => blocks.map(({ index }) => index))).toEqual([2, 5])
     expect(peers.problems()).toEqual([])
+  })
+
+  test('count as this host’s predecessor at its address, but not as the original of a clone', () => {
+    const { mac: inheritedMac, node } = peerOf(2)
+    const host = { nodeIp: () => nodeIp, inheritedMac }
+    const tracker = startPeerTracker(testContext(clock), { self, records, members }, host)
+    setState(2, 'alive')
+    publish(peerOf(2))
+    expect(tracker.isPredecessor(node)).toBe(false)
+    expect(tracker.advertisersOfMac(inheritedMac)).toMatchObject([{ node }])
+    publish(peerOf(2, [DCOS], { nodeIp: peerOf(1).nodeIp }))
+    expect(tracker.isPredecessor(node)).toBe(true)
+    expect(tracker.advertisersOfMac(inheritedMac)).toEqual([])
   })
 
   test('lose every conflict with this node', () => {

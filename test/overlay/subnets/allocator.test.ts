@@ -63,6 +63,7 @@ class Machine {
       peers: {
         advertisersOfSubnet: (key) => this.advertisers(key),
         advertisersOfAddress: () => [],
+        advertisersOfMac: () => [],
         isPredecessor: (node) => node === this.predecessor,
         onAdvertisement: () => () => undefined,
       },
