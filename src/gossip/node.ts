@@ -229,7 +229,7 @@ export class GossipNode {
     await clock.sleep(STOP_MS, { signal: scope.signal })
   }
 
-  /** Probes a node immediately, because load-balanced connections to it have failed. */
+  /** Probes a node immediately, because load-balanced traffic to it fails or cannot be observed. */
   report(node: NodeId): void {
     if (this.members.snapshot.rows.get(node)?.state === 'unmanaged')
       this.#hostProber.checkPath(node)

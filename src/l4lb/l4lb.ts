@@ -31,6 +31,7 @@ import { selectDataplane } from './dataplane/select.ts'
 import { SwitchableDataplane } from './dataplane/switch.ts'
 import { BackendFailureGossip } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
+import { checkUdpPaths } from './health/udp-paths.ts'
 import { explainTaskPortBackendStatus, LocalTaskBackendTracker } from './labels/local-backends.ts'
 import { FixedVipAddressPolicy } from './vips/address-policy.ts'
 import { openVipAddressQuarantine } from './vips/address-quarantine.ts'
@@ -170,6 +171,7 @@ export async function startL4lb(
   const inherited = new InheritedServices(inKernel.splice(0), [
     ...localBackends.snapshot.rows.values(),
   ])
+  const ping = (node: NodeId) => gossip.report(node)
   const balancer = startBalancer(ctx, options, {
     dataplane,
     records: registry.records,
@@ -184,9 +186,11 @@ export async function startL4lb(
       whenJoinSettled: gossip.whenJoinSettled,
       areLocalTasksKnown: () => localBackends.snapshot.isComplete,
     },
-    onRemoteFailure: (node) => gossip.report(node),
+    onRemoteFailure: ping,
   })
   const { services, names } = balancer
+  const udpPaths = { services, records: registry.records, dataplane, ping }
+  scope.run((signal) => checkUdpPaths(ctx, udpPaths, signal))
 
   const namespaces = scope.own(new IsolatedNamespaceBalancer(ctx, options, { services, dataplane }))
   scope.run((signal) => namespaces.run(signal))

@@ -35,6 +35,7 @@ interface Channel {
 
 let plan: ClientPlan = { calls: [], lookups: [], generation: 0 }
 let requests = 0
+let udpSockets = 0
 let failures: RequestFailure[] = []
 const inProgress = new Set<{ readonly startedMs: number }>()
 const openChannels = new Map<string, Channel>()
@@ -70,10 +71,18 @@ function openTcp({ address, port }: CallTarget): Channel {
   )
 }
 
-function openUdp({ address, port }: CallTarget): Channel {
+/**
+ * Returns source ports in order, below the ephemeral range. A random port could continue an earlier
+ * flow in conntrack, whose backend was chosen before a fault.
+ */
+function takeUdpPort(): number {
+  return 10_000 + (udpSockets++ % 20_000)
+}
+
+function openUdp({ address, port }: CallTarget, sourcePort = 0): Channel {
   const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4')
   const connected = new Promise((resolve) => socket.once('connect', resolve))
-  socket.connect(port, address)
+  socket.bind(sourcePort, () => socket.connect(port, address))
   const send = () => void connected.then(() => socket.send('?'))
   return toChannel(socket, send, () => socket.close())
 }
@@ -112,7 +121,7 @@ async function ask(channel: Channel, { servers }: CallTarget): Promise<string | 
 }
 
 function callOnce(kind: 'tcp' | 'udp', target: CallTarget): Promise<void> {
-  const channel = kind === 'tcp' ? openTcp(target) : openUdp(target)
+  const channel = kind === 'tcp' ? openTcp(target) : openUdp(target, takeUdpPort())
   return record(kind, target, () => ask(channel, target).finally(channel.close))
 }
 

@@ -21,7 +21,7 @@ import {
   RECORD_KINDS,
 } from '../../model/record.ts'
 import { HostWatch } from './host-watch.ts'
-import { ProbedMemberView } from './member-view.ts'
+import { ProbedMemberView, RETURN_GRACE_MS } from './member-view.ts'
 import type { BackendProbeResult, HostProbeNetwork } from './probe.ts'
 import {
   decodeHostProbeReport,
@@ -60,8 +60,6 @@ const MAX_CONCURRENT_HOSTS = 32
 const MAX_CONCURRENT_BACKENDS = 64
 /** How long a host is probed after this node's pings or connections to it have failed. */
 const HOLD_MS = 2000
-/** How long a port stays marked as closed after its daemon returned without publishing changes. */
-const RETURN_GRACE_MS = 3000
 /** After this time, a host that only this node cannot reach is treated like a dead one. */
 const LOCALLY_DEAD_MS = 5000
 /** The minimum time between two reviews of the probe assignments that peers' changes trigger. */
@@ -181,9 +179,14 @@ export class HostProber {
   }
 
   #onPeersChanged(): void {
-    this.#view.flush()
+    this.#flush()
     if (this.#view.daemonless.size + this.#watches.size > 0)
       this.#reviewAt(this.#reviewedMs + REVIEW_SPACING_MS)
+  }
+
+  #flush(): void {
+    this.#view.flush(this.#ctx.clock.nowMs())
+    this.#reviewAt(this.#view.nextFlushMs)
   }
 
   #watch(node: NodeId): HostWatch | undefined {
@@ -218,7 +221,7 @@ export class HostProber {
       this.#publish(node, undefined)
       this.#view.setUnreachable(node, undefined)
     }
-    this.#view.flush()
+    this.#flush()
     this.#startDueProbes()
   }
 

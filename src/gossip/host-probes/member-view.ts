@@ -28,6 +28,19 @@ export interface AttributedHostProbeReport {
 /** How this node treats a host that it cannot reach itself, although its peers may reach it. */
 export type LocalUnreachability = Extract<MemberRecordVisibility, 'suspect' | 'dead'>
 
+/** The last probe results about a host whose daemon has just restarted. */
+interface CarriedVerdict extends Pick<HostVerdict, 'visibility' | 'failingBackends'> {
+  /** The version of the node's records from before the restart. A newer one ends the verdict. */
+  readonly version: number
+  readonly untilMs: number
+}
+
+/**
+ * How long the results of probes still apply after a daemon has returned, if it publishes no newer
+ * records. Its old records may list tasks that ended while it was down.
+ */
+export const RETURN_GRACE_MS = 3000
+
 /** Maintains the member table, including the state `unmanaged`. */
 export class ProbedMemberView {
   readonly members: Table<NodeId, Member> = new Table()
@@ -41,6 +54,7 @@ export class ProbedMemberView {
   /** For each reporting node, the nodes about which it has published a report. */
   readonly #subjects = new Map<NodeId, Set<NodeId>>()
   readonly #unreachable = new Map<NodeId, LocalUnreachability>()
+  readonly #carried = new Map<NodeId, CarriedVerdict>()
   /** The members whose row is recomputed by the next call of {@link flush}. */
   readonly #dirty = new Set<NodeId>()
   #isMassSilence = false
@@ -122,8 +136,15 @@ export class ProbedMemberView {
     this.#dirty.add(node)
   }
 
+  /** The time at which {@link flush} must be called even without a change, or Infinity. */
+  get nextFlushMs(): number {
+    const [first] = this.#carried.values()
+    return first?.untilMs ?? Number.POSITIVE_INFINITY
+  }
+
   /** Applies all changes since the last call to {@link members}, as one revision. */
-  flush(): void {
+  flush(nowMs: number): void {
+    this.#updateCarriedVerdicts(nowMs)
     const { rows, isComplete } = this.#swim.snapshot
     const isMassSilence = this.daemonless.size * 3 > rows.size
     const isIsolated = this.#isIsolated()
@@ -142,6 +163,31 @@ export class ProbedMemberView {
     this.members.update(changes, isComplete)
   }
 
+  /**
+   * Keeps avoiding the failed backends of a restarted daemon until it has published its records. A
+   * restart raises the SWIM incarnation by more than one, unlike the refutation of a suspicion.
+   */
+  #updateCarriedVerdicts(nowMs: number): void {
+    const { rows } = this.#swim.snapshot
+    for (const node of this.#dirty) {
+      const before = this.members.snapshot.rows.get(node)
+      const hasRestarted = before && (rows.get(node)?.incarnation ?? 0) > before.incarnation + 1
+      if (hasRestarted && !this.#carried.has(node)) this.#carryVerdict(before, nowMs)
+    }
+    for (const [node, { version, untilMs }] of this.#carried) {
+      if (nowMs < untilMs && rows.get(node)?.replicatedVersion === version) continue
+      this.#carried.delete(node)
+      this.#dirty.add(node)
+    }
+  }
+
+  #carryVerdict({ id, state, failingBackends, replicatedVersion }: Member, nowMs: number): void {
+    if (state !== 'dead' && failingBackends === undefined) return
+    const verdict = failingBackends ? { failingBackends } : ({ visibility: 'suspect' } as const)
+    const untilMs = nowMs + RETURN_GRACE_MS
+    this.#carried.set(id, { ...verdict, version: replicatedVersion, untilMs })
+  }
+
   #hasDaemon(node: NodeId): boolean {
     const member = this.#swim.snapshot.rows.get(node)
     return member?.state === 'alive' && !this.#isStopped(member)
@@ -154,13 +200,13 @@ export class ProbedMemberView {
   #derive(member: Member): Member {
     const { id } = member
     if (member.isSelf || member.state === 'left') return member
-    if (!this.daemonless.has(id) && !this.#reports.has(id) && !this.#unreachable.has(id))
-      return member
+    const sources = [this.daemonless, this.#reports, this.#unreachable, this.#carried]
+    if (!sources.some((each) => each.has(id))) return member
     const reports = this.reportsOn(id)
     const closedBackends = this.closedBackendsOf(member)
     const { visibility, ...verdict } = this.daemonless.has(id)
       ? this.#judgeHost(member, reports)
-      : { visibility: this.#unreachable.get(id) }
+      : this.#judgeAliveMember(member)
     // If every peer is silent, the fault is probably on this node. Removing backends would then
     // terminate connections that could outlast the fault.
     const limited = visibility === 'dead' && this.#wasIsolated ? 'suspect' : visibility
@@ -169,6 +215,15 @@ export class ProbedMemberView {
       ...verdict,
       ...(limited && { visibility: limited }),
       ...(closedBackends.size > 0 && { closedBackends }),
+    }
+  }
+
+  #judgeAliveMember({ id }: Member): HostVerdict {
+    const { visibility, failingBackends } = this.#carried.get(id) ?? {}
+    return {
+      state: 'alive',
+      visibility: this.#unreachable.get(id) ?? visibility,
+      ...(failingBackends && { failingBackends }),
     }
   }
 

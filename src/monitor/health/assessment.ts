@@ -166,8 +166,8 @@ class HealthEvaluator {
       return { state: 'inactive', reason, sinceMs, fault: 'unreachable', host }
     }
     if (record.reachability !== undefined) {
-      const finding = record.reachability === 'closed' ? 'its port was closed' : 'it fails probes'
-      const reason = `${finding} while the daemon of its host is down`
+      const finding = record.reachability === 'closed' ? 'its port was closed' : 'it failed probes'
+      const reason = `${finding} while the daemon of its host was down`
       return { state: 'inactive', reason, fault: 'unanswered' }
     }
     if (weight > 0) return this.#verdictOfClients(record)

@@ -67,6 +67,23 @@ describe('a host whose daemon is down', () => {
     expect(verdict(cluster)).toBe('unmanaged shown')
   })
 
+  test.each([
+    [
+      'has published its records',
+      (each: ProbingCluster) => each.setSwim(3, { replicatedVersion: 2 }),
+    ],
+    ['has been back for three seconds', (each: ProbingCluster) => each.clock.advance(3000)],
+  ])('is avoided after a reboot until its daemon %s', async (_, proceed) => {
+    const cluster = await openCluster()
+    cluster.isHostUp = (_, host) => host !== 3
+    await loseDaemon(cluster)
+    cluster.isHostUp = () => true
+    cluster.setSwim(3, { state: 'alive', incarnation: 100 })
+    expect(verdict(cluster)).toBe('alive suspect')
+    await proceed(cluster)
+    expect(verdict(cluster)).toBe('alive shown')
+  })
+
   test('is avoided only by the node that cannot reach it', async () => {
     const cluster = await openCluster()
     cluster.isHostUp = (from) => from !== 4
