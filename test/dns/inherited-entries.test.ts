@@ -1,0 +1,30 @@
+import { expect, test } from 'vitest'
+import { InheritedDnsEntries } from '../../src/dns/server/inherited-entries.ts'
+
+function inherit(key: string, value: string) {
+  const entries = new InheritedDnsEntries()
+  entries.add(key, value)
+  const merge = (desired?: string) =>
+    entries.merge(key, desired === undefined ? undefined : { table: '', key, value: desired })?.value
+  return { entries, merge }
+}
+
+test('an inherited RRset is unchanged during the join, and then keeps its unknown records', () => {
+  const { entries, merge } = inherit('record web.mesos A', '5 a,b')
+  expect(merge('5 a,c')).toBe('5 a,b')
+  entries.isSettled = true
+  expect(merge('5 a,c d')).toBe('5 a,b,c d')
+  expect(merge()).toBe('5 b')
+  expect(merge('5 b')).toBe('5 b')
+  expect(merge()).toBeUndefined()
+})
+
+test('a complete zone is not replaced by one that is still loading', () => {
+  const { entries, merge } = inherit('zone mesos', '5 soa complete')
+  entries.isSettled = true
+  expect(merge('5 soa filling')).toBe('5 soa complete')
+})
+
+test('entries from the configuration are not protected', () => {
+  expect(inherit('rule .', '10.0.0.1:53').merge('10.0.0.2:53')).toBe('10.0.0.2:53')
+})

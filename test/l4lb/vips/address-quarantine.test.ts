@@ -1,0 +1,59 @@
+import { describe, expect, test } from 'vitest'
+import { DesiredServiceCalculator } from '../../../src/l4lb/balancer/desired-state.ts'
+import {
+  ADDRESS_QUARANTINE_MS,
+  VipAddressQuarantine,
+} from '../../../src/l4lb/vips/address-quarantine.ts'
+import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
+import type { BackendRecord } from '../../../src/model/backend.ts'
+import type { Service } from '../../../src/model/vip.ts'
+import { ip, record, vip } from '../records.ts'
+
+describe.each([
+  { address: '11.0.0.1', host: '10.0.0.1', protocol: 'tcp' },
+  { address: '11.0.0.1', host: '10.0.0.1', protocol: 'udp' },
+  { address: 'fd01:c::1', host: 'fd00::1', protocol: 'tcp' },
+  { address: 'fd01:c::1', host: 'fd00::1', protocol: 'udp' },
+] as const)('the only address $address with $protocol', ({ address, host, protocol }) => {
+  const backendOf = (label: string) => record({ vip: vip(label), address: ip(host), protocol })
+  const [web, api, literal] = [backendOf('/web'), backendOf('/api'), backendOf(address)]
+
+  /** Returns a function that applies changes and returns the VIP that takes connections. */
+  function open(quarantine = new VipAddressQuarantine()) {
+    const allocator = new VipAllocator([{ first: ip(address), last: ip(address) }])
+    const policy = { refusalOf: () => undefined }
+    const calculator = new DesiredServiceCalculator(allocator, policy, 60_000, quarantine)
+    let service: Service | undefined
+    return (nowMs: number, changes: [BackendRecord, boolean][] = [], isComplete = true) => {
+      const changed = calculator.update(changes, { nodeIp: undefined, nowMs, isComplete })
+      for (const each of changed.values()) service = each
+      return service?.backends.length ? (service.name ?? 'literal') : 'refused'
+    }
+  }
+
+  test.each([
+    [api, 'api.marathon'],
+    [literal, 'literal'],
+  ])('refuses connections between two VIPs', (next, name) => {
+    const update = open()
+    expect(update(0, [[web, true]])).toBe('web.marathon')
+    expect(update(100, [[next, true], [web, false]])).toBe('refused')
+    expect(update(99 + ADDRESS_QUARANTINE_MS)).toBe('refused')
+    expect(update(100 + ADDRESS_QUARANTINE_MS)).toBe(name)
+  })
+
+  test('returns to its last name without a delay', () => {
+    const update = open()
+    update(0, [[web, true]])
+    update(1, [[web, false]])
+    expect(update(2, [[web, true]])).toBe('web.marathon')
+  })
+
+  test('stays with its saved owner until the period after a completed restart has passed', () => {
+    const update = open(new VipAddressQuarantine([[ip(address), 'web.marathon']]))
+    expect(update(0, [[api, true]], false)).toBe('refused')
+    expect(update(60_000, [], false)).toBe('refused')
+    expect(update(70_000)).toBe('refused')
+    expect(update(70_000 + ADDRESS_QUARANTINE_MS)).toBe('api.marathon')
+  })
+})
