@@ -138,7 +138,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   NODE_ID_DUPLICATE: {
     summary: 'A clone of this node is running on another host',
-    hint: 'Remove identity.pem from the clone’s state directory; it then joins as a separate node.',
+    hint: 'Move the containers off the cloned host, not the original. Then rename its identity.pem and restart its daemon.',
   },
   PEER_CONFLICT: {
     summary: 'Two nodes claim the same part of the overlay',
@@ -220,7 +220,7 @@ export const GENERAL_ERROR_CODES = {
   },
   DNS_ENTRY_REFUSED: {
     summary: 'An entry was refused by navstar-dns',
-    hint: 'The daemon and navstar-dns may be different versions. Stop navstar-dns; the daemon restarts it.',
+    hint: 'The daemon and navstar-dns may be different versions. Run: systemctl restart navstar-dns',
   },
   DNS_QUERY_FAILED: {
     summary: 'The name cannot be looked up',
@@ -248,7 +248,7 @@ export const GENERAL_ERROR_CODES = {
   },
   GOSSIP_MEMBER_ALIVE: {
     summary: 'A node that is alive cannot be forgotten',
-    hint: 'Run `navstar leave --yes` there, or stop its daemon first.',
+    hint: 'To remove it for good, drain it, move its tasks, and then run `navstar leave --yes` there.',
   },
   GOSSIP_MEMBER_UNKNOWN: {
     summary: 'No such node is known here',
@@ -371,7 +371,7 @@ export const GENERAL_ERROR_CODES = {
   },
   STATE_IN_USE: {
     summary: 'Another daemon uses the state directory',
-    hint: 'Run one daemon per host: stop the other first, or give this one a separate --state-directory.',
+    hint: 'Run only one daemon per host. Check the running one with `navstar status`.',
   },
   STATE_WRITE_FAILED: {
     summary: 'The state directory cannot be written',

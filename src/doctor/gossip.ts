@@ -60,7 +60,8 @@ async function checkKeyFile(path: string): Promise<DoctorCheckResult> {
       return createPassedCheckResult(check, `${all.join(', ')}; in use: ${used}`)
     return createFailedCheckResult(check, problem, 'The daemon does not start with such a file.')
   } catch (error) {
-    const hint = 'The file is the same on every node; `navstar keys` makes one.'
+    const hint =
+      'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar keys`.'
     return createFailedCheckResult(check, errorMessageOf(error), hint)
   }
 }
@@ -75,7 +76,8 @@ async function checkStateDirectory(path: string): Promise<DoctorCheckResult> {
       existing === path ? 'can be written' : `can be created in ${existing}`,
     )
   } catch (error) {
-    const hint = 'Choose another with --state-directory; it must outlive restarts.'
+    const hint =
+      'Make the directory writable. It holds this node’s identity, so copy its files if you move it.'
     return createFailedCheckResult(check, errorMessageOf(error), hint)
   }
 }

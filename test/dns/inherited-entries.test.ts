@@ -5,7 +5,8 @@ function inherit(key: string, value: string) {
   const entries = new InheritedDnsEntries()
   entries.add(key, value)
   const merge = (desired?: string) =>
-    entries.merge(key, desired === undefined ? undefined : { table: '', key, value: desired })?.value
+    entries.merge(key, desired === undefined ? undefined : { table: '', key, value: desired })
+      ?.value
   return { entries, merge }
 }
 

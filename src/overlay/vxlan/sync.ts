@@ -175,7 +175,12 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     this.#entries.loadObserved(separateDuplicates(found))
     this.#expected = new Map(found.map(({ key, value }) => [key, value]))
     const here = this.#change('here', { here: node })
-    const peers = this.#planPeers(this.#tables.peers.snapshot.rows.keys())
+    // Until the peers' current records have arrived, the kernel can be more up to date than the
+    // records saved before a restart. Missing entries are then added, but none is overwritten.
+    const { rows, isComplete } = this.#tables.peers.snapshot
+    const peers = this.#planPeers(rows.keys()).filter(
+      (change) => isComplete || change.kind !== 'put' || change.entry.before === undefined,
+    )
     const left = convertRoutingDiffToChanges(
       { puts: [], drops: this.#entries.takeOrphans() },
       this.isComplete,

@@ -37,7 +37,12 @@ describe.each([
   ])('refuses connections between two VIPs', (next, name) => {
     const update = open()
     expect(update(0, [[web, true]])).toBe('web.marathon')
-    expect(update(100, [[next, true], [web, false]])).toBe('refused')
+    expect(
+      update(100, [
+        [next, true],
+        [web, false],
+      ]),
+    ).toBe('refused')
     expect(update(99 + ADDRESS_QUARANTINE_MS)).toBe('refused')
     expect(update(100 + ADDRESS_QUARANTINE_MS)).toBe(name)
   })

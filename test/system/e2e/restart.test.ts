@@ -6,6 +6,7 @@ import type { StatusView } from '../../../src/api/routes/status.ts'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
+import { healFabric, partitionFabric } from '../../../testbed/network/fabric.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
 
@@ -20,7 +21,7 @@ describe('a restarted daemon', () => {
     owned ??= await createSandbox(`r${process.pid.toString(36)}`)
     opening ??= openCluster(owned)
     const cluster = await opening
-    return { cluster, h1: cluster.host('h1'), h2: cluster.host('h2') }
+    return { sandbox: owned.sandbox, cluster, h1: cluster.host('h1'), h2: cluster.host('h2') }
   }
   afterAll(async () => {
     await opening?.catch(() => undefined) // The test that opened it has already failed.
@@ -33,7 +34,9 @@ describe('a restarted daemon', () => {
     await cp(journal, `${journal}.old`)
     await launch(h2, 2, 'db')
     await launch(h2, 3, 'web')
-    await expect.poll(() => backendsOf(h1, 'web'), SOON).toEqual(['h1-web-1', 'h2-web-1', 'h2-web-3'])
+    await expect
+      .poll(() => backendsOf(h1, 'web'), SOON)
+      .toEqual(['h1-web-1', 'h2-web-1', 'h2-web-3'])
     await expect.poll(() => backendsOf(h1, 'db'), SOON).toEqual(['h2-db-2'])
     await Promise.all([h1.killDaemon(), h2.killDaemon()])
     await cp(`${journal}.old`, journal)
@@ -43,26 +46,35 @@ describe('a restarted daemon', () => {
     expect((await statusOf(h1)).gossip.isComplete).toBe(false)
   })
 
-  it.for(['h1', 'h2'])('on %s prunes nothing without gossip files, and serves local changes', async (name, ctx) => {
-    const { cluster, h1, h2 } = await open(ctx)
-    const [host, peer] = name === 'h1' ? [h1, h2] : [h2, h1]
-    await Promise.all([h1.killDaemon(), h2.killDaemon()])
-    for (const file of ['cluster.journal', 'members.json', 'address-claims.json'])
-      await rm(join(host.statePath, file), { force: true })
-    const before = await backendsOf(host, 'web')
-    await startUntilReady(cluster, host)
-    const taskId = await launch(host, 4, 'web')
-    await expect.poll(() => backendsOf(host, 'web'), SOON).toEqual([...before, `${name}-web-4`].sort())
-    await cluster.mesos.kill(taskId)
-    await expect.poll(() => backendsOf(host, 'web'), SOON).toEqual(before)
-    expect(before).toContain(`${peer.name}-web-1`)
-    const url = `http://${peer.overlay.containerIn('dcos').address}:8080/`
-    expect((await host.overlay.sendRequests('dcos', 2, [url])).failures).toEqual({})
-    const agents = await host.run(['getent', 'ahostsv4', 'web.marathon.agentip.dcos.thisdcos.directory'])
-    expect(agents).toContain(peer.ip)
-    await startUntilReady(cluster, peer)
-    await expect.poll(async () => (await statusOf(host)).gossip.isComplete, SOON).toBe(true)
-  })
+  it.for(['h1', 'h2'])(
+    'on %s prunes nothing without gossip files, and serves local changes',
+    async (name, ctx) => {
+      const { cluster, h1, h2 } = await open(ctx)
+      const [host, peer] = name === 'h1' ? [h1, h2] : [h2, h1]
+      await Promise.all([h1.killDaemon(), h2.killDaemon()])
+      for (const file of ['cluster.journal', 'members.json', 'address-claims.json'])
+        await rm(join(host.statePath, file), { force: true })
+      const before = await backendsOf(host, 'web')
+      await startUntilReady(cluster, host)
+      const taskId = await launch(host, 4, 'web')
+      await expect
+        .poll(() => backendsOf(host, 'web'), SOON)
+        .toEqual([...before, `${name}-web-4`].sort())
+      await cluster.mesos.kill(taskId)
+      await expect.poll(() => backendsOf(host, 'web'), SOON).toEqual(before)
+      expect(before).toContain(`${peer.name}-web-1`)
+      const url = `http://${peer.overlay.containerIn('dcos').address}:8080/`
+      expect((await host.overlay.sendRequests('dcos', 2, [url])).failures).toEqual({})
+      const agents = await host.run([
+        'getent',
+        'ahostsv4',
+        'web.marathon.agentip.dcos.thisdcos.directory',
+      ])
+      expect(agents).toContain(peer.ip)
+      await startUntilReady(cluster, peer)
+      await expect.poll(async () => (await statusOf(host)).gossip.isComplete, SOON).toBe(true)
+    },
+  )
 
   it('starts with zero-filled files, reports them and replaces its former identity', async (ctx) => {
     const { cluster, h1, h2 } = await open(ctx)
@@ -87,15 +99,17 @@ describe('a restarted daemon', () => {
   })
 
   it('refuses connections to a contested address, even across a restart', async (ctx) => {
-    const { cluster, h1, h2 } = await open(ctx)
-    await cluster.cut([['h1'], ['h2']])
+    const { sandbox, cluster, h1, h2 } = await open(ctx)
+    // The simulated Mesos stays connected, so that it can launch tasks on both sides.
+    const sides = [['h1'], ['h2']]
+    await partitionFabric(sandbox, sides)
     // Both names hash to the same IPv4 address. The older reservation wins it after the partition.
     await launch(h1, 5, 's355')
     await expect.poll(() => backendsOf(h1, 's355'), SOON).toEqual(['h1-s355-5'])
     await launch(h2, 5, 's3012')
     await expect.poll(() => backendsOf(h2, 's3012'), SOON).toEqual(['h2-s3012-5'])
     const address = await addressOf(h2, 's3012')
-    await cluster.heal()
+    await healFabric(sandbox, sides)
     await expect.poll(() => addressOf(h2, 's355'), SOON).toBe(address)
     const call = async () => Object.keys((await h2.sendRequests(2, [`http://${address}/`])).spread)
     await expect.poll(call, SOON).not.toContain('h2-s3012-5')
@@ -142,5 +156,6 @@ async function statusOf(host: ClusterHost): Promise<StatusView> {
 /** Returns a VIP's current IPv4 address and port in one host's view. */
 async function addressOf(host: ClusterHost, name: string): Promise<string | undefined> {
   const { vips } = JSON.parse(await host.waitFor('/v1/navstar/vips')) as VipsView
-  return vips.find((vip) => vip.name?.startsWith(`${name}.`) && vip.address.startsWith('11.'))?.address
+  return vips.find((vip) => vip.name?.startsWith(`${name}.`) && vip.address.startsWith('11.'))
+    ?.address
 }
