@@ -1,0 +1,49 @@
+import { expect, test } from 'vitest'
+import { Table } from '../../src/base/table.ts'
+import type { Vtep } from '../../src/model/network.ts'
+import type { NodeId } from '../../src/model/node.ts'
+import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
+import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
+import { formatTunnelConfigChange, type TunnelKernelApi } from '../../src/overlay/vxlan/diff.ts'
+import { VxlanReconciler } from '../../src/overlay/vxlan/sync.ts'
+import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
+
+/** Returns a function that sets the peers of a node and lists the resulting kernel changes. */
+async function startPlanning(): Promise<(...peers: OverlayPeer[]) => string[]> {
+  const none = async () => []
+  const routes = { links: none, addresses: none, routes: none, rules: none, neighbours: none }
+  const kernel = { routes, sysctls: { read: async () => new Map() } } as unknown as TunnelKernelApi
+  const [self, vteps, peers] = [
+    peerOf(1),
+    new Table<NodeId, Vtep>(),
+    new Table<NodeId, OverlayPeer>(),
+  ]
+  vteps.replace(new Map([[self.node, self]]))
+  const sync = new VxlanReconciler(kernel, OVERLAY_DEFAULTS, {
+    networks: tableOfNetworks([DCOS]),
+    ownSubnets: tableOfBlocks(self.blocks),
+    vteps,
+    peers,
+    nodeIp: () => self.nodeIp,
+  })
+  peers.onChange(({ keys }) => sync.markDirty(keys))
+  await sync.observe()
+  sync.plan()
+  return (...list) => {
+    peers.replace(new Map(list.map((peer) => [peer.node, peer])))
+    return [...sync.plan()].map(formatTunnelConfigChange)
+  }
+}
+
+test('changes nothing in the kernel when a peer gets a new node id', async () => {
+  const plan = await startPlanning()
+  expect(plan(peerOf(2))).not.toEqual([])
+  expect(plan({ ...peerOf(2), node: nodeIdOf(3) })).toEqual([])
+})
+
+test('adds a host route only for a VTEP address beyond the default range', async () => {
+  const plan = await startPlanning()
+  const changes = plan(peerOf(4094), peerOf(10_000))
+  const hostRoutes = changes.filter((change) => change.startsWith('put route 44.128.'))
+  expect(hostRoutes).toEqual([expect.stringContaining('44.128.39.16/32')])
+})
