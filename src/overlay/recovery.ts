@@ -19,7 +19,7 @@ import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
 import { NAVSTAR_INTERFACE_ALIAS, PLAINTEXT_VXLAN_DEVICE } from './vxlan/devices.ts'
 
 /** The bridge of an overlay network, as found in the kernel. */
-export interface ObservedBridge {
+interface ObservedBridge {
   readonly network: NetworkName
   /** The subnets whose gateway address is on the bridge. */
   readonly subnets: readonly Cidr[]
