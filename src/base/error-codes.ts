@@ -220,7 +220,7 @@ export const GENERAL_ERROR_CODES = {
   },
   DNS_ENTRY_REFUSED: {
     summary: 'An entry was refused by navstar-dns',
-    hint: 'The daemon and navstar-dns may be different versions. Run: systemctl restart navstar-dns',
+    hint: 'The daemon and navstar-dns may be different versions. Run `systemctl restart navstar-dns`, which loses no queries.',
   },
   DNS_QUERY_FAILED: {
     summary: 'The name cannot be looked up',

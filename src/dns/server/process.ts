@@ -5,6 +5,7 @@
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
+import { existsSync } from 'node:fs'
 import { mkdir, open, readdir, readFile, readlink } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import type { Clock } from '../../base/clock.ts'
@@ -41,6 +42,18 @@ export async function spawnDnsServer(directory: string): Promise<void> {
   } catch (cause) {
     throw new NavstarError('DNS_SERVER_FAILED', { attempt, cause })
   }
+}
+
+/**
+ * Starts `navstar-dns`, after stopping a server whose control socket was deleted. Such a server
+ * would keep the listen addresses and answer with outdated records forever.
+ *
+ * @throws NavstarError `DNS_SERVER_FAILED`, `KERNEL_OPERATION_FAILED`
+ */
+export async function replaceDnsServer(directory: string, clock: Clock): Promise<void> {
+  if (existsSync(join(directory, 'dns.sock'))) return spawnDnsServer(directory)
+  for await (const server of findOwnedDnsProcesses(directory, clock)) await server.remove()
+  await spawnDnsServer(directory)
 }
 
 /** Sends SIGTERM to `navstar-dns`. Its hot standby process then exits too. */

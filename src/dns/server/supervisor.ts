@@ -31,7 +31,7 @@ import {
   type DnsServerStatus,
   sendDnsControlRequest,
 } from './client.ts'
-import { spawnDnsServer, stopDnsServer, throwDnsServiceNotRunning } from './process.ts'
+import { replaceDnsServer, stopDnsServer, throwDnsServiceNotRunning } from './process.ts'
 import { DnsConfigReconciler, type DnsConfigTable } from './sync.ts'
 
 interface ServerHealth {
@@ -101,7 +101,7 @@ export async function superviseDnsServer(
   const sync = new DnsConfigReconciler(
     directory,
     [zoneEntries, settings],
-    isService ? throwDnsServiceNotRunning : spawnDnsServer,
+    isService ? throwDnsServiceNotRunning : () => replaceDnsServer(directory, clock),
   )
   const reconciler = createReconciler({ clock, random, log }, sync, {
     audit: AUDIT,

@@ -83,6 +83,7 @@ describe('a restarted daemon', () => {
     for (const entry of await readdir(h2.statePath, { withFileTypes: true })) {
       if (entry.isFile()) await writeFile(join(h2.statePath, entry.name), Buffer.alloc(100))
     }
+    await rm(join(h2.statePath, 'dns'), { recursive: true })
     await startUntilReady(cluster, h2)
     const losses = JSON.stringify((await statusOf(h2)).state.losses)
     for (const file of ['identity.pem', 'cluster.journal', 'counters.json', 'vip-owners.json'])

@@ -29,6 +29,11 @@ const LONE_RETRY_MS = 2000
 const SEED_CHECK_MS = 30_000
 const SYNC_RETRY_MS = 1500
 const SYNC_TIMEOUT_MS = 10_000
+/**
+ * How long a node without a copy of its old records delays its first broadcast for sources that are
+ * still loading. Some sources wait for the join to complete, which in turn needs that broadcast.
+ */
+const SOURCES_TIMEOUT_MS = 500
 const WELCOME_SIZE = 24
 const MAX_CANDIDATES = 64
 
@@ -77,7 +82,7 @@ export class JoinProtocol {
 
   /**
    * True once this node may broadcast its records. A node without a copy of its old records also
-   * waits for its sources, because a peer that is still joining takes the first broadcast for all.
+   * waits briefly for its sources, because a joining peer treats the first broadcast as complete.
    */
   get mayPublish(): boolean {
     if (this.#isComplete || this.#hasTimedOut) return true
@@ -173,7 +178,10 @@ export class JoinProtocol {
     this.#exchange = undefined
     if (abandonedCount !== this.#missing.abandonedCount) return
     if (!isPartial || this.#hasRecordsOfAllPeers()) this.#complete()
-    else this.#settle()
+    else if (!this.#isSettled) {
+      this.#settle()
+      this.#ctx.timers.after(SOURCES_TIMEOUT_MS, () => this.#timeOut())
+    }
   }
 
   #hasRecordsOfAllPeers(): boolean {

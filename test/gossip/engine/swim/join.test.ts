@@ -94,6 +94,15 @@ describe('joining', () => {
     expect(newcomer.completions).toBe(0)
   })
 
+  test('publishes soon after meeting a peer that is joining too, although a source is loading', () => {
+    const newcomer = new Newcomer().start(SEEDS)
+    newcomer.welcome('a')
+    newcomer.harness.call(() => newcomer.joining.onSynced(true))
+    expect(newcomer.joining.mayPublish).toBe(false)
+    newcomer.harness.pass(500)
+    expect(newcomer.joining.mayPublish).toBe(true)
+  })
+
   test('does not complete if a request for records was given up', () => {
     const newcomer = new Newcomer().start(SEEDS)
     newcomer.isBehind = true
