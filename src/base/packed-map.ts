@@ -21,19 +21,23 @@ const DELETED_AT = 10
 const HEADER_BYTES = 11
 
 const INITIAL_BYTES = 4096
+/** The address space that is reserved, so that the buffer can grow without being copied. */
+const MAX_BYTES = 2 ** 30
 const INITIAL_SLOTS = 64
 const EMPTY_SLOT = -1
 /** The index is rebuilt when this fraction of its slots is in use. */
 const MAX_LOAD = 0.7
 /** The buffer is compacted when deleted entries take this fraction of it. */
-const MAX_DELETED_SHARE = 0.2
+const MAX_DELETED_SHARE = 0.15
 
 /** The hash seed is random, so that a tenant cannot choose names that collide. */
 const SEED = randomInt(2 ** 32)
+const SECOND_SEED = randomInt(2 ** 32)
 
-/** A compact map of strings. A key is at most 65,535 bytes long in UTF-8. */
+/** A compact map of strings. A key is at most 65,535 bytes long in UTF-8, and the map at most 1 GiB. */
 export class PackedStringMap {
-  #bytes = Buffer.from(new ArrayBuffer(INITIAL_BYTES))
+  readonly #memory = new ArrayBuffer(INITIAL_BYTES, { maxByteLength: MAX_BYTES })
+  #bytes = Buffer.from(this.#memory, 0, INITIAL_BYTES)
   #usedBytes = 0
   #deletedBytes = 0
   /** The offsets of the entries. A deleted entry keeps its slot, so that probing continues. */
@@ -146,9 +150,9 @@ export class PackedStringMap {
     this.#size--
   }
 
-  /** Moves the entries to a buffer of another size. `transfer` frees the old buffer at once. */
   #resize(capacityBytes: number): void {
-    this.#bytes = Buffer.from(this.#bytes.buffer.transfer(capacityBytes))
+    this.#memory.resize(capacityBytes)
+    this.#bytes = Buffer.from(this.#memory, 0, capacityBytes)
   }
 
   #compactIfDue(): void {
@@ -159,7 +163,8 @@ export class PackedStringMap {
   /** Closes the gaps that deleted entries have left, and builds an index that is half empty. */
   #compact(): void {
     const slotCount = 2 ** Math.ceil(Math.log2(Math.max(INITIAL_SLOTS, 2 * this.#size)))
-    const slots = new Int32Array(slotCount).fill(EMPTY_SLOT)
+    const slots = slotCount === this.#slots.length ? this.#slots : new Int32Array(slotCount)
+    slots.fill(EMPTY_SLOT)
     const mask = slotCount - 1
     let end = 0
     for (let at = 0, sizeBytes = 0; at < this.#usedBytes; at += sizeBytes) {
@@ -179,9 +184,44 @@ export class PackedStringMap {
   }
 }
 
+/**
+ * A set of strings that stores only a 53-bit hash of each, in 8 bytes. In a set of a million strings,
+ * one lookup in nine billion wrongly finds an absent string. Add all strings before the first
+ * lookup, because a lookup after an addition sorts the hashes.
+ */
+export class StringFingerprintSet {
+  #hashes = new Float64Array(INITIAL_SLOTS)
+  #size = 0
+  #isSorted = true
+
+  add(text: string): void {
+    if (this.#size === this.#hashes.length)
+      this.#hashes = new Float64Array(this.#hashes.buffer.transfer(2 * this.#hashes.byteLength))
+    this.#hashes[this.#size++] = fingerprintOf(text)
+    this.#isSorted = false
+  }
+
+  has(text: string): boolean {
+    if (!this.#isSorted) this.#hashes.subarray(0, this.#size).sort()
+    this.#isSorted = true
+    const wanted = fingerprintOf(text)
+    let [low, high] = [0, this.#size]
+    while (low < high) {
+      const middle = (low + high) >>> 1
+      if ((this.#hashes[middle] ?? 0) < wanted) low = middle + 1
+      else high = middle
+    }
+    return low < this.#size && this.#hashes[low] === wanted
+  }
+}
+
+function fingerprintOf(text: string): number {
+  return (hashOf(text, SECOND_SEED) >>> 11) * 2 ** 32 + (hashOf(text) >>> 0)
+}
+
 /** Returns a signed 32-bit hash. **Source:** FNV-1a, followed by the finalizer of MurmurHash3 */
-function hashOf(key: string): number {
-  let hash = SEED | 0
+function hashOf(key: string, seed = SEED): number {
+  let hash = seed | 0
   for (let index = 0; index < key.length; index++)
     hash = Math.imul(hash ^ key.charCodeAt(index), 0x01000193)
   hash = Math.imul(hash ^ (hash >>> 16), 0x85ebca6b)

@@ -88,6 +88,9 @@ export async function startDaemon(
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
   await startHostFirewall(ctx, config, { l4lb, networks })
+  // In a large cluster, the load balancer's first round holds a dump of the whole dataplane. Build
+  // the DNS zones after it, so that both are not in memory at once. A failed round is logged.
+  await l4lb.balancer.applied().catch(() => undefined)
   const { clusterId } = config.gossip
   const dns = await startDns(ctx, config.dns, {
     gossip,

@@ -7,7 +7,7 @@
 import type { Ip } from './ip.ts'
 
 const LABEL_LIMIT = 63
-const MANGLED = /^[a-z\d](?:[a-z\d-]{0,61}[a-z\d])?$/
+const MANGLED = /^(?!-)[a-z\d-]{1,63}$(?<!-)/
 
 /**
  * Converts text to one DNS label: `My_App.v2` → `my-app-v2`. Letters become lower case, `_` and `.`

@@ -77,7 +77,7 @@ export type ClusterRecordId = Brand<string, 'ClusterRecordId'>
 
 /**
  * A gossip record of any node in the cluster. Do not copy it with `{ ...record }`, which would lose
- * the getters `key` and `value`.
+ * most fields, because they are getters.
  */
 export interface ClusterRecord extends LocalGossipRecord {
   readonly node: NodeId

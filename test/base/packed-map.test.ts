@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { PackedStringMap } from '../../src/base/packed-map.ts'
+import { PackedStringMap, StringFingerprintSet } from '../../src/base/packed-map.ts'
 
 const anyKey = fc.oneof(fc.nat(200).map(String), fc.constantFrom('', 'größe', '名前'))
 /** Long values make the buffer grow and trigger compactions. An undefined value is a deletion. */
@@ -36,4 +36,12 @@ test('can be filled again after it was cleared', () => {
   packed.set('key 7', 'new')
   expect([...packed.keys()]).toEqual(['key 7'])
   expect([packed.size, packed.get('key 7'), packed.get('key 8')]).toEqual([1, 'new', undefined])
+})
+
+test('a fingerprint set finds exactly the strings that were added', () => {
+  const set = new StringFingerprintSet()
+  const names = Array.from({ length: 2000 }, (_, index) => `name ${index}`)
+  const added = names.filter((_, index) => index % 3 === 0)
+  for (const name of added) set.add(name)
+  expect(names.filter((name) => set.has(name))).toEqual(added)
 })

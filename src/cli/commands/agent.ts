@@ -28,6 +28,7 @@ import {
   listEffectiveOptionValues,
 } from '../../config/load.ts'
 import { startDaemon } from '../../daemon/daemon.ts'
+import { adjustHeapGrowth } from '../../daemon/heap-growth.ts'
 import { notifySystemd } from '../../kernel/systemd.ts'
 import {
   addDetectedNodeIp,
@@ -220,6 +221,8 @@ async function runDaemon(
     const watchdogMs = Number(process.env['WATCHDOG_USEC']) / 1000
     if (watchdogMs > 0) scope.run((signal) => feedWatchdog(daemon, watchdogMs, signal))
     flushCompileCache() // Node.js writes the cache at exit, which a killed daemon never reaches.
+    // This changes a V8 flag. The compile cache must be written first, because it records the flags.
+    adjustHeapGrowth(scope)
     const reason = await Promise.race([awaitStop(), failed.promise])
     if (typeof reason === 'string') log.info('stopping', { signal: reason })
     else log.info('reloading the configuration')

@@ -9,7 +9,7 @@
  */
 import type { ExternalTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { PackedStringMap } from '../../base/packed-map.ts'
+import { PackedStringMap, StringFingerprintSet } from '../../base/packed-map.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import { writeInBatches } from '../../base/time-slice.ts'
 import { type DnsConfigUpdate, sendDnsControlRequest, streamControlReplies } from './client.ts'
@@ -254,30 +254,23 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
   async #compareAll(): Promise<void> {
     this.#dirtyKeys = new Set()
     this.#surplus.clear()
-    const matching = new PackedStringMap()
+    const matching = new StringFingerprintSet()
     for await (const { entries = [], revision } of streamControlReplies(this.#directory, 'read')) {
       for (const entry of entries) this.#compare(entry, matching)
-      if (!this.#hasRead && !this.#isComplete()) this.#inherit(entries, matching)
       this.#revision = revision ?? this.#revision
     }
     for (const { snapshot } of this.#desired) {
       for (const key of snapshot.rows.keys()) if (!matching.has(key)) this.#dirtyKeys.add(key)
     }
-    matching.clear()
     this.#hasRead = true
   }
 
-  #inherit(entries: readonly ExternalTableRow[], matching: PackedStringMap): void {
-    for (const { table, key, value } of entries) {
-      if (!matching.has(`${table} ${key}`)) this.#inherited.add(`${table} ${key}`, value)
-    }
-  }
-
-  #compare(served: ExternalTableRow, matching: PackedStringMap): void {
+  #compare(served: ExternalTableRow, matching: StringFingerprintSet): void {
     const key = `${served.table} ${served.key}`
     const entry = this.#desiredEntry(key)
     if (entry === undefined) this.#surplus.set(key, served.value)
-    else if (entry.value === served.value) matching.set(key, '')
+    if (entry?.value === served.value) matching.add(key)
+    else if (!this.#hasRead && !this.#isComplete()) this.#inherited.add(key, served.value)
   }
 }
 

@@ -76,12 +76,21 @@ export function buildAddressRecords(
   addresses: readonly Ip[],
 ): readonly DnsResourceRecord[] {
   if (!isValidName(name)) return []
-  return addresses.map((address) => {
+  return addresses.map((address) => ({
+    key: isIpv4(address) ? `${name} A` : `${name} AAAA`,
+    data: encodeAddress(address),
+  }))
+}
+
+/** The last result of {@link encodeAddress}. Most records of a task have the same address. */
+let lastAddress = { address: '', data: '' }
+
+function encodeAddress(address: Ip): string {
+  if (address !== lastAddress.address) {
     writeIp(address, scratch, 0)
-    return isIpv4(address)
-      ? { key: `${name} A`, data: scratch.toString('base64', 0, 4) }
-      : { key: `${name} AAAA`, data: scratch.toString('base64', 0, 16) }
-  })
+    lastAddress = { address, data: scratch.toString('base64', 0, isIpv4(address) ? 4 : 16) }
+  }
+  return lastAddress.data
 }
 
 /**
@@ -131,7 +140,7 @@ export function buildPtrRecords(address: Ip, target: string): readonly DnsResour
 
 /** `10.0.0.1` → `1.0.0.10.in-addr.arpa`. **Source:** RFC 1035 §3.5, RFC 3596 §2.5 */
 export function toReverseDnsName(address: Ip): string {
-  if (isIpv4(address)) return [...address.split('.').reverse(), 'in-addr.arpa'].join('.')
+  if (isIpv4(address)) return ['in-addr.arpa', ...address.split('.')].reverse().join('.')
   const digits = ipToBigint(address).toString(16).padStart(32, '0')
   return `${[...digits].reverse().join('.')}.ip6.arpa`
 }

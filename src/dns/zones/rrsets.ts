@@ -25,7 +25,7 @@ const RECORD_PREFIX = 'record '
 /** A larger RRset, such as that of `slave.mesos`, stays unpacked, so that a change is cheap. */
 const MAX_PACKED_RECORDS = 64
 /** When more RRsets than this are modified, they are packed without waiting for the next flush. */
-const MAX_MODIFIED_SETS = 1024
+const MAX_MODIFIED_SETS = 256
 
 /**
  * The RRsets, zones and aliases for `navstar-dns`, with keys such as `record web.marathon.mesos A`.
@@ -37,7 +37,7 @@ export class RrSetTable implements DnsConfigTable {
   /** The RRsets with more than {@link MAX_PACKED_RECORDS} records. */
   readonly #large = new Map<string, Counts>()
   /** The RRsets that were modified since the listeners were last called. */
-  readonly #modified = new Map<string, { readonly before?: string; readonly counts: Counts }>()
+  #modified = new Map<string, { readonly before?: string; readonly counts: Counts }>()
   /** The definitions of zones and aliases. */
   readonly #definitions = new Map<string, ExternalTableRow>()
   readonly #listeners = new Set<(change: { readonly keys: Iterable<string> }) => void>()
@@ -101,7 +101,8 @@ export class RrSetTable implements DnsConfigTable {
     for (const [key, { before, counts }] of this.#modified) {
       if (this.#store(key, counts, before)) keys.push(RECORD_PREFIX + key)
     }
-    this.#modified.clear()
+    // After `clear`, V8 would keep the old entries alive until the next full garbage collection.
+    this.#modified = new Map()
     for (const entry of definitions) {
       const row = `${entry.table} ${entry.key}`
       if (this.#definitions.get(row)?.value === entry.value) continue

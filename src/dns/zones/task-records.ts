@@ -102,13 +102,13 @@ function mesosRecords(task: TaskDnsData, label: string): readonly DnsResourceRec
     framework: toDnsName(task.frameworkName),
   }
   const { labels, unique, framework } = names
-  return [
-    ...[...labels, unique].flatMap((each) => [
-      ...buildAddressRecords(`${each}.${framework}.${MESOS_ZONE}`, [agentIp]),
-      ...buildAddressRecords(`${each}.${framework}.slave.${MESOS_ZONE}`, [agentIp]),
-    ]),
-    ...ports.flatMap((port) => portRecords(task, port, names)),
-  ]
+  const records: DnsResourceRecord[] = []
+  for (const each of [...labels, unique]) {
+    records.push(...buildAddressRecords(`${each}.${framework}.${MESOS_ZONE}`, [agentIp]))
+    records.push(...buildAddressRecords(`${each}.${framework}.slave.${MESOS_ZONE}`, [agentIp]))
+  }
+  for (const port of ports) records.push(...portRecords(task, port, names))
+  return records
 }
 
 /**

@@ -212,7 +212,7 @@ export class HostProber {
   #review(): void {
     const { daemonless } = this.#view
     this.#reviewedMs = this.#ctx.clock.nowMs()
-    const isAssigned = daemonless.size > 0 ? this.#computeAssignment() : () => false
+    const isAssigned = this.#view.computeAssignment(this.#dependencies.self)
     for (const node of daemonless) if (isAssigned(node)) this.#watch(node)
     for (const [node, watch] of this.#watches) {
       watch.isAssigned = daemonless.has(node) && isAssigned(node)
@@ -223,24 +223,6 @@ export class HostProber {
     }
     this.#flush()
     this.#startDueProbes()
-  }
-
-  /**
-   * Returns a test for whether this node is one of the two running nodes whose ids follow a host's
-   * id, in circular order. That holds for the ids after this node's second running predecessor.
-   */
-  #computeAssignment(): (node: NodeId) => boolean {
-    const { self, swimMembers } = this.#dependencies
-    const isCloser = (node: NodeId, other: NodeId | undefined) =>
-      other === undefined || (node < self === other < self ? node > other : node < self)
-    let first: NodeId | undefined
-    let second: NodeId | undefined
-    for (const node of swimMembers.snapshot.rows.keys()) {
-      if (node === self || !isCloser(node, second) || !this.#view.isProber(node)) continue
-      if (isCloser(node, first)) [first, second] = [node, first]
-      else second = node
-    }
-    return (node) => isCloser(node, second)
   }
 
   /** Publishes or withdraws this node's findings about a host. Returns whether to keep probing it. */

@@ -41,6 +41,18 @@ interface CarriedVerdict extends Pick<HostVerdict, 'visibility' | 'failingBacken
  */
 export const RETURN_GRACE_MS = 3000
 
+/** The two probing nodes whose ids precede that of the node `self`, in circular order. */
+interface Predecessors {
+  readonly self: NodeId
+  first?: NodeId | undefined
+  second?: NodeId | undefined
+}
+
+/** True if `node` lies between the second predecessor and this node, in the circular order of ids. */
+function isAfterSecond(node: NodeId, { self, second }: Predecessors): boolean {
+  return second === undefined || (node < self === second < self ? node > second : node < self)
+}
+
 /** Maintains the member table, including the state `unmanaged`. */
 export class ProbedMemberView {
   readonly members: Table<NodeId, Member> = new Table()
@@ -57,6 +69,8 @@ export class ProbedMemberView {
   readonly #carried = new Map<NodeId, CarriedVerdict>()
   /** The members whose row is recomputed by the next call of {@link flush}. */
   readonly #dirty = new Set<NodeId>()
+  /** The result of {@link computeAssignment}'s search, until a member changes in a way that can alter it. */
+  #predecessors: Predecessors | undefined
   #isMassSilence = false
   #wasIsolated = false
 
@@ -70,8 +84,29 @@ export class ProbedMemberView {
   }
 
   /** True if the node's daemon responds and is of a version that probes hosts. */
-  isProber(node: NodeId): boolean {
+  #isProber(node: NodeId): boolean {
     return this.#announcements.has(node) && this.#hasDaemon(node)
+  }
+
+  /**
+   * Returns a test for whether the node `self` is one of the two running nodes whose ids follow a
+   * host's id, in circular order. That holds for the ids after its second running predecessor.
+   */
+  computeAssignment(self: NodeId): (node: NodeId) => boolean {
+    this.#predecessors ??= this.#findPredecessors(self)
+    const predecessors = this.#predecessors
+    return (node) => isAfterSecond(node, predecessors)
+  }
+
+  #findPredecessors(self: NodeId): Predecessors {
+    const found: Predecessors = { self }
+    for (const node of this.#announcements.keys()) {
+      if (node === self || !isAfterSecond(node, found) || !this.#isProber(node)) continue
+      const isFirst = isAfterSecond(node, { self, second: found.first })
+      found.second = isFirst ? found.first : node
+      if (isFirst) found.first = node
+    }
+    return found
   }
 
   /** Returns all nodes' reports about one host. */
@@ -97,6 +132,9 @@ export class ProbedMemberView {
 
   /** Notes that SWIM's view of a member has changed. */
   touch(node: NodeId): void {
+    const known = this.#predecessors
+    if (known && (node === known.second || isAfterSecond(node, known)))
+      this.#predecessors = undefined
     const state = this.#swim.snapshot.rows.get(node)?.state
     const isListed = state !== undefined && state !== 'left'
     if (isListed && !this.#hasDaemon(node)) this.daemonless.add(node)

@@ -213,8 +213,10 @@ export class SingleFamilyVipAllocator {
    * {@link settle} is called. An address outside the VIP range is ignored.
    */
   claim(name: string, node: NodeId, claim: VipAddressReservation | undefined): void {
-    const offset = claim && addressToOffset(claim.address, this.#space)
     const before = this.#bids.get(name) ?? []
+    const claimed = claim && addressToOffset(claim.address, this.#space)
+    // Nearly all reservations of a name are for one address, so they share one bigint in memory.
+    const offset = claimed === before[0]?.offset ? before[0]?.offset : claimed
     const own =
       claim && offset !== undefined ? [{ node, offset, claimedAtMs: claim.claimedAtMs }] : []
     // Unlike `push`, `concat` leaves no spare capacity, which adds up over many VIPs.

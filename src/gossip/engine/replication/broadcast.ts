@@ -50,6 +50,12 @@ export class NeighbourBroadcaster {
       else this.#ctx.outbox.urgent(to, { kind: 'have', entries: [{ node, version }] })
     }
   }
+
+  /** Advertises a version of a node's records to all neighbours, without sending the records. */
+  advertise({ node, version }: NodeRecordsDelta['signedDigest'], source: NodeId): void {
+    for (const peer of this.#links.peers)
+      if (peer !== source) this.#links.queueHave(peer, node, version)
+  }
 }
 
 interface Link {

@@ -30,6 +30,11 @@ import {
  * forwards, so that receivers can measure the propagation delay.
  */
 const HOP_MS = 1
+/**
+ * A node that lacks the records of more nodes than this is catching up, for example after it joined.
+ * Its neighbours almost certainly have those records, so it only advertises them.
+ */
+const MAX_MISSING_FOR_PUSH = 64
 
 /** One request can ask for the records of at most this many nodes. Further nodes are ignored. */
 const MAX_WANT_ENTRIES = 32
@@ -91,7 +96,9 @@ export class PlumtreeProtocol {
           ageMs: delta.ageMs,
           isFull: outcome.isFull,
         })
-        this.#forward(delta, storedVersion, from)
+        if (wasRequested && this.#missing.size > MAX_MISSING_FOR_PUSH)
+          this.#broadcaster.advertise(signedDigest, from)
+        else this.#forward(delta, storedVersion, from)
         break
       case 'duplicate':
         step.emit({ kind: 'delta-duplicate', node: signedDigest.node })

@@ -58,8 +58,11 @@ export function chooseHashBucketCountLog2(size: number, presentBits: number): nu
 /** All gossip records that one node has published, with a hash over them. */
 export class NodeRecordSet {
   readonly #node: NodeId
-  /** The records, divided into buckets that are hashed separately. */
-  #buckets: Map<ClusterRecordId, CompactGossipRecord>[] = [new Map()]
+  /**
+   * The records, divided into buckets that are hashed separately. Undefined after {@link shrink},
+   * when the log contains exactly the current records.
+   */
+  #index: Map<ClusterRecordId, CompactGossipRecord>[] | undefined
   /** The SHA-256 of each bucket as a Latin-1 string, or undefined after a change. */
   #bucketDigests: (string | undefined)[] = [undefined]
   #bucketBits = 0
@@ -70,6 +73,11 @@ export class NodeRecordSet {
 
   constructor(node: NodeId) {
     this.#node = node
+  }
+
+  get #buckets(): Map<ClusterRecordId, CompactGossipRecord>[] {
+    this.#index ??= [new Map(this.#log.map((entry) => [entry.rowId, entry]))]
+    return this.#index
   }
 
   /** The number of records, including markers for deleted records (tombstones). */
@@ -92,7 +100,19 @@ export class NodeRecordSet {
 
   /** Yields all records, including markers for deleted records (tombstones). */
   *entries(): Iterable<CompactGossipRecord> {
-    for (const bucket of this.#buckets) yield* bucket.values()
+    if (this.#index === undefined) yield* this.#log
+    else for (const bucket of this.#index) yield* bucket.values()
+  }
+
+  /**
+   * Frees the index of a set that has only one bucket, which is the usual case and saves 1 KiB per
+   * node. The index is rebuilt when it is needed. Earlier changes can no longer be rolled back.
+   */
+  shrink(): void {
+    if (this.#bucketBits > 0 || this.#size > 2 * RECORDS_PER_BUCKET) return
+    // The copy has no spare capacity.
+    this.#log = this.#log.filter((entry) => this.#isPresent(entry)).slice()
+    this.#index = undefined
   }
 
   /**
@@ -157,6 +177,7 @@ export class NodeRecordSet {
   }
 
   #isPresent(entry: CompactGossipRecord): boolean {
+    if (this.#index === undefined) return true
     return this.#buckets[this.#bucketOf(entry.rowId)]?.get(entry.rowId) === entry
   }
 
@@ -205,7 +226,7 @@ export class NodeRecordSet {
     if (bits === this.#bucketBits) return
     const entries = [...this.entries()]
     this.#bucketBits = bits
-    this.#buckets = Array.from({ length: 2 ** bits }, () => new Map())
+    this.#index = Array.from({ length: 2 ** bits }, () => new Map())
     this.#bucketDigests = this.#buckets.map(() => undefined)
     for (const entry of entries) this.#buckets[this.#bucketOf(entry.rowId)]?.set(entry.rowId, entry)
   }
@@ -232,36 +253,58 @@ function fnv1a(text: string): number {
   return value >>> 0
 }
 
+/**
+ * The layout of a packed record: its hash, then the kind (2 bytes), the schema (2), the deletion
+ * flag (1) and the version (7) in big-endian order, and finally the value.
+ */
 const HASH_BYTES = 16
+const KIND_AT = HASH_BYTES
+const SCHEMA_AT = KIND_AT + 2
+const DELETED_AT = SCHEMA_AT + 2
+const VERSION_AT = DELETED_AT + 1
+const VALUE_AT = VERSION_AT + 7
 
 /**
- * A replicated record in memory. The representation is compact, because every node stores two
+ * A replicated record in memory. The representation is compact, because every node stores three
  * records for each task in the cluster.
  */
 export class CompactGossipRecord implements ClusterRecord {
   readonly node: NodeId
   readonly rowId: ClusterRecordId
-  readonly kind: number
-  readonly schema: number
-  readonly version: number
-  readonly isDeleted: boolean
   /**
-   * The record's hash and value, packed into a Latin-1 string. This saves 300 bytes of memory
-   * compared with a `Uint8Array`.
+   * All other fields, packed into a Latin-1 string. This saves 330 bytes of memory compared with
+   * separate fields and a `Uint8Array`.
    */
   readonly packed: string
 
   constructor(node: NodeId, record: VersionedRecord) {
-    const bytes = Buffer.allocUnsafe(HASH_BYTES + record.value.length)
+    const bytes = Buffer.allocUnsafe(VALUE_AT + record.value.length)
     bytes.write(hashVersionedRecord(record), 0, HASH_BYTES, 'latin1')
-    bytes.set(record.value, HASH_BYTES)
+    bytes.writeUInt16BE(record.kind, KIND_AT)
+    bytes.writeUInt16BE(record.schema, SCHEMA_AT)
+    bytes.writeUInt8(record.isDeleted ? 1 : 0, DELETED_AT)
+    bytes.writeUIntBE(Math.floor(record.version / 2 ** 32), VERSION_AT, 3)
+    bytes.writeUInt32BE(record.version >>> 0, VERSION_AT + 3)
+    bytes.set(record.value, VALUE_AT)
     this.node = node
     this.rowId = clusterRecordIdOf(node, localGossipRecordIdOf(record))
-    this.kind = record.kind
-    this.schema = record.schema
-    this.version = record.version
-    this.isDeleted = record.isDeleted
     this.packed = bytes.toString('latin1')
+  }
+
+  get kind(): number {
+    return readInteger(this.packed, KIND_AT, SCHEMA_AT)
+  }
+
+  get schema(): number {
+    return readInteger(this.packed, SCHEMA_AT, DELETED_AT)
+  }
+
+  get isDeleted(): boolean {
+    return this.packed.charCodeAt(DELETED_AT) === 1
+  }
+
+  get version(): number {
+    return readInteger(this.packed, VERSION_AT, VALUE_AT)
   }
 
   get id(): LocalGossipRecordId {
@@ -278,7 +321,7 @@ export class CompactGossipRecord implements ClusterRecord {
    */
   get value(): Uint8Array {
     const { buffer, byteOffset, length } = Buffer.from(this.packed, 'latin1')
-    return new Uint8Array(buffer, byteOffset + HASH_BYTES, length - HASH_BYTES)
+    return new Uint8Array(buffer, byteOffset + VALUE_AT, length - VALUE_AT)
   }
 
   /** The record's truncated SHA-256 as a Latin-1 string, which sorts like the raw bytes. */
@@ -291,4 +334,11 @@ export class CompactGossipRecord implements ClusterRecord {
     const { kind, schema, key, version, isDeleted, value } = this
     return { kind, schema, key, version, isDeleted, value }
   }
+}
+
+/** Reads a big-endian integer from a Latin-1 string. */
+function readInteger(packed: string, start: number, end: number): number {
+  let value = 0
+  for (let at = start; at < end; at++) value = value * 256 + packed.charCodeAt(at)
+  return value
 }

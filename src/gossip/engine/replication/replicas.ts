@@ -194,6 +194,7 @@ export class RecordReplicaStore {
     }
     if (set !== before?.set && before !== undefined) this.#reportReplaced(before.set, set)
     else for (const record of newer) this.report(record)
+    set.shrink()
     this.put(signedDigest.node, { signedDigest, set, committedMs: this.#ctx.step.nowMs - ageMs })
     return true
   }

@@ -1,0 +1,36 @@
+/**
+ * Sets how far the JavaScript heap may grow between two full garbage collections. V8's default, up
+ * to four times the live data, would take more than a gigabyte in a large cluster. A small fixed
+ * factor would instead double the CPU time of joining that cluster. The factor therefore starts
+ * high and shrinks as the heap approaches a soft limit. A larger cluster can still exceed that limit.
+ */
+import { constants, type PerformanceEntry, PerformanceObserver } from 'node:perf_hooks'
+import { getHeapStatistics, setFlagsFromString } from 'node:v8'
+import type { Scope } from '../base/scope.ts'
+
+const SOFT_LIMIT_BYTES = 224 * 2 ** 20
+/** The launcher script starts the daemon with this value, for the bulk load of saved records. */
+const MIN_GROWTH_PERCENT = 5
+const MAX_GROWTH_PERCENT = 60
+
+/** Returns the allowed growth of a heap with this much live data, in percent. */
+export function computeHeapGrowthPercent(liveBytes: number): number {
+  const percent = Math.round((100 * (SOFT_LIMIT_BYTES - liveBytes)) / liveBytes)
+  return Math.max(MIN_GROWTH_PERCENT, Math.min(MAX_GROWTH_PERCENT, percent))
+}
+
+/** Adjusts the heap's growth after each full garbage collection, until `scope` closes. */
+export function adjustHeapGrowth(scope: Scope): void {
+  const observer = new PerformanceObserver((list) => {
+    if (!list.getEntries().some(isFullCollection)) return
+    const percent = computeHeapGrowthPercent(getHeapStatistics().used_heap_size)
+    setFlagsFromString(`--heap-growing-percent=${percent}`)
+  })
+  observer.observe({ entryTypes: ['gc'] })
+  scope.defer(() => observer.disconnect())
+}
+
+function isFullCollection(entry: PerformanceEntry): boolean {
+  const { detail } = entry as { readonly detail?: { readonly kind?: number } }
+  return detail?.kind === constants.NODE_PERFORMANCE_GC_MAJOR
+}
