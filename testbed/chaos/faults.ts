@@ -214,13 +214,14 @@ async function stopDaemons(target: FaultTarget, signal: NodeJS.Signals): Promise
 
 /** Kills ZooKeeper, lets `change` modify its data directory, and starts it again. */
 async function restartStore(
-  { zooKeeper }: FaultTarget,
+  { zooKeeper, random }: FaultTarget,
   change: (dataDirectory: string) => Promise<void>,
 ): Promise<InjectedFault> {
   await zooKeeper.stop()
   await change(zooKeeper.dataDirectory)
   zooKeeper.start()
   await zooKeeper.serving()
+  await sleep(between(random, 1000, 5000)) // The daemons reconnect with a backoff.
   return { details: 'ZooKeeper' }
 }
 

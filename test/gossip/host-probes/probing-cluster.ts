@@ -15,7 +15,7 @@ import { testScope } from '../../context.ts'
 import { ip, nodeId } from '../../l4lb/records.ts'
 
 /** Returns the two backends that host `number` runs. */
-export function backendsOn(number: number): readonly TransportEndpoint[] {
+function backendsOn(number: number): readonly TransportEndpoint[] {
   const address = ip(`10.0.0.${number}`)
   return [
     { protocol: 'tcp', address, port: 80 },
