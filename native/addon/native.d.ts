@@ -24,20 +24,20 @@ export declare class BpfMap {
    */
   delete(keys: Uint8Array): Promise<Array<number>>
   /**
-   * Reads all entries of the map. They are also remembered as its expected content, with which
-   * [`BpfMap::audit`] compares it later. The result is complete only if the map is not modified
-   * during the dump.
+   * Reads all entries of the BPF map. Entries may be missed if the map is modified during the
+   * read. The result also becomes the baseline that [`BpfMap::audit`] uses to detect changes by
+   * other programs.
    *
    * Rejects with code `BPF_MAP` or `BPF_CLOSED`.
    */
   dump(): Promise<BpfEntries>
   /**
-   * Checks whether another program has changed the map. The expected content is the last dump
-   * plus the successful writes through this handle. Resolves with true if the map has that
-   * content, and with false if it differs or was never dumped.
+   * Checks whether another program has changed the BPF map. Resolves with true if the map is
+   * unchanged, meaning that it matches the last dump plus the successful writes through this
+   * handle. Resolves with false if the map differs or was never dumped.
    *
-   * The check runs only while no other BPF operation is queued. In a large, sparse map, it may
-   * take up to 16 checks to detect an added entry.
+   * The check runs only while no other BPF operation is queued. A large, sparse map is not read
+   * in full every time, so it may take up to 16 checks to detect an added entry.
    *
    * Rejects with code `BPF_MAP` or `BPF_CLOSED`.
    */
@@ -57,9 +57,10 @@ export declare class BpfObject {
    */
   static load(options: BpfLoadOptions): Promise<BpfObject>
   /**
-   * Returns a new handle to one of this BPF object's maps. Each handle separately tracks the
-   * content that it expects, for `BpfMap.audit`. If the map does not exist, every operation on
-   * the handle rejects with code `BPF_CLOSED`.
+   * Returns a new handle to the BPF map with this name. Each handle keeps its own record of the
+   * entries that the map should contain, which `BpfMap.audit` uses to detect changes by other
+   * programs. If the map does not exist, every operation on the handle rejects with code
+   * `BPF_CLOSED`.
    */
   map(name: string): BpfMap
   /**
@@ -345,7 +346,10 @@ export interface BpfLoadOptions {
  * network namespaces to look for them.
  */
 export interface DestroyedSocketCounts {
-  /** A cgroup2 directory. The network namespaces of its processes are searched. */
+  /**
+   * The path of a cgroup2 directory. The search for the sockets covers every network namespace
+   * that contains a process of this cgroup.
+   */
   cgroup: string
   /** The transport protocol of all sockets in `targets`. */
   protocol: 'tcp' | 'udp'
@@ -451,7 +455,10 @@ export interface SocketTarget {
   cookie: bigint
   /** The remote endpoint. A socket that is connected to a different peer does not match. */
   peer: SocketPeer
-  /** For UDP, the endpoint to reconnect the socket to instead of destroying it. */
+  /**
+   * For a UDP socket only. If set, the socket is reconnected to this address and port instead of
+   * being destroyed.
+   */
   anew?: SocketPeer
 }
 

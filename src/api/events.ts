@@ -111,8 +111,9 @@ class Subscriber {
     this.#fullSinceMs = undefined
     for (const [path, event] of this.#queued) {
       this.#queued.delete(path)
-      // Node.js normally defers a write to the next tick. Corking and uncorking the socket sends
-      // the event now, so the CPU time of sending is counted against the API path that produced it.
+      // Send the event immediately by corking and uncorking the socket. Node.js would otherwise
+      // defer the write to the next tick. The CPU time of the write would then be missing from the
+      // time that is measured for this event's API path.
       this.#response.socket?.cork()
       const hasRoom = this.#response.write(event)
       this.#response.socket?.uncork()
@@ -144,9 +145,9 @@ const ROUND_MS = 500
  */
 const BUDGET_PER_ROUND_MS = 5
 /**
- * Each API path that is polled for server-sent events has a CPU budget. Polling of a path pauses
- * once it has exceeded that budget by this many milliseconds. The margin allows a short burst of
- * expensive polls, for example at the start of an outage.
+ * The number of milliseconds by which polling an API path may exceed its CPU budget before the
+ * polling pauses. The daemon polls API paths to find changes for server-sent events. This margin
+ * allows a short burst of expensive polls, for example at the start of an outage.
  */
 const MAX_DEBT_MS = 100
 /**
@@ -228,8 +229,8 @@ export class ApiResponseChangePoller {
 
   async #round(): Promise<void> {
     this.#cancelRound = this.#scheduleRound()
-    // Divide this round's CPU budget among the polled API paths. Start with those that have used
-    // the least CPU time, so that the share which they do not need goes to the expensive paths.
+    // Divide this polling round's CPU budget among the API paths that clients watch. The cheapest
+    // paths come first, so that any budget they leave unused goes to the expensive paths.
     const watches = [...this.#watches.values()].sort((one, other) => one.debtMs - other.debtMs)
     let leftMs = BUDGET_PER_ROUND_MS
     for (const [index, watch] of watches.entries()) {

@@ -1,8 +1,12 @@
 /**
- * Assembles the API's route table from the files in `routes/`. Most routes describe this node. The
- * cluster-wide routes depend on the cluster monitor, and the monitor in turn needs a handler for
- * API requests from peers. The daemon therefore calls `createRelayedRequestHandler`, then starts
- * the monitor, and then calls `createApiRoutes`.
+ * Assembles the HTTP API's route table from the files in `routes/`. Most routes describe this node.
+ * Cluster-wide routes get their data from the cluster monitor, which tracks the health of all
+ * nodes.
+ *
+ * The daemon must set these up in order, because each step needs the previous one:
+ * 1. Create the handler for API requests from peers (`createRelayedRequestHandler`).
+ * 2. Start the cluster monitor.
+ * 3. Create the routes (`createApiRoutes`).
  */
 import type { ClusterMonitor } from '../monitor/monitor.ts'
 import type { DaemonComponents } from './components.ts'

@@ -1,12 +1,12 @@
 /**
  * A reader and a writer for binary formats that consist of consecutive fields. Integers are
- * big-endian. The reader never throws: after truncated or invalid input it returns placeholders, so
- * a decoder reads all fields and checks for failure once at the end.
+ * big-endian. The reader never throws: it returns placeholders for truncated or invalid input. A
+ * decoder can therefore read all fields and check for failure once at the end.
  *
- * The values of gossip records call the reader and the writer directly. A gossip message is written
- * once, as a `WireLayout` function that visits its fields in order. Running that function with a
- * `FieldWriter` encodes or measures a value, and running it with a `FieldReader` decodes one, so
- * the three cannot disagree.
+ * The codecs for gossip record values call the reader and the writer directly. Each gossip message
+ * format is instead defined by one `WireLayout` function, which visits the fields in order. That
+ * same function is used to encode a message, measure its size and decode it, so these three
+ * operations always agree.
  */
 import { Buffer, isUtf8 } from 'node:buffer'
 import type { Endpoint } from '../model/endpoint.ts'

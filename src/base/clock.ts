@@ -31,11 +31,14 @@ export const systemClock: Clock = {
 }
 
 /**
- * Waits until a callback fires or the signal aborts. This is cheaper than `setTimeout` from
- * `node:timers/promises`, which creates two errors with stack traces for each aborted wait. Such
- * waits are most of an idle daemon's work.
+ * Waits until a callback is called or the signal aborts.
  *
- * @param begin arranges for `wake` or `fail` to be called, and returns a clean-up function
+ * Use this instead of `setTimeout` from `node:timers/promises`. That function creates two errors
+ * with stack traces whenever a wait is aborted, which is costly because an idle daemon does little
+ * else than abort waits.
+ *
+ * @param begin starts the wait. It must arrange for `wake` or `fail` to be called, and return a
+ * clean-up function.
  * @throws the signal's reason
  */
 export async function waitForCallback(

@@ -1,11 +1,11 @@
 /**
- * Computes the writes that bring an external key-value table to its desired state. It is used for
- * BPF map elements, routes, IPVS destinations and DNS records.
+ * Computes the writes that bring a key-value table outside this process to its desired state. It is
+ * used for BPF maps, routes, IPVS destinations and DNS records.
  *
- * The desired state is a set of objects, such as services or nodes. A pure function maps each
- * object to the table entries that it needs, and the diff is the desired entries minus the observed
- * ones. When one object changes, only its own entries are compared. After the tables have been
- * dumped (read in full), all objects are compared once.
+ * The desired state is a set of objects, such as load-balanced services. A pure function converts
+ * each object to table rows, which are compared with the actual rows. When one object changes, only
+ * its rows are compared. After the tables have been read in full, the rows of all objects are
+ * compared once.
  */
 
 /**
@@ -24,15 +24,16 @@ export interface ExternalTableRow {
 
 /**
  * A row that was read from a table outside this process, such as a BPF map. `owner` identifies the
- * service or node for which the row was written, if the row's content reveals that.
+ * object that the row belongs to, such as a load-balanced service. It is undefined if the row's
+ * content does not identify that object.
  */
 export type ObservedTableRow<Key, E extends ExternalTableRow = ExternalTableRow> = E & {
   readonly owner?: Key | undefined
 }
 
 /**
- * The rows to write to and delete from tables such as BPF maps, in order to install, update or
- * remove one service, node or similar object.
+ * The rows to write to and delete from external tables, such as BPF maps, for a change to one
+ * object. For example, adding a service writes the rows for its VIP and its backends.
  */
 export interface TableRowDiff<E extends ExternalTableRow = ExternalTableRow> {
   /** The table rows to write. `before` is the existing row that a write replaces. */
@@ -40,7 +41,7 @@ export interface TableRowDiff<E extends ExternalTableRow = ExternalTableRow> {
   readonly drops: readonly E[]
 }
 
-/** Names the external tables (such as BPF maps) whose rows need special deletion rules. */
+/** Controls when unused rows are deleted from the cached tables, such as BPF maps. */
 export interface ExternalTableCacheOptions {
   /**
    * The names of tables (such as BPF maps) in which several services or nodes can need the same
@@ -59,8 +60,8 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   readonly #entriesOf: (object: Value) => readonly E[]
   readonly #tables: ExternalTableCacheOptions
   /**
-   * The services, nodes or similar objects as this process last wrote them to the kernel or to the
-   * DNS server.
+   * The last written version of each object, such as a load-balanced service, that this process has
+   * installed in the kernel or in the DNS server.
    */
   readonly #programmed = new Map<Key, Value>()
   /**
@@ -68,14 +69,12 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
    * desired state. They are grouped by the service or node that they belong to.
    */
   readonly #observed = new Map<Key, Map<string, E>>()
-  /**
-   * Rows that were read from a table such as a BPF map, and could not be attributed to any service
-   * or node.
-   */
+  /** The rows of an external table, such as a BPF map, that belong to no known service or node. */
   readonly #orphans = new Map<string, E>()
   /**
-   * Counts how many services or nodes use a table row, by table name and then by row key. Only
-   * tables that allow several users per row are included.
+   * Reference counts for table rows that several objects share, such as an nftables set element
+   * that two services need. The outer key is the table's name, and the inner key is the row's key.
+   * Tables whose rows cannot be shared are omitted.
    */
   readonly #uses: ReadonlyMap<string, Map<string, number>>
 
@@ -106,43 +105,50 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   }
 
   /**
-   * Returns the keys of all services, nodes or similar objects that have rows in the cached tables
-   * (such as BPF maps).
+   * Returns the key of every object, such as a load-balanced service, that has rows in the cached
+   * tables (for example BPF maps).
    */
   keys(): Iterable<Key> {
     return new Set([...this.#programmed.keys(), ...this.#observed.keys()])
   }
 
   /**
-   * Returns a service, node or similar object as this process last wrote it to the cached tables
-   * (such as BPF maps). Returns undefined if this process has not written it.
+   * Returns the last value that this process wrote for `key`, such as a service that it wrote to
+   * BPF maps. Returns undefined if this process has written no value for that key.
    */
   get(key: Key): Value | undefined {
     return this.#programmed.get(key)
   }
 
   /**
-   * Returns all services, nodes or similar objects that this process has written to the cached
-   * tables (such as BPF maps).
+   * Returns the objects, such as load-balanced services, for which this process has written rows to
+   * the cached tables (for example BPF maps).
    */
   objects(): Iterable<Value> {
     return this.#programmed.values()
   }
 
   /**
-   * Returns true if a table dump (of a BPF map, for example) contained rows for this service or
-   * node, and those rows have not been compared with the desired state yet.
+   * Returns true if an object, such as a load-balanced service, still has to be compared with its
+   * desired state. That is the case if the last full read of the external tables (such as BPF maps)
+   * found rows of the object, and they have not been compared since.
    */
   isAwaitingDiff(key: Key): boolean {
     return this.#observed.has(key)
   }
 
-  /** Returns the dumped rows of a service or node that {@link isAwaitingDiff}. */
+  /**
+   * Returns the rows that the last dump of the tables (such as BPF maps) contained for one service
+   * or node. The result is empty once those rows have been compared with the desired state.
+   */
   observedRows(key: Key): Iterable<E> {
     return this.#observed.get(key)?.values() ?? []
   }
 
-  /** Returns how many services or nodes use each row of a table (such as a BPF map), by row key. */
+  /**
+   * Returns the reference count of each row in a table such as a BPF map, by row key. The count is
+   * the number of objects, such as services, that need the row.
+   */
   referenceCounts(table: string): ReadonlyMap<string, number> {
     return this.#uses.get(table) ?? new Map()
   }
@@ -152,8 +158,8 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   }
 
   /**
-   * Checks whether a service, node or similar object is already installed correctly in the cached
-   * tables (such as BPF maps). If so, it is recorded as installed, and true is returned.
+   * Returns true if the cached tables (for example BPF maps) already contain exactly the rows that
+   * `object` needs. In that case, the cache also records `object` as installed.
    */
   isUpToDate(key: Key, object: Value): boolean {
     if (!this.#observed.has(key) && this.#programmed.get(key) === object) return true
@@ -175,11 +181,11 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   }
 
   /**
-   * Returns the rows of the cached tables (such as BPF maps) that no service or node uses. Call
-   * this only after all desired services or nodes have been compared with the latest table dump.
-   * Otherwise, rows that are still needed would be reported as unused.
+   * Returns the leftover rows of the external tables (such as BPF maps): rows that no desired
+   * object, such as a load-balanced service, needs. The caller must first compare every desired
+   * object with the tables. Otherwise, rows that are still needed would be returned too.
    *
-   * @param coming objects that are about to be written, whose rows are left out of the result
+   * @param coming objects that are about to be written; their rows are not returned
    */
   orphans(coming: readonly Value[] = []): readonly E[] {
     const orphans = [...this.#orphans.values()].filter(
@@ -204,8 +210,8 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
     const old = this.#entriesAt(key)
     const wanted = object === undefined ? [] : this.#entriesOf(object)
     const fresh = old.size === 0 ? wanted : wanted.filter((entry) => !old.has(entry.key))
-    // Optimization for the initial bulk load: if no rows exist yet, the loop below skips the lookup
-    // of each row's previous value.
+    // If there are no existing rows to compare with, the loop below need not look up each row's
+    // previous value. This speeds up the initial bulk load.
     const isNew = old.size + this.#orphans.size === 0
     const puts: (E & { readonly before?: E })[] = []
     for (const entry of wanted) {
@@ -225,7 +231,10 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
     return { puts, drops: gone.filter((each) => this.#usesOf(each) <= 1), commit }
   }
 
-  /** Returns the rows that the cached tables (such as BPF maps) hold for one service or node. */
+  /**
+   * Returns the cached rows, such as BPF map entries, that belong to one object, such as a
+   * load-balanced service.
+   */
   #entriesAt(key: Key): ReadonlyMap<string, E> {
     const found = this.#observed.get(key)
     const object = this.#programmed.get(key)

@@ -1,7 +1,7 @@
 /**
- * File operations: atomic writes through a temporary file, a reader for JSON state files, a
- * permission check for secrets, and two ways to avoid needless reads, one based on `stat` and one
- * on inotify.
+ * File helpers. They write files atomically through a temporary file, read JSON state files, and
+ * check the permissions of files with secrets. They also detect changes with `stat` or inotify, so
+ * that an unchanged file need not be read again.
  */
 import {
   type FSWatcher,
@@ -166,8 +166,9 @@ export function createFileChangeDetector(path: string): () => boolean {
 }
 
 /**
- * Returns a fingerprint of a file's `stat` data, for change detection. Returns undefined if `stat`
- * is inconclusive, in which case the file must be read.
+ * Returns a string that changes whenever the file changes, built from the file's device, inode and
+ * ctime. Returns undefined if `stat` fails, or if the file changed too recently for its timestamp
+ * to be reliable. The caller must then read the file.
  */
 function readFileStamp(path: string): string | undefined {
   try {

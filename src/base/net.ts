@@ -27,7 +27,8 @@ export function probeTcpPort(
     resolve(result)
   }
   socket.once('connect', () => end('connected'))
-  // After a stall of this process, the answer may be waiting unread, so poll the socket once more.
+  // If this process was paused, the timeout can fire although the connection attempt has already
+  // finished. Let the event loop check the socket once more before reporting a timeout.
   socket.once('timeout', () => setImmediate(end, 'timeout'))
   socket.once('error', (error: NodeJS.ErrnoException) => end(error.code ?? error.message))
   return promise

@@ -40,7 +40,10 @@ export class PackedStringMap {
   #bytes = Buffer.from(this.#memory, 0, INITIAL_BYTES)
   #usedBytes = 0
   #deletedBytes = 0
-  /** The offsets of the entries. A deleted entry keeps its slot, so that probing continues. */
+  /**
+   * The hash table's index: each slot holds the offset of an entry in the byte buffer. A deleted
+   * entry keeps its slot, because an empty slot would end a linear-probing search too early.
+   */
   #slots = new Int32Array(INITIAL_SLOTS).fill(EMPTY_SLOT)
   #usedSlots = 0
   #size = 0
@@ -160,7 +163,10 @@ export class PackedStringMap {
     if (isWasteful || this.#usedSlots > MAX_LOAD * this.#slots.length) this.#compact()
   }
 
-  /** Closes the gaps that deleted entries have left, and builds an index that is half empty. */
+  /**
+   * Removes deleted entries from the byte buffer by moving the remaining entries together. Also
+   * rebuilds the hash index, with at least twice as many slots as entries.
+   */
   #compact(): void {
     const slotCount = 2 ** Math.ceil(Math.log2(Math.max(INITIAL_SLOTS, 2 * this.#size)))
     const slots = slotCount === this.#slots.length ? this.#slots : new Int32Array(slotCount)

@@ -43,9 +43,9 @@ export interface ReconcileTarget<Operation> {
    */
   readonly isAuditRare?: boolean
   /**
-   * Returns the minimum time between a successful round and the next one, so that a burst of
-   * changes is applied in a few large rounds. `planMs` is the time that `plan` took. A repair and
-   * {@link Reconciler.waitUntilApplied} end the pause.
+   * Returns the minimum pause after a successful reconcile round, so that a burst of changes is
+   * applied in a few large rounds. `planMs` is the time that `plan` took. The pause ends early if
+   * another program's changes need repair, or if {@link Reconciler.waitUntilApplied} is called.
    */
   pauseAfterRoundMs?(round: { readonly planMs: number; readonly operations: number }): number
 }
@@ -196,8 +196,9 @@ export class Reconciler<Operation> {
   #auditing: Promise<void> | undefined
   #rounds = 0
   /**
-   * The callers that are waiting for their changes to be applied. `after` is the number of the
-   * latest reconcile round when the caller began to wait; the next round resolves its promise.
+   * One promise for each caller that is waiting for its changes to be applied. `after` is the
+   * number of reconcile rounds that had started when the wait began. Only a later round resolves
+   * the promise.
    */
   #waiting: readonly (PromiseWithResolvers<void> & { readonly after: number })[] = []
 
@@ -322,13 +323,14 @@ export class Reconciler<Operation> {
   }
 
   /**
-   * Reports that another program changed the kernel state, if such a change was suspected and
-   * `operations` confirms that a repair is needed.
+   * Counts and reports drift, which means that another program has changed the kernel state. Drift
+   * is reported only if it was already suspected and `operations` contains at least one repair.
    */
   #detectDrift(operations: readonly Operation[]): void {
     const found = this.#invalidationReason
-    // Keep suspecting a change by another program if the kernel state is due to be read again. The
-    // change may have happened during the last read, and would then show only in the next one.
+    // Clear the suspicion that another program changed the kernel state, unless no difference was
+    // found and another read is pending. The last read may have missed a concurrent change, which
+    // the next read would reveal.
     if (operations.length > 0 || !this.#isStale) this.#invalidationReason = undefined
     if (found === undefined || operations.length === 0) return
     this.#drifts++
@@ -370,16 +372,18 @@ export class Reconciler<Operation> {
     const startMs = clock.nowMs()
     try {
       const isIntact = await target.audit()
-      // If the check found a mismatch, another program has changed the kernel state. The exception
-      // is when our cached copy of that state is already known to be outdated.
+      // A mismatch between the kernel and our cached copy of its state means that another program
+      // has changed the kernel. Ignore the mismatch if the cached copy is already known to be
+      // outdated.
       if (!isIntact && !this.#isStale) this.invalidate('audit')
     } catch (error) {
       this.#isStale = true
       events?.onFailure?.(toNavstarError(error, 'audit'), this.#failures)
     }
     const costMs = clock.nowMs() - startMs
-    // The pause until the next check for external changes depends on how expensive a check is. Use
-    // the shortest recent duration as the cost, because longer ones include waiting for a busy CPU.
+    // Schedule the next check for changes by other programs. The more CPU time a check takes, the
+    // longer the pause. That time is estimated from the fastest recent check, because slower checks
+    // include time spent waiting for a busy CPU.
     this.#auditsMs = [...this.#auditsMs.slice(1 - AUDITS_COMPARED), costMs]
     const pauseMs = Math.min(audit.maxIntervalMs, Math.min(...this.#auditsMs) / audit.maxShare)
     this.#wasAuditRare = target.isAuditRare === true

@@ -27,7 +27,10 @@ const RETRY_MS = 10_000
  */
 export class StateFileWriter {
   readonly #ctx: WriterContext
-  /** The state file writes that have not succeeded yet, by file name. Only the newest is kept. */
+  /**
+   * The pending write of each state file, by file name. A write stays here until it succeeds or a
+   * newer write of the same file replaces it.
+   */
   readonly #waiting = new Map<string, () => unknown>()
   /** The last error of each file whose write failed. */
   readonly #causes = new Map<string, unknown>()
@@ -41,7 +44,8 @@ export class StateFileWriter {
   }
 
   /**
-   * Calls `write`, and retries it after a failure until a newer write of the same file replaces it.
+   * Writes a state file by calling the `write` callback. A failed write is retried in the
+   * background, unless a newer write of the same file supersedes it.
    *
    * @returns true if the file is up to date after the first attempt
    */
@@ -51,7 +55,10 @@ export class StateFileWriter {
     return !this.#waiting.has(name)
   }
 
-  /** Like {@link write}, but the first attempt is synchronous. */
+  /**
+   * Writes a state file synchronously, and returns true on success. A failed write is retried in
+   * the background, as with {@link write}.
+   */
   writeSync(name: string, write: () => void): boolean {
     this.#waiting.set(name, write)
     try {

@@ -58,7 +58,7 @@ export class Table<K extends string, V> {
     for (const listener of this.#listeners) listener({ snapshot: this.#snapshot, ...changed })
   }
 
-  /** Replaces all rows in one revision and marks the table as complete. */
+  /** Replaces all rows in a single update, and marks the table as fully loaded. */
   replace(rows: ReadonlyMap<K, V>): void {
     const removed = [...this.#snapshot.rows.keys()].filter((key) => !rows.has(key))
     this.update([...rows, ...removed.map((key) => [key, undefined] as const)], true)
@@ -85,17 +85,18 @@ interface RowChanges<K, V> {
 }
 
 /**
- * An immutable map that is as cheap to update as a mutable one. The newest version holds all rows,
- * and each older version holds only its difference from the next.
+ * An immutable map in which an update returns a new version without copying the rows. The newest
+ * version holds all rows. Each older version stores only the rows in which it differs from the next
+ * version.
  *
- * A reference to an old version keeps all later differences in memory, so a long-lived closure must
- * not capture one.
+ * Do not keep an old version for long, for example in a closure. It prevents the garbage collection
+ * of all later changes.
  */
 export class VersionedMap<K, V> implements ReadonlyMap<K, V> {
   readonly size: number
   /**
-   * The map's rows. After an update, they move to the new version of the map, and this version
-   * keeps only the difference.
+   * The map's rows. An update hands them over to the new version of the map. The old version then
+   * stores only its differences from the new one.
    */
   #all: Map<K, V>
   #next: NextVersion<K, V> | undefined
@@ -168,8 +169,9 @@ export class VersionedMap<K, V> implements ReadonlyMap<K, V> {
   }
 
   /**
-   * Returns all rows of this map version as a plain `Map`. An older version stores only its
-   * difference from the next one, so the `Map` is built on first use.
+   * Returns the rows of this version of the map as a plain `Map`. Only the newest version stores
+   * all rows. For an older version, the first call copies the newest rows and undoes the later
+   * changes.
    */
   #materialize(): Map<K, V> {
     const changes: RowChanges<K, V>[] = []

@@ -65,9 +65,11 @@ export async function forEachInTimeSlices<T>(
 }
 
 /**
- * A work queue that never blocks the event loop for long. It does a limited amount of work per
- * event loop iteration, and calls `publish` after each such portion. Work items are identified by
- * key, and each key is queued at most once. Adding an item can start work synchronously.
+ * A work queue that never blocks the event loop for long. In each event loop iteration, it does a
+ * limited amount of work and then calls the constructor's `publish` callback.
+ *
+ * Each work item has a key, and a key is queued at most once. Work may start synchronously, inside
+ * the call that adds an item.
  */
 export class TimeSlicedWorkQueue<Key> {
   readonly #stepsOf: (key: Key) => Iterator<number>
@@ -78,10 +80,11 @@ export class TimeSlicedWorkQueue<Key> {
   #nextSlice: NodeJS.Immediate | undefined
 
   /**
-   * @param stepsOf a generator that does the work for one key in small steps, and yields the cost
-   * of each step
+   * Creates a queue that does its work in short slices, so that the event loop is not blocked.
    *
-   * @param publish called after each portion of work, before yielding to the event loop
+   * @param stepsOf a generator that does the work for one queued key in small steps, and yields the
+   * cost of each step
+   * @param publish called at the end of each slice, before control returns to the event loop
    */
   constructor(stepsOf: (key: Key) => Iterator<number>, publish: () => void, sliceSize: number) {
     this.#stepsOf = stepsOf

@@ -134,7 +134,8 @@ export function parseFlags(
       operands: positionals,
     }
   } catch (cause) {
-    // For an unknown flag, Node appends advice on positional arguments that start with a dash.
+    // Shorten Node.js's error message for an unknown flag, by removing its advice on how to pass a
+    // positional argument that starts with a dash.
     if (cause instanceof Error) {
       cause.message = cause.message.replace(/\. To specify a positional argument .*/s, '')
     }

@@ -21,7 +21,7 @@ import { escapeControlChars } from './sanitize.ts'
 export interface FetchAndPrintCommand<View> {
   fetch(): Promise<View>
   format(view: View): string
-  /** Judges the fetched data. If it returns false, the command exits with 1. */
+  /** Returns false if the fetched data shows a problem. The command then exits with status 1. */
   isHealthy?(view: View): boolean
   /** Keyboard shortcuts for `--watch` in a terminal, such as the sort keys of `navstar top`. */
   readonly keys?: { readonly help: string; press(key: string): void }

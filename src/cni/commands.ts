@@ -100,7 +100,8 @@ function check(
   const returned = getJsonObjectArrayField(configuration.previousResult ?? {}, 'ips').map(
     (ip) => ip['address'],
   )
-  // The container id of a recovered interface is unknown, so it is identified by its address.
+  // If the daemon had no record of a container and rediscovered its interface in the kernel, the
+  // container id is unknown. Match such an interface by its IP address instead.
   const isRecovered = ({ runtime, attached }: Attachment) =>
     runtime === 'recovered' &&
     attached.some(({ address, prefixLength }) => returned.includes(`${address}/${prefixLength}`))

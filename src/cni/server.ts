@@ -191,9 +191,11 @@ function close(server: Server, sockets: ReadonlySet<Socket>): Promise<void> {
 }
 
 /**
- * Executes a CNI DEL request that was queued on disk while the daemon was down. The handler must
- * schedule the request synchronously, so that it runs ahead of newer requests. The promise resolves
- * to true if the request's file can be deleted.
+ * Executes a CNI DEL request that was saved in a file while the daemon was down. Resolves to true
+ * if that file can be deleted.
+ *
+ * The handler must enqueue the request before its first `await`, so that the request runs ahead of
+ * newer CNI requests.
  */
 export type QueuedCniDelHandler = (line: string) => Promise<boolean>
 

@@ -83,7 +83,8 @@ export async function startDaemon(
   const drains = await loadDrainedBackendStore(ctx)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened }
   const l4lb = await startL4lb(ctx, config.l4lb, l4lbInputs)
-  // The load balancer is already running, so do not wait for I/O before publishing its records.
+  // Do not wait for I/O between here and `publishGossipRecords`. The load balancer is already
+  // running, and its gossip records should be published without delay.
   const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordInputs(discovery))
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 

@@ -40,7 +40,11 @@ const SOURCE_METRICS: Readonly<Record<string, ScrapeTimeMetric<Sources>>> = {
   },
 }
 
-/** Registers metrics for the state and task count of Docker and of the services file. */
+/**
+ * Registers Prometheus metrics about backend discovery from Docker and from the YAML file of static
+ * services. They show whether each source is readable, and how many containers or backends it
+ * lists.
+ */
 export function daemonMetrics(registry: Registry, sources?: Sources): void {
   defineScrapeTimeMetrics(registry, SOURCE_METRICS, async () => sources)
 }

@@ -1,8 +1,11 @@
 /**
- * Decides whether this host holds state of other nodes that the daemon cannot explain. A node
- * without saved gossip state and without a reachable peer is either alone, or has lost its files
- * while its peers are down. In the second case the kernel or the DNS server still has entries of
- * those peers, and the node must not conclude that it is alone and delete them.
+ * Detects whether the kernel or the DNS server on this host still has entries for other nodes, such
+ * as their backends or tunnels.
+ *
+ * This matters when the daemon starts with no saved gossip state and can reach no peer. Either the
+ * node is alone, or it has lost its files while its peers are down. Entries for other nodes
+ * indicate the second case. The daemon must then keep those entries, and must not conclude that it
+ * is alone.
  */
 import { pollUntil } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
@@ -16,8 +19,9 @@ const POLL_MS = 250
 const VTEP_NAME = /^vtep\d+$/
 
 /**
- * Calls `onNoPeerState` once the local tasks explain all backends in the kernel and all DNS
- * records, unless the host has tunnels to other nodes.
+ * Calls `onNoPeerState` once it is clear that this host has no leftover configuration for other
+ * nodes. That is the case if all backends in the kernel and all DNS records belong to local tasks,
+ * and the host has no VXLAN tunnels to other nodes.
  */
 export function watchForPeerState(
   { clock, scope }: Pick<Context, 'clock' | 'scope'>,

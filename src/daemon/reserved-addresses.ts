@@ -97,8 +97,9 @@ export function watchReservedAddresses(
 }
 
 /**
- * Returns the address ranges of overlay networks, resolvers, servers and nodes, as far as they are
- * known without a DNS lookup.
+ * Returns the address ranges that the cluster already uses: those of overlay networks and tunnels,
+ * and the addresses of DNS resolvers, servers and nodes. Servers that are known only by host name
+ * are omitted, because this function performs no DNS lookup.
  */
 function clusterRanges(sources: ClusterSources): readonly ReservedRange[] {
   const { config, gossip, networks } = sources
@@ -146,8 +147,9 @@ function listServers({ config, masters }: ClusterSources): readonly Server[] {
 }
 
 /**
- * Resolves a server's host name to the addresses that VIPs must avoid. A failed lookup returns
- * none; the component that connects to the server reports the error.
+ * Resolves the host name of a Mesos master or ZooKeeper server, so that its IP addresses can be
+ * excluded from use as VIPs. Returns an empty list if the lookup fails. The error is not reported
+ * here, because the server's client reports it when connecting.
  */
 async function lookupServer({ name, host }: Server): Promise<readonly ReservedRange[]> {
   const found = await lookup(host, { all: true }).catch(() => [])

@@ -19,8 +19,9 @@ export interface MesosMetrics {
   readonly onError: (code: ErrorCode) => void
   readonly onTasks: (tasks: Iterable<Task>) => void
   /**
-   * Updates the metrics of invalid tasks, ports and labels in the Mesos agent's response. `current`
-   * lists all invalid items, and `fresh` those that the previous response did not contain.
+   * Updates the metrics that count invalid tasks, ports and labels. `current` lists all invalid
+   * items in the Mesos agent's latest response. `fresh` lists only those that are new since the
+   * previous response.
    */
   readonly onSkipped: (
     current: readonly SkippedMesosObject[],

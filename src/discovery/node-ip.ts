@@ -30,7 +30,9 @@ export async function watchNodeIp(
   { mesos, onPoll }: { readonly mesos: Pick<LocalMesosAgent, 'agentIp' | 'tasks'>; onPoll(): void },
 ): Promise<() => Ip | undefined> {
   if (configured !== undefined) return () => configured
-  // A cluster node waits for a default route. A standalone host can use any of its addresses.
+  // Use the source address of the default route as the node IP. Without a default route, a
+  // standalone host falls back to its first IPv4 address, while a cluster node waits for the route
+  // to appear.
   const detect = async () =>
     (await findDefaultSourceAddress(listenAddress)) ??
     (isStandalone ? findLocalAddress(resolverAddresses) : undefined)
@@ -73,7 +75,8 @@ export async function findDefaultSourceAddress(listen?: Ip): Promise<Ip | undefi
       await once(socket, 'connect')
       return parseIp(socket.address().address)
     } catch {
-      // There is no default route for this address family, or `listen` is of the other family.
+      // Ignore the error. Either this address family has no default route, or the listen address
+      // belongs to the other family (IPv4 instead of IPv6, or the reverse).
     } finally {
       socket.close()
     }

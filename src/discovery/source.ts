@@ -24,7 +24,10 @@ export type TaskSourceStatus =
   | { readonly state: 'searching' | 'current' | 'absent' }
   | { readonly state: 'stale'; readonly sinceWallMs: number; readonly error: NavstarError }
 
-/** The tasks of Docker or of the services file, with the status of the latest read. */
+/**
+ * Holds the tasks from one discovery source, either Docker or the file of static services. It also
+ * records whether the latest read of that source succeeded.
+ */
 export class TaskSource {
   readonly tasks: Table<TaskKey, TaskWithoutAgentIp> = new Table()
   readonly #clock: Clock

@@ -16,9 +16,9 @@ export interface DnsOptions {
   /** The DNS zone that holds the names of VIPs, without a trailing dot. */
   readonly zone: string
   /**
-   * The DNS servers to which queries outside navstar's zones are forwarded, each for one domain. A
-   * query that matches none of these domains goes to the host's original resolvers. An empty list
-   * disables all forwarding.
+   * The forwarding rules for queries outside navstar's DNS zones. Each rule maps a domain to an
+   * upstream DNS server. A query that matches no rule goes to the resolvers that the host used
+   * before navstar. An empty list disables all forwarding.
    */
   readonly upstreams?: readonly DnsUpstream[]
   /** Additional CNAME records under `thisdcos.directory`. */

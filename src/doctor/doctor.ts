@@ -148,7 +148,10 @@ async function checkForwarding(): Promise<DoctorCheckResult[]> {
   return [createWarningCheckResult(check, 'off', hint)]
 }
 
-/** The neighbour entries to allow for containers and other machines, in addition to the nodes. */
+/**
+ * The kernel's ARP and NDP tables should have room for one entry per cluster node, plus this many
+ * entries for containers and other machines.
+ */
 const SPARE_NEIGHBOURS = 512
 
 /**

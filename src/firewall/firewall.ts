@@ -138,8 +138,8 @@ export async function* findNavstarFirewallChains({
       remove: () => applyUpdate(runHere, { table, update }),
     }
   }
-  // Report a failure to read the firewalls only if the kernel supports nftables. Without that
-  // support, the nft-based commands are expected to fail.
+  // Throw the error from reading the host's firewall rules only if the kernel supports nftables.
+  // Otherwise the error is expected, because firewall commands that rely on nftables cannot work.
   if (readError !== '' && (await hasNftables(nftables)))
     throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'read a firewall', cause: readError })
 }
@@ -189,8 +189,8 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     this.#generation = await this.#readGeneration()
     const { firewalls, readError } = await tryReadFirewalls(this.#run)
     this.#firewalls = firewalls
-    // Ignore a failure to read the firewalls if the kernel lacks nftables support, because the
-    // nft-based commands are then expected to fail.
+    // An undefined `#generation` means that the kernel lacks nftables support. The firewall
+    // commands that use nftables are then expected to fail, so ignore the read error.
     if (readError === '' || this.#generation === undefined) return
     this.#generation = undefined // This makes the next audit read the firewalls again.
     if (readError !== this.#lastReadError)

@@ -148,8 +148,9 @@ function isThirdParty({ effect }: HostFirewallRule): boolean {
 }
 
 /**
- * Returns true for the kind of rule that ends a default-deny firewall chain: one that logs packets
- * or drops all of them. A jump also counts if its target chain contains only such rules.
+ * Returns true if the rule is typical of the end of a default-deny firewall chain: it logs packets,
+ * or it drops all packets. A jump to another chain also qualifies if that chain contains only such
+ * rules.
  */
 function isChainEnding({ effect }: HostFirewallRule, table: HostFirewallTable): boolean {
   if (effect.kind !== 'calls') return effect.kind !== 'selects'

@@ -26,7 +26,11 @@ export type Gossip = Omit<GossipNode, 'listen' | 'checkClone' | 'joinBlocker' | 
 
 interface GossipDependencies {
   readonly nodeIp: NodeIpSource
-  /** See {@link GossipNode.completeWhenAlone}. */
+  /**
+   * Resolves once the kernel and the DNS server are known to hold no entries for other nodes. A
+   * node that finds no peer may then conclude that it is alone. See
+   * {@link GossipNode.completeWhenAlone}.
+   */
   readonly whenHostHasNoPeerState?: Promise<void>
 }
 
@@ -75,7 +79,10 @@ function chooseAdvertisedAddress(
 const UNSPECIFIED: readonly string[] = ['0.0.0.0', '::']
 const LOOPBACK: Ip = parseIp('127.0.0.1') as Ip
 
-/** Binds to the node's address once it is usable, and rebinds whenever it changes. */
+/**
+ * Binds the gossip sockets to the node's IP address once that address is usable, and rebinds them
+ * whenever it changes.
+ */
 async function watchAddress(
   { clock, log }: Pick<Context, 'clock' | 'log'>,
   options: GossipOptions,
@@ -105,9 +112,11 @@ const NO_ADDRESS =
   'waiting for this node’s address from the Mesos agent or, without an agent, from a default route'
 
 /**
- * Tries to start gossip. Returns a message for operators if binding fails or no configured seed
- * address answers. Returns undefined on success, and also while this host is still checking whether
- * another host uses its node id.
+ * Tries to bind the gossip sockets and join the cluster.
+ *
+ * @returns a message for operators if binding fails or no seed node answers. Returns undefined on
+ * success. Also returns undefined if the attempt is postponed, because this host is still checking
+ * whether another host uses the same node id.
  */
 async function tryJoin(node: GossipNode, address: Ip, seeds: readonly Endpoint[]) {
   if (!(await node.checkClone(address))) return undefined

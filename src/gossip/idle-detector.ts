@@ -10,7 +10,10 @@ import { readReceivedDatagramCount, readSentPacketCounts } from '../kernel/procf
 import type { GossipEngineRunner } from './runner.ts'
 
 const POLL_MS = 1000
-/** Recent packets are counted in a sum that decays exponentially, with this time constant. */
+/**
+ * The time constant with which the count of recent packets decays exponentially. After this time, a
+ * packet counts only 1/e as much.
+ */
 const DECAY_MS = 10_000
 /**
  * The host counts as busy once it has recently handled this many packets other than gossip. That is
@@ -30,11 +33,12 @@ export class HostIdleDetector {
   }
 
   /**
-   * Takes a sample of the packet counters and returns whether the host is idle. The first sample
-   * always returns false.
+   * Returns whether the host is idle, meaning that it has almost no traffic other than gossip. Each
+   * call compares the packet counters with those of the previous call, so the first call returns
+   * false.
    *
-   * @param sent the total of sent packets per network interface, plus the total of received
-   * datagrams
+   * @param sent the cumulative number of sent packets for each network interface. One additional
+   * entry holds the number of received datagrams.
    */
   isIdleAt(sent: ReadonlyMap<string, number>, nowMs: number): boolean {
     const [last, own] = [this.#last, this.#ownPackets]
@@ -60,9 +64,10 @@ export function watchHostIdleState(
 ): void {
   const poll = (): boolean => {
     try {
-      // Also count received datagrams, because a backend such as statsd never replies. The detector
-      // subtracts gossip's sent packets from this count too, since gossip receives about as many
-      // packets as it sends.
+      // Count received datagrams as well as sent packets, because a busy backend such as statsd
+      // never sends a reply. To exclude gossip traffic, the detector subtracts the number of sent
+      // gossip packets from both counts. That works because gossip receives about as many packets
+      // as it sends.
       const counts = new Map(readSentPacketCounts()).set(
         'received datagrams',
         readReceivedDatagramCount(),

@@ -1,8 +1,10 @@
 /**
- * The gossip node: it wires the identity, the protocol engine and the transport together, and
- * exposes the member and record tables to other components. The node exists before its address is
- * known. The engine starts with the first call of `listen`; a later call with a new address
- * replaces only the transport.
+ * Connects the parts of gossip on this node: the node's identity, the protocol state machine
+ * (engine) and the UDP and TCP transport. It gives other components access to the cluster's members
+ * and records.
+ *
+ * The gossip node is created before its IP address is known. The first call of `listen` supplies
+ * the address and starts the engine. A later call with a new address replaces only the transport.
  */
 import type { Context } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
@@ -54,7 +56,10 @@ interface Running {
  * the message receive it through anti-entropy.
  */
 const LEAVE_MS = 1000
-/** The time to wait for the announcement of a stop to reach this node's neighbours. */
+/**
+ * How long a stopping daemon waits, so that its shutdown announcement can reach its gossip
+ * neighbours.
+ */
 const STOP_MS = 50
 
 /** The local member of the gossip cluster. It starts gossiping with {@link GossipNode.listen}. */
@@ -77,7 +82,10 @@ export class GossipNode {
   readonly #hintListeners = new Set<() => void>()
   readonly #goneListeners = new Set<(agent: string, from: NodeId) => void>()
   readonly #journal: ClusterJournal | undefined
-  /** True if a missing journal means that this node may have peers that it does not know. */
+  /**
+   * True if this node may have had peers before it restarted. If its saved cluster state is also
+   * missing or incomplete, an empty member list does not prove that the node is alone.
+   */
   #mayHaveUnknownPeers = false
   #running: Running | undefined
 
@@ -100,8 +108,9 @@ export class GossipNode {
     this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
-    // This node cannot join until it has reached a peer, which may take long. Other components
-    // must serve the local tasks in the meantime.
+    // This node must not join the cluster until a peer has helped it check that no other host uses
+    // its private key. Reaching a peer may take long. Report the first join attempt as finished, so
+    // that other components start serving the local tasks meanwhile.
     if (identity.isCloneCheckPending) this.#tables.markSettled()
     this.#metrics = gossipMetrics(ctx.registry, this)
   }
@@ -145,9 +154,9 @@ export class GossipNode {
   }
 
   /**
-   * The key-value records that all nodes have published. The table is marked as complete once this
-   * node has fetched them after startup, or is known to be alone. Until then it holds the records
-   * that were saved before the restart.
+   * The key-value records that all nodes have published by gossip. After a restart, the table first
+   * holds the records that were saved on disk. It is marked as fully loaded once this node has
+   * fetched the current records from its peers, or knows that it has no peers.
    */
   get records(): Table<ClusterRecordId, ClusterRecord> {
     return this.#tables.records
@@ -162,11 +171,12 @@ export class GossipNode {
   }
 
   /**
-   * Lets a node that finds no peer conclude that it is alone, and mark its tables as complete. That
-   * requires either a journal which lists no peer, or a host without traces of former peers.
+   * Lets a node that finds no peers conclude that it is the only node, and mark its member list and
+   * gossip records as fully loaded. The node concludes this only if its saved member list has no
+   * peers, or if the host has no leftover state of former peers.
    *
    * @param whenHostHasNoPeerState resolves once the kernel and the DNS server are known to hold no
-   * entries of other nodes; if undefined, that is assumed
+   * entries for other nodes. If undefined, the host is assumed to have no such entries.
    */
   completeWhenAlone(whenHostHasNoPeerState: Promise<void> | undefined): void {
     this.#mayHaveUnknownPeers = this.clusterId !== undefined && whenHostHasNoPeerState !== undefined
@@ -202,9 +212,9 @@ export class GossipNode {
   }
 
   /**
-   * Replicates the records in `sources`, and their later changes, to all nodes. Call it once, with
-   * all sources. After a restart, this node's old records stay published until their source has
-   * finished loading.
+   * Publishes the records in the tables `sources` to all nodes by gossip, including later changes.
+   * Call it only once, with all tables. After a restart, a table's records from the previous run
+   * stay published until that table has finished loading.
    */
   publish(sources: readonly RecordTableToPublish[]): void {
     const hostProbes = { kinds: [RECORD_KINDS.hostProbe], records: this.#hostProber.records }
@@ -229,7 +239,10 @@ export class GossipNode {
     await clock.sleep(STOP_MS, { signal: scope.signal })
   }
 
-  /** Probes a node immediately, because load-balanced traffic to it fails or cannot be observed. */
+  /**
+   * Probes a node immediately. The load balancer calls this when connections to the node's backends
+   * fail, or when it cannot tell whether its traffic arrives, as with UDP.
+   */
   report(node: NodeId): void {
     if (this.members.snapshot.rows.get(node)?.state === 'unmanaged')
       this.#hostProber.checkPath(node)
@@ -242,7 +255,8 @@ export class GossipNode {
   }
 
   /**
-   * Subscribes to peers' notices that this node's tasks changed. Returns the unsubscribe function.
+   * Registers a callback that runs when a peer reports that the Mesos tasks on this node have
+   * changed. Returns a function that unregisters the callback.
    */
   onHint(listener: () => void): () => void {
     this.#hintListeners.add(listener)
@@ -250,8 +264,9 @@ export class GossipNode {
   }
 
   /**
-   * Handles a Mesos master's report that a node's Mesos agent is permanently gone. If the node is
-   * alive, it is notified. Otherwise it is evicted from all member lists, as by {@link forget}.
+   * Handles a Mesos master's report that the Mesos agent on `node` was permanently removed. If
+   * `node` is still alive, the report is forwarded to it. Otherwise `node` is removed from the
+   * member lists of all nodes; see {@link forget}.
    *
    * @param agent the Mesos agent id
    */
@@ -261,8 +276,8 @@ export class GossipNode {
   }
 
   /**
-   * Subscribes to peers' reports that a Mesos agent, possibly the local one, is gone. Returns the
-   * unsubscribe function.
+   * Calls `listener` when a peer reports that a Mesos agent was permanently removed from the
+   * cluster. The report may concern this host's own agent. Returns a function that unsubscribes.
    */
   onAgentGone(listener: (agent: string, from: NodeId) => void): () => void {
     this.#goneListeners.add(listener)
@@ -289,8 +304,8 @@ export class GossipNode {
   }
 
   /**
-   * Checks again whether another host uses this node's private key, if that is still unknown.
-   * Returns true if the node may start gossiping.
+   * Repeats the start-up check for another host with this node's private key (a cloned disk), if
+   * the check has had no result yet. Returns true if this node may start gossiping.
    *
    * @throws NavstarError `NODE_CLONED`
    */
@@ -444,7 +459,10 @@ function createEngine(
 export interface MemberEvictionResult {
   /** The member's state before the eviction. */
   readonly member: Member
-  /** True if the member is still suspect. It is removed once declared dead, unless it recovers. */
+  /**
+   * True if the removal is deferred because the member is only suspected of having failed. The
+   * member is removed when it is declared dead, and stays if it recovers first.
+   */
   readonly isPending: boolean
 }
 

@@ -42,8 +42,8 @@ export class GossipEngineRunner {
   }
 
   /**
-   * Passes an input to the engine synchronously. A reentrant call is queued until the current input
-   * has been handled.
+   * Passes an input, such as a received message, to the gossip engine synchronously. If the engine
+   * is already handling an input, the new one is queued and handled right afterwards.
    */
   handle(input: GossipEngineInput): void {
     this.#inbox.push(input)
@@ -103,7 +103,10 @@ export class GossipEngineRunner {
   }
 }
 
-/** Node.js timers overflow at 2^31 ms, so a longer delay is split. */
+/**
+ * The longest delay of a single timer. A longer wait uses several timers in a row, because Node.js
+ * timers overflow at 2^31 ms.
+ */
 const MAX_SLEEP_MS = 3_600_000
 
 /**
@@ -121,7 +124,10 @@ export class MemberAndRecordTables {
   readonly #members = new Map<NodeId, Member | undefined>()
   readonly #records = new Map<ClusterRecordId, ClusterRecord | undefined>()
   readonly #settled = Promise.withResolvers<void>()
-  /** Resolves once the first attempt to join has ended and its result is in both tables. */
+  /**
+   * Resolves once this node's first attempt to join the cluster has ended, and the members and
+   * gossip records that it received have been added to the tables.
+   */
   readonly whenSettled: Promise<void> = this.#settled.promise
   #isSettled = false
   #isComplete = false
@@ -152,7 +158,10 @@ export class MemberAndRecordTables {
     this.markSettled()
   }
 
-  /** Notes that the first attempt to join has ended. The tables may still be incomplete. */
+  /**
+   * Notes that this node's first attempt to join the cluster has ended, successfully or not. The
+   * member and record tables may still lack data from other nodes.
+   */
   markSettled(): void {
     this.#isSettled = true
     this.#schedule()

@@ -26,11 +26,11 @@ export interface BpfMap {
   dump(): Promise<BpfMapEntries>
   /**
    * Returns true if no other process has changed this BPF map since this process last dumped it.
-   * This process's own writes are taken into account.
+   * This process's own writes do not count as changes.
    *
-   * An added entry can be detected late: a large, sparse map is fully scanned only on every 16th
-   * call. Linux 6.4 and later report the entry count, which reveals an addition at once unless this
-   * process has written to the map since the last full scan.
+   * An added entry may be detected late, because a large, sparse map is fully scanned only on every
+   * 16th call. On Linux 6.4 and later, the kernel's entry count reveals an addition at once. That
+   * shortcut works only if this process has not written to the map since the last full scan.
    */
   audit(): Promise<boolean>
   close(): void

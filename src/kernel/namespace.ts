@@ -153,8 +153,8 @@ class Watches {
   }
 
   /**
-   * Waits for a thread that monitors kernel state to start, and registers it so that `close` stops
-   * it. Returns a function that stops the thread earlier.
+   * Waits until a thread that watches for kernel changes has started, and adds it to the threads
+   * that `close` will stop. Returns a function that stops only this thread.
    */
   async addWhenStarted(starting: Promise<{ close(): void }>): Promise<() => void> {
     const watch = await starting

@@ -123,7 +123,10 @@ export interface NftSetSpec {
   readonly valueLength?: number
   readonly valueType?: number
   readonly isMap?: boolean
-  /** Each element has two keys: the first and the last of an inclusive interval. */
+  /**
+   * True if the set's elements are ranges. Each element then has two keys: the inclusive start and
+   * the inclusive end of its range.
+   */
   readonly isInterval?: boolean
   /**
    * True if rules add elements to the set as packets pass. Such elements expire after a timeout. A

@@ -75,9 +75,9 @@ async function findMountPoint(fileSystem: string): Promise<string | undefined> {
 }
 
 /**
- * Mounts a BPF file system on `/sys/fs/bpf` unless one is mounted; systemd normally does so at
- * boot. A lock serializes concurrent callers, because a second mount would hide the first one's
- * pins.
+ * Mounts a BPF file system on `/sys/fs/bpf` unless one is already mounted, which systemd normally
+ * does at boot. A file lock keeps concurrent callers from mounting it twice, because a second mount
+ * would hide the BPF objects pinned in the first.
  */
 export async function ensureBpfMount(): Promise<void> {
   if ((await findBpfMount()) !== undefined) return

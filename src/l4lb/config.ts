@@ -14,16 +14,18 @@ export interface L4lbOptions {
   /** The directory in a BPF file system where the `ebpf` dataplane pins its maps and links. */
   readonly pinDirectory: string
   /**
-   * The directory that lists containers without a route to the host. Each file in it contains the
-   * path of one container's network namespace.
+   * The directory in which containers without a route to the host are registered, so that navstar
+   * can serve VIPs inside their network namespaces. Each file holds the path of one container's
+   * network namespace.
    */
   readonly namespaceDirectory: string
   /** The ranges from which named VIPs get their addresses, at most one per address family. */
   readonly ranges: readonly Cidr[]
   /**
-   * Additional address ranges in which a task label may place a VIP with a fixed IP address. By
-   * default, all private addresses are allowed and public ones are not. Listing a private range
-   * forbids all other private addresses of the same IP version.
+   * The address ranges in which a task's label may request a fixed IP address for a VIP. By
+   * default, all private addresses are allowed and public addresses are not. Listing a public range
+   * allows that range too. Listing a private range forbids all unlisted private addresses of the
+   * same IP version.
    */
   readonly allowed: readonly Cidr[]
   /**

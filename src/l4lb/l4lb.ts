@@ -112,7 +112,10 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   /** The backends of all nodes that are not dead, including this node. */
   readonly backends: BackendTable
   readonly registry: Pick<BackendRegistry, 'publishedBy' | 'countPublishedBy' | 'isStateChanging'>
-  /** The records that gossip must publish for this node. */
+  /**
+   * The gossip records that the load balancer publishes from this node, such as its lists of local
+   * backends. Each item has a table of records and the record kinds that the table contains.
+   */
   readonly records: readonly {
     readonly kinds: readonly number[]
     readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
@@ -124,7 +127,10 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   problems(): readonly NavstarError[]
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
-  /** True if the kernel has backends from before the daemon's start that no record lists. */
+  /**
+   * True if the kernel still has backends from before this daemon started that no node has
+   * announced since.
+   */
   hasUnexplainedBackends(): boolean
   /**
    * True after a switch of dataplanes, while the previous dataplane still has state in the kernel.

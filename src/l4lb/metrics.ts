@@ -31,11 +31,12 @@ interface MetricSources {
   readonly services: () => Iterable<Service>
   /** Returns the errors for task labels, backends and VIP names that cannot be served. */
   readonly problems: () => Iterable<{ readonly code: ErrorCode }>
-  /** The dataplane's traffic counters. Without them, the traffic metrics have no series. */
+  /** The source of the dataplane's traffic counters. If absent, no traffic metrics are exported. */
   readonly traffic?: TrafficCounterSource
   /**
-   * Counts the IP addresses that this node reserves for named VIPs. `held` counts VIPs with a
-   * backend on this node. `idle` counts those whose last such backend was recently removed.
+   * Counts the IP addresses that this node reserves for named VIPs. An address is `held` if its VIP
+   * has a backend on this node. It is `idle` if the VIP's last backend on this node was recently
+   * removed.
    */
   readonly claims: () => { readonly held: number; readonly idle: number }
 }

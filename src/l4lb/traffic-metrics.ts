@@ -209,9 +209,10 @@ interface Candidate {
 }
 
 /**
- * Reading the kernel's counters takes about 10 µs per backend. If more than this many backends are
- * read but not exported, because of the limit on Prometheus time series, the result is cached for a
- * few seconds.
+ * The threshold for caching the kernel's traffic counters between Prometheus scrapes. Reading the
+ * counters takes about 10 µs per backend, even for a backend that is not exported because of the
+ * limit on time series. If more than this many backends are not exported, the counters are cached
+ * for a few seconds.
  */
 const MANY_BACKENDS = 1000
 const REUSE_MS = 5000
@@ -268,16 +269,17 @@ class TrafficReader {
 }
 
 /**
- * Chooses which backends or VIPs get a Prometheus time series, up to a limit. One that was exported
- * before and has had traffic keeps its series, to avoid gaps in graphs. Any free places go to those
- * with the most connections.
+ * Limits the number of backends or VIPs that get a Prometheus time series. A backend or VIP that
+ * already has a series and has had traffic keeps it, to avoid gaps in graphs. The remaining series
+ * go to the backends or VIPs with the most connections.
  */
 class SeriesSelector {
   readonly #limit: number
   readonly #nameOf: TrafficCounterSource['nameOf']
   /**
-   * The Prometheus labels of each time series that will be exported again in the next scrape, by
-   * service and then by backend. Reusing the label objects avoids encoding them on every scrape.
+   * The Prometheus labels of the time series that have had traffic, keyed by service and then by
+   * backend. These series are exported again in the next scrape. Reusing their label objects avoids
+   * encoding the labels on every scrape.
    */
   #retained = new Map<ServiceKey, Map<string, Series['labels']>>()
 

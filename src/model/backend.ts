@@ -11,9 +11,9 @@ import type { VipOptions } from './vip.ts'
 import { type DrainReason, formatEndpoint, type Vip } from './vip.ts'
 
 /**
- * Identifies one task's backend for one VIP, as `<VIP>/<backend address:port>/<task>`. For a
- * backend on another node, a short hash of that string is combined with the node's id, because two
- * nodes can publish the same backend.
+ * Identifies one task's backend for one VIP. For a local task, the key is `<VIP>/<backend
+ * address:port>/<task>`. For a task on another node, the key consists of that node's id and a short
+ * hash of the same string. The node id is needed because two nodes can publish the same backend.
  */
 export type BackendRecordKey = Brand<string, 'BackendRecordKey'>
 
@@ -26,7 +26,7 @@ export interface BackendRecord {
   readonly address: Ip
   readonly port: Port
   readonly weight: number
-  /** The address of the publishing node. */
+  /** The IP address of the node that announced this backend. */
   readonly nodeIp: Ip
   readonly taskKey: TaskKey
   /** The id of the node that published this backend. Absent if it is the local node. */

@@ -214,7 +214,7 @@ export function toCurrentSubsystemName(part: string): string {
 export interface NodeRow {
   readonly id: string
   /**
-   * The node's IP address. Another node forwards a request to this node if the address is passed as
+   * The node's IP address. To query this node through another node's API, pass the address as
    * `?node=` to `/v1/navstar/status`, `/plan`, `/vips` or `/dns/query`.
    */
   readonly host: string

@@ -76,7 +76,7 @@ export interface NetworkDefinition {
 
 /** An overlay network: the operator's settings, and an id that all nodes share. */
 export interface Network extends NetworkDefinition {
-  /** The overlay network's id. It is regenerated when the network's address ranges change. */
+  /** The overlay network's id. The network gets a new id whenever its address ranges change. */
   readonly id: NetworkId
   /**
    * The ids of deleted or redefined networks whose old subnets are still leased and overlap this

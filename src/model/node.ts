@@ -63,28 +63,34 @@ export interface Member {
    */
   readonly visibility?: MemberRecordVisibility
   /**
-   * The backends of an unmanaged member that currently fail their probes, keyed as in
-   * `tcp/10.0.0.1:8080`.
+   * The member's backends that currently fail their probes, such as `tcp/10.0.0.1:8080`. This
+   * applies to a member whose host is up but whose navstar daemon is not running.
    */
   readonly failingBackends?: ReadonlySet<string>
   /**
-   * The backends whose port was found closed while the member's daemon was down. They stay unused
-   * even if the port opens again, because it may then belong to another task.
+   * The member's backends whose port was found closed while the member's navstar daemon was down.
+   * They get no traffic even if the port opens again, because a different program may then be
+   * listening on it.
    */
   readonly closedBackends?: ReadonlySet<string>
 }
 
 /**
- * How this node uses a member's gossip records, such as its backends.
+ * How this node uses the gossip records of another node, such as that node's backends.
  *
- * - `shown`: as published.
- * - `suspect`: for new connections only if a service has no better backend. Open ones continue.
- * - `dead`: only if a service has no other backend at all.
- * - `hidden`: not at all.
+ * - `shown`: the records are used normally.
+ * - `suspect`: the backends get new connections only if a service has no better backend. Open
+ *   connections continue.
+ * - `dead`: the backends are used only if a service has no other backend.
+ * - `hidden`: the records are ignored.
  */
 export type MemberRecordVisibility = 'shown' | 'suspect' | 'dead' | 'hidden'
 
-/** Returns how a member's gossip records are used. Those of an unknown node are hidden. */
+/**
+ * Returns the extent to which this node uses a member's gossip records, such as its backends. For
+ * example, the result is `shown` (used normally) for a healthy member, and `hidden` (ignored) for
+ * an unknown node.
+ */
 export function memberRecordVisibilityOf(member: Member | undefined): MemberRecordVisibility {
   if (member === undefined || member.state === 'left') return 'hidden'
   const { state, visibility } = member
@@ -122,7 +128,10 @@ export interface ClusterKeyDerivationHandle {
 
 /** The inputs of a key derivation. */
 interface DerivationContext {
-  /** A label that separates the uses of the cluster key, e.g. `overlay esp`. */
+  /**
+   * The purpose of the derived key, e.g. `overlay esp`. Different purposes yield different keys
+   * from the same cluster key.
+   */
   readonly purpose: string
   /** The HKDF salt. Different salts yield different keys for the same purpose. */
   readonly salt: Uint8Array

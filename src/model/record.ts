@@ -51,8 +51,9 @@ export const RECORD_KINDS = {
    */
   agentVtep: 9,
   /**
-   * The result of probing a host whose daemon does not respond. The record's key is the id of the
-   * probed node. With an empty key, the record announces that the publishing node sends such probes.
+   * The result of probing a host whose navstar daemon does not respond. The record's key is the
+   * probed node's id. A record with an empty key holds no result: it announces that its publisher
+   * takes part in probing hosts.
    */
   hostProbe: 10,
 } as const

@@ -39,10 +39,13 @@ function parseLabelPort(text: string): Port | undefined {
 const ENDS_WITH_PORT = /:\+?\d+$/
 
 /**
- * Extracts the VIPs and their options from the labels of a port. Only keys that start with exactly
- * `VIP` or `vip` count, so `Vip_0` is ignored. As in DC/OS, a value that ends with a port is a VIP.
- * Any other label is an option if its key extends a VIP's key (`VIP_0_ALGORITHM` for `VIP_0`). The
- * remaining labels are returned as VIPs, so that they are reported as malformed later.
+ * Splits the labels of a task's port into VIPs and VIP options. Only labels whose key starts with
+ * `VIP` or `vip` are considered, so `Vip_0` is ignored.
+ *
+ * - A label is a VIP if its value ends with `:<port>`, as in DC/OS.
+ * - Otherwise it is an option if its key starts with a VIP's key, e.g. `VIP_0_ALGORITHM` for
+ *   `VIP_0`.
+ * - Any other label is returned as a VIP, so that later validation reports it as malformed.
  *
  * @param skip called for each VIP label whose value is not a string
  */

@@ -109,8 +109,9 @@ export interface Service extends ServiceAddress {
    */
   readonly isPrevious?: true
   /**
-   * Set if another VIP name had this address until recently. The service has no backends and no DNS
-   * record until the cached DNS answers for that name have expired.
+   * Set if this IP address recently belonged to a different named VIP. Clients may still have that
+   * VIP's DNS answer cached. Until those answers expire, this service gets no backends and no DNS
+   * record.
    */
   readonly isQuarantined?: true
   readonly backends: readonly Backend[]

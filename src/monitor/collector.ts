@@ -223,8 +223,9 @@ export class ClusterMonitor {
   }
 
   /**
-   * Returns the live node with the lowest id. All nodes send it their requests to drain a backend
-   * or host, and it checks that no service would be left without a working backend.
+   * Returns the node that coordinates drains, which is the live node with the lowest id. Every
+   * request to drain a backend or host is sent to this coordinator. The coordinator checks that the
+   * drain would leave each service with a working backend.
    */
   coordinator(): NodeId {
     const { self } = this.peers

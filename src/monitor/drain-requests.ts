@@ -28,8 +28,11 @@ const requestSchema = v.object({
 })
 
 /**
- * The backend or host that an operator wants to drain. `nodes` must apply the drain, `target` is
- * the backend's `address:port` or the word `host`, and `isTarget` matches the affected backends.
+ * The backend or host that an operator wants to drain.
+ *
+ * - `nodes`: the nodes that must apply the drain.
+ * - `target`: the backend's `address:port`, or the word `host` for a whole host.
+ * - `isTarget`: returns true for each affected backend.
  */
 interface ResolvedTarget {
   readonly nodes: readonly NodeId[]
@@ -167,8 +170,9 @@ function assertNoOutage(
   isTarget: ResolvedTarget['isTarget'],
 ): void {
   const { inventory, l4lb, peers } = monitor
-  // A drain reaches this node in two gossip updates: its node's list of drains, and the backend's
-  // weight of 0. The list may arrive first, so check it in addition to the weight.
+  // A node announces a drained backend in two separate gossip updates: one adds the backend to the
+  // node's list of drains, and one sets the backend's weight to 0. The list may arrive first, so
+  // check it as well as the weight.
   const isDrained = (record: BackendRecord) =>
     [WHOLE_HOST_DRAIN_TARGET, formatEndpoint(record)].some((each) =>
       hasDrain(monitor, record.node ?? peers.self, each),

@@ -82,8 +82,9 @@ export async function loadDrainedBackendStore(ctx: DrainsContext): Promise<Drain
  */
 export class DrainedBackendStore {
   /**
-   * Gossips this node's status, which includes the list of drained backends. This class owns the
-   * publisher because gossip needs it at start-up, before the rest of the cluster monitor exists.
+   * Publishes this node's status by gossip, including the list of drained backends. The publisher
+   * is created here rather than in the cluster monitor, because gossip needs it before the monitor
+   * has started.
    */
   readonly summary: NodeStatusPublisher = new NodeStatusPublisher()
   readonly #ctx: DrainsContext
@@ -142,8 +143,8 @@ export class DrainedBackendStore {
     const drain = this.#drains.get(formatEndpoint(record))
     if (!this.#drains.has(WHOLE_HOST_DRAIN_TARGET) && !drain?.keys.includes(record.key))
       return record
-    // Weight 0 stops new connections. `drainReason` is removed, because peers recognize an
-    // operator's drain by weight 0 without a reason.
+    // Set the backend's weight to 0, which stops new connections to it. Also remove its
+    // `drainReason`: other nodes interpret weight 0 without a reason as a drain by an operator.
     const { drainReason: _, ...rest } = record
     return { ...rest, weight: 0 }
   }

@@ -41,9 +41,9 @@ export interface LoadBalancerApiForMonitor {
     publishedBy(node: NodeId): readonly BackendRecord[]
     countPublishedBy(node: NodeId): number
     /**
-     * True while a node's backends are being updated because the node failed or recovered, as
-     * opposed to a change of its tasks. Call it only from a change listener of the `backends`
-     * table.
+     * Returns true if the current update of a node's backends was caused by that node failing or
+     * recovering. Returns false for other causes, such as tasks starting or stopping. Call it only
+     * from a change listener of the `backends` table.
      */
     isStateChanging(node: NodeId): boolean
   }

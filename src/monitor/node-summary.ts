@@ -38,8 +38,8 @@ export interface GossipedNodeStatus {
   /** The dataplane that the node uses: `ebpf`, `nftables` or `ipvs`. */
   readonly plane?: string | undefined
   /**
-   * The node's current problems. The `part` field of each names the affected component. On the
-   * wire, the dataplane is called `plane` and DNS is called `names`.
+   * The node's current problems. Each problem names the affected component in its `part` field.
+   * That field uses `plane` for the dataplane and `names` for DNS.
    */
   readonly problems: readonly NodeProblem[]
   /**
@@ -133,8 +133,8 @@ export interface LocalNodeStatus
 }
 
 /**
- * The percentage of failed connections is rounded down to one of these values before it is
- * gossiped.
+ * A node gossips the percentage of its connections to a service that fail. That percentage is first
+ * rounded down to one of these values.
  */
 const PERCENTS = [90, 50, 20, 5]
 /**
@@ -165,8 +165,9 @@ export class NodeStatusPublisher {
       return message === undefined ? [] : [{ part, message, sinceMs }]
     })
     const failing = findFailingServices(traffic, before.failing, nowMs)
-    // The problem `backends` means that this node cannot reach most of the backends that it uses.
-    // Omit it if only one service is failing, because that service is then the more likely cause.
+    // The problem named `backends` reports that this node cannot reach most of the backends that it
+    // uses. Do not report it if only one service is failing. The fault then more likely lies with
+    // that service than with this node.
     const own = found.filter(({ part }) => part !== 'backends' || failing.length !== 1)
     this.#change({ ...facts, problems: own, failing })
   }

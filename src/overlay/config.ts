@@ -54,10 +54,12 @@ export interface OverlayOptions extends VtepRanges {
    */
   readonly networks?: readonly NetworkDefinition[]
   /**
-   * How long a node keeps its subnets and VTEP address without renewing its lease on them. If the
-   * node is also unreachable for this long, other nodes release them. A node that cannot renew
-   * stops assigning container addresses after 75% of this time. The value must be the same on every
+   * The duration of a node's lease on its subnets and VTEP address. It must be the same on every
    * node.
+   *
+   * A node that cannot renew its lease stops assigning container addresses after 75% of this time.
+   * If the lease expires and the node has also been unreachable for this long, other nodes release
+   * its subnets and VTEP address.
    */
   readonly leaseMs: number
   /** How long a subnet that the node no longer needs must stay empty before it is released. */
@@ -77,9 +79,10 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
 })
 
 /**
- * Returns the range of all IPv4 VTEP addresses. DC/OS' default range has room for 4,094 nodes, so
- * further nodes get addresses from the surrounding /18, for a total of 16,376. The prefix on the
- * VXLAN device remains a /20. A range that an operator has chosen is never extended.
+ * Returns the range from which IPv4 VTEP addresses are allocated. The default range, DC/OS'
+ * 44.128.0.0/20, fits only 4,094 nodes. It is therefore widened to a /18, which fits 16,376 nodes.
+ * The address on the VXLAN device still has a /20 prefix. Any other configured range is returned
+ * unchanged.
  */
 export function extendVtepRange({ vtepRange }: Pick<VtepRanges, 'vtepRange'>): Cidr {
   const isDefault = formatCidr(vtepRange) === formatCidr(OVERLAY_DEFAULTS.vtepRange)

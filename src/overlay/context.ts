@@ -65,16 +65,25 @@ export async function readHostBootIdAndUptime(): Promise<HostBootIdAndUptime> {
   return { id, uptimeMs: () => uptime() * 1000 }
 }
 
-/** The repairs of lost overlay state that this daemon has made since it started. */
+/**
+ * Summarizes how often this daemon has restored lost overlay data since it started, for example
+ * network definitions that were missing from the cluster's database.
+ */
 export interface RepairSummary {
   readonly count: number
   /** The time of the last repair, in ISO 8601 format. */
   readonly lastAt: string
-  /** A description of the last repair, e.g. `the store had lost changes to web`. */
+  /**
+   * A description of the last repair, e.g. `the store had lost changes to web`, where `web` is an
+   * overlay network.
+   */
   readonly last: string
 }
 
-/** Logs and counts each repair of the shared store or of a local file, for `navstar status`. */
+/**
+ * Logs and counts the occasions on which the daemon restored lost overlay data, either in the
+ * cluster's database or in a local file. `navstar status` shows the result.
+ */
 export class RepairLog {
   summary: RepairSummary | undefined
   readonly #ctx: Pick<Context, 'clock' | 'log' | 'registry'>
@@ -101,7 +110,10 @@ export class DeletionGracePeriod<Name extends string> {
     this.#durationMs = durationMs
   }
 
-  /** True if the deletion timer is running for at least one unused object. */
+  /**
+   * True if at least one unused object is waiting for its grace period to end, after which it may
+   * be deleted.
+   */
   get isWaiting(): boolean {
     return this.#unusedSinceMs.size > 0
   }
@@ -109,7 +121,8 @@ export class DeletionGracePeriod<Name extends string> {
   /**
    * Returns the objects that have been unused for the whole grace period and may now be deleted.
    *
-   * @param unused all objects that are unused now; the timer of any object not listed is reset
+   * @param unused all objects that are currently unused. An object that is missing from this list
+   * is in use again, so its grace period is cancelled.
    */
   findExpired(unused: Iterable<Name>, nowMs: number): readonly Name[] {
     const names = new Set(unused)

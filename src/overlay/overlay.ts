@@ -56,6 +56,7 @@ import {
 } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
+export type { RepairSummary } from './context.ts'
 export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
 
 interface NodeDependencies extends Pick<OverlayTopologyTables, 'nodeIp'> {
@@ -77,8 +78,8 @@ interface OverlayDependencies extends NodeDependencies {
   /** Address ranges reserved for VIPs, e.g. 11.0.0.0/8. */
   readonly vipRanges: readonly Cidr[]
   /**
-   * The host addresses on which the daemon itself listens, e.g. for DNS. Container ports are never
-   * mapped to these addresses.
+   * The host addresses on which navstar itself listens, e.g. for DNS. Container port mappings never
+   * apply to these addresses.
    */
   readonly listenAddresses: readonly Cidr[]
 }
@@ -202,8 +203,8 @@ export async function startOverlay(
   const tunnel = await startVxlan(
     ctx,
     { ranges: options, probePort: gossipPort },
-    // Pass only the networks that IPsec reports as safe to set up. An encrypted network is not
-    // among them until the kernel drops its plaintext packets.
+    // Give VXLAN only the networks that the IPsec component has approved. An encrypted network is
+    // approved once the kernel has IPsec policies that drop its unencrypted packets.
     { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp },
   )
   const subsystems = [registry, allocator, ipam, peers, policy, ipsec, tunnel]
@@ -224,8 +225,9 @@ export async function startOverlay(
 }
 
 /**
- * The longest time for which a starting node defers new claims until it has its peers' records.
- * After that it relies on the store alone, and resolves a conflict when gossip reveals one.
+ * At startup, a node waits up to this long for its peers' gossip records before it reserves a new
+ * subnet or VTEP address. After the timeout, it relies on the shared database alone. If gossip
+ * later shows that a peer uses the same subnet or address, the conflict is resolved then.
  */
 const PEER_WAIT_MS = 5000
 
@@ -241,7 +243,10 @@ function waitForPeers(
 }
 
 interface DcosOverlayDependencies extends NodeDependencies {
-  /** The VTEP and subnets that the local Mesos agent's overlay module reports, by node IP. */
+  /**
+   * This node's VTEP and subnets, as reported by the DC/OS overlay module in the local Mesos agent.
+   * The table's key is the node's IP address.
+   */
   readonly localAgent: Table<Ip, NodeOverlayAllocation>
   /**
    * The VTEPs and subnets of all Mesos agents, as reported by the leading Mesos master. Undefined

@@ -37,7 +37,10 @@ export interface ObservedContainer {
 
 /** The overlay state of this host, as found in the kernel. */
 export interface ObservedOverlay {
-  /** Absent if there is no VXLAN device, or if it was created for another underlay address. */
+  /**
+   * The VTEP address and MAC of this host's VXLAN device. Absent if there is no such device, or if
+   * the device was created for a different underlay IP address than the host has now.
+   */
   readonly vtep?: { readonly address: Ip; readonly mac: Mac }
   readonly bridges: readonly ObservedBridge[]
   readonly containers: readonly ObservedContainer[]
@@ -57,7 +60,9 @@ export async function observeOverlay(host: NetworkNamespaceHandle): Promise<Obse
   })
   const hasPorts = bridges.some(({ portCount }) => portCount > 0)
   const containers = hasPorts ? await findContainers(host, bridges) : []
-  // The live clone of a virtual machine has the original's VXLAN device, but its own address.
+  // Ignore the VXLAN device's VTEP if the device's source address does not belong to this host.
+  // That happens after a running VM is cloned: the clone inherits the device, but gets a different
+  // IP address.
   const device = own.find(({ name }) => name === PLAINTEXT_VXLAN_DEVICE.name)
   const local = device?.vxlan?.local
   const isOwn = local === undefined || addresses.some(({ address }) => address === local)
@@ -109,7 +114,8 @@ async function listOtherNamespaces(): Promise<string[]> {
     try {
       byInode.set(statSync(path).ino, path)
     } catch {
-      // The process has exited, or the namespace has been unmounted.
+      // Skip this namespace path. It has disappeared, because its process exited or the namespace
+      // was unmounted.
     }
   }
   byInode.delete(statSync('/proc/self/ns/net').ino)
@@ -117,8 +123,9 @@ async function listOtherNamespaces(): Promise<string[]> {
 }
 
 /**
- * Lists the veth interfaces of a namespace. An unreadable namespace yields none; IPAM detects that
- * case, because a bridge then has more ports than known containers.
+ * Lists the veth interfaces in a network namespace. Returns an empty list if the namespace cannot
+ * be read. The IP address manager (IPAM) still notices the missed container, because its bridge has
+ * more ports than known containers.
  */
 async function readVethInterfaces(path: string): Promise<{ mac: Mac; addresses: Ip[] }[]> {
   let namespace: NetworkNamespaceHandle | undefined

@@ -109,9 +109,10 @@ impl BpfObject {
         })
     }
 
-    /// Returns a new handle to one of this BPF object's maps. Each handle separately tracks the
-    /// content that it expects, for `BpfMap.audit`. If the map does not exist, every operation on
-    /// the handle rejects with code `BPF_CLOSED`.
+    /// Returns a new handle to the BPF map with this name. Each handle keeps its own record of the
+    /// entries that the map should contain, which `BpfMap.audit` uses to detect changes by other
+    /// programs. If the map does not exist, every operation on the handle rejects with code
+    /// `BPF_CLOSED`.
     #[napi(catch_unwind)]
     pub fn map(&self, env: &Env, name: String) -> Result<BpfMap> {
         let (object, handle) = (self.handle, BpfHandle::allocate());

@@ -71,9 +71,9 @@ impl BpfMap {
         self.run(env, move |map| map.delete(&keys))
     }
 
-    /// Reads all entries of the map. They are also remembered as its expected content, with which
-    /// [`BpfMap::audit`] compares it later. The result is complete only if the map is not modified
-    /// during the dump.
+    /// Reads all entries of the BPF map. Entries may be missed if the map is modified during the
+    /// read. The result also becomes the baseline that [`BpfMap::audit`] uses to detect changes by
+    /// other programs.
     ///
     /// Rejects with code `BPF_MAP` or `BPF_CLOSED`.
     #[napi(catch_unwind)]
@@ -86,12 +86,12 @@ impl BpfMap {
         })
     }
 
-    /// Checks whether another program has changed the map. The expected content is the last dump
-    /// plus the successful writes through this handle. Resolves with true if the map has that
-    /// content, and with false if it differs or was never dumped.
+    /// Checks whether another program has changed the BPF map. Resolves with true if the map is
+    /// unchanged, meaning that it matches the last dump plus the successful writes through this
+    /// handle. Resolves with false if the map differs or was never dumped.
     ///
-    /// The check runs only while no other BPF operation is queued. In a large, sparse map, it may
-    /// take up to 16 checks to detect an added entry.
+    /// The check runs only while no other BPF operation is queued. A large, sparse map is not read
+    /// in full every time, so it may take up to 16 checks to detect an added entry.
     ///
     /// Rejects with code `BPF_MAP` or `BPF_CLOSED`.
     #[napi(catch_unwind)]

@@ -49,8 +49,9 @@ impl BpfObject {
     }
 }
 
-/// The tc filter methods. They pass lists as JSON, with the types in `src/kernel/bpf.ts`, and
-/// reject with code `BPF_PIN…`, `NETLINK_…` or `NAMESPACE_…`.
+/// The JavaScript methods that manage BPF programs attached to network interfaces as tc filters.
+/// Lists are passed as JSON, whose types are defined in `src/kernel/bpf.ts`. On failure, a promise
+/// is rejected with an error code that starts with `BPF_PIN`, `NETLINK_` or `NAMESPACE_`.
 #[napi]
 impl NetworkNamespace {
     /// Lists navstar's tc BPF programs on the given interfaces. Deleted interfaces are skipped.

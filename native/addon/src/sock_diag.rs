@@ -40,7 +40,8 @@ pub struct SocketTarget {
     pub cookie: BigInt,
     /// The remote endpoint. A socket that is connected to a different peer does not match.
     pub peer: SocketPeer,
-    /// For UDP, the endpoint to reconnect the socket to instead of destroying it.
+    /// For a UDP socket only. If set, the socket is reconnected to this address and port instead of
+    /// being destroyed.
     pub anew: Option<SocketPeer>,
 }
 
@@ -48,7 +49,8 @@ pub struct SocketTarget {
 /// network namespaces to look for them.
 #[napi(object, object_to_js = false)]
 pub struct DestroyedSocketCounts {
-    /// A cgroup2 directory. The network namespaces of its processes are searched.
+    /// The path of a cgroup2 directory. The search for the sockets covers every network namespace
+    /// that contains a process of this cgroup.
     pub cgroup: String,
     /// The transport protocol of all sockets in `targets`.
     #[napi(ts_type = "'tcp' | 'udp'")]

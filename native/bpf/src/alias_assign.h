@@ -27,9 +27,11 @@ static __always_inline __u16 source_port(const struct bpf_sock_addr *context)
 }
 
 /*
- * True if the backend listens in the client's own network namespace. The client must then use the
- * backend's real port rather than a placeholder (see alias.h), because its packets pass no tc
- * program that could restore the real port.
+ * True if the backend listens in the client's own network namespace.
+ *
+ * Some connections use a placeholder destination port, which a tc program later replaces with the
+ * backend's real port (see alias.h). Packets within one namespace pass no tc program, so they must
+ * use the real port from the start.
  */
 static __always_inline int is_local_backend(struct bpf_sock_addr *context,
 					    const struct endpoint *backend)

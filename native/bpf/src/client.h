@@ -29,7 +29,10 @@ const volatile __u32 client_by = BY_NONE;
 struct client {
 	/* The client's socket, or NULL if the client is the sender of a forwarded packet. */
 	struct bpf_sock_addr *socket;
-	/* For a forwarded packet, the source address folded into 64 bits. */
+	/*
+	 * Identifies the sender of a forwarded packet: its source IP address, reduced to 64 bits (by XOR
+	 * for IPv6).
+	 */
 	__u64 address;
 };
 

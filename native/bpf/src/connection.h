@@ -109,9 +109,9 @@ static __always_inline void on_connect(struct bpf_sock_ops *context)
 	}
 	if (measure->pending == 0) {
 		/*
-		 * No other TCP handshake with this backend is in progress. Apply the decay to the
-		 * backend's latency estimate now, so that the estimate's timestamp (`cost_at_ns`)
-		 * also records when this handshake began.
+		 * This is the backend's only unfinished TCP handshake. Save its start time in `cost_at_ns`. That
+		 * field is also the timestamp of the backend's latency estimate, which decays over time, so bring
+		 * the estimate up to date first.
 		 */
 		measure->cost_ns = decayed_cost(measure, connection.started_ns);
 		measure->cost_at_ns = connection.started_ns;
@@ -122,8 +122,8 @@ static __always_inline void on_connect(struct bpf_sock_ops *context)
 }
 
 /*
- * Returns the traffic counters of a connection's backend. Returns NULL if they were deleted or
- * recreated after the connection started, because they then do not include this connection.
+ * Returns the traffic counters of a connection's backend. Returns NULL if the counters were deleted
+ * or recreated after the connection started, because new counters never counted this connection.
  */
 static __always_inline struct measure *connection_counters(const struct connection *connection)
 {

@@ -68,9 +68,9 @@ static __always_inline void masquerade(struct __sk_buff *skb, const struct packe
 }
 
 /*
- * Handles a locally generated packet whose destination port is a placeholder for a backend's real
- * port (a port alias, see alias.h). The packet is rewritten to the real port and a random source
- * port. If that source port is in use, the packet is dropped and the sender has to retransmit.
+ * Restores the backend's real port in a locally generated packet that has a placeholder destination
+ * port (see alias.h). The packet also gets a random source port. If that source port is in use, the
+ * packet is dropped and the sender has to retransmit.
  */
 static __always_inline int replace_alias(struct __sk_buff *skb, const struct packet *packet)
 {

@@ -192,8 +192,9 @@ enum mark {
 	 */
 	FOREIGN = 64,
 	/*
-	 * The client addresses a placeholder port, which NAT rewrites to the backend's real port.
-	 * The placeholder keeps two flows to the same backend distinct (see alias.h).
+	 * The client sends to a placeholder port, which NAT rewrites to the backend's real port. If a
+	 * client reaches one backend through two VIPs from the same source port, the placeholder gives the
+	 * two flows different 5-tuples (see alias.h).
 	 */
 	ALIASED = 128,
 };

@@ -78,8 +78,9 @@ static __always_inline __u64 decayed_cost(const struct measure *measure, __u64 n
 	cost_ns >>= age_ns >> COST_HALF_LIFE_BITS;
 
 	/*
-	 * The latency estimate decays exponentially. `part` is the elapsed fraction of the current
-	 * half-life, in units of 1/1024 so that the multiplication below cannot overflow.
+	 * The latency estimate halves once per half-life, and the shift above has applied the whole
+	 * half-lives. Now apply the remaining fraction of a half-life, `part`. It is kept to 10 bits (0 to
+	 * 1023), so that the multiplication below cannot overflow.
 	 */
 	__u64 part = (age_ns >> (COST_HALF_LIFE_BITS - 10)) & 1023;
 

@@ -25,10 +25,12 @@ static __always_inline void save_origin(__u64 cookie, const struct endpoint *bac
 }
 
 /*
- * Handles a UDP socket that sends directly to a backend that it previously reached through a VIP.
- * The socket's reverse translation is changed, so that replies show the backend's own address. If
- * the socket sends to the VIP again, that flow gets a placeholder port (see alias.h) to keep the
- * two flows distinct.
+ * Handles a UDP socket that first reached a backend through a VIP and now sends to that backend
+ * directly. Replies must then show the backend's address instead of the VIP, so the socket's map
+ * entry is updated.
+ *
+ * If the socket later sends to the VIP again, the two flows are told apart by a placeholder
+ * destination port (see alias.h).
  */
 static __always_inline void record_direct_send(__u64 cookie, const struct endpoint *destination)
 {
@@ -38,9 +40,10 @@ static __always_inline void record_direct_send(__u64 cookie, const struct endpoi
 	if (!known || is_same_endpoint(known, destination))
 		return;
 	/*
-	 * Skip connected sockets: their destination is a backend only because connect() translated
-	 * it. The kernel calls the sendmsg hook even for a connected socket if its peer is an
-	 * IPv4-mapped address.
+	 * Record the datagram as sent directly to a backend only if the socket is unconnected. A connected
+	 * socket addressed a VIP, and connect() replaced that VIP with the backend. Connected sockets can
+	 * reach this code because the kernel runs the sendmsg hook for them if the remote address is
+	 * IPv4-mapped.
 	 */
 	if (!bpf_map_lookup_elem(&connections, &cookie))
 		bpf_map_update_elem(&origins, &key, destination, BPF_EXIST);

@@ -124,8 +124,8 @@ static __always_inline enum pick pick_least_connections(const struct vip *vip,
 			return OUTDATED;
 
 		/*
-		 * Use a backend's weight only if all backends are compared. A random sample already
-		 * favours backends in proportion to their weight.
+		 * Apply the backend's weight only if this loop compares all backends. Otherwise the loop compares
+		 * a random sample, in which a backend with a higher weight already appears more often.
 		 */
 		__u32 weight = compares_all && member->weight ? member->weight : 1;
 		const struct measure *measure = bpf_map_lookup_elem(&measures, candidate);

@@ -89,9 +89,11 @@ enum {
 #define LAST_SEEN_INTERVAL_NS 1000000000ULL
 
 /*
- * Returns the source port that the backend sees for a given client source port. The result is the
- * port plus or minus 32768, which moves it out of or into the ephemeral range. If the client port
- * or that result is below 1024, the result is the client port minus 1024, modulo 65536.
+ * Maps a client's source port to the source port that the backend sees. Normally this flips the top
+ * bit, so 40000 becomes 7232 and vice versa. That moves the port out of or into the ephemeral
+ * range.
+ *
+ * Ports 0 to 1023 and 32768 to 33791 are an exception: 1024 is subtracted from them, modulo 65536.
  */
 static __always_inline __u16 map_source_port(__u16 port_be)
 {

@@ -86,10 +86,11 @@ pub enum LocalDnsLookupOutcome<'a, Upstreams> {
     ChaseCname(&'a Upstreams, DomainName),
 }
 
-/// Looks up a query in the local records and, if they can answer it, writes the response to `out`.
+/// Looks up a query in the local DNS records. If they can answer it, writes the response to `out`.
 ///
-/// Pass `upstream_answer` on the second call, after resolving the target of a
-/// [`LocalDnsLookupOutcome::ChaseCname`].
+/// If the result is [`LocalDnsLookupOutcome::ChaseCname`], the caller must resolve the CNAME's
+/// target through an upstream server. It then calls this function again, with that server's
+/// response in `upstream_answer`.
 pub fn answer_from_local_records<'a, Upstreams>(
     records: &'a LocalDnsRecordStore<Upstreams>,
     query: &DnsQuery<'_>,

@@ -30,8 +30,8 @@ mod tests;
 pub struct DnsConfigEntry {
     /// The kind of configuration entry: `listen`, `zone`, `record`, `alias` or `rule`.
     pub table: String,
-    /// The object being configured, such as `198.51.100.1:53` for a listener or the domain name of
-    /// a zone.
+    /// Identifies the object that this entry configures. Examples are a listen address such as
+    /// `198.51.100.1:53`, or the domain name of a zone.
     pub key: String,
     /// The object's settings as text. `None` removes the object from the configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -158,8 +158,8 @@ fn parse_rrset(rtype: u16, text: &str) -> Option<RrSet> {
     RrSet::new(rtype, ttl, &lists.next()??, &lists.next()??)
 }
 
-/// Formats a record set as text for the daemon and the journal file: the TTL, followed by each
-/// record's RDATA in base64.
+/// Formats a DNS record set as text: the TTL, followed by each record's RDATA in base64. This
+/// format is used in responses to the navstar daemon and in the server's saved configuration.
 #[must_use]
 pub fn format_rrset(set: &RrSet) -> String {
     let data: Vec<String> = set

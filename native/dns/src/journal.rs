@@ -19,8 +19,8 @@ const COMPACTION_SLACK: usize = 1000;
 #[derive(Debug)]
 pub struct DnsConfigJournal {
     path: PathBuf,
-    /// The journal, open for appending. It is `None` at startup and after a write error; the next
-    /// configuration change then rewrites the whole file.
+    /// The file to which changes of the DNS configuration are appended. It is `None` at startup and
+    /// after a write error. The next change then rewrites the whole file.
     file: Option<File>,
     lines: usize,
 }
@@ -85,8 +85,8 @@ impl DnsConfigJournal {
     }
 }
 
-/// Gives the journal access to the DNS server's complete current configuration, from which it
-/// rewrites its file.
+/// Provides the DNS server's complete current configuration. The server logs its configuration
+/// changes to a file (the journal), and uses this trait when it rewrites that file from scratch.
 pub trait CurrentDnsConfigProvider {
     /// Returns the approximate number of configured zones, DNS names, aliases and forwarding rules.
     fn count(&self) -> usize;

@@ -22,9 +22,9 @@ use tokio::time::{sleep, timeout};
 /// How long shutdown waits for forwarded queries that are still in flight.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A standby process replaces the DNS server when the server dies, but waits this long first. The
-/// delay lets `pkill -9` kill both processes, before the standby can start a new standby of its
-/// own. Queries wait in the sockets in the meantime.
+/// How long the standby process waits before it replaces a DNS server that has died. The delay
+/// gives `pkill -9` time to kill the standby too. Without it, the standby could first start another
+/// standby, which would survive. DNS queries queue in the sockets during the delay.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(20);
 
 fn main() -> ExitCode {
@@ -59,11 +59,11 @@ fn usage() -> ExitCode {
 }
 
 /// Locks `dns.lock`, so that only one DNS server runs per directory. A standby process (a spare
-/// that replaces a crashed server) first waits here for the running server to exit.
+/// that replaces a crashed server) blocks here until the running server exits.
 ///
-/// The standby holds the listening sockets, so no other process could bind them. To make sure that
-/// it becomes the next server, it locks `standby.lock` while it waits. A newly started server fails
-/// if that file is locked.
+/// The standby must become the next server, because it holds the listening sockets and no other
+/// process could bind their addresses. It therefore locks `standby.lock` while it waits. A newly
+/// started server fails if that file is locked.
 #[expect(
     clippy::disallowed_methods,
     reason = "the process boundary accesses the OS directly"

@@ -20,8 +20,12 @@ pub struct RrSet {
 }
 
 impl RrSet {
-    /// Builds a record set from RDATA. The records in `first` are served round-robin, and those in
-    /// `last` always follow them. Returns `None` if both are empty or a length exceeds 16 bits.
+    /// Builds a DNS record set from the RDATA of each record. The records in `first` are rotated
+    /// from one response to the next (round-robin DNS). The records in `last` are always listed
+    /// after them.
+    ///
+    /// Returns `None` if there are no records, or if an RDATA length or the number of records in
+    /// `first` exceeds 65,535.
     #[must_use]
     pub fn new(rtype: u16, ttl: u32, first: &[Vec<u8>], last: &[Vec<u8>]) -> Option<Self> {
         let mut bytes = Vec::new();

@@ -25,7 +25,8 @@ use crate::query::{self, InvalidQueryAction, Transport, read_u16_be};
 use crate::records::{DomainResolutionRule, LocalDnsRecordStore};
 use crate::upstream_lookup::DeferredUpstreamLookup;
 
-/// The forwarder's resource limits.
+/// The limits for forwarding queries to upstream DNS servers: the cache size and the number of
+/// concurrent queries.
 const LIMITS: ForwarderLimits = ForwarderLimits {
     cache_bytes: 32 << 20,
     max_inflight: 2000,
@@ -86,9 +87,9 @@ impl DnsServer {
     /// Fails if the journal cannot be read.
     pub fn start(journal: PathBuf, listeners: DnsListeners) -> std::io::Result<Arc<Self>> {
         let mut known = Vec::new();
-        // The journal file may add and remove the same listen address several times. Keep only the
-        // last change per address. Replaying an earlier removal would close the socket that was
-        // kept open across the restart, and lose the queries waiting in it.
+        // Apply only the last saved change for each listen address. The saved log of configuration
+        // changes may add and remove one address several times. Applying an old removal would close
+        // a socket that stayed open across the restart, and its queued queries would be lost.
         let mut addresses = BTreeMap::new();
         let journal = DnsConfigJournal::open(journal, |entry| {
             if entry.table == "listen" {
@@ -118,8 +119,8 @@ impl DnsServer {
         Ok(server)
     }
 
-    /// Applies the valid configuration changes and saves them in the journal. Returns, for each
-    /// change, `None` or an error message.
+    /// Applies configuration changes and saves them to disk. Invalid changes are skipped. Returns
+    /// one result per change: `None` on success, or an error message.
     pub fn apply(self: &Arc<Self>, mut changes: Vec<DnsConfigEntry>) -> Vec<Option<String>> {
         let apply_change =
             |entry: &DnsConfigEntry| entry.parse().map(|change| self.apply_change(change)).err();

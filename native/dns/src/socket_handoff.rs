@@ -33,7 +33,8 @@ pub const STANDBY_PROCESS_FLAG: &str = "--standby";
 /// Keeps the listening sockets open while the DNS server restarts, by giving copies of them either
 /// to systemd or to a standby child process.
 pub enum RestartSocketHandoff {
-    /// systemd stores the sockets and restarts the service.
+    /// systemd keeps the listening sockets open, restarts the DNS server and passes the sockets to
+    /// it.
     Systemd,
     /// Used without systemd. A standby child process holds copies of the listening sockets, and
     /// becomes the DNS server when this process dies.

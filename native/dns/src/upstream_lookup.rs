@@ -26,9 +26,9 @@ pub struct DeferredUpstreamLookup {
 }
 
 impl DeferredUpstreamLookup {
-    /// Takes the result of searching the local records for a query, and returns the upstream
-    /// servers and name that must be queried next. Returns `None` if the local records answered the
-    /// query.
+    /// Determines the upstream query that is still needed after a lookup in the local DNS records.
+    /// That is either the client's own query, or a query for the target of a local CNAME. Returns
+    /// `None` if the local records fully answered the client.
     #[must_use]
     pub fn from_resolution(resolution: LocalDnsLookupOutcome<'_, ForwardingRule>) -> Option<Self> {
         let (rule, target) = match resolution {

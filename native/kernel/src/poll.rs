@@ -29,8 +29,8 @@ impl PollingThread {
         let stopped = Arc::clone(&stop);
         let body = move || {
             let mut sockets = NamespaceSockets::default();
-            // `poll` fails only when the kernel is out of memory. Running `check` early is harmless
-            // then.
+            // Treat a failed `poll` call like a timeout. It fails only when the kernel is out of
+            // memory, and running `check` early is harmless.
             while !sys::poll_readable(&[stopped.as_fd()], Some(interval))
                 .is_ok_and(|ready| ready.contains(&true))
             {

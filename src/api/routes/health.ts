@@ -33,8 +33,8 @@ export interface HealthView {
 }
 
 /**
- * The candidate messages of one component's health check. The check reports `critical` if that
- * message is set, otherwise `warning` if that is set, and otherwise `ok`.
+ * The findings of one component's health check, as one message per severity. The most severe
+ * message that is set becomes the result: `critical`, then `warning`, then `ok`.
  */
 interface Findings {
   readonly critical?: string | false | undefined
@@ -43,9 +43,9 @@ interface Findings {
 }
 
 /**
- * Four health checks have no data in `/v1/navstar/status`: unreachable backends, clock skew, kernel
- * changes by other programs, and broken VXLAN tunnels. Their results are taken from the problem
- * list that this node gossips to its peers.
+ * Four health checks that `/v1/navstar/status` does not cover: unreachable backends, clock skew,
+ * kernel changes by other programs, and broken VXLAN tunnels. Their results come instead from the
+ * list of its own problems that this node gossips to its peers.
  */
 const ONLY_IN_SUMMARY = ['backends', 'clock', 'drift', 'tunnel']
 

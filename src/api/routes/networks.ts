@@ -10,8 +10,7 @@ import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
 import { type NetworkDefinitionJson, toNetworkDefinitionJson } from '../../overlay/config.ts'
-import type { RepairSummary } from '../../overlay/context.ts'
-import type { Overlay } from '../../overlay/overlay.ts'
+import type { Overlay, RepairSummary } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A network as `navstar networks list` shows it. */
@@ -80,7 +79,10 @@ export interface OverlayStatusView {
   readonly nodes: number
   /** Errors that keep overlay changes from being applied. Existing connectivity is unaffected. */
   readonly problems: readonly Problem[]
-  /** Present if this daemon has repaired state that the store or a local file had lost. */
+  /**
+   * A summary of the overlay data that this daemon has restored after it was lost from the
+   * cluster's database or from a local file. Absent if no repair was needed.
+   */
   readonly repairs?: RepairSummary | undefined
 }
 

@@ -35,7 +35,8 @@ export function createReadinessRoutes(components: ReadinessInputs): ApiRoutes {
  * applied do not make a component unready, because a busy cluster always has some in progress.
  */
 function readiness({ l4lb, dns, overlay }: ReadinessInputs): ReadinessView {
-  // A node whose peers are all down never learns the cluster's whole state, but serves what it has.
+  // A node whose peers are all down never receives the cluster's full list of services. It still
+  // counts as ready, because it serves the services that it knows.
   const isWithoutPeers = l4lb.balancer.hasStarted && !l4lb.services.snapshot.isComplete
   return {
     tasks: l4lb.services.snapshot.isComplete || isWithoutPeers,

@@ -124,7 +124,8 @@ export function createLocalNodeStatusReader(
       hostname: hostname(),
       zone: config.l4lb.zone,
       version: VERSION,
-      // The property names from here on are sent to peers by gossip, so they must not be renamed.
+      // The names of the properties below are part of this node's gossiped status. Other nodes read
+      // them, so they must not be renamed.
       plane: l4lb.dataplane.kind,
       problems: {
         plane: lastError?.message,

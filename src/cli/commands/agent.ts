@@ -57,7 +57,8 @@ class ConfigLoader {
    */
   fallbackReason: NavstarError | undefined
   /**
-   * The last configuration with which the daemon started successfully, since this process began.
+   * The last configuration with which the daemon started successfully. It is kept only in memory,
+   * as a fallback in case a reloaded configuration fails.
    */
   lastGood: Configuration | undefined
   readonly #args: ParsedArgs
@@ -174,8 +175,9 @@ async function run(args: ParsedArgs): Promise<number> {
       next = await runDaemon(current, loader, awaitStop)
       reloaded = undefined
     } catch (error) {
-      // `NODE_CLONED` means that another host has this node's identity. The configuration is not at
-      // fault, so the daemon restarts with it instead of falling back to an older one.
+      // Fall back to an older configuration after a failure, unless the error is `NODE_CLONED`.
+      // That error means that another host has this node's identity. The configuration is then not
+      // at fault, so the daemon restarts with the same one.
       const isClone = error instanceof NavstarError && error.code === 'NODE_CLONED'
       if (!isClone) next = await loader.fallBack(error, current)
     }

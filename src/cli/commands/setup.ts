@@ -128,9 +128,11 @@ function cniUndoSteps(args: ParsedArgs): (() => Promise<readonly string[]>)[] {
 }
 
 /**
- * Returns the `MESOS_NETWORK_CNI_*` environment variables that the Mesos agent lacks, for its
- * systemd drop-in. If both directories equal navstar's defaults, they are assumed to come from an
- * existing drop-in. They are then returned too, so that rewriting the drop-in does not lose them.
+ * Returns the `MESOS_NETWORK_CNI_*` variables to write to the Mesos agent's systemd drop-in: one
+ * for each CNI directory that the agent has not configured.
+ *
+ * If both configured directories equal navstar's defaults, an earlier drop-in is assumed to have
+ * set them. Both variables are then returned, so that rewriting the drop-in does not lose them.
  */
 function missingVariables(configured: Partial<CniPluginDirectories>): string {
   const { configDirectory, binaryDirectory } = isDeepStrictEqual(configured, FALLBACK_DIRECTORIES)

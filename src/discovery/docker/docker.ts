@@ -290,9 +290,9 @@ function buildVipPorts(container: DockerContainer): TaskPort[] {
 }
 
 /**
- * Chooses the container port for a VIP whose labels do not name one. The default is the VIP's own
- * port number. If the container does not expose that port but publishes exactly one other, the
- * published port is used.
+ * Chooses the container port that receives a VIP's traffic if the container's labels do not name
+ * one. The default is the VIP's port, e.g. 80 for `/web:80`. If the container does not expose that
+ * port and publishes exactly one port on the host, that container port is used instead.
  */
 function defaultTarget({ NetworkSettings: { Ports } }: DockerContainer, vip: string): string {
   const own = splitVipLabel(vip).port

@@ -50,8 +50,8 @@ export function watchServicesFile(ctx: DiscoveryContext, path: string | undefine
   scope.run(async () => {
     for await (backends of readValidVersions(ctx, path, { source, log })) changed.wake()
   })
-  // Backends from the services file are published only after their first health check. Otherwise a
-  // daemon restart would briefly take healthy backends out of service.
+  // Run the health checks before publishing the backends from the services file. If unchecked
+  // backends were published, a daemon restart would briefly take healthy ones out of service.
   scope.run(async (signal) => {
     const limit = { clock, timeoutMs: CHECK_INTERVAL_MS }
     for (;;) {
@@ -103,8 +103,8 @@ async function* readValidVersions(
 }
 
 /**
- * Yields the backends from the backup copy of the last valid services file. If the copy is
- * unreadable, nothing is yielded. Yielding an empty list instead would delete existing services.
+ * Yields the backends from a backup of the last valid services file. If the backup is unreadable,
+ * this yields nothing at all, because an empty list would delete the existing services.
  */
 async function* readLastValidCopy(
   copy: string,

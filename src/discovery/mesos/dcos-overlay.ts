@@ -208,7 +208,10 @@ function readOverlayName(entry: JsonObject): string {
   return typeof info?.name === 'string' ? info.name : '?'
 }
 
-/** One overlay network, a node's subnet in it, and the VTEP that all networks of the node share. */
+/**
+ * One node's configuration for one overlay network, as reported by the DC/OS overlay module: the
+ * network, the node's subnet and the node's VTEP. A node uses the same VTEP for all networks.
+ */
 interface ModuleOverlay {
   readonly network: Network
   readonly block: NodeSubnet
@@ -257,7 +260,10 @@ function deriveNetworkId(name: NetworkName, ranges: readonly OverlayAddressRange
   return hash('sha256', text).slice(0, 16) as NetworkId
 }
 
-/** The range of a network and the node's subnet in it, for one address family. */
+/**
+ * An overlay network's whole address range, and one node's subnet within that range. Both have the
+ * same address family.
+ */
 interface RangePair {
   readonly range: OverlayAddressRange
   readonly subnet: Cidr

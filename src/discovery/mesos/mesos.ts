@@ -89,7 +89,8 @@ export function startMesosAgentPolling(
   }
   const client = scope.own(new MesosClient(options, clock))
   const call: AgentApiCaller = async (type, callOptions) => {
-    // After a failure, the agent may have restarted on a different address.
+    // If the last poll failed, search for the Mesos agent again. It may have restarted on a
+    // different address.
     if (isAuto && type === 'GET_AGENT' && poller.status().lastError) await search()
     return client.call(url, type, callOptions)
   }
@@ -147,9 +148,9 @@ export interface MasterWatcher {
 }
 
 /**
- * Detects the leading Mesos master and subscribes to its events until `ctx.scope` closes. An event
- * serves to trigger an early poll of the affected agent. Returns undefined if no masters are
- * configured.
+ * Finds the leading Mesos master and subscribes to its events until `ctx.scope` closes. navstar
+ * uses an event only as a signal to poll the affected Mesos agent early. Returns undefined if no
+ * masters are configured.
  */
 export function watchMasters(
   { clock, random, log, registry, scope }: MesosContext,

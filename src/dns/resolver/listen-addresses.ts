@@ -173,7 +173,10 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
     return this.plan().length === 0
   }
 
-  /** Treats EEXIST as success, because an existing route for the address works just as well. */
+  /**
+   * Removes from `results` the EEXIST errors of route additions. EEXIST means that the DNS listen
+   * address already has a route, which works as well as navstar's own.
+   */
   #ignoreExistingRoutes(
     steps: readonly RouteOperation[],
     results: readonly OperationResult[],
@@ -187,8 +190,9 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   }
 
   /**
-   * Returns the DNS listen addresses that need a local route. Addresses that the host already has
-   * are skipped, and so are address families that it does not use.
+   * Returns the DNS listen addresses that need a local route. An address is skipped if it is
+   * already assigned to an interface, or if another program has added its route. IPv6 addresses are
+   * skipped on a host without IPv6, and likewise for IPv4.
    */
   #missing(): readonly Ip[] {
     const has = this.#hostAddresses

@@ -80,10 +80,11 @@ export async function pointHostResolverAtNavstar(
 }
 
 /**
- * Points resolv.conf at navstar again if another program overwrote it. While navstar does not
- * respond, the host is switched back to its original resolvers.
+ * Points resolv.conf at navstar again if another program overwrote the file. If navstar's DNS
+ * server does not respond, restores the host's original name servers instead.
  *
- * @param readOptions called only if the operator has made navstar the host's resolver
+ * @param readOptions returns the DNS settings; called only if the operator has made navstar the
+ * host's resolver
  * @returns the changes that were made
  * @throws NavstarError `HOST_RESOLVER_REFUSED`
  */

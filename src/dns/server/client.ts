@@ -127,7 +127,8 @@ export async function* streamControlReplies(
 ): AsyncGenerator<DnsControlReply> {
   const path = join(directory, 'dns.sock')
   const socket = createConnection(path).setEncoding('utf8')
-  // The socket's own `signal` option would leak its listener after the socket has closed.
+  // Handle the abort here instead of passing `signal` to `createConnection`. Node.js would leave
+  // its abort listener on the signal after the socket has closed, which leaks memory.
   using _abortListener = signal && addAbortListener(signal, () => socket.destroy(signal.reason))
   socket.end(`${JSON.stringify(request)}\n`)
   let rest = ''

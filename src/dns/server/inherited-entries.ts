@@ -1,25 +1,37 @@
 /**
- * Protects the zones and RRsets that `navstar-dns` served before the daemon started. Until the
- * cluster's current records have arrived, the desired entries come from a file that may be outdated
- * or missing, so the server can be more up to date than they are.
+ * Keeps a restarted daemon from overwriting DNS data with older data. The DNS server `navstar-dns`
+ * keeps running while the daemon restarts. The daemon starts from a state file that may be outdated
+ * or missing, so the server's zones and RRsets can be newer than the daemon's.
  *
- * While the daemon joins the cluster, such an entry is left unchanged. If the join ends without the
- * cluster's whole state, changes are merged into it: an address in the server stays until the
- * desired RRset has listed it and then withdrawn it.
+ * While the daemon joins the cluster, it leaves the server's existing zones and RRsets unchanged.
+ * If the join ends without the current records of all nodes, the daemon merges its changes into the
+ * server's RRsets. An address that the server already had is removed only after the daemon has seen
+ * that address published and then withdrawn.
  */
 import type { ExternalTableRow } from '../../base/entry-cache.ts'
 import { PackedStringMap } from '../../base/packed-map.ts'
 
-/** The keys of the entries that depend on peers. All other entries come from the configuration. */
+/**
+ * Matches the keys of the DNS server's zones and of its A, AAAA, SRV and PTR records, whose content
+ * depends on data from other nodes. All other entries in the server come from the local
+ * configuration.
+ */
 const CLUSTER_ENTRY = /^zone |^record .* (A|AAAA|SRV|PTR)$/
 
-/** The server's entries, keyed by `<table> <key>`, that the desired ones do not explain yet. */
+/**
+ * The zones and RRsets that `navstar-dns` already served when the daemon started, and that differ
+ * from the daemon's desired DNS data. They are preserved because the daemon's data may still be
+ * incomplete. Keys have the form `record web.marathon.mesos A`.
+ */
 export class InheritedDnsEntries {
   /** True once the first attempt to join the cluster has ended. */
   isSettled = false
   readonly #values = new PackedStringMap()
 
-  /** Stores an entry that was read from the server and that differs from the desired one. */
+  /**
+   * Remembers a zone or RRset that was read from `navstar-dns` and differs from the daemon's
+   * desired DNS data. It is then preserved while the daemon is still loading the cluster's records.
+   */
   add(key: string, value: string): void {
     if (CLUSTER_ENTRY.test(key)) this.#values.set(key, value)
   }
@@ -36,7 +48,11 @@ export class InheritedDnsEntries {
     this.#values.clear()
   }
 
-  /** Returns the entry that the server must have, given the desired one. */
+  /**
+   * Returns the zone or RRset that the DNS server should serve under `key`. The result combines
+   * `desired` with the data that the server had before this daemon started, because `desired` may
+   * be outdated until the peers' records have arrived.
+   */
   merge(key: string, desired: ExternalTableRow | undefined): ExternalTableRow | undefined {
     const inherited = this.#values.get(key)
     if (inherited === undefined) return desired
@@ -47,12 +63,14 @@ export class InheritedDnsEntries {
       return desired
     }
     if (desired === undefined || table === 'zone' || !this.isSettled) return withValue(inherited)
-    // The value of an RRset is its TTL, its preferred records and optionally its last records.
+    // An RRset is encoded as up to three space-separated fields: the TTL, the records that go first
+    // in a DNS answer, and optionally the records that go last.
     const [ttl, first = '', ...last] = desired.value.split(' ')
     const listed = new Set(desired.value.split(/[ ,]/))
     const [, ...inheritedRecords] = inherited.split(/[ ,]/)
     const unexplained = inheritedRecords.filter((record) => !listed.has(record))
-    // An address has only one PTR record, so a desired one replaces an inherited one.
+    // An IP address has only one PTR record. A new PTR record therefore replaces the one that the
+    // DNS server had before the daemon started, instead of being merged with it.
     if (unexplained.length === 0 || key.endsWith(' PTR')) {
       this.#values.delete(key)
       return desired

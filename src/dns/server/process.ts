@@ -45,8 +45,9 @@ export async function spawnDnsServer(directory: string): Promise<void> {
 }
 
 /**
- * Starts `navstar-dns`, after stopping a server whose control socket was deleted. Such a server
- * would keep the listen addresses and answer with outdated records forever.
+ * Starts `navstar-dns`. If its control socket file is missing, any old `navstar-dns` process is
+ * stopped first. The daemon cannot update such a process, so it would occupy the listen addresses
+ * and serve outdated records forever.
  *
  * @throws NavstarError `DNS_SERVER_FAILED`, `KERNEL_OPERATION_FAILED`
  */
@@ -80,9 +81,11 @@ const POLL_MS = 20
 const STOP_TIMEOUT_MS = 10_000
 
 /**
- * Finds the `navstar-dns` processes whose state directory is `directory`, so that they can be
- * stopped. Processes that systemd manages are skipped. The PIDs come from `/proc` instead of the
- * server's control socket, because a compromised daemon could fake that socket and name any PID.
+ * Finds the `navstar-dns` processes that use `directory` as their state directory, so that the
+ * caller can stop them. Processes that systemd manages are skipped.
+ *
+ * The PIDs are read from `/proc`. Asking the DNS server's control socket would be unsafe: a
+ * compromised navstar daemon could fake the reply, and so get any process killed.
  */
 export async function* findOwnedDnsProcesses(
   directory: string,

@@ -53,7 +53,10 @@ export interface DnsServer {
   explain(question: DnsQuestion): Promise<NameExplanation>
   /** Removes a name and its subdomains from the DNS cache; see {@link flushDnsCacheForName}. */
   flush(name: string): Promise<number>
-  /** True if `navstar-dns` has records from before the daemon's start that are not desired. */
+  /**
+   * True if `navstar-dns` still serves DNS records from before this daemon started that are not
+   * among the records that this daemon has generated.
+   */
   hasUnexplainedRecords(): boolean
 }
 
@@ -84,8 +87,9 @@ const ROOT_ZONE = '.'
  * `ctx.scope` closes. The server keeps running after that. If `options.listen` is empty, a server
  * left over from a previous run of the daemon is stopped.
  *
- * @param zoneEntries keyed by `<table> <key>`; no inherited entry is removed until it is complete
- * @returns after the first sync has succeeded or failed
+ * @param zoneEntries the DNS zones and records to serve, keyed by `<table> <key>`. Entries that the
+ * server had before the daemon started are not removed until this table is fully loaded.
+ * @returns after the first attempt to configure the server has succeeded or failed
  * @throws NavstarError `CONFIG_INVALID`
  */
 export async function superviseDnsServer(
@@ -225,8 +229,8 @@ function describeProblems({ listeners, forwarder }: DnsServerStatus): readonly s
     ...[...Map.groupBy(failed, ({ error }) => error)].map(
       ([error, group]) => `not answered at ${formatAddresses(group)}: ${error}`,
     ),
-    // Report listen addresses that this host does not have only if it has none of them. Missing
-    // some is normal, for example on a host without IPv6.
+    // Report missing listen addresses only if all of them are missing from this host. It is normal
+    // for some to be missing, for example on a host without IPv6.
     ...(absent.length > 0 && absent.length === listeners.length
       ? [`not answered: this host does not have ${formatAddresses(absent)}`]
       : []),
@@ -238,7 +242,10 @@ function formatAddresses(items: readonly { readonly address: string }[]): string
   return items.map(({ address }) => address).join(', ')
 }
 
-/** Logs each problem once when it appears, and one line when the last problem has cleared. */
+/**
+ * Polls the DNS server's health, and logs a warning for each new problem. Logs a recovery message
+ * once all problems are gone.
+ */
 async function logProblems(
   { clock, log }: Pick<Context, 'clock' | 'log'>,
   readHealth: () => Promise<ServerHealth>,

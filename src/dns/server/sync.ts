@@ -15,13 +15,16 @@ import { writeInBatches } from '../../base/time-slice.ts'
 import { type DnsConfigUpdate, sendDnsControlRequest, streamControlReplies } from './client.ts'
 import { InheritedDnsEntries } from './inherited-entries.ts'
 
-/** One request carries at most 2,000 changes. */
+/** Limits each request to `navstar-dns` to 2,000 configuration changes. */
 const BATCHES = { sizeOf: () => 1, batchSize: 2000 } as const
 
 const LARGE_ROUND_OPERATIONS = 1000
 const PAUSE_AFTER_LARGE_ROUND_MS = 200
 
-/** A placeholder that differs from every valid configuration value. */
+/**
+ * A placeholder for a configuration value that `navstar-dns` has, but that the daemon has not read.
+ * It never equals a valid value.
+ */
 const UNKNOWN_VALUE = '?'
 
 /**
@@ -38,9 +41,9 @@ export interface DnsConfigOperation {
 }
 
 /**
- * A part of the desired configuration of `navstar-dns`, keyed by `<table> <key>`. A `Table`
- * implements this interface, but other implementations may change their rows in place, so an
- * iteration must finish before the reader yields to the event loop.
+ * A table with part of the desired configuration of the DNS server. A key has the form `record
+ * web.marathon.mesos A`. Some implementations modify their rows in place, so do not yield to the
+ * event loop while iterating over the rows.
  */
 export interface DnsConfigTable {
   readonly snapshot: {
@@ -50,14 +53,20 @@ export interface DnsConfigTable {
       keys(): Iterable<string>
       values(): Iterable<ExternalTableRow>
     }
-    /** False while rows are still being loaded. */
+    /** False until the initial load of this DNS configuration table has finished. */
     readonly isComplete: boolean
   }
-  /** Subscribes to the keys of changed rows. Returns a function that unsubscribes. */
+  /**
+   * Calls `listener` with the keys of the changed rows whenever this table changes. Returns a
+   * function that unsubscribes.
+   */
   onChange(listener: (change: { readonly keys: Iterable<string> }) => void): () => void
 }
 
-/** The desired configuration of `navstar-dns`. Each key occurs in only one of the tables. */
+/**
+ * The desired configuration of `navstar-dns`, split into several tables. No key appears in more
+ * than one table.
+ */
 export type DesiredDnsConfig = readonly DnsConfigTable[]
 
 /**
@@ -68,16 +77,17 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
   readonly #directory: string
   readonly #desired: DesiredDnsConfig
   readonly #start: (directory: string) => Promise<void>
-  /** The configuration keys that may differ from those in `navstar-dns`. */
+  /** The keys of the DNS configuration entries whose value in `navstar-dns` may be out of date. */
   #dirtyKeys = new Set<string>()
   /**
-   * The entries that `navstar-dns` has, but the desired configuration lacks. They are removed once
-   * the desired configuration is fully loaded. A value is {@link UNKNOWN_VALUE} unless it was read
-   * from the server.
+   * The configuration entries that are present in `navstar-dns` but not in the desired
+   * configuration. They are removed from `navstar-dns` once the desired configuration is fully
+   * loaded. If the daemon has not read an entry's value, the map holds {@link UNKNOWN_VALUE}
+   * instead.
    */
   readonly #surplus = new PackedStringMap()
   readonly #inherited = new InheritedDnsEntries()
-  /** True once the server's configuration has been read in full. */
+  /** True once the daemon has read the entire current configuration from `navstar-dns`. */
   #hasRead = false
   #revision = 0
 
@@ -99,14 +109,20 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     for (const key of keys) this.#dirtyKeys.add(key)
   }
 
-  /** Notes that the first attempt to join the cluster has ended, so that changes are now applied. */
+  /**
+   * Notes that this node's first attempt to join the cluster has ended. From now on, outdated
+   * entries that `navstar-dns` kept from before the daemon's restart may be changed or removed.
+   */
   markJoinSettled(): void {
     this.#inherited.isSettled = true
     this.markDirty(this.#inherited.keys())
     this.markDirty(this.#surplus.keys())
   }
 
-  /** True if the server has records from before the daemon's start that are not desired. */
+  /**
+   * Returns true if `navstar-dns` still serves an RRset from before the daemon's start that is
+   * missing from the daemon's desired DNS data.
+   */
   hasUnexplainedRecords(): boolean {
     for (const key of this.#inherited.keys()) {
       if (key.startsWith('record ') && this.#desiredEntry(key) === undefined) return true
@@ -130,7 +146,8 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     }
     const operations = [...this.#dirtyKeys].flatMap((key) => this.#planKey(key) ?? [])
     this.#dirtyKeys = new Set()
-    // Inherited entries are not removed until the desired configuration is fully loaded.
+    // Remove unwanted entries from the DNS server only after the desired configuration is fully
+    // loaded. Before that, an entry from the daemon's previous run may still be needed.
     if (isComplete) {
       for (const key of this.#surplus.keys()) operations.push({ kind: 'remove', key })
       this.#surplus.clear()
@@ -140,7 +157,8 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
 
   #planKey(key: string): DnsConfigOperation | undefined {
     const served = this.#surplus.get(key)
-    // Skip building the RRset if its value cannot affect the outcome.
+    // Fast path: a desired key must always be written if no existing value of the DNS server is
+    // known for it. That decision does not require building the RRset.
     const isPlain = served === undefined && !this.#inherited.has(key)
     if (isPlain && this.#desired.some(({ snapshot }) => snapshot.rows.has(key)))
       return { kind: 'put', key }
@@ -154,8 +172,9 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
   }
 
   /**
-   * While many nodes join, nearly every round rewrites RRsets that list all nodes, such as that of
-   * `slave.mesos`. A short pause after a large round makes such rounds rarer.
+   * Returns how long to pause after a configuration update, so that further changes are batched.
+   * Only large updates are followed by a pause. While many nodes are joining, nearly every update
+   * would otherwise rewrite the RRsets that list all nodes, such as `slave.mesos`.
    */
   pauseAfterRoundMs({ operations }: { readonly operations: number }): number {
     return operations > LARGE_ROUND_OPERATIONS ? PAUSE_AFTER_LARGE_ROUND_MS : 0
@@ -184,9 +203,11 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
   }
 
   /**
-   * Yields the updates in {@link WRITE_ORDER}. To bound memory, an RRset is looked up only when its
-   * turn comes. All other entries are looked up at the start: a zone that becomes complete in the
-   * meantime must wait for the next round, which also writes the rest of its records.
+   * Yields the updates for `navstar-dns` in {@link WRITE_ORDER}.
+   *
+   * RRsets are looked up one at a time, to limit memory use. All other entries, such as zones, are
+   * looked up before the first RRset. A zone that finishes loading during this round is therefore
+   * sent in the next round, together with its remaining records.
    */
   *#toUpdates(operations: readonly DnsConfigOperation[]): Generator<DnsConfigUpdate> {
     const keysOf = (wanted: DnsConfigOperation['kind'], table: string) =>
@@ -212,7 +233,9 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
    */
   async preview(): Promise<readonly string[]> {
     const fresh = new DnsConfigReconciler(this.#directory, this.#desired, this.#start)
-    // This copy is not notified of changes that happen while it reads, so it subscribes itself.
+    // The temporary reconciler `fresh` must learn of changes to the desired configuration that
+    // happen while it reads from the DNS server. It gets no notifications otherwise, so subscribe
+    // it here.
     const stops = this.#desired.map((table) => table.onChange(({ keys }) => fresh.markDirty(keys)))
     try {
       await fresh.#compareAll()
@@ -250,7 +273,10 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     return undefined
   }
 
-  /** Reads the server's whole configuration and notes each difference from the desired one. */
+  /**
+   * Reads the whole configuration from `navstar-dns`, and marks each entry that differs from the
+   * desired configuration for an update.
+   */
   async #compareAll(): Promise<void> {
     this.#dirtyKeys = new Set()
     this.#surplus.clear()

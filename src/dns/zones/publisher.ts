@@ -51,8 +51,9 @@ export function publishDnsRecords(
   const slots = new RecordKeyPool()
   const poll = () => JSON.stringify([sources.nodeIp(), sources.agentPort(), sources.masters()])
   let published = ''
-  // Publishes the DNS data of the given tasks, and refreshes that of this node and the Mesos
-  // masters in the same update. Peers thus learn a node's first tasks and its IP address together.
+  // Publishes the DNS data of the given tasks by gossip. The same update also carries this node's
+  // IP address and the list of Mesos masters. Peers therefore learn this node's address together
+  // with its first tasks.
   const publish = (keys: Iterable<TaskKey>): void => {
     published = poll()
     const { rows, isComplete } = tasks.snapshot

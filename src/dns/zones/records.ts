@@ -163,7 +163,7 @@ export interface DnsNameOwnershipRequest {
   readonly records: readonly DnsResourceRecord[]
 }
 
-/** Receives the DNS records that are served. */
+/** A collection of the DNS records to serve. `put` adds records, and `drop` removes them. */
 interface DnsRecordSink {
   put(records: readonly DnsResourceRecord[]): void
   drop(records: readonly DnsResourceRecord[]): void
@@ -172,16 +172,16 @@ interface DnsRecordSink {
 interface Claimant<Source> {
   readonly claimant: string
   /**
-   * The tasks (or nodes) that publish DNS records under one name without conflict, such as the
-   * instances of one service. Never empty.
+   * The tasks or nodes that publish this DNS name together, such as all instances of one service.
+   * Never empty.
    */
   readonly sources: Source[]
 }
 
 /**
- * Resolves conflicts in which different services or nodes map to the same DNS name. Only the
- * winner's records are served. Many tasks can share a name without conflict if they belong to the
- * same service.
+ * Decides which DNS records are served when different services or nodes want the same DNS name. The
+ * service or node that sorts first alphabetically gets the name. Tasks of the same service do not
+ * conflict, and can share one name.
  */
 export class DnsNameConflictResolver<Source> {
   readonly #sets: DnsRecordSink
@@ -192,8 +192,9 @@ export class DnsNameConflictResolver<Source> {
    */
   readonly #claimants = new Map<string, readonly Claimant<Source>[]>()
   /**
-   * The DNS names that only one task or node has requested, such as the reverse name of nearly
-   * every container. They are kept out of `#claimants`, where a name takes four times the memory.
+   * Maps a DNS name to the task or node that publishes it, if no other task or node wants the same
+   * name. That is true of nearly every container's reverse DNS name. Storing such a name here takes
+   * a quarter of the memory that it would take in `#claimants`.
    */
   readonly #soleSources = new Map<string, Source>()
 
@@ -235,11 +236,16 @@ export class DnsNameConflictResolver<Source> {
     }
   }
 
-  /** Moves a DNS name from `#soleSources` to `#claimants`, and returns its list of claimants. */
+  /**
+   * Prepares a DNS name for having several competing publishers, such as tasks or nodes. Moves the
+   * name's only publisher so far from `#soleSources` to a new list in `#claimants`, and returns
+   * that list.
+   */
   #promoteSoleSource(subject: string): readonly Claimant<Source>[] {
     const source = this.#soleSources.get(subject)
     if (source === undefined) return []
-    // If a source requests a name twice, its first request is the one that was stored.
+    // A task or node may request the same DNS name twice. Only its first request was stored, so use
+    // the first match.
     const { claimant = '' } = this.#claimsOf(source).find((each) => each.subject === subject) ?? {}
     const claimants = [{ claimant, sources: [source] }]
     this.#soleSources.delete(subject)

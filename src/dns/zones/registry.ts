@@ -1,11 +1,14 @@
 /**
- * Watches the gossip records that carry DNS data (kind `names`) and the cluster membership, and
- * updates the DNS records to match.
+ * Keeps the DNS records up to date with the gossiped DNS data of all nodes (gossip records of kind
+ * `names`), and with the health of those nodes:
  *
- * A node's DNS records are served normally while its host runs, and listed last while it is suspect.
- * Those of a dead node are served only if no other node has records for the same task name. A state
- * change can affect thousands of records, so it is applied in batches. Only the restoration of
- * withdrawn records is immediate.
+ * - While a node's host is running, its DNS records are served normally.
+ * - While the node is suspected to be down, its records are listed last.
+ * - Once the node is dead, its records are served only if no other node has records for the same
+ *   task name.
+ *
+ * A change in a node's health can affect thousands of records, so it is applied in batches. As an
+ * exception, records that had been withdrawn are restored immediately.
  */
 
 import { NavstarError } from '../../base/errors.ts'
@@ -45,8 +48,9 @@ export interface DnsGossipTables {
 }
 
 /**
- * A gossip record from which DNS records are generated, and the node that published it. `view`
- * reflects the health of that node and, for a task, of its ports.
+ * A gossip record from which DNS records are generated, and the node that published it. `view` says
+ * whether the DNS records count as healthy, suspect, dead or hidden. It depends on the health of
+ * the publishing node and, if the record describes a task, on the health of the task's ports.
  */
 export interface DnsGossipRecord {
   readonly node: NodeId
@@ -75,7 +79,10 @@ export class DnsGossipWatcher {
    * The gossip records with DNS data, by node. Records of dead nodes are kept in case they return.
    */
   readonly #published = new Map<NodeId, Map<ClusterRecordId, DnsGossipRecord>>()
-  /** The nodes of which some DNS records are withdrawn. */
+  /**
+   * The nodes that have published DNS records which are currently not served, for example because a
+   * task's ports were found closed.
+   */
   readonly #hidden = new Set<NodeId>()
   /**
    * A queue of nodes that became alive, suspect or dead, and whose DNS records must be updated to
@@ -139,7 +146,8 @@ export class DnsGossipWatcher {
       const { node, kind } = parseClusterRecordId(id)
       if (kind !== RECORD_KINDS.names || node === self) continue
       const record = records.snapshot.rows.get(id)
-      // All records of a node share one `node` string, whereas the parsed id is a new one.
+      // Prefer the record's own node id string to save memory. All records of a node share that
+      // string, whereas parsing `id` creates a new copy.
       this.#read(record?.node ?? node, id, record)
     }
     this.#notify()
@@ -204,9 +212,11 @@ export class DnsGossipWatcher {
 }
 
 /**
- * True if the gossip record describes a task whose ports with VIPs were all found closed.
+ * True if the gossip record describes a task that serves VIPs, and probes found all of the task's
+ * VIP ports closed.
  *
- * @param closed the closed backends of the task's node, as in `tcp/10.0.0.1:8080`
+ * @param closed the endpoints on the task's node that probes found closed, such as
+ * `tcp/10.0.0.1:8080`
  */
 function areTaskPortsClosed(record: LocalGossipRecord, closed: ReadonlySet<string>): boolean {
   const task = decodeDnsGossipPayload(record)

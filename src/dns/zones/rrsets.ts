@@ -20,11 +20,19 @@ import type { DnsResourceRecord } from './records.ts'
 type Counts = Map<string, number>
 
 const NS_TTL_SECONDS = 3600
-/** The prefix that turns the name and type of an RRset into a key of the server's configuration. */
+/**
+ * The prefix of RRset keys in the DNS server's configuration, as in `record web.marathon.mesos A`.
+ */
 const RECORD_PREFIX = 'record '
-/** A larger RRset, such as that of `slave.mesos`, stays unpacked, so that a change is cheap. */
+/**
+ * An RRset with up to this many records is stored as one string, to save memory. A larger RRset,
+ * such as that of `slave.mesos`, is stored as a Map, so that changing one record is cheap.
+ */
 const MAX_PACKED_RECORDS = 64
-/** When more RRsets than this are modified, they are packed without waiting for the next flush. */
+/**
+ * Modified RRsets are held as objects until a flush converts them back to compact strings. If more
+ * than this many are held, a flush happens immediately.
+ */
 const MAX_MODIFIED_SETS = 256
 
 /**
@@ -32,13 +40,21 @@ const MAX_MODIFIED_SETS = 256
  * A change rebuilds only the RRsets that it affects.
  */
 export class RrSetTable implements DnsConfigTable {
-  /** The RRsets by name and type, in the format of {@link packCounts}. */
+  /**
+   * The RRsets by name and type. Each is stored as one comma-separated string of its records; see
+   * {@link packCounts}.
+   */
   readonly #packed = new PackedStringMap()
   /** The RRsets with more than {@link MAX_PACKED_RECORDS} records. */
   readonly #large = new Map<string, Counts>()
-  /** The RRsets that were modified since the listeners were last called. */
+  /**
+   * The DNS record sets (RRsets) that have changed since this table last notified its subscribers.
+   */
   #modified = new Map<string, { readonly before?: string; readonly counts: Counts }>()
-  /** The definitions of zones and aliases. */
+  /**
+   * The DNS server's configuration entries for zones and domain aliases. DNS records are stored
+   * separately.
+   */
   readonly #definitions = new Map<string, ExternalTableRow>()
   readonly #listeners = new Set<(change: { readonly keys: Iterable<string> }) => void>()
   #isComplete = false
@@ -93,8 +109,9 @@ export class RrSetTable implements DnsConfigTable {
   }
 
   /**
-   * Stores all modified RRsets and reports their keys to the listeners, which send them to
-   * `navstar-dns`. `definitions` adds zones and aliases to the same update.
+   * Stores all modified RRsets and notifies the change listeners, which send the changes to
+   * `navstar-dns`. `definitions` lists DNS zones and domain aliases to include in the same
+   * notification.
    */
   flush(definitions: readonly ExternalTableRow[], isComplete: boolean): void {
     const keys: string[] = []
@@ -132,7 +149,7 @@ export class RrSetTable implements DnsConfigTable {
     return set
   }
 
-  /** Stores a modified RRset. Returns false if DNS answers are known to be the same as before. */
+  /** Stores a modified RRset. Returns true if the modification may change DNS answers. */
   #store(key: string, counts: Counts, before: string | undefined): boolean {
     if (counts.size > MAX_PACKED_RECORDS) {
       this.#large.set(key, counts)
@@ -149,8 +166,9 @@ export class RrSetTable implements DnsConfigTable {
 }
 
 /**
- * Converts an RRset to a sorted, comma-separated list. A record with several contributors is
- * followed by `*` and their number. Base64 contains neither `*` nor `-`.
+ * Encodes an RRset as a sorted, comma-separated list of its base64-encoded records. If several
+ * tasks or nodes publish the same record, `*` and their number are appended, as in `CgAAAQ==*2`. A
+ * leading `-` marks a record that goes last in DNS answers. Neither character occurs in base64.
  */
 function packCounts(counts: Counts): string {
   const texts: string[] = []

@@ -73,11 +73,15 @@ function directoryRecords(task: TaskDnsData, own: string): readonly DnsResourceR
 /** The DNS labels that Mesos-DNS gives a task. */
 interface MesosNames {
   /**
-   * The task's name in DNS form, which all instances of a service share. The first item is the name
-   * reduced to a single label. If the name has dots and is valid in DNS, it follows unchanged.
+   * The DNS names that all instances of a service share. The first is the Mesos task's name
+   * converted to a single DNS label. If the task's name contains dots and is a valid DNS name, the
+   * unchanged name is the second.
    */
   readonly labels: readonly string[]
-  /** The DNS label that is unique to this task. */
+  /**
+   * A DNS label that identifies this one Mesos task. It consists of the task's name, a hyphen and a
+   * per-task suffix.
+   */
   readonly unique: string
   readonly framework: string
 }
@@ -222,8 +226,9 @@ export function buildMastersDnsNames(masters: MastersDnsData): readonly DnsNameO
     ...zookeepers.flat(),
     ...(leaderPort === undefined ? [] : leaderRecords(masters, leaderPort)),
   ]
-  // Among several nodes' reports about the Mesos masters, DNS serves the one whose `claimant`
-  // string sorts first. Inverting the timestamp makes that the newest report.
+  // Several nodes may report the addresses of the Mesos masters, and DNS must serve the newest
+  // report. The report whose `claimant` string sorts first wins, so invert the timestamp to make
+  // newer reports sort first.
   const claimant = String(Number.MAX_SAFE_INTEGER - sinceMs).padStart(16, '0')
   return [{ subject: 'masters', claimant, records }]
 }

@@ -115,9 +115,9 @@ function buildClaims(
   const source = view === 'hidden' ? undefined : decodeDnsGossipPayload(record)
   switch (source?.kind) {
     case 'task': {
-      // Containers on different nodes can have the same private IP, but only one gets its PTR
-      // record: the one whose node id sorts first. Local tasks pass an empty id, so that they
-      // always win.
+      // Containers on different nodes can have the same private IP, but only one of them gets the
+      // PTR record for that IP. The container on the node with the lowest id wins. For a local
+      // task, pass an empty node id, which sorts first, so that the local container always wins.
       const claims = buildTaskDnsNames(source, node === self ? '' : node)
       if (view === 'dead') return claims.map(asClaimOfDeadNode)
       return view === 'suspect' || source.isUnhealthy ? claims.map(asLastResort) : claims
@@ -136,10 +136,16 @@ function buildClaims(
   }
 }
 
-/** A prefix that makes a claimant sort after all claimants without it. */
+/**
+ * Prepended to the name of a dead node's service, so that the service loses every conflict over a
+ * DNS name. The alphabetically first service wins a conflict, and this character sorts last.
+ */
 const DEAD_CLAIMANT_PREFIX = '\uffff'
 
-/** Makes a dead node's request for a DNS name lose against every request from another node. */
+/**
+ * Gives a dead node's request for a DNS name the lowest priority. If a live node requests the same
+ * name, the live node's records are served.
+ */
 function asClaimOfDeadNode(claim: DnsNameOwnershipRequest): DnsNameOwnershipRequest {
   return { ...claim, claimant: DEAD_CLAIMANT_PREFIX + claim.claimant }
 }
@@ -163,7 +169,10 @@ function findCollisions(claims: DnsNameConflictResolver<DnsGossipRecord>): reado
 
 /** The DNS zones with static content, which are fully loaded from the start. */
 const FIXED_ZONES = ['localhost', 'spartan', THISDCOS_DIRECTORY_ZONE]
-/** The DNS zones that are fully loaded only once the gossip records of all nodes have arrived. */
+/**
+ * The DNS zones whose content comes from all nodes of the cluster. They count as still loading
+ * until every node's gossip records have arrived.
+ */
 const CLUSTER_ZONES = [DCOS_ZONE, MESOS_ZONE, THIS_NODE_ZONE, 'zk']
 
 /**
@@ -201,8 +210,8 @@ export function buildZoneDefinitions(
 }
 
 /**
- * Returns the domain suffixes that DC/OS defined as aliases of a zone. No alias points to another
- * alias.
+ * Returns the domain aliases that DC/OS defines. Each maps a domain suffix to one of navstar's DNS
+ * zones, for example `thisdcos.global` to `thisdcos.directory`. No alias points to another alias.
  *
  * **Source:** dcos-net `dcos_dns_router.erl` (find_upstream), `dcos_dns_mesos_dns.erl`
  */

@@ -33,8 +33,9 @@ export interface GossipEngineOptions {
   readonly seed: number
   readonly settings?: GossipEngineSettings
   /**
-   * Returns true if a node's host still runs although its daemon is silent. Such a node stays in
-   * the member list beyond the retention period, because its backends are still in use.
+   * Returns true if a node's host is still running although its navstar daemon no longer responds.
+   * A dead member is normally removed from the member list after a retention period. A node whose
+   * host is running is kept, because its backends are still in use.
    */
   readonly isHostUp?: (node: NodeId) => boolean
 }
@@ -89,9 +90,9 @@ export class GossipEngineSharedState {
   }
 
   /**
-   * Updates this node's gossip neighbours after the member list has changed. It runs only after an
-   * input is fully handled. A failed neighbour is therefore still sent the broadcast about its own
-   * failure, and can refute it.
+   * Updates this node's gossip neighbours after the member list has changed. Call it only after the
+   * current message or timer has been fully handled. That way, a neighbour that was just declared
+   * failed still receives the broadcast about its failure, and can reply that it is alive.
    */
   updateRings(): void {
     for (const node of this.step.touched) {

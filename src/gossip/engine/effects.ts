@@ -35,8 +35,8 @@ export type GossipEngineInput =
       readonly seeds: readonly Endpoint[]
       readonly members: readonly AliveMessage[]
       /**
-       * True if the saved state was lost. An empty list of seeds and members then does not prove
-       * that this node is alone.
+       * True if this node has lost its saved member list. The node may then have peers even if
+       * `seeds` and `members` are both empty.
        */
       readonly mayHaveUnknownPeers?: boolean
     }
@@ -50,17 +50,17 @@ export type GossipEngineInput =
       readonly messages: readonly Message[]
     }
   /**
-   * The key-value records that this node publishes have changed. An undefined value deletes a
-   * record. Deletions are postponed until `isComplete` is true, which means that the node has
-   * loaded its records after a restart.
+   * Changes the key-value records that this node publishes by gossip. An undefined value deletes a
+   * record. `isComplete` is false while the node is still loading its records after a restart, and
+   * deletions are postponed during that time.
    */
   | {
       readonly kind: 'publish'
       readonly changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>
       readonly isComplete: boolean
       /**
-       * The kinds of records that this node has not finished loading after a restart. Its old
-       * records of these kinds stay published until then.
+       * The record kinds that this node is still loading after a restart. Records of these kinds
+       * from before the restart stay published until loading has finished.
        */
       readonly openKinds?: ReadonlySet<number>
     }
@@ -72,7 +72,9 @@ export type GossipEngineInput =
    * A Mesos master reported a task change on `node`. Gossip asks that node to poll its Mesos agent.
    */
   | { readonly kind: 'hint'; readonly node: NodeId }
-  /** A Mesos master reported that the Mesos agent on `node` is gone, so `node` is notified. */
+  /**
+   * Asks gossip to tell `node` that a Mesos master has reported that node's Mesos agent as gone.
+   */
   | { readonly kind: 'agent-gone'; readonly node: NodeId; readonly agent: string }
   /**
    * An operator or a Mesos master declared `node` permanently gone. Unless it is alive, gossip
@@ -92,7 +94,10 @@ export type GossipEngineEvent =
   | { readonly kind: 'probe-answered'; readonly node: NodeId; readonly rttMs: number }
   /** A node has answered neither direct nor indirect pings so far, and may soon be suspect. */
   | { readonly kind: 'probe-overdue'; readonly node: NodeId }
-  /** A node answered a peer's ping on this node's behalf, but none of this node's own pings. */
+  /**
+   * A node answered an indirect ping, which a peer sent on this node's behalf. It answered none of
+   * this node's direct pings.
+   */
   | { readonly kind: 'probe-relayed'; readonly node: NodeId }
   | { readonly kind: 'probe-missed'; readonly node: NodeId }
   | { readonly kind: 'stalled'; readonly lateMs: number }
@@ -107,8 +112,8 @@ export type GossipEngineEvent =
       readonly node: NodeId
       readonly issuer: NodeId
       /**
-       * True if the member was declared permanently gone but is not considered dead yet. It stays
-       * in the member list until it is.
+       * True if the eviction has not taken effect yet. An evicted member stays in the member list
+       * until this node also considers it dead.
        */
       readonly isPending: boolean
     }
@@ -171,7 +176,10 @@ export type GossipEngineEffect =
       readonly kind: 'members'
       readonly changes: readonly (readonly [NodeId, Member | undefined])[]
     }
-  /** The first attempt to join has ended without yielding the cluster's whole state. */
+  /**
+   * This node's first attempt to join the cluster has ended, but the node has not received all of
+   * the cluster's members and records.
+   */
   | { readonly kind: 'settled' }
   /** This node has fetched the cluster's current members and records after startup. */
   | { readonly kind: 'complete' }

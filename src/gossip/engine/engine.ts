@@ -49,10 +49,7 @@ export class GossipEngine {
     return this.#modules.localMember.aliveMessage.incarnation
   }
 
-  /**
-   * The counter with which this node numbers the changes to its gossip records, at its latest
-   * value.
-   */
+  /** The version number of the latest change to this node's gossip records. */
   get version(): number {
     return this.#modules.localRecords.version
   }
@@ -105,13 +102,19 @@ export class GossipEngine {
     return membership.aliveMembers().filter(({ node }) => node !== self)
   }
 
-  /** Returns the members and the removed members, whose state must survive a restart. */
+  /**
+   * Returns the ids of the nodes whose gossip state must be saved to disk. These are the current
+   * cluster members and the nodes that were removed from the member list.
+   */
   savedNodes(): readonly NodeId[] {
     const { membership } = this.#ctx
     return [...membership.nodes(), ...membership.forgottenNodes()]
   }
 
-  /** Returns a node's state for saving, with the changes to its records after `savedVersion`. */
+  /**
+   * Returns the gossip state of one node, to be saved to disk. Of that node's records, only changes
+   * newer than `savedVersion` are included. Pass 0 to include all records.
+   */
   exportNode(node: NodeId, savedVersion: number): SavedNodeState {
     return exportNodeState(this.#ctx, this.#modules, node, savedVersion)
   }
@@ -334,8 +337,8 @@ export function dispatchMessage(
 }
 
 /**
- * After a member is removed, old messages about it are rejected so that they cannot add it again.
- * This lasts for this many times `retentionMs`, which is a week by default.
+ * How long old messages about a removed member are rejected, as a multiple of `retentionMs` (one
+ * day by default). Without this, such a message could add the member again.
  */
 const FORGOTTEN_RETENTIONS = 7
 
@@ -438,16 +441,20 @@ export function createGossipProtocolModules(
     joining,
     hints,
     /**
-     * Removes a node from all modules.
+     * Removes a node from the member list and from every other part of the gossip engine.
      *
-     * @param blocksRejoin whether the node needs a higher incarnation to rejoin in the near future
+     * @param blocksRejoin if true, the node can rejoin only with a higher SWIM incarnation number,
+     * for a limited time
      */
     forget(node: NodeId, blocksRejoin = true): void {
       for (const module of [updates, prober, replicas, missing, ctx.outbox]) module.drop(node)
       ctx.membership.forget(node, blocksRejoin ? ctx.step.nowMs + rejoinBlockMs : undefined)
       ctx.step.emit({ kind: 'forgotten', node })
     },
-    /** Rejects the old messages of a member that was removed before this node restarted. */
+    /**
+     * Keeps old gossip messages from adding a removed node to the member list again. It is used for
+     * nodes that were removed before this daemon restarted.
+     */
     blockRejoin(node: NodeId, incarnation: number): void {
       ctx.membership.blockRejoin(node, incarnation, ctx.step.nowMs + rejoinBlockMs)
     },

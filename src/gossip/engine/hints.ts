@@ -1,8 +1,10 @@
 /**
- * Forwards events from the Mesos masters to the node that they concern. A hint is a message that
- * makes a node poll its Mesos agent immediately. Losing one is harmless, and a burst of hints is
- * coalesced into one message per {@link MESOS_POLL_HINT_COOLDOWN_MS}. The report that a Mesos agent
- * is gone is sent once, over TCP.
+ * Forwards two kinds of events from the Mesos masters to the affected node:
+ *
+ * - A task has changed. The node is sent a "hint", a message that makes it poll its Mesos agent
+ *   immediately. Losing a hint is harmless. A node is sent at most one hint per
+ *   {@link MESOS_POLL_HINT_COOLDOWN_MS}.
+ * - The node's Mesos agent is permanently gone. This report is sent once, over TCP.
  */
 import type { NodeId } from '../../model/node.ts'
 import { isMesosAgentId } from '../wire/codec.ts'
@@ -17,8 +19,9 @@ export const MESOS_POLL_HINT_COOLDOWN_MS = 5
 export class MesosEventForwarder {
   readonly #ctx: GossipEngineSharedState
   /**
-   * The nodes that were just asked to poll their Mesos agent, for rate limiting. `isPending` is
-   * true if another request must be sent when the rate limit allows it.
+   * Rate-limits the messages that ask a node to poll its Mesos agent. A node has an entry here for
+   * a short time after each such message. `isPending` is true if another message must be sent when
+   * that time ends.
    */
   readonly #cooldowns = new Map<NodeId, { isPending: boolean }>()
 
@@ -27,8 +30,8 @@ export class MesosEventForwarder {
   }
 
   /**
-   * Prompts an alive member to poll its Mesos agent, at most once per
-   * `MESOS_POLL_HINT_COOLDOWN_MS`.
+   * Asks another node to poll its Mesos agent now. Nothing is sent unless that node is alive.
+   * Requests to the same node are rate-limited.
    */
   send(node: NodeId): void {
     const { outbox, timers } = this.#ctx
@@ -56,12 +59,18 @@ export class MesosEventForwarder {
     }
   }
 
-  /** Handles a peer's prompt to poll the local Mesos agent. Non-members are rejected. */
+  /**
+   * Handles a peer's request that this node poll its Mesos agent. The request is rejected if the
+   * sender is not a cluster member.
+   */
   onHint(from: NodeId): void {
     if (this.#isMember(from, 'hint')) this.#ctx.step.emit({ kind: 'hinted', from })
   }
 
-  /** Emits an event for a peer's report that a Mesos agent, possibly the local one, is gone. */
+  /**
+   * Handles a peer's report that a Mesos agent was removed from the cluster, by passing it on as an
+   * `agent-gone` event. The removed agent may be this node's own.
+   */
   onAgentGone(from: NodeId, { agent }: MesosAgentGoneMessage): void {
     if (!this.#isMember(from, 'agent-gone')) return
     this.#ctx.step.emit({ kind: 'agent-gone', from, agent })

@@ -48,7 +48,10 @@ export class MessageOutbox {
     this.#isUrgent = true
   }
 
-  /** Sends a message within `flushMs`, batched with other messages for the same peer. */
+  /**
+   * Queues a message that is not urgent, so that it can share a packet with other messages to the
+   * same peer. It is sent after at most `flushMs` milliseconds.
+   */
   deferred(to: MessageDestination, message: Message): void {
     const { deferred } = this.#queueFor(to)
     deferred.push(message)

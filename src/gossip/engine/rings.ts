@@ -66,7 +66,8 @@ export class HashRingNeighbours {
   }
 
   /**
-   * Invalidates the cached neighbours if the arrival, removal or new state of `node` affects them.
+   * Called when `node` joins, is removed or changes state. If that affects this node's neighbours
+   * in the rings of node ids, the cached neighbours are marked for recomputation.
    */
   note(node: NodeId): void {
     if (this.#isStale || node === this.#self) return

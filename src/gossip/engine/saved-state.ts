@@ -10,7 +10,10 @@ import type { RecordReplicaStore } from './replication/replicas.ts'
 import type { MemberEvictionProtocol } from './swim/evictions.ts'
 import type { MembershipUpdateHandler } from './swim/updates.ts'
 
-/** The saved knowledge of one node. A later entry for the same node updates an earlier one. */
+/**
+ * The gossip state of one cluster member, as saved to disk. If several entries describe the same
+ * member, later entries update earlier ones.
+ */
 export interface SavedNodeState {
   readonly node: NodeId
   /**
@@ -19,9 +22,15 @@ export interface SavedNodeState {
    */
   readonly messages: readonly (AliveMessage | SuspectMessage | NodeRecordsDelta)[]
   readonly isDead: boolean
-  /** The SWIM incarnation number with which the node was removed from the member list, or 0. */
+  /**
+   * The node's SWIM incarnation number at the time of its removal from the member list, or 0 if it
+   * was not removed.
+   */
   readonly removedIncarnation: number
-  /** The SWIM incarnation number in which the node was declared permanently gone, or 0. */
+  /**
+   * The SWIM incarnation number that the node had when it was evicted (declared permanently gone).
+   * It is 0 if the node was not evicted.
+   */
   readonly evictedIncarnation: number
 }
 
@@ -33,7 +42,10 @@ interface SavedStateModules {
   blockRejoin(node: NodeId, incarnation: number): void
 }
 
-/** Returns a node's state, with the record changes after `savedVersion` (0 for all records). */
+/**
+ * Returns one node's membership state and gossip records, for saving to disk. Only records that
+ * changed after the version `savedVersion` are included; pass 0 to get all records.
+ */
 export function exportNodeState(
   { membership }: GossipEngineSharedState,
   { replicas, evictions }: SavedStateModules,
@@ -54,7 +66,10 @@ export function exportNodeState(
   }
 }
 
-/** Applies one saved entry to an engine that has not started yet. */
+/**
+ * Restores the gossip state of one node from the data saved on disk. Call it before the gossip
+ * engine starts.
+ */
 export function restoreNodeState(
   { membership, self, step }: GossipEngineSharedState,
   modules: SavedStateModules,
@@ -65,7 +80,8 @@ export function restoreNodeState(
   if (removedIncarnation > 0) modules.blockRejoin(node, removedIncarnation)
   if (evictedIncarnation > 0) evictions.restore(node, evictedIncarnation)
   for (const message of messages) {
-    // This node's saved alive message is replaced by a newer one when the engine starts.
+    // Restore the saved SWIM alive messages, including this node's own. The gossip engine replaces
+    // this node's message with a newer one when it starts.
     if (message.kind === 'announcement') membership.announce(message)
     else if (message.kind === 'delta') replicas.receive(message, { isVerified: true })
     else if (node !== self) membership.suspect(message, step.nowMs)

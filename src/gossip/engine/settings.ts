@@ -34,8 +34,8 @@ export interface GossipEngineSettings {
    */
   readonly minSuspicionMs: number
   /**
-   * If only one node suspects a member, the member gets longer to respond before it is declared
-   * dead. The minimum timeout is then multiplied by this factor.
+   * The time that a suspected member has to respond before it is declared dead, as a multiple of
+   * the minimum suspicion timeout. This factor applies while only one node suspects the member.
    */
   readonly suspicionFactor: number
   /**

@@ -35,10 +35,13 @@ import {
 
 export interface HostProberDependencies {
   readonly self: NodeId
-  /** The members as SWIM sees them, without the results of host probes. */
+  /**
+   * The cluster members, with their state according to the SWIM failure detector alone. SWIM tests
+   * only each member's daemon; the results of probing the member's host are not included.
+   */
   readonly swimMembers: Table<NodeId, Member>
   readonly records: Table<ClusterRecordId, ClusterRecord>
-  /** Returns true while the daemons of all peers are silent. */
+  /** Returns true while no peer's daemon responds to this node's gossip. */
   readonly isIsolated: () => boolean
   readonly network: HostProbeNetwork
 }
@@ -51,23 +54,35 @@ const DEAD_BACKOFF_AFTER_MS = 60_000
 const FIRST_TIMEOUT_MS = 250
 const TIMEOUT_MS = 500
 /**
- * The minimum time between the starts of two repeated probes of any hosts, and the time added for
- * each backend. They limit the load on the few running nodes when most daemons are down.
+ * Rate limits for repeated host probes. After starting one, this node waits `SPACING_MS` before it
+ * starts the next, plus `SPACING_PER_BACKEND_MS` for each probed backend. This protects the few
+ * running nodes from overload when most daemons are down.
  */
 const SPACING_MS = 100
 const SPACING_PER_BACKEND_MS = 2
 const MAX_CONCURRENT_HOSTS = 32
 const MAX_CONCURRENT_BACKENDS = 64
-/** How long a host is probed after this node's pings or connections to it have failed. */
+/**
+ * After this node's pings or connections to a host fail, it keeps probing that host for this long.
+ */
 const HOLD_MS = 2000
-/** After this time, a host that only this node cannot reach is treated like a dead one. */
+/**
+ * If this node cannot reach a host for this long, it treats the host as dead, even if other nodes
+ * can still reach it.
+ */
 const LOCALLY_DEAD_MS = 5000
-/** The minimum time between two reviews of the probe assignments that peers' changes trigger. */
+/**
+ * When the state of its peers changes, this node decides again which hosts it must probe. This is
+ * the minimum interval between two such decisions.
+ */
 const REVIEW_SPACING_MS = 20
 
 /** Decides which hosts this node probes, runs the probes and publishes their results. */
 export class HostProber {
-  /** The gossip records that this node publishes: its announcement and its reports. */
+  /**
+   * The gossip records that this node publishes about probing. One announces that the node can
+   * probe hosts, and each further record holds the probe results for one host.
+   */
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
   /** Returns the backends that a node has published. The load balancer supplies this function. */
   backendsOf: (node: NodeId) => readonly TransportEndpoint[] = () => []
@@ -96,7 +111,10 @@ export class HostProber {
     ctx.scope.defer(() => this.#timer?.cancel())
   }
 
-  /** The members, with the state that follows from SWIM and from all nodes' host probes. */
+  /**
+   * The cluster's members. Each member's state combines SWIM's view of its daemon with the results
+   * of all nodes' reachability probes of its host.
+   */
   get members(): Table<NodeId, Member> {
     return this.#view.members
   }
@@ -106,21 +124,28 @@ export class HostProber {
     this.#announce({ stoppedIncarnation: incarnation })
   }
 
-  /** Probes a host because this node's own packets to it go unanswered. Peers may still reach it. */
+  /**
+   * Starts probing the host of `node`, because packets from this node to that host go unanswered.
+   * The host may still be reachable from other nodes.
+   */
   checkPath(node: NodeId): void {
     const watch = this.#watch(node)
     if (watch !== undefined) watch.holdUntilMs = this.#ctx.clock.nowMs() + HOLD_MS
     this.#reviewAt(0)
   }
 
-  /** Probes a host because its daemon is about to become suspect, and publishes the result. */
+  /**
+   * Probes whether a node's host is still up, and publishes the result by gossip. It is called when
+   * the node's daemon has stopped answering pings and is about to be suspected of failure.
+   */
   checkSilentDaemon(node: NodeId): void {
     this.checkPath(node)
     const watch = this.#watches.get(node)
     if (watch === undefined) return
     const nowMs = this.#ctx.clock.nowMs()
     if (watch.reportUntilMs <= nowMs && !this.#view.daemonless.has(node)) {
-      // An earlier answer says nothing about the cause of this silence.
+      // Forget an earlier successful probe. The daemon has stopped responding since then, so its
+      // host may now be down too.
       if (watch.isReachable) watch.isReachable = undefined
       watch.isUrgent = true
       if (watch.dueMs < Number.POSITIVE_INFINITY) watch.dueMs = nowMs
@@ -167,7 +192,10 @@ export class HostProber {
     else if (report && !this.records.snapshot.isComplete) this.#resume(subject, report)
   }
 
-  /** Takes over the closed ports from a report that this node published before it restarted. */
+  /**
+   * Restores the list of a host's backends whose ports were found closed. The list comes from a
+   * probe report that this node published before it restarted.
+   */
   #resume(node: NodeId, report: HostProbeReport): void {
     const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
     if (member?.incarnation !== report.incarnation || report.closed.length === 0) return
@@ -208,7 +236,10 @@ export class HostProber {
     this.#timer = { dueMs, cancel }
   }
 
-  /** Updates the set of probed hosts, publishes changed results and starts the due probes. */
+  /**
+   * Decides which hosts this node must probe, gossips any changed probe results, and starts the
+   * probes that are due.
+   */
   #review(): void {
     const { daemonless } = this.#view
     this.#reviewedMs = this.#ctx.clock.nowMs()
@@ -225,7 +256,10 @@ export class HostProber {
     this.#startDueProbes()
   }
 
-  /** Publishes or withdraws this node's findings about a host. Returns whether to keep probing it. */
+  /**
+   * Publishes this node's probe results for a host by gossip, or withdraws them if they are no
+   * longer needed. Returns true if the host must still be probed.
+   */
   #update(node: NodeId, watch: HostWatch): boolean {
     const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
     if (member === undefined || member.state === 'left') return false
@@ -242,14 +276,16 @@ export class HostProber {
     const isLong = nowMs - watch.unreachableSinceMs >= LOCALLY_DEAD_MS
     this.#view.setUnreachable(node, isUnreachable ? (isLong ? 'dead' : 'suspect') : undefined)
     if (mustReport || nowMs < watch.holdUntilMs) return true
-    // A host that peers can reach is avoided only by this node, which must notice its return.
+    // If peers can reach the host but this node cannot, only this node avoids the host's backends.
+    // Keep probing the host in that case, to notice when it becomes reachable again.
     const state = this.members.snapshot.rows.get(node)?.state
     return watch.misses > 0 && (state === 'alive' || state === 'unmanaged')
   }
 
   /**
-   * Returns whether this node must report on a host whose daemon is down. A node that is not
-   * assigned to the host keeps its report until an assigned node's report has replaced it.
+   * Returns true if this node must publish its probe results for a host whose daemon is down. Two
+   * nodes are assigned to probe each such host, and they always publish. Any other node publishes
+   * only until a report from an assigned node covers its results.
    */
   #keepsReporting(member: Member, watch: HostWatch): boolean {
     const nowMs = this.#ctx.clock.nowMs()
@@ -267,7 +303,10 @@ export class HostProber {
     )
   }
 
-  /** Returns the current reports of the other nodes that probe a host's backends. */
+  /**
+   * Returns the up-to-date probe results for a host from the peers that are assigned to probe that
+   * host's backends.
+   */
   #listAssignedPeerReports({ id, incarnation }: Member): readonly HostProbeReport[] {
     return this.#view
       .reportsOn(id)
@@ -285,7 +324,10 @@ export class HostProber {
     this.records.update([[id, report && encodeHostProbeRecord(node, report)]])
   }
 
-  /** Starts probes, the most overdue first. Only a host's first probe is exempt from the spacing. */
+  /**
+   * Starts the host probes that are due, the most overdue first. Probes are rate-limited, except
+   * for urgent ones such as the first probe of a host.
+   */
   #startDueProbes(): void {
     const nowMs = this.#ctx.clock.nowMs()
     const byDueTime = [...this.#watches].sort(([, left], [, right]) => left.dueMs - right.dueMs)
@@ -316,8 +358,9 @@ export class HostProber {
     this.#probing++
     const timeoutMs = Math.max(isFirst ? FIRST_TIMEOUT_MS : TIMEOUT_MS, 3 * (member.rttMs ?? 0))
     const isAnswered = await network.probeHost(member.endpoint, [...backends.values()], timeoutMs)
-    // A host that answers again may have rebooted without its tasks. Probe those before the answer
-    // is recorded, so that no report declares the host reachable without listing them.
+    // Probe the host's backends before recording the host as reachable. The host may have rebooted
+    // and lost its tasks, so a report that it is reachable must also list any backends that are
+    // gone.
     if (isAnswered && withBackends) await this.#probeBackends(member, watch, backends)
     if (isAnswered !== undefined) watch.recordHostProbe(isAnswered, clock.nowMs())
     this.#probing--
@@ -343,7 +386,9 @@ export class HostProber {
         )
     }
     await Promise.all(Array.from({ length: Math.min(queue.length, MAX_CONCURRENT_BACKENDS) }, work))
-    // If the daemon has returned meanwhile, its own records are more recent than these results.
+    // Discard the probe results if the probed host's daemon came back during the probes, which
+    // changes its SWIM incarnation number. The backend data that the daemon publishes is then more
+    // recent.
     if (swimMembers.snapshot.rows.get(member.id)?.incarnation !== member.incarnation) return
     const ofPeers = this.#listAssignedPeerReports(member)
       .filter(({ isReachable }) => isReachable)
@@ -352,7 +397,10 @@ export class HostProber {
   }
 }
 
-/** Returns the time between two probes of a host. A first missed probe is repeated at once. */
+/**
+ * Returns the time until a host's next probe. It is 0 if the host missed a probe but is not yet
+ * considered unreachable.
+ */
 function computeProbeIntervalMs(watch: HostWatch, nowMs: number): number {
   if (watch.isReachable !== false) return watch.misses > 0 ? 0 : INTERVAL_MS
   return nowMs - watch.unreachableSinceMs > DEAD_BACKOFF_AFTER_MS ? DEAD_INTERVAL_MS : INTERVAL_MS

@@ -1,24 +1,43 @@
 /**
- * The results of this node's probes of one host and its backends. This file decides when repeated
- * results count as evidence, and performs no I/O.
+ * Stores the results of this node's probes of one remote host and its backends. It also decides
+ * when enough probes have failed to consider the host unreachable or a backend's port closed. This
+ * file performs no I/O.
  */
 import type { Member } from '../../model/node.ts'
 import type { BackendProbeResult } from './probe.ts'
 import { type HostProbeReport, MAX_PROBED_BACKENDS } from './records.ts'
 
-/** What this node has found out about one host. Backends are keyed as in `tcp/10.0.0.1:8080`. */
+/**
+ * The results of this node's probes of one remote host and of the backends on that host. Backends
+ * are identified by keys such as `tcp/10.0.0.1:8080`.
+ */
 export class HostWatch {
   /** When the host is probed next. Infinity while a probe is in progress. */
   dueMs: number
-  /** True if the next probe decides where traffic goes, and must not wait behind other hosts. */
+  /**
+   * True if the next probe of this host is exempt from the rate limit on probes, because its result
+   * decides whether the host keeps receiving traffic.
+   */
   isUrgent = true
-  /** Until this time the host is probed even though its daemon counts as alive. */
+  /**
+   * Until this time, this node keeps probing the host even if gossip lists the host's daemon as
+   * alive.
+   */
   holdUntilMs = 0
-  /** Until this time the results are published even though the host's daemon counts as alive. */
+  /**
+   * Until this time, the results of probing the host are gossiped to peers even if the host's
+   * daemon is still considered alive.
+   */
   reportUntilMs = 0
-  /** True once this node has published a report about the host's current SWIM incarnation. */
+  /**
+   * True once this node has gossiped its probe results for the host. It is reset when the host's
+   * SWIM incarnation number changes.
+   */
   isReporting = false
-  /** True if this node is one of the two that probe the host's backends. */
+  /**
+   * When a host's daemon is down, two other nodes are chosen to probe the host's backends. True if
+   * this node is one of them.
+   */
   isAssigned = false
   /** Whether the host answers. Undefined until the probes have given a result. */
   isReachable: boolean | undefined
@@ -28,7 +47,10 @@ export class HostWatch {
   misses = 0
   readonly closed: Set<string> = new Set()
   #results: ReadonlyMap<string, BackendProbeResult> = new Map()
-  /** The backends that have accepted a probe, which shows that no firewall rejects the probes. */
+  /**
+   * The backends that have accepted at least one probe from this node. If such a backend later
+   * refuses a probe, the cause is taken to be a closed port and not a firewall.
+   */
   readonly #accepted = new Set<string>()
   #member: Member
 
@@ -38,8 +60,9 @@ export class HostWatch {
   }
 
   /**
-   * Takes note of the host's latest membership data. Findings about backends are discarded once the
-   * host's daemon has returned and published newer records.
+   * Updates the stored gossip membership data of the probed host. If the host's navstar daemon is
+   * running again and has published newer records, the earlier probe results for its backends are
+   * discarded.
    */
   follow(member: Member, hasDaemon: boolean): void {
     const before = this.#member
@@ -47,7 +70,8 @@ export class HostWatch {
     if (member.incarnation !== before.incarnation) {
       this.isReporting = false
       this.reportUntilMs = 0
-      // The daemon has signed a new message, so earlier timeouts no longer describe the host.
+      // The node has announced a new SWIM incarnation number, so its daemon has been running since.
+      // Discard the earlier result of probing its host.
       if (!hasDaemon) this.isReachable = undefined
     }
     const hasReturned = hasDaemon || member.incarnation !== before.incarnation
@@ -61,8 +85,9 @@ export class HostWatch {
   }
 
   /**
-   * Records whether the host answered. One unanswered probe may be packet loss, so it takes two to
-   * declare the host unreachable. The first is enough if gossip has just failed to reach it too.
+   * Records whether the host answered a probe. The host is declared unreachable after two
+   * unanswered probes in a row, because a single one may be packet loss. One is enough if the host
+   * has no earlier probe result and has just failed to answer gossip too.
    */
   recordHostProbe(isAnswered: boolean, nowMs: number): void {
     this.misses = isAnswered ? 0 : this.misses + 1
@@ -76,9 +101,12 @@ export class HostWatch {
   }
 
   /**
-   * Records one probe of each backend. A refusal can also come from a firewall that rejects only
-   * this node. A port therefore counts as closed if it accepted an earlier probe, or if it refuses
-   * twice and the other probing node fails too.
+   * Records the result of one probe per backend, and decides which backend ports are closed. A
+   * refused connection is not proof, because a firewall may reject only this node. A refusing port
+   * therefore counts as closed only in these cases:
+   *
+   * - The port accepted an earlier probe from this node.
+   * - The port refused two probes in a row, and no other node can connect to it.
    *
    * @param failsElsewhere returns true unless another node's probes of the backend succeed
    */
@@ -95,7 +123,10 @@ export class HostWatch {
     this.#results = results
   }
 
-  /** Returns the report for peers, or undefined if there is no result yet. */
+  /**
+   * Returns the results of probing this host and its backends, as a report to publish by gossip.
+   * Returns undefined if the probes have given no result yet.
+   */
   toReport(): HostProbeReport | undefined {
     const { isReachable, isAssigned, closed } = this
     if (isReachable === undefined && closed.size === 0) return undefined

@@ -17,27 +17,43 @@ import { Table } from '../../base/table.ts'
 import type { Member, MemberRecordVisibility, NodeId } from '../../model/node.ts'
 import type { HostProbeReport, ProberAnnouncement } from './records.ts'
 
-/** A host probe report together with the state of the node that published it. */
+/**
+ * One node's report on whether it can reach a probed host. It includes the id of the reporting
+ * node, and whether that node's daemon is still running.
+ */
 export interface AttributedHostProbeReport {
   readonly reporter: NodeId
   readonly report: HostProbeReport
-  /** True if the reporting node's daemon is running, and therefore keeps the report current. */
+  /**
+   * True if the node that published the report still runs its daemon. Otherwise the report is no
+   * longer updated.
+   */
   readonly isCurrent: boolean
 }
 
-/** How this node treats a host that it cannot reach itself, although its peers may reach it. */
+/**
+ * The state that this node assigns to a host that it cannot reach, even if other nodes can:
+ * `suspect` at first, and `dead` if the failure lasts.
+ */
 export type LocalUnreachability = Extract<MemberRecordVisibility, 'suspect' | 'dead'>
 
-/** The last probe results about a host whose daemon has just restarted. */
+/**
+ * Probe results from the time when a host's daemon was down. They still apply for a short time
+ * after the daemon has restarted.
+ */
 interface CarriedVerdict extends Pick<HostVerdict, 'visibility' | 'failingBackends'> {
-  /** The version of the node's records from before the restart. A newer one ends the verdict. */
+  /**
+   * The version of the node's gossip records before its daemon restarted. These probe results are
+   * discarded when a newer version arrives.
+   */
   readonly version: number
   readonly untilMs: number
 }
 
 /**
- * How long the results of probes still apply after a daemon has returned, if it publishes no newer
- * records. Its old records may list tasks that ended while it was down.
+ * After a peer's daemon restarts, earlier probe results about its host and backends stay in effect
+ * for this long, or until the daemon publishes new gossip records. Its old records are not trusted
+ * alone, because they may list tasks that ended while the daemon was down.
  */
 export const RETURN_GRACE_MS = 3000
 
@@ -53,21 +69,30 @@ function isAfterSecond(node: NodeId, { self, second }: Predecessors): boolean {
   return second === undefined || (node < self === second < self ? node > second : node < self)
 }
 
-/** Maintains the member table, including the state `unmanaged`. */
+/**
+ * Maintains the table of cluster members by combining SWIM's member list with the results of host
+ * probes. A member is `unmanaged` if its daemon does not respond but its host still answers probes.
+ */
 export class ProbedMemberView {
   readonly members: Table<NodeId, Member> = new Table()
-  /** The members whose daemon is suspect, dead or has announced that it stops. */
+  /**
+   * The cluster members whose navstar daemon is presumably not running. The daemon is either
+   * suspect or dead according to SWIM, or has announced its shutdown.
+   */
   readonly daemonless: Set<NodeId> = new Set()
   readonly #swim: Table<NodeId, Member>
   readonly #isIsolated: () => boolean
   readonly #announcements = new Map<NodeId, ProberAnnouncement>()
   /** The host probe reports, by probed node and then by reporting node. */
   readonly #reports = new Map<NodeId, Map<NodeId, HostProbeReport>>()
-  /** For each reporting node, the nodes about which it has published a report. */
+  /** Maps each node that has published host probe reports to the nodes that it probed. */
   readonly #subjects = new Map<NodeId, Set<NodeId>>()
   readonly #unreachable = new Map<NodeId, LocalUnreachability>()
   readonly #carried = new Map<NodeId, CarriedVerdict>()
-  /** The members whose row is recomputed by the next call of {@link flush}. */
+  /**
+   * The nodes whose entry in the `members` table may be outdated. The next call of {@link flush}
+   * recomputes those entries.
+   */
   readonly #dirty = new Set<NodeId>()
   /** The result of {@link computeAssignment}'s search, until a member changes in a way that can alter it. */
   #predecessors: Predecessors | undefined
@@ -75,15 +100,18 @@ export class ProbedMemberView {
   #wasIsolated = false
 
   /**
-   * @param swim the members as SWIM sees them
-   * @param isIsolated returns true while the daemons of all peers are silent
+   * @param swim the member list of the SWIM failure detector, without the results of host probes
+   * @param isIsolated returns true while no peer's daemon responds to this node's gossip
    */
   constructor(swim: Table<NodeId, Member>, isIsolated: () => boolean) {
     this.#swim = swim
     this.#isIsolated = isIsolated
   }
 
-  /** True if the node's daemon responds and is of a version that probes hosts. */
+  /**
+   * Returns true if the given node can probe other hosts. Its navstar daemon must be responding,
+   * and must be of a version that supports host probes.
+   */
   #isProber(node: NodeId): boolean {
     return this.#announcements.has(node) && this.#hasDaemon(node)
   }
@@ -117,9 +145,11 @@ export class ProbedMemberView {
   }
 
   /**
-   * Returns the backends of a node whose port any report lists as closed. After the node's daemon
-   * has returned, a report still applies until that daemon publishes newer records, because the old
-   * ones still list the backend.
+   * Returns a node's backends whose ports were found closed by probes while the node's daemon was
+   * down.
+   *
+   * These probe results stay valid after the daemon restarts, until it publishes new gossip
+   * records. Its old records would otherwise put the closed backends back into use.
    */
   closedBackendsOf({ id, incarnation, replicatedVersion }: Member): Set<string> {
     const applicable = this.reportsOn(id).filter(
@@ -130,7 +160,10 @@ export class ProbedMemberView {
     return new Set(applicable.flatMap(({ report }) => report.closed))
   }
 
-  /** Notes that SWIM's view of a member has changed. */
+  /**
+   * Marks a member's entry for recomputation, after the SWIM failure detector has changed the
+   * member's state.
+   */
   touch(node: NodeId): void {
     const known = this.#predecessors
     if (known && (node === known.second || isAfterSecond(node, known)))
@@ -166,7 +199,10 @@ export class ProbedMemberView {
     this.#dirty.add(subject)
   }
 
-  /** Records that this node's own probes of a host go unanswered. Undefined clears that. */
+  /**
+   * Marks a host as `suspect` or `dead` on this node only, because it does not answer this node's
+   * probes. Passing undefined removes the mark.
+   */
   setUnreachable(node: NodeId, unreachability: LocalUnreachability | undefined): void {
     if (this.#unreachable.get(node) === unreachability) return
     if (unreachability === undefined) this.#unreachable.delete(node)
@@ -174,13 +210,20 @@ export class ProbedMemberView {
     this.#dirty.add(node)
   }
 
-  /** The time at which {@link flush} must be called even without a change, or Infinity. */
+  /**
+   * The time at which {@link flush} must next be called, or Infinity. After a peer's daemon
+   * restarts, its failed backends are still avoided for a grace period. This is the end of the
+   * earliest such period.
+   */
   get nextFlushMs(): number {
     const [first] = this.#carried.values()
     return first?.untilMs ?? Number.POSITIVE_INFINITY
   }
 
-  /** Applies all changes since the last call to {@link members}, as one revision. */
+  /**
+   * Recomputes the members whose state may have changed, and writes them to the {@link members}
+   * table in a single update.
+   */
   flush(nowMs: number): void {
     this.#updateCarriedVerdicts(nowMs)
     const { rows, isComplete } = this.#swim.snapshot
@@ -202,8 +245,9 @@ export class ProbedMemberView {
   }
 
   /**
-   * Keeps avoiding the failed backends of a restarted daemon until it has published its records. A
-   * restart raises the SWIM incarnation by more than one, unlike the refutation of a suspicion.
+   * When a peer's daemon restarts, keeps that peer's failed backends out of use until the daemon
+   * has published new gossip records. A restart is recognized by the peer's SWIM incarnation
+   * number, which then rises by more than one. Refuting a suspicion raises it by only one.
    */
   #updateCarriedVerdicts(nowMs: number): void {
     const { rows } = this.#swim.snapshot
@@ -245,8 +289,8 @@ export class ProbedMemberView {
     const { visibility, ...verdict } = this.daemonless.has(id)
       ? this.#judgeHost(member, reports)
       : this.#judgeAliveMember(member)
-    // If every peer is silent, the fault is probably on this node. Removing backends would then
-    // terminate connections that could outlast the fault.
+    // If no peer responds at all, the fault is probably on this node, so treat dead hosts as merely
+    // suspect. Removing their backends would terminate connections that might survive the fault.
     const limited = visibility === 'dead' && this.#wasIsolated ? 'suspect' : visibility
     return {
       ...member,
@@ -268,7 +312,8 @@ export class ProbedMemberView {
   #judgeHost(member: Member, all: readonly AttributedHostProbeReport[]): HostVerdict {
     const relevant = all.filter(({ report }) => report.incarnation === member.incarnation)
     const current = relevant.filter(({ isCurrent }) => isCurrent)
-    // The reports of nodes that have since gone silent are the last known state.
+    // Prefer probe results from nodes whose daemon still responds. If there are none, use the older
+    // results from nodes that have stopped responding.
     const reports = (current.length > 0 ? current : relevant).map(({ report }) => report)
     const isUp =
       reports.length > 0 ? reports.some(({ isReachable }) => isReachable) : this.#isStopped(member)
@@ -290,7 +335,10 @@ interface HostVerdict extends Pick<Member, 'state' | 'failingBackends'> {
   readonly visibility?: MemberRecordVisibility | undefined
 }
 
-/** Returns the backends that fail for every node that probes them. One node's bad link is ignored. */
+/**
+ * Returns the backends that all probing nodes report as failing. If any node can connect to a
+ * backend, the backend is not listed, because the other nodes may have a network problem.
+ */
 function listFailingBackends(reports: readonly HostProbeReport[]): Set<string> {
   const lists = reports
     .filter(({ isAssigned, isReachable }) => isAssigned && isReachable)

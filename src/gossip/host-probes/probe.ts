@@ -16,18 +16,19 @@ export type BackendProbeResult = 'accepted' | 'refused' | 'unanswered' | 'unknow
 /** The network operations of the host prober. Tests replace them. */
 export interface HostProbeNetwork {
   /**
-   * Returns whether anything at a host answers a TCP SYN, or undefined if no probe could be sent.
+   * Tests whether a host is up by sending TCP SYNs to it. Returns true on any answer, and undefined
+   * if no probe could be sent.
    *
-   * @param gossip the address and port of the host's daemon
-   * @param backends tried as well if the host is slow to answer, because a firewall may drop
-   * everything else
+   * @param gossip the address and port of the navstar daemon on that host
+   * @param backends the host's backends. They are probed too if the host is slow to answer, because
+   * its firewall may allow only their ports.
    */
   probeHost(
     gossip: Endpoint,
     backends: readonly TransportEndpoint[],
     timeoutMs: number,
   ): Promise<boolean | undefined>
-  /** @param host the address of the backend's host */
+  /** Probes a backend's port. `host` is the IP address of the node on which the backend runs. */
   probeBackend(
     backend: TransportEndpoint,
     host: Endpoint['address'],
@@ -35,12 +36,18 @@ export interface HostProbeNetwork {
   ): Promise<BackendProbeResult>
 }
 
-/** The number of backends that are tried when a host's own ports do not answer. */
+/**
+ * If a probed host answers neither on its gossip port nor on an unused TCP port, up to this many of
+ * its backends are probed too. An answer from any of them shows that the host is up.
+ */
 const FALLBACK_BACKENDS = 4
-/** Backends are tried after this fraction of a host probe's timeout has passed without an answer. */
+/**
+ * If a probed host has not answered after this fraction of the timeout, the ports of its backends
+ * are probed as well.
+ */
 const FALLBACK_DELAY_FRACTION = 0.2
 
-/** Probes with real sockets. */
+/** The implementation of host and backend probes that uses real TCP and UDP sockets. */
 export const socketProbes: HostProbeNetwork = {
   async probeHost(gossip, backends, timeoutMs) {
     const ports = [gossip, { address: gossip.address, port: UNUSED_TCP_PORT }]
@@ -75,8 +82,9 @@ function toTcpTarget({ protocol, address, port }: TransportEndpoint) {
 }
 
 /**
- * Resolves to true as soon as one target completes the handshake or resets it. Resolves to
- * undefined if a probe could not be sent and none of the rest was answered.
+ * Opens a TCP connection to each target in parallel. Resolves to true as soon as one target accepts
+ * or resets its connection. If no target answers, resolves to false, or to undefined if a
+ * connection attempt could not be sent.
  */
 async function isAnyAnswered(
   targets: readonly { readonly address: string; readonly port: number }[],

@@ -7,20 +7,25 @@ import * as v from 'valibot'
 import { nonNegativeIntegerSchema, parseJson } from '../../base/schema.ts'
 import { type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
 
-/** The key of the record in which a node describes itself. */
+/**
+ * The key of the gossip record in which a node announces that it takes part in probing other hosts.
+ */
 export const PROBER_RECORD_KEY = ''
 
 /** The maximum number of backends that are probed on one host, which limits a report's size. */
 export const MAX_PROBED_BACKENDS = 4096
 
 const proberSchema = v.object({
-  /** Set by a daemon that is shutting down, to its current SWIM incarnation. */
+  /**
+   * Announces that the daemon is shutting down while its host keeps running. The value is the
+   * daemon's SWIM incarnation number, so the announcement stops applying after a restart.
+   */
   stoppedIncarnation: v.optional(nonNegativeIntegerSchema),
 })
 
 /**
- * The record with which a node announces that it takes part in probing hosts. Versions of navstar
- * that do not publish it are never assigned a host to probe.
+ * A gossip record with which a node announces that it can probe other hosts for reachability. A
+ * node that runs a navstar version without this record is never assigned a host to probe.
  */
 export type ProberAnnouncement = v.InferOutput<typeof proberSchema>
 
@@ -30,21 +35,33 @@ const endpointsSchema = v.pipe(
 )
 
 const reportSchema = v.object({
-  /** The probed node's SWIM incarnation. Its daemon raises that number when it returns. */
+  /**
+   * The probed node's SWIM incarnation number. A node increases it when its daemon restarts or
+   * refutes a suspicion.
+   */
   incarnation: nonNegativeIntegerSchema,
   /** The latest version of the probed node's gossip records that the reporting node has seen. */
   version: nonNegativeIntegerSchema,
   /** True if the probed host or one of its backends answered a TCP SYN, even with a reset. */
   isReachable: v.boolean(),
-  /** True if the reporting node is one of the two nodes that regularly probe the backends. */
+  /**
+   * Two nodes are assigned to probe a host's backends regularly. True if this report comes from one
+   * of them.
+   */
   isAssigned: v.boolean(),
   /** The backends that did not accept the latest probe, as in `tcp/10.0.0.1:8080`. */
   failing: endpointsSchema,
-  /** The backends whose port was found closed. Another task may have taken the port since. */
+  /**
+   * The backends whose port a probe has found closed. They stay listed even if the port opens
+   * again, because a different task may then be using it.
+   */
   closed: endpointsSchema,
 })
 
-/** One node's findings about a host whose daemon does not respond. */
+/**
+ * The results of one node's probes of another host and its backends. A host is probed when its
+ * navstar daemon stops responding.
+ */
 export type HostProbeReport = v.InferOutput<typeof reportSchema>
 
 export function encodeHostProbeRecord(

@@ -1,12 +1,14 @@
 /**
- * The file `cluster.journal`, which preserves the member list and the records of all nodes across
- * restarts of the daemon. It is append-only: a change adds one frame with the affected node's state
- * and its changed records. The file is rewritten once half of it is obsolete.
+ * The file `cluster.journal`, which preserves the member list and the gossip records of all nodes
+ * across restarts of the daemon. Each change appends one frame with the affected node's state and
+ * its changed records. The file is rewritten once half of it is obsolete.
  *
  * A frame consists of the payload's length (u32), its CRC-32 (u32) and the payload. The first frame
  * names the format and the cluster. Reading stops at the first damaged frame, so a torn write loses
- * only the latest changes. Appends are not synced, because a power loss also clears the kernel
- * state that the journal explains.
+ * only the latest changes.
+ *
+ * Appends are not synced to disk. The file has to keep up with the entries that the daemon has
+ * programmed into the kernel, and a power loss erases those entries too.
  */
 import { constants } from 'node:fs'
 import { type FileHandle, open, readFile, rename, rm, stat, utimes } from 'node:fs/promises'
@@ -23,22 +25,37 @@ import { decodeMessages, encodeMessages } from '../wire/codec.ts'
 
 const JOURNAL_FILE = 'cluster.journal'
 const FRAME_HEADER_BYTES = 8
-/** The payload of a frame which states that the earlier frames describe the whole cluster. */
+/**
+ * A marker in the file of saved gossip state. Its presence means that the entries before it cover
+ * all nodes of the cluster.
+ */
 const COMPLETE_MARKER = Buffer.from('complete')
-/** The minimum interval between two appends. The first change after a pause is saved at once. */
+/**
+ * The minimum interval between two writes to the file of saved gossip state. A change is written
+ * immediately if the last write is older than this.
+ */
 const MIN_SAVE_INTERVAL_MS = 100
 const FAILURE_PAUSE_MS = 10_000
-/** The amount of data that is encoded before it is written, which yields to the event loop. */
+/**
+ * The cluster state is saved to disk in batches of about this many bytes. Other work can run on the
+ * event loop while each batch is written.
+ */
 const BATCH_BYTES = 65_536
 const MIN_OBSOLETE_BYTES = 1_048_576
-/** An idle daemon updates the file's modification time at this interval, to record that it ran. */
+/**
+ * How often an idle daemon updates the modification time of `cluster.journal`, its saved copy of
+ * the gossip state. Without this, the next daemon could discard the file as too old.
+ */
 const TOUCH_INTERVAL_MS = 6 * 3_600_000
 
 type JournalContext = Pick<Context, 'clock' | 'scope' | 'state'>
 type JournalEngine = Pick<GossipEngine, 'exportNode' | 'savedNodes' | 'member'>
 type NodeFields = Omit<SavedNodeState, 'messages'>
 
-/** The start of a node's frame. The node's messages follow in their wire format. */
+/**
+ * The fixed fields at the start of each node's entry in the file `cluster.journal`. They are
+ * followed by the gossip messages that describe the node, in wire format.
+ */
 const NODE_FIELDS: WireLayout<NodeFields> = (to, value) => ({
   node: to.node(value.node),
   isDead: to.flag(value.isDead),
@@ -46,19 +63,31 @@ const NODE_FIELDS: WireLayout<NodeFields> = (to, value) => ({
   evictedIncarnation: to.u53(value.evictedIncarnation),
 })
 
-/** Reads the journal at start-up, and then appends the gossip engine's changes to it. */
+/**
+ * Saves the member list and all nodes' gossip records across daemon restarts, in the file
+ * `cluster.journal`. It reads the file at start-up, and appends each later change.
+ */
 export class ClusterJournal {
-  /** True if the previous daemon knew the whole cluster, and its journal was read in full. */
+  /**
+   * True if the cluster state that was loaded from disk covers the whole cluster. This requires
+   * that the daemon knew all nodes before it restarted, and that the file was read to its end.
+   */
   wasComplete = false
   readonly #ctx: JournalContext
   readonly #path: string
   readonly #header: Buffer
-  /** The version up to which the file contains the records of each member. */
+  /**
+   * For each member, the version number of its latest gossip record change that has been saved to
+   * disk.
+   */
   readonly #versions = new Map<NodeId, number>()
   readonly #changedNodes = new Set<NodeId>()
   readonly #wakeup = new Wakeup()
   #sizeBytes = 0
-  /** The size of the frames that update an earlier one, which estimates the obsolete data. */
+  /**
+   * An estimate of the obsolete bytes in the file. It is the total size of the entries that update
+   * an earlier entry for the same node.
+   */
   #obsoleteBytes = 0
   #mustRewrite = true
   #isComplete = false
@@ -71,15 +100,17 @@ export class ClusterJournal {
   }
 
   /**
-   * Reads the file and never throws. The entries are decoded during the iteration, to save memory.
-   * A journal of another cluster or format yields no entries.
+   * Reads the saved gossip state from disk, and never throws. To save memory, each entry is decoded
+   * only when the caller iterates over it. A file from another cluster or in another format yields
+   * no entries.
    */
   async read(): Promise<Iterable<SavedNodeState>> {
     const { clock, state } = this.#ctx
     try {
       const [bytes, { mtimeMs }] = await Promise.all([readFile(this.#path), stat(this.#path)])
-      // After the retention period, the peers may have removed members without keeping an eviction
-      // for them. The members in an older journal could therefore never be corrected.
+      // Ignore a file that is older than gossip's retention period (24 hours). It may list members
+      // that the peers have since removed and forgotten, so no peer could tell this node to remove
+      // them.
       return clock.wallMs() - mtimeMs > GOSSIP_ENGINE_DEFAULTS.retentionMs
         ? []
         : this.#decode(bytes)
@@ -90,9 +121,11 @@ export class ClusterJournal {
   }
 
   /**
-   * Saves changes until the scope closes. Call it after the engine has started.
+   * Starts writing changes of the cluster's members and records to the file `cluster.journal`, and
+   * continues until the scope closes. Call it after the gossip engine has started.
    *
-   * @param restoredNodes the nodes whose present state came from this file
+   * @param restoredNodes the nodes whose state was loaded from that file, and need not be saved
+   * again
    */
   startSaving(engine: JournalEngine, restoredNodes: Iterable<NodeId>): void {
     const { clock, scope, state } = this.#ctx
@@ -110,13 +143,16 @@ export class ClusterJournal {
     scope.defer(async () => void (await save()))
   }
 
-  /** Schedules the state of a node for saving. */
+  /** Notes that a node's gossip state has changed, so that the state is saved to disk soon. */
   markChanged(node: NodeId): void {
     this.#changedNodes.add(node)
     this.#wakeup.wake()
   }
 
-  /** Notes that this node now knows the whole cluster. */
+  /**
+   * Marks the saved gossip state as covering the whole cluster. Call it once this node has received
+   * all members and their records.
+   */
   markComplete(): void {
     this.#isComplete = true
     this.#wakeup.wake()
@@ -138,7 +174,10 @@ export class ClusterJournal {
       this.#ctx.state.reportLoss(JOURNAL_FILE, `the file is damaged from byte ${offset} onwards`)
   }
 
-  /** Updates the saved record versions and the obsolete size for an entry in the file. */
+  /**
+   * Updates two statistics for an entry that was read from or written to the file: the latest saved
+   * version of the node's records, and the number of obsolete bytes. Returns the entry unchanged.
+   */
   #account(entry: SavedNodeState, sizeBytes: number): SavedNodeState {
     const { node, messages } = entry
     const before = this.#versions.get(node)
@@ -154,7 +193,8 @@ export class ClusterJournal {
     const isBloated = this.#obsoleteBytes > Math.max(MIN_OBSOLETE_BYTES, this.#sizeBytes / 2)
     const mustRewrite = this.#mustRewrite || isBloated
     this.#mustRewrite = true // A failed write can leave a partial frame.
-    // If the append fails, the file may have been deleted while the daemon was running.
+    // If appending fails, rewrite the whole file. The file may have been deleted while the daemon
+    // was running.
     await (mustRewrite
       ? this.#rewrite(engine)
       : this.#append(engine).catch(() => this.#rewrite(engine)))
@@ -228,7 +268,8 @@ function readFrame(bytes: Buffer, offset: number): Buffer | undefined {
   if (start > bytes.length) return undefined
   const length = bytes.readUInt32BE(offset)
   const payload = bytes.subarray(start, start + length)
-  // A zero-filled region would otherwise be a valid empty frame, because its CRC is also zero.
+  // Reject a frame of length 0. Otherwise, a run of zero bytes in a damaged file would look like a
+  // valid frame, because the CRC-32 of an empty payload is also 0.
   const isWhole = length > 0 && payload.length === length
   return isWhole && crc32(payload) === bytes.readUInt32BE(offset + 4) ? payload : undefined
 }
@@ -238,7 +279,8 @@ function encodeNodeState(entry: SavedNodeState): Uint8Array {
 }
 
 function decodeNodeState(payload: Buffer): SavedNodeState {
-  // Decode a copy, so that restored keys and signatures do not keep the whole file in memory.
+  // Copy the payload before decoding it. Decoded keys and signatures point into their source
+  // buffer, and would otherwise keep the whole file's content in memory.
   const bytes = new Uint8Array(payload)
   const reader = new FieldReader(bytes)
   const fields = reader.part(NODE_FIELDS)

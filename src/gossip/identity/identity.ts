@@ -1,11 +1,10 @@
 /**
- * Loads a node's identity and checks that the host is not a clone.
+ * Loads this node's identity key, and checks that the key is not a copy from a cloned disk.
  *
- * A machine that was cloned with its disk has another node's identity key. If the host's address
- * differs from the one at which the identity was last used, the node queries the cluster under a
- * temporary identity. It is a clone only if the original responds from another address, or if other
- * clones are starting at the same time. A host that merely changed its address, or was restored
- * from a backup, keeps its identity.
+ * The check runs if the host's IP address has changed since the key was last used. The node then
+ * queries the cluster under a temporary node id. The host counts as a clone only if a host at
+ * another address answers with the same key, or if several copies are starting at the same time. A
+ * host that merely changed its address, or was restored from a backup, keeps its identity.
  */
 import { networkInterfaces } from 'node:os'
 import { Wakeup } from '../../base/clock.ts'
@@ -35,7 +34,10 @@ export interface NodeIdentity {
    * after a disk was cloned. The check needs a reachable peer.
    */
   isCloneCheckPending: boolean
-  /** A message for operators on whether this host's private key was copied from another host. */
+  /**
+   * A notice for operators about cloned hosts that share a private key, e.g. `host 10.0.0.8 is a
+   * clone of this host and now has its own identity`.
+   */
   note?: string | undefined
 }
 
@@ -79,8 +81,8 @@ const CLONE_CHECK_PENDING =
   'waiting for a reachable peer to check whether this host is a clone of another node'
 
 /**
- * Checks again whether another host uses this node's private key, if no peer was reachable at
- * startup. The node does not use its node id until the check passes.
+ * Repeats the check that no other host uses this node's private key. This is needed if no peer was
+ * reachable for that check at startup. The node does not use its node id until the check passes.
  *
  * @returns whether the node may start gossiping
  * @throws NavstarError `NODE_CLONED`
@@ -102,7 +104,8 @@ export async function retryClonedIdentityCheck(
 }
 
 /**
- * Asks the configured seed addresses and the saved members whether another host uses this node id.
+ * Asks peers whether another host uses this node's id, as happens when a disk is cloned. The query
+ * goes to the configured seed addresses and to the cluster members that were saved on disk.
  */
 async function checkForClone(
   ctx: IdentityContext,
@@ -122,7 +125,8 @@ async function checkForClone(
 }
 
 /**
- * True if this node last gossiped from a different IP address, so its disk may have been cloned.
+ * Returns true if this host's IP address differs from the one saved by the daemon's previous run.
+ * That can mean that the disk was cloned from another host.
  */
 function hasMoved({ address: last, isUsed }: GossipCountersFile, address: Ip | undefined): boolean {
   if (last === undefined) return isUsed
@@ -153,8 +157,9 @@ interface CloneCheck {
  */
 type CloneCheckResult =
   /**
-   * This host's private key is a copy. `original` is the address of the host that owns the key. It
-   * is absent if only another copy was detected.
+   * This host's private key was copied from another host, e.g. with a cloned disk. `original` is
+   * the address of that host. The address is absent if the check found only a second clone with the
+   * same key.
    */
   | { readonly kind: 'clone'; readonly original?: Endpoint }
   | { readonly kind: 'original' }
@@ -162,10 +167,11 @@ type CloneCheckResult =
 
 const QUERY_INTERVAL_MS = 300
 const QUERY_FANOUT = 6
-/** The time to wait for a response from any peer. */
+/** How long to wait for any peer to reply when asking whether this node's id is already in use. */
 const PEER_TIMEOUT_MS = 3000
 /**
- * How long to wait for a reply from another host with the same node id, once any peer has replied.
+ * After the first reply from a peer, the check for a duplicate node id continues for this long.
+ * That gives another host with the same id time to reply.
  */
 const ORIGINAL_TIMEOUT_MS = 1000
 
@@ -188,7 +194,9 @@ async function queryForOriginal(
 ): Promise<CloneCheckResult> {
   const wakeup = new Wakeup()
   /**
-   * The address that peers have on file for this node id. Another host may be using the id there.
+   * The address of the node with this host's node id, according to a peer's member list. That
+   * address is queried too, because an answer from it with the same node id proves that this host
+   * is a clone.
    */
   let originalEndpoint: Endpoint | undefined
   let clone: CloneCheckResult | undefined

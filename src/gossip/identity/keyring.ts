@@ -44,11 +44,17 @@ export interface ClusterKey {
 export interface KeyRing {
   /** The key with which this node encrypts. */
   readonly sending: ClusterKey
-  /** Looks up a key by the number in a packet header. */
+  /**
+   * Looks up a cluster encryption key by its numeric id, which each gossip packet carries in its
+   * header.
+   */
   find(number: number): ClusterKey | undefined
 }
 
-/** The gossip encryption keys at one point in time, with a list of all of them. */
+/**
+ * An unchanging copy of the gossip encryption keys. Unlike a plain `KeyRing`, it also lists all
+ * keys.
+ */
 export interface KeyRingSnapshot extends KeyRing {
   readonly keys: readonly ClusterKey[]
 }
@@ -246,8 +252,8 @@ class FileKeyRing implements KeyRing {
   }
 
   /**
-   * Warns if other users can read the key file. The keys stay in use, so that a running node is not
-   * disconnected, but the next start fails.
+   * Logs a warning if other users can read the key file. The running daemon keeps using the keys,
+   * so that it stays connected to the cluster. At its next start, however, it will reject the file.
    */
   #warnIfExposed({ exposure }: KeyFileContent): void {
     if (exposure !== undefined && exposure !== this.#exposure)

@@ -198,7 +198,10 @@ export function exportPublicKey(key: KeyObject): Uint8Array {
 export interface CachedPublicKey {
   readonly node: NodeId
   readonly object: KeyObject
-  /** The last certificate that passed verification, so that it is not verified again. */
+  /**
+   * The node certificate that was last verified for this key. It is cached to avoid verifying the
+   * same certificate twice.
+   */
   certificate?: Uint8Array
 }
 

@@ -47,11 +47,14 @@ const IDENTITY_FILE = 'identity.pem'
 const NOT_A_DIRECTORY: readonly unknown[] = ['EEXIST', 'ENOTDIR']
 
 /**
- * Opens the state directory, creating it and the identity key on the first start. A key that cannot
- * be written is used from memory, and the write is retried.
+ * Opens the directory that holds this node's gossip state. On the first start, it creates the
+ * directory and the node's private identity key. If that key cannot be saved, the daemon keeps it
+ * in memory and retries the write.
  *
- * @param clusterId the cluster of the cached members, or undefined on a standalone node
- * @throws NavstarError `GOSSIP_STATE_UNUSABLE` if the key is exposed or the path is not a directory
+ * @param clusterId the id of this node's cluster, or undefined on a standalone node; saved members
+ * of any other cluster are ignored
+ * @throws NavstarError `GOSSIP_STATE_UNUSABLE` if the private key is exposed to other users, or if
+ * the path is not a directory
  */
 export async function openStateDirectory(
   ctx: StateContext,
@@ -106,8 +109,9 @@ function findKeyDefect(pem: string): string | undefined {
 }
 
 /**
- * Reports a lost identity key, and renames a damaged one to `identity.damaged.pem`. The node then
- * starts with a new key, and evicts its former identity from the cluster.
+ * Reports an error if this node's private key file has been lost or damaged. A damaged file is
+ * renamed to `identity.damaged.pem`. In both cases, the node then starts with a new key and node
+ * id, and removes its old id from the cluster.
  */
 async function setAsideDamagedKey({ state }: StateContext, directory: string): Promise<void> {
   const path = join(directory, IDENTITY_FILE)
@@ -116,7 +120,8 @@ async function setAsideDamagedKey({ state }: StateContext, directory: string): P
   const defect = pem === undefined ? 'the file is missing or unreadable' : findKeyDefect(pem)
   if (defect === undefined) return
   state.reportLoss(IDENTITY_FILE, `${defect}; this node gets a new identity`)
-  // If the directory is read-only, the rename fails and the caller reports the damaged key.
+  // Move the damaged key file away, so that a new key is generated. If the directory is read-only,
+  // the rename fails, and the caller then reports the damaged key.
   if (pem !== undefined)
     await rename(path, join(directory, 'identity.damaged.pem')).catch(() => undefined)
 }
@@ -160,20 +165,22 @@ interface Reserved extends IncarnationAndRecordVersion {
 }
 
 /**
- * How far ahead of their current values the two counters are saved to disk. The file then needs
- * another write only when a counter passes its saved value.
+ * The margins that are added to the SWIM incarnation number and the record version when they are
+ * saved to disk. This avoids a write for every increment: the file is rewritten only when a counter
+ * exceeds its saved value.
  */
 const STRIDE: IncarnationAndRecordVersion = { incarnation: 64, version: 65_536 }
 
 /**
- * The gossip counters are initialized from the Unix time in seconds. That time is capped at this
- * value (the year 2106), so that the counters fit into JavaScript's 53-bit integers.
+ * The upper limit, in the year 2106, for the Unix time in seconds from which this node's SWIM
+ * incarnation number and record version are initialized. The limit keeps both numbers within
+ * JavaScript's 53-bit integers.
  */
 const LAST_SECOND = 2 ** 32
 
 /**
- * At startup, the counter that numbers this node's record changes is set to at least the Unix time
- * in seconds multiplied by this factor.
+ * Converts the clock to a version number for this node's gossip records. At startup, the version is
+ * raised to at least the Unix time in seconds multiplied by this factor.
  */
 const VERSIONS_PER_SECOND = 2 ** 20
 
@@ -195,8 +202,9 @@ export class GossipCountersFile {
   }
 
   /**
-   * Reads `counters.json`. An unreadable file is ignored. The counters are also initialized from
-   * the clock, so their values stay unique unless the clock went back.
+   * Reads `counters.json`, which stores this node's SWIM incarnation number and record version. An
+   * unreadable file is ignored. Both numbers are also derived from the current time at startup, so
+   * they do not repeat even without the file, unless the clock has gone back.
    */
   static async open({ state }: StateContext, directory: string): Promise<GossipCountersFile> {
     const path = join(directory, COUNTERS_FILE)
@@ -238,8 +246,9 @@ export class GossipCountersFile {
   }
 
   /**
-   * Ensures that the counters saved on disk are at least these values. Call it before sending the
-   * values to a peer, so that they are not reused after a crash.
+   * Ensures that the SWIM incarnation number and the record version on disk are at least the given
+   * values. Call this before sending either number to a peer, so that the node never reuses a
+   * number after a crash.
    */
   reserve({ incarnation, version }: IncarnationAndRecordVersion): void {
     const reserved = this.#reserved
@@ -265,7 +274,10 @@ const SAVE_INTERVAL_MS = 10_000
 
 const membersSchema = v.object({
   clusterId: v.fallback(v.optional(v.string()), undefined),
-  /** The saved members' SWIM alive messages, in wire format and then base64. */
+  /**
+   * The SWIM alive messages of the saved cluster members. They are encoded in the gossip wire
+   * format, and the resulting bytes are stored as base64.
+   */
   members: v.fallback(v.optional(v.string()), undefined),
 })
 

@@ -123,7 +123,8 @@ export class PacketCipher {
     packet.writeUInt32BE(counter >>> 0, COUNTER_AT + 4)
     const cipher = createCipheriv('aes-256-gcm', subkey, this.#nonceOf(packet))
     cipher.setAAD(this.#authenticatedOf(packet))
-    // Assemble the plaintext in the packet buffer and overwrite it, which saves an allocation.
+    // Assemble the plaintext directly in the packet buffer, then overwrite it with the ciphertext.
+    // This avoids allocating a separate plaintext buffer.
     packet.set(this.#sender, HEADER_BYTES)
     packet.set(content, HEADER_BYTES + SENDER_BYTES)
     packet.set(cipher.update(packet.subarray(HEADER_BYTES, -TAG_BYTES)), HEADER_BYTES)

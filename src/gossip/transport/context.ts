@@ -36,8 +36,8 @@ export interface TransportOptions {
     readonly channel: TransportChannel
   }): void
   /**
-   * Called when messages to a destination may be lost, possibly during {@link
-   * GossipTransport.send}.
+   * Called when messages to `to` may have been lost. The call can happen synchronously inside
+   * {@link GossipTransport.send}.
    */
   onUnreachable(to: MessageDestination): void
   readonly events: TransportMetricsListener
@@ -47,8 +47,8 @@ export interface TransportOptions {
 const WARNING_INTERVAL_MS = 60_000
 
 /**
- * Maps the reasons for rejecting a packet that suggest a misconfigured peer to the text that is
- * logged.
+ * The explanation to log when a gossip packet is rejected, by rejection reason. Only reasons that
+ * suggest a misconfigured peer are listed.
  */
 const EXPLANATIONS: Partial<Record<PacketRejectionReason, string>> = {
   version: 'a newer navstar, or another program',
@@ -67,8 +67,9 @@ export class UdpAndTcpSharedContext {
   /** The bound endpoint, with the actual port if the options specify port 0. */
   readonly listen: Endpoint
   /**
-   * The encryption session in which this node sends its anti-replay challenges (random bytes that a
-   * peer must echo). One session serves all peers, because replaying a challenge is harmless.
+   * The session that encrypts this node's outgoing challenges. A challenge consists of random bytes
+   * that a peer must echo, to prove that its packets are not replayed. Challenges to all peers
+   * share this session, because a replayed challenge is harmless.
    */
   #session: OutgoingEncryptionSession | undefined
   readonly #warnings = new Map<PacketRejectionReason, { untilMs: number; heldBack: number }>()

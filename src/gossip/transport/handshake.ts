@@ -13,11 +13,14 @@ const RANDOM_BYTES = 16
 /** A handshake challenge: random bytes that a session's sender must echo to rule out a replay. */
 export interface HandshakeChallenge {
   readonly random: Buffer
-  /** The id of the encryption session whose sender must echo the random bytes. */
+  /** The id of the encryption session that this anti-replay challenge verifies. */
   readonly session: Buffer
 }
 
-/** The reply in the anti-replay handshake, which echoes the receiver's random bytes. */
+/**
+ * The response to an anti-replay challenge. The receiver of a UDP session sends random bytes, and
+ * the sender echoes them to prove that its packets are not a replay.
+ */
 export interface HandshakeChallengeResponse {
   readonly random: Buffer
   /**
@@ -73,14 +76,14 @@ export function matchesChallenge(
 const MAX_SESSIONS = 4096
 
 /**
- * After a key rotation, sessions with the old key are kept to finish their handshakes. This is the
- * maximum number of them.
+ * The maximum number of outgoing sessions that are kept after a key rotation has replaced them.
+ * They are kept so that their pending anti-replay handshakes can finish.
  */
 const MAX_RETIRED = 256
 
 /**
- * Packets that arrive before the anti-replay handshake completes are buffered. The receiver may
- * discard those that were sent more than this long before the handshake.
+ * A receiver buffers the packets that arrive before the anti-replay handshake completes. It may
+ * discard a buffered packet that was sent more than this many milliseconds before the handshake.
  */
 const FRESH_MS = 2000
 
@@ -95,9 +98,10 @@ export class OutgoingEncryptionSession {
   readonly #subkey: ReturnType<typeof deriveSessionKey>
   #counter = 0
   /**
-   * The packet counter's value at the start of the current (`counter`) and the previous (`earlier`)
-   * period of `FRESH_MS`. In a handshake, the receiver is asked to reject packets below `earlier`
-   * as possible replays.
+   * Two samples of the packet counter, for replay protection. Time is divided into periods of
+   * `FRESH_MS`. `counter` was sampled at the start of the current period, and `earlier` at the
+   * start of the previous one. During a handshake, the sender tells the receiver to reject packets
+   * numbered below `earlier`.
    */
   #fresh: { readonly atMs: number; readonly counter: number; readonly earlier: number }
 
@@ -123,8 +127,9 @@ export class OutgoingEncryptionSession {
   }
 
   /**
-   * Returns the lowest packet counter that the receiver should accept after the anti-replay
-   * handshake. All packets with a lower counter were sent more than {@link FRESH_MS} ago.
+   * Returns the lowest packet counter that the receiver should accept in this session. The value is
+   * sent in the anti-replay handshake. Packets with a lower counter are too old: they were sent
+   * more than {@link FRESH_MS} ago.
    */
   freshFrom(nowMs: number): number {
     this.#age(nowMs)
@@ -147,15 +152,16 @@ export interface OutgoingSessionWithDestination {
 }
 
 /**
- * The encryption sessions for sending UDP packets, one per destination. An attacker therefore
- * cannot replay a packet to a different node: that node's anti-replay handshake for the session
- * would fail.
+ * The encryption sessions for outgoing UDP packets. Each destination has its own session, so that
+ * an attacker cannot replay a captured packet to a different node. That node would require a
+ * handshake for the packet's session, and the handshake would fail.
  */
 export class OutgoingSessionTable {
   readonly #byDestination = new Map<string, OutgoingSessionWithDestination>()
   readonly #byId = new Map<string, OutgoingSessionWithDestination>()
   /**
-   * The sessions replaced by a key rotation. They are kept to finish handshakes that are in flight.
+   * The encryption sessions that use a previous cluster key. They are kept after a key rotation, so
+   * that handshakes that have already begun can finish.
    */
   readonly #retired = new Map<string, OutgoingSessionWithDestination>()
 

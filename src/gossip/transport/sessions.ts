@@ -59,7 +59,8 @@ export interface IncomingUdpSession {
   /** The lowest packet counter to accept. The sender states it in the anti-replay handshake. */
   freshFrom: number
   /**
-   * The arrival time of the session's first packet or, after the handshake, of its latest packet.
+   * The arrival time of the session's latest packet. Until the handshake has completed, it stays at
+   * the arrival time of the first packet.
    */
   usedMs: number
   challenge: Buffer | undefined
@@ -103,7 +104,10 @@ export class IncomingUdpSessionTable {
     return undefined
   }
 
-  /** Adds a new, unauthenticated session. */
+  /**
+   * Creates the state for a new incoming UDP encryption session. The session counts as
+   * unauthenticated until its sender completes the anti-replay handshake.
+   */
   open(
     id: string,
     { subkey, node, nowMs }: { subkey: KeyObject; node: NodeId; nowMs: number },
@@ -139,8 +143,9 @@ export class IncomingUdpSessionTable {
   }
 
   /**
-   * Marks a session as authenticated and returns the packets buffered during its handshake. Packets
-   * with a counter below `freshFrom` could be replays and are dropped.
+   * Marks a UDP session as authenticated after its anti-replay handshake. Returns the packets that
+   * were buffered during the handshake. Packets with a sequence number (`counter`) below
+   * `freshFrom` are dropped, because an attacker may have replayed them.
    */
   authenticate(
     session: IncomingUdpSession,
@@ -162,7 +167,10 @@ export class IncomingUdpSessionTable {
     return fresh
   }
 
-  /** Removes expired sessions. Returns the number of packets discarded since the last call. */
+  /**
+   * Removes expired UDP sessions. Packets are buffered while a session's handshake is unfinished.
+   * Returns how many such packets were discarded since the last call.
+   */
   expire(nowMs: number): number {
     for (const session of this.#pending.values()) {
       if (nowMs - session.usedMs < HANDSHAKE_TIMEOUT_MS) break
@@ -179,7 +187,10 @@ export class IncomingUdpSessionTable {
     if (session !== undefined) this.#lost += this.#release(session).length
   }
 
-  /** Removes an unauthenticated session from its table and returns its buffered packets. */
+  /**
+   * Removes a UDP session from the list of sessions that await their handshake. Returns the packets
+   * that were buffered during the wait.
+   */
   #release(session: IncomingUdpSession): readonly ReceivedPacket[] {
     const { waiting } = session
     this.#pending.delete(session.id)

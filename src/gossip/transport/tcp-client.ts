@@ -35,7 +35,10 @@ const STALL_TIMEOUT_MS = 10_000
 /** The timeout for a graceful close. */
 const CLOSE_TIMEOUT_MS = 5000
 
-/** The reconnect backoff is reset once an open connection has had no unsent data for this long. */
+/**
+ * A TCP connection counts as healthy once it has been open with an empty send queue for this long.
+ * The reconnect backoff is then reset.
+ */
 const BACKOFF_RESET_MS = 1000
 
 const BACKOFF = { baseMs: 100, maxMs: 5000 }
@@ -183,7 +186,10 @@ export class OutgoingTcpStream {
     this.#advance()
   }
 
-  /** Discards queued and in-flight frames, starts the backoff and reports the peer unreachable. */
+  /**
+   * Handles a failed TCP connection to the peer. Discards all queued and in-flight frames, delays
+   * the next connection attempt, and reports the peer as unreachable.
+   */
   #fail(): void {
     const { clock, random } = this.#context
     const { events } = this.#context.options

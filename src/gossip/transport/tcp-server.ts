@@ -311,8 +311,8 @@ export class ReceivedFrameScheduler {
   }
 
   /**
-   * Queues a connection whose received frames need processing. Returns true if they were all
-   * processed during this call.
+   * Queues a TCP connection so that its received frames get processed. Returns true if all of its
+   * frames were processed immediately, and false if some must wait.
    */
   add(source: ConnectionWithBufferedFrames): boolean {
     this.#ready.add(source)
@@ -345,7 +345,8 @@ export class ReceivedFrameScheduler {
     for (const source of this.#ready) {
       this.#ready.delete(source)
       const handled = source.handleFrame()
-      // Re-adding the connection moves it to the end of the set, so this loop visits it again.
+      // A connection that had a frame may have more. Add it back at the end of the set, so that
+      // this loop returns to it after the other connections.
       if (handled > 0) this.#ready.add(source)
       bytes += handled
       if (bytes >= BUDGET_BYTES || this.#clock.nowMs() - startMs >= BUDGET_MS) return

@@ -118,9 +118,10 @@ export class DatagramChannel {
   }
 
   /**
-   * Echoes the random bytes of an anti-replay challenge. The reply always goes to the session's
-   * intended recipient, regardless of the challenge's source address. An attacker therefore cannot
-   * complete a handshake for packets that it redirected to another node.
+   * Answers a peer's anti-replay challenge by echoing its random bytes. The answer goes to the node
+   * for which this node opened the encryption session, not to the challenge's source address. An
+   * attacker that redirects the session's packets to a different node therefore cannot get the
+   * handshake completed there.
    */
   #respond({ by, challenge }: ReceivedDatagramAction & { readonly kind: 'respond' }): boolean {
     const addressed = this.#sending.find(challenge.session)
@@ -156,10 +157,14 @@ const CHALLENGE_INTERVAL_MS = 100
 /** The action that the UDP channel must take for a received datagram. */
 export type ReceivedDatagramAction =
   | { readonly kind: 'deliver'; readonly packets: readonly ReceivedPacket[] }
-  /** Send random bytes to `to`, which must echo them to prove that its packets are not replayed. */
+  /**
+   * Send an anti-replay challenge of random bytes to the address `to`. The peer there must echo the
+   * bytes, which proves that its packets are not a replayed recording.
+   */
   | { readonly kind: 'challenge'; readonly to: Endpoint; readonly challenge: HandshakeChallenge }
   /**
-   * Echo the random bytes that node `by` sent, to prove that this node's packets are not replayed.
+   * Send the random bytes in `challenge` back to the peer (`by`) that sent them. This proves to the
+   * peer that this node's packets are not replayed.
    */
   | { readonly kind: 'respond'; readonly by: NodeId; readonly challenge: HandshakeChallenge }
   | { readonly kind: 'rejected'; readonly reason: PacketRejectionReason }

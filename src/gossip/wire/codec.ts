@@ -62,8 +62,9 @@ const AGENT_ID = /^[!-~]{1,255}$/
 type Layouts = { readonly [K in MessageKind]: WireLayout<Extract<Message, { kind: K }>> }
 
 /**
- * The binary layout of the signed fields, for each kind of signed message. The name of the kind,
- * such as `announcement`, is signed too and must not change.
+ * For each kind of signed gossip message, the binary layout of the fields that the signature
+ * covers. The signature also covers the kind's name, such as `announcement`, so these names must
+ * never change.
  */
 const SIGNED: { readonly [S in SignedMessage as S['kind']]: WireLayout<UnsignedMessage<S>> } = {
   announcement: (to, value) => ({
@@ -256,7 +257,10 @@ const LAYOUTS: Layouts = {
   }),
 }
 
-/** True if the string is valid as the agent id in an `agent-gone` message. */
+/**
+ * Returns true if the string is a valid Mesos agent id for the gossip message `agent-gone`, which
+ * reports that an agent was removed.
+ */
 export function isMesosAgentId(id: string): boolean {
   return AGENT_ID.test(id)
 }

@@ -21,7 +21,10 @@ export interface Ping {
   readonly kind: 'ping'
   readonly sequence: number
   readonly digest: MemberListDigest
-  /** Set if the sender's host has no traffic and may be probed less often. Old versions omit it. */
+  /**
+   * Set if the sender's host has no traffic other than gossip, so peers may ping it less often.
+   * Older navstar versions never set this field.
+   */
   readonly isIdle?: true
 }
 
@@ -52,8 +55,8 @@ export interface NodeRecordsDelta {
   readonly kind: 'delta'
   readonly signedDigest: SignedRecordSetDigest
   /**
-   * The update contains the changes after this version, which the receiver must already have. If it
-   * is 0, the update contains all of the node's records.
+   * The base version of this update. The receiver must already have the node's records up to this
+   * version. 0 means a full update, which contains all of the node's records.
    */
   readonly from: number
   /**
@@ -80,8 +83,9 @@ export interface RecordsSinceVersionRequest {
   readonly node: NodeId
   readonly storedVersion: number
   /**
-   * True if the requester is partway through fetching all of the node's records. The reply must
-   * then continue after `storedVersion` instead of starting over.
+   * A large transfer of records is split into several replies. This flag is true if the requester
+   * has already received some of them. The next reply must then continue after `storedVersion`
+   * instead of starting over.
    */
   readonly isStaged: boolean
 }
@@ -112,8 +116,9 @@ export interface AntiEntropyStartMessage {
 }
 
 /**
- * The second message of a comparison of two member lists (anti-entropy). Each group of members
- * whose hashes differed is split by the second hex digit of the node id, into 16 hashes.
+ * The second message with which two nodes compare their member lists (anti-entropy). The first
+ * message has one hash per group of members, grouped by the first hex digit of the node id. For
+ * each group that differs, this message has 16 finer hashes, one per second hex digit.
  */
 export interface AntiEntropyRangesMessage {
   readonly kind: 'sync-ranges'
@@ -123,7 +128,10 @@ export interface AntiEntropyRangesMessage {
   }[]
 }
 
-/** The fields of a member that two nodes compare during anti-entropy to find differences. */
+/**
+ * A summary of one member's state. Two nodes exchange these summaries to find differences between
+ * their member lists (anti-entropy).
+ */
 export interface AntiEntropyMemberSummary {
   readonly node: NodeId
   readonly incarnation: number
@@ -196,7 +204,8 @@ export type Message =
   | AntiEntropyMembersMessage
   /**
    * Ends a comparison of two member lists (anti-entropy). `isPartial` is set if the sender has not
-   * fetched the cluster's state since its own start. Old versions omit it.
+   * finished fetching the cluster's members and records since it started. Older navstar versions
+   * never set this flag.
    */
   | { readonly kind: 'sync-end'; readonly isPartial?: true }
   /** Asks to join the cluster. The receiver replies with a sample of its members. */

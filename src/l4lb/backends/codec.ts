@@ -356,15 +356,18 @@ function readHeader(reader: FieldReader): SetHeader | undefined {
 
 const ENTRY_BYTES = 18
 /**
- * The maximum number of distinct combinations of VIP options in one gossip record. Each takes 18
- * bytes of the record's 255-byte header, which also holds the node's address and zone.
+ * The maximum number of different option sets in one gossip record of backends. An option set is a
+ * backend's VIP options, e.g. `algorithm=maglev drain=30`. Each set takes 18 bytes of the record's
+ * 255-byte header, which also holds the node's address and zone.
  */
 const MAX_OPTION_ENTRIES = 9
 const GRACEFUL = 0xffffffff
 const RESET = 0xfffffffe
 
 /**
- * Returns each distinct combination of options once, sorted so that the encoding is deterministic.
+ * Removes duplicates from a list of VIP settings, such as `algorithm=rr`, and drops empty ones.
+ * Returns each remaining item with its text form. The result is sorted by that text, so that the
+ * same settings always produce the same gossip record.
  */
 function distinctOptions(
   all: Iterable<VipOptions | undefined>,
@@ -391,8 +394,9 @@ function writeOptionTable(writer: FieldWriter, entries: SetHeader['options']): v
 }
 
 /**
- * Decodes the list of VIP option combinations from the header of a gossip record. A truncated list
- * is treated as empty.
+ * Decodes the VIP options, such as the balancing algorithm, from the header of a gossip record that
+ * lists backends. Backends can have different options, so the header has one entry for each
+ * distinct set of values. Returns an empty list if the header is truncated.
  */
 function readOptionTable(header: FieldReader): SetHeader['options'] {
   if (header.remainingBytes === 0) return []
@@ -402,7 +406,10 @@ function readOptionTable(header: FieldReader): SetHeader['options'] {
   return Array.from({ length: count }, () => readEntry(header.subReader(sizeBytes)))
 }
 
-/** Decodes one combination of VIP options. Returns undefined if no option is set. */
+/**
+ * Decodes one set of load balancing options, such as the algorithm and the connection limit.
+ * Returns undefined if no option is set.
+ */
 function readEntry(entry: FieldReader): VipOptions | undefined {
   const algorithm = BALANCING_ALGORITHMS[entry.u8() - 1]
   const affinitySeconds = entry.u32()

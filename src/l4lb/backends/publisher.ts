@@ -1,9 +1,11 @@
 /**
- * Produces this node's gossip records for the load balancer: one list of backends per VIP and port,
- * and one address claim (a reservation of an IP address) per VIP name and address family.
+ * Produces the gossip records that this node's load balancer publishes. There are two kinds. A
+ * backend list describes the local backends of one VIP and port. An address claim reserves an IPv4
+ * or IPv6 address for a named VIP.
  *
- * All changes within one turn of the event loop are published together. Address claims are
- * published only after the attempt to join the cluster, and are saved to disk to survive a restart.
+ * All changes within one turn of the event loop are published together. Address claims are held
+ * back until this node has tried to join the cluster. They are also saved to disk, so that they
+ * survive a restart.
  */
 import { Wakeup } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -206,7 +208,10 @@ export class BackendPublisher {
   }
 }
 
-/** Returns this node's address claims from its gossip records, which replace a lost claims file. */
+/**
+ * Returns the VIP addresses that this node has reserved, according to the gossip records that it
+ * published earlier. They are used if the local file of these reservations has been lost.
+ */
 function findOwnClaims({ self, records }: BackendPublisherDependencies['gossip']) {
   return [...records.snapshot.rows.values()].flatMap((record) => {
     if (record.node !== self || record.kind !== RECORD_KINDS.addressClaim) return []

@@ -88,8 +88,8 @@ export class BackendRegistry {
    */
   readonly #changes = new Map<BackendRecordKey, BackendRecord | undefined>()
   /**
-   * The nodes whose gossip state (alive, suspect, dead) changed, and whose backends therefore
-   * change in the next write to the cluster-wide backend table.
+   * The nodes whose health (alive, suspect or dead) has changed since the table of all backends was
+   * last updated. The next update applies that change to their backends.
    */
   readonly #changingNodes = new Set<NodeId>()
   readonly #problems = new Map<ClusterRecordId, NavstarError>()
@@ -220,7 +220,11 @@ export class BackendRegistry {
     } else this.#log.warn('peer daemons respond again', { peers })
   }
 
-  /** Returns how a peer's backend is to appear in the table. `hidden` means that it is left out. */
+  /**
+   * Returns the health of a peer's backend, based on gossip and probe results. Undefined means that
+   * the backend is usable. `hidden` means that the backend must be left out of the table of all
+   * backends.
+   */
   #reachabilityOf(backend: PeerBackendRecord): BackendReachability | 'hidden' | undefined {
     const member = this.#gossip.members.snapshot.rows.get(backend.node)
     const visibility = memberRecordVisibilityOf(member)
@@ -230,7 +234,10 @@ export class BackendRegistry {
     return member?.failingBackends?.has(formatTransportEndpoint(backend)) ? 'suspect' : undefined
   }
 
-  /** True if the table already reflects the latest probe results for these backends of a peer. */
+  /**
+   * True if the cluster-wide backend table already shows the current reachability of each of these
+   * backends. The backends belong to one peer.
+   */
   #isCaughtUp(backends: NonEmptyPeerBackendList): boolean {
     return backends.every((backend) => {
       const { key } = backend
@@ -246,8 +253,8 @@ export class BackendRegistry {
   }
 
   /**
-   * Brings a VIP's backends in line with the gossip state of their nodes, for example by flagging
-   * those of a dead node. Returns the number of backends examined.
+   * Updates a VIP's backends to reflect whether the nodes that host them are alive. For example,
+   * the backends on a dead node are flagged. Returns the number of backends examined.
    */
   #catchUpVip(vip: Vip): number {
     if (this.#backlog.isEmpty) return 0
@@ -298,7 +305,10 @@ export class BackendRegistry {
   }
 }
 
-/** True if a change to a member leaves the reachability of all its backends as it was. */
+/**
+ * Compares two snapshots of a cluster member. Returns true if each of the member's backends is
+ * equally reachable in both.
+ */
 function hasSameReachability(before: Member | undefined, after: Member | undefined): boolean {
   return (
     memberRecordVisibilityOf(before) === memberRecordVisibilityOf(after) &&
@@ -353,8 +363,9 @@ class RemoteBackendIndex {
   }
 
   /**
-   * Deduplicates objects in memory. Returns copies of the given backends that reuse the VIP object
-   * and node address of backends already in this index. This halves a typical backend's size.
+   * Returns copies of the given backends that use about half as much memory. Instead of having
+   * their own VIP object and node address, the copies share those of backends that are already
+   * stored.
    */
   intern(node: NodeId, backends: readonly PeerBackendRecord[]): readonly PeerBackendRecord[] {
     const own = backends[0]?.vip

@@ -58,7 +58,10 @@ export interface BalancerDependencies {
   readonly problems: () => readonly NavstarError[]
   /** Returns this node's IP address, or undefined while it is not yet known. */
   readonly nodeIp: () => Ip | undefined
-  /** Called when a backend on a peer fails health checks, because the whole peer may be down. */
+  /**
+   * Called with a peer's node id when one of that peer's backends fails health checks. Such a
+   * failure may mean that the whole peer is down.
+   */
   readonly onRemoteFailure?: (node: NodeId) => void
   readonly failureReports?: Pick<BackendFailureGossip, 'reportedByPeers' | 'publish' | 'onChange'>
   readonly quarantine?: VipAddressQuarantine
@@ -216,8 +219,10 @@ export class Balancer {
   }
 
   /**
-   * True once this node serves all services that it can know. That includes a node whose peers are
-   * all down, and which therefore serves its local tasks and the state from before its restart.
+   * True once the load balancer has finished starting. Normally it then has the services of the
+   * whole cluster. If all peers are down, it is enough that the attempt to join has ended and the
+   * local tasks are known. The node then serves those tasks and the services from before its
+   * restart.
    */
   get hasStarted(): boolean {
     const areLocalTasksKnown = this.#startup?.areLocalTasksKnown() === true
@@ -313,7 +318,10 @@ export class Balancer {
     })
   }
 
-  /** Recomputes the services if the node's address has changed, and returns whether it has. */
+  /**
+   * Checks whether this node's IP address has changed. If so, recomputes the load-balanced services
+   * and returns true.
+   */
   #checkNodeIp(): boolean {
     const hasChanged = this.#readNodeIp() !== this.#nodeIp
     if (hasChanged) this.#applyChanges([])
@@ -359,7 +367,10 @@ export class Balancer {
   }
 }
 
-/** Returns the callbacks that write the reconciler's metrics and log messages. */
+/**
+ * Returns the settings of the loop that programs services into the kernel: its timing, its log
+ * messages and the callbacks that update its metrics.
+ */
 function reconcilerSettings(
   log: Log,
   metrics: L4lbMetrics,
@@ -436,8 +447,8 @@ export class VipDnsNamePublisher {
 }
 
 /**
- * Returns the addresses that DNS returns for a named VIP in one address family. If the VIP's
- * address has changed, the old address is returned only until the new one is programmed.
+ * Selects the IPv4 or IPv6 addresses to publish in DNS for a named VIP. If the VIP has moved to a
+ * new address, its old address is selected until the new one is programmed in the kernel.
  */
 function selectAddresses(services: readonly Service[], family: number): readonly Ip[] {
   const inFamily = services.filter(({ address }) => familyOf(address) === family)

@@ -30,16 +30,17 @@ type TerminatingDataplane = Pick<Dataplane, 'terminateConnections' | 'terminateS
  */
 const UDP_GRACE_MS = 30
 /**
- * Flows are deleted a second time after this delay, because a packet in flight during the first
- * deletion may have created a new flow.
+ * The delay before a backend's connections are terminated a second time. The repetition is needed
+ * because a packet in flight during the first attempt may have created a new flow.
  */
 const SECOND_PASS_MS = 30
 const RETRY_MS = 1_000
 const MAX_ATTEMPTS = 10
 
 /**
- * A scheduled termination of connections. It covers either all connections to one backend, or a
- * service's flows to backends that no longer exist.
+ * A scheduled job that terminates connections. If `of` names a backend, the job ends all
+ * connections to that backend. If it names only a service, the job ends that service's flows to
+ * backends that no longer exist.
  */
 interface Termination {
   readonly of: ServiceKeyAndBackend | ServiceKey
@@ -113,8 +114,8 @@ export class ConnectionTerminator {
   }
 
   /**
-   * Stops the timer and immediately runs the connection terminations that were almost due. They
-   * would otherwise be lost, because scheduled terminations do not survive a daemon restart.
+   * Stops the timer at shutdown. Connections that were about to be terminated are terminated now,
+   * because the schedule does not survive a daemon restart.
    */
   async close(): Promise<void> {
     this.#isClosed = true
@@ -170,8 +171,9 @@ export class ConnectionTerminator {
     const dataplane = this.#dataplane
     const entries = due.flatMap(({ of }) => (typeof of === 'string' ? [] : [of]))
     const keys = due.flatMap(({ of }) => (typeof of === 'string' ? [of] : []))
-    // Terminate connections to specific backends, and scan whole services for stale flows. Start
-    // both at once, so that no service can change in between.
+    // Terminate two groups of connections: those to specific backends, and those of whole services
+    // that lead to no current backend. Both operations start together, so that no service can
+    // change between them.
     await Promise.all([
       entries.length > 0 && dataplane.terminateConnections(entries),
       keys.length > 0 && dataplane.terminateStaleFlows(this.#withRemovedBackends(keys)),
@@ -179,8 +181,9 @@ export class ConnectionTerminator {
   }
 
   /**
-   * Returns the given services, with removed backends that are still draining added back at weight
-   * 0. This keeps the scan for stale flows from ending their connections before the drain timeout.
+   * Returns the given services, including their removed backends that are still draining. Those
+   * backends are listed with weight 0. Flows to unlisted backends get terminated, so listing them
+   * protects their connections until the drain timeout.
    */
   #withRemovedBackends(keys: readonly ServiceKey[]): readonly Service[] {
     const entries = [...this.#scheduled.values()].flatMap(({ of }) =>
@@ -232,7 +235,8 @@ type ListedBackend = ServiceKeyAndBackend & { readonly isDraining: boolean }
 
 function listBackends(key: ServiceKey, service: Service | undefined): readonly ListedBackend[] {
   const backends = service?.backends ?? []
-  // A suspect backend gets no new connections, but its open ones may well be working.
+  // A backend on a node that is suspected of having failed has weight 0, but does not count as
+  // draining. Its open connections may still work, so they must not be terminated.
   return backends.map(({ address, port, weight, drainReason }) => {
     const isDraining = weight === 0 && drainReason !== 'suspect'
     return { key, backend: { address, port }, isDraining }

@@ -70,7 +70,8 @@ export function* toBackendRecordChanges({
 export type ChangedServicesByKey = ReadonlyMap<ServiceKey, Service | undefined>
 
 /**
- * The node address, time and address changes to apply when the desired services are recalculated.
+ * The inputs for recalculating the load balancer's desired services, such as this node's address,
+ * the current time and the VIPs whose address has changed.
  */
 export interface ServiceRecalculationOptions extends NodeAddressAndZone {
   /** The current time on the monotonic clock. */
@@ -80,8 +81,9 @@ export interface ServiceRecalculationOptions extends NodeAddressAndZone {
   /** The names of the VIPs whose allocated address has changed since the last update. */
   readonly moved?: Iterable<string>
   /**
-   * Given after the set of addresses that VIPs may use has changed. Returns true if `address` may
-   * have become allowed or forbidden, so that a VIP at that address must be checked again.
+   * Set only if the rules for permitted VIP addresses have changed since the last update. The
+   * function returns true if the change may affect `address`. A VIP at that address is then checked
+   * again.
    */
   readonly isPolicyChanged?: (address: Ip) => boolean
 }
@@ -92,7 +94,11 @@ export class DesiredServiceCalculator {
   readonly #policy: Pick<FixedVipAddressPolicy, 'refusalOf'>
   readonly #previous: PreviousVipAddresses
   readonly #quarantine: VipAddressQuarantine | undefined
-  /** The named VIPs that are not served at an address because another name still owns it. */
+  /**
+   * The named VIPs that are waiting for their IP address. The address previously belonged to
+   * another VIP name, and cannot be reused while cached DNS answers for that name may still contain
+   * it.
+   */
   readonly #waiting = new Set<GroupKey>()
   readonly #groups = new Map<GroupKey, Group>()
   /**
@@ -135,8 +141,10 @@ export class DesiredServiceCalculator {
   }
 
   /**
-   * When a named VIP's address changes, its old address is still served for a while. This is the
-   * earliest time at which such a period or an address's quarantine ends, or Infinity if there is none.
+   * The next time at which the services must be recomputed because a timer expires, or Infinity.
+   * There are two kinds of timers. One ends the period in which a named VIP is still served at its
+   * old address. The other ends the quarantine during which a released address may not serve
+   * another VIP.
    */
   get nextDueMs(): number {
     return Math.min(
@@ -145,7 +153,10 @@ export class DesiredServiceCalculator {
     )
   }
 
-  /** Applies changes of backend records, and returns the services that changed as a result. */
+  /**
+   * Updates the desired load-balanced services for backends that were added, changed or removed.
+   * Returns the services that changed as a result.
+   */
   update(
     changes: BackendRecordChanges,
     {
@@ -185,17 +196,22 @@ export class DesiredServiceCalculator {
     return services
   }
 
-  /** Ends the expired quarantines of addresses, and returns the VIPs that may be waiting for them. */
+  /**
+   * Makes released VIP addresses usable again once their quarantine has expired, and returns the
+   * VIPs that may be waiting for them. The quarantine keeps cached DNS answers from leading clients
+   * to a different service.
+   */
   #endQuarantines(nowMs: number): readonly GroupKey[] {
     const free = this.#quarantine?.expire(nowMs) ?? []
     return free.length === 0 ? [] : [...this.#waiting, ...free.map((each) => `address:${each}`)]
   }
 
   /**
-   * Empties a VIP's services at addresses that another name still owns, and updates the addresses
-   * that the VIP owns itself.
+   * Prevents a VIP from using an IP address that still belongs to another VIP name, because clients
+   * may have that name's DNS answer cached. The VIP's services at such an address get no backends.
+   * A named VIP is recorded as the owner of its other addresses.
    *
-   * @returns the addresses that the VIP has just released
+   * @returns the addresses that the VIP no longer uses
    */
   #applyQuarantine(key: GroupKey, group: Group, services: Map<ServiceKey, Service>): readonly Ip[] {
     const quarantine = this.#quarantine
@@ -244,8 +260,8 @@ export class DesiredServiceCalculator {
   }
 
   /**
-   * Remembers the old address of each named VIP whose address has just changed, so that the old
-   * address is still served for a while. It is dropped early if a VIP with backends now needs it.
+   * When a named VIP moves to a new IP address, remembers the old address so that it keeps working
+   * for a while. The old address is given up early if it is allocated to a VIP that has backends.
    */
   #trackPreviousAddresses(touched: Set<GroupKey>, nowMs: number): void {
     for (const name of extractNames(touched)) {
@@ -288,11 +304,16 @@ export class DesiredServiceCalculator {
     group.services = services
     group.problems = [...problems, ...findOptionConflicts(accepted)]
     if (records.length === 0) this.#groups.delete(key)
-    // A literal VIP at a released address must not take over that address's clients either.
+    // Rebuild any VIP whose fixed IP address has just been released by this named VIP. Clients may
+    // still have the address in their DNS caches, and must not reach a different service through
+    // it.
     for (const each of released) this.#rebuild(`address:${each}`, before)
   }
 
-  /** Sets or removes the service that one VIP wants at an address, port and protocol. */
+  /**
+   * Records that a VIP requests the address, port and protocol in `key` for its service. Several
+   * VIPs can compete for the same key. An undefined `service` withdraws this VIP's request.
+   */
   #setCandidate(key: ServiceKey, group: GroupKey, service: Service | undefined): void {
     const others = this.#candidates.get(key)?.filter((candidate) => candidate.group !== group) ?? []
     const all = service === undefined ? others : others.concat({ group, service })
@@ -301,9 +322,9 @@ export class DesiredServiceCalculator {
   }
 
   /**
-   * Filters out the backends of a VIP whose fixed IP address is forbidden, such as a node's or a
-   * gateway's address. Backends from peers are checked too, because a peer may not know all
-   * addresses that are forbidden on this node.
+   * Drops a VIP's backends if the VIP's fixed IP address is forbidden, for example because a node
+   * or a gateway has that address. This also applies to backends that peers publish, because a peer
+   * may not know every address that is forbidden on this node.
    */
   #applyPolicy(address: Ip, records: readonly BackendRecord[]): Accepted {
     const ports = new Set(records.map(({ vipPort }) => vipPort))
@@ -319,8 +340,8 @@ export class DesiredServiceCalculator {
   }
 
   /**
-   * Builds a VIP's services at its current addresses. It also builds them at the VIP's previous
-   * addresses, unless another VIP now needs those.
+   * Builds the services of one VIP. If the VIP's IP address has recently changed, the services are
+   * also built for its old addresses, except those that another VIP now needs.
    */
   #buildServices(key: GroupKey, accepted: readonly BackendRecord[]): Map<ServiceKey, Service> {
     const addressOf: VipAddressLookup = (name, family) => this.#allocator.addressOf(name, family)
@@ -344,7 +365,10 @@ export class DesiredServiceCalculator {
 /** One empty map that all VIPs without services share, to save memory. */
 const NONE: ReadonlyMap<ServiceKey, Service> = new Map()
 
-/** The backend records of a VIP that are served, and errors for the records that were rejected. */
+/**
+ * The result of validating a VIP's backends: the accepted backends, and errors that explain any
+ * rejections.
+ */
 interface Accepted {
   readonly accepted: readonly BackendRecord[]
   readonly problems: readonly NavstarError[]
@@ -374,7 +398,8 @@ function resolveNameCollisions(key: GroupKey, records: readonly BackendRecord[])
   const listLabels = (of: readonly BackendRecord[]) =>
     [...new Set([...new Set(of.map(({ vip }) => vip))].map(formatLabel))].sort()
   if (listLabels(records).length <= 1) return { accepted: records, problems: [] }
-  // A label whose backends are all gone does not keep the name from a label with running ones.
+  // Several task labels map to the same VIP name, and only one can have it. Prefer labels that have
+  // a running backend over labels whose backends are all down.
   const running = records.filter((record) => !isGone(record))
   const [owner, ...losers] = listLabels(running.length > 0 ? running : records)
   const accepted = records.filter(({ vip }) => formatLabel(vip) === owner)
@@ -385,9 +410,10 @@ function resolveNameCollisions(key: GroupKey, records: readonly BackendRecord[])
 }
 
 /**
- * Orders VIPs that compete for the same address and port; the first one is served. A VIP's current
- * address beats another VIP's old address that is still draining. Next, a named VIP beats a VIP
- * with a fixed IP address, so that a task label cannot hijack an allocated address.
+ * Sorts VIPs that compete for the same address and port. Only the first VIP is served. A VIP that
+ * currently has the address comes before a VIP that has moved to another address and is only
+ * draining this one. After that, named VIPs come before VIPs with a fixed IP address, so that a
+ * task cannot hijack an allocated address by requesting it in a label.
  */
 function byRank(left: Candidate, right: Candidate): number {
   const rankOf = ({ group, service }: Candidate) =>
@@ -416,12 +442,13 @@ export interface NodeAddressAndZone {
 export type VipAddressLookup = (name: string, family: IpFamily) => Ip | undefined
 
 /**
- * Groups backend records into services, each with a sorted list of distinct backends. If two
- * records have the same address and port, the one with the higher weight is kept.
+ * Groups backends into load-balanced services by VIP, port and protocol. Each service's backends
+ * are sorted. If two backends have the same address and port, only the one with the higher weight
+ * is kept.
  *
- * A suspect backend gets weight 0 and one on a dead host is left out, unless the service has no
- * better backend. A task that is being killed gets new connections only if the service has no
- * active backend at all.
+ * A backend that is suspected to be down gets weight 0, and a backend on a dead host is left out.
+ * Both rules apply only if the service has a healthier backend. A task that is being killed gets
+ * new connections only if the service has no active backend at all.
  */
 export function buildServicesFromBackendRecords(
   records: Iterable<BackendRecord>,
@@ -465,9 +492,9 @@ function isGone({ reachability }: BackendRecord): boolean {
 }
 
 /**
- * Leaves out the backends that are gone. Those on dead hosts stay if no other backend could take a
- * connection, because this node may be wrong about the hosts. The result is empty if all ports are
- * closed, and the service then refuses connections.
+ * Filters out backends whose port is closed or whose host is down. Backends on hosts that appear to
+ * be down are kept if no other backend can take connections, because this node may be wrong about
+ * those hosts. If all ports are closed, the result is empty and the service refuses connections.
  */
 function selectUsableRecords(records: readonly BackendRecord[]): readonly BackendRecord[] {
   if (!records.some(isGone)) return records

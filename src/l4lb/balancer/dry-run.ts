@@ -26,7 +26,10 @@ export interface DataplaneDryRunResult {
   readonly operations: readonly string[]
 }
 
-/** Builds the services from backend records and compares them with the kernel's state. */
+/**
+ * Builds load-balanced services from a list of backends, and returns the operations needed to
+ * program them into the kernel. Nothing is applied.
+ */
 export async function dryRunFromBackendRecords(
   kind: DataplaneKind,
   inputs: OpenDataplaneOptions & {
@@ -49,7 +52,10 @@ export async function dryRunFromBackendRecords(
   return { ...plan, problems: desired.problems }
 }
 
-/** Compares services with the kernel's state, without changing it. */
+/**
+ * Returns the operations that would bring the kernel in line with the given load-balanced services,
+ * without applying them.
+ */
 export async function dryRunFromServices(
   kind: DataplaneKind,
   inputs: OpenDataplaneOptions & { readonly services: ReadonlyMap<ServiceKey, Service> },

@@ -1,11 +1,12 @@
 /**
- * Protects the services that an earlier daemon left in the kernel. Until the cluster's current
- * records have arrived, the desired services come from a file that may be outdated or missing, so
- * the kernel can be more up to date than they are. This file merges the two without any I/O:
+ * Keeps a restarted daemon from overwriting the load-balanced services in the kernel with outdated
+ * data. Until the peers' current gossip records arrive, the daemon relies on a saved copy that may
+ * be outdated or missing. During that time, this module merges the kernel's backends with those
+ * from the records. It performs no I/O.
  *
- * - A backend in the kernel stays until a record has listed it and then withdrawn it.
- * - A peer's backend that is in the saved records but not in the kernel is not added again.
- * - All later changes, including those of local tasks, apply as usual.
+ * - A backend in the kernel stays until a gossip record has listed it and then withdrawn it.
+ * - A peer's backend that is in the saved copy but not in the kernel is not added again.
+ * - All later changes, including changes to this node's own backends, apply as usual.
  */
 import type { BackendRecord } from '../../model/backend.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -20,27 +21,43 @@ import {
 import type { Dataplane } from '../dataplane/dataplane.ts'
 import type { ChangedServicesByKey } from './desired-state.ts'
 
-/** The progress of the daemon's start. */
+/** Describes how much of the cluster's state the daemon has loaded since it started. */
 export interface StartupProgress {
   /** True once the first attempt to join the cluster has ended. */
   readonly isSettled: boolean
   /** True once the current backends of all nodes are known. */
   readonly isComplete: boolean
-  /** This node's IP address, if all local tasks are known. */
+  /** This node's IP address. Undefined until all tasks on this node have been discovered. */
   readonly nodeIp: Ip | undefined
 }
 
 /** Merges the backends found in the kernel at start-up into the desired services. */
 export class InheritedServices {
-  /** The backends in the kernel that no record has listed yet. */
+  /**
+   * The backends that were in the kernel at start-up and that no node has announced since, by
+   * service.
+   */
   readonly #unexplained: Map<ServiceKey, readonly Backend[]>
-  /** The endpoints that the saved records list, but that the earlier daemon had removed. */
+  /**
+   * The backends (`address:port`) that are in the state file but were not in the kernel at
+   * start-up, by service. The previous daemon had already removed them, so they must not be added
+   * again.
+   */
   readonly #outdated = new Map<ServiceKey, ReadonlySet<string>>()
-  /** The desired value of each service whose merged value differs from it. */
+  /**
+   * The original definition of each service that was altered to match the backends found in the
+   * kernel at start-up. It is restored once the backends of all nodes are known.
+   */
   readonly #overrides = new Map<ServiceKey, Service | undefined>()
-  /** The last desired value of each inherited service, which supplies its name and options. */
+  /**
+   * The latest desired configuration of each service that was in the kernel at start-up. It
+   * supplies the service's name and options when the backends from the kernel are merged in.
+   */
   readonly #templates = new Map<ServiceKey, Service>()
-  /** The endpoints of the local backends. It is undefined after the first merge. */
+  /**
+   * The `address:port` of each backend on this node at start-up. Only the first call of `merge`
+   * needs this set, and then discards it.
+   */
   #localEndpoints: ReadonlySet<string> | undefined
   #wasSettled = false
 
@@ -52,7 +69,10 @@ export class InheritedServices {
     this.#localEndpoints = new Set(localBackends.map((each) => formatEndpoint(each.local ?? each)))
   }
 
-  /** Reads the services that are in the kernel. After an error, the reconciler reads them again. */
+  /**
+   * Reads the load-balanced services and their backends from the kernel. Errors are ignored,
+   * because the loop that programs the kernel repeats the read later.
+   */
   static async readKernel(
     dataplane: Pick<Dataplane, 'observe' | 'programmed' | 'observedBackends'>,
   ): Promise<(readonly [ServiceKey, readonly Backend[]])[]> {
@@ -61,13 +81,20 @@ export class InheritedServices {
     return keys.map((key) => [key, dataplane.observedBackends?.(key) ?? []])
   }
 
-  /** True if the kernel has a backend that no record lists and that may be on another host. */
+  /**
+   * Returns true if the kernel still has a backend from before the daemon restarted that no node
+   * has published so far. Backends at this node's own IP address are ignored.
+   */
   hasUnexplainedBackends(nodeIp: Ip | undefined): boolean {
     const isRemote = ({ address }: Backend) => address !== nodeIp
     return [...this.#unexplained.values()].some((backends) => backends.some(isRemote))
   }
 
-  /** Converts changes of the desired services to changes of the services to program. */
+  /**
+   * Takes changes to the desired services, and returns the changes to program into the kernel. The
+   * two differ only during start-up, when the backends that the previous daemon left in the kernel
+   * are merged in.
+   */
   merge(changes: ChangedServicesByKey, progress: StartupProgress): ChangedServicesByKey {
     if (this.#unexplained.size === 0) return changes
     const isDue = progress.isComplete || progress.isSettled !== this.#wasSettled
@@ -99,7 +126,9 @@ export class InheritedServices {
     const template = desired ?? this.#templates.get(key)
     if (inKernel === undefined || template === undefined) return desired
     this.#templates.set(key, template)
-    // During a join, the withdrawal of a service's last backend can arrive before its replacement.
+    // While this node is still joining the cluster, keep a deleted service's last known backends.
+    // Gossip may deliver the removal of the service's last backend before it delivers the new
+    // backend that replaces it.
     const listed = (isSettled ? desired : template)?.backends ?? []
     const endpoints = new Set(listed.map(formatEndpoint))
     this.#findOutdated(key, endpoints, inKernel)

@@ -82,9 +82,9 @@ export class IsolatedNamespaceBalancer {
     const { clock } = this.#ctx
     const { dataplane } = this.#host
     const hasChanged = createFileChangeDetector(this.#options.namespaceDirectory)
-    // Containers are registered by files in a directory. Keep rescanning while any such file
-    // exists: the directory's modification time does not change when a file is rewritten or when
-    // the network namespace that it names is deleted.
+    // Each container has a file in the directory, containing the path of its network namespace.
+    // Rescan periodically while any such file exists. The directory's modification time is not
+    // enough: it stays the same when a file is rewritten or a namespace is deleted.
     const isDue = () =>
       this.#served.size > 0 || (dataplane.kind !== 'ebpf' && (hasChanged() || this.#hasFiles))
     while (!signal.aborted) {
@@ -186,7 +186,8 @@ export async function listIsolatedNamespaces(
       const path = (await readFile(join(directory, name), 'utf8')).trim()
       named.push({ identity: `${name} ${(await stat(path)).ino}`, path })
     } catch {
-      // Skip this container: it was removed, or the file with its namespace path is incomplete.
+      // Skip this container. Either it has been removed, or the file that holds the path of its
+      // network namespace is not fully written.
     }
   }
   return named

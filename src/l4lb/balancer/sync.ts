@@ -29,9 +29,10 @@ export interface ServiceSynchronizerDependencies {
   /** Rereads this node's IP address, and returns true if it has changed. */
   readonly checkNodeIp?: () => boolean
   /**
-   * Called with the keys of services that are now programmed correctly in the kernel. It is not
-   * called while BPF programs, nftables chains or routes that the services need are missing.
-   * `isAllApplied` is true if the complete set of desired services has been applied to the kernel.
+   * Called with the keys of the services that are now programmed correctly in the kernel.
+   * `isAllApplied` is true if every desired service has been applied.
+   *
+   * The callback is not called while a required BPF program, nftables chain or route is missing.
    */
   readonly onServed?: (keys: Iterable<ServiceKey>, isAllApplied: boolean) => void
 }
@@ -44,9 +45,16 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
   readonly #onServed: ServiceSynchronizerDependencies['onServed']
   readonly #terminator: ConnectionTerminator
   #defects: readonly string[] = []
-  /** The services to compare with the kernel in the next reconciliation. Undefined means all. */
+  /**
+   * The services that must be compared with the kernel's state in the next reconciliation. If
+   * undefined, all services are compared.
+   */
   #dirty: Set<ServiceKey> | undefined
-  /** Whether all desired services had been loaded when the kernel was last compared with them. */
+  /**
+   * True if the list of desired services was fully loaded at the time of the last reconciliation.
+   * When the list first becomes fully loaded, all services are compared with the kernel, so that
+   * stale ones are removed.
+   */
   #wasComplete = false
   /** The keys of services that needed no change in the kernel in the last reconciliation. */
   #upToDate: readonly ServiceKey[] = []
@@ -54,7 +62,11 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
   #pending: ReadonlySet<ServiceKey> = new Set()
   /** The services that have changed and are not yet confirmed as programmed in the kernel. */
   readonly #unreported = new Set<ServiceKey>()
-  /** The services that were removed from the desired services before those were fully loaded. */
+  /**
+   * The services that were explicitly removed while the list of desired services was still loading.
+   * During loading, only these may be deleted from the kernel. Any other missing service may simply
+   * not have been loaded yet.
+   */
   readonly #withdrawn = new Set<ServiceKey>()
   readonly #failed = new Map<ServiceKey, NavstarError>()
 
@@ -164,12 +176,16 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
 
   async audit(): Promise<boolean> {
     const isIntact = await this.#dataplane.audit()
-    // The VIP routes contain this node's IP, so the kernel also fails this check after that IP
-    // changes. That is not tampering by another program, and `checkNodeIp` schedules the update.
+    // The check also fails after this node's IP address has changed, because the routes to VIPs
+    // still contain the old address. Do not report that as a change by another program.
+    // `checkNodeIp` detects this case and schedules an update of the routes.
     return isIntact || this.#checkNodeIp?.() === true
   }
 
-  /** Stops the scheduled termination of connections. Programmed services stay in the kernel. */
+  /**
+   * Stops terminating connections: terminations that are almost due run immediately, and the rest
+   * are cancelled. The load-balanced services stay in the kernel and keep working.
+   */
   close(): Promise<void> {
     return this.#terminator.close()
   }

@@ -1,8 +1,13 @@
 /**
- * Computes the final backend weights that are programmed into the dataplane. Starting from the
- * desired service, it sets ejected backends to 0, then applies the locality preference, and then
- * ramps up new backends (slow start). `describeBackends` explains the result to an operator. The
- * code performs no I/O and receives the time as an argument.
+ * Computes the final backend weights that are programmed into the kernel. A service's weights are
+ * adjusted in three steps:
+ *
+ * 1. Backends that health checks have taken out of rotation get weight 0.
+ * 2. Nearby backends are favoured, if the service asks for that.
+ * 3. The weights of new backends are raised gradually (slow start).
+ *
+ * `describeBackends` explains the result to an operator. The code performs no I/O and receives the
+ * time as an argument.
  */
 import {
   type Backend,
@@ -26,7 +31,8 @@ export interface ServiceWithAdjustedWeights {
   /** The service with its original backend weights, as built from the backend records. */
   readonly desired: Service
   /**
-   * The service with its final backend weights. It is `desired` itself if no weight was adjusted.
+   * The service with its final backend weights. If no weight was adjusted, this is the same object
+   * as `desired`.
    */
   readonly weighted: Service
   /**
@@ -157,8 +163,8 @@ export class BackendWeightCalculator {
 const NO_TRANSITIONS: BackendStateChangeTimes = []
 
 /**
- * Failing backends are taken out of rotation only while they are at most this fraction of a
- * service's active backends.
+ * If more than this fraction of a service's active backends fail, the failing backends keep
+ * receiving connections. Otherwise the few remaining backends would be overloaded.
  */
 const PANIC_THRESHOLD = 0.5
 

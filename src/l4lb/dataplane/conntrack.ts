@@ -145,8 +145,9 @@ const READS_PER_FORCED_DUMP = 8
 /**
  * Finds the TCP connections in conntrack that have not seen a reply yet.
  *
- * Each dump takes milliseconds, because the kernel walks its whole table. A dump is skipped if the
- * last one found no unanswered connection and the table size is unchanged.
+ * Dumping conntrack takes milliseconds, because the kernel walks its whole table. Most dumps are
+ * therefore skipped while the table's size is unchanged and the previous dump found no unanswered
+ * connection.
  */
 export class UnansweredConnectionReader {
   readonly #conntrack: Pick<ConntrackApi, 'count' | 'unanswered'>

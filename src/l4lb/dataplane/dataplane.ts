@@ -131,8 +131,9 @@ export interface Dataplane {
    */
   observe(): Promise<readonly string[]>
   /**
-   * Returns a service's backends as `observe` found them in the kernel, before this process has
-   * written the service. The weight of an active backend is 1, and draining ones may be omitted.
+   * Returns the backends that `observe` found in the kernel for a service. The result is meaningful
+   * only until this process writes that service. Every active backend is reported with weight 1,
+   * and draining backends may be omitted.
    */
   observedBackends?(key: ServiceKey): readonly Backend[]
   /** Applies operations and returns an outcome for each. A failure does not stop the rest. */
@@ -204,15 +205,17 @@ export interface DrainingDataplane {
    */
   retire(): Promise<boolean>
   /**
-   * Removes the remaining kernel state, unless an open connection is known to depend on it.
+   * Removes the kernel state that this dataplane has left behind since another dataplane replaced
+   * it. State that an open connection is known to need is kept.
    *
    * @returns true if everything has been removed
    * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
    */
   sweep(): Promise<boolean>
   /**
-   * Ends the UDP flows that this old, draining dataplane still sends to removed backends. The
-   * dataplane that replaced it cannot see those flows, but balances their next datagram anew.
+   * After a switch of dataplanes, ends the UDP flows that the old dataplane still sends to removed
+   * backends. The new dataplane cannot do this, because it does not see those flows. Once a flow
+   * has ended, the new dataplane picks a backend for the client's next datagram.
    */
   handOverStaleFlows?(): Promise<void>
   close(): void

@@ -14,7 +14,10 @@ interface DiffInput {
   readonly keys?: Iterable<ServiceKey> | undefined
   /** Whether services may be removed. False until the list of desired services is fully loaded. */
   readonly mayPrune: boolean
-  /** The services that were desired earlier. They may be removed even if `mayPrune` is false. */
+  /**
+   * The services that were explicitly removed while the list of desired services was still loading.
+   * They may be deleted from the kernel even if `mayPrune` is false.
+   */
   readonly withdrawn?: ReadonlySet<ServiceKey>
 }
 
@@ -33,9 +36,9 @@ export function planDataplaneOperations({
 }: DiffInput): DataplaneOperation[] {
   const puts: Extract<DataplaneOperation, { kind: 'put' }>[] = []
   const removals: DataplaneOperation[] = []
-  // If the caller listed the changed services in `keys`, always emit a write for them. The
-  // dataplane then computes the actual difference in small batches, without blocking the event
-  // loop.
+  // A service that the caller listed as changed (in `keys`) always gets a write operation, without
+  // a comparison here. The dataplane compares it later, in small batches that do not block the
+  // event loop.
   const isPresent = (key: ServiceKey, service: Service) =>
     keys === undefined && held.has(key) && held.isUpToDate(key, service)
   for (const key of new Set(keys ?? [...desired.keys(), ...held.keys()])) {

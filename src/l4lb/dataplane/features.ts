@@ -38,7 +38,10 @@ const OTHER_LIMITATIONS: Readonly<Record<DataplaneKind, readonly string[]>> = {
   ipvs: [],
 }
 
-/** Describes the unsupported features for a TCP service, such as `algorithms rr, maglev`. */
+/**
+ * Lists the features that a dataplane does not support for TCP services. Each item is text for
+ * operators, such as `algorithms rr, maglev`.
+ */
 function listUnsupportedFeatures(dataplane: Pick<Dataplane, 'kind' | 'unsupported'>): string[] {
   const isMissing = (options: VipOptions) =>
     dataplane.unsupported(buildSampleService(options)).length > 0
@@ -66,8 +69,8 @@ export interface DataplaneUsabilityAndLimitations extends DataplaneUsability {
 }
 
 /**
- * Adds a list of unsupported features to each dataplane's usability result. The kernel is only
- * read.
+ * Takes the results of testing the dataplanes on this host, and adds to each result the features
+ * that the dataplane does not support. It changes nothing in the kernel.
  */
 export function describeDataplanes(
   probes: readonly DataplaneUsability[],

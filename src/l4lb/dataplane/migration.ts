@@ -30,7 +30,10 @@ import type { SwitchableDataplane } from './switch.ts'
 
 type SwitcherContext = Pick<Context, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
 
-/** The collaborators of a {@link DataplaneSwitcher}. */
+/**
+ * The components and data that a {@link DataplaneSwitcher} needs to switch between eBPF, nftables
+ * and IPVS.
+ */
 export interface DataplaneSwitcherDependencies {
   readonly dataplane: SwitchableDataplane
   readonly selection: StartupDataplaneSelection
@@ -177,7 +180,10 @@ export class DataplaneSwitcher {
     }
   }
 
-  /** After a dataplane switch, ends UDP flows to backends that were removed before the switch. */
+  /**
+   * Ends the UDP flows that still lead to removed backends. It runs after a switch to another
+   * dataplane, to cover backends that were removed before the switch.
+   */
   async #terminateStaleFlows(): Promise<void> {
     const udpServices = [...this.#services()].filter(({ protocol }) => protocol === 'udp')
     try {
@@ -235,8 +241,9 @@ interface RetiredDataplanesDependencies {
 }
 
 /**
- * How long the kernel state of a dataplane is kept, at least, after another dataplane has replaced
- * it. During that time, getpeername() on its open sockets still returns the VIP.
+ * After a switch to another dataplane, the old dataplane's kernel state is kept for at least this
+ * long. Meanwhile, getpeername() still returns the VIP on sockets that were connected through the
+ * old dataplane.
  */
 const RETENTION_MS = 3_600_000
 const INTERVAL_MS = 60_000
@@ -268,7 +275,10 @@ export class DrainingDataplaneCleaner {
     return [...this.#retiredAtMs.keys()]
   }
 
-  /** Triggers an immediate clean-up pass over replaced dataplanes, for example after a switch. */
+  /**
+   * Starts the next clean-up of old dataplanes immediately, for example after a switch from
+   * nftables to eBPF.
+   */
   wake(): void {
     this.#wakeup.wake()
   }
@@ -324,8 +334,8 @@ export class DrainingDataplaneCleaner {
           log.info('removed kernel state of retired dataplane', { dataplane: kind })
         })
       } catch (error) {
-        // The clean-up of this old dataplane failed. Keep it in the list of draining dataplanes, so
-        // that the clean-up is retried.
+        // Removing the kernel state of the previously used load balancer (eBPF, nftables or IPVS)
+        // failed. Keep that load balancer in `#retiredAtMs`, so that the removal is retried.
         if (!this.#retiredAtMs.has(kind)) this.#retiredAtMs.set(kind, clock.nowMs())
         log.warn('failed to clean up retired dataplane, will retry', { dataplane: kind, error })
       }

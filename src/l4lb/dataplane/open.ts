@@ -100,7 +100,10 @@ export async function openDataplaneInNamespace(
 /** The scope of global addresses. **Source:** `include/uapi/linux/rtnetlink.h` */
 const SCOPE_UNIVERSE = 0
 
-/** Opens a dataplane to observe the state that a daemon programmed. Nothing is created. */
+/**
+ * Opens an eBPF, nftables or IPVS load balancer read-only, in order to inspect the state that a
+ * daemon has programmed. Nothing is created in the kernel.
+ */
 export async function openDataplaneReadOnly(
   kind: DataplaneKind,
   { options, nodeIp }: OpenDataplaneOptions,
@@ -113,15 +116,19 @@ export async function openDataplaneReadOnly(
 }
 
 /**
- * The configuration and callbacks for draining and removing a dataplane that another has replaced.
+ * The options for draining and removing the previous kernel load balancer after a switch, for
+ * example from eBPF to nftables.
  */
 export interface OpenDrainingDataplaneOptions {
   readonly options: L4lbOptions
-  /** Runs just before the eBPF programs stop taking connections. */
+  /**
+   * Called when another dataplane replaces eBPF, just before the eBPF programs stop balancing new
+   * connections.
+   */
   readonly beforeDetaching: () => Promise<unknown>
   /**
-   * Returns the current services. A replaced dataplane's kernel state is kept while it still
-   * carries connections to them.
+   * Returns the services that the load balancer currently serves. The old dataplane's kernel state
+   * is kept while it still carries a connection to one of these services.
    */
   readonly services: () => Iterable<Service>
 }
@@ -169,7 +176,10 @@ export interface DataplaneUsability {
   readonly reason: string
 }
 
-/** Returns a description of a usable dataplane, or throws the reason why it is unusable. */
+/**
+ * Tests whether a dataplane works on this host. If so, it returns a description of how the
+ * dataplane balances traffic. Otherwise it throws an error with the reason.
+ */
 type Probe = () => Promise<string>
 
 /**
@@ -207,7 +217,10 @@ export interface OperatorDataplanePreference {
 export interface DataplaneChoice extends DataplaneUsability {
   /** Why this dataplane was chosen, such as `first usable dataplane`. */
   readonly selectionReason: string
-  /** Explains why the dataplane chosen with `navstar dataplane switch` was not used. */
+  /**
+   * Set if the operator selected a different dataplane with `navstar dataplane switch`. It explains
+   * why that selection was not followed.
+   */
   readonly note?: string
 }
 

@@ -49,7 +49,9 @@ const overrideSchema = v.object({ plane: v.picklist(DATAPLANE_PREFERENCE_ORDER) 
 export class DataplaneChoiceFile {
   readonly #directory: string
   readonly #path: string
-  /** The error with which the last `read` found the file damaged, if it did. */
+  /**
+   * The error from the last call of `read` if `plane.json` was damaged, and otherwise undefined.
+   */
   damage: unknown
 
   /** @param directory the directory of `plane.json`, which the first write creates if necessary */

@@ -93,9 +93,10 @@ interface Permutation {
   readonly step: number
   slot: number
   /**
-   * Implements weights while the Maglev table is filled. In each round, the backend's weight is
-   * added to this counter. The backend takes a table entry only if the counter has reached the
-   * largest weight of any backend, which is then subtracted.
+   * A counter that gives each backend a share of the Maglev table in proportion to its weight. In
+   * each round of filling the table, the counter grows by the backend's weight. When it reaches the
+   * largest weight of all backends, the backend gets one table entry, and the counter is reduced by
+   * that largest weight.
    */
   credit: number
 }

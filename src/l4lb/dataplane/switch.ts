@@ -37,8 +37,8 @@ export interface DataplaneSwitchRequest {
   /** Stops a dataplane from taking new connections. */
   readonly retire: (kind: DataplaneKind) => Promise<unknown>
   /**
-   * Aborts the switch when the daemon shuts down. The old dataplane may then keep taking
-   * connections alongside its replacement until the daemon starts again.
+   * Aborts the dataplane switch when the daemon shuts down. After an abort, both the old and the
+   * new dataplane may accept connections until the daemon starts again.
    */
   readonly signal: AbortSignal
 }
@@ -155,12 +155,14 @@ export class SwitchableDataplane implements Dataplane {
   }
 
   /**
-   * Programs all services into the dataplane `request.next`, makes it the active one, and then
-   * stops the old dataplane from taking new connections. Listeners see the switch as an ordinary
-   * host change (`isOwn: false`), not as tampering by another program.
+   * Switches to the dataplane `request.next`. It programs all services into the new dataplane,
+   * activates it, and then stops the old dataplane from taking new connections. Change listeners
+   * are notified as for an ordinary change on the host (`isOwn: false`), so the switch is not
+   * reported as tampering by another program.
    *
-   * @throws NavstarError `DATAPLANE_SWITCH_FAILED`, in which case the old dataplane stays active. An
-   *   error from `retire` is rethrown; both dataplanes then take connections.
+   * @throws NavstarError `DATAPLANE_SWITCH_FAILED`, in which case the old dataplane stays active.
+   * If stopping the old dataplane fails, that error is rethrown, and both dataplanes take
+   * connections.
    */
   switchTo(request: DataplaneSwitchRequest): Promise<void> {
     return this.#switches.run(async () => {
@@ -192,8 +194,9 @@ export class SwitchableDataplane implements Dataplane {
       throw new NavstarError('DATAPLANE_SWITCH_FAILED', { attempt, cause })
     }
     this.#active = next
-    // Call the traffic listener once, so that the health monitor polls the newly active dataplane.
-    // IPVS would never call it, because it cannot report traffic.
+    // Make the health monitor poll the new dataplane, by calling the listener for new traffic once.
+    // This is needed because the IPVS dataplane cannot detect new traffic and never calls that
+    // listener itself.
     this.#onTraffic?.()
     this.#listener?.({ subject: `dataplane ${next.kind}`, isOwn: false })
     return old

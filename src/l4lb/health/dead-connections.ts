@@ -34,8 +34,9 @@ export interface DeadConnectionReaperDependencies {
 const FIRST_CHECK_MS = 1_000
 const MAX_INTERVAL_MS = 60_000
 /**
- * A removed backend may be checked up to this much early, so that several backends share one
- * expensive dump of the conntrack table.
+ * Checking a removed backend for open connections requires an expensive dump of the conntrack
+ * table. A check may run up to this many milliseconds early, so that several checks can share one
+ * dump.
  */
 const EARLY_MS = 750
 /**
@@ -104,7 +105,8 @@ export class DeadConnectionReaper {
   }
 
   #compare(key: ServiceKey, before: Service | undefined, after: Service | undefined): void {
-    // A fast path for start-up, when every service is new.
+    // A new service has lost no backends, so skip it unless some removed backends are being
+    // tracked. This speeds up the daemon's start, when every service is new.
     if (before === undefined && this.#removed.size === 0) return
     if (before?.protocol !== 'tcp' && after?.protocol !== 'tcp') return
     if (before && after && hasSameBackendEndpoints(before, after)) return
@@ -120,7 +122,8 @@ export class DeadConnectionReaper {
         intervalMs: FIRST_CHECK_MS,
         timeouts: 0,
       })
-      // Wake the probe loop, because this backend's first check may be due before its timer fires.
+      // Wake the loop that checks removed backends. It may otherwise sleep past the time of this
+      // backend's first check.
       this.#wakeup.wake()
     }
   }
@@ -145,8 +148,8 @@ export class DeadConnectionReaper {
   }
 
   /**
-   * Probes the IP address that the given backends share, and terminates their connections if it
-   * times out repeatedly.
+   * Probes one IP address, which all of the given removed backends share. After repeated timeouts,
+   * the connections to those backends are terminated.
    */
   async #probe(members: readonly ServiceKeyAndBackend[]): Promise<void> {
     const [first] = members

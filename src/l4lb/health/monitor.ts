@@ -1,10 +1,11 @@
 /**
- * Performs the I/O for passive health checking. It polls the dataplane's per-backend counters,
- * feeds them to the `OutlierDetector`, and probes suspected and ejected backends with TCP
- * connections.
+ * Performs the I/O for passive health checks, which judge backends by real client traffic. It polls
+ * the dataplane's per-backend counters and passes them to the `OutlierDetector`. It also opens test
+ * TCP connections to backends that seem to be failing or were taken out of rotation.
  *
- * The poll interval adapts. It is 25 ms while a backend's responses are overdue, normally 250 ms,
- * and 10 s while nothing is pending on a dataplane that signals new traffic.
+ * The counters are normally polled every 250 ms, and every 25 ms while a backend is late to
+ * respond. If no connection attempt is pending and the dataplane can signal new traffic, they are
+ * polled only every 10 s.
  */
 import { type Clock, Wakeup } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -44,7 +45,10 @@ export interface HealthMonitorDependencies {
     | undefined
   /** Resolves to true if the backend responds. The default opens a TCP connection. */
   readonly probe?: (key: BackendEndpointKey) => Promise<boolean>
-  /** Called with all ejected backends whenever that set changes. */
+  /**
+   * Called whenever health checks take a backend out of rotation or put it back. The argument lists
+   * all backends that are currently out of rotation.
+   */
   readonly onChange: (failing: ReadonlySet<BackendEndpointKey>) => void
   /** Called when a backend on a peer fails health checks, because the whole peer may be down. */
   readonly onRemoteFailure?: ((node: NodeId) => void) | undefined
@@ -64,16 +68,17 @@ const IDLE_INTERVAL_MS = 10_000
  */
 const MAX_SHARE = 0.02
 /**
- * The maximum fraction of time spent reading the kernel's per-backend counters when the normal
- * limit would detect failures too late. It applies while a TCP handshake is overdue, and always
- * with nftables and IPVS, where each read scans the whole connection table (about 10 ms).
+ * A higher limit on the fraction of time spent reading the kernel's per-backend counters, so that
+ * failures are detected in time. It replaces `MAX_SHARE` while a TCP handshake is overdue. With
+ * nftables and IPVS it always applies, because each read there scans the whole connection table
+ * (about 10 ms).
  */
 const MAX_SHARE_URGENT = 0.1
 const TIMED_POLLS = 4
 /**
- * The number of connect time histogram buckets that cover 0 to 8 ms. A backend counts as nearby if
- * most of its TCP handshakes fall into them. Only a nearby backend is judged by how long it has
- * been silent.
+ * The first 14 buckets of the TCP connect time histogram cover 0 to 8 ms. A backend counts as
+ * nearby if most of its handshakes finish within that time. A long gap between responses is a sign
+ * of failure only for a nearby backend, because such gaps are normal for a distant one.
  */
 const PROMPT_BUCKETS = 14
 
@@ -108,8 +113,9 @@ export class HealthMonitor {
   }
 
   /**
-   * True for the eBPF dataplane, which counts successful and failed TCP handshakes per backend.
-   * Health checks with nftables and IPVS see only unanswered and refused handshakes.
+   * True if the dataplane counts all successful and failed TCP handshakes per backend, which only
+   * eBPF does. With nftables and IPVS, the health monitor sees only unanswered and refused
+   * handshakes.
    */
   get #countsAll(): boolean {
     return this.#dataplane.kind === 'ebpf'
@@ -118,8 +124,9 @@ export class HealthMonitor {
   async run(signal: AbortSignal): Promise<void> {
     const clock = this.#clock
     await this.#dataplane.onTraffic?.(() => this.#wakeup.wake())
-    // The pause between reads of the kernel's counters grows with the duration of a read. Use the
-    // fastest of the last few reads, so that one slow read does not cause a long pause.
+    // To limit CPU use, the slower a read of the kernel's counters is, the longer this loop pauses
+    // after it. Base the pause on the fastest of the last few reads, so that a single slow read
+    // does not cause a long pause.
     let durations: readonly number[] = Array.from({ length: TIMED_POLLS }, () => 0)
     while (!signal.aborted) {
       const startMs = clock.nowMs()
@@ -213,8 +220,9 @@ export class HealthMonitor {
     }
     this.#notify()
     const locallyFailed = out.filter((key) => this.detector.hasLocalEvidence(key))
-    // Ask gossip to check whether the node of a failed backend is down, but only if exactly one
-    // peer publishes that backend. Several peers can list the same external backend.
+    // When a backend fails, ask gossip to check whether the backend's node is down. Skip backends
+    // that several nodes publish, such as an external server, because their failure points to no
+    // single node.
     const records = [...this.#findRecords(locallyFailed).values()]
       .filter((published) => new Set(published.flatMap(({ node }) => node ?? [])).size === 1)
       .flat()
@@ -224,8 +232,9 @@ export class HealthMonitor {
   }
 
   /**
-   * A backend that is already known to be unreachable is probed only while this node's clients try
-   * it. Otherwise every node would probe it for as long as its host stays in the member list.
+   * Returns false for a backend that is known to be unreachable and that no client on this node is
+   * trying to use. Without this check, every node would keep probing that backend for as long as
+   * its host stays in the member list.
    */
   #isWorthProbing({ reachability }: BackendRecord, key: BackendEndpointKey): boolean {
     return reachability === undefined || reachability === 'suspect' || this.#isInUse(key)
@@ -235,7 +244,11 @@ export class HealthMonitor {
     this.#onChange(new Set(this.detector.ejected.keys()))
   }
 
-  /** Finds the backend records of all nodes, including this one, for the given endpoints. */
+  /**
+   * Looks up the backend records that any node has published for each protocol, address and port in
+   * `endpoints`. Backends that are known to be unreachable are omitted, unless a client on this
+   * node is trying to use them.
+   */
   #findRecords(
     endpoints: readonly BackendEndpointKey[],
   ): ReadonlyMap<BackendEndpointKey, BackendRecord[]> {
@@ -257,8 +270,8 @@ export class HealthMonitor {
 interface Sums {
   readonly counters: Map<BackendEndpointKey, BackendConnectionCounters>
   /**
-   * The number of unfinished TCP handshakes per backend. Filled only for dataplanes that report no
-   * failure counts to the health check (nftables and IPVS).
+   * The number of unfinished TCP handshakes per backend. It is filled only for nftables and IPVS,
+   * which provide no counts of failed connections.
    */
   readonly pending: Map<BackendEndpointKey, number>
   readonly refusing: Set<BackendEndpointKey>

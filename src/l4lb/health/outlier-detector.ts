@@ -32,7 +32,7 @@ export interface EjectedBackendState {
   readonly sinceMs: number
   /** Why the backend was ejected, for example `4 of the last 4 connections got no answer`. */
   readonly reason: string
-  /** The number of probes that have failed since the ejection. */
+  /** The number of health probes that have failed since this node stopped using the backend. */
   readonly probes: number
   readonly nextProbeMs: number
 }
@@ -42,8 +42,9 @@ const FAILURE_THRESHOLD = 3
 /** The number of recent failures that ejects a backend if a peer also reports it as failing. */
 const FAILURE_THRESHOLD_IF_REPORTED = 1
 /**
- * If most backends in use are failing, this node assumes that its own network is at fault. It does
- * so only if more than this many fail, because a few can fail together by coincidence.
+ * If most backends in use fail at once, this node blames its own network instead of the backends.
+ * That rule applies only if more than this many backends fail, because a few can fail together by
+ * coincidence.
  */
 const MAX_COINCIDENTAL_EJECTIONS = 2
 const FIRST_PROBE_MS = 250
@@ -54,14 +55,14 @@ export class OutlierDetector {
   readonly #histories = new Map<BackendEndpointKey, BackendConnectionHistory>()
   readonly #ejected = new Map<BackendEndpointKey, EjectedBackendState>()
   /**
-   * The number of unfinished TCP handshakes per backend. Filled only for dataplanes that report no
-   * failure counts to the health check (nftables and IPVS).
+   * The number of unfinished TCP handshakes per backend. It is filled only for nftables and IPVS,
+   * which provide no counts of failed connections.
    */
   #pending: ReadonlyMap<BackendEndpointKey, number> = new Map()
   /**
-   * For each backend, the number of TCP handshakes that were unfinished when a test connection to
-   * it last succeeded. They are ignored from then on, because conntrack keeps abandoned handshakes
-   * for two minutes.
+   * For each backend, the number of unfinished TCP handshakes to ignore when judging its health.
+   * These handshakes were already pending when a test connection to the backend last succeeded.
+   * Conntrack keeps listing abandoned handshakes for two minutes.
    */
   readonly #hungBefore = new Map<BackendEndpointKey, number>()
   /**
@@ -88,8 +89,9 @@ export class OutlierDetector {
   }
 
   /**
-   * Returns the backends that were ejected because this node's own connections failed. The result
-   * is empty while most backends fail, because the fault is then probably on this node.
+   * Returns the backends that were taken out of load balancing because connections from this node
+   * to them failed. The result is empty while most backends fail, because the fault is then
+   * probably on this node.
    */
   locallyFailed(): ReadonlySet<BackendEndpointKey> {
     return new Set(this.isCutOff ? [] : this.#localEjections())
@@ -116,8 +118,8 @@ export class OutlierDetector {
   }
 
   /**
-   * Records unfinished and refused TCP handshakes, for dataplanes that do not count established
-   * connections.
+   * Records the TCP handshakes that backends have refused or not yet answered. It is used to detect
+   * failing backends if the dataplane cannot count successful connections.
    *
    * @param pending the number of unfinished handshakes per backend
    * @param refusing the backends that have just refused a connection
@@ -140,8 +142,8 @@ export class OutlierDetector {
   }
 
   /**
-   * Records the result of probing a backend. Returns `out` if the backend is ejected as a result,
-   * and `back` if it is restored.
+   * Records whether a backend answered a health probe. Returns `out` if this result takes the
+   * backend out of load balancing, and `back` if it puts the backend back in.
    */
   recordProbe(
     key: BackendEndpointKey,
@@ -249,8 +251,9 @@ export interface BackendConnectionCounters {
   /** The number of connections that are waiting for the handshake now. */
   readonly pending: number
   /**
-   * How long the backend has not answered any SYN while handshakes were waiting. It is 0 or absent
-   * for a backend with a high round-trip time.
+   * How long TCP handshakes with the backend have been waiting without any SYN being answered. It
+   * is 0 or absent for a backend with a high round-trip time, because long gaps between answers are
+   * normal there.
    */
   readonly quietMs?: number
 }
@@ -270,8 +273,8 @@ export interface BackendConnectionHistory {
    */
   readonly stalledMs: number
   /**
-   * The number of TCP handshakes that were already hanging when this backend recovered from a
-   * failure. They do not count as new failures.
+   * The number of TCP handshakes that were still unfinished when this backend recovered from an
+   * outage. Those handshakes date from the outage, so they are not counted as new failures.
    */
   readonly hungBefore: number
 }
@@ -321,7 +324,10 @@ function updateHistory(
   }
 }
 
-/** The maximum number of stuck TCP handshakes per backend that are counted as failures. */
+/**
+ * A pending TCP handshake counts as a failure while no other handshake with the same backend
+ * completes. At most this many pending handshakes are counted per backend.
+ */
 const MAX_STUCK = 3
 
 /**
@@ -347,7 +353,10 @@ function isFailing(
   return isStalled || (failureScore >= needed && failureScore >= successScore)
 }
 
-/** True if a TCP handshake has just become overdue, so the counters should be polled faster. */
+/**
+ * True if a backend has pending TCP handshakes and has been silent for 20 to 400 ms. It may be
+ * failing, so its connection counters should be polled faster.
+ */
 export function isHandshakeOverdue({ pending, quietMs = 0 }: BackendConnectionCounters): boolean {
   return pending > 0 && quietMs >= LATE_MS && quietMs < 2 * STALL_MS
 }

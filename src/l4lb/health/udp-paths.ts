@@ -22,10 +22,16 @@ export interface UdpPathCheckDependencies {
 
 const INTERVAL_MS = 2000
 const HOSTS_PER_INTERVAL = 8
-/** The maximum fraction of time spent finding the UDP backends in use, which reads all counters. */
+/**
+ * The maximum fraction of time spent finding out which UDP backends are in use. That search is
+ * expensive, because it reads the traffic counters of all backends.
+ */
 const MAX_SHARE = 0.002
 
-/** Pings the hosts in turn until the signal aborts. It sleeps while no UDP service has a choice. */
+/**
+ * Pings the hosts of the UDP backends that this node uses, in turn, until the signal aborts. The
+ * pings pause while no UDP service has a second backend to fail over to.
+ */
 export async function checkUdpPaths(
   { clock, log }: Pick<Context, 'clock' | 'log'>,
   dependencies: UdpPathCheckDependencies,
@@ -65,7 +71,10 @@ export async function checkUdpPaths(
   }
 }
 
-/** Returns the peers with a backend of these services to which this node has sent a UDP flow. */
+/**
+ * Returns the other nodes that host UDP backends which this node has used. Only backends of the
+ * given services are considered.
+ */
 async function findHostsInUse(
   { dataplane, records }: UdpPathCheckDependencies,
   services: ReadonlySet<ServiceKey>,

@@ -174,7 +174,10 @@ export class LocalTaskBackendTracker {
     for (const stop of this.#unsubscribers) stop()
   }
 
-  /** Returns the tasks that have a VIP label with an IP address for which `matches` is true. */
+  /**
+   * Returns the tasks that request a fixed VIP address for which `matches` returns true. A task
+   * requests such an address with a label value like `10.1.2.3:80`.
+   */
   #tasksAt(matches: (address: Ip) => boolean): TaskKey[] {
     const tasks = [...this.#tasks.snapshot.rows.values()]
     const labels = ({ ports }: Task) => ports.flatMap(({ vips }) => vips)
@@ -204,7 +207,10 @@ export class LocalTaskBackendTracker {
     this.records.update(changes, isComplete)
   }
 
-  /** Logs a task's errors, except those that were already present before this update. */
+  /**
+   * Logs a warning for each unusable VIP label or option of a task. Errors that are also in
+   * `before` have already been logged, and are skipped.
+   */
   #report({ id }: Task, now: readonly NavstarError[], before: readonly NavstarError[] = []): void {
     const known = new Set(before.map(({ message }) => message))
     for (const error of now.filter(({ message }) => !known.has(message))) {

@@ -33,8 +33,9 @@ export class FixedVipAddressPolicy {
   readonly #options: AddressOptions
   readonly #reserved: ReservedAddressRangeTable
   /**
-   * A cache of the subnets that VIPs must not use, which have to be searched one by one. Forbidden
-   * single addresses (/32, /128) are not included, because they can be looked up by key.
+   * A cached list of the subnets that VIPs must not use. Checking an address requires a linear
+   * search of this list. Single forbidden addresses (/32 and /128) are left out to keep it short,
+   * because they can be looked up directly.
    */
   #wide: { readonly revision: number; readonly ranges: readonly ReservedRange[] }
 
@@ -67,8 +68,9 @@ export class FixedVipAddressPolicy {
   }
 
   /**
-   * Calls the listener when the reserved ranges change, with a predicate that matches every address
-   * that may be affected. Returns an unsubscribe function.
+   * Calls `listener` whenever the address ranges that VIPs must not use change. The listener
+   * receives a function that tells whether the change may affect a given address. Returns a
+   * function that unsubscribes.
    */
   onChange(listener: (isAffected: (address: Ip) => boolean) => void): () => void {
     return this.#reserved.onChange(({ keys }) => {

@@ -1,9 +1,12 @@
 /**
- * Ensures that a VIP address never leads to another service while a DNS answer with that address
- * can still be cached. Each address belongs to the name that this node last served at it. After the
- * name has left, the address is quarantined: no backend is programmed there, so connections are
- * refused. The owners are saved in `vip-owners.json`, because `navstar-dns` keeps answering while
- * the daemon restarts.
+ * Prevents a cached DNS answer from leading a client to the wrong service after a VIP's IP address
+ * is reassigned.
+ *
+ * When a named VIP gives up an address, the address is quarantined until cached answers have
+ * expired. It has no backends during that time, so connections to it are refused.
+ *
+ * The last VIP name that used each address is saved in `vip-owners.json`, because `navstar-dns`
+ * keeps answering while the daemon restarts.
  */
 import { join } from 'node:path'
 import * as v from 'valibot'
@@ -14,20 +17,34 @@ import { createParsedStringSchema } from '../../base/schema.ts'
 import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 
-/** The TTL, plus the time that a change needs to reach the kernel and then the DNS server. */
+/**
+ * How long an IP address stays unused after a named VIP has given it up, so that cached DNS answers
+ * can expire. It is the DNS TTL, plus 2 s for the change to reach the kernel and then the DNS
+ * server.
+ */
 export const ADDRESS_QUARANTINE_MS: number = DNS_TTL_SECONDS * 1000 + 2000
 
-/** Tracks the VIP name that owns each address on this node. It performs no I/O. */
+/**
+ * Keeps an IP address from being reused for another service while DNS caches may still map the old
+ * VIP name to it. For that purpose, this class tracks the VIP name that last used each address on
+ * this node. It performs no I/O.
+ */
 export class VipAddressQuarantine {
   readonly #owners: Map<Ip, string>
-  /** The end of each address's quarantine, in ascending order. */
+  /**
+   * The time at which each quarantined VIP address may be reused by another VIP, earliest first.
+   */
   readonly #endsMs = new Map<Ip, number>()
-  /** The addresses whose owner has left, and whose quarantine period has not started yet. */
+  /**
+   * The IP addresses that a named VIP has given up, but whose waiting period before reuse
+   * (quarantine) has not started yet.
+   */
   readonly #released: Set<Ip>
   readonly #onChange: () => void
 
   /**
-   * @param saved the owners from before a restart; they count as released until they are served
+   * @param saved the VIP name that owned each address before the daemon restarted. Each of these
+   * addresses counts as released until this node serves that VIP again.
    * @param onChange called when an address gains or loses its owner
    */
   constructor(saved: Iterable<readonly [Ip, string]> = [], onChange: () => void = () => undefined) {
@@ -40,22 +57,30 @@ export class VipAddressQuarantine {
     return this.#owners
   }
 
-  /** The time at which the next quarantine ends, or Infinity if there is none. */
+  /**
+   * The next time at which an unused VIP address becomes available for reuse, or Infinity if no
+   * address is waiting for that.
+   */
   get nextDueMs(): number {
     const [first] = this.#endsMs.values()
     return first ?? Number.POSITIVE_INFINITY
   }
 
   /**
-   * True if a VIP may be served at an address. `name` is undefined for a literal VIP, which may
-   * share an address with a named VIP that is in service.
+   * True if a VIP may use an IP address. A named VIP may not use an address that belongs to another
+   * name. For a VIP with a fixed IP address, `name` is undefined. Such a VIP may share a named
+   * VIP's current address, but may not use a recently released address that DNS caches could still
+   * hold.
    */
   allows(address: Ip, name: string | undefined): boolean {
     if (name === undefined) return !this.#released.has(address) && !this.#endsMs.has(address)
     return (this.#owners.get(address) ?? name) === name
   }
 
-  /** Records that a name is served at an address, which {@link allows} must have permitted. */
+  /**
+   * Records that the VIP called `name` now uses `address`. Call it only if {@link allows} returned
+   * true for this pair.
+   */
   acquire(address: Ip, name: string): void {
     this.#released.delete(address)
     this.#endsMs.delete(address)
@@ -64,14 +89,18 @@ export class VipAddressQuarantine {
     this.#onChange()
   }
 
-  /** Records that an address's owner is no longer served at it. */
+  /**
+   * Records that a VIP has stopped using `address`. Other VIPs cannot use the address until cached
+   * DNS answers have expired.
+   */
   release(address: Ip): void {
     this.#released.add(address)
   }
 
   /**
-   * Starts the quarantine period of the released addresses. Call it only once all backends are
-   * known, because the DNS server keeps answering with the old names until then.
+   * Starts the waiting period after which released VIP addresses may be reused. Call it only once
+   * all backends are known. Before that, the DNS server still maps the old VIP names to these
+   * addresses.
    */
   startPeriods(nowMs: number): void {
     for (const address of this.#released) this.#endsMs.set(address, nowMs + ADDRESS_QUARANTINE_MS)
@@ -96,7 +125,10 @@ const FILE = 'vip-owners.json'
 const MIN_SAVE_INTERVAL_MS = 1000
 const fileSchema = v.array(v.tuple([createParsedStringSchema(parseIp), v.string()]))
 
-/** Restores the owners of VIP addresses from disk, and saves changes until `ctx.scope` closes. */
+/**
+ * Loads from disk which VIP name last used each IP address. Saves changes to that mapping until
+ * `ctx.scope` closes.
+ */
 export async function openVipAddressQuarantine({
   clock,
   scope,

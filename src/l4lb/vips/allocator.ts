@@ -47,9 +47,11 @@ export interface VipAddressDemandChange extends VipNameAndFamily {
 }
 
 /**
- * A callback that receives the names of VIPs whose IP address changed. `cause` is `claims` if a
- * node reserved or released an address. It is `names` if a VIP gained its first backend or lost its
- * last.
+ * A callback that receives the names of the VIPs whose IP address has changed. `cause` gives the
+ * reason:
+ *
+ * - `claims`: a node reserved or released an address.
+ * - `names`: a VIP gained its first backend or lost its last backend.
  */
 export type VipAddressChangeListener = (
   names: ReadonlySet<string>,
@@ -140,7 +142,10 @@ export class VipAllocator {
   }
 }
 
-/** One node's reservation of an address for a VIP, as an offset into the VIP range. */
+/**
+ * One node's reservation of an IP address for a named VIP. The address is stored as its offset from
+ * the start of the VIP address range.
+ */
 interface Bid {
   readonly node: NodeId
   readonly offset: bigint
@@ -148,7 +153,8 @@ interface Bid {
 }
 
 /**
- * The address allocated to a named VIP. `isClaimed` is true if a node had reserved it for the VIP.
+ * The IP address allocated to a named VIP. `isClaimed` is true if the address comes from a
+ * reservation that some node published for this VIP.
  */
 interface Allocation {
   readonly offset: bigint
@@ -172,9 +178,9 @@ export class SingleFamilyVipAllocator {
   readonly #allocations = new Map<string, Allocation>()
   readonly #occupants = new Map<bigint, string>()
   /**
-   * The named VIPs that did not get their first-choice address because another VIP has it. Each
-   * value is the offset in the VIP range to which the VIP's name hashes. These VIPs may move when
-   * an address becomes free.
+   * The named VIPs whose preferred address is taken by another VIP. They may move when an address
+   * becomes free. The key is the VIP's name. The value is the hash of that name, as an offset into
+   * the VIP address range.
    */
   readonly #displaced = new Map<string, bigint>()
   /**
@@ -219,7 +225,8 @@ export class SingleFamilyVipAllocator {
     const offset = claimed === before[0]?.offset ? before[0]?.offset : claimed
     const own =
       claim && offset !== undefined ? [{ node, offset, claimedAtMs: claim.claimedAtMs }] : []
-    // Unlike `push`, `concat` leaves no spare capacity, which adds up over many VIPs.
+    // Use `concat` to save memory. `push` would allocate spare array capacity, which adds up over
+    // many VIPs.
     const bids = before
       .filter((bid) => bid.node !== node)
       .concat(own)
@@ -256,7 +263,8 @@ export class SingleFamilyVipAllocator {
   }
 
   /**
-   * Allocates addresses to all queued VIPs, and returns the names of those whose address changed.
+   * Allocates an IP address to each named VIP that is waiting for one. Returns the names of the
+   * VIPs whose address changed.
    */
   settle(): readonly string[] {
     for (const offset of this.#freed) {
@@ -274,9 +282,9 @@ export class SingleFamilyVipAllocator {
   }
 
   /**
-   * True if the named VIP would rather have the address at `offset` in the VIP range than its
-   * current address. It prefers its reserved address, and then the first free one from its name's
-   * hash.
+   * True if the address at `offset` in the VIP range is a better choice for a named VIP than its
+   * current address. The best choice is the address reserved for the VIP. Other addresses rank by
+   * how soon they follow the offset to which the VIP's name hashes.
    */
   #prefers(name: string, offset: bigint): boolean {
     const allocation = this.#allocations.get(name)
@@ -286,7 +294,10 @@ export class SingleFamilyVipAllocator {
     return (offset - candidate + size) % size < (allocation.offset - candidate + size) % size
   }
 
-  /** Queues a named VIP for reallocation. Its address becomes available to VIPs that prefer it. */
+  /**
+   * Takes away a named VIP's address and queues the VIP to be assigned one again. Other VIPs may
+   * move to the freed address.
+   */
   #reallocate(name: string): void {
     const allocation = this.#allocations.get(name)
     if (allocation !== undefined) this.#freed.push(allocation.offset)

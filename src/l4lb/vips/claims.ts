@@ -1,11 +1,12 @@
 /**
- * Maintains this node's address reservations ("claims"): gossip records that assign an IP address
- * to a named VIP. They are saved to disk, so that VIPs keep their addresses even when all nodes
- * restart.
+ * Maintains this node's address reservations ("claims"). A reservation is a gossip record that
+ * assigns an IP address to a named VIP. Reservations are saved to disk, so that VIPs keep their
+ * addresses even when all nodes restart.
  *
- * A node reserves the address of every named VIP for which it has backends. The oldest reservation
- * wins a conflict, so the node copies the timestamp of the VIP's oldest known reservation. After
- * the VIP's last local backend is removed, the reservation remains for a cooldown period.
+ * A node reserves the address of each named VIP for which it runs a backend. If reservations
+ * conflict, the oldest one wins. A node therefore gives its reservation the timestamp of the oldest
+ * one that it knows for the same VIP. After the node's last backend of the VIP is removed, the
+ * reservation remains for a cooldown period.
  */
 
 import { mkdir } from 'node:fs/promises'
@@ -66,8 +67,8 @@ export class LocalVipAddressReservations {
   readonly #claims = new Map<ClaimKey, VipAddressReservation>()
   readonly #useCounts = new Map<ClaimKey, number>()
   /**
-   * The named VIPs whose backends or address changed, so that this node's address reservation for
-   * each must be recomputed by {@link flush}.
+   * The named VIPs whose backends or IP address have changed. The next call of {@link flush}
+   * updates this node's address reservation for each of them.
    */
   readonly #touched = new Set<ClaimKey>()
 
@@ -83,8 +84,9 @@ export class LocalVipAddressReservations {
   }
 
   /**
-   * Counts the IP addresses that this node reserves for named VIPs. `held` counts VIPs with a
-   * backend on this node. `idle` counts those whose last such backend was recently removed.
+   * Counts the IP addresses that this node has reserved for named VIPs. `held` counts the addresses
+   * of VIPs that have a backend on this node. `idle` counts the addresses that stay reserved for a
+   * while after a VIP has lost its last local backend.
    */
   get counts(): { readonly held: number; readonly idle: number } {
     const idle = this.#idle().length
@@ -99,7 +101,10 @@ export class LocalVipAddressReservations {
     this.#apply([...saved])
   }
 
-  /** Records that a named VIP has gained or lost a local backend in an address family. */
+  /**
+   * Counts the IPv4 or IPv6 backends that a named VIP has on this node. `change` is 1 if a backend
+   * was added, and -1 if one was removed.
+   */
   count({ family, name }: VipNameAndFamily, change: 1 | -1): void {
     const key = formatVipReservationKey({ family, name })
     const count = (this.#useCounts.get(key) ?? 0) + change
@@ -132,7 +137,10 @@ export class LocalVipAddressReservations {
     this.#apply(changes)
   }
 
-  /** Re-evaluates this node's VIP address reservations, and returns the changed gossip records. */
+  /**
+   * Updates the IP addresses that this node reserves for named VIPs. Returns the resulting changes
+   * to the gossip records that announce these reservations.
+   */
   flush(
     moment: VipReservationUpdateOptions,
   ): readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[] {
@@ -166,8 +174,9 @@ export class LocalVipAddressReservations {
       })
     }
     if (before === undefined || !isOwnComplete) return before
-    // This VIP has no backend on this node any more. If it has also moved to another address,
-    // release the old address now instead of waiting for the cooldown period.
+    // This node no longer runs a backend of this VIP. Its reservation of the VIP's IP address
+    // normally remains for a cooldown period. If the VIP has moved to another address, release the
+    // reservation immediately instead.
     if (allocated !== before.address) return undefined
     const { releasedAtMs } = before
     if (releasedAtMs === undefined || releasedAtMs > wallMs) {
@@ -177,8 +186,9 @@ export class LocalVipAddressReservations {
   }
 
   /**
-   * Updates this node's address reservation for a named VIP that has local backends. Returns the
-   * old object `before` if nothing has changed, so that gossip does not send it again.
+   * Returns the address reservation that this node should publish for a named VIP with local
+   * backends. That is `after`, unless nothing has changed. In that case the existing object
+   * `before` is returned, so that gossip does not send the reservation again.
    */
   #inUse(
     name: string,

@@ -42,8 +42,9 @@ export interface AddressesForbiddenForVips {
 }
 
 /**
- * Reads this host's addresses, gateways and resolvers, which VIPs must not use, and creates the
- * policy that enforces this. The daemon later adds other nodes' addresses to the returned `ranges`.
+ * Reads the IP addresses that VIPs must not use: this host's own addresses, its gateways and its
+ * DNS resolvers. Returns them as `ranges`, together with a policy object that rejects VIPs at those
+ * addresses. The daemon later adds the addresses of other nodes to `ranges`.
  */
 export async function readAddressesForbiddenForVips(
   options: Pick<L4lbOptions, 'ranges' | 'allowed'>,

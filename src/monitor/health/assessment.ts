@@ -177,8 +177,8 @@ class HealthEvaluator {
   }
 
   /**
-   * Decides whether a backend is failing from its clients' point of view. It combines the
-   * connection failures that other nodes report with this node's own attempts to connect.
+   * Decides whether clients fail to reach a backend. The decision uses two inputs: connection
+   * failures that other nodes have reported, and this node's own test connections.
    */
   #verdictOfClients(record: BackendRecord): Verdict {
     const { inventory, l4lb } = this.#inputs
@@ -212,7 +212,10 @@ class HealthEvaluator {
 
 type Verdict = Pick<BackendWithHealth, 'state' | 'reason'> & Partial<BackendWithHealth>
 
-/** Why the backends of a host are avoided, by the state of that host. */
+/**
+ * For each gossip state of a host, the message that tells operators why a backend on that host is
+ * not used.
+ */
 const UNREACHABLE_REASONS: Readonly<Record<MemberState, string>> = {
   alive: 'this node cannot reach its host',
   unmanaged: 'this node cannot reach its host',

@@ -64,7 +64,8 @@ export class ClusterNodeAndServiceIndex {
     { readonly nodes: Set<NodeId>; readonly sinceMs: number | undefined }
   > = new Map()
   /**
-   * When each backend was added and last changed. Absent if that was before this daemon started.
+   * The times at which each backend was added and last changed. Only additions and changes since
+   * this daemon started are recorded.
    */
   readonly times: WeakMap<
     BackendRecord,

@@ -28,7 +28,10 @@ export class FailingServiceProber {
     this.#l4lb = l4lb
   }
 
-  /** Sends one round of probes to the services that hosts report as failing, if there are any. */
+  /**
+   * Opens test connections to the services that other hosts report as failing. Stores in `failed`
+   * the services for which every test connection failed.
+   */
   async probe(): Promise<void> {
     const severe = this.#inventory
       .serviceReports()

@@ -28,8 +28,9 @@ export interface RootCauseAnalysisInput {
 }
 
 /**
- * How long the backends of a dead host still count as failures of their services. After this time,
- * the scheduler is assumed to have replaced the host's tasks if it ever will.
+ * For this long after a host has died, its backends are counted as failing in their services'
+ * health. After that they are ignored, because the scheduler has presumably either replaced their
+ * tasks or never will.
  */
 export const DEAD_HOST_RETENTION_MS: number = 15 * 60_000
 /**
@@ -50,7 +51,9 @@ type Rule = (failing: readonly BackendWithHealth[], facts: RootCauseAnalysisInpu
 
 /** Returns the likely causes of backend failures, starting with the one that explains the most. */
 export async function findRootCauses(facts: RootCauseAnalysisInput): Promise<RootCause[]> {
-  // If peers' hosts still answer, only their daemons are down or the gossip port is blocked.
+  // This node counts as cut off from the network only if it reaches neither the daemon nor the host
+  // of any peer. If a host still answers probes, the network works: the daemon there is down, or
+  // the gossip port is blocked.
   const isCutOff = facts.isIsolated && !facts.nodes.some(isUnmanaged)
   if (isCutOff) return [describePartition(facts)]
   const findings: Finding[] = []
@@ -165,10 +168,10 @@ function findPartitionedClients(
   const self = nodes.find(({ isSelf }) => isSelf)?.host ?? ''
   return [...byLocation.values()].flatMap((all) => {
     const hosts = removeDuplicates(all.flatMap(({ clients = [] }) => clients))
-    // From the clients' reports alone, a partitioned client cannot be told apart from a broken
-    // service that has only that client. Report a partition only with further evidence: either this
-    // node can reach the backends, or this node is itself the client and several services fail for
-    // it.
+    // Failure reports from one client are ambiguous: the client may be cut off from the network, or
+    // it may be the only user of a broken service. Blame the client's network only in two cases.
+    // Either this node can reach the backends, or this node is the client and several services fail
+    // for it.
     const isInside = hosts.includes(self) && servicesOf(all).length > 1
     const explained = isInside ? all : all.filter(({ state }) => state === 'active')
     const servers = hostsOf(explained)
@@ -274,13 +277,19 @@ function describeImpact(backends: readonly BackendWithHealth[]): string {
   return `It affects ${formatList(servicesOf(backends))}.`
 }
 
-/** Returns up to two lines of evidence, each naming a failing backend and a different reason. */
+/**
+ * Describes up to two failing backends as evidence for a root cause, one line each. The two
+ * backends have different failure reasons.
+ */
 function describeReasons(backends: readonly BackendWithHealth[]): string[] {
   const byReason = new Map(backends.map(({ reason, address }) => [reason, address]))
   return [...byReason].slice(0, 2).map(([reason, address]) => `Backend ${address}: ${reason}.`)
 }
 
-/** Returns one cause for all hosts that keep running without a responding daemon, if any. */
+/**
+ * Returns a single root cause that lists all hosts that are up but whose navstar daemon does not
+ * respond. Returns an empty list if there is no such host.
+ */
 function describeUnmanagedHosts(nodes: readonly NodeRow[]): RootCause[] {
   const unmanaged = nodes.filter(isUnmanaged)
   if (unmanaged.length === 0) return []

@@ -90,8 +90,9 @@ export function estimateConnectTimeQuantile(
 }
 
 /**
- * Returns the counters of an idle service, using the argument as a template. Counters that the
- * dataplane measures become 0, and those that it does not measure stay undefined.
+ * Returns the traffic counters for a service without traffic. Each counter that is defined in the
+ * argument becomes 0. An undefined counter stays undefined, because the dataplane does not measure
+ * it.
  */
 export function buildZeroedTrafficCounts({
   requests,

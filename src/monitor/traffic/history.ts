@@ -29,17 +29,19 @@ export class TrafficHistory {
   readonly #blocks: Uint32Array[] = []
   readonly #freeSlots: number[] = []
   /**
-   * Samples without traffic are not stored per service. This list supplies them for all services,
-   * with one element per 10 s interval, newest first. An element is all zeros, or undefined if the
-   * kernel's counters could not be read in that interval.
+   * The traffic history of an idle service: one sample per 10 s interval, newest first. All
+   * services share this list for intervals in which they had no traffic. A sample is all zeros, or
+   * undefined if the kernel's counters could not be read in that interval.
    */
   readonly #idle: (TrafficCounts | undefined)[] = []
   #step = 0
 
   /**
-   * Records the traffic of one 10 s interval. `used` has the counters of the services with traffic.
-   * `idle` has the zero counters to report for all other services, or is undefined if the
-   * measurement failed.
+   * Records the traffic of one 10 s interval.
+   *
+   * @param used the counters of the services that had traffic
+   * @param idle all-zero counters, which are reported for every other service; undefined if the
+   * measurement failed
    */
   add(used: TrafficCountsByKey, idle: TrafficCounts | undefined): void {
     this.#step++

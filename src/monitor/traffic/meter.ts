@@ -177,12 +177,14 @@ interface TrafficSources {
 }
 
 /**
- * Returns this node's counters for a traffic query. The topics are:
+ * Returns this node's traffic counters. The query's `topic` selects the data:
  *
  * - `services`: the traffic of each service.
- * - `service`: one service's traffic by backend, and its total under this node's id.
- * - `history`: one service's samples by age.
- * - `open`: the open connections to each host or backend in the space-separated subject.
+ * - `service`: the traffic of the service named in `subject`, by backend. The sum is also returned,
+ *   with this node's id as its key.
+ * - `history`: past traffic samples of the service named in `subject`, keyed by their age.
+ * - `open`: the number of open connections to each host or backend in `subject`, which is a
+ *   space-separated list.
  *
  * @throws NavstarError `ADMIN_NOT_FOUND` for an unknown topic, or if the counters cannot be read
  */

@@ -24,9 +24,9 @@ export class SubnetAddressPool {
   subnet: NodeSubnet
   readonly #end: number
   /**
-   * Maps each used offset from the start of the subnet to the number of addresses assigned at that
-   * offset. A dual-stack container normally has the same offset in IPv4 and IPv6, which counts as
-   * 2.
+   * The addresses in use, keyed by their offset from the start of the subnet. The value counts the
+   * addresses at that offset. It is 2 if both the IPv4 and the IPv6 address are in use, as is
+   * normal for a dual-stack container.
    */
   readonly #used = new Map<number, number>()
   /**
@@ -73,8 +73,9 @@ export class SubnetAddressPool {
   }
 
   /**
-   * Returns true if the address at this offset in the subnet is assignable, and is unused in both
-   * IPv4 and IPv6.
+   * Returns true if the address at offset `number` from the start of the subnet can be given to a
+   * new container. In a dual-stack subnet, both the IPv4 and the IPv6 address at that offset must
+   * be unused.
    */
   isFree(number: number): boolean {
     return number >= FIRST_HOST_NUMBER && number < this.#end && !this.#used.has(number)
@@ -128,8 +129,8 @@ const MAX_AUTOMATIC_ADDRESSES = 65_536
 const FIRST_HOST_NUMBER = 2
 
 /**
- * Returns the exclusive upper bound of the subnet offsets that are assigned to containers
- * automatically.
+ * Returns the limit for automatically assigned container addresses, as an offset from the start of
+ * the subnet. Only lower offsets are assigned. For a /24, the limit is 255.
  */
 function hostNumberLimit({ subnets }: Pick<NodeSubnet, 'subnets'>): number {
   const counts = subnets.map(

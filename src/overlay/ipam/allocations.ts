@@ -78,7 +78,10 @@ export class ContainerAddressAllocator {
   readonly #released = new Map<Ip, number>()
   readonly #pools = new Map<SubnetKey, SubnetAddressPool>()
   #dead: ReadonlySet<AttachmentKey> = new Set()
-  /** The subnets of bridges that have a container with unknown addresses. They count as full. */
+  /**
+   * The subnets in which a running container's IP addresses could not be determined. These subnets
+   * are treated as full, because any of their addresses might be in use.
+   */
   #uncertain: readonly Cidr[] = []
   #hasRecovered = false
 
@@ -99,16 +102,20 @@ export class ContainerAddressAllocator {
     )
   }
 
-  /** True while the kernel must be read periodically, because no runtime will report a change. */
+  /**
+   * True if some containers were found only by inspecting the kernel, or have unknown addresses. No
+   * container runtime will report their removal, so the kernel must be polled.
+   */
   get dependsOnKernel(): boolean {
     return this.#uncertain.length > 0 || [...this.#records.values()].some(isRecovered)
   }
 
   /**
-   * Records the containers in the kernel whose addresses the database lacks, and releases such
-   * records once their container is gone. Returns the new records.
+   * Restores missing records in the database of container addresses. A record is added for each
+   * container that exists in the kernel but not in the database. A record added this way is removed
+   * once its container is gone. Returns the added records.
    *
-   * @param networks the known networks, whose ids are saved with the records
+   * @param networks the known overlay networks; each record stores the id of its network
    */
   recover(
     { bridges, containers }: ObservedOverlay,
@@ -119,7 +126,8 @@ export class ContainerAddressAllocator {
     const unseen = [...this.#records.values()].filter(
       ({ attachment }) => !attachment.attached.some(({ address }) => seen.has(address)),
     )
-    // A bridge port without a visible container is harmless if the database has a live record for it.
+    // Find the bridges that have more ports than known containers. A container is known if it was
+    // just found in the kernel, or if the address database lists it and it is still running.
     const incomplete = bridges.filter(({ network, portCount }) => {
       const recorded = unseen.filter(
         (each) => each.attachment.network === network && !isRecovered(each) && this.#isAlive(each),
@@ -130,7 +138,9 @@ export class ContainerAddressAllocator {
     })
     const isFirst = !this.#hasRecovered
     this.#hasRecovered = true
-    // A subnet that was leased after the start cannot contain an unknown container.
+    // Mark the subnets that may contain a container with unknown addresses, so that no address is
+    // assigned from them. Such containers date from before the daemon's start, so subnets that were
+    // leased later are not marked.
     this.#uncertain = incomplete
       .flatMap(({ subnets }) => subnets)
       .filter((subnet) => isFirst || this.#uncertain.some((old) => cidrsOverlap(old, subnet)))
@@ -142,7 +152,10 @@ export class ContainerAddressAllocator {
     return recovered
   }
 
-  /** Records running containers whose addresses have no record. Returns the new records. */
+  /**
+   * Reserves the IP addresses that running containers use but that are missing from the address
+   * database. Returns the database entries that were added.
+   */
   reserve(
     containers: readonly ObservedContainer[],
     networks: ReadonlyMap<NetworkName, Network>,
@@ -155,7 +168,8 @@ export class ContainerAddressAllocator {
   #recoverContainer(container: ObservedContainer, networkId: NetworkId): readonly Attachment[] {
     const { file, boot, attachments } = this.#options
     const { network, mac, portMappings } = container
-    // An outdated database can attribute the address to a container that has since stopped.
+    // An outdated database may still assign this container's IP addresses to another container that
+    // has stopped. Delete such entries first.
     for (const { address } of container.attached) {
       const holder = this.#records.get(this.#holders.get(address) ?? ('' as AttachmentKey))
       if (holder === undefined || this.#isAlive(holder)) continue
@@ -181,12 +195,16 @@ export class ContainerAddressAllocator {
     return [attachment]
   }
 
-  /** Ignores a failed write during recovery, because the next start reads the kernel again. */
+  /**
+   * Writes to the address database and ignores errors. It is used for containers that were found by
+   * scanning the kernel. Losing such a write is harmless, because the daemon repeats the scan at
+   * its next start.
+   */
   #tryWrite(write: () => void): void {
     try {
       write()
     } catch {
-      // The disk is full or read-only.
+      // Ignore the error. It means that the disk is full or read-only.
     }
   }
 
@@ -234,9 +252,10 @@ export class ContainerAddressAllocator {
    * Assigns addresses to a container interface. A repeated request for the same interface returns
    * the same addresses if they are still valid.
    *
-   * @param isFresh whether the node's lease permits assigning new addresses
+   * @param isFresh true if this node has renewed the lease on its subnets recently enough to assign
+   * new addresses from them
    * @throws NavstarError `ADDRESSES_EXHAUSTED`, `ADDRESS_TAKEN`, `ADDRESS_OUTSIDE`, `PORT_TAKEN`,
-   *   `ALLOCATION_UNCONFIRMED`, `ATTACHMENTS_WRITE_FAILED`
+   * `ALLOCATION_UNCONFIRMED`, `ATTACHMENTS_WRITE_FAILED`
    */
   attach(request: AttachmentRequest, isFresh: boolean): Attachment {
     const { file, boot, attachments, findNamespace } = this.#options
@@ -342,10 +361,13 @@ export class ContainerAddressAllocator {
   }
 
   /**
-   * Returns true if a container that requests addresses a second time may keep the ones it has.
-   * They must include any static addresses in the request, and must still lie in this node's
-   * subnets. If the host has rebooted in between, the node must also have renewed its subnet lease
-   * recently (`isFresh`).
+   * Returns true if a container that repeats its address request may keep its current addresses.
+   * All of these conditions must hold:
+   *
+   * - The current addresses include every static address in the request.
+   * - The current addresses still lie in this node's subnets.
+   * - The host has not rebooted since the first request, or this node has renewed its subnet lease
+   *   recently (`isFresh`).
    */
   #canKeepAddresses(
     { attachment, boot, networkId }: StoredContainerInterface,
@@ -393,7 +415,10 @@ export class ContainerAddressAllocator {
   }
 }
 
-/** The network id of a container that was recovered before the networks were loaded. */
+/**
+ * A placeholder for the id of a container's overlay network. It is used if the daemon finds a
+ * running container in the kernel before it has loaded the network definitions.
+ */
 const UNKNOWN_NETWORK_ID = '0000000000000000' as NetworkId
 
 function isRecovered({ attachment }: StoredContainerInterface): boolean {

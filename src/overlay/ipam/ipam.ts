@@ -48,7 +48,10 @@ export interface IpamDependencies {
   readonly waitUntilProgrammed: (attachment: Attachment) => Promise<void>
   readonly describeOwner: DescribeAddressOwnerCallback
   readonly boot: HostBootIdAndUptime
-  /** The bridges and containers that were in the kernel when the daemon started. */
+  /**
+   * The overlay bridges, and the container interfaces attached to them, that the daemon found in
+   * the kernel at startup.
+   */
   readonly kernel: ObservedOverlay
   /** Reads the bridges and containers from the kernel again. */
   readonly observeKernel: () => Promise<ObservedOverlay>
@@ -82,8 +85,8 @@ const LEAK_GRACE_MS = 60_000
  */
 export class Ipam implements ContainerIpam {
   /**
-   * The container interfaces on this node with their addresses. The table is marked complete once
-   * the database has been read.
+   * The container interfaces on this node with their IP addresses. The table is marked as fully
+   * loaded once the saved address assignments have been read from disk.
    */
   readonly attachments: Table<AttachmentKey, Attachment> = new Table()
   readonly usage: Table<SubnetKey, SubnetAddressUsage>
@@ -136,7 +139,9 @@ export class Ipam implements ContainerIpam {
   }
 
   async attach(request: AttachmentRequest): Promise<Attachment> {
-    // The requested port or address may belong to a recovered container that has just stopped.
+    // Check again which containers are running, because the requested port or IP address may still
+    // be reserved for a stopped container. This affects containers that navstar found by scanning
+    // the kernel: the container runtime cannot release their reservations.
     if (request.portMappings.length + request.addresses.length > 0) await this.#rereadKernel()
     const attachment = await this.#attachWithRetry(request)
     try {
@@ -258,7 +263,11 @@ export class Ipam implements ContainerIpam {
     }
   }
 
-  /** Updates the records of recovered containers, which a runtime cannot release by their id. */
+  /**
+   * Reads the containers from the kernel again, to release addresses that are no longer in use.
+   * This is needed for address records that were rebuilt from the kernel. Those records lack the
+   * real container id, so the container runtime cannot release them.
+   */
   async #rereadKernel(): Promise<void> {
     const allocations = this.#allocations
     if (allocations?.dependsOnKernel !== true) return
@@ -298,7 +307,8 @@ export class Ipam implements ContainerIpam {
     const orphans = this.#allocations.findOrphans(rows.values())
     const attachments = orphans.flatMap((key) => this.attachments.snapshot.rows.get(key) ?? [])
     this.#release(this.#allocations, orphans)
-    // If a network has been replaced by one of the same name, its bridge and containers remain.
+    // A removed network may have been recreated under the same name. Its old containers are then
+    // still attached to the bridge, so reserve their addresses again.
     const remaining = attachments.filter(({ network }) => rows.has(network))
     this.#allocations.reserve(remaining, rows)
   }

@@ -53,8 +53,9 @@ export class XfrmUpdatePlan {
   /** The identifiers of the IPsec SAs and policies that must stay in the kernel. */
   readonly wanted: Set<string> = new Set()
   /**
-   * The ids of this node's keys for inbound IPsec traffic that must be replaced. A key is listed if
-   * an SA derived from it has disappeared from the kernel, because reinstalling that SA is unsafe.
+   * The ids of this node's inbound IPsec keys that must be replaced. A key must be replaced when
+   * one of its SAs has disappeared from the kernel, because reinstalling an SA with the same key is
+   * unsafe.
    */
   readonly lostOffers: Set<number> = new Set()
   /** The peers to which encrypted traffic is dropped, because they share no key with this node. */
@@ -89,8 +90,9 @@ export class XfrmUpdatePlan {
   }
 
   /**
-   * Computes the inbound IPsec SAs for traffic from one peer. This node has a key pair for each
-   * pre-shared cluster key, and the peer may use any of them, so each key pair gets an SA.
+   * Computes the inbound IPsec SAs for traffic from one peer. This node has one X25519 key pair for
+   * each pre-shared cluster key. The peer may encrypt for any of these key pairs, so each needs its
+   * own SA.
    */
   #planInbound(peer: IpsecPeer): void {
     const { self, offers, secrets } = this.#inputs
@@ -110,9 +112,11 @@ export class XfrmUpdatePlan {
   }
 
   /**
-   * Keeps old inbound IPsec SAs in the kernel while peers may still send with them. That is the
-   * case while the peer or this node is replacing a key. It is also the case while the peer's
-   * daemon is down, because that peer cannot learn new keys.
+   * Keeps an old inbound IPsec SA in the kernel while its peer may still use it. A peer may use an
+   * old SA in two cases:
+   *
+   * - The peer or this node is in the middle of a rekey.
+   * - The peer's daemon is down, so the peer cannot learn new keys.
    */
   #retainInbound(): void {
     const { self, peers, offers } = this.#inputs
@@ -145,9 +149,9 @@ export class XfrmUpdatePlan {
     }
     const target = this.#outboundState(peer)
     if (!peer.isPresent) {
-      // The peer has disappeared from the overlay, but keep the outbound IPsec SA to it. An SA
-      // cannot be reinstalled with the same key, so deleting it would force a rekey if the peer
-      // returns.
+      // Keep the outbound IPsec security association (SA) to a peer that has disappeared from the
+      // overlay. A deleted SA cannot be reinstalled with the same key, so this node would need a
+      // new key if the peer returned.
       if (target !== undefined) this.wanted.add(formatSaId(target))
       return
     }
@@ -201,9 +205,10 @@ export class XfrmUpdatePlan {
   }
 
   /**
-   * Selects one of a peer's public keys for encrypting traffic to that peer. The peer publishes one
-   * public key for each pre-shared cluster key that it has. The key for the currently active
-   * cluster key is preferred. Otherwise the last one whose cluster key this node also has is used.
+   * Selects the peer's public key with which this node encrypts traffic to that peer. The peer
+   * publishes a list of public keys, each tied to one pre-shared cluster key. The entry for the
+   * active cluster key is preferred. The fallback is the last entry whose cluster key this node
+   * also has.
    */
   #bestOffer(offers: readonly IpsecReceivingPublicKey[]): IpsecReceivingPublicKey | undefined {
     const { secrets } = this.#inputs
@@ -315,8 +320,8 @@ export class InstalledXfrmStateCache {
 
   /** Applies the operations and returns one error for each that the kernel rejected. */
   async apply(operations: readonly XfrmOperation[]): Promise<readonly NavstarError[]> {
-    // Record the ESP keys as used before calling the kernel, so that they are never reused even if
-    // the kernel's response is lost.
+    // An ESP key must never be installed twice. Mark the keys as used before sending the request,
+    // because the kernel may install them even if its response is lost.
     for (const operation of operations) {
       if (operation.kind === 'addState')
         this.#installedSecrets.add(toSecretKey(operation.state.secret))

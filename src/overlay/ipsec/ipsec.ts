@@ -63,8 +63,9 @@ const TIMING: IpsecRekeyDelays & { readonly pollMs: number } = {
 }
 
 /**
- * The handle that {@link startIpsec} returns. It exposes this node's IPsec public keys, status and
- * errors, and the networks that are safe to set up.
+ * The running IPsec component, as returned by {@link startIpsec}. It provides this node's public
+ * keys, the IPsec status and errors, and the overlay networks that can be set up without leaking
+ * plaintext.
  */
 export interface IpsecSubsystem {
   /**

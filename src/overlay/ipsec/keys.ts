@@ -51,13 +51,14 @@ export function generateX25519KeyPair(number: number): LocalX25519KeyPair {
 /** The inputs for deriving the ESP secret of one direction between two nodes. */
 export interface EspKeyDerivationParameters {
   /**
-   * This node's X25519 key pair. Nodes have separate key pairs for sending and receiving. This is
-   * the one for sending if `isSender` is true, and one for receiving otherwise.
+   * This node's X25519 key pair for this direction of traffic. A node uses separate key pairs to
+   * send and to receive. This field holds the sending pair if `isSender` is true, and a receiving
+   * pair otherwise.
    */
   readonly own: LocalX25519KeyPair
   /**
-   * The peer's X25519 public key. Nodes have separate keys for sending and receiving. If this node
-   * is the sender, this is the peer's key for receiving, and vice versa.
+   * The peer's X25519 public key. Each node has separate keys for sending and receiving. Pass the
+   * peer's receiving key if `isSender` is true, and its sending key otherwise.
    */
   readonly theirs: IpsecPublicKey
   /** A pre-shared cluster key that both nodes have. */
@@ -101,16 +102,17 @@ export class EspSecretCache {
   #derivations = 0
 
   /**
-   * True if more ESP secrets are needed than one update of the IPsec configuration may derive. The
-   * remaining secrets are derived during the next update.
+   * True if the current update of the IPsec configuration needed more ESP keys than the limit per
+   * update allows. The remaining keys are derived during the next update.
    */
   get hasDeferred(): boolean {
     return this.#derivations > MAX_DERIVATIONS_PER_ROUND
   }
 
   /**
-   * Called before each update of the IPsec configuration. It resets the count of derived ESP
-   * secrets, and evicts the cached secrets that the previous update did not use.
+   * Prepares this cache of ESP secrets for the next update of the kernel's IPsec configuration. It
+   * evicts the secrets that the previous update did not use. It also resets the counter that limits
+   * how many secrets one update may derive.
    */
   beginRound(): void {
     this.#previous = this.#current
@@ -119,9 +121,12 @@ export class EspSecretCache {
   }
 
   /**
-   * Returns the ESP secret from the cache, or derives it. Returns undefined if the peer's public
-   * key is invalid. It also returns undefined once {@link MAX_DERIVATIONS_PER_ROUND} secrets have
-   * been derived in the current update of the IPsec configuration.
+   * Returns the secret for ESP traffic between this node and a peer, from the cache if possible.
+   * Returns undefined in two cases:
+   *
+   * - The peer's public key is invalid.
+   * - The secret is not cached, and the current update of the IPsec configuration has already
+   *   derived {@link MAX_DERIVATIONS_PER_ROUND} secrets.
    */
   find(agreement: EspKeyDerivationParameters): Uint8Array | undefined {
     const name = agreement.own.hex + agreement.theirs.hex
@@ -160,8 +165,8 @@ export interface IpsecKeyIdsInUse {
 }
 
 /**
- * Generates and discards this node's IPsec key pairs. There is one pair for outbound traffic, and
- * one pair for inbound traffic per pre-shared cluster key.
+ * Manages this node's X25519 key pairs for IPsec. Outbound traffic uses a single key pair. For
+ * inbound traffic, the node has a separate key pair for each of the cluster's pre-shared keys.
  */
 export class LocalIpsecKeys {
   /** The key for outbound SAs. Undefined before the first call to {@link LocalIpsecKeys.update}. */
@@ -169,9 +174,9 @@ export class LocalIpsecKeys {
   offers: readonly IpsecReceivingKeyPair[] = []
 
   /**
-   * Ensures that this node has one key pair for outbound IPsec traffic, and one key pair for
-   * inbound traffic per pre-shared cluster key. Key pairs of removed cluster keys are discarded.
-   * Returns the key pair for outbound traffic.
+   * Generates any missing IPsec key pairs of this node, and returns the key pair for outbound
+   * traffic. The node needs one outbound key pair in total, and one inbound key pair for each
+   * pre-shared cluster key. An inbound key pair is discarded when its cluster key has been removed.
    */
   update(secretIds: ReadonlySet<string>, taken: IpsecKeyIdsInUse): LocalX25519KeyPair {
     this.sending ??= generateX25519KeyPair(pickKeyNumber(taken.sending))
@@ -208,9 +213,9 @@ export class LocalIpsecKeys {
   }
 
   /**
-   * Marks this node's new keys for inbound IPsec traffic as ready to be published to peers, and
-   * discards the keys that they replace. Call it only after the inbound SAs for the new keys are
-   * installed in the kernel.
+   * Allows this node's new public keys for inbound IPsec traffic to be published to peers, and
+   * discards the old keys that they replace. The kernel must already have the inbound security
+   * associations (SAs) for the new keys.
    */
   open(): void {
     if (this.offers.every(({ stage }) => stage === 'open')) return
@@ -250,8 +255,8 @@ export const KEY_ADVERTISEMENT_VERSION = 1
  */
 export interface IpsecReceivingPublicKey extends IpsecPublicKey {
   /**
-   * The id of the pre-shared cluster key that is combined with this public key to derive ESP
-   * secrets.
+   * The id of a pre-shared cluster key. The ESP secrets are derived from that cluster key together
+   * with this public key.
    */
   readonly secretId: string
 }

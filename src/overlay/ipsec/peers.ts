@@ -16,8 +16,9 @@ import {
 } from './keys.ts'
 
 /**
- * Combines each peer's VTEP with its published IPsec keys. A peer is removed only when both are
- * gone, so its SAs survive the temporary loss of either one, for example while its daemon restarts.
+ * Tracks two things about each IPsec peer: its VXLAN tunnel endpoint (VTEP) and its public keys.
+ * Either can disappear briefly, for example while the peer's daemon restarts. A peer and its
+ * security associations are therefore removed only when both are gone.
  */
 export class IpsecPeerTracker {
   readonly #gossip: GossipMemberAndRecordTables
@@ -104,6 +105,11 @@ export class PublicKeyPropagationTracker {
   readonly #propagationMs: number
   readonly #aliveSinceMs = new Map<NodeId, number>()
   readonly #peersWithKey = new Set<NodeId>()
+  /**
+   * When a peer's daemon was last found to be down. If many fail at once, gossip detects them one
+   * after another, and the rest still count as alive. No peer is trusted until that has ended.
+   */
+  #lastFailureMs = Number.NEGATIVE_INFINITY
   #key: { readonly hex: string; readonly publishedAtMs: number } | undefined
 
   constructor(propagationMs: number) {
@@ -125,14 +131,18 @@ export class PublicKeyPropagationTracker {
   }
 
   /**
-   * Determines which peers are assumed to have received this node's IPsec public key. A peer
-   * qualifies once it has been continuously alive for `propagationMs` since the key was published.
+   * Updates the set of peers that are assumed to have received this node's current IPsec public key
+   * by gossip. A peer is added once it has stayed alive for `propagationMs` without interruption
+   * after the key was published.
    */
   update(peers: readonly IpsecPeer[], nowMs: number): void {
     for (const { node, isAlive } of peers) {
-      if (!isAlive) this.#aliveSinceMs.delete(node)
-      else if (!this.#aliveSinceMs.has(node)) this.#aliveSinceMs.set(node, nowMs)
+      if (!isAlive && this.#aliveSinceMs.delete(node)) this.#lastFailureMs = nowMs
+      if (isAlive && !this.#aliveSinceMs.has(node)) this.#aliveSinceMs.set(node, nowMs)
+    }
+    for (const { node } of peers) {
       const sinceMs = Math.max(
+        this.#lastFailureMs,
         this.#aliveSinceMs.get(node) ?? nowMs,
         this.#key?.publishedAtMs ?? nowMs,
       )

@@ -216,7 +216,10 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
     this.#propagation.onKeyPublished(sending.hex, this.#clock.nowMs())
   }
 
-  /** Returns the numeric ids of the local keys that outbound IPsec policies currently use. */
+  /**
+   * Returns the ids of this node's IPsec sending keys that are in use. They are decoded from the
+   * SPIs in the kernel's outbound IPsec policies.
+   */
   #numbersInUse(): Set<number> {
     const spis = [...this.#programmed.policies.values()].flatMap(({ direction, spi }) =>
       direction === 'out' && spi !== undefined ? [spi] : [],
@@ -305,8 +308,9 @@ export class NetworksReadyForSetupTracker {
    * Recomputes which overlay networks this node may set up. Call it when a network or the readiness
    * of IPsec has changed.
    *
-   * At start-up, the resulting table is marked as still loading until it is known whether IPsec
-   * works. Otherwise the bridges of existing encrypted networks would be deleted as unneeded.
+   * At start-up, `allowedNetworks` stays marked as loading until this node knows whether IPsec
+   * works. Otherwise existing encrypted networks would appear to have been removed, and their
+   * bridges would be deleted.
    */
   refresh(): void {
     const { rows, isComplete } = this.#networks.snapshot

@@ -1,9 +1,11 @@
 /**
- * Watches and edits the cluster's overlay network definitions. They form one JSON value in the
- * shared store (ZooKeeper or SQLite), the network catalog, which is updated by compare-and-set.
- * Each node caches the catalog in `networks.json` and uses that copy while the store is
- * unreachable, even after a restart. If the store is emptied or restored from a backup, the nodes
- * write the lost changes back from their copies.
+ * Watches and edits the cluster's overlay network definitions. All definitions are stored as one
+ * JSON value, called the network catalog, in the cluster's database (ZooKeeper or SQLite). Updates
+ * use compare-and-set.
+ *
+ * Each node keeps a copy in `networks.json`. It uses that copy while the database is unreachable,
+ * even after a restart. If the database is emptied or restored from a backup, the nodes write the
+ * lost changes back from their copies.
  */
 
 import { readFile } from 'node:fs/promises'
@@ -62,7 +64,7 @@ export interface NetworkRegistryDependencies {
   readonly describeUsers: (network: Network) => readonly string[]
   /** Returns the subnets that other nodes advertise by gossip. */
   readonly peerSubnets: () => readonly NodeSubnet[]
-  /** Resolves once gossip has had time to deliver the advertisements of other nodes. */
+  /** Resolves once this node has waited long enough to learn the other nodes' subnets by gossip. */
   readonly peersLoaded: Promise<void>
   /** The networks whose bridge on this host had containers when the daemon started. */
   readonly bridgesInUse: readonly NetworkName[]
@@ -84,15 +86,20 @@ export class NetworkRegistry {
    * each that could not be created, or that already exists in the cluster with different settings.
    */
   #configProblems: readonly NavstarError[] = []
-  /** The networks that have containers on this host, but are unknown to the catalog. */
+  /**
+   * The overlay networks that have containers on this host, but are missing from the cluster's
+   * network definitions.
+   */
   #lost: readonly NetworkName[] = []
 
   private constructor(ctx: Context, deps: NetworkRegistryDependencies) {
     this.#ctx = ctx
     this.#deps = deps
     this.#shared = new NetworkDefinitionsReplica(ctx, deps, (document, isCurrent) => {
-      // Kernel state is pruned only once the table is complete, so the bridge of a lost network
-      // stays connected until an operator adds or removes the network.
+      // A network may have containers on this host but be missing from the cluster's network
+      // definitions. In that case, keep the table of networks marked as still loading, which
+      // prevents deletions from the kernel. The network's bridge then stays connected until an
+      // operator adds or removes the network.
       const isChecked = isCurrent && !this.table.snapshot.isComplete
       this.#lost = isChecked ? deps.bridgesInUse.filter((name) => !document.hasRecordOf(name)) : []
       replaceChangedRows(this.table, document.networks, isCurrent && this.#lost.length === 0)
@@ -100,11 +107,11 @@ export class NetworkRegistry {
   }
 
   /**
-   * Loads the network definitions cached on disk, then watches the shared store for changes until
-   * shutdown.
+   * Loads the overlay network definitions that are cached on disk, then watches the cluster's
+   * database for changes until shutdown.
    *
-   * @param configured networks to create if they are missing; if undefined, a new store gets the
-   *   DC/OS default networks
+   * @param configured the networks to create if they are missing. If undefined, the DC/OS default
+   * networks are created in a new database.
    */
   static async start(
     ctx: Context,
@@ -208,8 +215,9 @@ export class NetworkRegistry {
     found: NetworkCatalog,
     configured: readonly NetworkDefinition[] | undefined,
   ): NetworkCatalog {
-    // If peers advertise subnets, the store was emptied and the cluster is not new. A default
-    // network that no peer uses has then been removed or redefined, and must not come back.
+    // The database looks new, but it may only have lost its data. That is the case if peers already
+    // advertise subnets. Then add only the default networks that a peer still uses, because an
+    // operator has removed or redefined the rest.
     const isNewCluster = () => this.#deps.peerSubnets().length === 0
     const defaults = (found.isNew ? DEFAULT_NETWORKS : []).filter(
       (network) => isNewCluster() || this.#findAdvertisedId(network) !== undefined,
@@ -228,7 +236,10 @@ export class NetworkRegistry {
     throw new NavstarError('NETWORK_IN_USE', { attempt, cause: uses.join(', ') })
   }
 
-  /** Returns the id under which peers advertise subnets of a network with this name and ranges. */
+  /**
+   * Finds the id that peers use for an overlay network, by searching the subnets that they
+   * advertise by gossip. A subnet matches if its network name and addresses fit `definition`.
+   */
   #findAdvertisedId(definition: NetworkDefinition): NetworkId | undefined {
     const isOfNetwork = ({ network, index, subnets }: NodeSubnet) =>
       network === definition.name && isDeepStrictEqual(subnets, subnetCidrsOf(definition, index))
@@ -236,7 +247,9 @@ export class NetworkRegistry {
   }
 
   #rules(document: NetworkCatalog): ReservedRangesAndIdGenerator {
-    // A network that the store has lost gets its previous id back, so that claims stay valid.
+    // If the database has lost an overlay network and the network is added again, reuse the id that
+    // peers still advertise for it. The nodes' subnet reservations refer to that id, and so stay
+    // valid.
     const newId = (definition: NetworkDefinition) => {
       const id = this.#findAdvertisedId(definition)
       return id === undefined || document.hasRecordOfId(id) ? this.#generateId() : id
@@ -319,10 +332,11 @@ export class NetworkDefinitionsReplica {
   }
 
   /**
-   * Rereads the network definitions whenever they change in the shared store, until the signal
-   * aborts.
+   * Rereads the overlay network definitions whenever they change in the cluster's database, until
+   * the signal aborts.
    *
-   * @param first an edit to apply once, as soon as the store responds
+   * @param first a function that edits the definitions; it is applied once, as soon as the database
+   * responds
    */
   async watch(signal: AbortSignal, first: NetworkDefinitionsEditFunction): Promise<void> {
     const { clock, random, log } = this.#ctx
@@ -358,8 +372,9 @@ export class NetworkDefinitionsReplica {
    */
   async change(edit: NetworkDefinitionsEditFunction): Promise<NetworkCatalog> {
     const document = await this.#serial.run(() => this.#change(edit))
-    // Only the editing node deletes the claims of removed networks, because that reads every claim.
-    // If this fails or is incomplete, `LeaseGarbageCollector` retries later.
+    // Delete the subnet reservations of removed networks. This reads every reservation in the
+    // database, so only the node that edited the networks does it. If the deletion fails or is
+    // incomplete, `LeaseGarbageCollector` retries later.
     await deleteSubnetsOfRemovedNetworks(this.#store).catch((error) =>
       this.#ctx.log.warn('failed to delete claims of removed networks, will retry', { error }),
     )
@@ -391,8 +406,9 @@ export class NetworkDefinitionsReplica {
   }
 
   /**
-   * Merges this node's copy into the stored catalog. If another node has meanwhile created a
-   * conflicting network in an emptied store, the network that more nodes use is kept.
+   * Restores network definitions that the cluster's database has lost, by merging in this node's
+   * cached copy. Another node may have created a conflicting network after the loss. Of two
+   * conflicting networks, the one that more nodes use is kept.
    */
   async #repair(stored: NetworkCatalog): Promise<NetworkCatalog> {
     const { peersLoaded, peerSubnets, describeUsers } = this.#deps
@@ -434,18 +450,19 @@ export class NetworkDefinitionsReplica {
 }
 
 /**
- * Deletes the subnet ownership records of removed overlay networks from the cluster's database. A
- * network's records are deleted only after all nodes have released their subnets of it. Its address
- * range can then be used by another network.
+ * Cleans up the cluster's database after overlay networks have been removed. Once all nodes have
+ * released their subnets of a removed network, the records of those subnets are deleted. Another
+ * network can then use the address range.
  *
  * A node that has not yet seen the removal may still reserve a subnet, but releases it again.
  *
- * @returns the number of removed networks that still have claimed subnets
+ * @returns the number of removed networks in which a node still holds a subnet
  * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`
  */
 export async function deleteSubnetsOfRemovedNetworks(store: KeyValueStore): Promise<number> {
-  // Read the subnet allocations before the network definitions. In the opposite order, a network
-  // created between the two reads would appear to have been removed.
+  // Read the subnet reservations first and the network definitions second. In the opposite order, a
+  // network created between the two reads would have subnets but no definition, and would be
+  // mistaken for a removed network.
   const pools = await store.readAll(SUBNET_OWNERS_STORE_PATH)
   const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
   if (stored === undefined) return 0

@@ -1,16 +1,18 @@
 /**
- * The network catalog, which is the JSON value that defines all overlay networks, and the pure
- * functions that edit it. All networks share one value in the store, so two nodes cannot create
- * overlapping networks concurrently:
+ * Parses and edits the network catalog, a JSON document in the cluster's database that defines all
+ * overlay networks. It is a single document so that two nodes cannot create overlapping networks
+ * concurrently. It has three fields:
  *
- * `{"networks":{"dcos":{"id":"3f9a01c2d5e6f708","subnets":["9.0.0.0/8/24"]}},"former":{"<id>":["9.0.0.0/8/24"]}}`
+ * - `networks` defines each network, e.g.
+ *   `{"dcos":{"id":"3f9a01c2d5e6f708","subnets":["9.0.0.0/8/24"]}}`.
+ * - `former` lists removed networks in which nodes may still hold subnets, e.g.
+ *   `{"<id>":["9.0.0.0/8/24"]}`.
+ * - `revisions` has the revision of each network's last change, e.g.
+ *   `{"<id>":{"name":"dcos","revision":1}}`. An id that appears here but not in `networks` marks a
+ *   removed network (a tombstone).
  *
- * `former` lists removed networks whose subnets may still be claimed by nodes. An edit preserves
- * fields and entries that this version of navstar does not understand.
- *
- * A third field, `"revisions":{"<id>":{"name":"dcos","revision":1}}`, lists every network id with
- * the revision of its last change. An id that is listed there but not under `networks` is a
- * tombstone. Older daemons preserve the field, so their removals leave tombstones too.
+ * Edits are pure functions, and preserve unknown fields and entries. An older daemon that does not
+ * know `revisions` therefore still leaves a tombstone when it removes a network.
  */
 
 import { networkInterfaces } from 'node:os'
@@ -40,13 +42,19 @@ import {
 
 type Fields = Readonly<Record<string, unknown>>
 
-/** The last change of a network. The revision is 1 at creation, and later a Unix time in ms. */
+/**
+ * An overlay network's name and revision number. The revision is 1 for a new network. After a
+ * change, it is the Unix time of that change in milliseconds.
+ */
 interface NetworkRevision {
   readonly name: string
   readonly revision: number
 }
 
-/** The number of tombstones that a catalog keeps. The oldest are dropped first. */
+/**
+ * The maximum number of markers for deleted overlay networks (tombstones) that are kept. The oldest
+ * are dropped first.
+ */
 const MAX_TOMBSTONES = 1000
 
 /** An immutable set of all overlay network definitions. Each edit returns a new instance. */
@@ -132,9 +140,10 @@ export class NetworkCatalog {
   }
 
   /**
-   * A removed network stays listed under `former` while nodes still hold subnets of it. This method
-   * returns a copy whose `former` list has only the network ids in `held`. It returns this object
-   * if nothing changes.
+   * Returns a copy of the network definitions that no longer lists removed networks whose subnets
+   * have all been released. Returns this object if there are none.
+   *
+   * @param held the ids of the removed networks in which a node still holds a subnet
    */
   withFormer(held: ReadonlySet<string>): NetworkCatalog {
     const former = Object.entries(asObject(this.#fields['former']))
@@ -153,12 +162,18 @@ export class NetworkCatalog {
     return name in this.#entries || [...this.#revisions.values()].some((each) => each.name === name)
   }
 
-  /** Returns a copy with a tombstone for a network that the catalog does not contain. */
+  /**
+   * Returns a copy of this list of overlay networks, with a deletion marker (tombstone) added for
+   * the network `name`. It is used to remove a network that is already missing from the list.
+   */
   withTombstone(name: string, id: NetworkId, wallMs: number): NetworkCatalog {
     return this.#withRevisions(this.#revisions.set(id, { name, revision: wallMs }))
   }
 
-  /** Returns a copy that has a new revision for each network that differs from `before`. */
+  /**
+   * Returns a copy of these network definitions with updated revision numbers. Each network that
+   * was added, changed or removed since `before` gets a new revision number.
+   */
   revisedSince(before: NetworkCatalog, wallMs: number): NetworkCatalog {
     const revisions = this.#revisions
     const [old, now] = [before.#entriesById, this.#entriesById]
@@ -174,12 +189,16 @@ export class NetworkCatalog {
   }
 
   /**
-   * Adds to this stored catalog the changes that only a node's own copy has, because the store has
-   * lost them. A tombstone always wins; otherwise the higher revision does. Returns this object if
-   * the store lacks nothing.
+   * Restores network definitions that the cluster's database has lost. This object holds the
+   * definitions from the database, and `own` is a node's cached copy. Returns the merged
+   * definitions, or this object if the database lacks nothing.
    *
-   * @param prefersOwn decides between two networks that were created independently and have the
-   *   same name or overlapping ranges; the loser gets a tombstone
+   * If either side marks a network as deleted (a tombstone), it stays deleted. Otherwise the
+   * definition with the higher revision number is used.
+   *
+   * @param prefersOwn chooses between two independently created networks with the same name or
+   * overlapping ranges. It returns true to keep the one from `own`. The other network is marked as
+   * deleted.
    */
   repairedFrom(
     own: NetworkCatalog,
@@ -206,7 +225,11 @@ export class NetworkCatalog {
       .#withRevisions(revisions)
   }
 
-  /** Adds a network that only a node's own copy has to `entries`, unless a rival prevails. */
+  /**
+   * Adds a network to `entries` that exists in a node's cached definitions (`own`) but not in the
+   * cluster's database. If it conflicts with networks in the database, it replaces them only if
+   * `prefersOwn` chooses it over each of them.
+   */
   #restore(
     entries: Map<string, readonly [name: string, entry: Fields]>,
     { own, id }: { readonly own: NetworkCatalog; readonly id: string },
@@ -214,7 +237,8 @@ export class NetworkCatalog {
   ): void {
     const entry = own.#entriesById.get(id)
     const network = [...own.networks.values()].find((each) => each.id === id)
-    // A network that only a newer version can parse cannot be checked for overlaps.
+    // A network definition from a newer navstar version may be unparsable here, so its address
+    // ranges cannot be checked for overlaps. Skip such a definition if its name is already in use.
     if (entry === undefined || (network === undefined && entry[0] in this.#entries)) return
     const rivals = [...this.networks.values()].filter(
       (other) =>
@@ -312,7 +336,7 @@ function asObject(value: unknown): Fields {
  */
 export interface ReservedRangesAndIdGenerator {
   readonly reserved: readonly ReservedRange[]
-  /** Returns the id for a network that is added to the catalog. */
+  /** Generates the id of a new overlay network. */
   readonly newId: (definition: NetworkDefinition) => NetworkId
 }
 

@@ -32,7 +32,10 @@ export interface GossipMemberAndRecordTables {
   readonly members: Table<NodeId, Member>
 }
 
-/** The addresses by which the advertisement of an earlier identity of this host is recognized. */
+/**
+ * This host's node IP and VTEP MAC. They are used to recognize gossip records that this host
+ * published under an earlier node id.
+ */
 export interface HostAddresses {
   readonly nodeIp: () => Ip | undefined
   /** The MAC of the VXLAN device that was in the kernel when the daemon started. */
@@ -58,7 +61,11 @@ export class OverlayPeerTracker {
   readonly #conflicts = new Map<NodeId, NavstarError>()
   readonly #listeners = new Set<() => void>()
   readonly #host: HostAddresses | undefined
-  /** The last advertisements of other node ids at this host's address, kept after an eviction. */
+  /**
+   * The VTEP and subnets that this host last advertised under each of its previous node ids. A
+   * previous id is recognized by having this host's IP address. Its entry stays after the id has
+   * been removed from the cluster.
+   */
   readonly #predecessors = new Map<NodeId, OverlayPeer>()
 
   /** Watches the gossip records and the membership for changes until shutdown. */
@@ -92,27 +99,34 @@ export class OverlayPeerTracker {
     this.#publishPeers(this.#resolver.set(self, candidate))
   }
 
-  /** Lists the nodes on other hosts that advertise a subnet, whether or not they win it. */
+  /**
+   * Lists the nodes on other hosts that advertise this subnet as their own. If several nodes
+   * advertise it, all of them are listed.
+   */
   advertisersOfSubnet(key: SubnetKey): readonly PeerAdvertisement[] {
     return this.#advertisersOf(SUBNET_PREFIX + key, (subnet) => subnetKeyOf(subnet) === key)
   }
 
-  /** Lists the nodes on other hosts that advertise a VTEP address. */
+  /** Lists the remote nodes that advertise `address` by gossip as their VTEP address. */
   advertisersOfAddress(address: Ip): readonly PeerAdvertisement[] {
     return this.#advertisersOf(`address ${address}`, () => true)
   }
 
-  /** Lists the nodes on other hosts that advertise a VTEP MAC. */
+  /**
+   * Lists the nodes that advertise the given MAC address for their VTEP. Nodes on this host are
+   * excluded.
+   */
   advertisersOfMac(mac: Mac): readonly PeerAdvertisement[] {
     return this.#advertisersOf(`MAC ${mac}`, () => true)
   }
 
   /**
-   * Returns true if the node id belonged to this host before its identity was lost, or to a machine
-   * that had this host's address and no longer responds.
+   * Returns true if this node has replaced the given node. Either `node` is an earlier node id of
+   * this host, or it belongs to a machine that had this host's IP address and no longer responds.
    */
   isPredecessor(node: NodeId): boolean {
-    // The original of a cloned host has the inherited MAC too, but advertises another address.
+    // A node that advertises a different underlay address is another host, even if its VTEP MAC
+    // matches ours. The MACs match when this host was cloned from that node.
     if (this.#advertised.has(node) && !this.#predecessors.has(node)) return false
     const inheritedMac = this.#host?.inheritedMac
     const peer = this.#predecessors.get(node)
@@ -121,12 +135,18 @@ export class OverlayPeerTracker {
     return peer !== undefined && this.#sources.members.snapshot.rows.get(node)?.state !== 'alive'
   }
 
-  /** The advertisement that describes this host's kernel under its previous node id, if any. */
+  /**
+   * The VTEP and subnets that this host advertised under its previous node id, if any. They match
+   * the VXLAN device that the daemon found in the kernel at start-up.
+   */
   get inherited(): OverlayPeer | undefined {
     return [...this.#predecessors.values()].findLast(({ mac }) => mac === this.#host?.inheritedMac)
   }
 
-  /** Calls the listener when a peer's advertisement changes. Returns a function that cancels it. */
+  /**
+   * Calls `listener` when a peer changes the VTEP or subnets that it announces by gossip. Returns a
+   * function that unsubscribes.
+   */
   onAdvertisement(listener: () => void): () => void {
     this.#listeners.add(listener)
     return () => this.#listeners.delete(listener)
@@ -244,8 +264,9 @@ class ConflictResolver {
   readonly #holders = new Map<string, NodeId | readonly NodeId[]>()
 
   /**
-   * Replaces or removes the VTEP and subnets that a node advertises. Returns the nodes that may
-   * have won or lost a conflict as a result.
+   * Replaces or removes the VTEP and subnets that a node advertises. Returns that node, and every
+   * node that advertises one of its old or new subnets or addresses. Conflicts must be resolved
+   * again for these nodes.
    */
   set(node: NodeId, candidate: Candidate | undefined): ReadonlySet<NodeId> {
     const affected = new Set([node])
@@ -265,16 +286,19 @@ class ConflictResolver {
   }
 
   /**
-   * Determines which of a node's advertised addresses are used when other nodes advertise the same
-   * ones. In the result, `lost` lists each subnet or address that went to another node, and `peer`
-   * describes the node without those subnets. `peer` is absent if the node's VTEP address, node IP
-   * or MAC went to another node, because no tunnel to it is then possible.
+   * Resolves the conflicts in which other nodes advertise the same subnets or addresses as `node`.
+   * Each subnet or address is awarded to one node. The result has two fields:
+   *
+   * - `lost` lists the subnets and addresses that were awarded to another node.
+   * - `peer` describes `node` without the lost subnets. It is absent if `node` lost its VTEP
+   *   address, node IP or MAC, because a tunnel needs all three.
    */
   resolve(node: NodeId): { readonly peer?: OverlayPeer; readonly lost: readonly LostConflict[] } {
     const candidate = this.#candidates.get(node)
     if (candidate === undefined || candidate.isSelf) return { lost: [] }
     const { peer } = candidate
-    // A node that has been replaced at its underlay address is not in conflict with its successor.
+    // Ignore a node whose underlay IP address has been taken over by a newer node, for example the
+    // same host with a new node id. This is not reported as a conflict.
     if (this.#isReplaced(candidate)) return { lost: [] }
     const lost = [...listResources(candidate)].flatMap((resource): LostConflict[] => {
       if (this.holdersOf(resource).length === 1) return []
@@ -293,8 +317,9 @@ class ConflictResolver {
   }
 
   /**
-   * Returns true if another node has taken over the candidate's underlay address: either the same
-   * host under a new node id, which keeps its MAC, or a new machine after the old one went silent.
+   * Returns true if a different node id has taken over this candidate's underlay IP address. That
+   * happens in two cases. The same host has a new node id, which shows in an unchanged VTEP MAC. Or
+   * the candidate has stopped responding, and a new machine uses its address.
    */
   #isReplaced(candidate: Candidate): boolean {
     const resource = `node ${candidate.peer.nodeIp}`
@@ -304,7 +329,10 @@ class ConflictResolver {
     return first !== candidate && isSuccessor
   }
 
-  /** Returns the nodes that advertise a subnet or address, with the winner first. */
+  /**
+   * Returns the nodes that advertise the given subnet or address. If there are several, the node
+   * that gets to use it comes first.
+   */
   #rank(resource: string): readonly Candidate[] {
     const candidates = this.holdersOf(resource).flatMap((each) => this.#candidates.get(each) ?? [])
     return candidates.toSorted((left, right) => compare(left, right, resource))
@@ -317,7 +345,8 @@ class ConflictResolver {
 }
 
 /**
- * A subnet, address or MAC that two nodes advertised, together with the node that gets to use it.
+ * A conflict in which two nodes advertise the same subnet, IP address or MAC address. `holder` is
+ * the node that is allowed to use it.
  */
 interface LostConflict {
   /**
@@ -343,10 +372,13 @@ function listResources(candidate: Candidate | undefined): ReadonlySet<string> {
 }
 
 /**
- * Decides which of two nodes wins when both advertise the same subnet or address, and sorts the
- * winner first. The local node always wins. For a subnet, the node that reserved it more recently
- * wins next. Remaining ties go to the healthier node according to gossip, and then to the lower
- * node id.
+ * Orders two nodes that advertise the same subnet or address. The node that sorts first wins the
+ * conflict. The criteria are, in order:
+ *
+ * - The local node wins.
+ * - For a subnet, the node with the more recent reservation wins.
+ * - The node that is healthier according to gossip wins.
+ * - The node with the lower id wins.
  */
 function compare(left: Candidate, right: Candidate, resource: string): number {
   if (left.isSelf !== right.isSelf) return left.isSelf ? -1 : 1

@@ -38,7 +38,10 @@ interface PeersDependencies extends Omit<OverlayTopologyTables, 'networks' | 'pe
    * and immediately when a subnet gets its first container or loses its last.
    */
   readonly usage?: Table<SubnetKey, SubnetAddressUsage>
-  /** Passed if other subsystems need the peers before this node has subnets to publish. */
+  /**
+   * An already running tracker of the other nodes' VTEPs and subnets. Pass one if another component
+   * needs that data before this node has its own subnets. If absent, a new tracker is started.
+   */
   readonly tracker?: OverlayPeerTracker
 }
 
@@ -53,8 +56,8 @@ export interface VtepAdvertisementExchange {
    */
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
   /**
-   * The VTEPs and subnets of all other nodes. The table is marked as fully loaded once gossip has
-   * received the records of the cluster.
+   * The VTEPs and subnets of all other nodes. The table is marked as fully loaded once this node
+   * has finished its initial gossip sync with the cluster.
    */
   readonly peers: Table<NodeId, OverlayPeer>
   /**
@@ -100,8 +103,9 @@ export function startVtepAdvertisementExchange(
       return used === undefined ? subnet : { ...subnet, usage: used }
     })
     const own = vtep && ip && { ...vtep, node: gossip.self, nodeIp: ip, blocks: leased }
-    // After losing its identity, the node repeats its predecessor's advertisement until the store
-    // has confirmed its claims. Peers then keep their routes even if the store is unreachable.
+    // If this host has a new node id, keep advertising the VTEP and subnets of its old id until the
+    // database confirms them for the new id. Peers then keep their routes even while the database
+    // is unreachable.
     const advertised = own ?? set.inherited
     const record = advertised && encodeVtepRecord(advertised)
     set.setOwn(own)
@@ -207,9 +211,9 @@ export function startMesosAgentVtepAdvertiser(
 const KIND = RECORD_KINDS.agentVtep
 
 /**
- * Decodes the VTEPs of Mesos agents, which navstar nodes publish by gossip on the agents' behalf.
- * These agents may not run navstar, so each gets a substitute node id: a hash of its IP address.
- * Several nodes may publish the same agent, and any of these copies can be used.
+ * Decodes the gossip records that describe the VXLAN tunnel endpoints (VTEPs) of Mesos agents. An
+ * agent may not run navstar, so other nodes publish its record, and a hash of its IP address serves
+ * as its node id. If several nodes publish a record for the same agent, any copy can be used.
  */
 function decodeAgents(
   gossip: GossipMemberAndRecordTables,

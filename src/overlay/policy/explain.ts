@@ -88,9 +88,9 @@ export interface PacketExplanation {
   /** True if the packet is masqueraded, so that its source becomes an address of the host. */
   readonly isMasqueraded?: true
   /**
-   * Set if the packet's destination is translated, either by a VIP or by a container's port
-   * mapping. `destinations` then holds the outcome for each backend or container that may receive
-   * the packet. The packet counts as passing if it can reach at least one of them.
+   * The kind of DNAT that applies to the packet, if any: a VIP, or a container's port mapping. If
+   * set, `destinations` holds the outcome for each backend or container that may receive the
+   * packet. `passes` is then true if the packet can reach at least one of them.
    */
   readonly by?: 'vip' | 'port-map'
   readonly name?: string

@@ -92,9 +92,9 @@ export async function startOverlayPolicyEnforcer(
   for (const table of [networks, ownSubnets, peers, attachments] as const) {
     let wasComplete = table.snapshot.isComplete
     const onChange = (): void => {
-      // The required sysctls depend on the overlay networks, and are determined only when the
-      // kernel's state is read. Therefore read it again when the networks change or when a table
-      // finishes loading.
+      // Reread the kernel's state when the overlay networks change or when one of these tables
+      // finishes loading. The required sysctls depend on the networks, and are recomputed only
+      // during such a read.
       if (table === networks || table.snapshot.isComplete !== wasComplete) loop.refresh()
       else loop.wake()
       wasComplete = table.snapshot.isComplete

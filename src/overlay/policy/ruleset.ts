@@ -299,11 +299,11 @@ function filter(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainH
 }
 
 /**
- * Computes the elements of the overlay's nftables sets: network ranges, node IPs, port mappings and
- * so on. The sets of stale UDP flows (`ended4` and `ended6`) are computed separately.
+ * Computes the elements of the overlay's nftables sets, such as network ranges, node IPs and port
+ * mappings. The sets of stale UDP flows (`ended4` and `ended6`) are computed elsewhere.
  *
- * @param programmed the set elements that are currently in the kernel. Node IPs among them are kept
- * until the list of peers is fully loaded.
+ * @param programmed the set elements that are currently in the kernel. While the list of peers is
+ * still loading, the node IPs in these sets are copied to the result, so that they are not deleted.
  */
 export function buildOverlayNftSetElements(
   facts: NetworkPolicySnapshot,

@@ -85,13 +85,13 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   #wrongSettings: readonly MismatchedSysctl[] = []
   #facts: NetworkPolicySnapshot | undefined
   /**
-   * The networks, subnets, containers, peers and host addresses from which `#facts` was last
-   * computed. They are compared with the current ones to decide whether to compute it again.
+   * The inputs from which the cached snapshot `#facts` was computed: networks, subnets, containers,
+   * peers and host addresses. The snapshot is recomputed when one of them changes.
    */
   #sources: readonly unknown[] = []
   /**
-   * The most recent overlay state for which the kernel's nftables table needed no changes. While
-   * the current state is still this same object, the table is not compared again.
+   * The desired overlay policy that was last found to match the kernel's nftables table. The
+   * comparison is skipped until the desired policy changes.
    */
   #settled: NetworkPolicySnapshot | undefined
 
@@ -166,8 +166,9 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   }
 
   /**
-   * Planning compares the addresses of all nodes. In a large cluster, it is therefore limited to a
-   * small share of the time while many nodes join or leave.
+   * Returns how long to pause before the next update of the nftables rules. Computing an update is
+   * expensive in a large cluster, because it compares the addresses of all nodes. The pause limits
+   * the CPU usage while many nodes join or leave.
    */
   pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
     const isLargeCluster = this.#inputs.peers.snapshot.rows.size > MAX_PEERS_WITHOUT_PAUSE
@@ -357,8 +358,9 @@ export function addStaleUdpFlowNftSets(
 }
 
 /**
- * Lists the UDP flows whose conntrack entries may be stale after a port mapping has changed. Each
- * is encoded as an nftables set key: host address, host port and outdated NAT destination.
+ * Lists the UDP flows that conntrack may still send to an old destination after a port mapping has
+ * changed. Each flow is returned as an nftables set key that contains the host address, the host
+ * port and that old destination.
  */
 function staleFlowKeys(
   family: IpFamily,
@@ -382,8 +384,8 @@ function staleFlowKeys(
 }
 
 /**
- * Converts the nftables sets that list stale UDP flows (`ended4` and `ended6`) to filters for
- * deleting their conntrack entries.
+ * Builds the conntrack filters for deleting stale UDP flows. The flows are listed in the nftables
+ * sets `ended4` (IPv4) and `ended6` (IPv6).
  */
 export function buildStaleFlowConntrackFilters(elements: NftElementsBySet): ConntrackFilter[] {
   return ([4, 6] as const).flatMap((family) =>
@@ -404,8 +406,8 @@ function isUdp(key: string, family: IpFamily): boolean {
 }
 
 /**
- * Takes the nftables key of a port mapping (host address, protocol and port), and returns only its
- * address and port. That is the destination of a UDP flow that reached the host without NAT.
+ * Removes the protocol from a port mapping's nftables key, which leaves the host address and port.
+ * The result is the destination of a UDP flow that was sent to the mapped port but was not DNATed.
  */
 function untranslated(key: string, family: IpFamily): string {
   const end = 2 * NFT_FAMILY_CONSTANTS[family].addressBytes

@@ -61,10 +61,15 @@ const AUDIT_MS = 5_000
  */
 const POLL_MS = 250
 
-/** SQLITE_CORRUPT and SQLITE_NOTADB. */
+/**
+ * The SQLite result codes that indicate a damaged database file: SQLITE_CORRUPT and SQLITE_NOTADB.
+ */
 const DAMAGED: readonly unknown[] = [11, 26]
 
-/** Only a file with such a name is set aside, because a mistyped path may name an unrelated file. */
+/**
+ * A damaged SQLite file is renamed to `*.damaged` only if its name matches this pattern. This
+ * protects an unrelated file if the operator has mistyped the database path.
+ */
 const DATABASE_NAME = /\.(db|sqlite3?)$/
 
 function resultCodeOf(error: unknown): number {
@@ -277,8 +282,8 @@ export class SqliteStore implements KeyValueStore {
   }
 
   /**
-   * Sets a damaged file aside, unless another daemon has already replaced it. The nodes then fill
-   * the new file from their own state.
+   * Renames a damaged SQLite file so that a new one is created, unless another daemon has already
+   * done so. Each node later restores its own data in the new database.
    */
   #discardFile(): void {
     try {
@@ -286,7 +291,8 @@ export class SqliteStore implements KeyValueStore {
       if (statSync(this.#path, { bigint: true }).ino === this.#lastInode)
         setDatabaseAside(this.#path)
     } catch {
-      // The request fails with the original error, and the next one tries again.
+      // Ignore a failure to rename the damaged database file. The current database request still
+      // fails with its own error, and the next request retries the rename.
     }
   }
 

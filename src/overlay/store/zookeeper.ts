@@ -235,9 +235,9 @@ async function removeTree(
     const paths = [...below.reverse(), node.path]
     const kind = await removeZnodes(session, paths.slice(0, BATCH), node)
     if (kind === 'done' && paths.length <= BATCH) return true
-    // The subtree is not fully deleted: either it is too large for one transaction, or another
-    // client changed it. Try again, unless its root znode has been modified or deleted in the
-    // meantime.
+    // Some znodes remain, either because there were too many for one transaction or because another
+    // client changed them. Try again, unless the top znode of the subtree has been modified or
+    // deleted in the meantime.
     const isLost = kind === 'changed' || (await listChildren(session, node.path)) === undefined
     if (isLost) return false
   }

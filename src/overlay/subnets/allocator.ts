@@ -63,13 +63,13 @@ interface AllocatorDependencies {
     readonly self: NodeId
     /**
      * True while gossip is checking whether another host, such as a cloned VM, uses the same node
-     * id. No subnet is reserved or released during that check, because both hosts would act as its
-     * owner.
+     * id. No subnet is reserved or released during the check, because two hosts with one node id
+     * would both consider the subnet their own.
      */
     readonly isCloneCheckPending: boolean
     /**
-     * The cluster members and their health according to gossip. A node's subnets are never taken
-     * away while gossip lists it as alive, suspect or unmanaged.
+     * The cluster members and their health according to gossip. A node keeps its subnets while it
+     * is `alive`, `suspect` or `unmanaged` (its daemon is down, but its host still responds).
      */
     readonly members: Table<NodeId, Member>
   }
@@ -81,7 +81,10 @@ interface AllocatorDependencies {
    */
   readonly usage: Table<SubnetKey, SubnetAddressUsage>
   readonly boot: HostBootIdAndUptime
-  /** The VTEP and the subnets that were in the kernel when the daemon started. */
+  /**
+   * The VTEP and the subnets that were already configured in the Linux kernel when the daemon
+   * started.
+   */
   readonly kernel: ObservedOverlay
   readonly peers: Pick<
     OverlayPeerTracker,
@@ -91,15 +94,18 @@ interface AllocatorDependencies {
     | 'isPredecessor'
     | 'onAdvertisement'
   >
-  /** Resolves once gossip has had time to deliver the advertisements of other nodes. */
+  /**
+   * Resolves once this node has learned by gossip which subnets and VTEP addresses other nodes use,
+   * or after a timeout.
+   */
   readonly peersLoaded: Promise<void>
   readonly repairs: RepairLog
 }
 
 const RETRY = { baseMs: 100, maxMs: 15_000 } as const
 /**
- * The delay before retrying a request to the cluster's database that had to be held back, e.g.
- * while the daemon checks whether another host uses the same node id.
+ * The delay before retrying a postponed request to the cluster's database. A request is postponed,
+ * for example, while the daemon checks whether another host uses the same node id.
  */
 const DEFERRED_RETRY_MS = 1000
 /** Changes in the subnets' address usage that occur within this interval are processed together. */
@@ -131,9 +137,9 @@ export class SubnetAllocator {
   readonly #log: Log
   readonly #metrics: OverlayMetrics
   /**
-   * Records where allocation has failed because everything is taken. Each element is a path in the
-   * cluster's database: `vteps` for VTEP addresses, or `blocks/<network id>` for a network's
-   * subnets.
+   * The address ranges in which this node found no free subnet or VTEP address. Each range is
+   * identified by its path in the cluster's database: `vteps` for VTEP addresses, or
+   * `blocks/<network id>` for an overlay network's subnets.
    */
   readonly #full = new Set<string>()
   #cancelTick: (() => void) | undefined
@@ -167,7 +173,9 @@ export class SubnetAllocator {
     scope.defer(networks.onChange(() => this.#onNetworksChanged()))
     scope.defer(usage.onChange(() => this.#tickSoon()))
     scope.defer(peers.onAdvertisement(() => this.#tickSoon()))
-    // The watch fires in each new session, and when the network catalog changes or is repaired.
+    // Check this node's reservations against the database whenever this callback fires. It fires at
+    // the start of each database session, and when the stored overlay network definitions are
+    // changed or repaired.
     scope.defer(store.watch('', () => this.#handle({ kind: 'verify' })))
     void peersLoaded.then(() => {
       const advertisersOf = (id: SubnetOrVtepId) => this.#findAdvertisers(id)
@@ -189,8 +197,8 @@ export class SubnetAllocator {
    */
   isFresh(): boolean {
     const isFresh = this.#engine.isFresh(this.#now())
-    // This node's subnet lease is too old, so schedule a check that renews it. The regular renewal
-    // timer may be late, because it does not notice a jump of the wall clock.
+    // If this node's subnet lease was last renewed too long ago, trigger a renewal now. The regular
+    // renewal timer may be late, because it does not notice jumps of the wall clock.
     if (!isFresh) this.#tickSoon()
     return isFresh
   }
@@ -224,8 +232,9 @@ export class SubnetAllocator {
   }
 
   /**
-   * The VTEP keeps the MAC that it has in the kernel, so that neighbour caches remain valid. The
-   * exception is a MAC that another host advertises, as the original of a cloned host does.
+   * The MAC address of this node's VTEP. An existing MAC in the kernel is reused, so that neighbour
+   * caches remain valid. If there is none, or if another host advertises the same MAC (for example
+   * after cloning), the MAC is derived from the node id.
    */
   get #mac(): Mac {
     const { kernel, peers, gossip } = this.#deps
@@ -274,8 +283,9 @@ export class SubnetAllocator {
     const isComplete = this.ownSubnets.snapshot.isComplete || this.#engine.isSettled
     const subnets = convertAllocationsToSubnets(held, networks.snapshot.rows.values())
     replaceChangedRows(this.ownSubnets, subnets, isComplete)
-    // Peers delete the route to a subnet that this node's record omits. The VTEP, without which
-    // nothing is advertised, is therefore withheld until the subnets in the kernel are known again.
+    // Do not advertise this node's VTEP until all subnets that were found in the kernel at startup
+    // are confirmed. The advertisement also lists the node's subnets, and peers would delete their
+    // routes to any subnet that is missing from it.
     const isWhole = this.#hasResumed ? !this.#engine.isRecovering : subnets.size === held.length - 1
     const vtep = held.find(({ pool }) => pool === VTEP_OWNERS_STORE_PATH)
     if (isWhole || isComplete) {
@@ -343,9 +353,12 @@ export class SubnetAllocator {
   async #send(request: KeyValueStoreRequest): Promise<KeyValueStoreResponse> {
     const { random } = this.#ctx
     const { store, gossip } = this.#deps
-    // Hold back a release in the database while the local state file (`overlay-claims.json`) is
-    // out of date, so that a restarted daemon cannot restore an allocation that it no longer owns.
-    // Hold back all requests while another host may be using the same node id.
+    // Postpone the request in two cases:
+    //
+    // - Another host may be using this node's id.
+    // - The request releases a subnet or VTEP address, but the local state file
+    //   (`overlay-claims.json`) is out of date. After a restart, the daemon would otherwise restore
+    //   the released allocation from that file.
     const isRelease = request.kind === 'replace' && request.value === RELEASED_ALLOCATION_MARKER
     const isEarly = isRelease && !this.#isSaved
     if (isEarly || gossip.isCloneCheckPending) return { kind: 'failed', retryMs: DEFERRED_RETRY_MS }
@@ -367,7 +380,10 @@ export class SubnetAllocator {
   }
 }
 
-/** Converts the kernel's VTEP address and bridge subnets to indexes within their ranges. */
+/**
+ * Lists the VTEP address and the bridge subnets that are configured in the kernel. Each is
+ * identified by its position in its address range, e.g. index 5 for `9.0.5.0/24` in `9.0.0.0/8`.
+ */
 function listKernelAllocations(
   { vtep, bridges }: ObservedOverlay,
   networks: readonly Network[],
@@ -378,7 +394,8 @@ function listKernelAllocations(
     if (network === undefined) return []
     const pool = buildSubnetOwnersStorePath(network.id)
     const indexes = onBridge.flatMap((subnet) => findSubnetIndex(network, subnet) ?? [])
-    // Without a VTEP of its own, the host may be a live clone, which must not displace its original.
+    // Report the subnet as in use only if this host also has its own VTEP. A host without one may
+    // be the clone of a running VM, and must not take the subnet away from the original VM.
     return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 && vtep !== undefined }))
   })
   const range = extendVtepRange(options)

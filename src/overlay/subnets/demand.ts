@@ -26,8 +26,8 @@ export interface SubnetAddressUsage {
 }
 
 /**
- * One of this node's subnets, identified by its path in the cluster's database, with its counts of
- * used and free addresses. `usage` is undefined until the addresses have been counted.
+ * One of this node's subnets, and its numbers of used and free addresses. `path` is the subnet's
+ * key in the cluster's database. `usage` is undefined until the addresses have been counted.
  */
 export interface SubnetWithAddressUsage {
   readonly path: string
@@ -44,8 +44,8 @@ export function areSubnetsNearlyFull(subnets: readonly SubnetWithAddressUsage[])
 }
 
 /**
- * Finds an empty subnet that can be released because at least a quarter of the addresses in the
- * remaining subnets are free.
+ * Finds an empty subnet that this node can release. A subnet qualifies only if at least a quarter
+ * of the addresses in the node's other subnets are free.
  */
 function findSurplus(
   subnets: readonly SubnetWithAddressUsage[],
@@ -66,8 +66,8 @@ function sumUsage(subnets: readonly SubnetWithAddressUsage[]) {
 }
 
 /**
- * Selects subnets to release, one at a time, after each has been empty and unneeded for a grace
- * period.
+ * Finds subnets that this node can give back. A subnet qualifies once it has been empty and
+ * unneeded for a grace period. Subnets are selected one at a time.
  */
 export class SurplusSubnetTracker {
   readonly #graceMs: number

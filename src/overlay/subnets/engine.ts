@@ -74,7 +74,10 @@ const MAX_RENEW_MS = 300_000
  * this delay.
  */
 const UNREADABLE_MS = 5000
-/** While a peer advertises one of this node's claims, the claims are reread at this interval. */
+/**
+ * If a peer announces a subnet or VTEP address that this node has reserved, this node rereads its
+ * reservations from the cluster's database at this interval.
+ */
 const CONFLICT_CHECK_MS = 5000
 
 /**
@@ -87,7 +90,10 @@ export interface SubnetAllocationSettings {
   readonly leaseMs: number
   /** How long a subnet that the node no longer needs must stay empty before it is released. */
   readonly surplusGraceMs: number
-  /** The indexes of the allocatable VTEP addresses, in order of preference. */
+  /**
+   * The VTEP addresses that may be allocated, as ranges of offsets from the start of the VTEP
+   * address range. Earlier ranges are preferred.
+   */
   readonly vtepIndexes: readonly IndexRange[]
 }
 
@@ -116,7 +122,10 @@ export class SubnetAllocationEngine {
   #isVerificationDue = false
   #renewedAt: MonotonicAndWallTime | undefined
   #conflictCheckMs = Number.POSITIVE_INFINITY
-  /** True if the lease may have expired, so that the kernel's subnets may have new owners. */
+  /**
+   * True if this node's subnet lease may have expired at some point. The subnets that are
+   * configured in this host's kernel may then have been given to other nodes.
+   */
   #wasExpired = false
   #usage: ReadonlyMap<SubnetKey, SubnetAddressUsage> = new Map()
   #saved: SavedLeaseAndAllocations | undefined
@@ -164,8 +173,9 @@ export class SubnetAllocationEngine {
   }
 
   /**
-   * True once this node knows which subnets and VTEP address it owns. After a daemon restart, each
-   * earlier allocation must first be either confirmed or given up.
+   * True once this node knows which subnets and VTEP address it owns. After a daemon restart, this
+   * stays false until each one that the node had before has been either confirmed as its own or
+   * given up.
    */
   get isSettled(): boolean {
     if (this.#lease.confirmed === undefined || !this.#areNetworksKnown) return false
@@ -174,7 +184,10 @@ export class SubnetAllocationEngine {
     return !this.#claims.all.some(isPending)
   }
 
-  /** True while a subnet or VTEP address that was found in the kernel awaits confirmation. */
+  /**
+   * True while the cluster's database has not yet confirmed that this node owns a subnet or VTEP
+   * address that was already configured in the kernel at start-up.
+   */
   get isRecovering(): boolean {
     return this.#claims.all.some(({ inKernel, version, isToBeFreed }) => {
       return inKernel !== undefined && version === undefined && !isToBeFreed
@@ -209,7 +222,12 @@ export class SubnetAllocationEngine {
     return [...lost, ...this.#takeRepairs(), ...searches, ...this.#save(), ...this.#nextRequest(at)]
   }
 
-  /** Protects confirmed claims while the lease is fresh, and none once it may have expired. */
+  /**
+   * Updates `isProtected` on this node's subnets and VTEP address. The flag means that no other
+   * node can have acquired them legitimately. It is set on each confirmed reservation while this
+   * node's lease is certainly valid. It is cleared on all reservations once the lease may have
+   * expired.
+   */
   #updateProtection(at: MonotonicAndWallTime): void {
     if (this.#lease.confirmed !== undefined) this.#renewedAt = this.#lease.confirmed.since
     const ageMs = this.#renewedAt === undefined ? 0 : computeElapsedMs(this.#renewedAt, at)
@@ -221,7 +239,11 @@ export class SubnetAllocationEngine {
     }
   }
 
-  /** Resolves all conflicts, and schedules checks of the store for as long as one persists. */
+  /**
+   * Resolves the conflicts in which another node also claims one of this node's subnets or its VTEP
+   * address. While a conflict persists, the owners are periodically reread from the cluster's
+   * database.
+   */
   #resolveConflicts(peers: PeerClaims, isUsageCurrent: boolean): void {
     for (const claim of this.#claims.all)
       if (!claim.isToBeFreed) this.#resolveConflict(claim, peers, isUsageCurrent)
@@ -236,11 +258,11 @@ export class SubnetAllocationEngine {
   }
 
   /**
-   * Decides about a subnet or VTEP address that the store or gossip attributes to another node. A
-   * node with containers prevails over one without. If both have containers, or neither has, the
-   * owner in the store prevails.
+   * Decides which node keeps a subnet or VTEP address when the database or gossip shows that
+   * another node also holds it. If only one of the two nodes has containers that use it, that node
+   * keeps it. Otherwise, the owner recorded in the database keeps it.
    *
-   * @param isUsageCurrent true if the address usage was updated by the current event
+   * @param isUsageCurrent true if the event being handled carried fresh counts of used addresses
    */
   #resolveConflict(
     claim: SubnetOrVtepReservation,
@@ -262,7 +284,10 @@ export class SubnetAllocationEngine {
     claim.needsRepair ||= claim.isTakingOver
   }
 
-  /** Returns true if containers may depend on a subnet or VTEP address. */
+  /**
+   * Returns true if containers may be using the given subnet. For a VTEP address, returns true if
+   * containers may be using any of this node's subnets.
+   */
   #isUsed(claim: SubnetOrVtepReservation): boolean {
     if (claim.version === undefined) return claim.inKernel?.isUsed === true
     if (isSubnetPool(claim.pool)) return this.#usageOf(claim.path)?.used !== 0
@@ -278,7 +303,10 @@ export class SubnetAllocationEngine {
     return repaired.map(({ path }) => ({ kind: 'repaired', path }))
   }
 
-  /** Claims the subnets and the VTEP address that the kernel already uses. */
+  /**
+   * Starts reserving for this node the subnets and the VTEP address that were already configured in
+   * the kernel when the daemon started.
+   */
   #resume(inKernel: readonly SubnetOrVtepInKernel[]): void {
     for (const { pool, index, isUsed } of inKernel) {
       const claim = this.#claims.add({ pool, index })
@@ -331,8 +359,8 @@ export class SubnetAllocationEngine {
   }
 
   /**
-   * Processes the store's response to the request in flight. A response to any other request is
-   * ignored.
+   * Processes a response from the shared database. The response is ignored unless it belongs to the
+   * one request that is currently pending.
    */
   #onResponse(request: KeyValueStoreRequest, response: KeyValueStoreResponse): void {
     const pending = this.#pending
@@ -378,7 +406,8 @@ export class SubnetAllocationEngine {
       const indexes = [{ first: 0, count: countSubnets(network) }]
       const pool =
         this.#pools.get(path) ?? new FreeSubnetOrVtepSearch(path, indexes, this.#settings.node)
-      // A network that waits for a removed one gains no subnets, but keeps those that it has.
+      // Allocate no new subnets in a network that overlaps still-leased subnets of a deleted or
+      // redefined network. Subnets that are already allocated are kept.
       pool.isClosed = network.awaits !== undefined
       this.#pools.set(path, pool)
     }
@@ -390,10 +419,13 @@ export class SubnetAllocationEngine {
    * subnets whose network no longer exists.
    */
   #updateClaims(): readonly SubnetAllocatorAction[] {
-    // The VTEP address also waits for the networks, whose event lists the kernel's allocations.
+    // Allocate nothing until the overlay networks are known, not even the VTEP address. The event
+    // that delivers the networks also reports which subnets and VTEP address are already configured
+    // in the kernel.
     if (!this.#areNetworksKnown) return []
     for (const claim of this.#claims.all) if (!this.#pools.has(claim.pool)) claim.isToBeFreed = true
-    // An outdated lease can list a second VTEP address. The one in the kernel takes precedence.
+    // A node needs only one VTEP address, but an outdated database record can list a second one.
+    // Keep the address that is configured in the kernel, and release the rest.
     const vteps = this.#claims.inPool(VTEP_OWNERS_STORE_PATH)
     const kept = vteps.find(({ inKernel }) => inKernel !== undefined) ?? vteps[0]
     for (const claim of vteps) if (claim !== kept) claim.isToBeFreed = true
@@ -407,9 +439,9 @@ export class SubnetAllocationEngine {
       claims.length === 0 ||
       (isSubnetPool(pool.path) && areSubnetsNearlyFull(this.#used(pool.path)))
     if (!isMissing) {
-      // This node needs no further subnet or VTEP address here, so reset the search for a free one.
-      // Do so only once the database has confirmed every reservation: a pending one can still fail,
-      // and the search would then repeat candidates that are known to be taken.
+      // This node needs no further subnet or VTEP address from this pool, so reset the search for a
+      // free one. Wait until the database has confirmed all reservations, though. If one failed
+      // after the reset, the search would retry candidates that are known to be taken.
       if (claims.every(({ version }) => version !== undefined)) pool.rewind()
       return []
     }
@@ -426,9 +458,11 @@ export class SubnetAllocationEngine {
   }
 
   /**
-   * Returns an action that saves this node's subnets and VTEP address to disk, or no action if they
-   * are unchanged. The file is written before a subnet is released in the cluster's database. A
-   * restarted daemon therefore never restores a subnet that it has given up.
+   * Returns an action that saves this node's subnets and VTEP address to disk. Returns an empty
+   * list if they have not changed since the last save.
+   *
+   * A subnet is removed from the file before it is released in the cluster's database. A restarted
+   * daemon therefore never loads a subnet that it has already released.
    */
   #save(): readonly SubnetAllocatorAction[] {
     const lease = this.#lease.confirmed
@@ -441,7 +475,9 @@ export class SubnetAllocationEngine {
 
   #nextRequest(at: MonotonicAndWallTime): readonly SubnetAllocatorAction[] {
     if (this.#pending !== undefined || at.nowMs < this.#backoffUntilMs) return []
-    // Verification starts between requests, so that no response from the old session can pass for it.
+    // Recheck this node's lease, subnets and VTEP address against the database. Start only while no
+    // request is in flight, so that a late response from an earlier database session is not
+    // mistaken for the result of the recheck.
     if (this.#isVerificationDue) {
       this.#isVerificationDue = false
       this.#lease.verify()
@@ -496,8 +532,9 @@ export function buildVtep(mac: Mac, index: number, ranges: VtepRanges): Vtep {
 }
 
 /**
- * Returns the indexes of all VTEP addresses, without network and broadcast addresses. The configured
- * range comes first, because nodes of older versions and of DC/OS have no route to its extension.
+ * Returns the offsets of all assignable VTEP addresses, without network and broadcast addresses.
+ * The default /20 range is extended to a /18 for large clusters. The configured range is listed
+ * first, because older navstar versions and DC/OS nodes have no route to the additional addresses.
  */
 export function listVtepIndexes(ranges: VtepRanges): readonly IndexRange[] {
   const size = 2 ** (32 - ranges.vtepRange.prefixLength)

@@ -3,10 +3,14 @@
  * networks.
  *
  * Each node holds its subnets and VTEP address under a lease, which it renews in the cluster's
- * database. If a node is unreachable and does not renew for the whole lease duration, another node
- * marks the lease as expired. After a further quarter of that duration, the subnets and VTEP
- * address are released. Every write is a compare-and-set, so a node that returns in the meantime
- * can keep those that are not yet released.
+ * database. An abandoned lease is cleaned up in two steps:
+ *
+ * - If a node is unreachable and has not renewed its lease for the whole lease duration, another
+ *   node marks the lease as expired.
+ * - A quarter of the lease duration later, the subnets and VTEP address are released.
+ *
+ * Every write is a compare-and-set. If the node comes back during the clean-up, it can therefore
+ * keep any subnet or address that has not been released yet.
  */
 import { Wakeup } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -170,8 +174,8 @@ export type LeaseCleanupRequestGenerator = Generator<
 >
 
 /**
- * Another node's subnet lease, with the time since which it has been seen unchanged while that node
- * was unreachable.
+ * The subnet lease of an unreachable node, and the time since which that lease has not been
+ * renewed.
  */
 interface ObservedLease {
   readonly claim: VersionedValue
@@ -249,9 +253,11 @@ function* freeClaims(node: NodeId, lease: VersionedValue): LeaseCleanupRequestGe
       const path = `${pool}/${number}`
       const claim = yield { kind: 'read', path }
       if (claim === undefined || parseAllocationOwner(claim.value) !== node) continue
-      // Before releasing each subnet or VTEP address, reread the expired lease. If it has changed,
-      // its node is back, so stop. If the node returns just after this check and reserves the
-      // subnet again, the compare-and-set below fails.
+      // Reread the expired lease before each release of a subnet or VTEP address. A changed lease
+      // means that its owner is running again, so stop.
+      //
+      // The owner could also return just after this check. If it then reserves the subnet again,
+      // the compare-and-set below fails, and the owner keeps the subnet.
       if (!isSame(lease, yield { kind: 'read', path: leasePath })) return
       yield { kind: 'replace', path, value: RELEASED_ALLOCATION_MARKER, version: claim.version }
     }

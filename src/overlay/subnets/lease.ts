@@ -1,11 +1,11 @@
 /**
- * Tracks this node's reservations of subnets and a VTEP address in the cluster's database. Each
- * reservation (called a claim in the code) is a database record that names this node as the owner.
+ * Tracks the subnets and the VTEP address that this node has reserved in the cluster's database.
+ * Each reservation ("claim" in the code) is a database record with this node's id.
  *
- * The node also has a lease: one record that lists all its reservations and that it renews
- * periodically. Other nodes may release the reservations only after marking the lease as expired.
- * If the node finds its lease modified, it must therefore confirm each reservation again. The
- * counter `term` increases each time that happens.
+ * The node also has one lease record, which lists all its reservations and is renewed periodically.
+ * Another node may release those reservations only after marking the lease as expired. A modified
+ * lease therefore means that reservations may have been lost, and this node confirms each of them
+ * again. The counter `term` counts these events.
  */
 
 import type { NodeId } from '../../model/node.ts'
@@ -29,8 +29,8 @@ import {
 } from './schema.ts'
 
 /**
- * The subnets and VTEP addresses that a node's lease lists: those that the node uses (`holds`) and
- * those that it is releasing (`frees`). Each is given as an index, e.g. 5 for 9.0.5.0/24 in
+ * The subnets and VTEP addresses in a node's lease. `holds` lists those in use, and `frees` lists
+ * those being released. Each is stored as an index into its address range, e.g. 5 for 9.0.5.0/24 in
  * 9.0.0.0/8.
  */
 export type LeasedSubnetAndVtepIndexes = Pick<NodeSubnetLease, 'holds' | 'frees'>
@@ -50,8 +50,8 @@ export class LocalSubnetLeaseTracker {
    */
   term = 1
   /**
-   * The subnet lease that this node last wrote to the shared database. Undefined before the first
-   * write, and after another host has modified the lease.
+   * This node's last successful write of its subnet lease to the cluster's database. Undefined
+   * before the first write, or if another host has modified the lease since.
    */
   confirmed: LastLeaseRenewal | undefined
   /**
@@ -67,7 +67,10 @@ export class LocalSubnetLeaseTracker {
    * applied.
    */
   #uncertainWrite: TimestampedKeyValueRequest | undefined
-  /** The lease as last written by another host that uses the same node id, such as a cloned VM. */
+  /**
+   * This node's subnet lease as it was last written by another host with the same node id, such as
+   * a cloned VM.
+   */
   #cloneLease: VersionedValue | undefined
   #found: LeasedSubnetAndVtepIndexes = NOTHING
 
@@ -94,9 +97,9 @@ export class LocalSubnetLeaseTracker {
   }
 
   /**
-   * Returns the subnets and VTEP addresses listed in a lease that this node has just loaded from
-   * the database or from disk, so that it can resume using them. They are returned only once;
-   * further calls return empty lists.
+   * Returns the subnets and VTEP addresses that this node's lease listed when it was loaded from
+   * the database or from disk. The caller resumes using them. Only the first call after a load
+   * returns them; later calls return empty lists.
    */
   takeFound(): LeasedSubnetAndVtepIndexes {
     const found = this.#found
@@ -104,7 +107,10 @@ export class LocalSubnetLeaseTracker {
     return found
   }
 
-  /** Makes the next request a read, which reveals whether the store still has the lease. */
+  /**
+   * Forgets the cached copy of this node's subnet lease. The next database request then reads the
+   * lease, to check that it still exists.
+   */
   verify(): void {
     this.#known = 'unknown'
   }
@@ -112,15 +118,15 @@ export class LocalSubnetLeaseTracker {
   /** Resumes a lease that was saved to disk before the daemon restarted. */
   restore(confirmed: LastLeaseRenewal): void {
     this.#confirm(confirmed)
-    // Parse the saved lease to recover the subnets that this node was releasing when the daemon
-    // stopped. They are recorded nowhere else.
+    // The daemon may have stopped while it was releasing subnets. Only the saved lease lists those
+    // subnets, so parse it to recover them.
     this.#found = parseLease(confirmed.claim.value)
   }
 
   /**
-   * Returns the next database request needed to read, create or renew this node's subnet lease.
-   * Returns undefined if no renewal is due and the lease already lists the given subnets and VTEP
-   * address.
+   * Returns the next database request that reads, creates or renews this node's lease. The lease is
+   * a record that lists the node's subnets and VTEP address. Returns undefined if that list already
+   * matches `claims` and no renewal is due.
    */
   next(
     claims: Iterable<SubnetOrVtepReservation>,
@@ -195,7 +201,8 @@ export class LocalSubnetLeaseTracker {
    */
   #isFromClone(stored: VersionedValue | undefined): boolean {
     if (stored === undefined || isSame(stored, this.#cloneLease)) return false
-    // A clone increases the version. A lower one means that the store was restored from a backup.
+    // If a cloned host had overwritten this node's lease, the lease's version would have increased.
+    // A lower version means instead that the database was restored from a backup.
     if (stored.version < (this.confirmed?.claim.version ?? 0)) return false
     const { instanceId, isExpired } = parseLease(stored.value)
     const wasHeldHere = this.confirmed !== undefined || this.#cloneLease !== undefined
@@ -221,8 +228,8 @@ function toLeaseContent(claims: Iterable<SubnetOrVtepReservation>): LeasedSubnet
 }
 
 /**
- * Returns true if the stored value and version are exactly those that the given write request would
- * have produced.
+ * Returns true if a database record is the result of the given write request. The record must have
+ * the value that the request writes, and the version number that the write would produce.
  */
 function isResultOf(request: KeyValueStoreRequest, stored: VersionedValue): boolean {
   if (!('value' in request) || request.value !== stored.value) return false
@@ -234,13 +241,15 @@ function isSame(left: VersionedValue | undefined, right: VersionedValue | undefi
 }
 
 /**
- * Tracks this node's reservation of one subnet or VTEP address in the cluster's database, from the
- * first attempt to acquire it until its release.
+ * Tracks this node's reservation of one subnet or VTEP address, from the first attempt to acquire
+ * it until its release.
  *
- * The node confirms a reservation by writing its node id to the record of the subnet or VTEP
- * address. If another node is about to release the record as expired, this write makes its
- * compare-and-set fail. For a subnet, the node then also checks that the overlay network still
- * exists, so that a removed network gains no new subnets.
+ * Each subnet and VTEP address has a record in the cluster's database. The node confirms its
+ * reservation by writing its node id to that record. A peer that is about to release the
+ * reservation as expired then fails, because it uses compare-and-set.
+ *
+ * After confirming a subnet, the node checks that the overlay network still exists. This keeps a
+ * removed network from gaining new subnets.
  */
 export class SubnetOrVtepReservation implements SubnetOrVtepId {
   readonly pool: string
@@ -252,16 +261,27 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
   isToBeFreed = false
   /** True if the overlay network to which this subnet belongs has been removed. */
   isNetworkGone = false
-  /** Set if the subnet or VTEP address was configured in the kernel when the daemon started. */
+  /**
+   * Set if this subnet or VTEP address was already configured in the kernel when the daemon
+   * started. `isUsed` is true if containers depended on it.
+   */
   inKernel: { readonly isUsed: boolean } | undefined
   /**
-   * True while no other node can have acquired the subnet or VTEP address legitimately, because
-   * this node's lease cannot have expired. Another owner in the store then means lost data.
+   * True while this node's lease is certain not to have expired, so that no other node can
+   * rightfully own this subnet or VTEP address. If the cluster's database names another owner
+   * during that time, the database must have lost data.
    */
   isProtected = false
-  /** True if the next write replaces the claim of another node. */
+  /**
+   * True if the database lists another node as the owner of this subnet or VTEP address, and this
+   * node's next write will overwrite that entry.
+   */
   isTakingOver = false
-  /** True from finding the claim missing in the store until it has been written again. */
+  /**
+   * True if the database should name this node as the owner of the subnet or VTEP address, but the
+   * record is missing or names another node. It becomes false once this node has written the record
+   * again.
+   */
   needsRepair = false
   /**
    * The value that this node writes to the store to mark itself as the owner of the subnet or VTEP
@@ -275,14 +295,16 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
    */
   #known: VersionedValue | 'absent' | 'untried' | 'unknown' = 'untried'
   /**
-   * Set after this node has recorded itself as the subnet's owner in the database, until it has
-   * checked that the subnet's overlay network still exists. The value then moves to `#accepted`.
+   * Set while this node's reservation of the subnet is written but not yet confirmed. After writing
+   * itself into the database as the owner, the node checks that the subnet's overlay network still
+   * exists. If it does, this value moves to `#accepted`.
    */
   #written: { readonly version: number; readonly term: number } | undefined
   /**
-   * Set once this node's ownership of the subnet or VTEP address is confirmed. `version` is the
-   * compare-and-set version of the database record that names the owner. `term` is the value of
-   * {@link LocalSubnetLeaseTracker.term} when that record was written.
+   * Set once the database has confirmed that this node owns the subnet or VTEP address. `version`
+   * is the version of the ownership record, for compare-and-set writes. `term` is the value of
+   * {@link LocalSubnetLeaseTracker.term} at the time of the write. If that counter has increased
+   * since, ownership must be confirmed again.
    */
   #accepted: { readonly version: number; readonly term: number } | undefined
 
@@ -294,26 +316,28 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
   }
 
   /**
-   * The cluster's database has a record that names the owner of this subnet or VTEP address, and
-   * counts the writes to it. This is that count as of this node's last successful write. Undefined
-   * if this node does not own the subnet or address yet, or is releasing it.
+   * The version number of the database record that names this node as the owner of the subnet or
+   * VTEP address, as of this node's last successful write. Undefined if this node is not the owner
+   * yet, or is releasing the subnet or address.
    */
   get version(): number | undefined {
     return this.isToBeFreed ? undefined : this.#accepted?.version
   }
 
   /**
-   * Returns true if this node's ownership of the subnet or VTEP address is confirmed and needs no
-   * recheck. `term` is a counter that increases whenever another host modifies this node's lease. A
-   * confirmation from before the last increase does not count.
+   * Returns true if the cluster's database has confirmed that this node owns the subnet or VTEP
+   * address, and that confirmation is still valid.
+   *
+   * @param term a counter that increases whenever another host modifies this node's lease; each
+   * increase invalidates all earlier confirmations
    */
   isConfirmedIn(term: number): boolean {
     return !this.isToBeFreed && this.#accepted?.term === term
   }
 
   /**
-   * True once the subnet or VTEP address is released or owned by another node. No further store
-   * request is needed.
+   * True once this node has released the subnet or VTEP address, or has lost it to another node.
+   * The reservation then needs no further database requests.
    */
   get isGone(): boolean {
     if (typeof this.#known !== 'object') return this.#known === 'absent' && this.isToBeFreed
@@ -323,8 +347,9 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
   }
 
   /**
-   * The other node that the store names as the owner, if any. `isOlder` is true if that claim has a
-   * lower version than this node's, which proves that the store has gone back in time.
+   * The node that the cluster's database lists as the owner of this subnet or VTEP address, if it
+   * is not this node. `isOlder` is true if the database record has a lower version than the one
+   * that this node wrote. That proves that the database has reverted to an older state.
    */
   get rival(): { readonly node: string; readonly isOlder: boolean } | undefined {
     if (typeof this.#known !== 'object' || this.#known.value === this.#own) return undefined
@@ -333,7 +358,10 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
     return node === undefined ? undefined : { node, isOlder }
   }
 
-  /** Rereads the claim from the store. It stays usable unless the store's value differs. */
+  /**
+   * Schedules a read of the database, to check that this node still owns the subnet or VTEP
+   * address. The node keeps using the subnet or address unless the database record has changed.
+   */
   verify(): void {
     if (this.#known !== 'untried') this.#known = 'unknown'
     this.isNetworkGone = false
@@ -344,8 +372,8 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
   }
 
   /**
-   * Restores ownership of a subnet or VTEP address from the state saved before the daemon
-   * restarted.
+   * Marks this subnet or VTEP address as owned by this node again after a daemon restart, based on
+   * the state that was saved to disk.
    */
   restore(version: number, term: number): void {
     this.#known = { value: this.#own, version }
@@ -378,8 +406,9 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
    * Handles the database's response to a request that reads, reserves or releases this subnet or
    * VTEP address.
    *
-   * @param term the current value of {@link LocalSubnetLeaseTracker.term}, which is saved with a
-   *   successful reservation
+   * @param term a counter that increases whenever another host has modified or deleted this node's
+   * lease ({@link LocalSubnetLeaseTracker.term}). It is saved with a successful reservation, which
+   * must be confirmed again if the counter changes.
    */
   onResponse(
     request: KeyValueStoreRequest,
@@ -412,9 +441,9 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
     }
     this.isNetworkGone = true
     this.#written = undefined
-    // The subnet's overlay network has been removed. A newly reserved subnet has no containers, so
-    // release it now. A subnet that was already in use is released later, when this node's list of
-    // networks is updated.
+    // The subnet's overlay network has been removed. If the subnet was only just reserved, it has
+    // no containers, so release it now. Otherwise it is released when this node next updates its
+    // list of networks.
     if (this.#accepted === undefined && this.inKernel === undefined) this.isToBeFreed = true
   }
 
@@ -450,8 +479,9 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Returns this node's reservations of one network's subnets, or of VTEP addresses. `pool` selects
-   * which: `blocks/<network id>` or `vteps`. Reservations that are being released are omitted.
+   * Returns the subnets or VTEP addresses that this node has reserved, except those being released.
+   *
+   * @param pool `blocks/<network id>` for the subnets of one network, or `vteps` for VTEP addresses
    */
   inPool(pool: string): readonly SubnetOrVtepReservation[] {
     return this.all.filter((claim) => claim.pool === pool && !claim.isToBeFreed)
@@ -469,8 +499,8 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Starts tracking the subnets and VTEP addresses that this node's stored lease lists. This is how
-   * a restarted daemon resumes its earlier reservations.
+   * Restores this node's reservations of subnets and VTEP addresses after a daemon restart. They
+   * are taken from the node's lease record in the cluster's database.
    */
   adopt({ holds, frees }: LeasedSubnetAndVtepIndexes): void {
     for (const [pool, indexes] of holds) for (const index of indexes) this.add({ pool, index })
@@ -483,11 +513,12 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Stops tracking the subnets and VTEP addresses that this node has released or that another node
-   * now owns. Returns those that were lost to another node while still in use here.
+   * Stops tracking the subnets and VTEP addresses that this node no longer owns.
    *
-   * @param pendingPath the database path of a request that still awaits its response. That subnet
-   * or VTEP address stays tracked, because the request may succeed.
+   * @param pendingPath the database path of the request in flight, if any. The subnet or address at
+   * that path stays tracked, because the request may still succeed.
+   * @returns the subnets and addresses that another node took over while this node was still using
+   * them
    */
   dropGone(pendingPath: string | undefined): readonly SubnetOrVtepId[] {
     const gone = this.all.filter(({ isGone, path }) => isGone && path !== pendingPath)
@@ -519,8 +550,8 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Called when a database request for a subnet or VTEP address has failed. The request for that
-   * path is retried only after the pending requests for all other paths.
+   * Moves a failed database request to the back of the queue. `path` identifies the request's
+   * subnet or VTEP address. The request is retried after the pending requests for all other paths.
    */
   postpone(path: string): void {
     this.#postponed.add(path)
@@ -528,9 +559,9 @@ export class SubnetAndVtepReservations {
   }
 
   /**
-   * Returns the next database request needed to reserve or release one of this node's subnets or
-   * VTEP addresses, or undefined if there is nothing to do. The caller must first have listed them
-   * all in the node's lease.
+   * Returns the next database request that reserves or releases a subnet or VTEP address for this
+   * node, or undefined if none is needed. Before calling this, the caller must write all of those
+   * subnets and addresses to the node's lease record.
    */
   next(term: number): KeyValueStoreRequest | undefined {
     const requests: KeyValueStoreRequest[] = this.all.flatMap((claim) => claim.next(term) ?? [])

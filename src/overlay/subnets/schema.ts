@@ -1,14 +1,14 @@
 /**
- * The paths and values that subnet allocation uses in the shared store, and the events and actions
- * of its state machine. Daemons of different versions share the store, so paths and JSON keys must
- * not change.
+ * Defines how subnet allocations are stored in the cluster's database, and the events and actions
+ * of the allocator's state machine. Daemons of different versions share the database, so paths and
+ * JSON keys must not change.
  *
- * - `vteps/5` and `blocks/<network id>/5` are claims on a VTEP index and a subnet index. The value
- *   is `{"node":"<node id>"}`, or `{}` once released.
- * - `nodes/<node id>` is the node's lease, renewed by rewriting it. It lists the indexes that the
- *   node has claimed, is claiming or is releasing:
- *   `{"life":"…","holds":{"vteps":[5],"blocks/<id>":[7]},"frees":{"blocks/<id>":[9]}}`. A peer adds
- *   `"isLapsed":true` when the lease has expired.
+ * - `vteps/5` records the owner of VTEP address number 5. `blocks/<network id>/5` records the owner
+ *   of a network's subnet number 5. The value is `{"node":"<node id>"}`, or `{}` after release.
+ * - `nodes/<node id>` is a node's lease, which the node renews by rewriting it. Example:
+ *   `{"life":"…","holds":{"vteps":[5],"blocks/<id>":[7]},"frees":{"blocks/<id>":[9]}}`. `holds`
+ *   lists the numbers that the node owns or is acquiring, and `frees` those that it is releasing. A
+ *   peer adds `"isLapsed":true` when the lease has expired.
  */
 import * as v from 'valibot'
 import { parseJson } from '../../base/schema.ts'
@@ -34,8 +34,8 @@ export const VTEP_OWNERS_STORE_PATH = 'vteps'
 export const SUBNET_OWNERS_STORE_PATH = 'blocks'
 
 /**
- * Returns the path in the cluster's database under which the owners of one network's subnets are
- * recorded.
+ * Returns the database path `blocks/<network id>`. Each record below that path names the node that
+ * owns one subnet of the overlay network.
  */
 export function buildSubnetOwnersStorePath(network: NetworkId): string {
   return `${SUBNET_OWNERS_STORE_PATH}/${network}`
@@ -64,9 +64,9 @@ export function parseAllocationOwner(value: string): string | undefined {
 }
 
 /**
- * Lists subnets and VTEP addresses by their index within their address range. The map key is
- * `vteps` for VTEP addresses, or `blocks/<network id>` for subnets. For example, `vteps` → [5] is
- * the fifth VTEP address.
+ * A set of subnets and VTEP addresses, grouped by address pool. The key names the pool: `vteps` for
+ * VTEP addresses, or `blocks/<network id>` for the subnets of one network. The value lists
+ * positions within that pool. For example, `vteps` → [5] is the fifth VTEP address.
  */
 type IndexesByPool = ReadonlyMap<string, readonly number[]>
 
@@ -76,16 +76,16 @@ type IndexesByPool = ReadonlyMap<string, readonly number[]>
  */
 export interface NodeSubnetLease {
   /**
-   * A random id that changes at each boot. An unexpected value reveals that another host, such as a
-   * cloned VM, uses the same node id.
+   * A random id that changes each time the host boots. If a node finds an unexpected id in its own
+   * lease, another host, such as a cloned VM, is using the same node id.
    */
   readonly instanceId: string
   readonly holds: IndexesByPool
   /**
-   * The subnets and VTEP addresses that the node is about to release. It lists them here before
-   * releasing them, so that a daemon that restarts midway finishes the release instead of using
-   * them again. Listing them also changes the lease, which shows a restarted daemon that its copy
-   * on disk is outdated.
+   * The subnets and VTEP addresses that the node is about to release. If the daemon restarts during
+   * the release, this list tells it to finish the release instead of using them again. Writing the
+   * list also changes the lease in the database, so a restarted daemon can see that its copy on
+   * disk is outdated.
    */
   readonly frees: IndexesByPool
   /**
@@ -95,7 +95,10 @@ export interface NodeSubnetLease {
   readonly isExpired: boolean
 }
 
-/** Encodes a lease deterministically, so that leases can be compared as strings. */
+/**
+ * Encodes a node's subnet lease as JSON. Equal leases always produce the same string, so the
+ * encoded forms can be compared directly.
+ */
 export function encodeLease({ instanceId, holds, frees, isExpired }: NodeSubnetLease): string {
   return JSON.stringify({
     life: instanceId,
@@ -244,8 +247,8 @@ export interface SavedSubnetOrVtepAllocation extends SubnetOrVtepId {
 }
 
 /**
- * This node's lease, subnets and VTEP address as saved on disk. A restarted daemon can use them
- * without contacting the store, unless the host has rebooted.
+ * The copy on local disk of this node's lease, subnets and VTEP address. A restarted daemon can use
+ * this copy without contacting the cluster's database, unless the host has rebooted.
  */
 export interface SavedLeaseAndAllocations {
   readonly lease: LastLeaseRenewal
@@ -255,21 +258,33 @@ export interface SavedLeaseAndAllocations {
 /** Another node's gossip advertisement of a subnet or VTEP address. */
 export interface PeerAdvertisement {
   readonly node: string
-  /** True if the subnet has containers. A VTEP address counts as used if any subnet has. */
+  /**
+   * True if the advertised subnet has containers in it. For a VTEP address, true if any subnet of
+   * the advertising node has containers.
+   */
   readonly isUsed: boolean
 }
 
-/** The gossip data with which a node detects that the store's claims are outdated. */
+/**
+ * Looks up the subnets and VTEP addresses that other nodes announce by gossip. A node uses these
+ * announcements to detect outdated ownership records in the cluster's database.
+ */
 export interface PeerClaims {
-  /** Lists the nodes on other hosts that advertise a subnet or VTEP address. */
+  /**
+   * Lists the nodes on other hosts that announce by gossip that they own the given subnet or VTEP
+   * address.
+   */
   advertisersOf(id: SubnetOrVtepId): readonly PeerAdvertisement[]
-  /** Returns true if the node id is an earlier identity of this host or of its underlay address. */
+  /**
+   * Returns true if `node` is a former node id of this host, or the id of an unresponsive machine
+   * that previously had this host's IP address.
+   */
   isPredecessor(node: string): boolean
 }
 
 /** A subnet or VTEP address that is configured in this host's kernel. */
 export interface SubnetOrVtepInKernel extends SubnetOrVtepId {
-  /** True if containers depend on it. */
+  /** True if containers on this host depend on the subnet or VTEP address. */
   readonly isUsed: boolean
 }
 
@@ -286,19 +301,30 @@ export type SubnetAllocatorEvent =
    */
   | { readonly kind: 'restored'; readonly saved: SavedLeaseAndAllocations }
   /**
-   * This event carries the current list of all overlay networks. The first one also lists the
-   * allocations that were found in the kernel.
+   * This event carries the current list of all overlay networks. In the first such event,
+   * `inKernel` also lists the subnets and the VTEP address that are already configured in the
+   * kernel.
    */
   | {
       readonly kind: 'networks'
       readonly networks: readonly Network[]
       readonly inKernel?: readonly SubnetOrVtepInKernel[]
     }
-  /** Gossip has had time to load. No claim is made or checked before this event. */
+  /**
+   * This event signals that the node has waited long enough to learn its peers' subnets by gossip.
+   * No subnet or VTEP address is reserved or verified before this event.
+   */
   | { readonly kind: 'peers'; readonly peers: PeerClaims }
-  /** The store may have been replaced, for example because a new session has begun. */
+  /**
+   * This node must check again that the cluster's database still holds its lease and subnets. The
+   * database may have been replaced, for example before a new ZooKeeper session began.
+   */
   | { readonly kind: 'verify' }
-  /** This event answers a `list` action with the value of each claim, by index. */
+  /**
+   * The result of a `list` action, which reads the ownership records of all subnets or VTEP
+   * addresses in one pool from the cluster's database. `claims` maps the index of each subnet or
+   * address to its record.
+   */
   | {
       readonly kind: 'listed'
       readonly pool: string
@@ -326,9 +352,15 @@ export type SubnetAllocatorAction =
   | { readonly kind: 'request'; readonly request: KeyValueStoreRequest }
   /** This action reports that a subnet or VTEP address of this node now belongs to another node. */
   | { readonly kind: 'lost'; readonly number: SubnetOrVtepId }
-  /** This action reads all claims of a pool. It is retried until a `listed` event answers it. */
+  /**
+   * This action reads from the database which subnets of one network, or which VTEP addresses, are
+   * reserved. The read is retried until it succeeds, and its result arrives as a `listed` event.
+   */
   | { readonly kind: 'list'; readonly pool: string }
-  /** This action reports that the node has written a claim that the store had lost. */
+  /**
+   * This action reports that the shared database had lost one of this node's subnet or VTEP address
+   * reservations, and that the node has written the reservation back.
+   */
   | { readonly kind: 'repaired'; readonly path: string }
   /** This action reports that all subnets of a network, or all VTEP addresses, are taken. */
   | { readonly kind: 'full'; readonly pool: string }

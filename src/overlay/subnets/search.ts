@@ -1,17 +1,20 @@
 /**
- * Chooses the candidates that a node tries when it needs a free subnet or VTEP address.
+ * Chooses the order in which a node tries subnets or VTEP addresses when it needs a free one.
  *
  * The order is pseudo-random and derived from the node id. Thousands of nodes that start together
  * therefore rarely collide, and a node tends to get its previous subnets back. Each attempt costs
- * two writes to the store, so after a few failures the node reads the list of taken indexes once
- * instead of trying them all.
+ * two writes to the cluster's database. After a few failed attempts, the node therefore reads the
+ * list of all taken subnets or addresses, and skips those.
  */
 import { createHash } from 'node:crypto'
 import type { NodeId } from '../../model/node.ts'
 
 /** The delay before searching again after all subnets or VTEP addresses were found taken. */
 const FULL_MS = 60_000
-/** The number of failed attempts after which the search leaves a range of indexes. */
+/**
+ * The maximum number of subnets or VTEP addresses that a node tries per address range before it has
+ * read the list of taken ones from the cluster's database.
+ */
 const MAX_ATTEMPTS = 16
 
 /** A run of `count` consecutive subnet or VTEP indexes, starting at `first`. */
@@ -20,23 +23,44 @@ export interface IndexRange {
   readonly count: number
 }
 
-/** The state of the search among the subnets of one network, or among the VTEP addresses. */
+/**
+ * Searches for an unallocated subnet in one overlay network, or for an unallocated VTEP address.
+ */
 export class FreeSubnetOrVtepSearch {
-  /** The path in the shared store under which the indexes are claimed, e.g. `vteps`. */
+  /**
+   * The path in the cluster's database under which nodes reserve these subnets or VTEP addresses,
+   * e.g. `vteps`.
+   */
   readonly path: string
-  /** True while the network waits for the subnets of a removed network in its range. */
+  /**
+   * True while no subnet of this overlay network may be allocated, because nodes still hold
+   * overlapping subnets of a removed network.
+   */
   isClosed = false
-  /** True if the store's catalog lacked the network when a claim was last checked against it. */
+  /**
+   * True if this overlay network was missing from the cluster's database when this node last
+   * verified one of its subnets. The search for a free subnet is then suspended.
+   */
   isRemoved = false
-  /** The time at which a search that found no free index starts again, or Infinity. */
+  /**
+   * If the last search found no free subnet or VTEP address, the time at which to search again.
+   * Otherwise Infinity.
+   */
   fullUntilMs: number = Number.POSITIVE_INFINITY
   readonly #ranges: readonly IndexRange[]
   readonly #seed: Buffer
   #candidates: Iterator<number, void> | undefined
-  /** The indexes that the store lists as taken, or the progress of the request for that list. */
+  /**
+   * The indexes of the subnets or VTEP addresses that are already reserved, according to the
+   * database. The value is `unread` before this node asks for that list, and `requested` while it
+   * awaits the response.
+   */
   #taken: ReadonlySet<number> | 'unread' | 'requested' = 'unread'
 
-  /** @param ranges the indexes to search; a range is used only if the previous ones seem full */
+  /**
+   * @param ranges the ranges of subnet or VTEP numbers to search, in order. The search moves to the
+   * next range only when the current one appears to be full.
+   */
   constructor(path: string, ranges: readonly IndexRange[], node: NodeId) {
     this.path = path
     this.#ranges = ranges.filter(({ count }) => count > 0)
@@ -48,14 +72,17 @@ export class FreeSubnetOrVtepSearch {
     return this.fullUntilMs < Number.POSITIVE_INFINITY
   }
 
-  /** Restarts the search at this node's first choice. */
+  /** Restarts the search for a free subnet or VTEP address from the first candidate. */
   rewind(): void {
     this.#candidates = undefined
     this.#taken = 'unread'
     this.fullUntilMs = Number.POSITIVE_INFINITY
   }
 
-  /** Continues the search with the indexes that the store lists as taken. */
+  /**
+   * Supplies the indexes of the subnets or VTEP addresses that the cluster's database lists as
+   * taken. The search for a free index then continues and skips them.
+   */
   setTaken(taken: ReadonlySet<number>): void {
     if (this.#taken !== 'requested') return
     this.#taken = taken
@@ -63,8 +90,11 @@ export class FreeSubnetOrVtepSearch {
   }
 
   /**
-   * Returns the next index to try, or undefined if there is none at present. The result `list` asks
-   * the caller to read the taken indexes from the store and to pass them to {@link setTaken}.
+   * Returns the index of the next subnet or VTEP address that this node should try to reserve, or
+   * undefined if there is currently none.
+   *
+   * Returns `list` if the search first needs to know which indexes are taken. The caller must then
+   * read them from the cluster's database and pass them to {@link setTaken}.
    *
    * @param isExcluded returns true for an index that is known to be in use
    */

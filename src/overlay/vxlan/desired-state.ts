@@ -112,7 +112,10 @@ function vtepAddresses(
   })
 }
 
-/** The first host address of each subnet goes on the bridge and is the containers' gateway. */
+/**
+ * Returns the gateway addresses to assign to an overlay network's bridge. The containers' gateway
+ * is the first host address of each subnet.
+ */
 function gatewayAddresses(
   subnet: NodeSubnet,
   { networks }: LocalNodeTunnelConfig,

@@ -51,9 +51,9 @@ import {
 } from './entries.ts'
 
 /**
- * The data from which one node's routes, neighbours and FDB entries are computed. With `peer`, they
- * are the entries for reaching that peer. Without it, they are the local node's own addresses,
- * rules and routes.
+ * The input for computing the kernel's routing entries for one node. If `peer` is set, the result
+ * is the routes, neighbour entries and FDB entries for reaching that peer. Otherwise, the result is
+ * the local node's own addresses, rules and routes.
  */
 interface EntryOwner {
   readonly here: LocalNodeTunnelConfig
@@ -139,8 +139,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   }
 
   /**
-   * Reads links and addresses from the kernel. Routes, rules and neighbours are read too if a link
-   * or address is wrong, or if a full dump was requested.
+   * Reads the VXLAN tunnels' links and addresses from the kernel. If one of them differs from the
+   * desired state, or if {@link invalidate} was called, it also reads the routes, rules and
+   * neighbour entries.
    */
   async observe(): Promise<void> {
     const isFullDump = this.#isFullDumpDue
@@ -175,8 +176,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     this.#entries.loadObserved(separateDuplicates(found))
     this.#expected = new Map(found.map(({ key, value }) => [key, value]))
     const here = this.#change('here', { here: node })
-    // Until the peers' current records have arrived, the kernel can be more up to date than the
-    // records saved before a restart. Missing entries are then added, but none is overwritten.
+    // While the list of peers is still loading, add missing routes and neighbour entries, but do
+    // not overwrite existing ones. The list then comes from data saved before a restart, which may
+    // be older than the kernel's entries.
     const { rows, isComplete } = this.#tables.peers.snapshot
     const peers = this.#planPeers(rows.keys()).filter(
       (change) => isComplete || change.kind !== 'put' || change.entry.before === undefined,
@@ -259,8 +261,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   }
 
   /**
-   * Handles entries that pass from one peer to another, as when a host gets a new node id. Such an
-   * entry is updated in place, because deleting it for the old peer would cut off the new one.
+   * Merges the removal and the addition of the same route, neighbour or FDB entry into one update.
+   * Both occur when an entry moves from one peer to another, e.g. because a host got a new node id.
+   * Removing the entry would interrupt traffic to the new peer.
    */
   #keepTransferred(operations: readonly TunnelConfigChange[]): readonly TunnelConfigChange[] {
     const removed = new Map<string, ComparableRoutingEntry>()
@@ -287,8 +290,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   }
 
   /**
-   * Collects this node's inputs for computing the tunnels. Returns undefined until the node has a
-   * VTEP and an IP address; no tunnel is programmed before that.
+   * Returns the local settings from which the VXLAN tunnels are computed, such as this node's VTEP,
+   * subnets and IP address. Returns undefined until the node has both a VTEP and an IP address. No
+   * tunnel is configured until then.
    */
   #thisNode({
     underlay = this.#underlay,
@@ -333,7 +337,10 @@ const HARMLESS: Readonly<Partial<Record<TunnelConfigChange['kind'], readonly str
   put: ['EEXIST'],
 }
 
-/** A planned operation and one of the netlink requests that implement it. */
+/**
+ * A pair of a tunnel configuration change and one netlink request for it. One change can need
+ * several requests.
+ */
 type Step = readonly [TunnelConfigChange, RouteOperation]
 
 /**
@@ -427,7 +434,8 @@ async function run({ routes }: TunnelKernelApi, steps: readonly Step[]): Promise
  */
 interface ExpectedState {
   /**
-   * The expected attributes of each address, route, rule and neighbour in the kernel, in text form.
+   * The IP addresses, routes, routing rules and neighbour entries that the kernel should have. The
+   * map's values are their expected attributes, formatted as text.
    */
   readonly known: ReadonlyMap<string, string>
   readonly indices: IfindexByLinkName
@@ -436,12 +444,12 @@ interface ExpectedState {
 }
 
 /**
- * Specifies how much to reread from the kernel after a netlink event.
+ * Specifies which kernel state to reread after a netlink event.
  *
- * With `tables`, links, addresses, routes, rules and neighbours are all reread. With `links`, only
- * links and addresses are. `underlay` rereads the same as `links`, but means that the host's
- * underlay interface has changed, so the event is not reported as an external change to the
- * tunnels.
+ * - `tables`: links, addresses, routes, rules and neighbours.
+ * - `links`: only links and addresses.
+ * - `underlay`: the same as `links`, but used when the host's underlay interface has changed. Such
+ *   an event is not reported as an external change to the tunnels.
  */
 export type RereadScopeAfterNetlinkEvent = 'tables' | 'links' | 'underlay'
 

@@ -135,8 +135,9 @@ fn answers_local_names_and_denies_unknown_ones() {
     let soa = "1 IN SOA ns. mail. 13 60 180 86400 1";
     let a = "web.marathon.@ 5 IN A 11.0.0";
     for (question, expected) in [
-        // This name has three records. The server rotates the first two by the query ID and always
-        // puts the third last. The test's query ID is even, so the order is unchanged.
+        // This name has three A records. For load balancing, the server swaps the first two if the
+        // query ID is odd. The third always stays last. This test's query ID is even, so the order
+        // is unchanged.
         (
             "web.marathon.@ A",
             format!("NOERROR aa: {a}.1, {a}.2, {a}.3"),

@@ -1,8 +1,8 @@
-//! Prevents one client from using up the limit on concurrent forwarded DNS queries. A client may
-//! start a query only if it has fewer queries in flight than the server has capacity left.
+//! Limits each client's share of the DNS queries that this server forwards concurrently. A client
+//! may start a query only while its own in-flight queries are fewer than the server's free slots.
 //!
-//! One flooding client can thus use half of the capacity, and two can use a third each, which
-//! leaves room for well-behaved clients.
+//! For example, with 300 slots, one flooding client gets at most 150, and two get about 100 each.
+//! The remaining slots stay free for well-behaved clients.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

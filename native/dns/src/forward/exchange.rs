@@ -26,9 +26,10 @@ use crate::udp::wildcard_bind_address_for;
 /// The delay before the first retransmission.
 pub const FIRST_RETRANSMIT_DELAY: Duration = Duration::from_millis(300);
 
-/// The interval between the second and later retransmissions of a query. Each retransmission also
-/// sends a probe query to test whether the upstream server is alive. The interval must be shorter
-/// than `DOWN_AFTER`, or a live server would be marked down between two probes.
+/// The interval at which an unanswered query is resent to an upstream server, after the first
+/// retransmission. Each retransmission is accompanied by a probe that tests whether the server is
+/// alive. The interval must be shorter than `DOWN_AFTER`, or a live server would be marked down
+/// between two probes.
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(600);
 
 /// A truncated UDP answer makes this server repeat the query over TCP. If that takes longer than

@@ -238,8 +238,8 @@ impl CachingForwarder {
         let inflight = Arc::new(InflightQuery::new(key.into(), (self.clock)()));
         inflight_queries.insert(key.into(), Arc::clone(&inflight));
         let (upstreams, sockets) = (Arc::clone(upstreams), Arc::clone(&self.sockets));
-        // One task queries the upstream servers, and a second task waits for it and cleans up. Even
-        // if the first task panics, the question is thus removed from `inflight_queries`.
+        // Query the upstream servers in one Tokio task, and clean up in a second task. The cleanup
+        // then removes the question from `inflight_queries` even if the first task panics.
         let race = self
             .runtime
             .spawn(Arc::clone(&inflight).race(upstreams, sockets, self.clock));
@@ -255,11 +255,12 @@ impl CachingForwarder {
         Some(inflight)
     }
 
-    /// Returns true if an expired cached answer should be served at once, without asking the
-    /// upstream servers. This applies if refreshing it failed recently, or if too many queries are
-    /// in flight. One exception is a forwarding loop, in which `query` is this server's own query
-    /// coming back. Answering that would put the expired answer into the cache again as a fresh
-    /// one.
+    /// Returns true if an expired cached answer should be served without asking the upstream
+    /// servers. That is the case if a recent attempt to refresh the answer failed, or if too many
+    /// queries are in flight.
+    ///
+    /// Returns false in a forwarding loop, where `query` is this server's own query coming back.
+    /// The server would otherwise receive its own expired answer and cache it as fresh.
     fn should_serve_stale(
         &self,
         entry: &CachedDnsAnswer,

@@ -25,7 +25,7 @@ pub struct UpstreamQueryPacket {
 /// How closely a packet from the upstream matches the query that was sent to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResponseToQueryMatch {
-    /// The ID and the question match exactly.
+    /// The response has exactly the same message ID and question section as the query.
     Answer,
     /// An error response with the right ID but no question section.
     HeaderOnly,

@@ -93,8 +93,8 @@ impl UpstreamLatencyTracker {
         self.unresponsive_since.get_or_insert(since);
     }
 
-    /// Marks the upstream server as up, because it has answered a probe query for the root NS
-    /// records. It may still be working on a slow client query.
+    /// Marks the upstream server as up, because it has answered a test query for the root NS
+    /// records. This shows that the server works even if it is slow to answer a client's query.
     pub fn record_liveness(&mut self) {
         self.unresponsive_since = None;
     }

@@ -37,8 +37,8 @@ pub const AUDITS_PER_FULL_AUDIT: u32 = 16;
 /// A running check of one BPF map for changes made by other programs.
 #[derive(Debug)]
 pub struct MapChangeAudit {
-    /// The position of this check within the BPF map. `None` if the check does not read the whole
-    /// map, and only looks up the keys that should exist.
+    /// The iterator that reads the BPF map during a full scan. `None` for a partial check, which
+    /// only looks up the keys that should exist.
     walk: Option<MapIterator>,
     has_begun: bool,
     /// The BPF map's memory usage at the start of this check, if the kernel reports it.
@@ -72,9 +72,11 @@ impl MapChangeAudit {
         })
     }
 
-    /// Compares the next chunk of the BPF map with its expected content, which is the last dump
-    /// plus this process's writes since. Returns `Some(false)` on a difference, `Some(true)` once
-    /// the whole map has matched, and `None` if more chunks remain.
+    /// Checks the next chunk of a BPF map for changes by other programs. The map is expected to
+    /// contain the entries of its last full read, plus this process's later writes.
+    ///
+    /// Returns `Some(false)` if the chunk differs, `Some(true)` once the whole map has matched, and
+    /// `None` if more chunks remain.
     ///
     /// # Errors
     /// Returns [`BpfError::Map`].

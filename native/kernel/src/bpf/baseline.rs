@@ -8,14 +8,15 @@ use std::hash::{BuildHasherDefault, Hasher};
 struct Entry {
     /// A hash over both the key and the value of the map entry.
     hash: u32,
-    /// Full scans of the BPF map are numbered. This is the number of the latest scan during which
-    /// the entry was read back or written, so an older number after a scan means that the entry is
-    /// missing.
+    /// The number of the latest full scan of the BPF map during which this entry was read or
+    /// written. If a scan ends and this number is still older, the entry has disappeared from the
+    /// map.
     round: u32,
 }
 
-/// The maximum number of map keys that are stored in full, rather than only as a hash. Looking up
-/// this many in the kernel takes less than a millisecond.
+/// The maximum number of a BPF map's keys that are copied into memory, so that they can be looked
+/// up later to detect changes by other programs. For further keys, only a hash is stored. Looking
+/// up this many keys in the kernel takes less than a millisecond.
 const MAX_STORED_KEYS: usize = 1024;
 
 /// The entries that a BPF map should contain: those found by the last dump, updated with this
@@ -25,10 +26,11 @@ pub(super) struct Baseline {
     /// The expected entries, indexed by a 64-bit hash of the map key. Collisions are ignored: with
     /// a million entries their probability is about one in 10^7.
     entries: HashMap<u64, Entry, BuildHasherDefault<IdentityHasher>>,
-    /// The full bytes of up to [`MAX_STORED_KEYS`] map keys, indexed by their hash.
+    /// Up to [`MAX_STORED_KEYS`] keys of the BPF map, indexed by their hash. Looking up these keys
+    /// in the kernel is a quick way to check for changes without reading the whole map.
     keys: HashMap<u64, Box<[u8]>, BuildHasherDefault<IdentityHasher>>,
-    /// How many checks for external changes have only looked up known keys since the BPF map was
-    /// last read in full.
+    /// The number of partial checks since the last full scan of the BPF map. A partial check
+    /// detects changes by other programs by looking up only the keys that should exist.
     pub(super) partial_audits: u32,
     /// The BPF map's memory usage when it was last read in full. A different value later indicates
     /// added or deleted entries. `None` if it is unknown, or if this process has written to the map

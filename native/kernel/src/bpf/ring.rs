@@ -61,7 +61,8 @@ impl Drop for RingBufferWatch {
     }
 }
 
-/// Waits for a ring buffer record and then for `delay`. Returns true if `stop` was signalled.
+/// Waits until the ring buffer has a record, and then sleeps for `delay`. Returns true immediately
+/// if `stop` is signalled during either wait.
 fn wait(ring: BorrowedFd<'_>, stop: BorrowedFd<'_>, delay: Duration) -> Result<bool, Errno> {
     sys::poll_readable(&[stop, ring], None)?;
     Ok(sys::poll_readable(&[stop], Some(delay))?.contains(&true))

@@ -231,8 +231,8 @@ pub(super) fn load_probe(
     unsafe { call(Command::ProgramLoad, &mut request) }.map(owned)
 }
 
-/// Calls `BPF_LINK_CREATE` with invalid descriptors and returns the errno. A kernel that supports
-/// cgroup links returns `EBADF`.
+/// Tests whether the kernel supports BPF links to cgroups, by calling `BPF_LINK_CREATE` with
+/// invalid file descriptors. Returns the errno, which is `EBADF` if they are supported.
 pub(super) fn link_probe(attach_type: u32) -> Errno {
     let mut request = LinkRequest {
         program_fd: u32::MAX,

@@ -82,9 +82,11 @@ impl BpfHandleTable {
         self.maps.remove(&handle);
     }
 
-    /// Queues a check of whether another program has changed a BPF map. `done` is called with the
-    /// result on the BPF worker thread. It is called immediately if the map is closed, or if it was
-    /// never dumped and so has no expected content.
+    /// Queues a check of whether another program has changed a BPF map. `done` receives the result
+    /// on the BPF worker thread.
+    ///
+    /// `done` is called immediately if no check is possible. That happens if the map is closed, or
+    /// if it has never been read in full, so that there is no earlier content to compare with.
     pub fn audit(&mut self, handle: BpfHandle, done: AuditDone) {
         match self.map(handle).map(MapChangeAudit::start) {
             Err(error) => done(Err(error)),
@@ -97,8 +99,9 @@ impl BpfHandleTable {
         }
     }
 
-    /// Continues the oldest queued check of a BPF map for changes by other programs. Each call
-    /// compares one chunk of entries, so that map writes can run in between.
+    /// Performs one step of the oldest queued audit, which checks whether another program has
+    /// changed a BPF map. A step compares only one chunk of the map's entries, so that writes can
+    /// run between steps.
     fn step(&mut self) {
         let Some(mut running) = self.audits.pop_front() else {
             return;

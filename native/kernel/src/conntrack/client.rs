@@ -12,10 +12,11 @@ use crate::netlink::{NetlinkError, NetlinkSocket, Request};
 /// because the kernel walks the whole conntrack table for every dump.
 const MAX_SEPARATE_DUMPS: usize = 4;
 
-/// Lists the conntrack entries that match any of these flow filters, without duplicates. With only
-/// a few filters, each gets its own dump. With more, the kernel filters a shared dump by the fields
-/// that they have in common, such as the backend address. An entry that is created during the dump
-/// may be missed.
+/// Lists the conntrack entries that match any of the filters in `flows`, without duplicates. An
+/// entry that is created during the call may be missed.
+///
+/// Up to four filters get one kernel dump each. A larger number of filters share dumps, which the
+/// kernel narrows down by the fields that the filters have in common, such as the backend address.
 ///
 /// # Errors
 /// Returns the same errors as [`NetlinkSocket::dump`].

@@ -132,8 +132,8 @@ pub fn build_unreplied_dump_request() -> Result<Request, NetlinkError> {
     Request::new(GET, 0, &[FAMILY_ANY, 0, 0, 0], body)
 }
 
-/// Extracts one endpoint from each flow filter with the function `part`. Returns that endpoint if
-/// it is the same for all filters.
+/// Returns the address and port that all filters in `flows` have in common, or `None` if they
+/// differ. `part` selects the field to compare, such as the destination before DNAT.
 fn common_endpoint(
     flows: &[&DnatFlowFilter],
     part: impl Fn(&DnatFlowFilter) -> Option<Endpoint>,

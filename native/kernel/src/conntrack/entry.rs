@@ -63,8 +63,8 @@ pub struct DnatFlowFilter {
 }
 
 impl DnatFlowFilter {
-    /// Returns the filter that matches this entry's protocol and its destination before and after
-    /// DNAT.
+    /// Builds a filter from a conntrack entry. The filter matches flows with the same protocol, the
+    /// same destination before DNAT and the same destination after DNAT.
     #[must_use]
     pub const fn from_entry(entry: &ConntrackEntry) -> Self {
         Self {

@@ -156,8 +156,9 @@ impl IpvsClient {
                 .collect::<Result<Vec<T>, _>>()?;
             let names: HashSet<Name> = objects.iter().map(&name).collect();
             let is_distinct = names.len() == objects.len();
-            // An IPVS dump that fits into one datagram is atomic, and so needs no second dump to
-            // confirm it. `datagrams` does not count the final `NLMSG_DONE`.
+            // Accept the IPVS dump if it matches the previous dump, which shows that the table did
+            // not change meanwhile. Also accept a dump that fits into one datagram, because the
+            // kernel produces that atomically. The final `NLMSG_DONE` does not count as a datagram.
             if datagrams <= 1 || (is_distinct && before.as_ref() == Some(&names)) {
                 return Ok(objects);
             }

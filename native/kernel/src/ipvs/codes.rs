@@ -51,7 +51,8 @@ pub mod service {
 pub mod flag {
     pub const PERSISTENT: u32 = 0x1;
     pub const ONE_PACKET: u32 = 0x4;
-    /// The bit position of the first of the three scheduler flags.
+    /// IPVS reserves three bits of a service's flags for scheduler-specific options. This is the
+    /// position of the lowest one.
     pub const SCHEDULER_SHIFT: u32 = 3;
 }
 

@@ -10,7 +10,7 @@ pub enum NetlinkError {
     /// This kernel has no such netlink family.
     #[error("netlink family {family} is not supported by this kernel")]
     NotSupported {
-        /// The family, e.g. `netfilter`.
+        /// The name of the unsupported netlink family, e.g. `netfilter`.
         family: &'static str,
         /// The kernel's errno, e.g. `EPROTONOSUPPORT`.
         #[source]

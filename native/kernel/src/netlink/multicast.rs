@@ -28,7 +28,8 @@ impl NetlinkSocket {
     /// # Errors
     /// Returns [`NetlinkError::System`].
     pub fn ignore_changes_by(&self, port: u32) -> Result<(), NetlinkError> {
-        // Classic BPF loads words in network byte order, so the operand must be swapped to match.
+        // Convert the netlink port id to network byte order, because the socket filter (classic
+        // BPF) reads the id from each message in that order.
         let operand = u32::from_be_bytes(port.to_ne_bytes());
         let program = [
             (0x20, 0, 0, 12),      // A = nlmsg_pid

@@ -32,7 +32,8 @@ pub enum Expression {
         /// The destination register.
         dreg: Register,
     },
-    /// Loads bytes of a header, in network order, zero-padded to 4.
+    /// Copies bytes from a packet header into a register, in network byte order. The value is
+    /// padded with zeroes to a multiple of 4 bytes.
     Payload {
         /// The header to load from.
         base: PayloadBase,

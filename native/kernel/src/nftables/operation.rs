@@ -20,10 +20,11 @@ pub struct BaseChainHook {
     pub policy: Policy,
 }
 
-/// The definition of a set or map: key and value layout, and flags.
+/// The definition of an nftables set or map: the layout of its keys and values, and its flags.
 ///
-/// Keys and values are packed without gaps; every field of a concatenation is padded with zeroes
-/// to 4 bytes. The keys of an interval set are pairs: first key, last key, both included.
+/// Keys and values are stored back to back. In a key or value with several fields, such as an
+/// address and a port, each field is zero-padded to a multiple of 4 bytes. An element of an
+/// interval set has two keys: the inclusive start and the inclusive end of its range.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[allow(

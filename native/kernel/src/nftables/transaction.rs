@@ -7,7 +7,8 @@ use crate::netlink::{BatchMessageAck, NetlinkError, NetlinkSocket};
 const DEFAULT_SEND_BYTES: usize = 128 << 10;
 /// The number of netlink error replies that fit into a socket's default receive buffer.
 const DEFAULT_ERROR_CAPACITY: usize = 64;
-/// A generous estimate of the receive buffer space that one queued error takes.
+/// An estimate of the bytes that one netlink error reply occupies in the socket's receive buffer.
+/// It is deliberately high.
 const ERROR_BYTES: usize = 2 << 10;
 const MAX_BUFFER_BYTES: usize = 1 << 29;
 

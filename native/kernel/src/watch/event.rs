@@ -28,7 +28,8 @@ pub enum KernelChangeKind {
     /// An nf_tables table changed. The event's `subject` is its family and name, e.g. `ip filter`.
     /// The family `inet` is omitted.
     Nftables,
-    /// Only the chains and rules of an nf_tables table changed, so its sets need not be reread.
+    /// The chains or rules of an nf_tables table changed, but its sets did not. The subscriber
+    /// therefore need not reread the sets.
     Chains,
     /// Events were lost. The event's `subject` names a kind of object, e.g. `route`, and the
     /// subscriber must reread all objects of that kind.

@@ -121,8 +121,9 @@ impl Listener {
         }
     }
 
-    /// Passes change events to the subscriber. If earlier events were dropped, an overflow event is
-    /// sent first. Returns false if the subscriber has closed its queue.
+    /// Passes kernel change events to `sink`. If earlier events were lost, an overflow event that
+    /// reports the loss is sent first. Returns false if the receiver behind `sink` has closed its
+    /// queue.
     fn deliver(
         &mut self,
         events: Vec<KernelChangeEvent>,

@@ -61,7 +61,8 @@ pub struct KernelWatchOptions {
 pub enum EventDeliveryStatus {
     /// The event was queued for the subscriber.
     Accepted,
-    /// The subscriber's queue is full. The loss is reported with an overflow event later.
+    /// The event was dropped because the subscriber's queue is full. The subscriber later receives
+    /// an overflow event that reports the loss.
     Full,
     /// The subscriber has closed its queue, so no further events are delivered.
     Closed,

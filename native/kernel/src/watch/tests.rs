@@ -204,7 +204,8 @@ fn keeps_reporting_after_the_namespace_handle_is_closed() {
             let namespace = NetworkNamespaceThread::open(None).unwrap();
             let (watch, received) = start_watch(&namespace, everything(), 4);
             namespace.close();
-            // A watch keeps delivering events, because it has its own netlink sockets.
+            // The namespace handle is now closed. Route changes must still be reported, because
+            // `watch` has its own netlink sockets.
             run_external("ip route add blackhole 11.0.0.0/8");
             wait_for(&received, KernelChangeKind::Route, "11.0.0.0/8", false);
             drop(received);

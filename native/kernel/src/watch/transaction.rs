@@ -11,7 +11,8 @@ const DELETE_TABLE: u16 = 2;
 /// `NFT_MSG_NEWCHAIN` to `NFT_MSG_DELRULE`, the messages that affect only chains and rules.
 const CHAINS_AND_RULES: std::ops::RangeInclusive<u16> = 3..=8;
 const NEW_GENERATION: u16 = 15;
-/// Maps each `NFPROTO_…` family to the prefix that its table names get in change events.
+/// The prefix for table names in change events, by nftables family (`NFPROTO_…`). For example, the
+/// IPv4 table `filter` is reported as `ip filter`. Tables of family `inet` get no prefix.
 const FAMILIES: [(u8, &str); 3] = [(1, ""), (2, "ip "), (10, "ip6 ")];
 /// The attribute that holds the table's name in every message about a table or its content.
 const ATTRIBUTE_TABLE: u16 = 1;
@@ -23,8 +24,8 @@ pub struct NftChangeCollector {
 }
 
 impl NftChangeCollector {
-    /// Processes one nftables notification. Events are held back until the notification that ends a
-    /// transaction, which yields one event for each changed table that is listed in `watched`.
+    /// Processes one nftables notification. If it marks the end of a transaction, returns one event
+    /// for each table in `watched` that the transaction changed. Otherwise returns an empty list.
     pub fn process(&mut self, message: &Message, watched: &[String]) -> Vec<KernelChangeEvent> {
         if message.kind >> 8 != SUBSYSTEM_NFTABLES {
             return Vec::new();
@@ -39,8 +40,9 @@ impl NftChangeCollector {
         Vec::new()
     }
 
-    /// Records that the current transaction has changed an nftables table. A change is reported
-    /// either as "chains and rules only" or as "whole table". If both occur, "whole table" is kept.
+    /// Records a change event for the nftables table named `subject`. The event says either that
+    /// only chains and rules changed, or that any part of the table may have changed. If one
+    /// transaction causes both events, only the second, broader event is kept.
     fn record(&mut self, message: u16, subject: String) {
         let is_known =
             |it: &KernelChangeEvent| it.kind == KernelChangeKind::Nftables && it.subject == subject;

@@ -145,8 +145,8 @@ pub fn link_pin_path(pins: &Path, program: &str) -> PathBuf {
     pins.join(format!("link_{program}"))
 }
 
-/// Attaches every BPF program to the cgroup. Returns how many of them were already attached by an
-/// identical pinned link.
+/// Attaches every BPF program to the cgroup. Returns the number of programs that were already
+/// attached, and whose pinned BPF link was therefore reused.
 pub fn attach_all(object: &mut LoadedBpfObject, cgroup: &Path, pins: &Path) -> usize {
     let attached = BPF_PROGRAM_NAMES.map(|program| {
         object

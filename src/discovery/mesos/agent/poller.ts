@@ -339,9 +339,9 @@ export class AgentPoller {
       lastError: error,
     }
     const gone = this.#gone.onFailure(error)
-    // Remove the tasks of a decommissioned Mesos agent only once, and only if they were ever
-    // loaded. Emptying the task table earlier would wrongly signal that its initial load had
-    // finished.
+    // The tasks of a decommissioned Mesos agent are removed only once, and only after the task
+    // table has been loaded. Clearing the table also marks it as loaded, which would be wrong
+    // before the first load.
     const canWithdraw = this.tasks.snapshot.isComplete && this.#status.goneAgent === undefined
     if (gone === undefined || !canWithdraw) return
     const tasks = this.tasks.snapshot.rows.size
@@ -392,7 +392,8 @@ class PollCooldown {
   }
 
   /**
-   * Starts the mandatory pause after a poll and returns its length. Zero or less means no pause.
+   * Starts the minimum pause between two polls of the Mesos agent. Returns the time to wait in
+   * milliseconds. If it is zero or negative, the next poll may start at once.
    */
   begin(nowMs: number): number {
     const savedMs = Math.min(nowMs, this.#endMs + this.lastPollMs)
@@ -445,8 +446,10 @@ export class AgentRemovalDetector {
   }
 
   /**
-   * Records a Mesos master's notice that an agent was removed. `present` is the local agent's last
-   * known id. A notice about any other id is ignored.
+   * Stores a Mesos master's notice that a Mesos agent was removed from the cluster. The notice is
+   * ignored if it is about a different agent than the local one.
+   *
+   * @param present the last known id of the local Mesos agent
    */
   onNotice(gone: AgentRemovalNotice, present: string | undefined): void {
     if (present !== undefined && present !== gone.agent) {
@@ -461,8 +464,10 @@ export class AgentRemovalDetector {
   }
 
   /**
-   * Handles a successful poll of the Mesos agent, whose current id is `present`. A stored report of
-   * the agent's removal is discarded if it has expired or names a different id.
+   * Handles a successful poll of the Mesos agent. `present` is the agent's current id.
+   *
+   * A Mesos master may have reported earlier that it removed this agent from the cluster. That
+   * report is discarded if it has expired or concerns a different agent id.
    */
   onResponse(present: string | undefined): void {
     const notice = this.#notice

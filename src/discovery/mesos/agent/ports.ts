@@ -169,7 +169,8 @@ export function mergeTaskPorts(entries: readonly TaskPort[]): readonly TaskPort[
 }
 
 /**
- * Turns each `hostPort` into the `port`, because a task on the host network listens on it directly.
+ * Copies the `hostPort` of each entry to its `port` field. A task on the host network has no port
+ * mappings, and listens directly on its host ports.
  *
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (merge_host_ports)
  */

@@ -104,7 +104,8 @@ function parseFrameworks(
 }
 
 /**
- * Detects a dead task with the same id as a running one. Mesos agents have been seen to list both.
+ * Returns true if `task` is dead and `tasks` already has a live task with the same id. A Mesos
+ * agent sometimes lists one task id twice in this way.
  */
 function isDeadDuplicate(task: Task, tasks: ReadonlyMap<TaskKey, Task>): boolean {
   const known = tasks.get(task.key)

@@ -41,7 +41,7 @@ export interface MesosFramework extends Pick<Task, 'schedulerIp'> {
 /** The agent's address and frameworks, which are needed to parse its tasks. */
 export interface AgentIpAndFrameworks {
   readonly agentIp: Ip
-  /** Keyed by framework id. */
+  /** The Mesos frameworks that the agent reports, keyed by framework id. */
   readonly frameworks: ReadonlyMap<string, MesosFramework>
 }
 
@@ -141,7 +141,10 @@ function findNetworks(newest: readonly JsonObject[]): readonly JsonObject[] {
   return []
 }
 
-/** Returns the distinct addresses of the networks in Mesos' order, and skips invalid ones. */
+/**
+ * Returns a task's IP addresses on all of its networks, in the order in which Mesos lists them.
+ * Duplicate and invalid addresses are skipped.
+ */
 function parseAddresses(
   networks: readonly JsonObject[],
   skip: InvalidTaskFieldCallback,

@@ -1,10 +1,12 @@
 /**
- * Watches the agent's work directory with inotify, so that task changes are noticed at once and the
- * agent can be polled rarely. This file also reads the agent's systemd unit for `navstar setup`.
+ * Watches the Mesos agent's work directory with inotify, so that task changes are noticed at once
+ * and the agent can be polled rarely. This file also reads the agent's systemd unit for `navstar
+ * setup`.
  *
- * The agent creates a sandbox for every new executor. It records status updates, additional tasks
- * and the executor's exit under `meta/`, but only for frameworks that enable `checkpoint`, such as
- * Marathon. The watch is therefore complete only while all executors are checkpointed.
+ * The agent creates a sandbox directory for every new executor. It writes later events (status
+ * updates, additional tasks and the executor's exit) under `meta/`, but only for frameworks that
+ * enable `checkpoint`, such as Marathon. The watch therefore sees every task change only while all
+ * executors belong to such frameworks.
  *
  * **Source:** Apache Mesos `src/slave/paths.hpp`
  */
@@ -143,17 +145,18 @@ export interface AgentExecutors {
 type ListFolder = (path: string) => Promise<readonly string[]>
 
 /**
- * The maximum number of Mesos sandboxes to watch with inotify. An agent above this limit starts
- * tasks so often that the watches would save few polls.
+ * The maximum number of Mesos sandbox directories to watch with inotify. The watches exist so that
+ * the Mesos agent can be polled less often. An agent with more sandboxes starts tasks so often that
+ * it would be polled frequently anyway.
  */
 const MAX_SANDBOXES = 2048
 
 /**
- * Calls `list` for each subdirectory of the Mesos agent's work directory that is written to when a
- * task changes. Parent directories come first.
+ * Walks the Mesos agent's work directory, parents first. Calls `list` for each subdirectory in
+ * which the agent writes files when a task changes.
  *
- * @returns whether every task change will cause a write in one of these directories
- * @throws Error if the directory does not belong to this agent, or if `list` throws
+ * @returns true if watching these subdirectories is enough to notice every task change
+ * @throws Error if the work directory belongs to another agent, or if `list` throws
  */
 async function visitAgentFolders(
   { agentId, executors }: AgentExecutors,
@@ -173,8 +176,9 @@ async function visitAgentFolders(
 }
 
 /**
- * Calls `list` for the directories of the agent's sandboxes. Terminated executors are included,
- * because an executor id can be used again.
+ * Calls `list` for each directory that leads to the sandboxes of the Mesos agent's executors.
+ * Terminated executors are included, because Mesos can reuse an executor id. Returns false if there
+ * are too many sandboxes to watch.
  */
 async function visitSandboxes(agentId: string, list: ListFolder): Promise<boolean> {
   for (const parent of ['.', 'slaves', `slaves/${agentId}`]) await list(parent)
@@ -215,8 +219,9 @@ export const AGENT_SYSTEMD_UNIT_NAMES: readonly string[] = [
 export interface AgentSystemdUnit {
   readonly name: string
   /**
-   * The unit's environment and flags as variables, e.g. `MESOS_WORK_DIR`. The values of a running
-   * process take precedence.
+   * The Mesos agent's environment variables and command-line flags. Flags are stored as variables,
+   * e.g. `--work_dir` as `MESOS_WORK_DIR`. If the agent is running, the values of its process
+   * override those in the systemd unit.
    */
   readonly settings: NodeJS.Dict<string>
 }

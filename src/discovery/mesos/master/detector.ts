@@ -45,7 +45,10 @@ export const DEFAULT_LEADER_DETECTION_TIMING: LeaderDetectionTiming = Object.fre
   backoff: Object.freeze({ baseMs: 500, maxMs: 10_000 }),
 })
 
-/** A GET_VERSION response is normally smaller than 1 kB. */
+/**
+ * The size limit for a Mesos master's response to the GET_VERSION API call. Such a response is
+ * normally smaller than 1 kB.
+ */
 const MAX_VERSION_BYTES = 64 * 1024
 
 /** Detects the leading master and keeps `leader` up to date until the signal aborts. */

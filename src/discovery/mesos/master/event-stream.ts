@@ -213,8 +213,8 @@ export class MasterEventStream {
     this.#status = { ...this.#status, lastEventWallMs: clock.wallMs() }
     this.#metrics.onEvent(kind)
     if (agentEvent === undefined) return
-    // Mesos reports an agent's removal once for each of its tasks. Agent ids are never reused, so
-    // the repeats are dropped.
+    // Ignore repeated reports that a Mesos agent was removed. Mesos sends one report for each task
+    // of the agent. Ignoring them is safe, because agent ids are never reused.
     if (agentEvent.isGone && agentEvent.agentId === this.#lastGone) return
     if (agentEvent.isGone) this.#lastGone = agentEvent.agentId
     this.#metrics.onAgentEvent(agentEvent)

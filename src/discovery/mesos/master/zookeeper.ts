@@ -20,7 +20,7 @@ import { parseMasterZnode, sortMasterZnodes } from './leader.ts'
 
 /** The ZooKeeper operations that leader detection needs. Tests provide a fake. */
 export interface ZooKeeperReader extends Closeable {
-  /** Aborts with a NavstarError when the session ends. */
+  /** An abort signal that fires when the ZooKeeper session ends. Its reason is a `NavstarError`. */
   readonly signal: AbortSignal
   /**
    * Lists and watches a znode's children. For a missing znode, it returns undefined and watches for
@@ -55,7 +55,11 @@ export const openZooKeeperReader: ZooKeeperReaderFactory = async (options, onCha
 
 /** A ZooKeeper ensemble and the path under which the masters register. */
 export interface MasterZnodeLocation {
-  /** Returns the current list of servers, which is never empty. @throws NavstarError */
+  /**
+   * Returns the current ZooKeeper servers. The list is never empty.
+   *
+   * @throws NavstarError
+   */
   readonly servers: () => Promise<readonly HostPort[]>
   readonly path: string
   readonly digest?: string

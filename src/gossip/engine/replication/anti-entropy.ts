@@ -1,9 +1,14 @@
 /**
- * Anti-entropy repairs differences that broadcasts missed, at a cost proportional to the
- * difference. Every ping carries the root of a hash tree over the member list. If a peer's root
- * differs for long enough, the two nodes descend the tree (`sync-open`, `sync-ranges`), compare the
- * members in the differing ranges of node ids (`sync-rows`), and exchange the missing membership
- * messages and records.
+ * Anti-entropy repairs the differences between two nodes that remain after lost broadcasts. Its
+ * cost is proportional to the size of the difference.
+ *
+ * Every ping carries the root hash of a Merkle tree over the sender's member list. If a peer's root
+ * hash differs for long enough, the two nodes take these steps:
+ *
+ * 1. They compare lower levels of the tree to find the ranges of node ids that differ (messages
+ *    `sync-open` and `sync-ranges`).
+ * 2. They compare the members in those ranges (message `sync-rows`).
+ * 3. They exchange the missing membership messages and records.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type {
@@ -34,7 +39,10 @@ const SETTLE_MS = 1000
 const MAX_MISMATCHES = 64
 /** The minimum interval between two anti-entropy rounds that this node starts. */
 const MIN_GAP_MS = 200
-/** The number of members to compare with a peer's list at a time. A pause of `STEP_MS` follows. */
+/**
+ * This node compares its member list with a peer's list in batches of this many members, and pauses
+ * for `STEP_MS` after each batch.
+ */
 const ROWS_PER_STEP = 256
 const STEP_MS = 2
 const MAX_COMPARISONS = 8
@@ -137,7 +145,10 @@ export class AntiEntropyProtocol {
     this.#compareBatch(from, { peerRows, nodes, unknownNodes })
   }
 
-  /** Compares the two member lists in batches, so that a large difference does not delay probes. */
+  /**
+   * Compares one batch of this node's member list with a peer's list, and schedules the next batch.
+   * Batching keeps a large comparison from delaying the failure detector's pings.
+   */
   #compareBatch(
     from: NodeId,
     work: {
@@ -243,8 +254,8 @@ export function compareMemberListWithPeer(
 }
 
 /**
- * Returns the SWIM alive and suspect messages about `node` that a peer lacks. `peerRow` is the
- * entry for `node` in that peer's member list.
+ * Returns the SWIM alive and suspect messages about `node` that a peer has not seen yet. `peerRow`
+ * is that peer's current view of `node`, or undefined if the peer does not know the node.
  */
 function updatesFor(
   membership: MemberList,

@@ -63,8 +63,8 @@ interface Link {
   /** The last time that this peer was the first to deliver a record change to this node. */
   lastDeliveryMs: number
   /**
-   * The announcements to attach to the next ping or ack for this peer. Each names a node and the
-   * latest version of that node's records that is available here.
+   * The latest version of each listed node's gossip records that this node has. These versions are
+   * sent with the next ping or ack to this peer, so that the peer can detect missed updates.
    */
   readonly pendingHaves: Map<NodeId, number>
 }
@@ -90,7 +90,8 @@ export class BroadcastTreeLinks {
   }
 
   /**
-   * True if this node is linked to the broadcast tree: it pushes record changes to some neighbour.
+   * True if this node pushes gossip record changes to at least one neighbour, and is thus part of
+   * the broadcast tree.
    */
   get hasEager(): boolean {
     for (const peer of this.peers) if (this.isEager(peer)) return true
@@ -105,7 +106,10 @@ export class BroadcastTreeLinks {
     this.#linkTo(peer).isEager = isEager
   }
 
-  /** Notes that a peer was the first to deliver a record change to this node. */
+  /**
+   * Records the time at which `peer` delivered a gossip record change that this node had not
+   * received before.
+   */
   recordDelivery(peer: NodeId, nowMs: number): void {
     this.#linkTo(peer).lastDeliveryMs = nowMs
   }
@@ -115,9 +119,9 @@ export class BroadcastTreeLinks {
   }
 
   /**
-   * Queues an announcement to `peer` that this node has `version` of the records of `node`
-   * (Plumtree's IHAVE). Announcements travel with pings, so only peers that this node pings
-   * regularly get them.
+   * Queues a Plumtree IHAVE message, which tells `peer` that this node has the given version of
+   * `node`'s records. IHAVE messages are piggybacked on pings, so nothing is queued unless this
+   * node pings `peer` regularly.
    */
   queueHave(peer: NodeId, node: NodeId, version: number): void {
     if (this.#rings.successors.has(peer)) this.#linkTo(peer).pendingHaves.set(node, version)

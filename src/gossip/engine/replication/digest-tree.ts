@@ -17,7 +17,10 @@ export const ZERO_DIGEST: MemberListDigest = { high: 0, low: 0 }
 
 /** A hash tree over the member list that is updated incrementally. */
 export class MemberListHashTree {
-  /** All 64-bit hashes of the tree, as 32-bit pairs: 256 leaves, 16 inner nodes, then the root. */
+  /**
+   * The hashes of all tree nodes, in this order: 256 leaves, 16 inner nodes, and the root. Each
+   * 64-bit hash takes two array elements.
+   */
   readonly #words = new Int32Array(2 * (LEAVES + DIGEST_TREE_FANOUT + 1))
 
   /** XORs a member's hash into the tree, which adds the member or, if present, removes it. */
@@ -34,13 +37,17 @@ export class MemberListHashTree {
     return this.#at(LEAVES + DIGEST_TREE_FANOUT)
   }
 
-  /** The hashes of the tree root's 16 children, one per first hex digit of the node id. */
+  /**
+   * The 16 hashes directly below the root of the member list's hash tree. Each covers the nodes
+   * whose ids start with the same hex digit.
+   */
   get ranges(): readonly MemberListDigest[] {
     return Array.from({ length: DIGEST_TREE_FANOUT }, (_, digit) => this.#at(LEAVES + digit))
   }
 
   /**
-   * Returns the hashes of the 16 tree leaves that cover the node ids starting with this hex digit.
+   * Returns 16 hashes that together cover the members whose node id starts with the hex digit
+   * `digit`. There is one hash for each possible second digit.
    */
   below(digit: number): readonly MemberListDigest[] {
     return Array.from({ length: DIGEST_TREE_FANOUT }, (_, second) =>

@@ -24,8 +24,9 @@ interface TombstoneBatch {
 
 const EMPTY = new Uint8Array()
 /**
- * Deletion markers (tombstones) are purged in groups, because every purge costs a broadcast. One
- * group spans this fraction of `retentionMs`, about 86 seconds by default.
+ * Deletion markers (tombstones) are purged in batches, because every purge costs a broadcast.
+ * Markers share a batch if they were created within this fraction of their retention time. By
+ * default that is about 86 seconds.
  */
 const BATCH_FRACTION = 1 / 1000
 const NO_KINDS: ReadonlySet<number> = new Set()
@@ -53,19 +54,20 @@ export class LocalRecordPublisher {
   #pending: Set<LocalGossipRecordId> | undefined
   #isComplete = false
   /**
-   * The kinds of records that this node has not finished loading after a restart. Its old records
-   * of these kinds stay published until then.
+   * The kinds of gossip records whose local data is still loading after a restart. Until a kind has
+   * loaded, the records of that kind from before the restart stay published.
    */
   #openKinds = NO_KINDS
   #hasPublished = false
   /**
-   * True if the next broadcast must be sent even if no record changed. This is needed when a peer
-   * still has this node's records from before a restart, under a higher version number.
+   * True if this node must broadcast a new version of its records even though none has changed.
+   * This is needed after a restart if a peer still holds the old records under a higher version
+   * number.
    */
   #mustPublish = false
   /**
-   * After a restart, this node fetches its own old records from its peers. This is the version
-   * number of that copy, or 0 if none was fetched.
+   * The version of this node's own gossip records that peers sent back to it after a restart. It is
+   * 0 if the node has not fetched its old records from a peer.
    */
   #adoptedVersion = 0
   #version: number
@@ -85,7 +87,8 @@ export class LocalRecordPublisher {
     this.#broadcaster = broadcaster
     this.#hasJoined = hasJoined
     this.#version = firstVersion - 1
-    // Peers that store this node's records from before the restart must fetch all of them again.
+    // Make peers discard their copy of this node's records from before the restart. A peer fetches
+    // all records again if its copy has a version below `#tombstoneHorizon`.
     this.#tombstoneHorizon = firstVersion
   }
 
@@ -94,13 +97,19 @@ export class LocalRecordPublisher {
     return this.#hasPublished
   }
 
-  /** True once all sources of this node's records have been loaded and broadcast. */
+  /**
+   * True once every component has supplied its initial gossip records and this node has broadcast
+   * them all.
+   */
   get hasPublishedAll(): boolean {
     const isLoaded = this.#isComplete && this.#openKinds.size === 0
     return isLoaded && this.#hasPublished && this.#commitTimer === undefined
   }
 
-  /** True while a source of this node's records is still loading. */
+  /**
+   * True while some component of the daemon is still loading the records that this node publishes
+   * by gossip.
+   */
   get isLoading(): boolean {
     return !this.#isComplete || this.#openKinds.size > 0
   }
@@ -114,8 +123,13 @@ export class LocalRecordPublisher {
   }
 
   /**
-   * Updates the records that this node should publish and schedules their broadcast. The `publish`
-   * case of `GossipEngineInput` describes the parameters.
+   * Updates the gossip records that this node publishes, and schedules their broadcast.
+   *
+   * @param changes the changed records; an undefined value deletes a record
+   * @param isComplete true once this node has loaded its records after a restart; deletions are
+   * postponed until then
+   * @param openKinds the kinds of records that are still loading; old records of these kinds stay
+   * published
    */
   publish(
     changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>,
@@ -133,16 +147,18 @@ export class LocalRecordPublisher {
   }
 
   /**
-   * Schedules a broadcast of this node's changed records. It is called when the node has joined the
-   * cluster, and when a peer has sent it a copy of its own records from before a restart.
+   * Schedules a broadcast of this node's changed records. It is called in two cases: this node has
+   * joined the cluster, or a peer has sent back the records that this node published before
+   * restarting.
    */
   onPreviousRun(): void {
     this.#schedule()
   }
 
   /**
-   * Makes this node number its next record changes above `version`. A peer still has that version
-   * from before this node restarted, and would ignore lower ones.
+   * Raises this node's record version counter, so that its next record changes get versions above
+   * `version`. A peer has seen that version before this node restarted, and would ignore changes
+   * with lower versions.
    */
   jumpAbove(version: number): void {
     if (version <= this.#version) return
@@ -171,8 +187,9 @@ export class LocalRecordPublisher {
     const set = this.#replicas.of(self)?.set ?? new NodeRecordSet(self)
     const entries = this.#changes(set)
     if (entries.length === 0 && !this.#mustPublish) {
-      // A peer may still send this node's records from before its restart. Any of them could be
-      // outdated, so check all records for changes next time.
+      // This node has published nothing since its restart, so a peer may still send back the
+      // records from before the restart. Any of those could be outdated. Check all records for
+      // changes before the next broadcast.
       if (!this.#hasPublished) this.#pending = undefined
       return
     }
@@ -184,8 +201,9 @@ export class LocalRecordPublisher {
   }
 
   /**
-   * After a restart, takes over the copy of this node's old records that a peer has sent. Version
-   * numbers continue above that copy, and its deletion markers are scheduled for purging.
+   * After a restart, continues from the gossip records that this node published earlier, once a
+   * peer has sent them back. New version numbers will be higher than the old ones. Old deletion
+   * markers (tombstones) are scheduled to be purged.
    */
   #adopt(): void {
     const replica = this.#replicas.of(this.#ctx.self)
@@ -292,8 +310,8 @@ export class LocalRecordPublisher {
   #purgeTombstones(): void {
     const { step, settings, self } = this.#ctx
     const replica = this.#replicas.of(self)
-    // Allow 1 ms for rounding errors. Otherwise the deletion markers for which the purge timer
-    // fired might not count as expired yet.
+    // Treat a deletion marker (tombstone) as expired 1 ms early. Otherwise rounding errors could
+    // make it look unexpired at the moment when its purge timer fires.
     const isOld = ({ sinceMs }: { readonly sinceMs: number }) =>
       step.nowMs - sinceMs > settings.retentionMs - 1
     const tombstoneHorizon = this.#tombstoneHorizon
@@ -303,8 +321,9 @@ export class LocalRecordPublisher {
         this.#tombstones.shift()?.version ?? 0,
       )
     }
-    // There may be nothing to purge. A group of deletion markers expires with its newest marker,
-    // which may have been added after the timer was set.
+    // Stop if no deletion marker (tombstone) has expired yet. Markers are purged in groups, and
+    // adding a marker to a group postpones the group's expiry. The purge timer can therefore fire
+    // too early.
     if (replica === undefined || this.#tombstoneHorizon === tombstoneHorizon) return
     const from = replica.signedDigest.version
     this.#version = Math.max(this.#version, from) + 1

@@ -40,8 +40,8 @@ const MAX_MISSING_FOR_PUSH = 64
 const MAX_WANT_ENTRIES = 32
 
 /**
- * A neighbour is not pruned from the broadcast tree if it delivered a new record change within this
- * time.
+ * Plumtree removes (prunes) a neighbour from the broadcast tree when that neighbour delivers a
+ * duplicate. A neighbour is exempt for this long after it has delivered a new record change.
  */
 const PRUNE_HOLDOFF_MS = 300
 
@@ -120,8 +120,10 @@ export class PlumtreeProtocol {
   }
 
   /**
-   * Handles a peer's copy of this node's own records. If the copy predates a restart and has a
-   * higher version number, this node continues numbering above it.
+   * Handles a signed hash of this node's own records that a peer has sent. After a restart, the
+   * peer may hold old records with a higher version number than this node's current one. This node
+   * then raises its version number above the old one, so that its new records supersede the old
+   * records.
    */
   #onOwnDigest(signedDigest: SignedRecordSetDigest): void {
     const { self, membership, signer } = this.#ctx
@@ -138,8 +140,9 @@ export class PlumtreeProtocol {
     const { membership } = this.#ctx
     for (const { node, version } of entries) {
       this.#links.cancelHave(from, node, version)
-      // Request any newer version that the peer announces, even of this node's own records. The
-      // announcement is not signed, so it is not trusted until the signed records arrive.
+      // If the peer announces a newer version of a member's records, request that version, even if
+      // the member is this node itself. The announcement is unsigned, so the version is trusted
+      // only once the signed records arrive.
       if (membership.aliveMessageOf(node) !== undefined) {
         this.#missing.note(node, version, from)
       }
@@ -156,8 +159,9 @@ export class PlumtreeProtocol {
   }
 
   /**
-   * Handles Plumtree's PRUNE message, which asks this node to stop pushing record changes to the
-   * sender. If the sender is this node's last link to the broadcast tree, the link is kept instead.
+   * Handles Plumtree's PRUNE message, with which a peer asks this node to stop pushing record
+   * changes to it. The request is refused if that peer is this node's only remaining neighbour in
+   * the broadcast tree.
    */
   onPrune(from: NodeId): void {
     this.#links.setEager(from, false)
@@ -192,8 +196,9 @@ export class PlumtreeProtocol {
   #prune(peer: NodeId): void {
     const to = this.#ctx.destinationOf(peer)
     if (to === undefined || !this.#links.peers.has(peer)) return
-    // Keep this neighbour in the broadcast tree if it recently delivered new records. All nodes
-    // share one tree, and the link may be the only path for another node's broadcasts.
+    // Keep the link to this peer in the broadcast tree if the peer recently delivered new records.
+    // A single tree carries the broadcasts of all nodes, so this link may be the only path for some
+    // of them.
     if (this.#ctx.step.nowMs - this.#links.lastDeliveryMsOf(peer) < PRUNE_HOLDOFF_MS) return
     this.#links.setEager(peer, false)
     if (this.#links.hasEager) this.#ctx.outbox.deferred(to, { kind: 'prune' })

@@ -17,9 +17,9 @@ import { encodeVersionedRecord, hashVersionedRecord } from '../../wire/codec.ts'
 import type { VersionedRecord } from '../../wire/messages.ts'
 
 /**
- * The settings that all copies of a node's records must share in order to hash to the same value.
- * Deletion markers up to version `tombstoneHorizon` are purged, and the records are divided into
- * 2^`bucketBits` hash buckets.
+ * The parameters for hashing a node's gossip records. Two copies of the records have the same hash
+ * only if these parameters match. Markers of deleted records (tombstones) up to version
+ * `tombstoneHorizon` are left out, and the records are divided into 2^`bucketBits` hash buckets.
  */
 export interface RecordSetHashParameters {
   readonly tombstoneHorizon: number
@@ -38,14 +38,15 @@ const EMPTY_RECORD_BYTES = encodeVersionedRecord({
 const RECORDS_PER_BUCKET = 64
 const MAX_BUCKET_BITS = 16
 /**
- * Overwritten records stay in the change log for a while. The log is compacted when they exceed
- * this fraction of the number of current records.
+ * The change log keeps old versions of overwritten records until it is compacted. It is compacted
+ * when the number of old versions exceeds this fraction of the number of current records.
  */
 const STALE_SHARE = 1 / 8
 
 /**
- * Chooses the number of hash buckets for `size` records, aiming at 64 per bucket, and returns its
- * log2. The current choice is kept while it is within a factor of two.
+ * Returns log2 of the number of hash buckets to use for `size` records. The target is 64 records
+ * per bucket. The current value, `presentBits`, is kept while it gives 32 to 128 records per
+ * bucket.
  */
 export function chooseHashBucketCountLog2(size: number, presentBits: number): number {
   const perBucket = size / 2 ** presentBits
@@ -63,12 +64,18 @@ export class NodeRecordSet {
    * when the log contains exactly the current records.
    */
   #index: Map<ClusterRecordId, CompactGossipRecord>[] | undefined
-  /** The SHA-256 of each bucket as a Latin-1 string, or undefined after a change. */
+  /**
+   * The cached SHA-256 of each bucket of records, as a Latin-1 string. An element is undefined if
+   * its bucket has changed and must be hashed again.
+   */
   #bucketDigests: (string | undefined)[] = [undefined]
   #bucketBits = 0
   #size = 0
   #liveCount = 0
-  /** The records in version order. Overwritten records remain until the next compaction. */
+  /**
+   * The gossip records, sorted by version. A record that has been replaced by a newer version stays
+   * in this array until the array is compacted.
+   */
   #log: CompactGossipRecord[] = []
 
   constructor(node: NodeId) {
@@ -316,8 +323,8 @@ export class CompactGossipRecord implements ClusterRecord {
   }
 
   /**
-   * The record's value. Every access makes a new copy in Node's shared buffer pool, so a reader that
-   * keeps the bytes should copy them.
+   * The record's value, decoded anew on every access. The bytes lie in Node.js's shared buffer
+   * pool, so copy them before storing them for long.
    */
   get value(): Uint8Array {
     const { buffer, byteOffset, length } = Buffer.from(this.packed, 'latin1')

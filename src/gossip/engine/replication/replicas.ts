@@ -21,7 +21,10 @@ import { CompactGossipRecord, NodeRecordSet } from './record-set.ts'
 export interface RecordSetReplica {
   readonly signedDigest: SignedRecordSetDigest
   readonly set: NodeRecordSet
-  /** The time at which the originating node last changed these records, on this node's clock. */
+  /**
+   * The time at which the records' publisher last changed them, expressed in the local node's
+   * clock.
+   */
   readonly committedMs: number
 }
 
@@ -61,9 +64,9 @@ export class RecordReplicaStore {
   readonly #replicas = new Map<NodeId, RecordSetReplica>()
   readonly #staging = new Map<NodeId, Staging>()
   /**
-   * The nodes whose records must all be fetched again. After an incremental update, the local copy
-   * did not match the hash that the node signed. This can happen if that node restarted before its
-   * last changes had spread.
+   * The nodes whose records must be fetched again in full. A node is listed if an incremental
+   * update left the local copy of its records with a different hash than the node had signed. This
+   * can happen if the node restarted before its last changes had spread.
    */
   readonly #needsFullTransfer = new Set<NodeId>()
 
@@ -200,8 +203,8 @@ export class RecordReplicaStore {
   }
 
   /**
-   * Stores the local copy of a node's records. The caller must call `report` for each changed
-   * record.
+   * Stores the local copy of a node's gossip records. This does not notify the rest of the daemon,
+   * so the caller must call `report` for each changed record.
    */
   put(node: NodeId, replica: RecordSetReplica): void {
     this.#replicas.set(node, replica)
@@ -252,8 +255,9 @@ const GRACE_MS = 100
 const REQUEST_TIMEOUT_MS = 250
 const MAX_ATTEMPTS = 6
 /**
- * If this node misses two broadcasts within this time, it adds a link to the broadcast tree (a
- * Plumtree graft). Misses less than `SAME_MISS_MS` apart count as one.
+ * Two missed gossip broadcasts within this time indicate that the broadcast tree is broken. This
+ * node then asks a peer to push future broadcasts to it (Plumtree's GRAFT). Misses less than
+ * `SAME_MISS_MS` apart count as one.
  */
 const REPEATED_MISS_MS = 60_000
 const SAME_MISS_MS = 200
@@ -285,7 +289,8 @@ export class MissingRecordFetcher {
   }
 
   /**
-   * The number of nodes for which this node knows of newer records that it has not received yet.
+   * The number of nodes whose latest gossip records have been announced to this node but have not
+   * arrived yet.
    */
   get size(): number {
     return this.#entries.size
@@ -304,7 +309,8 @@ export class MissingRecordFetcher {
   }
 
   /**
-   * Notes that peer `source` has a newer version of `node`'s records, to request after `GRACE_MS`.
+   * Notes that the peer `source` has announced a newer version of the records that `node`
+   * publishes. If no broadcast delivers that version within `GRACE_MS`, this node requests it.
    */
   note(node: NodeId, version: number, source: NodeId): void {
     const { membership, timers } = this.#ctx
@@ -322,8 +328,9 @@ export class MissingRecordFetcher {
   }
 
   /**
-   * Requests `node`'s records without delay, because a received update showed that earlier ones
-   * were missed.
+   * Requests the records that `node` has published, without first waiting for a broadcast to
+   * deliver them. It is called when a received update shows that this node has missed earlier
+   * updates.
    */
   requestNow(node: NodeId, version: number, source: NodeId): void {
     this.note(node, version, source)
@@ -342,8 +349,11 @@ export class MissingRecordFetcher {
   }
 
   /**
-   * Stops fetching `node`'s records if the local copy is up to date. Otherwise, if the request to
-   * `failedSource` has failed, requests the records from another peer.
+   * Decides whether to keep fetching the gossip records of `node`. Fetching stops if the local copy
+   * is now up to date.
+   *
+   * @param failedSource a peer that failed to supply the records. If the current request went to
+   * that peer, another peer is asked.
    */
   settle(node: NodeId, failedSource?: NodeId): void {
     const entry = this.#entries.get(node)
@@ -354,7 +364,7 @@ export class MissingRecordFetcher {
       this.#tryNextSource(node, entry)
   }
 
-  /** Cancels the request for a node's records. */
+  /** Stops trying to fetch the missing gossip records of `node`. */
   drop(node: NodeId): void {
     const entry = this.#entries.get(node)
     if (entry !== undefined) this.#remove(node, entry)
@@ -377,8 +387,9 @@ export class MissingRecordFetcher {
   }
 
   /**
-   * Requests missing records from the next peer that advertised them. If no peer or attempt is
-   * left, the repair is left to anti-entropy.
+   * Requests the missing gossip records of `node` from the next peer that claims to have them.
+   * Gives up if no such peer remains or the retry limit is reached. The periodic state comparison
+   * between peers (anti-entropy) then fetches the records later.
    */
   #tryNextSource(node: NodeId, entry: MissingVersion): void {
     const source = entry.sources.shift()
@@ -396,20 +407,22 @@ export class MissingRecordFetcher {
     entry.timer?.cancel()
     const entries = [this.#replicas.nextRequestFor(node)]
     const isGraft = this.#isGraft()
-    // After repeated missed broadcasts, add the link to this peer to the broadcast tree (a Plumtree
-    // graft). Both ends then push record changes to each other.
+    // If this node has repeatedly missed broadcasts, make the peer `source` its neighbour in the
+    // broadcast tree (a Plumtree graft). The two nodes then push record changes to each other.
     if (isGraft) this.#links.setEager(source, true)
     if (to !== undefined) this.#ctx.outbox.urgent(to, { kind: 'want', isGraft, entries })
     entry.timer = this.#ctx.timers.after(REQUEST_TIMEOUT_MS * entry.attempts, () => {
-      // The request or its response may have been lost, so this peer is tried again later.
+      // The request timed out. A packet may simply have been lost, so put this peer back on the
+      // list of peers to ask.
       entry.sources.push(source)
       this.#tryNextSource(node, entry)
     })
   }
 
   /**
-   * True if a link should be added to the broadcast tree. One missed broadcast may be packet loss,
-   * so only a second one counts as a broken tree.
+   * Called after a missed gossip broadcast. Returns true if this node should ask a peer to push
+   * future broadcasts to it (Plumtree's GRAFT). A single miss may be packet loss, so this is done
+   * only after a second miss within a minute.
    */
   #isGraft(): boolean {
     const { nowMs } = this.#ctx.step

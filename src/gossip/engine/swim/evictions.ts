@@ -1,12 +1,14 @@
 /**
- * Evictions. A dead member normally stays in the member list for a day. An eviction is a signed
- * message that removes it sooner, because an operator or Mesos has declared it permanently gone. It
- * cannot remove a working member: each node applies it only once it sees the member as dead or
- * departed, and an alive member refutes it. The exception is a member that a restarted node knows
- * only from its disk, which is removed at once.
+ * Removes failed nodes from the member list early. A dead member normally stays listed for a day.
+ * An eviction is a signed message that removes it sooner, because an operator or Mesos has declared
+ * it permanently gone.
  *
- * A node also evicts its predecessors, the silent members that have this node's gossip endpoint.
- * They result from a reinstalled host or a lost identity key.
+ * An eviction cannot remove a working member. Each node applies the eviction only once it considers
+ * the member dead or departed, and a live member refutes it. There is one exception: a restarted
+ * node removes the member at once if it knows the member only from its saved state.
+ *
+ * A node also evicts unresponsive members that have the same gossip address and port as itself.
+ * Such entries are left behind when a host is reinstalled or loses its identity key.
  */
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
@@ -17,17 +19,26 @@ import type { SwimFailureDetector } from './failure-detector.ts'
 import type { LocalMemberAnnouncer, MemberStateRequestHandler } from './local-member.ts'
 import type { SuspicionAndEvictionVerifier } from './verifier.ts'
 
-/** A verified order to remove a member (an eviction). It is kept after the member is removed. */
+/**
+ * A verified eviction, which is a signed request to remove a member from the cluster. It stays
+ * stored after the member has been removed.
+ */
 interface StoredEviction {
   readonly incarnation: number
   readonly sinceMs: number
   /** The last time that the member was notified of its own eviction, for rate limiting. */
   forwardedMs: number
-  /** A cached eviction message, signed by this node, for peers that still list the evicted node. */
+  /**
+   * A signed order from this node to remove the member from the member list. It is cached here, and
+   * sent to peers that still list the member.
+   */
   reply?: EvictionMessage
 }
 
-/** The minimum interval between two notices to a node that it is being evicted from the cluster. */
+/**
+ * A node is notified when it is being evicted (removed from the cluster). This is the minimum
+ * interval between two such notifications.
+ */
 const FORWARD_INTERVAL_MS = 1000
 
 interface EvictionsDependencies {
@@ -37,7 +48,10 @@ interface EvictionsDependencies {
   readonly memberRequests: MemberStateRequestHandler
   readonly prober: SwimFailureDetector
   readonly forget: (node: NodeId) => void
-  /** Returns true if a member is known only from this node's disk. */
+  /**
+   * Returns true if a member was loaded from this node's saved member list, and no newer
+   * information about it has arrived by gossip.
+   */
   readonly isUnconfirmed?: (node: NodeId) => boolean
 }
 
@@ -51,12 +65,15 @@ export class MemberEvictionProtocol {
   readonly #prober: SwimFailureDetector
   readonly #forget: (node: NodeId) => void
   /**
-   * The latest order to remove (evict) each node from the member list. It is kept after the
-   * removal.
+   * The latest eviction of each node. An eviction is a gossip message that removes a node from the
+   * member list. The entry stays in this map after the node has been removed.
    */
   readonly #evictions = new Map<NodeId, StoredEviction>()
   readonly #isUnconfirmed: EvictionsDependencies['isUnconfirmed']
-  /** The other members that have announced this node's gossip endpoint. */
+  /**
+   * The other members that have announced the same gossip address and port as this node. They are
+   * presumably earlier identities of this host.
+   */
   readonly #predecessors = new Set<NodeId>()
 
   constructor(ctx: GossipEngineSharedState, dependencies: EvictionsDependencies) {
@@ -70,22 +87,29 @@ export class MemberEvictionProtocol {
     this.#isUnconfirmed = dependencies.isUnconfirmed
   }
 
-  /** Returns the SWIM incarnation number in which a node was last evicted, if it was. */
+  /**
+   * Returns the SWIM incarnation number that a node had when it was last evicted from the cluster.
+   * Returns undefined if no eviction is known.
+   */
   evictedIncarnationOf(node: NodeId): number | undefined {
     return this.#evictions.get(node)?.incarnation
   }
 
-  /** Stores an eviction that this node verified before its restart. */
+  /**
+   * Restores a saved order to remove `node` from the member list (an eviction). The order needs no
+   * verification, because this daemon verified it before restarting.
+   */
   restore(node: NodeId, incarnation: number): void {
     const { nowMs } = this.#ctx.step
     this.#evictions.set(node, { incarnation, sinceMs: nowMs, forwardedMs: nowMs })
   }
 
   /**
-   * Evicts the silent members that have this node's gossip endpoint.
+   * Evicts unresponsive members that have the same gossip address and port as this node. Such a
+   * member is typically this host under an earlier node id.
    *
-   * @param hasPublishedAll whether this node has broadcast all of its own records. Until then, the
-   * records of a predecessor keep the tasks on this host in service.
+   * @param hasPublishedAll whether this node has broadcast all of its own records. Eviction waits
+   * until then, because the old member's records keep this host's tasks reachable in the meantime.
    */
   evictPredecessors(hasPublishedAll: boolean): void {
     const { membership, step, self } = this.#ctx
@@ -102,8 +126,8 @@ export class MemberEvictionProtocol {
   }
 
   /**
-   * True if the member was declared permanently gone. It is then removed from the member list as
-   * soon as it is dead or has left.
+   * Returns true if some node has ordered the permanent removal (eviction) of this member. Such a
+   * member is removed from the member list as soon as it is dead or has left the cluster.
    */
   isEvicted(node: NodeId): boolean {
     const incarnation = this.#ctx.membership.aliveMessageOf(node)?.incarnation
@@ -148,11 +172,11 @@ export class MemberEvictionProtocol {
   }
 
   /**
-   * Handles a peer that still lists a node that was evicted from the cluster, by sending the peer
-   * an order to remove that node.
+   * Tells `peer` to remove `node` from its member list, if `node` has been evicted from the
+   * cluster.
    *
-   * @param incarnation the node's incarnation in the peer's view
-   * @returns whether the node was evicted in that incarnation or a later one
+   * @param incarnation the SWIM incarnation number that `peer` lists for `node`
+   * @returns true if `node` was evicted with that incarnation number or a higher one
    */
   notifyStalePeer(peer: NodeId, node: NodeId, incarnation: number): boolean {
     const { membership, outbox } = this.#ctx
@@ -160,8 +184,8 @@ export class MemberEvictionProtocol {
     const forgotten = membership.forgottenIncarnationOf(node)
     if (stored === undefined || forgotten === undefined) return false
     if (incarnation > forgotten || stored.incarnation < forgotten) return false
-    // Sign the eviction with this node's key. The peer may not know the public key of the node that
-    // first ordered it.
+    // Sign the order to remove the member with this node's own key. The original order may have
+    // come from another node, whose public key the receiving peer may not know.
     if (stored.reply?.incarnation !== forgotten) stored.reply = this.#sign(node, forgotten)
     const to = this.#ctx.destinationOf(peer)
     if (to !== undefined) outbox.deferred(to, stored.reply)
@@ -181,8 +205,9 @@ export class MemberEvictionProtocol {
   }
 
   /**
-   * Returns the stored order to remove a member, unless it has expired or the member has refuted it
-   * with a higher SWIM incarnation number.
+   * Returns the stored order to remove `node` from the member list, if that order is still valid.
+   * It becomes invalid when it expires, or when the node proves to be alive by announcing a higher
+   * SWIM incarnation number.
    */
   #findApplicable(node: NodeId, incarnation: number): StoredEviction | undefined {
     const { step, settings } = this.#ctx
@@ -209,8 +234,9 @@ export class MemberEvictionProtocol {
     const own = membership.aliveMessageOf(self)
     const { incarnation, issuer } = eviction
     if (own === undefined || own.isLeaving || incarnation < own.incarnation) return
-    // The eviction names a SWIM incarnation number that this node has not reached. It may date from
-    // before a restart, so ask the sender for this node's signed alive message with that number.
+    // A peer is evicting this node under a higher SWIM incarnation number than the node's current
+    // one. The node may have used that number before a restart. To find out, ask the peer for its
+    // copy of this node's signed alive message.
     if (incarnation > own.incarnation) this.#memberRequests.want(from, self)
     else if (this.#verifier.isSigned(from, eviction)) this.#localMember.refute(incarnation, issuer)
   }

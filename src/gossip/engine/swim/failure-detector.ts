@@ -51,8 +51,9 @@ interface PendingPing {
 const RTT_WEIGHT = 1 / 8
 const ROUND_RTTS = 3
 /**
- * If this process is paused while it waits for an ack, the wait starts over, at most this many
- * times. A timeout that itself fires late always restarts the wait.
+ * The maximum number of times that the wait for a ping's ack is restarted because this process was
+ * paused. The limit does not apply if the pause delayed the timeout itself: the wait is then always
+ * restarted.
  */
 const MAX_EXTENSIONS = 8
 const MAX_SEQUENCE = 2 ** 32
@@ -231,7 +232,8 @@ export class SwimFailureDetector {
   }
 
   /**
-   * Ends the check of a node that has answered. Its earlier unanswered pings count as packet loss.
+   * Stops probing a node because it has answered a ping. Any earlier pings of this probe that went
+   * unanswered are counted as packet loss, unless the node was suspect or dead.
    */
   #succeed(probe: Probe): void {
     if (this.#probes.get(probe.node) !== probe) return

@@ -23,15 +23,17 @@ const SEEDS_PER_TRY = 3
 /** The interval between join requests while this node cannot reach any peer. */
 const LONE_RETRY_MS = 2000
 /**
- * How often a node that has joined contacts a configured seed address at which it knows no alive
- * member. This reconnects the two sides of a partition.
+ * After joining the cluster, a node contacts a configured seed address at this interval if no live
+ * member has that address. This reconnects the two sides of a network partition.
  */
 const SEED_CHECK_MS = 30_000
 const SYNC_RETRY_MS = 1500
 const SYNC_TIMEOUT_MS = 10_000
 /**
- * How long a node without a copy of its old records delays its first broadcast for sources that are
- * still loading. Some sources wait for the join to complete, which in turn needs that broadcast.
+ * The longest time for which a starting node delays its first gossip broadcast while local
+ * components are still loading the records to publish. The wait must be limited to avoid a
+ * deadlock: some components wait for the cluster join to complete, and the join needs that
+ * broadcast. A node that has a copy of its records from before a restart does not wait.
  */
 const SOURCES_TIMEOUT_MS = 500
 const WELCOME_SIZE = 24
@@ -57,7 +59,10 @@ export class JoinProtocol {
   #candidates: readonly Endpoint[] = []
   #isWelcomed = false
   #isTrying = false
-  /** The latest finished exchange with a peer. It is undefined while another one is needed. */
+  /**
+   * The result of the last comparison of member lists with a peer (anti-entropy) while joining the
+   * cluster. Undefined if a new comparison is needed.
+   */
   #exchange: { readonly isPartial: boolean; readonly abandonedCount: number } | undefined
   #isSyncing = false
   #hasTimedOut = false
@@ -81,8 +86,9 @@ export class JoinProtocol {
   }
 
   /**
-   * True once this node may broadcast its records. A node without a copy of its old records also
-   * waits briefly for its sources, because a joining peer treats the first broadcast as complete.
+   * True once this node may broadcast its gossip records. If the node has no copy of the records
+   * from its previous run, it also waits briefly until its new records have been loaded. Otherwise
+   * a joining peer would mistake a partial first broadcast for the full set.
    */
   get mayPublish(): boolean {
     if (this.#isComplete || this.#hasTimedOut) return true
@@ -90,13 +96,21 @@ export class JoinProtocol {
     return this.#isSettled && (hasOldRecords || !this.#localRecords.isLoading)
   }
 
-  /** True if a member was loaded from disk, and no newer information about it has arrived. */
+  /**
+   * True if this node knows a member only from the state that it saved before restarting, and has
+   * received no newer SWIM alive message for that member.
+   */
   isUnconfirmed(node: NodeId): boolean {
     const incarnation = this.#ctx.membership.aliveMessageOf(node)?.incarnation
     return incarnation !== undefined && incarnation === this.#savedIncarnations.get(node)
   }
 
-  /** @param mayHaveUnknownPeers see the `start` case of `GossipEngineInput` */
+  /**
+   * Starts joining the cluster through the seed addresses and the members that were saved on disk.
+   *
+   * @param mayHaveUnknownPeers true if the saved member list was lost. The node then does not
+   * assume that it is alone, even if it has no address to contact.
+   */
   start(seeds: readonly Endpoint[], mayHaveUnknownPeers: boolean): void {
     const { membership, timers, settings, self } = this.#ctx
     const peers = [...membership.aliveMessages()].filter(({ node }) => node !== self)
@@ -145,7 +159,10 @@ export class JoinProtocol {
     this.#ctx.timers.after(SYNC_TIMEOUT_MS, () => this.#timeOut())
   }
 
-  /** Repeats the exchange (anti-entropy) with random peers until the join is complete. */
+  /**
+   * Starts a state exchange (anti-entropy) with a random peer at intervals, until this node has
+   * received the cluster's members and records.
+   */
   #keepSyncing(firstPeer?: NodeId): void {
     const { timers, membership, self } = this.#ctx
     if (this.#isSyncing || this.#isComplete || membership.size <= 1) return
@@ -160,16 +177,23 @@ export class JoinProtocol {
     })
   }
 
-  /** @param isPartial true if the peer has not completed its own join */
+  /**
+   * Called when a comparison of member lists with a peer (anti-entropy) has ended.
+   *
+   * @param isPartial true if that peer has not finished joining the cluster itself, so its data may
+   * be incomplete
+   */
   onSynced(isPartial = false): void {
     this.#exchange = { isPartial, abandonedCount: this.#missing.abandonedCount }
     this.check()
   }
 
   /**
-   * Completes the join once an exchange with a peer has ended and all records that it announced
-   * have arrived. If that peer has just restarted too, both nodes may lack a member's records, so
-   * this node must also have records of every member.
+   * Checks whether this node has finished joining the cluster. It must have compared its member
+   * list with a peer's (anti-entropy), and received all records that the peer announced.
+   *
+   * A peer that has just restarted may lack some records itself. In that case, this node must also
+   * have records from every member.
    */
   check(): void {
     if (this.#isSettled) this.#keepSyncing()
@@ -202,7 +226,7 @@ export class JoinProtocol {
     this.restart()
   }
 
-  /** Sends join requests again until a peer responds. */
+  /** Resumes sending requests to join the cluster, and repeats them until a peer responds. */
   restart(): void {
     this.#isWelcomed = false
     if (!this.#isTrying) this.#sendJoins()

@@ -1,20 +1,22 @@
 /**
- * Estimates to what extent missed acks are caused by this node or the network instead of the probe
- * target. `LocalHealthMultiplier` lengthens timeouts while this process is slow, and
- * `PacketLossEstimator` lowers the weight of a missed ack while packets are being lost.
+ * Keeps the failure detector from blaming a peer for missed acks when this node or the network is
+ * at fault. `LocalHealthMultiplier` lengthens ping timeouts while this process is slow.
+ * `PacketLossEstimator` makes a missed ack count less while the network is losing packets.
  *
  * **Source:** Lifeguard (arXiv 1707.00788) §IV-A
  */
 
 const MAX_SCORE = 8
 /**
- * After an overload, this node's lengthened ping timeouts shrink by at most one level per this
- * interval. If every ack shrank them, a node that is still overloaded would suspect healthy peers.
+ * The minimum time between two reductions of this node's ping timeout, which is lengthened while
+ * the node is overloaded. If every ack reduced the timeout, a node that is still overloaded would
+ * suspect healthy peers.
  */
 const RECOVERY_MS = 1000
 /**
- * The upper limit for the estimate of how long an overload of this process delays acks. Without it,
- * one long pause would lengthen the ping timeouts without bound.
+ * When this process is overloaded, it estimates how late it handles acks and lengthens its ping
+ * timeouts accordingly. The estimate is capped at this value, so that one long pause cannot make
+ * the timeouts arbitrarily long.
  */
 const MAX_LAG_MS = 5000
 
@@ -49,8 +51,9 @@ export class LocalHealthMultiplier {
   }
 
   /**
-   * An estimate of how long an overload of this process delays acks. It is the shortest of the last
-   * three round-trip times, or 0 while this node is not overloaded.
+   * Estimates the extra delay with which this process handles ping acks while it is overloaded. The
+   * estimate is the shortest of the last three round-trip times. It is 0 if the process is not
+   * overloaded.
    */
   get lagMs(): number {
     return this.#score === 0 ? 0 : Math.min(MAX_LAG_MS, ...this.#roundTripsMs)
@@ -84,9 +87,11 @@ const MIN_RELAY_LOSS = 0.04
 const MAX_LOSS = 0.9
 
 /**
- * Estimates the network's packet loss from pings to alive nodes. The higher the loss, the less a
- * missing ack indicates a failed node. Each missing ack adds −ln(loss probability) to that node's
- * failure score.
+ * Estimates the network's packet loss from pings to nodes that are known to be alive.
+ *
+ * Failure detection uses the estimate to weigh unanswered pings, which mean less on a lossy
+ * network. Each unanswered ping adds −ln(loss probability) to a score for its target. A high score
+ * marks the target as suspect.
  */
 export class PacketLossEstimator {
   #pingLoss = 0

@@ -1,7 +1,7 @@
 /**
- * Provides membership information to peers. `LocalMemberAnnouncer` signs and broadcasts this node's
- * own SWIM alive message. `MemberStateRequestHandler` answers questions about specific members,
- * including those of a starting host that checks whether its node id is already in use.
+ * Tells peers about cluster members. `LocalMemberAnnouncer` signs and broadcasts this node's own
+ * SWIM alive message. `MemberStateRequestHandler` answers requests for the state of specific
+ * members. A starting host sends such a request to check whether its node id is already in use.
  */
 import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
@@ -93,17 +93,23 @@ export class LocalMemberAnnouncer {
   }
 }
 
-/** A response with the state of more members than this is sent over TCP instead of UDP. */
+/**
+ * If a peer requests the state of more than this many members at once, the response is sent over
+ * TCP instead of UDP.
+ */
 const MAX_IN_DATAGRAMS = 4
 
 /**
- * If two hosts ask within this time whether the same node id is in use, they are treated as clones
- * of one disk image.
+ * A starting host asks its peers whether its node id is already in use. If two hosts ask about the
+ * same id within this time, they are assumed to be clones of one disk image.
  */
 const CLONE_WINDOW_MS = 5000
 
 interface CloneCandidate {
-  /** The node id that a starting host has asked about, to find out whether another host uses it. */
+  /**
+   * The node id of a starting host. That host has asked whether another host already uses the same
+   * id.
+   */
   readonly node: NodeId
   readonly from: Required<MessageDestination>
   readonly atMs: number
@@ -113,7 +119,10 @@ interface CloneCandidate {
 export class MemberStateRequestHandler {
   readonly #ctx: GossipEngineSharedState
   readonly #localMember: LocalMemberAnnouncer
-  /** The last two hosts that asked whether their node id is in use, the most recent first. */
+  /**
+   * The last two hosts that asked whether their node id is already in use, most recent first. Two
+   * hosts that ask about the same id were cloned from one disk.
+   */
   #candidates: readonly CloneCandidate[] = []
 
   constructor(
@@ -133,8 +142,8 @@ export class MemberStateRequestHandler {
   }
 
   /**
-   * Answers a starting host that asks whether its node id is already in use. If two hosts ask about
-   * the same id, both are notified that they were cloned from the same disk.
+   * Answers a query in which a starting host asks whether its node id is already in use. If two
+   * hosts ask about the same node id, their disks are clones, and this node notifies both hosts.
    */
   onCloneQuery(query: DuplicateNodeIdQuery, from: Required<MessageDestination>): void {
     const { self, step, outbox, membership } = this.#ctx
@@ -152,15 +161,17 @@ export class MemberStateRequestHandler {
     })
     const otherHost = last === undefined || isHere(last) ? earlier : last
     this.#candidates = [{ node, from, atMs: step.nowMs }, ...(otherHost ? [otherHost] : [])]
-    // Report two hosts with the same node id only if their queries alternate between two source
-    // addresses (A, B, A). The sequence A, B could be a single host that changed its address.
+    // Two hosts share a node id only if the queries about that id alternate between two source
+    // addresses: first A, then B, then A again. A query from A followed by one from B proves
+    // nothing, because a single host may have changed its address.
     if (last === undefined || isHere(last) || !isHere(earlier)) return
     for (const to of [last.from, from]) outbox.urgent(to, query)
   }
 
   /**
-   * Responds to a request for the SWIM alive and suspect messages about `nodes`. If the requester
-   * is not a member, the response goes to the endpoint `reply`.
+   * Answers a request for the state of `nodes` with their SWIM alive and suspect messages. The
+   * answer goes to the requester's address in the member list, or to `reply` if the requester is
+   * not a member.
    */
   onWant(from: NodeId, { nodes }: MemberStateRequest, reply: MessageDestination): void {
     const { outbox, membership } = this.#ctx

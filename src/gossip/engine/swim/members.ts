@@ -108,7 +108,10 @@ export class MemberList {
     return suspicion.isDead ? 'dead' : 'suspect'
   }
 
-  /** Checks whether an alive message is new. It runs before the more expensive signature check. */
+  /**
+   * Checks whether a SWIM alive message is newer than the stored state of its node. Call this
+   * before verifying the message's signature, which is more expensive.
+   */
   classifyAlive({ node, incarnation }: AliveMessage): MembershipMessageFreshness {
     const known = this.#aliveMessages.get(node)
     if (known !== undefined) return incarnation > known.incarnation ? 'new' : 'known'
@@ -133,8 +136,9 @@ export class MemberList {
   }
 
   /**
-   * Checks whether a suspect message is new. Once `maxReporters` nodes suspect the same member,
-   * further messages count as duplicates.
+   * Classifies a received SWIM suspect message, for example as new or already known. Once
+   * `maxReporters` nodes have reported the same member as suspect, further reports count as already
+   * known.
    */
   classifySuspect({
     subject,
@@ -142,8 +146,9 @@ export class MemberList {
     reporter,
   }: UnsignedMessage<SuspectMessage>): MembershipMessageFreshness {
     const known = this.#aliveMessages.get(subject)
-    // Do not report a removed member as unknown. The caller would request that member's state and
-    // receive this suspect message again, in an endless loop.
+    // Distinguish a removed member from an unknown one. For an unknown member, the caller asks a
+    // peer for that member's state. For a removed member, the reply would contain this suspect
+    // message again and cause an endless loop.
     if (known === undefined) {
       return this.isForgotten(subject, incarnation) ? 'forgotten-node' : 'unknown-node'
     }
@@ -195,10 +200,10 @@ export class MemberList {
   }
 
   /**
-   * Removes a member.
+   * Removes a node from the member list.
    *
-   * @param untilMs until this time the member's current incarnation is rejected; if undefined, the
-   * member may rejoin with the same incarnation
+   * @param untilMs the time until which messages with the node's current SWIM incarnation number
+   * are rejected, so that they cannot add it again; if undefined, the node may rejoin at once
    */
   forget(node: NodeId, untilMs: number | undefined): void {
     const aliveMessage = this.#aliveMessages.get(node)
@@ -213,12 +218,19 @@ export class MemberList {
     if (untilMs !== undefined) this.blockRejoin(node, aliveMessage.incarnation, untilMs)
   }
 
-  /** Returns the removed members whose old messages are still rejected. */
+  /**
+   * Returns the nodes that were removed from the member list and whose old gossip messages are
+   * still ignored, so that those messages cannot add them again.
+   */
   forgottenNodes(): Iterable<NodeId> {
     return this.#forgotten.keys()
   }
 
-  /** Rejects a removed member's messages up to a SWIM incarnation number, until `untilMs`. */
+  /**
+   * Prevents old messages from adding a removed member again. Until the time `untilMs`, messages
+   * about the member are rejected unless their SWIM incarnation number is higher than
+   * `incarnation`.
+   */
   blockRejoin(node: NodeId, incarnation: number, untilMs: number): void {
     this.#forgotten.set(node, { incarnation, untilMs })
     const [oldest] = this.#forgotten.keys()
@@ -226,7 +238,8 @@ export class MemberList {
   }
 
   /**
-   * Deletes the expired entries of the list that stops old messages from re-adding removed members.
+   * Removed members are remembered for a while, so that old gossip messages cannot add them back.
+   * This method drops the entries for which that time has passed.
    */
   expireForgotten(nowMs: number): void {
     for (const [node, { untilMs }] of this.#forgotten) {

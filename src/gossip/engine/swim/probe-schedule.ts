@@ -2,9 +2,10 @@
  * Schedules the failure detector's pings. This node regularly pings up to four neighbours
  * (`../rings.ts`) and a random member, and occasionally a dead member.
  *
- * Frequent pings detect failures early and reveal lost broadcasts. Neither matters for a host
- * without application traffic in an unchanging cluster. One peer pings such an idle host slowly.
- * Its other peers ping it only often enough to keep their encryption sessions from expiring.
+ * Frequent pings detect failures early and reveal lost broadcasts. They are unnecessary if a host
+ * has no application traffic and the cluster is not changing. Such an idle host is monitored by one
+ * peer at a reduced rate. All other peers ping it only often enough to keep their encryption
+ * sessions from expiring.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { Ack, Ping } from '../../wire/messages.ts'
@@ -15,7 +16,10 @@ import type { Timer } from '../timers.ts'
 import type { SwimFailureDetector } from './failure-detector.ts'
 import type { LocalHealthMultiplier } from './lifeguard.ts'
 
-/** Stands in for a node id in the timer that pings a different random member each time. */
+/**
+ * Ping timers are keyed by the id of the node to ping. This special key identifies the timer that
+ * pings a random member each time it fires.
+ */
 const RANDOM_TARGET = 'anyone'
 type ProbeTarget = NodeId | typeof RANDOM_TARGET
 
@@ -87,8 +91,8 @@ export class ProbeSchedule {
   }
 
   /**
-   * Sets whether this host is without application traffic. When traffic resumes, this node pings
-   * all its gossip neighbours immediately.
+   * Records whether this host is idle, meaning that it has no application traffic. When the host
+   * stops being idle, this node immediately pings all its gossip neighbours.
    */
   setIdle(isIdle: boolean): void {
     const isWaking = this.#isIdle && !isIdle
@@ -107,8 +111,8 @@ export class ProbeSchedule {
   }
 
   /**
-   * Reschedules the next ping of a node to an earlier time, if it is more than one ping interval
-   * away.
+   * Brings the next ping of a node forward to a random time within one ping interval. Does nothing
+   * if the ping is already due that soon.
    */
   #expedite(target: ProbeTarget): void {
     const { step, random } = this.#ctx
@@ -129,9 +133,9 @@ export class ProbeSchedule {
   }
 
   /**
-   * Returns the time between this node's pings of a target node. Up to four peers share the pinging
-   * of one node, so the configured interval is multiplied by their number. It is longer still if
-   * this node is overloaded or the target has no application traffic.
+   * Returns the interval at which this node pings a target. Up to four nodes ping the same target,
+   * so each multiplies the configured interval by the number of those nodes. The interval is longer
+   * if this node is overloaded, or if the target has no application traffic.
    */
   #intervalMs(target: ProbeTarget): number {
     const { settings, probeTargets, membership } = this.#ctx
@@ -145,8 +149,10 @@ export class ProbeSchedule {
   }
 
   /**
-   * True if a node without application traffic may be pinged less often. It is false while any
-   * member is suspect: the suspect may have been the only peer that pinged this node regularly.
+   * True if `target` may be pinged less often, because it has no application traffic.
+   *
+   * This is never allowed while a member is suspected of having failed. That member may have been
+   * the only peer that pinged this node regularly.
    */
   #isTargetIdle(target: ProbeTarget): boolean {
     const { settings, membership, step } = this.#ctx
@@ -167,7 +173,10 @@ export class ProbeSchedule {
     if (state === 'alive' || state === 'suspect') this.#prober.probe(node)
   }
 
-  /** Pings a random dead member periodically, for as long as any member is suspect or dead. */
+  /**
+   * Periodically pings a random dead member, to detect the end of a network partition. The timer
+   * stops once no member is suspect or dead.
+   */
   #scheduleReconnect(): void {
     const { membership, timers, settings } = this.#ctx
     if (this.#isReconnecting || membership.suspicionCount === 0) return

@@ -89,9 +89,9 @@ export class MembershipUpdateHandler {
     const { subject, incarnation, reporter } = suspectMessage
     if (subject === self) {
       const own = membership.aliveMessageOf(self)?.incarnation ?? 0
-      // The message names a SWIM incarnation number that this node has not reached. It may date
-      // from before a restart, so ask the sender for this node's signed alive message with that
-      // number.
+      // A peer suspects this node, using a higher SWIM incarnation number than this node's current
+      // one. This node may have used that number before a restart. Ask the peer for proof: this
+      // node's own signed alive message with that number.
       if (incarnation > own) this.#memberRequests.want(from, self)
       if (incarnation !== own || !this.#verifier.isSigned(from, suspectMessage)) return
       this.#localMember.refute(incarnation, reporter)
@@ -118,7 +118,10 @@ export class MembershipUpdateHandler {
     this.onSuspect(self, signer.sign<SuspectMessage>(unsigned))
   }
 
-  /** Restarts the suspicion or retention timer of a member that was restored from disk. */
+  /**
+   * Restarts the timer of a member that was loaded from disk. When the timer expires, a suspect
+   * member is declared dead, and a dead or departed member is removed from the member list.
+   */
   resumeTimer(node: NodeId): void {
     const state = this.#ctx.membership.stateOf(node)
     this.drop(node)
@@ -133,8 +136,9 @@ export class MembershipUpdateHandler {
   }
 
   /**
-   * Handles an alive message about this node itself. If it dates from before a restart and could
-   * override the current one, the node announces a higher SWIM incarnation number.
+   * Handles a received SWIM alive message that describes this node. Peers may still hold such a
+   * message from before this node's restart. If the old message could override the current one,
+   * this node announces a higher incarnation number.
    */
   #onOwnAlive(aliveMessage: AliveMessage): void {
     const { membership, signer, self } = this.#ctx

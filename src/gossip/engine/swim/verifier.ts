@@ -1,7 +1,10 @@
 /**
- * Verifies the signatures of suspect and eviction messages. The author's public key normally comes
- * from the member list. After a long partition, the author may have been removed from that list.
- * `RemovedMemberTracker` then provides its key, so that this node can refute its suspicion.
+ * Verifies the signatures of gossip messages that suspect or evict a node.
+ *
+ * The signer's public key normally comes from the member list. After a long network partition, this
+ * node may have removed the signer from that list. The key then comes from `RemovedMemberTracker`.
+ * This node can thus still verify and refute a message in which the removed node suspects it of
+ * having failed.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { AliveMessage, EvictionMessage, SuspectMessage } from '../../wire/messages.ts'
@@ -14,16 +17,17 @@ interface ForgottenMember {
 }
 
 /**
- * The minimum interval between two requests to a removed member to rejoin the cluster. Without it,
- * two nodes that have removed each other would exchange such requests forever.
+ * When a node that was removed from the member list makes contact again, this node asks it to
+ * rejoin, at most once per this interval. Without the limit, two nodes that have removed each other
+ * would exchange such requests forever.
  */
 const PROMPT_INTERVAL_MS = 1000
 const MAX_FORGOTTEN_MEMBERS = 256
 
 /**
- * Tracks nodes that were removed from the member list but have contacted this node again, e.g.
- * after a long partition. It asks each to rejoin. It also keeps their public keys, because such a
- * node may in turn suspect this node, and that message must be verified.
+ * Tracks nodes that contact this node after they were removed from its member list, e.g. after a
+ * long partition. Each such node is asked to rejoin. Its public key is kept too, because it may
+ * send a signed message that suspects this node of having failed.
  */
 export class RemovedMemberTracker {
   readonly #ctx: GossipEngineSharedState
@@ -58,8 +62,9 @@ export class RemovedMemberTracker {
   }
 
   /**
-   * Sends this node's alive message directly to a removed member that suspected this node, because
-   * broadcasts reach only current members.
+   * Tells `node`, which suspects that this node has failed, that this node is alive. `node` was
+   * removed from the member list and so receives no broadcasts. The SWIM alive message is therefore
+   * sent to it directly.
    */
   sendRefutation(node: NodeId): void {
     const { membership, outbox, self } = this.#ctx

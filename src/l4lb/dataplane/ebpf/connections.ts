@@ -139,8 +139,8 @@ export class EbpfConnectionTerminator {
   }
 
   /**
-   * Returns a view of the BPF connection maps. Each large map is dumped on first use and then
-   * cached.
+   * Returns a cached reader for the BPF maps that track connections. It dumps each large map only
+   * once, on first use.
    */
   #snapshot(): MapSnapshot {
     const { maps, forwarding } = this.#kernel
@@ -231,8 +231,8 @@ interface MapLayout {
 }
 
 /**
- * Describes how to decode the BPF map `origins`, which maps a socket and its backend to the VIP.
- * The entries do not store a protocol, and are decoded as UDP.
+ * The layout of the BPF map `origins`, which records the VIP through which a socket reached a
+ * backend. Its entries have no protocol field, so they are all treated as UDP.
  */
 const ORIGINS: MapLayout = {
   keySize: 32,
@@ -267,9 +267,12 @@ const CONNECTIONS: MapLayout = {
 const UDP = 17
 
 /**
- * The lowest port number that the BPF programs use as a fake backend port ("alias"). They need one
- * to tell flows apart when one socket reaches the same backend through two VIPs. The daemon skips
- * such entries, because the BPF programs rebalance those sockets themselves.
+ * The lowest port number that the BPF programs use as a placeholder ("alias") for a backend's real
+ * port. A placeholder tells two flows apart when one socket reaches the same backend through two
+ * VIPs.
+ *
+ * The daemon ignores BPF map entries with a placeholder port, because the BPF programs pick a new
+ * backend for those sockets themselves.
  *
  * **Source:** `native/bpf/src/alias.h`
  */
@@ -385,9 +388,9 @@ function toSocketTarget({ key, memberKey }: Entry): SocketDestroyRequest {
 }
 
 /**
- * Builds a request to reconnect sockets that connected to a VIP's address before the VIP existed,
- * and so were never redirected to a backend. Callers ask for this by passing the VIP's own address
- * and port as `backend`. For a real backend the result is empty.
+ * Handles sockets that connected to a VIP's address before the VIP existed, and so never got a
+ * backend. If `backend` is the VIP's own address and port, returns a request to reconnect those
+ * sockets. Otherwise returns an empty list.
  */
 function untranslatedTargets({
   key,

@@ -71,8 +71,8 @@ export interface EbpfKernelApi extends EbpfConnectionKernelApi {
   /** The pinned BPF maps and links that an older navstar version left behind, if any. */
   readonly previousVersion?: PreviousVersionBpfPins
   /**
-   * Watches for new TCP connections to VIPs, and calls `wake` `delayMs` after one starts. Further
-   * connections during that delay are covered by the same call.
+   * Watches for new TCP connections to VIPs. When one starts, the callback `wake` runs after
+   * `delayMs`. Further connections during that delay cause no additional call.
    */
   watchTraffic?(delayMs: number, wake: () => void): { close(): void }
   /** Checks that the BPF program attached to the cgroup is the version that this daemon loaded. */

@@ -94,7 +94,10 @@ export function buildBpfMapEntries(
   return entries
 }
 
-/** Returns the backends in one service's map entries, with weight 1 or 0. */
+/**
+ * Decodes the backends of one service from its BPF map entries. The exact weights are not returned:
+ * any nonzero weight becomes 1.
+ */
 export function decodeBackendsFromBpfMapEntries(entries: Iterable<ExternalTableRow>): Backend[] {
   return [...entries]
     .filter(({ table }) => table === 'members')
@@ -376,11 +379,12 @@ function resolveOptions(
 }
 
 /**
- * Builds the array of backends from which the BPF programs pick one for each new connection. A
- * backend appears more often the higher its weight.
+ * Builds the array of backends from which the BPF programs pick one for each new connection.
+ * Backends with a higher weight appear more often.
  *
- * Algorithms such as least connections must visit each backend once, so the array starts with one
- * entry per active backend. With Maglev hashing, those entries follow the Maglev table instead.
+ * The array starts with a section that lists each active backend exactly once, because algorithms
+ * such as least connections compare all backends. With Maglev hashing, the array is instead the
+ * Maglev lookup table followed by that section.
  */
 export function buildEbpfBackendSelectionTable(
   backends: readonly Backend[],

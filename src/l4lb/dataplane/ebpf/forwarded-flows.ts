@@ -21,11 +21,17 @@ import {
 /** The sizes of a key (a 5-tuple) and a value (its translation) in the BPF map `tracked`. */
 const WAY_BYTES = 40
 const TRACKED_BYTES = 48
-/** The size of the addresses and ports at the start of each key and value (`struct ends`). */
+/**
+ * The size of a connection's source and destination addresses and ports (the C `struct ends`). Each
+ * key and each value of the BPF map `tracked` starts with this struct.
+ */
 const ENDS_BYTES = 36
 const MARKS = 36
 const SEEN_NS = 40
-/** A TCP connection that is idle for longer counts as dead. Keepalives come every two hours. */
+/**
+ * A TCP connection that is idle for longer than this (125 minutes) is considered dead. The limit is
+ * just above the default TCP keepalive interval of two hours.
+ */
 const IDLE_NS = 7_500_000_000_000n
 
 /** The flag bits of an entry in the tc programs' connection table (`enum mark` in `layout.h`). */
@@ -62,9 +68,9 @@ export class ForwardedConnectionTable {
     )
     const all = await this.#all(protocol)
     const isMeant = (entry: Entry) => members.has(toBinaryString(memberOf(entry)))
-    // After a switch to eBPF, older UDP flows are still DNATed by nftables or IPVS, and this map
-    // does not record their backend. When a VIP loses any backend, delete all such flows of that
-    // VIP, so that they are balanced again.
+    // UDP flows that began before a switch to the eBPF dataplane are still DNATed by nftables or
+    // IPVS, so the BPF maps do not show their backends. When a VIP loses any backend, delete all
+    // such flows of that VIP. They are then balanced again.
     const left = leavers.filter(
       ({ key, backend }) => !isSameEndpoint(parseServiceKey(key), backend),
     )
@@ -79,7 +85,10 @@ export class ForwardedConnectionTable {
     else await this.#cut(ended)
   }
 
-  /** Returns the backends to which forwarded connections of this protocol lead, with duplicates. */
+  /**
+   * Returns the service and backend of each forwarded connection of this protocol that the tc
+   * programs balance. A backend with several connections appears several times.
+   */
   async members(protocol: Protocol): Promise<readonly ServiceKeyAndBackend[]> {
     const own = (await this.#all(protocol)).filter(isOwn)
     return own.flatMap((entry) => toMember(memberOf(entry)) ?? [])
@@ -181,9 +190,11 @@ function isOwn(entry: Entry): boolean {
 }
 
 /**
- * Extracts the VIP and backend from an entry of the BPF connection table, encoded as the C `struct
- * member_key`. They are the destination before and after NAT in the original direction, and the
- * source after and before NAT in the reply direction.
+ * Returns the VIP and the backend of an entry in the BPF connection table, encoded as the C `struct
+ * member_key`.
+ *
+ * In the client's direction, NAT changes the destination from the VIP to the backend. In the reply
+ * direction, it changes the source from the backend to the VIP.
  */
 function memberOf(entry: Entry): Uint8Array {
   const { way, tracked } = entry

@@ -19,7 +19,7 @@ const SEEN_AT_PARTS: ReadonlySet<string | undefined> = new Set(['bridge', 'ifb']
  * and not to the member interfaces.
  */
 const SEEN_AS_WHOLE: ReadonlySet<string | undefined> = new Set(['bond', 'team'])
-/** Link types that connect a single container or VM when they are a port of a bridge. */
+/** The link types that identify a bridge port as the interface of a single container or VM. */
 const GUEST_KINDS: ReadonlySet<string | undefined> = new Set(['veth', 'tun'])
 
 /** The network interfaces of a namespace and their IP addresses. */

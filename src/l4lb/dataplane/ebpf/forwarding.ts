@@ -19,8 +19,9 @@ import { buildInterfaceBpfMapEntries, INTERFACE_BPF_MAP_VALUE_BYTES } from './fo
 /** The BPF maps, tc programs and netlink operations that balancing forwarded traffic requires. */
 export interface TcForwardingKernelApi {
   /**
-   * A BPF map from interface index to addresses. The tc programs balance new connections only on
-   * the interfaces that it lists.
+   * A BPF map of the network interfaces on which the tc programs balance new connections. The key
+   * is the interface index, and the value includes the host's MAC and IP addresses on that
+   * interface.
    */
   readonly links: BpfMap
   /** The NAT table for forwarded connections, with one entry per direction. */
@@ -78,7 +79,10 @@ export class TcProgramAttacher {
     this.#listener = listener
   }
 
-  /** Checks the tc programs and the BPF map entry of every link, and describes any problems. */
+  /**
+   * Checks that each network interface that needs the tc programs has them attached, and that the
+   * BPF map of those interfaces is up to date. Returns one message per problem.
+   */
   async defects(): Promise<readonly string[]> {
     const missing = await this.#serial.run(async () => {
       this.#attached.clear()
@@ -93,9 +97,10 @@ export class TcProgramAttacher {
   }
 
   /**
-   * Attaches the tc BPF programs to all interfaces that lack them. The first call also tells the
-   * programs to skip existing UDP flows that nftables or IPVS already DNATs to a backend. Those
-   * flows could otherwise be moved to a different backend.
+   * Attaches the tc BPF programs to all interfaces that lack them.
+   *
+   * The first call also marks existing UDP flows that nftables or IPVS already DNATs to a backend.
+   * The BPF programs leave those flows alone, so that the flows keep their backend.
    *
    * @throws NavstarError `KERNEL_READ_FAILED`
    */
@@ -119,8 +124,8 @@ export class TcProgramAttacher {
   }
 
   /**
-   * Schedules a pass that attaches the tc programs to all links. A burst of link events causes one
-   * pass.
+   * Schedules attaching the tc BPF programs to all network interfaces. Calls are coalesced, so a
+   * burst of interface events triggers the work only once.
    */
   #followSoon(): void {
     if (!this.#isServing || this.#isAwaited) return
@@ -138,11 +143,12 @@ export class TcProgramAttacher {
   }
 
   /**
-   * Handles a change to a link's tc filters, and notifies the listener if navstar's were removed.
+   * Checks a network interface after its tc filters have changed. If navstar's BPF programs were
+   * removed from it, this is reported as a kernel change.
    */
   async #inspect(index: number): Promise<void> {
-    // Wait for any read of the tc filters that is in progress, then read them again. The earlier
-    // read may have missed this change.
+    // Read the link's tc filters again. A read that is already running may have missed this change,
+    // so the new read is queued behind it.
     const isLacking = this.#serial.run(async () => {
       this.#refused.delete(index)
       if (!this.#attached.delete(index)) return false
@@ -151,7 +157,8 @@ export class TcProgramAttacher {
       return isThere && (await this.#lacking([index])).length > 0
     })
     const subject = `programs of link ${index}`
-    // If the filters cannot be read, report a change anyway, so that the link is checked again.
+    // If the interface's tc filters cannot be read, assume that navstar's filters are missing.
+    // Reporting that causes the interface to be checked again.
     if (await isLacking.catch(() => !this.#isClosed)) this.#listener({ subject, isOwn: true })
   }
 
@@ -171,8 +178,9 @@ export class TcProgramAttacher {
   }
 
   /**
-   * Returns the interfaces on which forwarded traffic should be balanced, as BPF map values by
-   * interface index. The result is empty once eBPF has been replaced by nftables or IPVS.
+   * Returns the interfaces on which forwarded traffic should be load-balanced. The result maps each
+   * interface index to its value in the BPF map of interfaces. It is empty after a switch from eBPF
+   * to nftables or IPVS.
    */
   async #wanted(): Promise<Map<number, Uint8Array>> {
     const { routes } = this.#kernel

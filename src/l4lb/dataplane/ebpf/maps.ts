@@ -42,9 +42,9 @@ export interface VipBpfMapValue {
   readonly slots: number
   readonly algorithm: BalancingAlgorithm
   /**
-   * The VIP's backend selection table may repeat backends to weight them. This is the start index
-   * of a section, `heads` entries long, that lists each active backend exactly once. Algorithms
-   * such as least connections iterate over that section.
+   * The index in the VIP's backend selection table at which a list of its active backends starts.
+   * The list has `heads` entries and contains each backend once, whereas the table as a whole may
+   * repeat backends to weight them. Algorithms such as least connections iterate over this list.
    */
   readonly firstHead: number
   readonly heads: number

@@ -1,12 +1,12 @@
 /**
  * Drains and removes the eBPF dataplane after a switch to another dataplane.
  *
- * The BPF programs that choose a backend are detached first. Everything that open connections use
- * stays until the final clean-up: the maps, the programs that count traffic and report the VIP as a
- * socket's peer, and the tc programs for forwarded connections.
+ * First, the BPF programs that choose a backend for new connections are detached. Open connections
+ * still need the BPF maps and the remaining programs, so these are removed later. The remaining
+ * programs count traffic, make `getpeername()` return the VIP, and translate forwarded packets.
  *
- * Only BPF pins and tc attachments outlive the daemon, so nothing else is inspected. Unpinning a
- * cgroup link drops its last reference and detaches the program.
+ * This file looks only for pinned BPF objects and tc filters, because no other BPF state outlives
+ * the daemon. A cgroup program is detached by unpinning its BPF link.
  */
 import { existsSync } from 'node:fs'
 import { readdir, rm } from 'node:fs/promises'
@@ -53,7 +53,10 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
   readonly #successor: Successor
   readonly #namespace: TcProgramCleanupApi
 
-  /** @param namespace the host's network namespace; this object takes ownership and closes it */
+  /**
+   * @param namespace a handle to the host's network namespace. The caller must not close the
+   * handle, because this object closes it.
+   */
   constructor(paths: EbpfCgroupAndPinPaths, successor: Successor, namespace: TcProgramCleanupApi) {
     this.#paths = paths
     this.#successor = successor
@@ -74,9 +77,10 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
     )
     const links = pins.flat().filter((pin) => TRANSLATING_LINKS.includes(basename(pin)))
     if (links.length > 0) await this.#successor.beforeDetaching()
-    // Disable the tc programs before the cgroup programs. In the opposite order, the tc programs
-    // would start to NAT new local connections. The source ports of those could collide with
-    // connections that are already open to the same backend.
+    // Disable the tc programs, which balance packets on interfaces, before the cgroup programs,
+    // which balance local sockets. Otherwise the tc programs would take over new local connections
+    // and apply NAT to them. The translated source ports could collide with connections that are
+    // already open to the same backend.
     for (const pin of pins.flat().filter((each) => LINK_PROGRAMS.includes(basename(each)))) {
       await this.#remove(pin)
     }
@@ -171,11 +175,12 @@ async function list(directory: string): Promise<readonly string[]> {
 }
 
 /**
- * Ends UDP flows that the old eBPF dataplane still translates, so that nftables or IPVS balances
- * their next datagram. Local sockets are reconnected to their VIP, and forwarded flows are deleted
- * from the BPF connection table.
+ * Moves UDP flows from eBPF to nftables or IPVS after the load balancer has switched away from
+ * eBPF. Local sockets are reconnected to their VIP, and forwarded flows are deleted from the BPF
+ * connection table. The new load balancer then handles each flow's next datagram.
  *
- * @param exempt flows to the current backends of these services are left alone
+ * @param exempt services whose flows stay with eBPF, provided that the flow's backend still belongs
+ * to the service
  */
 async function handOverFlows(
   { cgroup, pinDirectory }: EbpfCgroupAndPinPaths,

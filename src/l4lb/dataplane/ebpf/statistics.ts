@@ -19,7 +19,10 @@ export interface BpfCounterDecodingOptions {
   readonly nowNs: number
   /** If false, TCP events are not tracked and only the `connections` counter is reported. */
   readonly tracksConnections: boolean
-  /** Looks up a service, so that counters of backends that it no longer has can be skipped. */
+  /**
+   * Returns the current definition of a service. The decoder uses it to skip the counters of
+   * backends that were removed from the service.
+   */
   serviceAt(key: ServiceKey): Service | undefined
 }
 

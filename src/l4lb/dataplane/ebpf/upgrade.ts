@@ -27,9 +27,9 @@ export interface PreviousVersionBpfPins {
 }
 
 /**
- * The older BPF map layouts from which an upgrade is possible, newest first. Their `vips` and
- * `members` maps have the same keys as the current layout. `unchanged` lists the maps that can be
- * reused as they are.
+ * The older versions of navstar's BPF maps that can be upgraded, newest first. In each version, the
+ * maps `vips` and `members` have the same key format as today. `unchanged` names the maps whose
+ * format has not changed, so that they can be reused directly.
  */
 const VERSIONS = [
   {

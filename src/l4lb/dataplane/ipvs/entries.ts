@@ -45,7 +45,10 @@ import {
   parseDestinationFromKey,
 } from './service.ts'
 
-/** The IPVS operations for one service change, in two phases. */
+/**
+ * The IPVS operations that create, update or remove one service. They run in two phases: first on
+ * the virtual service, then on its destinations.
+ */
 export interface IpvsServiceChangePlan {
   /**
    * Operations on the virtual service. They must succeed before its destinations are written,
@@ -53,7 +56,8 @@ export interface IpvsServiceChangePlan {
    */
   readonly service: readonly IpvsOperation[]
   /**
-   * Operations on IPVS destinations. Active ones are written before any is drained or removed.
+   * The operations on the service's IPVS destinations. Those that add or update active backends
+   * come first, followed by those that drain or remove backends.
    */
   readonly destinations: readonly IpvsOperation[]
 }
@@ -75,8 +79,9 @@ export function serviceToComparableIpvsRows(service: Service): readonly External
 }
 
 /**
- * Converts navstar's IPVS services from a kernel dump to key-value entries for diffing. Removed
- * services and destinations that stay only for their open connections are skipped.
+ * Converts a kernel dump of IPVS to key-value entries that can be compared with the desired state.
+ * Only navstar's own services are included. Services and destinations that are only waiting for
+ * their last connections to close are skipped.
  */
 export function* ipvsDumpToComparableRows(
   observed: readonly ObservedIpvsService[],
@@ -97,9 +102,10 @@ export function* ipvsDumpToComparableRows(
 }
 
 /**
- * Returns the IPVS operations that create or update a service. A removed backend only gets weight 0
- * and a removal marker, because deleting it at once would drop the replies in flight. It is deleted
- * when its connections have closed or been terminated.
+ * Returns the IPVS operations that create or update a service.
+ *
+ * A removed backend is not deleted immediately, because that would drop its replies in flight. It
+ * gets weight 0 and is marked for deletion once its connections have ended.
  */
 export function planServiceUpdate(
   wanted: Service,
@@ -123,8 +129,9 @@ export function planServiceUpdate(
     operations.push({ kind, key, destination })
   }
   const gone = drops.map((drop) => parseDestinationFromKey(drop.key))
-  // When a service was removed, it got a dummy IPVS destination that answers new connections with a
-  // TCP reset. Now that the service is back, delete the dummy, unless no backend is active.
+  // A removed IPVS service that is still draining has a dummy destination, which answers new
+  // connections with a TCP reset. If the service is being added again, delete that destination.
+  // Keep it only if the service has no active backend.
   const reject = buildTcpResetDestination(key)
   if (leaving.has(service, reject) && !byKey.has(formatIpvsObjectKey(service, reject)))
     gone.push(reject)
@@ -213,7 +220,10 @@ function toEntries({
   ]
 }
 
-/** Returns the active backends in one service's comparable rows, each with weight 1. */
+/**
+ * Extracts a service's active backends from its IPVS destinations, which are given as key-value
+ * rows of text. Each backend is returned with weight 1, regardless of its weight in IPVS.
+ */
 export function decodeBackendsFromIpvsRows(
   key: ServiceKey,
   rows: Iterable<ExternalTableRow>,
@@ -259,9 +269,10 @@ export class IpvsServiceCache {
   }
 
   /**
-   * Updates the cached set of IPVS services from a kernel dump.
+   * Updates the cache of IPVS services from a kernel dump. Services that the daemon changed while
+   * the dump was running are skipped, because their dumped data may be outdated.
    *
-   * @returns the dumped services, except those that were written after the dump started
+   * @returns the dumped services that were not skipped
    */
   read(observed: readonly ObservedIpvsService[]): readonly ObservedIpvsService[] {
     const current = observed.filter((service) => !this.#written.has(toServiceKey(service)))
@@ -308,15 +319,17 @@ function toServiceKey({ key }: Pick<ObservedIpvsService, 'key'>): ServiceKey {
  */
 export class IpvsObjectsPendingDeletion {
   /**
-   * Maps each IPVS service to its removed destinations that stay in the kernel for their open
-   * connections. If the service itself was removed, the set also contains the service's key.
+   * Maps each IPVS service's key to the keys of its destinations that await deletion. If the
+   * service itself awaits deletion, its own key is in the set too.
    */
   readonly #keys = new Map<string, Set<string>>()
 
   /**
-   * Rebuilds, from a dump of IPVS, the list of removed services and destinations that stay for
-   * their open connections. Services in `preserved` changed during the dump and are left as they
-   * are.
+   * Rebuilds the list of IPVS services and destinations that await deletion, from a kernel dump.
+   * Such objects stay in the kernel until their connections close.
+   *
+   * @param preserved the services that changed during the dump; their existing list entries are
+   * kept
    */
   read(observed: readonly ObservedIpvsService[], preserved: readonly IpvsServiceKey[] = []): void {
     const names = new Set(preserved.map((key) => formatIpvsObjectKey({ key })))
@@ -335,8 +348,8 @@ export class IpvsObjectsPendingDeletion {
   }
 
   /**
-   * Checks whether an IPVS destination was removed and is still draining. Without `destination`,
-   * checks the service itself.
+   * Returns true if an IPVS destination awaits deletion, and is kept only for its open connections.
+   * If `destination` is omitted, returns true if the virtual service itself awaits deletion.
    */
   has(service: Pick<ObservedIpvsService, 'key'>, destination?: IpvsEndpoint): boolean {
     return (
@@ -346,7 +359,10 @@ export class IpvsObjectsPendingDeletion {
     )
   }
 
-  /** Returns the removed destinations of a service that IPVS keeps for their open connections. */
+  /**
+   * Returns the IPVS destinations of a service that await deletion. Their backends were removed,
+   * but they stay in the kernel until their connections have closed.
+   */
   destinationsOf(key: IpvsServiceKey): readonly IpvsEndpoint[] {
     const own = formatIpvsObjectKey({ key })
     return [...(this.#keys.get(own) ?? [])]
@@ -355,8 +371,9 @@ export class IpvsObjectsPendingDeletion {
   }
 
   /**
-   * Updates the list of IPVS services and destinations that await deletion, to reflect an operation
-   * sent to the kernel. A destination written to a service that awaits deletion is listed too.
+   * Updates the list of IPVS services and destinations that await deletion. Call it for each
+   * operation that is sent to the kernel. If an operation writes a destination and its service
+   * awaits deletion, the destination is added to the list too.
    */
   record(operation: IpvsOperation): void {
     switch (operation.kind) {

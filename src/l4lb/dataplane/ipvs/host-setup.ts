@@ -266,11 +266,17 @@ interface RouteInputs {
   readonly nodeIp: Ip
 }
 
-/** The defects in the local routes, and the operations that repair them. */
+/**
+ * The problems found in the routes of type `local` that deliver VIP traffic to IPVS, and the route
+ * changes that fix them.
+ */
 export interface LocalRouteRepairPlan {
   readonly defects: readonly string[]
   readonly additions: readonly RouteOperation[]
-  /** Route deletions. Apply them only after the IPVS services that need the routes are gone. */
+  /**
+   * The routes to delete. The caller must first delete the IPVS services that depend on these
+   * routes.
+   */
   readonly removals: readonly RouteOperation[]
 }
 

@@ -89,8 +89,9 @@ export class IpvsDataplane implements Dataplane {
    */
   #deletedExternally: ReadonlyMap<ServiceKey, number> = new Map()
   /**
-   * Caches, for each VIP, whether it lies outside the configured VIP ranges and so needs its own
-   * route. Every periodic check of the host's routes asks this for all VIPs.
+   * Maps each VIP to true if it lies outside the configured VIP ranges, and therefore needs its own
+   * route. The result is cached because the periodic check of the host's routes needs it for every
+   * VIP.
    */
   readonly #literals = new Map<Ip, boolean>()
 

@@ -50,9 +50,9 @@ import { encodeHairpinSetKey } from '../nftables/entries.ts'
 export const IPVS_NFT_TABLE_NAME = 'navstar-ipvs'
 
 /**
- * The nftables sets of the IPVS dataplane. `hairpin` holds an (input, output) pair of the same
- * interface for each interface, to match packets that leave where they arrived. `vips4` and `vips6`
- * hold the VIPs that lie outside the configured VIP ranges.
+ * The nftables sets of the IPVS dataplane. `hairpin` matches packets that leave through the
+ * interface on which they arrived: it holds (input, output) pairs such as (eth0, eth0). `vips4` and
+ * `vips6` hold the VIPs that lie outside the configured VIP ranges.
  */
 const HELPER_SETS: Readonly<Record<'hairpin' | 'vips4' | 'vips6', NftSetSpec>> = {
   hairpin: {
@@ -142,7 +142,10 @@ function inLiterals(family: IpFamily): VipMatch {
   return { family, match: [{ expr: 'lookup', set: `vips${family}`, sreg: R0 }] }
 }
 
-/** The host state from which the nftables table `navstar-ipvs` is built. */
+/**
+ * The VIP ranges, individual VIPs and network interfaces from which the nftables table
+ * `navstar-ipvs` is built.
+ */
 export interface IpvsVipAddressesAndInterfaces {
   readonly ranges: readonly Cidr[]
   /** The VIPs with an explicitly configured address that lies outside the VIP ranges. */

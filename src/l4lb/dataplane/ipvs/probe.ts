@@ -1,4 +1,7 @@
-/** Probes whether the kernel has IPVS, and whether it supports our nftables helper rules. */
+/**
+ * Checks whether the kernel supports IPVS, and the nftables rules that navstar uses together with
+ * IPVS.
+ */
 import { openNamespace } from '../../../kernel/namespace.ts'
 import { IPVS_LIMITATIONS_WITHOUT_NFTABLES, kernelSupportsIpvsNftTable } from './nft-rules.ts'
 

@@ -36,7 +36,10 @@ export interface IpvsServiceWithDestinations {
 /** The IPVS scheduler flag that marks a service as navstar's. ipvsadm shows it as `flag-3`. */
 const OWNER_FLAG = 4
 
-/** The scheduler flags that mark a removed IPVS service that stays for its open connections. */
+/**
+ * The IPVS scheduler flags that mark a service as being deleted. Such a service stays in the kernel
+ * only so that its open connections keep working.
+ */
 const LEAVING_FLAGS = OWNER_FLAG | 2
 
 /** `mh-fallback`: a client that hashes to a draining destination gets another one. */
@@ -103,7 +106,10 @@ export function buildTcpResetDestination({ address }: IpvsEndpoint): IpvsDestina
   return buildIpvsDestination({ address, port: REJECT_PORT })
 }
 
-/** True if the destination exists only to reset connections and is not a backend. */
+/**
+ * Returns true for the dummy IPVS destination that rejects new connections. It points to a closed
+ * port on the VIP itself, so clients get a TCP reset.
+ */
 export function isTcpResetDestination(
   { key }: Pick<IpvsService, 'key'>,
   destination: IpvsEndpoint,
@@ -132,7 +138,10 @@ export function isDestinationPendingDeletion({ weight, upperThreshold }: IpvsDes
   return weight === 0 && upperThreshold === LEAVING_THRESHOLD
 }
 
-/** True if the service was removed and stays only for its open connections. */
+/**
+ * Returns true if navstar has marked this IPVS service for deletion. The service stays in the
+ * kernel until its open connections close.
+ */
 export function isServicePendingDeletion({ schedulerFlags }: IpvsService): boolean {
   return schedulerFlags === LEAVING_FLAGS
 }

@@ -35,9 +35,9 @@ import { buildNftBackendSelectionTable, formatBackendSelectionChainId } from './
 import { encodeBackendSelectionSettings } from './slot-selector.ts'
 
 /**
- * The name of a set that exists only in the daemon's cache of nftables set elements, not in the
- * kernel. Its elements record which backend selection chain (the nftables chain that picks a
- * backend and DNATs to it) each service needs.
+ * The name of a pseudo-set that the daemon uses for bookkeeping and never creates in the kernel.
+ * Each service needs an nftables chain that picks a backend and DNATs to it. The elements of this
+ * set record which of those chains are needed.
  */
 export const SELECTION_CHAIN_PSEUDO_SET_NAME = 'classes'
 
@@ -45,9 +45,10 @@ export const SELECTION_CHAIN_PSEUDO_SET_NAME = 'classes'
 const SERVICE_SETS = ['vips4', 'slots4', 'self4', 'vips6', 'slots6', 'self6'] as const
 
 /**
- * Options for the daemon's cache of nftables set elements. Elements of the `shared` sets can belong
- * to several services and are reference-counted. Those of the `retained` sets are not deleted with
- * their last service.
+ * Tells the daemon's cache of nftables set elements how to handle deletions. In the sets listed
+ * under `shared`, several services can need the same element, so elements are reference-counted. In
+ * the sets listed under `retained`, an element is kept even after the last service that needs it is
+ * removed.
  */
 export const NFT_SET_ELEMENT_CACHE_OPTIONS: ExternalTableCacheOptions = {
   shared: [SELECTION_CHAIN_PSEUDO_SET_NAME, 'self4', 'self6'],

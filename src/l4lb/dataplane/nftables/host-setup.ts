@@ -1,10 +1,11 @@
 /**
- * Inspects the parts of the nftables dataplane that do not depend on individual services, and plans
- * their repair: the table's chains, rules and sets, the `hairpin` set, and the VIP routes.
+ * Checks the parts of the nftables dataplane that all services share, and plans their repair. These
+ * are the chains, rules and sets of the nftables table, the elements of the `hairpin` set, and the
+ * routes to VIPs.
  *
- * The kernel routes a local packet before DNAT and takes its source address from that route, so
- * each VIP range needs one. The routes point to the link that has the node IP. A packet that is not
- * translated is rejected before it leaves the host.
+ * Each VIP range needs a route, because the kernel routes a locally generated packet and picks its
+ * source address before DNAT. The routes point to the interface that has the node IP. A packet to a
+ * VIP that is not DNATed is rejected before it leaves the host.
  */
 import { toCanonicalJson } from '../../../base/table.ts'
 import type {
@@ -53,16 +54,17 @@ import { parseBackendSelectionSettings } from './slot-selector.ts'
  */
 export interface NftTableDefectsAndRepairs {
   readonly defects: readonly string[]
-  /** One transaction that repairs the defects. */
+  /** The nftables operations that fix all defects. They are applied as one transaction. */
   readonly repairs: readonly NftOperation[]
   /**
-   * The nftables chains that pick a backend and DNAT to it, and that were found intact in the
-   * kernel, including the rule that jumps to each.
+   * The ids of the backend selection chains that are intact in the kernel. Such an nftables chain
+   * picks a backend and DNATs to it. It counts as intact only if the rule that jumps to it is
+   * correct too.
    */
   readonly classes: ReadonlySet<BackendSelectionChainId>
   /**
-   * The names of the nftables sets that exist in the kernel and keep their elements. The repair
-   * creates all other sets empty.
+   * The names of the nftables sets that already exist in the kernel and that the repair leaves
+   * untouched. Every other set is created empty.
    */
   readonly sets: ReadonlySet<string>
 }
@@ -118,7 +120,10 @@ export function inspectNftTable(
   return { defects, repairs, classes, sets: new Set(table.sets.map(({ name }) => name)) }
 }
 
-/** Plans to delete the table, if it exists, and to create it again from scratch. */
+/**
+ * Returns the operations that delete navstar's nftables table, if it exists, and create it again
+ * from scratch.
+ */
 export function planTableRecreation(
   table: NftTable | undefined,
   ranges: readonly Cidr[],
@@ -229,8 +234,9 @@ function isSameSetType(found: NftSetSpec, spec: NftSetSpec): boolean {
 }
 
 /**
- * Reads the link indexes in the `hairpin` set. The set pairs each link with itself, so that a rule
- * can match packets that leave through the link on which they arrived.
+ * Reads the interface indexes in the nftables set `hairpin`. Each element is a pair of equal input
+ * and output interfaces, such as (3, 3). A rule uses the set to match packets that leave through
+ * the interface on which they arrived.
  */
 export async function readHairpinSetInterfaceIndexes(
   nftables: NftablesApi,

@@ -100,11 +100,14 @@ export class NftablesDataplane implements Dataplane {
   #routePlan: VipRouteRepairPlan = { defects: [], operations: [] }
   /** Whether the cached nftables set elements may be out of date and must be dumped again. */
   #areElementsStale = true
-  /** Set when another program changed only chains, so the set elements need not be dumped again. */
+  /**
+   * True if another program has changed chains in navstar's nftables table. Such a change alone
+   * does not require dumping the set elements again.
+   */
   #haveChainsChanged = false
   /**
-   * Counts recent failed nftables transactions. At a threshold, the whole table is recreated. An
-   * `apply` call without a failed transaction resets the count.
+   * The number of recently failed nftables transactions. When it reaches a threshold, navstar's
+   * nftables table is recreated. It is reset when all transactions of an `apply` call succeed.
    */
   #failures = 0
   #isWatching = false
@@ -150,7 +153,8 @@ export class NftablesDataplane implements Dataplane {
   }
 
   async #readElements(): Promise<void> {
-    // Clear the flag before the dump, so that a kernel event during the dump can set it again.
+    // Mark the cached nftables set elements as up to date before reading them, not afterwards. A
+    // kernel event during the read can then mark them as stale again.
     this.#areElementsStale = false
     try {
       this.programmed.loadObserved(await readNftSetEntries(this.#kernel.nftables, this.#inspection))

@@ -37,8 +37,8 @@ export class DrainingNftablesDataplane implements DrainingDataplane {
   readonly #services: () => Iterable<Service>
 
   /**
-   * @param services returns the current services; the nftables table is not deleted while a
-   *   connection to one of them still needs NAT
+   * @param services returns the current load-balanced services. The nftables table is kept for as
+   * long as an open connection to one of them depends on its NAT.
    */
   constructor(kernel: NftablesCleanupKernelApi, services: () => Iterable<Service>) {
     this.#kernel = kernel
@@ -74,8 +74,9 @@ export class DrainingNftablesDataplane implements DrainingDataplane {
   }
 
   /**
-   * True if a tracked connection still needs NAT. Either it was opened to a VIP, or it was opened
-   * directly to a backend and got a new source port because it collided with a VIP connection.
+   * Returns true if conntrack has a connection that still depends on this nftables table's NAT.
+   * That applies to every connection to a VIP. It also applies to a direct connection to a backend
+   * if NAT changed its source port to avoid a collision with a VIP connection.
    */
   async #isInUse(): Promise<boolean> {
     const { conntrack } = this.#kernel
@@ -133,7 +134,8 @@ function planRetirement({ chains, rules, sets }: NftTable): readonly NftOperatio
 }
 
 /**
- * While the nftables dataplane drains, each NAT chain keeps one rule whose only purpose is to keep
- * conntrack enabled. These are that rule's expression types, used to recognize it.
+ * The expression types by which a placeholder nftables rule is recognized. After a switch to
+ * another dataplane, each NAT chain contains only this rule, which keeps conntrack enabled for
+ * connections that are still open.
  */
 const TRACKING: ReadonlySet<string> = new Set(buildAcceptEstablishedRule().map(({ expr }) => expr))

@@ -122,8 +122,9 @@ export function buildNewConnectionDispatchRule(chain: string): NftRule {
 }
 
 /**
- * Builds the nftables rule that sends a packet to `chain` if conntrack is deleting its connection
- * (status `dying`). This catches the TCP reset with which a backend refuses a SYN.
+ * Builds an nftables rule that detects refused connections and sends their packets to `chain`. When
+ * a backend answers a SYN with a TCP reset, conntrack deletes the connection's entry. The rule
+ * matches the status `dying`, which the entry has during that deletion.
  */
 export function buildDyingConntrackGotoRule(chain: string): NftRule {
   return [...matchAnyCtBit('status', CT_STATUS.dying), gotoChain(chain)]
@@ -168,8 +169,8 @@ export function buildConnectionCountingRule(family: IpFamily): NftRule {
       sreg: AFTER_BACKEND_KEY,
       timeoutMs: ACTIVITY_TIMEOUT_MS,
     },
-    // Update the per-backend counter last. If its nftables set is full, the kernel skips the rest
-    // of the rule.
+    // The per-backend counter must be the rule's last expression. The counters are elements of an
+    // nftables set, and if that set is full, the kernel skips all later expressions of the rule.
     countBackend(`connected${family}`),
   ]
 }
@@ -209,7 +210,10 @@ function loadVipAndBackend(family: IpFamily): NftExpression[] {
 
 const TCP_RST = '04'
 
-/** Sends packets that are still addressed to a VIP or a VIP range to `chain`. */
+/**
+ * Builds nftables rules that send a packet to `chain` if it was not DNATed to a backend, and so is
+ * still addressed to a VIP or a VIP range.
+ */
 export function buildUntranslatedVipPacketRules(ranges: readonly Cidr[], chain: string): NftRule[] {
   return untranslatedMatches(ranges).map(({ match }) => [...match, gotoChain(chain)])
 }
@@ -319,10 +323,12 @@ export function buildHairpinMasqueradeRule(family: IpFamily): NftRule {
 }
 
 /**
- * Builds the nftables rule that masquerades a container's connection to a VIP when the container
- * itself is chosen as the backend. It would otherwise receive a packet from its own address. The
- * general hairpin rule misses this case on a bridge with bridge-nf-call-iptables. Loopback traffic
- * is exempt.
+ * Builds the nftables masquerade rule for a container that connects to a VIP and is itself chosen
+ * as the backend. Without masquerading, the container would receive a packet from its own address.
+ * Loopback traffic is not masqueraded.
+ *
+ * navstar's other rule for hairpin NAT does not match these packets on a bridge with
+ * `bridge-nf-call-iptables` enabled.
  */
 export function buildSelfConnectionMasqueradeRule(family: IpFamily): NftRule {
   return [

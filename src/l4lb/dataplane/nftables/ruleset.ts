@@ -168,9 +168,10 @@ const INVALID_CHAIN = 'invalid'
 export const VIP_DISPATCH_CHAIN_NAME = 'services'
 
 /**
- * Returns the chains whose rules do not depend on the services.
+ * Returns the nftables chains whose rules stay the same when services change.
  *
- * @param ranges the ranges of named VIPs, in which unused addresses are rejected too
+ * @param ranges the address ranges from which named VIPs are allocated. Packets to unused addresses
+ * in these ranges are rejected.
  */
 export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   const translate = [[jumpToChain(VIP_DISPATCH_CHAIN_NAME)], [jumpToChain(VIP_DISPATCH_CHAIN_NAME)]]
@@ -204,7 +205,8 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
       hook: nat('postrouting', SNAT_PRIORITY),
       rules: [...count, ...masquerade],
     },
-    // Counts connections from other hosts and containers to a backend that is a host process.
+    // This chain counts connections from other hosts and from containers to backends that run
+    // directly on this host.
     { name: 'input', hook: nat('input', SNAT_PRIORITY), rules: count },
     ...(['input', 'forward', 'output'] as const).map((hook) => ({
       name: `reject-${hook}`,

@@ -1,9 +1,9 @@
 /**
- * Builds a service's backend selection table, whose entries are called slots, and manages the
- * nftables chains that pick a slot for each new connection.
+ * Manages backend selection in nftables. Each service has a table whose entries, called slots,
+ * point to its backends. For each new connection, an nftables chain picks one slot.
  *
- * Services with the same address family, slot count and selection method share one such chain, and
- * one rule in chain `services` that dispatches to it. The dispatch rules are ordered so that the
+ * Services share such a chain if they have the same address family, number of slots and selection
+ * method. The chain `services` has one rule that jumps to each shared chain. The rules for the
  * chains with the most services come first.
  */
 import type { NftOperation } from '../../../kernel/nftables.ts'
@@ -69,9 +69,10 @@ function parseSlotClass(text: BackendSelectionChainId): {
 }
 
 /**
- * How many unused backend selection chains stay in nftables for reuse. Each chain serves one
- * backend count, and a service often returns to its former count. Creating a chain is slow, because
- * the kernel then walks the whole backend map.
+ * The maximum number of unused nftables chains for backend selection that are kept for reuse. Each
+ * chain works for one specific number of backends, and a service that scales up or down often
+ * returns to its former number. Recreating a chain would be slow, because the kernel then walks the
+ * whole nftables map of backends.
  */
 const RETAINED_CLASSES = 16
 
@@ -104,7 +105,10 @@ export class BackendSelectionChainTracker {
     return [...added.flatMap(chainOperations), ...this.#rewriteDispatch()]
   }
 
-  /** Returns operations that delete unused backend selection chains, except for the newest few. */
+  /**
+   * Returns operations that delete the backend selection chains that no service uses. The 16 newest
+   * unused chains are kept.
+   */
   prune(): NftOperation[] {
     if (this.#present.size <= RETAINED_CLASSES) return []
     const idle = [...this.#present].filter((slotClass) => this.#countUses(slotClass) === 0)

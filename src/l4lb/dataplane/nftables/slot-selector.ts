@@ -23,8 +23,9 @@ export interface BackendSelectionSettings {
 }
 
 /**
- * Round-robin services share nftables counters, to limit the number of chains. Services with the
- * same number of backend table entries are spread over this many counters by a hash.
+ * The number of round-robin counters in nftables for each size of backend table. Services share
+ * these counters, because a counter per service would need a chain per service. A hash of a
+ * service's VIP and port selects its counter.
  */
 const ROUND_ROBIN_COUNTERS = 32
 

@@ -67,8 +67,9 @@ export class NftablesStatisticsReader {
   }
 
   /**
-   * Reads all per-backend counters. `failures` counts refused connections, plus those that were
-   * still unanswered when their backend stopped receiving new connections.
+   * Reads the connection counters of all backends. A connection counts as a failure if the backend
+   * refused it. It also counts as one if it was still unanswered when the backend was taken out of
+   * rotation.
    */
   async statistics(): Promise<BackendStatisticsByService> {
     const connected = await readCounts(this.#nftables, 'connected', this.#sets())
@@ -78,9 +79,11 @@ export class NftablesStatisticsReader {
   }
 
   /**
-   * Returns each backend's unanswered and recently refused connections, for health checking. The
-   * result is empty if no service has a second backend to fail over to. This also deletes the
-   * conntrack entries of unanswered connections to backends that are out of rotation.
+   * Returns the number of unanswered and recently refused connections of each backend, for health
+   * checking. The result is empty if no service has a second backend to fail over to.
+   *
+   * As a side effect, unanswered connections are deleted from conntrack if their backend no longer
+   * gets new connections.
    */
   async healthCounters(): Promise<BackendStatisticsByService> {
     if (await this.#isIdle()) return new Map()
@@ -133,7 +136,10 @@ async function readCounts(
   return raw
 }
 
-/** Combines the raw counts into per-backend statistics. Services without any count are omitted. */
+/**
+ * Builds per-backend statistics from the kernel's counts of pending, refused and established
+ * connections. Services for which nothing was counted are omitted.
+ */
 async function buildStatistics(
   serviceAt: (key: ServiceKey) => Service | undefined,
   { pending, refused, counted }: RawCounts,
@@ -163,7 +169,8 @@ async function buildStatistics(
 }
 
 /**
- * The unanswered TCP connections through a VIP to a backend that no longer takes new connections.
+ * A group of TCP connection attempts through one VIP that a backend has not answered. The backend
+ * has since been taken out of rotation.
  */
 interface Unanswered {
   readonly key: ServiceKey
@@ -199,14 +206,18 @@ export class UnansweredSynCleaner {
     this.#serviceAt = serviceAt
   }
 
-  /** The number of unanswered connections that have been deleted from conntrack, per backend. */
+  /**
+   * The number of conntrack entries that this class has deleted, per backend. Each was an
+   * unanswered connection attempt to a backend that no longer gets new connections.
+   */
   get swept(): UnansweredConnectionCounts {
     return this.#swept
   }
 
   /**
-   * Deletes the conntrack entries of unanswered connections to backends that are out of rotation. A
-   * backend's entries are deleted only if two consecutive calls find some.
+   * Deletes the conntrack entries of unanswered TCP connections to backends that no longer take new
+   * connections. A recent SYN may still get a reply, so a backend's entries are deleted only if it
+   * also had unanswered connections in the previous call.
    *
    * @throws NavstarError `KERNEL_OPERATION_FAILED`
    */

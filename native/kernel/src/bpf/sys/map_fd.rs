@@ -203,8 +203,9 @@ impl MapFd {
         }
     }
 
-    /// Reads as many further entries as fit the buffers. Fails with `ENOSPC` if the next hash
-    /// bucket does not fit.
+    /// Reads the next batch of BPF map entries into `keys` and `values`, and advances `cursor`. The
+    /// kernel returns only whole hash buckets, so the call fails with `ENOSPC` if the buffers are
+    /// too small for the next bucket.
     pub(in crate::bpf) fn lookup_batch(
         &self,
         cursor: &mut Cursor,

@@ -79,9 +79,9 @@ fn hex(text: &str) -> Vec<u8> {
 
 #[test]
 fn decodes_a_captured_entry() {
-    // `strace -xx conntrack -L -p udp` on 6.18, of the entry that is made by `conntrack -I -p udp
-    // -s 10.0.0.9 -d 11.0.0.1 --sport 1000 --dport 53 -r 10.0.0.1 -q 10.0.0.9 --reply-port-src 5353
-    // --reply-port-dst 1000 -t 60`
+    // These bytes were captured on Linux 6.18 with `strace -xx conntrack -L -p udp`. The conntrack
+    // entry was created with `conntrack -I -p udp -s 10.0.0.9 -d 11.0.0.1 --sport 1000 --dport 53
+    // -r 10.0.0.1 -q 10.0.0.9 --reply-port-src 5353 --reply-port-dst 1000 -t 60`.
     let rest = "08000300000000080800080000000000\
         08000c00f5a055d608000b000000000108000700000\
         0003b1c0018800800010000000000080002000000000008000300 00000000";

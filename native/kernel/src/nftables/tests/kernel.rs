@@ -103,7 +103,8 @@ fn many_elements_are_one_operation() {
             remove("m", &map, &keys),
         ];
         assert_eq!(commit_all(&mut socket, &operations), ["OK"; 5]);
-        // Every delete message in this batch fails, because its keys are no longer in the set.
+        // Repeat the creation and the deletion. Creating the set again succeeds. Deleting the keys
+        // again fails with `ENOENT`, because they are already gone.
         let again = [operations[2].clone(), operations[4].clone()];
         assert_eq!(commit_all(&mut socket, &again), ["OK", "ENOENT"]);
         assert_eq!(commit_all(&mut socket, &[add("m", &map, &[], &[])]), ["OK"]);
