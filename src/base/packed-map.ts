@@ -53,11 +53,11 @@ export class PackedStringMap {
   }
 
   has(key: string): boolean {
-    return this.#offsetIn(this.#findSlot(key, hashOf(key))) !== EMPTY_SLOT
+    return this.#find(key) !== EMPTY_SLOT
   }
 
   get(key: string): string | undefined {
-    const at = this.#offsetIn(this.#findSlot(key, hashOf(key)))
+    const at = this.#find(key)
     return at === EMPTY_SLOT ? undefined : this.#valueAt(at)
   }
 
@@ -73,7 +73,7 @@ export class PackedStringMap {
   }
 
   delete(key: string): void {
-    const at = this.#offsetIn(this.#findSlot(key, hashOf(key)))
+    const at = this.#find(key)
     if (at === EMPTY_SLOT) return
     this.#markDeleted(at)
     this.#compactIfDue()
@@ -93,6 +93,11 @@ export class PackedStringMap {
     for (let at = 0; at < this.#usedBytes; at += this.#sizeAt(at)) {
       if (!this.#isDeleted(at)) yield this.#keyAt(at)
     }
+  }
+
+  /** Returns the offset of the key's entry, or {@link EMPTY_SLOT}. */
+  #find(key: string): number {
+    return this.#size === 0 ? EMPTY_SLOT : this.#offsetIn(this.#findSlot(key, hashOf(key)))
   }
 
   /** Returns the slot of the key's entry, or the empty slot in which the entry belongs. */

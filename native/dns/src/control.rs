@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
@@ -89,9 +89,8 @@ async fn serve_connection(mut stream: UnixStream, server: &Arc<DnsServer>) -> st
         if reader.read_until(b'\n', &mut line).await? == 0 {
             return Ok(());
         }
-        for answer in answer(&line, server).await {
-            writer.write_all(format!("{answer}\n").as_bytes()).await?;
-        }
+        let response = answer(&line, server, &mut writer).await?;
+        write_line(&mut writer, &response).await?;
         writer.flush().await?;
     }
 }
@@ -100,40 +99,49 @@ fn error_response(message: &str) -> Value {
     json!({ "error": message })
 }
 
-async fn answer(line: &[u8], server: &Arc<DnsServer>) -> Vec<Value> {
-    match serde_json::from_slice(line) {
+async fn write_line(writer: &mut (impl AsyncWrite + Unpin), value: &Value) -> std::io::Result<()> {
+    writer.write_all(format!("{value}\n").as_bytes()).await
+}
+
+/// Handles a request and returns the last line of its response. Earlier lines are written directly,
+/// because the whole configuration of a large cluster takes hundreds of megabytes as JSON values.
+async fn answer(
+    line: &[u8],
+    server: &Arc<DnsServer>,
+    writer: &mut (impl AsyncWrite + Unpin),
+) -> std::io::Result<Value> {
+    Ok(match serde_json::from_slice(line) {
         Ok(Request::Read) => {
             // Read the revision number first and the configuration second. A concurrent change then
             // leaves the daemon with an old revision number, so it notices the change and reads
             // again. In the opposite order, it would miss the change.
             let revision = server.revision();
             let entries = server.entries();
-            let chunks = entries.chunks(ENTRIES_PER_LINE);
-            let mut lines: Vec<_> = chunks.map(|chunk| json!({ "entries": chunk })).collect();
-            lines.push(json!({ "revision": revision }));
-            lines
+            for chunk in entries.chunks(ENTRIES_PER_LINE) {
+                write_line(writer, &json!({ "entries": chunk })).await?;
+            }
+            json!({ "revision": revision })
         }
         Ok(Request::Apply(changes)) => {
             let results = server.apply(changes);
-            vec![json!({ "results": results, "revision": server.revision() })]
+            json!({ "results": results, "revision": server.revision() })
         }
         Ok(Request::Watch(known)) => {
             let _ = timeout(WATCH_TIMEOUT, server.wait_for_change(known)).await;
-            vec![json!({ "revision": server.revision() })]
+            json!({ "revision": server.revision() })
         }
-        Ok(Request::Status) => vec![server.status()],
-        Ok(Request::Query { name, rtype }) => {
-            vec![match (DomainName::parse(&name), parse_rtype(&rtype)) {
-                (Some(name), Some(rtype)) => server.explain(&name, rtype).await,
-                _ => error_response(&format!(
-                    "'{name} {rtype}' is not a valid name and record type"
-                )),
-            }]
-        }
-        Ok(Request::Flush(name)) => vec![match DomainName::parse(&name) {
+        Ok(Request::Status) => server.status(),
+        Ok(Request::Query { name, rtype }) => match (DomainName::parse(&name), parse_rtype(&rtype))
+        {
+            (Some(name), Some(rtype)) => server.explain(&name, rtype).await,
+            _ => error_response(&format!(
+                "'{name} {rtype}' is not a valid name and record type"
+            )),
+        },
+        Ok(Request::Flush(name)) => match DomainName::parse(&name) {
             Some(name) => json!({ "flushed": server.forwarder.flush(&name) }),
             None => error_response(&format!("'{name}' is not a valid name")),
-        }],
-        Err(error) => vec![error_response(&error.to_string())],
-    }
+        },
+        Err(error) => error_response(&error.to_string()),
+    })
 }

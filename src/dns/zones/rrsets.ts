@@ -33,7 +33,7 @@ const MAX_PACKED_RECORDS = 64
  * Modified RRsets are held as objects until a flush converts them back to compact strings. If more
  * than this many are held, a flush happens immediately.
  */
-const MAX_MODIFIED_SETS = 256
+const MAX_MODIFIED_SETS = 512
 
 /**
  * The RRsets, zones and aliases for `navstar-dns`, with keys such as `record web.marathon.mesos A`.
@@ -187,7 +187,9 @@ function unpackCounts(packed: string): Counts {
 }
 
 function formatPackedRecords(packed: string | undefined): string | undefined {
-  return packed !== undefined && /[*-]/.test(packed) ? formatRecords(unpackCounts(packed)) : packed
+  if (packed?.includes('-')) return formatRecords(unpackCounts(packed))
+  // The order stays sorted, because `*` sorts before every character of base64.
+  return packed?.includes('*') ? packed.replaceAll(/\*\d+/g, '') : packed
 }
 
 /**

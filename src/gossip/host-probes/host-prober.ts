@@ -76,6 +76,8 @@ const LOCALLY_DEAD_MS = 5000
  * the minimum interval between two such decisions.
  */
 const REVIEW_SPACING_MS = 20
+/** A review visits every probed host, so changes from peers trigger it less often if there are many. */
+const SPACING_PER_WATCH_MS = 0.5
 
 /** Decides which hosts this node probes, runs the probes and publishes their results. */
 export class HostProber {
@@ -209,7 +211,9 @@ export class HostProber {
   #onPeersChanged(): void {
     this.#flush()
     if (this.#view.daemonless.size + this.#watches.size > 0)
-      this.#reviewAt(this.#reviewedMs + REVIEW_SPACING_MS)
+      this.#reviewAt(
+        this.#reviewedMs + REVIEW_SPACING_MS + this.#watches.size * SPACING_PER_WATCH_MS,
+      )
   }
 
   #flush(): void {
