@@ -1,6 +1,6 @@
 /**
  * Computes the writes that bring a key-value table outside this process to its desired state. It is
- * used for BPF maps, routes, IPVS destinations and DNS records.
+ * used for BPF maps, routes and IPVS destinations.
  *
  * The desired state is a set of objects, such as load-balanced services. A pure function converts
  * each object to table rows, which are compared with the actual rows. When one object changes, only

@@ -281,3 +281,25 @@ describe('the reconcile loop', () => {
     expect(clock.sleeperCount).toBe(0)
   })
 })
+
+test('batches changes during a pause after a round, unless a caller waits for them', async () => {
+  const clock = new VirtualClock()
+  const target = Object.assign(new Numbers(clock), { pauseAfterRoundMs: () => 200 })
+  const random = createSeededRandom(1)
+  const paced = new Reconciler({ target, clock, random, audit: AUDIT, backoff: BACKOFF })
+  const stop = new AbortController()
+  const running = paced.run(stop.signal)
+  for (const desired of [[], [1], [1, 2]]) {
+    target.desired = desired
+    paced.wake()
+    await clock.advance(50)
+  }
+  expect([...target.kernel]).toEqual([])
+  await clock.advance(60)
+  expect(target.calls.filter((call) => call.startsWith('apply'))).toEqual(['apply 1 2'])
+  target.desired = [1, 2, 3]
+  await paced.waitUntilApplied()
+  expect([...target.kernel]).toEqual([1, 2, 3])
+  stop.abort()
+  await running
+})

@@ -343,6 +343,12 @@ export function dispatchMessage(
 const FORGOTTEN_RETENTIONS = 7
 
 /**
+ * A joining node that still lacks the records of more nodes than this does not forward the members
+ * and records that it downloads. Its neighbours are members already, so they have that state.
+ */
+const MAX_MISSING_WHILE_FORWARDING = 64
+
+/**
  * The parts of the gossip protocol, such as the failure detector and anti-entropy, as one object.
  */
 export type GossipProtocolModules = ReturnType<typeof createGossipProtocolModules>
@@ -375,7 +381,10 @@ export function createGossipProtocolModules(
     hasJoined: () => joining.mayPublish,
   })
   const missing = new MissingRecordFetcher(ctx, { replicas, links })
+  const isCatchingUp = (): boolean =>
+    !joining.isComplete && missing.size > MAX_MISSING_WHILE_FORWARDING
   const plumtree = new PlumtreeProtocol(ctx, {
+    isCatchingUp,
     links,
     broadcaster,
     replicas,
@@ -411,6 +420,7 @@ export function createGossipProtocolModules(
     evictions,
     antiEntropy,
     forget,
+    isCatchingUp,
   })
   const joining = new JoinProtocol(ctx, {
     updates,

@@ -30,11 +30,6 @@ import {
  * forwards, so that receivers can measure the propagation delay.
  */
 const HOP_MS = 1
-/**
- * A node that lacks the records of more nodes than this is catching up, for example after it joined.
- * Its neighbours almost certainly have those records, so it only advertises them.
- */
-const MAX_MISSING_FOR_PUSH = 64
 
 /** One request can ask for the records of at most this many nodes. Further nodes are ignored. */
 const MAX_WANT_ENTRIES = 32
@@ -51,6 +46,8 @@ interface PlumtreeDependencies {
   readonly replicas: RecordReplicaStore
   readonly localRecords: LocalRecordPublisher
   readonly missing: MissingRecordFetcher
+  /** Returns true while this node downloads the state of a large cluster that it is joining. */
+  readonly isCatchingUp: () => boolean
 }
 
 /**
@@ -64,6 +61,7 @@ export class PlumtreeProtocol {
   readonly #replicas: RecordReplicaStore
   readonly #localRecords: LocalRecordPublisher
   readonly #missing: MissingRecordFetcher
+  readonly #isCatchingUp: () => boolean
 
   constructor(ctx: GossipEngineSharedState, dependencies: PlumtreeDependencies) {
     this.#ctx = ctx
@@ -72,6 +70,7 @@ export class PlumtreeProtocol {
     this.#replicas = dependencies.replicas
     this.#localRecords = dependencies.localRecords
     this.#missing = dependencies.missing
+    this.#isCatchingUp = dependencies.isCatchingUp
   }
 
   onDelta(from: NodeId, delta: NodeRecordsDelta): void {
@@ -96,8 +95,7 @@ export class PlumtreeProtocol {
           ageMs: delta.ageMs,
           isFull: outcome.isFull,
         })
-        if (wasRequested && this.#missing.size > MAX_MISSING_FOR_PUSH)
-          this.#broadcaster.advertise(signedDigest, from)
+        if (wasRequested && this.#isCatchingUp()) this.#broadcaster.advertise(signedDigest, from)
         else this.#forward(delta, storedVersion, from)
         break
       case 'duplicate':

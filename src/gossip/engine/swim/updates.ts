@@ -25,6 +25,8 @@ interface MembershipUpdatesDependencies {
   readonly evictions: MemberEvictionProtocol
   readonly antiEntropy: AntiEntropyProtocol
   readonly forget: (node: NodeId) => void
+  /** Returns true while this node downloads the state of a large cluster that it is joining. */
+  readonly isCatchingUp: () => boolean
 }
 
 /** Drives the state transitions of members: alive, suspect, dead or left, and finally removed. */
@@ -38,6 +40,7 @@ export class MembershipUpdateHandler {
   readonly #evictions: MemberEvictionProtocol
   readonly #antiEntropy: AntiEntropyProtocol
   readonly #forget: (node: NodeId) => void
+  readonly #isCatchingUp: () => boolean
   /** One timer per member: it declares a suspect member dead, or removes a dead or left member. */
   readonly #timers = new Map<NodeId, Timer>()
 
@@ -51,6 +54,7 @@ export class MembershipUpdateHandler {
     this.#evictions = dependencies.evictions
     this.#antiEntropy = dependencies.antiEntropy
     this.#forget = dependencies.forget
+    this.#isCatchingUp = dependencies.isCatchingUp
   }
 
   onAlive(from: NodeId, aliveMessage: AliveMessage): void {
@@ -79,8 +83,9 @@ export class MembershipUpdateHandler {
     this.#timers.get(node)?.cancel()
     this.#timers.delete(node)
     // Forward the message to the neighbours, unless this node loaded it from its own disk at
-    // startup.
-    if (from !== self) this.#broadcaster.flood(aliveMessage, from)
+    // startup or downloaded it as part of the member list.
+    const isDownloaded = before === undefined && from !== node && this.#isCatchingUp()
+    if (from !== self && !isDownloaded) this.#broadcaster.flood(aliveMessage, from)
     this.#onTransition(node, before, from)
   }
 

@@ -273,3 +273,29 @@ describe('Plumtree', () => {
     })
   })
 })
+
+describe('a node that joins a large cluster', () => {
+  /** Returns a node that has requested the owner's records and lacks those of `lacking` others. */
+  function openJoining(lacking: number): ReturnType<typeof open> {
+    const opened = open()
+    const { at, owner, a } = opened
+    const { missing } = at.harness.modules
+    at.harness.call(() => {
+      missing.requestNow(owner.node, owner.localRecords.version, a)
+      for (let index = 0; index < lacking; index++) missing.note(signerOf(`n${index}`).node, 1, a)
+    })
+    sentBy(at)
+    return opened
+  }
+
+  test.each([
+    { lacking: 10, forwarded: ['announcement', 'delta'] },
+    { lacking: 100, forwarded: [] },
+  ])('forwards $forwarded while it lacks $lacking nodes', ({ lacking, forwarded }) => {
+    const { at, owner, a } = openJoining(lacking)
+    receive(at, a, owner.deltaFrom(0))
+    at.harness.call(() => at.harness.modules.updates.onAlive(a, announce(signerOf('n0'))))
+    const kinds = new Set(sentBy(at).map((line) => line.split(' ')[0]))
+    expect([...kinds].sort()).toEqual(forwarded)
+  })
+})
