@@ -73,7 +73,7 @@ function defineGauges(registry: Registry, source?: GossipMetricsSource): void {
     })
   new Gauge({
     name: 'navstar_gossip_members',
-    help: 'Members of the cluster by state as seen here, this node included: alive, suspect, dead, left',
+    help: 'Members of the cluster by state as seen here, this node included: alive, unmanaged, suspect, dead, left',
     labelNames: ['state'],
     registers,
     collect() {

@@ -158,7 +158,7 @@ describe('nodes forget', () => {
     ['an ambiguous prefix', 'c', 'ADMIN_REQUEST_INVALID: '],
     ['an unknown prefix', 'f', 'GOSSIP_MEMBER_UNKNOWN: '],
     ['an unknown id', 'f'.repeat(32), 'GOSSIP_MEMBER_UNKNOWN: '],
-    ['the id of a live member', SELF, 'hint: Run `navstar leave --yes` there'],
+    ['the id of a live member', SELF, 'and then run `navstar leave --yes` there'],
   ])('rejects %s', async (_name, node, text) => {
     const answer = await run(gossip, 'nodes', 'forget', node)
     expect(answer).toMatchObject({ status: 1, stderr: expect.stringContaining(text) })

@@ -16,6 +16,7 @@ const briefly = (value: number) => `0+0x9 ${value} ${value} 0+0x28`
 const ONCE = '0+0x9 1+0x30'
 
 const ALIVE = 'navstar_gossip_members{state="alive"}'
+const UNMANAGED = 'navstar_gossip_members{state="unmanaged"}'
 const DEAD = 'navstar_gossip_members{state="dead"}'
 const DOWN = 'navstar_cluster_services{health="down"}'
 const DEGRADED = 'navstar_cluster_services{health="degraded"}'
@@ -27,6 +28,7 @@ const HEALTHY: Series = {
   up: '1+0x9 0 1+0x29',
   process_start_time_seconds: ONCE,
   [ALIVE]: stays(3),
+  [UNMANAGED]: briefly(1),
   [DEAD]: briefly(2),
   'navstar_gossip_members{state="left"}': stays(50),
   'navstar_cluster_services{health="healthy"}': stays(9),
@@ -54,6 +56,7 @@ const TROUBLES: readonly (readonly [Series, ...alerts: string[]])[] = [
   [{ [DEGRADED]: stays(40) }, 'ServicesDegraded'],
   [{ navstar_l4lb_backend_failures_total: grows(600) }, 'ConnectionsFailing'],
   [{ [DEAD]: stays(2) }, 'NodesUnreachable', 'ManyNodesUnreachable'],
+  [{ [UNMANAGED]: stays(1) }, 'NodesUnmanaged'],
   [{ [DEAD]: stays(2), [ALIVE]: stays(98) }, 'NodesUnreachable'],
   [{ up: stays(0) }, 'ScrapesFailing', 'MetricsMissing'],
   [{ process_start_time_seconds: grows(60) }, 'DaemonsRestarting'],
