@@ -68,7 +68,7 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
    * Rows that were read from a table such as a BPF map, and have not yet been compared with the
    * desired state. They are grouped by the service or node that they belong to.
    */
-  readonly #observed = new Map<Key, Map<string, E>>()
+  readonly #observed = new Map<Key, E[]>()
   /** The rows of an external table, such as a BPF map, that belong to no known service or node. */
   readonly #orphans = new Map<string, E>()
   /**
@@ -96,8 +96,8 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
       if (owner === undefined) this.#orphans.set(entry.key, entry)
       else {
         const own = this.#observed.get(owner)
-        if (own === undefined) this.#observed.set(owner, new Map([[entry.key, entry]]))
-        else own.set(entry.key, entry)
+        if (own === undefined) this.#observed.set(owner, [entry])
+        else own.push(entry)
       }
     }
     for (const key of this.#programmed.keys())
@@ -238,8 +238,10 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   #entriesAt(key: Key): ReadonlyMap<string, E> {
     const found = this.#observed.get(key)
     const object = this.#programmed.get(key)
-    if (found !== undefined || object === undefined) return found ?? new Map<string, E>()
-    return new Map(this.#entriesOf(object).map((entry) => [entry.key, entry]))
+    const entries = found ?? (object === undefined ? [] : this.#entriesOf(object))
+    const byKey = new Map<string, E>()
+    for (const entry of entries) byKey.set(entry.key, entry)
+    return byKey
   }
 
   #usesOf({ table, key }: ExternalTableRow): number {

@@ -84,6 +84,14 @@ export function formatRoutingEntry({ key, value }: ExternalTableRow): string {
   return `${key} ${value}`.trimEnd()
 }
 
+/**
+ * Joins words with spaces. V8 stores the result as one string, whereas a template literal keeps a
+ * tree of its parts, which takes three times the memory for the entries of every peer.
+ */
+function words(...parts: readonly (string | number)[]): string {
+  return parts.join(' ')
+}
+
 function toKeyAndValue(spec: RoutingEntrySpec): readonly [key: string, state: string] {
   switch (spec.kind) {
     case 'address':
@@ -91,14 +99,17 @@ function toKeyAndValue(spec: RoutingEntrySpec): readonly [key: string, state: st
     case 'route': {
       const { destination, table, via } = spec
       if (via === undefined) return [`reject ${destination} table ${table}`, '']
-      return [`route ${destination} table ${table}`, `via ${via.gateway} dev ${via.link}`]
+      return [
+        words('route', destination, 'table', table),
+        words('via', via.gateway, 'dev', via.link),
+      ]
     }
     case 'rule':
       return [`rule from ${spec.source} lookup ${spec.table}`, '']
     case 'neighbour':
-      return [`neighbour ${spec.address} dev ${spec.link}`, `lladdr ${spec.mac}`]
+      return [words('neighbour', spec.address, 'dev', spec.link), words('lladdr', spec.mac)]
     case 'forwarding':
-      return [`forwarding ${spec.mac} dev ${spec.link}`, `dst ${spec.nodeIp}`]
+      return [words('forwarding', spec.mac, 'dev', spec.link), words('dst', spec.nodeIp)]
     default:
       return spec satisfies never
   }

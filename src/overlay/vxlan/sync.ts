@@ -84,6 +84,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   #indices: IfindexByLinkName = new Map()
   #underlay: KernelTunnelSnapshot['underlay']
   readonly #entries = createEntryCache()
+  #hasDeferredChanges = false
   /**
    * The expected attributes of each address, route, rule and neighbour in the kernel, based on the
    * last dump and the changes made since.
@@ -105,6 +106,14 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   get isComplete(): boolean {
     const { networks, ownSubnets, peers } = this.#tables
     return [networks, ownSubnets, peers].every(({ snapshot }) => snapshot.isComplete)
+  }
+
+  /**
+   * True if a removal or replacement was held back because the desired state was still loading. Only
+   * a full dump of the kernel's tables finds such an entry again.
+   */
+  get hasDeferredChanges(): boolean {
+    return this.#hasDeferredChanges
   }
 
   /**
@@ -174,19 +183,21 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     this.#node = node
     const { links, found } = this.#planLinks(observation, node)
     this.#entries.loadObserved(separateDuplicates(found))
-    this.#expected = new Map(found.map(({ key, value }) => [key, value]))
+    this.#expected = new Map()
+    for (const { key, value } of found) this.#expected.set(key, value)
     const here = this.#change('here', { here: node })
+    const planned = this.#planPeers(this.#tables.peers.snapshot.rows.keys())
     // While the list of peers is still loading, add missing routes and neighbour entries, but do
     // not overwrite existing ones. The list then comes from data saved before a restart, which may
     // be older than the kernel's entries.
-    const { rows, isComplete } = this.#tables.peers.snapshot
-    const peers = this.#planPeers(rows.keys()).filter(
+    const { isComplete } = this.#tables.peers.snapshot
+    const peers = planned.filter(
       (change) => isComplete || change.kind !== 'put' || change.entry.before === undefined,
     )
-    const left = convertRoutingDiffToChanges(
-      { puts: [], drops: this.#entries.takeOrphans() },
-      this.isComplete,
-    )
+    const drops = this.#entries.takeOrphans()
+    const left = convertRoutingDiffToChanges({ puts: [], drops }, this.isComplete)
+    const isReplacementHeld = peers.length < planned.length
+    if (!this.isComplete && (drops.length > 0 || isReplacementHeld)) this.#hasDeferredChanges = true
     return [...links, ...left, ...here, ...peers]
   }
 
@@ -209,9 +220,26 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   }
 
   async audit(): Promise<boolean> {
-    const isIntact = (await this.preview()).length === 0
+    const isIntact = (await this.#isAsProgrammed()) || (await this.preview()).length === 0
     if (!isIntact) this.#isFullDumpDue = true
     return isIntact
+  }
+
+  /**
+   * Returns true if the kernel has exactly the devices and entries that this daemon last found or
+   * wrote. In a large cluster, this check needs half the memory of {@link preview}.
+   */
+  async #isAsProgrammed(): Promise<boolean> {
+    const observation = await readTunnelsFromKernel(this.#kernel, this.#tables.nodeIp(), true)
+    const node = this.#thisNode(observation)
+    if (node === undefined) return false
+    const { links, found } = this.#planLinks(observation, node)
+    return (
+      links.length === 0 &&
+      found.length === this.#expected.size &&
+      new Set(found.map(({ key }) => key)).size === found.length &&
+      found.every(({ key, value }) => this.#expected.get(key) === value)
+    )
   }
 
   #isIntact(observation: KernelTunnelSnapshot): boolean {
@@ -284,6 +312,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
 
   #change(key: EntryOwnerKey, owner: EntryOwner | undefined): readonly TunnelConfigChange[] {
     const change = this.#entries.change(key, owner)
+    if (change.drops.length > 0 && !this.isComplete) this.#hasDeferredChanges = true
     for (const entry of change.drops) this.#expected.delete(entry.key)
     for (const entry of change.puts) this.#expected.set(entry.key, entry.value)
     return convertRoutingDiffToChanges(change, this.isComplete)

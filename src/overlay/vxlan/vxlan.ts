@@ -109,7 +109,8 @@ export async function startVxlan(
     peers.onChange(({ keys }) => {
       sync.markDirty(keys)
       if (sync.isComplete === wasComplete) loop.wake()
-      else readAll()
+      else if (sync.hasDeferredChanges) readAll()
+      else loop.refresh()
       wasComplete = sync.isComplete
     }),
   )

@@ -142,7 +142,8 @@ export async function findOrphanedMapKeys(
   maps: ServiceBpfMaps,
   found: readonly ExternalTableRow[],
 ): Promise<readonly (readonly [map: 'measures' | 'cursors', keys: readonly string[]])[]> {
-  const present = new Set(found.map(({ key }) => key))
+  const parents = found.filter(({ table }) => table in DEPENDENT_MAPS)
+  const present = new Set(parents.map(({ key }) => key))
   const dumps = Object.values(DEPENDENT_MAPS).map(async (map) => {
     const { keys } = await maps[map].dump()
     const texts = toBinaryStrings(
