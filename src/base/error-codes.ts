@@ -367,7 +367,7 @@ export const GENERAL_ERROR_CODES = {
   },
   STATE_FILE_LOST: {
     summary: 'A file in the state directory was lost or damaged',
-    hint: 'The daemon has continued without it. Check the disk; docs/runbook.md lists the effect of each lost file.',
+    hint: 'The daemon has continued without it. Check the disk; docs/cluster.md lists the effect of each lost file.',
   },
   STATE_IN_USE: {
     summary: 'Another daemon uses the state directory',
