@@ -2,7 +2,6 @@
  * Socket functions that several components share: TCP reachability probes and private Unix sockets.
  */
 
-import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { chmod, mkdir, rm } from 'node:fs/promises'
 import { connect, type Server } from 'node:net'
@@ -32,28 +31,6 @@ export function probeTcpPort(
   socket.once('timeout', () => setImmediate(end, 'timeout'))
   socket.once('error', (error: NodeJS.ErrnoException) => end(error.code ?? error.message))
   return promise
-}
-
-/**
- * Sends an empty UDP datagram. Returns `ECONNREFUSED` if an ICMP error shows that the port is
- * closed, `connected` on a reply, `timeout` if nothing comes back, or another error code.
- */
-export async function probeUdpPort(
-  { address, port }: TcpProbeTarget,
-  timeoutMs: number,
-): Promise<string> {
-  const { promise, resolve } = Promise.withResolvers<string>()
-  const socket = createSocket(address.includes(':') ? 'udp6' : 'udp4')
-  const fail = (error: NodeJS.ErrnoException) => resolve(error.code ?? error.message)
-  const timer = setTimeout(() => setImmediate(resolve, 'timeout'), timeoutMs)
-  socket.on('error', fail)
-  socket.once('message', () => resolve('connected'))
-  socket.once('connect', () => socket.send('', (error) => error && fail(error)))
-  socket.connect(port, address)
-  const outcome = await promise
-  clearTimeout(timer)
-  socket.close()
-  return outcome
 }
 
 /**

@@ -10,7 +10,7 @@ import type { Context } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { Scope } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
-import type { Endpoint, TransportEndpoint } from '../model/endpoint.ts'
+import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { ClusterKeyDerivationHandle, Member, NodeId } from '../model/node.ts'
 import {
@@ -26,6 +26,7 @@ import type { GossipEngineEffect, GossipEngineEvent } from './engine/effects.ts'
 import { GossipEngine } from './engine/engine.ts'
 import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
 import { HostProber } from './host-probes/host-prober.ts'
+import type { ProbedBackend } from './host-probes/host-watch.ts'
 import { socketProbes } from './host-probes/probe.ts'
 import { ClusterJournal } from './identity/cluster-journal.ts'
 import { loadIdentity, type NodeIdentity, retryClonedIdentityCheck } from './identity/identity.ts'
@@ -224,7 +225,7 @@ export class GossipNode {
   }
 
   /** Supplies each node's backends, which are probed while that node's daemon is down. */
-  probeBackendsFrom(backendsOf: (node: NodeId) => readonly TransportEndpoint[]): void {
+  probeBackendsFrom(backendsOf: (node: NodeId) => readonly ProbedBackend[]): void {
     this.#hostProber.backendsOf = backendsOf
   }
 

@@ -4,7 +4,7 @@
  */
 import type { Brand } from './brand.ts'
 import type { Ip } from './ip.ts'
-import type { LocalityZone, NodeId } from './node.ts'
+import type { BackendReachability, LocalityZone, NodeId } from './node.ts'
 import type { Port, Protocol } from './port.ts'
 import type { TaskKey } from './task.ts'
 import type { VipOptions } from './vip.ts'
@@ -77,11 +77,17 @@ export function backendRecordKeyOf(record: RecordIdentity): BackendRecordKey {
   return `${vipKeyOf(record)}/${formatEndpoint(record)}/${record.taskKey}` as BackendRecordKey
 }
 
+/** The framework id of the tasks that represent the entries of the services file. */
+export const SERVICES_FILE_FRAMEWORK = 'services'
+
 /**
- * Why a peer's backend is avoided.
- *
- * - `suspect`: it may be down. It gets new connections only if its service has no better backend.
- * - `dead`: its host is down. It is removed from its service unless no other backend is left.
- * - `closed`: its port refused connections while its node's daemon was down. It is never used.
+ * Returns true if a backend may run on another machine than the node that published it. Only the
+ * services file can list such backends.
  */
-export type BackendReachability = 'suspect' | 'dead' | 'closed'
+export function isExternalBackend({
+  taskKey,
+  address,
+  nodeIp,
+}: Pick<BackendRecord, 'taskKey' | 'address' | 'nodeIp'>): boolean {
+  return address !== nodeIp && taskKey.startsWith(`${SERVICES_FILE_FRAMEWORK}/`)
+}

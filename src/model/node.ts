@@ -27,6 +27,22 @@ export type MemberState = (typeof MEMBER_STATES)[number]
 /** The member states, from the healthiest to the least healthy. */
 export const MEMBER_STATES = ['alive', 'unmanaged', 'suspect', 'dead', 'left'] as const
 
+/**
+ * Why a peer's backend is avoided.
+ *
+ * - `suspect`: it may be down. It gets new connections only if its service has no better backend.
+ * - `dead`: its host or its container is gone. It is removed from its service unless no other
+ *   backend is left.
+ * - `closed`: its port refused connections while its node's daemon was down. It is never used.
+ */
+export type BackendReachability = 'suspect' | 'dead' | 'closed'
+
+/**
+ * The conclusion from probing one backend: a reason to avoid it, or `answering` for a backend on
+ * another machine that still works although the node that published it is down.
+ */
+export type BackendProbeVerdict = BackendReachability | 'answering'
+
 /** A node of the cluster, as this node's gossip sees it. */
 export interface Member {
   readonly id: NodeId
@@ -63,16 +79,10 @@ export interface Member {
    */
   readonly visibility?: MemberRecordVisibility
   /**
-   * The member's backends that currently fail their probes, such as `tcp/10.0.0.1:8080`. This
-   * applies to a member whose host is up but whose navstar daemon is not running.
+   * The member's backends for which probes gave a different result than for its host, keyed as in
+   * `tcp/10.0.0.1:8080`. Backends are probed only while the member's daemon is down.
    */
-  readonly failingBackends?: ReadonlySet<string>
-  /**
-   * The member's backends whose port was found closed while the member's navstar daemon was down.
-   * They get no traffic even if the port opens again, because a different program may then be
-   * listening on it.
-   */
-  readonly closedBackends?: ReadonlySet<string>
+  readonly backendVerdicts?: ReadonlyMap<string, BackendProbeVerdict>
 }
 
 /**

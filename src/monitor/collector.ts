@@ -273,6 +273,7 @@ export class ClusterMonitor {
   #whyUnavailable(node: NodeId): string | undefined {
     const { nodes, summaries } = this.inventory
     const state = nodes.get(node)?.state
+    if (state === 'unmanaged') return 'its daemon is down, and must be started first'
     if (state === 'suspect' || state === 'dead') return `it is ${state}`
     if (state !== 'alive') return 'it is not a cluster member'
     return summaries.has(node) ? undefined : 'it is starting, or runs an older navstar'

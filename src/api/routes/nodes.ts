@@ -13,10 +13,7 @@ import type { ApiRoutes } from '../route.ts'
 
 /** A node as `navstar nodes` shows it. */
 export interface NodeView
-  extends Omit<
-    Member,
-    'id' | 'endpoint' | 'recordCount' | 'visibility' | 'failingBackends' | 'closedBackends'
-  > {
+  extends Omit<Member, 'id' | 'endpoint' | 'recordCount' | 'visibility' | 'backendVerdicts'> {
   readonly id: string
   /** The node's gossip endpoint, e.g. `10.0.0.1:62501`. */
   readonly address: string

@@ -14,6 +14,7 @@ import type { Log } from '../../base/log.ts'
 import { http, probeTcpPort } from '../../base/net.ts'
 import { suggestSpelling } from '../../base/text.ts'
 import { parseYaml } from '../../base/yaml.ts'
+import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
 import { toDnsName } from '../../model/dns-name.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { type Ip, isLoopback, isWildcard } from '../../model/ip.ts'
@@ -239,7 +240,6 @@ function parseHealthCheck(value: unknown): HealthCheck | undefined {
   return match ? { kind: 'http', path: match[1] ?? '/' } : undefined
 }
 
-const FRAMEWORK = 'services'
 const TIMEOUT_MS = 2000
 const MAX_IN_FLIGHT = 128
 /**
@@ -315,11 +315,11 @@ function backendToTask(backend: StaticBackend, isHealthy: boolean): TaskWithoutA
   const { name, vipPort, protocol, address, port } = backend
   const id = formatTaskId(backend)
   return {
-    key: taskKeyOf(FRAMEWORK, id),
+    key: taskKeyOf(SERVICES_FILE_FRAMEWORK, id),
     id,
     name,
-    frameworkId: FRAMEWORK,
-    frameworkName: FRAMEWORK,
+    frameworkId: SERVICES_FILE_FRAMEWORK,
+    frameworkName: SERVICES_FILE_FRAMEWORK,
     phase: 'running',
     health: isHealthy ? 'healthy' : 'unhealthy',
     runtime: 'unknown',

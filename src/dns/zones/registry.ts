@@ -16,6 +16,7 @@ import type { Table } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import {
+  type BackendProbeVerdict,
   type Member,
   type MemberRecordVisibility,
   memberRecordVisibilityOf,
@@ -179,10 +180,12 @@ export class DnsGossipWatcher {
     const { self, members } = this.#sources.gossip
     if (node === self) return 'shown'
     const member = members.snapshot.rows.get(node)
-    const closed = member?.closedBackends
-    return closed && areTaskPortsClosed(record, closed)
-      ? 'hidden'
-      : memberRecordVisibilityOf(member)
+    const verdicts = member?.backendVerdicts
+    const ofPorts = verdicts ? listTaskPortVerdicts(record, verdicts) : []
+    const isTaskGone =
+      ofPorts.length > 0 && ofPorts.every((each) => each === 'closed' || each === 'dead')
+    if (!isTaskGone) return memberRecordVisibilityOf(member)
+    return ofPorts.includes('closed') ? 'hidden' : 'dead'
   }
 
   #read(node: NodeId, id: ClusterRecordId, record: LocalGossipRecord | undefined): void {
@@ -212,23 +215,23 @@ export class DnsGossipWatcher {
 }
 
 /**
- * True if the gossip record describes a task that serves VIPs, and probes found all of the task's
- * VIP ports closed.
+ * Returns the probe verdict for each of a task's ports that has a VIP. The result is empty if the
+ * gossip record does not describe a task.
  *
- * @param closed the endpoints on the task's node that probes found closed, such as
- * `tcp/10.0.0.1:8080`
+ * @param verdicts the verdicts about the backends of the task's node, by `tcp/10.0.0.1:8080`
  */
-function areTaskPortsClosed(record: LocalGossipRecord, closed: ReadonlySet<string>): boolean {
+function listTaskPortVerdicts(
+  record: LocalGossipRecord,
+  verdicts: ReadonlyMap<string, BackendProbeVerdict>,
+): readonly (BackendProbeVerdict | undefined)[] {
   const task = decodeDnsGossipPayload(record)
-  if (task?.kind !== 'task') return false
+  if (task?.kind !== 'task') return []
   const { agentIp, addresses } = task
-  const probed = task.ports.filter(({ vips }) => vips.length > 0)
-  const isClosed = ({ protocol, port, hostPort }: (typeof probed)[number]) =>
-    [
-      { address: agentIp, port: hostPort },
-      ...(addresses.length > 0 ? addresses : [agentIp]).map((address) => ({ address, port })),
-    ].some(({ address, port = 0 }) =>
-      closed.has(formatTransportEndpoint({ protocol, address, port })),
-    )
-  return probed.length > 0 && probed.every(isClosed)
+  const withVips = task.ports.filter(({ vips }) => vips.length > 0)
+  return withVips.map(({ protocol, port = 0, hostPort = 0 }) => {
+    const own = (addresses.length > 0 ? addresses : [agentIp]).map((address) => ({ address, port }))
+    const endpoints = [{ address: agentIp, port: hostPort }, ...own]
+    const keys = endpoints.map((each) => formatTransportEndpoint({ protocol, ...each }))
+    return keys.map((key) => verdicts.get(key)).find((each) => each !== undefined)
+  })
 }

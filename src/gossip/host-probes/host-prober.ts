@@ -9,7 +9,8 @@
 import { isDeepStrictEqual } from 'node:util'
 import type { Context } from '../../base/context.ts'
 import { Table } from '../../base/table.ts'
-import { formatTransportEndpoint, type TransportEndpoint } from '../../model/endpoint.ts'
+import { isExternalBackend } from '../../model/backend.ts'
+import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import { type Member, type NodeId, parseNodeId } from '../../model/node.ts'
 import {
   type ClusterRecord,
@@ -20,8 +21,8 @@ import {
   parseClusterRecordId,
   RECORD_KINDS,
 } from '../../model/record.ts'
-import { HostWatch } from './host-watch.ts'
-import { ProbedMemberView, RETURN_GRACE_MS } from './member-view.ts'
+import { HostWatch, type ProbedBackend } from './host-watch.ts'
+import { type OwnHostProbeVerdict, ProbedMemberView, RETURN_GRACE_MS } from './member-view.ts'
 import type { BackendProbeResult, HostProbeNetwork } from './probe.ts'
 import {
   decodeHostProbeReport,
@@ -87,7 +88,7 @@ export class HostProber {
    */
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
   /** Returns the backends that a node has published. The load balancer supplies this function. */
-  backendsOf: (node: NodeId) => readonly TransportEndpoint[] = () => []
+  backendsOf: (node: NodeId) => readonly ProbedBackend[] = () => []
   readonly #ctx: Pick<Context, 'clock' | 'scope'>
   readonly #dependencies: HostProberDependencies
   readonly #view: ProbedMemberView
@@ -110,6 +111,7 @@ export class HostProber {
     }
     ctx.scope.defer(swimMembers.onChange(({ keys }) => onMembersChanged(keys)))
     ctx.scope.defer(records.onChange(({ keys }) => this.#onRecordsChanged(keys)))
+    ctx.scope.defer(this.members.onChange(({ before }) => this.#verifyLostHosts(before)))
     ctx.scope.defer(() => this.#timer?.cancel())
   }
 
@@ -164,6 +166,21 @@ export class HostProber {
     this.#reviewAt(0)
   }
 
+  /**
+   * Probes each unmanaged host that its assigned nodes have just reported as unreachable. Its daemon
+   * cannot refute such a report, and the fault may affect only the paths from those two nodes.
+   */
+  #verifyLostHosts(before: ReadonlyMap<NodeId, Member>): void {
+    for (const [node, { state }] of before) {
+      if (state !== 'unmanaged' || this.#watches.has(node)) continue
+      const now = this.members.snapshot.rows.get(node)?.state
+      if (now !== 'suspect' && now !== 'dead') continue
+      this.checkPath(node)
+      const watch = this.#watches.get(node)
+      if (watch !== undefined) watch.isVerifying = true
+    }
+  }
+
   #announce(announcement: ProberAnnouncement): void {
     const record = encodeHostProbeRecord(PROBER_RECORD_KEY, announcement)
     this.records.update([[localGossipRecordIdOf(record), record]])
@@ -195,15 +212,15 @@ export class HostProber {
   }
 
   /**
-   * Restores the list of a host's backends whose ports were found closed. The list comes from a
+   * Restores the list of a host's backends that are gone. The list comes from a
    * probe report that this node published before it restarted.
    */
   #resume(node: NodeId, report: HostProbeReport): void {
     const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
-    if (member?.incarnation !== report.incarnation || report.closed.length === 0) return
+    if (member?.incarnation !== report.incarnation || report.gone.length === 0) return
     const watch = this.#watch(node)
     if (watch === undefined) return
-    for (const key of report.closed) watch.closed.add(key)
+    watch.adoptGone(report.gone)
     watch.holdUntilMs = this.#ctx.clock.nowMs() + RETURN_GRACE_MS
     this.#publish(node, watch.toReport())
   }
@@ -254,7 +271,7 @@ export class HostProber {
       if (this.#update(node, watch)) continue
       this.#watches.delete(node)
       this.#publish(node, undefined)
-      this.#view.setUnreachable(node, undefined)
+      this.#view.setOwnVerdict(node, undefined)
     }
     this.#flush()
     this.#startDueProbes()
@@ -272,14 +289,15 @@ export class HostProber {
     watch.follow(member, hasDaemon)
     if (hasDaemon && nowMs >= watch.holdUntilMs) watch.forgetBackends()
     const mustReport = hasDaemon
-      ? nowMs < watch.reportUntilMs || watch.closed.size > 0
+      ? nowMs < watch.reportUntilMs || watch.gone.size > 0
       : this.#keepsReporting(member, watch)
     watch.isReporting = mustReport
     this.#publish(node, mustReport ? watch.toReport() : undefined)
-    const isUnreachable = watch.isReachable === false
-    const isLong = nowMs - watch.unreachableSinceMs >= LOCALLY_DEAD_MS
-    this.#view.setUnreachable(node, isUnreachable ? (isLong ? 'dead' : 'suspect') : undefined)
-    if (mustReport || nowMs < watch.holdUntilMs) return true
+    const isUpForPeers = this.#listAssignedPeerReports(member).some((each) => each.isReachable)
+    if (hasDaemon || mustReport || isUpForPeers) watch.isVerifying = false
+    const verdict = judgeOwnProbes(watch, nowMs)
+    this.#view.setOwnVerdict(node, verdict)
+    if (mustReport || verdict === 'shown' || nowMs < watch.holdUntilMs) return true
     // If peers can reach the host but this node cannot, only this node avoids the host's backends.
     // Keep probing the host in that case, to notice when it becomes reachable again.
     const state = this.members.snapshot.rows.get(node)?.state
@@ -293,18 +311,16 @@ export class HostProber {
    */
   #keepsReporting(member: Member, watch: HostWatch): boolean {
     const nowMs = this.#ctx.clock.nowMs()
-    if (watch.closed.size > 0 && watch.isAssigned) watch.holdUntilMs = nowMs + RETURN_GRACE_MS
+    if (watch.gone.size > 0 && watch.isAssigned) watch.holdUntilMs = nowMs + RETURN_GRACE_MS
     if (watch.isAssigned) {
-      for (const key of this.#view.closedBackendsOf(member)) watch.closed.add(key)
+      watch.adoptGone(this.#view.goneBackendsOf(member))
       return true
     }
     const isReplaced = this.#listAssignedPeerReports(member).some(
-      ({ closed }) => new Set([...closed, ...watch.closed]).size === closed.length,
+      ({ gone }) => new Map([...gone, ...watch.gone]).size === gone.length,
     )
     if (isReplaced) watch.forgetBackends()
-    return (
-      !isReplaced && (watch.isReporting || nowMs < watch.reportUntilMs || watch.closed.size > 0)
-    )
+    return !isReplaced && (watch.isReporting || nowMs < watch.reportUntilMs || watch.gone.size > 0)
   }
 
   /**
@@ -350,44 +366,50 @@ export class HostProber {
     const member = swimMembers.snapshot.rows.get(node)
     if (member === undefined) return
     const startMs = clock.nowMs()
-    const published = this.backendsOf(node).slice(0, MAX_PROBED_BACKENDS)
-    const backends = new Map(published.map((each) => [formatTransportEndpoint(each), each]))
+    const backends = this.#listDistinctBackends(node)
     const withBackends = watch.isAssigned && !isFirst
-    if (!isFirst) {
-      const extraMs = withBackends ? backends.size * SPACING_PER_BACKEND_MS : 0
-      this.#nextStartMs = startMs + SPACING_MS + extraMs
-    }
+    const extraMs = withBackends ? backends.length * SPACING_PER_BACKEND_MS : 0
+    if (!isFirst) this.#nextStartMs = startMs + SPACING_MS + extraMs
     watch.dueMs = Number.POSITIVE_INFINITY
     watch.isUrgent = false
     this.#probing++
-    const timeoutMs = Math.max(isFirst ? FIRST_TIMEOUT_MS : TIMEOUT_MS, 3 * (member.rttMs ?? 0))
-    const isAnswered = await network.probeHost(member.endpoint, [...backends.values()], timeoutMs)
+    const timeoutMs = computeProbeTimeoutMs(member, isFirst)
+    const onHost = backends.filter((each) => !isExternalBackend(each))
+    const isAnswered = await network.probeHost(member.endpoint, onHost, timeoutMs)
+    if (isAnswered === false) watch.recordHostProbe(false, clock.nowMs())
     // Probe the host's backends before recording the host as reachable. The host may have rebooted
     // and lost its tasks, so a report that it is reachable must also list any backends that are
     // gone.
-    if (isAnswered && withBackends) await this.#probeBackends(member, watch, backends)
-    if (isAnswered !== undefined) watch.recordHostProbe(isAnswered, clock.nowMs())
+    const external = backends.filter(isExternalBackend)
+    if (withBackends && (isAnswered || watch.isReachable === false))
+      await this.#probeBackends(member, watch, isAnswered ? backends : external)
+    if (isAnswered) watch.recordHostProbe(true, clock.nowMs())
     this.#probing--
-    const isBackendProbeDue = isFirst && isAnswered === true && watch.isAssigned
-    watch.dueMs = startMs + (isBackendProbeDue ? 0 : computeProbeIntervalMs(watch, startMs))
+    // The first probe leaves out the backends, so the next one follows at once.
+    const isRepeatedNow = isFirst && watch.isAssigned
+    watch.dueMs = startMs + (isRepeatedNow ? 0 : computeProbeIntervalMs(watch, startMs))
     this.#reviewAt(this.#reviewedMs + (this.#probing > 0 ? REVIEW_SPACING_MS : 0))
+  }
+
+  #listDistinctBackends(node: NodeId): readonly ProbedBackend[] {
+    const published = this.backendsOf(node).slice(0, MAX_PROBED_BACKENDS)
+    return [...new Map(published.map((each) => [formatTransportEndpoint(each), each])).values()]
   }
 
   async #probeBackends(
     member: Member,
     watch: HostWatch,
-    backends: ReadonlyMap<string, TransportEndpoint>,
+    backends: readonly ProbedBackend[],
   ): Promise<void> {
     const { network, swimMembers } = this.#dependencies
-    const timeoutMs = Math.max(TIMEOUT_MS, 3 * (member.rttMs ?? 0))
-    const results = new Map<string, BackendProbeResult>()
-    const queue = [...backends].filter(([key]) => !watch.closed.has(key))
+    const timeoutMs = computeProbeTimeoutMs(member, false)
+    const results = new Map<ProbedBackend, BackendProbeResult>()
+    const queue = backends.filter(
+      (each) => watch.gone.get(formatTransportEndpoint(each)) !== 'closed',
+    )
     const work = async () => {
       for (let next = queue.pop(); next && !this.#ctx.scope.signal.aborted; next = queue.pop())
-        results.set(
-          next[0],
-          await network.probeBackend(next[1], member.endpoint.address, timeoutMs),
-        )
+        results.set(next, await network.probeBackend(next, timeoutMs))
     }
     await Promise.all(Array.from({ length: Math.min(queue.length, MAX_CONCURRENT_BACKENDS) }, work))
     // Discard the probe results if the probed host's daemon came back during the probes, which
@@ -399,6 +421,17 @@ export class HostProber {
       .map(({ failing }) => new Set(failing))
     watch.recordBackendProbes(results, (key) => ofPeers.every((failing) => failing.has(key)))
   }
+}
+
+/** Returns how this node must treat a host because of its own probes, or undefined to follow peers. */
+function judgeOwnProbes(watch: HostWatch, nowMs: number): OwnHostProbeVerdict | undefined {
+  if (watch.isReachable !== false)
+    return watch.isReachable && watch.isVerifying ? 'shown' : undefined
+  return nowMs - watch.unreachableSinceMs >= LOCALLY_DEAD_MS ? 'dead' : 'suspect'
+}
+
+function computeProbeTimeoutMs({ rttMs = 0 }: Member, isFirstProbe: boolean): number {
+  return Math.max(isFirstProbe ? FIRST_TIMEOUT_MS : TIMEOUT_MS, 3 * rttMs)
 }
 
 /**

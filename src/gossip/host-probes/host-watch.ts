@@ -3,9 +3,27 @@
  * when enough probes have failed to consider the host unreachable or a backend's port closed. This
  * file performs no I/O.
  */
+import { type BackendRecord, isExternalBackend } from '../../model/backend.ts'
+import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import type { Member } from '../../model/node.ts'
 import type { BackendProbeResult } from './probe.ts'
 import { type HostProbeReport, MAX_PROBED_BACKENDS } from './records.ts'
+
+/** The fields of a published backend that decide how it is probed. */
+export type ProbedBackend = Pick<
+  BackendRecord,
+  'protocol' | 'address' | 'port' | 'nodeIp' | 'taskKey'
+>
+
+/** A container counts as removed after this many consecutive probes without an answer. */
+const REMOVED_AFTER_PROBES = 3
+
+/** The outcome of a backend's latest probe, and how many probes in a row had that outcome. */
+interface LatestBackendProbe {
+  readonly backend: ProbedBackend
+  readonly result: BackendProbeResult
+  readonly count: number
+}
 
 /**
  * The results of this node's probes of one remote host and of the backends on that host. Backends
@@ -45,8 +63,14 @@ export class HostWatch {
   unreachableSinceMs = 0
   /** The number of consecutive host probes that went unanswered. */
   misses = 0
-  readonly closed: Set<string> = new Set()
-  #results: ReadonlyMap<string, BackendProbeResult> = new Map()
+  /**
+   * True if this node probes the host to verify its peers' reports that the host is unreachable. A
+   * network fault may affect only those peers.
+   */
+  isVerifying = false
+  /** The backends whose port is closed or whose container was removed. */
+  readonly gone: Map<string, 'closed' | 'dead'> = new Map()
+  #latest: ReadonlyMap<string, LatestBackendProbe> = new Map()
   /**
    * The backends that have accepted at least one probe from this node. If such a backend later
    * refuses a probe, the cause is taken to be a closed port and not a firewall.
@@ -79,9 +103,9 @@ export class HostWatch {
   }
 
   forgetBackends(): void {
-    this.closed.clear()
+    this.gone.clear()
     this.#accepted.clear()
-    this.#results = new Map()
+    this.#latest = new Map()
   }
 
   /**
@@ -101,26 +125,61 @@ export class HostWatch {
   }
 
   /**
-   * Records the result of one probe per backend, and decides which backend ports are closed. A
-   * refused connection is not proof, because a firewall may reject only this node. A refusing port
-   * therefore counts as closed only in these cases:
-   *
-   * - The port accepted an earlier probe from this node.
-   * - The port refused two probes in a row, and no other node can connect to it.
+   * Records the result of one probe per backend, and decides which backends are gone.
    *
    * @param failsElsewhere returns true unless another node's probes of the backend succeed
    */
   recordBackendProbes(
-    results: ReadonlyMap<string, BackendProbeResult>,
+    results: ReadonlyMap<ProbedBackend, BackendProbeResult>,
     failsElsewhere: (key: string) => boolean,
   ): void {
-    for (const [key, result] of results) {
+    const latest = new Map<string, LatestBackendProbe>()
+    for (const [backend, outcome] of results) {
+      const key = formatTransportEndpoint(backend)
+      // A firewall may drop all TCP packets to the address of a working UDP backend.
+      const isInconclusive = backend.protocol === 'udp' && !this.#accepted.has(key)
+      const result = isInconclusive && outcome === 'unanswered' ? 'unknown' : outcome
+      const before = this.#latest.get(key)
+      const probe = { backend, result, count: before?.result === result ? before.count + 1 : 1 }
+      latest.set(key, probe)
       if (result === 'accepted') this.#accepted.add(key)
-      if (result !== 'refused') continue
-      const isRepeated = this.#results.get(key) === 'refused'
-      if (this.#accepted.has(key) || (isRepeated && failsElsewhere(key))) this.closed.add(key)
+      else if (!isExternalBackend(backend)) this.#judgeFailure(key, probe, failsElsewhere(key))
     }
-    this.#results = results
+    this.#latest = latest
+    this.#closeUdpPortsOfEndedTasks()
+  }
+
+  /**
+   * Decides whether a backend that failed a probe is gone. A refusal alone is not proof, because a
+   * firewall may reject only this node. The port must have accepted an earlier probe, or it must
+   * refuse twice and fail for the other probing node too.
+   */
+  #judgeFailure(key: string, probe: LatestBackendProbe, failsElsewhere: boolean): void {
+    const { backend, result, count } = probe
+    const hasAccepted = this.#accepted.has(key)
+    if (result === 'refused' && (hasAccepted || (count > 1 && failsElsewhere)))
+      this.gone.set(key, 'closed')
+    const isContainerSilent = result === 'unanswered' && backend.address !== backend.nodeIp
+    if (isContainerSilent && hasAccepted && count >= REMOVED_AFTER_PROBES && failsElsewhere)
+      this.gone.set(key, 'dead')
+  }
+
+  /** UDP ports are not probed. They count as closed once their task has closed its TCP ports. */
+  #closeUdpPortsOfEndedTasks(): void {
+    const byTask = Map.groupBy(this.#latest, ([, { backend }]) => backend.taskKey)
+    for (const ports of byTask.values()) {
+      const tcp = ports.filter(([, { backend }]) => backend.protocol === 'tcp')
+      const hasEnded =
+        tcp.some(([key]) => this.#accepted.has(key) && this.gone.get(key) === 'closed') &&
+        tcp.every(([, { result }]) => result !== 'accepted')
+      const udp = ports.filter(([, { backend }]) => hasEnded && backend.protocol === 'udp')
+      for (const [key] of udp) this.gone.set(key, 'closed')
+    }
+  }
+
+  /** Adopts another report's finding that a backend is gone. `closed` overrides `dead`. */
+  adoptGone(gone: Iterable<readonly [string, 'closed' | 'dead']>): void {
+    for (const [key, kind] of gone) if (this.gone.get(key) !== 'closed') this.gone.set(key, kind)
   }
 
   /**
@@ -128,18 +187,21 @@ export class HostWatch {
    * Returns undefined if the probes have given no result yet.
    */
   toReport(): HostProbeReport | undefined {
-    const { isReachable, isAssigned, closed } = this
-    if (isReachable === undefined && closed.size === 0) return undefined
-    const failing = [...(isAssigned ? this.#results : [])]
-      .filter(([key, result]) => !closed.has(key) && ['refused', 'unanswered'].includes(result))
-      .map(([key]) => key)
+    const { isReachable, isAssigned, gone } = this
+    if (isReachable === undefined && gone.size === 0) return undefined
+    const listWithResult = (...results: readonly BackendProbeResult[]) =>
+      [...(isAssigned ? this.#latest : [])]
+        .filter(([key, { result }]) => !gone.has(key) && results.includes(result))
+        .map(([key]) => key)
+        .sort()
     return {
       incarnation: this.#member.incarnation,
       version: this.#member.replicatedVersion,
       isReachable: isReachable ?? true,
       isAssigned,
-      failing: failing.sort(),
-      closed: [...closed].sort().slice(0, MAX_PROBED_BACKENDS),
+      failing: listWithResult('refused', 'unanswered'),
+      gone: [...gone].sort().slice(0, MAX_PROBED_BACKENDS),
+      answering: isReachable === false ? listWithResult('accepted') : [],
     }
   }
 }

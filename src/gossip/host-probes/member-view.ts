@@ -14,7 +14,12 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { Table } from '../../base/table.ts'
-import type { Member, MemberRecordVisibility, NodeId } from '../../model/node.ts'
+import type {
+  BackendProbeVerdict,
+  Member,
+  MemberRecordVisibility,
+  NodeId,
+} from '../../model/node.ts'
 import type { HostProbeReport, ProberAnnouncement } from './records.ts'
 
 /**
@@ -32,16 +37,17 @@ export interface AttributedHostProbeReport {
 }
 
 /**
- * The state that this node assigns to a host that it cannot reach, even if other nodes can:
- * `suspect` at first, and `dead` if the failure lasts.
+ * The result of this node's own probes of a host, which takes precedence over its peers' reports.
+ * It is `suspect` if the host does not answer, and `dead` if that lasts. It is `shown` if the host
+ * answers this node although the peers report it as unreachable.
  */
-export type LocalUnreachability = Extract<MemberRecordVisibility, 'suspect' | 'dead'>
+export type OwnHostProbeVerdict = Exclude<MemberRecordVisibility, 'hidden'>
 
 /**
  * Probe results from the time when a host's daemon was down. They still apply for a short time
  * after the daemon has restarted.
  */
-interface CarriedVerdict extends Pick<HostVerdict, 'visibility' | 'failingBackends'> {
+interface CarriedVerdict extends Pick<HostVerdict, 'visibility' | 'backendVerdicts'> {
   /**
    * The version of the node's gossip records before its daemon restarted. These probe results are
    * discarded when a newer version arrives.
@@ -87,7 +93,7 @@ export class ProbedMemberView {
   readonly #reports = new Map<NodeId, Map<NodeId, HostProbeReport>>()
   /** Maps each node that has published host probe reports to the nodes that it probed. */
   readonly #subjects = new Map<NodeId, Set<NodeId>>()
-  readonly #unreachable = new Map<NodeId, LocalUnreachability>()
+  readonly #ownVerdicts = new Map<NodeId, OwnHostProbeVerdict>()
   readonly #carried = new Map<NodeId, CarriedVerdict>()
   /**
    * The nodes whose entry in the `members` table may be outdated. The next call of {@link flush}
@@ -145,19 +151,20 @@ export class ProbedMemberView {
   }
 
   /**
-   * Returns a node's backends whose ports were found closed by probes while the node's daemon was
-   * down.
+   * Returns a node's backends that probes found to be gone while the node's daemon was down.
    *
    * These probe results stay valid after the daemon restarts, until it publishes new gossip
-   * records. Its old records would otherwise put the closed backends back into use.
+   * records. Its old records would otherwise put these backends back into use.
    */
-  closedBackendsOf({ id, incarnation, replicatedVersion }: Member): Set<string> {
+  goneBackendsOf({ id, incarnation, replicatedVersion }: Member): HostProbeReport['gone'] {
     const applicable = this.reportsOn(id).filter(
       ({ report, isCurrent }) =>
         (this.daemonless.has(id) && report.incarnation === incarnation) ||
         (isCurrent && report.version >= replicatedVersion),
     )
-    return new Set(applicable.flatMap(({ report }) => report.closed))
+    // If the reports disagree about a backend, `closed` comes last and wins in a map.
+    const gone = applicable.flatMap(({ report }) => report.gone)
+    return gone.sort(([, left], [, right]) => right.localeCompare(left))
   }
 
   /**
@@ -199,14 +206,11 @@ export class ProbedMemberView {
     this.#dirty.add(subject)
   }
 
-  /**
-   * Marks a host as `suspect` or `dead` on this node only, because it does not answer this node's
-   * probes. Passing undefined removes the mark.
-   */
-  setUnreachable(node: NodeId, unreachability: LocalUnreachability | undefined): void {
-    if (this.#unreachable.get(node) === unreachability) return
-    if (unreachability === undefined) this.#unreachable.delete(node)
-    else this.#unreachable.set(node, unreachability)
+  /** Stores the result of this node's own probes of a host. Passing undefined removes it. */
+  setOwnVerdict(node: NodeId, verdict: OwnHostProbeVerdict | undefined): void {
+    if (this.#ownVerdicts.get(node) === verdict) return
+    if (verdict === undefined) this.#ownVerdicts.delete(node)
+    else this.#ownVerdicts.set(node, verdict)
     this.#dirty.add(node)
   }
 
@@ -263,9 +267,10 @@ export class ProbedMemberView {
     }
   }
 
-  #carryVerdict({ id, state, failingBackends, replicatedVersion }: Member, nowMs: number): void {
-    if (state !== 'dead' && failingBackends === undefined) return
-    const verdict = failingBackends ? { failingBackends } : ({ visibility: 'suspect' } as const)
+  #carryVerdict({ id, state, backendVerdicts, replicatedVersion }: Member, nowMs: number): void {
+    if (state !== 'dead' && backendVerdicts === undefined) return
+    const visibility = state === 'dead' ? 'suspect' : undefined
+    const verdict = { visibility, ...(backendVerdicts && { backendVerdicts }) } as const
     const untilMs = nowMs + RETURN_GRACE_MS
     this.#carried.set(id, { ...verdict, version: replicatedVersion, untilMs })
   }
@@ -282,30 +287,32 @@ export class ProbedMemberView {
   #derive(member: Member): Member {
     const { id } = member
     if (member.isSelf || member.state === 'left') return member
-    const sources = [this.daemonless, this.#reports, this.#unreachable, this.#carried]
+    const sources = [this.daemonless, this.#reports, this.#ownVerdicts, this.#carried]
     if (!sources.some((each) => each.has(id))) return member
     const reports = this.reportsOn(id)
-    const closedBackends = this.closedBackendsOf(member)
-    const { visibility, ...verdict } = this.daemonless.has(id)
-      ? this.#judgeHost(member, reports)
-      : this.#judgeAliveMember(member)
+    const {
+      visibility,
+      state,
+      backendVerdicts: current = [],
+    } = this.daemonless.has(id) ? this.#judgeHost(member, reports) : this.#judgeAliveMember(member)
     // If no peer responds at all, the fault is probably on this node, so treat dead hosts as merely
     // suspect. Removing their backends would terminate connections that might survive the fault.
     const limited = visibility === 'dead' && this.#wasIsolated ? 'suspect' : visibility
+    const backendVerdicts = new Map([...current, ...this.goneBackendsOf(member)])
     return {
       ...member,
-      ...verdict,
+      state,
       ...(limited && { visibility: limited }),
-      ...(closedBackends.size > 0 && { closedBackends }),
+      ...(backendVerdicts.size > 0 && { backendVerdicts }),
     }
   }
 
   #judgeAliveMember({ id }: Member): HostVerdict {
-    const { visibility, failingBackends } = this.#carried.get(id) ?? {}
+    const { visibility, backendVerdicts } = this.#carried.get(id) ?? {}
     return {
       state: 'alive',
-      visibility: this.#unreachable.get(id) ?? visibility,
-      ...(failingBackends && { failingBackends }),
+      visibility: this.#ownVerdicts.get(id) ?? visibility,
+      ...(backendVerdicts && { backendVerdicts }),
     }
   }
 
@@ -317,21 +324,20 @@ export class ProbedMemberView {
     const reports = (current.length > 0 ? current : relevant).map(({ report }) => report)
     const isUp =
       reports.length > 0 ? reports.some(({ isReachable }) => isReachable) : this.#isStopped(member)
-    if (isUp) {
-      const failingBackends = listFailingBackends(reports)
-      return {
-        state: 'unmanaged',
-        visibility: this.#unreachable.get(member.id),
-        ...(failingBackends.size > 0 && { failingBackends }),
-      }
-    }
+    const own = this.#ownVerdicts.get(member.id)
+    if (isUp || own === 'shown')
+      return { state: 'unmanaged', visibility: own, backendVerdicts: findFailingBackends(reports) }
     if (reports.length === 0)
       return { state: 'suspect', visibility: this.#isMassSilence ? 'shown' : undefined }
-    return member.state === 'dead' ? { state: 'dead', visibility: 'dead' } : { state: 'suspect' }
+    const answering = reports.flatMap((report) => report.answering)
+    const backendVerdicts = new Map(answering.map((key) => [key, 'answering'] as const))
+    // With few nodes to confirm a suspicion, SWIM takes up to 30 s to declare a member dead.
+    if (member.state !== 'dead' && own !== 'dead') return { state: 'suspect', backendVerdicts }
+    return { state: 'dead', visibility: 'dead', backendVerdicts }
   }
 }
 
-interface HostVerdict extends Pick<Member, 'state' | 'failingBackends'> {
+interface HostVerdict extends Pick<Member, 'state' | 'backendVerdicts'> {
   readonly visibility?: MemberRecordVisibility | undefined
 }
 
@@ -339,9 +345,12 @@ interface HostVerdict extends Pick<Member, 'state' | 'failingBackends'> {
  * Returns the backends that all probing nodes report as failing. If any node can connect to a
  * backend, the backend is not listed, because the other nodes may have a network problem.
  */
-function listFailingBackends(reports: readonly HostProbeReport[]): Set<string> {
+function findFailingBackends(
+  reports: readonly HostProbeReport[],
+): Map<string, BackendProbeVerdict> {
   const lists = reports
     .filter(({ isAssigned, isReachable }) => isAssigned && isReachable)
     .map(({ failing }) => new Set(failing))
-  return new Set([...(lists[0] ?? [])].filter((key) => lists.every((list) => list.has(key))))
+  const failing = [...(lists[0] ?? [])].filter((key) => lists.every((list) => list.has(key)))
+  return new Map(failing.map((key) => [key, 'suspect']))
 }

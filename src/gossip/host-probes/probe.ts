@@ -4,7 +4,7 @@
  * the daemon.
  */
 import { systemClock } from '../../base/clock.ts'
-import { probeTcpPort, probeUdpPort, UNUSED_TCP_PORT } from '../../base/net.ts'
+import { probeTcpPort, UNUSED_TCP_PORT } from '../../base/net.ts'
 import type { Endpoint, TransportEndpoint } from '../../model/endpoint.ts'
 
 /**
@@ -28,12 +28,11 @@ export interface HostProbeNetwork {
     backends: readonly TransportEndpoint[],
     timeoutMs: number,
   ): Promise<boolean | undefined>
-  /** Probes a backend's port. `host` is the IP address of the node on which the backend runs. */
-  probeBackend(
-    backend: TransportEndpoint,
-    host: Endpoint['address'],
-    timeoutMs: number,
-  ): Promise<BackendProbeResult>
+  /**
+   * Opens a connection to a TCP backend. For a UDP backend, it only checks that the kernel at the
+   * backend's address answers a TCP SYN. A datagram would reach the application and could harm it.
+   */
+  probeBackend(backend: TransportEndpoint, timeoutMs: number): Promise<BackendProbeResult>
 }
 
 /**
@@ -47,7 +46,7 @@ const FALLBACK_BACKENDS = 4
  */
 const FALLBACK_DELAY_FRACTION = 0.2
 
-/** The implementation of host and backend probes that uses real TCP and UDP sockets. */
+/** The implementation of host and backend probes that uses real TCP sockets. */
 export const socketProbes: HostProbeNetwork = {
   async probeHost(gossip, backends, timeoutMs) {
     const ports = [gossip, { address: gossip.address, port: UNUSED_TCP_PORT }]
@@ -64,16 +63,9 @@ export const socketProbes: HostProbeNetwork = {
     return answers.includes(true) || answers[0]
   },
 
-  async probeBackend(backend, host, timeoutMs) {
-    if (backend.protocol === 'tcp') return classify(await probeTcpPort(backend, timeoutMs))
-    // An open UDP port stays silent, and so does a container that no longer exists. A TCP probe of
-    // the container's address tells the two apart.
-    const [port, isPresent] = await Promise.all([
-      probeUdpPort(backend, timeoutMs),
-      backend.address === host || isAnyAnswered([toTcpTarget(backend)], timeoutMs),
-    ])
-    if (port !== 'timeout') return classify(port)
-    return isPresent === false ? 'unanswered' : 'accepted'
+  async probeBackend(backend, timeoutMs) {
+    const result = classify(await probeTcpPort(toTcpTarget(backend), timeoutMs))
+    return backend.protocol === 'udp' && result === 'refused' ? 'accepted' : result
   },
 }
 

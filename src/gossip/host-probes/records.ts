@@ -29,10 +29,8 @@ const proberSchema = v.object({
  */
 export type ProberAnnouncement = v.InferOutput<typeof proberSchema>
 
-const endpointsSchema = v.pipe(
-  v.array(v.pipe(v.string(), v.maxLength(64))),
-  v.maxLength(MAX_PROBED_BACKENDS),
-)
+const endpointSchema = v.pipe(v.string(), v.maxLength(64))
+const endpointsSchema = v.pipe(v.array(endpointSchema), v.maxLength(MAX_PROBED_BACKENDS))
 
 const reportSchema = v.object({
   /**
@@ -52,10 +50,16 @@ const reportSchema = v.object({
   /** The backends that did not accept the latest probe, as in `tcp/10.0.0.1:8080`. */
   failing: endpointsSchema,
   /**
-   * The backends whose port a probe has found closed. They stay listed even if the port opens
-   * again, because a different task may then be using it.
+   * The backends that are gone: `closed` if the port refused connections, and `dead` if the
+   * container stopped answering. They stay listed even if they answer again, because a different
+   * task may then be using the port or the address.
    */
-  closed: endpointsSchema,
+  gone: v.pipe(
+    v.array(v.tuple([endpointSchema, v.picklist(['closed', 'dead'])])),
+    v.maxLength(MAX_PROBED_BACKENDS),
+  ),
+  /** If the host is unreachable: its backends on other machines that accepted the latest probe. */
+  answering: endpointsSchema,
 })
 
 /**

@@ -15,10 +15,15 @@ import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { Table, type TableChange } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
-import type { BackendReachability, BackendRecord, BackendRecordKey } from '../../model/backend.ts'
+import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
-import { type Member, memberRecordVisibilityOf, type NodeId } from '../../model/node.ts'
+import {
+  type BackendReachability,
+  type Member,
+  memberRecordVisibilityOf,
+  type NodeId,
+} from '../../model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
@@ -229,9 +234,11 @@ export class BackendRegistry {
     const member = this.#gossip.members.snapshot.rows.get(backend.node)
     const visibility = memberRecordVisibilityOf(member)
     if (visibility === 'hidden') return visibility
-    if (member?.closedBackends?.has(formatTransportEndpoint(backend))) return 'closed'
-    if (visibility !== 'shown') return visibility
-    return member?.failingBackends?.has(formatTransportEndpoint(backend)) ? 'suspect' : undefined
+    const verdict = member?.backendVerdicts?.get(formatTransportEndpoint(backend))
+    if (verdict === 'answering') return undefined
+    return visibility === 'shown' || verdict === 'closed' || verdict === 'dead'
+      ? verdict
+      : visibility
   }
 
   /**
@@ -312,8 +319,7 @@ export class BackendRegistry {
 function hasSameReachability(before: Member | undefined, after: Member | undefined): boolean {
   return (
     memberRecordVisibilityOf(before) === memberRecordVisibilityOf(after) &&
-    isDeepStrictEqual(before?.closedBackends, after?.closedBackends) &&
-    isDeepStrictEqual(before?.failingBackends, after?.failingBackends)
+    isDeepStrictEqual(before?.backendVerdicts, after?.backendVerdicts)
   )
 }
 

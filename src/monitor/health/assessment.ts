@@ -6,7 +6,7 @@
  */
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import { forEachInTimeSlices } from '../../base/time-slice.ts'
-import type { BackendRecord } from '../../model/backend.ts'
+import { type BackendRecord, isExternalBackend } from '../../model/backend.ts'
 import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts'
 import { toCurrentSubsystemName } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
@@ -95,9 +95,9 @@ class HealthEvaluator {
   recordsOf(id: string): readonly BackendRecord[] {
     const { services, nodes, startMs } = this.#inputs.inventory
     const all = [...(services.get(id)?.records ?? [])]
-    const current = all.filter(({ node }) => {
+    const current = all.filter(({ node, reachability }) => {
       const { state, sinceMs = startMs } = (node && nodes.get(node)) ?? {}
-      return state !== 'dead' || this.#nowMs - sinceMs < DEAD_HOST_RETENTION_MS
+      return state !== 'dead' || !reachability || this.#nowMs - sinceMs < DEAD_HOST_RETENTION_MS
     })
     const hasOthers = current.some(({ reachability }) => reachability !== 'dead')
     return hasOthers ? current : all
@@ -160,8 +160,13 @@ class HealthEvaluator {
         drained === 'host' ? 'an operator drained its host' : describeDrainReason(record)
       return { state: 'draining', reason, drained }
     }
+    const isAnswering = isExternalBackend(record) && record.reachability === undefined
     const { state = 'alive', sinceMs, host } = inventory.nodes.get(node) ?? {}
-    if (memberRecordVisibilityOf(peers.members.snapshot.rows.get(node)) !== 'shown' && host) {
+    if (
+      memberRecordVisibilityOf(peers.members.snapshot.rows.get(node)) !== 'shown' &&
+      host &&
+      !isAnswering
+    ) {
       const reason = UNREACHABLE_REASONS[state]
       return { state: 'inactive', reason, sinceMs, fault: 'unreachable', host }
     }

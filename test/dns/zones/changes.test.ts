@@ -50,8 +50,8 @@ const anyChange: fc.Arbitrary<Change> = fc.oneof(
       cluster.gossip.setState(nodeId(number), state)
     }),
   anyNode.map((number) => (cluster: DnsTestCluster) => {
-    const closedBackends = new Set(['tcp/10.0.0.1:80'])
-    cluster.gossip.setState(nodeId(number), 'unmanaged', { closedBackends })
+    const backendVerdicts = new Map([['tcp/10.0.0.1:80', 'closed']] as const)
+    cluster.gossip.setState(nodeId(number), 'unmanaged', { backendVerdicts })
   }),
   anyVip.map((vip) => (cluster: DnsTestCluster) => cluster.vips.update([[vip.name, vip]])),
 )
@@ -123,7 +123,9 @@ test('serves the tasks of an unmanaged node until their ports are closed', async
   cluster.gossip.setState(nodeId(2), 'unmanaged')
   await settled()
   expect(answers()).toHaveLength(1)
-  cluster.gossip.setState(nodeId(2), 'unmanaged', { closedBackends: new Set(['tcp/[fd00::5]:80']) })
+  cluster.gossip.setState(nodeId(2), 'unmanaged', {
+    backendVerdicts: new Map([['tcp/[fd00::5]:80', 'closed']]),
+  })
   await settled()
   expect(answers()).toEqual([])
   await cluster.close()

@@ -5,6 +5,8 @@ import { ProbingCluster } from './probing-cluster.ts'
 
 // Host 3 is assigned to nodes 4 and 5, whose ids follow its own. Node 1 only reads their reports.
 const WEB = 'tcp/10.0.0.3:80'
+const STATSD = 'udp/9.0.3.2:8125'
+const DATABASE = 'tcp/10.1.0.3:5432'
 
 async function openCluster(size = 6): Promise<ProbingCluster> {
   const cluster = new ProbingCluster(size)
@@ -31,7 +33,9 @@ function watchVisibility(cluster: ProbingCluster): ReadonlySet<string> {
   return seen
 }
 
-const closedOf = (cluster: ProbingCluster) => [...(cluster.view(1, 3)?.closedBackends ?? [])]
+const verdictsOf = (cluster: ProbingCluster) =>
+  Object.fromEntries(cluster.view(1, 3)?.backendVerdicts ?? [])
+const closedOf = (cluster: ProbingCluster) => (verdictsOf(cluster)[WEB] === 'closed' ? [WEB] : [])
 
 describe('a host whose daemon is down', () => {
   test('is unmanaged as soon as its daemon announces a stop', async () => {
@@ -82,6 +86,26 @@ describe('a host whose daemon is down', () => {
     expect(verdict(cluster)).toBe('alive suspect')
     await proceed(cluster)
     expect(verdict(cluster)).toBe('alive shown')
+  })
+
+  test('stays in use on a node that reaches it when both of its probers cannot', async () => {
+    const cluster = await openCluster()
+    await loseDaemon(cluster)
+    cluster.isHostUp = (from) => from === 1
+    await cluster.clock.advance(10_000)
+    expect([verdict(cluster, 1), verdict(cluster, 2)]).toEqual(['unmanaged shown', 'dead dead'])
+    cluster.isHostUp = (_, host) => host !== 3
+    await cluster.clock.advance(3000)
+    expect(verdict(cluster)).toBe('dead dead')
+  })
+
+  test('is dead after five seconds without an answer, even if SWIM still suspects it', async () => {
+    const cluster = await openCluster()
+    cluster.isHostUp = (_, host) => host !== 3
+    await cluster.crash(3)
+    cluster.setSwim(3, { state: 'suspect' })
+    await cluster.clock.advance(6500)
+    expect(verdict(cluster, 4)).toBe('dead dead')
   })
 
   test('is avoided only by the node that cannot reach it', async () => {
@@ -136,7 +160,7 @@ test('the last running node limits its probes when all other daemons are down', 
   for (let number = 2; number <= 60; number++) cluster.setSwim(number, { state: 'dead' })
   await cluster.clock.advance(10_000)
   const counts = [...cluster.probeCounts.values()]
-  expect(counts).toHaveLength(2 * 59)
+  expect(counts).toHaveLength(4 * 59)
   expect(Math.max(...counts)).toBeLessThanOrEqual(2)
   expect(verdict(cluster, 1, 60)).toBe('unmanaged shown')
 })
@@ -201,18 +225,57 @@ describe('a backend of an unmanaged host', () => {
     cluster.backendResult = (from) => (from === 4 ? 'refused' : 'accepted')
     await loseDaemon(cluster)
     await cluster.clock.advance(5000)
-    expect(cluster.view(1, 3)).not.toHaveProperty('closedBackends')
-    expect(cluster.view(1, 3)).not.toHaveProperty('failingBackends')
+    expect(verdictsOf(cluster)).toEqual({})
+  })
+
+  test('closes the UDP ports of its task together with the TCP ports', async () => {
+    const cluster = await openCluster()
+    await loseDaemon(cluster)
+    await closePortBriefly(cluster)
+    expect(verdictsOf(cluster)).toEqual({ [WEB]: 'closed', 'udp/10.0.0.3:53': 'closed' })
+  })
+
+  test('stays dead after its container has vanished, because the address may be reused', async () => {
+    const cluster = await openCluster()
+    await loseDaemon(cluster)
+    cluster.backendResult = (_, key) => (key === STATSD ? 'unanswered' : 'accepted')
+    await cluster.clock.advance(3500)
+    cluster.backendResult = () => 'accepted'
+    await cluster.clock.advance(5000)
+    expect(verdictsOf(cluster)).toEqual({ [STATSD]: 'dead' })
+  })
+
+  test('stays in use if it is a UDP backend whose address has never answered TCP', async () => {
+    const cluster = await openCluster()
+    cluster.backendResult = (_, key) => (key === STATSD ? 'unanswered' : 'accepted')
+    await loseDaemon(cluster)
+    await cluster.clock.advance(5000)
+    expect(verdictsOf(cluster)).toEqual({})
+  })
+
+  test('is used whenever it answers if it runs elsewhere, even after the host has died', async () => {
+    const cluster = await openCluster()
+    await loseDaemon(cluster)
+    cluster.backendResult = (_, key) => (key === DATABASE ? 'refused' : 'accepted')
+    await cluster.clock.advance(3000)
+    expect(verdictsOf(cluster)).toEqual({ [DATABASE]: 'suspect' })
+    cluster.backendResult = () => 'accepted'
+    cluster.isHostUp = (_, host) => host !== 3
+    await cluster.clock.advance(3000)
+    expect([verdict(cluster), verdictsOf(cluster)]).toEqual([
+      'dead dead',
+      { [DATABASE]: 'answering' },
+    ])
   })
 
   test('is avoided only for as long as its probes time out', async () => {
     const cluster = await openCluster()
     cluster.backendResult = (_, key) => (key === WEB ? 'unanswered' : 'accepted')
     await loseDaemon(cluster)
-    expect(cluster.view(1, 3)?.failingBackends).toEqual(new Set([WEB]))
+    expect(verdictsOf(cluster)).toEqual({ [WEB]: 'suspect' })
     cluster.backendResult = () => 'accepted'
     await cluster.clock.advance(1100)
-    expect(cluster.view(1, 3)).not.toHaveProperty('failingBackends')
+    expect(verdictsOf(cluster)).toEqual({})
   })
 })
 

@@ -2,24 +2,34 @@
 import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { HostProber } from '../../../src/gossip/host-probes/host-prober.ts'
+import type { ProbedBackend } from '../../../src/gossip/host-probes/host-watch.ts'
 import type { BackendProbeResult, HostProbeNetwork } from '../../../src/gossip/host-probes/probe.ts'
-import { formatTransportEndpoint, type TransportEndpoint } from '../../../src/model/endpoint.ts'
+import { formatTransportEndpoint } from '../../../src/model/endpoint.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'
 import {
   type ClusterRecord,
   type ClusterRecordId,
   clusterRecordIdOf,
 } from '../../../src/model/record.ts'
+import type { TaskKey } from '../../../src/model/task.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testScope } from '../../context.ts'
-import { ip, nodeId } from '../../l4lb/records.ts'
+import { ip, nodeId, port } from '../../l4lb/records.ts'
 
-/** Returns the two backends that host `number` runs. */
-function backendsOn(number: number): readonly TransportEndpoint[] {
-  const address = ip(`10.0.0.${number}`)
+/**
+ * Returns the backends of host `number`: a task on the host's address with a TCP and a UDP port, a
+ * UDP container, and a database elsewhere that the services file lists.
+ */
+function backendsOn(number: number): readonly ProbedBackend[] {
+  const nodeIp = ip(`10.0.0.${number}`)
+  const backend = (task: string, protocol: 'tcp' | 'udp', address: string, at: number) => {
+    return { protocol, address: ip(address), port: port(at), nodeIp, taskKey: task as TaskKey }
+  }
   return [
-    { protocol: 'tcp', address, port: 80 },
-    { protocol: 'udp', address, port: 53 },
+    backend('f/web', 'tcp', nodeIp, 80),
+    backend('f/web', 'udp', nodeIp, 53),
+    backend('f/statsd', 'udp', `9.0.${number}.2`, 8125),
+    backend('services/db', 'tcp', `10.1.0.${number}`, 5432),
   ]
 }
 

@@ -125,12 +125,22 @@ describe('the backends of the cluster', () => {
     const ports = [8080, 8081, 8082].map((each) => record({ ...there, port: port(each) }))
     node.gossip.receiveRecords(other, published(...ports))
     node.gossip.setState(other, 'unmanaged', {
-      failingBackends: new Set(['tcp/10.0.0.2:8081']),
-      closedBackends: new Set(['tcp/10.0.0.2:8082', 'udp/10.0.0.2:8080']),
+      backendVerdicts: new Map([
+        ['tcp/10.0.0.2:8081', 'suspect'],
+        ['tcp/10.0.0.2:8082', 'closed'],
+        ['udp/10.0.0.2:8080', 'closed'],
+      ]),
     })
     expect(shown()).toEqual(['10.0.0.2:8080', '10.0.0.2:8081 suspect', '10.0.0.2:8082 closed'])
     node.gossip.setState(other, 'alive')
     expect(shown()).toEqual(['10.0.0.2:8080', '10.0.0.2:8081', '10.0.0.2:8082'])
+  })
+
+  test('of a dead node stay in use if they run elsewhere and answer', () => {
+    node.gossip.receiveRecords(other, published(there, record({ address: ip('10.0.0.9') })))
+    const backendVerdicts = new Map([['tcp/10.0.0.9:8080', 'answering']] as const)
+    node.gossip.setState(other, 'dead', { backendVerdicts })
+    expect(shown()).toEqual(['10.0.0.2:8080 dead', '10.0.0.9:8080'])
   })
 
   test('report a partition for as long as it lasts', () => {

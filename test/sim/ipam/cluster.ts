@@ -24,11 +24,12 @@ export class Cluster {
   /** True once the store has been restored, after which it is no longer the only authority. */
   hasLostData = false
 
-  constructor(hostCount: number, tree: MemoryTree) {
+  /** @param hasGossip false if no node learns its peers' subnets, so that only the store guards them */
+  constructor(hostCount: number, tree: MemoryTree, hasGossip: boolean) {
     this.environment = {
       tree,
       nowMs: 0,
-      advertisersOf: (id, host) => this.#advertisersOf(id, host),
+      advertisersOf: (id, host) => (hasGossip ? this.#advertisersOf(id, host) : []),
     }
     this.hosts = Array.from(
       { length: hostCount },

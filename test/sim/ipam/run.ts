@@ -33,7 +33,8 @@ export function drawRun(seed: number, stepCount: number): IpamRun {
 /** Runs a scenario. Returns the violated invariant, or undefined on success. */
 export function playIpam({ seed, hostCount, steps, openTree, say }: IpamRun): string | undefined {
   try {
-    const cluster = new Cluster(hostCount, openTree?.() ?? new MemoryTree())
+    // Simulated gossip has no delay, which would hide races in the store. Some seeds go without it.
+    const cluster = new Cluster(hostCount, openTree?.() ?? new MemoryTree(), seed % 3 !== 1)
     if (seed % 2 === 0) cluster.work(1)
     for (const step of steps) {
       say?.(`${cluster.environment.nowMs} ${step.kind} ${step.which % hostCount} ${step.amount}`)
