@@ -172,7 +172,7 @@ export class HostProber {
    */
   #verifyLostHosts(before: ReadonlyMap<NodeId, Member>): void {
     for (const [node, { state }] of before) {
-      if (state !== 'unmanaged' || this.#watches.has(node)) continue
+      if (state !== 'unmanaged' || this.#watches.get(node)?.isReachable === false) continue
       const now = this.members.snapshot.rows.get(node)?.state
       if (now !== 'suspect' && now !== 'dead') continue
       this.checkPath(node)

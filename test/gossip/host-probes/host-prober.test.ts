@@ -91,6 +91,7 @@ describe('a host whose daemon is down', () => {
   test('stays in use on a node that reaches it when both of its probers cannot', async () => {
     const cluster = await openCluster()
     await loseDaemon(cluster)
+    cluster.prober(1).checkSilentDaemon(nodeId(3)) // SWIM keeps pinging a suspect.
     cluster.isHostUp = (from) => from === 1
     await cluster.clock.advance(10_000)
     expect([verdict(cluster, 1), verdict(cluster, 2)]).toEqual(['unmanaged shown', 'dead dead'])
