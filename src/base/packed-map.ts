@@ -38,6 +38,8 @@ const SECOND_SEED = randomInt(2 ** 32)
 export class PackedStringMap {
   readonly #memory = new ArrayBuffer(INITIAL_BYTES, { maxByteLength: MAX_BYTES })
   #bytes = Buffer.from(this.#memory, 0, INITIAL_BYTES)
+  /** Accesses the entries' headers. On resizable memory, a DataView is faster than a Buffer. */
+  #view = new DataView(this.#memory, 0, INITIAL_BYTES)
   #usedBytes = 0
   #deletedBytes = 0
   /**
@@ -106,7 +108,7 @@ export class PackedStringMap {
     for (let slot = hash & mask; ; slot = (slot + 1) & mask) {
       const at = this.#offsetIn(slot)
       if (at === EMPTY_SLOT) return slot
-      const isCandidate = this.#bytes.readInt32LE(at + HASH_AT) === hash && !this.#isDeleted(at)
+      const isCandidate = this.#view.getInt32(at + HASH_AT, true) === hash && !this.#isDeleted(at)
       if (isCandidate && this.#keyAt(at) === key) return slot
     }
   }
@@ -116,15 +118,15 @@ export class PackedStringMap {
   }
 
   #isDeleted(at: number): boolean {
-    return this.#bytes[at + DELETED_AT] === 1
+    return this.#view.getUint8(at + DELETED_AT) === 1
   }
 
   #keyEndAt(at: number): number {
-    return at + HEADER_BYTES + this.#bytes.readUInt16LE(at + KEY_SIZE_AT)
+    return at + HEADER_BYTES + this.#view.getUint16(at + KEY_SIZE_AT, true)
   }
 
   #sizeAt(at: number): number {
-    return this.#keyEndAt(at) - at + this.#bytes.readUInt32LE(at + VALUE_SIZE_AT)
+    return this.#keyEndAt(at) - at + this.#view.getUint32(at + VALUE_SIZE_AT, true)
   }
 
   #keyAt(at: number): string {
@@ -144,16 +146,16 @@ export class PackedStringMap {
     const bytes = this.#bytes
     const keyBytes = bytes.write(key, at + HEADER_BYTES)
     const valueBytes = bytes.write(value, at + HEADER_BYTES + keyBytes)
-    bytes.writeInt32LE(hash, at + HASH_AT)
-    bytes.writeUInt32LE(valueBytes, at + VALUE_SIZE_AT)
-    bytes.writeUInt16LE(keyBytes, at + KEY_SIZE_AT)
-    bytes[at + DELETED_AT] = 0
+    this.#view.setInt32(at + HASH_AT, hash, true)
+    this.#view.setUint32(at + VALUE_SIZE_AT, valueBytes, true)
+    this.#view.setUint16(at + KEY_SIZE_AT, keyBytes, true)
+    this.#view.setUint8(at + DELETED_AT, 0)
     this.#usedBytes += HEADER_BYTES + keyBytes + valueBytes
     return at
   }
 
   #markDeleted(at: number): void {
-    this.#bytes[at + DELETED_AT] = 1
+    this.#view.setUint8(at + DELETED_AT, 1)
     this.#deletedBytes += this.#sizeAt(at)
     this.#size--
   }
@@ -161,6 +163,7 @@ export class PackedStringMap {
   #resize(capacityBytes: number): void {
     this.#memory.resize(capacityBytes)
     this.#bytes = Buffer.from(this.#memory, 0, capacityBytes)
+    this.#view = new DataView(this.#memory, 0, capacityBytes)
   }
 
   #compactIfDue(): void {
@@ -181,7 +184,7 @@ export class PackedStringMap {
     for (let at = 0, sizeBytes = 0; at < this.#usedBytes; at += sizeBytes) {
       sizeBytes = this.#sizeAt(at)
       if (this.#isDeleted(at)) continue
-      let slot = this.#bytes.readInt32LE(at + HASH_AT) & mask
+      let slot = this.#view.getInt32(at + HASH_AT, true) & mask
       while (slots[slot] !== EMPTY_SLOT) slot = (slot + 1) & mask
       slots[slot] = end
       if (end !== at) this.#bytes.copyWithin(end, at, at + sizeBytes)

@@ -18,7 +18,8 @@ const MANGLED = /^(?!-)[a-z\d-]{1,63}$(?<!-)/
  * This is an accident of DC/OS, but existing names depend on it.
  */
 export function toDnsLabel(text: string): string {
-  if (MANGLED.test(text)) return text // Most names are valid labels already.
+  if (text === '' || MANGLED.test(text)) return text // Most names are valid labels already.
+  if (text.startsWith('/') && MANGLED.test(text.slice(1))) return text.slice(1) // A Marathon id
   const mapped = text
     .replaceAll(/[-_.]/g, '-')
     .replaceAll(/[^A-Za-z0-9-]/g, '') // This comes first, as some non-ASCII letters lowercase to ASCII.
@@ -30,7 +31,7 @@ export function toDnsLabel(text: string): string {
 
 /** Converts each label of a dotted name and drops empty labels: `My_App.v2` → `my-app.v2`. */
 export function toDnsName(text: string): string {
-  if (MANGLED.test(text)) return text
+  if (!text.includes('.')) return toDnsLabel(text)
   return text
     .split('.')
     .map(toDnsLabel)

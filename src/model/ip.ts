@@ -18,6 +18,9 @@ export type Ip = Ipv4 | Ipv6
 export type IpFamily = 4 | 6
 
 const MAPPED_PREFIX = 0xffffn << 32n
+const CANONICAL_IPV4 = /^(?:(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)(?:\.(?!$)|$)){4}$/
+const IPV4_SCRATCH = new Uint8Array(4)
+const IPV4_SCRATCH_VIEW = new DataView(IPV4_SCRATCH.buffer)
 
 /**
  * Caches parsed addresses, because the `ip-num` library takes up to 0.3 ms per address and an idle
@@ -42,6 +45,8 @@ export function parseIp(text: string): Ip | undefined {
 }
 
 function parseUncached(text: string): Ip | undefined {
+  // The address is rebuilt, because a substring would keep the whole source text in memory.
+  if (CANONICAL_IPV4.test(text)) return ipFromBigint(ipToBigint(text as Ip), 4)
   const isIpv6 = text.includes(':')
   // Most inputs are host names. This check rejects them faster than the `ip-num` library would.
   if (text.length > 45 || !(isIpv6 ? /^[\da-f:.]+$/i : /^[\d.]+$/).test(text)) return undefined
@@ -68,10 +73,21 @@ export function familyOf(ip: Ip): IpFamily {
 
 /** Returns the address as an integer, e.g. `11.0.0.1` → 184549377n. */
 export function ipToBigint(ip: Ip): bigint {
-  if (!isIpv4(ip)) return IPv6.fromString(ip).getValue()
-  // Converting IPv4 by hand is ten times faster than the `ip-num` library, which matters because
+  if (!isIpv4(ip)) return ipv6ToBigint(ip)
+  // Converting by hand is ten times faster than the `ip-num` library, which matters because
   // this runs for every address of a subnet.
-  return BigInt(ip.split('.').reduce((number, octet) => number * 256 + Number(octet), 0))
+  writeIpv4(ip, IPV4_SCRATCH, 0)
+  return BigInt(IPV4_SCRATCH_VIEW.getUint32(0))
+}
+
+function ipv6ToBigint(ip: Ipv6): bigint {
+  const [head = '', tail = ''] = ip.split('::').map((groups) =>
+    groups
+      .split(':')
+      .map((group) => group.padStart(4, '0'))
+      .join(''),
+  )
+  return BigInt(`0x${head}${tail.padStart(32 - head.length, '0')}`)
 }
 
 /**

@@ -144,7 +144,11 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
       this.markDirty(this.#inherited.keys())
       this.#inherited.clear()
     }
-    const operations = [...this.#dirtyKeys].flatMap((key) => this.#planKey(key) ?? [])
+    const operations: DnsConfigOperation[] = []
+    for (const key of this.#dirtyKeys) {
+      const operation = this.#planKey(key)
+      if (operation !== undefined) operations.push(operation)
+    }
     this.#dirtyKeys = new Set()
     // Remove unwanted entries from the DNS server only after the desired configuration is fully
     // loaded. Before that, an entry from the daemon's previous run may still be needed.
@@ -210,10 +214,9 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
    * sent in the next round, together with its remaining records.
    */
   *#toUpdates(operations: readonly DnsConfigOperation[]): Generator<DnsConfigUpdate> {
+    const byTable = Map.groupBy(operations, ({ key }) => key.slice(0, key.indexOf(' ')))
     const keysOf = (wanted: DnsConfigOperation['kind'], table: string) =>
-      operations
-        .filter(({ kind, key }) => kind === wanted && key.startsWith(`${table} `))
-        .map(({ key }) => key)
+      (byTable.get(table) ?? []).filter(({ kind }) => kind === wanted).map(({ key }) => key)
     const settings = WRITE_ORDER.filter((table) => table !== 'record')
       .flatMap((table) => keysOf('put', table))
       .flatMap((key) => this.#entryToServe(key) ?? [])

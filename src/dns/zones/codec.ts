@@ -137,15 +137,24 @@ function writeList<T>(writer: FieldWriter, all: readonly T[], write: (item: T) =
  * Decodes the DNS data in a gossip record. Returns undefined for an unknown key or format version,
  * or for a malformed value. Never throws.
  */
-export function decodeDnsGossipPayload({
-  key,
-  schema,
-  value,
-}: Pick<LocalGossipRecord, 'key' | 'schema' | 'value'>): DnsGossipPayload | undefined {
-  const reader = new FieldReader(value)
-  const source = readNameSource(reader, key)
-  return schema === SCHEMA && !reader.hasFailed ? source : undefined
+export function decodeDnsGossipPayload(
+  record: Pick<LocalGossipRecord, 'key' | 'schema' | 'value'>,
+): DnsGossipPayload | undefined {
+  if (record === lastDecoded?.record) return lastDecoded.payload
+  const reader = new FieldReader(record.value)
+  const source = readNameSource(reader, record.key)
+  const payload = record.schema === SCHEMA && !reader.hasFailed ? source : undefined
+  lastDecoded = { record, payload }
+  return payload
 }
+
+/**
+ * The last result of {@link decodeDnsGossipPayload}. A new gossip record is decoded several times
+ * in a row: to validate it, to check its ports, and to build its DNS records.
+ */
+let lastDecoded:
+  | { readonly record: object; readonly payload: DnsGossipPayload | undefined }
+  | undefined
 
 function readNameSource(reader: FieldReader, key: string): DnsGossipPayload | undefined {
   if (key === 'node') return readNode(reader)

@@ -140,7 +140,10 @@ export function buildPtrRecords(address: Ip, target: string): readonly DnsResour
 
 /** `10.0.0.1` → `1.0.0.10.in-addr.arpa`. **Source:** RFC 1035 §3.5, RFC 3596 §2.5 */
 export function toReverseDnsName(address: Ip): string {
-  if (isIpv4(address)) return ['in-addr.arpa', ...address.split('.')].reverse().join('.')
+  if (isIpv4(address)) {
+    writeIp(address, scratch, 0)
+    return [scratch[3], scratch[2], scratch[1], scratch[0], 'in-addr.arpa'].join('.')
+  }
   const digits = ipToBigint(address).toString(16).padStart(32, '0')
   return `${[...digits].reverse().join('.')}.ip6.arpa`
 }

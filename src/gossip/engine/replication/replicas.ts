@@ -253,6 +253,11 @@ interface MissingVersion {
 const GRACE_MS = 100
 /** The timeout of the first request for missing records. It grows linearly with each attempt. */
 const REQUEST_TIMEOUT_MS = 250
+/**
+ * The minimum timeout while many requests are queued, as during a join. This node is busy then, and
+ * a shorter timeout would repeat requests whose responses are only waiting to be read.
+ */
+const BACKLOG_TIMEOUT_MS = 1000
 const MAX_ATTEMPTS = 6
 /**
  * Two missed gossip broadcasts within this time indicate that the broadcast tree is broken. This
@@ -261,7 +266,12 @@ const MAX_ATTEMPTS = 6
  */
 const REPEATED_MISS_MS = 60_000
 const SAME_MISS_MS = 200
-const MAX_REQUESTS = 32
+const MAX_REQUESTS = 48
+/**
+ * Once `MAX_REQUESTS` is reached, further requests wait until this many can start together. They
+ * then share one packet, and so do the responses.
+ */
+const REQUESTS_PER_BATCH = 16
 const MAX_SOURCES = 4
 
 /** Requests record changes that peers have announced but that no broadcast has delivered. */
@@ -274,6 +284,8 @@ export class MissingRecordFetcher {
   readonly #entries = new Map<NodeId, MissingVersion>()
   readonly #queue = new Set<NodeId>()
   #requestCount = 0
+  /** True from reaching `MAX_REQUESTS` until there is room for a batch of requests. */
+  #isSaturated = false
   #missedMs = Number.NEGATIVE_INFINITY
 
   constructor(
@@ -376,8 +388,11 @@ export class MissingRecordFetcher {
   }
 
   #startRequests(): void {
+    if (this.#isSaturated && this.#requestCount > MAX_REQUESTS - REQUESTS_PER_BATCH) return
+    this.#isSaturated = false
     for (const node of this.#queue) {
-      if (this.#requestCount >= MAX_REQUESTS) return
+      this.#isSaturated = this.#requestCount >= MAX_REQUESTS
+      if (this.#isSaturated) return
       this.#queue.delete(node)
       const entry = this.#entries.get(node)
       if (entry === undefined || entry.requestedFrom !== undefined) continue
@@ -411,7 +426,9 @@ export class MissingRecordFetcher {
     // broadcast tree (a Plumtree graft). The two nodes then push record changes to each other.
     if (isGraft) this.#links.setEager(source, true)
     if (to !== undefined) this.#ctx.outbox.urgent(to, { kind: 'want', isGraft, entries })
-    entry.timer = this.#ctx.timers.after(REQUEST_TIMEOUT_MS * entry.attempts, () => {
+    const minTimeoutMs = this.#queue.size > MAX_REQUESTS ? BACKLOG_TIMEOUT_MS : 0
+    const timeoutMs = Math.max(minTimeoutMs, REQUEST_TIMEOUT_MS * entry.attempts)
+    entry.timer = this.#ctx.timers.after(timeoutMs, () => {
       // The request timed out. A packet may simply have been lost, so put this peer back on the
       // list of peers to ask.
       entry.sources.push(source)

@@ -99,17 +99,19 @@ describe('a missing version', () => {
     })
     at.harness.pass(GRACE_MS)
     const asked = wants(at).flatMap(({ nodes }) => nodes)
-    expect(asked).toHaveLength(32)
+    expect(asked).toHaveLength(48)
     const rest = new Set(asked)
     for (const subject of asked) {
       at.harness.ctx.membership.setStoredVersion(subject, 5)
       at.harness.call(() => at.missing.settle(subject))
-      for (const node of wants(at).flatMap(({ nodes }) => nodes)) {
+      const batch = wants(at).flatMap(({ nodes }) => nodes)
+      expect([0, 16]).toContain(batch.length)
+      for (const node of batch) {
         expect(rest.has(node)).toBe(false)
         rest.add(node)
       }
     }
-    expect(rest.size).toBe(64)
+    expect(rest.size).toBe(96)
     at.harness.pass(60_000)
     expect(at.missing.size).toBe(0)
     for (const { nodes } of wants(at)) for (const node of nodes) rest.add(node)
