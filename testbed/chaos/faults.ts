@@ -149,7 +149,8 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
   async 'port-taken-over'({ cluster, random, workload, startDaemon }) {
     const host = oneOf(random, cluster.hosts)
     await host.killDaemon()
-    await sleep(between(random, 0, 2000))
+    // The task's UDP port is dropped only if a probe has seen its TCP port open (docs/limits.md).
+    await sleep(between(random, 2500, 4000))
     await workload.killServer(host, 'db')
     await sleep(5000)
     await workload.startServer(host, 'db', { name: `intruder@${host.name}` })

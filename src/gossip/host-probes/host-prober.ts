@@ -403,7 +403,10 @@ export class HostProber {
   ): Promise<void> {
     const { network, swimMembers } = this.#dependencies
     const timeoutMs = computeProbeTimeoutMs(member, false)
-    const results = new Map<ProbedBackend, BackendProbeResult>()
+    // A closed port is not probed again, and keeps the result `unknown`.
+    const results = new Map<ProbedBackend, BackendProbeResult>(
+      backends.map((each) => [each, 'unknown']),
+    )
     const queue = backends.filter(
       (each) => watch.gone.get(formatTransportEndpoint(each)) !== 'closed',
     )

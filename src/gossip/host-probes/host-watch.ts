@@ -15,7 +15,7 @@ export type ProbedBackend = Pick<
   'protocol' | 'address' | 'port' | 'nodeIp' | 'taskKey'
 >
 
-/** A container counts as removed after this many consecutive probes without an answer. */
+/** A container counts as removed, and a host as possibly rebooted, after this many consecutive probes without an answer. */
 const REMOVED_AFTER_PROBES = 3
 
 /** The outcome of a backend's latest probe, and how many probes in a row had that outcome. */
@@ -76,6 +76,10 @@ export class HostWatch {
    * refuses a probe, the cause is taken to be a closed port and not a firewall.
    */
   readonly #accepted = new Set<string>()
+  /** The UDP backends that may have ended, although no probe can show it. */
+  #doubtfulUdpPorts = new Set<string>()
+  /** True if the host has been unreachable for long enough to have lost its tasks. */
+  #mayHaveRebooted = false
   #member: Member
 
   constructor(member: Member, dueMs: number) {
@@ -105,6 +109,8 @@ export class HostWatch {
   forgetBackends(): void {
     this.gone.clear()
     this.#accepted.clear()
+    this.#doubtfulUdpPorts.clear()
+    this.#mayHaveRebooted = false
     this.#latest = new Map()
   }
 
@@ -115,6 +121,7 @@ export class HostWatch {
    */
   recordHostProbe(isAnswered: boolean, nowMs: number): void {
     this.misses = isAnswered ? 0 : this.misses + 1
+    this.#mayHaveRebooted ||= this.misses >= REMOVED_AFTER_PROBES
     const isGossipFailing = this.#member.state !== 'alive' || nowMs < this.reportUntilMs
     const needed = this.isReachable === undefined && isGossipFailing ? 1 : 2
     if (isAnswered) this.isReachable = true
@@ -146,7 +153,7 @@ export class HostWatch {
       else if (!isExternalBackend(backend)) this.#judgeFailure(key, probe, failsElsewhere(key))
     }
     this.#latest = latest
-    this.#closeUdpPortsOfEndedTasks()
+    this.#judgeUdpPorts([...results.keys()])
   }
 
   /**
@@ -164,16 +171,25 @@ export class HostWatch {
       this.gone.set(key, 'dead')
   }
 
-  /** UDP ports are not probed. They count as closed once their task has closed its TCP ports. */
-  #closeUdpPortsOfEndedTasks(): void {
-    const byTask = Map.groupBy(this.#latest, ([, { backend }]) => backend.taskKey)
-    for (const ports of byTask.values()) {
-      const tcp = ports.filter(([, { backend }]) => backend.protocol === 'tcp')
-      const hasEnded =
-        tcp.some(([key]) => this.#accepted.has(key) && this.gone.get(key) === 'closed') &&
-        tcp.every(([, { result }]) => result !== 'accepted')
-      const udp = ports.filter(([, { backend }]) => hasEnded && backend.protocol === 'udp')
-      for (const [key] of udp) this.gone.set(key, 'closed')
+  /**
+   * UDP ports are not probed, so their state is inferred from their task's TCP ports. They are
+   * closed if the task has closed a TCP port that used to accept. They are merely avoided if its TCP
+   * ports have always refused, or if it has none and the host may have rebooted.
+   */
+  #judgeUdpPorts(backends: readonly ProbedBackend[]): void {
+    const onHost = backends.filter((each) => !isExternalBackend(each))
+    this.#doubtfulUdpPorts = new Set()
+    for (const ports of Map.groupBy(onHost, ({ taskKey }) => taskKey).values()) {
+      const keysOf = (protocol: string) =>
+        ports.filter((each) => each.protocol === protocol).map(formatTransportEndpoint)
+      const tcp = keysOf('tcp')
+      const resultOf = (key: string) =>
+        this.gone.get(key) === 'closed' ? 'refused' : this.#latest.get(key)?.result
+      if (tcp.some((key) => resultOf(key) === 'accepted')) continue
+      const hasEnded = tcp.some((key) => this.#accepted.has(key) && resultOf(key) === 'refused')
+      const isDoubtful = this.#mayHaveRebooted || tcp.some((key) => resultOf(key) === 'refused')
+      if (hasEnded) this.adoptGone(keysOf('udp').map((key) => [key, 'closed']))
+      if (isDoubtful) for (const key of keysOf('udp')) this.#doubtfulUdpPorts.add(key)
     }
   }
 
@@ -191,7 +207,10 @@ export class HostWatch {
     if (isReachable === undefined && gone.size === 0) return undefined
     const listWithResult = (...results: readonly BackendProbeResult[]) =>
       [...(isAssigned ? this.#latest : [])]
-        .filter(([key, { result }]) => !gone.has(key) && results.includes(result))
+        .filter(([key]) => !gone.has(key))
+        .filter(([key, { result }]) =>
+          results.includes(this.#doubtfulUdpPorts.has(key) ? 'refused' : result),
+        )
         .map(([key]) => key)
         .sort()
     return {

@@ -236,6 +236,26 @@ describe('a backend of an unmanaged host', () => {
     expect(verdictsOf(cluster)).toEqual({ [WEB]: 'closed', 'udp/10.0.0.3:53': 'closed' })
   })
 
+  test('keeps its UDP port as a last resort if its TCP port has never accepted', async () => {
+    const cluster = await openCluster()
+    cluster.backendResult = (_, key) => (key === WEB ? 'refused' : 'accepted')
+    await loseDaemon(cluster)
+    await cluster.clock.advance(3000)
+    expect(verdictsOf(cluster)).toEqual({ [WEB]: 'closed', 'udp/10.0.0.3:53': 'suspect' })
+  })
+
+  test('is avoided after a possible reboot if it has only a UDP port', async () => {
+    const cluster = await openCluster()
+    cluster.isHostUp = (_, host) => host !== 3
+    await loseDaemon(cluster)
+    cluster.isHostUp = () => true
+    await cluster.clock.advance(2000)
+    expect([verdict(cluster), verdictsOf(cluster)]).toEqual([
+      'unmanaged shown',
+      { [STATSD]: 'suspect' },
+    ])
+  })
+
   test('stays dead after its container has vanished, because the address may be reused', async () => {
     const cluster = await openCluster()
     await loseDaemon(cluster)
