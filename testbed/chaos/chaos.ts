@@ -32,6 +32,8 @@ export interface ChaosOptions extends Pick<ClusterOptions, 'hosts' | 'dataplane'
   readonly faults: number
   /** The kinds of faults to inject. Defaults to all in {@link FAULTS}. */
   readonly kinds?: readonly string[]
+  /** How long no daemon runs in the fault `all-daemons-down`. Defaults to 0. */
+  readonly outageSeconds?: number
   /** Where to copy the daemons' logs if a check fails. */
   readonly logDirectory: string
   readonly print: (line: string) => void
@@ -104,7 +106,7 @@ class ChaosRun {
   }
 
   async #start(sandbox: Sandbox): Promise<FaultTarget> {
-    const { seed, hosts, dataplane } = this.#options
+    const { seed, hosts, dataplane, outageSeconds = 0 } = this.#options
     const tasks = { backendsPerHost: 0, containersPerHost: 1 }
     const cluster = await Cluster.open({ sandbox, hosts, dataplane, ...tasks })
     const zooKeeper = await ZooKeeperServer.createOnFabric(sandbox)
@@ -119,6 +121,7 @@ class ChaosRun {
       fabric: sandbox.fabric,
       workload,
       zooKeeper,
+      outageMs: outageSeconds * 1000,
       zooKeeperBackup: join(sandbox.stateDirectory, 'zookeeper-backup'),
       startDaemon: (host) => cluster.startDaemon(host, { flags, seedsAll: true }),
       startWorkload: async (host) => this.clients.start(host, await workload.startOn(host)),

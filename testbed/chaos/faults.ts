@@ -26,6 +26,8 @@ export interface FaultTarget {
   readonly zooKeeper: ZooKeeperServer
   /** A copy of ZooKeeper's data from before any container or most subnets existed. */
   readonly zooKeeperBackup: string
+  /** How long the fault `all-daemons-down` waits before it starts the first daemon again. */
+  readonly outageMs: number
   startDaemon(host: ClusterHost): Promise<void>
   /** Starts a host's tasks and clients. */
   startWorkload(host: ClusterHost): Promise<void>
@@ -64,9 +66,10 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
   },
 
   /** The first daemon to return runs alone for longer than its attempt to join lasts. */
-  async 'all-daemons-down'({ cluster, random, startDaemon }) {
+  async 'all-daemons-down'({ cluster, random, startDaemon, outageMs }) {
     const hosts = shuffled(random, cluster.hosts)
     await Promise.all(hosts.map((host) => host.killDaemon(oneOf(random, ['SIGKILL', 'SIGTERM']))))
+    await sleep(outageMs)
     for (const [index, host] of hosts.entries()) {
       await startDaemon(host)
       await sleep(index === 0 ? 5000 : between(random, 0, 1000))

@@ -1,5 +1,6 @@
 /**
- * `npm run chaos -- [--seeds 1..5] [--faults 40] [--hosts 4] [--dataplane NAME] [--only KIND,…]`
+ * `npm run chaos -- [--seeds 1..5] [--faults 40] [--hosts 4] [--dataplane NAME] [--only KIND,…]
+ * [--outage SECONDS]`
  *
  * Injects `--faults` faults per seed (see `chaos.ts`). Without `--dataplane`, odd seeds use `ebpf`
  * and even seeds use `nftables`. Exits with 1 if a check failed, and with 2 for a wrong option.
@@ -19,6 +20,7 @@ const optionsSchema = v.object({
   seeds: v.pipe(v.optional(v.string(), '1..5'), v.transform(seedsOf)),
   faults: v.optional(countSchema(1), '40'),
   hosts: v.optional(countSchema(4), '4'),
+  outage: v.optional(countSchema(0), '0'),
   dataplane: v.optional(v.picklist(['ebpf', 'nftables', 'ipvs'])),
   only: v.pipe(
     v.optional(v.string(), Object.keys(FAULTS).join()),
@@ -40,13 +42,22 @@ function readOptions(): v.InferOutput<typeof optionsSchema> {
   }
 }
 
-const { seeds, faults, hosts, only: kinds, dataplane: chosen } = readOptions()
+const { seeds, faults, hosts, only: kinds, outage, dataplane: chosen } = readOptions()
 for (const seed of seeds) {
   const dataplane = chosen ?? (seed % 2 === 1 ? 'ebpf' : 'nftables')
   const logDirectory = `.build/logs/chaos-${seed}`
   const print = console.log
   print(`seed ${seed}: ${hosts} hosts, dataplane ${dataplane}`)
-  const result = await runChaos({ seed, faults, hosts, dataplane, kinds, logDirectory, print })
+  const result = await runChaos({
+    seed,
+    faults,
+    hosts,
+    dataplane,
+    kinds,
+    outageSeconds: outage,
+    logDirectory,
+    print,
+  })
   const { requests, excusedFailures, violations } = result
   print(
     `seed ${seed}: ${result.faults} faults, ${requests} requests, ${excusedFailures} failed during data-path faults, ${violations.length} violations`,
