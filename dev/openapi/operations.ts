@@ -92,6 +92,8 @@ export interface Operations {
   'POST /v1/navstar/dns/flush': { body: Named; answer: { flushed: number } }
   /** The cluster's members according to gossip. */
   '/v1/navstar/nodes': { answer: NodesView }
+  /** Forgets the nodes that have entries on this host but are missing from the member list. */
+  'POST /v1/navstar/nodes/forget-unknown': { answer: { isForgotten: boolean } }
   /** Forgets a node that has been permanently removed. */
   'POST /v1/navstar/nodes/forget': { body: { node: string }; answer: ForgetNodeResponse }
   /** Removes this node from the cluster. */

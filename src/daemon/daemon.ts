@@ -14,8 +14,9 @@ import {
   type LocalMesosAgent,
   type RunningServiceDiscovery,
   startDiscovery,
+  type TaskHistory,
 } from '../discovery/discovery.ts'
-import { type DnsComponent, publishDnsRecords, startDns } from '../dns/dns.ts'
+import { type DnsComponent, publishDnsRecords, readServedVipNames, startDns } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
 import {
@@ -31,9 +32,10 @@ import { toLocalDnsRecordInputs } from './dns-records.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
 import { type RunningOverlayNetworking, startOverlayNetworking } from './overlay.ts'
-import { watchForPeerState } from './peer-state.ts'
+import { hasTunnels, PeerStateDetector } from './peer-state.ts'
 import { trackReservedAddresses } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
+import { readTaskHistory } from './task-history.ts'
 
 /** The clock, random source, logger and shutdown scope that the process passes to the daemon. */
 export type ProcessContext = Pick<Context, 'clock' | 'random' | 'log' | 'scope'>
@@ -62,14 +64,18 @@ export async function startDaemon(
   const api = await bindApiServer(ctx, config.api)
   const selection = await chooseDataplane(ctx, config)
 
-  const discovery = await startDiscovery(ctx, toDiscoveryOptions(config))
+  const hadTunnels = hasTunnels()
+  const taskHistory = Promise.withResolvers<TaskHistory>()
+  const discovery = await startDiscovery(ctx, toDiscoveryOptions(config), taskHistory.promise)
   const { tasks, mesos, masters, nodeIp } = discovery
   daemonMetrics(ctx.registry, { discovery, clock: ctx.clock })
-  const noPeerState = Promise.withResolvers<void>()
+  const peerState = new PeerStateDetector()
   const gossip = await startGossip(ctx, config.gossip, {
     nodeIp,
-    whenHostHasNoPeerState: noPeerState.promise,
+    whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
+    unknownPeers: peerState,
   })
+  peerState.watchMembers(ctx, gossip)
   forwardMesosAgentEvents(ctx, discovery, gossip)
 
   // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
@@ -81,10 +87,14 @@ export async function startDaemon(
 
   const reserved = await trackReservedAddresses(ctx, { config, gossip, masters, networks })
   const drains = await loadDrainedBackendStore(ctx)
-  const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened }
+  const readServedNames = () => readServedVipNames(ctx, config.dns)
+  const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
   const l4lb = await startL4lb(ctx, config.l4lb, l4lbInputs)
   // Do not wait for I/O between here and `publishGossipRecords`. The load balancer is already
   // running, and its gossip records should be published without delay.
+  void readTaskHistory(gossip, l4lb, hadTunnels || l4lb.inherited.hadServices).then(
+    taskHistory.resolve,
+  )
   const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordInputs(discovery))
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
@@ -100,7 +110,7 @@ export async function startDaemon(
     clusterId,
     whenJoinSettled: gossip.whenJoinSettled,
   })
-  watchForPeerState(ctx, { gossip, l4lb, dns }, noPeerState.resolve)
+  peerState.examineHost(ctx, { gossip, l4lb, dns })
 
   const started = { discovery, gossip, networking, reserved, l4lb, dns }
   const components = toDaemonComponents(ctx, config, loadStatus, started)

@@ -11,15 +11,17 @@ import { parsePort } from '../model/port.ts'
  */
 export function toLocalDnsRecordInputs({
   mesos,
+  mesosTasks = mesos.tasks,
   masters,
   nodeIp,
 }: {
   readonly mesos: LocalMesosAgent
+  readonly mesosTasks?: LocalDnsRecordSources['tasks']
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
 }): LocalDnsRecordSources {
   return {
-    tasks: mesos.tasks,
+    tasks: mesosTasks,
     nodeIp,
     hostName: hostname(),
     agentPort: () => parseUrlPort(mesos.agentUrl()),

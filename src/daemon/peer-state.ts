@@ -6,34 +6,125 @@
  * node is alone, or it has lost its files while its peers are down. Entries for other nodes
  * indicate the second case. The daemon must then keep those entries, and must not conclude that it
  * is alone.
+ *
+ * The same applies if the node reaches only peers that have just restarted, because they may have
+ * lost their files too. The node then waits until it knows the owner of every entry, until a peer
+ * with complete state responds, or until an operator declares that the missing nodes are gone.
  */
 import { pollUntil } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
 import type { DnsComponent } from '../dns/dns.ts'
-import type { Gossip } from '../gossip/gossip.ts'
-import { hasPermanentNeighbours } from '../kernel/procfs.ts'
+import type { Gossip, UnknownPeers } from '../gossip/gossip.ts'
+import { countPermanentNeighbours } from '../kernel/procfs.ts'
 import type { LoadBalancer } from '../l4lb/l4lb.ts'
+import type { Ip } from '../model/ip.ts'
 
 const POLL_MS = 250
 /** The names of the overlay's VXLAN devices, on which each peer has a permanent neighbour entry. */
 const VTEP_NAME = /^vtep\d+$/
+/** Matches the DNS names that resolve to the addresses of Mesos agents. */
+const AGENT_NAME = /\.agentip\.|^slave\.mesos$/
+/** Matches the DNS names that resolve to the addresses of Mesos containers. */
+const CONTAINER_NAME = /\.containerip\./
 
-/**
- * Calls `onNoPeerState` once it is clear that this host has no leftover configuration for other
- * nodes. That is the case if all backends in the kernel and all DNS records belong to local tasks,
- * and the host has no VXLAN tunnels to other nodes.
- */
-export function watchForPeerState(
-  { clock, scope }: Pick<Context, 'clock' | 'scope'>,
-  { gossip, l4lb, dns }: { gossip: Gossip; l4lb: LoadBalancer; dns: DnsComponent },
-  onNoPeerState: () => void,
-): void {
-  const hasNoPeerState = () => !l4lb.hasUnexplainedBackends() && !dns.hasUnexplainedRecords()
-  const isDecided = () => gossip.members.snapshot.rows.size > 1 || hasNoPeerState()
-  scope.run(async (signal) => {
-    if (gossip.clusterId === undefined || hasPermanentNeighbours(VTEP_NAME)) return
-    const isDue = () => gossip.records.snapshot.isComplete || isDecided()
-    if (!isDue()) await pollUntil(isDue, { clock, periodMs: POLL_MS, signal })
-    if (hasNoPeerState()) onNoPeerState()
-  })
+interface HostComponents {
+  readonly gossip: Gossip
+  readonly l4lb: LoadBalancer
+  readonly dns: DnsComponent
+}
+
+/** True if the kernel has a VXLAN tunnel to another node. */
+export function hasTunnels(): boolean {
+  return countPermanentNeighbours(VTEP_NAME) > 0
+}
+
+/** Compares the entries that an earlier daemon left on this host with the known members. */
+export class PeerStateDetector implements UnknownPeers {
+  readonly #noPeerState = Promise.withResolvers<void>()
+  /** The addresses of all members since start-up, including members that were evicted since. */
+  readonly #memberAddresses = new Set<Ip>()
+  #host: HostComponents | undefined
+  #isForgotten = false
+
+  /**
+   * Resolves once it is clear that this host has no leftover configuration for other nodes. That is
+   * the case if all backends in the kernel and all DNS records belong to local tasks, and the host
+   * has no VXLAN tunnels to other nodes.
+   */
+  get whenHostHasNoPeerState(): Promise<void> {
+    return this.#noPeerState.promise
+  }
+
+  /** Collects the members' addresses until the node has the cluster's complete state. */
+  watchMembers({ scope }: Pick<Context, 'scope'>, { members }: Pick<Gossip, 'members'>): void {
+    for (const { endpoint } of members.snapshot.rows.values())
+      this.#memberAddresses.add(endpoint.address)
+    const stop = members.onChange(({ snapshot, keys }) => {
+      for (const key of snapshot.isComplete ? [] : keys) {
+        const member = snapshot.rows.get(key)
+        if (member !== undefined) this.#memberAddresses.add(member.endpoint.address)
+      }
+    })
+    scope.defer(stop)
+  }
+
+  /** Starts examining the host. Call it once the kernel and the DNS server have been read. */
+  examineHost({ clock, scope }: Pick<Context, 'clock' | 'scope'>, host: HostComponents): void {
+    const { gossip, l4lb, dns } = host
+    this.#host = host
+    const hasNoPeerState = () =>
+      l4lb.inherited.unexplainedRemoteBackends().length === 0 && !dns.hasUnexplainedRecords()
+    const isDecided = () => gossip.members.snapshot.rows.size > 1 || hasNoPeerState()
+    scope.run(async (signal) => {
+      if (gossip.clusterId === undefined || hasTunnels()) return
+      const isDue = () => gossip.records.snapshot.isComplete || isDecided()
+      if (!isDue()) await pollUntil(isDue, { clock, periodMs: POLL_MS, signal })
+      if (hasNoPeerState()) this.#noPeerState.resolve()
+    })
+  }
+
+  exist(): boolean {
+    return this.#host === undefined || this.#findUnknownEntries().length > 0
+  }
+
+  describe(): string | undefined {
+    const entries = this.#findUnknownEntries()
+    if (entries.length === 0) return undefined
+    const list = `${entries.slice(0, 3).join(', ')}${entries.length > 3 ? ', …' : ''}`
+    return `waiting for unknown nodes (${list}): start their daemons or, only if they are permanently gone, run \`navstar nodes forget unknown\``
+  }
+
+  forget(): void {
+    this.#isForgotten = true
+    this.#noPeerState.resolve()
+  }
+
+  /**
+   * Describes the inherited entries whose owner is not a member. An entry of a known member does not
+   * count even if no record lists it, because its task may have ended while the daemons were down.
+   */
+  #findUnknownEntries(): readonly string[] {
+    if (this.#host === undefined || this.#isForgotten) return []
+    const { gossip, l4lb, dns } = this.#host
+    if (gossip.records.snapshot.isComplete) return []
+    const known = new Set(this.#memberAddresses)
+    // A node's gossip address can differ from the address at which its tasks run.
+    for (const { nodeIp, address } of l4lb.backends.snapshot.rows.values())
+      known.add(nodeIp).add(address)
+    const agents = [...dns.inheritedAddressesOf(AGENT_NAME)].filter((each) => !known.has(each))
+    // A Mesos container is covered by the DNS record of its agent.
+    const containers = dns.inheritedAddressesOf(CONTAINER_NAME)
+    const backends = new Set(
+      l4lb.inherited.unexplainedRemoteBackends().map(({ address }) => address),
+    )
+    const tunnels =
+      countPermanentNeighbours(VTEP_NAME) - Math.max(0, this.#memberAddresses.size - 1)
+    return [
+      ...agents.map((address) => `agent ${address}`),
+      ...[...backends]
+        .filter((address) => !known.has(address) && !containers.has(address))
+        .map((address) => `backend ${address}`),
+      ...(tunnels > 0 ? [`tunnels: ${tunnels}`] : []),
+    ]
+  }
 }

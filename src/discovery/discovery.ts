@@ -4,7 +4,7 @@
  *
  * The tasks of Mesos and Docker are saved in the state directory. If a source is down when the next
  * daemon starts, the saved tasks stand in for it, so its backends stay in service and the other
- * sources do not have to wait.
+ * sources do not have to wait. `lost-tasks.ts` handles the loss of the saved tasks.
  */
 
 import { readFile } from 'node:fs/promises'
@@ -17,6 +17,12 @@ import type { Task, TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
 import type { DiscoveryOptions } from './config.ts'
 import { startDockerDiscovery } from './docker/docker.ts'
 import { watchServicesFile } from './file/file.ts'
+import {
+  LostTaskRecovery,
+  type RecoverableSource,
+  type TaskHistory,
+  type TaskSourceName,
+} from './lost-tasks.ts'
 import type { AgentEvent } from './mesos/master/events.ts'
 import {
   type LocalMesosAgent,
@@ -30,6 +36,7 @@ import type { DiscoveryContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export { checkServicesFile } from './file/file.ts'
+export type { PublishedTasks, TaskHistory } from './lost-tasks.ts'
 export { indexNodesByAgent } from './mesos/agent/agent-ids.ts'
 export { findLocalAgentUrl, readAgentSettings } from './mesos/agent/locate.ts'
 export type { AgentPollStatus } from './mesos/agent/poller.ts'
@@ -56,6 +63,8 @@ export interface LocalTaskSources {
    * three have been loaded.
    */
   readonly tasks: Table<TaskKey, Task>
+  /** The tasks of Mesos alone. Unlike `mesos.tasks`, they include tasks rebuilt from gossip. */
+  readonly mesosTasks: Table<TaskKey, Task>
   readonly mesos: LocalMesosAgent
   readonly docker: TaskSource
   readonly services: TaskSource
@@ -76,12 +85,17 @@ export interface RunningServiceDiscovery extends LocalTaskSources {
 /**
  * Starts task discovery from Mesos, Docker and the services file, until `ctx.scope` closes. If
  * `ctx.state` is absent, no state file is written.
+ *
+ * @param history the evidence of this host's earlier tasks. Without it, a source that cannot be read
+ * and has no saved tasks counts as empty.
  */
 export async function startDiscovery(
   ctx: DiscoveryContext,
   options: DiscoveryOptions,
+  history?: Promise<TaskHistory>,
 ): Promise<RunningServiceDiscovery> {
-  const { tasks, mesos, docker, services, nodeIp } = await startTaskSources(ctx, options)
+  const sources = await startTaskSources(ctx, options, history)
+  const { tasks, mesosTasks, mesos, docker, services, nodeIp } = sources
   const listeners: ((event: AgentEvent) => void)[] = []
   const masters = watchMasters(ctx, options.mesos, (event) => {
     for (const listener of listeners) listener(event)
@@ -89,24 +103,37 @@ export async function startDiscovery(
   discoveryMetrics(ctx.registry, { mesos, masters, clock: ctx.clock })
   const onAgentEvent: RunningServiceDiscovery['onAgentEvent'] = (listener) =>
     void listeners.push(listener)
-  return { tasks, mesos, docker, services, nodeIp, masters, onAgentEvent }
+  return { tasks, mesosTasks, mesos, docker, services, nodeIp, masters, onAgentEvent }
 }
 
 async function startTaskSources(
   ctx: DiscoveryContext,
   options: DiscoveryOptions,
+  history: Promise<TaskHistory> | undefined,
 ): Promise<LocalTaskSources> {
-  const mesos = await startWithSavedTasks<Task, LocalMesosAgent>(
-    ctx,
-    'mesos-tasks.json',
-    (savedTasks) => startMesosAgentPolling(ctx, options.mesos, { savedTasks }),
-  )
-  const docker = await startWithSavedTasks<TaskWithoutAgentIp, TaskSource>(
-    ctx,
-    'docker-tasks.json',
-    (savedTasks) => startDockerDiscovery(ctx, options.dockerSocketPath, savedTasks),
+  const recovery = new LostTaskRecovery()
+  const mesosFile = await openSavedTasks<Task>(ctx, 'mesos-tasks.json')
+  const dockerFile = await openSavedTasks<TaskWithoutAgentIp>(ctx, 'docker-tasks.json')
+  const mesos = startMesosAgentPolling(ctx, options.mesos, {
+    savedTasks: mesosFile.tasks,
+    isExpected: () => recovery.isExpected('mesos'),
+  })
+  const docker = startDockerDiscovery(ctx, options.dockerSocketPath, dockerFile.tasks, () =>
+    recovery.isExpected('docker'),
   )
   const services = watchServicesFile(ctx, options.servicesFile)
+  if (history !== undefined) {
+    if (options.mesos.agentUrl !== undefined && !mesosFile.tasks) recovery.suspend('mesos')
+    if (options.dockerSocketPath !== undefined && !dockerFile.tasks) recovery.suspend('docker')
+    if (options.servicesFile !== undefined) recovery.suspend('services')
+  }
+  const savers = [
+    mesosFile.keepSaved(mesos.tasks, () => recovery.isResolved('mesos')),
+    dockerFile.keepSaved(docker.tasks, () => recovery.isResolved('docker')),
+  ]
+  const mesosTasks = new Table<TaskKey, Task>()
+  const findMesosTask = (key: TaskKey) =>
+    mesos.tasks.snapshot.rows.get(key) ?? recovery.standInFor(key, 'mesos')
   const tables = [mesos.tasks, docker.tasks, services.tasks]
   const tasks = new Table<TaskKey, Task>()
   let agentIp: Ip | undefined
@@ -114,25 +141,69 @@ async function startTaskSources(
   // left out of the merged task list until that IP is known.
   const findTask = (key: TaskKey): Task | undefined => {
     const task = docker.tasks.snapshot.rows.get(key) ?? services.tasks.snapshot.rows.get(key)
-    return task ? agentIp && { ...task, agentIp } : mesos.tasks.snapshot.rows.get(key)
+    if (task !== undefined) return agentIp && { ...task, agentIp }
+    return (
+      findMesosTask(key) ??
+      recovery.standInFor(key, 'docker') ??
+      recovery.standInFor(key, 'services')
+    )
   }
   const merge = (changed: Iterable<TaskKey> = []): void => {
     const address = nodeIp()
     const readdressed =
       address === agentIp ? [] : tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()])
     agentIp = address
+    const keys = [...new Set([...changed, ...readdressed])]
+    mesosTasks.update(
+      keys.map((key) => [key, findMesosTask(key)]),
+      mesos.tasks.snapshot.isComplete && recovery.isDecided('mesos'),
+    )
     const isComplete =
+      (['mesos', 'docker', 'services'] as const).every((name) => recovery.isDecided(name)) &&
       tables.every(({ snapshot }) => snapshot.isComplete) &&
       (address !== undefined || tables.every(({ snapshot }) => snapshot.rows.size === 0))
     tasks.update(
-      [...new Set([...changed, ...readdressed])].map((key) => [key, findTask(key)]),
+      keys.map((key) => [key, findTask(key)]),
       isComplete,
     )
   }
   const nodeIp = await watchNodeIp(ctx, options.nodeIp, { mesos, onPoll: merge })
   for (const table of tables) ctx.scope.defer(table.onChange(({ keys }) => merge(keys)))
-  merge()
-  return { tasks, mesos, docker, services, nodeIp }
+  merge(tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()]))
+  const onChange = (keys: readonly TaskKey[]) => {
+    merge(keys)
+    for (const save of savers) save()
+  }
+  if (history)
+    recovery.start(ctx, toRecoverableSources(mesos, docker, services), { history, onChange })
+  return { tasks, mesosTasks, mesos, docker, services, nodeIp }
+}
+
+function toRecoverableSources(
+  mesos: LocalMesosAgent,
+  docker: TaskSource,
+  services: TaskSource,
+): Record<TaskSourceName, RecoverableSource> {
+  const hasAgentResponded = () => mesos.status().lastSuccessMs !== undefined
+  return {
+    mesos: {
+      isUnknown: () => !hasAgentResponded(),
+      hasResponded: hasAgentResponded,
+      wasTried: () => mesos.tasks.snapshot.isComplete,
+    },
+    docker: {
+      isUnknown: () => !docker.hasResponded,
+      hasResponded: () => docker.hasResponded,
+      wasTried: () => docker.tasks.snapshot.isComplete,
+    },
+    services: {
+      isUnknown: () =>
+        !services.tasks.snapshot.isComplete ||
+        (services.isCopyMissing && !services.hasResponded && services.status.state === 'stale'),
+      hasResponded: () => services.hasResponded,
+      wasTried: () => services.tasks.snapshot.isComplete,
+    },
+  }
 }
 
 const SAVED_TASKS_VERSION = 1
@@ -159,29 +230,39 @@ function tasksOfBootSchema(bootId: string) {
   return v.pipe(v.unknown(), v.transform(selectTasks), v.nullable(v.array(v.any())))
 }
 
-/**
- * Starts task discovery from Mesos or Docker, and saves the tasks to a state file after every
- * change. The `start` callback receives the tasks that the daemon's previous run saved. It receives
- * an empty list if the host has rebooted since, and undefined if there is no usable state file.
- */
-async function startWithSavedTasks<T, Source extends { readonly tasks: Table<TaskKey, T> }>(
+/** The state file that holds the tasks of Mesos or Docker. */
+interface SavedTasksFile<T> {
+  /**
+   * The tasks that the daemon's previous run saved. The list is empty if the host has rebooted
+   * since, and undefined if there is no usable state file.
+   */
+  readonly tasks: readonly T[] | undefined
+  /**
+   * Saves a table after every change, provided that it is complete and `maySave` returns true.
+   * Returns a function that saves it at once, under the same conditions.
+   */
+  keepSaved(table: Table<TaskKey, T>, maySave: () => boolean): () => void
+}
+
+async function openSavedTasks<T>(
   { stateDirectory, state, scope }: DiscoveryContext,
   fileName: string,
-  start: (savedTasks: readonly T[] | undefined) => Source,
-): Promise<Source> {
+): Promise<SavedTasksFile<T>> {
   const path = join(stateDirectory, fileName)
   const bootId = (await readFile('/proc/sys/kernel/random/boot_id', 'utf8')).trim()
   const file = await readStateFile(path, tasksOfBootSchema(bootId))
   if (file.kind === 'invalid') state?.reportLoss(fileName, file.error)
-  const source = start(file.kind === 'valid' ? (file.value ?? undefined) : undefined)
-  const save = () =>
-    scope.run(async () => {
-      const { rows, isComplete } = source.tasks.snapshot
-      const encode = () =>
-        JSON.stringify({ version: SAVED_TASKS_VERSION, bootId, tasks: [...rows.values()] })
-      if (isComplete) await state?.write(fileName, () => replaceFile(path, encode()))
-    })
-  save()
-  scope.defer(source.tasks.onChange(save))
-  return source
+  const keepSaved: SavedTasksFile<T>['keepSaved'] = (table, maySave) => {
+    const save = () =>
+      scope.run(async () => {
+        const { rows, isComplete } = table.snapshot
+        const encode = () =>
+          JSON.stringify({ version: SAVED_TASKS_VERSION, bootId, tasks: [...rows.values()] })
+        if (isComplete && maySave()) await state?.write(fileName, () => replaceFile(path, encode()))
+      })
+    save()
+    scope.defer(table.onChange(save))
+    return save
+  }
+  return { tasks: file.kind === 'valid' ? (file.value ?? undefined) : undefined, keepSaved }
 }

@@ -32,6 +32,10 @@ export class TaskSource {
   readonly tasks: Table<TaskKey, TaskWithoutAgentIp> = new Table()
   readonly #clock: Clock
   readonly #log: Log
+  /** True once the source has been read successfully. */
+  hasResponded = false
+  /** True if the source could not be read at start-up, and no saved copy was available either. */
+  isCopyMissing = false
   #status: TaskSourceStatus = { state: 'searching' }
 
   constructor(clock: Clock, log: Log) {
@@ -71,6 +75,7 @@ export class TaskSource {
   succeed(state: 'current' | 'absent'): void {
     if (state !== this.#status.state) this.#log.info('task source changed state', { state })
     this.#status = { state }
+    this.hasResponded ||= state === 'current'
   }
 
   /**

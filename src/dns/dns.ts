@@ -14,6 +14,7 @@ import type { Clock } from '../base/clock.ts'
 import type { Context } from '../base/context.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
 import type { OwnedKernelObjectIterable } from '../kernel/owned.ts'
+import type { Ip } from '../model/ip.ts'
 import type { DnsOptions } from './config.ts'
 import {
   findOwnedResolverAddresses,
@@ -27,10 +28,13 @@ import {
   restoreHostResolverConfig,
   uninstallNavstarAsHostResolver,
 } from './resolver/takeover.ts'
+import { streamControlReplies } from './server/client.ts'
+import { addressesInRrSet } from './server/inherited-entries.ts'
 import { findOwnedDnsProcesses } from './server/process.ts'
 import { type DnsServer, superviseDnsServer } from './server/supervisor.ts'
+import { decodeDnsGossipPayload } from './zones/codec.ts'
 import { publishDnsRecords } from './zones/publisher.ts'
-import { decodeDnsRecords } from './zones/records.ts'
+import { decodeDnsRecords, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
 
 export type { NameExplanation } from './explain.ts'
@@ -38,6 +42,7 @@ export type { ResolverFileChange } from './resolver/takeover.ts'
 export type { MastersDnsData } from './zones/codec.ts'
 export type { LocalDnsRecordSources } from './zones/publisher.ts'
 export {
+  decodeDnsGossipPayload,
   decodeDnsRecords,
   isNavstarHostResolver,
   planHostResolverChanges,
@@ -104,4 +109,31 @@ export function findDnsProcessesAndRoutes(
     findOwnedDnsProcesses(join(stateDirectory, 'dns'), clock),
     ...findOwnedResolverAddresses(host),
   ]
+}
+
+const READ_TIMEOUT_MS = 10_000
+
+/**
+ * Returns the VIP name, such as `web.marathon`, for each address that a running `navstar-dns` gives
+ * to clients. The result is empty if no server responds, because clients then get no answers either.
+ */
+export async function readServedVipNames(
+  { stateDirectory, log }: Pick<Context, 'stateDirectory' | 'log'>,
+  options: DnsOptions,
+): Promise<ReadonlyMap<Ip, string>> {
+  const directory = options.serviceDirectory ?? join(stateDirectory, 'dns')
+  const names = new Map<Ip, string>()
+  const signal = AbortSignal.timeout(READ_TIMEOUT_MS)
+  try {
+    for await (const { entries = [] } of streamControlReplies(directory, 'read', signal)) {
+      for (const { table, key, value } of entries) {
+        const [name, type] = key.split(`.${VIP_DNS_ZONE} `)
+        if (table !== 'record' || name === undefined || (type !== 'A' && type !== 'AAAA')) continue
+        for (const address of addressesInRrSet(value)) names.set(address, name)
+      }
+    }
+  } catch (error) {
+    log.debug('failed to read VIP names from navstar-dns', { error })
+  }
+  return names
 }

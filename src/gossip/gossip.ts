@@ -13,9 +13,10 @@ import { formatEndpoint } from '../model/vip.ts'
 import type { GossipOptions } from './config.ts'
 import { issueNodeCertificate, loadNodeId } from './identity/certificates.ts'
 import { applyKeyRotationStep, readKeyIds } from './identity/keyring.ts'
-import { type GossipContext, GossipNode } from './node.ts'
+import { type GossipContext, GossipNode, type UnknownPeers } from './node.ts'
 
 export type { ClusterKeyIds, KeyRotationStep } from './identity/keyring.ts'
+export type { UnknownPeers }
 export { applyKeyRotationStep, issueNodeCertificate, loadNodeId, readKeyIds }
 
 /** This node's IP address, or a function that returns it once it is known. */
@@ -32,6 +33,7 @@ interface GossipDependencies {
    * {@link GossipNode.completeWhenAlone}.
    */
   readonly whenHostHasNoPeerState?: Promise<void>
+  readonly unknownPeers?: UnknownPeers
 }
 
 /** How often to check whether this node's IP address is available, until the sockets are bound. */
@@ -50,12 +52,13 @@ const WATCH_MS = 1000
 export async function startGossip(
   ctx: GossipContext,
   options: GossipOptions,
-  { nodeIp, whenHostHasNoPeerState }: GossipDependencies,
+  { nodeIp, whenHostHasNoPeerState, unknownPeers }: GossipDependencies,
 ): Promise<Gossip> {
   const gossipCtx = { ...ctx, log: ctx.log.child('gossip') }
   const address = chooseAdvertisedAddress(options, nodeIp)
   const currentAddress = typeof address === 'function' ? address : () => address
   const node = await GossipNode.open(gossipCtx, options, currentAddress())
+  node.unknownPeers = unknownPeers
   node.completeWhenAlone(whenHostHasNoPeerState)
   if (typeof address === 'function' || node.isCloneCheckPending) {
     ctx.scope.run((signal) => watchAddress(gossipCtx, options, { node, currentAddress }, signal))

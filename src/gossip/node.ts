@@ -44,6 +44,19 @@ import { GossipTransport } from './transport/transport.ts'
  */
 export type GossipContext = Omit<Context, 'stateDirectory'>
 
+/**
+ * Reports whether the kernel or the DNS server has entries of nodes that are missing from the member
+ * list, for example because the saved member list was lost.
+ */
+export interface UnknownPeers {
+  /** True if there are such entries, or if the host has not been examined yet. */
+  exist(): boolean
+  /** Returns a message for operators that lists the entries, or undefined if there are none. */
+  describe(): string | undefined
+  /** Accepts an operator's statement that the unknown nodes are permanently gone. */
+  forget(): void
+}
+
 /** The gossip protocol engine and the sockets of a node that has started. */
 interface Running {
   readonly engine: GossipEngine
@@ -71,6 +84,8 @@ export class GossipNode {
   readonly clusterId: string | undefined
   /** The reason why the node has not joined the cluster yet, for operators. */
   joinBlocker: string | undefined
+  /** The traces that this host has of nodes that are missing from the member list. */
+  unknownPeers?: UnknownPeers | undefined
   /** Sends requests to individual members and handles their requests. */
   readonly rpc: PeerRpcEndpoint
   readonly #ctx: GossipContext
@@ -131,7 +146,9 @@ export class GossipNode {
    * with the same private key.
    */
   get note(): string | undefined {
-    return this.joinBlocker ?? this.#identity.note
+    const isComplete = this.records.snapshot.isComplete
+    const waiting = isComplete ? undefined : this.unknownPeers?.describe()
+    return this.joinBlocker ?? this.#identity.note ?? waiting
   }
 
   /**
@@ -345,6 +362,7 @@ export class GossipNode {
     const engine = createEngine(this.#ctx, options, this.#identity, {
       endpoint,
       isHostUp: (node) => this.members.snapshot.rows.get(node)?.state === 'unmanaged',
+      hasUnknownPeers: () => this.unknownPeers?.exist() ?? false,
     })
     engine.restore(saved, clock.nowMs())
     const restoredNodes = new Set(engine.savedNodes())
@@ -446,7 +464,11 @@ function createEngine(
   { clock, random }: Pick<Context, 'clock' | 'random'>,
   options: GossipOptions,
   { state, signer }: NodeIdentity,
-  { endpoint, isHostUp }: Required<Pick<GossipEngineOptions, 'endpoint' | 'isHostUp'>>,
+  {
+    endpoint,
+    isHostUp,
+    hasUnknownPeers,
+  }: Required<Pick<GossipEngineOptions, 'endpoint' | 'isHostUp' | 'hasUnknownPeers'>>,
 ): GossipEngine {
   const { incarnation, version } = state.counters.first(clock.wallMs())
   const { probeIntervalMs, idleProbeIntervalMs } = options
@@ -455,6 +477,7 @@ function createEngine(
     signer,
     endpoint,
     isHostUp,
+    hasUnknownPeers,
     incarnation,
     firstVersion: version,
     seed: Math.floor(random.next() * 2 ** 32),

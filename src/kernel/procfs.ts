@@ -27,14 +27,17 @@ export function readSentPacketCounts(): ReadonlyMap<string, number> {
   return counts
 }
 
-/** True if a link with a matching name has a permanent IPv4 neighbour entry. */
-export function hasPermanentNeighbours(linkName: RegExp): boolean {
+/** Counts the MAC addresses in the permanent IPv4 neighbour entries of links with a matching name. */
+export function countPermanentNeighbours(linkName: RegExp): number {
   // The columns are the address, hardware type, flags, hardware address, mask and device. The flags
   // 0x6 are ATF_COM and ATF_PERM.
   const rows = readFileSync('/proc/net/arp', 'utf8')
     .split('\n')
     .map((line) => line.split(/ +/))
-  return rows.some(([, , flags, , , link = '']) => flags === '0x6' && linkName.test(link))
+  const permanent = rows.filter(
+    ([, , flags, , , link = '']) => flags === '0x6' && linkName.test(link),
+  )
+  return new Set(permanent.map(([, , , mac]) => mac)).size
 }
 
 /**

@@ -16,11 +16,13 @@ import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
 import { type LocalGossipRecord, type LocalGossipRecordId, RECORD_KINDS } from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
+import { formatEndpoint } from '../model/vip.ts'
+import { decodeBackendsFromGossipRecord } from './backends/codec.ts'
 import { BackendPublisher } from './backends/publisher.ts'
 import { BackendRegistry, type GossipForLoadBalancer } from './backends/registry.ts'
 import { type Balancer, startBalancer } from './balancer/balancer.ts'
 import { dryRunFromBackendRecords, dryRunFromServices } from './balancer/dry-run.ts'
-import { InheritedServices } from './balancer/inherited-services.ts'
+import { InheritedServices, type LocalBackendTest } from './balancer/inherited-services.ts'
 import { IsolatedNamespaceBalancer } from './balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from './config.ts'
 import { findDataplaneObjects } from './dataplane/cleanup.ts'
@@ -44,6 +46,7 @@ import {
   parseAddressAsReservedRange,
   readAddressesForbiddenForVips,
   readHostReservedRanges,
+  readLocalAddressTest,
   toReservedSingleAddressRange,
 } from './vips/host-addresses.ts'
 
@@ -55,6 +58,7 @@ export type { TaskPortBackendStatus } from './labels/local-backends.ts'
 export type { ReservedAddressRangeTable } from './vips/address-policy.ts'
 export {
   DATAPLANE_PREFERENCE_ORDER,
+  decodeBackendsFromGossipRecord,
   describeDataplanes,
   dryRunFromBackendRecords,
   dryRunFromServices,
@@ -101,6 +105,8 @@ export interface L4lbDependencies {
    * networks, so that a failure to load it leaves the host unchanged.
    */
   readonly opened: Awaited<ReturnType<typeof openDataplane>>
+  /** Reads the VIP name that the DNS server currently gives for each address. */
+  readonly readServedNames?: () => Promise<ReadonlyMap<Ip, string>>
 }
 
 /** The running load balancer, as the daemon's other components see it. */
@@ -127,11 +133,8 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   problems(): readonly NavstarError[]
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
-  /**
-   * True if the kernel still has backends from before this daemon started that no node has
-   * announced since.
-   */
-  hasUnexplainedBackends(): boolean
+  /** Describes the services that an earlier daemon left in the kernel. */
+  readonly inherited: Omit<InheritedServices, 'merge'>
   /**
    * True after a switch of dataplanes, while the previous dataplane still has state in the kernel.
    */
@@ -152,12 +155,12 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
 export async function startL4lb(
   ctx: Context,
   options: L4lbOptions,
-  { tasks, gossip, nodeIp, reserved, drains, selection, opened }: L4lbDependencies,
+  { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }: L4lbDependencies,
 ): Promise<LoadBalancer> {
   const { scope, clock } = ctx
   const { policy } = reserved
   const inKernel = await InheritedServices.readKernel(opened)
-  const quarantine = await openVipAddressQuarantine(ctx)
+  const quarantine = await openVipAddressQuarantine(ctx, readServedNames)
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
   const localBackends = drains.apply(taskBackends.records)
 
@@ -174,9 +177,11 @@ export async function startL4lb(
 
   const dataplane = new SwitchableDataplane(opened, clock)
   const failureReports = scope.own(new BackendFailureGossip(gossip))
-  const inherited = new InheritedServices(inKernel.splice(0), [
-    ...localBackends.snapshot.rows.values(),
-  ])
+  const inherited = new InheritedServices(
+    inKernel.splice(0),
+    [...localBackends.snapshot.rows.values()],
+    createLocalBackendTest(gossip, nodeIp),
+  )
   const ping = (node: NodeId) => gossip.report(node)
   const balancer = startBalancer(ctx, options, {
     dataplane,
@@ -191,6 +196,7 @@ export async function startL4lb(
       inherited,
       whenJoinSettled: gossip.whenJoinSettled,
       areLocalTasksKnown: () => localBackends.snapshot.isComplete,
+      onLocalChange: (listener) => localBackends.onChange(listener),
     },
     onRemoteFailure: ping,
   })
@@ -223,11 +229,35 @@ export async function startL4lb(
     ],
     problems,
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
-    hasUnexplainedBackends: () => inherited.hasUnexplainedBackends(nodeIp()),
+    inherited,
     hasRetiredDataplane: () => dataplaneSwitch.retired.length > 0,
     isEjected: (backend) => balancer.health.ejected.has(backend),
     isAccepting: acceptsTcpConnection,
   }
+}
+
+/**
+ * Returns a test for the backends that belong to this node. They have an address of this host or of
+ * one of its container subnets, or this node published them before the daemon restarted.
+ */
+function createLocalBackendTest(
+  { self, records, whenJoinSettled }: GossipForLoadBalancer,
+  nodeIp: () => Ip | undefined,
+): LocalBackendTest {
+  const isLocalAddress = readLocalAddressTest()
+  const published = new Set<string>()
+  // The saved records have been loaded by this time, and the node has not replaced them yet.
+  void whenJoinSettled?.then(() => {
+    for (const record of records.snapshot.rows.values()) {
+      if (record.node !== self || record.kind !== RECORD_KINDS.backends) continue
+      const { backends } = decodeBackendsFromGossipRecord(record)
+      for (const backend of backends) published.add(formatEndpoint(backend))
+    }
+  })
+  return (backend) =>
+    backend.address === nodeIp() ||
+    published.has(formatEndpoint(backend)) ||
+    isLocalAddress(backend.address, nodeIp())
 }
 
 /**

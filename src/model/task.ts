@@ -83,6 +83,11 @@ export interface Task {
    * own.
    */
   readonly name: string
+  /**
+   * The suffix that makes the task's DNS label unique. It is set only on a task that was rebuilt
+   * from gossip records; otherwise the suffix is derived from `id` and `agentId`.
+   */
+  readonly dnsSuffix?: string
   readonly phase: TaskPhase
   readonly health: TaskHealth
   readonly runtime: ContainerRuntime

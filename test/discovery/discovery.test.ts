@@ -3,7 +3,8 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { replaceFile } from '../../src/base/files.ts'
 import { composeConfig, toDiscoveryOptions } from '../../src/config/config.ts'
-import { startDiscovery } from '../../src/discovery/discovery.ts'
+import { startDiscovery, type TaskHistory } from '../../src/discovery/discovery.ts'
+import { type Task, taskKeyOf } from '../../src/model/task.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../context.ts'
 import { HOST, openMesos } from './mesos/simulated-mesos.ts'
@@ -12,7 +13,7 @@ const DOWN = 'http://127.0.0.1:1'
 const fileOf = (name: string) => `services: [{ name: ${name}, port: 80, backends: [10.0.0.5:80] }]`
 
 /** Starts discovery with all of its files in one directory. */
-async function start(directory: string, mesos = 'none') {
+async function start(directory: string, mesos = 'none', history?: TaskHistory) {
   const clock = new VirtualClock()
   const ctx = { ...testContext(clock), stateDirectory: directory }
   const flags = {
@@ -25,6 +26,7 @@ async function start(directory: string, mesos = 'none') {
   const node = await startDiscovery(
     ctx,
     toDiscoveryOptions(composeConfig({ flags, environment: {} })),
+    history && Promise.resolve(history),
   )
   const soon = <T>(look: () => T) =>
     expect.poll(() => clock.advance(200).then(look), { interval: 5, timeout: 10_000 })
@@ -78,4 +80,35 @@ test('leaves the tasks incomplete if a configured agent has never responded', as
   await node.soon(() => node.services.tasks.snapshot.isComplete).toBe(true)
   await node.soon(() => node.mesos.status().consecutiveFailures).toBeGreaterThan(1)
   expect(node.names()).toBe('incomplete')
+})
+
+const publishedTask = (name: string) => ({ key: taskKeyOf('recovered', name), name }) as Task
+
+test('published tasks stand in for unreadable sources without saved tasks, until they respond', async () => {
+  const directory = testDirectory()
+  await mkdir(join(directory, 'etc'))
+  await writeFile(join(directory, 'etc/services.yaml'), 'services: 5')
+  const published = { mesos: [], docker: [publishedTask('app')], services: [publishedTask('old')] }
+  const node = await start(directory, 'none', {
+    publishedTasks: () => published,
+    hasUnexplainedLocalBackends: () => true,
+  })
+  await node.soon(node.names).toEqual(['app', 'old'])
+  await node.soon(() => node.docker.status.state).toBe('stale')
+  await replaceFile(node.file, fileOf('new'))
+  await node.soon(node.names).toEqual(['app', 'new'])
+  await expect(readFile(join(directory, 'docker-tasks.json'))).rejects.toThrow('ENOENT')
+})
+
+test('an absent source counts as empty only once no local backend is unexplained', async () => {
+  let isUnexplained = true
+  const node = await start(testDirectory(), 'none', {
+    publishedTasks: () => undefined,
+    hasUnexplainedLocalBackends: () => isUnexplained,
+  })
+  await node.soon(() => node.docker.status.state).toBe('stale')
+  expect(node.names()).toBe('incomplete')
+  isUnexplained = false
+  await node.soon(node.names).toEqual([])
+  await node.soon(() => node.docker.status.state).toBe('absent')
 })

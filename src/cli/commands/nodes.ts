@@ -28,6 +28,9 @@ export const nodesCommand: CliCommand = {
     'nodes forget ID removes a lost node and its records from all nodes now, instead of after 24 h.',
     'ID is a node id or a prefix of one. A live node cannot be forgotten; a suspect node is forgotten',
     'once it is declared dead. A forgotten node that comes back rejoins.',
+    '',
+    'nodes forget unknown removes the backends, names and tunnels of nodes that are not in the member list.',
+    'Use it only if navstar status reports such nodes and they are permanently gone.',
   ].join('\n'),
   operands: ['', 'forget ID'],
   flags: [{ ...CLUSTER_FLAG, forms: [''] }, { ...WATCH_FLAG, forms: [''] }, ...API_CLIENT_FLAGS],
@@ -36,6 +39,17 @@ export const nodesCommand: CliCommand = {
 
 async function run(args: ParsedArgs): Promise<number> {
   const [, node] = args.operands
+  if (node === 'unknown') {
+    const view = await callDaemonApi<{ readonly isForgotten: boolean }>(
+      args,
+      'nodes/forget-unknown',
+      { body: {} },
+    )
+    printTextOrJson(args, view, ({ isForgotten }) =>
+      isForgotten ? 'the unknown nodes are forgotten' : 'this host has no entries of unknown nodes',
+    )
+    return 0
+  }
   if (node !== undefined) {
     const options = { body: { node } }
     printTextOrJson(

@@ -32,11 +32,15 @@ const RECONNECT_MS = 2000
 /**
  * Watches Docker's containers until `ctx.scope` closes, and reconnects as needed. An undefined
  * `socketPath` disables Docker discovery.
+ *
+ * @param isExpected returns true if Docker is known to have had containers on this host, so that a
+ * missing socket is a fault
  */
 export function startDockerDiscovery(
   { clock, log, scope }: Pick<Context, 'clock' | 'log' | 'scope'>,
   socketPath: string | undefined,
   savedTasks: readonly TaskWithoutAgentIp[] = [],
+  isExpected: () => boolean = () => false,
 ): TaskSource {
   const source = new TaskSource(clock, log.child('docker'))
   if (socketPath === undefined) return source.disable()
@@ -57,13 +61,15 @@ export function startDockerDiscovery(
       // saved. With Docker's live-restore option, containers keep running while dockerd is down.
       if (!source.tasks.snapshot.isComplete) source.replace(savedTasks)
       const isDown = cause.code === 'ENOENT' || cause.code === 'ECONNREFUSED'
-      if (isDown && source.tasks.snapshot.rows.size === 0) source.succeed('absent')
+      if (isDown && source.tasks.snapshot.rows.size === 0 && !isExpected()) source.succeed('absent')
       else
         source.fail(
           new NavstarError('DOCKER_UNREACHABLE', { attempt: `read ${socketPath}`, cause }),
         )
-      const mayBeUp = () => cause.code !== 'ENOENT' || existsSync(socketPath)
-      await pollUntil(mayBeUp, { clock, periodMs: RECONNECT_MS, signal })
+      const wasExpected = isExpected()
+      const isDue = () =>
+        cause.code !== 'ENOENT' || existsSync(socketPath) || isExpected() !== wasExpected
+      await pollUntil(isDue, { clock, periodMs: RECONNECT_MS, signal })
     }
   })
   return source

@@ -98,23 +98,28 @@ async function* readValidVersions(
     } catch (cause) {
       const isFirst = source.status.state === 'searching'
       source.fail(new NavstarError('SERVICES_INVALID', { attempt: `read ${path}`, cause }))
-      if (isFirst) yield* readLastValidCopy(copy, log)
+      if (!isFirst) continue
+      const saved = await readLastValidCopy(copy, log)
+      source.isCopyMissing = saved === undefined
+      yield saved ?? []
     }
   }
 }
 
 /**
- * Yields the backends from a backup of the last valid services file. If the backup is unreadable,
- * this yields nothing at all, because an empty list would delete the existing services.
+ * Returns the backends from a backup of the last valid services file, or undefined if the backup is
+ * missing, empty or unreadable.
  */
-async function* readLastValidCopy(
+async function readLastValidCopy(
   copy: string,
   log: Log,
-): AsyncGenerator<readonly StaticBackend[]> {
+): Promise<readonly StaticBackend[] | undefined> {
   try {
-    yield await parseServicesFile((await readOptionalFile(copy)) ?? '', copy)
+    const text = await readOptionalFile(copy)
+    return text ? await parseServicesFile(text, copy) : undefined
   } catch (error) {
     log.warn('failed to read the saved copy of the services file', { error })
+    return undefined
   }
 }
 

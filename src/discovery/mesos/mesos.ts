@@ -60,6 +60,8 @@ interface AgentDependencies {
    * at startup.
    */
   readonly savedTasks?: readonly Task[] | undefined
+  /** Returns true if other evidence than `savedTasks` shows that this host has a Mesos agent. */
+  readonly isExpected?: () => boolean
   /** The function that finds the local Mesos agent's URL. Tests substitute a fake. */
   readonly find?: typeof findLocalAgentUrl
 }
@@ -73,7 +75,7 @@ const AGENT_SEARCH_INTERVAL_MS = 3000
 export function startMesosAgentPolling(
   ctx: MesosContext,
   options: MesosOptions,
-  { savedTasks, find = findLocalAgentUrl }: AgentDependencies = {},
+  { savedTasks, isExpected, find = findLocalAgentUrl }: AgentDependencies = {},
 ): LocalMesosAgent {
   const { clock, random, registry, scope } = ctx
   if (options.agentUrl === undefined) return withoutAgent(options.agentIp)
@@ -100,7 +102,7 @@ export function startMesosAgentPolling(
     // With `--mesos auto`, wait until a Mesos agent appears on this host, and report no tasks until
     // then. Skip the wait if the daemon's previous run saved tasks: an agent is then installed but
     // down, and its saved tasks must stay in service.
-    while (isAuto && !(await search()) && fallbackTasks?.length === 0) {
+    while (isAuto && !(await search()) && fallbackTasks?.length === 0 && !isExpected?.()) {
       isAbsent = true
       poller.tasks.replace(new Map())
       poller.records.replace(new Map())

@@ -10,6 +10,7 @@
  */
 import type { ExternalTableRow } from '../../base/entry-cache.ts'
 import { PackedStringMap } from '../../base/packed-map.ts'
+import { type Ip, ipFromBigint } from '../../model/ip.ts'
 
 /**
  * Matches the keys of the DNS server's zones and of its A, AAAA, SRV and PTR records, whose content
@@ -42,6 +43,17 @@ export class InheritedDnsEntries {
 
   keys(): Iterable<string> {
     return this.#values.keys()
+  }
+
+  /** Returns the addresses in the preserved A and AAAA RRsets whose name matches a pattern. */
+  addressesOf(namePattern: RegExp): ReadonlySet<Ip> {
+    const addresses = new Set<Ip>()
+    for (const key of this.#values.keys()) {
+      const [, name = '', type] = key.split(' ')
+      if ((type !== 'A' && type !== 'AAAA') || !namePattern.test(name)) continue
+      for (const address of addressesInRrSet(this.#values.get(key) ?? '')) addresses.add(address)
+    }
+    return addresses
   }
 
   clear(): void {
@@ -78,4 +90,13 @@ export class InheritedDnsEntries {
     this.#values.set(key, `${ttl} ${unexplained.join()}`)
     return withValue([ttl, [...first.split(','), ...unexplained].sort().join(), ...last].join(' '))
   }
+}
+
+/** Decodes an A or AAAA RRset, which consists of a TTL and the base64-encoded data of each record. */
+export function addressesInRrSet(value: string): readonly Ip[] {
+  const [, ...records] = value.split(/[ ,]/)
+  return records
+    .map((data) => Buffer.from(data, 'base64').toString('hex'))
+    .filter((hex) => hex.length === 8 || hex.length === 32)
+    .map((hex) => ipFromBigint(BigInt(`0x${hex}`), hex.length === 8 ? 4 : 6))
 }

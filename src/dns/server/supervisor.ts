@@ -7,6 +7,7 @@
  * long poll on the control socket reveals at once when the server exits or another client changes
  * it.
  */
+
 import { join } from 'node:path'
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { Context } from '../../base/context.ts'
@@ -15,6 +16,7 @@ import { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { replaceChangedRows, Table } from '../../base/table.ts'
 import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
+import type { Ip } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
 import { flushDnsCacheForName, type NameExplanation, traceDnsQuery } from '../explain.ts'
@@ -58,6 +60,11 @@ export interface DnsServer {
    * among the records that this daemon has generated.
    */
   hasUnexplainedRecords(): boolean
+  /**
+   * Returns the addresses that `navstar-dns` kept from an earlier daemon for matching names. RRsets
+   * that equal this daemon's data are left out.
+   */
+  inheritedAddressesOf(namePattern: RegExp): ReadonlySet<Ip>
 }
 
 interface DnsServerDependencies {
@@ -126,6 +133,7 @@ export async function superviseDnsServer(
   const server: DnsServer = {
     inspect: readHealth,
     hasUnexplainedRecords: () => sync.hasUnexplainedRecords(),
+    inheritedAddressesOf: (namePattern) => sync.inheritedAddressesOf(namePattern),
     get status() {
       return reconciler.status
     },

@@ -12,6 +12,7 @@ import { NavstarError } from '../../base/errors.ts'
 import { PackedStringMap, StringFingerprintSet } from '../../base/packed-map.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import { writeInBatches } from '../../base/time-slice.ts'
+import type { Ip } from '../../model/ip.ts'
 import { type DnsConfigUpdate, sendDnsControlRequest, streamControlReplies } from './client.ts'
 import { InheritedDnsEntries } from './inherited-entries.ts'
 
@@ -128,6 +129,11 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
       if (key.startsWith('record ') && this.#desiredEntry(key) === undefined) return true
     }
     return false
+  }
+
+  /** Returns the addresses that `navstar-dns` kept from an earlier daemon for matching names. */
+  inheritedAddressesOf(namePattern: RegExp): ReadonlySet<Ip> {
+    return this.#inherited.addressesOf(namePattern)
   }
 
   async observe(): Promise<void> {

@@ -153,7 +153,7 @@ function buildTaskSource(task: Task | undefined): TaskDnsData | undefined {
   return {
     kind: 'task',
     isUnhealthy: health !== 'healthy',
-    suffix: `${mesosDnsHash(id)}-${agent}`,
+    suffix: task.dnsSuffix ?? `${mesosDnsHash(id)}-${agent}`,
     frameworkName,
     name,
     agentIp,

@@ -38,6 +38,11 @@ export interface GossipEngineOptions {
    * host is running is kept, because its backends are still in use.
    */
   readonly isHostUp?: (node: NodeId) => boolean
+  /**
+   * Returns true if this host has entries, such as backends or tunnels, of a node that is not in
+   * the member list. A peer that has just restarted cannot confirm that such a node is gone.
+   */
+  readonly hasUnknownPeers?: () => boolean
 }
 
 /** The node id, settings, timers, outbox and member list that all gossip engine modules share. */
@@ -47,6 +52,7 @@ export class GossipEngineSharedState {
   readonly settings: GossipEngineSettings
   readonly random: Random
   readonly isHostUp: (node: NodeId) => boolean
+  readonly hasUnknownPeers: () => boolean
   readonly step: GossipEffectCollector = new GossipEffectCollector()
   readonly timers: TimerQueue = new TimerQueue(() => this.step.nowMs)
   readonly outbox: MessageOutbox
@@ -65,6 +71,7 @@ export class GossipEngineSharedState {
     this.signer = signer
     this.settings = settings
     this.isHostUp = options.isHostUp ?? (() => false)
+    this.hasUnknownPeers = options.hasUnknownPeers ?? (() => false)
     this.random = createSeededRandom(seed)
     this.outbox = new MessageOutbox(settings, this.timers)
     this.membership = new MemberList((node) => this.step.touch(node), settings.maxReporters)

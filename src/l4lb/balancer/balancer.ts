@@ -71,6 +71,8 @@ export interface BalancerDependencies {
     /** Resolves once the first attempt to join the cluster has ended. */
     readonly whenJoinSettled: Promise<void> | undefined
     readonly areLocalTasksKnown: () => boolean
+    /** Subscribes to changes of the local tasks. Returns a function that unsubscribes. */
+    readonly onLocalChange?: (listener: () => void) => () => void
   }
 }
 
@@ -187,6 +189,7 @@ export class Balancer {
       allocator.onMoved(
         (names, cause) => cause === 'claims' && this.#applyChanges([], { moved: names }),
       ),
+      this.#startup?.onLocalChange?.(() => this.#onLocalChange()) ?? (() => undefined),
       policy.onChange((isPolicyChanged) => this.#applyChanges([], { isPolicyChanged })),
     ]
     this.#applyChanges([...records.snapshot.rows.values()].map((record) => [record, true]))
@@ -277,6 +280,11 @@ export class Balancer {
     await this.dataplane.close()
   }
 
+  /** Removes inherited backends of ended local tasks, even if no backend record has changed. */
+  #onLocalChange(): void {
+    if (!this.#records.snapshot.isComplete) this.#timer.wake()
+  }
+
   #applyChanges(
     changes: BackendRecordChanges,
     inputs: Omit<ServiceRecalculationOptions, 'nodeIp'> = {},
@@ -300,7 +308,7 @@ export class Balancer {
     const merged = this.#startup?.inherited.merge(desired, {
       isSettled: this.#isJoinSettled,
       isComplete,
-      nodeIp: this.#startup.areLocalTasksKnown() ? nodeIp : undefined,
+      areLocalTasksKnown: this.#startup.areLocalTasksKnown(),
     })
     this.services.update(this.#weights.update(merged ?? desired, nowMs), isComplete)
     if (isComplete) this.#weights.finishInitialSync()

@@ -6,15 +6,18 @@
  *
  * - A backend in the kernel stays until a gossip record has listed it and then withdrawn it.
  * - A peer's backend that is in the saved copy but not in the kernel is not added again.
+ * - A backend on this host is removed once the local tasks are known and none of them has it.
+ * - A service that is not in the kernel, as after a reboot, gets no backends of peers until the first
+ *   attempt to join the cluster has ended. A saved backend's port may belong to another task by now.
  * - All later changes, including changes to this node's own backends, apply as usual.
  */
 import type { BackendRecord } from '../../model/backend.ts'
-import type { Ip } from '../../model/ip.ts'
 import {
   type Backend,
   compareEndpoints,
   formatEndpoint,
   hasBackendAcceptingConnections,
+  parseServiceKey,
   type Service,
   type ServiceKey,
 } from '../../model/vip.ts'
@@ -27,9 +30,12 @@ export interface StartupProgress {
   readonly isSettled: boolean
   /** True once the current backends of all nodes are known. */
   readonly isComplete: boolean
-  /** This node's IP address. Undefined until all tasks on this node have been discovered. */
-  readonly nodeIp: Ip | undefined
+  /** True once all tasks on this node have been discovered. */
+  readonly areLocalTasksKnown: boolean
 }
+
+/** Returns true if a backend runs on this host, directly or in a container. */
+export type LocalBackendTest = (backend: Pick<Backend, 'address' | 'port'>) => boolean
 
 /** Merges the backends found in the kernel at start-up into the desired services. */
 export class InheritedServices {
@@ -60,12 +66,20 @@ export class InheritedServices {
    */
   #localEndpoints: ReadonlySet<string> | undefined
   #wasSettled = false
+  #wereLocalTasksKnown = false
+  #isFinished = false
+  readonly #isLocal: LocalBackendTest
+  /** True if the kernel had any service at start-up. */
+  readonly hadServices: boolean
 
   constructor(
     inKernel: Iterable<readonly [ServiceKey, readonly Backend[]]>,
     localBackends: readonly BackendRecord[],
+    isLocal: LocalBackendTest,
   ) {
     this.#unexplained = new Map(inKernel)
+    this.#isLocal = isLocal
+    this.hadServices = this.#unexplained.size > 0
     this.#localEndpoints = new Set(localBackends.map((each) => formatEndpoint(each.local ?? each)))
   }
 
@@ -82,12 +96,16 @@ export class InheritedServices {
   }
 
   /**
-   * Returns true if the kernel still has a backend from before the daemon restarted that no node
-   * has published so far. Backends at this node's own IP address are ignored.
+   * Returns the backends on other hosts that the kernel still has from before the daemon restarted,
+   * and that no node has published so far.
    */
-  hasUnexplainedBackends(nodeIp: Ip | undefined): boolean {
-    const isRemote = ({ address }: Backend) => address !== nodeIp
-    return [...this.#unexplained.values()].some((backends) => backends.some(isRemote))
+  unexplainedRemoteBackends(): readonly Backend[] {
+    return [...this.#unexplained.values()].flat().filter((each) => !this.#isLocal(each))
+  }
+
+  /** True if the kernel still has a backend on this host that no known task explains. */
+  hasUnexplainedLocalBackends(): boolean {
+    return [...this.#unexplained.values()].some((backends) => backends.some(this.#isLocal))
   }
 
   /**
@@ -96,17 +114,22 @@ export class InheritedServices {
    * are merged in.
    */
   merge(changes: ChangedServicesByKey, progress: StartupProgress): ChangedServicesByKey {
-    if (this.#unexplained.size === 0) return changes
-    const isDue = progress.isComplete || progress.isSettled !== this.#wasSettled
-    this.#wasSettled = progress.isSettled
-    const merged = new Map<ServiceKey, Service | undefined>()
-    for (const [key, desired] of isDue ? this.#overrides : []) merged.set(key, desired)
+    if (this.#isFinished) return changes
+    const { isSettled, isComplete, areLocalTasksKnown } = progress
+    const hasAdvanced =
+      isSettled !== this.#wasSettled || areLocalTasksKnown !== this.#wereLocalTasksKnown
+    const isDue = isComplete || hasAdvanced
+    this.#wasSettled = isSettled
+    this.#wereLocalTasksKnown = areLocalTasksKnown
+    const merged = new Map<ServiceKey, Service | undefined>(isDue ? this.#overrides : [])
     for (const [key, desired] of changes) merged.set(key, desired)
-    if (progress.isComplete) {
+    if (isComplete) {
+      this.#isFinished = true
       for (const map of [this.#unexplained, this.#outdated, this.#overrides, this.#templates])
         map.clear()
       return merged
     }
+    if (hasAdvanced && isSettled && areLocalTasksKnown) this.#addOrphanedServices(merged)
     for (const [key, desired] of merged) {
       const service = this.#mergeService(key, desired, progress)
       if (service === desired) this.#overrides.delete(key)
@@ -117,14 +140,33 @@ export class InheritedServices {
     return merged
   }
 
+  /**
+   * Adds the services that no record mentions but that have a backend on this host. The task of that
+   * backend has ended, so the backend must be removed.
+   */
+  #addOrphanedServices(merged: Map<ServiceKey, Service | undefined>): void {
+    for (const [key, backends] of this.#unexplained) {
+      if (merged.has(key) || this.#templates.has(key) || !backends.some(this.#isLocal)) continue
+      this.#templates.set(key, { ...parseServiceKey(key), backends: [] })
+      merged.set(key, undefined)
+    }
+  }
+
+  #withoutPeerBackends(service: Service | undefined): Service | undefined {
+    if (service === undefined || service.backends.every(this.#isLocal)) return service
+    const local = { ...service, backends: service.backends.filter(this.#isLocal) }
+    return hasBackendAcceptingConnections(local) ? local : undefined
+  }
+
   #mergeService(
     key: ServiceKey,
     desired: Service | undefined,
-    { isSettled, nodeIp }: StartupProgress,
+    { isSettled, areLocalTasksKnown }: StartupProgress,
   ): Service | undefined {
     const inKernel = this.#unexplained.get(key)
     const template = desired ?? this.#templates.get(key)
-    if (inKernel === undefined || template === undefined) return desired
+    if (inKernel === undefined) return isSettled ? desired : this.#withoutPeerBackends(desired)
+    if (template === undefined) return desired
     this.#templates.set(key, template)
     // While this node is still joining the cluster, keep a deleted service's last known backends.
     // Gossip may deliver the removal of the service's last backend before it delivers the new
@@ -133,13 +175,17 @@ export class InheritedServices {
     const endpoints = new Set(listed.map(formatEndpoint))
     this.#findOutdated(key, endpoints, inKernel)
     const unexplained = inKernel.filter(
-      (each) => each.address !== nodeIp && !endpoints.has(formatEndpoint(each)),
+      (each) =>
+        !(areLocalTasksKnown && this.#isLocal(each)) && !endpoints.has(formatEndpoint(each)),
     )
     this.#unexplained.set(key, unexplained)
     const current = listed.filter((each) => !this.#outdated.get(key)?.has(formatEndpoint(each)))
     if (unexplained.length === 0 && current.length === desired?.backends.length) return desired
     const service = { ...template, backends: [...current, ...unexplained].sort(compareEndpoints) }
-    return hasBackendAcceptingConnections(service)
+    // A service that only the kernel has cannot be deleted before all records are known. Without
+    // backends, it refuses connections.
+    const isOrphaned = template.backends.length === 0 && desired === undefined
+    return hasBackendAcceptingConnections(service) || isOrphaned
       ? service
       : (desired ?? (isSettled ? undefined : template))
   }

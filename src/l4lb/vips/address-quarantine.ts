@@ -128,19 +128,25 @@ const fileSchema = v.array(v.tuple([createParsedStringSchema(parseIp), v.string(
 /**
  * Loads from disk which VIP name last used each IP address. Saves changes to that mapping until
  * `ctx.scope` closes.
+ *
+ * @param readServedNames reads the same mapping from the DNS server, if the file is lost
  */
-export async function openVipAddressQuarantine({
-  clock,
-  scope,
-  state,
-  stateDirectory,
-}: Pick<Context, 'clock' | 'scope' | 'state' | 'stateDirectory'>): Promise<VipAddressQuarantine> {
+export async function openVipAddressQuarantine(
+  {
+    clock,
+    scope,
+    state,
+    stateDirectory,
+  }: Pick<Context, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
+  readServedNames?: () => Promise<ReadonlyMap<Ip, string>>,
+): Promise<VipAddressQuarantine> {
   const path = join(stateDirectory, FILE)
   const file = await readStateFile(path, fileSchema)
   if (file.kind === 'invalid') state.reportLoss(FILE, file.error)
   const wakeup = new Wakeup()
-  let isSaved = file.kind !== 'invalid'
-  const quarantine = new VipAddressQuarantine(file.kind === 'valid' ? file.value : [], () => {
+  const owners = file.kind === 'valid' ? file.value : [...((await readServedNames?.()) ?? [])]
+  let isSaved = file.kind === 'valid' || (file.kind !== 'invalid' && owners.length === 0)
+  const quarantine = new VipAddressQuarantine(owners, () => {
     isSaved = false
     wakeup.wake()
   })

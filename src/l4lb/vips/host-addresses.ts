@@ -8,7 +8,7 @@ import { readFile } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { Table } from '../../base/table.ts'
 import type { ReservedRange } from '../../model/cidr.ts'
-import { addressBitsOf, formatCidr, parseCidr } from '../../model/cidr.ts'
+import { addressBitsOf, cidrContains, formatCidr, parseCidr } from '../../model/cidr.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import {
   familyOf,
@@ -80,6 +80,28 @@ export async function readHostReservedRanges(): Promise<readonly ReservedRange[]
       }),
     ),
   ]
+}
+
+/** Matches the bridges of Mesos' CNI isolator and of overlay networks. */
+const MESOS_BRIDGE = /^(mesos-cni\d|ucr-br\d|[md]-)/
+
+/**
+ * Returns a test for addresses that belong to this host or to a container on one of its bridges. A
+ * bridge that holds the node's IP address is ignored, because its subnet also contains other hosts.
+ */
+export function readLocalAddressTest(): (address: Ip, nodeIp: Ip | undefined) => boolean {
+  const links = Object.entries(networkInterfaces()).map(([link, addresses = []]) => ({
+    own: addresses.map(({ address }) => parseIp(address)),
+    subnets: [CONTAINER_BRIDGE, MESOS_BRIDGE].some((pattern) => pattern.test(link))
+      ? addresses.flatMap(({ cidr }) => parseCidr(cidr ?? '') ?? [])
+      : [],
+  }))
+  return (address, nodeIp) =>
+    links.some(
+      ({ own, subnets }) =>
+        own.includes(address) ||
+        (!own.includes(nodeIp) && subnets.some((subnet) => cidrContains(subnet, address))),
+    )
 }
 
 /**

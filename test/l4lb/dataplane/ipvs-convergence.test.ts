@@ -1,6 +1,7 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { formatIpvsServiceKey, type IpvsApi } from '../../../src/kernel/ipvs.ts'
+import { InheritedServices } from '../../../src/l4lb/balancer/inherited-services.ts'
 import { planDataplaneOperations } from '../../../src/l4lb/dataplane/diff.ts'
 import {
   buildVirtualService,
@@ -56,6 +57,20 @@ describe('the ipvs dataplane on a fake network', () => {
       }),
       { numRuns: 40 },
     )
+  })
+
+  test('reads the backends that an earlier daemon programmed, each with weight 1', async () => {
+    const network = new FakeIpvsNetwork()
+    const withoutBackends = service('tcp/11.0.0.3/80')
+    const services = [API, DNS, withoutBackends]
+    await converge(network.dataplane(), servicesOf(...services))
+    const inherited = new Map(await InheritedServices.readKernel(network.dataplane()))
+    for (const each of services) {
+      const backends = inherited.get(serviceKeyOf(each))
+      expect(backends).toHaveLength(each.backends.length)
+      const expected = each.backends.map((backend) => ({ ...backend, weight: 1 }))
+      expect(backends).toEqual(expect.arrayContaining(expected))
+    }
   })
 
   testRounds(() => new FakeIpvsNetwork())

@@ -2,11 +2,14 @@ import { describe, expect, test } from 'vitest'
 import { DesiredServiceCalculator } from '../../../src/l4lb/balancer/desired-state.ts'
 import {
   ADDRESS_QUARANTINE_MS,
+  openVipAddressQuarantine,
   VipAddressQuarantine,
 } from '../../../src/l4lb/vips/address-quarantine.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import type { Service } from '../../../src/model/vip.ts'
+import { VirtualClock } from '../../../testbed/fakes/clock.ts'
+import { testContext, testDirectory } from '../../context.ts'
 import { ip, record, vip } from '../records.ts'
 
 describe.each([
@@ -61,4 +64,14 @@ describe.each([
     expect(update(70_000)).toBe('refused')
     expect(update(70_000 + ADDRESS_QUARANTINE_MS)).toBe('api.marathon')
   })
+})
+
+test('the DNS server supplies the owners of addresses if their file is lost', async () => {
+  const ctx = { ...testContext(new VirtualClock()), stateDirectory: testDirectory() }
+  const address = ip('11.0.0.1')
+  const served = new Map([[address, 'web.marathon']])
+  const quarantine = await openVipAddressQuarantine(ctx, () => Promise.resolve(served))
+  expect(quarantine.allows(address, 'api.marathon')).toBe(false)
+  expect(quarantine.allows(address, 'web.marathon')).toBe(true)
+  await ctx.scope.close()
 })

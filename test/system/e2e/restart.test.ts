@@ -99,6 +99,30 @@ describe('a restarted daemon', () => {
     expect([...seen]).toEqual([before.join()])
   })
 
+  it('keeps the services of an unreadable source whose saved copy is lost', async (ctx) => {
+    const { cluster, h1, h2 } = await open(ctx)
+    const file = join(h2.statePath, 'services.yaml')
+    const { vips } = JSON.parse(await h2.waitFor('/v1/navstar/vips')) as VipsView
+    const backend = vips.find(({ name }) => name?.startsWith('db.'))?.backends[0]?.address
+    await writeFile(file, `services: [{ name: static, port: 80, backends: ['${backend}'] }]`)
+    await h2.killDaemon()
+    await startUntilReady(cluster, h2, ['--services-file', file])
+    const call = () => backendsOf(h1, 'static', 'services')
+    await expect.poll(call, SOON).toEqual(['h2-db-2'])
+    await h2.killDaemon()
+    await writeFile(file, 'services: 5')
+    await rm(join(h2.statePath, 'last-good-services.yaml'))
+    await startUntilReady(cluster, h2, ['--services-file', file])
+    // A task that starts and ends shows that h2 publishes a complete list of its backends.
+    const taskId = await launch(h2, 6, 'marker')
+    await expect.poll(() => addressOf(h1, 'marker'), SOON).toBeDefined()
+    await cluster.mesos.kill(taskId)
+    await expect.poll(() => addressOf(h1, 'marker'), SOON).toBeUndefined()
+    expect(await call()).toEqual(['h2-db-2'])
+    await writeFile(file, 'services: []')
+    await expect.poll(() => addressOf(h1, 'static'), SOON).toBeUndefined()
+  })
+
   it('refuses connections to a contested address, even across a restart', async (ctx) => {
     const { sandbox, cluster, h1, h2 } = await open(ctx)
     // The simulated Mesos stays connected, so that it can launch tasks on both sides.
@@ -124,7 +148,7 @@ describe('a restarted daemon', () => {
 })
 
 async function openCluster({ sandbox }: OwnedSandbox): Promise<Cluster> {
-  const options = { hosts: 2, backendsPerHost: 1, containersPerHost: 5, dataplane: 'ebpf' } as const
+  const options = { hosts: 2, backendsPerHost: 1, containersPerHost: 6, dataplane: 'ebpf' } as const
   const cluster = await Cluster.open({ sandbox, ...options })
   await Promise.all(cluster.hosts.map((host) => startUntilReady(cluster, host)))
   for (const host of cluster.hosts) await host.overlay.attach('dcos', [])
@@ -133,8 +157,12 @@ async function openCluster({ sandbox }: OwnedSandbox): Promise<Cluster> {
   return cluster
 }
 
-async function startUntilReady(cluster: Cluster, host: ClusterHost): Promise<void> {
-  const flags = host.name === 'h2' ? ['--dataplane', 'nftables'] : []
+async function startUntilReady(
+  cluster: Cluster,
+  host: ClusterHost,
+  extraFlags: readonly string[] = [],
+): Promise<void> {
+  const flags = [...(host.name === 'h2' ? ['--dataplane', 'nftables'] : []), ...extraFlags]
   await cluster.startDaemon(host, { seedsAll: true, followsMasters: false, flags })
   await host.waitFor('/readyz')
 }
@@ -144,8 +172,12 @@ function launch(host: ClusterHost, container: number, name: string): Promise<str
 }
 
 /** Calls a VIP by its DNS name, and returns the backends that answered and any errors. */
-async function backendsOf(host: ClusterHost, name: string): Promise<string[]> {
-  const url = `http://${name}.marathon.l4lb.thisdcos.directory/`
+async function backendsOf(
+  host: ClusterHost,
+  name: string,
+  framework = 'marathon',
+): Promise<string[]> {
+  const url = `http://${name}.${framework}.l4lb.thisdcos.directory/`
   const { spread, failures } = await host.sendRequests(80, [url])
   return [...Object.keys(spread), ...Object.keys(failures)].sort()
 }

@@ -10,6 +10,7 @@
  */
 import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
+import { formatEndpoint } from '../../../model/vip.ts'
 import type { AliveMessage, JoinResponse } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { AntiEntropyProtocol } from '../replication/anti-entropy.ts'
@@ -193,7 +194,7 @@ export class JoinProtocol {
    * list with a peer's (anti-entropy), and received all records that the peer announced.
    *
    * A peer that has just restarted may lack some records itself. In that case, this node must also
-   * have records from every member.
+   * have records from every member, and its host must have no entries of any other node.
    */
   check(): void {
     if (this.#isSettled) this.#keepSyncing()
@@ -201,17 +202,28 @@ export class JoinProtocol {
     const { isPartial, abandonedCount } = this.#exchange
     this.#exchange = undefined
     if (abandonedCount !== this.#missing.abandonedCount) return
-    if (!isPartial || this.#hasRecordsOfAllPeers()) this.#complete()
+    if (!isPartial || (this.#hasRecordsOfAllPeers() && !this.#ctx.hasUnknownPeers()))
+      this.#complete()
     else if (!this.#isSettled) {
       this.#settle()
       this.#ctx.timers.after(SOURCES_TIMEOUT_MS, () => this.#timeOut())
     }
   }
 
+  /**
+   * True if this node has records from the gossip endpoint of every member. A host that has lost
+   * its identity is listed twice, and no node may have the records of its former identity.
+   */
   #hasRecordsOfAllPeers(): boolean {
     const { membership, self } = this.#ctx
-    return [...membership.aliveMessages()].every(
-      ({ node, isLeaving }) => node === self || isLeaving || membership.storedVersionOf(node) > 0,
+    const members = [...membership.aliveMessages()]
+    const covered = new Set(
+      members
+        .filter(({ node }) => node === self || membership.storedVersionOf(node) > 0)
+        .map(({ endpoint }) => formatEndpoint(endpoint)),
+    )
+    return members.every(
+      ({ endpoint, isLeaving }) => isLeaving || covered.has(formatEndpoint(endpoint)),
     )
   }
 
