@@ -174,7 +174,7 @@ async function startTaskSources(
     merge(keys)
     for (const save of savers) save()
   }
-  if (history)
+  if (history !== undefined)
     recovery.start(ctx, toRecoverableSources(mesos, docker, services), { history, onChange })
   return { tasks, mesosTasks, mesos, docker, services, nodeIp }
 }

@@ -31,8 +31,11 @@ class Newcomer {
     return this
   }
 
+  /** Members whose names start with the same letter have the same gossip endpoint. */
   welcome(...names: readonly string[]): void {
-    const aliveMessages = names.map((name) => announce(signerOf(name)))
+    const aliveMessages = names.map((name) =>
+      announce(signerOf(name), { endpoint: endpointOf(name.charCodeAt(0)) }),
+    )
     const [from = nodeOf('unknown')] = names.map(nodeOf)
     this.harness.call(() => this.joining.onWelcome(from, { kind: 'welcome', aliveMessages }))
   }
@@ -125,6 +128,25 @@ describe('joining', () => {
     expect(newcomer.completions).toBe(0)
     membership.setStoredVersion(nodeOf('b'), 1)
     newcomer.harness.call(() => newcomer.joining.onSynced(true))
+    expect(newcomer.completions).toBe(1)
+  })
+
+  test('does not wait for the records of a former identity of a host', () => {
+    const newcomer = new Newcomer().start(SEEDS)
+    newcomer.welcome('a', 'a-former')
+    newcomer.harness.ctx.membership.setStoredVersion(nodeOf('a'), 1)
+    newcomer.harness.call(() => newcomer.joining.onSynced(true))
+    expect(newcomer.completions).toBe(1)
+  })
+
+  test('needs a complete peer while its host has entries of unknown nodes', () => {
+    const newcomer = new Newcomer().start(SEEDS)
+    Object.assign(newcomer.harness.ctx, { hasUnknownPeers: () => true })
+    newcomer.welcome('a')
+    newcomer.harness.ctx.membership.setStoredVersion(nodeOf('a'), 1)
+    newcomer.harness.call(() => newcomer.joining.onSynced(true))
+    expect(newcomer.completions).toBe(0)
+    newcomer.harness.call(() => newcomer.joining.onSynced(false))
     expect(newcomer.completions).toBe(1)
   })
 
