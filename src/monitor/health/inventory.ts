@@ -191,6 +191,7 @@ export class ClusterNodeAndServiceIndex {
     before,
   }: TableChange<BackendRecordKey, BackendRecord>): void {
     let eventBudget = this.#isComplete ? MAX_EVENTS_AT_ONCE : 0
+    const changedServices = new Set<string>()
     for (const key of keys) {
       const [old, now] = [before.get(key), snapshot.rows.get(key)]
       const record = now ?? old
@@ -205,6 +206,9 @@ export class ClusterNodeAndServiceIndex {
       if (event === undefined) continue
       eventBudget--
       this.#addEvent({ ...event, service, host: record.nodeIp, backend: formatEndpoint(record) })
+      changedServices.add(service)
+    }
+    for (const service of changedServices) {
       if (!this.services.has(service))
         this.#addEvent({ text: 'the service has no tasks any more', service, isWarning: false })
     }
