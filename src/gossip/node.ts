@@ -34,7 +34,6 @@ import { HostIdleDetector, watchHostIdleState } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
 import { PeerRpcEndpoint } from './rpc.ts'
 import { GossipEngineRunner, logGossipEngineEvent, MemberAndRecordTables } from './runner.ts'
-import { StreamInbox } from './stream-inbox.ts'
 import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
 import { GossipTransport } from './transport/transport.ts'
 
@@ -391,26 +390,15 @@ export class GossipNode {
     const { ring } = this.#identity.keys
     const { clusterId, listen, datagramBytes } = this.#options
     if (clusterId === undefined || ring === undefined) return undefined
-    const inbox = new StreamInbox(this.#ctx.scope, (each) =>
-      this.#running?.engine.verifyAhead(each),
-    )
     return GossipTransport.open(this.#ctx, {
       listen: { address: listen.address ?? address, port: listen.port },
       node: this.self,
       clusterId,
       keys: ring,
       datagramBytes,
-      onReceived: ({ from, endpoint, messages, channel }) => {
-        const deliver = () => {
-          try {
-            this.#running?.runner.handle({ kind: 'received', from, endpoint, messages })
-            this.rpc.receive(from, messages)
-          } catch (error) {
-            this.#ctx.log.error('failed to handle a gossip packet', { from, error })
-          }
-        }
-        if (channel === 'datagram') deliver()
-        else inbox.add(messages, !this.records.snapshot.isComplete, deliver)
+      onReceived: ({ from, endpoint, messages }) => {
+        this.#running?.runner.handle({ kind: 'received', from, endpoint, messages })
+        this.rpc.receive(from, messages)
       },
       onUnreachable: (to) => this.#running?.runner.handle({ kind: 'unreachable', to }),
       events: this.#metrics,

@@ -89,21 +89,6 @@ export class GossipEngine {
     }
   }
 
-  /**
-   * Starts to verify the signature of a message that announces an unknown node or carries new
-   * records, before the message is passed to {@link handle}. The engine's state does not change.
-   */
-  verifyAhead(message: Message): Promise<void> | undefined {
-    const { membership, signer } = this.#ctx
-    if (message.kind === 'announcement' && membership.aliveMessageOf(message.node) === undefined)
-      return signer.verifyAhead?.(message, message.publicKey)
-    if (message.kind !== 'delta') return undefined
-    const { node, version } = message.signedDigest
-    const publicKey = membership.aliveMessageOf(node)?.publicKey
-    if (publicKey === undefined || version <= membership.storedVersionOf(node)) return undefined
-    return signer.verifyAhead?.(message.signedDigest, publicKey)
-  }
-
   /** Returns the key-value records that all members have published, except deleted ones. */
   records(): Iterable<ClusterRecord> {
     return this.#modules.replicas.live()

@@ -15,7 +15,6 @@ import {
   sign,
   verify,
 } from 'node:crypto'
-import { promisify } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
@@ -64,7 +63,6 @@ export interface CertificateRequest {
 const MAX_CACHED_KEYS = 1024
 
 const NO_CERTIFICATE = new Uint8Array(0)
-const verifyOnThreadPool = promisify(verify)
 
 /** Generates a key pair from the operating system's random source. */
 export function generateNodeKeyPair(): NodeKeyPair {
@@ -96,8 +94,6 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
   const publicKey = exportPublicKey(createPublicKey(privateKey))
   const keys = new PublicKeyCache(MAX_CACHED_KEYS)
   const ca = caKey === undefined ? undefined : parseCaKey(caKey)
-  /** The messages whose signature `verifyAhead` found valid under the key of their author. */
-  const verifiedAhead = new WeakSet<SignedMessage>()
 
   function isCertified(aliveMessage: AliveMessage, author: CachedPublicKey): boolean {
     if (ca === undefined) return true
@@ -114,10 +110,8 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
     authorKey: Uint8Array,
   ): boolean {
     if (author.node !== authorOf(signedMessage)) return false
-    if (!verifiedAhead.delete(signedMessage)) {
-      const content = encodeMessageForSigning(signedMessage, clusterId)
-      if (!isSigned(content, signedMessage.signature, author.object)) return false
-    }
+    const content = encodeMessageForSigning(signedMessage, clusterId)
+    if (!isSigned(content, signedMessage.signature, author.object)) return false
     if (signedMessage.kind !== 'announcement') return true
     return isEqual(signedMessage.publicKey, authorKey) && isCertified(signedMessage, author)
   }
@@ -140,18 +134,6 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
       } catch {
         // A message that cannot be encoded, or a malformed key, cannot have a valid signature.
         return false
-      }
-    },
-    verifyAhead: async (signedMessage, authorKey) => {
-      try {
-        const author = keys.get(authorKey)
-        const { signature } = signedMessage
-        if (author?.node !== authorOf(signedMessage) || signature.length !== SIGNATURE_BYTES) return
-        const content = encodeMessageForSigning(signedMessage, clusterId)
-        if (await verifyOnThreadPool(undefined, content, author.object, signature))
-          verifiedAhead.add(signedMessage)
-      } catch {
-        // `isValid` will meet the same error, and reject the message.
       }
     },
   }

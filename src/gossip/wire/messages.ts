@@ -314,11 +314,6 @@ export interface MessageSigner {
    * @param publicKey the key of the node that must have signed the message
    */
   isValid(signedMessage: SignedMessage, publicKey: Uint8Array): boolean
-  /**
-   * Verifies the signature on another thread, so that the next call of {@link isValid} for the same
-   * object is fast. It never rejects, and it does not change the result of that call.
-   */
-  verifyAhead?(signedMessage: SignedMessage, publicKey: Uint8Array): Promise<void>
 }
 
 /**

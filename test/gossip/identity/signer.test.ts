@@ -202,15 +202,3 @@ test('caches a bounded number of recently used keys', () => {
   expect(keys.size).toBe(2)
   expect(keys.get(first as Uint8Array)).toBe(held)
 })
-
-test.for(signedMessages)('verifying a $kind ahead does not change the verdict', async (genuine) => {
-  const forged = { ...genuine, signature: genuine.signature.map((byte) => byte ^ 1) }
-  await reader.verifyAhead?.(forged, one.publicKey)
-  expect(reader.isValid(forged, one.publicKey)).toBe(false)
-  const impersonated = reader.sign<SignedMessage>(genuine)
-  await reader.verifyAhead?.(impersonated, other.publicKey)
-  expect(reader.isValid(impersonated, one.publicKey)).toBe(false)
-  await reader.verifyAhead?.(genuine, one.publicKey)
-  expect(reader.isValid(genuine, other.publicKey)).toBe(false)
-  expect(reader.isValid(genuine, one.publicKey)).toBe(true)
-})

@@ -266,7 +266,7 @@ const MAX_ATTEMPTS = 6
  */
 const REPEATED_MISS_MS = 60_000
 const SAME_MISS_MS = 200
-const MAX_REQUESTS = 48
+const MAX_REQUESTS = 32
 /**
  * Once `MAX_REQUESTS` is reached, further requests wait until this many can start together. They
  * then share one packet, and so do the responses.

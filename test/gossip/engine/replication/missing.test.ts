@@ -99,7 +99,7 @@ describe('a missing version', () => {
     })
     at.harness.pass(GRACE_MS)
     const asked = wants(at).flatMap(({ nodes }) => nodes)
-    expect(asked).toHaveLength(48)
+    expect(asked).toHaveLength(32)
     const rest = new Set(asked)
     for (const subject of asked) {
       at.harness.ctx.membership.setStoredVersion(subject, 5)
@@ -111,7 +111,7 @@ describe('a missing version', () => {
         rest.add(node)
       }
     }
-    expect(rest.size).toBe(96)
+    expect(rest.size).toBe(64)
     at.harness.pass(60_000)
     expect(at.missing.size).toBe(0)
     for (const { nodes } of wants(at)) for (const node of nodes) rest.add(node)
