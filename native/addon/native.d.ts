@@ -30,7 +30,7 @@ export declare class BpfMap {
    *
    * Rejects with code `BPF_MAP` or `BPF_CLOSED`.
    */
-  dump(): Promise<BpfEntries>
+  dump(): Promise<PackedBpfMapEntries>
   /**
    * Checks whether another program has changed the BPF map. Resolves with true if the map is
    * unchanged, meaning that it matches the last dump plus the successful writes through this
@@ -95,7 +95,7 @@ export declare class BpfObject {
 }
 
 /** Watches a ring buffer on its own thread. It does not keep the process alive. */
-export declare class BpfRingWatch {
+export declare class BpfRingBufferWatcher {
   /**
    * Calls `callback` `delayMs` after a program writes to the pinned ring buffer. All records
    * written during the delay result in one call. `callback` must not throw.
@@ -104,6 +104,18 @@ export declare class BpfRingWatch {
    */
   constructor(pin: string, delayMs: number, callback: () => void)
   /** Stops watching the ring buffer. Idempotent. */
+  close(): void
+}
+
+/** A subscription to kernel events, with its own sockets and thread. */
+export declare class KernelEventSubscription {
+  /** Stops the watch. Events already queued for the event loop are still delivered. Idempotent. */
+  close(): void
+}
+
+/** A native thread that periodically checks kernel state. It does not keep the process alive. */
+export declare class KernelStatePoller {
+  /** Stops polling. Idempotent. */
   close(): void
 }
 
@@ -151,7 +163,7 @@ export declare class NetworkNamespace {
    * Rejects with code `INVALID_ARGUMENT` before sending anything. After a `NETLINK_…` error the
    * kernel's state is unknown.
    */
-  ipvsApply(operations: string): Promise<Array<Refusal>>
+  ipvsApply(operations: string): Promise<Array<KernelOperationRejection>>
   /** Returns the idle timeout of TCP connections, in seconds. */
   ipvsTcpTimeout(): Promise<number>
   /**
@@ -167,9 +179,9 @@ export declare class NetworkNamespace {
    * navstar's previous program on the same hook, and filters of other software are not affected.
    * Resolves with the attachments that failed.
    */
-  attachToLinks(attachments: string): Promise<Array<Refusal>>
+  attachToLinks(attachments: string): Promise<Array<KernelOperationRejection>>
   /** Detaches navstar's tc BPF programs from the given interfaces. Resolves with the failures. */
-  detachFromLinks(linkIndexes: Array<number>): Promise<Array<Refusal>>
+  detachFromLinks(linkIndexes: Array<number>): Promise<Array<KernelOperationRejection>>
   /**
    * Opens a namespace by path, e.g. `/run/netns/blue`, or the process's own if there is no path.
    *
@@ -205,14 +217,14 @@ export declare class NetworkNamespace {
    * Rejects with code `INVALID_ARGUMENT` before sending anything. After `NETLINK_OVERRUN` or
    * `NETLINK_TIMED_OUT` it is unknown whether the transaction was committed.
    */
-  nftTransaction(operations: string, elements: Array<Uint8Array>): Promise<Array<Refusal>>
+  nftTransaction(operations: string, elements: Array<Uint8Array>): Promise<Array<KernelOperationRejection>>
   /**
    * Checks the sysctls in `wanted` every `intervalMs`, and calls `callback` if any of them
    * differs from its wanted value. Sysctls that this kernel lacks are ignored.
    */
-  pollSettings(wanted: Record<string, string>, intervalMs: number, callback: () => void): Promise<Poll>
+  pollSettings(wanted: Record<string, string>, intervalMs: number, callback: () => void): Promise<KernelStatePoller>
   /** Calls `callback` every `intervalMs` while the given element is present in its nf_tables set. */
-  pollElement(element: SetElement, intervalMs: number, callback: () => void): Promise<Poll>
+  pollElement(element: NftSetElementId, intervalMs: number, callback: () => void): Promise<KernelStatePoller>
   /** Lists all links. */
   links(): Promise<string>
   /** Lists all IPv4 and IPv6 addresses. */
@@ -231,7 +243,7 @@ export declare class NetworkNamespace {
    * Rejects with code `INVALID_ARGUMENT` before sending anything. After a `NETLINK_…` error the
    * kernel's state is unknown.
    */
-  applyRoutes(operations: string): Promise<Array<Refusal>>
+  applyRoutes(operations: string): Promise<Array<KernelOperationRejection>>
   /**
    * Returns whether TX checksum offload is enabled on the link. If `change` is given, the
    * offload is first set to that value.
@@ -253,7 +265,7 @@ export declare class NetworkNamespace {
    *
    * Throws with code `NAMESPACE_…` or `WATCH_SYSTEM`.
    */
-  watch(options: WatchOptions, callback: (event: KernelEvent) => void): Watch
+  watch(options: KernelChangeWatchOptions, callback: (event: KernelNetworkChangeEvent) => void): KernelEventSubscription
   /** Lists the ESP security associations with this request id. */
   espStates(requestId: number): Promise<string>
   /** Lists the security policies that select UDP packets to this port. */
@@ -264,19 +276,7 @@ export declare class NetworkNamespace {
    *
    * Rejects with code `INVALID_ARGUMENT` before sending anything.
    */
-  xfrmApply(operations: string): Promise<Array<Refusal>>
-}
-
-/** A native thread that periodically checks kernel state. It does not keep the process alive. */
-export declare class Poll {
-  /** Stops polling. Idempotent. */
-  close(): void
-}
-
-/** A subscription to kernel events, with its own sockets and thread. */
-export declare class Watch {
-  /** Stops the watch. Events already queued for the event loop are still delivered. Idempotent. */
-  close(): void
+  xfrmApply(operations: string): Promise<Array<KernelOperationRejection>>
 }
 
 /** Resolves with true if every path in `pins` is a pinned BPF link that is attached to a cgroup. */
@@ -295,34 +295,26 @@ export interface BpfAttachOptions {
   linkPin: string
 }
 
-/** All entries of a map, packed into two buffers. */
-export interface BpfEntries {
-  /** The keys of all map entries, concatenated. */
-  keys: Uint8Array
-  /** The values, concatenated in the order of the keys. */
-  values: Uint8Array
-}
-
 /**
  * Probes the kernel and returns the supported BPF features, e.g. `cgroup/connect4` or
  * `bpf_set_retval`. The probes leave no kernel objects behind.
  */
 export declare function bpfFeatures(): Promise<Array<string>>
 
-/**
- * Reads a pinned link. Resolves with null if the pin does not exist.
- *
- * Rejects with code `BPF_PIN`, `BPF_PIN_KIND` or `BPF_FACTS`.
- */
-export declare function bpfLinkState(pin: string): Promise<BpfLinkState | undefined | null>
-
 /** Describes a pinned BPF link, the kernel object that keeps a program attached to a cgroup. */
-export interface BpfLinkState {
+export interface BpfLinkAttachmentStatus {
   /** False if the cgroup that the BPF link was attached to has been removed. */
   isAttached: boolean
   /** The kernel's id of the attached program. */
   programId: number
 }
+
+/**
+ * Reads a pinned link. Resolves with null if the pin does not exist.
+ *
+ * Rejects with code `BPF_PIN`, `BPF_PIN_KIND` or `BPF_FACTS`.
+ */
+export declare function bpfLinkState(pin: string): Promise<BpfLinkAttachmentStatus | undefined | null>
 
 /** Options for `BpfObject.load`. */
 export interface BpfLoadOptions {
@@ -342,30 +334,6 @@ export interface BpfLoadOptions {
 }
 
 /**
- * The argument of `destroySockets`: the sockets to abort or reconnect, and the cgroup in whose
- * network namespaces to look for them.
- */
-export interface DestroyedSocketCounts {
-  /**
-   * The path of a cgroup2 directory. The search for the sockets covers every network namespace
-   * that contains a process of this cgroup.
-   */
-  cgroup: string
-  /** The transport protocol of all sockets in `targets`. */
-  protocol: 'tcp' | 'udp'
-  /** The sockets to terminate or reconnect. */
-  targets: Array<SocketTarget>
-}
-
-/** The numbers of sockets that `destroySockets` has reconnected and destroyed. */
-export interface DestroyedSockets {
-  /** The number of sockets that were reconnected to a new address. */
-  reconnected: number
-  /** The number of sockets that were destroyed. */
-  destroyed: number
-}
-
-/**
  * Aborts the given sockets, like `ss --kill`, in every network namespace that has a process in the
  * cgroup. The processes that own them get `ECONNABORTED`. If a target specifies a new peer
  * (`anew`), its socket is reconnected to that peer instead, provided that the owning process can
@@ -374,13 +342,47 @@ export interface DestroyedSockets {
  * Rejects with code `INVALID_ARGUMENT`, `SOCK_DIAG_NOT_SUPPORTED`, `SOCK_DIAG_GROUP`, `NETLINK_…`
  * or `NAMESPACE_…`. Some sockets may already have been destroyed by then.
  */
-export declare function destroySockets(request: DestroyedSocketCounts): Promise<DestroyedSockets>
+export declare function destroySockets(request: DestroySocketsRequest): Promise<ReconnectedAndDestroyedSocketCounts>
+
+/**
+ * The argument of `destroySockets`: the sockets to abort or reconnect, and the cgroup in whose
+ * network namespaces to look for them.
+ */
+export interface DestroySocketsRequest {
+  /**
+   * The path of a cgroup2 directory. The search for the sockets covers every network namespace
+   * that contains a process of this cgroup.
+   */
+  cgroup: string
+  /** The transport protocol of all sockets in `targets`. */
+  protocol: 'tcp' | 'udp'
+  /** The sockets to terminate or reconnect. */
+  targets: Array<SocketToDestroyOrReconnect>
+}
+
+/** Selects the kinds of objects to watch. */
+export interface KernelChangeWatchOptions {
+  /** Whether to report changes to IPv4 and IPv6 routes, in any routing table. */
+  routes: boolean
+  /** Whether to report changes to network interfaces. */
+  links: boolean
+  /** Whether to report changes to IPv4 and IPv6 addresses. */
+  addresses: boolean
+  /** Whether to report changes to IPv4 and IPv6 policy routing rules. */
+  rules?: boolean
+  /** Whether to report changes to neighbour and FDB entries. */
+  neighbours?: boolean
+  /** Whether to report changes to tc filters, including BPF programs. */
+  filters?: boolean
+  /** The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix. */
+  nftTables: Array<string>
+}
 
 /**
  * A notification that the kernel or another process has changed a network object, such as a route.
  * Changes made through this `NetworkNamespace` are filtered out.
  */
-export interface KernelEvent {
+export interface KernelNetworkChangeEvent {
   /**
    * The kind of object that changed. The special value `overflow` means that events were lost:
    * `subject` then names a kind of object, and the caller must reread all objects of that kind.
@@ -400,6 +402,18 @@ export interface KernelEvent {
   isRemoval: boolean
 }
 
+/** The error with which the kernel rejected one operation in a list of operations. */
+export interface KernelOperationRejection {
+  /** The index of the rejected operation in the submitted list. */
+  index: number
+  /** The positive errno, e.g. 17. */
+  errno: number
+  /** The errno's name, e.g. `EEXIST`. */
+  name: string
+  /** An explanation, if available, e.g. `Unknown device type`. */
+  message?: string
+}
+
 /** The elements of an nftables set, packed into buffers in no particular order. */
 export interface NftElements {
   /**
@@ -416,29 +430,33 @@ export interface NftElements {
   counts?: Float64Array
 }
 
-/** Sends a status line such as `READY=1` to systemd. Does nothing if `NOTIFY_SOCKET` is not set. */
-export declare function notifySystemd(assignment: string): void
-
-/** The error with which the kernel rejected one operation in a list of operations. */
-export interface Refusal {
-  /** The index of the rejected operation in the submitted list. */
-  index: number
-  /** The positive errno, e.g. 17. */
-  errno: number
-  /** The errno's name, e.g. `EEXIST`. */
-  name: string
-  /** An explanation, if available, e.g. `Unknown device type`. */
-  message?: string
-}
-
 /** Identifies one element of an nftables set by table, set name and key. */
-export interface SetElement {
+export interface NftSetElementId {
   /** The name of an `inet` table. */
   table: string
   /** The set's name. */
   set: string
   /** The element's key. Its length must equal the set's key length. */
   key: Uint8Array
+}
+
+/** Sends a status line such as `READY=1` to systemd. Does nothing if `NOTIFY_SOCKET` is not set. */
+export declare function notifySystemd(assignment: string): void
+
+/** All entries of a map, packed into two buffers. */
+export interface PackedBpfMapEntries {
+  /** The keys of all map entries, concatenated. */
+  keys: Uint8Array
+  /** The values, concatenated in the order of the keys. */
+  values: Uint8Array
+}
+
+/** The numbers of sockets that `destroySockets` has reconnected and destroyed. */
+export interface ReconnectedAndDestroyedSocketCounts {
+  /** The number of sockets that were reconnected to a new address. */
+  reconnected: number
+  /** The number of sockets that were destroyed. */
+  destroyed: number
 }
 
 /** The remote address and port of a connected socket. */
@@ -450,7 +468,7 @@ export interface SocketPeer {
 }
 
 /** Selects sockets to terminate or reconnect. */
-export interface SocketTarget {
+export interface SocketToDestroyOrReconnect {
   /** The socket cookie (`SO_COOKIE`), or 0 to match every socket that is connected to `peer`. */
   cookie: bigint
   /** The remote endpoint. A socket that is connected to a different peer does not match. */
@@ -468,21 +486,3 @@ export interface SocketTarget {
  * Rejects with code `SOCK_DIAG_NOT_SUPPORTED` or `NETLINK_…`.
  */
 export declare function tryDestroyingSockets(): Promise<undefined>
-
-/** Selects the kinds of objects to watch. */
-export interface WatchOptions {
-  /** Whether to report changes to IPv4 and IPv6 routes, in any routing table. */
-  routes: boolean
-  /** Whether to report changes to network interfaces. */
-  links: boolean
-  /** Whether to report changes to IPv4 and IPv6 addresses. */
-  addresses: boolean
-  /** Whether to report changes to IPv4 and IPv6 policy routing rules. */
-  rules?: boolean
-  /** Whether to report changes to neighbour and FDB entries. */
-  neighbours?: boolean
-  /** Whether to report changes to tc filters, including BPF programs. */
-  filters?: boolean
-  /** The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix. */
-  nftTables: Array<string>
-}

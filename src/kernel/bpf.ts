@@ -13,7 +13,7 @@ import { findBpfMount, findCgroupRoot } from './procfs.ts'
 /**
  * The entries of a BPF map as two packed byte arrays: all keys, and all values in the same order.
  */
-export type BpfMapEntries = Readonly<native.BpfEntries>
+export type BpfMapEntries = Readonly<native.PackedBpfMapEntries>
 
 /** An open BPF hash or array map. */
 export interface BpfMap {
@@ -37,7 +37,7 @@ export interface BpfMap {
 }
 
 /** Whether a pinned BPF link is still attached, and which program it runs. */
-export type BpfLinkState = Readonly<native.BpfLinkState>
+export type BpfLinkState = Readonly<native.BpfLinkAttachmentStatus>
 
 /**
  * Loads a compiled BPF object file into the kernel, which verifies its programs. Maps that are
@@ -60,8 +60,8 @@ export function watchRingBuffer(
   pin: string,
   delayMs: number,
   wake: () => void,
-): native.BpfRingWatch {
-  return new (loadNativeAddon().BpfRingWatch)(pin, delayMs, wake)
+): native.BpfRingBufferWatcher {
+  return new (loadNativeAddon().BpfRingBufferWatcher)(pin, delayMs, wake)
 }
 
 /**

@@ -22,7 +22,7 @@ export interface OperationResult {
 }
 
 /** A netlink notification that kernel state has changed. */
-export type KernelEvent = Readonly<native.KernelEvent>
+export type KernelEvent = Readonly<native.KernelNetworkChangeEvent>
 
 /** The result that all successful kernel operations share, to avoid one allocation each. */
 export const SUCCESSFUL_OPERATION_RESULT: OperationResult = Object.freeze({
@@ -37,7 +37,7 @@ export const SUCCESSFUL_OPERATION_RESULT: OperationResult = Object.freeze({
  */
 export function toOperationResults(
   operations: readonly unknown[],
-  failures: readonly native.Refusal[],
+  failures: readonly native.KernelOperationRejection[],
 ): readonly OperationResult[] {
   const results = operations.map(() => SUCCESSFUL_OPERATION_RESULT)
   for (const { index, ...failure } of failures) results[index] = { ...failure, applied: false }

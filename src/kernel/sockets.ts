@@ -33,7 +33,7 @@ export interface SocketDestroyRequest {
 }
 
 /** The numbers of reconnected and destroyed sockets. */
-export type DestroyedSocketCounts = Readonly<native.DestroyedSockets>
+export type DestroyedSocketCounts = Readonly<native.ReconnectedAndDestroyedSocketCounts>
 
 /**
  * Forcibly closes sockets of other processes. The application gets `ECONNABORTED`, and a TCP peer

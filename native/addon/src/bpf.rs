@@ -13,8 +13,8 @@ use napi::{Env, Result};
 use napi_derive::napi;
 use navstar_kernel::bpf::BpfError;
 use navstar_kernel::bpf::feature::probe_bpf_features;
-use navstar_kernel::bpf::link::{is_link_attached, read_link_state};
-use navstar_kernel::bpf::map::OpenBpfMap;
+use navstar_kernel::bpf::link::{is_link_attached, read_pinned_bpf_link};
+use navstar_kernel::bpf::map::BpfMapHandle;
 use navstar_kernel::bpf::object::{BpfObjectLoadOptions, LoadedBpfObject};
 use navstar_kernel::bpf::worker::{BpfHandle, BpfHandleTable, queue_bpf_job};
 
@@ -79,7 +79,7 @@ pub struct BpfAttachOptions {
 
 /// Describes a pinned BPF link, the kernel object that keeps a program attached to a cgroup.
 #[napi(object)]
-pub struct BpfLinkState {
+pub struct BpfLinkAttachmentStatus {
     /// False if the cgroup that the BPF link was attached to has been removed.
     pub is_attached: bool,
     /// The kernel's id of the attached program.
@@ -119,7 +119,7 @@ impl BpfObject {
         let opened = queue_bpf_job(move |registry| {
             if let Ok(Ok(map)) = registry
                 .object(object)
-                .map(|object| object.map(&name).and_then(OpenBpfMap::try_clone))
+                .map(|object| object.map(&name).and_then(BpfMapHandle::try_clone))
             {
                 registry.insert_map(handle, map);
             }
@@ -186,9 +186,11 @@ impl Drop for BpfObject {
 }
 
 fn load(options: &BpfLoadOptions) -> AddonResult<LoadedBpfObject> {
-    let bytes = navstar_bpf::object(&options.object).ok_or_else(|| BpfError::Unknown {
-        kind: "object",
-        name: options.object.clone(),
+    let bytes = navstar_bpf::find_compiled_bpf_object(&options.object).ok_or_else(|| {
+        BpfError::Unknown {
+            kind: "object",
+            name: options.object.clone(),
+        }
     })?;
     let constants = options
         .constants
@@ -229,10 +231,13 @@ fn to_integer(name: &str, value: f64) -> AddonResult<u64> {
 ///
 /// Rejects with code `BPF_PIN`, `BPF_PIN_KIND` or `BPF_FACTS`.
 #[napi(catch_unwind)]
-pub fn bpf_link_state(env: &Env, pin: String) -> Result<PromiseRaw<'_, Option<BpfLinkState>>> {
+pub fn bpf_link_state(
+    env: &Env,
+    pin: String,
+) -> Result<PromiseRaw<'_, Option<BpfLinkAttachmentStatus>>> {
     run(env, move |_| {
-        let state = read_link_state(Path::new(&pin))?;
-        Ok(state.map(|state| BpfLinkState {
+        let state = read_pinned_bpf_link(Path::new(&pin))?;
+        Ok(state.map(|state| BpfLinkAttachmentStatus {
             is_attached: state.is_attached,
             program_id: state.program_id,
         }))

@@ -6,7 +6,7 @@ use napi::bindgen_prelude::{PromiseRaw, ToNapiValue, Uint8Array};
 use napi::{Env, Result};
 use napi_derive::napi;
 use navstar_kernel::bpf::BpfError;
-use navstar_kernel::bpf::map::OpenBpfMap;
+use navstar_kernel::bpf::map::BpfMapHandle;
 use navstar_kernel::bpf::worker::{BpfHandle, queue_bpf_job};
 
 use crate::bpf::{close, run};
@@ -14,7 +14,7 @@ use crate::operation::{AddonError, PromiseSettler, create_promise};
 
 /// All entries of a map, packed into two buffers.
 #[napi(object)]
-pub struct BpfEntries {
+pub struct PackedBpfMapEntries {
     /// The keys of all map entries, concatenated.
     pub keys: Uint8Array,
     /// The values, concatenated in the order of the keys.
@@ -35,7 +35,7 @@ impl BpfMap {
     #[napi(catch_unwind)]
     pub fn open_pinned(env: &Env, path: String) -> Result<PromiseRaw<'_, BpfMap>> {
         run(env, move |registry| {
-            let map = OpenBpfMap::open_pinned(Path::new(&path))?;
+            let map = BpfMapHandle::open_pinned(Path::new(&path))?;
             let handle = BpfHandle::allocate();
             registry.insert_map(handle, map);
             Ok(Self { handle })
@@ -77,9 +77,9 @@ impl BpfMap {
     ///
     /// Rejects with code `BPF_MAP` or `BPF_CLOSED`.
     #[napi(catch_unwind)]
-    pub fn dump<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, BpfEntries>> {
+    pub fn dump<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, PackedBpfMapEntries>> {
         self.run(env, |map| {
-            map.dump().map(|entries| BpfEntries {
+            map.dump().map(|entries| PackedBpfMapEntries {
                 keys: entries.keys.into(),
                 values: entries.values.into(),
             })
@@ -122,7 +122,7 @@ impl BpfMap {
     fn run<'env, T: ToNapiValue + Send + 'static>(
         &self,
         env: &'env Env,
-        work: impl FnOnce(&mut OpenBpfMap) -> std::result::Result<T, BpfError> + Send + 'static,
+        work: impl FnOnce(&mut BpfMapHandle) -> std::result::Result<T, BpfError> + Send + 'static,
     ) -> Result<PromiseRaw<'env, T>> {
         let handle = self.handle;
         run(env, move |registry| Ok(work(registry.map(handle)?)?))

@@ -13,12 +13,12 @@ use crate::operation::{AddonError, create_coalescing_callback};
 
 /// Watches a ring buffer on its own thread. It does not keep the process alive.
 #[napi]
-pub struct BpfRingWatch {
+pub struct BpfRingBufferWatcher {
     watch: RefCell<Option<RingBufferWatch>>,
 }
 
 #[napi]
-impl BpfRingWatch {
+impl BpfRingBufferWatcher {
     /// Calls `callback` `delayMs` after a program writes to the pinned ring buffer. All records
     /// written during the delay result in one call. `callback` must not throw.
     ///

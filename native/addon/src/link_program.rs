@@ -12,7 +12,7 @@ use serde::Deserialize;
 
 use crate::bpf::{BpfObject, run};
 use crate::namespace::NetworkNamespace;
-use crate::operation::{AddonError, Refusal, collect_rejected_operations};
+use crate::operation::{AddonError, KernelOperationRejection, collect_rejected_operations};
 
 /// A request to attach a pinned BPF program to the tc ingress or egress hook of an interface.
 #[derive(Deserialize)]
@@ -74,13 +74,17 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         attachments: String,
-    ) -> Result<PromiseRaw<'env, Vec<Refusal>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
         self.apply(env, attachments, |sockets, attachments| {
             let socket = sockets.route()?;
             let attach = |it: LinkAttachment| {
                 let program = open_program(&it.program)?;
                 let hook = (it.link_index, it.direction);
-                Ok(kernel::attach(socket, hook, (program.as_fd(), &it.name)))
+                Ok(kernel::attach_tc_bpf_program(
+                    socket,
+                    hook,
+                    (program.as_fd(), &it.name),
+                ))
             };
             attachments.into_iter().map(attach).collect()
         })
@@ -92,12 +96,12 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         link_indexes: Vec<u32>,
-    ) -> Result<PromiseRaw<'env, Vec<Refusal>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
         self.run(env, move |sockets| {
             let socket = sockets.route()?;
             let results = link_indexes
                 .into_iter()
-                .map(|index| kernel::detach(socket, index));
+                .map(|index| kernel::detach_tc_filters(socket, index));
             Ok::<_, AddonError>(collect_rejected_operations(results))
         })
     }

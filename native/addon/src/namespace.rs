@@ -7,13 +7,14 @@ use std::path::Path;
 use napi::bindgen_prelude::{PromiseRaw, ToNapiValue};
 use napi::{Env, Result};
 use napi_derive::napi;
-use navstar_kernel::namespace::{NamespaceError, NamespaceSockets, NetworkNamespaceThread};
+use navstar_kernel::namespace::{NamespaceError, NamespaceNetlinkSockets, NetworkNamespaceThread};
 use navstar_kernel::netlink::NetlinkError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::operation::{
-    AddonError, Refusal, collect_rejected_operations, create_promise, parse_json_argument, to_json,
+    AddonError, KernelOperationRejection, collect_rejected_operations, create_promise,
+    parse_json_argument, to_json,
 };
 
 /// The results of a list of netlink operations, one per operation.
@@ -62,18 +63,18 @@ impl NetworkNamespace {
     pub(crate) fn run<'env, T, E>(
         &self,
         env: &'env Env,
-        work: impl FnOnce(&mut NamespaceSockets) -> std::result::Result<T, E> + Send + 'static,
+        work: impl FnOnce(&mut NamespaceNetlinkSockets) -> std::result::Result<T, E> + Send + 'static,
     ) -> Result<PromiseRaw<'env, T>>
     where
         T: ToNapiValue + Send + 'static,
         AddonError: From<E>,
     {
         create_promise(env, |deferred| {
-            let job = move |sockets: &mut NamespaceSockets| {
+            let job = move |sockets: &mut NamespaceNetlinkSockets| {
                 if deferred.run(|| work(sockets).map_err(AddonError::from)) {
                     // `work` panicked and may have left the netlink sockets in the middle of a
                     // request. Close them; they are reopened on next use.
-                    *sockets = NamespaceSockets::default();
+                    *sockets = NamespaceNetlinkSockets::default();
                 }
             };
             self.with(|namespace| Ok(namespace.post(job)?))
@@ -84,7 +85,9 @@ impl NetworkNamespace {
     pub(crate) fn read<'env, T: Serialize>(
         &self,
         env: &'env Env,
-        work: impl FnOnce(&mut NamespaceSockets) -> std::result::Result<T, AddonError> + Send + 'static,
+        work: impl FnOnce(&mut NamespaceNetlinkSockets) -> std::result::Result<T, AddonError>
+        + Send
+        + 'static,
     ) -> Result<PromiseRaw<'env, String>> {
         self.run(env, move |sockets| to_json(&work(sockets)?))
     }
@@ -95,10 +98,13 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         operations: String,
-        work: impl FnOnce(&mut NamespaceSockets, Vec<T>) -> std::result::Result<Results, AddonError>
+        work: impl FnOnce(
+            &mut NamespaceNetlinkSockets,
+            Vec<T>,
+        ) -> std::result::Result<Results, AddonError>
         + Send
         + 'static,
-    ) -> Result<PromiseRaw<'env, Vec<Refusal>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
         self.run(env, move |sockets| {
             work(sockets, parse_json_argument(&operations)?).map(collect_rejected_operations)
         })

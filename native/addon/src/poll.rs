@@ -9,7 +9,7 @@ use std::time::Duration;
 use napi::bindgen_prelude::{Function, PromiseRaw, Uint8Array};
 use napi::{Env, Result};
 use napi_derive::napi;
-use navstar_kernel::namespace::NamespaceSockets;
+use navstar_kernel::namespace::NamespaceNetlinkSockets;
 use navstar_kernel::watch::WatchError;
 use navstar_kernel::{nftables, poll, sysctl};
 
@@ -18,12 +18,12 @@ use crate::operation::create_coalescing_callback;
 
 /// A native thread that periodically checks kernel state. It does not keep the process alive.
 #[napi]
-pub struct Poll {
+pub struct KernelStatePoller {
     poll: RefCell<Option<poll::PollingThread>>,
 }
 
 #[napi]
-impl Poll {
+impl KernelStatePoller {
     /// Stops polling. Idempotent.
     #[napi(catch_unwind)]
     pub fn close(&self) {
@@ -33,7 +33,7 @@ impl Poll {
 
 /// Identifies one element of an nftables set by table, set name and key.
 #[napi(object, object_to_js = false)]
-pub struct SetElement {
+pub struct NftSetElementId {
     /// The name of an `inet` table.
     pub table: String,
     /// The set's name.
@@ -56,7 +56,7 @@ impl NetworkNamespace {
         wanted: HashMap<String, String>,
         interval_ms: u32,
         callback: Function<'_, (), ()>,
-    ) -> Result<PromiseRaw<'env, Poll>> {
+    ) -> Result<PromiseRaw<'env, KernelStatePoller>> {
         self.poll(env, interval_ms, &callback, move |_| {
             !wanted.iter().all(|(name, text)| {
                 sysctl::read(name).is_ok_and(|found| found.is_none_or(|found| found == *text))
@@ -69,10 +69,10 @@ impl NetworkNamespace {
     pub fn poll_element<'env>(
         &self,
         env: &'env Env,
-        element: SetElement,
+        element: NftSetElementId,
         interval_ms: u32,
         callback: Function<'_, (), ()>,
-    ) -> Result<PromiseRaw<'env, Poll>> {
+    ) -> Result<PromiseRaw<'env, KernelStatePoller>> {
         let (table, set, key) = (element.table, element.set, element.key.to_vec());
         let lengths = (u32::try_from(key.len()).unwrap_or(u32::MAX), 0);
         self.poll(env, interval_ms, &callback, move |sockets| {
@@ -90,10 +90,10 @@ impl NetworkNamespace {
         env: &'env Env,
         interval_ms: u32,
         callback: &Function<'_, (), ()>,
-        mut is_due: impl FnMut(&mut NamespaceSockets) -> bool + Send + 'static,
-    ) -> Result<PromiseRaw<'env, Poll>> {
+        mut is_due: impl FnMut(&mut NamespaceNetlinkSockets) -> bool + Send + 'static,
+    ) -> Result<PromiseRaw<'env, KernelStatePoller>> {
         let wake = create_coalescing_callback(callback)?;
-        let check = move |sockets: &mut NamespaceSockets| {
+        let check = move |sockets: &mut NamespaceNetlinkSockets| {
             if is_due(sockets) {
                 wake();
             }
@@ -102,7 +102,7 @@ impl NetworkNamespace {
             let started =
                 poll::PollingThread::start(Duration::from_millis(interval_ms.into()), check);
             let poll = RefCell::new(Some(started.map_err(WatchError::System)?));
-            Ok::<_, WatchError>(Poll { poll })
+            Ok::<_, WatchError>(KernelStatePoller { poll })
         })
     }
 }

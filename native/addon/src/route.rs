@@ -7,7 +7,7 @@ use navstar_kernel::offload;
 use navstar_kernel::route as kernel;
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::{AddonError, Refusal};
+use crate::operation::{AddonError, KernelOperationRejection};
 
 /// The rtnetlink methods. They pass lists as JSON, with the types in `src/kernel/routes.ts`, and
 /// reject with code `NETLINK_…` or `NAMESPACE_…`.
@@ -66,9 +66,12 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         operations: String,
-    ) -> Result<PromiseRaw<'env, Vec<Refusal>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
         self.apply(env, operations, |sockets, operations| {
-            Ok(kernel::apply(sockets.route()?, &operations)?)
+            Ok(kernel::apply_rtnetlink_operations(
+                sockets.route()?,
+                &operations,
+            )?)
         })
     }
 
@@ -85,7 +88,7 @@ impl NetworkNamespace {
     ) -> Result<PromiseRaw<'env, bool>> {
         self.run(env, move |_| {
             let changed = change.map_or(Ok(()), |is_on| {
-                offload::set_checksum_offloaded(&link, is_on)
+                offload::set_tx_checksum_offload(&link, is_on)
             });
             changed
                 .and_then(|()| offload::is_checksum_offloaded(&link))

@@ -19,7 +19,8 @@ use navstar_kernel::errno::Errno;
 use navstar_kernel::namespace::NamespaceError;
 use navstar_kernel::netlink::{NetlinkProtocol, NetlinkSocket};
 use navstar_kernel::sock_diag::{
-    SockDiagError, SocketsToTerminate, probe_socket_destruction, terminate_in_cgroup,
+    SockDiagError, SocketsToDestroyOrReconnect, check_socket_destroy_support,
+    terminate_sockets_in_cgroup,
 };
 
 use crate::operation::{AddonError, create_promise, to_netlink_error_code};
@@ -35,7 +36,7 @@ pub struct SocketPeer {
 
 /// Selects sockets to terminate or reconnect.
 #[napi(object, object_to_js = false)]
-pub struct SocketTarget {
+pub struct SocketToDestroyOrReconnect {
     /// The socket cookie (`SO_COOKIE`), or 0 to match every socket that is connected to `peer`.
     pub cookie: BigInt,
     /// The remote endpoint. A socket that is connected to a different peer does not match.
@@ -48,7 +49,7 @@ pub struct SocketTarget {
 /// The argument of `destroySockets`: the sockets to abort or reconnect, and the cgroup in whose
 /// network namespaces to look for them.
 #[napi(object, object_to_js = false)]
-pub struct DestroyedSocketCounts {
+pub struct DestroySocketsRequest {
     /// The path of a cgroup2 directory. The search for the sockets covers every network namespace
     /// that contains a process of this cgroup.
     pub cgroup: String,
@@ -56,12 +57,12 @@ pub struct DestroyedSocketCounts {
     #[napi(ts_type = "'tcp' | 'udp'")]
     pub protocol: String,
     /// The sockets to terminate or reconnect.
-    pub targets: Vec<SocketTarget>,
+    pub targets: Vec<SocketToDestroyOrReconnect>,
 }
 
 /// The numbers of sockets that `destroySockets` has reconnected and destroyed.
 #[napi(object, object_from_js = false)]
-pub struct DestroyedSockets {
+pub struct ReconnectedAndDestroyedSocketCounts {
     /// The number of sockets that were reconnected to a new address.
     pub reconnected: u32,
     /// The number of sockets that were destroyed.
@@ -78,8 +79,8 @@ pub struct DestroyedSockets {
 #[napi(catch_unwind)]
 pub fn destroy_sockets(
     env: &Env,
-    request: DestroyedSocketCounts,
-) -> Result<PromiseRaw<'_, DestroyedSockets>> {
+    request: DestroySocketsRequest,
+) -> Result<PromiseRaw<'_, ReconnectedAndDestroyedSocketCounts>> {
     create_promise(env, move |deferred| {
         let transport = parse_transport(&request.protocol)?;
         let targets = request
@@ -90,9 +91,13 @@ pub fn destroy_sockets(
         spawn_thread(move || {
             deferred.run(|| {
                 let cgroup = Path::new(&request.cgroup);
-                let counts = terminate_in_cgroup(cgroup, transport, SocketsToTerminate(targets))?;
+                let counts = terminate_sockets_in_cgroup(
+                    cgroup,
+                    transport,
+                    SocketsToDestroyOrReconnect(targets),
+                )?;
                 let count = |number| u32::try_from(number).unwrap_or(u32::MAX);
-                Ok(DestroyedSockets {
+                Ok(ReconnectedAndDestroyedSocketCounts {
                     reconnected: count(counts.reconnected),
                     destroyed: count(counts.destroyed),
                 })
@@ -111,7 +116,7 @@ pub fn try_destroying_sockets(env: &Env) -> Result<PromiseRaw<'_, ()>> {
             deferred.run(|| {
                 let mut netlink = NetlinkSocket::open(NetlinkProtocol::SockDiag)?;
                 for transport in [TransportProtocol::Tcp, TransportProtocol::Udp] {
-                    probe_socket_destruction(&mut netlink, transport)?;
+                    check_socket_destroy_support(&mut netlink, transport)?;
                 }
                 Ok(())
             });
@@ -138,7 +143,7 @@ fn parse_transport(protocol: &str) -> std::result::Result<TransportProtocol, Add
 type Target = ((u64, Endpoint), Option<Endpoint>);
 
 fn parse_target(
-    SocketTarget { cookie, peer, anew }: SocketTarget,
+    SocketToDestroyOrReconnect { cookie, peer, anew }: SocketToDestroyOrReconnect,
 ) -> std::result::Result<Target, AddonError> {
     let new_peer = anew.map(parse_endpoint).transpose()?;
     Ok(((cookie.get_u64().1, parse_endpoint(peer)?), new_peer))

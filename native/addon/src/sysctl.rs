@@ -34,7 +34,7 @@ impl NetworkNamespace {
         name: String,
         value: String,
     ) -> Result<PromiseRaw<'env, ()>> {
-        self.run(env, move |_| kernel::write(&name, &value))
+        self.run(env, move |_| kernel::write_sysctl_value(&name, &value))
     }
 }
 

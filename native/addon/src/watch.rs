@@ -6,7 +6,7 @@ use napi::bindgen_prelude::Function;
 use napi::threadsafe_function::{ThreadsafeFunction, ThreadsafeFunctionCallMode};
 use napi::{Env, Result, Status};
 use napi_derive::napi;
-use navstar_kernel::watch::{self as kernel, EventDeliveryStatus, KernelChangeEvent};
+use navstar_kernel::watch::{self as kernel, KernelChangeEvent, KernelEventEnqueueOutcome};
 
 use crate::namespace::NetworkNamespace;
 use crate::operation::AddonError;
@@ -17,12 +17,20 @@ use crate::operation::AddonError;
 const QUEUE_LIMIT: usize = 1024;
 
 /// The JavaScript function that receives kernel events. It does not keep the process alive.
-type Callback = ThreadsafeFunction<KernelEvent, (), KernelEvent, Status, false, true, QUEUE_LIMIT>;
+type Callback = ThreadsafeFunction<
+    KernelNetworkChangeEvent,
+    (),
+    KernelNetworkChangeEvent,
+    Status,
+    false,
+    true,
+    QUEUE_LIMIT,
+>;
 
 /// A notification that the kernel or another process has changed a network object, such as a route.
 /// Changes made through this `NetworkNamespace` are filtered out.
 #[napi(object)]
-pub struct KernelEvent {
+pub struct KernelNetworkChangeEvent {
     /// The kind of object that changed. The special value `overflow` means that events were lost:
     /// `subject` then names a kind of object, and the caller must reread all objects of that kind.
     #[napi(
@@ -41,7 +49,7 @@ pub struct KernelEvent {
 
 /// Selects the kinds of objects to watch.
 #[napi(object)]
-pub struct WatchOptions {
+pub struct KernelChangeWatchOptions {
     /// Whether to report changes to IPv4 and IPv6 routes, in any routing table.
     pub routes: bool,
     /// Whether to report changes to network interfaces.
@@ -60,12 +68,12 @@ pub struct WatchOptions {
 
 /// A subscription to kernel events, with its own sockets and thread.
 #[napi]
-pub struct Watch {
+pub struct KernelEventSubscription {
     watch: RefCell<Option<kernel::KernelChangeWatch>>,
 }
 
 #[napi]
-impl Watch {
+impl KernelEventSubscription {
     /// Stops the watch. Events already queued for the event loop are still delivered. Idempotent.
     #[napi(catch_unwind)]
     pub fn close(&self) {
@@ -84,13 +92,13 @@ impl NetworkNamespace {
     pub fn watch(
         &self,
         env: &Env,
-        options: WatchOptions,
-        #[napi(ts_arg_type = "(event: KernelEvent) => void")] callback: Function<
+        options: KernelChangeWatchOptions,
+        #[napi(ts_arg_type = "(event: KernelNetworkChangeEvent) => void")] callback: Function<
             '_,
-            KernelEvent,
+            KernelNetworkChangeEvent,
             (),
         >,
-    ) -> Result<Watch> {
+    ) -> Result<KernelEventSubscription> {
         let callback: Callback = callback
             .build_threadsafe_function()
             .callee_handled::<false>()
@@ -111,21 +119,21 @@ impl NetworkNamespace {
             kernel::KernelChangeWatch::start(namespace, options, sink).map_err(AddonError::from)
         });
         let watch = watch.map_err(|failure| failure.into_error(env))?;
-        Ok(Watch {
+        Ok(KernelEventSubscription {
             watch: RefCell::new(Some(watch)),
         })
     }
 }
 
-fn deliver(callback: &Callback, event: KernelChangeEvent) -> EventDeliveryStatus {
-    let event = KernelEvent {
+fn deliver(callback: &Callback, event: KernelChangeEvent) -> KernelEventEnqueueOutcome {
+    let event = KernelNetworkChangeEvent {
         kind: event.kind.name().to_owned(),
         subject: event.subject,
         is_removal: event.is_removal,
     };
     match callback.call(event, ThreadsafeFunctionCallMode::NonBlocking) {
-        Status::Ok => EventDeliveryStatus::Accepted,
-        Status::QueueFull => EventDeliveryStatus::Full,
-        _ => EventDeliveryStatus::Closed,
+        Status::Ok => KernelEventEnqueueOutcome::Accepted,
+        Status::QueueFull => KernelEventEnqueueOutcome::Full,
+        _ => KernelEventEnqueueOutcome::Closed,
     }
 }

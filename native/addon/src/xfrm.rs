@@ -6,7 +6,7 @@ use napi_derive::napi;
 use navstar_kernel::xfrm as kernel;
 
 use crate::namespace::NetworkNamespace;
-use crate::operation::Refusal;
+use crate::operation::KernelOperationRejection;
 
 /// The XFRM methods. They pass lists as JSON, with the types in `src/kernel/xfrm.ts`, except that
 /// encryption keys are arrays of bytes. They reject with code `NETLINK_…` or `NAMESPACE_…`.
@@ -48,9 +48,9 @@ impl NetworkNamespace {
         &self,
         env: &'env Env,
         operations: String,
-    ) -> Result<PromiseRaw<'env, Vec<Refusal>>> {
+    ) -> Result<PromiseRaw<'env, Vec<KernelOperationRejection>>> {
         self.apply(env, operations, |sockets, operations| {
-            Ok(kernel::apply(sockets.xfrm()?, &operations)?)
+            Ok(kernel::apply_xfrm_operations(sockets.xfrm()?, &operations)?)
         })
     }
 }

@@ -11,7 +11,7 @@ static FORWARD: &Aligned<[u8]> =
 
 /// Returns the compiled BPF object file with this name, e.g. `l4lb`, aligned to 8 bytes.
 #[must_use]
-pub fn object(name: &str) -> Option<&'static [u8]> {
+pub fn find_compiled_bpf_object(name: &str) -> Option<&'static [u8]> {
     match name {
         "l4lb" => Some(&L4LB.0),
         "forward" => Some(&FORWARD.0),
@@ -25,7 +25,7 @@ mod tests {
 
     #[test]
     fn returns_an_aligned_bpf_elf_file() {
-        let bytes = object("l4lb").unwrap();
+        let bytes = find_compiled_bpf_object("l4lb").unwrap();
         assert_eq!(bytes.as_ptr().align_offset(8), 0);
         // ELF, 64 bit, little-endian; machine 247 is EM_BPF.
         assert_eq!(&bytes[..6], b"\x7fELF\x02\x01");
@@ -34,6 +34,6 @@ mod tests {
 
     #[test]
     fn returns_none_for_an_unknown_object() {
-        assert_eq!(object("l7lb"), None);
+        assert_eq!(find_compiled_bpf_object("l7lb"), None);
     }
 }

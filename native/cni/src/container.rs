@@ -250,7 +250,7 @@ fn write_sysctls(name: &str, has_ipv6: bool) -> Result<(), CniError> {
     for (family, setting, value) in settings {
         // Use `/` rather than `.` as the separator in the sysctl's name, because an interface name
         // may itself contain dots.
-        sysctl::write(&format!("{family}/conf/{name}/{setting}"), value)
+        sysctl::write_sysctl_value(&format!("{family}/conf/{name}/{setting}"), value)
             .map_err(|error| CniError::from_kernel(&error))?;
     }
     Ok(())
@@ -290,8 +290,8 @@ fn add(
     operation: RtnetlinkOperation,
     attempt: &str,
 ) -> Result<(), CniError> {
-    let results =
-        route::apply(socket, &[operation]).map_err(|error| CniError::from_kernel(&error))?;
+    let results = route::apply_rtnetlink_operations(socket, &[operation])
+        .map_err(|error| CniError::from_kernel(&error))?;
     match results.into_iter().find_map(Result::err) {
         Some(error) if error.errno().0 != libc::EEXIST => {
             let details = format!("{attempt}: {}", format_error_chain(&error));

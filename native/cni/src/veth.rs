@@ -5,9 +5,9 @@
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-use navstar_kernel::netlink::message::{CREATE, EXCLUSIVE};
+use navstar_kernel::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE};
 use navstar_kernel::netlink::{
-    AttributeListBuilder, NetlinkError, NetlinkSocket, Request, parse_attributes,
+    AttributeListBuilder, NetlinkError, NetlinkRequest, NetlinkSocket, parse_attributes,
 };
 use navstar_kernel::route::Mac;
 
@@ -69,7 +69,12 @@ pub fn find_link(
     let mut body = AttributeListBuilder::new();
     body.put_text(IFLA_IFNAME, name)
         .put_u32(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS);
-    match socket.request(&Request::new(RTM_GETLINK, 0, &header(0, false), body)?) {
+    match socket.request(&NetlinkRequest::new(
+        RTM_GETLINK,
+        0,
+        &header(0, false),
+        body,
+    )?) {
         Ok(answers) => answers
             .first()
             .map(|answer| decode(&answer.payload))
@@ -106,7 +111,7 @@ pub fn create_veth_pair(
     change(
         socket,
         RTM_NEWLINK,
-        CREATE | EXCLUSIVE,
+        CREATE | NETLINK_FLAG_EXCLUSIVE,
         &header(0, false),
         body,
     )
@@ -166,7 +171,7 @@ fn change(
     body: AttributeListBuilder,
 ) -> Result<(), NetlinkError> {
     socket
-        .request(&Request::new(kind, flags, header, body)?)
+        .request(&NetlinkRequest::new(kind, flags, header, body)?)
         .map(drop)
 }
 

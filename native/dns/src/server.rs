@@ -23,7 +23,7 @@ use crate::log;
 use crate::message::write_header_only_error_response;
 use crate::query::{self, InvalidQueryAction, Transport, read_u16_be};
 use crate::records::{DomainResolutionRule, LocalDnsRecordStore};
-use crate::upstream_lookup::DeferredUpstreamLookup;
+use crate::upstream_lookup::PendingUpstreamDnsLookup;
 
 /// The limits for forwarding queries to upstream DNS servers: the cache size and the number of
 /// concurrent queries.
@@ -41,12 +41,12 @@ pub struct ForwardingRule {
 }
 
 /// The local records, zones, aliases and forwarding rules.
-pub type ServerRecordStore = LocalDnsRecordStore<ForwardingRule>;
+pub type DnsRecordAndForwardingStore = LocalDnsRecordStore<ForwardingRule>;
 
 /// The DNS server: its local records, listeners, forwarder and saved configuration. All threads
 /// share one instance.
 pub struct DnsServer {
-    records: RwLock<ServerRecordStore>,
+    records: RwLock<DnsRecordAndForwardingStore>,
     /// The sockets on which queries arrive.
     pub listeners: DnsListeners,
     journal: Mutex<DnsConfigJournal>,
@@ -69,12 +69,12 @@ pub struct QueryCounters {
 }
 
 /// The result of trying to answer a packet from the local records or the cache.
-pub enum LocalOrCachedAnswerOutcome {
+pub enum ImmediateDnsAnswerOutcome {
     /// The response is in the output buffer.
     Ready,
     /// The query cannot be answered from local data or the cache. The caller must query the
     /// upstream servers as described by this value, and respond afterwards.
-    Deferred(DeferredUpstreamLookup),
+    Deferred(PendingUpstreamDnsLookup),
     /// The packet gets no response.
     Drop,
 }
@@ -221,40 +221,40 @@ impl DnsServer {
     }
 
     /// Locks the record table for reading. Configuration changes block until the guard is dropped.
-    pub fn records(&self) -> RwLockReadGuard<'_, ServerRecordStore> {
+    pub fn records(&self) -> RwLockReadGuard<'_, DnsRecordAndForwardingStore> {
         self.records.read()
     }
 
     /// Responds to a packet from the local records or the cache, without blocking.
     pub fn respond(
         &self,
-        records: &ServerRecordStore,
+        records: &DnsRecordAndForwardingStore,
         packet: &[u8],
         transport: Transport,
         out: &mut Vec<u8>,
-    ) -> LocalOrCachedAnswerOutcome {
+    ) -> ImmediateDnsAnswerOutcome {
         let query = match query::parse_query(packet, transport) {
             Ok(query) => query,
             Err(InvalidQueryAction::Drop) => {
                 self.counts.ignored.fetch_add(1, Ordering::Relaxed);
-                return LocalOrCachedAnswerOutcome::Drop;
+                return ImmediateDnsAnswerOutcome::Drop;
             }
             Err(InvalidQueryAction::Respond(rcode)) => {
                 write_header_only_error_response(packet, rcode, out);
-                return LocalOrCachedAnswerOutcome::Ready;
+                return ImmediateDnsAnswerOutcome::Ready;
             }
         };
-        match DeferredUpstreamLookup::from_resolution(answer_from_local_records(
+        match PendingUpstreamDnsLookup::from_resolution(answer_from_local_records(
             records, &query, None, out,
         )) {
-            None => LocalOrCachedAnswerOutcome::Ready,
+            None => ImmediateDnsAnswerOutcome::Ready,
             Some(lookup) => match lookup.forwarded_upstreams() {
                 Some(upstreams)
                     if self.forwarder.cached(&query, upstreams, out) != CacheLookupResult::Miss =>
                 {
-                    LocalOrCachedAnswerOutcome::Ready
+                    ImmediateDnsAnswerOutcome::Ready
                 }
-                _ => LocalOrCachedAnswerOutcome::Deferred(lookup),
+                _ => ImmediateDnsAnswerOutcome::Deferred(lookup),
             },
         }
     }

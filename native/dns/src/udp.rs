@@ -24,7 +24,7 @@ use nix::sys::socket::{
 use tokio::runtime::Handle;
 
 use crate::query::Transport;
-use crate::server::{DnsServer, LocalOrCachedAnswerOutcome};
+use crate::server::{DnsServer, ImmediateDnsAnswerOutcome};
 
 /// The maximum number of queries per `recvmmsg` call.
 const BATCH_SIZE: usize = 32;
@@ -184,12 +184,12 @@ fn serve(
                 continue;
             };
             match server.respond(&records, packet, Transport::Udp, out) {
-                LocalOrCachedAnswerOutcome::Ready => {
+                ImmediateDnsAnswerOutcome::Ready => {
                     *to = *client;
                     answered += 1;
                 }
-                LocalOrCachedAnswerOutcome::Drop => {}
-                LocalOrCachedAnswerOutcome::Deferred(lookup) => {
+                ImmediateDnsAnswerOutcome::Drop => {}
+                ImmediateDnsAnswerOutcome::Deferred(lookup) => {
                     let (socket, server, client) = (socket.clone(), server.clone(), *client);
                     let packet = packet.to_vec();
                     runtime.spawn(async move {

@@ -18,14 +18,14 @@ const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// Describes the work left when a query cannot be answered locally: which upstream servers to ask,
 /// and for which name.
-pub struct DeferredUpstreamLookup {
+pub struct PendingUpstreamDnsLookup {
     upstreams: Arc<UpstreamServerList>,
     /// If the queried name is a local CNAME that points outside the local zones, the CNAME's
     /// target, which is resolved upstream. `None` if the client's query is forwarded unchanged.
     target: Option<DomainName>,
 }
 
-impl DeferredUpstreamLookup {
+impl PendingUpstreamDnsLookup {
     /// Determines the upstream query that is still needed after a lookup in the local DNS records.
     /// That is either the client's own query, or a query for the target of a local CNAME. Returns
     /// `None` if the local records fully answered the client.
@@ -69,7 +69,7 @@ impl DnsServer {
             let lookup = query::parse_query(&packet, Transport::Tcp)
                 .ok()
                 .and_then(|query| {
-                    DeferredUpstreamLookup::from_resolution(answer_from_local_records(
+                    PendingUpstreamDnsLookup::from_resolution(answer_from_local_records(
                         &records,
                         &query,
                         None,
@@ -100,7 +100,7 @@ impl DnsServer {
         packet: &[u8],
         transport: Transport,
         client: IpAddr,
-        DeferredUpstreamLookup { upstreams, target }: &DeferredUpstreamLookup,
+        PendingUpstreamDnsLookup { upstreams, target }: &PendingUpstreamDnsLookup,
     ) -> DnsResponseWithDiagnostics {
         let forwarder = &self.forwarder;
         let (Some(name), Ok(query)) = (target, query::parse_query(packet, transport)) else {

@@ -20,7 +20,7 @@ use crate::sys;
 /// ones fail with [`NamespaceError::Busy`].
 const QUEUE_LIMIT: usize = 1024;
 
-type Job = Box<dyn FnOnce(&mut NamespaceSockets) + Send>;
+type Job = Box<dyn FnOnce(&mut NamespaceNetlinkSockets) + Send>;
 
 /// A failure to open a network namespace or to queue an operation for its worker thread.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -53,14 +53,14 @@ pub enum NamespaceError {
 
 /// The netlink sockets of one network namespace. Each is opened on first use.
 #[derive(Debug, Default)]
-pub struct NamespaceSockets {
+pub struct NamespaceNetlinkSockets {
     route: Option<NetlinkSocket>,
     netfilter: Option<NetlinkSocket>,
     xfrm: Option<NetlinkSocket>,
     ipvs: Option<ipvs::IpvsClient>,
 }
 
-impl NamespaceSockets {
+impl NamespaceNetlinkSockets {
     /// The rtnetlink socket.
     ///
     /// # Errors
@@ -148,7 +148,7 @@ impl NetworkNamespaceThread {
             let (jobs, queue) = sync_channel::<Job>(QUEUE_LIMIT);
             let (_alive, ended) = sync_channel(1);
             ready(Ok(Self { jobs, ended }));
-            let mut sockets = NamespaceSockets::default();
+            let mut sockets = NamespaceNetlinkSockets::default();
             while let Ok(job) = queue.recv() {
                 job(&mut sockets);
             }
@@ -171,7 +171,7 @@ impl NetworkNamespaceThread {
     /// Returns [`NamespaceError::Busy`] or [`NamespaceError::Closed`]; the job is dropped then.
     pub fn post(
         &self,
-        job: impl FnOnce(&mut NamespaceSockets) + Send + 'static,
+        job: impl FnOnce(&mut NamespaceNetlinkSockets) + Send + 'static,
     ) -> Result<(), NamespaceError> {
         self.jobs
             .try_send(Box::new(job))
@@ -185,7 +185,7 @@ impl NetworkNamespaceThread {
     #[cfg(test)]
     pub(crate) fn run_now<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&mut NamespaceSockets) -> T + Send + 'static,
+        job: impl FnOnce(&mut NamespaceNetlinkSockets) -> T + Send + 'static,
     ) -> T {
         let (sender, receiver) = sync_channel(1);
         self.post(move |sockets| sender.send(job(sockets)).unwrap_or_default())

@@ -24,7 +24,7 @@ pub fn is_checksum_offloaded(link: &str) -> Result<bool, Errno> {
 ///
 /// # Errors
 /// Returns the same errors as [`is_checksum_offloaded`].
-pub fn set_checksum_offloaded(link: &str, is_offloaded: bool) -> Result<(), Errno> {
+pub fn set_tx_checksum_offload(link: &str, is_offloaded: bool) -> Result<(), Errno> {
     run(link, SET, is_offloaded.into()).map(drop)
 }
 

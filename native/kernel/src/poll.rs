@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::errno::Errno;
-use crate::namespace::NamespaceSockets;
+use crate::namespace::NamespaceNetlinkSockets;
 use crate::sys;
 
 /// A polling thread. Dropping the handle stops it.
@@ -23,12 +23,12 @@ impl PollingThread {
     /// Returns the errno, if the eventfd or the thread cannot be created.
     pub fn start(
         interval: Duration,
-        mut check: impl FnMut(&mut NamespaceSockets) + Send + 'static,
+        mut check: impl FnMut(&mut NamespaceNetlinkSockets) + Send + 'static,
     ) -> Result<Self, Errno> {
         let stop = Arc::new(sys::create_event_fd()?);
         let stopped = Arc::clone(&stop);
         let body = move || {
-            let mut sockets = NamespaceSockets::default();
+            let mut sockets = NamespaceNetlinkSockets::default();
             // Treat a failed `poll` call like a timeout. It fails only when the kernel is out of
             // memory, and running `check` early is harmless.
             while !sys::poll_readable(&[stopped.as_fd()], Some(interval))
@@ -47,6 +47,6 @@ impl PollingThread {
 
 impl Drop for PollingThread {
     fn drop(&mut self) {
-        let _ = sys::signal_event(self.stop.as_fd());
+        let _ = sys::signal_eventfd(self.stop.as_fd());
     }
 }

@@ -16,9 +16,9 @@ pub use foreign_socket::{duplicate_foreign_fd, reconnect_socket, socket_cookie};
 mod ethtool;
 mod foreign_socket;
 
-/// A flag for [`receive`]: leave the datagram in the queue.
-pub const PEEK: i32 = libc::MSG_PEEK;
-/// A flag for [`receive`]: fail with `EAGAIN` instead of blocking.
+/// A flag for [`receive_netlink_datagram`]: leave the datagram in the queue.
+pub const RECV_PEEK_FLAG: i32 = libc::MSG_PEEK;
+/// A flag for [`receive_netlink_datagram`]: fail with `EAGAIN` instead of blocking.
 pub const DONT_WAIT: i32 = libc::MSG_DONTWAIT;
 
 /// The metadata that `recvmsg` returns for one datagram.
@@ -33,7 +33,7 @@ pub struct RecvmsgMetadata {
 }
 
 /// One instruction of a classic BPF socket filter: `code`, jump if true, jump if false, operand.
-pub type FilterInstruction = (u16, u8, u8, u32);
+pub type ClassicBpfInstruction = (u16, u8, u8, u32);
 
 fn check(result: i32) -> Result<i32, Errno> {
     if result < 0 {
@@ -117,13 +117,13 @@ pub fn send_to_kernel(fd: BorrowedFd<'_>, bytes: &[u8]) -> Result<usize, Errno> 
     })
 }
 
-/// Receives one datagram. `flags` is a combination of [`PEEK`] and [`DONT_WAIT`]. `MSG_TRUNC` is
-/// always added, so the result has the datagram's full length.
+/// Receives one datagram. `flags` is a combination of [`RECV_PEEK_FLAG`] and [`DONT_WAIT`].
+/// `MSG_TRUNC` is always added, so the result has the datagram's full length.
 ///
 /// # Errors
 /// Returns the errno of `recvmsg`: `EAGAIN` when the time-out passed, `ENOBUFS` when messages were
 /// lost.
-pub fn receive(
+pub fn receive_netlink_datagram(
     fd: BorrowedFd<'_>,
     buffer: &mut [u8],
     flags: i32,
@@ -191,7 +191,7 @@ fn set_option_value<T>(fd: BorrowedFd<'_>, level: i32, name: i32, value: &T) -> 
 ///
 /// # Errors
 /// Returns `EINVAL` for a program the kernel refuses.
-pub fn attach_filter(fd: BorrowedFd<'_>, program: &[FilterInstruction]) -> Result<(), Errno> {
+pub fn attach_filter(fd: BorrowedFd<'_>, program: &[ClassicBpfInstruction]) -> Result<(), Errno> {
     let mut instructions: Vec<libc::sock_filter> = program
         .iter()
         .map(|&(code, jt, jf, k)| libc::sock_filter { code, jt, jf, k })
@@ -248,7 +248,7 @@ pub fn create_event_fd() -> Result<OwnedFd, Errno> {
 ///
 /// # Errors
 /// Returns the errno of `write`; a counter that is already full is no error.
-pub fn signal_event(fd: BorrowedFd<'_>) -> Result<(), Errno> {
+pub fn signal_eventfd(fd: BorrowedFd<'_>) -> Result<(), Errno> {
     let one = 1u64.to_ne_bytes();
     // SAFETY: the buffer is live and 8 bytes long.
     let written = unsafe { libc::write(fd.as_raw_fd(), one.as_ptr().cast(), one.len()) };

@@ -51,7 +51,7 @@ pub fn read(name: &str) -> Result<Option<String>, SysctlError> {
 ///
 /// # Errors
 /// Returns [`SysctlError`].
-pub fn write(name: &str, value: &str) -> Result<(), SysctlError> {
+pub fn write_sysctl_value(name: &str, value: &str) -> Result<(), SysctlError> {
     std::fs::write(to_path(name)?, value).map_err(|error| failure("write", name, &error))
 }
 
@@ -76,14 +76,14 @@ fn failure(operation: &'static str, name: &str, error: &Error) -> SysctlError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fresh_namespace::in_fresh_namespace;
+    use crate::fresh_namespace::run_test_in_network_namespace;
     use crate::namespace::NetworkNamespaceThread;
 
     #[test]
     fn reads_and_writes_sysctls_in_its_own_namespace() {
-        in_fresh_namespace("reads_and_writes_sysctls_in_its_own_namespace", || {
+        run_test_in_network_namespace("reads_and_writes_sysctls_in_its_own_namespace", || {
             let name = "ipv4/ip_default_ttl";
-            write(name, "77").expect("write");
+            write_sysctl_value(name, "77").expect("write");
             assert_eq!(read(name), Ok(Some("77".to_owned())));
             let inherited = NetworkNamespaceThread::open(None).expect("open");
             assert!(
@@ -99,7 +99,7 @@ mod tests {
     fn reports_a_missing_sysctl() {
         assert_eq!(read("ipv4/no-such-setting"), Ok(None));
         assert!(matches!(
-            write("ipv4/no-such-setting", "1"),
+            write_sysctl_value("ipv4/no-such-setting", "1"),
             Err(SysctlError::System {
                 operation: "write",
                 ..

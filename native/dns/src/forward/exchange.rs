@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::MonotonicClockFn;
 use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use super::inflight::InflightQuery;
-use super::question::{ResponseToQueryMatch, UpstreamQueryPacket};
+use super::question::{UpstreamQueryPacket, UpstreamResponseMatchKind};
 use super::upstream::UpstreamServer;
 use crate::query::Rcode;
 use crate::udp::wildcard_bind_address_for;
@@ -44,7 +44,7 @@ const DATAGRAM_BYTES: usize = 4096;
 struct Reply {
     message: Vec<u8>,
     question: UpstreamQueryPacket,
-    kind: ResponseToQueryMatch,
+    kind: UpstreamResponseMatchKind,
 }
 
 /// The state needed to send one forwarded query to one upstream server and await its response.
@@ -69,7 +69,7 @@ impl UpstreamQuerySender<'_> {
                 .record_attempt(self.server.address, &question, sent_at);
             let reply = self.query_udp(question, sent_at).await?;
             let rcode = reply.message.get(3).map_or(0, |flags| flags & 15);
-            if reply.kind == ResponseToQueryMatch::CaseMismatch {
+            if reply.kind == UpstreamResponseMatchKind::CaseMismatch {
                 self.server.preserves_case.store(false, Ordering::Relaxed);
             } else if has_edns && matches!(rcode, 1 | 4) {
                 has_edns = false;
@@ -81,7 +81,7 @@ impl UpstreamQuerySender<'_> {
 
     async fn read(&self, reply: Reply) -> CacheableDnsAnswer {
         let read = |message: &[u8]| match reply.kind {
-            ResponseToQueryMatch::HeaderOnly => None,
+            UpstreamResponseMatchKind::HeaderOnly => None,
             _ => CacheableDnsAnswer::parse(message, reply.question.section()),
         };
         let answer =
@@ -140,7 +140,7 @@ impl UpstreamQuerySender<'_> {
         socket: &UdpSocket,
         question: &UpstreamQueryPacket,
         last_seen: &mut Instant,
-    ) -> (Vec<u8>, ResponseToQueryMatch) {
+    ) -> (Vec<u8>, UpstreamResponseMatchKind) {
         let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
             let Ok(size) = socket.recv(&mut buffer).await else {
@@ -178,7 +178,7 @@ async fn query_tcp(server: SocketAddr, question: &UpstreamQueryPacket) -> io::Re
         stream.read_exact(&mut message).await?;
         if question
             .match_response(&message)
-            .is_some_and(|kind| kind != ResponseToQueryMatch::HeaderOnly)
+            .is_some_and(|kind| kind != UpstreamResponseMatchKind::HeaderOnly)
         {
             return Ok(message);
         }

@@ -24,7 +24,7 @@ pub struct UpstreamQueryPacket {
 
 /// How closely a packet from the upstream matches the query that was sent to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ResponseToQueryMatch {
+pub enum UpstreamResponseMatchKind {
     /// The response has exactly the same message ID and question section as the query.
     Answer,
     /// An error response with the right ID but no question section.
@@ -109,13 +109,13 @@ impl UpstreamQueryPacket {
     /// Checks a received message against this upstream query. Returns `None` if the message is
     /// forged or responds to a different query.
     #[must_use]
-    pub fn match_response(&self, message: &[u8]) -> Option<ResponseToQueryMatch> {
+    pub fn match_response(&self, message: &[u8]) -> Option<UpstreamResponseMatchKind> {
         let flags = read_u16_be(message, 2)?;
         if message.get(..2) != self.packet.get(..2) || flags & (flag::QR | 0x7800) != flag::QR {
             return None;
         }
         if read_u16_be(message, 4)? == 0 {
-            return (flags & 15 != 0).then_some(ResponseToQueryMatch::HeaderOnly);
+            return (flags & 15 != 0).then_some(UpstreamResponseMatchKind::HeaderOnly);
         }
         let section = message.get(DNS_HEADER_BYTES..self.size)?;
         if read_u16_be(message, 4)? != 1 || !section.eq_ignore_ascii_case(self.section()) {
@@ -123,9 +123,9 @@ impl UpstreamQueryPacket {
         }
         let is_same = !self.has_random_case || section == self.section();
         Some(if is_same {
-            ResponseToQueryMatch::Answer
+            UpstreamResponseMatchKind::Answer
         } else {
-            ResponseToQueryMatch::CaseMismatch
+            UpstreamResponseMatchKind::CaseMismatch
         })
     }
 

@@ -16,7 +16,7 @@
 //! needs a full audit only after its memory usage has changed.
 
 use super::BpfError;
-use super::map::OpenBpfMap;
+use super::map::BpfMapHandle;
 use super::pin::read_fdinfo_number;
 use super::walk::MapIterator;
 use crate::errno::Errno;
@@ -32,11 +32,11 @@ const MANY_ENTRIES: usize = 32_768;
 /// Large BPF maps are checked for changes by other programs in two ways. One in this many checks
 /// reads the whole map. The remaining checks are cheaper, and only look up keys that the map should
 /// contain.
-pub const AUDITS_PER_FULL_AUDIT: u32 = 16;
+pub const AUDITS_PER_FULL_MAP_SCAN: u32 = 16;
 
 /// A running check of one BPF map for changes made by other programs.
 #[derive(Debug)]
-pub struct MapChangeAudit {
+pub struct BpfMapDriftCheck {
     /// The iterator that reads the BPF map during a full scan. `None` for a partial check, which
     /// only looks up the keys that should exist.
     walk: Option<MapIterator>,
@@ -45,15 +45,15 @@ pub struct MapChangeAudit {
     size_bytes: Option<u64>,
 }
 
-impl MapChangeAudit {
+impl BpfMapDriftCheck {
     /// Starts checking a map for external changes. Returns `None` if the map was never dumped,
     /// because its expected content is then unknown.
     #[must_use]
-    pub fn start(map: &mut OpenBpfMap) -> Option<Self> {
+    pub fn start(map: &mut BpfMapHandle) -> Option<Self> {
         let is_large = map.layout().max_entries >= LARGE_MAP_CAPACITY;
         let size_bytes = size_bytes(map);
         let baseline = map.baseline.as_mut()?;
-        let is_due = baseline.partial_audits >= AUDITS_PER_FULL_AUDIT - 1;
+        let is_due = baseline.partial_audits >= AUDITS_PER_FULL_MAP_SCAN - 1;
         let is_expensive =
             is_large && baseline.all_keys().is_some() || baseline.entry_count() >= MANY_ENTRIES;
         let is_full = match baseline.audited_bytes {
@@ -80,7 +80,7 @@ impl MapChangeAudit {
     ///
     /// # Errors
     /// Returns [`BpfError::Map`].
-    pub fn step(&mut self, map: &mut OpenBpfMap) -> Result<Option<bool>, BpfError> {
+    pub fn step(&mut self, map: &mut BpfMapHandle) -> Result<Option<bool>, BpfError> {
         let result = self.read_slice(map);
         if let Some(baseline) = &mut map.baseline
             && !matches!(result, Ok(None | Some(true)))
@@ -90,7 +90,7 @@ impl MapChangeAudit {
         result
     }
 
-    fn read_slice(&mut self, map: &mut OpenBpfMap) -> Result<Option<bool>, BpfError> {
+    fn read_slice(&mut self, map: &mut BpfMapHandle) -> Result<Option<bool>, BpfError> {
         let Some(walk) = &mut self.walk else {
             return check_expected_keys(map).map(Some);
         };
@@ -118,7 +118,7 @@ impl MapChangeAudit {
 /// kernels and preallocated maps always report the size of a full map.
 ///
 /// **Source:** `kernel/bpf/hashtab.c` (`htab_map_mem_usage`)
-fn size_bytes(map: &OpenBpfMap) -> Option<u64> {
+fn size_bytes(map: &BpfMapHandle) -> Option<u64> {
     let layout = map.layout();
     let full = u64::from(layout.max_entries) * (layout.key_size + layout.value_size) as u64;
     read_fdinfo_number(map.fd.as_fd(), "memlock:").filter(|bytes| (1..full).contains(bytes))
@@ -126,7 +126,7 @@ fn size_bytes(map: &OpenBpfMap) -> Option<u64> {
 
 /// Looks up keys that the BPF map should contain, and returns true if all have the expected values.
 /// This is cheaper than reading the whole map, but does not notice added entries.
-fn check_expected_keys(map: &OpenBpfMap) -> Result<bool, BpfError> {
+fn check_expected_keys(map: &BpfMapHandle) -> Result<bool, BpfError> {
     let Some(baseline) = &map.baseline else {
         return Ok(true);
     };

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::map::OpenBpfMap;
+use super::map::BpfMapHandle;
 use super::object::{LoadedBpfObject, temporary_pin};
 use super::sys::{self, LinkInfo, MapInfo, Plain, ProgramInfo};
 use super::{BpfError, find_errno, format_error_chain, pin};
@@ -18,7 +18,7 @@ const CGROUP_LINK: u32 = 3;
 
 /// Describes a pinned BPF link, the kernel object that keeps a program attached to a cgroup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PinnedLinkState {
+pub struct PinnedCgroupBpfLink {
     /// False if the cgroup that the BPF link was attached to has been removed.
     pub is_attached: bool,
     /// The kernel's id of the attached program.
@@ -33,7 +33,7 @@ pub struct PinnedLinkState {
 ///
 /// # Errors
 /// Returns [`BpfError::Pin`], [`BpfError::PinKind`] or [`BpfError::Query`].
-pub fn read_link_state(path: &Path) -> Result<Option<PinnedLinkState>, BpfError> {
+pub fn read_pinned_bpf_link(path: &Path) -> Result<Option<PinnedCgroupBpfLink>, BpfError> {
     let fd = match pin::open(path, "link") {
         Ok(fd) => fd,
         Err(BpfError::PinMissing { .. }) => return Ok(None),
@@ -49,7 +49,7 @@ pub fn read_link_state(path: &Path) -> Result<Option<PinnedLinkState>, BpfError>
     }
     let program = sys::open_program(link.program_identifier);
     let program = program.map_err(failure("opening the program of a link"))?;
-    Ok(Some(PinnedLinkState {
+    Ok(Some(PinnedCgroupBpfLink {
         is_attached: link.cgroup_identifier != 0,
         program_id: link.program_identifier,
         tag: program_id_and_tag(program.as_fd())?.1,
@@ -58,7 +58,7 @@ pub fn read_link_state(path: &Path) -> Result<Option<PinnedLinkState>, BpfError>
 }
 
 /// Returns true if `path` is a pinned BPF link that is still attached to a cgroup. This is a cheap
-/// check of three system calls, and any error yields false. Use [`read_link_state`] to see the
+/// check of three system calls, and any error yields false. Use [`read_pinned_bpf_link`] to see the
 /// error.
 #[must_use]
 pub fn is_link_attached(path: &Path) -> bool {
@@ -175,10 +175,10 @@ fn attached_state(
     link_pin: &Path,
     program: &str,
     cgroup: &Path,
-) -> Result<Option<PinnedLinkState>, BpfError> {
+) -> Result<Option<PinnedCgroupBpfLink>, BpfError> {
     let directory =
         fs::metadata(cgroup).map_err(|error| attach_failure(program, cgroup, &error))?;
-    let state = read_link_state(link_pin)?;
+    let state = read_pinned_bpf_link(link_pin)?;
     Ok(state.filter(|state| state.is_attached && state.cgroup_id == directory.ino()))
 }
 
@@ -234,7 +234,7 @@ fn read_constant_map(identifier: u32) -> Result<Option<Vec<u8>>, BpfError> {
         return Ok(None);
     }
     Ok(Some(
-        OpenBpfMap::from_fd(fd, identifier.to_string())?
+        BpfMapHandle::from_fd(fd, identifier.to_string())?
             .dump()?
             .values,
     ))

@@ -29,14 +29,14 @@ pub struct PackedMapEntries {
 
 /// An open map. Dropping it closes the descriptor; the kernel keeps a map that is pinned or in use.
 #[derive(Debug)]
-pub struct OpenBpfMap {
+pub struct BpfMapHandle {
     pub(super) fd: MapFd,
     name: String,
     pub(super) has_batches: bool,
     pub(super) baseline: Option<Baseline>,
 }
 
-impl OpenBpfMap {
+impl BpfMapHandle {
     /// Opens a pinned map, e.g. `/sys/fs/bpf/navstar/vips`.
     ///
     /// # Errors

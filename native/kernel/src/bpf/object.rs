@@ -14,7 +14,7 @@ use aya_obj::maps::PinningType;
 use aya_obj::obj;
 
 use super::constants::encode_constants;
-use super::map::OpenBpfMap;
+use super::map::BpfMapHandle;
 use super::pin::{self, MapDefinition};
 use super::{BpfError, find_errno, format_error_chain, sys};
 
@@ -42,7 +42,7 @@ pub struct BpfObjectLoadOptions<'a> {
 #[derive(Debug)]
 pub struct LoadedBpfObject {
     ebpf: Ebpf,
-    maps: HashMap<String, OpenBpfMap>,
+    maps: HashMap<String, BpfMapHandle>,
 }
 
 impl LoadedBpfObject {
@@ -75,7 +75,7 @@ impl LoadedBpfObject {
         let maps = wanted
             .into_iter()
             .filter(|(_, map)| map.key_size > 0) // A ring buffer has no keyed entries.
-            .map(|(name, map)| OpenBpfMap::open_pinned(&map.path).map(|map| (name, map)))
+            .map(|(name, map)| BpfMapHandle::open_pinned(&map.path).map(|map| (name, map)))
             .collect::<Result<_, _>>()?;
         Ok(Self { ebpf, maps })
     }
@@ -84,7 +84,7 @@ impl LoadedBpfObject {
     ///
     /// # Errors
     /// Returns [`BpfError::Unknown`].
-    pub fn map(&self, name: &str) -> Result<&OpenBpfMap, BpfError> {
+    pub fn map(&self, name: &str) -> Result<&BpfMapHandle, BpfError> {
         self.maps.get(name).ok_or_else(|| BpfError::Unknown {
             kind: "map",
             name: name.to_owned(),

@@ -57,7 +57,7 @@ impl RingBufferWatch {
 
 impl Drop for RingBufferWatch {
     fn drop(&mut self) {
-        let _ = sys::signal_event(self.stop.as_fd());
+        let _ = sys::signal_eventfd(self.stop.as_fd());
     }
 }
 

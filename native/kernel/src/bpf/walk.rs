@@ -2,7 +2,7 @@
 //! key by key where the kernel or the map type does not support them.
 
 use super::BpfError;
-use super::map::{MapTypeAndSizes, OpenBpfMap, is_batch_unsupported};
+use super::map::{BpfMapHandle, MapTypeAndSizes, is_batch_unsupported};
 use super::sys;
 use crate::errno::Errno;
 
@@ -21,7 +21,7 @@ pub(super) struct MapIterator {
 
 impl MapIterator {
     /// Starts reading all entries, `chunk` at a time.
-    pub(super) fn start(map: &OpenBpfMap, chunk: usize) -> Self {
+    pub(super) fn start(map: &BpfMapHandle, chunk: usize) -> Self {
         let MapTypeAndSizes {
             key_size,
             value_size,
@@ -37,7 +37,7 @@ impl MapIterator {
     }
 
     /// Returns the next chunk of entries, or `None` after the last.
-    pub(super) fn next(&mut self, map: &mut OpenBpfMap) -> Result<Option<Packed<'_>>, BpfError> {
+    pub(super) fn next(&mut self, map: &mut BpfMapHandle) -> Result<Option<Packed<'_>>, BpfError> {
         if self.is_finished {
             return Ok(None);
         }
@@ -52,7 +52,7 @@ impl MapIterator {
         Ok(Some((keys, values)))
     }
 
-    fn fill(&mut self, map: &mut OpenBpfMap) -> Result<usize, Errno> {
+    fn fill(&mut self, map: &mut BpfMapHandle) -> Result<usize, Errno> {
         while map.has_batches {
             match map
                 .fd
@@ -76,7 +76,7 @@ impl MapIterator {
 
     /// Reads the next chunk of map entries key by key, for map types and kernels without batch
     /// lookups.
-    fn fill_one_by_one(&mut self, map: &OpenBpfMap) -> Result<usize, Errno> {
+    fn fill_one_by_one(&mut self, map: &BpfMapHandle) -> Result<usize, Errno> {
         let MapTypeAndSizes {
             key_size,
             value_size,

@@ -9,8 +9,8 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_cha
 use std::thread;
 
 use super::BpfError;
-use super::audit::MapChangeAudit;
-use super::map::OpenBpfMap;
+use super::audit::BpfMapDriftCheck;
+use super::map::BpfMapHandle;
 use super::object::LoadedBpfObject;
 use crate::errno::Errno;
 
@@ -36,7 +36,7 @@ impl BpfHandle {
 
 struct RunningAudit {
     map: BpfHandle,
-    audit: MapChangeAudit,
+    audit: BpfMapDriftCheck,
     done: AuditDone,
 }
 
@@ -45,7 +45,7 @@ struct RunningAudit {
 #[derive(Default)]
 pub struct BpfHandleTable {
     objects: HashMap<BpfHandle, LoadedBpfObject>,
-    maps: HashMap<BpfHandle, OpenBpfMap>,
+    maps: HashMap<BpfHandle, BpfMapHandle>,
     audits: VecDeque<RunningAudit>,
 }
 
@@ -56,7 +56,7 @@ impl BpfHandleTable {
     }
 
     /// Stores a map until its handle is closed.
-    pub fn insert_map(&mut self, handle: BpfHandle, map: OpenBpfMap) {
+    pub fn insert_map(&mut self, handle: BpfHandle, map: BpfMapHandle) {
         self.maps.insert(handle, map);
     }
 
@@ -72,7 +72,7 @@ impl BpfHandleTable {
     ///
     /// # Errors
     /// Returns [`BpfError::Closed`].
-    pub fn map(&mut self, handle: BpfHandle) -> Result<&mut OpenBpfMap, BpfError> {
+    pub fn map(&mut self, handle: BpfHandle) -> Result<&mut BpfMapHandle, BpfError> {
         self.maps.get_mut(&handle).ok_or(BpfError::Closed)
     }
 
@@ -88,7 +88,7 @@ impl BpfHandleTable {
     /// `done` is called immediately if no check is possible. That happens if the map is closed, or
     /// if it has never been read in full, so that there is no earlier content to compare with.
     pub fn audit(&mut self, handle: BpfHandle, done: AuditDone) {
-        match self.map(handle).map(MapChangeAudit::start) {
+        match self.map(handle).map(BpfMapDriftCheck::start) {
             Err(error) => done(Err(error)),
             Ok(None) => done(Ok(false)),
             Ok(Some(audit)) => self.audits.push_back(RunningAudit {

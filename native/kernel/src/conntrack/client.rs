@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use super::codec;
 use super::entry::{ConntrackEntry, DnatFlowFilter};
 use crate::connection::TransportProtocol;
-use crate::netlink::{NetlinkError, NetlinkSocket, Request};
+use crate::netlink::{NetlinkError, NetlinkRequest, NetlinkSocket};
 
 /// Up to this many flow filters each get their own conntrack dump. More filters share a dump,
 /// because the kernel walks the whole conntrack table for every dump.
@@ -122,7 +122,7 @@ fn group_key(flow: &DnatFlowFilter) -> (TransportProtocol, bool) {
 /// other error fails the call.
 pub(super) fn send_tolerating(
     socket: &mut NetlinkSocket,
-    requests: impl Iterator<Item = Result<Request, NetlinkError>>,
+    requests: impl Iterator<Item = Result<NetlinkRequest, NetlinkError>>,
     tolerated_errno: i32,
 ) -> Result<Vec<usize>, NetlinkError> {
     let mut failed = Vec::new();

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use super::entry::{ConnectionTuple, ConntrackEntry, DnatFlowFilter};
 use super::tuple::{self, MALFORMED, put_address, put_full_tuple, put_tuple, read_tuple};
 use crate::connection::{Endpoint, TransportProtocol};
-use crate::netlink::message::{CREATE, EXCLUSIVE};
+use crate::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE};
 use crate::netlink::{
-    AttributeListBuilder, NetlinkError, Request, find_attribute, require_attribute,
+    AttributeListBuilder, NetlinkError, NetlinkRequest, find_attribute, require_attribute,
 };
 
 /// The conntrack subsystem (`NFNL_SUBSYS_CTNETLINK`), in the high byte of the message type.
@@ -76,7 +76,9 @@ mod filter {
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] for an oversized attribute, which cannot occur in practice.
-pub fn build_dump_request(flows: &[&DnatFlowFilter]) -> Result<Option<Request>, NetlinkError> {
+pub fn build_dump_request(
+    flows: &[&DnatFlowFilter],
+) -> Result<Option<NetlinkRequest>, NetlinkError> {
     let Some(first) = flows.first() else {
         return Ok(None);
     };
@@ -125,11 +127,11 @@ pub fn build_dump_request(flows: &[&DnatFlowFilter]) -> Result<Option<Request>, 
 ///
 /// # Errors
 /// Returns the same errors as [`build_dump_request`].
-pub fn build_unreplied_dump_request() -> Result<Request, NetlinkError> {
+pub fn build_unreplied_dump_request() -> Result<NetlinkRequest, NetlinkError> {
     let mut body = AttributeListBuilder::new();
     body.put_u32_be(top::STATUS, 0)
         .put_u32_be(top::STATUS_MASK, SEEN_REPLY);
-    Request::new(GET, 0, &[FAMILY_ANY, 0, 0, 0], body)
+    NetlinkRequest::new(GET, 0, &[FAMILY_ANY, 0, 0, 0], body)
 }
 
 /// Returns the address and port that all filters in `flows` have in common, or `None` if they
@@ -148,7 +150,7 @@ fn common_endpoint(
 ///
 /// # Errors
 /// Returns the same errors as [`build_dump_request`].
-pub fn build_delete_request(entry: &ConntrackEntry) -> Result<Request, NetlinkError> {
+pub fn build_delete_request(entry: &ConntrackEntry) -> Result<NetlinkRequest, NetlinkError> {
     let mut body = AttributeListBuilder::new();
     put_full_tuple(&mut body, top::ORIGINAL, entry.protocol, &entry.original);
     if let Some(id) = entry.id {
@@ -164,7 +166,7 @@ pub fn build_delete_request(entry: &ConntrackEntry) -> Result<Request, NetlinkEr
 ///
 /// # Errors
 /// Returns the same errors as [`build_dump_request`].
-pub fn build_lookup_request(direction: &ConnectionTuple) -> Result<Request, NetlinkError> {
+pub fn build_lookup_request(direction: &ConnectionTuple) -> Result<NetlinkRequest, NetlinkError> {
     let mut body = AttributeListBuilder::new();
     put_full_tuple(&mut body, top::ORIGINAL, TransportProtocol::Tcp, direction);
     request(GET, direction.destination.address, body)
@@ -177,7 +179,7 @@ pub fn build_lookup_request(direction: &ConnectionTuple) -> Result<Request, Netl
 pub fn build_create_request(
     original: &ConnectionTuple,
     timeout_seconds: u32,
-) -> Result<Request, NetlinkError> {
+) -> Result<NetlinkRequest, NetlinkError> {
     let mut body = AttributeListBuilder::new();
     put_full_tuple(&mut body, top::ORIGINAL, TransportProtocol::Tcp, original);
     put_full_tuple(
@@ -197,7 +199,7 @@ pub fn build_create_request(
         });
     });
     let mut request = request(NEW, original.destination.address, body)?;
-    request.flags |= CREATE | EXCLUSIVE;
+    request.flags |= CREATE | NETLINK_FLAG_EXCLUSIVE;
     Ok(request)
 }
 
@@ -246,11 +248,11 @@ fn request(
     kind: u16,
     address_for_family: IpAddr,
     body: AttributeListBuilder,
-) -> Result<Request, NetlinkError> {
+) -> Result<NetlinkRequest, NetlinkError> {
     let family = if address_for_family.is_ipv4() {
         FAMILY_V4
     } else {
         FAMILY_V6
     };
-    Request::new(kind, 0, &[family, 0, 0, 0], body)
+    NetlinkRequest::new(kind, 0, &[family, 0, 0, 0], body)
 }

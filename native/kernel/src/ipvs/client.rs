@@ -9,7 +9,7 @@ use super::service::{
 };
 use super::{decode, encode, explain};
 use crate::netlink::{
-    AttributeListBuilder, NetlinkError, NetlinkProtocol, NetlinkSocket, Request, generic,
+    AttributeListBuilder, NetlinkError, NetlinkProtocol, NetlinkRequest, NetlinkSocket, generic,
 };
 
 /// The maximum number of attempts to get a consistent dump while the IPVS table keeps changing.
@@ -138,7 +138,7 @@ impl IpvsClient {
     /// one is accepted once two consecutive dumps list the same objects.
     fn dump_consistent<T, Name: Hash + Eq>(
         &mut self,
-        request: &Request,
+        request: &NetlinkRequest,
         between: &mut dyn FnMut(u32),
         decode: impl Fn(&[u8]) -> Result<Option<T>, NetlinkError>,
         name: impl Fn(&T) -> Name,

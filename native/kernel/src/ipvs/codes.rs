@@ -9,7 +9,7 @@ pub const VERSION: u8 = 1;
 /// The IPv4 address family, `AF_INET`.
 pub const IPV4: u16 = 2;
 /// The IPv6 address family, `AF_INET6`.
-pub const IPV6: u16 = 10;
+pub const IPV6_ADDRESS_FAMILY: u16 = 10;
 
 /// The IPVS netlink commands (`IPVS_CMD_…`).
 pub mod command {

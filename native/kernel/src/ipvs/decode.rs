@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::codes::{INFO_ATTR_VERSION, IPV4, IPV6, destination, flag, service, top};
+use super::codes::{INFO_ATTR_VERSION, IPV4, IPV6_ADDRESS_FAMILY, destination, flag, service, top};
 use super::service::{
     DestinationStatistics, ForwardingMethod, IpvsDestination, IpvsDestinationWithCounters,
     VirtualService, VirtualServiceKey,
@@ -106,14 +106,14 @@ fn body(payload: &[u8]) -> Result<&[u8], NetlinkError> {
 pub(super) const fn family_of(address: IpAddr) -> u16 {
     match address {
         IpAddr::V4(_) => IPV4,
-        IpAddr::V6(_) => IPV6,
+        IpAddr::V6(_) => IPV6_ADDRESS_FAMILY,
     }
 }
 
 fn address(attribute: &Attribute<'_>, family: u16) -> Result<IpAddr, NetlinkError> {
     let address = match family {
         IPV4 => attribute.payload.first_chunk::<4>().map(|it| (*it).into()),
-        IPV6 => attribute.payload.first_chunk::<16>().map(|it| (*it).into()),
+        IPV6_ADDRESS_FAMILY => attribute.payload.first_chunk::<16>().map(|it| (*it).into()),
         _ => None,
     };
     address.ok_or(MALFORMED)

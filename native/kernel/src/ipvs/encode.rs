@@ -7,13 +7,16 @@ use super::decode::family_of;
 use super::service::{IpvsDestination, IpvsOperation, VirtualService, VirtualServiceKey};
 use crate::connection::Endpoint;
 use crate::netlink::generic;
-use crate::netlink::{AttributeListBuilder, NetlinkError, Request};
+use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkRequest};
 
 /// Builds the request for an operation. `family` is the generic netlink id of IPVS.
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] for a scheduler's name of more than 65535 bytes.
-pub(super) fn operation(family: u16, operation: &IpvsOperation) -> Result<Request, NetlinkError> {
+pub(super) fn operation(
+    family: u16,
+    operation: &IpvsOperation,
+) -> Result<NetlinkRequest, NetlinkError> {
     let mut body = AttributeListBuilder::new();
     let command = match operation {
         IpvsOperation::NewService { service } => {
@@ -52,8 +55,8 @@ pub(super) fn request(
     family: u16,
     command: u8,
     body: AttributeListBuilder,
-) -> Result<Request, NetlinkError> {
-    generic::request(family, (command, VERSION), body)
+) -> Result<NetlinkRequest, NetlinkError> {
+    generic::build_generic_netlink_request(family, (command, VERSION), body)
 }
 
 pub(super) fn put_service(body: &mut AttributeListBuilder, value: &VirtualService) {

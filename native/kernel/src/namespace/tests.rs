@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::mpsc::sync_channel;
 
 use super::*;
-use crate::fresh_namespace::in_fresh_namespace;
+use crate::fresh_namespace::run_test_in_network_namespace;
 use crate::route::list_links;
 
 /// The path of the calling thread's namespace.
@@ -24,7 +24,7 @@ fn threads_named(name: &str) -> usize {
 
 #[test]
 fn enters_a_namespace_by_path_and_leaves_nothing_behind() {
-    in_fresh_namespace(
+    run_test_in_network_namespace(
         "enters_a_namespace_by_path_and_leaves_nothing_behind",
         || {
             let inherited = NetworkNamespaceThread::open(None).unwrap();

@@ -1,7 +1,7 @@
 //! Sends many netlink requests per system call and matches the kernel's errors to them.
 
 use super::message::ACK;
-use super::{NetlinkError, NetlinkSocket, Request};
+use super::{NetlinkError, NetlinkRequest, NetlinkSocket};
 
 /// The maximum number of netlink requests per datagram. Even if all fail, their error replies (up
 /// to 1.3 KiB each) fit into the default receive buffer of 208 KiB.
@@ -17,13 +17,13 @@ impl NetlinkSocket {
     /// If a send or receive fails, the outcome of the requests from that datagram on is unknown.
     pub fn request_all(
         &mut self,
-        requests: impl IntoIterator<Item = Result<Request, NetlinkError>>,
+        requests: impl IntoIterator<Item = Result<NetlinkRequest, NetlinkError>>,
     ) -> Result<Vec<Result<(), NetlinkError>>, NetlinkError> {
         let mut requests = requests.into_iter();
         let mut results = Vec::new();
         loop {
             let chunk = requests.by_ref().take(REQUESTS_PER_SEND);
-            let mut chunk = chunk.collect::<Result<Vec<Request>, _>>()?;
+            let mut chunk = chunk.collect::<Result<Vec<NetlinkRequest>, _>>()?;
             let Some(last) = chunk.last_mut() else {
                 return Ok(results);
             };
@@ -34,7 +34,7 @@ impl NetlinkSocket {
 
     fn send_all(
         &mut self,
-        requests: &[Request],
+        requests: &[NetlinkRequest],
         results: &mut Vec<Result<(), NetlinkError>>,
     ) -> Result<(), NetlinkError> {
         let count = u32::try_from(requests.len()).unwrap_or(u32::MAX);

@@ -3,7 +3,7 @@
 //!
 //! **Source:** `include/uapi/linux/genetlink.h`
 
-use super::{AttributeListBuilder, NetlinkError, NetlinkSocket, Request, parse_attributes};
+use super::{AttributeListBuilder, NetlinkError, NetlinkRequest, NetlinkSocket, parse_attributes};
 use crate::errno::Errno;
 
 /// Length of `struct genlmsghdr`, which precedes the attributes of a message.
@@ -49,18 +49,18 @@ pub fn resolve_family_id(
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] when an attribute is longer than 65535 bytes.
-pub fn request(
+pub fn build_generic_netlink_request(
     family: u16,
     (command, version): (u8, u8),
     attributes: AttributeListBuilder,
-) -> Result<Request, NetlinkError> {
-    Request::new(family, 0, &[command, version, 0, 0], attributes)
+) -> Result<NetlinkRequest, NetlinkError> {
+    NetlinkRequest::new(family, 0, &[command, version, 0, 0], attributes)
 }
 
-fn lookup(name: &str) -> Result<Request, NetlinkError> {
+fn lookup(name: &str) -> Result<NetlinkRequest, NetlinkError> {
     let mut body = AttributeListBuilder::new();
     body.put_text(FAMILY_NAME, name);
-    request(CONTROLLER, (GET_FAMILY, 1), body)
+    build_generic_netlink_request(CONTROLLER, (GET_FAMILY, 1), body)
 }
 
 fn read_id(payload: &[u8]) -> Option<u16> {
@@ -74,7 +74,7 @@ fn read_id(payload: &[u8]) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fresh_namespace::in_fresh_namespace;
+    use crate::fresh_namespace::run_test_in_network_namespace;
     use crate::netlink::NetlinkProtocol;
 
     #[test]
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn resolves_the_controller_and_rejects_an_unknown_family() {
-        in_fresh_namespace(
+        run_test_in_network_namespace(
             "resolves_the_controller_and_rejects_an_unknown_family",
             || {
                 let mut socket = NetlinkSocket::open(NetlinkProtocol::Generic).unwrap();

@@ -10,24 +10,24 @@ use crate::errno::Errno;
 /// Length of `struct nlmsghdr`.
 pub const HEADER_LENGTH: usize = 16;
 /// `NLMSG_ERROR`, the message type of both acknowledgements and errors.
-pub const KIND_ERROR: u16 = 2;
+pub const MESSAGE_TYPE_ERROR: u16 = 2;
 /// `NLMSG_DONE`, the message type that ends a dump.
 pub const KIND_DONE: u16 = 3;
 
 /// `NLM_F_REQUEST`: the message is a request.
-pub const REQUEST: u16 = 0x01;
+pub const NETLINK_FLAG_REQUEST: u16 = 0x01;
 /// `NLM_F_MULTI`: the message is part of a multipart response.
-pub const MULTI: u16 = 0x02;
+pub const NETLINK_FLAG_MULTIPART: u16 = 0x02;
 /// `NLM_F_ACK`: the kernel should acknowledge the request.
 pub const ACK: u16 = 0x04;
 /// `NLM_F_DUMP_INTR`: a concurrent change made the dump inconsistent.
-pub const DUMP_INTERRUPTED: u16 = 0x10;
+pub const NETLINK_FLAG_DUMP_INTERRUPTED: u16 = 0x10;
 /// `NLM_F_DUMP`: return all matching objects.
 pub const DUMP: u16 = 0x300;
 /// `NLM_F_REPLACE`: replace an existing object.
-pub const REPLACE: u16 = 0x100;
+pub const NETLINK_FLAG_REPLACE: u16 = 0x100;
 /// `NLM_F_EXCL`: fail if the object already exists.
-pub const EXCLUSIVE: u16 = 0x200;
+pub const NETLINK_FLAG_EXCLUSIVE: u16 = 0x200;
 /// `NLM_F_CREATE`: create the object if it does not exist.
 pub const CREATE: u16 = 0x400;
 /// `NLM_F_APPEND`: add the object at the end of its list.
@@ -38,16 +38,16 @@ const EXTENDED_ACK_TEXT: u16 = 1;
 
 /// An outgoing message. The socket adds the sequence number and port when sending it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct NetlinkRequest {
     /// Message kind, e.g. `RTM_NEWROUTE`.
     pub kind: u16,
-    /// Flags in addition to `REQUEST`, which is always set.
+    /// Flags in addition to `NETLINK_FLAG_REQUEST`, which is always set.
     pub flags: u16,
     /// The family-specific header, followed by attributes.
     pub payload: Vec<u8>,
 }
 
-impl Request {
+impl NetlinkRequest {
     /// Builds a request from a family-specific header and attributes.
     ///
     /// # Errors
@@ -73,7 +73,7 @@ impl Request {
         let length = HEADER_LENGTH + self.payload.len();
         buffer.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_ne_bytes());
         buffer.extend_from_slice(&self.kind.to_ne_bytes());
-        buffer.extend_from_slice(&(self.flags | REQUEST).to_ne_bytes());
+        buffer.extend_from_slice(&(self.flags | NETLINK_FLAG_REQUEST).to_ne_bytes());
         buffer.extend_from_slice(&sequence.to_ne_bytes());
         buffer.extend_from_slice(&port.to_ne_bytes());
         buffer.extend_from_slice(&self.payload);
@@ -83,10 +83,10 @@ impl Request {
 
 /// A received netlink message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Message {
+pub struct ReceivedNetlinkMessage {
     /// The message type (`nlmsg_type`).
     pub kind: u16,
-    /// Flags, e.g. [`MULTI`].
+    /// Flags, e.g. [`NETLINK_FLAG_MULTIPART`].
     pub flags: u16,
     /// The sequence number of the request that caused this response or notification.
     pub sequence: u32,
@@ -98,7 +98,9 @@ pub struct Message {
 }
 
 /// Splits a datagram into messages. An invalid length yields one error and ends the iteration.
-pub fn split_messages(datagram: &[u8]) -> impl Iterator<Item = Result<Message, NetlinkError>> + '_ {
+pub fn split_messages(
+    datagram: &[u8],
+) -> impl Iterator<Item = Result<ReceivedNetlinkMessage, NetlinkError>> + '_ {
     let mut rest = datagram;
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -115,7 +117,7 @@ pub fn split_messages(datagram: &[u8]) -> impl Iterator<Item = Result<Message, N
     })
 }
 
-fn first_message(bytes: &[u8]) -> Option<(Message, usize)> {
+fn first_message(bytes: &[u8]) -> Option<(ReceivedNetlinkMessage, usize)> {
     let (header, _) = bytes.split_first_chunk::<HEADER_LENGTH>()?;
     let &[
         l0,
@@ -136,7 +138,7 @@ fn first_message(bytes: &[u8]) -> Option<(Message, usize)> {
         p3,
     ] = header;
     let length = usize::try_from(u32::from_ne_bytes([l0, l1, l2, l3])).ok()?;
-    let message = Message {
+    let message = ReceivedNetlinkMessage {
         kind: u16::from_ne_bytes([k0, k1]),
         flags: u16::from_ne_bytes([f0, f1]),
         sequence: u32::from_ne_bytes([s0, s1, s2, s3]),
@@ -171,12 +173,12 @@ impl AckStatus {
     }
 }
 
-/// Decodes the status of a [`KIND_ERROR`] or [`KIND_DONE`] message.
+/// Decodes the status of a [`MESSAGE_TYPE_ERROR`] or [`KIND_DONE`] message.
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] if an error message is too short. An empty done message,
 /// which some kernels send, counts as success.
-pub fn decode_ack_status(message: &Message) -> Result<AckStatus, NetlinkError> {
+pub fn decode_ack_status(message: &ReceivedNetlinkMessage) -> Result<AckStatus, NetlinkError> {
     let Some((code, rest)) = message.payload.split_first_chunk::<4>() else {
         if message.kind == KIND_DONE {
             return Ok(AckStatus {
@@ -201,7 +203,7 @@ pub fn decode_ack_status(message: &Message) -> Result<AckStatus, NetlinkError> {
 
 /// Extracts the kernel's error text (extended ack) from a netlink error message. The text follows a
 /// copy of the failed request. If `NLM_F_CAPPED` is set, that copy is only the request's header.
-fn extended_text(message: &Message, rest: &[u8]) -> Option<String> {
+fn extended_text(message: &ReceivedNetlinkMessage, rest: &[u8]) -> Option<String> {
     let skipped = if message.kind == KIND_DONE {
         0
     } else if message.flags & CAPPED != 0 {

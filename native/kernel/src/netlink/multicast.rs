@@ -3,7 +3,7 @@
 
 use std::os::fd::AsFd;
 
-use super::{Message, NetlinkError, NetlinkSocket};
+use super::{NetlinkError, NetlinkSocket, ReceivedNetlinkMessage};
 use crate::sys;
 
 impl NetlinkSocket {
@@ -46,7 +46,7 @@ impl NetlinkSocket {
     ///
     /// # Errors
     /// Returns [`NetlinkError::Overrun`] when notifications were lost.
-    pub fn receive_notifications(&mut self) -> Result<Vec<Message>, NetlinkError> {
+    pub fn receive_notifications(&mut self) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
         match self.receive_datagram(sys::DONT_WAIT) {
             Err(NetlinkError::TimedOut) => Ok(Vec::new()),
             outcome => outcome,

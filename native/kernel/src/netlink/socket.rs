@@ -7,8 +7,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use super::message::{
-    ACK, AckStatus, DUMP, DUMP_INTERRUPTED, KIND_DONE, KIND_ERROR, Message, Request,
-    decode_ack_status, split_messages,
+    ACK, AckStatus, DUMP, KIND_DONE, MESSAGE_TYPE_ERROR, NETLINK_FLAG_DUMP_INTERRUPTED,
+    NetlinkRequest, ReceivedNetlinkMessage, decode_ack_status, split_messages,
 };
 use super::{NetlinkError, NetlinkProtocol};
 use crate::errno::Errno;
@@ -110,12 +110,15 @@ impl NetlinkSocket {
     /// # Errors
     /// Returns [`NetlinkError::Refused`] with the errno and extended ack. After any other error it
     /// is unknown whether the kernel applied the request.
-    pub fn request(&mut self, request: &Request) -> Result<Vec<Message>, NetlinkError> {
+    pub fn request(
+        &mut self,
+        request: &NetlinkRequest,
+    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
         let sequence = self.send(request, ACK)?;
         let mut responses = Vec::new();
         loop {
             for message in self.receive_responses(sequence, 0)? {
-                if message.kind == KIND_ERROR {
+                if message.kind == MESSAGE_TYPE_ERROR {
                     return decode_ack_status(&message)?
                         .into_result()
                         .map(|()| responses);
@@ -130,16 +133,19 @@ impl NetlinkSocket {
     /// # Errors
     /// Returns [`NetlinkError::Interrupted`] when every attempt was interrupted; else as
     /// [`NetlinkSocket::request`].
-    pub fn dump(&mut self, request: &Request) -> Result<Vec<Message>, NetlinkError> {
+    pub fn dump(
+        &mut self,
+        request: &NetlinkRequest,
+    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
         self.dump_observed(request, &mut || {})
     }
 
     /// Like [`NetlinkSocket::dump`], but calls the `between` callback after each received datagram.
     pub(crate) fn dump_observed(
         &mut self,
-        request: &Request,
+        request: &NetlinkRequest,
         between: &mut dyn FnMut(),
-    ) -> Result<Vec<Message>, NetlinkError> {
+    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
         for _ in 0..DUMP_ATTEMPTS {
             if let Some(responses) = self.dump_once(request, between)? {
                 return Ok(responses);
@@ -153,16 +159,16 @@ impl NetlinkSocket {
     /// Makes one attempt at a dump. Returns `None` if a concurrent change interrupted it.
     fn dump_once(
         &mut self,
-        request: &Request,
+        request: &NetlinkRequest,
         between: &mut dyn FnMut(),
-    ) -> Result<Option<Vec<Message>>, NetlinkError> {
+    ) -> Result<Option<Vec<ReceivedNetlinkMessage>>, NetlinkError> {
         let sequence = self.send(request, DUMP)?;
         let mut responses = Vec::new();
         let mut is_interrupted = false;
         loop {
             for message in self.receive_responses(sequence, 0)? {
-                is_interrupted |= message.flags & DUMP_INTERRUPTED != 0;
-                if message.kind == KIND_ERROR || message.kind == KIND_DONE {
+                is_interrupted |= message.flags & NETLINK_FLAG_DUMP_INTERRUPTED != 0;
+                if message.kind == MESSAGE_TYPE_ERROR || message.kind == KIND_DONE {
                     let AckStatus { errno, message } = decode_ack_status(&message)?;
                     // nf_tables ends a dump with EINTR if the ruleset generation has changed.
                     if is_interrupted || errno.0 == libc::EINTR {
@@ -178,7 +184,7 @@ impl NetlinkSocket {
         }
     }
 
-    /// Sends framed messages in one datagram; see [`Request::write`] and
+    /// Sends framed messages in one datagram; see [`NetlinkRequest::write`] and
     /// [`NetlinkSocket::reserve_sequences`].
     ///
     /// # Errors
@@ -207,7 +213,7 @@ impl NetlinkSocket {
             };
             for message in received {
                 let is_ours = message.port == self.port && sequences.contains(&message.sequence);
-                if !is_ours || message.kind != KIND_ERROR {
+                if !is_ours || message.kind != MESSAGE_TYPE_ERROR {
                     continue;
                 }
                 replies.push(BatchMessageAck {
@@ -242,10 +248,10 @@ impl NetlinkSocket {
         self.buffer_limit = largest;
     }
 
-    fn send(&mut self, request: &Request, flags: u16) -> Result<u32, NetlinkError> {
+    fn send(&mut self, request: &NetlinkRequest, flags: u16) -> Result<u32, NetlinkError> {
         let sequence = *self.reserve_sequences(1).start();
         let mut bytes = Vec::with_capacity(request.payload.len() + 32);
-        let request = Request {
+        let request = NetlinkRequest {
             flags: request.flags | flags,
             ..request.clone()
         };
@@ -260,7 +266,7 @@ impl NetlinkSocket {
         &mut self,
         sequence: u32,
         flags: i32,
-    ) -> Result<Vec<Message>, NetlinkError> {
+    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
         let port = self.port;
         let mut received = self.receive_datagram(flags)?;
         received.retain(|message| message.port == port && message.sequence == sequence);
@@ -268,14 +274,18 @@ impl NetlinkSocket {
     }
 
     /// Receives the next datagram. It peeks at the length first and grows the buffer to fit.
-    pub(super) fn receive_datagram(&mut self, flags: i32) -> Result<Vec<Message>, NetlinkError> {
+    pub(super) fn receive_datagram(
+        &mut self,
+        flags: i32,
+    ) -> Result<Vec<ReceivedNetlinkMessage>, NetlinkError> {
         let peeked =
-            sys::receive(self.fd.as_fd(), &mut [], flags | sys::PEEK).map_err(receive_error)?;
+            sys::receive_netlink_datagram(self.fd.as_fd(), &mut [], flags | sys::RECV_PEEK_FLAG)
+                .map_err(receive_error)?;
         if peeked.length > self.buffer.len() && self.buffer.len() < self.buffer_limit {
             self.buffer.resize(peeked.length.min(self.buffer_limit), 0);
         }
-        let datagram =
-            sys::receive(self.fd.as_fd(), &mut self.buffer, flags).map_err(receive_error)?;
+        let datagram = sys::receive_netlink_datagram(self.fd.as_fd(), &mut self.buffer, flags)
+            .map_err(receive_error)?;
         if datagram.is_truncated {
             let limit = self.buffer.len();
             return Err(NetlinkError::Truncated {

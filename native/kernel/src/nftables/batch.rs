@@ -4,12 +4,12 @@
 
 use thiserror::Error;
 
-use super::codes::{FAMILY_INET, SUBSYSTEM, message, set};
+use super::codes::{FAMILY_INET, NFTABLES_NETLINK_SUBSYSTEM_ID, message, set};
 use super::elements;
 use super::encode::put_expressions;
 use super::operation::{BaseChainHook, NftOperation, NftSetDefinition, TableChange};
 use crate::netlink::message::{ACK, APPEND, CREATE};
-use crate::netlink::{AttributeListBuilder, NetlinkError, Request};
+use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkRequest};
 
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;
@@ -28,7 +28,7 @@ pub struct EncodedTransaction {
     /// The number of operations in the transaction.
     pub operations: usize,
     /// The begin marker, the messages of each operation, and the end marker.
-    pub messages: Vec<Request>,
+    pub messages: Vec<NetlinkRequest>,
     /// For each netlink message, the index of the nftables operation that it encodes. `None` for
     /// the messages that begin and end the batch.
     pub operation_indexes: Vec<Option<usize>>,
@@ -62,7 +62,7 @@ pub fn encode_batch(
             bodies(operation, index).map_err(|reason| InvalidOperationError { index, reason })?;
         for attributes in bodies {
             let reason = "an attribute is too long";
-            let message = request(kind, flags, attributes);
+            let message = build_nftables_request(kind, flags, attributes);
             let message = message.map_err(|_| InvalidOperationError { index, reason })?;
             batch.messages.push(message);
             batch.operation_indexes.push(Some(index));
@@ -97,22 +97,22 @@ impl EncodedTransaction {
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] when an attribute is longer than 65535 bytes.
-pub fn request(
+pub fn build_nftables_request(
     kind: u16,
     flags: u16,
     attributes: AttributeListBuilder,
-) -> Result<Request, NetlinkError> {
-    Request::new(
-        SUBSYSTEM << 8 | kind,
+) -> Result<NetlinkRequest, NetlinkError> {
+    NetlinkRequest::new(
+        NFTABLES_NETLINK_SUBSYSTEM_ID << 8 | kind,
         flags,
         &[FAMILY_INET, 0, 0, 0],
         attributes,
     )
 }
 
-fn boundary(kind: u16) -> Request {
-    let [high, low] = SUBSYSTEM.to_be_bytes();
-    Request {
+fn boundary(kind: u16) -> NetlinkRequest {
+    let [high, low] = NFTABLES_NETLINK_SUBSYSTEM_ID.to_be_bytes();
+    NetlinkRequest {
         kind,
         flags: 0,
         payload: vec![0, 0, high, low],

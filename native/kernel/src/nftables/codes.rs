@@ -127,7 +127,7 @@ impl ChainType {
 /// The netfilter family of every object that this module touches: `NFPROTO_INET`.
 pub const FAMILY_INET: u8 = 1;
 /// `NFNL_SUBSYS_NFTABLES`, the high byte of every message type below.
-pub const SUBSYSTEM: u16 = 10;
+pub const NFTABLES_NETLINK_SUBSYSTEM_ID: u16 = 10;
 
 /// The nf_tables netlink message types (`NFT_MSG_*` in `enum nf_tables_msg_types`).
 #[allow(missing_docs, reason = "the names are the kernel's own")]

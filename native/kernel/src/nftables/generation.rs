@@ -1,6 +1,6 @@
 //! Reads the ruleset generation, which every committed transaction in a namespace increments.
 
-use super::batch::request;
+use super::batch::build_nftables_request;
 use super::body::NftObjectAttributes;
 use super::codes::message::GETGEN;
 use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkSocket};
@@ -10,7 +10,11 @@ use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkSocket};
 /// # Errors
 /// Returns the same errors as [`NetlinkSocket::request`].
 pub fn read_ruleset_generation(socket: &mut NetlinkSocket) -> Result<u32, NetlinkError> {
-    let responses = socket.request(&request(GETGEN, 0, AttributeListBuilder::new())?)?;
+    let responses = socket.request(&build_nftables_request(
+        GETGEN,
+        0,
+        AttributeListBuilder::new(),
+    )?)?;
     responses
         .first()
         .and_then(|response| NftObjectAttributes::from_message(&response.payload).u32(1))

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use serde::Serialize;
 
-use super::batch::request;
+use super::batch::build_nftables_request;
 use super::body::NftObjectAttributes;
 use super::codes::{ChainType, HookPoint, Policy, message, set};
 use super::decode;
@@ -106,7 +106,7 @@ pub fn read_set_elements(
         attributes
     };
     read_consistent(socket, |socket| {
-        let responses = socket.request(&request(message::GETSET, 0, target())?)?;
+        let responses = socket.request(&build_nftables_request(message::GETSET, 0, target())?)?;
         let response = responses.first();
         let spec = response
             .and_then(|response| decode_set(NftObjectAttributes::from_message(&response.payload)))
@@ -116,7 +116,7 @@ pub fn read_set_elements(
             let what = "set: unexpected key or value length";
             return Err(NetlinkError::Malformed { what });
         }
-        let messages = socket.dump(&request(message::GETSETELEM, 0, target())?)?;
+        let messages = socket.dump(&build_nftables_request(message::GETSETELEM, 0, target())?)?;
         let payloads = messages.iter().map(|message| message.payload.as_slice());
         let dump =
             elements::decode_set_elements(payloads, &spec).ok_or(NetlinkError::Malformed {
@@ -166,7 +166,7 @@ fn read_consistent<T>(
 fn read_table_flags(socket: &mut NetlinkSocket, table: &str) -> Result<Option<u32>, NetlinkError> {
     let mut name = AttributeListBuilder::new();
     name.put_text(1, table);
-    match socket.request(&request(message::GETTABLE, 0, name)?) {
+    match socket.request(&build_nftables_request(message::GETTABLE, 0, name)?) {
         Ok(responses) => {
             let body = responses
                 .first()
@@ -190,7 +190,7 @@ fn dump<T>(
 ) -> Result<Vec<T>, NetlinkError> {
     let mut filter = AttributeListBuilder::new();
     filter.put_text(1, table);
-    let responses = socket.dump(&request(kind, 0, filter)?)?;
+    let responses = socket.dump(&build_nftables_request(kind, 0, filter)?)?;
     responses
         .iter()
         .map(|response| NftObjectAttributes::from_message(&response.payload))

@@ -4,9 +4,9 @@ use netlink_packet_route::RouteNetlinkMessage;
 use serde::Deserialize;
 
 use super::codec::encode;
-use super::{Address, LinkChange, Neighbour, NewLink, Route, Rule, link};
-use crate::netlink::message::{CREATE, EXCLUSIVE, REPLACE};
-use crate::netlink::{NetlinkError, NetlinkSocket, Request};
+use super::{Address, LinkChange, Neighbour, NewLink, PolicyRoutingRule, Route, link};
+use crate::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE, NETLINK_FLAG_REPLACE};
+use crate::netlink::{NetlinkError, NetlinkRequest, NetlinkSocket};
 
 /// One rtnetlink change.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -30,9 +30,9 @@ pub enum RtnetlinkOperation {
     /// Deletes a link. Fails with `ENODEV` if it is missing.
     DeleteLink { index: u32 },
     /// Adds a policy routing rule. Fails with `EEXIST` if it exists.
-    AddRule { rule: Rule },
+    AddRule { rule: PolicyRoutingRule },
     /// Deletes a policy routing rule. Fails with `ENOENT` if it is missing.
-    DeleteRule { rule: Rule },
+    DeleteRule { rule: PolicyRoutingRule },
     /// Adds a neighbour or FDB entry. It replaces a neighbour entry with the same IP address, or an
     /// FDB entry with the same MAC address.
     ReplaceNeighbour { neighbour: Neighbour },
@@ -40,14 +40,14 @@ pub enum RtnetlinkOperation {
     DeleteNeighbour { neighbour: Neighbour },
 }
 
-const ADD: u16 = CREATE | EXCLUSIVE;
-const PUT: u16 = CREATE | REPLACE;
+const ADD: u16 = CREATE | NETLINK_FLAG_EXCLUSIVE;
+const PUT: u16 = CREATE | NETLINK_FLAG_REPLACE;
 
 /// Applies operations in order and returns one result each. A failure does not stop later ones.
 ///
 /// # Errors
 /// Returns the same errors as [`NetlinkSocket::request_all`].
-pub fn apply(
+pub fn apply_rtnetlink_operations(
     socket: &mut NetlinkSocket,
     operations: &[RtnetlinkOperation],
 ) -> Result<Vec<Result<(), NetlinkError>>, NetlinkError> {
@@ -55,7 +55,7 @@ pub fn apply(
 }
 
 impl RtnetlinkOperation {
-    fn request(&self) -> Request {
+    fn request(&self) -> NetlinkRequest {
         use RouteNetlinkMessage as Message;
         let (message, flags) = match self {
             Self::AddRoute { route } => (Message::NewRoute(route.message()), ADD),

@@ -1,17 +1,18 @@
-//! Adapts the messages of the `netlink-packet-route` crate to our [`Request`] and [`Message`].
+//! Adapts the messages of the `netlink-packet-route` crate to our [`NetlinkRequest`] and
+//! [`ReceivedNetlinkMessage`].
 
 use std::net::IpAddr;
 
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use crate::netlink::{Message, NetlinkError, Request};
+use crate::netlink::{NetlinkError, NetlinkRequest, ReceivedNetlinkMessage};
 
 /// Serializes an rtnetlink message into a request.
-pub(super) fn encode(message: &RouteNetlinkMessage, flags: u16) -> Request {
+pub(super) fn encode(message: &RouteNetlinkMessage, flags: u16) -> NetlinkRequest {
     let mut payload = vec![0; NetlinkSerializable::buffer_len(message)];
     message.serialize(&mut payload);
-    Request {
+    NetlinkRequest {
         kind: message.message_type(),
         flags,
         payload,
@@ -21,7 +22,7 @@ pub(super) fn encode(message: &RouteNetlinkMessage, flags: u16) -> Request {
 /// Parses an rtnetlink message. `object` names its kind in the error.
 pub(crate) fn decode(
     object: &'static str,
-    message: &Message,
+    message: &ReceivedNetlinkMessage,
 ) -> Result<RouteNetlinkMessage, NetlinkError> {
     let mut header = NetlinkHeader::default();
     header.message_type = message.kind;

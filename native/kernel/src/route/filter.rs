@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::codec::encode;
 use super::read::dump;
 use crate::errno::Errno;
-use crate::netlink::message::{CREATE, EXCLUSIVE};
+use crate::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 
 /// The tc priority of our filters. Filters with lower values run first.
@@ -95,7 +95,7 @@ pub fn list_filters(
 /// # Errors
 /// Returns [`NetlinkError`] with `ENODEV` if the link is missing, or `EINVAL` if other software has
 /// installed an `ingress` qdisc instead of `clsact`.
-pub fn attach(
+pub fn attach_tc_bpf_program(
     socket: &mut NetlinkSocket,
     (link_index, direction): (u32, TcDirection),
     (program, name): (BorrowedFd<'_>, &str),
@@ -126,7 +126,7 @@ pub fn attach(
 ///
 /// # Errors
 /// Returns [`NetlinkError`]. A missing link or filter is not an error.
-pub fn detach(socket: &mut NetlinkSocket, link_index: u32) -> Result<(), NetlinkError> {
+pub fn detach_tc_filters(socket: &mut NetlinkSocket, link_index: u32) -> Result<(), NetlinkError> {
     let present = list_filters(socket, &[link_index])?;
     for filter in &present {
         let message = filter_message(link_index, filter.direction, filter.handle.minor);
@@ -152,7 +152,7 @@ pub fn detach(socket: &mut NetlinkSocket, link_index: u32) -> Result<(), Netlink
 fn ensure_clsact(socket: &mut NetlinkSocket, link_index: u32) -> Result<bool, NetlinkError> {
     let message = RouteNetlinkMessage::NewQueueDiscipline(clsact(link_index));
     let mut make = |flags| request(socket, &message, flags);
-    match make(CREATE | EXCLUSIVE) {
+    match make(CREATE | NETLINK_FLAG_EXCLUSIVE) {
         Err(error) if error.errno() == Errno(libc::EEXIST) => make(CREATE).map(|()| false),
         outcome => outcome.map(|()| true),
     }

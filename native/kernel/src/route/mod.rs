@@ -16,11 +16,11 @@ pub mod read;
 pub mod rule;
 
 pub use address::Address;
-pub use apply::{RtnetlinkOperation, apply};
+pub use apply::{RtnetlinkOperation, apply_rtnetlink_operations};
 pub use fib::Route;
 pub use link::{Link, LinkChange, NewLink, Vxlan};
 pub use mac::Mac;
 pub use neighbour::Neighbour;
 pub use prefix::Prefix;
 pub use read::{list_addresses, list_links, list_neighbours, list_routes, list_rules};
-pub use rule::Rule;
+pub use rule::PolicyRoutingRule;

@@ -8,7 +8,7 @@ use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::codec::{decode, encode};
-use super::{Address, Link, Neighbour, Route, Rule};
+use super::{Address, Link, Neighbour, PolicyRoutingRule, Route};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 
 const IP_FAMILIES: [AddressFamily; 2] = [AddressFamily::Inet, AddressFamily::Inet6];
@@ -71,14 +71,14 @@ pub fn list_routes(
 ///
 /// # Errors
 /// Returns the same errors as [`list_links`].
-pub fn list_rules(socket: &mut NetlinkSocket) -> Result<Vec<Rule>, NetlinkError> {
+pub fn list_rules(socket: &mut NetlinkSocket) -> Result<Vec<PolicyRoutingRule>, NetlinkError> {
     for_each_family(&IP_FAMILIES, |family| {
         let mut request = RuleMessage::default();
         request.header.family = family;
         let request = RouteNetlinkMessage::GetRule(request);
         dump(socket, "rule", &request, |message| match message {
             RouteNetlinkMessage::NewRule(rule) if rule.header.family == family => {
-                Rule::decode(&rule)
+                PolicyRoutingRule::decode(&rule)
             }
             _ => None,
         })

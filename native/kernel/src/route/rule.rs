@@ -14,7 +14,7 @@ use super::Prefix;
 /// A policy routing rule with a table lookup as its action.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Rule {
+pub struct PolicyRoutingRule {
     /// The IP version, 4 or 6.
     pub family: u8,
     /// Rules are evaluated in ascending order of priority.
@@ -35,7 +35,7 @@ pub struct Rule {
     pub protocol: Option<u8>,
 }
 
-impl Rule {
+impl PolicyRoutingRule {
     pub(crate) fn decode(message: &RuleMessage) -> Option<Self> {
         let header = &message.header;
         let family = match header.family {

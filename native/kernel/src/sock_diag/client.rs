@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::cgroup::TerminatedSocketCounts;
 use super::codec::{self, AddressFamily, ConnectedSocket};
 use super::error::SockDiagError;
-use super::owner::{find_owners, reconnect};
+use super::owner::{find_owners, reconnect_other_process_socket};
 use crate::connection::{Endpoint, TransportProtocol};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 
@@ -34,16 +34,16 @@ pub fn list_sockets(
 /// peer. If the value is an endpoint, the socket is reconnected to it; if it is `None`, the socket
 /// is destroyed.
 #[derive(Debug, Clone, Default)]
-pub struct SocketsToTerminate(pub BTreeMap<(u64, Endpoint), Option<Endpoint>>);
+pub struct SocketsToDestroyOrReconnect(pub BTreeMap<(u64, Endpoint), Option<Endpoint>>);
 
 /// A wildcard socket cookie. With it, sockets are selected by their remote endpoint alone.
-pub const ANY_COOKIE: u64 = 0;
+pub const WILDCARD_SOCKET_COOKIE: u64 = 0;
 
-impl SocketsToTerminate {
+impl SocketsToDestroyOrReconnect {
     fn find(&self, socket: &ConnectedSocket) -> Option<(&(u64, Endpoint), Option<Endpoint>)> {
         let by = |cookie| self.0.get_key_value(&(cookie, socket.peer));
         by(socket.cookie)
-            .or_else(|| by(ANY_COOKIE))
+            .or_else(|| by(WILDCARD_SOCKET_COOKIE))
             .map(|(key, new_peer)| (key, *new_peer))
     }
 }
@@ -52,8 +52,8 @@ impl SocketsToTerminate {
 /// specifies a new peer and one of `processes` owns it. Otherwise it is destroyed. Each handled
 /// target is removed from `targets`.
 ///
-/// A wildcard target ([`ANY_COOKIE`]) matches all sockets with a given peer. It can only reconnect
-/// sockets, never destroy them, and it stays in `targets`.
+/// A wildcard target ([`WILDCARD_SOCKET_COOKIE`]) matches all sockets with a given peer. It can
+/// only reconnect sockets, never destroy them, and it stays in `targets`.
 ///
 /// # Errors
 /// Returns [`SockDiagError::NotSupported`] or [`SockDiagError::Netlink`]. Some targets may already
@@ -61,7 +61,7 @@ impl SocketsToTerminate {
 pub fn terminate_sockets(
     netlink: &mut NetlinkSocket,
     transport: TransportProtocol,
-    targets: &mut SocketsToTerminate,
+    targets: &mut SocketsToDestroyOrReconnect,
     processes: &[i32],
 ) -> Result<TerminatedSocketCounts, SockDiagError> {
     let mut found = list_sockets(netlink, transport)?;
@@ -79,15 +79,15 @@ pub fn terminate_sockets(
         let owner = owners.get(&socket.inode);
         if new_peer
             .zip(owner)
-            .is_some_and(|(to, owner)| reconnect(&socket, *owner, to))
+            .is_some_and(|(to, owner)| reconnect_other_process_socket(&socket, *owner, to))
         {
             counts.reconnected += 1;
-        } else if key.0 == ANY_COOKIE {
+        } else if key.0 == WILDCARD_SOCKET_COOKIE {
             continue;
         } else if destroy(netlink, transport, &socket)? {
             counts.destroyed += 1;
         }
-        if key.0 != ANY_COOKIE {
+        if key.0 != WILDCARD_SOCKET_COOKIE {
             targets.0.remove(&key);
         }
     }
@@ -111,7 +111,7 @@ fn destroy(
 ///
 /// # Errors
 /// Returns [`SockDiagError::NotSupported`] or [`SockDiagError::Netlink`].
-pub fn probe_socket_destruction(
+pub fn check_socket_destroy_support(
     netlink: &mut NetlinkSocket,
     transport: TransportProtocol,
 ) -> Result<(), SockDiagError> {

@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::connection::{Endpoint, TransportProtocol};
-use crate::netlink::Request;
+use crate::netlink::NetlinkRequest;
 
 /// The netlink message type that lists sockets (`SOCK_DIAG_BY_FAMILY`).
-pub const KIND_BY_FAMILY: u16 = 20;
+pub const LIST_SOCKETS_MESSAGE_TYPE: u16 = 20;
 /// The netlink message type that destroys a socket (`SOCK_DESTROY`).
-pub const KIND_DESTROY: u16 = 21;
+pub const SOCK_DESTROY_MESSAGE_TYPE: u16 = 21;
 
 const REQUEST_LENGTH: usize = 56;
 /// The offsets of `struct inet_diag_sockid` in a request and in a response.
@@ -56,12 +56,12 @@ pub struct ConnectedSocket {
 
 /// Builds a dump request for all connected sockets.
 #[must_use]
-pub fn build_list_request(transport: TransportProtocol, family: AddressFamily) -> Request {
+pub fn build_list_request(transport: TransportProtocol, family: AddressFamily) -> NetlinkRequest {
     let mut payload = vec![family as u8, transport.number(), 0, 0];
     payload.extend(connected(transport).to_ne_bytes());
     payload.resize(REQUEST_LENGTH, 0);
-    Request {
-        kind: KIND_BY_FAMILY,
+    NetlinkRequest {
+        kind: LIST_SOCKETS_MESSAGE_TYPE,
         flags: 0,
         payload,
     }
@@ -69,13 +69,16 @@ pub fn build_list_request(transport: TransportProtocol, family: AddressFamily) -
 
 /// Builds a request that destroys exactly this socket.
 #[must_use]
-pub fn build_destroy_request(transport: TransportProtocol, socket: &ConnectedSocket) -> Request {
+pub fn build_destroy_request(
+    transport: TransportProtocol,
+    socket: &ConnectedSocket,
+) -> NetlinkRequest {
     let mut payload = vec![socket.family, transport.number(), 0, 0];
     payload.extend(u32::MAX.to_ne_bytes());
     debug_assert_eq!(payload.len(), REQUEST_ID);
     payload.extend(socket.id);
-    Request {
-        kind: KIND_DESTROY,
+    NetlinkRequest {
+        kind: SOCK_DESTROY_MESSAGE_TYPE,
         flags: 0,
         payload,
     }

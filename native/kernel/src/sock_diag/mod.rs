@@ -14,8 +14,8 @@ pub mod codec;
 pub mod error;
 mod owner;
 
-pub use cgroup::{TerminatedSocketCounts, terminate_in_cgroup};
-pub use client::{SocketsToTerminate, probe_socket_destruction};
+pub use cgroup::{TerminatedSocketCounts, terminate_sockets_in_cgroup};
+pub use client::{SocketsToDestroyOrReconnect, check_socket_destroy_support};
 pub use error::SockDiagError;
 
 #[cfg(test)]

@@ -13,11 +13,11 @@ use crate::connection::Endpoint;
 use crate::sys;
 
 /// Locates a socket in the process that owns it: the process id and the file descriptor number.
-pub type SocketOwner = (i32, i32);
+pub type SocketOwnerPidAndFd = (i32, i32);
 
 /// Finds the owners of the sockets with these inodes. Skips processes that have exited or whose
 /// descriptors we may not read.
-pub fn find_owners(inodes: &HashSet<u32>, processes: &[i32]) -> HashMap<u32, SocketOwner> {
+pub fn find_owners(inodes: &HashSet<u32>, processes: &[i32]) -> HashMap<u32, SocketOwnerPidAndFd> {
     let mut owners = HashMap::new();
     for &process in processes {
         if owners.len() == inodes.len() {
@@ -50,9 +50,9 @@ pub fn find_owners(inodes: &HashSet<u32>, processes: &[i32]) -> HashMap<u32, Soc
 
 /// Connects the socket to `to`. Returns false if the owner has closed it, access is denied or the
 /// new address is unreachable. The socket then stays connected to its previous peer.
-pub fn reconnect(
+pub fn reconnect_other_process_socket(
     socket: &ConnectedSocket,
-    (process, descriptor): SocketOwner,
+    (process, descriptor): SocketOwnerPidAndFd,
     to: Endpoint,
 ) -> bool {
     let Ok(duplicate) = sys::duplicate_foreign_fd(process, descriptor) else {

@@ -5,9 +5,9 @@
 use netlink_packet_route::route::RouteFlags;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use crate::netlink::{Message, NetlinkError};
+use crate::netlink::{NetlinkError, ReceivedNetlinkMessage};
 use crate::route::codec::decode;
-use crate::route::{Address, Link, Neighbour, Route, Rule};
+use crate::route::{Address, Link, Neighbour, PolicyRoutingRule, Route};
 
 /// The kind of object that changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -82,7 +82,7 @@ impl KernelChangeEvent {
 /// # Errors
 /// If the notification cannot be decoded. The caller must then assume an unknown change.
 pub fn decode_rtnetlink_event(
-    message: &Message,
+    message: &ReceivedNetlinkMessage,
 ) -> Result<Option<KernelChangeEvent>, NetlinkError> {
     use RouteNetlinkMessage as Rtnetlink;
     let (kind, subject, is_removal) = match decode("notification", message)? {
@@ -135,12 +135,12 @@ pub fn decode_rtnetlink_event(
         ),
         Rtnetlink::NewRule(rule) => (
             KernelChangeKind::Rule,
-            rule_subject(Rule::decode(&rule)),
+            rule_subject(PolicyRoutingRule::decode(&rule)),
             false,
         ),
         Rtnetlink::DelRule(rule) => (
             KernelChangeKind::Rule,
-            rule_subject(Rule::decode(&rule)),
+            rule_subject(PolicyRoutingRule::decode(&rule)),
             true,
         ),
         Rtnetlink::NewNeighbour(entry) => (
@@ -170,7 +170,7 @@ fn route_subject(route: Option<Route>) -> Option<String> {
     route.map(|route| route.destination.to_string())
 }
 
-fn rule_subject(rule: Option<Rule>) -> Option<String> {
+fn rule_subject(rule: Option<PolicyRoutingRule>) -> Option<String> {
     rule.map(|rule| format!("{} {}", rule.priority, rule.table))
 }
 
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn rejects_a_malformed_notification() {
-        let broken = Message {
+        let broken = ReceivedNetlinkMessage {
             kind: 24,
             flags: 0,
             sequence: 0,

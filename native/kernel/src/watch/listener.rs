@@ -9,7 +9,7 @@ use super::event::{
     KernelChangeEvent, KernelChangeKind, add_or_merge_event, decode_rtnetlink_event,
 };
 use super::transaction::NftChangeCollector;
-use super::{EventDeliveryStatus, KernelWatchOptions};
+use super::{KernelEventEnqueueOutcome, KernelWatchOptions};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 use crate::sys;
 
@@ -47,7 +47,7 @@ impl Listener {
     pub(super) fn listen(
         &mut self,
         stop: BorrowedFd<'_>,
-        sink: &mut dyn FnMut(KernelChangeEvent) -> EventDeliveryStatus,
+        sink: &mut dyn FnMut(KernelChangeEvent) -> KernelEventEnqueueOutcome,
     ) {
         while self.wait(stop) {
             let mut events = Vec::new();
@@ -127,14 +127,14 @@ impl Listener {
     fn deliver(
         &mut self,
         events: Vec<KernelChangeEvent>,
-        sink: &mut dyn FnMut(KernelChangeEvent) -> EventDeliveryStatus,
+        sink: &mut dyn FnMut(KernelChangeEvent) -> KernelEventEnqueueOutcome,
     ) -> bool {
         let mut still_lost = Vec::new();
         for kind in std::mem::take(&mut self.lost) {
             match sink(KernelChangeEvent::overflow(kind)) {
-                EventDeliveryStatus::Accepted => {}
-                EventDeliveryStatus::Full => still_lost.push(kind),
-                EventDeliveryStatus::Closed => return false,
+                KernelEventEnqueueOutcome::Accepted => {}
+                KernelEventEnqueueOutcome::Full => still_lost.push(kind),
+                KernelEventEnqueueOutcome::Closed => return false,
             }
         }
         self.lost = still_lost;
@@ -146,9 +146,9 @@ impl Listener {
                 continue;
             }
             match sink(event) {
-                EventDeliveryStatus::Accepted => {}
-                EventDeliveryStatus::Full => self.lost.push(kind),
-                EventDeliveryStatus::Closed => return false,
+                KernelEventEnqueueOutcome::Accepted => {}
+                KernelEventEnqueueOutcome::Full => self.lost.push(kind),
+                KernelEventEnqueueOutcome::Closed => return false,
             }
         }
         true

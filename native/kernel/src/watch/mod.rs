@@ -17,7 +17,7 @@ use std::thread;
 use thiserror::Error;
 
 use crate::errno::Errno;
-use crate::namespace::{NamespaceError, NamespaceSockets, NetworkNamespaceThread};
+use crate::namespace::{NamespaceError, NamespaceNetlinkSockets, NetworkNamespaceThread};
 use crate::netlink::{NetlinkError, NetlinkProtocol, NetlinkSocket};
 use crate::sys;
 pub use event::{KernelChangeEvent, KernelChangeKind};
@@ -58,7 +58,7 @@ pub struct KernelWatchOptions {
 
 /// The result of passing a kernel change event to the subscriber's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EventDeliveryStatus {
+pub enum KernelEventEnqueueOutcome {
     /// The event was queued for the subscriber.
     Accepted,
     /// The event was dropped because the subscriber's queue is full. The subscriber later receives
@@ -97,7 +97,7 @@ impl KernelChangeWatch {
     pub fn start(
         namespace: &NetworkNamespaceThread,
         options: KernelWatchOptions,
-        sink: impl FnMut(KernelChangeEvent) -> EventDeliveryStatus + Send + 'static,
+        sink: impl FnMut(KernelChangeEvent) -> KernelEventEnqueueOutcome + Send + 'static,
     ) -> Result<Self, WatchError> {
         let stop = Arc::new(sys::create_event_fd().map_err(WatchError::System)?);
         let (alive, ended) = sync_channel(1);
@@ -105,7 +105,7 @@ impl KernelChangeWatch {
             stop: Arc::clone(&stop),
             ended,
         };
-        let job = move |sockets: &mut NamespaceSockets| {
+        let job = move |sockets: &mut NamespaceNetlinkSockets| {
             if let Ok(listener) = subscribe(sockets, options) {
                 spawn(listener, stop, sink, alive);
             }
@@ -116,19 +116,19 @@ impl KernelChangeWatch {
 
     /// Stops the listener thread and, unlike `drop`, waits until its sockets are closed.
     pub fn close(self) {
-        let _ = sys::signal_event(self.stop.as_fd());
+        let _ = sys::signal_eventfd(self.stop.as_fd());
         let _ = self.ended.recv();
     }
 }
 
 impl Drop for KernelChangeWatch {
     fn drop(&mut self) {
-        let _ = sys::signal_event(self.stop.as_fd());
+        let _ = sys::signal_eventfd(self.stop.as_fd());
     }
 }
 
 fn subscribe(
-    sockets: &mut NamespaceSockets,
+    sockets: &mut NamespaceNetlinkSockets,
     options: KernelWatchOptions,
 ) -> Result<Listener, NetlinkError> {
     let mut groups = Vec::new();
@@ -178,7 +178,7 @@ fn open_multicast(
 fn spawn(
     mut listener: Listener,
     stop: Arc<OwnedFd>,
-    mut sink: impl FnMut(KernelChangeEvent) -> EventDeliveryStatus + Send + 'static,
+    mut sink: impl FnMut(KernelChangeEvent) -> KernelEventEnqueueOutcome + Send + 'static,
     alive: SyncSender<()>,
 ) {
     let body = move || {

@@ -5,8 +5,8 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use super::*;
-use crate::fresh_namespace::in_fresh_namespace;
-use crate::route::{LinkChange, Prefix, Route, RtnetlinkOperation, apply};
+use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::route::{LinkChange, Prefix, Route, RtnetlinkOperation, apply_rtnetlink_operations};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -37,9 +37,9 @@ fn start_watch(
 ) -> (KernelChangeWatch, Receiver<KernelChangeEvent>) {
     let (events, received) = sync_channel(limit);
     let sink = move |event| match events.try_send(event) {
-        Ok(()) => EventDeliveryStatus::Accepted,
-        Err(std::sync::mpsc::TrySendError::Full(_)) => EventDeliveryStatus::Full,
-        Err(std::sync::mpsc::TrySendError::Disconnected(_)) => EventDeliveryStatus::Closed,
+        Ok(()) => KernelEventEnqueueOutcome::Accepted,
+        Err(std::sync::mpsc::TrySendError::Full(_)) => KernelEventEnqueueOutcome::Full,
+        Err(std::sync::mpsc::TrySendError::Disconnected(_)) => KernelEventEnqueueOutcome::Closed,
     };
     let watch = KernelChangeWatch::start(namespace, options, sink).unwrap();
     namespace.run_now(|_| ());
@@ -72,7 +72,7 @@ fn wait_for(
 
 fn route_operations(namespace: &NetworkNamespaceThread, operations: Vec<RtnetlinkOperation>) {
     let results = namespace
-        .run_now(move |sockets| apply(sockets.route().unwrap(), &operations))
+        .run_now(move |sockets| apply_rtnetlink_operations(sockets.route().unwrap(), &operations))
         .unwrap();
     assert!(results.iter().all(Result::is_ok), "{results:?}");
 }
@@ -94,7 +94,7 @@ fn blackhole(destination: &str) -> Route {
 
 #[test]
 fn reports_external_changes() {
-    in_fresh_namespace("reports_external_changes", || {
+    run_test_in_network_namespace("reports_external_changes", || {
         let namespace = NetworkNamespaceThread::open(None).unwrap();
         let (watch, received) = start_watch(&namespace, everything(), 64);
         run_external("ip link add nsv-a type bridge");
@@ -120,7 +120,7 @@ fn reports_external_changes() {
 
 #[test]
 fn ignores_its_own_changes() {
-    in_fresh_namespace("ignores_its_own_changes", || {
+    run_test_in_network_namespace("ignores_its_own_changes", || {
         let namespace = NetworkNamespaceThread::open(None).unwrap();
         let (watch, received) = start_watch(&namespace, everything(), 64);
         let up = LinkChange {
@@ -151,7 +151,7 @@ fn ignores_its_own_changes() {
 
 #[test]
 fn reports_only_watched_tables() {
-    in_fresh_namespace("reports_only_watched_tables", || {
+    run_test_in_network_namespace("reports_only_watched_tables", || {
         let namespace = NetworkNamespaceThread::open(None).unwrap();
         let options = KernelWatchOptions {
             nft_tables: vec!["nsv".to_owned()],
@@ -170,7 +170,7 @@ fn reports_only_watched_tables() {
 
 #[test]
 fn reports_an_overflow_to_a_slow_receiver() {
-    in_fresh_namespace("reports_an_overflow_to_a_slow_receiver", || {
+    run_test_in_network_namespace("reports_an_overflow_to_a_slow_receiver", || {
         let namespace = NetworkNamespaceThread::open(None).unwrap();
         let options = KernelWatchOptions {
             routes: true,
@@ -198,7 +198,7 @@ fn reports_an_overflow_to_a_slow_receiver() {
 
 #[test]
 fn keeps_reporting_after_the_namespace_handle_is_closed() {
-    in_fresh_namespace(
+    run_test_in_network_namespace(
         "keeps_reporting_after_the_namespace_handle_is_closed",
         || {
             let namespace = NetworkNamespaceThread::open(None).unwrap();

@@ -4,7 +4,7 @@
 //! **Source:** `include/uapi/linux/netfilter/nf_tables.h` (`enum nf_tables_msg_types`)
 
 use super::event::{KernelChangeEvent, KernelChangeKind, add_or_merge_event};
-use crate::netlink::{Message, parse_attributes};
+use crate::netlink::{ReceivedNetlinkMessage, parse_attributes};
 
 const SUBSYSTEM_NFTABLES: u16 = 10;
 const DELETE_TABLE: u16 = 2;
@@ -26,7 +26,11 @@ pub struct NftChangeCollector {
 impl NftChangeCollector {
     /// Processes one nftables notification. If it marks the end of a transaction, returns one event
     /// for each table in `watched` that the transaction changed. Otherwise returns an empty list.
-    pub fn process(&mut self, message: &Message, watched: &[String]) -> Vec<KernelChangeEvent> {
+    pub fn process(
+        &mut self,
+        message: &ReceivedNetlinkMessage,
+        watched: &[String],
+    ) -> Vec<KernelChangeEvent> {
         if message.kind >> 8 != SUBSYSTEM_NFTABLES {
             return Vec::new();
         }
@@ -65,7 +69,7 @@ impl NftChangeCollector {
     }
 }
 
-fn table_name(message: &Message) -> Option<String> {
+fn table_name(message: &ReceivedNetlinkMessage) -> Option<String> {
     let (header, rest) = message.payload.split_first_chunk::<4>()?;
     let (_, family) = FAMILIES.iter().find(|(number, _)| *number == header[0])?;
     let first = parse_attributes(rest)
@@ -82,12 +86,12 @@ mod tests {
     const FAMILY_INET: u8 = 1;
     const FAMILY_IPV4: u8 = 2;
 
-    fn table_message(kind: u16, family: u8, table: &str) -> Message {
+    fn table_message(kind: u16, family: u8, table: &str) -> ReceivedNetlinkMessage {
         let mut attributes = AttributeListBuilder::new();
         attributes.put_text(ATTRIBUTE_TABLE, table);
         let mut payload = vec![family, 0, 0, 0];
         payload.extend(attributes.into_bytes().unwrap());
-        Message {
+        ReceivedNetlinkMessage {
             kind: 0x0a00 | kind,
             flags: 0,
             sequence: 1,

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::codec::{decode, encode};
 use super::policy::{self, SecurityPolicy};
 use super::state::{self, ObservedSecurityAssociation, SecurityAssociation};
-use crate::netlink::{NetlinkError, NetlinkSocket, Request};
+use crate::netlink::{NetlinkError, NetlinkRequest, NetlinkSocket};
 
 /// A change to an SA or a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -65,7 +65,7 @@ pub fn list_policies(
 ///
 /// # Errors
 /// Returns the same errors as [`NetlinkSocket::request_all`].
-pub fn apply(
+pub fn apply_xfrm_operations(
     socket: &mut NetlinkSocket,
     operations: &[XfrmOperation],
 ) -> Result<Vec<Result<(), NetlinkError>>, NetlinkError> {
@@ -84,7 +84,7 @@ fn read<T>(
     kind: u16,
     select: impl Fn(&XfrmMessage) -> Option<T>,
 ) -> Result<Vec<T>, NetlinkError> {
-    let request = Request {
+    let request = NetlinkRequest {
         kind,
         flags: 0,
         payload: Vec::new(),
@@ -97,7 +97,7 @@ fn read<T>(
 }
 
 impl XfrmOperation {
-    pub(super) fn request(&self) -> Request {
+    pub(super) fn request(&self) -> NetlinkRequest {
         let message = match self {
             Self::AddState { state } => XfrmMessage::AddSa(state::new_message(state)),
             Self::DeleteState { state } => XfrmMessage::DeleteSa(state::delete_message(state)),

@@ -1,4 +1,5 @@
-//! Adapts the messages of the `netlink-packet-xfrm` crate to our [`Request`] and [`Message`].
+//! Adapts the messages of the `netlink-packet-xfrm` crate to our [`NetlinkRequest`] and
+//! [`ReceivedNetlinkMessage`].
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -6,13 +7,13 @@ use netlink_packet_core::{NetlinkSerializable, ParseableParametrized};
 use netlink_packet_xfrm::constants::{AF_INET, AF_INET6, XFRM_MSG_NEWPOLICY, XFRM_MSG_NEWSA};
 use netlink_packet_xfrm::{Address, XFRM_USER_POLICY_INFO_LEN, XFRM_USER_SA_INFO_LEN, XfrmMessage};
 
-use crate::netlink::{Message, NetlinkError, Request};
+use crate::netlink::{NetlinkError, NetlinkRequest, ReceivedNetlinkMessage};
 
 /// Serializes an XFRM message into a request.
-pub(super) fn encode(message: &XfrmMessage, flags: u16) -> Request {
+pub(super) fn encode(message: &XfrmMessage, flags: u16) -> NetlinkRequest {
     let mut payload = vec![0; NetlinkSerializable::buffer_len(message)];
     message.serialize(&mut payload);
-    Request {
+    NetlinkRequest {
         kind: message.message_type(),
         flags,
         payload,
@@ -20,7 +21,7 @@ pub(super) fn encode(message: &XfrmMessage, flags: u16) -> Request {
 }
 
 /// Parses an SA or a policy from a dump.
-pub(super) fn decode(message: &Message) -> Result<XfrmMessage, NetlinkError> {
+pub(super) fn decode(message: &ReceivedNetlinkMessage) -> Result<XfrmMessage, NetlinkError> {
     // Check the length of the fixed header here, because `netlink-packet-xfrm` does not.
     let needed = match message.kind {
         XFRM_MSG_NEWSA => XFRM_USER_SA_INFO_LEN,

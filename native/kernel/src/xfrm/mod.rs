@@ -12,7 +12,7 @@ mod codec;
 pub mod policy;
 pub mod state;
 
-pub use client::{XfrmOperation, apply, list_policies, list_security_associations};
+pub use client::{XfrmOperation, apply_xfrm_operations, list_policies, list_security_associations};
 pub use policy::{PolicyDirection, SecurityPolicy};
 pub use state::{ObservedSecurityAssociation, SecurityAssociation};
 

@@ -4,17 +4,19 @@
 use std::path::Path;
 
 use navstar_kernel::bpf::BpfError;
-use navstar_kernel::bpf::link::read_link_state;
-use navstar_kernel::bpf::map::OpenBpfMap;
+use navstar_kernel::bpf::link::read_pinned_bpf_link;
+use navstar_kernel::bpf::map::BpfMapHandle;
 use navstar_kernel::bpf::object::{BpfObjectLoadOptions, LoadedBpfObject};
 
-use super::fixture::{BPF_PROGRAM_NAMES, attach_all, link_pin_path, load_with, with_fixture};
+use super::fixture::{
+    BPF_PROGRAM_NAMES, attach_all, link_pin_path, load_l4lb_with_map_sizes, with_fixture,
+};
 
 fn program_ids(pins: &Path) -> Vec<u32> {
     BPF_PROGRAM_NAMES
         .iter()
         .map(|program| {
-            read_link_state(&link_pin_path(pins, program))
+            read_pinned_bpf_link(&link_pin_path(pins, program))
                 .unwrap()
                 .unwrap()
                 .program_id
@@ -57,8 +59,8 @@ fn programs_with_other_constants_or_maps_are_replaced() {
 #[test]
 fn a_pinned_map_of_another_size_is_an_error() {
     with_fixture("a_pinned_map_of_another_size_is_an_error", |fixture| {
-        drop(load_with(&fixture.pins, true, &[("vips", 16)]).unwrap());
-        let error = load_with(&fixture.pins, true, &[]).unwrap_err();
+        drop(load_l4lb_with_map_sizes(&fixture.pins, true, &[("vips", 16)]).unwrap());
+        let error = load_l4lb_with_map_sizes(&fixture.pins, true, &[]).unwrap_err();
         assert_eq!(
             error,
             BpfError::PinMismatch {
@@ -68,7 +70,7 @@ fn a_pinned_map_of_another_size_is_an_error() {
                 wanted: 65_536
             }
         );
-        let vips = OpenBpfMap::open_pinned(&fixture.pins.join("vips")).unwrap();
+        let vips = BpfMapHandle::open_pinned(&fixture.pins.join("vips")).unwrap();
         assert_eq!(vips.layout().max_entries, 16);
     });
 }
@@ -80,7 +82,7 @@ fn invalid_input_yields_specific_error_codes() {
         let unknown = std::collections::HashMap::from([("no_such_name".to_owned(), 1)]);
         let options = BpfObjectLoadOptions {
             name: "l4lb",
-            bytes: navstar_bpf::object("l4lb").unwrap(),
+            bytes: navstar_bpf::find_compiled_bpf_object("l4lb").unwrap(),
             pin_directory: &fixture.pins,
             constants: &none,
             max_entries: &std::collections::HashMap::new(),
@@ -123,8 +125,8 @@ fn invalid_input_yields_specific_error_codes() {
             "BPF_ATTACH"
         );
         assert_eq!(attach("connect4", elsewhere), "BPF_ATTACH");
-        assert_eq!(read_link_state(&pin), Ok(None));
-        let not_a_link = read_link_state(&fixture.pins.join("vips")).unwrap_err();
+        assert_eq!(read_pinned_bpf_link(&pin), Ok(None));
+        let not_a_link = read_pinned_bpf_link(&fixture.pins.join("vips")).unwrap_err();
         assert_eq!(not_a_link.code(), "BPF_PIN_KIND");
     });
 }
@@ -137,14 +139,14 @@ fn a_link_detaches_when_its_cgroup_is_removed() {
         let mut object = fixture.load(true);
         let pin = fixture.pins.join("link_child");
         object.attach_cgroup("connect4", &child, &pin).unwrap();
-        let state = read_link_state(&pin).unwrap().unwrap();
+        let state = read_pinned_bpf_link(&pin).unwrap().unwrap();
         assert!(state.is_attached);
         std::fs::remove_dir(&child).unwrap();
         // The kernel detaches a program asynchronously, after the last reference to its link is
         // gone.
         let is_detached = (0..5_000).any(|_| {
             std::thread::park_timeout(std::time::Duration::from_millis(1));
-            !read_link_state(&pin).unwrap().unwrap().is_attached
+            !read_pinned_bpf_link(&pin).unwrap().unwrap().is_attached
         });
         assert!(is_detached);
     });

@@ -112,7 +112,7 @@ impl BpfTestFixture {
     }
 
     pub fn load(&self, has_set_retval: bool) -> LoadedBpfObject {
-        load_with(&self.pins, has_set_retval, &[]).expect("load")
+        load_l4lb_with_map_sizes(&self.pins, has_set_retval, &[]).expect("load")
     }
 
     pub fn attach(&self, object: &mut LoadedBpfObject) {
@@ -121,7 +121,7 @@ impl BpfTestFixture {
 }
 
 /// Loads the `l4lb` object, overriding the given map sizes.
-pub fn load_with(
+pub fn load_l4lb_with_map_sizes(
     pins: &Path,
     has_set_retval: bool,
     sizes: &[(&str, u32)],
@@ -133,7 +133,7 @@ pub fn load_with(
         .collect();
     LoadedBpfObject::load(&BpfObjectLoadOptions {
         name: "l4lb",
-        bytes: navstar_bpf::object("l4lb").unwrap(),
+        bytes: navstar_bpf::find_compiled_bpf_object("l4lb").unwrap(),
         pin_directory: pins,
         constants: &constants,
         max_entries: &max_entries,

@@ -1,9 +1,9 @@
 //! Tests map writes, per-entry errors, and the detection of external changes by audits.
 
-use navstar_kernel::bpf::audit::{AUDITS_PER_FULL_AUDIT, MapChangeAudit};
-use navstar_kernel::bpf::map::OpenBpfMap;
+use navstar_kernel::bpf::audit::{AUDITS_PER_FULL_MAP_SCAN, BpfMapDriftCheck};
+use navstar_kernel::bpf::map::BpfMapHandle;
 
-use super::fixture::{BpfTestFixture, load_with, with_fixture};
+use super::fixture::{BpfTestFixture, load_l4lb_with_map_sizes, with_fixture};
 
 /// The key size in bytes of the BPF map `slots`, which holds each VIP's backend selection table. A
 /// key consists of a VIP and an index into its table.
@@ -23,15 +23,15 @@ fn values(numbers: std::ops::Range<u32>) -> Vec<u8> {
         .collect()
 }
 
-fn open(fixture: &BpfTestFixture, name: &str) -> OpenBpfMap {
+fn open(fixture: &BpfTestFixture, name: &str) -> BpfMapHandle {
     if !fixture.pins.exists() {
-        drop(load_with(&fixture.pins, true, &[("slots", 150_000)]).unwrap());
+        drop(load_l4lb_with_map_sizes(&fixture.pins, true, &[("slots", 150_000)]).unwrap());
     }
-    OpenBpfMap::open_pinned(&fixture.pins.join(name)).unwrap()
+    BpfMapHandle::open_pinned(&fixture.pins.join(name)).unwrap()
 }
 
-fn audit(map: &mut OpenBpfMap) -> bool {
-    let mut audit = MapChangeAudit::start(map).expect("was dumped");
+fn audit(map: &mut BpfMapHandle) -> bool {
+    let mut audit = BpfMapDriftCheck::start(map).expect("was dumped");
     loop {
         if let Some(is_same) = audit.step(map).unwrap() {
             return is_same;
@@ -97,10 +97,10 @@ fn sparse_map_audits_detect_changes_immediately_and_additions_eventually() {
         map.dump().unwrap();
         map.update(&slots(0..100), &values(0..100)).unwrap();
         map.delete(&slot(99)).unwrap();
-        for _ in 0..2 * AUDITS_PER_FULL_AUDIT {
+        for _ in 0..2 * AUDITS_PER_FULL_MAP_SCAN {
             assert!(audit(&mut map));
         }
-        for _ in 0..AUDITS_PER_FULL_AUDIT {
+        for _ in 0..AUDITS_PER_FULL_MAP_SCAN {
             foreign.update(&slot(5), &values(0..1)).unwrap();
             assert!(!audit(&mut map), "a changed value");
             foreign.update(&slot(5), &values(5..6)).unwrap();
@@ -110,7 +110,7 @@ fn sparse_map_audits_detect_changes_immediately_and_additions_eventually() {
             foreign.update(&slot(6), &values(6..7)).unwrap();
         }
         foreign.update(&slot(500), &values(0..1)).unwrap();
-        let found = (0..AUDITS_PER_FULL_AUDIT).filter(|_| !audit(&mut map));
+        let found = (0..AUDITS_PER_FULL_MAP_SCAN).filter(|_| !audit(&mut map));
         assert_eq!(found.count(), 1, "an added entry");
     });
 }
@@ -127,19 +127,19 @@ fn memory_usage_reveals_an_entry_added_to_an_idle_map() {
         let within = if version.as_slice() >= [6, 4].as_slice() {
             1
         } else {
-            AUDITS_PER_FULL_AUDIT
+            AUDITS_PER_FULL_MAP_SCAN
         };
         let mut map = open(fixture, "slots");
         let mut foreign = map.try_clone().unwrap();
         map.dump().unwrap();
         map.update(&slots(0..100), &values(0..100)).unwrap();
-        for quiet in [AUDITS_PER_FULL_AUDIT, AUDITS_PER_FULL_AUDIT + 3] {
+        for quiet in [AUDITS_PER_FULL_MAP_SCAN, AUDITS_PER_FULL_MAP_SCAN + 3] {
             assert!((0..quiet).all(|_| audit(&mut map)));
             foreign.update(&slot(500), &values(0..1)).unwrap();
             assert!((0..within).any(|_| !audit(&mut map)), "an added entry");
             foreign.delete(&slot(500)).unwrap();
         }
-        assert!((0..AUDITS_PER_FULL_AUDIT).all(|_| audit(&mut map)));
+        assert!((0..AUDITS_PER_FULL_MAP_SCAN).all(|_| audit(&mut map)));
         foreign.update(&slot(500), &values(0..1)).unwrap();
         foreign.delete(&slot(6)).unwrap();
         assert!(!audit(&mut map), "one entry in place of another");
@@ -154,11 +154,11 @@ fn large_map_audits_detect_a_flush_immediately_and_one_deletion_eventually() {
         let mut foreign = map.try_clone().unwrap();
         map.dump().unwrap();
         map.update(&slots(0..40_000), &values(0..40_000)).unwrap();
-        for _ in 0..AUDITS_PER_FULL_AUDIT {
+        for _ in 0..AUDITS_PER_FULL_MAP_SCAN {
             assert!(audit(&mut map));
         }
         foreign.delete(&slot(39_999)).unwrap();
-        let found = (0..AUDITS_PER_FULL_AUDIT).filter(|_| !audit(&mut map));
+        let found = (0..AUDITS_PER_FULL_MAP_SCAN).filter(|_| !audit(&mut map));
         assert_eq!(found.count(), 1, "a deleted entry");
         foreign.delete(&slots(0..40_000)).unwrap();
         assert!(!audit(&mut map), "all deleted");
@@ -174,8 +174,8 @@ fn an_audit_is_not_confused_by_our_writes_between_its_slices() {
             map.update(&slots(0..20_000), &values(0..20_000)).unwrap();
             map.dump().unwrap();
             let mut added = 20_000..;
-            let mut audit_while_writing = |map: &mut OpenBpfMap| {
-                let mut audit = MapChangeAudit::start(map).unwrap();
+            let mut audit_while_writing = |map: &mut BpfMapHandle| {
+                let mut audit = BpfMapDriftCheck::start(map).unwrap();
                 added.find_map(|new| {
                     let (changed, gone) = (new - 5_000, new - 10_000);
                     for slot in [new, changed] {

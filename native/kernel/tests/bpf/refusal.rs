@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use super::fixture::{BpfTestFixture, with_fixture};
-use super::service::{TCP, UDP, VipServiceMaps, counter};
+use super::service::{LoadBalancerBpfMaps, TCP, UDP, read_bpf_stats_counter};
 
 const NO_BACKEND: [&str; 3] = ["11.0.0.1:80", "[fd01:c::1]:80", "[::ffff:11.0.0.1]:80"];
 const NO_VIP: [&str; 3] = ["11.0.0.2:80", "[fd01:c::2]:80", "[::ffff:11.0.0.2]:80"];
@@ -21,7 +21,7 @@ fn prepare(
 ) -> navstar_kernel::bpf::object::LoadedBpfObject {
     let mut object = fixture.load(has_set_retval);
     fixture.attach(&mut object);
-    let mut services = VipServiceMaps::open(&object);
+    let mut services = LoadBalancerBpfMaps::open(&object);
     for vip in [NO_BACKEND[0], NO_BACKEND[1]] {
         for protocol in [TCP, UDP] {
             services.write(vip.parse().unwrap(), protocol, None);
@@ -61,7 +61,10 @@ fn refuses_tcp_without_a_backend_immediately() {
     with_fixture("refuses_tcp_without_a_backend_immediately", |fixture| {
         for has_set_retval in [true, false] {
             let object = prepare(fixture, has_set_retval);
-            let before = (counter(&object, 1), counter(&object, 2));
+            let before = (
+                read_bpf_stats_counter(&object, 1),
+                read_bpf_stats_counter(&object, 2),
+            );
             for destination in [NO_BACKEND, NO_VIP].concat() {
                 let destination: SocketAddr = destination.parse().unwrap();
                 let outcome =
@@ -72,8 +75,8 @@ fn refuses_tcp_without_a_backend_immediately() {
                     "{destination} {has_set_retval}"
                 );
             }
-            assert_eq!(counter(&object, 1) - before.0, 3);
-            assert_eq!(counter(&object, 2) - before.1, 3);
+            assert_eq!(read_bpf_stats_counter(&object, 1) - before.0, 3);
+            assert_eq!(read_bpf_stats_counter(&object, 2) - before.1, 3);
         }
     });
 }
@@ -133,7 +136,7 @@ fn never_selects_a_removed_backend_or_one_of_the_other_family() {
             let listener = TcpListener::bind("[::1]:0").unwrap();
             let backend = Some(listener.local_addr().unwrap());
             let vip: SocketAddr = "11.0.0.9:80".parse().unwrap();
-            let mut services = VipServiceMaps::open(&object);
+            let mut services = LoadBalancerBpfMaps::open(&object);
             services.write(vip, TCP, backend);
             let refused = fixture.in_cgroup(|| TcpStream::connect(vip)).unwrap_err();
             assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
@@ -144,10 +147,10 @@ fn never_selects_a_removed_backend_or_one_of_the_other_family() {
             let mut members = object.map("members").unwrap().try_clone().unwrap();
             let keys = members.dump().unwrap().keys;
             assert_eq!(members.delete(&keys).unwrap(), Vec::<i32>::new());
-            let retries = counter(&object, 3);
+            let retries = read_bpf_stats_counter(&object, 3);
             let refused = fixture.in_cgroup(|| TcpStream::connect(vip)).unwrap_err();
             assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
-            assert_eq!(counter(&object, 3) - retries, 3);
+            assert_eq!(read_bpf_stats_counter(&object, 3) - retries, 3);
         },
     );
 }

@@ -2,14 +2,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use navstar_kernel::bpf::map::OpenBpfMap;
+use navstar_kernel::bpf::map::BpfMapHandle;
 use navstar_kernel::bpf::object::LoadedBpfObject;
 
 pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 
 /// Encodes an IP address in 16 bytes, with IPv4 as `::ffff:a.b.c.d`.
-pub fn address(address: IpAddr) -> [u8; 16] {
+pub fn encode_ip_as_16_bytes(address: IpAddr) -> [u8; 16] {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
         IpAddr::V6(address) => address.octets(),
@@ -17,14 +17,14 @@ pub fn address(address: IpAddr) -> [u8; 16] {
 }
 
 pub fn encode_vip_key(vip: SocketAddr, protocol: u8) -> Vec<u8> {
-    let mut key = address(vip.ip()).to_vec();
+    let mut key = encode_ip_as_16_bytes(vip.ip()).to_vec();
     key.extend(vip.port().to_be_bytes());
     key.extend([protocol, 0]);
     key
 }
 
 pub fn encode_endpoint(endpoint: SocketAddr) -> Vec<u8> {
-    let mut bytes = address(endpoint.ip()).to_vec();
+    let mut bytes = encode_ip_as_16_bytes(endpoint.ip()).to_vec();
     bytes.extend(endpoint.port().to_be_bytes());
     bytes.extend([0, 0]);
     bytes
@@ -35,18 +35,18 @@ fn words(words: &[u32]) -> Vec<u8> {
 }
 
 /// Open handles to the maps that define services.
-pub struct VipServiceMaps {
-    vips: OpenBpfMap,
-    slots: OpenBpfMap,
-    members: OpenBpfMap,
-    ranges: OpenBpfMap,
+pub struct LoadBalancerBpfMaps {
+    vips: BpfMapHandle,
+    slots: BpfMapHandle,
+    members: BpfMapHandle,
+    ranges: BpfMapHandle,
 }
 
 fn assert_no_errors(errnos: Result<Vec<i32>, navstar_kernel::bpf::BpfError>) {
     assert_eq!(errnos.unwrap(), Vec::<i32>::new());
 }
 
-impl VipServiceMaps {
+impl LoadBalancerBpfMaps {
     pub fn open(object: &LoadedBpfObject) -> Self {
         let open = |name| object.map(name).unwrap().try_clone().unwrap();
         Self {
@@ -77,13 +77,18 @@ impl VipServiceMaps {
     pub fn reserve(&mut self, index: u32, base: IpAddr, bits: u32) {
         let bits = if base.is_ipv4() { bits + 96 } else { bits };
         let mask = u128::MAX.checked_shl(128 - bits).unwrap_or(0).to_be_bytes();
-        let value = [address(base).to_vec(), mask.to_vec(), words(&[1, 0])].concat();
+        let value = [
+            encode_ip_as_16_bytes(base).to_vec(),
+            mask.to_vec(),
+            words(&[1, 0]),
+        ]
+        .concat();
         assert_no_errors(self.ranges.update(&words(&[index]), &value));
     }
 }
 
 /// Returns a counter of the `stats` map, summed over all CPUs.
-pub fn counter(object: &LoadedBpfObject, index: usize) -> u64 {
+pub fn read_bpf_stats_counter(object: &LoadedBpfObject, index: usize) -> u64 {
     let mut map = object.map("stats").unwrap().try_clone().unwrap();
     let size = map.layout().value_size;
     let values = map.dump().unwrap().values;

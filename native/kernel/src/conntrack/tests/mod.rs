@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use super::*;
 use crate::connection::{Endpoint, TransportProtocol};
-use crate::fresh_namespace::in_fresh_namespace;
-use crate::netlink::message::{CREATE, EXCLUSIVE};
-use crate::netlink::{AttributeListBuilder, NetlinkProtocol, NetlinkSocket, Request};
+use crate::fresh_namespace::run_test_in_network_namespace;
+use crate::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE};
+use crate::netlink::{AttributeListBuilder, NetlinkProtocol, NetlinkRequest, NetlinkSocket};
 
 /// The message type that creates a conntrack entry (`IPCTNL_MSG_CT_NEW`).
 const NEW: u16 = 1 << 8;
@@ -45,12 +45,12 @@ fn flow(vip: Endpoint, backend: Endpoint) -> DnatFlowFilter {
 }
 
 /// Builds the same request as `conntrack -I`.
-fn insertion(entry: &ConntrackEntry) -> Request {
+fn insertion(entry: &ConntrackEntry) -> NetlinkRequest {
     let mut body = AttributeListBuilder::new();
     tuple::put_full_tuple(&mut body, 1, entry.protocol, &entry.original);
     tuple::put_full_tuple(&mut body, 2, entry.protocol, &entry.reply);
     body.put_u32_be(7, entry.timeout_seconds);
-    Request::new(NEW, CREATE | EXCLUSIVE, &[2, 0, 0, 0], body).unwrap()
+    NetlinkRequest::new(NEW, CREATE | NETLINK_FLAG_EXCLUSIVE, &[2, 0, 0, 0], body).unwrap()
 }
 
 fn from_hex(hex: &str) -> Vec<u8> {
@@ -107,7 +107,7 @@ fn decodes_a_captured_entry() {
 
 /// Runs a test with 1000 entries from a VIP to one backend and a single entry to another backend.
 fn with_entries(test: &str, body: impl FnOnce(&mut NetlinkSocket, DnatFlowFilter) + Send) {
-    in_fresh_namespace(test, || {
+    run_test_in_network_namespace(test, || {
         let mut socket = NetlinkSocket::open(NetlinkProtocol::Netfilter).unwrap();
         let (vip, backend) = (end("11.0.0.1", 53), end("10.0.0.1", 5353));
         for port in 1..=1000 {
