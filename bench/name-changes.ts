@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import { systemClock } from '../src/base/clock.ts'
-import type { ExternalTableRow } from '../src/base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../src/base/entry-cache.ts'
 import { silentLog } from '../src/base/log.ts'
 import { systemRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
@@ -56,7 +56,7 @@ async function change(stateDirectory: string, count: number): Promise<Changed> {
   const scope = new Scope((error) => {
     throw error
   })
-  const names = new Table<string, ExternalTableRow>()
+  const names = new Table<string, KernelOrDnsTableRow>()
   names.replace(new Map(Array.from({ length: count }, (_, index) => rowOf(index, 0))))
   const options = { ...DNS_DEFAULTS, listen: ['127.0.0.1:0'] }
   const ctx = {
@@ -90,7 +90,7 @@ async function change(stateDirectory: string, count: number): Promise<Changed> {
   }
 }
 
-function rowOf(index: number, version: number): [string, ExternalTableRow] {
+function rowOf(index: number, version: number): [string, KernelOrDnsTableRow] {
   const key = `${nameOf(index)[0]}.${OWN} A`
   const address = Buffer.from([11, version & 255, index >> 8, index & 255]).toString('base64')
   return [`record ${key}`, { table: 'record', key, value: `5 ${address}` }]

@@ -17,9 +17,9 @@ import { loadClusterKeys } from '../src/gossip/identity/keyring.ts'
 import { createMessageSigner, generateNodeKeyPair } from '../src/gossip/identity/signer.ts'
 import { GossipTransport } from '../src/gossip/transport/transport.ts'
 import type {
+  GossipRecordsDeltaMessage,
   MessageSigner,
-  NodeRecordsDelta,
-  SignedRecordSetDigest,
+  SignedGossipRecordsDigest,
 } from '../src/gossip/wire/messages.ts'
 import { encodeVipAddressReservation } from '../src/l4lb/vips/allocator.ts'
 import type { Ip, Ipv4 } from '../src/model/ip.ts'
@@ -94,7 +94,10 @@ function buildTaskRecords(index: number, task: number, agentIp: Ip): LocalGossip
   ]
 }
 
-function signRecords(signer: MessageSigner, own: readonly LocalGossipRecord[]): NodeRecordsDelta {
+function signRecords(
+  signer: MessageSigner,
+  own: readonly LocalGossipRecord[],
+): GossipRecordsDeltaMessage {
   const { node } = signer
   const records = own.map((record, at) => ({ ...record, version: at + 1, isDeleted: false }))
   const parameters = { tombstoneHorizon: 0, bucketBits: 0 }
@@ -105,7 +108,7 @@ function signRecords(signer: MessageSigner, own: readonly LocalGossipRecord[]): 
   )
   const version = records.length
   const head = { kind: 'head', node, version, ...parameters, digest: set.digest() } as const
-  const signedDigest = signer.sign<SignedRecordSetDigest>(head)
+  const signedDigest = signer.sign<SignedGossipRecordsDigest>(head)
   return { kind: 'delta', signedDigest, from: 0, through: version, ageMs: 0, records }
 }
 

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import { onTestFinished } from 'vitest'
 import type { Clock } from '../src/base/clock.ts'
-import type { Context } from '../src/base/context.ts'
+import type { DaemonContext } from '../src/base/context.ts'
 import { silentLog } from '../src/base/log.ts'
 import { createSeededRandom } from '../src/base/random.ts'
 import { Scope } from '../src/base/scope.ts'
@@ -16,7 +16,7 @@ import { VirtualClock } from '../testbed/fakes/clock.ts'
  * Creates a context with its own metrics, random seed and state directory. An error in its scope
  * fails the test.
  */
-export function testContext(clock: Clock = new VirtualClock()): Context {
+export function testContext(clock: Clock = new VirtualClock()): DaemonContext {
   // Vitest runs clean-ups in reverse order, so the scope closes before the directory is removed.
   const stateDirectory = testDirectory()
   const scope = testScope()

@@ -48,7 +48,7 @@ export class ZooKeeperServer {
   /** Configures a standalone server that all hosts of a sandbox can reach, without starting it. */
   static async createOnFabric({ stateDirectory, fabric }: Sandbox): Promise<ZooKeeperServer> {
     const home = join(stateDirectory, 'zookeeper')
-    const own = [`dataDir=${home}`, 'clientPort=2181', 'preAllocSize=256', 'maxClientCnxns=0']
+    const own = [`dataDir=${home}`, 'clientPort=2181', 'preAllocSize=256']
     await mkdir(home)
     await writeFile(join(home, 'zoo.cfg'), [...CONFIGURATION, ...own].join('\n'))
     return new ZooKeeperServer(2181, home, fabric)
@@ -99,7 +99,8 @@ export class ZooKeeperServer {
   async #mode(): Promise<string> {
     if (this.#fabric !== undefined) {
       const script = `exec 3<>/dev/tcp/127.0.0.1/${this.port} && printf srvr >&3 && cat <&3`
-      const command = ['3', ...this.#enterFabric(), 'bash', '-c', script]
+      // Bash reads ~/.bashrc if its input is a socket, as Node's pipes are.
+      const command = ['3', ...this.#enterFabric(), 'bash', '--norc', '-c', script]
       return execCommand('timeout', command).catch(() => '')
     }
     const socket = connect(this.port, '127.0.0.1')

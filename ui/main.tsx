@@ -9,7 +9,7 @@ import './styles/cards.css'
 import './styles/tables.css'
 import './styles/controls.css'
 import { render, type VNode } from 'preact'
-import type { OverviewView } from '../src/model/cluster-view.ts'
+import type { ClusterOverviewResponse } from '../src/model/cluster-view.ts'
 import { DrainDialog } from './components/drains.tsx'
 import { formatNumber, formatTime } from './components/format.ts'
 import { Icon } from './components/inline.tsx'
@@ -29,7 +29,7 @@ import { buildPageHref, currentRoute, getRouteParameter } from './state/route.ts
 import { toggleTheme } from './state/theme.ts'
 
 function App(): VNode {
-  const overview = useLiveApiResource<OverviewView>('cluster')
+  const overview = useLiveApiResource<ClusterOverviewResponse>('cluster')
   const { services, nodes, host } = overview.value ?? {}
   const isLost = eventStreamState.value === 'lost'
   return (
@@ -107,7 +107,7 @@ function Tab({
   )
 }
 
-function Page({ overview }: { overview: ApiResult<OverviewView> }): VNode {
+function Page({ overview }: { overview: ApiResult<ClusterOverviewResponse> }): VNode {
   switch (currentRoute.value.page) {
     case 'services':
       return <ServicesPage />

@@ -16,11 +16,11 @@ import { type Gossip, startGossip } from '../../src/gossip/gossip.ts'
 import { parseIp } from '../../src/model/ip.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import {
-  type ClusterRecordId,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../../src/model/record.ts'
 import type { NodeOrder } from './program.ts'
 import { machineMs, type ProgramEvent } from './program-event.ts'
@@ -60,7 +60,9 @@ async function start(): Promise<Gossip> {
   gossip.members.onChange(({ keys }) => sayMembers(gossip, keys))
   gossip.records.onChange(({ keys }) => sayValues(gossip, keys))
   sayMembers(gossip, gossip.members.snapshot.rows.keys())
-  gossip.publish([{ kinds: [RECORD_KINDS.backends, RECORD_KINDS.facts], records: own }])
+  gossip.publish([
+    { kinds: [GOSSIP_RECORD_KINDS.backends, GOSSIP_RECORD_KINDS.facts], records: own },
+  ])
   sayValues(gossip, gossip.records.snapshot.rows.keys())
   return gossip
 }
@@ -90,7 +92,7 @@ function ip(text: string): NonNullable<ReturnType<typeof parseIp>> {
 
 function valueRow(value: string): readonly [LocalGossipRecordId, LocalGossipRecord] {
   return row({
-    kind: RECORD_KINDS.facts,
+    kind: GOSSIP_RECORD_KINDS.facts,
     schema: 1,
     key: VALUE_KEY,
     value: new TextEncoder().encode(value),
@@ -100,7 +102,7 @@ function valueRow(value: string): readonly [LocalGossipRecordId, LocalGossipReco
 function ownVips(): (readonly [LocalGossipRecordId, LocalGossipRecord])[] {
   return Array.from({ length: VIPS }, (_, index) =>
     row({
-      kind: RECORD_KINDS.backends,
+      kind: GOSSIP_RECORD_KINDS.backends,
       schema: 1,
       key: `tcp/named:/vip-${index}:80`,
       value: new Uint8Array(VIP_BYTES).fill(index),
@@ -122,7 +124,7 @@ function sayMembers({ members }: Gossip, keys: Iterable<NodeId>): void {
   }
 }
 
-function sayValues({ records }: Gossip, keys: Iterable<ClusterRecordId>): void {
+function sayValues({ records }: Gossip, keys: Iterable<GossipRecordId>): void {
   for (const key of keys) {
     const record = records.snapshot.rows.get(key)
     if (record?.key !== VALUE_KEY) continue

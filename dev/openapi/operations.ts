@@ -1,23 +1,23 @@
 /** Every API operation as a type, from which `document.ts` generates `docs/openapi.json`. */
-import type { DaemonAccessResponse } from '../../src/api/client.ts'
-import type { DataplaneView } from '../../src/api/routes/dataplane.ts'
+import type { DaemonSocketAndTokenResponse } from '../../src/api/client.ts'
+import type { DataplaneStatusResponse } from '../../src/api/routes/dataplane.ts'
 import type {
   DcosHost,
-  DcosRecord,
-  DcosService,
+  DcosNetDnsRecord,
+  DcosNetSrvLookupResult,
   DcosVip,
 } from '../../src/api/routes/dcos-compat.ts'
 import type { PacketExplanationView } from '../../src/api/routes/explain-packet.ts'
-import type { TaskExplanations } from '../../src/api/routes/explain-task.ts'
+import type { ExplainTaskResponse } from '../../src/api/routes/explain-task.ts'
 import type { HealthView } from '../../src/api/routes/health.ts'
 import type {
   NetworkDetailsView,
   NetworksView,
   NetworkView,
 } from '../../src/api/routes/networks.ts'
-import type { ForgetNodeResponse, NodesView } from '../../src/api/routes/nodes.ts'
+import type { ForgetNodeResponse, NodeListResponse } from '../../src/api/routes/nodes.ts'
 import type { UnappliedKernelChanges } from '../../src/api/routes/plan.ts'
-import type { ReadinessView } from '../../src/api/routes/ready.ts'
+import type { ReadinessByComponent } from '../../src/api/routes/ready.ts'
 import type { StatusView } from '../../src/api/routes/status.ts'
 import type { VipDetailsView, VipsView } from '../../src/api/routes/vips.ts'
 import type { NameExplanation } from '../../src/dns/dns.ts'
@@ -45,7 +45,7 @@ type NetworkFields = {
  */
 export interface Operations {
   /** The unhealthy services and the likely causes. */
-  '/v1/navstar/cluster': { answer: cluster.OverviewView }
+  '/v1/navstar/cluster': { answer: cluster.ClusterOverviewResponse }
   /** All services with their traffic. */
   '/v1/navstar/cluster/services': {
     query: {
@@ -57,9 +57,9 @@ export interface Operations {
     answer: cluster.ServicesView
   }
   /** A service by backend and by client host. */
-  '/v1/navstar/cluster/services/show': { query: Named; answer: cluster.ServiceView }
+  '/v1/navstar/cluster/services/show': { query: Named; answer: cluster.ServiceDetailsResponse }
   /** The last hour of traffic for one service or for all services. */
-  '/v1/navstar/cluster/history': { query: Partial<Named>; answer: cluster.HistoryView }
+  '/v1/navstar/cluster/history': { query: Partial<Named>; answer: cluster.TrafficHistoryResponse }
   /** All nodes with their problems. */
   '/v1/navstar/cluster/nodes': { answer: cluster.ClusterNodesView }
   /** The drained backends and hosts. */
@@ -72,7 +72,7 @@ export interface Operations {
   /** The health of each component of this node. The HTTP status is always 200. */
   '/v1/navstar/health': { answer: HealthView }
   /** The readiness of each component. */
-  '/v1/navstar/ready': { answer: ReadinessView }
+  '/v1/navstar/ready': { answer: ReadinessByComponent }
   /** The changes that a node has yet to program. */
   '/v1/navstar/plan': { query: OfNode; answer: UnappliedKernelChanges }
   /** The desired VIPs of a node, and whether each is served. */
@@ -80,7 +80,7 @@ export interface Operations {
   /** A VIP with the counters of this node. */
   '/v1/navstar/vips/show': { query: Named; answer: VipDetailsView }
   /** The active dataplane and the available alternatives. */
-  '/v1/navstar/dataplane': { answer: DataplaneView }
+  '/v1/navstar/dataplane': { answer: DataplaneStatusResponse }
   /** Switches the dataplane. */
   'POST /v1/navstar/dataplane/switch': {
     body: { kind: 'auto' | DataplaneKind }
@@ -91,7 +91,7 @@ export interface Operations {
   /** Removes a name and its subdomains from the cache. */
   'POST /v1/navstar/dns/flush': { body: Named; answer: { flushed: number } }
   /** The cluster's members according to gossip. */
-  '/v1/navstar/nodes': { answer: NodesView }
+  '/v1/navstar/nodes': { answer: NodeListResponse }
   /** Forgets the nodes that have entries on this host but are missing from the member list. */
   'POST /v1/navstar/nodes/forget-unknown': { answer: { isForgotten: boolean } }
   /** Forgets a node that has been permanently removed. */
@@ -117,13 +117,13 @@ export interface Operations {
     answer: PacketExplanationView
   }
   /** Explains why a task is or is not a backend. */
-  '/v1/navstar/mesos/tasks': { query: { task: string }; answer: TaskExplanations }
+  '/v1/navstar/mesos/tasks': { query: { task: string }; answer: ExplainTaskResponse }
   /**
    * Streams the responses of up to 8 paths on each change, as `{path, value}` or `{path, error}`.
    */
   '/v1/navstar/events': { query: { path: string[] }; media: 'text/event-stream' }
   /** The path of the Unix socket. */
-  '/v1/navstar/access': { answer: DaemonAccessResponse }
+  '/v1/navstar/access': { answer: DaemonSocketAndTokenResponse }
 
   /** As dcos-net: the VIPs of the cluster. */
   '/v1/vips': { answer: DcosVip[] }
@@ -132,11 +132,11 @@ export interface Operations {
     answer: { private_ip: string; public_ips: string[]; hostname: string; updated: string }[]
   }
   /** As dcos-net: the A, AAAA and SRV records of all zones. */
-  '/v1/records': { answer: DcosRecord[] }
+  '/v1/records': { answer: DcosNetDnsRecord[] }
   /** As dcos-net: the IPv4 addresses of a name. */
   '/v1/hosts/{name}': { query: Named; answer: DcosHost[] }
   /** As dcos-net: the SRV records of a name. */
-  '/v1/services/{name}': { query: Named; answer: DcosService[] }
+  '/v1/services/{name}': { query: Named; answer: DcosNetSrvLookupResult[] }
   /** As dcos-net: the version. */
   '/v1/version': { answer: { Service: 'dcos-dns'; Version: string } }
   /** The options in use, without secrets. */

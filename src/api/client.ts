@@ -5,18 +5,18 @@
 import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import { text as readText } from 'node:stream/consumers'
-import { isErrorCode, toCurrentErrorCode } from '../base/error-codes.ts'
+import { isErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
 import { http } from '../base/net.ts'
-import { RENAMED_API_PATHS, translateResponseFieldNames } from './previous-spelling.ts'
+import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 
 const TIMEOUT_MS = 5_000
 
 /** The API path at which the CLI looks up the location of the daemon's Unix socket. */
-export const SOCKET_LOOKUP_API_PATH = '/v1/navstar/access'
+export const UNIX_SOCKET_DISCOVERY_API_PATH = '/v1/navstar/access'
 
 /** The response of `/v1/navstar/access`, which tells the CLI how to authenticate to the daemon. */
-export interface DaemonAccessResponse {
+export interface DaemonSocketAndTokenResponse {
   /** A random id that changes each time the daemon starts. */
   readonly runId: string
   readonly socketPath: string
@@ -46,12 +46,14 @@ interface RequestOptions {
  */
 export async function findDaemonUnixSocket(
   address: string,
-): Promise<DaemonAccessResponse | undefined> {
-  const { runId, socketPath } = await fetchApi<DaemonAccessResponse>(
+): Promise<DaemonSocketAndTokenResponse | undefined> {
+  const { runId, socketPath } = await fetchApi<DaemonSocketAndTokenResponse>(
     address,
-    SOCKET_LOOKUP_API_PATH,
+    UNIX_SOCKET_DISCOVERY_API_PATH,
   )
-  const response = fetchApi<DaemonAccessResponse>(address, SOCKET_LOOKUP_API_PATH, { socketPath })
+  const response = fetchApi<DaemonSocketAndTokenResponse>(address, UNIX_SOCKET_DISCOVERY_API_PATH, {
+    socketPath,
+  })
   const access = await response.catch(() => undefined)
   return access?.runId === runId ? access : undefined
 }
@@ -76,7 +78,7 @@ export async function fetchApi<Answer>(
     if (previousPath === undefined || !isNotFound) throw error
     return sendRequest(address, previousPath, options)
   })
-  return translateResponseFieldNames(path, response, 'current') as Answer
+  return translateApiResponseForRelease(path, response, 'current') as Answer
 }
 
 async function sendRequest(
@@ -123,7 +125,7 @@ function parseJson(text: string): unknown {
  */
 function parseErrorResponse(content: unknown, attempt: string): NavstarError {
   const { code: sentCode, message, hint } = (content ?? {}) as Readonly<Record<string, unknown>>
-  const code = typeof sentCode === 'string' ? toCurrentErrorCode(sentCode) : ''
+  const code = typeof sentCode === 'string' ? translateLegacyErrorCode(sentCode) : ''
   if (!isErrorCode(code))
     return new NavstarError('ADMIN_UNREACHABLE', {
       attempt,

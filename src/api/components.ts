@@ -4,12 +4,12 @@
  */
 
 import type { Clock } from '../base/clock.ts'
-import type { Problem } from '../base/errors.ts'
+import type { UserFacingError } from '../base/errors.ts'
 import type { StateFileWriter } from '../base/state-dir.ts'
 import type { Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { EffectiveOptionValue } from '../config/load.ts'
-import type { RunningServiceDiscovery } from '../discovery/discovery.ts'
+import type { ServiceDiscoveryComponent } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import type { FixedVipAddressPolicy, LoadBalancer } from '../l4lb/l4lb.ts'
@@ -29,8 +29,8 @@ export interface DaemonComponents {
    * Returns the configuration error that made the daemon fall back to its last working
    * configuration, or undefined if there was none.
    */
-  readonly refusedConfig?: (() => Problem | undefined) | undefined
-  readonly discovery: RunningServiceDiscovery
+  readonly refusedConfig?: (() => UserFacingError | undefined) | undefined
+  readonly discovery: ServiceDiscoveryComponent
   readonly gossip: Gossip
   readonly l4lb: LoadBalancer
   /** Decides whether an IP address that a task requests as its VIP is allowed. */

@@ -8,7 +8,7 @@
 import type { ServerResponse } from 'node:http'
 import { setImmediate as yieldToEventLoop } from 'node:timers/promises'
 import type { Clock } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
 import { type ApiRoutes, findApiRoute, RawHttpResponse } from './route.ts'
@@ -32,7 +32,7 @@ export class EventStreamServer {
   readonly #clock: Clock
   #cancelHeartbeat: (() => void) | undefined
 
-  constructor(ctx: Pick<Context, 'clock' | 'log'>, routes: ApiRoutes) {
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'log'>, routes: ApiRoutes) {
     this.#clock = ctx.clock
     this.#poller = new ApiResponseChangePoller(ctx, (path) => readJson(routes, path), threadCpuMs)
   }
@@ -188,7 +188,7 @@ export class ApiResponseChangePoller {
 
   /** @param cpuMs returns the total CPU time that the current thread has used, in milliseconds */
   constructor(
-    ctx: Pick<Context, 'clock' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'log'>,
     read: (path: string) => unknown,
     cpuMs: () => number,
   ) {

@@ -5,7 +5,7 @@
  * translation when it calls an older daemon during an upgrade or rollback. Delete this file one
  * release after the renaming.
  */
-import { toCurrentErrorCode, toPreviousErrorCode } from '../base/error-codes.ts'
+import { toLegacyErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
 import { OLD_TO_NEW_SUBSYSTEM_NAMES } from '../model/cluster-view.ts'
 
 /** Describes JSON fields or field values that were renamed since the previous release. */
@@ -126,7 +126,7 @@ export const RENAMED_API_PATHS: ReadonlyMap<string, string> = new Map([
  *
  * @param path the request's current path, with or without a query
  */
-export function translateResponseFieldNames(
+export function translateApiResponseForRelease(
   path: string,
   response: unknown,
   to: Spelling,
@@ -159,7 +159,7 @@ function translateText(
   to: Spelling,
 ): string {
   if (key !== 'code') return translateName(values[key] ?? {}, text, to)
-  return to === 'current' ? toCurrentErrorCode(text) : toPreviousErrorCode(text)
+  return to === 'current' ? translateLegacyErrorCode(text) : toLegacyErrorCode(text)
 }
 
 /**

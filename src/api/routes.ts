@@ -4,7 +4,7 @@
  * nodes.
  *
  * The daemon must set these up in order, because each step needs the previous one:
- * 1. Create the handler for API requests from peers (`createRelayedRequestHandler`).
+ * 1. Create the handler for API requests from peers (`createPeerApiRequestHandler`).
  * 2. Start the cluster monitor.
  * 3. Create the routes (`createApiRoutes`).
  */
@@ -13,8 +13,8 @@ import type { DaemonComponents } from './components.ts'
 import type { ApiRoutes } from './route.ts'
 import {
   createClusterRoutes,
-  createPeerRelayRoutes,
-  serveRelayedRequest,
+  createRequestForwardingApiRoutes,
+  serveApiRequestFromPeer,
 } from './routes/cluster.ts'
 import { createDataplaneRoutes } from './routes/dataplane.ts'
 import { createDcosNetRoutes, createDcosOverlayRoutes } from './routes/dcos-compat.ts'
@@ -35,7 +35,7 @@ export function createApiRoutes(components: DaemonComponents, monitor: ClusterMo
   const localRoutes = createLocalRoutes(components)
   return {
     ...localRoutes,
-    ...createPeerRelayRoutes(monitor, localRoutes),
+    ...createRequestForwardingApiRoutes(monitor, localRoutes),
     ...createClusterRoutes(monitor, config.dns.zone),
     '/v1/navstar/health': async () => {
       const { problems } = monitor.inventory.summaries.get(gossip.self) ?? {}
@@ -45,11 +45,11 @@ export function createApiRoutes(components: DaemonComponents, monitor: ClusterMo
 }
 
 /** Returns the handler for API requests that peers relay to this node. */
-export function createRelayedRequestHandler(
+export function createPeerApiRequestHandler(
   components: DaemonComponents,
 ): (path: string, query: string) => unknown {
   const localRoutes = createLocalRoutes(components)
-  return (path, query) => serveRelayedRequest(localRoutes, path, query)
+  return (path, query) => serveApiRequestFromPeer(localRoutes, path, query)
 }
 
 function createLocalRoutes(components: DaemonComponents): ApiRoutes {

@@ -9,7 +9,7 @@ import { once } from 'node:events'
 import { readFile } from 'node:fs/promises'
 import type { IncomingMessage, Server, ServerResponse } from 'node:http'
 import type { Registry } from 'prom-client'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import type { ErrorCode } from '../base/error-codes.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
@@ -25,9 +25,9 @@ import {
   authorizeRequest,
   loadOrCreateApiToken,
 } from './auth.ts'
-import { type DaemonAccessResponse, SOCKET_LOOKUP_API_PATH } from './client.ts'
+import { type DaemonSocketAndTokenResponse, UNIX_SOCKET_DISCOVERY_API_PATH } from './client.ts'
 import { EVENT_STREAM_PATH, EventStreamServer } from './events.ts'
-import { RENAMED_API_PATHS, translateResponseFieldNames } from './previous-spelling.ts'
+import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 import { createMetricsRoutes } from './prometheus/exposition.ts'
 import { type ApiRoutes, findApiRoute, RawHttpResponse } from './route.ts'
 import { createUiRoutes } from './ui-files.ts'
@@ -58,7 +58,7 @@ const TIMEOUTS = { requestTimeout: 10_000, headersTimeout: 5_000 }
  * @throws NavstarError `ADMIN_BIND_FAILED`, or `CONFIG_INVALID` for a malformed address
  */
 export async function bindApiServer(
-  ctx: Pick<Context, 'clock' | 'log' | 'registry' | 'scope' | 'state'>,
+  ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope' | 'state'>,
   options: ApiOptions,
 ): Promise<ApiServer> {
   const { log, registry, scope, state } = ctx
@@ -83,7 +83,8 @@ export async function bindApiServer(
     const routes: ApiRoutes = {
       ...builtinRoutes(registry),
       ...componentRoutes,
-      '/v1': () => [...Object.keys(routes), SOCKET_LOOKUP_API_PATH, EVENT_STREAM_PATH].sort(),
+      '/v1': () =>
+        [...Object.keys(routes), UNIX_SOCKET_DISCOVERY_API_PATH, EVENT_STREAM_PATH].sort(),
     }
     const access = { runId: randomUUID(), socketPath }
     shared.resolve({
@@ -148,7 +149,7 @@ async function listen(server: Server, address: string): Promise<string> {
 interface ServerState extends ApiTokens {
   readonly routes: ApiRoutes
   readonly events: EventStreamServer
-  readonly access: DaemonAccessResponse
+  readonly access: DaemonSocketAndTokenResponse
   readonly log: Log
 }
 
@@ -225,7 +226,7 @@ async function dispatch(
   const attempt = `${method} ${pathname}`
   if (attempt === `GET ${EVENT_STREAM_PATH}`)
     return shared.events.serve(query.getAll('path'), response)
-  if (attempt === `GET ${SOCKET_LOOKUP_API_PATH}`) {
+  if (attempt === `GET ${UNIX_SOCKET_DISCOVERY_API_PATH}`) {
     // This response may contain the API token, so it is handled here and not by a regular route.
     // Regular routes can also be read through event streams and by peers, which must never see the
     // token.
@@ -242,7 +243,9 @@ async function dispatch(
   }
   const body = method === 'POST' ? await readBody(response.req) : undefined
   const current = await handler(query, body, headers)
-  const result = renamedTo ? translateResponseFieldNames(renamedTo, current, 'previous') : current
+  const result = renamedTo
+    ? translateApiResponseForRelease(renamedTo, current, 'previous')
+    : current
   send(response, result instanceof RawHttpResponse ? result : jsonResponse(result))
 }
 

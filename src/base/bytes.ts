@@ -4,7 +4,7 @@
  * decoder can therefore read all fields and check for failure once at the end.
  *
  * The codecs for gossip record values call the reader and the writer directly. Each gossip message
- * format is instead defined by one `WireLayout` function, which visits the fields in order. That
+ * format is instead defined by one `BinaryFormatCodec` function, which visits the fields in order. That
  * same function is used to encode a message, measure its size and decode it, so these three
  * operations always agree.
  */
@@ -32,7 +32,7 @@ interface Digest {
  * directions implement this interface. A {@link FieldWriter} encodes each argument and returns it.
  * A {@link FieldReader} ignores the argument and returns the value that it decoded.
  */
-export interface FieldCodec {
+export interface BinaryFieldCodec {
   /** An unsigned byte. A value above `max` makes the message malformed. */
   u8(value: number, max?: number): number
   /** A boolean, encoded as one byte: 0 or 1. */
@@ -61,11 +61,15 @@ export interface FieldCodec {
   /** A UTF-8 string with a u16 length prefix that counts bytes. */
   text(value: string, maxBytes: number): string
   /** Encodes or decodes a nested structure. The `layout` function lists the structure's fields. */
-  part<T>(layout: WireLayout<T>, value: T): T
+  part<T>(layout: BinaryFormatCodec<T>, value: T): T
   /** Encodes or decodes exactly `count` items, without a count prefix. */
-  times<T>(count: number, layout: WireLayout<T>, values: readonly T[]): readonly T[]
+  times<T>(count: number, layout: BinaryFormatCodec<T>, values: readonly T[]): readonly T[]
   /** A list of items with a count prefix of the given type. */
-  list<T>(count: 'u8' | 'u16' | 'u32', layout: WireLayout<T>, values: readonly T[]): readonly T[]
+  list<T>(
+    count: 'u8' | 'u16' | 'u32',
+    layout: BinaryFormatCodec<T>,
+    values: readonly T[],
+  ): readonly T[]
   /**
    * Validates decoded data: a reader marks the message as malformed if `condition` is false. The
    * call has no effect during encoding.
@@ -77,7 +81,7 @@ export interface FieldCodec {
  * A function that describes a binary format by visiting the fields of a value in wire order. The
  * same function serves to encode the value, decode it and compute its size.
  */
-export type WireLayout<T> = (to: FieldCodec, value: T) => T
+export type BinaryFormatCodec<T> = (to: BinaryFieldCodec, value: T) => T
 
 const EMPTY = new Uint8Array(0)
 const UNSPECIFIED_ADDRESS = '::' as Ip
@@ -92,7 +96,7 @@ const SHORT_TEXT_SCRATCH = new Uint8Array(255)
  * Except for {@link view}, results are copies, so that a record stored for days does not keep its
  * whole packet in memory.
  */
-export class FieldReader implements FieldCodec {
+export class FieldReader implements BinaryFieldCodec {
   readonly #bytes: Uint8Array
   readonly #view: DataView
   readonly #buffer: Buffer
@@ -233,7 +237,7 @@ export class FieldReader implements FieldCodec {
     return this.#utf8(this.u8())
   }
 
-  part<T>(layout: WireLayout<T>): T {
+  part<T>(layout: BinaryFormatCodec<T>): T {
     return layout(this, NOTHING as T)
   }
 
@@ -241,13 +245,13 @@ export class FieldReader implements FieldCodec {
    * Reads `count` items. It stops at the end of the input, so a forged count cannot cause a large
    * allocation.
    */
-  times<T>(count: number, layout: WireLayout<T>): readonly T[] {
+  times<T>(count: number, layout: BinaryFormatCodec<T>): readonly T[] {
     const values: T[] = []
     while (!this.#hasFailed && values.length < count) values.push(this.part(layout))
     return values
   }
 
-  list<T>(count: 'u8' | 'u16' | 'u32', layout: WireLayout<T>): readonly T[] {
+  list<T>(count: 'u8' | 'u16' | 'u32', layout: BinaryFormatCodec<T>): readonly T[] {
     return this.times(this[count](), layout)
   }
 
@@ -281,7 +285,7 @@ export class FieldReader implements FieldCodec {
  * Appends fields to a buffer that grows as needed. A number that does not fit its field throws a
  * RangeError.
  */
-export class FieldWriter implements FieldCodec {
+export class FieldWriter implements BinaryFieldCodec {
   #view: DataView | undefined
   #buffer: Buffer | undefined
   /** The number of bytes written or counted so far. */
@@ -308,7 +312,7 @@ export class FieldWriter implements FieldCodec {
    * Encodes a value in place of everything that was written before. The result is a view of the
    * writer's buffer, so it is valid only until the next write.
    */
-  overwrite<T>(layout: WireLayout<T>, value: T): Uint8Array {
+  overwrite<T>(layout: BinaryFormatCodec<T>, value: T): Uint8Array {
     this.sizeBytes = 0
     layout(this, value)
     return this.#buffer?.subarray(0, this.sizeBytes) ?? EMPTY
@@ -421,16 +425,20 @@ export class FieldWriter implements FieldCodec {
     this.bytes(SHORT_TEXT_SCRATCH.subarray(0, written))
   }
 
-  part<T>(layout: WireLayout<T>, value: T): T {
+  part<T>(layout: BinaryFormatCodec<T>, value: T): T {
     return layout(this, value)
   }
 
-  times<T>(_count: number, layout: WireLayout<T>, values: readonly T[]): readonly T[] {
+  times<T>(_count: number, layout: BinaryFormatCodec<T>, values: readonly T[]): readonly T[] {
     for (const value of values) layout(this, value)
     return values
   }
 
-  list<T>(count: 'u8' | 'u16' | 'u32', layout: WireLayout<T>, values: readonly T[]): readonly T[] {
+  list<T>(
+    count: 'u8' | 'u16' | 'u32',
+    layout: BinaryFormatCodec<T>,
+    values: readonly T[],
+  ): readonly T[] {
     this[count](values.length)
     return this.times(values.length, layout, values)
   }
@@ -456,14 +464,14 @@ export class FieldWriter implements FieldCodec {
 }
 
 /** Returns the encoded size of a value in bytes. */
-export function measureEncodedSize<T>(layout: WireLayout<T>, value: T): number {
+export function measureEncodedSize<T>(layout: BinaryFormatCodec<T>, value: T): number {
   const counting = new FieldWriter('count-only')
   layout(counting, value)
   return counting.sizeBytes
 }
 
 /** Encodes a value into a new buffer. */
-export function encodeWithLayout<T>(layout: WireLayout<T>, value: T): Uint8Array {
+export function encodeWithLayout<T>(layout: BinaryFormatCodec<T>, value: T): Uint8Array {
   const writer = new FieldWriter(measureEncodedSize(layout, value))
   layout(writer, value)
   return writer.finish()

@@ -62,7 +62,7 @@ export async function waitForCallback(
  * Returns the next monotonic time that is a multiple of `periodMs`. Timers that are aligned this
  * way fire together, so the process wakes up less often.
  */
-export function nextAlignedTimeMs(clock: Clock, periodMs: number): number {
+export function nextPeriodBoundaryMs(clock: Clock, periodMs: number): number {
   return (Math.floor(clock.nowMs() / periodMs) + 1) * periodMs
 }
 
@@ -75,7 +75,7 @@ export function sleepUntilNextPeriod(
   periodMs: number,
   signal: AbortSignal,
 ): Promise<void> {
-  return clock.sleep(nextAlignedTimeMs(clock, periodMs) - clock.nowMs(), { signal })
+  return clock.sleep(nextPeriodBoundaryMs(clock, periodMs) - clock.nowMs(), { signal })
 }
 
 /**
@@ -89,7 +89,8 @@ export async function pollUntil(
 ): Promise<void> {
   const { clock, periodMs, signal } = ticks
   await waitForCallback(signal, (wake, fail) => {
-    const schedulePoll = () => clock.after(nextAlignedTimeMs(clock, periodMs) - clock.nowMs(), poll)
+    const schedulePoll = () =>
+      clock.after(nextPeriodBoundaryMs(clock, periodMs) - clock.nowMs(), poll)
     const poll = (): void => {
       try {
         if (isDue()) wake()
@@ -147,7 +148,7 @@ export async function raceWithAbort<T>(promise: Promise<T>, signal: AbortSignal)
   }
 }
 
-/** The abort signal and the optional timeout of {@link Wakeup.wait}. */
+/** The abort signal and the optional timeout of {@link AsyncWakeupSignal.wait}. */
 export interface WakeupWaitOptions {
   readonly signal: AbortSignal
   /** An optional timeout. When it expires, `wait` returns without an error. */
@@ -156,10 +157,10 @@ export interface WakeupWaitOptions {
 
 /**
  * Lets one asynchronous function wait until another one wakes it, like a condition variable.
- * Several {@link Wakeup.wake} calls before the next {@link Wakeup.wait} count as one. Only one
+ * Several {@link AsyncWakeupSignal.wake} calls before the next {@link AsyncWakeupSignal.wait} count as one. Only one
  * caller may wait at a time.
  */
-export class Wakeup {
+export class AsyncWakeupSignal {
   #isPending = false
   #resolve: (() => void) | undefined
 

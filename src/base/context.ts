@@ -9,7 +9,7 @@ import type { StateFileWriter } from './state-dir.ts'
  * The process-wide facilities, such as the clock and the logger, that every component of the daemon
  * receives as its first argument, `ctx`.
  */
-export interface Context {
+export interface DaemonContext {
   readonly clock: Clock
   readonly random: Random
   readonly log: Log

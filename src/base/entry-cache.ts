@@ -12,7 +12,7 @@
  * One row of a table that lives outside this process, such as a BPF map or the routing table. The
  * key and value are strings, so that desired and actual rows are easy to compare.
  */
-export interface ExternalTableRow {
+export interface KernelOrDnsTableRow {
   readonly table: string
   /**
    * The row's key. It must be unique across tables too, because rows of several tables (such as BPF
@@ -27,7 +27,10 @@ export interface ExternalTableRow {
  * object that the row belongs to, such as a load-balanced service. It is undefined if the row's
  * content does not identify that object.
  */
-export type ObservedTableRow<Key, E extends ExternalTableRow = ExternalTableRow> = E & {
+export type ExternalTableRowWithOwner<
+  Key,
+  E extends KernelOrDnsTableRow = KernelOrDnsTableRow,
+> = E & {
   readonly owner?: Key | undefined
 }
 
@@ -35,7 +38,7 @@ export type ObservedTableRow<Key, E extends ExternalTableRow = ExternalTableRow>
  * The rows to write to and delete from external tables, such as BPF maps, for a change to one
  * object. For example, adding a service writes the rows for its VIP and its backends.
  */
-export interface TableRowDiff<E extends ExternalTableRow = ExternalTableRow> {
+export interface TableRowDiff<E extends KernelOrDnsTableRow = KernelOrDnsTableRow> {
   /** The table rows to write. `before` is the existing row that a write replaces. */
   readonly puts: readonly (E & { readonly before?: E })[]
   readonly drops: readonly E[]
@@ -56,7 +59,11 @@ export interface ExternalTableCacheOptions {
  * Caches the content of external tables, such as BPF maps: the result of the last full read (dump),
  * plus this process's writes since then.
  */
-export class ExternalTableCache<Key, Value, E extends ExternalTableRow = ExternalTableRow> {
+export class KernelOrDnsTableCache<
+  Key,
+  Value,
+  E extends KernelOrDnsTableRow = KernelOrDnsTableRow,
+> {
   readonly #entriesOf: (object: Value) => readonly E[]
   readonly #tables: ExternalTableCacheOptions
   /**
@@ -89,7 +96,7 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   }
 
   /** Replaces the cache's content with a fresh dump of the real tables, such as BPF maps. */
-  loadObserved(found: Iterable<ObservedTableRow<Key, E>>): void {
+  loadObserved(found: Iterable<ExternalTableRowWithOwner<Key, E>>): void {
     for (const each of [...this.#uses.values(), this.#observed, this.#orphans]) each.clear()
     for (const entry of found) {
       const { owner } = entry
@@ -244,11 +251,11 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
     return byKey
   }
 
-  #usesOf({ table, key }: ExternalTableRow): number {
+  #usesOf({ table, key }: KernelOrDnsTableRow): number {
     return this.#uses.get(table)?.get(key) ?? 0
   }
 
-  #count({ table, key }: ExternalTableRow, change: 1 | -1): void {
+  #count({ table, key }: KernelOrDnsTableRow, change: 1 | -1): void {
     const counts = this.#uses.get(table)
     if (counts === undefined) return
     const uses = (counts.get(key) ?? 0) + change
@@ -257,7 +264,7 @@ export class ExternalTableCache<Key, Value, E extends ExternalTableRow = Externa
   }
 }
 
-function without<E extends ExternalTableRow>(
+function without<E extends KernelOrDnsTableRow>(
   all: ReadonlyMap<string, E>,
   excluded: readonly E[],
 ): readonly E[] {

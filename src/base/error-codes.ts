@@ -474,12 +474,12 @@ const RETIRED_CODES: ReadonlyMap<string, ErrorCode> = new Map([
  * Translates an error code that an older navstar release uses to the code's current name. Any other
  * code is returned unchanged.
  */
-export function toCurrentErrorCode(code: string): string {
+export function translateLegacyErrorCode(code: string): string {
   return RETIRED_CODES.get(code) ?? code
 }
 
 /** Translates a current error code to its equivalent in navstar's previous release. */
-export function toPreviousErrorCode(code: string): string {
+export function toLegacyErrorCode(code: string): string {
   return [...RETIRED_CODES].find(([, current]) => current === code)?.[0] ?? code
 }
 

@@ -19,7 +19,7 @@ export interface ErrorDetails {
 }
 
 /** An error in the form that the API returns and the CLI prints. */
-export interface Problem {
+export interface UserFacingError {
   readonly code: string
   readonly message: string
   readonly hint: string
@@ -45,7 +45,7 @@ export class NavstarError extends Error {
   }
 
   /** Converts this error to the JSON form that API clients and other processes receive. */
-  toJSON(): Problem {
+  toJSON(): UserFacingError {
     const { code, message, hint } = this
     return { code, message, hint }
   }

@@ -6,8 +6,8 @@
  */
 
 import type { Counter } from 'prom-client'
-import { type Clock, nextAlignedTimeMs, Wakeup } from './clock.ts'
-import type { Context } from './context.ts'
+import { AsyncWakeupSignal, type Clock, nextPeriodBoundaryMs } from './clock.ts'
+import type { DaemonContext } from './context.ts'
 import { type NavstarError, toNavstarError } from './errors.ts'
 import type { Random } from './random.ts'
 import { type BackoffPolicy, computeBackoffMs } from './random.ts'
@@ -142,7 +142,7 @@ const FIRST_BACKOFF_MS = 100
  * {@link Reconciler.start} or {@link Reconciler.run} is called.
  */
 export function createReconciler<Operation extends object & { readonly kind?: string }>(
-  { clock, random, log }: Pick<Context, 'clock' | 'random' | 'log'>,
+  { clock, random, log }: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
   target: ReconcileTarget<Operation>,
   settings: ReconcilerSettings<Operation>,
 ): Reconciler<Operation> {
@@ -175,8 +175,8 @@ const AUDITS_COMPARED = 4
  */
 export class Reconciler<Operation> {
   readonly #options: ReconcilerOptions<Operation>
-  readonly #wakeup = new Wakeup()
-  readonly #endOfPause = new Wakeup()
+  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #endOfPause = new AsyncWakeupSignal()
   #pauseMs = 0
   #isStale = true
   #failures = 0
@@ -389,6 +389,6 @@ export class Reconciler<Operation> {
     this.#wasAuditRare = target.isAuditRare === true
     const periodMs = this.#wasAuditRare ? audit.maxIntervalMs : audit.minIntervalMs
     this.#nextAuditMs =
-      pauseMs < periodMs ? nextAlignedTimeMs(clock, periodMs) : clock.nowMs() + pauseMs
+      pauseMs < periodMs ? nextPeriodBoundaryMs(clock, periodMs) : clock.nowMs() + pauseMs
   }
 }

@@ -34,7 +34,7 @@ export class StateFileWriter {
   readonly #waiting = new Map<string, () => unknown>()
   /** The last error of each file whose write failed. */
   readonly #causes = new Map<string, unknown>()
-  readonly #serial = new SerialQueue()
+  readonly #serial = new SequentialAsyncTaskQueue()
   readonly #losses = new Map<string, NavstarError>()
   #cancelRetry: (() => void) | undefined
 
@@ -120,7 +120,7 @@ export class StateFileWriter {
 }
 
 /** Runs asynchronous tasks one at a time, in the order of submission. */
-export class SerialQueue {
+export class SequentialAsyncTaskQueue {
   #last: Promise<unknown> = Promise.resolve()
 
   /** Runs `work` after all earlier tasks have succeeded or failed, and returns its result. */

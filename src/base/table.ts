@@ -195,7 +195,7 @@ export class VersionedMap<K, V> implements ReadonlyMap<K, V> {
  * Replaces all rows of a table. Unlike `Table.replace`, it reports no change for a row whose new
  * value is deeply equal to the old one.
  */
-export function replaceChangedRows<K extends string, V>(
+export function replaceRowsSkippingUnchanged<K extends string, V>(
   table: Table<K, V>,
   rows: ReadonlyMap<K, V>,
   isComplete = true,

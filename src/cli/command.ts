@@ -11,8 +11,8 @@ import { NavstarError } from '../base/errors.ts'
 import { OPTION_ALIASES, resolveOptionAliases } from '../config/aliases.ts'
 import { API_LISTEN_OPTION, API_TOKEN_OPTION, DEFAULT_API_ADDRESS } from '../config/api-options.ts'
 import {
-  composeBestEffortConfig,
   composeConfig,
+  composeConfigCollectingErrors,
   type DaemonConfig,
   parseSelectedOptions,
 } from '../config/config.ts'
@@ -310,7 +310,7 @@ export function alignColumns(rows: readonly (readonly string[])[]): string[] {
 }
 
 /** A best-effort configuration, in which defaults replace the invalid options. */
-export interface BestEffortConfig {
+export interface ConfigWithInvalidOptionsDefaulted {
   readonly config: DaemonConfig
   readonly sources: ConfigSources
   /** One line per invalid option, e.g. `/etc/navstar/config.yaml:3: unknown key 'plain'`. */
@@ -321,14 +321,16 @@ export interface BestEffortConfig {
  * Loads the configuration for a command that must work on a broken host. Invalid options produce
  * warnings instead of errors.
  */
-export async function loadBestEffortConfig(args: ParsedArgs): Promise<BestEffortConfig> {
+export async function loadBestEffortConfig(
+  args: ParsedArgs,
+): Promise<ConfigWithInvalidOptionsDefaulted> {
   const problems: string[] = []
   const sources = await loadConfigSources(args).catch((error: unknown): ConfigSources => {
     if (!(error instanceof NavstarError)) throw error
     problems.push(...String(error.cause).split('\n'))
     return { environment: process.env, flags: args.values }
   })
-  const config = composeBestEffortConfig(sources, problems)
+  const config = composeConfigCollectingErrors(sources, problems)
   for (const problem of problems) console.error(`warning: ${problem}; using defaults`)
   return { config, sources, problems }
 }

@@ -4,7 +4,7 @@
  * here too.
  */
 import { NavstarError, toNavstarError } from '../base/errors.ts'
-import { IS_PACKAGED, VERSION } from '../base/paths.ts'
+import { RUNS_FROM_RELEASE_PACKAGE, VERSION } from '../base/paths.ts'
 import { COMMAND_ALIASES } from '../config/aliases.ts'
 import { type CliCommand, type CliFlag, EXIT_USAGE, parseFlags, printErrors } from './command.ts'
 
@@ -50,7 +50,7 @@ const COMMANDS: ReadonlyMap<string, () => Promise<CliCommand>> = new Map([
 
 /** Imports all subcommands. `rollback` is included only if navstar was installed from a package. */
 export function loadAllCommands({
-  isPackaged = IS_PACKAGED,
+  isPackaged = RUNS_FROM_RELEASE_PACKAGE,
 }: {
   readonly isPackaged?: boolean
 } = {}): Promise<CliCommand[]> {
@@ -83,7 +83,9 @@ async function run(argv: readonly string[]): Promise<number> {
     console.log(VERSION)
     return 0
   }
-  const command = isAvailable(name, IS_PACKAGED) ? await COMMANDS.get(name)?.() : undefined
+  const command = isAvailable(name, RUNS_FROM_RELEASE_PACKAGE)
+    ? await COMMANDS.get(name)?.()
+    : undefined
   if (command === undefined) {
     console.error(`navstar has no command '${name}'.\n\n${formatMainHelp(await loadAllCommands())}`)
     return EXIT_USAGE

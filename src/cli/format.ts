@@ -9,7 +9,7 @@ import type {
   MissingNode,
   RootCause,
   ServiceRow,
-  Traffic,
+  TrafficStatistics,
 } from '../model/cluster-view.ts'
 import { alignColumns } from './command.ts'
 import { toSingleLine } from './sanitize.ts'
@@ -47,14 +47,14 @@ export function formatSinceSuffix(sinceMs: number | undefined): string {
 }
 
 /** Formats traffic figures as table cells, in the order of {@link TRAFFIC_COLUMN_HEADINGS}. */
-export function formatTrafficTableCells(traffic: Traffic): string[] {
+export function formatTrafficTableCells(traffic: TrafficStatistics): string[] {
   const { attemptsPerSecond, connectionsPerSecond, failuresPerSecond } = traffic
   const rates = [attemptsPerSecond, connectionsPerSecond, failuresPerSecond]
   return [...rates, traffic.openConnections, traffic.p50Ms, traffic.p99Ms].map(formatNumber)
 }
 
 /** Formats traffic figures on one line, with their units. */
-export function formatTrafficSummary(traffic: Traffic): string {
+export function formatTrafficSummary(traffic: TrafficStatistics): string {
   const [requests, connections, failures, open, p50, p99] = formatTrafficTableCells(traffic)
   return `${requests} att/s, ${connections} conn/s, ${failures} fail/s, ${open} open, p50 ${p50} ms, p99 ${p99} ms`
 }

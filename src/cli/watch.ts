@@ -18,7 +18,7 @@ import {
 import { escapeControlChars } from './sanitize.ts'
 
 /** Defines how a read-only command fetches and formats its data. */
-export interface FetchAndPrintCommand<View> {
+export interface ReadOnlyCommandDefinition<View> {
   fetch(): Promise<View>
   format(view: View): string
   /** Returns false if the fetched data shows a problem. The command then exits with status 1. */
@@ -67,7 +67,7 @@ export function appendQueryString(
  */
 export async function runFetchAndPrintCommand<View>(
   args: ParsedArgs,
-  command: FetchAndPrintCommand<View>,
+  command: ReadOnlyCommandDefinition<View>,
 ): Promise<number> {
   if (args.switches.has('watch')) {
     const isJson = args.switches.has('json')
@@ -116,13 +116,13 @@ async function pollOnce<View>(fetch: () => Promise<View>): Promise<DaemonPollRes
 
 function formatResult<View>(
   result: DaemonPollResult<View>,
-  command: FetchAndPrintCommand<View>,
+  command: ReadOnlyCommandDefinition<View>,
 ): string {
   return 'value' in result ? command.format(result.value) : formatError(result.error)
 }
 
 async function watchInLines<View>(
-  command: FetchAndPrintCommand<View>,
+  command: ReadOnlyCommandDefinition<View>,
   isJson: boolean,
 ): Promise<void> {
   exitOnClosedPipe()
@@ -138,7 +138,7 @@ async function watchInLines<View>(
   }
 }
 
-async function watchOnScreen<View>(command: FetchAndPrintCommand<View>): Promise<void> {
+async function watchOnScreen<View>(command: ReadOnlyCommandDefinition<View>): Promise<void> {
   let pressed = Promise.withResolvers<void>()
   const screen = new Screen(command.keys?.help, (key) => {
     command.keys?.press(key)

@@ -6,12 +6,12 @@
 import { constants, existsSync, lstatSync } from 'node:fs'
 import { access, mkdir, readdir, readFile, rename, rm, symlink } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import { replaceFile } from '../base/files.ts'
 import type { NetworkName } from '../model/network.ts'
 import { CNI_DEFAULTS, type CniOptions } from './config.ts'
-import { type IpamWithLocalSubnets, startDockerIpamDriver } from './docker-ipam.ts'
+import { type ContainerIpamAndNodeSubnets, startDockerIpamDriver } from './docker-ipam.ts'
 import { CNI_PLUGIN_TYPE, getJsonObjectArrayField, type JsonObject } from './request.ts'
 import { CniServer, listenForCniRequests } from './server.ts'
 
@@ -23,9 +23,9 @@ import { CniServer, listenForCniRequests } from './server.ts'
  * @throws NavstarError CNI_BIND_FAILED
  */
 export async function startCni(
-  { clock, log, registry, scope }: Pick<Context, 'clock' | 'log' | 'registry' | 'scope'>,
+  { clock, log, registry, scope }: Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope'>,
   { socketPath, queueDirectory, dockerSocketPath }: CniOptions,
-  { addresses, blocks }: IpamWithLocalSubnets,
+  { addresses, blocks }: ContainerIpamAndNodeSubnets,
 ): Promise<void> {
   const server = new CniServer(
     { clock, registry, log: log.child('cni') },

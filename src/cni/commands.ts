@@ -8,10 +8,10 @@
 import { NavstarError } from '../base/errors.ts'
 import type { ContainerIpam } from '../model/attachment.ts'
 import {
-  type Attachment,
-  type AttachmentId,
-  attachmentKeyOf,
+  type AttachedContainerInterface,
   type ContainerInterfaceAddress,
+  type ContainerInterfaceId,
+  containerInterfaceKeyOf,
 } from '../model/attachment.ts'
 import type { Mac } from '../model/mac.ts'
 import { bridgeNameOf } from '../model/network.ts'
@@ -46,7 +46,7 @@ export interface CniCommandOutput {
    * The container interfaces whose addresses the CNI GC command released. `navstar-cni` deletes
    * their veth pairs.
    */
-  readonly released?: readonly Pick<AttachmentId, 'containerId' | 'interfaceName'>[]
+  readonly released?: readonly Pick<ContainerInterfaceId, 'containerId' | 'interfaceName'>[]
 }
 
 /** Executes one CNI command. @throws NavstarError `CNI_…`, or an error of {@link ContainerIpam} */
@@ -96,18 +96,19 @@ function check(
   addresses: ContainerIpam,
 ): CniCommandOutput {
   const id = parseContainerInterfaceId(request, configuration.network)
-  const key = attachmentKeyOf(id)
+  const key = containerInterfaceKeyOf(id)
   const returned = getJsonObjectArrayField(configuration.previousResult ?? {}, 'ips').map(
     (ip) => ip['address'],
   )
   // If the daemon had no record of a container and rediscovered its interface in the kernel, the
   // container id is unknown. Match such an interface by its IP address instead.
-  const isRecovered = ({ runtime, attached }: Attachment) =>
+  const isRecovered = ({ runtime, attached }: AttachedContainerInterface) =>
     runtime === 'recovered' &&
     attached.some(({ address, prefixLength }) => returned.includes(`${address}/${prefixLength}`))
   const attachments = addresses.attachmentsOf(configuration.network)
   const attachment =
-    attachments.find((each) => attachmentKeyOf(each) === key) ?? attachments.find(isRecovered)
+    attachments.find((each) => containerInterfaceKeyOf(each) === key) ??
+    attachments.find(isRecovered)
   if (attachment === undefined) {
     throw new NavstarError('CNI_CONTAINER_UNKNOWN', { attempt: `check ${key}` })
   }
@@ -125,7 +126,7 @@ function check(
 
 function buildInterfaceSetup(
   { role }: CniNetworkConfiguration,
-  attachment: Attachment,
+  attachment: AttachedContainerInterface,
 ): CniCommandOutput {
   if (role === 'addresses') return {}
   const { network, mac, attached } = attachment
@@ -150,10 +151,10 @@ async function collectGarbage(
   const valid = getJsonObjectArrayField(fields, VALID_ATTACHMENTS).map((attachment) => {
     const containerId = getJsonStringField(attachment, 'containerID') ?? ''
     const interfaceName = getJsonStringField(attachment, 'ifname') ?? ''
-    return attachmentKeyOf({ network, containerId, interfaceName })
+    return containerInterfaceKeyOf({ network, containerId, interfaceName })
   })
   const gone = addresses.attachmentsOf(network).filter((attachment) => {
-    return attachment.runtime === 'cni' && !valid.includes(attachmentKeyOf(attachment))
+    return attachment.runtime === 'cni' && !valid.includes(containerInterfaceKeyOf(attachment))
   })
   for (const attachment of gone) await addresses.detach(attachment)
   const released = gone.map(({ containerId, interfaceName }) => ({ containerId, interfaceName }))

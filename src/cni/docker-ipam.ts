@@ -39,7 +39,7 @@ const CONTENT_TYPE = 'application/vnd.docker.plugins.v1.1+json'
 export async function startDockerIpamDriver(
   log: Log,
   socketPath: string,
-  ipam: IpamWithLocalSubnets,
+  ipam: ContainerIpamAndNodeSubnets,
 ): Promise<Closeable> {
   const server = http.createServer((request, response) => {
     void handleRequest(log, request, ipam).then((result) => {
@@ -68,7 +68,7 @@ export async function startDockerIpamDriver(
 async function handleRequest(
   log: Log,
   request: IncomingMessage,
-  ipam: IpamWithLocalSubnets,
+  ipam: ContainerIpamAndNodeSubnets,
 ): Promise<JsonObject> {
   const method = (request.url ?? '').slice(1)
   try {
@@ -83,7 +83,7 @@ async function handleRequest(
 }
 
 /** The overlay's address allocator and the subnets from which it allocates. */
-export interface IpamWithLocalSubnets {
+export interface ContainerIpamAndNodeSubnets {
   readonly addresses: ContainerIpam
   /** The subnets that are leased to this node, oldest first. */
   readonly blocks: Table<SubnetKey, NodeSubnet>
@@ -101,7 +101,7 @@ const GATEWAY_TYPE = 'com.docker.network.gateway'
 async function callMethod(
   method: string,
   request: JsonObject,
-  ipam: IpamWithLocalSubnets,
+  ipam: ContainerIpamAndNodeSubnets,
 ): Promise<JsonObject> {
   switch (method) {
     case 'Plugin.Activate':
@@ -130,7 +130,7 @@ async function callMethod(
  * The operator must pass this node's subnet with `--subnet`. If Docker lets the driver choose, it
  * rejects the result for overlapping a host route, and retries forever.
  */
-function requestPool(request: JsonObject, ipam: IpamWithLocalSubnets): JsonObject {
+function requestPool(request: JsonObject, ipam: ContainerIpamAndNodeSubnets): JsonObject {
   const name =
     getJsonStringField(getJsonObjectField(request, 'Options'), 'network') ?? DEFAULT_NETWORK
   const poolId = `${name}/${request['V6'] === true ? 6 : 4}`
@@ -144,7 +144,7 @@ function requestPool(request: JsonObject, ipam: IpamWithLocalSubnets): JsonObjec
 
 async function requestAddress(
   request: JsonObject,
-  ipam: IpamWithLocalSubnets,
+  ipam: ContainerIpamAndNodeSubnets,
 ): Promise<JsonObject> {
   const { network, subnet, family } = findPool(getJsonStringField(request, 'PoolID') ?? '', ipam)
   const options = getJsonObjectField(request, 'Options')
@@ -174,7 +174,7 @@ async function requestAddress(
  */
 async function releaseAddress(
   request: JsonObject,
-  ipam: IpamWithLocalSubnets,
+  ipam: ContainerIpamAndNodeSubnets,
 ): Promise<JsonObject> {
   const [name = ''] = (getJsonStringField(request, 'PoolID') ?? '').split('/')
   const network = parseNetworkName(name)
@@ -195,7 +195,7 @@ interface Pool {
   readonly subnet: Cidr
 }
 
-function findPool(poolId: string, { addresses, blocks }: IpamWithLocalSubnets): Pool {
+function findPool(poolId: string, { addresses, blocks }: ContainerIpamAndNodeSubnets): Pool {
   const [name = '', digit] = poolId.split('/')
   const network = parseNetworkName(name)
   if (network === undefined) throw invalid(`use pool ${poolId}`, 'it does not name a network')

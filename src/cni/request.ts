@@ -7,7 +7,11 @@
  */
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
-import type { AttachmentId, AttachmentRuntime, PortMapping } from '../model/attachment.ts'
+import type {
+  ContainerInterfaceId,
+  ContainerRuntimeKind,
+  PortMapping,
+} from '../model/attachment.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import { type NetworkName, parseNetworkName } from '../model/network.ts'
 import { toPort } from '../model/port.ts'
@@ -59,7 +63,7 @@ export function parseCniRequest(line: string): CniRequest {
 export function parseContainerInterfaceId(
   { environment }: CniRequest,
   network: NetworkName,
-): AttachmentId {
+): ContainerInterfaceId {
   // Mesos names nested containers `parent.child`.
   const containerId = requireVariable(environment, 'CNI_CONTAINERID', /^[A-Za-z0-9][\w.-]*$/)
   const interfaceName = requireVariable(environment, 'CNI_IFNAME', /^(?!\.{1,2}$)[^/:\s]{1,15}$/)
@@ -189,7 +193,7 @@ function selectResultForm(version: string | undefined): ResultForm {
 
 /** The per-container arguments of a CNI ADD command: static addresses, port mappings and labels. */
 export interface CniRuntimeArgs {
-  readonly runtime: AttachmentRuntime
+  readonly runtime: ContainerRuntimeKind
   readonly addresses: readonly Ip[]
   readonly portMappings: readonly PortMapping[]
   readonly labels?: Readonly<Record<string, string>>

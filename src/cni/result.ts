@@ -7,7 +7,7 @@
 
 import type { ErrorCode } from '../base/error-codes.ts'
 import type { NavstarError } from '../base/errors.ts'
-import type { Attachment } from '../model/attachment.ts'
+import type { AttachedContainerInterface } from '../model/attachment.ts'
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import { bridgeNameOf } from '../model/network.ts'
 import {
@@ -23,7 +23,7 @@ import {
  */
 export function buildCniAddResult(
   configuration: CniNetworkConfiguration,
-  attachment: Attachment,
+  attachment: AttachedContainerInterface,
   hostInterface: string | undefined,
 ): JsonObject {
   const { cniVersion, form, previousResult: before = {} } = configuration
@@ -53,7 +53,7 @@ export function buildCniAddResult(
 }
 
 /** Builds the `ip4` and `ip6` fields of a CNI 0.1.0 or 0.2.0 result, each with a default route. */
-function buildPerFamilyResult({ attached }: Attachment): JsonObject {
+function buildPerFamilyResult({ attached }: AttachedContainerInterface): JsonObject {
   const entries = attached.map(({ address, prefixLength, gateway }) => {
     const routes = [{ dst: defaultRoutePrefix(address), gw: gateway }]
     return [isIpv4(address) ? 'ip4' : 'ip6', { ip: `${address}/${prefixLength}`, gateway, routes }]
@@ -67,7 +67,7 @@ function buildPerFamilyResult({ attached }: Attachment): JsonObject {
  */
 function buildInterfaces(
   { role }: CniNetworkConfiguration,
-  { network, interfaceName: name, mac, namespacePath: sandbox }: Attachment,
+  { network, interfaceName: name, mac, namespacePath: sandbox }: AttachedContainerInterface,
   hostInterface: string | undefined,
 ): readonly JsonObject[] {
   if (role === 'addresses') return []
@@ -76,7 +76,7 @@ function buildInterfaces(
 
 function buildIps(
   { form, role }: CniNetworkConfiguration,
-  { attached }: Attachment,
+  { attached }: AttachedContainerInterface,
   index: number,
 ): readonly JsonObject[] {
   return attached.map(({ address, prefixLength, gateway }) => ({
@@ -96,7 +96,7 @@ function buildIps(
  */
 function routes(
   { fields }: CniNetworkConfiguration,
-  { attached }: Attachment,
+  { attached }: AttachedContainerInterface,
 ): readonly JsonObject[] {
   if (fields['isDefaultGateway'] === true) return []
   return attached.map(({ address }) => ({ dst: defaultRoutePrefix(address) }))

@@ -10,11 +10,11 @@
 import { readdir, readFile, rm } from 'node:fs/promises'
 import { createServer, type Server, type Socket } from 'node:net'
 import { join } from 'node:path'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import { listenOnPrivateSocket } from '../base/net.ts'
 import type { Closeable } from '../base/scope.ts'
-import { SerialQueue } from '../base/state-dir.ts'
+import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
 import type { ContainerIpam } from '../model/attachment.ts'
 import { type CniCommandOutput, executeCniCommand } from './commands.ts'
 import { type CniMetrics, cniMetrics } from './metrics.ts'
@@ -26,7 +26,7 @@ import { toCniError } from './result.ts'
  * at a time.
  */
 export class CniServer {
-  readonly #ctx: Pick<Context, 'clock' | 'log'>
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #addresses: ContainerIpam
   readonly #metrics: CniMetrics
   readonly #queue: OnDiskCniDelQueue
@@ -38,7 +38,7 @@ export class CniServer {
   readonly #latestByInterface = new Map<string, Promise<CniCommandOutput>>()
 
   constructor(
-    ctx: Pick<Context, 'clock' | 'log' | 'registry'>,
+    ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry'>,
     queueDirectory: string,
     addresses: ContainerIpam,
   ) {
@@ -207,7 +207,7 @@ export class OnDiskCniDelQueue {
    * Serializes access to the files of queued CNI DEL requests, so that a completed request is never
    * read and executed again.
    */
-  readonly #files = new SerialQueue()
+  readonly #files = new SequentialAsyncTaskQueue()
   readonly #inProgress = new Map<string, Promise<void>>()
 
   constructor(directory: string, execute: QueuedCniDelHandler) {

@@ -11,9 +11,9 @@ import { parseEndpoint } from '../model/endpoint.ts'
 import { isLoopback } from '../model/ip.ts'
 import {
   type ConfigOption,
-  type ConfigSectionOptions,
+  type ConfigOptionPrerequisite,
+  type ConfigSectionOptionDefinitions,
   type ConfigSectionParser,
-  type OptionRequiresOptionRule,
   readCertificates,
   readInlineOrFileSecret,
   redactSecret,
@@ -57,7 +57,7 @@ export const API_TOKEN_OPTION: ConfigOption<string> = {
   parse: parseToken,
 }
 
-export const API_OPTIONS: ConfigSectionOptions<ApiOptions> = {
+export const API_OPTIONS: ConfigSectionOptionDefinitions<ApiOptions> = {
   listen: API_LISTEN_OPTION,
   socketPath: {
     name: 'admin-socket',
@@ -104,7 +104,7 @@ export const API_OPTIONS: ConfigSectionOptions<ApiOptions> = {
 }
 
 /** The options for the API's TLS address, certificate and private key must be set together. */
-export const API_OPTION_DEPENDENCIES: readonly OptionRequiresOptionRule[] = [
+export const API_OPTIONS_REQUIRED_TOGETHER: readonly ConfigOptionPrerequisite[] = [
   ['admin-tls-listen', 'admin-tls-certificate'],
   ['admin-tls-listen', 'admin-tls-key'],
   ['admin-tls-certificate', 'admin-tls-listen'],
@@ -115,7 +115,10 @@ export const API_OPTION_DEPENDENCIES: readonly OptionRequiresOptionRule[] = [
  * Builds the HTTP API's configuration. With a non-default state directory, the API's Unix socket is
  * placed in that directory, so that several daemons can run on one host.
  */
-export function composeApiOptions(read: ConfigSectionParser, stateDirectory: string): ApiOptions {
+export function parseApiOptionsWithDefaults(
+  read: ConfigSectionParser,
+  stateDirectory: string,
+): ApiOptions {
   const isDefault = stateDirectory === GOSSIP_DEFAULTS.stateDirectory
   return {
     listen: DEFAULT_API_ADDRESS,

@@ -6,25 +6,29 @@ import { join } from 'node:path'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import type { DiscoveryOptions, MesosOptions } from '../discovery/config.ts'
 import { DOCKER_API_SOCKET, SERVICES_FILE } from '../discovery/config.ts'
-import { DNS_DEFAULTS, type DnsOptions, RESOLVER_ADDRESSES } from '../dns/config.ts'
+import { DNS_DEFAULTS, type DnsOptions, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../gossip/config.ts'
 import { L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import type { ApiOptions } from '../model/api-options.ts'
 import type { OverlayOptions } from '../overlay/config.ts'
-import { API_OPTION_DEPENDENCIES, checkTlsKeyPair, composeApiOptions } from './api-options.ts'
+import {
+  API_OPTIONS_REQUIRED_TOGETHER,
+  checkTlsKeyPair,
+  parseApiOptionsWithDefaults,
+} from './api-options.ts'
 import { GOSSIP_OPTION_DEPENDENCIES, GOSSIP_OPTIONS } from './gossip-options.ts'
 import {
   type ConfigSources,
+  cliArgumentToConfigValue,
   collectRawOptionValues,
   parseOptionValues,
   type RawOptionValues,
   throwInvalidConfig,
-  toConfigFileValue,
 } from './load.ts'
 import { composeMesosOptions } from './mesos-options.ts'
 import {
   type ConfigOption,
-  type ConfigSectionOptions,
+  type ConfigSectionOptionDefinitions,
   type ConfigSectionParser,
   STRING_OPTION_SCHEMA,
 } from './option.ts'
@@ -32,15 +36,15 @@ import {
   ALL_OPTIONS,
   DNS_OPTIONS,
   DOCKER_AND_SERVICES_FILE_OPTIONS,
-  type DockerAndServicesFileOptions,
   GENERAL_DAEMON_OPTIONS,
   type GeneralDaemonOptions,
   L4LB_OPTIONS,
+  type NonMesosDiscoveryOptions,
 } from './options.ts'
 import { CNI_OPTIONS, composeOverlayOptions } from './overlay-options.ts'
 
 /** The daemon's validated configuration, with one section per component. */
-export interface DaemonConfig extends GeneralDaemonOptions, DockerAndServicesFileOptions {
+export interface DaemonConfig extends GeneralDaemonOptions, NonMesosDiscoveryOptions {
   readonly mesos: MesosOptions
   readonly l4lb: L4lbOptions
   readonly overlay: OverlayOptions
@@ -57,7 +61,7 @@ export interface DaemonConfig extends GeneralDaemonOptions, DockerAndServicesFil
  */
 export function composeConfig(sources: ConfigSources): DaemonConfig {
   const problems: string[] = []
-  const config = composeBestEffortConfig(sources, problems)
+  const config = composeConfigCollectingErrors(sources, problems)
   return problems.length > 0 ? throwInvalidConfig(problems) : config
 }
 
@@ -65,7 +69,10 @@ export function composeConfig(sources: ConfigSources): DaemonConfig {
  * Like `composeConfig`, but does not throw: an invalid option gets its default value, and its error
  * is appended to `problems`.
  */
-export function composeBestEffortConfig(sources: ConfigSources, problems: string[]): DaemonConfig {
+export function composeConfigCollectingErrors(
+  sources: ConfigSources,
+  problems: string[],
+): DaemonConfig {
   const settings = collectRawOptionValues(sources, problems)
   const read: ConfigSectionParser = (options) => parseOptionValues(options, settings, problems)
   const node = read(GENERAL_DAEMON_OPTIONS)
@@ -86,7 +93,7 @@ export function composeBestEffortConfig(sources: ConfigSources, problems: string
       queueDirectory: join(gossip.stateDirectory, 'cni'),
       ...read<CniOptions>(CNI_OPTIONS),
     },
-    api: composeApiOptions(read, gossip.stateDirectory),
+    api: parseApiOptionsWithDefaults(read, gossip.stateDirectory),
   }
   problems.push(...checkDependencies(settings), ...checkTlsKeyPair(config.api))
   return deepFreeze(config)
@@ -99,7 +106,7 @@ export function composeBestEffortConfig(sources: ConfigSources, problems: string
  * @throws NavstarError `CONFIG_INVALID` that lists the problems of these options
  */
 export function parseSelectedOptions<Part>(
-  options: ConfigSectionOptions<Part>,
+  options: ConfigSectionOptionDefinitions<Part>,
   sources: ConfigSources,
 ): Partial<Part> {
   const problems: string[] = []
@@ -108,7 +115,7 @@ export function parseSelectedOptions<Part>(
 }
 
 function checkDependencies(settings: RawOptionValues): string[] {
-  return [...GOSSIP_OPTION_DEPENDENCIES, ...API_OPTION_DEPENDENCIES].flatMap(
+  return [...GOSSIP_OPTION_DEPENDENCIES, ...API_OPTIONS_REQUIRED_TOGETHER].flatMap(
     ([name, needed, reason]) => {
       const setting = settings.get(name)
       if (setting === undefined || settings.has(needed)) return []
@@ -149,8 +156,8 @@ function toSchemaProperty({
   return {
     description: help,
     ...schema,
-    ...(defaultText !== undefined && { default: toConfigFileValue(defaultText, schema) }),
-    ...(example !== undefined && { examples: [toConfigFileValue(example, schema)] }),
+    ...(defaultText !== undefined && { default: cliArgumentToConfigValue(defaultText, schema) }),
+    ...(example !== undefined && { examples: [cliArgumentToConfigValue(example, schema)] }),
   }
 }
 
@@ -166,7 +173,7 @@ export function toDiscoveryOptions(config: DaemonConfig): DiscoveryOptions {
       configured: config.nodeIp,
       listenAddress: config.gossip.listen.address,
       isStandalone: config.gossip.clusterId === undefined,
-      resolverAddresses: RESOLVER_ADDRESSES,
+      resolverAddresses: WELL_KNOWN_DNS_LISTEN_ADDRESSES,
     },
   }
 }

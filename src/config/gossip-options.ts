@@ -5,16 +5,16 @@
 import { GOSSIP_DEFAULTS, GOSSIP_PORT, type GossipOptions } from '../gossip/config.ts'
 import { type Endpoint, parseEndpoint } from '../model/endpoint.ts'
 import {
-  type ConfigSectionOptions,
+  type ConfigOptionPrerequisite,
+  type ConfigSectionOptionDefinitions,
   defineIntegerOption,
   LIST_OPTION_SCHEMA,
-  type OptionRequiresOptionRule,
   requireNonEmpty,
   splitCommaList,
   throwInvalidOptionValue,
 } from './option.ts'
 
-export const GOSSIP_OPTIONS: ConfigSectionOptions<GossipOptions> = {
+export const GOSSIP_OPTIONS: ConfigSectionOptionDefinitions<GossipOptions> = {
   clusterId: {
     name: 'cluster-id',
     placeholder: 'NAME',
@@ -91,7 +91,7 @@ export const GOSSIP_OPTIONS: ConfigSectionOptions<GossipOptions> = {
 /**
  * Validation rules for gossip options: if the first option of a row is set, the second is required.
  */
-export const GOSSIP_OPTION_DEPENDENCIES: readonly OptionRequiresOptionRule[] = [
+export const GOSSIP_OPTION_DEPENDENCIES: readonly ConfigOptionPrerequisite[] = [
   ['cluster-id', 'gossip-key-file', 'make one with `navstar keys`'],
   ['gossip-key-file', 'cluster-id'],
   ['gossip-seed', 'cluster-id'],

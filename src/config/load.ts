@@ -14,7 +14,7 @@ import { parseYaml } from '../base/yaml.ts'
 import { OPTION_ALIASES, resolveOptionAliases } from './aliases.ts'
 import {
   type ConfigOption,
-  type ConfigSectionOptions,
+  type ConfigSectionOptionDefinitions,
   type JsonType,
   type OptionValueSchema,
   REDACTED_SECRET_PLACEHOLDER,
@@ -129,7 +129,7 @@ function readFileValue(
  * `problems`.
  */
 export function parseOptionValues<Part>(
-  options: ConfigSectionOptions<Part>,
+  options: ConfigSectionOptionDefinitions<Part>,
   settings: RawOptionValues,
   problems: string[],
 ): Partial<Part> {
@@ -326,7 +326,10 @@ export function toCommandLineValue(
  * Converts a command-line string to a value for the configuration file, for example `a,b` to `[a,
  * b]`.
  */
-export function toConfigFileValue(text: string, { type, items }: OptionValueSchema): unknown {
+export function cliArgumentToConfigValue(
+  text: string,
+  { type, items }: OptionValueSchema,
+): unknown {
   if (type === 'integer') return Number(text)
   if (items === undefined) return text
   return items.type === 'object' ? JSON.parse(text) : splitCommaList(text)

@@ -1,9 +1,9 @@
 /**
  * The options for finding the local Mesos agent and the masters, and for authenticating to them.
  */
-import { MESOS_DEFAULTS, type MesosOptions, parseMasters } from '../discovery/config.ts'
+import { MESOS_DEFAULTS, type MesosOptions, parseMesosMastersOption } from '../discovery/config.ts'
 import {
-  type ConfigSectionOptions,
+  type ConfigSectionOptionDefinitions,
   type ConfigSectionParser,
   defineIntegerOption,
   readCertificates,
@@ -16,7 +16,7 @@ import {
 
 type Credential = NonNullable<MesosOptions['credential']>
 
-export const MESOS_OPTIONS: ConfigSectionOptions<MesosOptions> = {
+export const MESOS_OPTIONS: ConfigSectionOptionDefinitions<MesosOptions> = {
   agentUrl: {
     name: 'mesos',
     placeholder: 'auto|URL|none',
@@ -38,7 +38,7 @@ export const MESOS_OPTIONS: ConfigSectionOptions<MesosOptions> = {
     redact: redactUrlCredentials,
     help: 'How to find the leading master: ZooKeeper, masters, Exhibitor or a master_list',
     example: 'zk://10.0.0.1:2181,10.0.0.2:2181/mesos',
-    parse: parseMasters,
+    parse: parseMesosMastersOption,
   },
   workDirectory: {
     name: 'mesos-work-directory',
@@ -64,7 +64,7 @@ export const MESOS_OPTIONS: ConfigSectionOptions<MesosOptions> = {
 }
 
 /** The options for authenticating to Mesos by password or by token. The token takes precedence. */
-export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptions<{
+export const MESOS_CREDENTIAL_OPTIONS: ConfigSectionOptionDefinitions<{
   password: Credential
   token: Credential
 }> = {

@@ -47,7 +47,7 @@ export interface ConfigOption<T> {
  * The option definitions for one section of the configuration, such as DNS or gossip. Each key is a
  * field of that section, and its value defines the option that sets the field.
  */
-export type ConfigSectionOptions<Part> = {
+export type ConfigSectionOptionDefinitions<Part> = {
   readonly [Field in keyof Part]?: ConfigOption<Required<Part>[Field]>
 }
 
@@ -55,13 +55,15 @@ export type ConfigSectionOptions<Part> = {
  * Parses the options of one configuration section, and returns only the fields that the operator
  * set.
  */
-export type ConfigSectionParser = <Part>(options: ConfigSectionOptions<Part>) => Partial<Part>
+export type ConfigSectionParser = <Part>(
+  options: ConfigSectionOptionDefinitions<Part>,
+) => Partial<Part>
 
 /**
  * A validation rule for the configuration: if the option named `option` is set, the option named
  * `needed` must be set too. `reason` is added to the error message.
  */
-export type OptionRequiresOptionRule = readonly [option: string, needed: string, reason?: string]
+export type ConfigOptionPrerequisite = readonly [option: string, needed: string, reason?: string]
 
 export const STRING_OPTION_SCHEMA: OptionValueSchema = { type: 'string' }
 

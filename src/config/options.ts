@@ -9,7 +9,7 @@ import {
   DNS_PORT,
   type DnsOptions,
   type DnsUpstream,
-  RESOLVER_ADDRESSES,
+  WELL_KNOWN_DNS_LISTEN_ADDRESSES,
 } from '../dns/config.ts'
 import { DEFAULT_VIP_RANGES, L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
 import { type Cidr, parseCidr } from '../model/cidr.ts'
@@ -22,7 +22,7 @@ import { GOSSIP_OPTIONS } from './gossip-options.ts'
 import { MESOS_CREDENTIAL_OPTIONS, MESOS_OPTIONS } from './mesos-options.ts'
 import {
   type ConfigOption,
-  type ConfigSectionOptions,
+  type ConfigSectionOptionDefinitions,
   defineEnumOption,
   LIST_OPTION_SCHEMA,
   requireNonEmpty,
@@ -32,14 +32,14 @@ import {
 import { CNI_OPTIONS, OVERLAY_OPTIONS, VTEP_OPTIONS } from './overlay-options.ts'
 
 /** Where navstar discovers tasks besides Mesos: Docker, and a YAML file of static services. */
-export interface DockerAndServicesFileOptions {
+export interface NonMesosDiscoveryOptions {
   /** The path of Docker's API socket, or undefined if Docker discovery is disabled. */
   readonly docker: string | undefined
   /** The path of the YAML file that defines static services, or undefined if that is disabled. */
   readonly services: string | undefined
 }
 
-export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptions<DockerAndServicesFileOptions> =
+export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptionDefinitions<NonMesosDiscoveryOptions> =
   {
     docker: {
       name: 'docker-host',
@@ -65,7 +65,7 @@ export interface GeneralDaemonOptions {
   readonly ipDetect?: string
 }
 
-export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptions<GeneralDaemonOptions> = {
+export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptionDefinitions<GeneralDaemonOptions> = {
   nodeIp: {
     name: 'ip',
     placeholder: 'ADDRESS',
@@ -88,7 +88,7 @@ export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptions<GeneralDaemonOptions> 
   },
 }
 
-export const L4LB_OPTIONS: ConfigSectionOptions<L4lbOptions> = {
+export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
   dataplane: {
     name: 'dataplane',
     help: 'The dataplane; auto selects the first that this kernel supports',
@@ -143,12 +143,12 @@ export const L4LB_OPTIONS: ConfigSectionOptions<L4lbOptions> = {
   },
 }
 
-export const DNS_OPTIONS: ConfigSectionOptions<DnsOptions> = {
+export const DNS_OPTIONS: ConfigSectionOptionDefinitions<DnsOptions> = {
   listen: {
     name: 'dns-listen',
     placeholder: 'ADDRESS:PORT,…|none',
     help: 'Listen addresses for DNS',
-    defaultText: RESOLVER_ADDRESSES.join(','),
+    defaultText: WELL_KNOWN_DNS_LISTEN_ADDRESSES.join(','),
     schema: LIST_OPTION_SCHEMA,
     parse: parseEndpoints,
   },

@@ -13,7 +13,7 @@ import {
 } from '../overlay/config.ts'
 import { parseZooKeeperUrl } from '../zookeeper/url.ts'
 import {
-  type ConfigSectionOptions,
+  type ConfigSectionOptionDefinitions,
   type ConfigSectionParser,
   defineIntegerOption,
   LIST_OPTION_SCHEMA,
@@ -29,7 +29,7 @@ const LEASE_HOURS = defineIntegerOption(1, 8760)
 /** The IPv4 and IPv6 ranges from which VTEP addresses are allocated. */
 type VtepRanges = Pick<OverlayOptions, 'vtepRange' | 'vtepRange6'>
 
-export const OVERLAY_OPTIONS: ConfigSectionOptions<OverlayOptions> = {
+export const OVERLAY_OPTIONS: ConfigSectionOptionDefinitions<OverlayOptions> = {
   store: {
     name: 'overlay-store',
     placeholder: 'URL|FILE|none',
@@ -61,7 +61,7 @@ export const OVERLAY_OPTIONS: ConfigSectionOptions<OverlayOptions> = {
  * The option for the VTEP address ranges. It is separate from `OVERLAY_OPTIONS` because it sets two
  * fields, the IPv4 and the IPv6 range.
  */
-export const VTEP_OPTIONS: ConfigSectionOptions<{ ranges: VtepRanges }> = {
+export const VTEP_OPTIONS: ConfigSectionOptionDefinitions<{ ranges: VtepRanges }> = {
   ranges: {
     name: 'vtep-range',
     placeholder: 'CIDR,CIDR',
@@ -72,7 +72,7 @@ export const VTEP_OPTIONS: ConfigSectionOptions<{ ranges: VtepRanges }> = {
   },
 }
 
-export const CNI_OPTIONS: ConfigSectionOptions<CniOptions> = {
+export const CNI_OPTIONS: ConfigSectionOptionDefinitions<CniOptions> = {
   socketPath: {
     name: 'cni-socket',
     placeholder: 'PATH',

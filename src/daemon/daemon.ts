@@ -5,14 +5,14 @@
 import { Registry } from 'prom-client'
 import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
 import { createLocalNodeStatusReader } from '../api/routes/status.ts'
-import { createApiRoutes, createRelayedRequestHandler } from '../api/routes.ts'
+import { createApiRoutes, createPeerApiRequestHandler } from '../api/routes.ts'
 import { type ApiServer, bindApiServer } from '../api/server.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { StateFileWriter } from '../base/state-dir.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
 import {
   type LocalMesosAgent,
-  type RunningServiceDiscovery,
+  type ServiceDiscoveryComponent,
   startDiscovery,
   type TaskHistory,
 } from '../discovery/discovery.ts'
@@ -26,19 +26,19 @@ import {
   selectDataplane,
   startL4lb,
 } from '../l4lb/l4lb.ts'
-import { RECORD_KINDS } from '../model/record.ts'
+import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
-import { toLocalDnsRecordInputs } from './dns-records.ts'
+import { toLocalDnsRecordSources } from './dns-records.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
-import { type RunningOverlayNetworking, startOverlayNetworking } from './overlay.ts'
+import { type OverlaySubsystemHandle, startOverlayNetworking } from './overlay.ts'
 import { hasTunnels, PeerStateDetector } from './peer-state.ts'
-import { trackReservedAddresses } from './reserved-addresses.ts'
+import { trackAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
 import { readTaskHistory } from './task-history.ts'
 
 /** The clock, random source, logger and shutdown scope that the process passes to the daemon. */
-export type ProcessContext = Pick<Context, 'clock' | 'random' | 'log' | 'scope'>
+export type DaemonProcessDependencies = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>
 
 /**
  * The outcome of loading the configuration, which the API reports: the effective options, and the
@@ -54,7 +54,7 @@ export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'setting
  *   or an error of `startGossip`
  */
 export async function startDaemon(
-  processContext: ProcessContext,
+  processContext: DaemonProcessDependencies,
   config: DaemonConfig,
   loadStatus: ConfigLoadStatus,
 ): Promise<DaemonComponents> {
@@ -85,7 +85,7 @@ export async function startDaemon(
   const networking = await startOverlayNetworking(ctx, config, { gossip, mesos, masters, nodeIp })
   const networks = networking.topology?.networks
 
-  const reserved = await trackReservedAddresses(ctx, { config, gossip, masters, networks })
+  const reserved = await trackAddressesForbiddenForVips(ctx, { config, gossip, masters, networks })
   const drains = await loadDrainedBackendStore(ctx)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
@@ -95,7 +95,7 @@ export async function startDaemon(
   void readTaskHistory(gossip, l4lb, hadTunnels || l4lb.inherited.hadServices).then(
     taskHistory.resolve,
   )
-  const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordInputs(discovery))
+  const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordSources(discovery))
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
   await startHostFirewall(ctx, config, { l4lb, networks })
@@ -123,7 +123,10 @@ export async function startDaemon(
  * Locks the state directory and builds the daemon's context, with a metrics registry and a writer
  * for state files.
  */
-async function openContext(process: ProcessContext, stateDirectory: string): Promise<Context> {
+async function openContext(
+  process: DaemonProcessDependencies,
+  stateDirectory: string,
+): Promise<DaemonContext> {
   const { clock, random, log, scope } = process
   await lockStateDirectory(process, stateDirectory)
   const registry = new Registry()
@@ -140,7 +143,10 @@ async function openContext(process: ProcessContext, stateDirectory: string): Pro
 }
 
 /** Selects the dataplane (eBPF, nftables or IPVS) and logs the reason for the choice. */
-async function chooseDataplane({ log, state, stateDirectory }: Context, config: DaemonConfig) {
+async function chooseDataplane(
+  { log, state, stateDirectory }: DaemonContext,
+  config: DaemonConfig,
+) {
   const selection = await selectDataplane(config.l4lb, stateDirectory)
   const { damage } = selection.override
   if (damage !== undefined) state.reportLoss('plane.json', damage)
@@ -157,7 +163,7 @@ interface RecordSources {
   readonly l4lb: LoadBalancer
   readonly mesos: LocalMesosAgent
   readonly drains: DrainStore
-  readonly networking: RunningOverlayNetworking
+  readonly networking: OverlaySubsystemHandle
 }
 
 /**
@@ -170,17 +176,17 @@ function publishGossipRecords(
 ): void {
   gossip.probeBackendsFrom((node) => l4lb.registry.publishedBy(node))
   gossip.publish([
-    { kinds: [RECORD_KINDS.names], records: dnsRecords },
+    { kinds: [GOSSIP_RECORD_KINDS.names], records: dnsRecords },
     ...l4lb.records,
-    { kinds: [RECORD_KINDS.facts], records: mesos.records },
-    { kinds: [RECORD_KINDS.summary], records: drains.summary.records },
+    { kinds: [GOSSIP_RECORD_KINDS.facts], records: mesos.records },
+    { kinds: [GOSSIP_RECORD_KINDS.summary], records: drains.summary.records },
     ...networking.records,
   ])
 }
 
 /** Maintains the rules that let VIP and overlay traffic pass the host's firewall. */
 async function startHostFirewall(
-  ctx: Context,
+  ctx: DaemonContext,
   config: DaemonConfig,
   { l4lb, networks }: { l4lb: LoadBalancer; networks: OverlayTopology['networks'] | undefined },
 ): Promise<void> {
@@ -194,9 +200,9 @@ async function startHostFirewall(
 }
 
 interface StartedComponents {
-  readonly discovery: RunningServiceDiscovery
+  readonly discovery: ServiceDiscoveryComponent
   readonly gossip: Gossip
-  readonly networking: RunningOverlayNetworking
+  readonly networking: OverlaySubsystemHandle
   readonly reserved: L4lbDependencies['reserved']
   readonly l4lb: LoadBalancer
   readonly dns: DnsComponent
@@ -204,7 +210,7 @@ interface StartedComponents {
 
 /** Collects the running components and the configuration in the form that the API routes read. */
 function toDaemonComponents(
-  { clock, state }: Context,
+  { clock, state }: DaemonContext,
   config: DaemonConfig,
   { settings, refusedConfig }: ConfigLoadStatus,
   { discovery, gossip, networking, reserved, l4lb, dns }: StartedComponents,
@@ -228,13 +234,13 @@ function toDaemonComponents(
 
 /** Starts the cluster monitor, and then serves the API routes on the socket that is already bound. */
 function startMonitorAndServeApi(
-  ctx: Context,
+  ctx: DaemonContext,
   api: ApiServer,
   { components, drains }: { components: DaemonComponents; drains: DrainStore },
 ): void {
   const { gossip, l4lb } = components
   const facts = createLocalNodeStatusReader(components)
-  const read = createRelayedRequestHandler(components)
+  const read = createPeerApiRequestHandler(components)
   const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, read })
   api.serve(createApiRoutes(components, monitor))
 }

@@ -1,7 +1,7 @@
 /** Converts the results of service discovery into the inputs for this node's DNS records. */
 import { hostname } from 'node:os'
 import type { LocalMesosAgent, MasterWatcher } from '../discovery/discovery.ts'
-import type { LocalDnsRecordSources, MastersDnsData } from '../dns/dns.ts'
+import type { LocalDnsRecordSources, MesosMasterAddressReport } from '../dns/dns.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import { parsePort } from '../model/port.ts'
 
@@ -9,7 +9,7 @@ import { parsePort } from '../model/port.ts'
  * Extracts the inputs for this node's DNS records (tasks, node address and Mesos masters) from
  * service discovery.
  */
-export function toLocalDnsRecordInputs({
+export function toLocalDnsRecordSources({
   mesos,
   mesosTasks = mesos.tasks,
   masters,
@@ -25,7 +25,7 @@ export function toLocalDnsRecordInputs({
     nodeIp,
     hostName: hostname(),
     agentPort: () => parseUrlPort(mesos.agentUrl()),
-    masters: () => masters && toMastersDnsData(masters),
+    masters: () => masters && getMesosMasterAddresses(masters),
   }
 }
 
@@ -34,7 +34,9 @@ export function toLocalDnsRecordInputs({
  * progress. A master that is known only by host name is left out, because a DNS record needs an
  * address.
  */
-export function toMastersDnsData(watcher: MasterWatcher): MastersDnsData | undefined {
+export function getMesosMasterAddresses(
+  watcher: MasterWatcher,
+): MesosMasterAddressReport | undefined {
   const { state, leader, masters, leaderSinceWallMs: sinceMs } = watcher.status().leader
   if (state === 'searching') return undefined
   const leaderIp = leader === undefined ? undefined : parseUrlAddress(leader)

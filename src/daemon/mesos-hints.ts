@@ -5,16 +5,16 @@
  * the gossip records and send it a hint: a message that makes it poll its agent immediately.
  * Duplicate hints are harmless, and a lost hint only delays the update until the next regular poll.
  */
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import {
-  indexNodesByAgent,
+  indexNodesByMesosAgentId,
   type LocalMesosAgent,
-  type RunningServiceDiscovery,
+  type ServiceDiscoveryComponent,
 } from '../discovery/discovery.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 
 /** The poller of the local Mesos agent, and the Mesos master's event stream. */
-interface MesosEvents extends Pick<RunningServiceDiscovery, 'masters' | 'onAgentEvent'> {
+interface MesosEvents extends Pick<ServiceDiscoveryComponent, 'masters' | 'onAgentEvent'> {
   readonly mesos: Pick<LocalMesosAgent, 'pollSoon' | 'agentGone'>
 }
 
@@ -23,14 +23,14 @@ interface MesosEvents extends Pick<RunningServiceDiscovery, 'masters' | 'onAgent
  * receives such a notification, it polls its own Mesos agent immediately.
  */
 export function forwardMesosAgentEvents(
-  { scope }: Pick<Context, 'scope'>,
+  { scope }: Pick<DaemonContext, 'scope'>,
   { mesos, masters, onAgentEvent }: MesosEvents,
   gossip: Pick<Gossip, 'self' | 'records' | 'hint' | 'agentGone' | 'onHint' | 'onAgentGone'>,
 ): void {
   scope.defer(gossip.onHint(() => mesos.pollSoon()))
   scope.defer(gossip.onAgentGone((agent, from) => mesos.agentGone({ agent, by: `node ${from}` })))
   if (masters === undefined) return
-  const findNodes = indexNodesByAgent(gossip.records, scope)
+  const findNodes = indexNodesByMesosAgentId(gossip.records, scope)
   onAgentEvent(({ agentId: agent, isGone }) => {
     for (const node of findNodes(agent)) {
       if (node === gossip.self) {

@@ -8,14 +8,14 @@
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { OverlayTopology } from '../api/components.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import { startCni } from '../cni/cni.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import {
   type LocalMesosAgent,
   type MasterWatcher,
-  pollDcosOverlayModules,
+  pollDcosOverlayAllocations,
 } from '../discovery/discovery.ts'
 import { DNS_PORT } from '../dns/config.ts'
 import type { Gossip } from '../gossip/gossip.ts'
@@ -23,8 +23,8 @@ import { addressBitsOf, type Cidr } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
 import {
+  type OutgoingOverlayGossipTables,
   type Overlay,
-  type OverlayRecordsToGossip,
   startDcosOverlay,
   startOverlay,
 } from '../overlay/overlay.ts'
@@ -38,7 +38,7 @@ interface OverlayNetworkingDependencies {
 }
 
 /** The result of starting overlay networking on this node, in any mode. */
-export interface RunningOverlayNetworking {
+export interface OverlaySubsystemHandle {
   /**
    * The overlay network component. Absent if overlay networks are disabled, or if DC/OS' Mesos
    * modules allocate the subnets.
@@ -49,7 +49,7 @@ export interface RunningOverlayNetworking {
    */
   readonly topology?: OverlayTopology
   /** The overlay's gossip records, which the daemon must publish. */
-  readonly records: OverlayRecordsToGossip
+  readonly records: OutgoingOverlayGossipTables
 }
 
 /**
@@ -58,10 +58,10 @@ export interface RunningOverlayNetworking {
  * @throws NavstarError `CNI_BIND_FAILED`, `CONFIG_INVALID`, `NATIVE_MISSING`
  */
 export async function startOverlayNetworking(
-  ctx: Context,
+  ctx: DaemonContext,
   config: DaemonConfig,
   { gossip, mesos, masters, nodeIp }: OverlayNetworkingDependencies,
-): Promise<RunningOverlayNetworking> {
+): Promise<OverlaySubsystemHandle> {
   const { store } = config.overlay
   if (store === undefined) return { records: [] }
   if (store.kind === 'mesos')
@@ -95,11 +95,11 @@ export async function startOverlayNetworking(
  * server is started, because Mesos then attaches containers with its own plugins.
  */
 async function startWithDcosModules(
-  ctx: Context,
+  ctx: DaemonContext,
   config: DaemonConfig,
   { gossip, mesos, masters, nodeIp }: OverlayNetworkingDependencies,
-): Promise<RunningOverlayNetworking> {
-  const { own, all } = pollDcosOverlayModules(ctx, config.mesos, { mesos, masters })
+): Promise<OverlaySubsystemHandle> {
+  const { own, all } = pollDcosOverlayAllocations(ctx, config.mesos, { mesos, masters })
   if (own === undefined) {
     const cause = 'overlay-store mesos requires a Mesos agent: set mesos'
     throw new NavstarError('CONFIG_INVALID', { attempt: 'watch the DC/OS overlay modules', cause })

@@ -12,7 +12,7 @@
  * with complete state responds, or until an operator declares that the missing nodes are gone.
  */
 import { pollUntil } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip, UnknownPeers } from '../gossip/gossip.ts'
 import { countPermanentNeighbours } from '../kernel/procfs.ts'
@@ -56,7 +56,10 @@ export class PeerStateDetector implements UnknownPeers {
   }
 
   /** Collects the members' addresses until the node has the cluster's complete state. */
-  watchMembers({ scope }: Pick<Context, 'scope'>, { members }: Pick<Gossip, 'members'>): void {
+  watchMembers(
+    { scope }: Pick<DaemonContext, 'scope'>,
+    { members }: Pick<Gossip, 'members'>,
+  ): void {
     for (const { endpoint } of members.snapshot.rows.values())
       this.#memberAddresses.add(endpoint.address)
     const stop = members.onChange(({ snapshot, keys }) => {
@@ -69,7 +72,10 @@ export class PeerStateDetector implements UnknownPeers {
   }
 
   /** Starts examining the host. Call it once the kernel and the DNS server have been read. */
-  examineHost({ clock, scope }: Pick<Context, 'clock' | 'scope'>, host: HostComponents): void {
+  examineHost(
+    { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
+    host: HostComponents,
+  ): void {
     const { gossip, l4lb, dns } = host
     this.#host = host
     const hasNoPeerState = () =>

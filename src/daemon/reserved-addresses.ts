@@ -5,23 +5,23 @@
  */
 import { lookup } from 'node:dns/promises'
 import type { OverlayTopology } from '../api/components.ts'
-import { Wakeup } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
-import { replaceChangedRows } from '../base/table.ts'
+import { AsyncWakeupSignal } from '../base/clock.ts'
+import type { DaemonContext } from '../base/context.ts'
+import { replaceRowsSkippingUnchanged } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { MasterWatcher } from '../discovery/discovery.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import {
-  indexReservedRangesByCidr,
-  parseAddressAsReservedRange,
-  type ReservedAddressRangeTable,
+  addressToUnavailableIpRange,
+  indexUnavailableIpRangesByCidr,
+  parseAddressForbiddenForVips,
+  type RangesForbiddenForVipsTable,
   readAddressesForbiddenForVips,
   readHostReservedRanges,
-  toReservedSingleAddressRange,
 } from '../l4lb/l4lb.ts'
-import type { ReservedRange } from '../model/cidr.ts'
+import type { UnavailableIpRange } from '../model/cidr.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
-import { extendVtepRange } from '../overlay/config.ts'
+import { widenVtepRangeIfDefault } from '../overlay/config.ts'
 
 interface ClusterSources {
   readonly config: DaemonConfig
@@ -46,26 +46,26 @@ const DNS_LOOKUP_INTERVAL_MS = 300_000
 /**
  * Reads the address ranges that no VIP may use, and keeps them up to date until the scope closes.
  */
-export async function trackReservedAddresses(
-  ctx: Pick<Context, 'clock' | 'scope'>,
+export async function trackAddressesForbiddenForVips(
+  ctx: Pick<DaemonContext, 'clock' | 'scope'>,
   sources: ClusterSources,
 ): ReturnType<typeof readAddressesForbiddenForVips> {
   const { l4lb, gossip } = sources.config
   const reserved = await readAddressesForbiddenForVips(l4lb, gossip.listen.port)
-  watchReservedAddresses(ctx, reserved.ranges, sources)
+  watchAddressesForbiddenForVips(ctx, reserved.ranges, sources)
   return reserved
 }
 
 /** Keeps `reserved`, the address ranges that no VIP may use, up to date until the scope closes. */
-export function watchReservedAddresses(
-  { clock, scope }: Pick<Context, 'clock' | 'scope'>,
-  reserved: ReservedAddressRangeTable,
+export function watchAddressesForbiddenForVips(
+  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
+  reserved: RangesForbiddenForVipsTable,
   sources: ClusterSources,
 ): void {
   const { gossip, networks } = sources
-  const wakeup = new Wakeup()
+  const wakeup = new AsyncWakeupSignal()
   const nodes = new Map<string, Ip>()
-  let lookedUp: readonly ReservedRange[] = []
+  let lookedUp: readonly UnavailableIpRange[] = []
   scope.defer(
     gossip.members.onChange(({ snapshot, keys }) => {
       for (const id of keys) {
@@ -81,7 +81,7 @@ export function watchReservedAddresses(
   scope.run(async (signal) => {
     for (;;) {
       const ranges = [...(await readHostReservedRanges()), ...lookedUp, ...clusterRanges(sources)]
-      replaceChangedRows(reserved, indexReservedRangesByCidr(ranges))
+      replaceRowsSkippingUnchanged(reserved, indexUnavailableIpRangesByCidr(ranges))
       await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
       await wakeup.wait({ signal, limit: { clock, timeoutMs: HOST_REFRESH_INTERVAL_MS } })
     }
@@ -101,22 +101,22 @@ export function watchReservedAddresses(
  * and the addresses of DNS resolvers, servers and nodes. Servers that are known only by host name
  * are omitted, because this function performs no DNS lookup.
  */
-function clusterRanges(sources: ClusterSources): readonly ReservedRange[] {
+function clusterRanges(sources: ClusterSources): readonly UnavailableIpRange[] {
   const { config, gossip, networks } = sources
   const { dns, overlay } = config
   const members = [...gossip.members.snapshot.rows.values()]
   const containers = [...(networks?.snapshot.rows.values() ?? [])].flatMap(({ name, ranges }) =>
     ranges.map(({ cidr }) => ({ name: `container network ${name}`, cidr })),
   )
-  const tunnels = [extendVtepRange(overlay), overlay.vtepRange6]
+  const tunnels = [widenVtepRangeIfDefault(overlay), overlay.vtepRange6]
   const resolvers = [...dns.listen, ...(dns.upstreams ?? []).map(({ server }) => server)]
   return [
     ...containers,
     ...(networks ? tunnels.map((cidr) => ({ name: 'the tunnels between nodes', cidr })) : []),
-    ...resolvers.flatMap((text) => parseAddressAsReservedRange('a resolver', text)),
-    ...listServers(sources).flatMap(({ name, host }) => parseAddressAsReservedRange(name, host)),
+    ...resolvers.flatMap((text) => parseAddressForbiddenForVips('a resolver', text)),
+    ...listServers(sources).flatMap(({ name, host }) => parseAddressForbiddenForVips(name, host)),
     ...members.map(({ endpoint: { address } }) =>
-      toReservedSingleAddressRange(`node ${address}`, address),
+      addressToUnavailableIpRange(`node ${address}`, address),
     ),
   ]
 }
@@ -151,7 +151,7 @@ function listServers({ config, masters }: ClusterSources): readonly Server[] {
  * excluded from use as VIPs. Returns an empty list if the lookup fails. The error is not reported
  * here, because the server's client reports it when connecting.
  */
-async function lookupServer({ name, host }: Server): Promise<readonly ReservedRange[]> {
+async function lookupServer({ name, host }: Server): Promise<readonly UnavailableIpRange[]> {
   const found = await lookup(host, { all: true }).catch(() => [])
-  return found.flatMap(({ address }) => parseAddressAsReservedRange(name, address))
+  return found.flatMap(({ address }) => parseAddressForbiddenForVips(name, address))
 }

@@ -6,7 +6,7 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdir, open, readdir, readFile, readlink, realpath } from 'node:fs/promises'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 
 /**
@@ -23,7 +23,7 @@ const IN_USE = 1
  * @throws NavstarError `STATE_IN_USE`
  */
 export async function lockStateDirectory(
-  { log, scope }: Pick<Context, 'log' | 'scope'>,
+  { log, scope }: Pick<DaemonContext, 'log' | 'scope'>,
   path: string,
 ): Promise<void> {
   try {

@@ -10,7 +10,7 @@ import { decodeDnsGossipPayload } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import { decodeBackendsFromGossipRecord, type LoadBalancer } from '../l4lb/l4lb.ts'
 import type { BackendRecord } from '../model/backend.ts'
-import { type ClusterRecord, RECORD_KINDS } from '../model/record.ts'
+import { GOSSIP_RECORD_KINDS, type GossipRecordWithOrigin } from '../model/record.ts'
 import { type Task, type TaskPort, taskKeyOf } from '../model/task.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { splitVipLabel } from '../model/vip-label.ts'
@@ -43,7 +43,11 @@ export async function readTaskHistory(
   return { publishedTasks, hasUnexplainedLocalBackends }
 }
 
-function findRecordsOfThisHost({ self, members, records }: Gossip): readonly ClusterRecord[] {
+function findRecordsOfThisHost({
+  self,
+  members,
+  records,
+}: Gossip): readonly GossipRecordWithOrigin[] {
   const { rows } = members.snapshot
   const address = rows.get(self)?.endpoint.address
   const port = rows.get(self)?.endpoint.port
@@ -57,12 +61,14 @@ function findRecordsOfThisHost({ self, members, records }: Gossip): readonly Clu
  * Converts a node's gossip records back to tasks. Each running Mesos task has a DNS record. Every
  * backend that belongs to none of those tasks came from Docker or the services file.
  */
-export function rebuildTasks(records: readonly ClusterRecord[]): PublishedTasks {
+export function rebuildTasks(records: readonly GossipRecordWithOrigin[]): PublishedTasks {
   const ofKind = (kind: number) => records.filter((record) => record.kind === kind)
-  const backends: readonly BackendRecord[] = ofKind(RECORD_KINDS.backends).flatMap(
+  const backends: readonly BackendRecord[] = ofKind(GOSSIP_RECORD_KINDS.backends).flatMap(
     (record) => decodeBackendsFromGossipRecord(record).backends,
   )
-  const payloads = ofKind(RECORD_KINDS.names).flatMap((each) => decodeDnsGossipPayload(each) ?? [])
+  const payloads = ofKind(GOSSIP_RECORD_KINDS.names).flatMap(
+    (each) => decodeDnsGossipPayload(each) ?? [],
+  )
   const schedulers = payloads.flatMap((each) => (each.kind === 'node' ? each.schedulers : []))
   const unmatched = new Set(backends.filter(({ drainReason }) => drainReason !== 'killing'))
   const mesos = payloads.flatMap((payload): Task[] => {

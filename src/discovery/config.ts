@@ -146,7 +146,7 @@ const EXPECTED =
  *
  * @throws Error with a message that describes the problem and never contains a password
  */
-export function parseMasters(text: string): MasterDiscoveryMethod {
+export function parseMesosMastersOption(text: string): MasterDiscoveryMethod {
   const trimmed = text.trim()
   if (trimmed.startsWith('zk://')) {
     const parsed = parseZooKeeperUrl(trimmed)

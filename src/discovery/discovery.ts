@@ -28,7 +28,7 @@ import {
   type LocalMesosAgent,
   type MasterWatcher,
   startMesosAgentPolling,
-  watchMasters,
+  watchLeadingMesosMaster,
 } from './mesos/mesos.ts'
 import { discoveryMetrics } from './metrics.ts'
 import { watchNodeIp } from './node-ip.ts'
@@ -37,8 +37,8 @@ import type { DiscoveryContext, TaskSource } from './source.ts'
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export { checkServicesFile } from './file/file.ts'
 export type { PublishedTasks, TaskHistory } from './lost-tasks.ts'
-export { indexNodesByAgent } from './mesos/agent/agent-ids.ts'
-export { findLocalAgentUrl, readAgentSettings } from './mesos/agent/locate.ts'
+export { indexNodesByMesosAgentId } from './mesos/agent/agent-ids.ts'
+export { findLocalAgentUrl, readMesosAgentConfigFiles } from './mesos/agent/locate.ts'
 export type { AgentPollStatus } from './mesos/agent/poller.ts'
 export {
   AGENT_SYSTEMD_UNIT_NAMES,
@@ -47,10 +47,10 @@ export {
 export type { AgentEvent } from './mesos/master/events.ts'
 export type {
   LocalMesosAgent,
-  MasterConnectionStatus,
   MasterWatcher,
+  MesosMasterConnectionStatus,
 } from './mesos/mesos.ts'
-export { pollDcosOverlayModules } from './mesos/mesos.ts'
+export { pollDcosOverlayAllocations } from './mesos/mesos.ts'
 export { findDefaultSourceAddress, runIpDetectScript } from './node-ip.ts'
 export type { TaskSourceStatus } from './source.ts'
 
@@ -73,7 +73,7 @@ export interface LocalTaskSources {
 }
 
 /** The running service discovery: this node's tasks, and its view of the Mesos masters. */
-export interface RunningServiceDiscovery extends LocalTaskSources {
+export interface ServiceDiscoveryComponent extends LocalTaskSources {
   /** Tracks the leading Mesos master. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   /**
@@ -93,15 +93,15 @@ export async function startDiscovery(
   ctx: DiscoveryContext,
   options: DiscoveryOptions,
   history?: Promise<TaskHistory>,
-): Promise<RunningServiceDiscovery> {
+): Promise<ServiceDiscoveryComponent> {
   const sources = await startTaskSources(ctx, options, history)
   const { tasks, mesosTasks, mesos, docker, services, nodeIp } = sources
   const listeners: ((event: AgentEvent) => void)[] = []
-  const masters = watchMasters(ctx, options.mesos, (event) => {
+  const masters = watchLeadingMesosMaster(ctx, options.mesos, (event) => {
     for (const listener of listeners) listener(event)
   })
   discoveryMetrics(ctx.registry, { mesos, masters, clock: ctx.clock })
-  const onAgentEvent: RunningServiceDiscovery['onAgentEvent'] = (listener) =>
+  const onAgentEvent: ServiceDiscoveryComponent['onAgentEvent'] = (listener) =>
     void listeners.push(listener)
   return { tasks, mesosTasks, mesos, docker, services, nodeIp, masters, onAgentEvent }
 }

@@ -5,7 +5,7 @@
  * the restart. Tasks that are rebuilt from those records stand in until the source responds.
  */
 import { pollUntil } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 
 export type TaskSourceName = 'mesos' | 'docker' | 'services'
@@ -69,7 +69,7 @@ export class LostTaskRecovery {
    * `onChange` receives the keys of the stand-in tasks that were added or removed.
    */
   start(
-    { clock, scope }: Pick<Context, 'clock' | 'scope'>,
+    { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
     sources: Readonly<Record<TaskSourceName, RecoverableSource>>,
     { history, onChange }: { history: Promise<TaskHistory>; onChange(keys: TaskKey[]): void },
   ): void {

@@ -88,7 +88,7 @@ export function mesosMetrics(registry: Registry): MesosMetrics {
 }
 
 /** Callbacks that update the metrics of the master's event stream. */
-export interface MasterMetrics {
+export interface MesosMasterStreamMetricsListener {
   readonly onSubscribed: () => void
   /**
    * Called when the Mesos master's event stream ends. `reason` is an error code, or `superseded` if
@@ -101,7 +101,7 @@ export interface MasterMetrics {
 }
 
 /** Registers the metrics of the master's event stream. */
-export function masterMetrics(registry: Registry): MasterMetrics {
+export function masterMetrics(registry: Registry): MesosMasterStreamMetricsListener {
   const registers = [registry]
   const current = new Gauge({
     name: 'navstar_mesos_master_stream_current',
@@ -148,7 +148,7 @@ export function masterMetrics(registry: Registry): MasterMetrics {
 }
 
 /** Callbacks that update the metrics of leader detection. */
-export interface LeaderMetrics {
+export interface LeaderDetectionMetricsListener {
   /** Called when the leading master changes. `leader` is undefined if none is currently elected. */
   readonly onChange: (leader: string | undefined) => void
   /** Called when ZooKeeper or the list of masters could not be read. */
@@ -160,7 +160,7 @@ export interface LeaderMetrics {
 }
 
 /** Registers the metrics of leader detection. */
-export function leaderMetrics(registry: Registry): LeaderMetrics {
+export function leaderMetrics(registry: Registry): LeaderDetectionMetricsListener {
   const registers = [registry]
   const changes = new Counter({
     name: 'navstar_mesos_leader_changes_total',

@@ -8,7 +8,7 @@ import { once } from 'node:events'
 import { networkInterfaces } from 'node:os'
 import { promisify } from 'node:util'
 import { sleepUntilNextPeriod } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { NodeIpOptions } from './config.ts'
@@ -25,7 +25,7 @@ const PROBE_DESTINATIONS = { udp4: '203.0.113.1', udp6: '2001:db8::1' } as const
  * is detected again every second, and `onPoll` is called after each detection.
  */
 export async function watchNodeIp(
-  { clock, scope }: Pick<Context, 'clock' | 'scope'>,
+  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
   { configured, listenAddress, isStandalone, resolverAddresses }: NodeIpOptions,
   { mesos, onPoll }: { readonly mesos: Pick<LocalMesosAgent, 'agentIp' | 'tasks'>; onPoll(): void },
 ): Promise<() => Ip | undefined> {

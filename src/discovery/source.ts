@@ -3,7 +3,7 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { Clock } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
 import { Table } from '../base/table.ts'
@@ -13,7 +13,7 @@ import type { TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
  * The daemon's clock, logger and other facilities, as service discovery needs them. The state file
  * writer (`state`) is optional, so that the dry run `navstar plan` writes no files.
  */
-export type DiscoveryContext = Omit<Context, 'state'> & Partial<Pick<Context, 'state'>>
+export type DiscoveryContext = Omit<DaemonContext, 'state'> & Partial<Pick<DaemonContext, 'state'>>
 
 /**
  * The result of the latest attempt to read tasks from Docker or the services file. `searching`

@@ -11,13 +11,13 @@
  */
 import { join } from 'node:path'
 import type { Clock } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
 import type { OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import type { Ip } from '../model/ip.ts'
 import type { DnsOptions } from './config.ts'
 import {
-  findOwnedResolverAddresses,
+  findDnsListenerKernelObjects,
   maintainResolverAddresses,
 } from './resolver/listen-addresses.ts'
 import {
@@ -30,7 +30,7 @@ import {
 } from './resolver/takeover.ts'
 import { streamControlReplies } from './server/client.ts'
 import { addressesInRrSet } from './server/inherited-entries.ts'
-import { findOwnedDnsProcesses } from './server/process.ts'
+import { findNavstarDnsServerProcesses } from './server/process.ts'
 import { type DnsServer, superviseDnsServer } from './server/supervisor.ts'
 import { decodeDnsGossipPayload } from './zones/codec.ts'
 import { publishDnsRecords } from './zones/publisher.ts'
@@ -39,7 +39,7 @@ import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zo
 
 export type { NameExplanation } from './explain.ts'
 export type { ResolverFileChange } from './resolver/takeover.ts'
-export type { MastersDnsData } from './zones/codec.ts'
+export type { MesosMasterAddressReport } from './zones/codec.ts'
 export type { LocalDnsRecordSources } from './zones/publisher.ts'
 export {
   decodeDnsGossipPayload,
@@ -68,7 +68,7 @@ export interface DnsComponent extends DnsServer {
  * @throws NavstarError `CONFIG_INVALID`, `NATIVE_MISSING`
  */
 export async function startDns(
-  ctx: Context,
+  ctx: DaemonContext,
   options: DnsOptions,
   {
     gossip,
@@ -100,14 +100,14 @@ export async function startDns(
  * Finds the `navstar-dns` process and the DNS listen addresses that a stopped daemon leaves in
  * place, so that `navstar reset` can remove them.
  */
-export function findDnsProcessesAndRoutes(
+export function findLeftoverDnsResources(
   host: NetworkNamespaceHandle,
   stateDirectory: string,
   clock: Clock,
 ): OwnedKernelObjectIterable[] {
   return [
-    findOwnedDnsProcesses(join(stateDirectory, 'dns'), clock),
-    ...findOwnedResolverAddresses(host),
+    findNavstarDnsServerProcesses(join(stateDirectory, 'dns'), clock),
+    ...findDnsListenerKernelObjects(host),
   ]
 }
 
@@ -118,7 +118,7 @@ const READ_TIMEOUT_MS = 10_000
  * to clients. The result is empty if no server responds, because clients then get no answers either.
  */
 export async function readServedVipNames(
-  { stateDirectory, log }: Pick<Context, 'stateDirectory' | 'log'>,
+  { stateDirectory, log }: Pick<DaemonContext, 'stateDirectory' | 'log'>,
   options: DnsOptions,
 ): Promise<ReadonlyMap<Ip, string>> {
   const directory = options.serviceDirectory ?? join(stateDirectory, 'dns')

@@ -5,14 +5,17 @@
  */
 import { readFile } from 'node:fs/promises'
 import { fetchApi } from '../api/client.ts'
-import { buildDataplaneStatusResponse, type DataplaneView } from '../api/routes/dataplane.ts'
+import {
+  buildDataplaneStatusResponse,
+  type DataplaneStatusResponse,
+} from '../api/routes/dataplane.ts'
 import type { StatusView } from '../api/routes/status.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { silentLog } from '../base/log.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { redactUrlCredentials } from '../config/option.ts'
 import { findLocalAgentUrl } from '../discovery/discovery.ts'
-import { DNS_PORT, RESOLVER_ADDRESSES } from '../dns/config.ts'
+import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
 import { isNavstarHostResolver } from '../dns/dns.ts'
 import { findDefaultDenyChains } from '../firewall/firewall.ts'
 import { findEspSupportError } from '../kernel/esp-probe.ts'
@@ -100,7 +103,7 @@ async function checkPrivileges(): Promise<DoctorCheckResult[]> {
  * Reports whether each dataplane works on this host, and which one the daemon uses or would use.
  */
 async function checkDataplanes(config: DaemonConfig): Promise<DoctorCheckResult[]> {
-  const request = fetchApi<DataplaneView>(config.api.listen, '/v1/navstar/dataplane')
+  const request = fetchApi<DataplaneStatusResponse>(config.api.listen, '/v1/navstar/dataplane')
   // An unreachable daemon is not an error here, because `checkDaemon` reports it separately.
   const running = await request.catch(() => undefined)
   const view = running ?? (await viewWithoutDaemon(config))
@@ -114,7 +117,7 @@ async function checkDataplanes(config: DaemonConfig): Promise<DoctorCheckResult[
   ]
 }
 
-async function viewWithoutDaemon({ l4lb, gossip }: DaemonConfig): Promise<DataplaneView> {
+async function viewWithoutDaemon({ l4lb, gossip }: DaemonConfig): Promise<DataplaneStatusResponse> {
   const { choice, probes } = await selectDataplane(l4lb, gossip.stateDirectory)
   return buildDataplaneStatusResponse(l4lb, probes, { choice, retired: [] })
 }
@@ -128,7 +131,7 @@ function diagnoseDataplane({
   state,
   reason,
   unsupported,
-}: DataplaneView['dataplanes'][number]): DoctorCheckResult {
+}: DataplaneStatusResponse['dataplanes'][number]): DoctorCheckResult {
   const check = `dataplane ${kind}`
   if (state === 'unusable')
     return createWarningCheckResult(check, reason, 'Another dataplane can serve VIPs.')
@@ -234,7 +237,7 @@ async function checkDnsAddresses(
         return createPassedCheckResult(check, 'answered by the daemon')
       const found = await tryBindTcp(address)
       if (found === undefined) return createPassedCheckResult(check, 'can be bound')
-      const isGiven = RESOLVER_ADDRESSES.some((own) => own === hostOf(address))
+      const isGiven = WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((own) => own === hostOf(address))
       if (isGiven && found.includes('EADDRNOTAVAIL'))
         return createPassedCheckResult(check, 'the daemon will add this address to the host')
       return createFailedCheckResult(

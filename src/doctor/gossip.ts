@@ -3,7 +3,7 @@ import { constants, existsSync } from 'node:fs'
 import { access, readFile, stat } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { dirname } from 'node:path'
-import type { GossipStatusView } from '../api/routes/nodes.ts'
+import type { GossipStatusResponse } from '../api/routes/nodes.ts'
 import { errorMessageOf } from '../base/errors.ts'
 import { checkSecretFileMode } from '../base/files.ts'
 import type { DaemonConfig } from '../config/config.ts'
@@ -29,7 +29,7 @@ import {
  */
 export async function checkGossip(
   config: DaemonConfig,
-  running: GossipStatusView | undefined,
+  running: GossipStatusResponse | undefined,
 ): Promise<DoctorCheckResult[]> {
   const { clusterId, keyFile, stateDirectory } = config.gossip
   if (clusterId === undefined || keyFile === undefined) return [clusterDiagnosis(running)]
@@ -41,7 +41,7 @@ export async function checkGossip(
   ]
 }
 
-function clusterDiagnosis(running: GossipStatusView | undefined): DoctorCheckResult {
+function clusterDiagnosis(running: GossipStatusResponse | undefined): DoctorCheckResult {
   if (running?.clusterId === undefined)
     return createPassedCheckResult('cluster', 'none (--cluster-id): this node is standalone')
   const { clusterId, isIsolated } = running

@@ -11,7 +11,7 @@
  */
 
 import { readFile } from 'node:fs/promises'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { type ExecCommand, execCommand as runHere } from '../base/exec.ts'
 import type { Log } from '../base/log.ts'
@@ -29,16 +29,16 @@ import { applyIptablesUpdate, type IptablesTable, readIptables } from './iptable
 import { applyNftUpdate, type NftTable, readNftFirewallTables } from './nft.ts'
 import {
   buildAcceptRules,
-  type FirewallRuleSourceTables,
   type ForwardedTrafficToAccept,
-  watchTrafficToAccept,
+  type ServicesAndNetworksForFirewall,
+  watchTrafficAllowedThroughFirewall,
 } from './rules.ts'
 
 /**
  * The services, backends and overlay networks whose traffic the host's firewall must accept, and
  * the host whose firewall is changed.
  */
-interface FirewallDependencies extends FirewallRuleSourceTables {
+interface FirewallDependencies extends ServicesAndNetworksForFirewall {
   /**
    * The network namespace whose firewall is changed, and a function that runs commands in it. The
    * default is the daemon's own namespace.
@@ -61,7 +61,7 @@ const MAX_BACKOFF_MS = 30_000
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function startFirewall(
-  ctx: Pick<Context, 'clock' | 'random' | 'log' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
   { services, backends, vipRanges, networks, bridges, host }: FirewallDependencies,
 ): Promise<void> {
   const { clock, random, scope } = ctx
@@ -85,7 +85,7 @@ export async function startFirewall(
       }
     },
   })
-  const readInputs = watchTrafficToAccept(
+  const readInputs = watchTrafficAllowedThroughFirewall(
     scope,
     { services, backends, vipRanges, networks, bridges },
     () => loop.wake(),

@@ -118,10 +118,10 @@ function acceptRule(iptables: string, nft: string): AcceptRule {
 }
 
 /**
- * The daemon state and settings from which {@link watchTrafficToAccept} determines the traffic that
+ * The daemon state and settings from which {@link watchTrafficAllowedThroughFirewall} determines the traffic that
  * the firewall must accept.
  */
-export interface FirewallRuleSourceTables {
+export interface ServicesAndNetworksForFirewall {
   readonly services: Table<ServiceKey, Service>
   /** The backends that run on this node. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
@@ -137,9 +137,9 @@ export interface FirewallRuleSourceTables {
  * Watches services, backends and overlay networks, and calls `onChange` when the firewall rules may
  * need to change. Returns a function that computes the current {@link ForwardedTrafficToAccept}.
  */
-export function watchTrafficToAccept(
+export function watchTrafficAllowedThroughFirewall(
   scope: Scope,
-  sources: FirewallRuleSourceTables,
+  sources: ServicesAndNetworksForFirewall,
   onChange: () => void,
 ): () => ForwardedTrafficToAccept {
   const { services, backends, vipRanges, networks, bridges } = sources

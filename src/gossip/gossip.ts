@@ -5,7 +5,7 @@
  */
 
 import { pollUntil, sleepUntilNextPeriod } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
@@ -13,7 +13,7 @@ import { formatEndpoint } from '../model/vip.ts'
 import type { GossipOptions } from './config.ts'
 import { issueNodeCertificate, loadNodeId } from './identity/certificates.ts'
 import { applyKeyRotationStep, readKeyIds } from './identity/keyring.ts'
-import { type GossipContext, GossipNode, type UnknownPeers } from './node.ts'
+import { GossipNode, type GossipRuntimeDependencies, type UnknownPeers } from './node.ts'
 
 export type { ClusterKeyIds, KeyRotationStep } from './identity/keyring.ts'
 export type { UnknownPeers }
@@ -50,7 +50,7 @@ const WATCH_MS = 1000
  * certificate; `GOSSIP_BIND_FAILED`, with a fixed `nodeIp` only
  */
 export async function startGossip(
-  ctx: GossipContext,
+  ctx: GossipRuntimeDependencies,
   options: GossipOptions,
   { nodeIp, whenHostHasNoPeerState, unknownPeers }: GossipDependencies,
 ): Promise<Gossip> {
@@ -87,7 +87,7 @@ const LOOPBACK: Ip = parseIp('127.0.0.1') as Ip
  * whenever it changes.
  */
 async function watchAddress(
-  { clock, log }: Pick<Context, 'clock' | 'log'>,
+  { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
   options: GossipOptions,
   { node, currentAddress }: { node: GossipNode; currentAddress: () => Ip | undefined },
   signal: AbortSignal,

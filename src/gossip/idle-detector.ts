@@ -5,7 +5,7 @@
  * network every host receives broadcasts all the time.
  */
 import { pollUntil } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { readReceivedDatagramCount, readSentPacketCounts } from '../kernel/procfs.ts'
 import type { GossipEngineRunner } from './runner.ts'
 
@@ -58,7 +58,7 @@ export class HostIdleDetector {
 
 /** Notifies the gossip engine whenever this host's non-gossip traffic stops or resumes. */
 export function watchHostIdleState(
-  { clock, log, scope }: Pick<Context, 'clock' | 'log' | 'scope'>,
+  { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
   detector: HostIdleDetector,
   runner: Pick<GossipEngineRunner, 'handle'>,
 ): void {

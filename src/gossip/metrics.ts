@@ -5,14 +5,14 @@
 import { Counter, Gauge, Histogram, type Registry } from 'prom-client'
 import type { Table } from '../base/table.ts'
 import { MEMBER_STATES, type Member, type NodeId } from '../model/node.ts'
-import type { ClusterRecord, ClusterRecordId } from '../model/record.ts'
+import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
 import type { GossipEngineEvent } from './engine/effects.ts'
 import type { TransportMetricsListener } from './transport/context.ts'
 
 /** The state of a gossip node that the gauges read. */
 export interface GossipMetricsSource {
   readonly self: NodeId
-  readonly records: Table<ClusterRecordId, ClusterRecord>
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   currentMembers(): readonly Member[]
   isIsolated(): boolean
 }

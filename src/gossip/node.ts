@@ -6,34 +6,38 @@
  * The gossip node is created before its IP address is known. The first call of `listen` supplies
  * the address and starts the engine. A later call with a new address replaces only the transport.
  */
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { Scope } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
-import type { ClusterKeyDerivationHandle, Member, NodeId } from '../model/node.ts'
+import type { ClusterSubkeyDeriver, Member, NodeId } from '../model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
   type LocalGossipRecord,
   type LocalGossipRecordId,
-  RECORD_KINDS,
 } from '../model/record.ts'
 import type { GossipOptions } from './config.ts'
 import type { GossipEngineOptions } from './engine/context.ts'
-import type { GossipEngineEffect, GossipEngineEvent } from './engine/effects.ts'
+import type { GossipEngineEvent, GossipEngineOutputAction } from './engine/effects.ts'
 import { GossipEngine } from './engine/engine.ts'
 import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
 import { HostProber } from './host-probes/host-prober.ts'
 import type { ProbedBackend } from './host-probes/host-watch.ts'
-import { socketProbes } from './host-probes/probe.ts'
-import { ClusterJournal } from './identity/cluster-journal.ts'
-import { loadIdentity, type NodeIdentity, retryClonedIdentityCheck } from './identity/identity.ts'
+import { tcpHostProbeTransport } from './host-probes/probe.ts'
+import { GossipStateJournalFile } from './identity/cluster-journal.ts'
+import {
+  loadIdentity,
+  type NodeIdentity,
+  retryDuplicateNodeIdentityCheck,
+} from './identity/identity.ts'
 import { HostIdleDetector, watchHostIdleState } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
 import { PeerRpcEndpoint } from './rpc.ts'
-import { GossipEngineRunner, logGossipEngineEvent, MemberAndRecordTables } from './runner.ts'
+import { GossipEngineRunner, logGossipEngineEvent, MemberAndGossipRecordTables } from './runner.ts'
 import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
 import { GossipTransport } from './transport/transport.ts'
 
@@ -41,7 +45,7 @@ import { GossipTransport } from './transport/transport.ts'
  * The daemon services that gossip uses, such as the clock and the log. Closing `scope` stops gossip
  * without notice, so call {@link GossipNode.announceStop} or {@link GossipNode.leave} first.
  */
-export type GossipContext = Omit<Context, 'stateDirectory'>
+export type GossipRuntimeDependencies = Omit<DaemonContext, 'stateDirectory'>
 
 /**
  * Reports whether the kernel or the DNS server has entries of nodes that are missing from the member
@@ -87,17 +91,17 @@ export class GossipNode {
   unknownPeers?: UnknownPeers | undefined
   /** Sends requests to individual members and handles their requests. */
   readonly rpc: PeerRpcEndpoint
-  readonly #ctx: GossipContext
+  readonly #ctx: GossipRuntimeDependencies
   readonly #options: GossipOptions
   readonly #identity: NodeIdentity
   readonly #metrics: GossipMetrics
-  readonly #tables: MemberAndRecordTables
+  readonly #tables: MemberAndGossipRecordTables
   readonly #hostProber: HostProber
   readonly #idleDetector = new HostIdleDetector()
-  #sources: readonly RecordTableToPublish[] = []
+  #sources: readonly GossipRecordsToPublish[] = []
   readonly #hintListeners = new Set<() => void>()
   readonly #goneListeners = new Set<(agent: string, from: NodeId) => void>()
-  readonly #journal: ClusterJournal | undefined
+  readonly #journal: GossipStateJournalFile | undefined
   /**
    * True if this node may have had peers before it restarted. If its saved cluster state is also
    * missing or incomplete, an empty member list does not prove that the node is alone.
@@ -105,22 +109,26 @@ export class GossipNode {
   #mayHaveUnknownPeers = false
   #running: Running | undefined
 
-  private constructor(ctx: GossipContext, options: GossipOptions, identity: NodeIdentity) {
+  private constructor(
+    ctx: GossipRuntimeDependencies,
+    options: GossipOptions,
+    identity: NodeIdentity,
+  ) {
     this.self = identity.signer.node
     this.clusterId = options.clusterId
     this.#ctx = ctx
     this.#options = options
     this.#identity = identity
-    this.#tables = new MemberAndRecordTables(ctx.scope)
+    this.#tables = new MemberAndGossipRecordTables(ctx.scope)
     this.#hostProber = new HostProber(ctx, {
       self: this.self,
       swimMembers: this.#tables.members,
       records: this.#tables.records,
       isIsolated: () => this.isIsolated(),
-      network: socketProbes,
+      network: tcpHostProbeTransport,
     })
     if (options.clusterId !== undefined)
-      this.#journal = new ClusterJournal(ctx, options.stateDirectory, options.clusterId)
+      this.#journal = new GossipStateJournalFile(ctx, options.stateDirectory, options.clusterId)
     this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
@@ -133,7 +141,7 @@ export class GossipNode {
 
   /** Loads the node's identity. `address` is this host's address, if it is known already. */
   static async open(
-    ctx: GossipContext,
+    ctx: GossipRuntimeDependencies,
     options: GossipOptions,
     address: Ip | undefined,
   ): Promise<GossipNode> {
@@ -162,7 +170,7 @@ export class GossipNode {
    * The cluster's shared encryption keys by id, from which other components derive their own keys.
    * The table is empty if this node is not in a cluster.
    */
-  get secrets(): Table<string, ClusterKeyDerivationHandle> {
+  get secrets(): Table<string, ClusterSubkeyDeriver> {
     return this.#identity.keys.secrets
   }
 
@@ -176,7 +184,7 @@ export class GossipNode {
    * holds the records that were saved on disk. It is marked as fully loaded once this node has
    * fetched the current records from its peers, or knows that it has no peers.
    */
-  get records(): Table<ClusterRecordId, ClusterRecord> {
+  get records(): Table<GossipRecordId, GossipRecordWithOrigin> {
     return this.#tables.records
   }
 
@@ -234,8 +242,8 @@ export class GossipNode {
    * Call it only once, with all tables. After a restart, a table's records from the previous run
    * stay published until that table has finished loading.
    */
-  publish(sources: readonly RecordTableToPublish[]): void {
-    const hostProbes = { kinds: [RECORD_KINDS.hostProbe], records: this.#hostProber.records }
+  publish(sources: readonly GossipRecordsToPublish[]): void {
+    const hostProbes = { kinds: [GOSSIP_RECORD_KINDS.hostProbe], records: this.#hostProber.records }
     this.#sources = this.clusterId === undefined ? sources : [...sources, hostProbes]
     if (this.#running !== undefined)
       publishSources(this.#sources, this.#running.runner, this.#ctx.scope)
@@ -328,7 +336,7 @@ export class GossipNode {
    * @throws NavstarError `NODE_CLONED`
    */
   checkClone(address: Ip): Promise<boolean> {
-    return retryClonedIdentityCheck(this.#ctx, this.#options, this.#identity, address)
+    return retryDuplicateNodeIdentityCheck(this.#ctx, this.#options, this.#identity, address)
   }
 
   /** Binds gossip to this address, or rebinds it. @throws NavstarError `GOSSIP_BIND_FAILED` */
@@ -405,7 +413,7 @@ export class GossipNode {
     })
   }
 
-  #perform(effect: GossipEngineEffect): void {
+  #perform(effect: GossipEngineOutputAction): void {
     if (effect.kind === 'send') {
       this.#idleDetector.countGossipPacket()
       this.#running?.transport?.send(effect.to, effect.channel, effect.messages)
@@ -449,7 +457,7 @@ export class GossipNode {
  * start above all values that this node used before a restart.
  */
 function createEngine(
-  { clock, random }: Pick<Context, 'clock' | 'random'>,
+  { clock, random }: Pick<DaemonContext, 'clock' | 'random'>,
   options: GossipOptions,
   { state, signer }: NodeIdentity,
   {
@@ -523,8 +531,8 @@ export function evictMember(
 /**
  * A table of key-value records that one component of the daemon publishes to all nodes by gossip.
  */
-export interface RecordTableToPublish {
-  /** The record kinds (`RECORD_KINDS`) that this source publishes. No other source may use them. */
+export interface GossipRecordsToPublish {
+  /** The record kinds (`GOSSIP_RECORD_KINDS`) that this source publishes. No other source may use them. */
   readonly kinds: readonly number[]
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
 }
@@ -534,7 +542,7 @@ export interface RecordTableToPublish {
  * from before a restart are deleted if no component publishes records of their kind any more.
  */
 function publishSources(
-  sources: readonly RecordTableToPublish[],
+  sources: readonly GossipRecordsToPublish[],
   runner: GossipEngineRunner,
   scope: Scope,
 ): void {

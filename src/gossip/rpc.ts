@@ -5,7 +5,7 @@
  */
 import { deflateRawSync, inflateRawSync } from 'node:zlib'
 import type { Clock } from '../base/clock.ts'
-import { isErrorCode, toCurrentErrorCode, toPreviousErrorCode } from '../base/error-codes.ts'
+import { isErrorCode, toLegacyErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
 import type { Member, NodeId } from '../model/node.ts'
@@ -67,7 +67,7 @@ export class PeerRpcEndpoint {
     if (body === undefined) throw new NavstarError('NODE_TIMEOUT', { attempt })
     const { value, error } = decode(body)
     if (error === undefined) return value
-    const code = toCurrentErrorCode(typeof error.code === 'string' ? error.code : '')
+    const code = translateLegacyErrorCode(typeof error.code === 'string' ? error.code : '')
     throw new NavstarError(isErrorCode(code) ? code : 'UNEXPECTED', {
       attempt,
       message: String(error.message),
@@ -104,7 +104,7 @@ export class PeerRpcEndpoint {
       return encode({ value: await this.#handler(decode(request)) })
     } catch (error) {
       const { code, message } = toNavstarError(error, attempt)
-      return encode({ error: { code: toPreviousErrorCode(code), message: message.slice(0, 1000) } })
+      return encode({ error: { code: toLegacyErrorCode(code), message: message.slice(0, 1000) } })
     } finally {
       this.#inFlight--
     }

@@ -1,6 +1,6 @@
 /**
  * Connects the I/O-free gossip engine to the process. `GossipEngineRunner` feeds it inputs in
- * order, performs its effects and drives its timers from the clock. `MemberAndRecordTables`
+ * order, performs its effects and drives its timers from the clock. `MemberAndGossipRecordTables`
  * publishes the member and record changes to other components, and `logGossipEngineEvent` logs the
  * engine's events.
  */
@@ -11,15 +11,19 @@ import type { Log } from '../base/log.ts'
 import type { Scope } from '../base/scope.ts'
 import { Table } from '../base/table.ts'
 import type { Member, NodeId } from '../model/node.ts'
-import type { ClusterRecord, ClusterRecordId } from '../model/record.ts'
-import type { GossipEngineEffect, GossipEngineEvent, GossipEngineInput } from './engine/effects.ts'
+import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
+import type {
+  GossipEngineEvent,
+  GossipEngineInput,
+  GossipEngineOutputAction,
+} from './engine/effects.ts'
 import type { GossipEngine } from './engine/engine.ts'
 
 export interface GossipEngineRunnerDependencies {
   readonly engine: Pick<GossipEngine, 'handle' | 'nextDueMs'>
   /** Called after the engine has processed an input, and before any resulting message is sent. */
   readonly onHandled: () => void
-  readonly perform: (effect: GossipEngineEffect) => void
+  readonly perform: (effect: GossipEngineOutputAction) => void
 }
 
 /** Passes inputs to the gossip engine one at a time, and wakes it when its next timer is due. */
@@ -27,7 +31,7 @@ export class GossipEngineRunner {
   readonly #clock: Clock
   readonly #engine: GossipEngineRunnerDependencies['engine']
   readonly #onHandled: () => void
-  readonly #perform: (effect: GossipEngineEffect) => void
+  readonly #perform: (effect: GossipEngineOutputAction) => void
   readonly #inbox: GossipEngineInput[] = []
   #isHandling = false
   /** Makes {@link run} reject with an error. It is undefined while `run` is not active. */
@@ -113,16 +117,16 @@ const MAX_SLEEP_MS = 3_600_000
  * The cluster's members and gossip records, as tables that other components can watch. All changes
  * from one iteration of the event loop are applied together.
  */
-export class MemberAndRecordTables {
+export class MemberAndGossipRecordTables {
   readonly members: Table<NodeId, Member> = new Table()
   /**
    * The records of all nodes. The table is marked as complete once this node has fetched them from
    * a peer after startup.
    */
-  readonly records: Table<ClusterRecordId, ClusterRecord> = new Table()
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin> = new Table()
   readonly #scope: Scope
   readonly #members = new Map<NodeId, Member | undefined>()
-  readonly #records = new Map<ClusterRecordId, ClusterRecord | undefined>()
+  readonly #records = new Map<GossipRecordId, GossipRecordWithOrigin | undefined>()
   readonly #settled = Promise.withResolvers<void>()
   /**
    * Resolves once this node's first attempt to join the cluster has ended, and the members and
@@ -144,7 +148,9 @@ export class MemberAndRecordTables {
   }
 
   /** Queues changes to the record table. An undefined value deletes the record. */
-  updateRecords(changes: Iterable<readonly [ClusterRecordId, ClusterRecord | undefined]>): void {
+  updateRecords(
+    changes: Iterable<readonly [GossipRecordId, GossipRecordWithOrigin | undefined]>,
+  ): void {
     for (const [id, record] of changes) this.#records.set(id, record)
     this.#schedule()
   }

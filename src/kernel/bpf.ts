@@ -7,7 +7,7 @@
  */
 import type * as native from '../../native/addon/native.d.ts'
 import { loadNativeAddon } from './native.ts'
-import type { OperationResult } from './operation.ts'
+import type { KernelOperationOutcome } from './operation.ts'
 import { findBpfMount, findCgroupRoot } from './procfs.ts'
 
 /**
@@ -37,7 +37,7 @@ export interface BpfMap {
 }
 
 /** Whether a pinned BPF link is still attached, and which program it runs. */
-export type BpfLinkState = Readonly<native.BpfLinkAttachmentStatus>
+export type BpfLinkAttachmentStatus = Readonly<native.BpfLinkAttachmentStatus>
 
 /**
  * Loads a compiled BPF object file into the kernel, which verifies its programs. Maps that are
@@ -68,7 +68,7 @@ export function watchRingBuffer(
  * Reads the state of the BPF link that is pinned at the path `pin`, or returns undefined if there
  * is none.
  */
-export async function readBpfLinkState(pin: string): Promise<BpfLinkState | undefined> {
+export async function readBpfLinkState(pin: string): Promise<BpfLinkAttachmentStatus | undefined> {
   return (await loadNativeAddon().bpfLinkState(pin)) ?? undefined
 }
 
@@ -120,6 +120,6 @@ export interface TcBpfProgramApi {
    */
   attach(
     attachments: readonly (LinkProgram & { readonly program: string })[],
-  ): Promise<readonly OperationResult[]>
-  detach(linkIndexes: readonly number[]): Promise<readonly OperationResult[]>
+  ): Promise<readonly KernelOperationOutcome[]>
+  detach(linkIndexes: readonly number[]): Promise<readonly KernelOperationOutcome[]>
 }

@@ -7,7 +7,7 @@
  */
 import { type Ip, isIpv4 } from '../model/ip.ts'
 import type { Protocol } from '../model/port.ts'
-import type { OperationResult } from './operation.ts'
+import type { KernelOperationOutcome } from './operation.ts'
 
 /** Identifies a virtual service. */
 export interface IpvsServiceKey {
@@ -131,7 +131,7 @@ export interface IpvsApi {
    * Applies operations in order and returns one result for each. A failed operation does not stop
    * later ones, and its result carries a readable message.
    */
-  apply(operations: readonly IpvsOperation[]): Promise<readonly OperationResult[]>
+  apply(operations: readonly IpvsOperation[]): Promise<readonly KernelOperationOutcome[]>
   /** Returns the idle timeout of established TCP connections, which all services share. */
   tcpTimeoutSeconds(): Promise<number>
   /**

@@ -16,7 +16,7 @@ import type { NftablesApi, NftOperation } from './nftables.ts'
 import {
   runKernelWrite as change,
   type KernelEvent,
-  runKernelRead as read,
+  readKernelAndWrapErrors as read,
   toOperationResults,
 } from './operation.ts'
 import type { RtnetlinkApi } from './routes.ts'

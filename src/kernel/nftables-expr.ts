@@ -42,7 +42,7 @@ export function concatNftTypes(...types: readonly number[]): number {
 }
 
 /** The packet header offsets and nftables identifiers that differ between IPv4 and IPv6 rules. */
-export interface NftFamilyConstants {
+export interface NftIpFamilyConstants {
   /** The value of `meta nfproto` in hexadecimal: `02` for IPv4 and `0a` for IPv6. */
   readonly nfproto: string
   readonly addressBytes: 4 | 16
@@ -56,7 +56,7 @@ export interface NftFamilyConstants {
   readonly dnat: 'ip' | 'ip6'
 }
 
-export const NFT_FAMILY_CONSTANTS: Readonly<Record<IpFamily, NftFamilyConstants>> = {
+export const NFT_FAMILY_CONSTANTS: Readonly<Record<IpFamily, NftIpFamilyConstants>> = {
   4: {
     nfproto: '02',
     addressBytes: 4,
@@ -113,7 +113,7 @@ export function matchFamily(family: IpFamily): NftExpression[] {
 }
 
 /** Matches the transport protocol, given in hexadecimal: `06` for TCP, `11` for UDP. */
-export function matchProtocol(protocol: '06' | '11'): NftExpression[] {
+export function matchTransportProtocol(protocol: '06' | '11'): NftExpression[] {
   return [
     { expr: 'meta', key: 'l4proto', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: protocol },
@@ -126,7 +126,11 @@ export function matchAnyCtBit(key: 'state' | 'status', mask: number): NftExpress
 }
 
 /** Matches if `ct state` or `ct status`, masked with `mask`, equals `bits`. */
-export function matchCtBits(key: 'state' | 'status', mask: number, bits: number): NftExpression[] {
+export function matchConntrackBits(
+  key: 'state' | 'status',
+  mask: number,
+  bits: number,
+): NftExpression[] {
   return [...loadBits(key, mask), { expr: 'cmp', op: 'eq', sreg: R0, bytes: uint32ToHex(bits) }]
 }
 
@@ -159,7 +163,7 @@ export function buildAddressLoadExpression(
  * Builds nftables expressions that load a packet's destination address, protocol and port into
  * consecutive registers, for use as a set lookup key. Also returns the first unused register.
  */
-export function buildDestinationLoadExpressions(family: IpFamily): {
+export function buildDestinationLookupKeyExpressions(family: IpFamily): {
   key: NftExpression[]
   next: NftRegister
 } {

@@ -6,7 +6,7 @@
  * whole table, which is atomic because it happens in the same transaction.
  */
 
-import { ExternalTableCache, type ExternalTableRow } from '../base/entry-cache.ts'
+import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../base/entry-cache.ts'
 import { toCanonicalJson } from '../base/table.ts'
 import {
   computeSetKeySizeBytes,
@@ -96,11 +96,11 @@ export function diffNftTable(
     const operations = planRecreation(structure, wanted, observed.exists)
     return { defects: [`table ${name} ${defect}`], operations }
   }
-  const entries = new ExternalTableCache(toEntries)
+  const entries = new KernelOrDnsTableCache(toEntries)
   entries.loadObserved(toEntries(observed.elements).map((entry) => ({ ...entry, owner: name })))
   const { puts, drops } = entries.change(name, wanted)
   const stale = [...drops, ...puts.flatMap(({ before }) => before ?? [])]
-  const bySet = (all: readonly ExternalTableRow[]) =>
+  const bySet = (all: readonly KernelOrDnsTableRow[]) =>
     [...Map.groupBy(all, ({ table }) => table)].map(([set, members]) => {
       return [
         set,
@@ -118,7 +118,7 @@ export function diffNftTable(
   }
 }
 
-function toEntries(elements: NftElementsBySet): readonly ExternalTableRow[] {
+function toEntries(elements: NftElementsBySet): readonly KernelOrDnsTableRow[] {
   return [...elements].flatMap(([table, members]) =>
     [...members].map(([key, value]) => ({ table, key: `${table} ${key}`, value })),
   )

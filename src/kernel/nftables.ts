@@ -6,7 +6,7 @@
  * **Source:** `include/uapi/linux/netfilter/nf_tables.h`
  */
 import type * as native from '../../native/addon/native.d.ts'
-import type { OperationResult } from './operation.ts'
+import type { KernelOperationOutcome } from './operation.ts'
 
 /** A 32-bit register, NFT_REG32_00 = 8 to NFT_REG32_15 = 23. */
 export type NftRegister = number
@@ -217,5 +217,5 @@ export interface NftablesApi {
   table(name: string): Promise<NftTable | undefined>
   elements(request: NftSetDumpRequest): Promise<PackedNftSetElements>
   /** Applies the operations atomically: if one fails, none takes effect. */
-  transaction(operations: readonly NftOperation[]): Promise<readonly OperationResult[]>
+  transaction(operations: readonly NftOperation[]): Promise<readonly KernelOperationOutcome[]>
 }

@@ -62,19 +62,23 @@ export async function* findOwnedRoutes(
   for (const rule of await kernel.routes.rules()) {
     if (rule.protocol !== protocol) continue
     const name = `rule from ${rule.source ?? 'all'} lookup ${rule.table}`
-    yield toOwnedKernelObject(kernel, name, [{ kind: 'deleteRule', rule }])
+    yield toRemovableKernelObject(kernel, name, [{ kind: 'deleteRule', rule }])
   }
   const routes = await kernel.routes.routes(protocol)
   if (routes.length === 0) return
   const deletions = routes.map((route) => ({ kind: 'deleteRoute', route }) as const)
-  yield toOwnedKernelObject(kernel, `routes of protocol ${protocol} (${routes.length})`, deletions)
+  yield toRemovableKernelObject(
+    kernel,
+    `routes of protocol ${protocol} (${routes.length})`,
+    deletions,
+  )
 }
 
 /**
  * Describes links, routes or routing rules that navstar created, so that `navstar reset` can list
  * them under `name` and delete them. `operations` are the netlink requests that delete them.
  */
-export function toOwnedKernelObject(
+export function toRemovableKernelObject(
   { routes }: NetworkNamespaceHandle,
   name: string,
   operations: readonly RouteOperation[],

@@ -7,7 +7,7 @@
  */
 import type { Ip, IpFamily } from '../model/ip.ts'
 import type { Mac } from '../model/mac.ts'
-import type { OperationResult } from './operation.ts'
+import type { KernelOperationOutcome } from './operation.ts'
 
 /** A network device. */
 export interface Link {
@@ -139,5 +139,5 @@ export interface RtnetlinkApi {
   /** Lists neighbour and FDB entries, optionally only those of the links with these indexes. */
   neighbours(links?: readonly number[]): Promise<readonly Neighbour[]>
   /** Applies operations in order. A failed operation does not stop later ones. */
-  applyRoutes(operations: readonly RouteOperation[]): Promise<readonly OperationResult[]>
+  applyRoutes(operations: readonly RouteOperation[]): Promise<readonly KernelOperationOutcome[]>
 }

@@ -7,7 +7,7 @@
  * **Source:** `include/uapi/linux/xfrm.h`, RFC 4303, RFC 4106
  */
 import type { Ip, IpFamily } from '../model/ip.ts'
-import type { OperationResult } from './operation.ts'
+import type { KernelOperationOutcome } from './operation.ts'
 
 /**
  * An IPsec security association (SA), which holds the encryption key for one direction between two
@@ -75,7 +75,7 @@ export interface IpsecXfrmApi {
   /** Lists the policies for UDP packets to this port. @throws NavstarError `KERNEL_READ_FAILED` */
   policies(port: number): Promise<readonly EspPolicy[]>
   /** Applies operations in order, with one result each. A failure does not stop later ones. */
-  apply(operations: readonly XfrmOperation[]): Promise<readonly OperationResult[]>
+  apply(operations: readonly XfrmOperation[]): Promise<readonly KernelOperationOutcome[]>
 }
 
 /** Formats the fields that identify an SA, for example `10.0.0.2 0x1001`. */

@@ -7,25 +7,29 @@
  * 4. `balancer/` computes services and weights, and `health/` ejects backends that fail.
  * 5. `dataplane/` programs the services into the kernel.
  */
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
-import { type LocalGossipRecord, type LocalGossipRecordId, RECORD_KINDS } from '../model/record.ts'
+import {
+  GOSSIP_RECORD_KINDS,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+} from '../model/record.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { decodeBackendsFromGossipRecord } from './backends/codec.ts'
 import { BackendPublisher } from './backends/publisher.ts'
-import { BackendRegistry, type GossipForLoadBalancer } from './backends/registry.ts'
+import { BackendRegistry, type GossipApiForLoadBalancer } from './backends/registry.ts'
 import { type Balancer, startBalancer } from './balancer/balancer.ts'
 import { dryRunFromBackendRecords, dryRunFromServices } from './balancer/dry-run.ts'
-import { InheritedServices, type LocalBackendTest } from './balancer/inherited-services.ts'
-import { IsolatedNamespaceBalancer } from './balancer/isolated-namespaces.ts'
+import { type LocalBackendTest, StartupKernelBackendMerger } from './balancer/inherited-services.ts'
+import { ContainerNamespaceVipBalancer } from './balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from './config.ts'
-import { findDataplaneObjects } from './dataplane/cleanup.ts'
+import { findLoadBalancerKernelObjects } from './dataplane/cleanup.ts'
 import { describeDataplanes } from './dataplane/features.ts'
 import { DataplaneSwitcher } from './dataplane/migration.ts'
 import { DATAPLANE_PREFERENCE_ORDER, openDataplane, probeDataplanes } from './dataplane/open.ts'
@@ -33,7 +37,7 @@ import { selectDataplane } from './dataplane/select.ts'
 import { SwitchableDataplane } from './dataplane/switch.ts'
 import { BackendFailureGossip } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
-import { checkUdpPaths } from './health/udp-paths.ts'
+import { pingUdpBackendHosts } from './health/udp-paths.ts'
 import { explainTaskPortBackendStatus, LocalTaskBackendTracker } from './labels/local-backends.ts'
 import { FixedVipAddressPolicy } from './vips/address-policy.ts'
 import { openVipAddressQuarantine } from './vips/address-quarantine.ts'
@@ -41,22 +45,23 @@ import { cidrToVipRange } from './vips/address-space.ts'
 import { VipAllocator } from './vips/allocator.ts'
 import { VipAddressReservationFile } from './vips/claims.ts'
 import {
-  type AddressesForbiddenForVips,
-  indexReservedRangesByCidr,
-  parseAddressAsReservedRange,
+  addressToUnavailableIpRange,
+  type ForbiddenVipRangesAndPolicy,
+  indexUnavailableIpRangesByCidr,
+  parseAddressForbiddenForVips,
   readAddressesForbiddenForVips,
   readHostReservedRanges,
   readLocalAddressTest,
-  toReservedSingleAddressRange,
 } from './vips/host-addresses.ts'
 
 export type { ServiceProgrammingStatus } from './balancer/balancer.ts'
 export type { BackendStatistics, DataplaneKind } from './dataplane/dataplane.ts'
 export type { DataplaneSwitcher, DataplaneSwitchResult } from './dataplane/migration.ts'
 export type { DataplaneChoice } from './dataplane/open.ts'
-export type { TaskPortBackendStatus } from './labels/local-backends.ts'
-export type { ReservedAddressRangeTable } from './vips/address-policy.ts'
+export type { TaskPortVipExplanation } from './labels/local-backends.ts'
+export type { RangesForbiddenForVipsTable } from './vips/address-policy.ts'
 export {
+  addressToUnavailableIpRange,
   DATAPLANE_PREFERENCE_ORDER,
   decodeBackendsFromGossipRecord,
   describeDataplanes,
@@ -64,15 +69,14 @@ export {
   dryRunFromServices,
   explainTaskPortBackendStatus,
   FixedVipAddressPolicy,
-  findDataplaneObjects,
-  indexReservedRangesByCidr,
+  findLoadBalancerKernelObjects,
+  indexUnavailableIpRangesByCidr,
   openDataplane,
-  parseAddressAsReservedRange,
+  parseAddressForbiddenForVips,
   probeDataplanes,
   readAddressesForbiddenForVips,
   readHostReservedRanges,
   selectDataplane,
-  toReservedSingleAddressRange,
 }
 
 type BackendTable = Table<BackendRecordKey, BackendRecord>
@@ -86,10 +90,10 @@ export interface L4lbDependencies {
    * The cluster's gossip layer. The load balancer calls `report` when a backend on a peer fails, so
    * that gossip immediately checks whether that peer is down.
    */
-  readonly gossip: GossipForLoadBalancer & { report(node: NodeId): void }
+  readonly gossip: GossipApiForLoadBalancer & { report(node: NodeId): void }
   /** Returns this node's IP address, or undefined while it is not yet known. */
   readonly nodeIp: () => Ip | undefined
-  readonly reserved: AddressesForbiddenForVips
+  readonly reserved: ForbiddenVipRangesAndPolicy
   /**
    * Applies operators' requests to drain backends. `apply` returns a live copy of the given backend
    * table in which drained backends have weight 0 and so get no new connections.
@@ -134,7 +138,7 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
   /** Describes the services that an earlier daemon left in the kernel. */
-  readonly inherited: Omit<InheritedServices, 'merge'>
+  readonly inherited: Omit<StartupKernelBackendMerger, 'merge'>
   /**
    * True after a switch of dataplanes, while the previous dataplane still has state in the kernel.
    */
@@ -153,13 +157,13 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
  * `ctx.scope` stops it and leaves the dataplane's state in place.
  */
 export async function startL4lb(
-  ctx: Context,
+  ctx: DaemonContext,
   options: L4lbOptions,
   { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }: L4lbDependencies,
 ): Promise<LoadBalancer> {
   const { scope, clock } = ctx
   const { policy } = reserved
-  const inKernel = await InheritedServices.readKernel(opened)
+  const inKernel = await StartupKernelBackendMerger.readKernel(opened)
   const quarantine = await openVipAddressQuarantine(ctx, readServedNames)
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
   const localBackends = drains.apply(taskBackends.records)
@@ -177,7 +181,7 @@ export async function startL4lb(
 
   const dataplane = new SwitchableDataplane(opened, clock)
   const failureReports = scope.own(new BackendFailureGossip(gossip))
-  const inherited = new InheritedServices(
+  const inherited = new StartupKernelBackendMerger(
     inKernel.splice(0),
     [...localBackends.snapshot.rows.values()],
     createLocalBackendTest(gossip, nodeIp),
@@ -202,9 +206,11 @@ export async function startL4lb(
   })
   const { services, names } = balancer
   const udpPaths = { services, records: registry.records, dataplane, ping }
-  scope.run((signal) => checkUdpPaths(ctx, udpPaths, signal))
+  scope.run((signal) => pingUdpBackendHosts(ctx, udpPaths, signal))
 
-  const namespaces = scope.own(new IsolatedNamespaceBalancer(ctx, options, { services, dataplane }))
+  const namespaces = scope.own(
+    new ContainerNamespaceVipBalancer(ctx, options, { services, dataplane }),
+  )
   scope.run((signal) => namespaces.run(signal))
   const dataplaneSwitch = new DataplaneSwitcher(ctx, options, {
     dataplane,
@@ -224,8 +230,11 @@ export async function startL4lb(
     backends: registry.records,
     registry,
     records: [
-      { kinds: [RECORD_KINDS.backends, RECORD_KINDS.addressClaim], records: publisher.records },
-      { kinds: [RECORD_KINDS.failureReport], records: failureReports.records },
+      {
+        kinds: [GOSSIP_RECORD_KINDS.backends, GOSSIP_RECORD_KINDS.addressClaim],
+        records: publisher.records,
+      },
+      { kinds: [GOSSIP_RECORD_KINDS.failureReport], records: failureReports.records },
     ],
     problems,
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
@@ -241,7 +250,7 @@ export async function startL4lb(
  * one of its container subnets, or this node published them before the daemon restarted.
  */
 function createLocalBackendTest(
-  { self, records, whenJoinSettled }: GossipForLoadBalancer,
+  { self, records, whenJoinSettled }: GossipApiForLoadBalancer,
   nodeIp: () => Ip | undefined,
 ): LocalBackendTest {
   const isLocalAddress = readLocalAddressTest()
@@ -249,7 +258,7 @@ function createLocalBackendTest(
   // The saved records have been loaded by this time, and the node has not replaced them yet.
   void whenJoinSettled?.then(() => {
     for (const record of records.snapshot.rows.values()) {
-      if (record.node !== self || record.kind !== RECORD_KINDS.backends) continue
+      if (record.node !== self || record.kind !== GOSSIP_RECORD_KINDS.backends) continue
       const { backends } = decodeBackendsFromGossipRecord(record)
       for (const backend of backends) published.add(formatEndpoint(backend))
     }
@@ -264,7 +273,7 @@ function createLocalBackendTest(
  * Derives this node's backend records from its tasks, and updates them until `ctx.scope` closes.
  */
 export function watchTaskBackends(
-  ctx: Pick<Context, 'log' | 'scope'>,
+  ctx: Pick<DaemonContext, 'log' | 'scope'>,
   options: Pick<L4lbOptions, 'zone'>,
   {
     tasks,

@@ -12,10 +12,10 @@ import type { Port, Protocol } from './port.ts'
  * Identifies a container's interface on an overlay network, within one node: `<network>/<container
  * id>/<interface>`.
  */
-export type AttachmentKey = Brand<string, 'AttachmentKey'>
+export type ContainerInterfaceKey = Brand<string, 'ContainerInterfaceKey'>
 
 /** Identifies one interface of one container. */
-export interface AttachmentId {
+export interface ContainerInterfaceId {
   readonly network: NetworkName
   /** The runtime's id for the container. Ids of nested Mesos containers contain dots. */
   readonly containerId: string
@@ -23,8 +23,8 @@ export interface AttachmentId {
   readonly interfaceName: string
 }
 
-export function attachmentKeyOf(id: AttachmentId): AttachmentKey {
-  return `${id.network}/${id.containerId}/${id.interfaceName}` as AttachmentKey
+export function containerInterfaceKeyOf(id: ContainerInterfaceId): ContainerInterfaceKey {
+  return `${id.network}/${id.containerId}/${id.interfaceName}` as ContainerInterfaceKey
 }
 
 /** Forwards a port of the host to a port of the container. */
@@ -52,11 +52,11 @@ export function portMappingHostAddressOf({ hostIp }: PortMapping): Ip | undefine
  * addresses of another. `recovered` marks an interface that was found in the kernel after its record
  * was lost; its addresses are released when it disappears.
  */
-export type AttachmentRuntime = 'mesos' | 'cni' | 'docker' | 'recovered'
+export type ContainerRuntimeKind = 'mesos' | 'cni' | 'docker' | 'recovered'
 
 /** A container runtime's request to attach a container to an overlay network. */
-export interface AttachmentRequest extends AttachmentId {
-  readonly runtime: AttachmentRuntime
+export interface ContainerNetworkAttachRequest extends ContainerInterfaceId {
+  readonly runtime: ContainerRuntimeKind
   /** The container's network namespace, e.g. `/var/run/netns/x`, if the runtime provides it. */
   readonly namespacePath?: string
   /** Specific addresses to assign, at most one per family. If empty, any free address is used. */
@@ -79,7 +79,7 @@ export interface ContainerInterfaceAddress {
  * A container interface with its assigned overlay addresses. It is saved to disk before the
  * container runtime receives the response.
  */
-export interface Attachment extends AttachmentRequest {
+export interface AttachedContainerInterface extends ContainerNetworkAttachRequest {
   /** The assigned addresses: one per address family of the network, IPv4 first. */
   readonly attached: readonly ContainerInterfaceAddress[]
   /** The MAC address of the interface inside the container. */
@@ -96,13 +96,13 @@ export interface ContainerIpam {
    * @throws NavstarError `NETWORK_UNKNOWN`, `ADDRESSES_EXHAUSTED`, `ADDRESS_TAKEN`,
    * `ADDRESS_OUTSIDE`, `PORT_TAKEN`, `ALLOCATION_UNCONFIRMED`
    */
-  attach(request: AttachmentRequest): Promise<Attachment>
+  attach(request: ContainerNetworkAttachRequest): Promise<AttachedContainerInterface>
   /**
    * Releases the addresses of a container interface. Returns false if the interface was unknown.
    */
-  detach(id: AttachmentId): Promise<boolean>
+  detach(id: ContainerInterfaceId): Promise<boolean>
   /** Returns this node's container interfaces on an overlay network. */
-  attachmentsOf(network: NetworkName): readonly Attachment[]
+  attachmentsOf(network: NetworkName): readonly AttachedContainerInterface[]
   /**
    * Throws if no container address can currently be assigned on this overlay network. The error is
    * the same that {@link attach} would throw.

@@ -55,7 +55,7 @@ export function cidrsOverlap(left: Cidr, right: Cidr): boolean {
 }
 
 /** A prefix that is already in use or has a special purpose. */
-export interface ReservedRange {
+export interface UnavailableIpRange {
   /** A name for the address range in error messages, e.g. `loopback` or `the VIP range`. */
   readonly name: string
   readonly cidr: Cidr
@@ -66,7 +66,7 @@ export interface ReservedRange {
  *
  * **Source:** IANA IPv4 and IPv6 Special-Purpose Address Registries
  */
-export const NON_UNICAST_RANGES: readonly ReservedRange[] = parseRanges([
+export const NON_UNICAST_RANGES: readonly UnavailableIpRange[] = parseRanges([
   ['unspecified addresses', '0.0.0.0/8'],
   ['loopback', '127.0.0.0/8'],
   ['link-local addresses', '169.254.0.0/16'],
@@ -81,7 +81,7 @@ export const NON_UNICAST_RANGES: readonly ReservedRange[] = parseRanges([
  *
  * **Source:** IANA Special-Purpose Address Registries, "Globally Reachable: False"
  */
-export const PRIVATE_RANGES: readonly ReservedRange[] = parseRanges([
+export const PRIVATE_RANGES: readonly UnavailableIpRange[] = parseRanges([
   ['private addresses', '10.0.0.0/8'],
   ['private addresses', '172.16.0.0/12'],
   ['private addresses', '192.168.0.0/16'],
@@ -94,7 +94,9 @@ export const PRIVATE_RANGES: readonly ReservedRange[] = parseRanges([
   ['documentation addresses', '2001:db8::/32'],
 ])
 
-function parseRanges(texts: readonly (readonly [name: string, cidr: string])[]): ReservedRange[] {
+function parseRanges(
+  texts: readonly (readonly [name: string, cidr: string])[],
+): UnavailableIpRange[] {
   return texts.flatMap(([name, text]) => {
     const cidr = parseCidr(text)
     return cidr === undefined ? [] : [{ name, cidr }]

@@ -8,7 +8,7 @@
 import type { MemberState } from './node.ts'
 
 /** Client traffic to a service or backend over the last 10 to 20 seconds. */
-export interface Traffic {
+export interface TrafficStatistics {
   /** TCP connection attempts or new UDP flows per second. */
   readonly attemptsPerSecond?: number | undefined
   /** Connection attempts per second that did not fail. */
@@ -80,7 +80,7 @@ export interface ClusterEvent {
 }
 
 /** The response of `/v1/navstar/cluster`. It is built without querying other nodes. */
-export interface OverviewView {
+export interface ClusterOverviewResponse {
   /** The cluster id. Absent on a standalone node. */
   readonly clusterId?: string | undefined
   /** The address of the responding node. */
@@ -111,9 +111,9 @@ export interface ServicesView {
   /** The number of services that match the search parameter `q`. */
   readonly total: number
   readonly offset: number
-  readonly services: readonly (ServiceRow & { readonly traffic: Traffic })[]
+  readonly services: readonly (ServiceRow & { readonly traffic: TrafficStatistics })[]
   /** The total traffic of all services. */
-  readonly traffic: Traffic
+  readonly traffic: TrafficStatistics
   readonly missing: readonly MissingNode[]
 }
 
@@ -130,14 +130,14 @@ export interface BackendRow {
   readonly sinceMs?: number | undefined
   /** Whether an operator drained this backend itself or its whole host. Absent if neither. */
   readonly drained?: 'backend' | 'host' | undefined
-  readonly traffic: Traffic
+  readonly traffic: TrafficStatistics
 }
 
 /**
  * The response of `/v1/navstar/cluster/services/show?name=web`. The `name` parameter is a service
  * id such as `web.marathon:80`, or a prefix that matches only one service id.
  */
-export interface ServiceView {
+export interface ServiceDetailsResponse {
   readonly service: ServiceRow
   /** The service's fully qualified DNS name. Absent if its VIP was specified as an IP address. */
   readonly name?: string | undefined
@@ -148,13 +148,13 @@ export interface ServiceView {
    * none.
    */
   readonly options: string
-  readonly traffic: Traffic
+  readonly traffic: TrafficStatistics
   readonly backends: readonly BackendRow[]
   /** The hosts that send traffic to the service. */
   readonly clients: readonly {
     readonly host: string
     readonly zone?: string | undefined
-    readonly traffic: Traffic
+    readonly traffic: TrafficStatistics
   }[]
   readonly causes: readonly RootCause[]
   /** The service's recent events, newest first. */
@@ -167,7 +167,7 @@ export interface ServiceView {
  * services if no name is given. It covers the last hour in 360 intervals, oldest first. An interval
  * without data is `null`.
  */
-export interface HistoryView {
+export interface TrafficHistoryResponse {
   /** The end time of the most recent interval. */
   readonly endMs: number
   readonly stepMs: number
@@ -206,7 +206,7 @@ export const OLD_TO_NEW_SUBSYSTEM_NAMES: Readonly<Record<string, string>> = {
  * Translates a subsystem name in a node's problem report to its current name, e.g. `plane` to
  * `dataplane`.
  */
-export function toCurrentSubsystemName(part: string): string {
+export function translateLegacySubsystemName(part: string): string {
   return new Map(Object.entries(OLD_TO_NEW_SUBSYSTEM_NAMES)).get(part) ?? part
 }
 

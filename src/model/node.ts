@@ -124,7 +124,7 @@ export function parseLocalityZone(text: string): LocalityZone | undefined {
  * A handle on a cluster key, the shared secret that encrypts gossip. Other components can derive
  * their own keys from it, but cannot read the secret itself.
  */
-export interface ClusterKeyDerivationHandle {
+export interface ClusterSubkeyDeriver {
   /** The key's id, 8 hex digits, as `navstar keys` lists it. */
   readonly id: string
   /** True for the one cluster key with which this node encrypts outgoing gossip. */

@@ -9,7 +9,7 @@ import type { NodeId } from './node.ts'
  * The kinds of gossip records. The numbers are sent on the wire. A node also relays records of
  * kinds that it does not know, which newer nodes may publish.
  */
-export const RECORD_KINDS = {
+export const GOSSIP_RECORD_KINDS = {
   /**
    * The backends of one VIP on one node. The record's key identifies the VIP, protocol and port.
    */
@@ -60,7 +60,7 @@ export const RECORD_KINDS = {
 
 /** A key-value record that this node publishes to all other nodes by gossip. */
 export interface LocalGossipRecord {
-  /** The record's type, which determines the format of its value: one of {@link RECORD_KINDS}. */
+  /** The record's type, which determines the format of its value: one of {@link GOSSIP_RECORD_KINDS}. */
   readonly kind: number
   /** The version of the value's format, starting at 1. */
   readonly schema: number
@@ -74,13 +74,13 @@ export interface LocalGossipRecord {
 export type LocalGossipRecordId = Brand<string, 'OwnRecordId'>
 
 /** Identifies a record in the cluster as `<node id>/<kind>/<key>`. */
-export type ClusterRecordId = Brand<string, 'ClusterRecordId'>
+export type GossipRecordId = Brand<string, 'GossipRecordId'>
 
 /**
  * A gossip record of any node in the cluster. Do not copy it with `{ ...record }`, which would lose
  * most fields, because they are getters.
  */
-export interface ClusterRecord extends LocalGossipRecord {
+export interface GossipRecordWithOrigin extends LocalGossipRecord {
   readonly node: NodeId
   /** The publishing node's sequence number for the latest change to this record. */
   readonly version: number
@@ -93,13 +93,13 @@ export function localGossipRecordIdOf({
   return `${kind}/${key}` as LocalGossipRecordId
 }
 
-export function clusterRecordIdOf(node: NodeId, id: LocalGossipRecordId): ClusterRecordId {
+export function buildGlobalGossipRecordId(node: NodeId, id: LocalGossipRecordId): GossipRecordId {
   // `join` makes V8 copy both parts into one string, whereas `+` would keep both inputs in memory.
-  return [node, id].join('/') as ClusterRecordId
+  return [node, id].join('/') as GossipRecordId
 }
 
 /** Splits a gossip record's id into node, kind and key. The key may contain slashes. */
-export function parseClusterRecordId(id: ClusterRecordId): {
+export function parseGossipRecordId(id: GossipRecordId): {
   readonly node: NodeId
   readonly kind: number
   readonly key: string

@@ -45,13 +45,13 @@ export interface ServiceAddress {
  * The reasons why a task gets no new connections. `unchecked` means that its health check has no
  * result yet.
  */
-export const DRAIN_REASONS = ['killing', 'unhealthy', 'unchecked'] as const
+export const BACKEND_DRAIN_REASONS = ['killing', 'unhealthy', 'unchecked'] as const
 
 /**
  * Why a task gets no new connections: it is being killed, is unhealthy, or has no health check
  * result yet.
  */
-export type DrainReason = (typeof DRAIN_REASONS)[number]
+export type DrainReason = (typeof BACKEND_DRAIN_REASONS)[number]
 
 /** A backend (real server): an address and port to which a VIP's connections are forwarded. */
 export interface Backend {

@@ -6,10 +6,10 @@
  * answers such queries from other nodes.
  */
 import type { Clock } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
-import { SerialQueue } from '../base/state-dir.ts'
+import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
 import type { MissingNode } from '../model/cluster-view.ts'
 import type { NodeId } from '../model/node.ts'
 import { ClockSkewDetector } from './clock-skew.ts'
@@ -74,7 +74,7 @@ export class ClusterMonitor {
   readonly clock: Clock
   readonly prober: FailingServiceProber
   readonly #handlers = new Map<unknown, RequestHandler>()
-  readonly #assessments = new SerialQueue()
+  readonly #assessments = new SequentialAsyncTaskQueue()
   readonly #log: Log
   readonly #summary: NodeStatusPublisher
   readonly #facts: ClusterMonitorDependencies['facts']
@@ -87,7 +87,7 @@ export class ClusterMonitor {
     | undefined
 
   constructor(
-    { clock, random, log }: Pick<Context, 'clock' | 'random' | 'log'>,
+    { clock, random, log }: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
     { peers, l4lb, summary, facts }: ClusterMonitorDependencies,
   ) {
     this.#log = log.child('cluster')

@@ -9,7 +9,7 @@
  */
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
-import { SerialQueue } from '../base/state-dir.ts'
+import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
 import { formatList } from '../base/text.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import type { DrainRequest, DrainsView } from '../model/cluster-view.ts'
@@ -52,7 +52,7 @@ export function registerDrainRpcHandlers(
   monitor: ClusterMonitor,
   drains: Pick<DrainedBackendStore, 'set'>,
 ): void {
-  const guarded = new SerialQueue()
+  const guarded = new SequentialAsyncTaskQueue()
   monitor.handle('drain', ({ target, isDrained }) => drains.set(String(target), isDrained === true))
   monitor.handle('guarded-drain', ({ target }) =>
     guarded.run(() => drainGuarded(monitor, String(target))),

@@ -8,7 +8,7 @@
  */
 import { join } from 'node:path'
 import * as v from 'valibot'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { readStateFile, replaceFile } from '../base/files.ts'
 import { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
@@ -38,7 +38,7 @@ const fileSchema = v.pipe(
   }),
 )
 
-type DrainsContext = Pick<Context, 'clock' | 'log' | 'scope' | 'state' | 'stateDirectory'>
+type DrainsContext = Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'state' | 'stateDirectory'>
 type BackendTable = Table<BackendRecordKey, BackendRecord>
 
 interface Drain {

@@ -5,7 +5,7 @@
 import type { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { Member, NodeId } from '../model/node.ts'
-import type { ClusterRecord, ClusterRecordId } from '../model/record.ts'
+import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
 import type { Backend, Service, ServiceKey } from '../model/vip.ts'
 
 /** The gossip features that the cluster monitor uses: membership, replicated data and RPC. */
@@ -13,7 +13,7 @@ export interface GossipApiForMonitor {
   readonly self: NodeId
   readonly clusterId: string | undefined
   readonly members: Table<NodeId, Member>
-  readonly records: Table<ClusterRecordId, ClusterRecord>
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   isIsolated(): boolean
   readonly rpc: {
     call(node: NodeId, question: unknown, timeoutMs: number): Promise<unknown>

@@ -2,9 +2,9 @@
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import type { Registry } from 'prom-client'
 import { defineScrapeTimeMetrics, type ScrapeTimeMetric } from '../base/metrics.ts'
-import type { OverviewView } from '../model/cluster-view.ts'
+import type { ClusterOverviewResponse } from '../model/cluster-view.ts'
 
-const METRICS: Readonly<Record<string, ScrapeTimeMetric<OverviewView>>> = {
+const METRICS: Readonly<Record<string, ScrapeTimeMetric<ClusterOverviewResponse>>> = {
   navstar_cluster_services: {
     help: 'Services of the cluster as seen here, by health: healthy, degraded, down',
     labels: ['health'],
@@ -29,7 +29,10 @@ const METRICS: Readonly<Record<string, ScrapeTimeMetric<OverviewView>>> = {
  * Registers the cluster health metrics. Each Prometheus scrape calls `overview` to get their
  * values. If `overview` is omitted, the metrics have no samples.
  */
-export function monitorMetrics(registry: Registry, overview?: () => Promise<OverviewView>): void {
+export function monitorMetrics(
+  registry: Registry,
+  overview?: () => Promise<ClusterOverviewResponse>,
+): void {
   defineScrapeTimeMetrics(registry, METRICS, async () => {
     // Yield to the event loop first. Otherwise a Prometheus scrape would compute cluster health and
     // all other metrics in one go, and block the daemon for that long.

@@ -4,7 +4,7 @@
  * the load balancer, so that a drained backend is never announced as active. It calls
  * `startMonitor` after all other components have started.
  */
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { ClusterMonitor } from './collector.ts'
 import {
   listDrainedHostsAndBackends,
@@ -50,7 +50,7 @@ export interface MonitorDependencies {
  * queries from peers.
  */
 export function startMonitor(
-  ctx: Pick<Context, 'clock' | 'random' | 'log' | 'registry' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>,
   { gossip, l4lb, drains, facts, read }: MonitorDependencies,
 ): ClusterMonitor {
   const monitor = ctx.scope.own(

@@ -9,10 +9,10 @@ import * as v from 'valibot'
 import { Table } from '../base/table.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
 import {
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../model/record.ts'
 import {
   buildLenientArraySchema,
@@ -21,7 +21,7 @@ import {
   lenientTextSchema,
   toSanitizedText,
 } from './json.ts'
-import { ALL_SERVICES_TOTAL_KEY } from './service-id.ts'
+import { TOTAL_TRAFFIC_SERVICE_ID } from './service-id.ts'
 import type { TrafficCountsByKey } from './traffic/counts.ts'
 
 /**
@@ -91,7 +91,7 @@ const summarySchema = buildLenientObjectSchema({
 
 export function encodeGossipedNodeStatus(summary: GossipedNodeStatus): LocalGossipRecord {
   const value = new TextEncoder().encode(JSON.stringify(summary))
-  return { kind: RECORD_KINDS.summary, schema: 1, key: '', value }
+  return { kind: GOSSIP_RECORD_KINDS.summary, schema: 1, key: '', value }
 }
 
 /**
@@ -191,7 +191,7 @@ function findFailingServices(
   nowMs: number,
 ): GossipedNodeStatus['failing'] {
   const failing = [...traffic].flatMap(([service, { requests = 0, failures = 0 }]) => {
-    if (service === ALL_SERVICES_TOTAL_KEY || failures < MIN_FAILURES_PER_SECOND) return []
+    if (service === TOTAL_TRAFFIC_SERVICE_ID || failures < MIN_FAILURES_PER_SECOND) return []
     const percent = PERCENTS.find((each) => failures * 100 >= requests * each)
     const sinceMs = before.find((each) => each.service === service)?.sinceMs ?? nowMs
     return percent === undefined ? [] : [{ service, percent, sinceMs }]

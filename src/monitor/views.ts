@@ -6,18 +6,18 @@
 import { NavstarError } from '../base/errors.ts'
 import { formatList } from '../base/text.ts'
 import type {
-  HistoryView,
-  OverviewView,
+  ClusterOverviewResponse,
   RootCause,
+  ServiceDetailsResponse,
   ServiceRow,
   ServicesView,
-  ServiceView,
-  Traffic,
+  TrafficHistoryResponse,
+  TrafficStatistics,
 } from '../model/cluster-view.ts'
 import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toAddressSortKey } from './health/assessment.ts'
-import { ALL_SERVICES_TOTAL_KEY, formatServiceId } from './service-id.ts'
+import { formatServiceId, TOTAL_TRAFFIC_SERVICE_ID } from './service-id.ts'
 import {
   buildZeroedTrafficCounts,
   estimateConnectTimeQuantile,
@@ -33,7 +33,9 @@ const MAX_NAMED = 20
  * Builds the overview for `navstar status --cluster`: the numbers of nodes, services and backends,
  * the unhealthy services, the likely causes of failures, and recent events.
  */
-export async function buildClusterOverview(monitor: ClusterMonitor): Promise<OverviewView> {
+export async function buildClusterOverview(
+  monitor: ClusterMonitor,
+): Promise<ClusterOverviewResponse> {
   const { peers, inventory, l4lb } = monitor
   const { services, nodes, causes } = await monitor.assess()
   const unhealthy = services.filter(({ health }) => health !== 'healthy')
@@ -93,7 +95,7 @@ export async function listServices(
     const cause = `sort is one of ${sorts.join(', ')}; offset and limit are whole numbers`
     throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'list services', cause })
   }
-  const { totals, missing } = await monitor.queryTraffic('services', ALL_SERVICES_TOTAL_KEY)
+  const { totals, missing } = await monitor.queryTraffic('services', TOTAL_TRAFFIC_SERVICE_ID)
   const rows = await searchServices(monitor, (query.get('q') ?? '').trim().toLowerCase())
   const measure = SORT_KEYS.get(sort)
   if (sort === 'name') rows.sort((left, right) => (left.id < right.id ? -1 : 1))
@@ -101,7 +103,7 @@ export async function listServices(
     const values = new Map([...totals].map(([id, counts]) => [id, measure(counts)]))
     rows.sort((left, right) => (values.get(right.id) ?? 0) - (values.get(left.id) ?? 0))
   }
-  const none = buildZeroedTrafficCounts(totals.get(ALL_SERVICES_TOTAL_KEY))
+  const none = buildZeroedTrafficCounts(totals.get(TOTAL_TRAFFIC_SERVICE_ID))
   const page = rows.slice(offset, offset + limit)
   const services = page.map((row) => ({
     ...row,
@@ -111,7 +113,7 @@ export async function listServices(
     total: rows.length,
     offset,
     services,
-    traffic: toApiTrafficStatistics(totals.get(ALL_SERVICES_TOTAL_KEY)),
+    traffic: toApiTrafficStatistics(totals.get(TOTAL_TRAFFIC_SERVICE_ID)),
     missing,
   }
 }
@@ -121,7 +123,7 @@ export async function listServices(
  * it misses attempts to reach a service that has no usable backend. The rates of such a service are
  * reported as unknown instead of zero.
  */
-function serviceTraffic({ health }: ServiceRow, counts: TrafficCounts = {}): Traffic {
+function serviceTraffic({ health }: ServiceRow, counts: TrafficCounts = {}): TrafficStatistics {
   return toApiTrafficStatistics(
     health === 'down' && !counts.failures ? { open: counts.open } : counts,
   )
@@ -189,7 +191,7 @@ export async function describeService(
   monitor: ClusterMonitor,
   name: string,
   zone: string,
-): Promise<ServiceView> {
+): Promise<ServiceDetailsResponse> {
   const { inventory, l4lb } = monitor
   const { id } = await findService(monitor, name)
   const { totals, missing } = await monitor.queryTraffic('service', id)
@@ -201,7 +203,7 @@ export async function describeService(
   const backends = assessment.backendsOf(id).map((backend) => {
     const { address, host, zone, task, state, reason, sinceMs, drained } = backend
     const traffic = toApiTrafficStatistics(
-      totals.get(address) ?? buildZeroedTrafficCounts(totals.get(ALL_SERVICES_TOTAL_KEY)),
+      totals.get(address) ?? buildZeroedTrafficCounts(totals.get(TOTAL_TRAFFIC_SERVICE_ID)),
     )
     return { address, host, zone, task, state, reason, sinceMs, drained, traffic }
   })
@@ -215,7 +217,7 @@ export async function describeService(
     name: vip?.kind === 'named' ? `${vip.name}.${zone}` : undefined,
     addresses: served.map(formatEndpoint).sort(),
     options: formatVipOptions(served[0]?.options),
-    traffic: serviceTraffic(service, totals.get(ALL_SERVICES_TOTAL_KEY)),
+    traffic: serviceTraffic(service, totals.get(TOTAL_TRAFFIC_SERVICE_ID)),
     backends: backends.sort((left, right) => (orderOf(left) < orderOf(right) ? -1 : 1)),
     clients: clients.map(({ id, host, zone }) => ({
       host,
@@ -238,14 +240,16 @@ export async function describeService(
 export async function queryTrafficHistory(
   monitor: ClusterMonitor,
   name: string,
-): Promise<HistoryView> {
+): Promise<TrafficHistoryResponse> {
   const id =
-    name === ALL_SERVICES_TOTAL_KEY ? ALL_SERVICES_TOTAL_KEY : (await findService(monitor, name)).id
+    name === TOTAL_TRAFFIC_SERVICE_ID
+      ? TOTAL_TRAFFIC_SERVICE_ID
+      : (await findService(monitor, name)).id
   const { totals, missing, atMs } = await monitor.queryTraffic('history', id)
   const steps = Array.from({ length: TRAFFIC_HISTORY_SAMPLE_COUNT }, (_, at) =>
     toApiTrafficStatistics(totals.get(String(TRAFFIC_HISTORY_SAMPLE_COUNT - 1 - at))),
   )
-  const series = (measure: keyof Traffic) => steps.map((step) => step[measure] ?? null)
+  const series = (measure: keyof TrafficStatistics) => steps.map((step) => step[measure] ?? null)
   return {
     endMs: atMs,
     stepMs: TRAFFIC_SAMPLE_INTERVAL_MS,

@@ -24,7 +24,7 @@ import type { ZooKeeperUrl } from '../zookeeper/url.ts'
  * The location of the shared database (SQLite or ZooKeeper) in which nodes reserve subnets and VTEP
  * addresses.
  */
-export type AllocationStoreLocation =
+export type SubnetDatabaseLocation =
   /** An SQLite file shared by all daemons on one machine. */
   | { readonly kind: 'file'; readonly path: string }
   /** A ZooKeeper subtree. With digest credentials, only clients that have them may write to it. */
@@ -34,7 +34,7 @@ export type AllocationStoreLocation =
  * The IPv4 and IPv6 ranges from which nodes get their VTEP addresses. A node uses the same offset
  * in both ranges. The ranges must be configured identically on every node.
  */
-export interface VtepRanges {
+export interface VtepAddressRanges {
   /** The range of IPv4 VTEP addresses, e.g. `44.128.0.0/20`. */
   readonly vtepRange: Cidr
   /** The range of IPv6 VTEP addresses, e.g. `fd01:a::/64`. */
@@ -42,12 +42,12 @@ export interface VtepRanges {
 }
 
 /** The daemon's configuration of overlay networking. */
-export interface OverlayOptions extends VtepRanges {
+export interface OverlayOptions extends VtepAddressRanges {
   /**
    * The database in which subnets are allocated. With `mesos`, the DC/OS overlay modules allocate
    * them and navstar only programs tunnels. If absent, overlay networks are disabled on this node.
    */
-  readonly store?: AllocationStoreLocation | { readonly kind: 'mesos' } | undefined
+  readonly store?: SubnetDatabaseLocation | { readonly kind: 'mesos' } | undefined
   /**
    * The overlay networks to create if they do not exist yet. If absent, a new cluster gets the
    * default networks of DC/OS.
@@ -84,7 +84,7 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
  * The address on the VXLAN device still has a /20 prefix. Any other configured range is returned
  * unchanged.
  */
-export function extendVtepRange({ vtepRange }: Pick<VtepRanges, 'vtepRange'>): Cidr {
+export function widenVtepRangeIfDefault({ vtepRange }: Pick<VtepAddressRanges, 'vtepRange'>): Cidr {
   const isDefault = formatCidr(vtepRange) === formatCidr(OVERLAY_DEFAULTS.vtepRange)
   return isDefault ? { base: vtepRange.base, prefixLength: 18 } : vtepRange
 }

@@ -5,7 +5,7 @@
 import { readFile } from 'node:fs/promises'
 import { uptime } from 'node:os'
 import { formatWallTime, pollUntil } from '../base/clock.ts'
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import type { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
@@ -14,14 +14,14 @@ import { overlayMetrics } from './metrics.ts'
 import type { OverlayPeer } from './peers/peer.ts'
 
 /** The daemon's shared services, such as its clock and logger, without access to state files. */
-export type ContextWithoutStateFiles = Omit<Context, 'state' | 'stateDirectory'>
+export type DaemonContextWithoutPersistence = Omit<DaemonContext, 'state' | 'stateDirectory'>
 
 /**
  * The networks, subnets, VTEPs and peers from which this node's VXLAN, nftables and IPsec
  * configuration is computed. The tables load gradually at start-up, and nothing is deleted from the
  * kernel until they have loaded.
  */
-export interface OverlayTopologyTables {
+export interface OverlayNetworkAndPeerTables {
   readonly networks: Table<NetworkName, Network>
   /** The subnets leased to this node. */
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
@@ -38,7 +38,7 @@ export interface OverlayTopologyTables {
 
 /** Polls the node's underlay address every second and calls the listener when it has changed. */
 export function onNodeIpChange(
-  { clock, scope }: Pick<Context, 'clock' | 'scope'>,
+  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
   nodeIp: () => Ip | undefined,
   listener: () => void,
 ): void {
@@ -69,7 +69,7 @@ export async function readHostBootIdAndUptime(): Promise<HostBootIdAndUptime> {
  * Summarizes how often this daemon has restored lost overlay data since it started, for example
  * network definitions that were missing from the cluster's database.
  */
-export interface RepairSummary {
+export interface OverlayRepairSummary {
   readonly count: number
   /** The time of the last repair, in ISO 8601 format. */
   readonly lastAt: string
@@ -84,11 +84,11 @@ export interface RepairSummary {
  * Logs and counts the occasions on which the daemon restored lost overlay data, either in the
  * cluster's database or in a local file. `navstar status` shows the result.
  */
-export class RepairLog {
-  summary: RepairSummary | undefined
-  readonly #ctx: Pick<Context, 'clock' | 'log' | 'registry'>
+export class OverlayStorageRepairLog {
+  summary: OverlayRepairSummary | undefined
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry'>
 
-  constructor(ctx: Pick<Context, 'clock' | 'log' | 'registry'>) {
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry'>) {
     this.#ctx = ctx
   }
 
@@ -102,7 +102,7 @@ export class RepairLog {
 }
 
 /** Delays the deletion of objects until they have been unused for `durationMs` without a break. */
-export class DeletionGracePeriod<Name extends string> {
+export class DeletionGracePeriodTracker<Name extends string> {
   readonly #durationMs: number
   readonly #unusedSinceMs = new Map<Name, number>()
 

@@ -7,7 +7,7 @@
  * result into the kernel: `vxlan/` (devices, routes, FDB), `policy/` (nftables) and `ipsec/`
  * (xfrm). Stopping the daemon leaves the kernel's state in place, so containers stay connected.
  */
-import type { Context } from '../base/context.ts'
+import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import { Table } from '../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
@@ -16,30 +16,38 @@ import {
   findOwnedRoutes,
   isSubsystemSupported,
   type OwnedKernelObjectIterable,
-  toOwnedKernelObject,
+  toRemovableKernelObject,
 } from '../kernel/owned.ts'
-import type { Cidr, ReservedRange } from '../model/cidr.ts'
+import type { Cidr, UnavailableIpRange } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import { type NodeOverlayAllocation, type SubnetKey, subnetKeyOf } from '../model/network.ts'
-import { type LocalGossipRecord, type LocalGossipRecordId, RECORD_KINDS } from '../model/record.ts'
 import {
-  type AllocationStoreLocation,
-  extendVtepRange,
+  GOSSIP_RECORD_KINDS,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+} from '../model/record.ts'
+import {
   type OverlayOptions,
-  type VtepRanges,
+  type SubnetDatabaseLocation,
+  type VtepAddressRanges,
+  widenVtepRangeIfDefault,
 } from './config.ts'
-import { type OverlayTopologyTables, RepairLog, readHostBootIdAndUptime } from './context.ts'
+import {
+  type OverlayNetworkAndPeerTables,
+  OverlayStorageRepairLog,
+  readHostBootIdAndUptime,
+} from './context.ts'
 import { Ipam } from './ipam/ipam.ts'
 import { InstalledXfrmStateCache } from './ipsec/desired-state.ts'
 import { type IpsecPeerAndKeyTables, startIpsec } from './ipsec/ipsec.ts'
-import { NetworkRegistry } from './networks/networks.ts'
+import { OverlayNetworkRegistry } from './networks/networks.ts'
 import { listHostSubnets } from './networks/registry.ts'
 import { describeAddressOwner, describeContainersUsingNetwork } from './peers/peer.ts'
 import {
-  startMesosAgentVtepAdvertiser,
+  startAdvertisingNonNavstarVteps,
   startPeerTracker,
   startVtepAdvertisementExchange,
-  type VtepAdvertisementExchange,
+  type VtepGossipComponent,
 } from './peers/peers.ts'
 import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from './policy/policy.ts'
 import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
@@ -56,10 +64,10 @@ import {
 } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
-export type { RepairSummary } from './context.ts'
+export type { OverlayRepairSummary } from './context.ts'
 export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
 
-interface NodeDependencies extends Pick<OverlayTopologyTables, 'nodeIp'> {
+interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp'> {
   readonly gossip: IpsecPeerAndKeyTables & {
     /**
      * True while gossip checks whether another host, such as a cloned VM, is running with the same
@@ -88,7 +96,7 @@ interface OverlayDependencies extends NodeDependencies {
  * The data that the overlay publishes to other nodes by gossip, such as this node's VTEP and IPsec
  * public keys. There is one table for each type of record.
  */
-export type OverlayRecordsToGossip = readonly {
+export type OutgoingOverlayGossipTables = readonly {
   readonly kinds: readonly number[]
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
 }[]
@@ -99,15 +107,15 @@ export type OverlayRecordsToGossip = readonly {
  * used instead.
  */
 export interface Overlay {
-  readonly networks: Pick<NetworkRegistry, 'table' | 'problems' | 'add' | 'set' | 'remove'>
+  readonly networks: Pick<OverlayNetworkRegistry, 'table' | 'problems' | 'add' | 'set' | 'remove'>
   readonly allocation: SubnetAllocator
   /** Assigns container addresses. The CNI and Docker IPAM servers call it. */
   readonly addresses: Ipam
-  readonly peers: VtepAdvertisementExchange
+  readonly peers: VtepGossipComponent
   readonly tunnel: VxlanTunnels
   readonly policy: OverlayPolicyEnforcer
-  readonly records: OverlayRecordsToGossip
-  readonly repairs: RepairLog
+  readonly records: OutgoingOverlayGossipTables
+  readonly repairs: OverlayStorageRepairLog
   problems(): readonly NavstarError[]
 }
 
@@ -119,20 +127,20 @@ export interface Overlay {
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function startOverlay(
-  ctx: Context,
-  options: OverlayOptions & { readonly store: AllocationStoreLocation },
+  ctx: DaemonContext,
+  options: OverlayOptions & { readonly store: SubnetDatabaseLocation },
   { gossip, nodeIp, gossipPort, vipRanges, listenAddresses }: OverlayDependencies,
 ): Promise<Overlay> {
   const store = ctx.scope.own(openStore(ctx, options.store))
   const boot = await readHostBootIdAndUptime()
-  const vtepRanges = [extendVtepRange(options), options.vtepRange6]
+  const vtepRanges = [widenVtepRangeIfDefault(options), options.vtepRange6]
   const host = ctx.scope.own(await openNamespace())
   const kernel = await observeOverlay(host)
-  const repairs = new RepairLog(ctx)
+  const repairs = new OverlayStorageRepairLog(ctx)
   const tracker = startPeerTracker(ctx, gossip, { nodeIp, inheritedMac: kernel.vtep?.mac })
   const peersLoaded = waitForPeers(ctx, tracker.peers)
   const currentPeers = () => tracker.peers.snapshot.rows.values()
-  const registry = await NetworkRegistry.start(ctx, options.networks, {
+  const registry = await OverlayNetworkRegistry.start(ctx, options.networks, {
     store,
     reserved: () => [
       ...labelRanges('the VIP range', vipRanges),
@@ -182,7 +190,7 @@ export async function startOverlay(
       if (portMappings.length > 0) await policy.applied()
     },
   })
-  const peers: VtepAdvertisementExchange = startVtepAdvertisementExchange(ctx, {
+  const peers: VtepGossipComponent = startVtepAdvertisementExchange(ctx, {
     gossip,
     nodeIp,
     ownSubnets,
@@ -217,8 +225,8 @@ export async function startOverlay(
     policy,
     repairs,
     records: [
-      { kinds: [RECORD_KINDS.vtep], records: peers.records },
-      { kinds: [RECORD_KINDS.encryption], records: ipsec.records },
+      { kinds: [GOSSIP_RECORD_KINDS.vtep], records: peers.records },
+      { kinds: [GOSSIP_RECORD_KINDS.encryption], records: ipsec.records },
     ],
     problems: () => subsystems.flatMap((subsystem) => subsystem.problems()),
   }
@@ -232,8 +240,8 @@ export async function startOverlay(
 const PEER_WAIT_MS = 5000
 
 function waitForPeers(
-  { clock, scope }: Context,
-  peers: OverlayTopologyTables['peers'],
+  { clock, scope }: DaemonContext,
+  peers: OverlayNetworkAndPeerTables['peers'],
 ): Promise<void> {
   const { promise, resolve } = Promise.withResolvers<void>()
   if (peers.snapshot.isComplete) resolve()
@@ -259,8 +267,8 @@ interface DcosOverlayDependencies extends NodeDependencies {
  * The overlay's state (networks, subnets, VTEPs and peers) when the DC/OS Mesos modules allocate
  * the addresses.
  */
-export interface DcosManagedOverlay extends Omit<OverlayTopologyTables, 'nodeIp'> {
-  readonly records: OverlayRecordsToGossip
+export interface DcosManagedOverlay extends Omit<OverlayNetworkAndPeerTables, 'nodeIp'> {
+  readonly records: OutgoingOverlayGossipTables
 }
 
 /**
@@ -271,13 +279,13 @@ export interface DcosManagedOverlay extends Omit<OverlayTopologyTables, 'nodeIp'
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function startDcosOverlay(
-  ctx: Context,
-  ranges: VtepRanges,
+  ctx: DaemonContext,
+  ranges: VtepAddressRanges,
   { gossip, nodeIp, gossipPort, localAgent, allAgents }: DcosOverlayDependencies,
 ): Promise<DcosManagedOverlay> {
-  const networks: OverlayTopologyTables['networks'] = new Table()
-  const ownSubnets: OverlayTopologyTables['ownSubnets'] = new Table()
-  const vteps: OverlayTopologyTables['vteps'] = new Table()
+  const networks: OverlayNetworkAndPeerTables['networks'] = new Table()
+  const ownSubnets: OverlayNetworkAndPeerTables['ownSubnets'] = new Table()
+  const vteps: OverlayNetworkAndPeerTables['vteps'] = new Table()
   const copyAllocation = (): void => {
     if (!localAgent.snapshot.isComplete) return
     const [node] = localAgent.snapshot.rows.values()
@@ -288,7 +296,7 @@ export async function startDcosOverlay(
   ctx.scope.defer(localAgent.onChange(copyAllocation))
   copyAllocation()
   const navstarPeers = startVtepAdvertisementExchange(ctx, { gossip, nodeIp, ownSubnets, vteps })
-  const agents = startMesosAgentVtepAdvertiser(ctx, {
+  const agents = startAdvertisingNonNavstarVteps(ctx, {
     gossip,
     nodeIp,
     peers: navstarPeers.peers,
@@ -297,7 +305,7 @@ export async function startDcosOverlay(
   const { peers } = agents
   // Pass an empty table of local subnets, so that navstar creates no bridges. The DC/OS overlay
   // modules manage them.
-  const noSubnets: OverlayTopologyTables['ownSubnets'] = new Table()
+  const noSubnets: OverlayNetworkAndPeerTables['ownSubnets'] = new Table()
   noSubnets.replace(new Map())
   await startVxlan(
     ctx,
@@ -310,18 +318,18 @@ export async function startDcosOverlay(
     vteps,
     peers,
     records: [
-      { kinds: [RECORD_KINDS.vtep], records: navstarPeers.records },
-      { kinds: [RECORD_KINDS.agentVtep], records: agents.records },
+      { kinds: [GOSSIP_RECORD_KINDS.vtep], records: navstarPeers.records },
+      { kinds: [GOSSIP_RECORD_KINDS.agentVtep], records: agents.records },
     ],
   }
 }
 
-function openStore({ clock, random }: Context, store: AllocationStoreLocation): KeyValueStore {
+function openStore({ clock, random }: DaemonContext, store: SubnetDatabaseLocation): KeyValueStore {
   if (store.kind === 'file') return new SqliteStore({ path: store.path, clock })
   return new ZooKeeperStore({ url: store, clock, random })
 }
 
-function labelRanges(name: string, ranges: readonly Cidr[]): ReservedRange[] {
+function labelRanges(name: string, ranges: readonly Cidr[]): UnavailableIpRange[] {
   return ranges.map((cidr) => ({ name, cidr }))
 }
 
@@ -350,7 +358,7 @@ export function findOverlayKernelObjects(
 async function* findLinks(host: NetworkNamespaceHandle): OwnedKernelObjectIterable {
   for (const { name, index, kind, alias } of await host.routes.links()) {
     if (alias === NAVSTAR_INTERFACE_ALIAS || (kind === 'veth' && CONTAINER_LINK.test(name)))
-      yield toOwnedKernelObject(host, `link ${name}`, [{ kind: 'deleteLink', index }])
+      yield toRemovableKernelObject(host, `link ${name}`, [{ kind: 'deleteLink', index }])
   }
 }
 

@@ -28,7 +28,7 @@ interface ObservedBridge {
 }
 
 /** A container interface that has addresses from the subnets of an overlay bridge. */
-export interface ObservedContainer {
+export interface DiscoveredContainerInterface {
   readonly network: NetworkName
   readonly mac: Mac
   readonly attached: readonly ContainerInterfaceAddress[]
@@ -36,18 +36,18 @@ export interface ObservedContainer {
 }
 
 /** The overlay state of this host, as found in the kernel. */
-export interface ObservedOverlay {
+export interface OverlayStateInKernel {
   /**
    * The VTEP address and MAC of this host's VXLAN device. Absent if there is no such device, or if
    * the device was created for a different underlay IP address than the host has now.
    */
   readonly vtep?: { readonly address: Ip; readonly mac: Mac }
   readonly bridges: readonly ObservedBridge[]
-  readonly containers: readonly ObservedContainer[]
+  readonly containers: readonly DiscoveredContainerInterface[]
 }
 
 /** Reads the overlay state of the host's network namespace. @throws `KERNEL_READ_FAILED` */
-export async function observeOverlay(host: NetworkNamespaceHandle): Promise<ObservedOverlay> {
+export async function observeOverlay(host: NetworkNamespaceHandle): Promise<OverlayStateInKernel> {
   const [links, addresses] = await Promise.all([host.routes.links(), host.routes.addresses()])
   const addressesOf = ({ index }: Link) =>
     addresses.filter(({ linkIndex, scope }) => linkIndex === index && scope === 0)
@@ -81,9 +81,9 @@ function toSubnet({ address, prefixLength }: { address: Ip; prefixLength: number
 async function findContainers(
   host: NetworkNamespaceHandle,
   bridges: readonly ObservedBridge[],
-): Promise<ObservedContainer[]> {
+): Promise<DiscoveredContainerInterface[]> {
   const mappings = [...(await readPortMappings(host, 4)), ...(await readPortMappings(host, 16))]
-  const containers: ObservedContainer[] = []
+  const containers: DiscoveredContainerInterface[] = []
   for (const path of await listOtherNamespaces()) {
     for (const { mac, addresses } of await readVethInterfaces(path)) {
       for (const { network, subnets } of bridges) {

@@ -264,7 +264,7 @@ function unreachable(server: HostPort, cause: unknown): NavstarError {
 type Failure = Error | Exception | null
 
 /** The data and version of a znode. */
-export interface ZnodeData {
+export interface ZnodeContentAndVersion {
   readonly content: Buffer
   /** The znode's data version, which ZooKeeper increases by one with each write. */
   readonly version: number
@@ -275,16 +275,19 @@ export async function readZnode(
   session: ZooKeeperSession,
   path: string,
   onChange?: () => void,
-): Promise<ZnodeData | undefined> {
-  const response = await session.request<ZnodeData>(`read ${path}`, (client, reply) => {
-    const onData = (error: Failure, content: Buffer | undefined, stat: Stat) =>
-      reply(
-        error,
-        error ? undefined : { content: content ?? Buffer.alloc(0), version: stat.version },
-      )
-    if (onChange === undefined) client.getData(path, onData)
-    else client.getData(path, onChange, onData)
-  })
+): Promise<ZnodeContentAndVersion | undefined> {
+  const response = await session.request<ZnodeContentAndVersion>(
+    `read ${path}`,
+    (client, reply) => {
+      const onData = (error: Failure, content: Buffer | undefined, stat: Stat) =>
+        reply(
+          error,
+          error ? undefined : { content: content ?? Buffer.alloc(0), version: stat.version },
+        )
+      if (onChange === undefined) client.getData(path, onData)
+      else client.getData(path, onChange, onData)
+    },
+  )
   return response.kind === 'done' ? response.result : undefined
 }
 
@@ -344,7 +347,7 @@ export async function createZnode(
 export async function writeZnode(
   session: ZooKeeperSession,
   path: string,
-  { content, version }: ZnodeData,
+  { content, version }: ZnodeContentAndVersion,
 ): Promise<number | undefined> {
   const response = await session.request<number>(`write ${path}`, (client, reply) =>
     client.setData(path, content, version, (error, stat) => reply(error, stat?.version)),

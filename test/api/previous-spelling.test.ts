@@ -7,8 +7,8 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import { fetchApi } from '../../src/api/client.ts'
-import { translateResponseFieldNames } from '../../src/api/previous-spelling.ts'
-import { serveRelayedRequest } from '../../src/api/routes/cluster.ts'
+import { translateApiResponseForRelease } from '../../src/api/previous-spelling.ts'
+import { serveApiRequestFromPeer } from '../../src/api/routes/cluster.ts'
 
 const VIPS = {
   previous: {
@@ -46,7 +46,7 @@ test.each([
   ],
 ])('translates %s from either spelling to either spelling', (name, previous, current) => {
   const translate = (response: unknown, to: 'current' | 'previous') =>
-    JSON.stringify(translateResponseFieldNames(`/v1/navstar/${name}`, response, to))
+    JSON.stringify(translateApiResponseForRelease(`/v1/navstar/${name}`, response, to))
   for (const response of [previous, current]) {
     expect(translate(response, 'current')).toBe(JSON.stringify(current))
     expect(translate(response, 'previous')).toBe(JSON.stringify(previous))
@@ -55,7 +55,7 @@ test.each([
 
 test('responds to a peer in the previous spelling', async () => {
   const routes = { '/v1/navstar/vips': () => VIPS.current }
-  expect(await serveRelayedRequest(routes, '/v1/navstar/vips', '')).toEqual(VIPS.previous)
+  expect(await serveApiRequestFromPeer(routes, '/v1/navstar/vips', '')).toEqual(VIPS.previous)
 })
 
 test('reads the paths, fields and error codes of an older daemon', async () => {

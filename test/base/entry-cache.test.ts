@@ -1,13 +1,13 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
-  ExternalTableCache,
-  type ExternalTableRow,
-  type ObservedTableRow,
+  type ExternalTableRowWithOwner,
+  KernelOrDnsTableCache,
+  type KernelOrDnsTableRow,
 } from '../../src/base/entry-cache.ts'
 
 /** Test objects that list their own entries. Entries of `links` are shared. */
-type Thing = readonly ExternalTableRow[]
+type Thing = readonly KernelOrDnsTableRow[]
 type Things = ReadonlyMap<string, Thing>
 
 const anyEntry = fc.record({
@@ -19,28 +19,28 @@ const anyEntry = fc.record({
 const anyThings: fc.Arbitrary<Things> = fc
   .array(fc.uniqueArray(anyEntry, { selector: nameOf, maxLength: 4 }), { maxLength: 3 })
   .map((things) => {
-    const own = (at: number) => (entry: ExternalTableRow) =>
+    const own = (at: number) => (entry: KernelOrDnsTableRow) =>
       entry.table === 'links'
         ? { ...entry, key: `link ${entry.key}`, value: '' }
         : { ...entry, key: `${at}-${entry.key}` }
     return new Map(things.map((thing, at) => [`${at}`, thing.map(own(at))]))
   })
 
-function nameOf({ table, key }: ExternalTableRow): string {
+function nameOf({ table, key }: KernelOrDnsTableRow): string {
   return `${table} ${key}`
 }
 
 /** Fake tables that apply diffs and fail the test on an inconsistent operation. */
 class Tables {
-  readonly held = new Map<string, ExternalTableRow>()
+  readonly held = new Map<string, KernelOrDnsTableRow>()
 
-  read(): ObservedTableRow<string>[] {
+  read(): ExternalTableRowWithOwner<string>[] {
     return [...this.held.values()].map((entry) => {
       return entry.table === 'routes' ? { ...entry, owner: entry.key.split('-')[0] } : entry
     })
   }
 
-  change({ puts, drops }: ReturnType<ExternalTableCache<string, Thing>['change']>): void {
+  change({ puts, drops }: ReturnType<KernelOrDnsTableCache<string, Thing>['change']>): void {
     for (const { before, ...entry } of puts) {
       expect(this.held.get(nameOf(entry))?.value).toBe(before?.value)
       this.held.set(nameOf(entry), entry)
@@ -48,19 +48,19 @@ class Tables {
     this.drop(drops)
   }
 
-  drop(entries: readonly ExternalTableRow[]): void {
+  drop(entries: readonly KernelOrDnsTableRow[]): void {
     for (const entry of entries) expect(this.held.delete(nameOf(entry)), nameOf(entry)).toBe(true)
   }
 }
 
-function open(): ExternalTableCache<string, Thing> {
-  return new ExternalTableCache((thing) => thing, { shared: ['links'] })
+function open(): KernelOrDnsTableCache<string, Thing> {
+  return new KernelOrDnsTableCache((thing) => thing, { shared: ['links'] })
 }
 
 /** Runs one reconcile round and returns the number of changed objects. */
 function reconcile(
   tables: Tables,
-  entries: ExternalTableCache<string, Thing>,
+  entries: KernelOrDnsTableCache<string, Thing>,
   things: Things,
 ): number {
   const keys = new Set([...entries.keys(), ...things.keys()])
@@ -108,7 +108,9 @@ test('orphans exclude the entries of objects that are about to be programmed', (
 })
 
 test('unused entries of retained tables are kept and reused', () => {
-  const entries = new ExternalTableCache<string, Thing>((thing) => thing, { retained: ['chains'] })
+  const entries = new KernelOrDnsTableCache<string, Thing>((thing) => thing, {
+    retained: ['chains'],
+  })
   const chain = { table: 'chains', key: '3', value: '' }
   entries.loadObserved([chain])
   expect(entries.takeOrphans()).toEqual([])

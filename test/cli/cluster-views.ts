@@ -2,12 +2,12 @@
 import type { ApiRoutes } from '../../src/api/route.ts'
 import type {
   ClusterNodesView,
-  HistoryView,
+  ClusterOverviewResponse,
   MissingNode,
-  OverviewView,
+  ServiceDetailsResponse,
   ServiceRow,
   ServicesView,
-  ServiceView,
+  TrafficHistoryResponse,
 } from '../../src/model/cluster-view.ts'
 
 const sinceMs = new Date(2020, 0, 31, 14, 2).getTime()
@@ -27,7 +27,7 @@ export const SAMPLE_UNREACHABLE_NODES: readonly MissingNode[] = [
 ]
 
 /** The response of `/v1/navstar/cluster`. */
-export const SAMPLE_CLUSTER_OVERVIEW: OverviewView = {
+export const SAMPLE_CLUSTER_OVERVIEW: ClusterOverviewResponse = {
   clusterId: 'blue',
   host: '10.0.0.1',
   isComplete: true,
@@ -60,7 +60,7 @@ export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
     const services = Array(Number(query.get('limit') ?? 1)).fill(row)
     return { total: 99, offset: 0, services, traffic, missing: SAMPLE_UNREACHABLE_NODES }
   },
-  '/v1/navstar/cluster/services/show': (): ServiceView => ({
+  '/v1/navstar/cluster/services/show': (): ServiceDetailsResponse => ({
     service: WEB,
     addresses: ['11.0.0.1:80'],
     options: '',
@@ -80,7 +80,7 @@ export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
     events: SAMPLE_CLUSTER_OVERVIEW.events,
     missing: SAMPLE_UNREACHABLE_NODES,
   }),
-  '/v1/navstar/cluster/history': (): HistoryView => ({
+  '/v1/navstar/cluster/history': (): TrafficHistoryResponse => ({
     endMs: sinceMs,
     stepMs: 10_000,
     attemptsPerSecond: [null, 0, 1, 100].flatMap((peak) => [null, peak, ...Array(6).fill(null)]),

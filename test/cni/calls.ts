@@ -1,9 +1,9 @@
 /** Builds requests as `navstar-cni` sends them, and a CNI server that handles them. */
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { Context } from '../../src/base/context.ts'
+import type { DaemonContext } from '../../src/base/context.ts'
 import { CniServer } from '../../src/cni/server.ts'
-import type { Attachment } from '../../src/model/attachment.ts'
+import type { AttachedContainerInterface } from '../../src/model/attachment.ts'
 import type { Ipam } from '../../src/overlay/ipam/ipam.ts'
 import { testContext, testDirectory } from '../context.ts'
 import { recordedAddresses } from './recorded-addresses.ts'
@@ -51,10 +51,10 @@ export function buildRequestLine({
 
 interface OpenAddresses {
   readonly directory: string
-  readonly ctx: Context
+  readonly ctx: DaemonContext
   readonly addresses: Ipam
   /** Returns the current attachments. */
-  readonly attachments: () => readonly Attachment[]
+  readonly attachments: () => readonly AttachedContainerInterface[]
 }
 
 /** A CNI server and its address allocator. */

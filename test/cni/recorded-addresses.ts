@@ -1,8 +1,8 @@
 import { Registry } from 'prom-client'
-import type { Context } from '../../src/base/context.ts'
+import type { DaemonContext } from '../../src/base/context.ts'
 import { silentLog } from '../../src/base/log.ts'
 import { Table } from '../../src/base/table.ts'
-import { RepairLog } from '../../src/overlay/context.ts'
+import { OverlayStorageRepairLog } from '../../src/overlay/context.ts'
 import { Ipam, type IpamDependencies } from '../../src/overlay/ipam/ipam.ts'
 import { blockOf, DCOS, tableOfBlocks, tableOfNetworks } from '../overlay/cluster.ts'
 
@@ -15,7 +15,7 @@ export function recordedAddresses({
   clock,
   scope,
   ...overrides
-}: Pick<Context, 'stateDirectory' | 'clock' | 'scope'> & Partial<IpamDependencies>): Ipam {
+}: Pick<DaemonContext, 'stateDirectory' | 'clock' | 'scope'> & Partial<IpamDependencies>): Ipam {
   const ctx = { clock, scope, stateDirectory, log: silentLog, registry: new Registry() }
   return new Ipam(ctx, {
     networks: tableOfNetworks([DCOS]),
@@ -26,7 +26,7 @@ export function recordedAddresses({
     describeOwner: () => undefined,
     kernel: { bridges: [], containers: [] },
     observeKernel: async () => ({ bridges: [], containers: [] }),
-    repairs: new RepairLog(ctx),
+    repairs: new OverlayStorageRepairLog(ctx),
     boot: { id: '1', uptimeMs: () => clock.nowMs() },
     ...overrides,
   })

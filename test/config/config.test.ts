@@ -3,8 +3,8 @@ import { API_OPTIONS } from '../../src/config/api-options.ts'
 import { composeConfig, type DaemonConfig, parseSelectedOptions } from '../../src/config/config.ts'
 import {
   type ConfigSources,
+  cliArgumentToConfigValue,
   listEffectiveOptionValues,
-  toConfigFileValue,
 } from '../../src/config/load.ts'
 import { STRING_OPTION_SCHEMA } from '../../src/config/option.ts'
 import { ALL_OPTIONS } from '../../src/config/options.ts'
@@ -172,7 +172,9 @@ describe('the configuration', () => {
     expect(compose({ flags: { [name]: text } })).toMatchObject(expected)
     const { schema = STRING_OPTION_SCHEMA } =
       ALL_OPTIONS.find((option) => option.name === name) ?? {}
-    expect(compose({ file: { [name]: toConfigFileValue(text, schema) } })).toMatchObject(expected)
+    expect(compose({ file: { [name]: cliArgumentToConfigValue(text, schema) } })).toMatchObject(
+      expected,
+    )
     const variable = `NAVSTAR_${name.toUpperCase().replaceAll('-', '_')}`
     expect(compose({ environment: { [variable]: text } })).toMatchObject(expected)
   })

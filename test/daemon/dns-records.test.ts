@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { toMastersDnsData } from '../../src/daemon/dns-records.ts'
+import { getMesosMasterAddresses } from '../../src/daemon/dns-records.ts'
 import type { MasterWatcher } from '../../src/discovery/discovery.ts'
 
 test.for([
@@ -25,5 +25,5 @@ test.for([
 ] as const)('lists the masters’ addresses: %s', ([, masters, leader, expected]) => {
   const status = { state: 'current', masters, leader, leaderSinceWallMs: 7 }
   const followed = { status: () => ({ leader: status }) } as unknown as MasterWatcher
-  expect(toMastersDnsData(followed)).toEqual({ kind: 'masters', sinceMs: 7, ...expected })
+  expect(getMesosMasterAddresses(followed)).toEqual({ kind: 'masters', sinceMs: 7, ...expected })
 })

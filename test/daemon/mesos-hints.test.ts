@@ -3,18 +3,18 @@ import { Scope } from '../../src/base/scope.ts'
 import { Table } from '../../src/base/table.ts'
 import { forwardMesosAgentEvents } from '../../src/daemon/mesos-hints.ts'
 import type { AgentEvent, MasterWatcher } from '../../src/discovery/discovery.ts'
-import { buildAgentIdRecord } from '../../src/discovery/mesos/agent/agent-ids.ts'
+import { buildAgentIdGossipRecord } from '../../src/discovery/mesos/agent/agent-ids.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
 } from '../../src/model/record.ts'
 
 const [SELF, OTHER, TWIN] = ['a', 'b', 'c'].map((digit) => digit.repeat(32) as NodeId)
 
 let scope: Scope
-let records: Table<ClusterRecordId, ClusterRecord>
+let records: Table<GossipRecordId, GossipRecordWithOrigin>
 let calls: string[]
 let mesos: Parameters<typeof forwardMesosAgentEvents>[1]['mesos']
 
@@ -23,10 +23,10 @@ let mesos: Parameters<typeof forwardMesosAgentEvents>[1]['mesos']
  * undefined.
  */
 function publishAgentId(node: NodeId | undefined, agentId: string | undefined): void {
-  const [[id, record] = []] = buildAgentIdRecord(agentId ?? '')
+  const [[id, record] = []] = buildAgentIdGossipRecord(agentId ?? '')
   if (node === undefined || id === undefined || record === undefined) throw new Error('no record')
   const published = agentId === undefined ? undefined : { ...record, node, version: 1 }
-  records.update([[clusterRecordIdOf(node, id), published]])
+  records.update([[buildGlobalGossipRecordId(node, id), published]])
 }
 
 type FakeGossip = Parameters<typeof forwardMesosAgentEvents>[2]

@@ -1,7 +1,7 @@
 import { expect, test, vi } from 'vitest'
 import { Table } from '../../src/base/table.ts'
 import { composeConfig } from '../../src/config/config.ts'
-import { watchReservedAddresses } from '../../src/daemon/reserved-addresses.ts'
+import { watchAddressesForbiddenForVips } from '../../src/daemon/reserved-addresses.ts'
 import type { Gossip } from '../../src/gossip/gossip.ts'
 import { readAddressesForbiddenForVips } from '../../src/l4lb/vips/host-addresses.ts'
 import type { Network, NetworkName } from '../../src/model/network.ts'
@@ -26,7 +26,7 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
   const clock = new VirtualClock()
   const masters = { status: () => ({ leader: { leader: 'http://[fd50::2]:5050' } }) } as never
   const sources = { config, gossip: { members }, masters, networks }
-  watchReservedAddresses({ clock, scope: testScope() }, taken, sources)
+  watchAddressesForbiddenForVips({ clock, scope: testScope() }, taken, sources)
   const [node, network] = [nodeId(7), 'web' as NetworkName]
   const cidr = { base: ip('10.60.0.0'), prefixLength: 16 }
   members.update([[node, { endpoint: { address: ip('10.50.0.3') } } as Member]])

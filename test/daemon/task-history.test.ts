@@ -4,7 +4,7 @@ import { rebuildTasks } from '../../src/daemon/task-history.ts'
 import { publishDnsRecords } from '../../src/dns/dns.ts'
 import { encodeBackendsAsGossipRecord } from '../../src/l4lb/backends/codec.ts'
 import { buildTaskBackends } from '../../src/l4lb/labels/local-backends.ts'
-import type { ClusterRecord } from '../../src/model/record.ts'
+import type { GossipRecordWithOrigin } from '../../src/model/record.ts'
 import { type Task, type TaskKey, taskKeyOf } from '../../src/model/task.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
@@ -52,7 +52,7 @@ test('tasks that are rebuilt from gossip records have their former backends and 
       .flatMap((task) => encodeBackendsAsGossipRecord(backendsOf(task)).record ?? []),
   ]
   const rebuilt = rebuildTasks(
-    records.map((each) => ({ ...each, node: nodeId(1) }) as ClusterRecord),
+    records.map((each) => ({ ...each, node: nodeId(1) }) as GossipRecordWithOrigin),
   )
   const withoutKeys = (tasks: readonly Task[]) =>
     tasks.flatMap(backendsOf).map((each) => ({ ...each, key: '', taskKey: '' }))

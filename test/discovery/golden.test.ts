@@ -4,14 +4,14 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { composeConfig, toDiscoveryOptions } from '../../src/config/config.ts'
 import { startDiscovery } from '../../src/discovery/discovery.ts'
-import { buildAgentIdRecord } from '../../src/discovery/mesos/agent/agent-ids.ts'
+import { buildAgentIdGossipRecord } from '../../src/discovery/mesos/agent/agent-ids.ts'
 import { testContext } from '../context.ts'
 
 const TASK =
   '{"key":"f/t","id":"t","frameworkId":"f","frameworkName":"marathon","name":"web","phase":"running","health":"healthy","runtime":"mesos","agentIp":"10.0.0.1","addresses":["9.0.0.5"],"ports":[{"protocol":"tcp","port":80,"vips":["/web:80"]}]}'
 
 test('publishes the agent id in the record format of d0d424b', () => {
-  const [record] = buildAgentIdRecord('a-S1').values()
+  const [record] = buildAgentIdGossipRecord('a-S1').values()
   expect(JSON.stringify(record)).toMatchInlineSnapshot(
     `"{"kind":4,"key":"mesos-agent","schema":1,"value":{"type":"Buffer","data":[97,45,83,49]}}"`,
   )

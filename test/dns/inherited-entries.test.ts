@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
-import { InheritedDnsEntries } from '../../src/dns/server/inherited-entries.ts'
+import { DnsEntriesFromPreviousRun } from '../../src/dns/server/inherited-entries.ts'
 
 function inherit(key: string, value: string) {
-  const entries = new InheritedDnsEntries()
+  const entries = new DnsEntriesFromPreviousRun()
   entries.add(key, value)
   const merge = (desired?: string) =>
     entries.merge(key, desired === undefined ? undefined : { table: '', key, value: desired })

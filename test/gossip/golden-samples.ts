@@ -31,7 +31,7 @@ import type {
   AliveMessage,
   EvictionMessage,
   Message,
-  SignedRecordSetDigest,
+  SignedGossipRecordsDigest,
   SuspectMessage,
 } from '../../src/gossip/wire/messages.ts'
 import type { Ip } from '../../src/model/ip.ts'
@@ -122,7 +122,7 @@ const eviction = signer.sign<EvictionMessage>({
   incarnation: 6,
   issuer: node,
 })
-const signedDigest = signer.sign<SignedRecordSetDigest>({
+const signedDigest = signer.sign<SignedGossipRecordsDigest>({
   kind: 'head',
   node,
   version: 2 ** 40 + 3,

@@ -1,6 +1,9 @@
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { Scope } from '../../src/base/scope.ts'
-import type { GossipEngineEffect, GossipEngineInput } from '../../src/gossip/engine/effects.ts'
+import type {
+  GossipEngineInput,
+  GossipEngineOutputAction,
+} from '../../src/gossip/engine/effects.ts'
 import { GossipEngineRunner } from '../../src/gossip/runner.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 
@@ -8,9 +11,9 @@ import { VirtualClock } from '../../testbed/fakes/clock.ts'
 class ScriptedEngine {
   nextDueMs = Number.POSITIVE_INFINITY
   readonly handled: { kind: string; nowMs: number }[] = []
-  effects: GossipEngineEffect[] = []
+  effects: GossipEngineOutputAction[] = []
 
-  handle({ kind }: GossipEngineInput, nowMs: number): readonly GossipEngineEffect[] {
+  handle({ kind }: GossipEngineInput, nowMs: number): readonly GossipEngineOutputAction[] {
     this.handled.push({ kind, nowMs })
     if (kind === 'tick') this.nextDueMs = Number.POSITIVE_INFINITY
     return this.effects.splice(0)

@@ -1,6 +1,6 @@
 /** Backend records and tasks for tests. */
 import { Table } from '../../src/base/table.ts'
-import { hashRemoteBackendKey } from '../../src/l4lb/backends/codec.ts'
+import { derivePeerBackendKey } from '../../src/l4lb/backends/codec.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
 import { FixedVipAddressPolicy } from '../../src/l4lb/vips/address-policy.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../../src/model/backend.ts'
@@ -57,7 +57,7 @@ export function record(fields: Partial<Omit<BackendRecord, 'key'>> = {}): Backen
     ...fields,
   }
   const key = backendRecordKeyOf(whole)
-  return { key: whole.node === undefined ? key : hashRemoteBackendKey(whole.node, key), ...whole }
+  return { key: whole.node === undefined ? key : derivePeerBackendKey(whole.node, key), ...whole }
 }
 
 /**

@@ -3,7 +3,7 @@ import { setImmediate as endOfTurn } from 'node:timers/promises'
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import type { BackendRecord } from '../../src/model/backend.ts'
-import { RECORD_KINDS } from '../../src/model/record.ts'
+import { GOSSIP_RECORD_KINDS } from '../../src/model/record.ts'
 import {
   buildClusterOverview,
   describeService,
@@ -167,7 +167,7 @@ describe('the likely cause', () => {
     scene.turn(8, 'dead')
     const survives = fc.asyncProperty(text, async (value) => {
       scene.publish(2, {
-        kind: RECORD_KINDS.summary,
+        kind: GOSSIP_RECORD_KINDS.summary,
         schema: 1,
         key: '',
         value: Buffer.from(value),

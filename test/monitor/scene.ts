@@ -8,10 +8,10 @@ import { Table } from '../../src/base/table.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
 import type { MemberState, NodeId } from '../../src/model/node.ts'
 import {
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../../src/model/record.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { formatEndpoint } from '../../src/model/vip.ts'
@@ -111,7 +111,12 @@ export class Scene {
   reportFailure(backend: BackendRecord, hosts: readonly number[]): void {
     const key = `tcp/${formatEndpoint(backend)}`
     if (hosts.includes(1)) this.ejected.add(key)
-    const doubt = { kind: RECORD_KINDS.failureReport, schema: 1, key, value: new Uint8Array() }
+    const doubt = {
+      kind: GOSSIP_RECORD_KINDS.failureReport,
+      schema: 1,
+      key,
+      value: new Uint8Array(),
+    }
     for (const host of hosts) this.publish(host, doubt)
   }
 
@@ -139,7 +144,7 @@ export class Scene {
   publish(host: number, own: LocalGossipRecord): void {
     const node = nodeId(host)
     this.#records.update([
-      [clusterRecordIdOf(node, localGossipRecordIdOf(own)), { ...own, node, version: 1 }],
+      [buildGlobalGossipRecordId(node, localGossipRecordIdOf(own)), { ...own, node, version: 1 }],
     ])
   }
 }

@@ -24,7 +24,7 @@ import {
   subnetKeyOf,
 } from '../../src/model/network.ts'
 import { type NodeId, parseNodeId } from '../../src/model/node.ts'
-import { NetworkCatalog } from '../../src/overlay/networks/registry.ts'
+import { OverlayNetworkCatalog } from '../../src/overlay/networks/registry.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
 
 /** Returns a deterministic node id for an index. */
@@ -62,10 +62,10 @@ export function cidr(text: string): Cidr {
 export const DCOS: Network = networkOf('dcos', ['9.0.0.0/8 24', 'fd01:b::/64 80'])
 
 /** Builds the network catalog that the store would contain for these networks. */
-export function documentOf(networks: readonly Network[]): NetworkCatalog {
+export function documentOf(networks: readonly Network[]): OverlayNetworkCatalog {
   return networks.reduce(
     (document, network) => document.with(network, network.id),
-    NetworkCatalog.parse(undefined),
+    OverlayNetworkCatalog.parse(undefined),
   )
 }
 

@@ -6,25 +6,25 @@ import { createPrivateKey } from 'node:crypto'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { ClusterKeyDerivationHandle } from '../../src/model/node.ts'
+import type { ClusterSubkeyDeriver } from '../../src/model/node.ts'
 import {
   decodeKeyAdvertisement,
   deriveEspSecret,
   encodeKeyAdvertisement,
 } from '../../src/overlay/ipsec/keys.ts'
-import { NetworkCatalog } from '../../src/overlay/networks/registry.ts'
-import { decodeVtepRecord, encodeVtepRecord } from '../../src/overlay/peers/peer.ts'
+import { OverlayNetworkCatalog } from '../../src/overlay/networks/registry.ts'
+import { decodeVtepGossipRecord, encodeVtepRecord } from '../../src/overlay/peers/peer.ts'
 import { SubnetAllocationStateFile } from '../../src/overlay/subnets/allocator.ts'
 import {
   buildSubnetOwnersStorePath,
-  encodeAllocationOwner,
   encodeLease,
+  encodeSubnetOrVtepOwner,
   NETWORK_DEFINITIONS_STORE_PATH,
-  NODE_LEASES_STORE_PATH,
-  parseAllocationOwner,
   parseLease,
+  parseSubnetOrVtepOwner,
   RELEASED_ALLOCATION_MARKER,
-  VTEP_OWNERS_STORE_PATH,
+  SUBNET_LEASES_DATABASE_PATH,
+  VTEP_OWNERS_DATABASE_PATH,
 } from '../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testDirectory } from '../context.ts'
@@ -37,7 +37,7 @@ test('encodes and decodes the VTEP record', () => {
   const peer = peerOf(5, [], { blocks: [{ ...seenBlockOf(DCOS, 5), usage }] })
   const value = Buffer.from(json)
   expect(encodeVtepRecord(peer)).toEqual({ kind: 2, schema: 1, key: 'node', value })
-  expect(decodeVtepRecord({ node: peer.node, schema: 1, value })).toStrictEqual({ peer })
+  expect(decodeVtepGossipRecord({ node: peer.node, schema: 1, value })).toStrictEqual({ peer })
 })
 
 test('encodes and decodes the key advertisement', () => {
@@ -55,12 +55,12 @@ test('encodes and decodes the key advertisement', () => {
 test('derives the ESP secret', () => {
   const der = Buffer.from(`302e020100300506032b656e04220420${'11'.repeat(32)}`, 'hex')
   const privateKey = createPrivateKey({ key: der, format: 'der', type: 'pkcs8' })
-  const derive: ClusterKeyDerivationHandle['derive'] = ({ purpose, lengthBytes }) =>
+  const derive: ClusterSubkeyDeriver['derive'] = ({ purpose, lengthBytes }) =>
     Buffer.alloc(lengthBytes, purpose)
   const bytes = deriveEspSecret({
     own: { number: 1, hex: 'ab'.repeat(32), privateKey },
     theirs: { number: 2, hex: '09'.padEnd(64, '0') },
-    secret: { derive } as ClusterKeyDerivationHandle,
+    secret: { derive } as ClusterSubkeyDeriver,
     sender: nodeIdOf(1),
     receiver: nodeIdOf(2),
     isSender: true,
@@ -73,14 +73,14 @@ test('derives the ESP secret', () => {
 test('keeps the paths and claim values of the store', () => {
   expect([
     NETWORK_DEFINITIONS_STORE_PATH,
-    NODE_LEASES_STORE_PATH,
-    VTEP_OWNERS_STORE_PATH,
+    SUBNET_LEASES_DATABASE_PATH,
+    VTEP_OWNERS_DATABASE_PATH,
     RELEASED_ALLOCATION_MARKER,
   ]).toEqual(['networks', 'nodes', 'vteps', '{}'])
   expect(buildSubnetOwnersStorePath(DCOS.id)).toBe(`blocks/${DCOS.id}`)
   const json = '{"node":"db4eb995b23ea8eff049b0bd460bb9f4"}'
-  expect(encodeAllocationOwner(nodeIdOf(1))).toBe(json)
-  expect(parseAllocationOwner(json)).toBe(nodeIdOf(1))
+  expect(encodeSubnetOrVtepOwner(nodeIdOf(1))).toBe(json)
+  expect(parseSubnetOrVtepOwner(json)).toBe(nodeIdOf(1))
 })
 
 test('encodes and decodes a lease', () => {
@@ -106,7 +106,7 @@ test('encodes and decodes the network catalog', () => {
     '{"networks":{"dcos":{"id":"477051318e2d74b3","subnets":["9.0.0.0/8/24","fd01:b::/64/80"],"mtu":1400,"isolated":true,"encrypted":true}},"former":{}}'
   const network = { ...DCOS, mtu: 1400, isIsolated: true, isEncrypted: true } as const
   expect(documentOf([network]).text).toBe(json)
-  expect([...NetworkCatalog.parse(json).networks.values()]).toEqual([network])
+  expect([...OverlayNetworkCatalog.parse(json).networks.values()]).toEqual([network])
 })
 
 test('reads and writes overlay-claims.json', () => {

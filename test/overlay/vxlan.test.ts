@@ -4,7 +4,7 @@ import type { Vtep } from '../../src/model/network.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
-import { formatTunnelConfigChange, type TunnelKernelApi } from '../../src/overlay/vxlan/diff.ts'
+import { formatTunnelConfigChange, type VxlanKernelApi } from '../../src/overlay/vxlan/diff.ts'
 import { VxlanReconciler } from '../../src/overlay/vxlan/sync.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
 
@@ -12,7 +12,7 @@ import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluste
 async function startPlanning(): Promise<(...peers: OverlayPeer[]) => string[]> {
   const none = async () => []
   const routes = { links: none, addresses: none, routes: none, rules: none, neighbours: none }
-  const kernel = { routes, sysctls: { read: async () => new Map() } } as unknown as TunnelKernelApi
+  const kernel = { routes, sysctls: { read: async () => new Map() } } as unknown as VxlanKernelApi
   const [self, vteps, peers] = [
     peerOf(1),
     new Table<NodeId, Vtep>(),

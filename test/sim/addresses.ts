@@ -3,7 +3,10 @@
  * the names that have backends. Once the faults end, all daemons must assign the same VIP to each
  * name.
  */
-import type { GossipEngineEffect, GossipEngineInput } from '../../src/gossip/engine/effects.ts'
+import type {
+  GossipEngineInput,
+  GossipEngineOutputAction,
+} from '../../src/gossip/engine/effects.ts'
 import { decodeVipAddressReservation, VipAllocator } from '../../src/l4lb/vips/allocator.ts'
 import {
   LocalVipAddressReservations,
@@ -11,10 +14,10 @@ import {
 } from '../../src/l4lb/vips/claims.ts'
 import type { Ip } from '../../src/model/ip.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
   type LocalGossipRecordId,
-  RECORD_KINDS,
 } from '../../src/model/record.ts'
 import type { Host } from './host.ts'
 import type { Simulation, Watcher } from './simulation.ts'
@@ -32,7 +35,7 @@ interface Allocation {
   readonly book: VipAllocator
   readonly claims: LocalVipAddressReservations
   /** The VIP name of each backend record in the cluster. */
-  readonly backends: Map<ClusterRecordId, string>
+  readonly backends: Map<GossipRecordId, string>
   isComplete: boolean
   isScheduled: boolean
 }
@@ -50,9 +53,14 @@ export class Addresses implements Watcher {
   /** Adds or removes a host's backend for the name with this index. */
   change(host: Host, index: number): void {
     const name = NAMES[index % NAMES.length] ?? ''
-    const id = `${RECORD_KINDS.backends}/${name}` as LocalGossipRecordId
+    const id = `${GOSSIP_RECORD_KINDS.backends}/${name}` as LocalGossipRecordId
     const isUp = !host.own.has(id)
-    const record = { kind: RECORD_KINDS.backends, schema: 1, key: name, value: new Uint8Array(4) }
+    const record = {
+      kind: GOSSIP_RECORD_KINDS.backends,
+      schema: 1,
+      key: name,
+      value: new Uint8Array(4),
+    }
     this.#simulation.publish(host, [[id, isUp ? record : undefined]])
     this.#allocations.get(host)?.claims.count({ family: 4, name }, isUp ? 1 : -1)
     this.#schedule(host)
@@ -77,14 +85,14 @@ export class Addresses implements Watcher {
       this.#schedule(host)
     })
     for (const { kind, key } of host.own.values()) {
-      if (kind === RECORD_KINDS.backends) claims.count({ family: 4, name: key }, 1)
+      if (kind === GOSSIP_RECORD_KINDS.backends) claims.count({ family: 4, name: key }, 1)
     }
   }
 
   /** Removes the old claims. They are published again once the peers' claims are known. */
   #dropOldClaims(host: Host): void {
     for (const [id, { kind }] of host.own) {
-      if (kind === RECORD_KINDS.addressClaim) host.own.delete(id)
+      if (kind === GOSSIP_RECORD_KINDS.addressClaim) host.own.delete(id)
     }
   }
 
@@ -94,7 +102,11 @@ export class Addresses implements Watcher {
     this.#allocations.delete(host)
   }
 
-  onHandled(host: Host, _input: GossipEngineInput, effects: readonly GossipEngineEffect[]): void {
+  onHandled(
+    host: Host,
+    _input: GossipEngineInput,
+    effects: readonly GossipEngineOutputAction[],
+  ): void {
     const allocation = this.#allocations.get(host)
     if (allocation === undefined) return
     for (const effect of effects) {
@@ -110,16 +122,16 @@ export class Addresses implements Watcher {
   #hear(
     host: Host,
     { book, backends }: Allocation,
-    changes: readonly (readonly [ClusterRecordId, ClusterRecord | undefined])[],
+    changes: readonly (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[],
   ): void {
     const before = new Set(backends.values())
     for (const [id, record] of changes) {
       const kind = Number(id.slice(33).split('/', 1)[0])
       const key = id.slice(33 + String(kind).length + 1)
-      if (kind === RECORD_KINDS.addressClaim && id.slice(0, 32) !== host.node) {
+      if (kind === GOSSIP_RECORD_KINDS.addressClaim && id.slice(0, 32) !== host.node) {
         this.#hearClaim(book, id, { key, record })
       }
-      if (kind !== RECORD_KINDS.backends) continue
+      if (kind !== GOSSIP_RECORD_KINDS.backends) continue
       if (record === undefined) backends.delete(id)
       else backends.set(id, key)
     }
@@ -139,10 +151,10 @@ export class Addresses implements Watcher {
 
   #hearClaim(
     book: VipAllocator,
-    id: ClusterRecordId,
-    { key, record }: { readonly key: string; readonly record: ClusterRecord | undefined },
+    id: GossipRecordId,
+    { key, record }: { readonly key: string; readonly record: GossipRecordWithOrigin | undefined },
   ): void {
-    const node = id.slice(0, 32) as ClusterRecord['node']
+    const node = id.slice(0, 32) as GossipRecordWithOrigin['node']
     const [, , name = ''] = /^([46])\/(.+)$/.exec(key) ?? []
     const claim = record && decodeVipAddressReservation(record).claim
     book.claim([{ family: 4, name, node, claim }])
@@ -164,7 +176,8 @@ export class Addresses implements Watcher {
     claims.flush({ wallMs, isOwnComplete: host.isPublished })
     const records = new Map(claims.records())
     const stale = [...host.own].filter(
-      ([id, { kind }]) => kind === RECORD_KINDS.addressClaim && records.get(id) === undefined,
+      ([id, { kind }]) =>
+        kind === GOSSIP_RECORD_KINDS.addressClaim && records.get(id) === undefined,
     )
     const gone = stale.map(([id]) => [id, undefined] as const)
     const fresh = [...records].filter(([id, record]) => {

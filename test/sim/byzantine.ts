@@ -3,8 +3,8 @@ import type { Random } from '../../src/base/random.ts'
 import type {
   AliveMessage,
   EvictionMessage,
+  GossipRecordsDeltaMessage,
   Message,
-  NodeRecordsDelta,
   SuspectMessage,
   VersionedRecord,
 } from '../../src/gossip/wire/messages.ts'
@@ -76,7 +76,7 @@ export class Tamperer {
     return old === undefined || this.#random.next() < 0.8 ? [] : [old]
   }
 
-  #alterDelta(delta: NodeRecordsDelta): NodeRecordsDelta {
+  #alterDelta(delta: GossipRecordsDeltaMessage): GossipRecordsDeltaMessage {
     const { signedDigest, records } = delta
     switch (this.#below(7)) {
       case 0:

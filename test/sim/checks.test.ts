@@ -1,5 +1,8 @@
 import { describe, expect, it } from 'vitest'
-import type { GossipEngineEffect, GossipEngineInput } from '../../src/gossip/engine/effects.ts'
+import type {
+  GossipEngineInput,
+  GossipEngineOutputAction,
+} from '../../src/gossip/engine/effects.ts'
 import { GossipEngine } from '../../src/gossip/engine/engine.ts'
 import type { OpenEngine } from './factories.ts'
 import { runScenario } from './run.ts'
@@ -7,9 +10,9 @@ import type { Scenario } from './scenario.ts'
 import { SCENARIOS } from './scenarios.ts'
 
 type Tamper = (
-  effects: readonly GossipEngineEffect[],
+  effects: readonly GossipEngineOutputAction[],
   engine: GossipEngine,
-) => readonly GossipEngineEffect[]
+) => readonly GossipEngineOutputAction[]
 
 /** Returns engines whose effects are tampered with from the thousandth input on. */
 function tampered(tamper: Tamper): OpenEngine {
@@ -47,7 +50,7 @@ const eachRecord =
         : effect,
     )
 
-type Replicas = Extract<GossipEngineEffect, { kind: 'records' }>['changes']
+type Replicas = Extract<GossipEngineOutputAction, { kind: 'records' }>['changes']
 
 const eachMember =
   (alter: (member: Member) => Member): Tamper =>
@@ -64,9 +67,11 @@ const eachMember =
         : effect,
     )
 
-type Member = NonNullable<Extract<GossipEngineEffect, { kind: 'members' }>['changes'][number][1]>
+type Member = NonNullable<
+  Extract<GossipEngineOutputAction, { kind: 'members' }>['changes'][number][1]
+>
 
-function forgottenOthers(engine: GossipEngine): readonly GossipEngineEffect[] {
+function forgottenOthers(engine: GossipEngine): readonly GossipEngineOutputAction[] {
   return [...engine.members()]
     .filter(({ isSelf }) => !isSelf)
     .map(({ id: node }) => ({ kind: 'event', event: { kind: 'forgotten', node } }))

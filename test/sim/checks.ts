@@ -1,9 +1,9 @@
 /** Checks the invariants of `docs/gossip.md` after each step, on the rows that the step changed. */
 
 import type {
-  GossipEngineEffect,
   GossipEngineEvent,
   GossipEngineInput,
+  GossipEngineOutputAction,
 } from '../../src/gossip/engine/effects.ts'
 import type { GossipEngine } from '../../src/gossip/engine/engine.ts'
 import type { GossipEngineSettings } from '../../src/gossip/engine/settings.ts'
@@ -85,7 +85,11 @@ export class Checks implements Watcher {
     this.#seen.set(host, new Map())
   }
 
-  onHandled(host: Host, _input: GossipEngineInput, effects: readonly GossipEngineEffect[]): void {
+  onHandled(
+    host: Host,
+    _input: GossipEngineInput,
+    effects: readonly GossipEngineOutputAction[],
+  ): void {
     const { engine, node } = host
     if (engine === undefined || node === undefined) return
     this.#countStep(host)
@@ -110,7 +114,7 @@ export class Checks implements Watcher {
     if (++steps.count > limit) throw new Violation('bounds', `${host} does not come to rest`)
   }
 
-  #checkEffect(host: Host, effect: GossipEngineEffect): void {
+  #checkEffect(host: Host, effect: GossipEngineOutputAction): void {
     if (effect.kind === 'event') this.#checkEvent(host, effect.event)
     if (effect.kind !== 'send') return
     for (const message of effect.messages) this.#checkDeletions(host, message)

@@ -5,8 +5,8 @@
 import { createHash } from 'node:crypto'
 import type {
   MessageSigner,
+  SignedGossipRecordsDigest,
   SignedMessage,
-  SignedRecordSetDigest,
   UnsignedMessage,
 } from '../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../src/model/node.ts'
@@ -59,7 +59,7 @@ function signatureOf(signedMessage: UnsignedMessage<SignedMessage>, key: Uint8Ar
     .update(key)
     .update(textOf(signedMessage as SignedMessage))
   if (signedMessage.kind === 'head')
-    hash.update((signedMessage as unknown as SignedRecordSetDigest).digest)
+    hash.update((signedMessage as unknown as SignedGossipRecordsDigest).digest)
   signature.set(hash.digest())
   return signature
 }

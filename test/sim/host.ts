@@ -2,7 +2,7 @@
 
 import type { GossipEngineInput } from '../../src/gossip/engine/effects.ts'
 import type { GossipEngine } from '../../src/gossip/engine/engine.ts'
-import type { SavedNodeState } from '../../src/gossip/engine/saved-state.ts'
+import type { SavedGossipMember } from '../../src/gossip/engine/saved-state.ts'
 import type { Timer } from '../../src/gossip/engine/timers.ts'
 import type { AliveMessage, MessageSigner } from '../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../src/model/endpoint.ts'
@@ -21,7 +21,7 @@ export interface Disk {
 }
 
 export interface Journal {
-  readonly entries: readonly SavedNodeState[]
+  readonly entries: readonly SavedGossipMember[]
   readonly savedMs: number
 }
 

@@ -1,8 +1,8 @@
 /** Records every signed message, as the ground truth against which all tables are checked. */
 import type {
   AliveMessage,
+  SignedGossipRecordsDigest,
   SignedMessage,
-  SignedRecordSetDigest,
 } from '../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import type { Host } from './host.ts'
@@ -22,8 +22,8 @@ export class Oracle {
   /** The highest evicted incarnation of each node. */
   readonly #evictions = new Map<NodeId, number>()
   readonly #versions = new Map<NodeId, Map<number, Version>>()
-  readonly #newHeads: SignedRecordSetDigest[] = []
-  readonly #lastHeads = new Map<NodeId, SignedRecordSetDigest>()
+  readonly #newHeads: SignedGossipRecordsDigest[] = []
+  readonly #lastHeads = new Map<NodeId, SignedGossipRecordsDigest>()
   /** The times of each node's deletions, with a lower bound for each tombstone's version. */
   readonly #deletions = new Map<NodeId, { readonly version: number; readonly atMs: number }[]>()
 
@@ -67,7 +67,11 @@ export class Oracle {
     })
   }
 
-  #noteHead(signedDigest: SignedRecordSetDigest, own: RecordView | undefined, host: Host): void {
+  #noteHead(
+    signedDigest: SignedGossipRecordsDigest,
+    own: RecordView | undefined,
+    host: Host,
+  ): void {
     const versions = this.#versions.get(signedDigest.node) ?? new Map<number, Version>()
     this.#versions.set(signedDigest.node, versions)
     const digest = Buffer.from(signedDigest.digest).toString('hex')
@@ -85,7 +89,7 @@ export class Oracle {
     )
   }
 
-  #noteDeletions(signedDigest: SignedRecordSetDigest, own: RecordView, atMs: number): void {
+  #noteDeletions(signedDigest: SignedGossipRecordsDigest, own: RecordView, atMs: number): void {
     const { node } = signedDigest
     const last = this.#lastHeads.get(node)?.version ?? 0
     const before = this.recordsAt(node, last)

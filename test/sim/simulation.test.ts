@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import type {
-  GossipEngineEffect,
   GossipEngineInput,
+  GossipEngineOutputAction,
   TransportChannel,
 } from '../../src/gossip/engine/effects.ts'
 import { GossipEngine } from '../../src/gossip/engine/engine.ts'
@@ -14,14 +14,14 @@ const SEQUENCES = Array.from({ length: 200 }, (_, index) => index)
 /** An engine that records its inputs and sends the messages that a test queues. */
 class Recorder extends GossipEngine {
   readonly inputs: GossipEngineInput[] = []
-  readonly waiting: GossipEngineEffect[] = []
+  readonly waiting: GossipEngineOutputAction[] = []
   dueMs: number = Number.POSITIVE_INFINITY
 
   override get nextDueMs(): number {
     return this.dueMs
   }
 
-  override handle(input: GossipEngineInput): readonly GossipEngineEffect[] {
+  override handle(input: GossipEngineInput): readonly GossipEngineOutputAction[] {
     this.inputs.push(input)
     if (input.kind === 'tick') this.dueMs = Number.POSITIVE_INFINITY
     return this.waiting.splice(0)

@@ -6,7 +6,10 @@
  * time of the daemons.
  */
 import { createSeededRandom, type Random } from '../../src/base/random.ts'
-import type { GossipEngineEffect, GossipEngineInput } from '../../src/gossip/engine/effects.ts'
+import type {
+  GossipEngineInput,
+  GossipEngineOutputAction,
+} from '../../src/gossip/engine/effects.ts'
 import { GossipEngine } from '../../src/gossip/engine/engine.ts'
 import type { GossipEngineSettings } from '../../src/gossip/engine/settings.ts'
 import { type Timer, TimerQueue } from '../../src/gossip/engine/timers.ts'
@@ -30,7 +33,11 @@ export interface Watcher {
   /** Called when a host signs a message. */
   onSigned?(host: Host, signedMessage: SignedMessage): void
   /** Called after an engine has handled an input. */
-  onHandled?(host: Host, input: GossipEngineInput, effects: readonly GossipEngineEffect[]): void
+  onHandled?(
+    host: Host,
+    input: GossipEngineInput,
+    effects: readonly GossipEngineOutputAction[],
+  ): void
 }
 
 export interface SimulationOptions {

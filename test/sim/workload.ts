@@ -1,16 +1,21 @@
 /** Generates realistic records and random changes to them. */
 import type { Random } from '../../src/base/random.ts'
 import {
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../../src/model/record.ts'
 import { below, oneOf } from '../../testbed/random.ts'
 import type { Changes, Host } from './host.ts'
 import type { Simulation } from './simulation.ts'
 
 /** Kind 99 stands for an unknown kind from a newer version. */
-const KINDS = [RECORD_KINDS.backends, RECORD_KINDS.names, RECORD_KINDS.addressClaim, 99]
+const KINDS = [
+  GOSSIP_RECORD_KINDS.backends,
+  GOSSIP_RECORD_KINDS.names,
+  GOSSIP_RECORD_KINDS.addressClaim,
+  99,
+]
 const KEYS_PER_KIND = 8
 /** Larger than one chunk of a delta. */
 const LARGE_BYTES = 90_000

@@ -8,7 +8,7 @@
  * - `canary-N` is replaced after every fault, which shows that changes still reach every node.
  */
 import type { StatusView } from '../../src/api/routes/status.ts'
-import type { VipsView, VipView } from '../../src/api/routes/vips.ts'
+import type { VipSummary, VipsView } from '../../src/api/routes/vips.ts'
 import { isNodeHealthy } from '../../src/cli/commands/status.ts'
 import { parseEndpoint } from '../../src/model/endpoint.ts'
 import type { Cluster } from '../cluster/cluster.ts'
@@ -170,17 +170,17 @@ export class ChaosWorkload {
   }
 }
 
-async function readVips(host: ClusterHost): Promise<readonly VipView[]> {
+async function readVips(host: ClusterHost): Promise<readonly VipSummary[]> {
   const text = await host.ask('/v1/navstar/vips')
   return text === undefined ? [] : (JSON.parse(text) as VipsView).vips
 }
 
-function serviceOf({ name = '' }: VipView): string {
+function serviceOf({ name = '' }: VipSummary): string {
   return name.slice(0, name.indexOf('.'))
 }
 
 /** Lists a VIP's backends that get new connections, as in `web tcp 172.31.1.11:7000`. */
-function describeActiveBackends(vip: VipView): readonly string[] {
+function describeActiveBackends(vip: VipSummary): readonly string[] {
   const active = vip.state === 'served' ? vip.backends.filter(({ weight }) => weight > 0) : []
   return active.map(({ address }) => `${serviceOf(vip)} ${vip.protocol} ${address}`)
 }

@@ -17,7 +17,7 @@ import {
   type ObservedIpvsDestination,
   type ObservedIpvsService,
 } from '../../src/kernel/ipvs.ts'
-import type { OperationResult } from '../../src/kernel/operation.ts'
+import type { KernelOperationOutcome } from '../../src/kernel/operation.ts'
 import { type ErrnoName, toOperationResult } from './errno.ts'
 import { validateDestination, validateService } from './ipvs-validation.ts'
 
@@ -57,7 +57,7 @@ export class FakeIpvs implements IpvsApi {
     }))
   }
 
-  async apply(operations: readonly IpvsOperation[]): Promise<readonly OperationResult[]> {
+  async apply(operations: readonly IpvsOperation[]): Promise<readonly KernelOperationOutcome[]> {
     return operations.map((operation) => {
       const result = toOperationResult(this.#applyOne(operation))
       return result.applied ? result : { ...result, message: 'refused by the fake' }

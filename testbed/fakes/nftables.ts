@@ -12,7 +12,7 @@ import {
   type NftTable,
   type PackedNftSetElements,
 } from '../../src/kernel/nftables.ts'
-import { type OperationResult, runKernelRead } from '../../src/kernel/operation.ts'
+import { type KernelOperationOutcome, readKernelAndWrapErrors } from '../../src/kernel/operation.ts'
 import { type ErrnoName, toOperationResult } from './errno.ts'
 import { packHex } from './hex.ts'
 import { FakeNftTable, type Step } from './nftables-table.ts'
@@ -46,7 +46,7 @@ export class FakeNftables implements NftablesApi {
     keyLength,
     valueLength,
   }: NftSetDumpRequest): Promise<PackedNftSetElements> {
-    return runKernelRead(`elements of ${table} ${set}`, async () => {
+    return readKernelAndWrapErrors(`elements of ${table} ${set}`, async () => {
       const found = this.#tables.get(table)?.set(set)
       if (found === undefined) throw new Error('ENOENT (2)')
       const { spec, elements } = found
@@ -56,7 +56,9 @@ export class FakeNftables implements NftablesApi {
     })
   }
 
-  async transaction(operations: readonly NftOperation[]): Promise<readonly OperationResult[]> {
+  async transaction(
+    operations: readonly NftOperation[],
+  ): Promise<readonly KernelOperationOutcome[]> {
     operations.forEach(assertWhole)
     const tables = new Map([...this.#tables].map(([name, table]) => [name, table.clone()]))
     const errors = operations.map((operation) => this.#run(tables, operation))

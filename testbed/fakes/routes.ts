@@ -1,6 +1,6 @@
 /** In-memory links, addresses, routes, rules and neighbours, with the kernel's rtnetlink errors. */
 
-import type { OperationResult } from '../../src/kernel/operation.ts'
+import type { KernelOperationOutcome } from '../../src/kernel/operation.ts'
 import type {
   Link,
   LinkAddress,
@@ -52,7 +52,9 @@ export class FakeRouteTables implements RtnetlinkApi {
     return neighbours.filter(({ linkIndex }) => links?.includes(linkIndex) ?? true)
   }
 
-  async applyRoutes(operations: readonly RouteOperation[]): Promise<readonly OperationResult[]> {
+  async applyRoutes(
+    operations: readonly RouteOperation[],
+  ): Promise<readonly KernelOperationOutcome[]> {
     return operations.map((operation) => {
       const outcome = this.#run(operation)
       if (typeof outcome === 'string') return toOperationResult(outcome)

@@ -2,7 +2,7 @@
  * In-memory IPsec SAs and SPs. The contract suite runs against both this fake and the kernel.
  * Packets are not modelled.
  */
-import type { OperationResult } from '../../src/kernel/operation.ts'
+import type { KernelOperationOutcome } from '../../src/kernel/operation.ts'
 import {
   type EspPolicy,
   type EspSecurityAssociation,
@@ -33,7 +33,7 @@ export class FakeXfrm implements IpsecXfrmApi {
     return [...this.#policies.values()].filter((policy) => policy.port === port)
   }
 
-  async apply(operations: readonly XfrmOperation[]): Promise<readonly OperationResult[]> {
+  async apply(operations: readonly XfrmOperation[]): Promise<readonly KernelOperationOutcome[]> {
     return operations.map((operation) => toOperationResult(this.#applyOne(operation)))
   }
 

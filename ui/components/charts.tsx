@@ -4,14 +4,14 @@
 import type { VNode } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import Plot from 'uplot'
-import type { HistoryView, Traffic } from '../../src/model/cluster-view.ts'
+import type { TrafficHistoryResponse, TrafficStatistics } from '../../src/model/cluster-view.ts'
 import { useLiveApiResource } from '../state/live.ts'
 import { appendQueryString } from '../state/route.ts'
 import { theme } from '../state/theme.ts'
 import { formatMilliseconds, formatNumber, formatTime } from './format.ts'
 import { Card, ErrorNotice, NodesNotReportingWarning } from './layout.tsx'
 
-type Metric = keyof HistoryView & keyof Traffic
+type Metric = keyof TrafficHistoryResponse & keyof TrafficStatistics
 
 const HEIGHT_PX = 132
 /**
@@ -32,9 +32,9 @@ export function TrafficCharts({
   now,
 }: {
   name?: string
-  now: { traffic: Traffic; missing: HistoryView['missing'] } | undefined
+  now: { traffic: TrafficStatistics; missing: TrafficHistoryResponse['missing'] } | undefined
 }): VNode {
-  const { value: history, error } = useLiveApiResource<HistoryView>(
+  const { value: history, error } = useLiveApiResource<TrafficHistoryResponse>(
     appendQueryString('cluster/history', { name }),
   )
   if (error) return <ErrorNotice problem={error} />
@@ -54,8 +54,8 @@ export function TrafficCharts({
 function Chart(props: {
   title: string
   metric: Metric
-  history: HistoryView | undefined
-  traffic: Traffic | undefined
+  history: TrafficHistoryResponse | undefined
+  traffic: TrafficStatistics | undefined
 }): VNode {
   const { title, metric, history, traffic } = props
   const box = useRef<HTMLDivElement>(null)
@@ -132,7 +132,7 @@ function ChartValue({
  * Converts the traffic history into the three arrays that uPlot draws: timestamps in Unix seconds,
  * the values of `metric`, and the median connect times.
  */
-function buildSeries(history: HistoryView, metric: Metric): Plot.AlignedData {
+function buildSeries(history: TrafficHistoryResponse, metric: Metric): Plot.AlignedData {
   const { attemptsPerSecond: steps, endMs, stepMs } = history
   const first = Math.min(
     steps.findIndex((step) => step !== null),

@@ -5,7 +5,7 @@
 import { signal } from '@preact/signals'
 import type { VNode } from 'preact'
 import { useState } from 'preact/hooks'
-import type { Problem } from '../../src/base/errors.ts'
+import type { UserFacingError } from '../../src/base/errors.ts'
 import type { DrainRequest, DrainsView } from '../../src/model/cluster-view.ts'
 import { adminToken, sendApiRequest } from '../state/api.ts'
 import { useLiveApiResource } from '../state/live.ts'
@@ -53,7 +53,7 @@ function dismiss(): void {
 }
 
 function Confirmation({ request }: { request: DrainRequest }): VNode {
-  const [problem, setProblem] = useState<Problem>()
+  const [problem, setProblem] = useState<UserFacingError>()
   const [isSending, setSending] = useState(false)
   const [needsToken, setNeedsToken] = useState(false)
   const isRefused = problem?.code === 'DRAIN_REFUSED'
@@ -138,7 +138,11 @@ const COLUMNS: readonly TableColumn<DrainsView['drains'][number]>[] = [
  * Lists the backends and hosts that are being drained, limited to `targets` if given. Renders
  * nothing if there are none.
  */
-export function DrainedTargetsCard({ targets }: { targets?: readonly string[] }): VNode | null {
+export function DrainingBackendsAndHostsCard({
+  targets,
+}: {
+  targets?: readonly string[]
+}): VNode | null {
   const { value, error } = useLiveApiResource<DrainsView>('cluster/drains')
   if (error) return <ErrorNotice problem={error} />
   const drains = value?.drains.filter(({ target }) => targets?.includes(target) ?? true) ?? []

@@ -1,7 +1,7 @@
 /** The layout blocks of a page: heading, cards, and loading and error states. */
 import type { ComponentChildren, VNode } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
-import type { Problem } from '../../src/base/errors.ts'
+import type { UserFacingError } from '../../src/base/errors.ts'
 import type { MissingNode } from '../../src/model/cluster-view.ts'
 import type { ApiResult } from '../state/api.ts'
 import { formatCountWithNoun } from './format.ts'
@@ -88,7 +88,7 @@ export function LabelledValue(props: {
 }
 
 /** Shows the message of a failed API request, together with the daemon's suggested remedy. */
-export function ErrorNotice({ problem }: { problem: Problem }): VNode {
+export function ErrorNotice({ problem }: { problem: UserFacingError }): VNode {
   return (
     <div class="notice" role="alert">
       <strong class="sentence">{problem.message}</strong>

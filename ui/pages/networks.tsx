@@ -1,9 +1,9 @@
 import type { VNode } from 'preact'
 import type {
   NetworkDetailsView,
-  NetworkNodeView,
   NetworksView,
   NetworkView,
+  NodeWithSubnetLeases,
 } from '../../src/api/routes/networks.ts'
 import {
   formatNumber,
@@ -35,35 +35,34 @@ const NETWORK_COLUMNS: readonly TableColumn<NetworkView>[] = [
   { title: 'Used', class: 'number', cell: ({ used }) => formatNumber(used) },
 ]
 
-const SUBNET_COLUMNS: readonly TableColumn<NetworkNodeView & NetworkNodeView['leases'][number]>[] =
-  [
-    { title: 'Subnet', cell: ({ subnets }) => subnets.join(', ') },
-    {
-      title: 'Route',
-      class: 'short',
-      cell: ({ isProgrammed }) => <StatusBadge word={isProgrammed ? 'programmed' : 'pending'} />,
-    },
-    { title: 'Node', cell: ({ address, id }) => (address ? <NodeLink host={address} /> : id) },
-    { title: 'VTEP', cell: ({ vtep }) => vtep ?? UNKNOWN_VALUE_PLACEHOLDER },
-    {
-      title: 'Used',
-      class: 'medium',
-      cell: ({ used, free }) => (
-        <>
-          <StackedBar shares={{ calm: used ?? 0, paused: free ?? 0 }} />
-          {formatNumber(used)}
-        </>
-      ),
-    },
-    { title: 'Free', class: 'number', cell: ({ free }) => formatNumber(free) },
-    {
-      title: 'Leaked',
-      class: 'number',
-      cell: ({ leaked }) => (
-        <span class={leaked ? 'warning' : 'muted'}>{formatNumber(leaked)}</span>
-      ),
-    },
-  ]
+const SUBNET_COLUMNS: readonly TableColumn<
+  NodeWithSubnetLeases & NodeWithSubnetLeases['leases'][number]
+>[] = [
+  { title: 'Subnet', cell: ({ subnets }) => subnets.join(', ') },
+  {
+    title: 'Route',
+    class: 'short',
+    cell: ({ isProgrammed }) => <StatusBadge word={isProgrammed ? 'programmed' : 'pending'} />,
+  },
+  { title: 'Node', cell: ({ address, id }) => (address ? <NodeLink host={address} /> : id) },
+  { title: 'VTEP', cell: ({ vtep }) => vtep ?? UNKNOWN_VALUE_PLACEHOLDER },
+  {
+    title: 'Used',
+    class: 'medium',
+    cell: ({ used, free }) => (
+      <>
+        <StackedBar shares={{ calm: used ?? 0, paused: free ?? 0 }} />
+        {formatNumber(used)}
+      </>
+    ),
+  },
+  { title: 'Free', class: 'number', cell: ({ free }) => formatNumber(free) },
+  {
+    title: 'Leaked',
+    class: 'number',
+    cell: ({ leaked }) => <span class={leaked ? 'warning' : 'muted'}>{formatNumber(leaked)}</span>,
+  },
+]
 
 /** Lists the overlay networks and, for the selected one, each node's subnets and their usage. */
 export function NetworksPage(): VNode {

@@ -8,7 +8,7 @@ import type {
   ServicesView,
 } from '../../src/model/cluster-view.ts'
 import { SERVICE_COLUMNS } from '../components/columns.tsx'
-import { DrainButton, DrainedTargetsCard } from '../components/drains.tsx'
+import { DrainButton, DrainingBackendsAndHostsCard } from '../components/drains.tsx'
 import {
   formatCountWithNoun,
   formatNumber,
@@ -94,7 +94,7 @@ export function NodePage({
         <LabelledValue label="Dataplane" value={node.dataplane ?? UNKNOWN_VALUE_PLACEHOLDER} />
         <LabelledValue label="Version" value={node.version ?? UNKNOWN_VALUE_PLACEHOLDER} />
       </dl>
-      <DrainedTargetsCard targets={[host]} />
+      <DrainingBackendsAndHostsCard targets={[host]} />
       <Plan key={summarizeNodeState(node)} host={host} />
       <div class="pair">
         <Services host={host} />

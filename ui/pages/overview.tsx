@@ -1,14 +1,14 @@
 import type { VNode } from 'preact'
 import type {
-  OverviewView,
+  ClusterOverviewResponse,
   ServiceRow,
   ServicesView,
-  Traffic,
+  TrafficStatistics,
 } from '../../src/model/cluster-view.ts'
 import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
 import { SERVICE_COLUMNS, TRAFFIC_COLUMNS } from '../components/columns.tsx'
-import { DrainedTargetsCard } from '../components/drains.tsx'
+import { DrainingBackendsAndHostsCard } from '../components/drains.tsx'
 import { formatCountWithNoun, formatNumber } from '../components/format.ts'
 import { CountsByStateLabel, SinceTimestampLabel } from '../components/inline.tsx'
 import {
@@ -44,7 +44,7 @@ const BUSIEST_COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] 
 ]
 
 /** The landing page: degraded services and their likely causes, then the cluster's traffic. */
-export function OverviewPage({ view }: { view: OverviewView }): VNode {
+export function OverviewPage({ view }: { view: ClusterOverviewResponse }): VNode {
   const busiest = useLiveApiResource<ServicesView>('cluster/services?sort=requests&limit=8')
   return (
     <>
@@ -65,7 +65,7 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
       )}
       <ClusterStats view={view} traffic={busiest.value?.traffic} />
       <TrafficCharts now={busiest.value} />
-      <DrainedTargetsCard />
+      <DrainingBackendsAndHostsCard />
       <div class="pair">
         <Card title="Busiest services" aside={<CopyableCliCommand text="top" />}>
           {busiest.value ? (
@@ -85,7 +85,7 @@ export function OverviewPage({ view }: { view: OverviewView }): VNode {
   )
 }
 
-function formatHeadline({ services, nodes, causes, isComplete }: OverviewView): string {
+function formatHeadline({ services, nodes, causes, isComplete }: ClusterOverviewResponse): string {
   const { down, degraded, total } = services
   const are = (count: number, noun: string) =>
     `${formatCountWithNoun(count, noun)} ${count === 1 ? 'is' : 'are'}`
@@ -104,8 +104,8 @@ function ClusterStats({
   view,
   traffic,
 }: {
-  view: OverviewView
-  traffic: Traffic | undefined
+  view: ClusterOverviewResponse
+  traffic: TrafficStatistics | undefined
 }): VNode {
   const { services, backends, nodes } = view
   const { total, down, degraded } = services

@@ -1,9 +1,9 @@
 import type { VNode } from 'preact'
-import type { BackendRow, ServiceView } from '../../src/model/cluster-view.ts'
+import type { BackendRow, ServiceDetailsResponse } from '../../src/model/cluster-view.ts'
 import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
 import { TRAFFIC_COLUMNS } from '../components/columns.tsx'
-import { DrainButton, DrainedTargetsCard } from '../components/drains.tsx'
+import { DrainButton, DrainingBackendsAndHostsCard } from '../components/drains.tsx'
 import { quoteShellArgument } from '../components/format.ts'
 import {
   CountsByStateLabel,
@@ -17,7 +17,7 @@ import { EventTimeline } from '../components/timeline.tsx'
 import { useLiveApiResource } from '../state/live.ts'
 import { buildPageHref } from '../state/route.ts'
 
-const HOST_COLUMN: TableColumn<ServiceView['clients'][number]> = {
+const HOST_COLUMN: TableColumn<ServiceDetailsResponse['clients'][number]> = {
   title: 'Host',
   cell: ({ host, zone }) => (
     <>
@@ -69,7 +69,7 @@ const STATE_ORDER = ['inactive', 'draining', 'active'] as const
 
 /** Shows one service with its traffic, its backends (inactive ones first) and its clients. */
 export function ServicePage({ name }: { name: string }): VNode {
-  const result = useLiveApiResource<ServiceView>(
+  const result = useLiveApiResource<ServiceDetailsResponse>(
     `cluster/services/show?name=${encodeURIComponent(name)}`,
   )
   const command = `backends ${quoteShellArgument(name)}`
@@ -100,7 +100,9 @@ export function ServicePage({ name }: { name: string }): VNode {
       </PageHeading>
       <RootCauseList causes={view.causes} />
       <TrafficCharts name={service.id} now={view} />
-      <DrainedTargetsCard targets={backends.flatMap(({ address, host }) => [address, host])} />
+      <DrainingBackendsAndHostsCard
+        targets={backends.flatMap(({ address, host }) => [address, host])}
+      />
       <Card title="Backends" aside={<CountsByStateLabel counts={service.backends} />}>
         <Table
           columns={BACKEND_COLUMNS}

@@ -4,12 +4,12 @@
  */
 import { effect, type Signal, signal } from '@preact/signals'
 import { useEffect, useState } from 'preact/hooks'
-import type { Problem } from '../../src/base/errors.ts'
+import type { UserFacingError } from '../../src/base/errors.ts'
 
 /** The result of an API request. Both fields are absent while the request is pending. */
 export interface ApiResult<T> {
   readonly value?: T
-  readonly error?: Problem
+  readonly error?: UserFacingError
 }
 
 /** The prefix of all API paths. Callers pass paths without it. */
@@ -37,7 +37,7 @@ function consumeUrlToken(): void {
 }
 
 const TIMEOUT_MS = 15_000
-const UNREACHABLE: Problem = {
+const UNREACHABLE: UserFacingError = {
   code: 'ADMIN_UNREACHABLE',
   message: 'The daemon does not answer',
   hint: 'Check that it runs, and your SSH tunnel if you use one.',

@@ -14,7 +14,7 @@ import {
   queryTrafficHistory,
   requestDrain,
 } from '../../monitor/monitor.ts'
-import { translateResponseFieldNames } from '../previous-spelling.ts'
+import { translateApiResponseForRelease } from '../previous-spelling.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /**
@@ -44,12 +44,15 @@ export function createClusterRoutes(monitor: ClusterMonitor, zone: string): ApiR
  * Returns API routes that forward a request with `?node=HOST` to that node, and otherwise serve it
  * locally.
  */
-export function createPeerRelayRoutes(monitor: ClusterMonitor, localRoutes: ApiRoutes): ApiRoutes {
+export function createRequestForwardingApiRoutes(
+  monitor: ClusterMonitor,
+  localRoutes: ApiRoutes,
+): ApiRoutes {
   const relay = (path: string) => async (query: URLSearchParams) => {
     const name = query.get('node')
     if (name === null) return localRoutes[path]?.(query, undefined)
     const request = { kind: 'read', path, query: String(query) }
-    return translateResponseFieldNames(
+    return translateApiResponseForRelease(
       path,
       await monitor.call(monitor.findNode(name), request),
       'current',
@@ -64,7 +67,7 @@ export function createPeerRelayRoutes(monitor: ClusterMonitor, localRoutes: ApiR
  *
  * @throws NavstarError `ADMIN_NOT_FOUND` if peers may not read the path
  */
-export async function serveRelayedRequest(
+export async function serveApiRequestFromPeer(
   localRoutes: ApiRoutes,
   path: string,
   query: string,
@@ -72,7 +75,7 @@ export async function serveRelayedRequest(
   if (!RELAYED_PATHS.includes(path))
     throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `find ${path}` })
   const response = await localRoutes[path]?.(new URLSearchParams(query), undefined)
-  return translateResponseFieldNames(path, response, 'previous')
+  return translateApiResponseForRelease(path, response, 'previous')
 }
 
 /** Lists the cluster's nodes in the format of dcos-net's `GET /v1/nodes`. */

@@ -18,7 +18,7 @@ import {
 import type { ApiRoutes } from '../route.ts'
 
 /** The response of `/v1/navstar/dataplane`. */
-export interface DataplaneView {
+export interface DataplaneStatusResponse {
   /** The dataplane that handles new VIP connections: `ebpf`, `nftables` or `ipvs`. */
   readonly kind: string
   /**
@@ -70,7 +70,7 @@ export async function buildDataplaneStatusResponse(
   options: DaemonConfig['l4lb'],
   probes: Parameters<typeof describeDataplanes>[0],
   inUse: { readonly choice: DataplaneChoice; readonly retired: readonly DataplaneKind[] },
-): Promise<DataplaneView> {
+): Promise<DataplaneStatusResponse> {
   const { choice, retired } = inUse
   const dataplanes = await describeDataplanes(probes, { options, nodeIp: () => undefined })
   return {

@@ -28,7 +28,7 @@ export interface DcosVip {
 }
 
 /** A DNS record, as dcos-net's API returns it from `/v1/records`. */
-export interface DcosRecord {
+export interface DcosNetDnsRecord {
   readonly name: string
   /** The IP address, or `target:port` for an SRV record. */
   readonly host: string
@@ -42,7 +42,7 @@ export interface DcosHost {
 }
 
 /** An SRV lookup result, as dcos-net's API returns it from `/v1/services/NAME`. */
-export interface DcosService {
+export interface DcosNetSrvLookupResult {
   readonly service: string
   readonly host: string
   readonly port: number
@@ -91,7 +91,7 @@ function listVips({ backends }: DaemonComponents['l4lb'], zone: string): Promise
 
 function listDnsRecords(zones: DaemonComponents['zones']): Promise<RawHttpResponse> {
   return encodeList(zones.entries.snapshot.rows.values(), (entry) =>
-    decodeDnsRecords(entry).flatMap((record): DcosRecord[] => {
+    decodeDnsRecords(entry).flatMap((record): DcosNetDnsRecord[] => {
       if (!('data' in record)) return []
       const { name, type: rtype, data } = record
       if (rtype === 'A' || rtype === 'AAAA') return [{ name, host: data, rtype }]
@@ -120,8 +120,8 @@ async function resolveHosts(dns: DnsComponent, name: string): Promise<DcosHost[]
   return (await resolve(dns, name, 'A')).map(([host = '', ip = '']) => ({ host, ip }))
 }
 
-async function resolveServices(dns: DnsComponent, name: string): Promise<DcosService[]> {
-  const rows: DcosService[] = []
+async function resolveServices(dns: DnsComponent, name: string): Promise<DcosNetSrvLookupResult[]> {
+  const rows: DcosNetSrvLookupResult[] = []
   for (const [service = '', _priority, _weight, port, host = ''] of await resolve(
     dns,
     name,

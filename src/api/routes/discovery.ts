@@ -4,19 +4,19 @@
  * source's data is up to date and, if it is not, since when and why.
  */
 import { formatWallTime } from '../../base/clock.ts'
-import { errorMessageOf, type NavstarError, type Problem } from '../../base/errors.ts'
+import { errorMessageOf, type NavstarError, type UserFacingError } from '../../base/errors.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { DEFAULT_AGENT_URL } from '../../discovery/config.ts'
 import type {
   AgentPollStatus,
   LocalTaskSources,
-  MasterConnectionStatus,
   MasterWatcher,
+  MesosMasterConnectionStatus,
   TaskSourceStatus,
 } from '../../discovery/discovery.ts'
 
 /** The status of one connection to Mesos: to the agent, for leader detection, or to the master. */
-export interface MesosSourceView {
+export interface MesosConnectionStatus {
   /**
    * Which source of Mesos data this status describes. `agent` is the local Mesos agent, `leader` is
    * the lookup of the leading Mesos master, and `stream` is that master's event stream.
@@ -37,7 +37,7 @@ export interface MesosSourceView {
   /** The time since which this Mesos data has been out of date, e.g. `2026-01-31T12:00:00.000Z`. */
   readonly since?: string
   /** The error that prevents navstar from reading up-to-date data from Mesos. */
-  readonly problem?: Problem
+  readonly problem?: UserFacingError
   /** The message of the underlying error, e.g. `connect ECONNREFUSED 127.0.0.1:5051`. */
   readonly reason?: string
   /** The last known leading master, e.g. `10.0.0.9:5050`. Set only if `source` is `leader`. */
@@ -61,8 +61,8 @@ export interface MesosSourceView {
 }
 
 /** The Mesos section of `/v1/navstar/status`. */
-export interface MesosStatusView {
-  readonly sources: readonly MesosSourceView[]
+export interface MesosDiscoveryStatus {
+  readonly sources: readonly MesosConnectionStatus[]
   /** Objects in the Mesos agent's response that were invalid and therefore ignored. */
   readonly skipped: readonly { readonly owner: string; readonly detail: string }[]
 }
@@ -78,7 +78,7 @@ export function describeMesosStatus(
   agentUrl: string | undefined,
   status: AgentPollStatus,
   masters: Pick<MasterWatcher, 'status'> | undefined,
-): MesosStatusView {
+): MesosDiscoveryStatus {
   const skipped = status.skipped.map(({ owner, detail }) => ({ owner, detail }))
   const agent = describeMesosAgentStatus(agentUrl, status)
   if (masters === undefined) return { sources: [agent], skipped }
@@ -90,7 +90,7 @@ export function describeMesosStatus(
 export function describeMesosAgentStatus(
   url: string | undefined,
   status: AgentPollStatus,
-): MesosSourceView {
+): MesosConnectionStatus {
   const { staleSinceWallMs, lastSuccessMs, lastError, goneAgent: gone } = status
   if (url === undefined) return { source: 'agent', from: 'none', state: 'absent' }
   const from = new URL(url).host
@@ -112,7 +112,7 @@ function describeLeader({
   source: from,
   state,
   ...status
-}: MasterConnectionStatus['leader']): MesosSourceView {
+}: MesosMasterConnectionStatus['leader']): MesosConnectionStatus {
   const { sinceWallMs, leaderSinceWallMs, problem, leader: known } = status
   const leader = known && { leader: stripScheme(known) }
   if (state === 'current' && leader !== undefined) {
@@ -125,7 +125,10 @@ function describeLeader({
   return { source: 'leader', from, state, since, ...leader, ...(problem && describeError(problem)) }
 }
 
-function describeStream({ leader, ...status }: MasterConnectionStatus['stream']): MesosSourceView {
+function describeStream({
+  leader,
+  ...status
+}: MesosMasterConnectionStatus['stream']): MesosConnectionStatus {
   const from = leader === undefined ? 'no leader' : stripScheme(leader)
   const { state, staleSinceWallMs, wasCurrent, lastError } = status
   if (staleSinceWallMs === undefined) return { source: 'stream', from, state: 'current' }
@@ -145,7 +148,7 @@ function stripScheme(master: string): string {
   return master.slice(master.indexOf('//') + 2)
 }
 
-function describeError(error: NavstarError): { problem: Problem; reason: string } {
+function describeError(error: NavstarError): { problem: UserFacingError; reason: string } {
   return { problem: error, reason: rootCauseMessage(error) }
 }
 
@@ -166,7 +169,7 @@ function isRefused(error: unknown): boolean {
 }
 
 /** The status of task discovery from Docker, or from the YAML file of static services. */
-export interface TaskSourceView {
+export interface TaskDiscoveryStatusJson {
   readonly source: 'docker' | 'services'
   /**
    * The path of Docker's socket or of the services file, or `none` if this task source is disabled.
@@ -176,22 +179,23 @@ export interface TaskSourceView {
   readonly tasks: number
   /** The time since which Docker or the services file has been unreadable, in ISO 8601 format. */
   readonly since?: string
-  readonly problem?: Problem
+  readonly problem?: UserFacingError
 }
 
 /**
  * Task discovery from Docker and from the YAML file of static services, with the configured paths
  * of Docker's socket and of that file.
  */
-export interface DockerAndFileTaskSources extends Pick<LocalTaskSources, TaskSourceView['source']> {
-  readonly config: Pick<DaemonConfig, TaskSourceView['source']>
+export interface DockerAndFileTaskSources
+  extends Pick<LocalTaskSources, TaskDiscoveryStatusJson['source']> {
+  readonly config: Pick<DaemonConfig, TaskDiscoveryStatusJson['source']>
 }
 
 /** Returns the status of task discovery from Docker and from the services file, in that order. */
 export function describeDockerAndFileSources(
-  discovery: Pick<LocalTaskSources, TaskSourceView['source']>,
+  discovery: Pick<LocalTaskSources, TaskDiscoveryStatusJson['source']>,
   config: DockerAndFileTaskSources['config'],
-): readonly TaskSourceView[] {
+): readonly TaskDiscoveryStatusJson[] {
   return (['docker', 'services'] as const).map((source) => {
     const { status, tasks } = discovery[source]
     return {

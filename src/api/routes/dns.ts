@@ -4,7 +4,7 @@
  */
 
 import * as v from 'valibot'
-import type { Problem } from '../../base/errors.ts'
+import type { UserFacingError } from '../../base/errors.ts'
 import type { DnsComponent } from '../../dns/dns.ts'
 import type { ApiRoutes } from '../route.ts'
 
@@ -12,7 +12,7 @@ import type { ApiRoutes } from '../route.ts'
 export interface DnsStatusView {
   /** True if `navstar-dns` has received all current DNS records. */
   readonly isInSync: boolean
-  readonly lastError?: Problem
+  readonly lastError?: UserFacingError
   /** The listen addresses of `navstar-dns`. Empty if it is disabled or not running. */
   readonly addresses: readonly { readonly address: string; readonly state: string }[]
   /** Human-readable descriptions of DNS failures, such as an address that cannot be bound. */

@@ -11,7 +11,7 @@ import type { Gossip } from '../../gossip/gossip.ts'
 import {
   explainTaskPortBackendStatus,
   type FixedVipAddressPolicy,
-  type TaskPortBackendStatus,
+  type TaskPortVipExplanation,
 } from '../../l4lb/l4lb.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
@@ -21,21 +21,21 @@ import {
   type DockerAndFileTaskSources,
   describeDockerAndFileSources,
   describeMesosAgentStatus,
-  type MesosSourceView,
-  type TaskSourceView,
+  type MesosConnectionStatus,
+  type TaskDiscoveryStatusJson,
 } from './discovery.ts'
 
 /** A task on this node, as reported by the Mesos agent, Docker or the static services file. */
-export interface LocalTaskView extends Pick<Task, 'name' | 'phase' | 'health' | 'runtime'> {
+export interface LocalTaskDescription extends Pick<Task, 'name' | 'phase' | 'health' | 'runtime'> {
   readonly framework: string
   readonly agentIp: string
   /** The IP addresses of the task's container, as opposed to the address of its host. */
   readonly addresses: readonly string[]
-  readonly ports: readonly TaskPortBackendStatus[]
+  readonly ports: readonly TaskPortVipExplanation[]
 }
 
 /** A VIP backend that a node of the cluster publishes by gossip. */
-export interface PublishedBackend {
+export interface GossipedVipBackend {
   /** The id of the node that publishes this backend. Absent if that is the local node. */
   readonly node?: string
   /** The IP address of the node that publishes this backend, e.g. `10.0.0.7`. */
@@ -54,20 +54,20 @@ export interface TaskExplanation {
   /** The task's unique key, `<framework id>/<task id>`. */
   readonly key: string
   /** The task's state on this node. Absent if the task does not run here. */
-  readonly agent?: LocalTaskView
+  readonly agent?: LocalTaskDescription
   /**
    * Descriptions of invalid data that the Mesos agent reported for this task. Such data is ignored.
    */
   readonly skipped: readonly string[]
-  readonly published: readonly PublishedBackend[]
+  readonly published: readonly GossipedVipBackend[]
 }
 
 /** The response of `/v1/navstar/mesos/tasks?task=…`. */
-export interface TaskExplanations {
+export interface ExplainTaskResponse {
   /** The status of the local Mesos agent, which shows whether its data is current. */
-  readonly agent: MesosSourceView
+  readonly agent: MesosConnectionStatus
   /** The status of task discovery from Docker and from the static services file. */
-  readonly sources: readonly TaskSourceView[]
+  readonly sources: readonly TaskDiscoveryStatusJson[]
   /**
    * Suggestions for an ambiguous search. If the requested id or name is a prefix of several tasks,
    * this lists up to 10 of them as `<framework id>/<task id>`.
@@ -105,7 +105,7 @@ export function createExplainTaskRoutes(components: ExplainTaskDependencies): Ap
 export function explainTaskBackendStatus(
   query: string,
   components: ExplainTaskDependencies,
-): TaskExplanations {
+): ExplainTaskResponse {
   const { mesos } = components
   const known = [...knownTasks(components)]
   const exact = findKeys(known, (name) => name === query)
@@ -164,7 +164,7 @@ function explain(
   }
 }
 
-function describeLocalTask(task: Task, rules: FixedVipAddressPolicy): LocalTaskView {
+function describeLocalTask(task: Task, rules: FixedVipAddressPolicy): LocalTaskDescription {
   const { name, phase, health, runtime, agentIp, addresses, frameworkName: framework } = task
   const ports = explainTaskPortBackendStatus(task, rules)
   return { name, framework, phase, health, runtime, agentIp, addresses, ports }
@@ -173,7 +173,7 @@ function describeLocalTask(task: Task, rules: FixedVipAddressPolicy): LocalTaskV
 function describePublishedBackend(
   { vip, vipPort, node, weight, ...endpoint }: BackendRecord,
   { members }: ExplainTaskDependencies['gossip'],
-): PublishedBackend {
+): GossipedVipBackend {
   const at = node && members.snapshot.rows.get(node)?.endpoint.address
   const target =
     vip.kind === 'named'

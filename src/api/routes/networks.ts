@@ -4,13 +4,13 @@
  */
 
 import * as v from 'valibot'
-import { NavstarError, type Problem } from '../../base/errors.ts'
+import { NavstarError, type UserFacingError } from '../../base/errors.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
 import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
 import { type NetworkDefinitionJson, toNetworkDefinitionJson } from '../../overlay/config.ts'
-import type { Overlay, RepairSummary } from '../../overlay/overlay.ts'
+import type { Overlay, OverlayRepairSummary } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A network as `navstar networks list` shows it. */
@@ -34,7 +34,7 @@ export interface NetworksView {
    */
   readonly isComplete: boolean
   readonly networks: readonly NetworkView[]
-  readonly problems: readonly Problem[]
+  readonly problems: readonly UserFacingError[]
 }
 
 /** A subnet that a node leases, and its address usage. */
@@ -52,7 +52,7 @@ interface SubnetView {
 }
 
 /** A node that leases subnets of a network. */
-export interface NetworkNodeView {
+export interface NodeWithSubnetLeases {
   readonly id: string
   readonly isSelf: boolean
   /** The node's underlay address. */
@@ -69,7 +69,7 @@ export interface NetworkNodeView {
 /** The response of `/v1/navstar/networks/show?name=dcos`. */
 export interface NetworkDetailsView {
   readonly network: NetworkView
-  readonly nodes: readonly NetworkNodeView[]
+  readonly nodes: readonly NodeWithSubnetLeases[]
 }
 
 /** The overlay section of `/v1/navstar/status`. */
@@ -78,12 +78,12 @@ export interface OverlayStatusView {
   /** The number of other nodes that take part in the overlay. */
   readonly nodes: number
   /** Errors that keep overlay changes from being applied. Existing connectivity is unaffected. */
-  readonly problems: readonly Problem[]
+  readonly problems: readonly UserFacingError[]
   /**
    * A summary of the overlay data that this daemon has restored after it was lost from the
    * cluster's database or from a local file. Absent if no repair was needed.
    */
-  readonly repairs?: RepairSummary | undefined
+  readonly repairs?: OverlayRepairSummary | undefined
 }
 
 export function describeOverlayStatus({
@@ -91,7 +91,7 @@ export function describeOverlayStatus({
   peers,
   repairs,
   problems,
-}: OverlayNetworksAndLeases): OverlayStatusView {
+}: OverlayStatusReader): OverlayStatusView {
   return {
     networks: networks.table.snapshot.rows.size,
     nodes: peers.peers.snapshot.rows.size,
@@ -101,7 +101,7 @@ export function describeOverlayStatus({
 }
 
 /** The read-only parts of the overlay component that the API's network routes use. */
-export interface OverlayNetworksAndLeases extends Pick<Overlay, 'networks' | 'problems'> {
+export interface OverlayStatusReader extends Pick<Overlay, 'networks' | 'problems'> {
   readonly repairs?: Pick<Overlay['repairs'], 'summary'>
   readonly allocation: Pick<Overlay['allocation'], 'ownSubnets' | 'vteps'>
   readonly addresses: Pick<Overlay['addresses'], 'usage'>
@@ -114,7 +114,7 @@ interface NetworkRouteInputs {
   /** Returns this node's underlay address, or undefined until it is known. */
   readonly nodeIp: () => Ip | undefined
   /** Read access to overlay networks and leases. Undefined unless navstar manages the overlay. */
-  readonly overlay: OverlayNetworksAndLeases | undefined
+  readonly overlay: OverlayStatusReader | undefined
 }
 
 /**
@@ -151,7 +151,7 @@ export function createOverlayNetworkRoutes(components: NetworkRouteInputs): ApiR
   }
 }
 
-function requireOverlay({ overlay }: NetworkRouteInputs): OverlayNetworksAndLeases {
+function requireOverlay({ overlay }: NetworkRouteInputs): OverlayStatusReader {
   if (overlay !== undefined) return overlay
   const hint = 'This node has no overlay networks: set --overlay-store.'
   throw new NavstarError('ADMIN_NOT_FOUND', { attempt: 'access overlay networks', hint })
@@ -168,7 +168,7 @@ function parseObject(body: unknown): Readonly<Record<string, unknown>> {
   throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'change a network', cause })
 }
 
-function networkView(network: Network, nodes: readonly NetworkNodeView[]): NetworkView {
+function networkView(network: Network, nodes: readonly NodeWithSubnetLeases[]): NetworkView {
   const leases = nodes.flatMap((node) => node.leases)
   const used = leases.reduce((sum, lease) => sum + (lease.used ?? 0), 0)
   return { ...toNetworkDefinitionJson(network), id: network.id, nodes: nodes.length, used }
@@ -178,7 +178,7 @@ function networkView(network: Network, nodes: readonly NetworkNodeView[]): Netwo
 function listNetworkNodes(
   network: Network,
   components: NetworkRouteInputs,
-): readonly NetworkNodeView[] {
+): readonly NodeWithSubnetLeases[] {
   const overlay = requireOverlay(components)
   const { peers, tunnel } = overlay
   const nodes = [localLeases(components, overlay)]
@@ -193,7 +193,7 @@ function listNetworkNodes(
 }
 
 /** A node with the subnets that it leases in all overlay networks. */
-interface NodeLeases extends Omit<NetworkNodeView, 'leases'> {
+interface NodeLeases extends Omit<NodeWithSubnetLeases, 'leases'> {
   readonly blocks: readonly LeasedSubnet[]
 }
 
@@ -203,7 +203,7 @@ interface LeasedSubnet extends Pick<NodeSubnet, 'networkId' | 'subnets'> {
 
 function localLeases(
   { gossip: { self: id }, nodeIp }: NetworkRouteInputs,
-  { allocation, addresses, tunnel }: OverlayNetworksAndLeases,
+  { allocation, addresses, tunnel }: OverlayStatusReader,
 ): NodeLeases {
   const usage = addresses.usage.snapshot.rows
   const vtep = allocation.vteps.snapshot.rows.get(id)

@@ -21,7 +21,7 @@ export interface NodeView
 }
 
 /** The response of `/v1/navstar/nodes`. */
-export interface NodesView {
+export interface NodeListResponse {
   readonly self: string
   /** The id of the cluster. Absent on a standalone node. */
   readonly clusterId?: string
@@ -44,7 +44,7 @@ export interface ForgetNodeResponse {
 }
 
 /** The gossip section of `/v1/navstar/status`. */
-export interface GossipStatusView {
+export interface GossipStatusResponse {
   readonly self: string
   readonly clusterId?: string
   /**
@@ -73,7 +73,7 @@ export function createMembershipRoutes(gossip: Gossip): ApiRoutes {
   }
 }
 
-export function describeGossipStatus(gossip: Gossip): GossipStatusView {
+export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
   const { self, clusterId, records, note } = gossip
   const listen = gossip.endpoint()
   const members = { alive: 0, unmanaged: 0, suspect: 0, dead: 0, left: 0 }
@@ -92,7 +92,7 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusView {
   }
 }
 
-function nodesView(gossip: Gossip): NodesView {
+function nodesView(gossip: Gossip): NodeListResponse {
   const { self, clusterId, records } = gossip
   const nodes = gossip.currentMembers().map(nodeView)
   return {

@@ -10,7 +10,7 @@ import type { ApiRoutes } from '../route.ts'
 /**
  * The response of `/v1/navstar/ready`: the readiness of each component, e.g. `{ "dataplane": true }`.
  */
-export type ReadinessView = Readonly<Record<string, boolean>>
+export type ReadinessByComponent = Readonly<Record<string, boolean>>
 
 type ReadinessInputs = Pick<DaemonComponents, 'l4lb' | 'dns' | 'overlay'>
 
@@ -34,7 +34,7 @@ export function createReadinessRoutes(components: ReadinessInputs): ApiRoutes {
  * Reports whether the load balancer, DNS and the overlay are ready. Updates that are still being
  * applied do not make a component unready, because a busy cluster always has some in progress.
  */
-function readiness({ l4lb, dns, overlay }: ReadinessInputs): ReadinessView {
+function readiness({ l4lb, dns, overlay }: ReadinessInputs): ReadinessByComponent {
   // A node whose peers are all down never receives the cluster's full list of services. It still
   // counts as ready, because it serves the services that it knows.
   const isWithoutPeers = l4lb.balancer.hasStarted && !l4lb.services.snapshot.isComplete

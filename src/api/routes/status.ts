@@ -4,7 +4,7 @@
  * to all peers by gossip.
  */
 import { hostname } from 'node:os'
-import type { Problem } from '../../base/errors.ts'
+import type { UserFacingError } from '../../base/errors.ts'
 import { VERSION } from '../../base/paths.ts'
 import { isNavstarHostResolver } from '../../dns/dns.ts'
 import type { LocalNodeStatus } from '../../monitor/monitor.ts'
@@ -12,12 +12,12 @@ import type { DaemonComponents } from '../components.ts'
 import {
   describeDockerAndFileSources,
   describeMesosStatus,
-  type MesosStatusView,
-  type TaskSourceView,
+  type MesosDiscoveryStatus,
+  type TaskDiscoveryStatusJson,
 } from './discovery.ts'
 import { type DnsStatusView, describeDnsStatus } from './dns.ts'
 import { describeOverlayStatus, type OverlayStatusView } from './networks.ts'
-import { describeGossipStatus, type GossipStatusView } from './nodes.ts'
+import { describeGossipStatus, type GossipStatusResponse } from './nodes.ts'
 import { listVipProblems } from './vips.ts'
 
 /** The response of `/v1/navstar/status`. */
@@ -29,33 +29,33 @@ export interface StatusView {
    */
   readonly l4lb: {
     readonly isInSync: boolean
-    readonly lastError?: Problem
+    readonly lastError?: UserFacingError
     readonly failures?: number
     readonly drifts?: number
   }
   /** The number of VIPs, and the number of problems that `navstar vips` lists. */
   readonly vips: { readonly count: number; readonly problems: number }
-  readonly gossip: GossipStatusView
+  readonly gossip: GossipStatusResponse
   /** Absent unless navstar allocates overlay networks on this node. */
   readonly overlay?: OverlayStatusView
-  readonly mesos: MesosStatusView
+  readonly mesos: MesosDiscoveryStatus
   /** The status of task discovery from Docker and from the static services file. */
-  readonly sources: readonly TaskSourceView[]
+  readonly sources: readonly TaskDiscoveryStatusJson[]
   /**
    * The optional features that are not set up on this node. `overlay` means that overlay networks
    * are disabled. `resolver` means that the host does not use navstar as its DNS resolver.
    */
   readonly missing: readonly ('overlay' | 'resolver')[]
   /** The configuration error that made the daemon fall back to its last working configuration. */
-  readonly refusedConfig?: Problem | undefined
+  readonly refusedConfig?: UserFacingError | undefined
   readonly agentIp?: string | undefined
   readonly dns: DnsStatusView
   /** The state directory, and the errors of state files that could not be written. */
   readonly state: {
     readonly directory: string
-    readonly problems: readonly Problem[]
+    readonly problems: readonly UserFacingError[]
     /** The state files that were lost or damaged when the daemon started. Absent if none was. */
-    readonly losses?: readonly Problem[]
+    readonly losses?: readonly UserFacingError[]
   }
 }
 

@@ -3,7 +3,7 @@
  * memory. The detail view also reads per-backend counters from the dataplane.
  */
 
-import { NavstarError, type Problem } from '../../base/errors.ts'
+import { NavstarError, type UserFacingError } from '../../base/errors.ts'
 import type {
   BackendStatistics,
   RunningBalancer,
@@ -14,7 +14,7 @@ import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A VIP as `navstar vips` shows it. */
-export interface VipView {
+export interface VipSummary {
   /** The VIP's fully qualified DNS name. Absent for a VIP that is defined by its IP address. */
   readonly name?: string
   /** The VIP's transport protocol: `tcp` or `udp`. */
@@ -31,7 +31,7 @@ export interface VipView {
    * address keeps working for a while, for clients that have cached the old DNS answer.
    */
   readonly isPrevious?: true
-  readonly error?: Problem
+  readonly error?: UserFacingError
   readonly backends: readonly {
     readonly address: string
     readonly weight: number
@@ -43,12 +43,12 @@ export interface VipView {
 export interface VipsView {
   readonly dataplane: string
   readonly isComplete: boolean
-  readonly vips: readonly VipView[]
-  readonly problems: readonly Problem[]
+  readonly vips: readonly VipSummary[]
+  readonly problems: readonly UserFacingError[]
 }
 
 /** A backend in `navstar vips show`. Counters that the dataplane does not keep are absent. */
-export interface BackendView extends Omit<BackendStatistics, 'address' | 'port'> {
+export interface VipBackendDescription extends Omit<BackendStatistics, 'address' | 'port'> {
   /** The backend's `address:port`. */
   readonly address: string
   /** `active` (receives new connections), `draining` or `inactive`. */
@@ -64,12 +64,12 @@ export interface BackendView extends Omit<BackendStatistics, 'address' | 'port'>
 }
 
 /** A VIP with its options and per-backend statistics. */
-export interface VipDetails extends Omit<VipView, 'backends'> {
+export interface VipDetails extends Omit<VipSummary, 'backends'> {
   /** The VIP's options, e.g. `algorithm=maglev drain=30`. Empty if none are set. */
   readonly options: string
   /** The VIP's options that this node's dataplane cannot implement, each as `option: reason`. */
   readonly unsupported: readonly string[]
-  readonly backends: readonly BackendView[]
+  readonly backends: readonly VipBackendDescription[]
 }
 
 /** The response of `/v1/navstar/vips/show?name=…`. */
@@ -124,7 +124,7 @@ function findServices(
 function describeVip(
   { service, isServed, error }: ServiceProgrammingStatus,
   zone: string,
-): Omit<VipView, 'backends'> {
+): Omit<VipSummary, 'backends'> {
   const state = isServed ? 'served' : error === undefined ? 'pending' : 'failed'
   return {
     ...(service.name !== undefined && { name: `${service.name}.${zone}` }),
@@ -205,8 +205,8 @@ function pickCounters(
   return Object.fromEntries(found.map((name) => [name, row?.[name]]))
 }
 
-function byName(left: Omit<VipView, 'backends'>, right: Omit<VipView, 'backends'>): number {
-  const keyOf = ({ name, protocol, address }: Omit<VipView, 'backends'>) =>
+function byName(left: Omit<VipSummary, 'backends'>, right: Omit<VipSummary, 'backends'>): number {
+  const keyOf = ({ name, protocol, address }: Omit<VipSummary, 'backends'>) =>
     `${name ?? ''} ${protocol} ${address}`
   return keyOf(left) < keyOf(right) ? -1 : 1
 }

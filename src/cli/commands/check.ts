@@ -6,13 +6,16 @@
 
 import { Resolver } from 'node:dns/promises'
 import type { HealthView } from '../../api/routes/health.ts'
-import type { ReadinessView } from '../../api/routes/ready.ts'
+import type { ReadinessByComponent } from '../../api/routes/ready.ts'
 import type { StatusView } from '../../api/routes/status.ts'
-import type { VipsView, VipView } from '../../api/routes/vips.ts'
+import type { VipSummary, VipsView } from '../../api/routes/vips.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
 import { formatCount } from '../../base/text.ts'
-import { type OverviewView, toCurrentSubsystemName } from '../../model/cluster-view.ts'
+import {
+  type ClusterOverviewResponse,
+  translateLegacySubsystemName,
+} from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import {
   alignColumns,
@@ -72,11 +75,11 @@ async function runCheck(args: ParsedArgs): Promise<number> {
 
 async function fetchVerdict(args: ParsedArgs): Promise<Verdict> {
   const isCluster = args.switches.has('cluster')
-  const [name] = args.operands.map(toCurrentSubsystemName)
+  const [name] = args.operands.map(translateLegacySubsystemName)
   try {
     if (!isCluster)
       return combineVerdicts((await callDaemonApi<HealthView>(args, 'health')).parts, name)
-    const view = await callDaemonApi<OverviewView>(args, 'cluster')
+    const view = await callDaemonApi<ClusterOverviewResponse>(args, 'cluster')
     if (!view.isComplete) return { state: 'unknown', message: 'this node is still syncing' }
     return combineVerdicts(evaluateCluster(view), name)
   } catch (error) {
@@ -86,7 +89,11 @@ async function fetchVerdict(args: ParsedArgs): Promise<Verdict> {
   }
 }
 
-function evaluateCluster({ services, nodes, causes: [cause] }: OverviewView): ComponentVerdict[] {
+function evaluateCluster({
+  services,
+  nodes,
+  causes: [cause],
+}: ClusterOverviewResponse): ComponentVerdict[] {
   const warningIf = (isWarning: boolean) => (isWarning ? 'warning' : 'ok')
   return [
     {
@@ -170,7 +177,7 @@ async function runReady(args: ParsedArgs): Promise<number> {
 
 async function runChecks(args: ParsedArgs): Promise<readonly Check[]> {
   const [parts, { dns, gossip, mesos, sources }, { vips }] = await Promise.all([
-    callDaemonApi<ReadinessView>(args, 'ready'),
+    callDaemonApi<ReadinessByComponent>(args, 'ready'),
     callDaemonApi<StatusView>(args, 'status'),
     callDaemonApi<VipsView>(args, 'vips'),
   ])
@@ -197,7 +204,7 @@ function clusterCheck({ members: { alive }, isIsolated }: StatusView['gossip']):
   return [{ name: 'cluster', isOk: !isIsolated, detail: `${alive} nodes alive` }]
 }
 
-async function vipCheck(vips: readonly VipView[]): Promise<Check[]> {
+async function vipCheck(vips: readonly VipSummary[]): Promise<Check[]> {
   const tried = vips
     .filter(
       ({ protocol, backends }) => protocol === 'tcp' && backends.some((one) => one.weight > 0),

@@ -5,10 +5,10 @@
  */
 import { Registry } from 'prom-client'
 import { fetchApi } from '../../api/client.ts'
-import type { DataplaneView } from '../../api/routes/dataplane.ts'
+import type { DataplaneStatusResponse } from '../../api/routes/dataplane.ts'
 import { formatErrorCodeAndMessage, type UnappliedKernelChanges } from '../../api/routes/plan.ts'
 import { systemClock } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { silentLog } from '../../base/log.ts'
 import { systemRandom } from '../../base/random.ts'
@@ -69,7 +69,7 @@ async function runDataplane(args: ParsedArgs): Promise<number> {
     return 0
   }
   return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<DataplaneView>(args, 'dataplane'),
+    fetch: () => callDaemonApi<DataplaneStatusResponse>(args, 'dataplane'),
     format: formatDataplanes,
   })
 }
@@ -82,7 +82,7 @@ function formatSwitchResult({ kind, before, reason }: DataplaneSwitchResult): st
   return reason === undefined ? done : `${done}\nnote: ${reason}`
 }
 
-function formatDataplanes({ kind, reason, dataplanes }: DataplaneView): string {
+function formatDataplanes({ kind, reason, dataplanes }: DataplaneStatusResponse): string {
   const head = `dataplane ${kind}: ${reason}`
   return [head, ...dataplanes.flatMap(formatDataplane)].join('\n')
 }
@@ -99,7 +99,7 @@ function formatDataplane({
   isRetired,
   reason,
   unsupported,
-}: DataplaneView['dataplanes'][number]) {
+}: DataplaneStatusResponse['dataplanes'][number]) {
   const retired = isRetired ? '; takes no new connections, open ones continue' : ''
   return [
     `${kind}: ${STATES[state] ?? state}${retired}`,
@@ -188,7 +188,7 @@ const POLL_MS = 10
  * @throws NavstarError if a task source or the kernel cannot be read
  */
 async function dryRun(
-  ctx: Pick<Context, 'clock' | 'random' | 'log' | 'scope'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
   config: DaemonConfig,
 ): Promise<UnappliedKernelChanges> {
   const { choice } = await selectDataplane(config.l4lb, config.gossip.stateDirectory)

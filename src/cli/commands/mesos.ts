@@ -3,12 +3,12 @@
  * backend, and which nodes publish backends for it. It also covers tasks from Docker and from the
  * services file.
  */
-import type { MesosSourceView } from '../../api/routes/discovery.ts'
+import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
 import type {
-  LocalTaskView,
-  PublishedBackend,
+  ExplainTaskResponse,
+  GossipedVipBackend,
+  LocalTaskDescription,
   TaskExplanation,
-  TaskExplanations,
 } from '../../api/routes/explain-task.ts'
 import { type CliCommand, callDaemonApi, type ParsedArgs, printUsageError } from '../command.ts'
 import { appendQueryString, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
@@ -32,7 +32,8 @@ async function run(args: ParsedArgs): Promise<number> {
   const { explain: task } = args.values
   if (task === undefined) return printUsageError('Which task? Add --explain TASK.')
   return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<TaskExplanations>(args, appendQueryString('mesos/tasks', { task })),
+    fetch: () =>
+      callDaemonApi<ExplainTaskResponse>(args, appendQueryString('mesos/tasks', { task })),
     format: (view) => formatTaskExplanations(task, view),
     isHealthy: ({ tasks }) => tasks.length > 0,
   })
@@ -42,7 +43,7 @@ async function run(args: ParsedArgs): Promise<number> {
  * Formats the output of `navstar mesos --explain`. If no task matches `query` exactly, it lists the
  * tasks that start with `query`, or advises running the command on the task's own node.
  */
-export function formatTaskExplanations(query: string, view: TaskExplanations): string {
+export function formatTaskExplanations(query: string, view: ExplainTaskResponse): string {
   const { tasks, candidates, agent } = view
   if (tasks.length > 0) return tasks.flatMap((task) => formatTask(task, view)).join('\n')
   if (candidates.length > 0) {
@@ -58,7 +59,7 @@ export function formatTaskExplanations(query: string, view: TaskExplanations): s
   ].join('\n')
 }
 
-function formatTask(task: TaskExplanation, view: TaskExplanations): string[] {
+function formatTask(task: TaskExplanation, view: ExplainTaskResponse): string[] {
   const { key, agent, skipped, published } = task
   return [
     `task ${key}`,
@@ -72,7 +73,7 @@ function formatTask(task: TaskExplanation, view: TaskExplanations): string[] {
 }
 
 /** Explains why the local Mesos agent has no information about the task. */
-function absentLine(source: MesosSourceView): string {
+function absentLine(source: MesosConnectionStatus): string {
   switch (source.state) {
     case 'absent':
       return '  no agent runs on this node, and it is not a labelled container or a listed service here'
@@ -88,7 +89,7 @@ function absentLine(source: MesosSourceView): string {
  * Returns a warning that the Mesos agent's data is stale, so a task that is not listed may still be
  * running on this node.
  */
-function staleAgentLine({ state, since }: MesosSourceView): string {
+function staleAgentLine({ state, since }: MesosConnectionStatus): string {
   const when = state === 'stale' ? 'has been unreadable since' : 'has not responded yet, since'
   return `  this node’s agent ${when} ${since}: it may run tasks that are not known here; see navstar status`
 }
@@ -96,7 +97,7 @@ function staleAgentLine({ state, since }: MesosSourceView): string {
 /** The display text for each lifecycle phase of a task. */
 const PHASES = { running: 'running', killing: 'being killed', other: 'not running' } as const
 
-function headLine(key: string, agent: LocalTaskView, view: TaskExplanations): string {
+function headLine(key: string, agent: LocalTaskDescription, view: ExplainTaskResponse): string {
   const { source, from, state, since } =
     view.sources.find((each) => key.startsWith(`${each.source}/`)) ?? view.agent
   const { name, framework, phase, health, runtime, agentIp, addresses } = agent
@@ -109,7 +110,7 @@ function headLine(key: string, agent: LocalTaskView, view: TaskExplanations): st
   return `  agent ${agentIp}: ${name} of ${framework}, ${how}, ${runtime}, ${own}${age}`
 }
 
-function portLines({ ports }: LocalTaskView): string[] {
+function portLines({ ports }: LocalTaskDescription): string[] {
   if (ports.length === 0) return ['    no ports']
   return ports.map(({ port, vip, verdict, reason, endpoints }) => {
     const label = vip === undefined ? '' : ` for VIP ${vip}`
@@ -128,7 +129,7 @@ function remoteNodeLines({ key, published }: TaskExplanation): string[] {
   return [...addresses].map((at) => `  more on its node, ${at}: navstar mesos --explain ${key}`)
 }
 
-function publishedLine({ node, vip, endpoint, weight }: PublishedBackend): string {
+function publishedLine({ node, vip, endpoint, weight }: GossipedVipBackend): string {
   const publisher = node === undefined ? 'this node' : `node ${node.slice(0, 8)}`
   return `  ${publisher} publishes: ${endpoint} for ${vip}, weight ${weight}`
 }

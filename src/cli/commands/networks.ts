@@ -4,9 +4,9 @@
  */
 import type {
   NetworkDetailsView,
-  NetworkNodeView,
   NetworksView,
   NetworkView,
+  NodeWithSubnetLeases,
 } from '../../api/routes/networks.ts'
 import {
   API_CLIENT_FLAGS,
@@ -167,7 +167,7 @@ function detailsText({ network, nodes }: NetworkDetailsView): string {
   return [head.trimEnd(), ...lines].join('\n')
 }
 
-function nodeRows(node: NetworkNodeView): string[][] {
+function nodeRows(node: NodeWithSubnetLeases): string[][] {
   return node.leases.map(({ subnets, used, leaked, free }) => [
     `${node.isSelf ? '*' : ' '} ${node.id.slice(0, 8)}`,
     node.address ?? '-',

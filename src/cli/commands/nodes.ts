@@ -2,7 +2,7 @@
  * Commands for cluster membership. `navstar nodes` lists the members as this node's gossip sees
  * them, or forgets a dead one. `navstar leave` removes this node from the cluster permanently.
  */
-import type { ForgetNodeResponse, NodesView, NodeView } from '../../api/routes/nodes.ts'
+import type { ForgetNodeResponse, NodeListResponse, NodeView } from '../../api/routes/nodes.ts'
 import {
   API_CLIENT_FLAGS,
   alignColumns,
@@ -61,7 +61,7 @@ async function run(args: ParsedArgs): Promise<number> {
   }
   if (args.switches.has('cluster')) return showClusterNodes(args)
   return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<NodesView>(args, 'nodes'),
+    fetch: () => callDaemonApi<NodeListResponse>(args, 'nodes'),
     format: nodesText,
     isHealthy: ({ isIsolated }) => !isIsolated,
   })
@@ -94,7 +94,7 @@ function forgottenText({ id, address, state }: ForgetNodeResponse): string {
   return `${name} is suspect: it is forgotten once it is dead, unless it responds first`
 }
 
-function nodesText({ clusterId, isIsolated, isComplete, nodes }: NodesView): string {
+function nodesText({ clusterId, isIsolated, isComplete, nodes }: NodeListResponse): string {
   const where =
     clusterId === undefined ? 'no cluster: this node is standalone' : `cluster ${clusterId}`
   const note = isComplete ? '' : ' (still syncing the records of its peers)'

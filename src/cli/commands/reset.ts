@@ -11,11 +11,11 @@ import { silentLog } from '../../base/log.ts'
 import { Scope } from '../../base/scope.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { lockStateDirectory } from '../../daemon/state-lock.ts'
-import { findDnsProcessesAndRoutes, isNavstarHostResolver } from '../../dns/dns.ts'
+import { findLeftoverDnsResources, isNavstarHostResolver } from '../../dns/dns.ts'
 import { findNavstarFirewallChains } from '../../firewall/firewall.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { OwnedKernelObject } from '../../kernel/owned.ts'
-import { findDataplaneObjects } from '../../l4lb/l4lb.ts'
+import { findLoadBalancerKernelObjects } from '../../l4lb/l4lb.ts'
 import { findOverlayKernelObjects } from '../../overlay/overlay.ts'
 import {
   type CliCommand,
@@ -110,9 +110,9 @@ export async function forEachNavstarKernelObject(
   const host = await openNamespace()
   const searches = [
     findNavstarFirewallChains(host),
-    ...(await findDataplaneObjects(host, config.l4lb)),
+    ...(await findLoadBalancerKernelObjects(host, config.l4lb)),
     ...findOverlayKernelObjects(host),
-    ...findDnsProcessesAndRoutes(host, config.gossip.stateDirectory, systemClock),
+    ...findLeftoverDnsResources(host, config.gossip.stateDirectory, systemClock),
   ]
   for (const search of searches) {
     try {

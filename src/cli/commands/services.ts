@@ -7,9 +7,9 @@
 import { formatCount } from '../../base/text.ts'
 import type {
   BackendRow,
-  HistoryView,
+  ServiceDetailsResponse,
   ServicesView,
-  ServiceView,
+  TrafficHistoryResponse,
 } from '../../model/cluster-view.ts'
 import {
   alignColumns,
@@ -80,7 +80,7 @@ function run(args: ParsedArgs): Promise<number> {
   const fetch = async () => {
     const [view, history] = await Promise.all([
       fetchService(args),
-      callDaemonApi<HistoryView>(args, path),
+      callDaemonApi<TrafficHistoryResponse>(args, path),
     ])
     return { ...view, history }
   }
@@ -91,18 +91,18 @@ function run(args: ParsedArgs): Promise<number> {
   })
 }
 
-function fetchService(args: ParsedArgs): Promise<ServiceView> {
+function fetchService(args: ParsedArgs): Promise<ServiceDetailsResponse> {
   return callDaemonApi(args, appendQueryString('cluster/services/show', { name: args.operands[0] }))
 }
 
-function isServiceHealthy({ service }: ServiceView): boolean {
+function isServiceHealthy({ service }: ServiceDetailsResponse): boolean {
   return service.health === 'healthy'
 }
 
 function serviceText({
   history,
   ...view
-}: ServiceView & { readonly history: HistoryView }): string {
+}: ServiceDetailsResponse & { readonly history: TrafficHistoryResponse }): string {
   const backends = view.backends.map((row) => [
     row.address,
     row.host,
@@ -136,7 +136,7 @@ function serviceText({
   ].join('\n')
 }
 
-function explanationText(view: ServiceView): string {
+function explanationText(view: ServiceDetailsResponse): string {
   const backends = view.backends
     .filter(({ state }) => state !== 'active')
     .map((row) => [row.address, row.task, row.state, formatReason(row)])
@@ -153,7 +153,13 @@ function explanationText(view: ServiceView): string {
   ].join('\n')
 }
 
-function headLines({ service, name = '', addresses, options, traffic }: ServiceView): string[] {
+function headLines({
+  service,
+  name = '',
+  addresses,
+  options,
+  traffic,
+}: ServiceDetailsResponse): string[] {
   const { id, health, reason, sinceMs, backends } = service
   const rows = [
     ['name', name],
@@ -177,7 +183,7 @@ function historyLines({
   failuresPerSecond,
   p50Ms,
   p99Ms,
-}: HistoryView): string[] {
+}: TrafficHistoryResponse): string[] {
   const series = {
     'att/s': attemptsPerSecond,
     'fail/s': failuresPerSecond,

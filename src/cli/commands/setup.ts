@@ -26,7 +26,7 @@ import type { DaemonConfig } from '../../config/config.ts'
 import {
   AGENT_SYSTEMD_UNIT_NAMES,
   findAgentSystemdUnit,
-  readAgentSettings,
+  readMesosAgentConfigFiles,
 } from '../../discovery/discovery.ts'
 import type { DnsOptions } from '../../dns/config.ts'
 import {
@@ -154,7 +154,10 @@ function missingVariables(configured: Partial<CniPluginDirectories>): string {
  */
 async function findAgentDirectories({ values }: ParsedArgs) {
   const unit = await findAgentSystemdUnit()
-  const settings = { ...(await readAgentSettings('/', createLog('debug'))), ...unit?.settings }
+  const settings = {
+    ...(await readMesosAgentConfigFiles('/', createLog('debug'))),
+    ...unit?.settings,
+  }
   const configs = values['config-directory'] ?? settings['MESOS_NETWORK_CNI_CONFIG_DIR']
   // `MESOS_NETWORK_CNI_PLUGINS_DIR` is a colon-separated list of directories. Install the CNI
   // plugin in the first one.

@@ -3,11 +3,15 @@
  * of the whole cluster and the likely causes of problems. The table of `navstar nodes --cluster` is
  * formatted here too.
  */
-import type { MesosSourceView } from '../../api/routes/discovery.ts'
+import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
 import type { OverlayStatusView } from '../../api/routes/networks.ts'
-import type { GossipStatusView } from '../../api/routes/nodes.ts'
+import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
-import type { ClusterNodesView, NodeRow, OverviewView } from '../../model/cluster-view.ts'
+import type {
+  ClusterNodesView,
+  ClusterOverviewResponse,
+  NodeRow,
+} from '../../model/cluster-view.ts'
 import { alignColumns, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
 import {
   formatBackendCounts,
@@ -31,7 +35,7 @@ import {
  * leading master, or the master's event stream. If the source is failing, the line gives the error,
  * its start time, the effect on traffic and the recommended action.
  */
-export function formatMesosSourceStatus(view: MesosSourceView): string {
+export function formatMesosSourceStatus(view: MesosConnectionStatus): string {
   switch (view.source) {
     case 'agent':
       return agentText(view)
@@ -47,7 +51,7 @@ const AGENT_IMPACT = {
   searching: 'VIPs in the kernel stay; this node’s tasks are not known yet.',
 }
 
-function agentText(view: MesosSourceView): string {
+function agentText(view: MesosConnectionStatus): string {
   const { from, state, mayBeAbsent, gone } = view
   if (state === 'current') return from
   if (state === 'absent') return 'no Mesos agent runs here'
@@ -63,7 +67,7 @@ function agentText(view: MesosSourceView): string {
   return `${describeFault(view)}. ${impact} ${adviceFor(view, 'Start mesos-agent, or correct --mesos.')}`
 }
 
-function leaderText(view: MesosSourceView): string {
+function leaderText(view: MesosConnectionStatus): string {
   const { from, state, since, leader, problem } = view
   if (state === 'current') return `${leader} (reported by ${from})`
   if (state === 'missing') {
@@ -87,7 +91,7 @@ const LEADER_ADVICE: Readonly<Record<string, string>> = {
 const STREAM_IMPACT =
   'VIPs do not need it, each node polls its own agent; updates take up to one poll longer.'
 
-function streamText(view: MesosSourceView): string {
+function streamText(view: MesosConnectionStatus): string {
   const { from, state, since, problem, isReceiving } = view
   if (state === 'current') return from
   if (isReceiving) {
@@ -100,7 +104,7 @@ function streamText(view: MesosSourceView): string {
 }
 
 /** Describes the failure of a Mesos agent or master, with its start time and underlying error. */
-function describeFault({ from, since, problem, reason }: MesosSourceView): string {
+function describeFault({ from, since, problem, reason }: MesosConnectionStatus): string {
   const verb =
     problem === undefined ? 'has not responded yet' : (FAULT_TEXTS[problem.code] ?? 'fails')
   return `${from} ${verb} since ${since}${reason === undefined ? '' : ` (${reason})`}`
@@ -122,7 +126,7 @@ const FAULT_TEXTS: Readonly<Record<string, string>> = {
 }
 
 /** Returns the recommended action for a Mesos error. The default is the error's own hint. */
-function adviceFor({ source, problem }: MesosSourceView, ifUnreachable: string): string {
+function adviceFor({ source, problem }: MesosConnectionStatus, ifUnreachable: string): string {
   if (problem === undefined) return 'A request is pending.'
   switch (problem.code) {
     case 'MESOS_UNREACHABLE':
@@ -275,7 +279,7 @@ function dnsProblem({ problems, lastError }: StatusView['dns']): string | undefi
   return lastError?.message ?? (problems.length > 0 ? problems.join('; ') : undefined)
 }
 
-function gossipText(view: GossipStatusView): string {
+function gossipText(view: GossipStatusResponse): string {
   const { clusterId, isComplete, members, missingVersions, reason } = view
   const states = Object.entries(members).filter(([state, count]) => state === 'alive' || count > 0)
   const counts = states.map(([state, count]) => `${count} ${state}`).join(', ')
@@ -287,7 +291,7 @@ function gossipText(view: GossipStatusView): string {
 /** Implements `navstar status --cluster`, and returns the exit code. */
 function showOverview(args: ParsedArgs): Promise<number> {
   return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<OverviewView>(args, 'cluster'),
+    fetch: () => callDaemonApi<ClusterOverviewResponse>(args, 'cluster'),
     format: overviewText,
     isHealthy: isClusterHealthy,
   })
@@ -305,13 +309,18 @@ export function showClusterNodes(args: ParsedArgs): Promise<number> {
   })
 }
 
-function isClusterHealthy({ isComplete, services, nodes, causes }: OverviewView): boolean {
+function isClusterHealthy({
+  isComplete,
+  services,
+  nodes,
+  causes,
+}: ClusterOverviewResponse): boolean {
   const problemCount =
     services.degraded + services.down + nodes.unreachable + nodes.withProblems + causes.length
   return isComplete && problemCount === 0
 }
 
-function overviewText(view: OverviewView): string {
+function overviewText(view: ClusterOverviewResponse): string {
   const { clusterId, host, isComplete, services, nodes, degraded } = view
   const where =
     clusterId === undefined

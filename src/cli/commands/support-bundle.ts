@@ -19,9 +19,9 @@ import { REDACTED_SECRET_PLACEHOLDER } from '../../config/option.ts'
 import { runDoctorChecks } from '../../doctor/doctor.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import {
-  type BestEffortConfig,
   type CliCommand,
   CONFIG_FLAGS,
+  type ConfigWithInvalidOptionsDefaulted,
   loadBestEffortConfig,
   type ParsedArgs,
 } from '../command.ts'
@@ -42,7 +42,7 @@ const MIN_PASSWORD_LENGTH = 8
 export async function collectSecretsToRedact({
   sources,
   config,
-}: BestEffortConfig): Promise<readonly string[]> {
+}: ConfigWithInvalidOptionsDefaulted): Promise<readonly string[]> {
   const read = (...names: string[]) =>
     Promise.all(listRawOptionValues(sources, names).map(readSecretValue))
   const logins = [
@@ -98,7 +98,7 @@ interface Contents {
   readonly missing: string[]
 }
 
-async function collectContents(lenient: BestEffortConfig): Promise<Contents> {
+async function collectContents(lenient: ConfigWithInvalidOptionsDefaulted): Promise<Contents> {
   const { config, sources, problems } = lenient
   const contents: Contents = { files: new Map(), missing: [] }
   const add = (path: string, read: () => unknown) => collect(contents, path, read)

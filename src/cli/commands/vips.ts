@@ -4,14 +4,14 @@
  * differences between consecutive responses.
  */
 import type {
-  BackendView,
+  VipBackendDescription,
   VipDetails,
   VipDetailsView,
+  VipSummary,
   VipsView,
-  VipView,
 } from '../../api/routes/vips.ts'
 import { type Clock, formatWallTime, systemClock } from '../../base/clock.ts'
-import { errorMessageOf, type Problem } from '../../base/errors.ts'
+import { errorMessageOf, type UserFacingError } from '../../base/errors.ts'
 import {
   alignColumns,
   type CliCommand,
@@ -84,7 +84,7 @@ function backendLines({ backends }: VipDetails): string[] {
 
 interface CounterColumn {
   readonly head: string
-  readonly of: (backend: BackendView) => string | undefined
+  readonly of: (backend: VipBackendDescription) => string | undefined
 }
 
 const COUNTERS: readonly CounterColumn[] = [
@@ -275,7 +275,7 @@ function vipsText({ dataplane, isComplete, vips, problems }: VipsView): string {
   return [head, ...vips.flatMap(vipLines), ...problems.map(problemLine)].join('\n')
 }
 
-function vipLines({ backends, error, ...vip }: VipView): string[] {
+function vipLines({ backends, error, ...vip }: VipSummary): string[] {
   const { name, protocol, address, state, isPrevious } = vip
   const previous = isPrevious ? ' (its previous address)' : ''
   const reason = error === undefined ? '' : `: ${error.message}`
@@ -286,6 +286,6 @@ function vipLines({ backends, error, ...vip }: VipView): string[] {
   return [head, ...none, ...backends.map((backend) => `  ${backend.address}  ${backend.state}`)]
 }
 
-function problemLine({ code, message, hint }: Problem): string {
+function problemLine({ code, message, hint }: UserFacingError): string {
   return `problem ${code}: ${message}\n  hint: ${hint}`
 }

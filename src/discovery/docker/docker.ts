@@ -13,7 +13,7 @@ import { constants } from 'node:os'
 import { text } from 'node:stream/consumers'
 import * as v from 'valibot'
 import { type Clock, pollUntil } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { http } from '../../base/net.ts'
 import { isIpv4, isLoopback, isWildcard, parseIp } from '../../model/ip.ts'
@@ -37,7 +37,7 @@ const RECONNECT_MS = 2000
  * missing socket is a fault
  */
 export function startDockerDiscovery(
-  { clock, log, scope }: Pick<Context, 'clock' | 'log' | 'scope'>,
+  { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
   socketPath: string | undefined,
   savedTasks: readonly TaskWithoutAgentIp[] = [],
   isExpected: () => boolean = () => false,

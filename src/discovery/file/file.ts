@@ -7,7 +7,7 @@
  * version stays in effect.
  */
 import { join } from 'node:path'
-import { type Clock, pollUntil, Wakeup } from '../../base/clock.ts'
+import { AsyncWakeupSignal, type Clock, pollUntil } from '../../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { createFileChangeDetector, readOptionalFile, replaceFile } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
@@ -45,8 +45,8 @@ export function watchServicesFile(ctx: DiscoveryContext, path: string | undefine
   const log = ctx.log.child('services')
   const source = new TaskSource(clock, log)
   if (path === undefined) return source.disable()
-  const checks = new HealthChecker(log)
-  const changed = new Wakeup()
+  const checks = new ServicesFileHealthChecker(log)
+  const changed = new AsyncWakeupSignal()
   let backends: readonly StaticBackend[] = []
   scope.run(async () => {
     for await (backends of readValidVersions(ctx, path, { source, log })) changed.wake()
@@ -254,7 +254,7 @@ const MAX_IN_FLIGHT = 128
 const MAX_FAILURES = 2
 
 /** Runs the health checks that the services file defines, and counts consecutive failures. */
-export class HealthChecker {
+export class ServicesFileHealthChecker {
   readonly #log: Log
   /** The number of consecutive failed health checks, by task id. */
   #failures: ReadonlyMap<string, number> = new Map()

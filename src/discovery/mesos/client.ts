@@ -27,7 +27,7 @@ export interface MesosResponse extends HttpStatusAndBodyExcerpt {
  * A function that calls the local Mesos agent's operator API. It rejects unless the HTTP status is
  * 200.
  */
-export type AgentApiCaller = (
+export type MesosAgentApiCaller = (
   type: 'GET_STATE' | 'GET_AGENT' | 'GET_FLAGS',
   options: { readonly signal: AbortSignal },
 ) => Promise<MesosResponse>
@@ -242,7 +242,7 @@ export interface HttpStatusAndBodyExcerpt {
 /**
  * An HTTP request to Mesos that may be redirected, for example from a standby master to the leader.
  */
-export interface RedirectableRequest<A extends HttpStatusAndBodyExcerpt> {
+export interface RedirectableMesosRequest<A extends HttpStatusAndBodyExcerpt> {
   readonly initialUrl: URL
   readonly credential: MesosCredential | undefined
   /** Describes the request in errors, e.g. `GET_STATE at http://…`. */
@@ -264,7 +264,7 @@ export interface RedirectableRequest<A extends HttpStatusAndBodyExcerpt> {
  *   (any other status), MESOS_REDIRECT_LOOP
  */
 export async function sendFollowingRedirects<A extends HttpStatusAndBodyExcerpt>(
-  request: RedirectableRequest<A>,
+  request: RedirectableMesosRequest<A>,
 ): Promise<A & { readonly url: URL }> {
   const { initialUrl, credential, attempt, send } = request
   let url = initialUrl
@@ -289,7 +289,7 @@ export async function sendFollowingRedirects<A extends HttpStatusAndBodyExcerpt>
 
 function toStatusError(
   { status, excerpt }: HttpStatusAndBodyExcerpt,
-  { attempt, hint }: Pick<RedirectableRequest<HttpStatusAndBodyExcerpt>, 'attempt' | 'hint'>,
+  { attempt, hint }: Pick<RedirectableMesosRequest<HttpStatusAndBodyExcerpt>, 'attempt' | 'hint'>,
 ): NavstarError {
   const cause = new Error(`HTTP status ${status}${excerpt && `: ${excerpt}`}`)
   if (status === 401 || status === 403) {
@@ -385,7 +385,10 @@ function invalid(cause: unknown): NavstarError {
 }
 
 /** The error codes for a Mesos request that failed without a valid HTTP response. */
-export type RequestErrorCode = 'MESOS_RESPONSE_INVALID' | 'MESOS_UNREACHABLE' | 'MESOS_UNTRUSTED'
+export type MesosRequestErrorCode =
+  | 'MESOS_RESPONSE_INVALID'
+  | 'MESOS_UNREACHABLE'
+  | 'MESOS_UNTRUSTED'
 
 /**
  * Error codes of OpenSSL's certificate verification (X509_V_ERR_…) and Node.js' host name check.
@@ -410,7 +413,7 @@ const UNTRUSTED: ReadonlySet<string> = new Set([
  *
  * **Source:** Node.js TLS, X509 certificate error codes; `HPE_…` are those of its HTTP parser
  */
-export function classifyRequestError(error: unknown): RequestErrorCode {
+export function classifyRequestError(error: unknown): MesosRequestErrorCode {
   const { code } = error as NodeJS.ErrnoException
   if (code === undefined) return 'MESOS_UNREACHABLE'
   if (code.startsWith('HPE_')) return 'MESOS_RESPONSE_INVALID'

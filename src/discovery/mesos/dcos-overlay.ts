@@ -8,7 +8,7 @@
  * State)
  */
 import { hash } from 'node:crypto'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
 import { Table } from '../../base/table.ts'
@@ -28,16 +28,16 @@ import {
 import type { MesosOptions } from '../config.ts'
 import { decodeResponseText, MesosClient } from './client.ts'
 import {
-  FieldError,
   getNumberAt,
   getObjectsAt,
   getRequiredStringAt,
   getStringAt,
+  InvalidJsonFieldError,
   type JsonObject,
   toJsonObject,
 } from './json.ts'
 
-type PollContext = Pick<Context, 'clock' | 'random' | 'log' | 'scope'>
+type PollContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>
 
 /**
  * The poll interval until DC/OS has allocated this node's overlay subnets. It is short, because a
@@ -92,7 +92,7 @@ function pollModule(
   { clock, random, log: parentLog, scope }: PollContext,
   options: MesosOptions,
   urlNow: () => URL | undefined,
-  read: (json: unknown, skip: InvalidOverlayCallback) => readonly NodeOverlayAllocation[],
+  read: (json: unknown, skip: DcosOverlayParseErrorCallback) => readonly NodeOverlayAllocation[],
 ): Table<Ip, NodeOverlayAllocation> {
   const log = parentLog.child('overlay')
   const client = scope.own(new MesosClient(options, clock))
@@ -141,7 +141,7 @@ function orInvalid<T>(read: () => T): T {
   try {
     return read()
   } catch (cause) {
-    if (!(cause instanceof FieldError || cause instanceof SyntaxError)) throw cause
+    if (!(cause instanceof InvalidJsonFieldError || cause instanceof SyntaxError)) throw cause
     const attempt = 'parse the overlay module’s allocations'
     throw new NavstarError('MESOS_RESPONSE_INVALID', { attempt, cause })
   }
@@ -151,22 +151,22 @@ function orInvalid<T>(read: () => T): T {
  * Called for each invalid node or network in a response of DC/OS' overlay module. `subject` names
  * the skipped item, e.g. `10.0.0.1 dcos` for network `dcos` on node 10.0.0.1.
  */
-export type InvalidOverlayCallback = (subject: string, problem: string) => void
+export type DcosOverlayParseErrorCallback = (subject: string, problem: string) => void
 
 /**
  * Parses one node's overlay subnets and VTEP from a DC/OS AgentInfo message. Invalid networks are
  * skipped.
  *
- * @throws FieldError if the message has no valid node IP
+ * @throws InvalidJsonFieldError if the message has no valid node IP
  */
 export function parseNodeOverlayAllocation(
   json: unknown,
-  skip: InvalidOverlayCallback,
+  skip: DcosOverlayParseErrorCallback,
 ): NodeOverlayAllocation {
   const info = toJsonObject(json, 'AgentInfo')
   // The address may include a port, as in `10.0.0.1:5051`.
   const nodeIp = parseIp(getRequiredStringAt(info, ['ip']).replace(/^([\d.]+):\d+$/, '$1'))
-  if (nodeIp === undefined) throw new FieldError('ip', 'an IP address')
+  if (nodeIp === undefined) throw new InvalidJsonFieldError('ip', 'an IP address')
   const overlays = getObjectsAt(info, ['overlays']).flatMap(
     (entry) => orSkip(() => parseOverlay(entry), `${nodeIp} ${readOverlayName(entry)}`, skip) ?? [],
   )
@@ -185,7 +185,7 @@ export function parseNodeOverlayAllocation(
  */
 export function parseClusterOverlayAllocations(
   json: unknown,
-  skip: InvalidOverlayCallback,
+  skip: DcosOverlayParseErrorCallback,
 ): readonly NodeOverlayAllocation[] {
   return getObjectsAt(toJsonObject(json, 'State'), ['agents']).flatMap(
     (agent, index) =>
@@ -193,11 +193,15 @@ export function parseClusterOverlayAllocations(
   )
 }
 
-function orSkip<T>(read: () => T, subject: string, skip: InvalidOverlayCallback): T | undefined {
+function orSkip<T>(
+  read: () => T,
+  subject: string,
+  skip: DcosOverlayParseErrorCallback,
+): T | undefined {
   try {
     return read()
   } catch (error) {
-    if (!(error instanceof FieldError)) throw error
+    if (!(error instanceof InvalidJsonFieldError)) throw error
     skip(subject, error.message)
     return undefined
   }
@@ -225,7 +229,7 @@ const CONFIGURED = 'STATUS_OK'
  * Parses one element of the `overlays` array in a DC/OS AgentInfo message.
  *
  * @returns undefined if the node has not configured the network successfully or has no subnet in it
- * @throws FieldError if the entry is malformed
+ * @throws InvalidJsonFieldError if the entry is malformed
  */
 function parseOverlay(entry: JsonObject): ModuleOverlay | undefined {
   if (getStringAt(entry, ['state', 'status']) !== CONFIGURED) return undefined
@@ -237,7 +241,7 @@ function parseOverlay(entry: JsonObject): ModuleOverlay | undefined {
   if (first === undefined) return undefined
   const nameText = getRequiredStringAt(entry, ['info', 'name'])
   const name = parseNetworkName(nameText)
-  if (name === undefined) throw new FieldError('info.name', 'the name of a network')
+  if (name === undefined) throw new InvalidJsonFieldError('info.name', 'the name of a network')
   const mtu = getNumberAt(entry, ['backend', 'vxlan', 'vtep_mtu'])
   const ranges = pairs.map(({ range }) => range)
   const id = deriveNetworkId(name, ranges)
@@ -282,7 +286,7 @@ function parseRangePair(
   }
   const subnet = requireCidr(own, fields.subnet)
   const isPart = subnet.prefixLength === range.blockLength && cidrContains(range.cidr, subnet.base)
-  if (!isPart) throw new FieldError(fields.subnet, `a subnet of ${whole}`)
+  if (!isPart) throw new InvalidJsonFieldError(fields.subnet, `a subnet of ${whole}`)
   return { range, subnet }
 }
 
@@ -297,10 +301,14 @@ function parseVtep(entry: JsonObject): Vtep {
   const at = (field: string) => ['backend', 'vxlan', field]
   const address = parseInterfaceAddress(getRequiredStringAt(entry, at('vtep_ip')))
   if (address === undefined || !isIpv4(address)) {
-    throw new FieldError('backend.vxlan.vtep_ip', 'an IPv4 address with its prefix length')
+    throw new InvalidJsonFieldError(
+      'backend.vxlan.vtep_ip',
+      'an IPv4 address with its prefix length',
+    )
   }
   const mac = parseMac(getRequiredStringAt(entry, at('vtep_mac')))
-  if (mac === undefined) throw new FieldError('backend.vxlan.vtep_mac', 'an Ethernet address')
+  if (mac === undefined)
+    throw new InvalidJsonFieldError('backend.vxlan.vtep_mac', 'an Ethernet address')
   const address6 = parseInterfaceAddress(getStringAt(entry, at('vtep_ip6')) ?? '')
   return { address, mac, ...(address6 !== undefined && !isIpv4(address6) && { address6 }) }
 }
@@ -312,6 +320,6 @@ function parseInterfaceAddress(text: string): ReturnType<typeof parseIp> {
 
 function requireCidr(text: string, field: string): Cidr {
   const cidr = parseCidr(text)
-  if (cidr === undefined) throw new FieldError(field, 'a CIDR block')
+  if (cidr === undefined) throw new InvalidJsonFieldError(field, 'a CIDR block')
   return cidr
 }

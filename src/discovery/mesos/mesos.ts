@@ -6,7 +6,7 @@
  * own tasks, and the load of polling is spread over all agents however large the cluster is.
  */
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeOverlayAllocation } from '../../model/network.ts'
@@ -16,7 +16,7 @@ import { DEFAULT_AGENT_URL, type MesosOptions } from '../config.ts'
 import { leaderMetrics, masterMetrics } from '../metrics.ts'
 import { findLocalAgentUrl } from './agent/locate.ts'
 import { AgentPoller, type AgentPollStatus, type AgentRemovalNotice } from './agent/poller.ts'
-import { type AgentApiCaller, MesosClient } from './client.ts'
+import { type MesosAgentApiCaller, MesosClient } from './client.ts'
 import { pollAgentOverlayModule, pollMasterOverlayModule } from './dcos-overlay.ts'
 import {
   DEFAULT_LEADER_DETECTION_TIMING,
@@ -25,10 +25,10 @@ import {
 } from './master/detector.ts'
 import { MasterEventStream, type MasterEventStreamStatus } from './master/event-stream.ts'
 import type { AgentEvent } from './master/events.ts'
-import { type LeaderStatus, LeadingMasterTracker } from './master/leader.ts'
+import { LeadingMasterTracker, type MesosLeaderDetectionStatus } from './master/leader.ts'
 import { openZooKeeperReader } from './master/zookeeper.ts'
 
-type MesosContext = Pick<Context, 'clock' | 'random' | 'log' | 'registry' | 'scope'>
+type MesosContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>
 
 /** This node's view of its Mesos agent. */
 export interface LocalMesosAgent {
@@ -90,7 +90,7 @@ export function startMesosAgentPolling(
     return found !== undefined
   }
   const client = scope.own(new MesosClient(options, clock))
-  const call: AgentApiCaller = async (type, callOptions) => {
+  const call: MesosAgentApiCaller = async (type, callOptions) => {
     // If the last poll failed, search for the Mesos agent again. It may have restarted on a
     // different address.
     if (isAuto && type === 'GET_AGENT' && poller.status().lastError) await search()
@@ -139,14 +139,14 @@ function withoutAgent(agentIp: Ip | undefined): LocalMesosAgent {
 }
 
 /** The status of leader detection and of the subscription to the leading master's events. */
-export interface MasterConnectionStatus {
-  readonly leader: LeaderStatus
+export interface MesosMasterConnectionStatus {
+  readonly leader: MesosLeaderDetectionStatus
   readonly stream: MasterEventStreamStatus
 }
 
 /** Tracks the leading Mesos master and its event stream. */
 export interface MasterWatcher {
-  status(): MasterConnectionStatus
+  status(): MesosMasterConnectionStatus
 }
 
 /**
@@ -154,7 +154,7 @@ export interface MasterWatcher {
  * uses an event only as a signal to poll the affected Mesos agent early. Returns undefined if no
  * masters are configured.
  */
-export function watchMasters(
+export function watchLeadingMesosMaster(
   { clock, random, log, registry, scope }: MesosContext,
   options: MesosOptions,
   onAgentEvent: (event: AgentEvent) => void,
@@ -195,8 +195,8 @@ export function watchMasters(
  * read from the local Mesos agent. `all` holds those of every node, read from the leading master.
  * Each is absent if its source is not configured.
  */
-export function pollDcosOverlayModules(
-  ctx: Pick<Context, 'clock' | 'random' | 'log' | 'scope'>,
+export function pollDcosOverlayAllocations(
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
   options: MesosOptions,
   {
     mesos,

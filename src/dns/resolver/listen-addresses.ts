@@ -8,8 +8,8 @@
  * AAAA query from one port at the same time, conntrack can drop one of them, and the client waits
  * five seconds. As a side effect, third-party port mappings do not apply to these packets.
  */
-import type { Context } from '../../base/context.ts'
-import { ExternalTableCache, type ExternalTableRow } from '../../base/entry-cache.ts'
+import type { DaemonContext } from '../../base/context.ts'
+import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
@@ -29,7 +29,7 @@ import {
 import {
   assertKernelOperationsSucceeded,
   type KernelEvent,
-  type OperationResult,
+  type KernelOperationOutcome,
 } from '../../kernel/operation.ts'
 import {
   findOwnedNftTable,
@@ -40,7 +40,7 @@ import type { Route, RouteOperation } from '../../kernel/routes.ts'
 import { addressBitsOf, type Cidr, formatCidr } from '../../model/cidr.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
-import { DNS_PORT, type DnsOptions, RESOLVER_ADDRESSES } from '../config.ts'
+import { DNS_PORT, type DnsOptions, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../config.ts'
 
 /**
  * The `rtm_protocol` value that marks the routes for the DNS addresses. navstar's dataplanes and
@@ -94,7 +94,7 @@ const TABLE: NftTableDeclaration = {
 }
 
 /** A kernel route, together with a string form for comparing desired and actual routes. */
-type RouteEntry = ExternalTableRow & { readonly route: Route }
+type RouteEntry = KernelOrDnsTableRow & { readonly route: Route }
 
 type AddressOperation =
   | { readonly kind: 'routes'; readonly operations: readonly RouteOperation[] }
@@ -129,7 +129,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   }
 
   plan(): readonly AddressOperation[] {
-    const entries = new ExternalTableCache<'host', readonly Ip[], RouteEntry>((all) =>
+    const entries = new KernelOrDnsTableCache<'host', readonly Ip[], RouteEntry>((all) =>
       all.map(buildRouteEntry),
     )
     entries.loadObserved(this.#routes.map((route) => ({ ...toRouteEntry(route), owner: 'host' })))
@@ -179,8 +179,8 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
    */
   #ignoreExistingRoutes(
     steps: readonly RouteOperation[],
-    results: readonly OperationResult[],
-  ): readonly OperationResult[] {
+    results: readonly KernelOperationOutcome[],
+  ): readonly KernelOperationOutcome[] {
     return results.filter(({ name }, index) => {
       const step = steps[index]
       if (name !== 'EEXIST' || step?.kind !== 'addRoute') return true
@@ -196,7 +196,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
    */
   #missing(): readonly Ip[] {
     const has = this.#hostAddresses
-    return RESOLVER_ADDRESSES.filter(
+    return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter(
       (address) =>
         !has.includes(address) &&
         !this.#foreignRoutes.has(destinationOf(address)) &&
@@ -226,7 +226,7 @@ function toRouteEntry(route: Route): RouteEntry {
   return { table: 'route', key: `${destination} ${table}`, value: `${type} ${linkIndex}`, route }
 }
 
-export interface ResolverAddressOptions extends Pick<DnsOptions, 'listen'> {
+export interface DnsListenAddressOptions extends Pick<DnsOptions, 'listen'> {
   /** The path of the host's network namespace. Defaults to the namespace of this process. */
   readonly namespace?: string
 }
@@ -242,8 +242,8 @@ const MAX_BACKOFF_MS = 30_000
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function maintainResolverAddresses(
-  ctx: Pick<Context, 'clock' | 'random' | 'log' | 'scope'>,
-  options: ResolverAddressOptions,
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
+  options: DnsListenAddressOptions,
 ): Promise<void> {
   const { clock, random, scope } = ctx
   const log = ctx.log.child('dns')
@@ -287,7 +287,7 @@ export async function removeResolverAddresses(): Promise<void> {
 /**
  * Finds the local routes and the nftables table of the DNS listen addresses, for `navstar reset`.
  */
-export function findOwnedResolverAddresses(
+export function findDnsListenerKernelObjects(
   host: NetworkNamespaceHandle,
 ): OwnedKernelObjectIterable[] {
   return [findOwnedRoutes(host, ROUTE_PROTOCOL), findOwnedNftTable(host, TABLE.name)]
@@ -299,12 +299,12 @@ export function findOwnedResolverAddresses(
  */
 export function expandWildcardAddress(address: Ip): readonly Ip[] {
   if (address !== '0.0.0.0' && address !== '::') return [address]
-  return RESOLVER_ADDRESSES.filter((own) => familyOf(own) === familyOf(address))
+  return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter((own) => familyOf(own) === familyOf(address))
 }
 
 /** Returns true for the well-known addresses on which every node serves DNS. */
 export function isResolverAddress(address: Ip): boolean {
-  return RESOLVER_ADDRESSES.includes(address)
+  return WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address)
 }
 
 /**
@@ -313,7 +313,7 @@ export function isResolverAddress(address: Ip): boolean {
  */
 function isRelevantEvent({ kind, subject }: KernelEvent): boolean {
   if (kind === 'route' || kind === 'address') {
-    return RESOLVER_ADDRESSES.some((address) => subject.startsWith(`${address}/`))
+    return WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((address) => subject.startsWith(`${address}/`))
   }
   return kind !== 'link' || subject === 'lo'
 }

@@ -6,7 +6,7 @@
 import { addAbortListener } from 'node:events'
 import { createConnection } from 'node:net'
 import { join } from 'node:path'
-import type { ExternalTableRow } from '../../base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 
 /** A request on the control socket. **Source:** `native/dns/src/control.rs` */
 export type DnsControlRequest =
@@ -28,13 +28,13 @@ export interface DnsQuestion {
  * Sets one configuration item of `navstar-dns`, such as an RRset or a forwarding rule. If `value`
  * is absent, the item is removed.
  */
-export type DnsConfigUpdate = Omit<ExternalTableRow, 'value'> & { readonly value?: string }
+export type DnsConfigUpdate = Omit<KernelOrDnsTableRow, 'value'> & { readonly value?: string }
 
 /**
  * One JSON line of a reply on the control socket. The request determines which fields are present.
  */
 export interface DnsControlReply {
-  readonly entries?: readonly ExternalTableRow[]
+  readonly entries?: readonly KernelOrDnsTableRow[]
   /** The revision number of the `navstar-dns` configuration. It increases with every change. */
   readonly revision?: number
   /**

@@ -53,7 +53,7 @@ export async function spawnDnsServer(directory: string): Promise<void> {
  */
 export async function replaceDnsServer(directory: string, clock: Clock): Promise<void> {
   if (existsSync(join(directory, 'dns.sock'))) return spawnDnsServer(directory)
-  for await (const server of findOwnedDnsProcesses(directory, clock)) await server.remove()
+  for await (const server of findNavstarDnsServerProcesses(directory, clock)) await server.remove()
   await spawnDnsServer(directory)
 }
 
@@ -72,7 +72,7 @@ export function stopDnsServer({ pid }: Pick<DnsServerStatus, 'pid'>): void {
  *
  * @throws NavstarError `DNS_SERVER_FAILED`, always
  */
-export async function throwDnsServiceNotRunning(directory: string): Promise<void> {
+export async function throwDnsServiceDownError(directory: string): Promise<void> {
   const hint = 'See systemctl status navstar-dns.'
   throw new NavstarError('DNS_SERVER_FAILED', { attempt: `reach it in ${directory}`, hint })
 }
@@ -87,7 +87,7 @@ const STOP_TIMEOUT_MS = 10_000
  * The PIDs are read from `/proc`. Asking the DNS server's control socket would be unsafe: a
  * compromised navstar daemon could fake the reply, and so get any process killed.
  */
-export async function* findOwnedDnsProcesses(
+export async function* findNavstarDnsServerProcesses(
   directory: string,
   clock: Clock,
 ): OwnedKernelObjectIterable {

@@ -10,11 +10,11 @@
 
 import { join } from 'node:path'
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
-import type { ExternalTableRow } from '../../base/entry-cache.ts'
+import type { DaemonContext } from '../../base/context.ts'
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
-import { replaceChangedRows, Table } from '../../base/table.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
@@ -33,7 +33,7 @@ import {
   type DnsServerStatus,
   sendDnsControlRequest,
 } from './client.ts'
-import { replaceDnsServer, stopDnsServer, throwDnsServiceNotRunning } from './process.ts'
+import { replaceDnsServer, stopDnsServer, throwDnsServiceDownError } from './process.ts'
 import { DnsConfigReconciler, type DnsConfigTable } from './sync.ts'
 
 interface ServerHealth {
@@ -100,7 +100,7 @@ const ROOT_ZONE = '.'
  * @throws NavstarError `CONFIG_INVALID`
  */
 export async function superviseDnsServer(
-  ctx: Omit<Context, 'state'>,
+  ctx: Omit<DaemonContext, 'state'>,
   options: DnsOptions,
   { zoneEntries, whenJoinSettled }: DnsServerDependencies,
 ): Promise<DnsServer> {
@@ -108,11 +108,11 @@ export async function superviseDnsServer(
   const log = ctx.log.child('dns')
   const isService = options.serviceDirectory !== undefined
   const directory = options.serviceDirectory ?? join(ctx.stateDirectory, 'dns')
-  const settings = new Table<string, ExternalTableRow>()
+  const settings = new Table<string, KernelOrDnsTableRow>()
   const sync = new DnsConfigReconciler(
     directory,
     [zoneEntries, settings],
-    isService ? throwDnsServiceNotRunning : () => replaceDnsServer(directory, clock),
+    isService ? throwDnsServiceDownError : () => replaceDnsServer(directory, clock),
   )
   const reconciler = createReconciler({ clock, random, log }, sync, {
     audit: AUDIT,
@@ -182,16 +182,16 @@ export async function superviseDnsServer(
  * configured, the host's own resolvers are used. They are polled, because DHCP can change them.
  */
 async function maintainSettings(
-  { clock, scope }: Pick<Context, 'clock' | 'scope'>,
+  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
   options: DnsOptions,
-  settings: Table<string, ExternalTableRow>,
+  settings: Table<string, KernelOrDnsTableRow>,
 ): Promise<void> {
   const { upstreams } = options
   const rules = Map.groupBy(upstreams ?? [], ({ below }) => below)
   const isStatic = rules.has(ROOT_ZONE) || upstreams?.length === 0
   const update = async (): Promise<void> => {
     const resolvers = isStatic ? [] : await readHostResolvers(options)
-    const entries: readonly ExternalTableRow[] = [
+    const entries: readonly KernelOrDnsTableRow[] = [
       ...options.listen.map((text) => {
         return { table: 'listen', key: formatEndpoint(parseDnsEndpoint(text)), value: '' }
       }),
@@ -203,7 +203,7 @@ async function maintainSettings(
       ),
       ...(resolvers.length > 0 ? [toRuleEntry(ROOT_ZONE, resolvers)] : []),
     ]
-    replaceChangedRows(
+    replaceRowsSkippingUnchanged(
       settings,
       new Map(entries.map((entry) => [`${entry.table} ${entry.key}`, entry])),
     )
@@ -218,7 +218,7 @@ async function maintainSettings(
   })
 }
 
-function toRuleEntry(suffix: string, servers: readonly Endpoint[]): ExternalTableRow {
+function toRuleEntry(suffix: string, servers: readonly Endpoint[]): KernelOrDnsTableRow {
   return { table: 'rule', key: suffix, value: servers.map(formatEndpoint).join(',') }
 }
 
@@ -255,7 +255,7 @@ function formatAddresses(items: readonly { readonly address: string }[]): string
  * once all problems are gone.
  */
 async function logProblems(
-  { clock, log }: Pick<Context, 'clock' | 'log'>,
+  { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
   readHealth: () => Promise<ServerHealth>,
   signal: AbortSignal,
 ): Promise<void> {

@@ -7,14 +7,14 @@
  * A large cluster has hundreds of thousands of entries, so the daemon keeps no copy of the server's
  * configuration. It compares the entries while they are read, and remembers only the differences.
  */
-import type { ExternalTableRow } from '../../base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { PackedStringMap, StringFingerprintSet } from '../../base/packed-map.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import { writeInBatches } from '../../base/time-slice.ts'
 import type { Ip } from '../../model/ip.ts'
 import { type DnsConfigUpdate, sendDnsControlRequest, streamControlReplies } from './client.ts'
-import { InheritedDnsEntries } from './inherited-entries.ts'
+import { DnsEntriesFromPreviousRun } from './inherited-entries.ts'
 
 /** Limits each request to `navstar-dns` to 2,000 configuration changes. */
 const BATCHES = { sizeOf: () => 1, batchSize: 2000 } as const
@@ -36,7 +36,7 @@ const UNKNOWN_VALUE = '?'
 const WRITE_ORDER: readonly string[] = ['record', 'alias', 'rule', 'zone', 'listen']
 
 /** Sets or removes one key, such as `record web.marathon.mesos A`, in `navstar-dns`. */
-export interface DnsConfigOperation {
+export interface DnsServerConfigChange {
   readonly kind: 'put' | 'remove'
   readonly key: string
 }
@@ -50,9 +50,9 @@ export interface DnsConfigTable {
   readonly snapshot: {
     readonly rows: {
       has(key: string): boolean
-      get(key: string): ExternalTableRow | undefined
+      get(key: string): KernelOrDnsTableRow | undefined
       keys(): Iterable<string>
-      values(): Iterable<ExternalTableRow>
+      values(): Iterable<KernelOrDnsTableRow>
     }
     /** False until the initial load of this DNS configuration table has finished. */
     readonly isComplete: boolean
@@ -74,7 +74,7 @@ export type DesiredDnsConfig = readonly DnsConfigTable[]
  * Reads the configuration of `navstar-dns`, compares it with the desired one, and applies the
  * difference.
  */
-export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> {
+export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChange> {
   readonly #directory: string
   readonly #desired: DesiredDnsConfig
   readonly #start: (directory: string) => Promise<void>
@@ -87,7 +87,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
    * instead.
    */
   readonly #surplus = new PackedStringMap()
-  readonly #inherited = new InheritedDnsEntries()
+  readonly #inherited = new DnsEntriesFromPreviousRun()
   /** True once the daemon has read the entire current configuration from `navstar-dns`. */
   #hasRead = false
   #revision = 0
@@ -144,13 +144,13 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     })
   }
 
-  plan(): readonly DnsConfigOperation[] {
+  plan(): readonly DnsServerConfigChange[] {
     const isComplete = this.#isComplete()
     if (isComplete) {
       this.markDirty(this.#inherited.keys())
       this.#inherited.clear()
     }
-    const operations: DnsConfigOperation[] = []
+    const operations: DnsServerConfigChange[] = []
     for (const key of this.#dirtyKeys) {
       const operation = this.#planKey(key)
       if (operation !== undefined) operations.push(operation)
@@ -165,7 +165,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     return operations
   }
 
-  #planKey(key: string): DnsConfigOperation | undefined {
+  #planKey(key: string): DnsServerConfigChange | undefined {
     const served = this.#surplus.get(key)
     // Fast path: a desired key must always be written if no existing value of the DNS server is
     // known for it. That decision does not require building the RRset.
@@ -194,11 +194,11 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     return this.#desired.every(({ snapshot }) => snapshot.isComplete)
   }
 
-  #entryToServe(key: string): ExternalTableRow | undefined {
+  #entryToServe(key: string): KernelOrDnsTableRow | undefined {
     return this.#inherited.merge(key, this.#desiredEntry(key))
   }
 
-  async apply(operations: readonly DnsConfigOperation[]): Promise<readonly NavstarError[]> {
+  async apply(operations: readonly DnsServerConfigChange[]): Promise<readonly NavstarError[]> {
     const errors: NavstarError[] = []
     await writeInBatches(this.#toUpdates(operations), BATCHES, async (apply) => {
       const { results = [], revision = 0 } = await sendDnsControlRequest(this.#directory, { apply })
@@ -219,9 +219,9 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
    * looked up before the first RRset. A zone that finishes loading during this round is therefore
    * sent in the next round, together with its remaining records.
    */
-  *#toUpdates(operations: readonly DnsConfigOperation[]): Generator<DnsConfigUpdate> {
+  *#toUpdates(operations: readonly DnsServerConfigChange[]): Generator<DnsConfigUpdate> {
     const byTable = Map.groupBy(operations, ({ key }) => key.slice(0, key.indexOf(' ')))
-    const keysOf = (wanted: DnsConfigOperation['kind'], table: string) =>
+    const keysOf = (wanted: DnsServerConfigChange['kind'], table: string) =>
       (byTable.get(table) ?? []).filter(({ kind }) => kind === wanted).map(({ key }) => key)
     const settings = WRITE_ORDER.filter((table) => table !== 'record')
       .flatMap((table) => keysOf('put', table))
@@ -274,7 +274,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     return (await sendDnsControlRequest(this.#directory, 'status')).revision === this.#revision
   }
 
-  #desiredEntry(key: string): ExternalTableRow | undefined {
+  #desiredEntry(key: string): KernelOrDnsTableRow | undefined {
     for (const { snapshot } of this.#desired) {
       const entry = snapshot.rows.get(key)
       if (entry !== undefined) return entry
@@ -300,7 +300,7 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsConfigOperation> 
     this.#hasRead = true
   }
 
-  #compare(served: ExternalTableRow, matching: StringFingerprintSet): void {
+  #compare(served: KernelOrDnsTableRow, matching: StringFingerprintSet): void {
     const key = `${served.table} ${served.key}`
     const entry = this.#desiredEntry(key)
     if (entry === undefined) this.#surplus.set(key, served.value)

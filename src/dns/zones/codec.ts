@@ -20,11 +20,11 @@
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type Port, protocolFromNumber, protocolToNumber } from '../../model/port.ts'
-import { type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
+import { GOSSIP_RECORD_KINDS, type LocalGossipRecord } from '../../model/record.ts'
 import type { Task, TaskPort } from '../../model/task.ts'
 
 /** The fields of a task from which its DNS records are built. */
-export interface TaskDnsData
+export interface TaskDnsGossipPayload
   extends Pick<Task, 'frameworkName' | 'name' | 'agentIp' | 'addresses' | 'ports'> {
   readonly kind: 'task'
   readonly isUnhealthy: boolean
@@ -36,7 +36,7 @@ export interface TaskDnsData
 }
 
 /** The fields of a node from which its DNS records are built. */
-export interface NodeDnsData {
+export interface NodeFieldsForDnsRecords {
   readonly kind: 'node'
   readonly address: Ip
   readonly hostName: string
@@ -47,7 +47,7 @@ export interface NodeDnsData {
 }
 
 /** The addresses of the Mesos masters and their leader, as one node reports them for use in DNS. */
-export interface MastersDnsData {
+export interface MesosMasterAddressReport {
   readonly kind: 'masters'
   /**
    * The Unix time in milliseconds at which the reporting node learned which Mesos master leads. If
@@ -65,7 +65,10 @@ export interface MastersDnsData {
  * The decoded content of a gossip record from which every node generates DNS records. It describes
  * a task, a node or the Mesos masters.
  */
-export type DnsGossipPayload = TaskDnsData | NodeDnsData | MastersDnsData
+export type DnsGossipPayload =
+  | TaskDnsGossipPayload
+  | NodeFieldsForDnsRecords
+  | MesosMasterAddressReport
 
 /**
  * The version of the gossip record format that this node writes, and the only one that it accepts.
@@ -104,10 +107,10 @@ export function encodeDnsGossipPayload(key: string, source: DnsGossipPayload): L
       writeAddresses(writer, source.addresses)
       break
   }
-  return { kind: RECORD_KINDS.names, schema: SCHEMA, key, value: writer.finish() }
+  return { kind: GOSSIP_RECORD_KINDS.names, schema: SCHEMA, key, value: writer.finish() }
 }
 
-function writeTask(writer: FieldWriter, task: TaskDnsData): void {
+function writeTask(writer: FieldWriter, task: TaskDnsGossipPayload): void {
   writer.u8(task.isUnhealthy ? 1 : 0)
   for (const text of [task.suffix, task.frameworkName, task.name]) writer.shortText(text)
   writeAddresses(writer, [task.agentIp, ...task.addresses])
@@ -165,7 +168,7 @@ function readNameSource(reader: FieldReader, key: string): DnsGossipPayload | un
   return { kind: 'masters', sinceMs, ...(leaderPort && { leaderPort }), addresses }
 }
 
-function readNode(reader: FieldReader): NodeDnsData | undefined {
+function readNode(reader: FieldReader): NodeFieldsForDnsRecords | undefined {
   const [address] = readAddresses(reader)
   const hostName = reader.shortText()
   const agentPort = reader.port()
@@ -177,7 +180,7 @@ function readNode(reader: FieldReader): NodeDnsData | undefined {
   return address && { kind: 'node', address, hostName, ...(agentPort && { agentPort }), schedulers }
 }
 
-function readTask(reader: FieldReader): TaskDnsData | undefined {
+function readTask(reader: FieldReader): TaskDnsGossipPayload | undefined {
   const isUnhealthy = (reader.u8() & 1) === 1
   const [suffix, frameworkName, name] = [reader.shortText(), reader.shortText(), reader.shortText()]
   const [agentIp, ...addresses] = readAddresses(reader)

@@ -5,23 +5,23 @@
  */
 import { hash } from 'node:crypto'
 import { pollUntil } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import {
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../../model/record.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
 import {
   type DnsGossipPayload,
   encodeDnsGossipPayload,
-  type MastersDnsData,
-  type NodeDnsData,
-  type TaskDnsData,
+  type MesosMasterAddressReport,
+  type NodeFieldsForDnsRecords,
+  type TaskDnsGossipPayload,
 } from './codec.ts'
 
 /** The local data from which this node's DNS records are generated. */
@@ -33,7 +33,7 @@ export interface LocalDnsRecordSources {
   /** Returns the port of the local Mesos agent, or undefined if there is no agent. */
   readonly agentPort: () => Port | undefined
   /** Returns the current masters, or undefined if this node does not know them. */
-  readonly masters: () => MastersDnsData | undefined
+  readonly masters: () => MesosMasterAddressReport | undefined
 }
 
 const POLL_MS = 1000
@@ -43,7 +43,7 @@ const POLL_MS = 1000
  * all nodes build their DNS zones. The returned table is kept up to date until shutdown.
  */
 export function publishDnsRecords(
-  { clock, scope }: Pick<Context, 'clock' | 'scope'>,
+  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
   sources: LocalDnsRecordSources,
 ): Table<LocalGossipRecordId, LocalGossipRecord> {
   const { tasks } = sources
@@ -88,7 +88,7 @@ function toRecordChange(
   key: string,
   source: DnsGossipPayload | undefined,
 ): readonly [LocalGossipRecordId, LocalGossipRecord | undefined] {
-  const id = localGossipRecordIdOf({ kind: RECORD_KINDS.names, key })
+  const id = localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.names, key })
   const record = source && encodeDnsGossipPayload(key, source)
   const before = snapshot.rows.get(id)
   const isSame = record && before && Buffer.compare(record.value, before.value) === 0
@@ -123,11 +123,11 @@ class RecordKeyPool {
   }
 }
 
-function buildNodeSource(sources: LocalDnsRecordSources): NodeDnsData | undefined {
+function buildNodeSource(sources: LocalDnsRecordSources): NodeFieldsForDnsRecords | undefined {
   const { tasks, hostName } = sources
   const [address, agentPort] = [sources.nodeIp(), sources.agentPort()]
   if (address === undefined) return undefined
-  const schedulers = new Map<string, NodeDnsData['schedulers'][number]>()
+  const schedulers = new Map<string, NodeFieldsForDnsRecords['schedulers'][number]>()
   for (const { frameworkName, schedulerIp } of tasks.snapshot.rows.values()) {
     if (schedulerIp !== undefined)
       schedulers.set(`${schedulerIp} ${frameworkName}`, { address: schedulerIp, frameworkName })
@@ -146,7 +146,7 @@ function buildNodeSource(sources: LocalDnsRecordSources): NodeDnsData | undefine
  * Extracts the data for a task's DNS records. Returns undefined if the task is not running or is
  * being killed.
  */
-function buildTaskSource(task: Task | undefined): TaskDnsData | undefined {
+function buildTaskSource(task: Task | undefined): TaskDnsGossipPayload | undefined {
   if (task?.phase !== 'running') return undefined
   const { id, agentId = '', frameworkName, name, agentIp, addresses, ports, health } = task
   const agent = agentId.slice(agentId.lastIndexOf('-') + 1).toLowerCase()

@@ -6,7 +6,7 @@
  * name. `rrsets.ts` merges the winners' records into RRsets.
  */
 import { type Answer, decode, encode } from 'dns-packet'
-import type { ExternalTableRow } from '../../base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { type Ip, ipToBigint, isIpv4, writeIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 
@@ -53,7 +53,7 @@ const TYPE_AT = 12 + 1
  * Converts an RRset from the text format that is sent to `navstar-dns` into DNS answer records.
  * Returns an empty list for anything other than an A, AAAA or SRV RRset.
  */
-export function decodeDnsRecords({ table, key, value }: ExternalTableRow): readonly Answer[] {
+export function decodeDnsRecords({ table, key, value }: KernelOrDnsTableRow): readonly Answer[] {
   const [name = '', type = ''] = key.split(' ')
   const code = TYPE_CODES[type]
   if (table !== 'record' || code === undefined) return []
@@ -152,7 +152,7 @@ export function toReverseDnsName(address: Ip): string {
  * The DNS records that one task or node wants to publish under a DNS name. If different services
  * want the same name, only one service's records are served.
  */
-export interface DnsNameOwnershipRequest {
+export interface DnsNameClaim {
   /**
    * Identifies the DNS name that a task or node wants to publish, e.g. `task app-group.marathon`.
    * If different services want the same name, only one of them gets it.
@@ -188,7 +188,7 @@ interface Claimant<Source> {
  */
 export class DnsNameConflictResolver<Source> {
   readonly #sets: DnsRecordSink
-  readonly #claimsOf: (source: Source) => readonly DnsNameOwnershipRequest[]
+  readonly #claimsOf: (source: Source) => readonly DnsNameClaim[]
   /**
    * For each DNS name, the services or nodes that want to publish it; usually only one. Only the
    * records of the first in the list are served.
@@ -205,10 +205,7 @@ export class DnsNameConflictResolver<Source> {
    * @param claimsOf returns the DNS names, with their records, that a task or node wants to
    * publish. It must be a pure function, because it is called again to withdraw those records.
    */
-  constructor(
-    sets: DnsRecordSink,
-    claimsOf: (source: Source) => readonly DnsNameOwnershipRequest[],
-  ) {
+  constructor(sets: DnsRecordSink, claimsOf: (source: Source) => readonly DnsNameClaim[]) {
     this.#sets = sets
     this.#claimsOf = claimsOf
   }
@@ -264,7 +261,7 @@ export class DnsNameConflictResolver<Source> {
     for (const claim of this.#claimsOf(source)) this.#drop(claim, source)
   }
 
-  #drop({ subject, claimant, records }: DnsNameOwnershipRequest, source: Source): void {
+  #drop({ subject, claimant, records }: DnsNameClaim, source: Source): void {
     if (this.#soleSources.get(subject) === source) {
       this.#soleSources.delete(subject)
       this.#sets.drop(records)

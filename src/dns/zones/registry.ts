@@ -23,19 +23,19 @@ import {
   type NodeId,
 } from '../../model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
   type LocalGossipRecord,
   type LocalGossipRecordId,
-  parseClusterRecordId,
-  RECORD_KINDS,
+  parseGossipRecordId,
 } from '../../model/record.ts'
 import { decodeDnsGossipPayload } from './codec.ts'
 import type { DnsNameConflictResolver } from './records.ts'
 
 /** The tables with the gossip records that carry the DNS data of all nodes. */
-export interface DnsGossipTables {
+export interface GossipTablesForDns {
   /**
    * This node's own gossip records, read directly so that local changes reach DNS without delay.
    */
@@ -43,7 +43,7 @@ export interface DnsGossipTables {
   readonly gossip: {
     readonly self: NodeId
     /** The gossip records of all nodes, including this one. */
-    readonly records: Table<ClusterRecordId, ClusterRecord>
+    readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
     readonly members: Table<NodeId, Member>
   }
 }
@@ -53,7 +53,7 @@ export interface DnsGossipTables {
  * whether the DNS records count as healthy, suspect, dead or hidden. It depends on the health of
  * the publishing node and, if the record describes a task, on the health of the task's ports.
  */
-export interface DnsGossipRecord {
+export interface GossipRecordForDns {
   readonly node: NodeId
   /**
    * The gossip record, still encoded. It is decoded on each use, because keeping it decoded would
@@ -72,14 +72,14 @@ const MAX_PROBLEMS = 100
 const SOURCES_PER_SLICE = 20
 
 /** Adds and withdraws DNS records as gossip records and the states of cluster members change. */
-export class DnsGossipWatcher {
-  readonly #sources: DnsGossipTables
-  readonly #claims: Pick<DnsNameConflictResolver<DnsGossipRecord>, 'put' | 'drop'>
+export class GossipedDnsRecordWatcher {
+  readonly #sources: GossipTablesForDns
+  readonly #claims: Pick<DnsNameConflictResolver<GossipRecordForDns>, 'put' | 'drop'>
   readonly #onChange: (isComplete: boolean) => void
   /**
    * The gossip records with DNS data, by node. Records of dead nodes are kept in case they return.
    */
-  readonly #published = new Map<NodeId, Map<ClusterRecordId, DnsGossipRecord>>()
+  readonly #published = new Map<NodeId, Map<GossipRecordId, GossipRecordForDns>>()
   /**
    * The nodes that have published DNS records which are currently not served, for example because a
    * task's ports were found closed.
@@ -94,7 +94,7 @@ export class DnsGossipWatcher {
     () => this.#notify(),
     SOURCES_PER_SLICE,
   )
-  readonly #problems = new Map<ClusterRecordId, NavstarError>()
+  readonly #problems = new Map<GossipRecordId, NavstarError>()
   readonly #unsubscribes: readonly (() => void)[]
 
   /**
@@ -102,8 +102,8 @@ export class DnsGossipWatcher {
    * load of gossip records, from this node and its peers, has finished.
    */
   constructor(
-    sources: DnsGossipTables,
-    claims: Pick<DnsNameConflictResolver<DnsGossipRecord>, 'put' | 'drop'>,
+    sources: GossipTablesForDns,
+    claims: Pick<DnsNameConflictResolver<GossipRecordForDns>, 'put' | 'drop'>,
     onChange: (isComplete: boolean) => void,
   ) {
     const { ownRecords, gossip } = sources
@@ -137,15 +137,19 @@ export class DnsGossipWatcher {
   #applyOwnRecords(ids: Iterable<LocalGossipRecordId>): void {
     const { ownRecords, gossip } = this.#sources
     for (const id of ids)
-      this.#read(gossip.self, clusterRecordIdOf(gossip.self, id), ownRecords.snapshot.rows.get(id))
+      this.#read(
+        gossip.self,
+        buildGlobalGossipRecordId(gossip.self, id),
+        ownRecords.snapshot.rows.get(id),
+      )
     this.#notify()
   }
 
-  #applyPeerRecords(ids: Iterable<ClusterRecordId>): void {
+  #applyPeerRecords(ids: Iterable<GossipRecordId>): void {
     const { self, records } = this.#sources.gossip
     for (const id of ids) {
-      const { node, kind } = parseClusterRecordId(id)
-      if (kind !== RECORD_KINDS.names || node === self) continue
+      const { node, kind } = parseGossipRecordId(id)
+      if (kind !== GOSSIP_RECORD_KINDS.names || node === self) continue
       const record = records.snapshot.rows.get(id)
       // Prefer the record's own node id string to save memory. All records of a node share that
       // string, whereas parsing `id` creates a new copy.
@@ -188,7 +192,7 @@ export class DnsGossipWatcher {
     return ofPorts.includes('closed') ? 'hidden' : 'dead'
   }
 
-  #read(node: NodeId, id: ClusterRecordId, record: LocalGossipRecord | undefined): void {
+  #read(node: NodeId, id: GossipRecordId, record: LocalGossipRecord | undefined): void {
     const isReadable = record !== undefined && decodeDnsGossipPayload(record) !== undefined
     this.#replace(id, isReadable ? { node, record, view: this.#viewOf(node, record) } : undefined)
     if (record === undefined || isReadable) this.#problems.delete(id)
@@ -196,9 +200,9 @@ export class DnsGossipWatcher {
       this.#problems.set(id, new NavstarError('RECORD_INVALID', { attempt: `read names: ${id}` }))
   }
 
-  #replace(id: ClusterRecordId, published: DnsGossipRecord | undefined): void {
-    const { node } = published ?? parseClusterRecordId(id)
-    const all = this.#published.get(node) ?? new Map<ClusterRecordId, DnsGossipRecord>()
+  #replace(id: GossipRecordId, published: GossipRecordForDns | undefined): void {
+    const { node } = published ?? parseGossipRecordId(id)
+    const all = this.#published.get(node) ?? new Map<GossipRecordId, GossipRecordForDns>()
     const before = all.get(id)
     if (before !== undefined) this.#claims.drop(before)
     if (published === undefined) all.delete(id)

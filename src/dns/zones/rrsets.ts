@@ -6,7 +6,7 @@
  * {@link PackedStringMap}. Objects exist only for the RRsets that are being modified or read.
  */
 
-import type { ExternalTableRow } from '../../base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { PackedStringMap } from '../../base/packed-map.ts'
 import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
 import type { DnsConfigTable } from '../server/sync.ts'
@@ -39,7 +39,7 @@ const MAX_MODIFIED_SETS = 512
  * The RRsets, zones and aliases for `navstar-dns`, with keys such as `record web.marathon.mesos A`.
  * A change rebuilds only the RRsets that it affects.
  */
-export class RrSetTable implements DnsConfigTable {
+export class DnsResourceRecordSetTable implements DnsConfigTable {
   /**
    * The RRsets by name and type. Each is stored as one comma-separated string of its records; see
    * {@link packCounts}.
@@ -55,7 +55,7 @@ export class RrSetTable implements DnsConfigTable {
    * The DNS server's configuration entries for zones and domain aliases. DNS records are stored
    * separately.
    */
-  readonly #definitions = new Map<string, ExternalTableRow>()
+  readonly #definitions = new Map<string, KernelOrDnsTableRow>()
   readonly #listeners = new Set<(change: { readonly keys: Iterable<string> }) => void>()
   #isComplete = false
 
@@ -69,7 +69,7 @@ export class RrSetTable implements DnsConfigTable {
     return this.#large.has(key) || this.#packed.has(key)
   }
 
-  get(row: string): ExternalTableRow | undefined {
+  get(row: string): KernelOrDnsTableRow | undefined {
     if (!row.startsWith(RECORD_PREFIX)) return this.#definitions.get(row)
     const key = row.slice(RECORD_PREFIX.length)
     const large = this.#large.get(key)
@@ -85,7 +85,7 @@ export class RrSetTable implements DnsConfigTable {
       for (const key of sets.keys()) yield RECORD_PREFIX + key
   }
 
-  *values(): Generator<ExternalTableRow> {
+  *values(): Generator<KernelOrDnsTableRow> {
     for (const row of this.keys()) {
       const entry = this.get(row)
       if (entry !== undefined) yield entry
@@ -113,7 +113,7 @@ export class RrSetTable implements DnsConfigTable {
    * `navstar-dns`. `definitions` lists DNS zones and domain aliases to include in the same
    * notification.
    */
-  flush(definitions: readonly ExternalTableRow[], isComplete: boolean): void {
+  flush(definitions: readonly KernelOrDnsTableRow[], isComplete: boolean): void {
     const keys: string[] = []
     for (const [key, { before, counts }] of this.#modified) {
       if (this.#store(key, counts, before)) keys.push(RECORD_PREFIX + key)

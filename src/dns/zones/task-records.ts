@@ -11,13 +11,17 @@ import type { NodeId } from '../../model/node.ts'
 import type { Port } from '../../model/port.ts'
 import type { TaskPort } from '../../model/task.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
-import type { MastersDnsData, NodeDnsData, TaskDnsData } from './codec.ts'
+import type {
+  MesosMasterAddressReport,
+  NodeFieldsForDnsRecords,
+  TaskDnsGossipPayload,
+} from './codec.ts'
 import {
   buildAddressRecords,
   buildPtrRecords,
   buildSrvRecords,
   DCOS_ZONE,
-  type DnsNameOwnershipRequest,
+  type DnsNameClaim,
   type DnsResourceRecord,
   MESOS_ZONE,
   THIS_NODE_ZONE,
@@ -33,9 +37,9 @@ import {
  * bridge address, and the node that sorts first wins.
  */
 export function buildTaskDnsNames(
-  task: TaskDnsData,
+  task: TaskDnsGossipPayload,
   node: string,
-): readonly DnsNameOwnershipRequest[] {
+): readonly DnsNameClaim[] {
   const { name, frameworkName, agentIp, addresses } = task
   const [label, framework] = [toDnsLabel(name), toDnsLabel(frameworkName)]
   if (label === '' || framework === '') return []
@@ -57,7 +61,7 @@ function containerName(own: string): string {
   return `${own}.containerip.${DCOS_ZONE}`
 }
 
-function directoryRecords(task: TaskDnsData, own: string): readonly DnsResourceRecord[] {
+function directoryRecords(task: TaskDnsGossipPayload, own: string): readonly DnsResourceRecord[] {
   const { agentIp, addresses, ports } = task
   const isMapped = ports.some(({ hostPort }) => hostPort !== undefined)
   return [
@@ -96,7 +100,7 @@ const SUFFIX_LIMIT = 20
  * Returns a task's records in the `mesos` zone. All A and AAAA records point to the Mesos agent,
  * because DC/OS configured Mesos-DNS that way.
  */
-function mesosRecords(task: TaskDnsData, label: string): readonly DnsResourceRecord[] {
+function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsResourceRecord[] {
   const { name, agentIp, ports } = task
   const suffix = toDnsLabel(task.suffix.slice(0, SUFFIX_LIMIT))
   const hasDots = name.includes('.') && toDnsName(name) === name
@@ -120,7 +124,7 @@ function mesosRecords(task: TaskDnsData, label: string): readonly DnsResourceRec
  * if the port is not exposed on the Mesos agent's address.
  */
 function portRecords(
-  { frameworkName, agentIp, addresses }: TaskDnsData,
+  { frameworkName, agentIp, addresses }: TaskDnsGossipPayload,
   { protocol, port, hostPort, name = '' }: TaskPort,
   { labels, unique, framework }: MesosNames,
 ): readonly DnsResourceRecord[] {
@@ -144,11 +148,8 @@ function portRecords(
 /**
  * Returns the SRV records for the ports of a task's named VIPs, by port number and by port name.
  */
-function buildVipClaims({ frameworkName, ports }: TaskDnsData): readonly DnsNameOwnershipRequest[] {
-  const claims = new Map<
-    string,
-    DnsNameOwnershipRequest & { readonly records: DnsResourceRecord[] }
-  >()
+function buildVipClaims({ frameworkName, ports }: TaskDnsGossipPayload): readonly DnsNameClaim[] {
+  const claims = new Map<string, DnsNameClaim & { readonly records: DnsResourceRecord[] }>()
   for (const { protocol, name = '', vips } of ports) {
     for (const label of vips) {
       const { host, address, port } = splitVipLabel(label)
@@ -175,10 +176,10 @@ const RESERVED_FRAMEWORK_NAMES = /^(|slave|leader|master\d*)$/
 /**
  * Returns the DNS records of a node, of its Mesos agent, and of the schedulers of its frameworks.
  */
-export function buildNodeDnsNames(
-  { address, hostName, agentPort, schedulers }: NodeDnsData,
+export function buildNodeDnsNameClaims(
+  { address, hostName, agentPort, schedulers }: NodeFieldsForDnsRecords,
   { node, isSelf }: { readonly node: NodeId; readonly isSelf: boolean },
-): readonly DnsNameOwnershipRequest[] {
+): readonly DnsNameClaim[] {
   const label = toDnsLabel(hostName)
   const name = `${label}.node.${DCOS_ZONE}`
   const slave = `slave.${MESOS_ZONE}`
@@ -210,7 +211,9 @@ const ZOOKEEPER_NAMES = 5
  * Builds the DNS records of the Mesos masters, such as `leader.mesos`, from one node's report.
  * Several nodes can send such reports; DNS serves the one with the most recent leader change.
  */
-export function buildMastersDnsNames(masters: MastersDnsData): readonly DnsNameOwnershipRequest[] {
+export function buildMesosMasterDnsNames(
+  masters: MesosMasterAddressReport,
+): readonly DnsNameClaim[] {
   const { sinceMs, leaderPort, addresses } = masters
   const sorted = addresses.toSorted()
   const zookeepers = Array.from({ length: sorted.length && ZOOKEEPER_NAMES }, (_, index) =>
@@ -233,7 +236,10 @@ export function buildMastersDnsNames(masters: MastersDnsData): readonly DnsNameO
   return [{ subject: 'masters', claimant, records }]
 }
 
-function leaderRecords({ addresses }: MastersDnsData, port: Port): readonly DnsResourceRecord[] {
+function leaderRecords(
+  { addresses }: MesosMasterAddressReport,
+  port: Port,
+): readonly DnsResourceRecord[] {
   const leader = addresses.slice(0, 1)
   return [
     ...[DCOS_ZONE, MESOS_ZONE].flatMap((origin) => buildAddressRecords(`leader.${origin}`, leader)),

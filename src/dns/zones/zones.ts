@@ -7,8 +7,8 @@
  * return NXDOMAIN for a name that merely has not arrived yet.
  */
 
-import type { Context } from '../../base/context.ts'
-import type { ExternalTableRow } from '../../base/entry-cache.ts'
+import type { DaemonContext } from '../../base/context.ts'
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { DNS_TTL_SECONDS, toDnsLabel, type VipDnsName } from '../../model/dns-name.ts'
@@ -21,8 +21,8 @@ import {
   buildAddressRecords,
   buildPtrRecords,
   DCOS_ZONE,
+  type DnsNameClaim,
   DnsNameConflictResolver,
-  type DnsNameOwnershipRequest,
   type DnsResourceRecord,
   encodeRdata,
   MESOS_ZONE,
@@ -30,9 +30,17 @@ import {
   THISDCOS_DIRECTORY_ZONE,
   VIP_DNS_ZONE,
 } from './records.ts'
-import { type DnsGossipRecord, type DnsGossipTables, DnsGossipWatcher } from './registry.ts'
-import { RrSetTable } from './rrsets.ts'
-import { buildMastersDnsNames, buildNodeDnsNames, buildTaskDnsNames } from './task-records.ts'
+import {
+  GossipedDnsRecordWatcher,
+  type GossipRecordForDns,
+  type GossipTablesForDns,
+} from './registry.ts'
+import { DnsResourceRecordSetTable } from './rrsets.ts'
+import {
+  buildMesosMasterDnsNames,
+  buildNodeDnsNameClaims,
+  buildTaskDnsNames,
+} from './task-records.ts'
 
 export interface DnsZoneOptions {
   readonly cnames: readonly Cname[]
@@ -41,7 +49,7 @@ export interface DnsZoneOptions {
 }
 
 /** The gossip records and VIPs from which the DNS zones are built. */
-export interface DnsZoneSources extends DnsGossipTables {
+export interface DnsZoneSources extends GossipTablesForDns {
   /** The DNS names and addresses of the VIPs that this node serves. */
   readonly vips: Table<string, VipDnsName>
 }
@@ -61,13 +69,13 @@ export interface DnsZones {
 
 /** Builds the DNS zones and keeps them up to date until `ctx.scope` closes. */
 export function maintainDnsZones(
-  { scope }: Pick<Context, 'scope'>,
+  { scope }: Pick<DaemonContext, 'scope'>,
   { cnames, clusterId }: DnsZoneOptions,
   { gossip, ownRecords, vips }: DnsZoneSources,
 ): DnsZones {
   const { self } = gossip
-  const sets = new RrSetTable()
-  const claims = new DnsNameConflictResolver<DnsGossipRecord>(sets, (published) =>
+  const sets = new DnsResourceRecordSetTable()
+  const claims = new DnsNameConflictResolver<GossipRecordForDns>(sets, (published) =>
     buildClaims(published, self),
   )
   const aliases = aliasEntries(clusterId)
@@ -90,7 +98,7 @@ export function maintainDnsZones(
   applyVips(vips.snapshot.rows.keys())
   scope.defer(vips.onChange(({ keys }) => applyVips(keys)))
   const registry = scope.own(
-    new DnsGossipWatcher({ gossip, ownRecords }, claims, (isComplete) => {
+    new GossipedDnsRecordWatcher({ gossip, ownRecords }, claims, (isComplete) => {
       areTasksKnown = isComplete
       publish()
     }),
@@ -109,9 +117,9 @@ function vipRecords(vip: VipDnsName | undefined): readonly DnsResourceRecord[] {
 }
 
 function buildClaims(
-  { record, node, view }: DnsGossipRecord,
+  { record, node, view }: GossipRecordForDns,
   self: NodeId,
-): readonly DnsNameOwnershipRequest[] {
+): readonly DnsNameClaim[] {
   const source = view === 'hidden' ? undefined : decodeDnsGossipPayload(record)
   switch (source?.kind) {
     case 'task': {
@@ -124,11 +132,11 @@ function buildClaims(
     }
     case 'node': {
       if (view === 'dead') return []
-      const claims = buildNodeDnsNames(source, { node, isSelf: node === self })
+      const claims = buildNodeDnsNameClaims(source, { node, isSelf: node === self })
       return view === 'suspect' ? claims.map(asLastResort) : claims
     }
     case 'masters': {
-      const claims = buildMastersDnsNames(source)
+      const claims = buildMesosMasterDnsNames(source)
       return view === 'dead' ? claims.map(asClaimOfDeadNode) : claims
     }
     case undefined:
@@ -146,11 +154,11 @@ const DEAD_CLAIMANT_PREFIX = '\uffff'
  * Gives a dead node's request for a DNS name the lowest priority. If a live node requests the same
  * name, the live node's records are served.
  */
-function asClaimOfDeadNode(claim: DnsNameOwnershipRequest): DnsNameOwnershipRequest {
+function asClaimOfDeadNode(claim: DnsNameClaim): DnsNameClaim {
   return { ...claim, claimant: DEAD_CLAIMANT_PREFIX + claim.claimant }
 }
 
-function asLastResort(claim: DnsNameOwnershipRequest): DnsNameOwnershipRequest {
+function asLastResort(claim: DnsNameClaim): DnsNameClaim {
   return { ...claim, records: claim.records.map((record) => ({ ...record, isLastResort: true })) }
 }
 
@@ -158,7 +166,9 @@ function asLastResort(claim: DnsNameOwnershipRequest): DnsNameOwnershipRequest {
  * Returns an error for each DNS name that different tasks compete for. Collisions between VIP names
  * are reported by the load balancer.
  */
-function findCollisions(claims: DnsNameConflictResolver<DnsGossipRecord>): readonly NavstarError[] {
+function findCollisions(
+  claims: DnsNameConflictResolver<GossipRecordForDns>,
+): readonly NavstarError[] {
   return [...claims.conflicts()].flatMap(([subject, claimants]) => {
     const [winner, ...losers] = claimants.filter((each) => !each.startsWith(DEAD_CLAIMANT_PREFIX))
     if (!subject.startsWith('task ') || losers.length === 0) return []
@@ -197,8 +207,8 @@ const SOA = encodeRdata('SOA', {
 export function buildZoneDefinitions(
   isClusterKnown: boolean,
   areVipsKnown: boolean,
-): readonly ExternalTableRow[] {
-  const zone = (key: string, isComplete: boolean): ExternalTableRow => {
+): readonly KernelOrDnsTableRow[] {
+  const zone = (key: string, isComplete: boolean): KernelOrDnsTableRow => {
     const value = `${DNS_TTL_SECONDS} ${SOA} ${isComplete ? 'complete' : 'filling'}`
     return { table: 'zone', key, value }
   }
@@ -215,7 +225,7 @@ export function buildZoneDefinitions(
  *
  * **Source:** dcos-net `dcos_dns_router.erl` (find_upstream), `dcos_dns_mesos_dns.erl`
  */
-function aliasEntries(clusterId: string | undefined): readonly ExternalTableRow[] {
+function aliasEntries(clusterId: string | undefined): readonly KernelOrDnsTableRow[] {
   const id = toDnsLabel(clusterId ?? '')
   const roots = ['thisdcos.global', ...(id === '' ? [] : [`${id}.dcos.directory`])]
   const aliases = [

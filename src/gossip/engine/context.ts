@@ -6,9 +6,9 @@
 import { createSeededRandom, type Random } from '../../base/random.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { MemberState, NodeId } from '../../model/node.ts'
-import type { ClusterRecord, ClusterRecordId } from '../../model/record.ts'
+import type { GossipRecordId, GossipRecordWithOrigin } from '../../model/record.ts'
 import type { MessageSigner } from '../wire/messages.ts'
-import type { GossipEngineEffect, GossipEngineEvent, MessageDestination } from './effects.ts'
+import type { GossipEngineEvent, GossipEngineOutputAction, MessageDestination } from './effects.ts'
 import { MessageOutbox } from './outbox.ts'
 import { HashRingNeighbours } from './rings.ts'
 import { GOSSIP_ENGINE_DEFAULTS, type GossipEngineSettings } from './settings.ts'
@@ -53,7 +53,7 @@ export class GossipEngineSharedState {
   readonly random: Random
   readonly isHostUp: (node: NodeId) => boolean
   readonly hasUnknownPeers: () => boolean
-  readonly step: GossipEffectCollector = new GossipEffectCollector()
+  readonly step: GossipEngineOutputCollector = new GossipEngineOutputCollector()
   readonly timers: TimerQueue = new TimerQueue(() => this.step.nowMs)
   readonly outbox: MessageOutbox
   readonly membership: MemberList
@@ -136,11 +136,11 @@ export class GossipEngineSharedState {
  * Collects the outputs (effects) of one `GossipEngine.handle` call, such as messages to send and
  * changed records. It also holds the time that was passed to that call.
  */
-export class GossipEffectCollector {
+export class GossipEngineOutputCollector {
   #nowMs = 0
-  #effects: GossipEngineEffect[] = []
+  #effects: GossipEngineOutputAction[] = []
   #members = new Set<NodeId>()
-  #records: (readonly [ClusterRecordId, ClusterRecord | undefined])[] = []
+  #records: (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[] = []
 
   /** The monotonic time that was passed to the current `GossipEngine.handle` call. */
   get nowMs(): number {
@@ -155,7 +155,7 @@ export class GossipEffectCollector {
     this.#effects.push({ kind: 'event', event })
   }
 
-  effect(effect: GossipEngineEffect): void {
+  effect(effect: GossipEngineOutputAction): void {
     this.#effects.push(effect)
   }
 
@@ -173,7 +173,7 @@ export class GossipEffectCollector {
    * Notes a changed gossip record, to be returned by `GossipEngine.handle`. An undefined `record`
    * means that it was deleted.
    */
-  changeRecord(id: ClusterRecordId, record: ClusterRecord | undefined): void {
+  changeRecord(id: GossipRecordId, record: GossipRecordWithOrigin | undefined): void {
     this.#records.push([id, record])
   }
 
@@ -186,7 +186,7 @@ export class GossipEffectCollector {
    * Returns and clears the outputs collected during one `GossipEngine.handle` call. Changes to
    * records come first, then changes to members, then all other outputs.
    */
-  end(memberEffect: GossipEngineEffect | undefined): readonly GossipEngineEffect[] {
+  end(memberEffect: GossipEngineOutputAction | undefined): readonly GossipEngineOutputAction[] {
     const effects = this.#effects
     if (memberEffect !== undefined) effects.unshift(memberEffect)
     if (this.#records.length > 0) effects.unshift({ kind: 'records', changes: this.#records })

@@ -1,13 +1,13 @@
 /**
  * The inputs and outputs of the gossip engine. The engine performs no I/O: it consumes
- * `GossipEngineInput` values and returns `GossipEngineEffect` values, which the daemon or the
+ * `GossipEngineInput` values and returns `GossipEngineOutputAction` values, which the daemon or the
  * simulator then carries out.
  */
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { Member, NodeId } from '../../model/node.ts'
 import type {
-  ClusterRecord,
-  ClusterRecordId,
+  GossipRecordId,
+  GossipRecordWithOrigin,
   LocalGossipRecord,
   LocalGossipRecordId,
 } from '../../model/record.ts'
@@ -160,7 +160,7 @@ export type MessageRejectionReason =
  * An output of the I/O-free gossip engine that the daemon must carry out, such as sending a
  * message.
  */
-export type GossipEngineEffect =
+export type GossipEngineOutputAction =
   | {
       readonly kind: 'send'
       readonly to: MessageDestination
@@ -170,7 +170,7 @@ export type GossipEngineEffect =
   /** Replicated records changed. An undefined value means that the record was deleted. */
   | {
       readonly kind: 'records'
-      readonly changes: readonly (readonly [ClusterRecordId, ClusterRecord | undefined])[]
+      readonly changes: readonly (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[]
     }
   | {
       readonly kind: 'members'

@@ -6,25 +6,29 @@
  * guarantees.
  */
 import type { Member, NodeId } from '../../model/node.ts'
-import type { ClusterRecord } from '../../model/record.ts'
+import type { GossipRecordWithOrigin } from '../../model/record.ts'
 import type { AliveMessage, MemberListDigest, Message } from '../wire/messages.ts'
 import { type GossipEngineOptions, GossipEngineSharedState } from './context.ts'
-import type { GossipEngineEffect, GossipEngineInput } from './effects.ts'
+import type { GossipEngineInput, GossipEngineOutputAction } from './effects.ts'
 import { MesosEventForwarder } from './hints.ts'
 import { AntiEntropyProtocol } from './replication/anti-entropy.ts'
 import { BroadcastTreeLinks, NeighbourBroadcaster } from './replication/broadcast.ts'
 import { LocalRecordPublisher } from './replication/local-records.ts'
 import { PlumtreeProtocol } from './replication/plumtree.ts'
 import { MissingRecordFetcher, RecordReplicaStore } from './replication/replicas.ts'
-import { exportNodeState, restoreNodeState, type SavedNodeState } from './saved-state.ts'
+import {
+  exportGossipMemberForSaving,
+  restoreSavedGossipMember,
+  type SavedGossipMember,
+} from './saved-state.ts'
 import { MemberEvictionProtocol } from './swim/evictions.ts'
 import { IndirectPingRelay, SwimFailureDetector } from './swim/failure-detector.ts'
 import { JoinProtocol } from './swim/join.ts'
 import { LocalHealthMultiplier } from './swim/lifeguard.ts'
-import { LocalMemberAnnouncer, MemberStateRequestHandler } from './swim/local-member.ts'
+import { LocalMemberAnnouncer, SwimMemberStatusExchange } from './swim/local-member.ts'
 import { ProbeSchedule } from './swim/probe-schedule.ts'
 import { MembershipUpdateHandler } from './swim/updates.ts'
-import { RemovedMemberTracker, SuspicionAndEvictionVerifier } from './swim/verifier.ts'
+import { RemovedMemberRejoinTracker, SuspectAndEvictMessageVerifier } from './swim/verifier.ts'
 
 /** The protocol state of one node. It uses no I/O, no system clock and no global random source. */
 export class GossipEngine {
@@ -90,7 +94,7 @@ export class GossipEngine {
   }
 
   /** Returns the key-value records that all members have published, except deleted ones. */
-  records(): Iterable<ClusterRecord> {
+  records(): Iterable<GossipRecordWithOrigin> {
     return this.#modules.replicas.live()
   }
 
@@ -115,17 +119,17 @@ export class GossipEngine {
    * Returns the gossip state of one node, to be saved to disk. Of that node's records, only changes
    * newer than `savedVersion` are included. Pass 0 to include all records.
    */
-  exportNode(node: NodeId, savedVersion: number): SavedNodeState {
-    return exportNodeState(this.#ctx, this.#modules, node, savedVersion)
+  exportNode(node: NodeId, savedVersion: number): SavedGossipMember {
+    return exportGossipMemberForSaving(this.#ctx, this.#modules, node, savedVersion)
   }
 
   /**
    * Loads the state that an earlier run exported. Call it before the `start` input, whose effects
    * then include the restored members and records.
    */
-  restore(entries: Iterable<SavedNodeState>, nowMs: number): void {
+  restore(entries: Iterable<SavedGossipMember>, nowMs: number): void {
     this.#ctx.step.begin(nowMs)
-    for (const entry of entries) restoreNodeState(this.#ctx, this.#modules, entry)
+    for (const entry of entries) restoreSavedGossipMember(this.#ctx, this.#modules, entry)
     this.#ctx.step.discardEvents()
   }
 
@@ -135,7 +139,7 @@ export class GossipEngine {
    * @param nowMs a monotonic time
    * @returns the effects, such as messages to send, which the caller must perform in order
    */
-  handle(input: GossipEngineInput, nowMs: number): readonly GossipEngineEffect[] {
+  handle(input: GossipEngineInput, nowMs: number): readonly GossipEngineOutputAction[] {
     const { step, timers } = this.#ctx
     step.begin(nowMs)
     this.#handleStall(nowMs - timers.nextDueMs)
@@ -223,7 +227,7 @@ export class GossipEngine {
     this.#modules.joining.restart()
   }
 
-  #finish(): readonly GossipEngineEffect[] {
+  #finish(): readonly GossipEngineOutputAction[] {
     const { step, outbox } = this.#ctx
     this.#modules.evictions.evictPredecessors(this.#modules.localRecords.hasPublishedAll)
     this.#ctx.updateRings()
@@ -393,9 +397,9 @@ export function createGossipProtocolModules(
   })
 
   const localMember = new LocalMemberAnnouncer(ctx, options, { health, broadcaster })
-  const memberRequests = new MemberStateRequestHandler(ctx, { localMember })
-  const forgottenMembers = new RemovedMemberTracker(ctx)
-  const verifier = new SuspicionAndEvictionVerifier(ctx, { memberRequests, forgottenMembers })
+  const memberRequests = new SwimMemberStatusExchange(ctx, { localMember })
+  const forgottenMembers = new RemovedMemberRejoinTracker(ctx)
+  const verifier = new SuspectAndEvictMessageVerifier(ctx, { memberRequests, forgottenMembers })
   const forget = (node: NodeId): void => modules.forget(node)
   const evictions: MemberEvictionProtocol = new MemberEvictionProtocol(ctx, {
     verifier,

@@ -3,7 +3,7 @@
  *
  * - A task has changed. The node is sent a "hint", a message that makes it poll its Mesos agent
  *   immediately. Losing a hint is harmless. A node is sent at most one hint per
- *   {@link MESOS_POLL_HINT_COOLDOWN_MS}.
+ *   {@link MESOS_POLL_REQUEST_COOLDOWN_MS}.
  * - The node's Mesos agent is permanently gone. This report is sent once, over TCP.
  */
 import type { NodeId } from '../../model/node.ts'
@@ -13,7 +13,7 @@ import type { GossipEngineSharedState } from './context.ts'
 import type { MessageDestination } from './effects.ts'
 
 /** The minimum interval between two hints (prompts to poll the Mesos agent) to the same node. */
-export const MESOS_POLL_HINT_COOLDOWN_MS = 5
+export const MESOS_POLL_REQUEST_COOLDOWN_MS = 5
 
 /** Forwards a Mesos master's reports (tasks changed, agent gone) to the affected node. */
 export class MesosEventForwarder {
@@ -45,7 +45,7 @@ export class MesosEventForwarder {
     outbox.urgent(to, { kind: 'hint' })
     const cooldown = { isPending: false }
     this.#cooldowns.set(node, cooldown)
-    timers.after(MESOS_POLL_HINT_COOLDOWN_MS, () => {
+    timers.after(MESOS_POLL_REQUEST_COOLDOWN_MS, () => {
       this.#cooldowns.delete(node)
       if (cooldown.isPending) this.send(node)
     })

@@ -7,7 +7,7 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import { computeMessageSize } from '../wire/codec.ts'
 import type { Message } from '../wire/messages.ts'
-import type { GossipEngineEffect, MessageDestination, TransportChannel } from './effects.ts'
+import type { GossipEngineOutputAction, MessageDestination, TransportChannel } from './effects.ts'
 import type { GossipEngineSettings } from './settings.ts'
 import type { Timer, TimerQueue } from './timers.ts'
 
@@ -75,7 +75,7 @@ export class MessageOutbox {
    * Packs the messages that are due into packets, and passes each packet to the `effect` callback
    * for sending.
    */
-  flush(effect: (effect: GossipEngineEffect) => void): void {
+  flush(effect: (effect: GossipEngineOutputAction) => void): void {
     if (!this.#isUrgent) return
     this.#isUrgent = false
     for (const [key, queue] of this.#queues) {
@@ -87,7 +87,7 @@ export class MessageOutbox {
 
   #send(
     { to, urgent, deferred, bulk }: PeerQueue,
-    effect: (effect: GossipEngineEffect) => void,
+    effect: (effect: GossipEngineOutputAction) => void,
   ): void {
     const { datagramBytes, chunkBytes } = this.#settings
     const datagram = [...urgent, ...deferred].map(withSize)

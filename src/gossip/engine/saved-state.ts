@@ -4,7 +4,7 @@
  * sends no message. `../identity/cluster-journal.ts` stores the data on disk.
  */
 import type { NodeId } from '../../model/node.ts'
-import type { AliveMessage, NodeRecordsDelta, SuspectMessage } from '../wire/messages.ts'
+import type { AliveMessage, GossipRecordsDeltaMessage, SuspectMessage } from '../wire/messages.ts'
 import type { GossipEngineSharedState } from './context.ts'
 import type { RecordReplicaStore } from './replication/replicas.ts'
 import type { MemberEvictionProtocol } from './swim/evictions.ts'
@@ -14,13 +14,13 @@ import type { MembershipUpdateHandler } from './swim/updates.ts'
  * The gossip state of one cluster member, as saved to disk. If several entries describe the same
  * member, later entries update earlier ones.
  */
-export interface SavedNodeState {
+export interface SavedGossipMember {
   readonly node: NodeId
   /**
    * The node's SWIM alive message, the suspect messages about it, and the changes to its records,
    * in that order. The list is empty if the node was removed from the member list.
    */
-  readonly messages: readonly (AliveMessage | SuspectMessage | NodeRecordsDelta)[]
+  readonly messages: readonly (AliveMessage | SuspectMessage | GossipRecordsDeltaMessage)[]
   readonly isDead: boolean
   /**
    * The node's SWIM incarnation number at the time of its removal from the member list, or 0 if it
@@ -46,12 +46,12 @@ interface SavedStateModules {
  * Returns one node's membership state and gossip records, for saving to disk. Only records that
  * changed after the version `savedVersion` are included; pass 0 to get all records.
  */
-export function exportNodeState(
+export function exportGossipMemberForSaving(
   { membership }: GossipEngineSharedState,
   { replicas, evictions }: SavedStateModules,
   node: NodeId,
   savedVersion: number,
-): SavedNodeState {
+): SavedGossipMember {
   const aliveMessage = membership.aliveMessageOf(node)
   const suspicion = membership.suspicionOf(node)
   const request = { node, storedVersion: savedVersion, isStaged: false }
@@ -70,10 +70,10 @@ export function exportNodeState(
  * Restores the gossip state of one node from the data saved on disk. Call it before the gossip
  * engine starts.
  */
-export function restoreNodeState(
+export function restoreSavedGossipMember(
   { membership, self, step }: GossipEngineSharedState,
   modules: SavedStateModules,
-  { node, messages, isDead, removedIncarnation, evictedIncarnation }: SavedNodeState,
+  { node, messages, isDead, removedIncarnation, evictedIncarnation }: SavedGossipMember,
 ): void {
   const { replicas, evictions, updates } = modules
   if (messages.length === 0 && membership.aliveMessageOf(node) !== undefined) modules.forget(node)

@@ -7,31 +7,35 @@
  * before SWIM's suspicion spreads, so the backends of a crashed daemon never lose their weight.
  */
 import { isDeepStrictEqual } from 'node:util'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { Table } from '../../base/table.ts'
 import { isExternalBackend } from '../../model/backend.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import { type Member, type NodeId, parseNodeId } from '../../model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  parseClusterRecordId,
-  RECORD_KINDS,
+  parseGossipRecordId,
 } from '../../model/record.ts'
-import { HostWatch, type ProbedBackend } from './host-watch.ts'
-import { type OwnHostProbeVerdict, ProbedMemberView, RETURN_GRACE_MS } from './member-view.ts'
-import type { BackendProbeResult, HostProbeNetwork } from './probe.ts'
+import { HostProbeScheduleAndResults, type ProbedBackend } from './host-watch.ts'
+import {
+  MemberTableWithHostProbes,
+  type OwnHostProbeVerdict,
+  PEER_RESTART_GRACE_PERIOD_MS,
+} from './member-view.ts'
+import type { BackendProbeResult, HostProbeTransport } from './probe.ts'
 import {
   decodeHostProbeReport,
   decodeProberAnnouncement,
   encodeHostProbeRecord,
+  HOST_PROBER_GOSSIP_RECORD_KEY,
   type HostProbeReport,
+  type HostProbingSupportAnnouncement,
   MAX_PROBED_BACKENDS,
-  PROBER_RECORD_KEY,
-  type ProberAnnouncement,
 } from './records.ts'
 
 export interface HostProberDependencies {
@@ -41,10 +45,10 @@ export interface HostProberDependencies {
    * only each member's daemon; the results of probing the member's host are not included.
    */
   readonly swimMembers: Table<NodeId, Member>
-  readonly records: Table<ClusterRecordId, ClusterRecord>
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   /** Returns true while no peer's daemon responds to this node's gossip. */
   readonly isIsolated: () => boolean
-  readonly network: HostProbeNetwork
+  readonly network: HostProbeTransport
 }
 
 const INTERVAL_MS = 1000
@@ -89,21 +93,21 @@ export class HostProber {
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
   /** Returns the backends that a node has published. The load balancer supplies this function. */
   backendsOf: (node: NodeId) => readonly ProbedBackend[] = () => []
-  readonly #ctx: Pick<Context, 'clock' | 'scope'>
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'scope'>
   readonly #dependencies: HostProberDependencies
-  readonly #view: ProbedMemberView
-  readonly #watches = new Map<NodeId, HostWatch>()
+  readonly #view: MemberTableWithHostProbes
+  readonly #watches = new Map<NodeId, HostProbeScheduleAndResults>()
   readonly #published = new Map<NodeId, HostProbeReport>()
   #probing = 0
   #nextStartMs = 0
   #reviewedMs = Number.NEGATIVE_INFINITY
   #timer: { readonly dueMs: number; cancel(): void } | undefined
 
-  constructor(ctx: Pick<Context, 'clock' | 'scope'>, dependencies: HostProberDependencies) {
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'scope'>, dependencies: HostProberDependencies) {
     const { swimMembers, records, isIsolated } = dependencies
     this.#ctx = ctx
     this.#dependencies = dependencies
-    this.#view = new ProbedMemberView(swimMembers, isIsolated)
+    this.#view = new MemberTableWithHostProbes(swimMembers, isIsolated)
     this.#announce({})
     const onMembersChanged = (nodes: Iterable<NodeId>) => {
       for (const node of nodes) this.#view.touch(node)
@@ -181,16 +185,16 @@ export class HostProber {
     }
   }
 
-  #announce(announcement: ProberAnnouncement): void {
-    const record = encodeHostProbeRecord(PROBER_RECORD_KEY, announcement)
+  #announce(announcement: HostProbingSupportAnnouncement): void {
+    const record = encodeHostProbeRecord(HOST_PROBER_GOSSIP_RECORD_KEY, announcement)
     this.records.update([[localGossipRecordIdOf(record), record]])
   }
 
-  #onRecordsChanged(ids: Iterable<ClusterRecordId>): void {
+  #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     const { records } = this.#dependencies
     for (const id of ids) {
-      const { node, kind, key } = parseClusterRecordId(id)
-      if (kind === RECORD_KINDS.hostProbe)
+      const { node, kind, key } = parseGossipRecordId(id)
+      if (kind === GOSSIP_RECORD_KINDS.hostProbe)
         this.#readRecord(node, key, records.snapshot.rows.get(id))
     }
     this.#onPeersChanged()
@@ -200,9 +204,9 @@ export class HostProber {
     }
   }
 
-  #readRecord(node: NodeId, key: string, record: ClusterRecord | undefined): void {
+  #readRecord(node: NodeId, key: string, record: GossipRecordWithOrigin | undefined): void {
     const isOwn = node === this.#dependencies.self
-    if (key === PROBER_RECORD_KEY && !isOwn)
+    if (key === HOST_PROBER_GOSSIP_RECORD_KEY && !isOwn)
       this.#view.setAnnouncement(node, record && decodeProberAnnouncement(record))
     const subject = parseNodeId(key)
     if (subject === undefined) return
@@ -221,7 +225,7 @@ export class HostProber {
     const watch = this.#watch(node)
     if (watch === undefined) return
     watch.adoptGone(report.gone)
-    watch.holdUntilMs = this.#ctx.clock.nowMs() + RETURN_GRACE_MS
+    watch.holdUntilMs = this.#ctx.clock.nowMs() + PEER_RESTART_GRACE_PERIOD_MS
     this.#publish(node, watch.toReport())
   }
 
@@ -238,10 +242,11 @@ export class HostProber {
     this.#reviewAt(this.#view.nextFlushMs)
   }
 
-  #watch(node: NodeId): HostWatch | undefined {
+  #watch(node: NodeId): HostProbeScheduleAndResults | undefined {
     const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
     if (member === undefined || member.isSelf) return undefined
-    const watch = this.#watches.get(node) ?? new HostWatch(member, this.#ctx.clock.nowMs())
+    const watch =
+      this.#watches.get(node) ?? new HostProbeScheduleAndResults(member, this.#ctx.clock.nowMs())
     this.#watches.set(node, watch)
     return watch
   }
@@ -281,7 +286,7 @@ export class HostProber {
    * Publishes this node's probe results for a host by gossip, or withdraws them if they are no
    * longer needed. Returns true if the host must still be probed.
    */
-  #update(node: NodeId, watch: HostWatch): boolean {
+  #update(node: NodeId, watch: HostProbeScheduleAndResults): boolean {
     const member = this.#dependencies.swimMembers.snapshot.rows.get(node)
     if (member === undefined || member.state === 'left') return false
     const nowMs = this.#ctx.clock.nowMs()
@@ -309,9 +314,10 @@ export class HostProber {
    * nodes are assigned to probe each such host, and they always publish. Any other node publishes
    * only until a report from an assigned node covers its results.
    */
-  #keepsReporting(member: Member, watch: HostWatch): boolean {
+  #keepsReporting(member: Member, watch: HostProbeScheduleAndResults): boolean {
     const nowMs = this.#ctx.clock.nowMs()
-    if (watch.gone.size > 0 && watch.isAssigned) watch.holdUntilMs = nowMs + RETURN_GRACE_MS
+    if (watch.gone.size > 0 && watch.isAssigned)
+      watch.holdUntilMs = nowMs + PEER_RESTART_GRACE_PERIOD_MS
     if (watch.isAssigned) {
       watch.adoptGone(this.#view.goneBackendsOf(member))
       return true
@@ -340,7 +346,7 @@ export class HostProber {
     if (report === undefined) this.#published.delete(node)
     else this.#published.set(node, report)
     this.#view.setReport(this.#dependencies.self, node, report)
-    const id = localGossipRecordIdOf({ kind: RECORD_KINDS.hostProbe, key: node })
+    const id = localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.hostProbe, key: node })
     this.records.update([[id, report && encodeHostProbeRecord(node, report)]])
   }
 
@@ -359,7 +365,7 @@ export class HostProber {
     }
   }
 
-  async #probe(node: NodeId, watch: HostWatch): Promise<void> {
+  async #probe(node: NodeId, watch: HostProbeScheduleAndResults): Promise<void> {
     const { isUrgent: isFirst } = watch
     const { clock } = this.#ctx
     const { swimMembers, network } = this.#dependencies
@@ -398,7 +404,7 @@ export class HostProber {
 
   async #probeBackends(
     member: Member,
-    watch: HostWatch,
+    watch: HostProbeScheduleAndResults,
     backends: readonly ProbedBackend[],
   ): Promise<void> {
     const { network, swimMembers } = this.#dependencies
@@ -427,7 +433,10 @@ export class HostProber {
 }
 
 /** Returns how this node must treat a host because of its own probes, or undefined to follow peers. */
-function judgeOwnProbes(watch: HostWatch, nowMs: number): OwnHostProbeVerdict | undefined {
+function judgeOwnProbes(
+  watch: HostProbeScheduleAndResults,
+  nowMs: number,
+): OwnHostProbeVerdict | undefined {
   if (watch.isReachable !== false)
     return watch.isReachable && watch.isVerifying ? 'shown' : undefined
   return nowMs - watch.unreachableSinceMs >= LOCALLY_DEAD_MS ? 'dead' : 'suspect'
@@ -441,7 +450,7 @@ function computeProbeTimeoutMs({ rttMs = 0 }: Member, isFirstProbe: boolean): nu
  * Returns the time until a host's next probe. It is 0 if the host missed a probe but is not yet
  * considered unreachable.
  */
-function computeProbeIntervalMs(watch: HostWatch, nowMs: number): number {
+function computeProbeIntervalMs(watch: HostProbeScheduleAndResults, nowMs: number): number {
   if (watch.isReachable !== false) return watch.misses > 0 ? 0 : INTERVAL_MS
   return nowMs - watch.unreachableSinceMs > DEAD_BACKOFF_AFTER_MS ? DEAD_INTERVAL_MS : INTERVAL_MS
 }

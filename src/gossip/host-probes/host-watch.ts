@@ -29,7 +29,7 @@ interface LatestBackendProbe {
  * The results of this node's probes of one remote host and of the backends on that host. Backends
  * are identified by keys such as `tcp/10.0.0.1:8080`.
  */
-export class HostWatch {
+export class HostProbeScheduleAndResults {
   /** When the host is probed next. Infinity while a probe is in progress. */
   dueMs: number
   /**

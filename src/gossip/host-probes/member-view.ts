@@ -20,13 +20,13 @@ import type {
   MemberRecordVisibility,
   NodeId,
 } from '../../model/node.ts'
-import type { HostProbeReport, ProberAnnouncement } from './records.ts'
+import type { HostProbeReport, HostProbingSupportAnnouncement } from './records.ts'
 
 /**
  * One node's report on whether it can reach a probed host. It includes the id of the reporting
  * node, and whether that node's daemon is still running.
  */
-export interface AttributedHostProbeReport {
+export interface HostProbeReportWithReporter {
   readonly reporter: NodeId
   readonly report: HostProbeReport
   /**
@@ -61,7 +61,7 @@ interface CarriedVerdict extends Pick<HostVerdict, 'visibility' | 'backendVerdic
  * for this long, or until the daemon publishes new gossip records. Its old records are not trusted
  * alone, because they may list tasks that ended while the daemon was down.
  */
-export const RETURN_GRACE_MS = 3000
+export const PEER_RESTART_GRACE_PERIOD_MS = 3000
 
 /** The two probing nodes whose ids precede that of the node `self`, in circular order. */
 interface Predecessors {
@@ -79,7 +79,7 @@ function isAfterSecond(node: NodeId, { self, second }: Predecessors): boolean {
  * Maintains the table of cluster members by combining SWIM's member list with the results of host
  * probes. A member is `unmanaged` if its daemon does not respond but its host still answers probes.
  */
-export class ProbedMemberView {
+export class MemberTableWithHostProbes {
   readonly members: Table<NodeId, Member> = new Table()
   /**
    * The cluster members whose navstar daemon is presumably not running. The daemon is either
@@ -88,7 +88,7 @@ export class ProbedMemberView {
   readonly daemonless: Set<NodeId> = new Set()
   readonly #swim: Table<NodeId, Member>
   readonly #isIsolated: () => boolean
-  readonly #announcements = new Map<NodeId, ProberAnnouncement>()
+  readonly #announcements = new Map<NodeId, HostProbingSupportAnnouncement>()
   /** The host probe reports, by probed node and then by reporting node. */
   readonly #reports = new Map<NodeId, Map<NodeId, HostProbeReport>>()
   /** Maps each node that has published host probe reports to the nodes that it probed. */
@@ -144,7 +144,7 @@ export class ProbedMemberView {
   }
 
   /** Returns all nodes' reports about one host. */
-  reportsOn(node: NodeId): readonly AttributedHostProbeReport[] {
+  reportsOn(node: NodeId): readonly HostProbeReportWithReporter[] {
     return [...(this.#reports.get(node) ?? [])].map(([reporter, report]) => {
       return { reporter, report, isCurrent: this.#hasDaemon(reporter) }
     })
@@ -183,7 +183,7 @@ export class ProbedMemberView {
     for (const subject of this.#subjects.get(node) ?? []) this.#dirty.add(subject)
   }
 
-  setAnnouncement(node: NodeId, announcement: ProberAnnouncement | undefined): void {
+  setAnnouncement(node: NodeId, announcement: HostProbingSupportAnnouncement | undefined): void {
     if (announcement === undefined) this.#announcements.delete(node)
     else this.#announcements.set(node, announcement)
     this.touch(node)
@@ -271,7 +271,7 @@ export class ProbedMemberView {
     if (state !== 'dead' && backendVerdicts === undefined) return
     const visibility = state === 'dead' ? 'suspect' : undefined
     const verdict = { visibility, ...(backendVerdicts && { backendVerdicts }) } as const
-    const untilMs = nowMs + RETURN_GRACE_MS
+    const untilMs = nowMs + PEER_RESTART_GRACE_PERIOD_MS
     this.#carried.set(id, { ...verdict, version: replicatedVersion, untilMs })
   }
 
@@ -316,7 +316,7 @@ export class ProbedMemberView {
     }
   }
 
-  #judgeHost(member: Member, all: readonly AttributedHostProbeReport[]): HostVerdict {
+  #judgeHost(member: Member, all: readonly HostProbeReportWithReporter[]): HostVerdict {
     const relevant = all.filter(({ report }) => report.incarnation === member.incarnation)
     const current = relevant.filter(({ isCurrent }) => isCurrent)
     // Prefer probe results from nodes whose daemon still responds. If there are none, use the older

@@ -5,12 +5,12 @@
  */
 import * as v from 'valibot'
 import { nonNegativeIntegerSchema, parseJson } from '../../base/schema.ts'
-import { type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
+import { GOSSIP_RECORD_KINDS, type LocalGossipRecord } from '../../model/record.ts'
 
 /**
  * The key of the gossip record in which a node announces that it takes part in probing other hosts.
  */
-export const PROBER_RECORD_KEY = ''
+export const HOST_PROBER_GOSSIP_RECORD_KEY = ''
 
 /** The maximum number of backends that are probed on one host, which limits a report's size. */
 export const MAX_PROBED_BACKENDS = 4096
@@ -27,7 +27,7 @@ const proberSchema = v.object({
  * A gossip record with which a node announces that it can probe other hosts for reachability. A
  * node that runs a navstar version without this record is never assigned a host to probe.
  */
-export type ProberAnnouncement = v.InferOutput<typeof proberSchema>
+export type HostProbingSupportAnnouncement = v.InferOutput<typeof proberSchema>
 
 const endpointSchema = v.pipe(v.string(), v.maxLength(64))
 const endpointsSchema = v.pipe(v.array(endpointSchema), v.maxLength(MAX_PROBED_BACKENDS))
@@ -70,16 +70,16 @@ export type HostProbeReport = v.InferOutput<typeof reportSchema>
 
 export function encodeHostProbeRecord(
   key: string,
-  content: ProberAnnouncement | HostProbeReport,
+  content: HostProbingSupportAnnouncement | HostProbeReport,
 ): LocalGossipRecord {
   const value = Buffer.from(JSON.stringify(content))
-  return { kind: RECORD_KINDS.hostProbe, schema: 1, key, value }
+  return { kind: GOSSIP_RECORD_KINDS.hostProbe, schema: 1, key, value }
 }
 
 /** Returns undefined if the record is malformed. */
 export function decodeProberAnnouncement(
   record: LocalGossipRecord,
-): ProberAnnouncement | undefined {
+): HostProbingSupportAnnouncement | undefined {
   return parseJson(proberSchema, record.value)
 }
 

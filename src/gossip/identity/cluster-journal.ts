@@ -14,12 +14,12 @@ import { constants } from 'node:fs'
 import { type FileHandle, open, readFile, rename, rm, stat, utimes } from 'node:fs/promises'
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
-import { encodeWithLayout, FieldReader, type WireLayout } from '../../base/bytes.ts'
-import { Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { type BinaryFormatCodec, encodeWithLayout, FieldReader } from '../../base/bytes.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipEngine } from '../engine/engine.ts'
-import type { SavedNodeState } from '../engine/saved-state.ts'
+import type { SavedGossipMember } from '../engine/saved-state.ts'
 import { GOSSIP_ENGINE_DEFAULTS } from '../engine/settings.ts'
 import { decodeMessages, encodeMessages } from '../wire/codec.ts'
 
@@ -48,15 +48,15 @@ const MIN_OBSOLETE_BYTES = 1_048_576
  */
 const TOUCH_INTERVAL_MS = 6 * 3_600_000
 
-type JournalContext = Pick<Context, 'clock' | 'scope' | 'state'>
+type JournalContext = Pick<DaemonContext, 'clock' | 'scope' | 'state'>
 type JournalEngine = Pick<GossipEngine, 'exportNode' | 'savedNodes' | 'member'>
-type NodeFields = Omit<SavedNodeState, 'messages'>
+type NodeFields = Omit<SavedGossipMember, 'messages'>
 
 /**
  * The fixed fields at the start of each node's entry in the file `cluster.journal`. They are
  * followed by the gossip messages that describe the node, in wire format.
  */
-const NODE_FIELDS: WireLayout<NodeFields> = (to, value) => ({
+const NODE_FIELDS: BinaryFormatCodec<NodeFields> = (to, value) => ({
   node: to.node(value.node),
   isDead: to.flag(value.isDead),
   removedIncarnation: to.u53(value.removedIncarnation),
@@ -67,7 +67,7 @@ const NODE_FIELDS: WireLayout<NodeFields> = (to, value) => ({
  * Saves the member list and all nodes' gossip records across daemon restarts, in the file
  * `cluster.journal`. It reads the file at start-up, and appends each later change.
  */
-export class ClusterJournal {
+export class GossipStateJournalFile {
   /**
    * True if the cluster state that was loaded from disk covers the whole cluster. This requires
    * that the daemon knew all nodes before it restarted, and that the file was read to its end.
@@ -82,7 +82,7 @@ export class ClusterJournal {
    */
   readonly #versions = new Map<NodeId, number>()
   readonly #changedNodes = new Set<NodeId>()
-  readonly #wakeup = new Wakeup()
+  readonly #wakeup = new AsyncWakeupSignal()
   #sizeBytes = 0
   /**
    * An estimate of the obsolete bytes in the file. It is the total size of the entries that update
@@ -104,7 +104,7 @@ export class ClusterJournal {
    * only when the caller iterates over it. A file from another cluster or in another format yields
    * no entries.
    */
-  async read(): Promise<Iterable<SavedNodeState>> {
+  async read(): Promise<Iterable<SavedGossipMember>> {
     const { clock, state } = this.#ctx
     try {
       const [bytes, { mtimeMs }] = await Promise.all([readFile(this.#path), stat(this.#path)])
@@ -158,7 +158,7 @@ export class ClusterJournal {
     this.#wakeup.wake()
   }
 
-  *#decode(bytes: Buffer): Generator<SavedNodeState> {
+  *#decode(bytes: Buffer): Generator<SavedGossipMember> {
     let offset = 0
     for (let payload = readFrame(bytes, 0); payload; payload = readFrame(bytes, offset)) {
       const isHeader = offset === 0
@@ -178,7 +178,7 @@ export class ClusterJournal {
    * Updates two statistics for an entry that was read from or written to the file: the latest saved
    * version of the node's records, and the number of obsolete bytes. Returns the entry unchanged.
    */
-  #account(entry: SavedNodeState, sizeBytes: number): SavedNodeState {
+  #account(entry: SavedGossipMember, sizeBytes: number): SavedGossipMember {
     const { node, messages } = entry
     const before = this.#versions.get(node)
     const delta = messages.find((message) => message.kind === 'delta')
@@ -274,11 +274,11 @@ function readFrame(bytes: Buffer, offset: number): Buffer | undefined {
   return isWhole && crc32(payload) === bytes.readUInt32BE(offset + 4) ? payload : undefined
 }
 
-function encodeNodeState(entry: SavedNodeState): Uint8Array {
+function encodeNodeState(entry: SavedGossipMember): Uint8Array {
   return Buffer.concat([encodeWithLayout(NODE_FIELDS, entry), encodeMessages(entry.messages)])
 }
 
-function decodeNodeState(payload: Buffer): SavedNodeState {
+function decodeNodeState(payload: Buffer): SavedGossipMember {
   // Copy the payload before decoding it. Decoded keys and signatures point into their source
   // buffer, and would otherwise keep the whole file's content in memory.
   const bytes = new Uint8Array(payload)

@@ -7,8 +7,8 @@
  * host that merely changed its address, or was restored from a backup, keeps its identity.
  */
 import { networkInterfaces } from 'node:os'
-import { Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
@@ -20,9 +20,13 @@ import type { MessageSigner } from '../wire/messages.ts'
 import { readCaKeyAndCertificate } from './certificates.ts'
 import { type KeyRing, type KeyRingAndDerivedSecrets, loadClusterKeys } from './keyring.ts'
 import { createMessageSigner, generateNodeKeyPair } from './signer.ts'
-import { type GossipCountersFile, openStateDirectory, type PersistedGossipState } from './state.ts'
+import {
+  type IncarnationAndRecordVersionFile,
+  openStateDirectory,
+  type PersistedGossipState,
+} from './state.ts'
 
-type IdentityContext = Pick<Context, 'clock' | 'random' | 'log' | 'scope' | 'state'>
+type IdentityContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope' | 'state'>
 
 /** The node's saved state, signing key and cluster keys, which it needs before it can gossip. */
 export interface NodeIdentity {
@@ -87,7 +91,7 @@ const CLONE_CHECK_PENDING =
  * @returns whether the node may start gossiping
  * @throws NavstarError `NODE_CLONED`
  */
-export async function retryClonedIdentityCheck(
+export async function retryDuplicateNodeIdentityCheck(
   ctx: IdentityContext,
   options: GossipOptions,
   identity: NodeIdentity,
@@ -128,7 +132,10 @@ async function checkForClone(
  * Returns true if this host's IP address differs from the one saved by the daemon's previous run.
  * That can mean that the disk was cloned from another host.
  */
-function hasMoved({ address: last, isUsed }: GossipCountersFile, address: Ip | undefined): boolean {
+function hasMoved(
+  { address: last, isUsed }: IncarnationAndRecordVersionFile,
+  address: Ip | undefined,
+): boolean {
   if (last === undefined) return isUsed
   if (address !== undefined) return address !== last
   return !hostAddresses().includes(last)
@@ -192,7 +199,7 @@ async function queryForOriginal(
   { node, members, keys }: CloneCheck,
   address: Ip | undefined,
 ): Promise<CloneCheckResult> {
-  const wakeup = new Wakeup()
+  const wakeup = new AsyncWakeupSignal()
   /**
    * The address of the node with this host's node id, according to a peer's member list. That
    * address is queried too, because an answer from it with the same node id proves that this host

@@ -7,7 +7,7 @@ import { createHash, createSecretKey, hkdfSync, type KeyObject, randomBytes } fr
 import { open } from 'node:fs/promises'
 import * as v from 'valibot'
 import { pollUntil } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import {
   checkSecretFileMode,
@@ -18,7 +18,7 @@ import {
 import type { Log } from '../../base/log.ts'
 import { parseJson } from '../../base/schema.ts'
 import { Table } from '../../base/table.ts'
-import type { ClusterKeyDerivationHandle } from '../../model/node.ts'
+import type { ClusterSubkeyDeriver } from '../../model/node.ts'
 
 const KEY_BYTES = 32
 
@@ -153,7 +153,7 @@ const POLL_MS = 2000
 /** A larger file cannot be a key file and is not read. */
 const MAX_FILE_BYTES = 65_536
 
-type KeyFileContext = Pick<Context, 'clock' | 'log' | 'scope'>
+type KeyFileContext = Pick<DaemonContext, 'clock' | 'log' | 'scope'>
 
 export interface KeyFileWatchOptions {
   readonly path: string
@@ -341,7 +341,7 @@ function refused(path: string, cause: string): NavstarError {
  */
 export interface KeyRingAndDerivedSecrets {
   readonly ring: KeyRing | undefined
-  readonly secrets: Table<string, ClusterKeyDerivationHandle>
+  readonly secrets: Table<string, ClusterSubkeyDeriver>
 }
 
 /** Reads and watches the key file, if one is set. @throws NavstarError `KEYRING_INVALID` */
@@ -349,7 +349,7 @@ export async function loadClusterKeys(
   ctx: KeyFileContext,
   path: string | undefined,
 ): Promise<KeyRingAndDerivedSecrets> {
-  const secrets = new Table<string, ClusterKeyDerivationHandle>()
+  const secrets = new Table<string, ClusterSubkeyDeriver>()
   if (path === undefined) {
     secrets.replace(new Map())
     return { ring: undefined, secrets }
@@ -365,8 +365,8 @@ export async function loadClusterKeys(
 export function createKeyDerivationHandles({
   keys,
   sending,
-}: KeyRingSnapshot): Map<string, ClusterKeyDerivationHandle> {
-  const secrets = keys.map((key): [string, ClusterKeyDerivationHandle] => [
+}: KeyRingSnapshot): Map<string, ClusterSubkeyDeriver> {
+  const secrets = keys.map((key): [string, ClusterSubkeyDeriver] => [
     key.id,
     {
       id: key.id,

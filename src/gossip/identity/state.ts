@@ -10,7 +10,7 @@ import { mkdir, readFile, rename, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as v from 'valibot'
 import { sleepUntilNextPeriod } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import {
   checkSecretFileMode,
@@ -31,7 +31,7 @@ import { generateNodeKeyPair } from './signer.ts'
 /** The gossip state that survives a restart. */
 export interface PersistedGossipState {
   readonly privateKeyPem: string
-  readonly counters: GossipCountersFile
+  readonly counters: IncarnationAndRecordVersionFile
   readonly members: MemberCache
   /**
    * Overwrites this node's private key. The host gets a new node id, which is a hash of the public
@@ -40,7 +40,7 @@ export interface PersistedGossipState {
   replaceIdentity(privateKeyPem: string): Promise<unknown>
 }
 
-type StateContext = Pick<Context, 'state' | 'log'>
+type StateContext = Pick<DaemonContext, 'state' | 'log'>
 
 const IDENTITY_FILE = 'identity.pem'
 /** The error codes that mean the state path is not a directory, so that a retry cannot succeed. */
@@ -68,7 +68,7 @@ export async function openStateDirectory(
       throw new NavstarError('GOSSIP_STATE_UNUSABLE', { attempt: `use ${path}`, cause: error })
     return generateUnsavedIdentity(ctx, path)
   })
-  const counters = await GossipCountersFile.open(ctx, path)
+  const counters = await IncarnationAndRecordVersionFile.open(ctx, path)
   const members = new MemberCache(ctx, path, clusterId)
   const replaceIdentity = (pem: string) =>
     ctx.state.write(IDENTITY_FILE, () => replaceFile(join(path, IDENTITY_FILE), pem))
@@ -190,7 +190,7 @@ const VERSIONS_PER_SECOND = 2 ** 20
  * stores the node's last IP address. A different address at startup may mean that the disk was
  * cloned.
  */
-export class GossipCountersFile {
+export class IncarnationAndRecordVersionFile {
   readonly #path: string
   readonly #state: StateFileWriter
   #reserved: Reserved
@@ -206,12 +206,15 @@ export class GossipCountersFile {
    * unreadable file is ignored. Both numbers are also derived from the current time at startup, so
    * they do not repeat even without the file, unless the clock has gone back.
    */
-  static async open({ state }: StateContext, directory: string): Promise<GossipCountersFile> {
+  static async open(
+    { state }: StateContext,
+    directory: string,
+  ): Promise<IncarnationAndRecordVersionFile> {
     const path = join(directory, COUNTERS_FILE)
     const file = await readStateFile(path, countersSchema)
     if (file.kind === 'invalid') state.reportLoss(COUNTERS_FILE, file.error)
     const reserved = file.kind === 'valid' ? file.value : { incarnation: 0, version: 0 }
-    return new GossipCountersFile(path, state, reserved)
+    return new IncarnationAndRecordVersionFile(path, state, reserved)
   }
 
   /** True if this node has gossiped before. */
@@ -313,7 +316,7 @@ class MemberCache {
 
   /** Saves the list of alive members to disk periodically, and once more at shutdown. */
   savePeriodically(
-    { clock, scope }: Pick<Context, 'clock' | 'scope'>,
+    { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
     engine: Pick<GossipEngine, 'aliveMessages'>,
   ): void {
     scope.run(async (signal) => {

@@ -1,10 +1,10 @@
 /**
  * The options and services that the UDP and TCP channels share. Both pass authenticated packets to
- * `UdpAndTcpSharedContext.deliver`, which decodes them, and invalid ones to `reject`, which counts
+ * `SharedGossipTransportContext.deliver`, which decodes them, and invalid ones to `reject`, which counts
  * them and logs a rate-limited warning if they suggest a misconfigured peer.
  */
 import type { Clock } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import type { Log } from '../../base/log.ts'
 import type { Random } from '../../base/random.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
@@ -58,7 +58,7 @@ const EXPLANATIONS: Partial<Record<PacketRejectionReason, string>> = {
 }
 
 /** The options, cipher and packet handlers that a transport's UDP and TCP channels share. */
-export class UdpAndTcpSharedContext {
+export class SharedGossipTransportContext {
   readonly clock: Clock
   readonly random: Random
   readonly log: Log
@@ -75,7 +75,7 @@ export class UdpAndTcpSharedContext {
   readonly #warnings = new Map<PacketRejectionReason, { untilMs: number; heldBack: number }>()
 
   constructor(
-    ctx: Pick<Context, 'clock' | 'random' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
     options: TransportOptions,
     listen: Endpoint,
   ) {

@@ -65,7 +65,7 @@ export function decodeChallengeResponse(content: Buffer): HandshakeChallengeResp
 }
 
 /** Compares a response with the challenge's random bytes in constant time. */
-export function matchesChallenge(
+export function isHandshakeChallengeResponseValid(
   { random }: HandshakeChallengeResponse,
   challenge: Uint8Array,
 ): boolean {

@@ -10,7 +10,7 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf } from '../../model/ip.ts'
 import type { MessageDestination } from '../engine/effects.ts'
 import { deriveSessionKey, type PacketType, parsePacketHeader, readSessionId } from './aead.ts'
-import type { UdpAndTcpSharedContext } from './context.ts'
+import type { SharedGossipTransportContext } from './context.ts'
 import { encodeFrameLength, FrameReader, MAX_HANDSHAKE_BYTES } from './framing.ts'
 import {
   decodeChallenge,
@@ -55,7 +55,7 @@ export interface SendQueueByteBudget {
 /** The send queue and the current TCP connection to one peer. */
 export class OutgoingTcpStream {
   readonly #to: MessageDestination
-  readonly #context: UdpAndTcpSharedContext
+  readonly #context: SharedGossipTransportContext
   readonly #queue: FrameQueue
   #connection: OutgoingConnection | undefined
   /** No new connection is attempted before this time. */
@@ -70,7 +70,7 @@ export class OutgoingTcpStream {
 
   constructor(
     to: MessageDestination,
-    context: UdpAndTcpSharedContext,
+    context: SharedGossipTransportContext,
     shared: SendQueueByteBudget,
   ) {
     this.#to = to
@@ -257,11 +257,11 @@ const MAX_TOTAL_BYTES = 33_554_432
 
 /** The outgoing TCP connections and their send queues, one per peer. */
 export class OutgoingTcpStreamPool {
-  readonly #context: UdpAndTcpSharedContext
+  readonly #context: SharedGossipTransportContext
   readonly #streams = new Map<string, OutgoingTcpStream>()
   readonly #shared: SendQueueByteBudget = { bytes: 0, maxBytes: MAX_TOTAL_BYTES }
 
-  constructor(context: UdpAndTcpSharedContext) {
+  constructor(context: SharedGossipTransportContext) {
     this.#context = context
   }
 
@@ -334,7 +334,7 @@ export interface OutgoingConnectionCallbacks {
 export class OutgoingConnection {
   readonly #socket: Socket
   readonly #to: MessageDestination
-  readonly #context: UdpAndTcpSharedContext
+  readonly #context: SharedGossipTransportContext
   readonly #events: OutgoingConnectionCallbacks
   readonly #session: OutgoingEncryptionSession
   readonly #frames = new FrameReader()
@@ -343,7 +343,7 @@ export class OutgoingConnection {
 
   constructor(
     to: MessageDestination,
-    context: UdpAndTcpSharedContext,
+    context: SharedGossipTransportContext,
     events: OutgoingConnectionCallbacks,
   ) {
     const { clock } = context

@@ -12,9 +12,13 @@ import type { Endpoint } from '../../model/endpoint.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type DecryptedPacket, deriveSessionKey, parsePacketHeader, readSessionId } from './aead.ts'
-import type { PacketRejectionReason, UdpAndTcpSharedContext } from './context.ts'
+import type { PacketRejectionReason, SharedGossipTransportContext } from './context.ts'
 import { encodeFrameLength, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES } from './framing.ts'
-import { decodeChallengeResponse, generateHandshakeNonce, matchesChallenge } from './handshake.ts'
+import {
+  decodeChallengeResponse,
+  generateHandshakeNonce,
+  isHandshakeChallengeResponseValid,
+} from './handshake.ts'
 
 /** A connection that does not complete the handshake within this time is closed. */
 const HANDSHAKE_TIMEOUT_MS = 2000
@@ -34,7 +38,7 @@ interface StreamSession {
 }
 
 interface IncomingStreamDependencies {
-  readonly scheduler: ReceivedFrameScheduler
+  readonly scheduler: RoundRobinFrameProcessor
   readonly onAuthenticated: (sender: NodeId) => void
   readonly onClosed: () => void
 }
@@ -43,8 +47,8 @@ interface IncomingStreamDependencies {
 export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   readonly address: Ip
   readonly #socket: Socket
-  readonly #context: UdpAndTcpSharedContext
-  readonly #scheduler: ReceivedFrameScheduler
+  readonly #context: SharedGossipTransportContext
+  readonly #scheduler: RoundRobinFrameProcessor
   readonly #onAuthenticated: (sender: NodeId) => void
   readonly #frames = new FrameReader()
   #session: StreamSession | undefined
@@ -56,7 +60,7 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   #sinceMs: number
 
   constructor(
-    context: UdpAndTcpSharedContext,
+    context: SharedGossipTransportContext,
     socket: Socket,
     address: Ip,
     { scheduler, onAuthenticated, onClosed }: IncomingStreamDependencies,
@@ -175,7 +179,8 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
     { challenge, sender }: StreamSession,
   ): PacketRejectionReason | undefined {
     const response = decodeChallengeResponse(content)
-    if (response === undefined || !matchesChallenge(response, challenge)) return 'stray'
+    if (response === undefined || !isHandshakeChallengeResponseValid(response, challenge))
+      return 'stray'
     this.#isAuthenticated = true
     this.#sinceMs = this.#context.clock.nowMs()
     this.#onAuthenticated(sender)
@@ -202,12 +207,16 @@ const MAX_STREAMS_PER_NODE = 2
 /** Accepts connections and enforces the connection limits. */
 export class TcpConnectionAcceptor {
   readonly #server: Server
-  readonly #context: UdpAndTcpSharedContext
-  readonly #scheduler: ReceivedFrameScheduler
+  readonly #context: SharedGossipTransportContext
+  readonly #scheduler: RoundRobinFrameProcessor
   readonly #pending = new Set<IncomingTcpConnection>()
   readonly #authenticated = new Map<IncomingTcpConnection, NodeId>()
 
-  constructor(server: Server, context: UdpAndTcpSharedContext, scheduler: ReceivedFrameScheduler) {
+  constructor(
+    server: Server,
+    context: SharedGossipTransportContext,
+    scheduler: RoundRobinFrameProcessor,
+  ) {
     this.#server = server
     this.#context = context
     this.#scheduler = scheduler
@@ -299,7 +308,7 @@ export interface ConnectionWithBufferedFrames {
  * Processes the received frames of all TCP connections round-robin. It yields to the event loop
  * regularly, so that a large transfer does not delay UDP packets and timers.
  */
-export class ReceivedFrameScheduler {
+export class RoundRobinFrameProcessor {
   readonly #clock: Clock
   readonly #scope: Scope
   readonly #ready = new Set<ConnectionWithBufferedFrames>()

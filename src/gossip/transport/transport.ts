@@ -7,8 +7,8 @@
 import { createSocket, type Socket } from 'node:dgram'
 import { createServer, type Server } from 'node:net'
 import { setImmediate as nextIteration } from 'node:timers/promises'
-import { type Clock, nextAlignedTimeMs, Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal, type Clock, nextPeriodBoundaryMs } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { Scope } from '../../base/scope.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
@@ -17,10 +17,10 @@ import type { MessageDestination, TransportChannel } from '../engine/effects.ts'
 import { computeMessageSize, encodeMessages } from '../wire/codec.ts'
 import type { Message } from '../wire/messages.ts'
 import { PACKET_OVERHEAD_BYTES } from './aead.ts'
-import { type TransportOptions, UdpAndTcpSharedContext } from './context.ts'
+import { SharedGossipTransportContext, type TransportOptions } from './context.ts'
 import { MAX_BATCHED_FRAME_BYTES, MAX_FRAME_CONTENT_BYTES } from './framing.ts'
 import { OutgoingTcpStreamPool } from './tcp-client.ts'
-import { ReceivedFrameScheduler, TcpConnectionAcceptor } from './tcp-server.ts'
+import { RoundRobinFrameProcessor, TcpConnectionAcceptor } from './tcp-server.ts'
 import { DatagramChannel } from './udp.ts'
 
 /** The interval at which the timeouts of streams, frames and handshakes are checked. */
@@ -37,10 +37,10 @@ export class GossipTransport {
   readonly #datagrams: DatagramChannel
   readonly #incoming: TcpConnectionAcceptor
   readonly #outgoing: OutgoingTcpStreamPool
-  readonly #sending = new Wakeup()
+  readonly #sending = new AsyncWakeupSignal()
 
   private constructor(
-    ctx: Pick<Context, 'clock' | 'random' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
     options: TransportOptions,
     { datagrams, streams, endpoint }: BoundSockets,
   ) {
@@ -48,12 +48,12 @@ export class GossipTransport {
     this.endpoint = endpoint
     const { log, clock } = ctx
     this.#scope = new Scope((error) => log.error('gossip transport task failed', { error }))
-    const context = new UdpAndTcpSharedContext(ctx, options, endpoint)
+    const context = new SharedGossipTransportContext(ctx, options, endpoint)
     this.#datagrams = new DatagramChannel(datagrams, context)
     this.#incoming = new TcpConnectionAcceptor(
       streams,
       context,
-      new ReceivedFrameScheduler(clock, this.#scope),
+      new RoundRobinFrameProcessor(clock, this.#scope),
     )
     this.#outgoing = new OutgoingTcpStreamPool(context)
     this.#scope.run((signal) => this.#expire(clock, signal))
@@ -61,7 +61,7 @@ export class GossipTransport {
 
   /** Binds the UDP and TCP sockets. @throws NavstarError `GOSSIP_BIND_FAILED` */
   static async open(
-    ctx: Pick<Context, 'clock' | 'random' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
     options: TransportOptions,
   ): Promise<GossipTransport> {
     return new GossipTransport(ctx, options, await bindSockets(options.listen))
@@ -114,7 +114,7 @@ export class GossipTransport {
 
   async #expire(clock: Clock, signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
-      const tickMs = nextAlignedTimeMs(clock, EXPIRE_MS)
+      const tickMs = nextPeriodBoundaryMs(clock, EXPIRE_MS)
       const limit = { clock, timeoutMs: tickMs - clock.nowMs() }
       if (this.#outgoing.isFlushed) await this.#sending.wait({ signal, limit })
       if (clock.nowMs() < tickMs) await clock.sleep(SENDING_EXPIRE_MS, { signal })

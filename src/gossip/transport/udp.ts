@@ -17,14 +17,14 @@ import {
   parsePacketHeader,
   readSessionId,
 } from './aead.ts'
-import type { PacketRejectionReason, UdpAndTcpSharedContext } from './context.ts'
+import type { PacketRejectionReason, SharedGossipTransportContext } from './context.ts'
 import {
   decodeChallenge,
   decodeChallengeResponse,
   encodeChallengeResponse,
   generateHandshakeNonce,
   type HandshakeChallenge,
-  matchesChallenge,
+  isHandshakeChallengeResponseValid,
   OutgoingEncryptionSession,
   OutgoingSessionTable,
 } from './handshake.ts'
@@ -40,12 +40,12 @@ export const MAX_QUEUED_DATAGRAMS = 1024
 /** Sends and receives encrypted datagrams on one UDP socket. */
 export class DatagramChannel {
   readonly #socket: Socket
-  readonly #context: UdpAndTcpSharedContext
+  readonly #context: SharedGossipTransportContext
   readonly #sending = new OutgoingSessionTable()
   readonly #receiver: PacketReceiver
   #isOpen = true
 
-  constructor(socket: Socket, context: UdpAndTcpSharedContext) {
+  constructor(socket: Socket, context: SharedGossipTransportContext) {
     this.#socket = socket
     this.#context = context
     this.#receiver = new PacketReceiver({
@@ -268,7 +268,7 @@ export class PacketReceiver {
   ): ReceivedDatagramAction {
     const response = decodeChallengeResponse(opened.content)
     if (response === undefined || session.challenge === undefined) return rejected('stray')
-    if (!matchesChallenge(response, session.challenge)) return rejected('stray')
+    if (!isHandshakeChallengeResponseValid(response, session.challenge)) return rejected('stray')
     session.window.take(header.counter)
     const packets = this.#sessions.authenticate(session, { freshFrom: response.freshFrom, nowMs })
     return packets.length > 0 ? { kind: 'deliver', packets } : NOTHING

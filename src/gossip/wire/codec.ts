@@ -9,12 +9,12 @@
 
 import { hash } from 'node:crypto'
 import {
+  type BinaryFieldCodec,
+  type BinaryFormatCodec,
   encodeWithLayout,
-  type FieldCodec,
   FieldReader,
   FieldWriter,
   measureEncodedSize,
-  type WireLayout,
 } from '../../base/bytes.ts'
 import type { NodeId } from '../../model/node.ts'
 import type {
@@ -27,8 +27,8 @@ import type {
   MessageKind,
   RecordsSinceVersionRequest,
   RecordVersionAdvertisement,
+  SignedGossipRecordsDigest,
   SignedMessage,
-  SignedRecordSetDigest,
   SuspectMessage,
   UnsignedMessage,
   VersionedRecord,
@@ -59,14 +59,16 @@ const RANGE_COUNT = 16
  */
 const AGENT_ID = /^[!-~]{1,255}$/
 
-type Layouts = { readonly [K in MessageKind]: WireLayout<Extract<Message, { kind: K }>> }
+type Layouts = { readonly [K in MessageKind]: BinaryFormatCodec<Extract<Message, { kind: K }>> }
 
 /**
  * For each kind of signed gossip message, the binary layout of the fields that the signature
  * covers. The signature also covers the kind's name, such as `announcement`, so these names must
  * never change.
  */
-const SIGNED: { readonly [S in SignedMessage as S['kind']]: WireLayout<UnsignedMessage<S>> } = {
+const SIGNED: {
+  readonly [S in SignedMessage as S['kind']]: BinaryFormatCodec<UnsignedMessage<S>>
+} = {
   announcement: (to, value) => ({
     kind: 'announcement',
     node: to.node(value.node),
@@ -98,17 +100,17 @@ const SIGNED: { readonly [S in SignedMessage as S['kind']]: WireLayout<UnsignedM
   }),
 }
 
-const aliveMessage: WireLayout<AliveMessage> = (to, value) => ({
+const aliveMessage: BinaryFormatCodec<AliveMessage> = (to, value) => ({
   ...SIGNED.announcement(to, value),
   signature: to.bytes(value.signature, SIGNATURE_BYTES),
 })
 
-const signedDigest: WireLayout<SignedRecordSetDigest> = (to, value) => ({
+const signedDigest: BinaryFormatCodec<SignedGossipRecordsDigest> = (to, value) => ({
   ...SIGNED.head(to, value),
   signature: to.bytes(value.signature, SIGNATURE_BYTES),
 })
 
-const record: WireLayout<VersionedRecord> = (to, value) => {
+const record: BinaryFormatCodec<VersionedRecord> = (to, value) => {
   const kind = to.u16(value.kind)
   const schema = to.u16(value.schema)
   const isDeleted = to.flag(value.isDeleted)
@@ -122,12 +124,12 @@ const record: WireLayout<VersionedRecord> = (to, value) => {
   }
 }
 
-const nodeId: WireLayout<NodeId> = (to, value) => to.node(value)
-const digest: WireLayout<MemberListDigest> = (to, value) => to.digest(value)
-const digestsOf = (to: FieldCodec, values: readonly MemberListDigest[]) =>
+const nodeId: BinaryFormatCodec<NodeId> = (to, value) => to.node(value)
+const digest: BinaryFormatCodec<MemberListDigest> = (to, value) => to.digest(value)
+const digestsOf = (to: BinaryFieldCodec, values: readonly MemberListDigest[]) =>
   to.times(RANGE_COUNT, digest, values)
 
-const haveEntry: WireLayout<RecordVersionAdvertisement['entries'][number]> = (
+const haveEntry: BinaryFormatCodec<RecordVersionAdvertisement['entries'][number]> = (
   to,
   { node, version },
 ) => ({
@@ -135,7 +137,7 @@ const haveEntry: WireLayout<RecordVersionAdvertisement['entries'][number]> = (
   version: to.u53(version),
 })
 
-const wantEntry: WireLayout<RecordsSinceVersionRequest> = (
+const wantEntry: BinaryFormatCodec<RecordsSinceVersionRequest> = (
   to,
   { node, storedVersion, isStaged },
 ) => ({
@@ -144,14 +146,17 @@ const wantEntry: WireLayout<RecordsSinceVersionRequest> = (
   isStaged: to.flag(isStaged),
 })
 
-const range: WireLayout<AntiEntropyRangesMessage['ranges'][number]> = (to, { digit, digests }) => ({
+const range: BinaryFormatCodec<AntiEntropyRangesMessage['ranges'][number]> = (
+  to,
+  { digit, digests },
+) => ({
   digit: to.u8(digit, RANGE_COUNT - 1),
   digests: digestsOf(to, digests),
 })
 
-const rangeNumber: WireLayout<number> = (to, value) => to.u8(value)
+const rangeNumber: BinaryFormatCodec<number> = (to, value) => to.u8(value)
 
-const row: WireLayout<AntiEntropyMemberSummary> = (
+const row: BinaryFormatCodec<AntiEntropyMemberSummary> = (
   to,
   { node, incarnation, isSuspected, storedVersion },
 ) => ({
@@ -289,7 +294,7 @@ export function encodeMessageForSigning(
   return encodeWithLayout((to, value) => {
     to.text(`navstar ${kind} 1`, 0)
     to.text(clusterId, 0)
-    return (SIGNED[kind] as WireLayout<UnsignedMessage<SignedMessage>>)(to, value)
+    return (SIGNED[kind] as BinaryFormatCodec<UnsignedMessage<SignedMessage>>)(to, value)
   }, signedMessage)
 }
 
@@ -360,6 +365,6 @@ export function decodeMessages(bytes: Uint8Array): DecodedMessages {
   return { messages, unreadable }
 }
 
-function layoutOf(kind: MessageKind): WireLayout<Message> {
-  return LAYOUTS[kind] as WireLayout<Message>
+function layoutOf(kind: MessageKind): BinaryFormatCodec<Message> {
+  return LAYOUTS[kind] as BinaryFormatCodec<Message>
 }

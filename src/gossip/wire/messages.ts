@@ -29,7 +29,7 @@ export interface Ping {
 }
 
 /** The response to a ping, with the same sequence number. */
-export interface Ack extends Omit<Ping, 'kind'> {
+export interface SwimPingAck extends Omit<Ping, 'kind'> {
   readonly kind: 'ack'
 }
 
@@ -51,9 +51,9 @@ export interface IndirectPingResult {
  * An update of one node's gossip records. Each node numbers its changes with an increasing version.
  * This message carries the changes after version `from`, up to and including version `through`.
  */
-export interface NodeRecordsDelta {
+export interface GossipRecordsDeltaMessage {
   readonly kind: 'delta'
-  readonly signedDigest: SignedRecordSetDigest
+  readonly signedDigest: SignedGossipRecordsDigest
   /**
    * The base version of this update. The receiver must already have the node's records up to this
    * version. 0 means a full update, which contains all of the node's records.
@@ -94,14 +94,14 @@ export interface RecordsSinceVersionRequest {
  * Requests record changes that the sender has missed. If `isGraft` is true, it also asks the
  * receiver to push all future changes to the sender (Plumtree's GRAFT).
  */
-export interface RecordRequestMessage {
+export interface MissingGossipRecordsRequest {
   readonly kind: 'want'
   readonly isGraft: boolean
   readonly entries: readonly RecordsSinceVersionRequest[]
 }
 
 /** Requests the latest SWIM alive and suspect messages about the listed nodes. */
-export interface MemberStateRequest {
+export interface SwimMemberStateRequest {
   readonly kind: 'want-members'
   readonly nodes: readonly NodeId[]
 }
@@ -185,15 +185,15 @@ export interface RpcMessage<Kind> {
 /** Any message that can appear in a packet. */
 export type Message =
   | Ping
-  | Ack
+  | SwimPingAck
   | IndirectPingRequest
   | IndirectPingResult
   | AliveMessage
   | SuspectMessage
-  | NodeRecordsDelta
+  | GossipRecordsDeltaMessage
   | RecordVersionAdvertisement
-  | RecordRequestMessage
-  | MemberStateRequest
+  | MissingGossipRecordsRequest
+  | SwimMemberStateRequest
   /**
    * Plumtree's PRUNE: the sender received a broadcast twice, and asks the receiver to stop pushing
    * broadcasts to it.
@@ -275,7 +275,7 @@ export interface EvictionMessage {
  * A hash of all gossip records of one node, signed by that node after each change. A receiver uses
  * it to verify that its copy of the records is authentic and complete.
  */
-export interface SignedRecordSetDigest {
+export interface SignedGossipRecordsDigest {
   readonly kind: 'head'
   readonly node: NodeId
   readonly version: number
@@ -295,7 +295,11 @@ export interface SignedRecordSetDigest {
 }
 
 /** Any message that carries its author's signature and can therefore be forwarded. */
-export type SignedMessage = AliveMessage | SuspectMessage | EvictionMessage | SignedRecordSetDigest
+export type SignedMessage =
+  | AliveMessage
+  | SuspectMessage
+  | EvictionMessage
+  | SignedGossipRecordsDigest
 
 /** A signed message without its signature. */
 export type UnsignedMessage<S extends SignedMessage> = Omit<S, 'signature'>

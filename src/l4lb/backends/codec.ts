@@ -31,11 +31,15 @@ import {
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type LocalityZone, type NodeId, parseLocalityZone } from '../../model/node.ts'
 import { parseProtocol } from '../../model/port.ts'
-import { type ClusterRecord, type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
+import {
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordWithOrigin,
+  type LocalGossipRecord,
+} from '../../model/record.ts'
 import type { TaskKey } from '../../model/task.ts'
 import {
+  BACKEND_DRAIN_REASONS,
   BALANCING_ALGORITHMS,
-  DRAIN_REASONS,
   type DrainPolicy,
   formatVipOptions,
   LOCALITY_PREFERENCES,
@@ -80,7 +84,7 @@ export function encodeBackendsAsGossipRecord(backends: readonly BackendRecord[])
   writeHeader(writer, { nodeIp, zone, options: entries.map(([, options]) => options) })
   const optionNumbers = new Map(entries.map(([text], number) => [text, number] as const))
   const omitted = writeBackends(writer, ordered, { nodeIp, optionNumbers })
-  const { backends: kind } = RECORD_KINDS
+  const { backends: kind } = GOSSIP_RECORD_KINDS
   const record = { kind, schema: BACKEND_SET_SCHEMA, key, value: writer.finish() }
   const omittedOptions = distinct.length - entries.length
   if (omitted + omittedOptions === 0) return { record }
@@ -133,7 +137,7 @@ function writeEndpoints(writer: FieldWriter, backend: BackendRecord, nodeIp: Ip)
   let flags = familyOf(address) === 6 ? FLAGS.ipv6 : 0
   if (backend.nodeIp !== nodeIp) flags |= FLAGS.nodeIp
   if (backend.drainReason !== undefined) {
-    flags |= (DRAIN_REASONS.indexOf(backend.drainReason) + 1) << DRAIN_SHIFT
+    flags |= (BACKEND_DRAIN_REASONS.indexOf(backend.drainReason) + 1) << DRAIN_SHIFT
   }
   writer.u8(flags)
   writer.u16(weight)
@@ -170,7 +174,7 @@ export interface DecodedPeerBackends {
  * objects use at most about 50 times as much memory as the input bytes.
  */
 export function decodeBackendsFromGossipRecord(
-  record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>,
+  record: Pick<GossipRecordWithOrigin, 'node' | 'key' | 'schema' | 'value'>,
 ): DecodedPeerBackends {
   const identity = parseVipKey(record.key)
   const reject = (
@@ -221,7 +225,7 @@ function readEndpoints(part: FieldReader) {
   const port = part.port()
   if ((flags & FLAGS.legacy) > 0) part.view((flags & FLAGS.legacyIpv6) === 0 ? 6 : 18)
   const nodeIp = (flags & FLAGS.nodeIp) === 0 ? undefined : part.ip16()
-  const drainReason = DRAIN_REASONS[((flags >> DRAIN_SHIFT) & 3) - 1]
+  const drainReason = BACKEND_DRAIN_REASONS[((flags >> DRAIN_SHIFT) & 3) - 1]
   return { weight, address, port, nodeIp, drainReason }
 }
 
@@ -257,7 +261,7 @@ function buildBackend(
   // Name each field instead of using object spread, which keeps the object small in memory. A large
   // cluster has very many of these objects.
   const record: PeerBackendRecord = {
-    key: hashRemoteBackendKey(node, ownKey),
+    key: derivePeerBackendKey(node, ownKey),
     vip,
     vipPort,
     protocol,
@@ -290,7 +294,7 @@ function isAmbiguous(address: Ip): boolean {
  * Returns a cluster-wide unique key for a peer's backend. The key is a hash of the peer's node id
  * and the peer's own key for the backend. A hash needs less memory than the two strings joined.
  */
-export function hashRemoteBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendRecordKey {
+export function derivePeerBackendKey(node: NodeId, ownKey: BackendRecordKey): BackendRecordKey {
   const digest = { outputLength: 18, outputEncoding: 'base64url' } as const
   return hash('shake128', `${node}/${ownKey}`, digest) as BackendRecordKey
 }

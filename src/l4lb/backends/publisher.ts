@@ -7,8 +7,8 @@
  * back until this node has tried to join the cluster. They are also saved to disk, so that they
  * survive a restart.
  */
-import { Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { Table } from '../../base/table.ts'
@@ -20,24 +20,24 @@ import {
 } from '../../model/backend.ts'
 import { familyOf } from '../../model/ip.ts'
 import {
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../../model/record.ts'
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
 import { decodeVipAddressReservation, type VipAllocator } from '../vips/allocator.ts'
 import { LocalVipAddressReservations, type VipAddressReservationFile } from '../vips/claims.ts'
 import { encodeBackendsAsGossipRecord } from './codec.ts'
-import type { GossipForLoadBalancer } from './registry.ts'
+import type { GossipApiForLoadBalancer } from './registry.ts'
 
-type PublisherContext = Pick<Context, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
+type PublisherContext = Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
 type PublisherOptions = Pick<L4lbOptions, 'addressCoolDownMs'>
 
 export interface BackendPublisherDependencies {
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
-  readonly gossip: Pick<GossipForLoadBalancer, 'self' | 'records' | 'whenJoinSettled'>
+  readonly gossip: Pick<GossipApiForLoadBalancer, 'self' | 'records' | 'whenJoinSettled'>
   readonly allocator: VipAllocator
   readonly file: Pick<VipAddressReservationFile, 'read' | 'write'>
 }
@@ -63,8 +63,8 @@ export class BackendPublisher {
   #lastBackends: ReadonlyMap<BackendRecordKey, BackendRecord> = new Map()
   readonly #sets = new LocalBackendSets()
   readonly #claims: LocalVipAddressReservations
-  readonly #wakeup = new Wakeup()
-  readonly #saveWakeup = new Wakeup()
+  readonly #wakeup = new AsyncWakeupSignal()
+  readonly #saveWakeup = new AsyncWakeupSignal()
   readonly #unsubscribers: readonly (() => void)[]
   #isJoinSettled = false
   #isReady = false
@@ -214,7 +214,7 @@ export class BackendPublisher {
  */
 function findOwnClaims({ self, records }: BackendPublisherDependencies['gossip']) {
   return [...records.snapshot.rows.values()].flatMap((record) => {
-    if (record.node !== self || record.kind !== RECORD_KINDS.addressClaim) return []
+    if (record.node !== self || record.kind !== GOSSIP_RECORD_KINDS.addressClaim) return []
     const { claim } = decodeVipAddressReservation(record)
     return claim === undefined ? [] : [[record.key, claim] as const]
   })
@@ -260,7 +260,10 @@ class LocalBackendSets {
       if (!isSame) set.record = record
       set.problem = problem
       if (set.backends.size === 0) this.#sets.delete(vip)
-      return [localGossipRecordIdOf({ kind: RECORD_KINDS.backends, key: vip }), set.record] as const
+      return [
+        localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.backends, key: vip }),
+        set.record,
+      ] as const
     })
   }
 }

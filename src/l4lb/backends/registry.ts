@@ -10,7 +10,7 @@
  * All backends of one VIP are updated together, so that the balancer never sees half a change.
  */
 import { isDeepStrictEqual } from 'node:util'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { Table, type TableChange } from '../../base/table.ts'
@@ -25,10 +25,10 @@ import {
   type NodeId,
 } from '../../model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  parseClusterRecordId,
-  RECORD_KINDS,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
+  parseGossipRecordId,
 } from '../../model/record.ts'
 import { isSameVipOptions, type Vip } from '../../model/vip.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
@@ -41,10 +41,10 @@ import {
 import { decodeBackendsFromGossipRecord, type PeerBackendRecord } from './codec.ts'
 
 /** The part of the gossip component that the load balancer reads. */
-export interface GossipForLoadBalancer {
+export interface GossipApiForLoadBalancer {
   readonly self: NodeId
   /** The gossip records of all nodes, including this node. */
-  readonly records: Table<ClusterRecordId, ClusterRecord>
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   /** The cluster's members. Gossip records from a node that is not listed here are ignored. */
   readonly members: Table<NodeId, Member>
   /** True while all peers appear suspect or dead, which suggests that this node is partitioned. */
@@ -56,7 +56,7 @@ export interface GossipForLoadBalancer {
 export interface BackendRegistryDependencies {
   /** The backends of this node's own tasks. They are read directly, without waiting for gossip. */
   readonly localBackends: Table<BackendRecordKey, BackendRecord>
-  readonly gossip: GossipForLoadBalancer
+  readonly gossip: GossipApiForLoadBalancer
   /** Assigns IP addresses to named VIPs, taking into account the addresses that peers reserve. */
   readonly allocator: VipAllocator
 }
@@ -74,7 +74,7 @@ export class BackendRegistry {
   readonly records: Table<BackendRecordKey, BackendRecord> = new Table()
   readonly #allocator: VipAllocator
   readonly #localBackends: BackendRegistryDependencies['localBackends']
-  readonly #gossip: GossipForLoadBalancer
+  readonly #gossip: GossipApiForLoadBalancer
   readonly #log: Log
   readonly #metrics: L4lbMetrics
   readonly #sets = new RemoteBackendIndex()
@@ -97,12 +97,12 @@ export class BackendRegistry {
    * last updated. The next update applies that change to their backends.
    */
   readonly #changingNodes = new Set<NodeId>()
-  readonly #problems = new Map<ClusterRecordId, NavstarError>()
+  readonly #problems = new Map<GossipRecordId, NavstarError>()
   readonly #unsubscribers: readonly (() => void)[]
   #isIsolated = false
 
   constructor(
-    ctx: Pick<Context, 'log' | 'registry'>,
+    ctx: Pick<DaemonContext, 'log' | 'registry'>,
     { localBackends, gossip, allocator }: BackendRegistryDependencies,
   ) {
     this.#allocator = allocator
@@ -166,16 +166,16 @@ export class BackendRegistry {
    * Handles changed gossip records. VIP address reservations are applied before backends, so that a
    * named VIP already has its final address when it is first served.
    */
-  #onRecordsChanged(ids: Iterable<ClusterRecordId>): void {
+  #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     const gossip = this.#gossip
     const { rows } = gossip.records.snapshot
     const claims: VipAddressReservationChange[] = []
     for (const id of ids) {
-      const { node, kind, key } = parseClusterRecordId(id)
+      const { node, kind, key } = parseGossipRecordId(id)
       if (node === gossip.self) continue
       const record = rows.get(id)
-      if (kind === RECORD_KINDS.backends) this.#replaceSet(id, record)
-      if (kind !== RECORD_KINDS.addressClaim) continue
+      if (kind === GOSSIP_RECORD_KINDS.backends) this.#replaceSet(id, record)
+      if (kind !== GOSSIP_RECORD_KINDS.addressClaim) continue
       const decoded = record && decodeVipAddressReservation(record)
       this.#setProblem(id, decoded?.problem)
       const subject = parseVipReservationKey(key)
@@ -187,8 +187,8 @@ export class BackendRegistry {
   }
 
   /** Replaces the backends that one peer has published for one port of a VIP. */
-  #replaceSet(id: ClusterRecordId, record: ClusterRecord | undefined): void {
-    const { node } = record ?? parseClusterRecordId(id)
+  #replaceSet(id: GossipRecordId, record: GossipRecordWithOrigin | undefined): void {
+    const { node } = record ?? parseGossipRecordId(id)
     const old = this.#sets.ofNode(node).get(id)
     const known = new Map(old?.map((each) => [each.key, each] as const))
     const decoded = record && decodeBackendsFromGossipRecord(record)
@@ -300,12 +300,12 @@ export class BackendRegistry {
     this.#changingNodes.clear()
   }
 
-  #setProblem(id: ClusterRecordId, problem: NavstarError | undefined): void {
+  #setProblem(id: GossipRecordId, problem: NavstarError | undefined): void {
     if (problem === undefined) {
       this.#problems.delete(id)
       return
     }
-    const isClaim = parseClusterRecordId(id).kind === RECORD_KINDS.addressClaim
+    const isClaim = parseGossipRecordId(id).kind === GOSSIP_RECORD_KINDS.addressClaim
     this.#metrics.recordsRefused.inc({ kind: isClaim ? 'addressClaim' : 'backends' })
     this.#log.debug('invalid record from peer', { error: problem })
     if (this.#problems.size < MAX_PROBLEMS) this.#problems.set(id, problem)
@@ -343,11 +343,11 @@ function isNonEmpty(backends: readonly PeerBackendRecord[]): backends is NonEmpt
   return backends.length > 0
 }
 
-const NONE: ReadonlyMap<ClusterRecordId, NonEmptyPeerBackendList> = new Map()
+const NONE: ReadonlyMap<GossipRecordId, NonEmptyPeerBackendList> = new Map()
 
 /** Indexes the backends that peers have published, by node and by VIP. */
 class RemoteBackendIndex {
-  readonly #byNode = new Map<NodeId, Map<ClusterRecordId, NonEmptyPeerBackendList>>()
+  readonly #byNode = new Map<NodeId, Map<GossipRecordId, NonEmptyPeerBackendList>>()
   readonly #byVip = new Map<string, readonly NonEmptyPeerBackendList[]>()
   readonly #counts = new Map<NodeId, number>()
 
@@ -356,7 +356,7 @@ class RemoteBackendIndex {
     return this.#counts.get(node) ?? 0
   }
 
-  ofNode(node: NodeId): ReadonlyMap<ClusterRecordId, NonEmptyPeerBackendList> {
+  ofNode(node: NodeId): ReadonlyMap<GossipRecordId, NonEmptyPeerBackendList> {
     return this.#byNode.get(node) ?? NONE
   }
 
@@ -386,7 +386,7 @@ class RemoteBackendIndex {
     })
   }
 
-  add(id: ClusterRecordId, set: NonEmptyPeerBackendList): void {
+  add(id: GossipRecordId, set: NonEmptyPeerBackendList): void {
     const [{ node, vip }] = set
     this.#counts.set(node, this.countOf(node) + set.length)
     this.#byNode.set(node, (this.#byNode.get(node) ?? new Map()).set(id, set))
@@ -397,7 +397,7 @@ class RemoteBackendIndex {
    * Removes the backends of one gossip record from this index. `set` must be the same array that
    * was passed to `add` with this record `id`.
    */
-  delete(id: ClusterRecordId, set: NonEmptyPeerBackendList): void {
+  delete(id: GossipRecordId, set: NonEmptyPeerBackendList): void {
     const [{ node, vip }] = set
     const ofNode = this.#byNode.get(node)
     const ofVip = this.ofVip(vip)

@@ -6,8 +6,8 @@
  * dataplane. A DNS name is published only after its service is programmed, so DNS never returns a
  * VIP that does not work.
  */
-import { pollUntil, Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal, pollUntil } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import {
@@ -38,11 +38,11 @@ import {
   type ServiceRecalculationOptions,
   toBackendRecordChanges,
 } from './desired-state.ts'
-import type { InheritedServices } from './inherited-services.ts'
+import type { StartupKernelBackendMerger } from './inherited-services.ts'
 import { DataplaneServiceSynchronizer } from './sync.ts'
-import { type BackendStatus, BackendWeightCalculator, describeBackends } from './weights.ts'
+import { type BackendStatus, BackendWeightCalculator, listBackendStatuses } from './weights.ts'
 
-type BalancerContext = Pick<Context, 'clock' | 'random' | 'log' | 'registry' | 'scope'>
+type BalancerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>
 type BalancerOptions = Pick<L4lbOptions, 'addressDrainMs' | 'zone'>
 
 export interface BalancerDependencies {
@@ -67,7 +67,7 @@ export interface BalancerDependencies {
   readonly quarantine?: VipAddressQuarantine
   readonly startup?: {
     /** The services that an earlier daemon left in the kernel. */
-    readonly inherited: InheritedServices
+    readonly inherited: StartupKernelBackendMerger
     /** Resolves once the first attempt to join the cluster has ended. */
     readonly whenJoinSettled: Promise<void> | undefined
     readonly areLocalTasksKnown: () => boolean
@@ -121,7 +121,7 @@ export class Balancer {
   readonly dataplane: Dataplane
   /** The services to program into the kernel, with their final backend weights. */
   readonly services: Table<ServiceKey, Service> = new Table()
-  readonly #clock: Context['clock']
+  readonly #clock: DaemonContext['clock']
   readonly #zone: LocalityZone | undefined
   readonly #records: BalancerDependencies['records']
   readonly #readNodeIp: BalancerDependencies['nodeIp']
@@ -130,7 +130,7 @@ export class Balancer {
   readonly #sync: DataplaneServiceSynchronizer
   readonly #reconciler: Reconciler<DataplaneOperation>
   readonly #unsubscribers: readonly (() => void)[]
-  readonly #timer = new Wakeup()
+  readonly #timer = new AsyncWakeupSignal()
   readonly #weights = new BackendWeightCalculator()
   readonly #health: HealthMonitor
   readonly #startup: BalancerDependencies['startup']
@@ -271,7 +271,7 @@ export class Balancer {
   /** Returns the state of each backend of a service, or an empty list for an unknown service. */
   backendsOf(key: ServiceKey): readonly BackendStatus[] {
     const weighted = this.#weights.get(key)
-    return weighted === undefined ? [] : describeBackends(weighted, this.#health.detector)
+    return weighted === undefined ? [] : listBackendStatuses(weighted, this.#health.detector)
   }
 
   async close(): Promise<void> {

@@ -10,7 +10,7 @@
  * service is deleted or gets its first active backend.
  */
 import type { Clock } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import {
@@ -62,7 +62,7 @@ export class ConnectionTerminator {
   #isPaused = false
   #isClosed = false
 
-  constructor(ctx: Pick<Context, 'clock' | 'log'>, dataplane: TerminatingDataplane) {
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'log'>, dataplane: TerminatingDataplane) {
     this.#clock = ctx.clock
     this.#log = ctx.log
     this.#dataplane = dataplane

@@ -25,7 +25,7 @@ import type { Dataplane } from '../dataplane/dataplane.ts'
 import type { ChangedServicesByKey } from './desired-state.ts'
 
 /** Describes how much of the cluster's state the daemon has loaded since it started. */
-export interface StartupProgress {
+export interface BackendDiscoveryProgress {
   /** True once the first attempt to join the cluster has ended. */
   readonly isSettled: boolean
   /** True once the current backends of all nodes are known. */
@@ -38,7 +38,7 @@ export interface StartupProgress {
 export type LocalBackendTest = (backend: Pick<Backend, 'address' | 'port'>) => boolean
 
 /** Merges the backends found in the kernel at start-up into the desired services. */
-export class InheritedServices {
+export class StartupKernelBackendMerger {
   /**
    * The backends that were in the kernel at start-up and that no node has announced since, by
    * service.
@@ -113,7 +113,7 @@ export class InheritedServices {
    * two differ only during start-up, when the backends that the previous daemon left in the kernel
    * are merged in.
    */
-  merge(changes: ChangedServicesByKey, progress: StartupProgress): ChangedServicesByKey {
+  merge(changes: ChangedServicesByKey, progress: BackendDiscoveryProgress): ChangedServicesByKey {
     if (this.#isFinished) return changes
     const { isSettled, isComplete, areLocalTasksKnown } = progress
     const hasAdvanced =
@@ -161,7 +161,7 @@ export class InheritedServices {
   #mergeService(
     key: ServiceKey,
     desired: Service | undefined,
-    { isSettled, areLocalTasksKnown }: StartupProgress,
+    { isSettled, areLocalTasksKnown }: BackendDiscoveryProgress,
   ): Service | undefined {
     const inKernel = this.#unexplained.get(key)
     const template = desired ?? this.#templates.get(key)

@@ -13,7 +13,7 @@
 import { readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pollUntil } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import { createFileChangeDetector } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
@@ -48,8 +48,8 @@ const AUDIT = { minIntervalMs: 5_000, maxIntervalMs: 60_000, maxShare: 0.002 } a
 const MAX_BACKOFF_MS = 30_000
 
 /** Programs the VIPs into each container network namespace that `namespaceDirectory` lists. */
-export class IsolatedNamespaceBalancer {
-  readonly #ctx: Pick<Context, 'clock' | 'random' | 'log'>
+export class ContainerNamespaceVipBalancer {
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>
   readonly #options: NamespaceOptions
   readonly #host: HostBalancer
   readonly #log: Log
@@ -64,7 +64,7 @@ export class IsolatedNamespaceBalancer {
   #hasFiles = true
 
   constructor(
-    ctx: Pick<Context, 'clock' | 'random' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
     options: NamespaceOptions,
     host: HostBalancer,
   ) {
@@ -124,7 +124,7 @@ export class IsolatedNamespaceBalancer {
     const { kind } = this.#host.dataplane
     if (kind === 'ebpf') return new Map()
     this.#hasFiles = (await listFiles(options.namespaceDirectory)).length > 0
-    const named = await listIsolatedNamespaces(options.namespaceDirectory)
+    const named = await listContainerNetworkNamespaces(options.namespaceDirectory)
     return new Map(named.map(({ identity, path }) => [`${identity} ${kind}`, { path, kind }]))
   }
 
@@ -177,7 +177,7 @@ export class IsolatedNamespaceBalancer {
  * Lists containers' network namespaces. Each file in the directory contains the path of one
  * namespace; paths that no longer exist are skipped.
  */
-export async function listIsolatedNamespaces(
+export async function listContainerNetworkNamespaces(
   directory: string,
 ): Promise<readonly { readonly identity: string; readonly path: string }[]> {
   const named = []

@@ -6,7 +6,7 @@
  * all services are. A service that an earlier daemon left in the kernel is not removed until all
  * backends are known, so a restarting daemon does not interrupt traffic.
  */
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { Reconciler, ReconcileTarget } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
@@ -71,7 +71,7 @@ export class DataplaneServiceSynchronizer implements ReconcileTarget<DataplaneOp
   readonly #failed = new Map<ServiceKey, NavstarError>()
 
   constructor(
-    ctx: Pick<Context, 'clock' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'log'>,
     { dataplane, services, checkNodeIp, onServed }: ServiceSynchronizerDependencies,
   ) {
     this.#dataplane = dataplane

@@ -6,7 +6,7 @@
  * 2. Nearby backends are favoured, if the service asks for that.
  * 3. The weights of new backends are raised gradually (slow start).
  *
- * `describeBackends` explains the result to an operator. The code performs no I/O and receives the
+ * `listBackendStatuses` explains the result to an operator. The code performs no I/O and receives the
  * time as an argument.
  */
 import {
@@ -40,7 +40,7 @@ export interface ServiceWithAdjustedWeights {
    * getting connections, because the rest would be overloaded.
    */
   readonly isInPanicMode: boolean
-  readonly transitionsMs: BackendStateChangeTimes
+  readonly transitionsMs: BackendActivationChangeTimes
 }
 
 /** Adjusts the backend weights of all services for failed backends, locality and slow start. */
@@ -145,7 +145,7 @@ export class BackendWeightCalculator {
     key: ServiceKey,
     { backends }: Service,
     nowMs: number,
-  ): BackendStateChangeTimes {
+  ): BackendActivationChangeTimes {
     if (!this.#isInitialSyncDone) return NO_TRANSITIONS
     const { weighted, transitionsMs = NO_TRANSITIONS } = this.#services.get(key) ?? {}
     const earlier = new Map(
@@ -160,7 +160,7 @@ export class BackendWeightCalculator {
   }
 }
 
-const NO_TRANSITIONS: BackendStateChangeTimes = []
+const NO_TRANSITIONS: BackendActivationChangeTimes = []
 
 /**
  * If more than this fraction of a service's active backends fail, the failing backends keep
@@ -210,7 +210,7 @@ function zeroWeights(service: Service, isOut: (backend: Backend) => boolean): Se
  * The time at which each backend of a service last became active or inactive, in the order of the
  * service's backend list. An element is undefined if its backend is unchanged since start-up.
  */
-export type BackendStateChangeTimes = readonly (number | undefined)[]
+export type BackendActivationChangeTimes = readonly (number | undefined)[]
 
 /**
  * Slow start raises a new backend's weight in this many increments. To keep weights integers, the
@@ -224,7 +224,7 @@ const SLOW_START_STEPS = 8
  */
 function applySlowStart(
   service: Service,
-  transitionsMs: BackendStateChangeTimes,
+  transitionsMs: BackendActivationChangeTimes,
   nowMs: number,
 ): Service {
   const { backends, options } = service
@@ -261,7 +261,7 @@ export interface BackendStatus extends Pick<Backend, 'address' | 'port'> {
 }
 
 /** Returns the status of each backend, in the order of the service's backend list. */
-export function describeBackends(
+export function listBackendStatuses(
   service: ServiceWithAdjustedWeights,
   { ejected, reported }: Pick<OutlierDetector, 'ejected' | 'reported'>,
 ): readonly BackendStatus[] {

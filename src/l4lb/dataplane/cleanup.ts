@@ -14,7 +14,7 @@ import {
   findOwnedRoutes,
   type OwnedKernelObjectIterable,
 } from '../../kernel/owned.ts'
-import { listIsolatedNamespaces } from '../balancer/isolated-namespaces.ts'
+import { listContainerNetworkNamespaces } from '../balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from '../config.ts'
 import { listBpfPinVersionDirectories } from './ebpf/retire.ts'
 import { listOwnIpvsServices } from './ipvs/entries.ts'
@@ -33,11 +33,11 @@ const DUMPED_MAPS = ['vips', 'slots', 'members']
  * Lists the BPF pins, nftables tables, IPVS services and routes that the load balancer created.
  * This includes those inside the network namespaces of containers that have no route to the host.
  */
-export async function findDataplaneObjects(
+export async function findLoadBalancerKernelObjects(
   host: NetworkNamespaceHandle,
   options: L4lbOptions,
 ): Promise<OwnedKernelObjectIterable[]> {
-  const containers = await listIsolatedNamespaces(options.namespaceDirectory)
+  const containers = await listContainerNetworkNamespaces(options.namespaceDirectory)
   return [
     linkPrograms(host),
     pins(options.pinDirectory),

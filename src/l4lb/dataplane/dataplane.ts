@@ -6,7 +6,7 @@
  * `onChange` then detect changes by other programs. The programmed state lives in the kernel, so
  * traffic keeps flowing while the daemon is down.
  */
-import type { ExternalTableCache } from '../../base/entry-cache.ts'
+import type { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { Backend, Service, ServiceKey, VipOptionName } from '../../model/vip.ts'
 
@@ -40,7 +40,7 @@ export interface DataplaneOperationOutcome {
 
 /** The daemon's cached view of the load-balanced services that are programmed in the kernel. */
 export type ServicesProgrammedInKernel = Pick<
-  ExternalTableCache<ServiceKey, Service>,
+  KernelOrDnsTableCache<ServiceKey, Service>,
   'keys' | 'objects' | 'has' | 'isUpToDate' | 'orphans'
 >
 

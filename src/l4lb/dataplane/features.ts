@@ -14,7 +14,7 @@ import {
 } from '../../model/vip.ts'
 import type { Dataplane, DataplaneKind } from './dataplane.ts'
 import {
-  type DataplaneUsability,
+  type DataplaneHostSupport,
   type OpenDataplaneOptions,
   openDataplaneReadOnly,
 } from './open.ts'
@@ -63,7 +63,7 @@ function buildSampleService(options: VipOptions): Service {
 /**
  * Whether a dataplane (eBPF, nftables or IPVS) works on this host, and the features that it lacks.
  */
-export interface DataplaneUsabilityAndLimitations extends DataplaneUsability {
+export interface DataplaneHostSupportAndLimitations extends DataplaneHostSupport {
   /** The features that the dataplane does not support, such as `algorithms rr, maglev`. */
   readonly unsupported: readonly string[]
 }
@@ -73,9 +73,9 @@ export interface DataplaneUsabilityAndLimitations extends DataplaneUsability {
  * that the dataplane does not support. It changes nothing in the kernel.
  */
 export function describeDataplanes(
-  probes: readonly DataplaneUsability[],
+  probes: readonly DataplaneHostSupport[],
   options: OpenDataplaneOptions,
-): Promise<readonly DataplaneUsabilityAndLimitations[]> {
+): Promise<readonly DataplaneHostSupportAndLimitations[]> {
   return Promise.all(
     probes.map(async (probe) => {
       if (!probe.isUsable) return { ...probe, unsupported: [] }

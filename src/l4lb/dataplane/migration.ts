@@ -6,11 +6,11 @@
  * DrainingDataplaneCleaner} stops the replaced dataplane from taking new connections. It removes
  * that dataplane's kernel state after an hour, or later if open connections still need it.
  */
-import { type Clock, Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
-import { SerialQueue } from '../../base/state-dir.ts'
+import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Service } from '../../model/vip.ts'
 import type { Balancer } from '../balancer/balancer.ts'
@@ -28,7 +28,7 @@ import {
 import type { StartupDataplaneSelection } from './select.ts'
 import type { SwitchableDataplane } from './switch.ts'
 
-type SwitcherContext = Pick<Context, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
+type SwitcherContext = Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
 
 /**
  * The components and data that a {@link DataplaneSwitcher} needs to switch between eBPF, nftables
@@ -59,7 +59,7 @@ export class DataplaneSwitcher {
   readonly #dependencies: DataplaneSwitcherDependencies
   readonly #log: Log
   readonly #retired: DrainingDataplaneCleaner
-  readonly #serial = new SerialQueue()
+  readonly #serial = new SequentialAsyncTaskQueue()
   #choice: DataplaneChoice
 
   constructor(
@@ -262,9 +262,12 @@ export class DrainingDataplaneCleaner {
    * found it draining. The state is removed an hour later at the earliest.
    */
   readonly #retiredAtMs = new Map<DataplaneKind, number>()
-  readonly #wakeup = new Wakeup()
+  readonly #wakeup = new AsyncWakeupSignal()
 
-  constructor(ctx: Pick<Context, 'clock' | 'log'>, dependencies: RetiredDataplanesDependencies) {
+  constructor(
+    ctx: Pick<DaemonContext, 'clock' | 'log'>,
+    dependencies: RetiredDataplanesDependencies,
+  ) {
     this.#clock = ctx.clock
     this.#log = ctx.log
     this.#dependencies = dependencies

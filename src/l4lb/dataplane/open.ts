@@ -12,13 +12,17 @@ import type { Service } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneKind, DrainingDataplane } from './dataplane.ts'
 import { EbpfDataplane } from './ebpf/ebpf.ts'
-import { loadEbpfKernelApi, openReadOnlyEbpfKernelApi, probeEbpf } from './ebpf/loader.ts'
+import {
+  assertEbpfDataplaneSupported,
+  loadEbpfKernelApi,
+  openReadOnlyEbpfKernelApi,
+} from './ebpf/loader.ts'
 import { DrainingEbpfDataplane } from './ebpf/retire.ts'
 import { IpvsDataplane } from './ipvs/ipvs.ts'
 import { probeIpvs } from './ipvs/probe.ts'
 import { DrainingIpvsDataplane } from './ipvs/retire.ts'
 import { NftablesDataplane } from './nftables/nftables.ts'
-import { probeNftables } from './nftables/probe.ts'
+import { assertNftablesDataplaneSupported } from './nftables/probe.ts'
 import { DrainingNftablesDataplane } from './nftables/retire.ts'
 
 /** The configuration and collaborators for opening a dataplane. */
@@ -29,10 +33,10 @@ export interface OpenDataplaneOptions {
 }
 
 /** Probes every dataplane and returns the results in order of preference. */
-export async function probeDataplanes(options: L4lbOptions): Promise<DataplaneUsability[]> {
+export async function probeDataplanes(options: L4lbOptions): Promise<DataplaneHostSupport[]> {
   return probeEach({
-    ebpf: async () => probeEbpf(await resolveCgroup(options)),
-    nftables: () => probeNftables(),
+    ebpf: async () => assertEbpfDataplaneSupported(await resolveCgroup(options)),
+    nftables: () => assertNftablesDataplaneSupported(),
     ipvs: () => probeIpvs(),
   })
 }
@@ -169,7 +173,7 @@ async function preparePinDirectory(path: string): Promise<void> {
 }
 
 /** Whether a dataplane works on this host. */
-export interface DataplaneUsability {
+export interface DataplaneHostSupport {
   readonly kind: DataplaneKind
   readonly isUsable: boolean
   /** Why the dataplane is unusable, or how it balances traffic if it is usable. */
@@ -190,8 +194,8 @@ export const DATAPLANE_PREFERENCE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nf
 
 async function probeEach(
   candidates: Readonly<Record<DataplaneKind, Probe>>,
-): Promise<DataplaneUsability[]> {
-  const probes: DataplaneUsability[] = []
+): Promise<DataplaneHostSupport[]> {
+  const probes: DataplaneHostSupport[] = []
   for (const kind of DATAPLANE_PREFERENCE_ORDER) {
     try {
       probes.push({ kind, isUsable: true, reason: await candidates[kind]() })
@@ -214,7 +218,7 @@ export interface OperatorDataplanePreference {
 }
 
 /** The chosen dataplane and the reason for the choice. */
-export interface DataplaneChoice extends DataplaneUsability {
+export interface DataplaneChoice extends DataplaneHostSupport {
   /** Why this dataplane was chosen, such as `first usable dataplane`. */
   readonly selectionReason: string
   /**
@@ -231,7 +235,7 @@ export interface DataplaneChoice extends DataplaneUsability {
  * @throws NavstarError `DATAPLANE_UNAVAILABLE`, with the reason why each candidate is unusable
  */
 export function chooseDataplane(
-  probes: readonly DataplaneUsability[],
+  probes: readonly DataplaneHostSupport[],
   { configured, switched }: OperatorDataplanePreference,
 ): DataplaneChoice {
   const usable = probes.filter(({ isUsable }) => isUsable)
@@ -258,7 +262,7 @@ export function chooseDataplane(
   return { ...forced, selectionReason, note }
 }
 
-function unavailableError(probes: readonly DataplaneUsability[], wanted: string): NavstarError {
+function unavailableError(probes: readonly DataplaneHostSupport[], wanted: string): NavstarError {
   const cause = probes.map(({ kind, reason }) => `${kind}: ${reason}`).join('; ')
   return new NavstarError('DATAPLANE_UNAVAILABLE', {
     attempt: `choose a dataplane (${wanted})`,

@@ -12,7 +12,7 @@ import {
   chooseDataplane,
   DATAPLANE_PREFERENCE_ORDER,
   type DataplaneChoice,
-  type DataplaneUsability,
+  type DataplaneHostSupport,
   probeDataplanes,
 } from './open.ts'
 
@@ -22,9 +22,9 @@ import {
  */
 export interface StartupDataplaneSelection {
   readonly choice: DataplaneChoice
-  readonly probes: readonly DataplaneUsability[]
+  readonly probes: readonly DataplaneHostSupport[]
   /** The state file that keeps the result of `navstar dataplane switch` across restarts. */
-  readonly override: DataplaneChoiceFile
+  readonly override: OperatorSelectedDataplaneFile
 }
 
 /** Probes all dataplanes and chooses one. @throws NavstarError `DATAPLANE_UNAVAILABLE` */
@@ -32,7 +32,7 @@ export async function selectDataplane(
   options: L4lbOptions,
   stateDirectory: string,
 ): Promise<StartupDataplaneSelection> {
-  const override = new DataplaneChoiceFile(stateDirectory)
+  const override = new OperatorSelectedDataplaneFile(stateDirectory)
   const probes = await probeDataplanes(options)
   const switched = await override.read()
   const choice = chooseDataplane(probes, { configured: options.dataplane, switched })
@@ -46,7 +46,7 @@ export async function selectDataplane(
 const overrideSchema = v.object({ plane: v.picklist(DATAPLANE_PREFERENCE_ORDER) })
 
 /** Stores the dataplane that an operator switched this node to, as `{"plane": "nftables"}`. */
-export class DataplaneChoiceFile {
+export class OperatorSelectedDataplaneFile {
   readonly #directory: string
   readonly #path: string
   /**

@@ -171,7 +171,7 @@ export function toBinaryString(bytes: Uint8Array): string {
  * Splits a buffer into fixed-size chunks and returns each as a string with one character per byte.
  * This is much faster than converting the chunks one by one.
  */
-export function toBinaryStrings(bytes: Uint8Array, sizeBytes: number): string[] {
+export function splitIntoBinaryStrings(bytes: Uint8Array, sizeBytes: number): string[] {
   const all = toBinaryString(bytes)
   const texts: string[] = []
   for (let at = 0; at < all.length; at += sizeBytes) texts.push(all.slice(at, at + sizeBytes))
@@ -179,7 +179,7 @@ export function toBinaryStrings(bytes: Uint8Array, sizeBytes: number): string[] 
 }
 
 /** Concatenates binary strings and converts them back to bytes. */
-export function fromBinaryStrings(texts: readonly string[]): Uint8Array {
+export function binaryStringsToBytes(texts: readonly string[]): Uint8Array {
   return Buffer.from(texts.join(''), 'latin1')
 }
 

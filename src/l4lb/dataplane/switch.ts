@@ -9,7 +9,7 @@
 
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { SerialQueue } from '../../base/state-dir.ts'
+import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
 import type { TableSnapshot } from '../../base/table.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type {
@@ -66,8 +66,8 @@ export class SwitchableDataplane implements Dataplane {
   /**
    * Runs kernel writes and dataplane switches one at a time, so that no switch happens mid-write.
    */
-  readonly #changes = new SerialQueue()
-  readonly #switches = new SerialQueue()
+  readonly #changes = new SequentialAsyncTaskQueue()
+  readonly #switches = new SequentialAsyncTaskQueue()
   #listener: ((change: ExternalKernelChange) => void) | undefined
   #onTraffic: (() => void) | undefined
 

@@ -7,8 +7,8 @@
  * address responds at all, even with a reset, the connections are left to finish.
  */
 import type { Clock } from '../../base/clock.ts'
-import { Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
@@ -62,12 +62,12 @@ export class DeadConnectionReaper {
   readonly #dataplane: DeadConnectionReaperDependencies['dataplane']
   readonly #isReachable: DeadConnectionReaperDependencies['isReachable']
   readonly #removed = new Map<string, RemovedBackend>()
-  readonly #wakeup = new Wakeup()
+  readonly #wakeup = new AsyncWakeupSignal()
   readonly #unsubscribe: () => void
   #services: Table<ServiceKey, Service>['snapshot']
 
   constructor(
-    ctx: Pick<Context, 'clock' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'log'>,
     { services, dataplane, isReachable }: DeadConnectionReaperDependencies,
   ) {
     this.#clock = ctx.clock

@@ -6,17 +6,17 @@
 import { Table } from '../../base/table.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
-  type ClusterRecordId,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  parseClusterRecordId,
-  RECORD_KINDS,
+  parseGossipRecordId,
 } from '../../model/record.ts'
-import type { GossipForLoadBalancer } from '../backends/registry.ts'
+import type { GossipApiForLoadBalancer } from '../backends/registry.ts'
 import type { BackendEndpointKey } from './outlier-detector.ts'
 
-type Gossip = Pick<GossipForLoadBalancer, 'self' | 'records' | 'members'>
+type Gossip = Pick<GossipApiForLoadBalancer, 'self' | 'records' | 'members'>
 
 const SCHEMA = 1
 const NO_VALUE = new Uint8Array()
@@ -64,7 +64,12 @@ export class BackendFailureGossip {
       if (!failing.has(key as BackendEndpointKey)) changes.set(id, undefined)
     }
     for (const key of failing) {
-      const record = { kind: RECORD_KINDS.failureReport, schema: SCHEMA, key, value: NO_VALUE }
+      const record = {
+        kind: GOSSIP_RECORD_KINDS.failureReport,
+        schema: SCHEMA,
+        key,
+        value: NO_VALUE,
+      }
       const id = localGossipRecordIdOf(record)
       if (!rows.has(id)) changes.set(id, record)
     }
@@ -75,11 +80,11 @@ export class BackendFailureGossip {
     this.#unsubscribe()
   }
 
-  #onRecordsChanged(ids: Iterable<ClusterRecordId>): void {
+  #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     const { self, records } = this.#gossip
     for (const id of ids) {
-      const { node, kind, key } = parseClusterRecordId(id)
-      if (kind !== RECORD_KINDS.failureReport || node === self) continue
+      const { node, kind, key } = parseGossipRecordId(id)
+      if (kind !== GOSSIP_RECORD_KINDS.failureReport || node === self) continue
       const backend = key as BackendEndpointKey
       const nodes = this.#reporters.get(backend) ?? new Set()
       if (records.snapshot.rows.has(id)) nodes.add(node)

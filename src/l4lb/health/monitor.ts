@@ -7,8 +7,8 @@
  * respond. If no connection attempt is pending and the dataplane can signal new traffic, they are
  * polled only every 10 s.
  */
-import { type Clock, Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { isHostReachable, probeTcpPort } from '../../base/net.ts'
@@ -94,13 +94,13 @@ export class HealthMonitor {
   readonly #onChange: HealthMonitorDependencies['onChange']
   readonly #onRemoteFailure: HealthMonitorDependencies['onRemoteFailure']
   readonly #probing = new Set<BackendEndpointKey>()
-  readonly #wakeup = new Wakeup()
+  readonly #wakeup = new AsyncWakeupSignal()
   /** Returns true if the kernel's latest counters show connections from this node to a backend. */
   #isInUse: (key: BackendEndpointKey) => boolean = () => false
   #isFailing = false
   #intervalMs = INTERVAL_MS
 
-  constructor(ctx: Pick<Context, 'clock' | 'log'>, dependencies: HealthMonitorDependencies) {
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'log'>, dependencies: HealthMonitorDependencies) {
     this.#clock = ctx.clock
     this.#log = ctx.log
     this.#dataplane = dependencies.dataplane

@@ -3,15 +3,15 @@
  * that this node cannot reach shows up as unanswered handshakes, but UDP gives no such signal. In a
  * large cluster, gossip would also take long to ping that particular host by chance.
  */
-import { Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import type { Table } from '../../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import type { Dataplane } from '../dataplane/dataplane.ts'
 
-export interface UdpPathCheckDependencies {
+export interface UdpBackendReachabilityDependencies {
   readonly services: Table<ServiceKey, Service>
   /** The backends of all nodes. */
   readonly records: Table<BackendRecordKey, BackendRecord>
@@ -32,14 +32,14 @@ const MAX_SHARE = 0.002
  * Pings the hosts of the UDP backends that this node uses, in turn, until the signal aborts. The
  * pings pause while no UDP service has a second backend to fail over to.
  */
-export async function checkUdpPaths(
-  { clock, log }: Pick<Context, 'clock' | 'log'>,
-  dependencies: UdpPathCheckDependencies,
+export async function pingUdpBackendHosts(
+  { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
+  dependencies: UdpBackendReachabilityDependencies,
   signal: AbortSignal,
 ): Promise<void> {
   const { services, ping } = dependencies
   const withChoice = new Set<ServiceKey>()
-  const wakeup = new Wakeup()
+  const wakeup = new AsyncWakeupSignal()
   const follow = (keys: Iterable<ServiceKey>) => {
     for (const key of keys) {
       const service = services.snapshot.rows.get(key)
@@ -76,7 +76,7 @@ export async function checkUdpPaths(
  * given services are considered.
  */
 async function findHostsInUse(
-  { dataplane, records }: UdpPathCheckDependencies,
+  { dataplane, records }: UdpBackendReachabilityDependencies,
   services: ReadonlySet<ServiceKey>,
 ): Promise<readonly NodeId[]> {
   const statistics = await dataplane.statistics()

@@ -6,7 +6,7 @@
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_mesos_poller.erl`
  */
 
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { ERROR_CODES } from '../../base/error-codes.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -148,7 +148,7 @@ export class LocalTaskBackendTracker {
   readonly #unsubscribers: readonly (() => void)[]
 
   constructor(
-    ctx: Pick<Context, 'log'>,
+    ctx: Pick<DaemonContext, 'log'>,
     { zone }: Pick<NodeZoneAndVipPolicy, 'zone'>,
     {
       tasks,
@@ -220,7 +220,7 @@ export class LocalTaskBackendTracker {
 }
 
 /** Explains to an operator whether a task's port is a backend of a VIP, and why. */
-export interface TaskPortBackendStatus {
+export interface TaskPortVipExplanation {
   /** The port as text, for example `tcp 80 (host port 31000, http)`. */
   readonly port: string
   /** The value of the port's VIP label, for example `/web:80`. */
@@ -236,8 +236,8 @@ export interface TaskPortBackendStatus {
 export function explainTaskPortBackendStatus(
   task: Task,
   rules: NodeZoneAndVipPolicy['rules'],
-): readonly TaskPortBackendStatus[] {
-  return task.ports.flatMap((port): TaskPortBackendStatus[] => {
+): readonly TaskPortVipExplanation[] {
+  return task.ports.flatMap((port): TaskPortVipExplanation[] => {
     const text = formatPort(port)
     const reason = 'it has no VIP label'
     if (port.vips.length === 0) return [{ port: text, verdict: 'none', reason, endpoints: [] }]
@@ -252,7 +252,7 @@ export function explainTaskPortBackendStatus(
 function explainLabel(
   task: Task,
   rules: NodeZoneAndVipPolicy['rules'],
-): Pick<TaskPortBackendStatus, 'verdict' | 'reason' | 'endpoints'> {
+): Pick<TaskPortVipExplanation, 'verdict' | 'reason' | 'endpoints'> {
   if (task.phase === 'other') {
     return { verdict: 'none', reason: 'the agent does not report it as running', endpoints: [] }
   }

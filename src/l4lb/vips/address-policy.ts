@@ -12,7 +12,7 @@ import {
   formatCidr,
   NON_UNICAST_RANGES,
   PRIVATE_RANGES,
-  type ReservedRange,
+  type UnavailableIpRange,
 } from '../../model/cidr.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { L4lbOptions } from '../config.ts'
@@ -21,7 +21,7 @@ import type { L4lbOptions } from '../config.ts'
  * The address ranges that VIPs must not use, keyed by CIDR such as `10.0.0.7/32`. Each value
  * describes the range's owner, such as `node 10.0.0.7`.
  */
-export type ReservedAddressRangeTable = Table<string, ReservedRange>
+export type RangesForbiddenForVipsTable = Table<string, UnavailableIpRange>
 
 type AddressOptions = Pick<L4lbOptions, 'ranges' | 'allowed'> & { readonly gossipPort?: number }
 
@@ -31,15 +31,15 @@ type AddressOptions = Pick<L4lbOptions, 'ranges' | 'allowed'> & { readonly gossi
  */
 export class FixedVipAddressPolicy {
   readonly #options: AddressOptions
-  readonly #reserved: ReservedAddressRangeTable
+  readonly #reserved: RangesForbiddenForVipsTable
   /**
    * A cached list of the subnets that VIPs must not use. Checking an address requires a linear
    * search of this list. Single forbidden addresses (/32 and /128) are left out to keep it short,
    * because they can be looked up directly.
    */
-  #wide: { readonly revision: number; readonly ranges: readonly ReservedRange[] }
+  #wide: { readonly revision: number; readonly ranges: readonly UnavailableIpRange[] }
 
-  constructor(options: AddressOptions, reserved: ReservedAddressRangeTable) {
+  constructor(options: AddressOptions, reserved: RangesForbiddenForVipsTable) {
     this.#options = options
     this.#reserved = reserved
     this.#wide = { revision: -1, ranges: [] }
@@ -51,7 +51,7 @@ export class FixedVipAddressPolicy {
     // same IP address, so that node could not join.
     if (port !== undefined && port === this.#options.gossipPort)
       return `nodes gossip on port ${port}`
-    const has = ({ cidr }: ReservedRange) => cidrContains(cidr, address)
+    const has = ({ cidr }: UnavailableIpRange) => cidrContains(cidr, address)
     const unusable = NON_UNICAST_RANGES.find(has)
     if (unusable !== undefined) return `${formatCidr(unusable.cidr)} is for ${unusable.name}`
     const host = formatHostRange(address)
@@ -79,7 +79,7 @@ export class FixedVipAddressPolicy {
     })
   }
 
-  #reservedSubnets(): readonly ReservedRange[] {
+  #reservedSubnets(): readonly UnavailableIpRange[] {
     const { revision, rows } = this.#reserved.snapshot
     if (revision !== this.#wide.revision) {
       const wide = [...rows].filter(([key]) => !isHostRange(key))

@@ -10,8 +10,8 @@
  */
 import { join } from 'node:path'
 import * as v from 'valibot'
-import { Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { readStateFile, replaceFile } from '../../base/files.ts'
 import { createParsedStringSchema } from '../../base/schema.ts'
 import { DNS_TTL_SECONDS } from '../../model/dns-name.ts'
@@ -137,13 +137,13 @@ export async function openVipAddressQuarantine(
     scope,
     state,
     stateDirectory,
-  }: Pick<Context, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
+  }: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
   readServedNames?: () => Promise<ReadonlyMap<Ip, string>>,
 ): Promise<VipAddressQuarantine> {
   const path = join(stateDirectory, FILE)
   const file = await readStateFile(path, fileSchema)
   if (file.kind === 'invalid') state.reportLoss(FILE, file.error)
-  const wakeup = new Wakeup()
+  const wakeup = new AsyncWakeupSignal()
   const owners = file.kind === 'valid' ? file.value : [...((await readServedNames?.()) ?? [])]
   let isSaved = file.kind === 'valid' || (file.kind !== 'invalid' && owners.length === 0)
   const quarantine = new VipAddressQuarantine(owners, () => {

@@ -17,25 +17,28 @@ export function cidrToVipRange(cidr: Cidr): VipRange {
 }
 
 /** A VIP range as its first address and its size. Addresses are offsets from `base`. */
-export interface NumericVipRange {
+export interface VipRangeStartAndSize {
   readonly family: IpFamily
   readonly base: bigint
   readonly size: bigint
 }
 
-export function toNumericVipRange({ first, last }: VipRange): NumericVipRange {
+export function toNumericVipRange({ first, last }: VipRange): VipRangeStartAndSize {
   const base = ipToBigint(first)
   return { family: familyOf(first), base, size: ipToBigint(last) - base + 1n }
 }
 
-export function offsetToAddress(offset: bigint, { base, family }: NumericVipRange): Ip {
+export function vipRangeOffsetToAddress(
+  offset: bigint,
+  { base, family }: VipRangeStartAndSize,
+): Ip {
   return ipFromBigint(base + offset, family)
 }
 
 /** Returns an address's offset from the start of the VIP range, or undefined if it is outside. */
-export function addressToOffset(
+export function addressToVipRangeOffset(
   address: Ip,
-  { base, family, size }: NumericVipRange,
+  { base, family, size }: VipRangeStartAndSize,
 ): bigint | undefined {
   if (familyOf(address) !== family) return undefined
   const offset = ipToBigint(address) - base
@@ -49,7 +52,7 @@ export function addressToOffset(
  *
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_lashup_vip_listener.erl`
  */
-export function hashVipNameToOffset(name: string, { family, size }: NumericVipRange): bigint {
+export function hashVipNameToOffset(name: string, { family, size }: VipRangeStartAndSize): bigint {
   const modulus = size - 1n
   if (modulus === 0n) return 0n
   if (family === 4) return BigInt(erlangPhash2(Buffer.from(name), Number(modulus)))

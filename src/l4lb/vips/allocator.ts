@@ -22,14 +22,18 @@ import { NavstarError } from '../../base/errors.ts'
 import { toDnsName } from '../../model/dns-name.ts'
 import { familyOf, type Ip, type IpFamily, isIpv4 } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type ClusterRecord, type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
 import {
-  addressToOffset,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordWithOrigin,
+  type LocalGossipRecord,
+} from '../../model/record.ts'
+import {
+  addressToVipRangeOffset,
   hashVipNameToOffset,
-  type NumericVipRange,
-  offsetToAddress,
   toNumericVipRange,
   type VipRange,
+  type VipRangeStartAndSize,
+  vipRangeOffsetToAddress,
 } from './address-space.ts'
 
 /**
@@ -42,7 +46,7 @@ export interface VipAddressReservationChange extends VipNameAndFamily {
 }
 
 /** Indicates that a named VIP now needs, or no longer needs, an IPv4 or IPv6 address. */
-export interface VipAddressDemandChange extends VipNameAndFamily {
+export interface VipAddressRequestOrRelease extends VipNameAndFamily {
   readonly isWanted: boolean
 }
 
@@ -121,7 +125,7 @@ export class VipAllocator {
   }
 
   /** Updates which named VIPs need an address, and returns the VIP names whose address changed. */
-  want(changes: Iterable<VipAddressDemandChange>): ReadonlySet<string> {
+  want(changes: Iterable<VipAddressRequestOrRelease>): ReadonlySet<string> {
     for (const { family, name, isWanted } of changes) {
       this.#allocators.get(family)?.want(name, isWanted)
     }
@@ -171,7 +175,7 @@ interface Allocation {
  * (Gale and Shapley, "College admissions and the stability of marriage", 1962).
  */
 export class SingleFamilyVipAllocator {
-  readonly #space: NumericVipRange
+  readonly #space: VipRangeStartAndSize
   /** For each VIP name, the addresses that nodes have reserved for it, oldest reservation first. */
   readonly #bids = new Map<string, readonly Bid[]>()
   readonly #wanted = new Set<string>()
@@ -220,7 +224,7 @@ export class SingleFamilyVipAllocator {
    */
   claim(name: string, node: NodeId, claim: VipAddressReservation | undefined): void {
     const before = this.#bids.get(name) ?? []
-    const claimed = claim && addressToOffset(claim.address, this.#space)
+    const claimed = claim && addressToVipRangeOffset(claim.address, this.#space)
     // Nearly all reservations of a name are for one address, so they share one bigint in memory.
     const offset = claimed === before[0]?.offset ? before[0]?.offset : claimed
     const own =
@@ -239,7 +243,7 @@ export class SingleFamilyVipAllocator {
 
   /** True if the address is allocated to a named VIP that has backends. */
   isNeeded(address: Ip): boolean {
-    const offset = addressToOffset(address, this.#space)
+    const offset = addressToVipRangeOffset(address, this.#space)
     const name = offset === undefined ? undefined : this.#occupants.get(offset)
     return name !== undefined && this.#wanted.has(name)
   }
@@ -251,7 +255,10 @@ export class SingleFamilyVipAllocator {
   claimOf(name: string, except?: NodeId): VipAddressReservation | undefined {
     const bid = this.#bids.get(name)?.find(({ node }) => node !== except)
     return (
-      bid && { address: offsetToAddress(bid.offset, this.#space), claimedAtMs: bid.claimedAtMs }
+      bid && {
+        address: vipRangeOffsetToAddress(bid.offset, this.#space),
+        claimedAtMs: bid.claimedAtMs,
+      }
     )
   }
 
@@ -340,7 +347,7 @@ export class SingleFamilyVipAllocator {
     this.#occupants.set(offset, name)
     this.#allocations.set(name, {
       offset,
-      address: offsetToAddress(offset, this.#space),
+      address: vipRangeOffsetToAddress(offset, this.#space),
       isClaimed,
     })
     return true
@@ -425,13 +432,13 @@ export function encodeVipAddressReservation(
   writer.ip(claim.address)
   writer.u53(Math.floor(claim.claimedAtMs))
   writer.u53(Math.floor(claim.releasedAtMs ?? 0))
-  const { addressClaim: kind } = RECORD_KINDS
+  const { addressClaim: kind } = GOSSIP_RECORD_KINDS
   return { kind, schema: ADDRESS_CLAIM_SCHEMA, key, value: writer.finish() }
 }
 
 /** Decodes a peer's VIP address reservation. Invalid input is reported in `problem`, not thrown. */
 export function decodeVipAddressReservation(
-  record: Pick<ClusterRecord, 'node' | 'key' | 'schema' | 'value'>,
+  record: Pick<GossipRecordWithOrigin, 'node' | 'key' | 'schema' | 'value'>,
 ): { readonly claim?: VipAddressReservation; readonly problem?: NavstarError } {
   const subject = parseVipReservationKey(record.key)
   const reader = new FieldReader(record.value)

@@ -18,10 +18,10 @@ import { createParsedStringSchema, nonNegativeIntegerSchema } from '../../base/s
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../../model/record.ts'
 import {
   encodeVipAddressReservation,
@@ -44,7 +44,7 @@ export interface LocalVipAddressReservationsOptions {
  * The current time and start-up state, which decide whether this node may release an IP address
  * that it has reserved for a named VIP.
  */
-export interface VipReservationUpdateOptions {
+export interface VipReservationReleaseConditions {
   /** The current wall-clock time, in milliseconds since 1970. */
   readonly wallMs: number
   /** True once all local backends are known. Until then, no reserved VIP address is released. */
@@ -142,7 +142,7 @@ export class LocalVipAddressReservations {
    * to the gossip records that announce these reservations.
    */
   flush(
-    moment: VipReservationUpdateOptions,
+    moment: VipReservationReleaseConditions,
   ): readonly (readonly [LocalGossipRecordId, LocalGossipRecord | undefined])[] {
     for (const [key] of this.#idle()) this.#touched.add(key)
     const changes = [...this.#touched].flatMap((key): ClaimChange[] => {
@@ -162,7 +162,7 @@ export class LocalVipAddressReservations {
   #desired(
     subject: VipNameAndFamily,
     before: VipAddressReservation | undefined,
-    { wallMs, isOwnComplete }: VipReservationUpdateOptions,
+    { wallMs, isOwnComplete }: VipReservationReleaseConditions,
   ): VipAddressReservation | undefined {
     const allocated = this.#allocator.addressOf(subject.name, subject.family)
     if (this.#useCounts.has(formatVipReservationKey(subject))) {
@@ -229,7 +229,7 @@ function toRecordChange([key, claim]: ClaimChange): readonly [
   LocalGossipRecordId,
   LocalGossipRecord | undefined,
 ] {
-  const id = localGossipRecordIdOf({ kind: RECORD_KINDS.addressClaim, key })
+  const id = localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.addressClaim, key })
   return [id, claim && encodeVipAddressReservation(key, claim)]
 }
 

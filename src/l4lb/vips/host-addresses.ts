@@ -7,7 +7,7 @@ import { Resolver } from 'node:dns'
 import { readFile } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { Table } from '../../base/table.ts'
-import type { ReservedRange } from '../../model/cidr.ts'
+import type { UnavailableIpRange } from '../../model/cidr.ts'
 import { addressBitsOf, cidrContains, formatCidr, parseCidr } from '../../model/cidr.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import {
@@ -19,7 +19,7 @@ import {
   parseIp,
 } from '../../model/ip.ts'
 import type { L4lbOptions } from '../config.ts'
-import { FixedVipAddressPolicy, type ReservedAddressRangeTable } from './address-policy.ts'
+import { FixedVipAddressPolicy, type RangesForbiddenForVipsTable } from './address-policy.ts'
 
 /**
  * The network interface on which Minuteman, DC/OS's own load balancer, configures its VIPs.
@@ -36,8 +36,8 @@ const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d)/
 const METADATA_SERVERS = ['100.100.100.200', 'fd00:ec2::254', 'fd20:ce::254']
 
 /** The address ranges that VIP labels must not use, and the policy that enforces them. */
-export interface AddressesForbiddenForVips {
-  readonly ranges: ReservedAddressRangeTable
+export interface ForbiddenVipRangesAndPolicy {
+  readonly ranges: RangesForbiddenForVipsTable
   readonly policy: FixedVipAddressPolicy
 }
 
@@ -49,24 +49,24 @@ export interface AddressesForbiddenForVips {
 export async function readAddressesForbiddenForVips(
   options: Pick<L4lbOptions, 'ranges' | 'allowed'>,
   gossipPort: number,
-): Promise<AddressesForbiddenForVips> {
-  const ranges: ReservedAddressRangeTable = new Table()
-  ranges.replace(indexReservedRangesByCidr(await readHostReservedRanges()))
+): Promise<ForbiddenVipRangesAndPolicy> {
+  const ranges: RangesForbiddenForVipsTable = new Table()
+  ranges.replace(indexUnavailableIpRangesByCidr(await readHostReservedRanges()))
   const policyOptions = { ranges: options.ranges, allowed: options.allowed, gossipPort }
   return { ranges, policy: new FixedVipAddressPolicy(policyOptions, ranges) }
 }
 
 /** Returns this host's addresses, container subnets, gateways, resolvers and metadata servers. */
-export async function readHostReservedRanges(): Promise<readonly ReservedRange[]> {
+export async function readHostReservedRanges(): Promise<readonly UnavailableIpRange[]> {
   const links = Object.entries(networkInterfaces()).filter(([link]) => link !== MINUTEMAN_DEVICE)
   return [
     ...METADATA_SERVERS.flatMap((text) =>
-      parseAddressAsReservedRange('a cloud metadata server', text),
+      parseAddressForbiddenForVips('a cloud metadata server', text),
     ),
     ...new Resolver()
       .getServers()
-      .flatMap((text) => parseAddressAsReservedRange('a resolver', text)),
-    ...(await readGateways()).map((address) => toReservedSingleAddressRange('a gateway', address)),
+      .flatMap((text) => parseAddressForbiddenForVips('a resolver', text)),
+    ...(await readGateways()).map((address) => addressToUnavailableIpRange('a gateway', address)),
     ...links.flatMap(([link, addresses = []]) =>
       addresses.flatMap(({ address, cidr: text }) => {
         const cidr = CONTAINER_BRIDGE.test(link) ? parseCidr(text ?? '') : undefined
@@ -74,7 +74,7 @@ export async function readHostReservedRanges(): Promise<readonly ReservedRange[]
         return (
           containers ?? [
             ...findBroadcast(text ?? ''),
-            ...parseAddressAsReservedRange(`${link} of this host`, address),
+            ...parseAddressForbiddenForVips(`${link} of this host`, address),
           ]
         )
       }),
@@ -107,29 +107,32 @@ export function readLocalAddressTest(): (address: Ip, nodeIp: Ip | undefined) =>
 /**
  * Returns the broadcast address of an IPv4 subnet. A /31 has none. **Source:** RFC 919 §7, RFC 3021
  */
-function findBroadcast(subnet: string): readonly ReservedRange[] {
+function findBroadcast(subnet: string): readonly UnavailableIpRange[] {
   const cidr = parseCidr(subnet)
   if (cidr === undefined || familyOf(cidr.base) === 6 || cidr.prefixLength > 30) return []
   const last = ipToBigint(cidr.base) | ((1n << BigInt(32 - cidr.prefixLength)) - 1n)
-  return [toReservedSingleAddressRange(`broadcasts in ${formatCidr(cidr)}`, ipFromBigint(last, 4))]
+  return [addressToUnavailableIpRange(`broadcasts in ${formatCidr(cidr)}`, ipFromBigint(last, 4))]
 }
 
 /** Returns a map of reserved address ranges, keyed by their CIDR notation. */
-export function indexReservedRangesByCidr(
-  ranges: readonly ReservedRange[],
-): Map<string, ReservedRange> {
+export function indexUnavailableIpRangesByCidr(
+  ranges: readonly UnavailableIpRange[],
+): Map<string, UnavailableIpRange> {
   return new Map(ranges.map((range) => [formatCidr(range.cidr), range]))
 }
 
 /** Returns a /32 or /128 range. `name` describes the owner of the address in error messages. */
-export function toReservedSingleAddressRange(name: string, address: Ip): ReservedRange {
+export function addressToUnavailableIpRange(name: string, address: Ip): UnavailableIpRange {
   return { name, cidr: { base: address, prefixLength: addressBitsOf(familyOf(address)) } }
 }
 
 /** Parses `10.0.0.1` or `10.0.0.1:53` into a single-address range. Other text yields no range. */
-export function parseAddressAsReservedRange(name: string, text: string): readonly ReservedRange[] {
+export function parseAddressForbiddenForVips(
+  name: string,
+  text: string,
+): readonly UnavailableIpRange[] {
   const address = parseIp(text) ?? parseEndpoint(text)?.address
-  return address === undefined ? [] : [toReservedSingleAddressRange(name, address)]
+  return address === undefined ? [] : [addressToUnavailableIpRange(name, address)]
 }
 
 /**

@@ -8,14 +8,14 @@ import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import { forEachInTimeSlices } from '../../base/time-slice.ts'
 import { type BackendRecord, isExternalBackend } from '../../model/backend.ts'
 import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts'
-import { toCurrentSubsystemName } from '../../model/cluster-view.ts'
+import { translateLegacySubsystemName } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { type MemberState, memberRecordVisibilityOf, type NodeId } from '../../model/node.ts'
 import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
 import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
 import type { ClusterNodeAndServiceIndex, ServiceBackendSet } from './inventory.ts'
-import { type FailingServiceProber, OUTAGE_THRESHOLD_PERCENT } from './probes.ts'
+import { type FailingServiceProber, OUTAGE_MIN_FAILED_CONNECTION_PERCENT } from './probes.ts'
 import { DEAD_HOST_RETENTION_MS, findRootCauses } from './root-cause.ts'
 import { type BackendWithHealth, evaluateServiceHealth } from './service-health.ts'
 import { isWholeHostDrained } from './timeline.ts'
@@ -82,7 +82,11 @@ class HealthEvaluator {
     this.#nowMs = nowMs
     const confirmed = inventory.serviceReports().filter(({ service, host, percent }) => {
       const isOfOther = host !== inventory.hostOf() || inventory.nodes.size === 1
-      return isOfOther && percent >= OUTAGE_THRESHOLD_PERCENT && inputs.prober.failed.has(service)
+      return (
+        isOfOther &&
+        percent >= OUTAGE_MIN_FAILED_CONNECTION_PERCENT &&
+        inputs.prober.failed.has(service)
+      )
     })
     confirmed.sort((left, right) => right.sinceMs - left.sinceMs)
     this.#outages = new Map(confirmed.map((each) => [each.service, each]))
@@ -262,7 +266,10 @@ async function buildNodeRows({ inventory, peers, l4lb }: AssessmentInputs): Prom
       zone,
       version,
       dataplane: plane,
-      problems: problems.map((each) => ({ ...each, part: toCurrentSubsystemName(each.part) })),
+      problems: problems.map((each) => ({
+        ...each,
+        part: translateLegacySubsystemName(each.part),
+      })),
       isSelf: id === peers.self,
       isDrained: isWholeHostDrained(summary),
       backends: l4lb.registry.countPublishedBy(id),

@@ -9,7 +9,11 @@ import type { TableChange } from '../../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 import type { MemberState, NodeId } from '../../model/node.ts'
-import { type ClusterRecordId, parseClusterRecordId, RECORD_KINDS } from '../../model/record.ts'
+import {
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  parseGossipRecordId,
+} from '../../model/record.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { decodeGossipedNodeStatus, type GossipedNodeStatus } from '../node-summary.ts'
@@ -146,13 +150,13 @@ export class ClusterNodeAndServiceIndex {
     }
   }
 
-  #onRecordsChanged(ids: Iterable<ClusterRecordId>): void {
+  #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     for (const id of ids) {
-      const { node, kind, key } = parseClusterRecordId(id)
+      const { node, kind, key } = parseGossipRecordId(id)
       const record = this.#peers.records.snapshot.rows.get(id)
-      if (kind === RECORD_KINDS.failureReport)
+      if (kind === GOSSIP_RECORD_KINDS.failureReport)
         this.#updateFailureReport(key, node, record !== undefined)
-      if (kind === RECORD_KINDS.summary && key === '')
+      if (kind === GOSSIP_RECORD_KINDS.summary && key === '')
         this.#updateSummary(node, record && decodeGossipedNodeStatus(record, this.#clock.wallMs()))
     }
   }

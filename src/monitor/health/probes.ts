@@ -9,7 +9,7 @@ import type { ClusterNodeAndServiceIndex } from './inventory.ts'
  * If a host reports that at least this percentage of its connections to a service fail, this node
  * tries to connect to the service's backends to confirm the outage.
  */
-export const OUTAGE_THRESHOLD_PERCENT = 90
+export const OUTAGE_MIN_FAILED_CONNECTION_PERCENT = 90
 const MAX_SERVICES = 20
 const MAX_BACKENDS = 3
 
@@ -35,7 +35,7 @@ export class FailingServiceProber {
   async probe(): Promise<void> {
     const severe = this.#inventory
       .serviceReports()
-      .filter(({ percent }) => percent >= OUTAGE_THRESHOLD_PERCENT)
+      .filter(({ percent }) => percent >= OUTAGE_MIN_FAILED_CONNECTION_PERCENT)
     const ids = [...new Set(severe.map(({ service }) => service))].slice(0, MAX_SERVICES)
     const failures = await Promise.all(ids.map((id) => this.#fails(id)))
     this.failed = new Set(ids.filter((_, index) => failures[index]))

@@ -2,7 +2,7 @@
  * Represents traffic as counters that can be summed over backends and nodes. Connect times stay
  * histograms until they are displayed, because percentiles cannot be added.
  */
-import type { Traffic } from '../../model/cluster-view.ts'
+import type { TrafficStatistics } from '../../model/cluster-view.ts'
 import { asArrayOrEmpty, asNonNegativeNumber, asObjectOrEmpty } from '../json.ts'
 
 /**
@@ -103,7 +103,7 @@ export function buildZeroedTrafficCounts({
 }
 
 /** Converts traffic counters to the rates and connect time percentiles that the API returns. */
-export function toApiTrafficStatistics(counts: TrafficCounts = {}): Traffic {
+export function toApiTrafficStatistics(counts: TrafficCounts = {}): TrafficStatistics {
   const { requests, failures, open } = counts
   const isKnown = requests !== undefined && failures !== undefined
   return {

@@ -9,7 +9,7 @@ import { formatEndpoint, serviceKeyOf } from '../../model/vip.ts'
 import { findBackendsByEndpoint } from '../drains.ts'
 import type { ClusterNodeAndServiceIndex } from '../health/inventory.ts'
 import type { BackendTrafficCounters, LoadBalancerApiForMonitor } from '../inputs.ts'
-import { ALL_SERVICES_TOTAL_KEY, formatServiceId, serviceIdOfBackend } from '../service-id.ts'
+import { formatServiceId, serviceIdOfBackend, TOTAL_TRAFFIC_SERVICE_ID } from '../service-id.ts'
 import { TtlCache } from '../ttl-cache.ts'
 import type { TrafficQuery } from './aggregate.ts'
 import {
@@ -85,8 +85,8 @@ export class TrafficMeter {
       this.#cache.sweep()
       this.history.add(
         totals,
-        totals.has(ALL_SERVICES_TOTAL_KEY)
-          ? buildZeroedTrafficCounts(totals.get(ALL_SERVICES_TOTAL_KEY))
+        totals.has(TOTAL_TRAFFIC_SERVICE_ID)
+          ? buildZeroedTrafficCounts(totals.get(TOTAL_TRAFFIC_SERVICE_ID))
           : undefined,
       )
     }
@@ -124,13 +124,13 @@ export class TrafficMeter {
 }
 
 /**
- * Sums the traffic by service, with the total under {@link ALL_SERVICES_TOTAL_KEY}. Idle services
+ * Sums the traffic by service, with the total under {@link TOTAL_TRAFFIC_SERVICE_ID}. Idle services
  * are omitted.
  */
 function byService(traffic: readonly BackendTraffic[]): TrafficCountsByKey {
-  const totals: TrafficCountsByKey = new Map([[ALL_SERVICES_TOTAL_KEY, { requests: 0 }]])
+  const totals: TrafficCountsByKey = new Map([[TOTAL_TRAFFIC_SERVICE_ID, { requests: 0 }]])
   for (const { service, counts } of traffic) {
-    addTrafficCounts(totals, ALL_SERVICES_TOTAL_KEY, counts)
+    addTrafficCounts(totals, TOTAL_TRAFFIC_SERVICE_ID, counts)
     if (isUsed(counts)) addTrafficCounts(totals, service, counts)
   }
   return totals
@@ -203,7 +203,7 @@ async function countService(
   { self, meter, inventory }: TrafficSources,
   id: string,
 ): Promise<TrafficCountsByKey> {
-  const totals: TrafficCountsByKey = new Map([[ALL_SERVICES_TOTAL_KEY, { requests: 0 }]])
+  const totals: TrafficCountsByKey = new Map([[TOTAL_TRAFFIC_SERVICE_ID, { requests: 0 }]])
   // A local container with a port mapping has two addresses. This node connects to the container's
   // own address, while peers use the host's address and mapped port. Report its traffic under the
   // latter, so that the counters of all nodes add up.
@@ -214,9 +214,9 @@ async function countService(
   for (const { service, backend, counts } of await meter.current()) {
     if (service !== id) continue
     if (!isUsed(counts))
-      addTrafficCounts(totals, ALL_SERVICES_TOTAL_KEY, buildZeroedTrafficCounts(counts))
+      addTrafficCounts(totals, TOTAL_TRAFFIC_SERVICE_ID, buildZeroedTrafficCounts(counts))
     else
-      for (const key of [ALL_SERVICES_TOTAL_KEY, self, mapped.get(backend) ?? backend])
+      for (const key of [TOTAL_TRAFFIC_SERVICE_ID, self, mapped.get(backend) ?? backend])
         addTrafficCounts(totals, key, counts)
   }
   return totals

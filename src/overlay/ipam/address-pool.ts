@@ -5,10 +5,10 @@
  */
 import { NavstarError } from '../../base/errors.ts'
 import {
-  type AttachmentKey,
-  type AttachmentRequest,
-  attachmentKeyOf,
   type ContainerInterfaceAddress,
+  type ContainerInterfaceKey,
+  type ContainerNetworkAttachRequest,
+  containerInterfaceKeyOf,
 } from '../../model/attachment.ts'
 import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint } from '../../model/ip.ts'
@@ -179,7 +179,7 @@ export type DescribeAddressOwnerCallback = (address: Ip) => string | undefined
 export interface ContainerAddressAvailability {
   /** This node's subnets of the requested network from which new containers may get addresses. */
   readonly pools: readonly SubnetAddressPool[]
-  readonly holders: ReadonlyMap<Ip, AttachmentKey>
+  readonly holders: ReadonlyMap<Ip, ContainerInterfaceKey>
   readonly describeOwner: DescribeAddressOwnerCallback | undefined
   /**
    * A released address may be reused only if it was released at or before this time, given as host
@@ -197,12 +197,12 @@ export interface ContainerAddressAvailability {
  *   `ALLOCATION_UNCONFIRMED` if the node has no subnet yet
  */
 export function chooseContainerAddresses(
-  request: AttachmentRequest,
+  request: ContainerNetworkAttachRequest,
   choice: ContainerAddressAvailability,
 ): readonly ContainerInterfaceAddress[] {
   if (choice.pools.length === 0) {
     const cause = 'this node has no subnet of the network yet'
-    const attempt = `attach ${attachmentKeyOf(request)}`
+    const attempt = `attach ${containerInterfaceKeyOf(request)}`
     throw new NavstarError('ALLOCATION_UNCONFIRMED', { attempt, cause })
   }
   const requested = request.addresses.map((address) =>
@@ -228,7 +228,7 @@ export function chooseContainerAddresses(
  * remaining subnets can become empty and be released.
  */
 function chooseAny(
-  request: AttachmentRequest,
+  request: ContainerNetworkAttachRequest,
   choice: ContainerAddressAvailability,
 ): readonly ContainerInterfaceAddress[] {
   const pools = choice.pools.toSorted((left, right) => right.usedCount - left.usedCount)
@@ -248,11 +248,11 @@ interface RequestedAddress {
 
 function resolveRequestedAddress(
   address: Ip,
-  request: AttachmentRequest,
+  request: ContainerNetworkAttachRequest,
   choice: ContainerAddressAvailability,
 ): RequestedAddress {
   const { pools, holders, describeOwner } = choice
-  const key = attachmentKeyOf(request)
+  const key = containerInterfaceKeyOf(request)
   const attempt = `attach ${key} as ${address}`
   for (const pool of pools) {
     const cidr = pool.subnet.subnets.find((each) => cidrContains(each, address))
@@ -274,7 +274,7 @@ function resolveRequestedAddress(
   throw new NavstarError('ADDRESS_OUTSIDE', { attempt, cause })
 }
 
-function exhaustedError(request: AttachmentRequest, cause: string): NavstarError {
-  const attempt = `attach ${attachmentKeyOf(request)}`
+function exhaustedError(request: ContainerNetworkAttachRequest, cause: string): NavstarError {
+  const attempt = `attach ${containerInterfaceKeyOf(request)}`
   return new NavstarError('ADDRESSES_EXHAUSTED', { attempt, cause })
 }

@@ -7,13 +7,13 @@
 
 import { DatabaseSync, type StatementSync } from 'node:sqlite'
 import { NavstarError } from '../../base/errors.ts'
-import { replaceChangedRows, type Table } from '../../base/table.ts'
+import { replaceRowsSkippingUnchanged, type Table } from '../../base/table.ts'
 import {
-  type Attachment,
-  type AttachmentKey,
-  type AttachmentRequest,
-  attachmentKeyOf,
+  type AttachedContainerInterface,
   type ContainerInterfaceAddress,
+  type ContainerInterfaceKey,
+  type ContainerNetworkAttachRequest,
+  containerInterfaceKeyOf,
   type PortMapping,
   portMappingHostAddressOf,
 } from '../../model/attachment.ts'
@@ -22,7 +22,7 @@ import { type Ip, writeIpAs16Bytes } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import type { Network, NetworkId, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
 import type { HostBootIdAndUptime } from '../context.ts'
-import type { ObservedContainer, ObservedOverlay } from '../recovery.ts'
+import type { DiscoveredContainerInterface, OverlayStateInKernel } from '../recovery.ts'
 import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import {
   chooseContainerAddresses,
@@ -35,7 +35,7 @@ import {
  * its field names must not change.
  */
 export interface StoredContainerInterface {
-  readonly attachment: Attachment
+  readonly attachment: AttachedContainerInterface
   /**
    * The id that the network had when the container was attached. A network that is recreated under
    * the same name gets a new id.
@@ -65,19 +65,19 @@ export interface ContainerAddressAllocatorOptions {
   readonly describeOwner?: DescribeAddressOwnerCallback
   /** Returns the inode of the namespace at a path, or undefined if there is none. */
   readonly findNamespace: (path: string) => number | undefined
-  readonly attachments: Table<AttachmentKey, Attachment>
+  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
   readonly usage: Table<SubnetKey, SubnetAddressUsage>
 }
 
 /** The IP addresses and host ports assigned to the container interfaces on this node. */
 export class ContainerAddressAllocator {
   readonly #options: ContainerAddressAllocatorOptions
-  readonly #records = new Map<AttachmentKey, StoredContainerInterface>()
-  readonly #holders = new Map<Ip, AttachmentKey>()
+  readonly #records = new Map<ContainerInterfaceKey, StoredContainerInterface>()
+  readonly #holders = new Map<Ip, ContainerInterfaceKey>()
   /** The host uptime in milliseconds at which each address was released, oldest first. */
   readonly #released = new Map<Ip, number>()
   readonly #pools = new Map<SubnetKey, SubnetAddressPool>()
-  #dead: ReadonlySet<AttachmentKey> = new Set()
+  #dead: ReadonlySet<ContainerInterfaceKey> = new Set()
   /**
    * The subnets in which a running container's IP addresses could not be determined. These subnets
    * are treated as full, because any of their addresses might be in use.
@@ -118,9 +118,9 @@ export class ContainerAddressAllocator {
    * @param networks the known overlay networks; each record stores the id of its network
    */
   recover(
-    { bridges, containers }: ObservedOverlay,
+    { bridges, containers }: OverlayStateInKernel,
     networks: ReadonlyMap<NetworkName, Network>,
-  ): readonly Attachment[] {
+  ): readonly AttachedContainerInterface[] {
     const recovered = this.reserve(containers, networks)
     const seen = new Set(containers.flatMap(({ attached }) => attached.map((each) => each.address)))
     const unseen = [...this.#records.values()].filter(
@@ -146,7 +146,7 @@ export class ContainerAddressAllocator {
       .filter((subnet) => isFirst || this.#uncertain.some((old) => cidrsOverlap(old, subnet)))
     for (const { attachment } of unseen.filter(isRecovered)) {
       const isGone = !incomplete.some(({ network }) => network === attachment.network)
-      if (isGone) this.#tryWrite(() => this.detach(attachmentKeyOf(attachment)))
+      if (isGone) this.#tryWrite(() => this.detach(containerInterfaceKeyOf(attachment)))
     }
     this.refreshUsage()
     return recovered
@@ -157,30 +157,33 @@ export class ContainerAddressAllocator {
    * database. Returns the database entries that were added.
    */
   reserve(
-    containers: readonly ObservedContainer[],
+    containers: readonly DiscoveredContainerInterface[],
     networks: ReadonlyMap<NetworkName, Network>,
-  ): readonly Attachment[] {
+  ): readonly AttachedContainerInterface[] {
     return containers.flatMap((container) =>
       this.#recoverContainer(container, networks.get(container.network)?.id ?? UNKNOWN_NETWORK_ID),
     )
   }
 
-  #recoverContainer(container: ObservedContainer, networkId: NetworkId): readonly Attachment[] {
+  #recoverContainer(
+    container: DiscoveredContainerInterface,
+    networkId: NetworkId,
+  ): readonly AttachedContainerInterface[] {
     const { file, boot, attachments } = this.#options
     const { network, mac, portMappings } = container
     // An outdated database may still assign this container's IP addresses to another container that
     // has stopped. Delete such entries first.
     for (const { address } of container.attached) {
-      const holder = this.#records.get(this.#holders.get(address) ?? ('' as AttachmentKey))
+      const holder = this.#records.get(this.#holders.get(address) ?? ('' as ContainerInterfaceKey))
       if (holder === undefined || this.#isAlive(holder)) continue
-      this.#tryWrite(() => file.remove(attachmentKeyOf(holder.attachment), boot.id, 0))
+      this.#tryWrite(() => file.remove(containerInterfaceKeyOf(holder.attachment), boot.id, 0))
       this.#forget(holder, boot.uptimeMs())
     }
     const attached = container.attached.filter(({ address }) => !this.#holders.has(address))
     if (attached.length === 0) return []
     const id = { network, containerId: `recovered-${attached[0]?.address}`, interfaceName: 'eth0' }
     const isWhole = attached.length === container.attached.length
-    const attachment: Attachment = {
+    const attachment: AttachedContainerInterface = {
       ...id,
       runtime: 'recovered',
       addresses: [],
@@ -191,7 +194,7 @@ export class ContainerAddressAllocator {
     const record = { attachment, networkId, boot: boot.id }
     this.#tryWrite(() => file.put(record, boot.uptimeMs()))
     this.#put(record, boot.uptimeMs())
-    attachments.update([[attachmentKeyOf(id), attachment]])
+    attachments.update([[containerInterfaceKeyOf(id), attachment]])
     return [attachment]
   }
 
@@ -213,14 +216,14 @@ export class ContainerAddressAllocator {
    * leaked. If the runtime supplied no namespace path for an interface, it is returned only after
    * the host has rebooted.
    */
-  findDead(): ReadonlyMap<AttachmentKey, StoredContainerInterface> {
+  findDead(): ReadonlyMap<ContainerInterfaceKey, StoredContainerInterface> {
     const dead = new Map([...this.#records].filter(([, record]) => !this.#isAlive(record)))
     this.#dead = new Set(dead.keys())
     return dead
   }
 
   /** Returns the container interfaces whose overlay network has been removed or recreated. */
-  findOrphans(networks: Iterable<Network>): readonly AttachmentKey[] {
+  findOrphans(networks: Iterable<Network>): readonly ContainerInterfaceKey[] {
     const ids = new Set([...networks].map(({ id }) => id))
     const orphans = [...this.#records].filter(
       ([, record]) => !ids.has(record.networkId) && !isRecovered(record),
@@ -257,7 +260,7 @@ export class ContainerAddressAllocator {
    * @throws NavstarError `ADDRESSES_EXHAUSTED`, `ADDRESS_TAKEN`, `ADDRESS_OUTSIDE`, `PORT_TAKEN`,
    * `ALLOCATION_UNCONFIRMED`, `ATTACHMENTS_WRITE_FAILED`
    */
-  attach(request: AttachmentRequest, isFresh: boolean): Attachment {
+  attach(request: ContainerNetworkAttachRequest, isFresh: boolean): AttachedContainerInterface {
     const { file, boot, attachments, findNamespace } = this.#options
     const planned = this.#plan(request, isFresh)
     const namespaceInode = request.namespacePath && findNamespace(request.namespacePath)
@@ -265,7 +268,7 @@ export class ContainerAddressAllocator {
     const uptimeMs = boot.uptimeMs()
     file.put(record, uptimeMs)
     this.#put(record, uptimeMs)
-    const key = attachmentKeyOf(request)
+    const key = containerInterfaceKeyOf(request)
     this.#dead = new Set([...this.#dead].filter((dead) => dead !== key))
     attachments.update([[key, record.attachment]])
     this.refreshUsage()
@@ -277,7 +280,7 @@ export class ContainerAddressAllocator {
    *
    * @throws NavstarError `ATTACHMENTS_WRITE_FAILED`
    */
-  detach(key: AttachmentKey): boolean {
+  detach(key: ContainerInterfaceKey): boolean {
     const record = this.#records.get(key)
     if (record === undefined) return false
     const { file, boot } = this.#options
@@ -289,7 +292,7 @@ export class ContainerAddressAllocator {
   }
 
   #forget({ attachment }: StoredContainerInterface, uptimeMs: number): void {
-    const key = attachmentKeyOf(attachment)
+    const key = containerInterfaceKeyOf(attachment)
     this.#records.delete(key)
     for (const { address } of attachment.attached) this.#release(address, uptimeMs)
     this.#options.attachments.update([[key, undefined]])
@@ -313,7 +316,7 @@ export class ContainerAddressAllocator {
       const full = { ...counts, used: counts.used + counts.free, free: 0 }
       return [key, this.#isUncertain(pool) ? full : counts] as const
     })
-    replaceChangedRows(usage, new Map(rows))
+    replaceRowsSkippingUnchanged(usage, new Map(rows))
   }
 
   close(): void {
@@ -325,10 +328,10 @@ export class ContainerAddressAllocator {
    * if they are still valid.
    */
   #plan(
-    request: AttachmentRequest,
+    request: ContainerNetworkAttachRequest,
     isFresh: boolean,
   ): Pick<StoredContainerInterface, 'attachment' | 'networkId'> {
-    const key = attachmentKeyOf(request)
+    const key = containerInterfaceKeyOf(request)
     for (const mapping of request.portMappings) this.#assertPortFree(mapping, key)
     const before = this.#records.get(key)
     if (before !== undefined && this.#canKeepAddresses(before, request, isFresh)) {
@@ -350,7 +353,7 @@ export class ContainerAddressAllocator {
   }
 
   /** Throws `PORT_TAKEN` if the requested host port is already mapped to another container. */
-  #assertPortFree(mapping: PortMapping, key: AttachmentKey): void {
+  #assertPortFree(mapping: PortMapping, key: ContainerInterfaceKey): void {
     const port = `${mapping.protocol}/${mapping.hostPort}`
     for (const [other, { attachment }] of this.#records) {
       if (other === key || !attachment.portMappings.some((existing) => overlaps(existing, mapping)))
@@ -371,7 +374,7 @@ export class ContainerAddressAllocator {
    */
   #canKeepAddresses(
     { attachment, boot, networkId }: StoredContainerInterface,
-    request: AttachmentRequest,
+    request: ContainerNetworkAttachRequest,
     isFresh: boolean,
   ): boolean {
     const addresses = attachment.attached.map(({ address }) => address)
@@ -393,7 +396,7 @@ export class ContainerAddressAllocator {
   }
 
   #put(record: StoredContainerInterface, uptimeMs: number): void {
-    const key = attachmentKeyOf(record.attachment)
+    const key = containerInterfaceKeyOf(record.attachment)
     const assigned = new Set(record.attachment.attached.map(({ address }) => address))
     for (const { address } of this.#records.get(key)?.attachment.attached ?? []) {
       if (!assigned.has(address)) this.#release(address, uptimeMs)
@@ -524,7 +527,7 @@ export class ContainerInterfaceDatabase {
    * @throws NavstarError `ATTACHMENTS_WRITE_FAILED`
    */
   put(record: StoredContainerInterface, uptimeMs: number): void {
-    const key = attachmentKeyOf(record.attachment)
+    const key = containerInterfaceKeyOf(record.attachment)
     this.#change(`record ${key}`, () => {
       this.#release.run(key, record.boot, uptimeMs)
       this.#putRecord.run(key, JSON.stringify(record))
@@ -540,7 +543,7 @@ export class ContainerInterfaceDatabase {
    *
    * @throws NavstarError `ATTACHMENTS_WRITE_FAILED`
    */
-  remove(key: AttachmentKey, boot: string, uptimeMs: number): void {
+  remove(key: ContainerInterfaceKey, boot: string, uptimeMs: number): void {
     this.#change(`release ${key}`, () => {
       this.#release.run(key, boot, uptimeMs)
       this.#removeRecord.run(key)

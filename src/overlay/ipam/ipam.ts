@@ -7,28 +7,32 @@
  */
 import { statfsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { Table } from '../../base/table.ts'
 import type { ContainerIpam } from '../../model/attachment.ts'
 import {
-  type Attachment,
-  type AttachmentId,
-  type AttachmentKey,
-  type AttachmentRequest,
-  attachmentKeyOf,
+  type AttachedContainerInterface,
+  type ContainerInterfaceId,
+  type ContainerInterfaceKey,
+  type ContainerNetworkAttachRequest,
+  containerInterfaceKeyOf,
 } from '../../model/attachment.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
-import { DeletionGracePeriod, type HostBootIdAndUptime, type RepairLog } from '../context.ts'
+import {
+  DeletionGracePeriodTracker,
+  type HostBootIdAndUptime,
+  type OverlayStorageRepairLog,
+} from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
-import type { ObservedOverlay } from '../recovery.ts'
-import { isDatabaseDamaged, setDatabaseAside } from '../store/sqlite.ts'
+import type { OverlayStateInKernel } from '../recovery.ts'
+import { isDatabaseDamaged, moveDamagedDatabaseAside } from '../store/sqlite.ts'
 import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import type { DescribeAddressOwnerCallback } from './address-pool.ts'
 import { ContainerAddressAllocator, ContainerInterfaceDatabase } from './allocations.ts'
 
-type IpamContext = Omit<Context, 'random' | 'state'>
+type IpamContext = Omit<DaemonContext, 'random' | 'state'>
 
 /** The tables and callbacks that connect {@link Ipam} to the rest of the overlay. */
 export interface IpamDependencies {
@@ -45,17 +49,17 @@ export interface IpamDependencies {
    * Resolves once the container's port mappings are installed in the kernel. If it rejects, the
    * address assignment is rolled back.
    */
-  readonly waitUntilProgrammed: (attachment: Attachment) => Promise<void>
+  readonly waitUntilProgrammed: (attachment: AttachedContainerInterface) => Promise<void>
   readonly describeOwner: DescribeAddressOwnerCallback
   readonly boot: HostBootIdAndUptime
   /**
    * The overlay bridges, and the container interfaces attached to them, that the daemon found in
    * the kernel at startup.
    */
-  readonly kernel: ObservedOverlay
+  readonly kernel: OverlayStateInKernel
   /** Reads the bridges and containers from the kernel again. */
-  readonly observeKernel: () => Promise<ObservedOverlay>
-  readonly repairs: RepairLog
+  readonly observeKernel: () => Promise<OverlayStateInKernel>
+  readonly repairs: OverlayStorageRepairLog
 }
 
 /**
@@ -88,13 +92,13 @@ export class Ipam implements ContainerIpam {
    * The container interfaces on this node with their IP addresses. The table is marked as fully
    * loaded once the saved address assignments have been read from disk.
    */
-  readonly attachments: Table<AttachmentKey, Attachment> = new Table()
+  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface> = new Table()
   readonly usage: Table<SubnetKey, SubnetAddressUsage>
   readonly #ctx: IpamContext
   readonly #deps: IpamDependencies
   readonly #log: Log
   readonly #metrics: OverlayMetrics
-  readonly #leakGrace = new DeletionGracePeriod<AttachmentKey>(LEAK_GRACE_MS)
+  readonly #leakGrace = new DeletionGracePeriodTracker<ContainerInterfaceKey>(LEAK_GRACE_MS)
   #allocations: ContainerAddressAllocator | undefined
   #problem: NavstarError | undefined
 
@@ -138,7 +142,7 @@ export class Ipam implements ContainerIpam {
     return this.#problem === undefined ? [] : [this.#problem]
   }
 
-  async attach(request: AttachmentRequest): Promise<Attachment> {
+  async attach(request: ContainerNetworkAttachRequest): Promise<AttachedContainerInterface> {
     // Check again which containers are running, because the requested port or IP address may still
     // be reserved for a stopped container. This affects containers that navstar found by scanning
     // the kernel: the container runtime cannot release their reservations.
@@ -153,8 +157,8 @@ export class Ipam implements ContainerIpam {
     }
   }
 
-  async detach(id: AttachmentId): Promise<boolean> {
-    const key = attachmentKeyOf(id)
+  async detach(id: ContainerInterfaceId): Promise<boolean> {
+    const key = containerInterfaceKeyOf(id)
     try {
       return this.#open().detach(key)
     } catch (error) {
@@ -169,7 +173,7 @@ export class Ipam implements ContainerIpam {
     }
   }
 
-  attachmentsOf(network: NetworkName): readonly Attachment[] {
+  attachmentsOf(network: NetworkName): readonly AttachedContainerInterface[] {
     this.#open()
     const attachments = [...this.attachments.snapshot.rows.values()]
     return attachments.filter((attachment) => attachment.network === network)
@@ -180,7 +184,9 @@ export class Ipam implements ContainerIpam {
     this.#open().assertFree(network, this.#deps.isFresh())
   }
 
-  async #attachWithRetry(request: AttachmentRequest): Promise<Attachment> {
+  async #attachWithRetry(
+    request: ContainerNetworkAttachRequest,
+  ): Promise<AttachedContainerInterface> {
     const { clock, scope } = this.#ctx
     const { isFresh } = this.#deps
     const deadlineMs = clock.nowMs() + ATTACH_TIMEOUT_MS
@@ -189,7 +195,7 @@ export class Ipam implements ContainerIpam {
         this.#assertKnown(request.network)
         return this.#open().attach(request, isFresh())
       } catch (thrown) {
-        const error = toNavstarError(thrown, `attach ${attachmentKeyOf(request)}`)
+        const error = toNavstarError(thrown, `attach ${containerInterfaceKeyOf(request)}`)
         if (!RETRYABLE_CODES.has(error.code) || clock.nowMs() >= deadlineMs) throw error
       }
       await clock.sleep(RETRY_MS, { signal: scope.signal })
@@ -249,13 +255,13 @@ export class Ipam implements ContainerIpam {
     } catch (error) {
       database?.close()
       if (!isDatabaseDamaged(error)) throw error
-      setDatabaseAside(path)
+      moveDamagedDatabaseAside(path)
       this.#deps.repairs.add('file', `${path} was damaged and has been rebuilt from the kernel`)
       return new ContainerInterfaceDatabase(path)
     }
   }
 
-  #recover(allocations: ContainerAddressAllocator, kernel: ObservedOverlay): void {
+  #recover(allocations: ContainerAddressAllocator, kernel: OverlayStateInKernel): void {
     const recovered = allocations.recover(kernel, this.#deps.networks.snapshot.rows)
     for (const { attached } of recovered) {
       const addresses = attached.map(({ address }) => address).join(' and ')
@@ -313,7 +319,7 @@ export class Ipam implements ContainerIpam {
     this.#allocations.reserve(remaining, rows)
   }
 
-  #release(allocations: ContainerAddressAllocator, unused: readonly AttachmentKey[]): void {
+  #release(allocations: ContainerAddressAllocator, unused: readonly ContainerInterfaceKey[]): void {
     for (const attachment of unused) {
       try {
         allocations.detach(attachment)

@@ -25,9 +25,9 @@ import {
   decodeSpi,
   type EspSecretCache,
   encodeSpi,
+  type InboundIpsecPublicKey,
   type IpsecKeysAndPeers,
   type IpsecPeer,
-  type IpsecReceivingPublicKey,
   XFRM_POLICY_PRIORITIES,
   XFRM_REQUEST_ID,
 } from './keys.ts'
@@ -210,7 +210,7 @@ export class XfrmUpdatePlan {
    * active cluster key is preferred. The fallback is the last entry whose cluster key this node
    * also has.
    */
-  #bestOffer(offers: readonly IpsecReceivingPublicKey[]): IpsecReceivingPublicKey | undefined {
+  #bestOffer(offers: readonly InboundIpsecPublicKey[]): InboundIpsecPublicKey | undefined {
     const { secrets } = this.#inputs
     const usable = offers.filter(({ secretId }) => secrets.has(secretId))
     return usable.findLast(({ secretId }) => secrets.get(secretId)?.isUsed) ?? usable.at(-1)

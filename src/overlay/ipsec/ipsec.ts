@@ -13,29 +13,29 @@ import {
   type Reconciler,
   type ReconcileStatus,
 } from '../../base/reconciler.ts'
-import { replaceChangedRows, Table } from '../../base/table.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import type { IpsecXfrmApi, XfrmOperation } from '../../kernel/xfrm.ts'
 import type { Network, NetworkName } from '../../model/network.ts'
-import type { ClusterKeyDerivationHandle } from '../../model/node.ts'
+import type { ClusterSubkeyDeriver } from '../../model/node.ts'
 import {
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../../model/record.ts'
-import type { ContextWithoutStateFiles, OverlayTopologyTables } from '../context.ts'
+import type { DaemonContextWithoutPersistence, OverlayNetworkAndPeerTables } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { GossipMemberAndRecordTables } from '../peers/conflicts.ts'
 import { ENCRYPTED_VXLAN_DEVICE } from '../vxlan/devices.ts'
 import type { IpsecEndpoint } from './keys.ts'
 import {
   encodeKeyAdvertisement,
-  getVtepAddressLowBits,
   type IpsecKeyAdvertisement,
   KEY_ADVERTISEMENT_VERSION,
+  vtepAddressToSpiSenderBits,
 } from './keys.ts'
 import { IpsecPeerTracker } from './peers.ts'
-import { IpsecReconciler, type IpsecRekeyDelays, NetworksReadyForSetupTracker } from './sync.ts'
+import { IpsecNetworkReadinessTracker, IpsecReconciler, type IpsecRekeyDelays } from './sync.ts'
 
 /**
  * The cluster members, their gossip records with IPsec public keys, and the pre-shared cluster
@@ -43,10 +43,10 @@ import { IpsecReconciler, type IpsecRekeyDelays, NetworksReadyForSetupTracker } 
  */
 export interface IpsecPeerAndKeyTables extends GossipMemberAndRecordTables {
   /** The cluster's pre-shared keys, by key id. */
-  readonly secrets: Table<string, ClusterKeyDerivationHandle>
+  readonly secrets: Table<string, ClusterSubkeyDeriver>
 }
 
-interface IpsecDependencies extends Omit<OverlayTopologyTables, 'ownSubnets'> {
+interface IpsecDependencies extends Omit<OverlayNetworkAndPeerTables, 'ownSubnets'> {
   /** The kernel's IPsec (xfrm) API, opened in the network namespace that has the VXLAN devices. */
   readonly xfrm: IpsecXfrmApi
   readonly gossip: IpsecPeerAndKeyTables
@@ -94,7 +94,7 @@ const MAX_BACKOFF_MS = 10_000
  * @param timing overridden by tests to shorten the delays
  */
 export function startIpsec(
-  ctx: ContextWithoutStateFiles,
+  ctx: DaemonContextWithoutPersistence,
   { xfrm, gossip, nodeIp, networks, vteps, peers: vtepPeers }: IpsecDependencies,
   timing = TIMING,
 ): IpsecSubsystem {
@@ -106,7 +106,7 @@ export function startIpsec(
   const peers = new IpsecPeerTracker(gossip, vtepPeers, (node) =>
     log.warn('failed to decode a peer’s IPsec key advertisement', { node }),
   )
-  const gate = new NetworksReadyForSetupTracker(networks, () => sync.decision)
+  const gate = new IpsecNetworkReadinessTracker(networks, () => sync.decision)
   const sync = new IpsecReconciler(
     ctx,
     { port: ENCRYPTED_VXLAN_DEVICE.port, timing },
@@ -179,11 +179,11 @@ function findOwnEndpoint({
 }: Pick<IpsecDependencies, 'gossip' | 'nodeIp' | 'vteps'>): IpsecEndpoint | undefined {
   const ip = nodeIp()
   const vtep = vteps.snapshot.rows.get(gossip.self)
-  return ip && vtep && { node: gossip.self, ip, index: getVtepAddressLowBits(vtep.address) }
+  return ip && vtep && { node: gossip.self, ip, index: vtepAddressToSpiSenderBits(vtep.address) }
 }
 
 const RECORD = {
-  kind: RECORD_KINDS.encryption,
+  kind: GOSSIP_RECORD_KINDS.encryption,
   key: '',
   schema: KEY_ADVERTISEMENT_VERSION,
 } as const
@@ -197,7 +197,10 @@ function publish(
   advertisement: IpsecKeyAdvertisement | undefined,
 ): void {
   const record = advertisement && { ...RECORD, value: encodeKeyAdvertisement(advertisement) }
-  replaceChangedRows(records, new Map(record && [[localGossipRecordIdOf(record), record]]))
+  replaceRowsSkippingUnchanged(
+    records,
+    new Map(record && [[localGossipRecordIdOf(record), record]]),
+  )
 }
 
 function listProblems({ missingFeature, blockedPeers }: IpsecReconciler): readonly NavstarError[] {

@@ -17,7 +17,7 @@ import {
   randomInt,
 } from 'node:crypto'
 import { type Ip, type Ipv4, ipToBigint } from '../../model/ip.ts'
-import type { ClusterKeyDerivationHandle, NodeId } from '../../model/node.ts'
+import type { ClusterSubkeyDeriver, NodeId } from '../../model/node.ts'
 
 /** An X25519 public key that a node publishes by gossip. */
 export interface IpsecPublicKey {
@@ -62,7 +62,7 @@ export interface EspKeyDerivationParameters {
    */
   readonly theirs: IpsecPublicKey
   /** A pre-shared cluster key that both nodes have. */
-  readonly secret: ClusterKeyDerivationHandle
+  readonly secret: ClusterSubkeyDeriver
   readonly sender: NodeId
   readonly receiver: NodeId
   readonly isSender: boolean
@@ -145,7 +145,7 @@ export class EspSecretCache {
 }
 
 /** One of this node's X25519 key pairs for decrypting inbound IPsec traffic. */
-export interface IpsecReceivingKeyPair extends LocalX25519KeyPair, IpsecReceivingPublicKey {
+export interface InboundIpsecKeyPair extends LocalX25519KeyPair, InboundIpsecPublicKey {
   /**
    * The life cycle state of this IPsec key. `preparing`: its inbound SAs are being installed, and
    * it is not published yet. `open`: it is ready to be published. `lost`: one of its SAs has
@@ -171,7 +171,7 @@ export interface IpsecKeyIdsInUse {
 export class LocalIpsecKeys {
   /** The key for outbound SAs. Undefined before the first call to {@link LocalIpsecKeys.update}. */
   sending: LocalX25519KeyPair | undefined
-  offers: readonly IpsecReceivingKeyPair[] = []
+  offers: readonly InboundIpsecKeyPair[] = []
 
   /**
    * Generates any missing IPsec key pairs of this node, and returns the key pair for outbound
@@ -206,7 +206,7 @@ export class LocalIpsecKeys {
    * kernel. The next call to `update` generates the replacement.
    */
   loseOffer(number: number): void {
-    this.offers = this.offers.flatMap((offer): IpsecReceivingKeyPair[] => {
+    this.offers = this.offers.flatMap((offer): InboundIpsecKeyPair[] => {
       if (offer.number !== number) return [offer]
       return offer.stage === 'preparing' ? [] : [{ ...offer, stage: 'lost' }]
     })
@@ -224,7 +224,7 @@ export class LocalIpsecKeys {
       .map((offer) => (offer.stage === 'open' ? offer : { ...offer, stage: 'open' }))
   }
 
-  #makeOffer(secretId: string, taken: ReadonlySet<number>): IpsecReceivingKeyPair {
+  #makeOffer(secretId: string, taken: ReadonlySet<number>): InboundIpsecKeyPair {
     const numbers = new Set([...taken, ...this.offers.map(({ number }) => number)])
     return { ...generateX25519KeyPair(pickKeyNumber(numbers)), secretId, stage: 'preparing' }
   }
@@ -253,7 +253,7 @@ export const KEY_ADVERTISEMENT_VERSION = 1
  * A public key that a node publishes so that peers can encrypt IPsec traffic to it. The node
  * publishes the key only after installing the SAs that decrypt this traffic.
  */
-export interface IpsecReceivingPublicKey extends IpsecPublicKey {
+export interface InboundIpsecPublicKey extends IpsecPublicKey {
   /**
    * The id of a pre-shared cluster key. The ESP secrets are derived from that cluster key together
    * with this public key.
@@ -275,7 +275,7 @@ export interface IpsecKeyAdvertisement {
    * these keys for some peers during a rekey.
    */
   readonly previous: readonly number[]
-  readonly offers: readonly IpsecReceivingPublicKey[]
+  readonly offers: readonly InboundIpsecPublicKey[]
 }
 
 /**
@@ -390,8 +390,8 @@ export interface IpsecKeysAndPeers {
    * install the matching inbound SA.
    */
   readonly peerHasSendingKey: (node: NodeId) => boolean
-  readonly offers: readonly IpsecReceivingKeyPair[]
-  readonly secrets: ReadonlyMap<string, ClusterKeyDerivationHandle>
+  readonly offers: readonly InboundIpsecKeyPair[]
+  readonly secrets: ReadonlyMap<string, ClusterSubkeyDeriver>
   readonly peers: readonly IpsecPeer[]
 }
 
@@ -415,7 +415,7 @@ export interface SpiFields {
  * Returns the low 20 bits of a VTEP address. They identify the sending node within an IPsec SPI,
  * and are unique if the VTEP address range is a /12 or smaller.
  */
-export function getVtepAddressLowBits(address: Ipv4): number {
+export function vtepAddressToSpiSenderBits(address: Ipv4): number {
   return Number(ipToBigint(address) & 0xfffffn)
 }
 

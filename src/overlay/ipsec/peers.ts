@@ -5,14 +5,18 @@
  */
 import type { Table } from '../../base/table.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type ClusterRecordId, parseClusterRecordId, RECORD_KINDS } from '../../model/record.ts'
+import {
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  parseGossipRecordId,
+} from '../../model/record.ts'
 import type { GossipMemberAndRecordTables } from '../peers/conflicts.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
   decodeKeyAdvertisement,
-  getVtepAddressLowBits,
   type IpsecKeyAdvertisement,
   type IpsecPeer,
+  vtepAddressToSpiSenderBits,
 } from './keys.ts'
 
 /**
@@ -57,7 +61,7 @@ export class IpsecPeerTracker {
       const advertisement = this.#advertisements.get(node)
       const isPresent = peers.has(node)
       const isAlive = members.get(node)?.state === 'alive'
-      const peer = { node, ip, index: getVtepAddressLowBits(address), isPresent, isAlive }
+      const peer = { node, ip, index: vtepAddressToSpiSenderBits(address), isPresent, isAlive }
       return advertisement === undefined ? peer : { ...peer, advertisement }
     })
   }
@@ -71,11 +75,11 @@ export class IpsecPeerTracker {
   }
 
   /** Processes changed gossip records. Returns true if one of them contains a peer's IPsec keys. */
-  onRecordsChanged(ids: Iterable<ClusterRecordId>): boolean {
+  onRecordsChanged(ids: Iterable<GossipRecordId>): boolean {
     let isConcerned = false
     for (const id of ids) {
-      const { node, kind } = parseClusterRecordId(id)
-      if (kind !== RECORD_KINDS.encryption || node === this.#gossip.self) continue
+      const { node, kind } = parseGossipRecordId(id)
+      if (kind !== GOSSIP_RECORD_KINDS.encryption || node === this.#gossip.self) continue
       isConcerned = true
       const record = this.#gossip.records.snapshot.rows.get(id)
       const advertisement = record && decodeKeyAdvertisement(record.value)
@@ -87,7 +91,7 @@ export class IpsecPeerTracker {
   }
 
   #forgetIfGone(node: NodeId): void {
-    const id = `${node}/${RECORD_KINDS.encryption}/` as ClusterRecordId
+    const id = `${node}/${GOSSIP_RECORD_KINDS.encryption}/` as GossipRecordId
     if (this.#peers.snapshot.rows.has(node) || this.#gossip.records.snapshot.rows.has(id)) return
     this.#vteps.delete(node)
     this.#advertisements.delete(node)

@@ -7,15 +7,15 @@
  * plaintext packets.
  */
 import type { Clock } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
-import { replaceChangedRows, Table } from '../../base/table.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { findEspSupportError } from '../../kernel/esp-probe.ts'
 import { formatPolicySelector, type IpsecXfrmApi, type XfrmOperation } from '../../kernel/xfrm.ts'
 import type { Network, NetworkId, NetworkName } from '../../model/network.ts'
-import type { ClusterKeyDerivationHandle, NodeId } from '../../model/node.ts'
-import { DeletionGracePeriod } from '../context.ts'
+import type { ClusterSubkeyDeriver, NodeId } from '../../model/node.ts'
+import { DeletionGracePeriodTracker } from '../context.ts'
 import {
   buildPlaintextDropPolicies,
   computeIpsecPolicyUpdate,
@@ -56,7 +56,7 @@ interface IpsecSyncOptions {
 
 interface IpsecSyncDependencies {
   readonly xfrm: IpsecXfrmApi
-  readonly secrets: Table<string, ClusterKeyDerivationHandle>
+  readonly secrets: Table<string, ClusterSubkeyDeriver>
   /** Returns this node as an IPsec endpoint, or undefined until it has an IP address and a VTEP. */
   readonly self: () => IpsecEndpoint | undefined
   readonly peers: () => readonly IpsecPeer[]
@@ -91,13 +91,13 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
   readonly #deps: IpsecSyncDependencies
   readonly #programmed: InstalledXfrmStateCache
   readonly #secretCache = new EspSecretCache()
-  readonly #grace: DeletionGracePeriod<string>
+  readonly #grace: DeletionGracePeriodTracker<string>
   #keys = new LocalIpsecKeys()
   #propagation: PublicKeyPropagationTracker
   #missingFeature: string | undefined = NOT_TRIED
 
   constructor(
-    { clock }: Pick<Context, 'clock'>,
+    { clock }: Pick<DaemonContext, 'clock'>,
     options: IpsecSyncOptions,
     deps: IpsecSyncDependencies,
   ) {
@@ -105,7 +105,7 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
     this.#options = options
     this.#deps = deps
     this.#programmed = new InstalledXfrmStateCache(deps.xfrm, options.port)
-    this.#grace = new DeletionGracePeriod(options.timing.graceMs)
+    this.#grace = new DeletionGracePeriodTracker(options.timing.graceMs)
     this.#propagation = new PublicKeyPropagationTracker(options.timing.propagationMs)
   }
 
@@ -121,7 +121,7 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
    * Whether encrypted networks may be set up: `pass` once the IPsec policies that drop plaintext
    * are installed, `stop` if the kernel lacks ESP support, and `undecided` otherwise.
    */
-  get decision(): IpsecReadiness {
+  get decision(): EncryptedNetworkTrafficVerdict {
     if (this.#missingFeature !== undefined)
       return this.#missingFeature === NOT_TRIED ? 'undecided' : 'stop'
     const guards = buildPlaintextDropPolicies(this.#options.port).map(formatPolicySelector)
@@ -277,22 +277,22 @@ export class IpsecReconciler implements ReconcileTarget<XfrmOperation> {
  * Whether encrypted networks may carry traffic: `pass` if IPsec protects them, `stop` if the kernel
  * lacks ESP support, and `undecided` while IPsec is being set up.
  */
-export type IpsecReadiness = 'pass' | 'stop' | 'undecided'
+export type EncryptedNetworkTrafficVerdict = 'pass' | 'stop' | 'undecided'
 
 /**
  * Tracks which overlay networks this node may set up. Unencrypted networks are always allowed. An
  * encrypted network is allowed only once IPsec policies prevent it from sending plaintext.
  */
-export class NetworksReadyForSetupTracker {
+export class IpsecNetworkReadinessTracker {
   /**
    * The networks that may be set up on this node. Once an encrypted network is listed, it stays
    * listed even if IPsec fails later, because removing its bridge would disconnect its containers.
    */
   readonly allowedNetworks: Table<NetworkName, Network> = new Table()
   readonly #networks: Table<NetworkName, Network>
-  readonly #decide: () => IpsecReadiness
+  readonly #decide: () => EncryptedNetworkTrafficVerdict
 
-  constructor(networks: Table<NetworkName, Network>, decide: () => IpsecReadiness) {
+  constructor(networks: Table<NetworkName, Network>, decide: () => EncryptedNetworkTrafficVerdict) {
     this.#networks = networks
     this.#decide = decide
   }
@@ -325,6 +325,6 @@ export class NetworksReadyForSetupTracker {
     const passing = new Map([...rows].filter(([, network]) => isPassing(network)))
     const isDecided =
       !this.isNeeded || decision !== 'undecided' || this.allowedNetworks.snapshot.isComplete
-    replaceChangedRows(this.allowedNetworks, passing, isComplete && isDecided)
+    replaceRowsSkippingUnchanged(this.allowedNetworks, passing, isComplete && isDecided)
   }
 }

@@ -11,14 +11,14 @@
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
-import { Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import { replaceFile } from '../../base/files.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
-import { SerialQueue } from '../../base/state-dir.ts'
-import { replaceChangedRows, Table } from '../../base/table.ts'
-import type { ReservedRange } from '../../model/cidr.ts'
+import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
+import type { UnavailableIpRange } from '../../model/cidr.ts'
 import {
   type Network,
   type NetworkDefinition,
@@ -27,7 +27,7 @@ import {
   type NodeSubnet,
   subnetCidrsOf,
 } from '../../model/network.ts'
-import type { RepairLog } from '../context.ts'
+import type { OverlayStorageRepairLog } from '../context.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import {
   buildSubnetOwnersStorePath,
@@ -36,14 +36,14 @@ import {
   SUBNET_OWNERS_STORE_PATH,
 } from '../subnets/schema.ts'
 import {
+  type AddOrUpdateNetworkOptions,
   addConfiguredNetworks,
   addNetwork,
   DEFAULT_NETWORKS,
   findNetworkOverlaps,
   getNetwork,
-  NetworkCatalog,
+  OverlayNetworkCatalog,
   parseNetworkDefinitionOrThrow,
-  type ReservedRangesAndIdGenerator,
   updateNetwork,
 } from './registry.ts'
 
@@ -57,7 +57,7 @@ export interface NetworkRegistryDependencies {
    * Returns the address ranges that no overlay network may overlap, such as the VIP range and the
    * host's own subnets. It is called whenever a network is added or changed.
    */
-  readonly reserved: () => readonly ReservedRange[]
+  readonly reserved: () => readonly UnavailableIpRange[]
   /**
    * Lists the number of containers in a network on each node, e.g. `3 containers on node 3f9a01c2`.
    */
@@ -68,17 +68,17 @@ export interface NetworkRegistryDependencies {
   readonly peersLoaded: Promise<void>
   /** The networks whose bridge on this host had containers when the daemon started. */
   readonly bridgesInUse: readonly NetworkName[]
-  readonly repairs: RepairLog
+  readonly repairs: OverlayStorageRepairLog
 }
 
 /** The cluster's overlay networks, with the operations to add, change and remove them. */
-export class NetworkRegistry {
+export class OverlayNetworkRegistry {
   /**
    * The overlay networks, by name. Until the cluster's database (ZooKeeper or SQLite) has been
    * read, the table is marked as still loading, and holds any networks that were cached on disk.
    */
   readonly table: Table<NetworkName, Network> = new Table()
-  readonly #ctx: Context
+  readonly #ctx: DaemonContext
   readonly #deps: NetworkRegistryDependencies
   readonly #shared: NetworkDefinitionsReplica
   /**
@@ -92,7 +92,7 @@ export class NetworkRegistry {
    */
   #lost: readonly NetworkName[] = []
 
-  private constructor(ctx: Context, deps: NetworkRegistryDependencies) {
+  private constructor(ctx: DaemonContext, deps: NetworkRegistryDependencies) {
     this.#ctx = ctx
     this.#deps = deps
     this.#shared = new NetworkDefinitionsReplica(ctx, deps, (document, isCurrent) => {
@@ -102,7 +102,11 @@ export class NetworkRegistry {
       // operator adds or removes the network.
       const isChecked = isCurrent && !this.table.snapshot.isComplete
       this.#lost = isChecked ? deps.bridgesInUse.filter((name) => !document.hasRecordOf(name)) : []
-      replaceChangedRows(this.table, document.networks, isCurrent && this.#lost.length === 0)
+      replaceRowsSkippingUnchanged(
+        this.table,
+        document.networks,
+        isCurrent && this.#lost.length === 0,
+      )
     })
   }
 
@@ -114,11 +118,11 @@ export class NetworkRegistry {
    * networks are created in a new database.
    */
   static async start(
-    ctx: Context,
+    ctx: DaemonContext,
     configured: readonly NetworkDefinition[] | undefined,
     deps: NetworkRegistryDependencies,
-  ): Promise<NetworkRegistry> {
-    const networks = new NetworkRegistry(ctx, deps)
+  ): Promise<OverlayNetworkRegistry> {
+    const networks = new OverlayNetworkRegistry(ctx, deps)
     const shared = networks.#shared
     await shared.restore()
     ctx.scope.run((signal) =>
@@ -174,7 +178,7 @@ export class NetworkRegistry {
    * a change recreates the network's bridge, which would disconnect them.
    *
    * @throws NavstarError `NETWORK_UNKNOWN`, `NETWORK_IN_USE`, and the errors of {@link
-   *   NetworkRegistry.add}
+   *   OverlayNetworkRegistry.add}
    */
   async set(name: string, fields: Readonly<Record<string, unknown>>): Promise<Network> {
     const attempt = `change network ${name}`
@@ -193,7 +197,7 @@ export class NetworkRegistry {
    * Removes an overlay network. If containers still use it, the call fails unless `isForced` is
    * true.
    *
-   * @throws NavstarError like {@link NetworkRegistry.set}
+   * @throws NavstarError like {@link OverlayNetworkRegistry.set}
    */
   async remove(name: string, { isForced }: { readonly isForced: boolean }): Promise<void> {
     const attempt = `remove network ${name}`
@@ -212,9 +216,9 @@ export class NetworkRegistry {
    * cluster's database.
    */
   #addConfigured(
-    found: NetworkCatalog,
+    found: OverlayNetworkCatalog,
     configured: readonly NetworkDefinition[] | undefined,
-  ): NetworkCatalog {
+  ): OverlayNetworkCatalog {
     // The database looks new, but it may only have lost its data. That is the case if peers already
     // advertise subnets. Then add only the default networks that a peer still uses, because an
     // operator has removed or redefined the rest.
@@ -246,7 +250,7 @@ export class NetworkRegistry {
     return this.#deps.peerSubnets().find(isOfNetwork)?.networkId
   }
 
-  #rules(document: NetworkCatalog): ReservedRangesAndIdGenerator {
+  #rules(document: OverlayNetworkCatalog): AddOrUpdateNetworkOptions {
     // If the database has lost an overlay network and the network is added again, reuse the id that
     // peers still advertise for it. The nodes' subnet reservations refer to that id, and so stay
     // valid.
@@ -277,29 +281,29 @@ const MAX_ATTEMPTS = 50
  * A function that returns a modified copy of the network definitions, or its argument if nothing
  * changes. It is called again after a compare-and-set conflict.
  */
-export type NetworkDefinitionsEditFunction = (document: NetworkCatalog) => NetworkCatalog
+export type NetworkCatalogUpdater = (document: OverlayNetworkCatalog) => OverlayNetworkCatalog
 
 /**
  * This node's copy of all network definitions, kept in sync with the shared store and cached on
  * disk.
  */
 export class NetworkDefinitionsReplica {
-  document: NetworkCatalog = NetworkCatalog.parse(undefined)
+  document: OverlayNetworkCatalog = OverlayNetworkCatalog.parse(undefined)
   /**
    * The last error from the shared store. While it is set, this node's copy of the network
    * definitions may be out of date.
    */
   problem: NavstarError | undefined
-  readonly #ctx: Context
+  readonly #ctx: DaemonContext
   readonly #store: KeyValueStore
   readonly #deps: NetworkRegistryDependencies
-  readonly #onChange: (document: NetworkCatalog, isCurrent: boolean) => void
+  readonly #onChange: (document: OverlayNetworkCatalog, isCurrent: boolean) => void
   readonly #path: string
   /**
    * Serializes requests to the shared database, so that a late response cannot overwrite newer
    * network definitions.
    */
-  readonly #serial = new SerialQueue()
+  readonly #serial = new SequentialAsyncTaskQueue()
   #savedText: string | undefined
 
   /**
@@ -307,9 +311,9 @@ export class NetworkDefinitionsReplica {
    * is false for a version that was loaded from the disk cache.
    */
   constructor(
-    ctx: Context,
+    ctx: DaemonContext,
     deps: NetworkRegistryDependencies,
-    onChange: (document: NetworkCatalog, isCurrent: boolean) => void,
+    onChange: (document: OverlayNetworkCatalog, isCurrent: boolean) => void,
   ) {
     this.#ctx = ctx
     this.#store = deps.store
@@ -322,7 +326,7 @@ export class NetworkDefinitionsReplica {
   async restore(): Promise<void> {
     try {
       this.#savedText = await readFile(this.#path, 'utf8')
-      this.document = NetworkCatalog.parse(this.#savedText)
+      this.document = OverlayNetworkCatalog.parse(this.#savedText)
       this.#onChange(this.document, false)
     } catch (error) {
       const isMissing = (error as NodeJS.ErrnoException).code === 'ENOENT'
@@ -338,9 +342,9 @@ export class NetworkDefinitionsReplica {
    * @param first a function that edits the definitions; it is applied once, as soon as the database
    * responds
    */
-  async watch(signal: AbortSignal, first: NetworkDefinitionsEditFunction): Promise<void> {
+  async watch(signal: AbortSignal, first: NetworkCatalogUpdater): Promise<void> {
     const { clock, random, log } = this.#ctx
-    const wakeup = new Wakeup()
+    const wakeup = new AsyncWakeupSignal()
     signal.addEventListener(
       'abort',
       this.#store.watch('', () => wakeup.wake()),
@@ -370,7 +374,7 @@ export class NetworkDefinitionsReplica {
    * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`, and any
    *   error from `edit`
    */
-  async change(edit: NetworkDefinitionsEditFunction): Promise<NetworkCatalog> {
+  async change(edit: NetworkCatalogUpdater): Promise<OverlayNetworkCatalog> {
     const document = await this.#serial.run(() => this.#change(edit))
     // Delete the subnet reservations of removed networks. This reads every reservation in the
     // database, so only the node that edited the networks does it. If the deletion fails or is
@@ -381,11 +385,11 @@ export class NetworkDefinitionsReplica {
     return document
   }
 
-  async #change(edit: NetworkDefinitionsEditFunction): Promise<NetworkCatalog> {
+  async #change(edit: NetworkCatalogUpdater): Promise<OverlayNetworkCatalog> {
     const store = this.#store
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
       const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
-      const found = NetworkCatalog.parse(stored?.value)
+      const found = OverlayNetworkCatalog.parse(stored?.value)
       if (found.isNew && this.document.isNew) await this.#deps.peersLoaded
       const current = stored === undefined ? this.document : await this.#repair(found)
       const next = edit(current).revisedSince(current, Math.floor(this.#ctx.clock.wallMs()))
@@ -410,7 +414,7 @@ export class NetworkDefinitionsReplica {
    * cached copy. Another node may have created a conflicting network after the loss. Of two
    * conflicting networks, the one that more nodes use is kept.
    */
-  async #repair(stored: NetworkCatalog): Promise<NetworkCatalog> {
+  async #repair(stored: OverlayNetworkCatalog): Promise<OverlayNetworkCatalog> {
     const { peersLoaded, peerSubnets, describeUsers } = this.#deps
     const rivals = new Set<NetworkId>()
     const merged = stored.repairedFrom(this.document, (_, rival) => {
@@ -429,7 +433,7 @@ export class NetworkDefinitionsReplica {
     })
   }
 
-  #reportRepair(stored: NetworkCatalog, repaired: NetworkCatalog): void {
+  #reportRepair(stored: OverlayNetworkCatalog, repaired: OverlayNetworkCatalog): void {
     const names = new Set([...stored.networks.keys(), ...repaired.networks.keys()])
     const changed = [...names].filter(
       (name) => !isDeepStrictEqual(stored.networks.get(name), repaired.networks.get(name)),
@@ -466,7 +470,7 @@ export async function deleteSubnetsOfRemovedNetworks(store: KeyValueStore): Prom
   const pools = await store.readAll(SUBNET_OWNERS_STORE_PATH)
   const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
   if (stored === undefined) return 0
-  const document = NetworkCatalog.parse(stored.value)
+  const document = OverlayNetworkCatalog.parse(stored.value)
   const held = new Set<string>()
   for (const [id, { version }] of pools) {
     if (document.ids.has(id)) continue

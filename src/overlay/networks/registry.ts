@@ -24,7 +24,7 @@ import {
   formatCidr,
   NON_UNICAST_RANGES,
   parseCidr,
-  type ReservedRange,
+  type UnavailableIpRange,
 } from '../../model/cidr.ts'
 import {
   type Network,
@@ -58,7 +58,7 @@ interface NetworkRevision {
 const MAX_TOMBSTONES = 1000
 
 /** An immutable set of all overlay network definitions. Each edit returns a new instance. */
-export class NetworkCatalog {
+export class OverlayNetworkCatalog {
   readonly #fields: Fields
   readonly networks: ReadonlyMap<NetworkName, Network>
   /**
@@ -96,11 +96,11 @@ export class NetworkCatalog {
    *
    * @throws NavstarError `NETWORKS_UNREADABLE`
    */
-  static parse(text: string | undefined): NetworkCatalog {
+  static parse(text: string | undefined): OverlayNetworkCatalog {
     try {
       const fields: unknown = text === undefined ? {} : JSON.parse(text)
       if (asObject(fields) === EMPTY) throw new Error('expected a JSON object')
-      return new NetworkCatalog(asObject(fields))
+      return new OverlayNetworkCatalog(asObject(fields))
     } catch (cause) {
       throw new NavstarError('NETWORKS_UNREADABLE', { attempt: 'read all networks', cause })
     }
@@ -116,7 +116,7 @@ export class NetworkCatalog {
   }
 
   /** Returns a copy of the network definitions in which the given network is added or replaced. */
-  with(definition: NetworkDefinition, id: NetworkId): NetworkCatalog {
+  with(definition: NetworkDefinition, id: NetworkId): OverlayNetworkCatalog {
     const { name, ...json } = toNetworkDefinitionJson(definition)
     const before = asObject(this.#entries[name])
     const kept = Object.entries(before).filter(([key]) => !KNOWN_FIELDS.includes(key))
@@ -131,7 +131,7 @@ export class NetworkCatalog {
    * Returns a copy without the named network. The name is also removed from the `allow` lists of
    * the remaining networks.
    */
-  without(name: string): NetworkCatalog {
+  without(name: string): OverlayNetworkCatalog {
     const others = Object.entries(this.#entries).filter(([key]) => key !== name)
     return this.#withNetworks(
       [asObject(this.#entries[name])],
@@ -145,11 +145,11 @@ export class NetworkCatalog {
    *
    * @param held the ids of the removed networks in which a node still holds a subnet
    */
-  withFormer(held: ReadonlySet<string>): NetworkCatalog {
+  withFormer(held: ReadonlySet<string>): OverlayNetworkCatalog {
     const former = Object.entries(asObject(this.#fields['former']))
     const left = former.filter(([id]) => held.has(id))
     if (left.length === former.length) return this
-    return new NetworkCatalog({ ...this.#fields, former: Object.fromEntries(left) })
+    return new OverlayNetworkCatalog({ ...this.#fields, former: Object.fromEntries(left) })
   }
 
   /** Returns true if the id belongs to an existing network or has a tombstone. */
@@ -166,7 +166,7 @@ export class NetworkCatalog {
    * Returns a copy of this list of overlay networks, with a deletion marker (tombstone) added for
    * the network `name`. It is used to remove a network that is already missing from the list.
    */
-  withTombstone(name: string, id: NetworkId, wallMs: number): NetworkCatalog {
+  withTombstone(name: string, id: NetworkId, wallMs: number): OverlayNetworkCatalog {
     return this.#withRevisions(this.#revisions.set(id, { name, revision: wallMs }))
   }
 
@@ -174,7 +174,7 @@ export class NetworkCatalog {
    * Returns a copy of these network definitions with updated revision numbers. Each network that
    * was added, changed or removed since `before` gets a new revision number.
    */
-  revisedSince(before: NetworkCatalog, wallMs: number): NetworkCatalog {
+  revisedSince(before: OverlayNetworkCatalog, wallMs: number): OverlayNetworkCatalog {
     const revisions = this.#revisions
     const [old, now] = [before.#entriesById, this.#entriesById]
     for (const [id, [name]] of [...old, ...now]) {
@@ -201,9 +201,9 @@ export class NetworkCatalog {
    * deleted.
    */
   repairedFrom(
-    own: NetworkCatalog,
+    own: OverlayNetworkCatalog,
     prefersOwn: (own: Network, stored: Network) => boolean,
-  ): NetworkCatalog {
+  ): OverlayNetworkCatalog {
     const revisions = this.#revisions
     const [entries, ownEntries] = [this.#entriesById, own.#entriesById]
     for (const [id, change] of own.#revisions) {
@@ -217,7 +217,7 @@ export class NetworkCatalog {
     if (isDeepStrictEqual(entries, this.#entriesById)) return this.#withRevisions(revisions)
     const gone = [...this.#entriesById].filter(([id]) => !entries.has(id))
     const former = { ...asObject(own.#fields['former']), ...asObject(this.#fields['former']) }
-    return new NetworkCatalog({ ...this.#fields, former })
+    return new OverlayNetworkCatalog({ ...this.#fields, former })
       .#withNetworks(
         gone.map(([, [, entry]]) => entry),
         Object.fromEntries(entries.values()),
@@ -232,7 +232,7 @@ export class NetworkCatalog {
    */
   #restore(
     entries: Map<string, readonly [name: string, entry: Fields]>,
-    { own, id }: { readonly own: NetworkCatalog; readonly id: string },
+    { own, id }: { readonly own: OverlayNetworkCatalog; readonly id: string },
     prefersOwn: (own: Network, stored: Network) => boolean,
   ): void {
     const entry = own.#entriesById.get(id)
@@ -263,12 +263,12 @@ export class NetworkCatalog {
     )
   }
 
-  #withRevisions(revisions: Map<string, NetworkRevision>): NetworkCatalog {
+  #withRevisions(revisions: Map<string, NetworkRevision>): OverlayNetworkCatalog {
     const tombstones = [...revisions].filter(([id]) => !this.ids.has(id))
     tombstones.sort(([a, left], [b, right]) => right.revision - left.revision || (a < b ? -1 : 1))
     for (const [id] of tombstones.slice(MAX_TOMBSTONES)) revisions.delete(id)
     if (isDeepStrictEqual(revisions, this.#revisions)) return this
-    return new NetworkCatalog({ ...this.#fields, revisions: Object.fromEntries(revisions) })
+    return new OverlayNetworkCatalog({ ...this.#fields, revisions: Object.fromEntries(revisions) })
   }
 
   get #entriesById(): Map<string, readonly [name: string, entry: Fields]> {
@@ -282,10 +282,10 @@ export class NetworkCatalog {
     return asObject(this.#fields['networks'])
   }
 
-  #withNetworks(gone: readonly Fields[], networks: Fields): NetworkCatalog {
+  #withNetworks(gone: readonly Fields[], networks: Fields): OverlayNetworkCatalog {
     const former = gone.filter(({ id }) => id !== undefined).map(({ id, subnets }) => [id, subnets])
     const all = { ...asObject(this.#fields['former']), ...Object.fromEntries(former) }
-    return new NetworkCatalog({ ...this.#fields, networks, former: all })
+    return new OverlayNetworkCatalog({ ...this.#fields, networks, former: all })
   }
 }
 
@@ -334,8 +334,8 @@ function asObject(value: unknown): Fields {
  * The inputs for adding or changing a network: the address ranges that it must not overlap, and a
  * generator of network ids.
  */
-export interface ReservedRangesAndIdGenerator {
-  readonly reserved: readonly ReservedRange[]
+export interface AddOrUpdateNetworkOptions {
+  readonly reserved: readonly UnavailableIpRange[]
   /** Generates the id of a new overlay network. */
   readonly newId: (definition: NetworkDefinition) => NetworkId
 }
@@ -357,10 +357,10 @@ export const DEFAULT_NETWORKS: readonly NetworkDefinition[] = parseNetworkDefini
  * @throws NavstarError `NETWORK_INVALID`, `NETWORK_EXISTS`
  */
 export function addNetwork(
-  document: NetworkCatalog,
+  document: OverlayNetworkCatalog,
   definition: NetworkDefinition,
-  rules: ReservedRangesAndIdGenerator,
-): NetworkCatalog {
+  rules: AddOrUpdateNetworkOptions,
+): OverlayNetworkCatalog {
   const attempt = `add network ${definition.name}`
   const existing = document.networks.get(definition.name)
   if (existing !== undefined && matchesDefinition(existing, definition)) return document
@@ -381,11 +381,11 @@ export function addNetwork(
  * @param onProblem receives an error for each network that differs or cannot be added
  */
 export function addConfiguredNetworks(
-  document: NetworkCatalog,
+  document: OverlayNetworkCatalog,
   configured: readonly NetworkDefinition[],
-  rules: ReservedRangesAndIdGenerator,
+  rules: AddOrUpdateNetworkOptions,
   onProblem: (problem: NavstarError) => void,
-): NetworkCatalog {
+): OverlayNetworkCatalog {
   return configured.reduce((completed, definition) => {
     const attempt = `have network ${definition.name} as configured`
     const existing = completed.networks.get(definition.name)
@@ -410,10 +410,10 @@ export function addConfiguredNetworks(
  * @throws NavstarError `NETWORK_INVALID`, `NETWORK_UNKNOWN`
  */
 export function updateNetwork(
-  document: NetworkCatalog,
+  document: OverlayNetworkCatalog,
   { name, ...fields }: { readonly name: string; readonly [field: string]: unknown },
-  rules: ReservedRangesAndIdGenerator,
-): NetworkCatalog {
+  rules: AddOrUpdateNetworkOptions,
+): OverlayNetworkCatalog {
   const attempt = `change network ${name}`
   const existing = getNetwork(document, name, attempt)
   const merged = Object.entries({ ...toNetworkDefinitionJson(existing), ...fields })
@@ -429,7 +429,11 @@ export function updateNetwork(
 }
 
 /** Looks up a network by name. @throws NavstarError `NETWORK_UNKNOWN` */
-export function getNetwork(document: NetworkCatalog, name: string, attempt: string): Network {
+export function getNetwork(
+  document: OverlayNetworkCatalog,
+  name: string,
+  attempt: string,
+): Network {
   const network = [...document.networks.values()].find((each) => each.name === name)
   if (network === undefined) throw new NavstarError('NETWORK_UNKNOWN', { attempt })
   return network
@@ -459,7 +463,7 @@ function assertNoOverlaps(attempt: string, conflicts: readonly string[]): void {
 const OVERLAY_LINK = /^(m-|d-|vtep\d)/
 
 /** Returns the subnets of this host's interfaces, except those of overlay networks. */
-export function listHostSubnets(): readonly ReservedRange[] {
+export function listHostSubnets(): readonly UnavailableIpRange[] {
   const links = Object.entries(networkInterfaces()).filter(([link]) => !OVERLAY_LINK.test(link))
   return links.flatMap(([link, addresses = []]) =>
     addresses.flatMap(({ address, cidr: text }) => {
@@ -477,10 +481,10 @@ export function listHostSubnets(): readonly ReservedRange[] {
 export function findNetworkOverlaps(
   network: NetworkDefinition,
   networks: readonly NetworkDefinition[],
-  reserved: readonly ReservedRange[],
+  reserved: readonly UnavailableIpRange[],
 ): readonly string[] {
   const others = networks.filter(({ name }) => name !== network.name)
-  const taken: readonly ReservedRange[] = [
+  const taken: readonly UnavailableIpRange[] = [
     ...others.flatMap(({ name, ranges }) =>
       ranges.map(({ cidr }) => ({ name: `network ${name}`, cidr })),
     ),

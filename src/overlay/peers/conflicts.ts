@@ -15,20 +15,20 @@ import { deriveVtepMac, type Mac } from '../../model/mac.ts'
 import { type SubnetKey, subnetKeyOf } from '../../model/network.ts'
 import { MEMBER_STATES, type Member, type MemberState, type NodeId } from '../../model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  parseClusterRecordId,
-  RECORD_KINDS,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
+  parseGossipRecordId,
 } from '../../model/record.ts'
-import type { PeerAdvertisement } from '../subnets/schema.ts'
-import { decodeVtepRecord, type OverlayPeer } from './peer.ts'
+import type { PeerSubnetOrVtepAdvertisement } from '../subnets/schema.ts'
+import { decodeVtepGossipRecord, type OverlayPeer } from './peer.ts'
 
 /**
  * This node's id, the list of cluster members, and the records that all nodes publish by gossip.
  */
 export interface GossipMemberAndRecordTables {
   readonly self: NodeId
-  readonly records: Table<ClusterRecordId, ClusterRecord>
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   readonly members: Table<NodeId, Member>
 }
 
@@ -36,7 +36,7 @@ export interface GossipMemberAndRecordTables {
  * This host's node IP and VTEP MAC. They are used to recognize gossip records that this host
  * published under an earlier node id.
  */
-export interface HostAddresses {
+export interface OwnIpAndVtepMac {
   readonly nodeIp: () => Ip | undefined
   /** The MAC of the VXLAN device that was in the kernel when the daemon started. */
   readonly inheritedMac: Mac | undefined
@@ -60,7 +60,7 @@ export class OverlayPeerTracker {
   readonly #unreadable = new Map<NodeId, NavstarError>()
   readonly #conflicts = new Map<NodeId, NavstarError>()
   readonly #listeners = new Set<() => void>()
-  readonly #host: HostAddresses | undefined
+  readonly #host: OwnIpAndVtepMac | undefined
   /**
    * The VTEP and subnets that this host last advertised under each of its previous node ids. A
    * previous id is recognized by having this host's IP address. Its entry stays after the id has
@@ -73,7 +73,7 @@ export class OverlayPeerTracker {
     sources: GossipMemberAndRecordTables,
     scope: Scope,
     onProblem: (problem: NavstarError) => void,
-    host?: HostAddresses,
+    host?: OwnIpAndVtepMac,
   ) {
     this.#host = host
     const { records, members } = sources
@@ -103,12 +103,12 @@ export class OverlayPeerTracker {
    * Lists the nodes on other hosts that advertise this subnet as their own. If several nodes
    * advertise it, all of them are listed.
    */
-  advertisersOfSubnet(key: SubnetKey): readonly PeerAdvertisement[] {
+  advertisersOfSubnet(key: SubnetKey): readonly PeerSubnetOrVtepAdvertisement[] {
     return this.#advertisersOf(SUBNET_PREFIX + key, (subnet) => subnetKeyOf(subnet) === key)
   }
 
   /** Lists the remote nodes that advertise `address` by gossip as their VTEP address. */
-  advertisersOfAddress(address: Ip): readonly PeerAdvertisement[] {
+  advertisersOfAddress(address: Ip): readonly PeerSubnetOrVtepAdvertisement[] {
     return this.#advertisersOf(`address ${address}`, () => true)
   }
 
@@ -116,7 +116,7 @@ export class OverlayPeerTracker {
    * Lists the nodes that advertise the given MAC address for their VTEP. Nodes on this host are
    * excluded.
    */
-  advertisersOfMac(mac: Mac): readonly PeerAdvertisement[] {
+  advertisersOfMac(mac: Mac): readonly PeerSubnetOrVtepAdvertisement[] {
     return this.#advertisersOf(`MAC ${mac}`, () => true)
   }
 
@@ -155,7 +155,7 @@ export class OverlayPeerTracker {
   #advertisersOf(
     resource: string,
     isConcerned: (subnet: OverlayPeer['blocks'][number]) => boolean,
-  ): readonly PeerAdvertisement[] {
+  ): readonly PeerSubnetOrVtepAdvertisement[] {
     const nodeIp = this.#host?.nodeIp()
     return this.#resolver.holdersOf(resource).flatMap((node) => {
       const peer = this.#advertised.get(node)
@@ -165,14 +165,14 @@ export class OverlayPeerTracker {
     })
   }
 
-  #applyRecords(ids: Iterable<ClusterRecordId>): void {
+  #applyRecords(ids: Iterable<GossipRecordId>): void {
     const { self, records } = this.#sources
     const changed = new Set<NodeId>()
     for (const id of ids) {
-      const { node, kind } = parseClusterRecordId(id)
-      if (kind !== RECORD_KINDS.vtep || node === self) continue
+      const { node, kind } = parseGossipRecordId(id)
+      if (kind !== GOSSIP_RECORD_KINDS.vtep || node === self) continue
       const record = records.snapshot.rows.get(id)
-      const { peer, problem } = record === undefined ? {} : decodeVtepRecord(record)
+      const { peer, problem } = record === undefined ? {} : decodeVtepGossipRecord(record)
       if (peer === undefined) this.#advertised.delete(node)
       else this.#advertised.set(node, peer)
       if (peer !== undefined) this.#notePredecessor(peer)

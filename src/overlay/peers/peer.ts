@@ -21,7 +21,11 @@ import {
   parseNetworkName,
   type TunnelPeer,
 } from '../../model/network.ts'
-import { type ClusterRecord, type LocalGossipRecord, RECORD_KINDS } from '../../model/record.ts'
+import {
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordWithOrigin,
+  type LocalGossipRecord,
+} from '../../model/record.ts'
 import type { SubnetAddressUsage } from '../subnets/demand.ts'
 
 /**
@@ -134,7 +138,7 @@ export function encodeVtepRecord({
     })),
   }
   const value = Buffer.from(JSON.stringify(content))
-  return { kind: RECORD_KINDS.vtep, schema: PEER_SCHEMA, key: KEY, value }
+  return { kind: GOSSIP_RECORD_KINDS.vtep, schema: PEER_SCHEMA, key: KEY, value }
 }
 
 /**
@@ -152,11 +156,11 @@ export interface DecodedVtepRecord {
  * Decodes the gossip record in which a node advertises its VTEP and subnets. Errors are returned in
  * the result, not thrown.
  */
-export function decodeVtepRecord({
+export function decodeVtepGossipRecord({
   node,
   schema,
   value,
-}: Pick<ClusterRecord, 'node' | 'schema' | 'value'>): DecodedVtepRecord {
+}: Pick<GossipRecordWithOrigin, 'node' | 'schema' | 'value'>): DecodedVtepRecord {
   const invalid = (cause: string): NavstarError =>
     new NavstarError('RECORD_INVALID', { attempt: `decode the VTEP record of ${node}`, cause })
   if (schema !== PEER_SCHEMA) return { problem: invalid(`unsupported format version ${schema}`) }

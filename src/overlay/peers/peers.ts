@@ -4,34 +4,34 @@
  */
 
 import { hash } from 'node:crypto'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
-import { replaceChangedRows, Table } from '../../base/table.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeOverlayAllocation, SubnetKey } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  parseClusterRecordId,
-  RECORD_KINDS,
+  parseGossipRecordId,
 } from '../../model/record.ts'
 import {
-  type ContextWithoutStateFiles,
-  type OverlayTopologyTables,
+  type DaemonContextWithoutPersistence,
+  type OverlayNetworkAndPeerTables,
   onNodeIpChange,
 } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import type { SubnetAddressUsage } from '../subnets/demand.ts'
 import {
   type GossipMemberAndRecordTables,
-  type HostAddresses,
   OverlayPeerTracker,
+  type OwnIpAndVtepMac,
 } from './conflicts.ts'
-import { decodeVtepRecord, encodeVtepRecord, type OverlayPeer } from './peer.ts'
+import { decodeVtepGossipRecord, encodeVtepRecord, type OverlayPeer } from './peer.ts'
 
-interface PeersDependencies extends Omit<OverlayTopologyTables, 'networks' | 'peers'> {
+interface PeersDependencies extends Omit<OverlayNetworkAndPeerTables, 'networks' | 'peers'> {
   readonly gossip: GossipMemberAndRecordTables
   /**
    * The counts of used and free addresses in this node's subnets. They are published once a minute,
@@ -49,7 +49,7 @@ interface PeersDependencies extends Omit<OverlayTopologyTables, 'networks' | 'pe
  * The running subsystem that publishes this node's VTEP by gossip and learns the VTEPs of its
  * peers.
  */
-export interface VtepAdvertisementExchange {
+export interface VtepGossipComponent {
   /**
    * The gossip record that advertises this node's VTEP and subnets. The table has at most one row,
    * and is marked as fully loaded once this node knows its subnets.
@@ -71,9 +71,9 @@ const USAGE_INTERVAL_MS = 60_000
 
 /** Starts decoding the VTEP records of other nodes. Invalid records are logged and counted. */
 export function startPeerTracker(
-  ctx: ContextWithoutStateFiles,
+  ctx: DaemonContextWithoutPersistence,
   gossip: GossipMemberAndRecordTables,
-  host?: HostAddresses,
+  host?: OwnIpAndVtepMac,
 ): OverlayPeerTracker {
   const log = ctx.log.child('overlay')
   const { peerProblems } = overlayMetrics(ctx.registry)
@@ -88,9 +88,9 @@ export function startPeerTracker(
  * Publishes this node's VTEP and subnets by gossip, and watches those of its peers until shutdown.
  */
 export function startVtepAdvertisementExchange(
-  ctx: ContextWithoutStateFiles,
+  ctx: DaemonContextWithoutPersistence,
   { gossip, vteps, ownSubnets, usage = new Table(), nodeIp, tracker }: PeersDependencies,
-): VtepAdvertisementExchange {
+): VtepGossipComponent {
   const { clock, scope } = ctx
   const set = tracker ?? startPeerTracker(ctx, gossip)
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
@@ -112,7 +112,7 @@ export function startVtepAdvertisementExchange(
     // While this node has no VTEP or no IP address, its previously published gossip record is left
     // unchanged.
     const rows = record ? new Map([[localGossipRecordIdOf(record), record]]) : records.snapshot.rows
-    replaceChangedRows(records, rows, ownSubnets.snapshot.isComplete)
+    replaceRowsSkippingUnchanged(records, rows, ownSubnets.snapshot.isComplete)
   }
   const publishUsage = (): void => {
     publishedUsage = new Map(usage.snapshot.rows)
@@ -173,8 +173,8 @@ export interface MesosAgentVtepAdvertiser {
  * Makes Mesos agents that do not run navstar reachable as overlay peers in DC/OS clusters. Nodes
  * that query the leading Mesos master learn these agents' VTEPs and publish them by gossip.
  */
-export function startMesosAgentVtepAdvertiser(
-  { scope }: Pick<Context, 'scope'>,
+export function startAdvertisingNonNavstarVteps(
+  { scope }: Pick<DaemonContext, 'scope'>,
   { gossip, peers, allAgents, nodeIp }: AgentsDependencies,
 ): MesosAgentVtepAdvertiser {
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
@@ -192,14 +192,14 @@ export function startMesosAgentVtepAdvertiser(
     const known = new Set([nodeIp(), ...navstarPeers.map((peer) => peer.nodeIp)])
     const agents = decodeAgents(gossip, records).filter((peer) => !known.has(peer.nodeIp))
     const rows = new Map([...agents, ...navstarPeers].map((peer) => [peer.node, peer]))
-    replaceChangedRows(joined, rows, peers.snapshot.isComplete)
+    replaceRowsSkippingUnchanged(joined, rows, peers.snapshot.isComplete)
   }
   if (allAgents !== undefined) scope.defer(allAgents.onChange(publish))
   scope.defer(records.onChange(join))
   scope.defer(peers.onChange(join))
   scope.defer(
     gossip.records.onChange(({ keys }) => {
-      const isConcerned = [...keys].some((id) => parseClusterRecordId(id).kind === KIND)
+      const isConcerned = [...keys].some((id) => parseGossipRecordId(id).kind === KIND)
       if (isConcerned) join()
     }),
   )
@@ -208,7 +208,7 @@ export function startMesosAgentVtepAdvertiser(
   return { records, peers: joined }
 }
 
-const KIND = RECORD_KINDS.agentVtep
+const KIND = GOSSIP_RECORD_KINDS.agentVtep
 
 /**
  * Decodes the gossip records that describe the VXLAN tunnel endpoints (VTEPs) of Mesos agents. An
@@ -222,6 +222,6 @@ function decodeAgents(
   const received = [...gossip.records.snapshot.rows.values()].filter(({ kind }) => kind === KIND)
   return [...received, ...own.snapshot.rows.values()].flatMap(({ key, schema, value }) => {
     const node = hash('sha256', `agent ${key}`).slice(0, 32) as NodeId
-    return decodeVtepRecord({ node, schema, value }).peer ?? []
+    return decodeVtepGossipRecord({ node, schema, value }).peer ?? []
   })
 }

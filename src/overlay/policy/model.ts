@@ -6,8 +6,8 @@
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import {
-  type Attachment,
-  type AttachmentKey,
+  type AttachedContainerInterface,
+  type ContainerInterfaceKey,
   type PortMapping,
   portMappingHostAddressOf,
 } from '../../model/attachment.ts'
@@ -17,15 +17,16 @@ import { familyOf, type Ip } from '../../model/ip.ts'
 import type { Network, NodeSubnet } from '../../model/network.ts'
 import type { Protocol } from '../../model/port.ts'
 import { formatEndpoint } from '../../model/vip.ts'
-import type { OverlayTopologyTables } from '../context.ts'
+import type { OverlayNetworkAndPeerTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 
 /**
  * The overlay state and address ranges that determine the isolation, masquerading and port mapping
  * rules.
  */
-export interface NetworkPolicySourceTables extends Omit<OverlayTopologyTables, 'vteps' | 'nodeIp'> {
-  readonly attachments: Table<AttachmentKey, Attachment>
+export interface OverlayFirewallRuleSources
+  extends Omit<OverlayNetworkAndPeerTables, 'vteps' | 'nodeIp'> {
+  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
   /** The VTEP ranges, e.g. 44.128.0.0/20 and fd01:a::/64. */
   readonly vtepRanges: readonly Cidr[]
   /**
@@ -49,7 +50,7 @@ export interface NetworkPolicySnapshot {
   readonly hasAllNodes: boolean
   readonly hostAddresses: readonly Ip[]
   readonly reserved: readonly Cidr[]
-  readonly attachments: readonly Attachment[]
+  readonly attachments: readonly AttachedContainerInterface[]
   readonly ports: readonly PortMappingWithHostAddress[]
   /** One error for each port mapping that conflicts with a mapping of another container. */
   readonly problems: readonly NavstarError[]
@@ -63,7 +64,7 @@ export interface NetworkPolicySnapshot {
  * @param hostAddresses the addresses of all of the host's links
  */
 export function takeNetworkPolicySnapshot(
-  inputs: NetworkPolicySourceTables,
+  inputs: OverlayFirewallRuleSources,
   hostAddresses: readonly Ip[],
 ): NetworkPolicySnapshot | undefined {
   const { vtepRanges, reserved } = inputs
@@ -102,7 +103,7 @@ export interface PortMappingWithHostAddress {
   readonly protocol: Protocol
   readonly host: Endpoint
   readonly container: Endpoint
-  readonly attachment: Attachment
+  readonly attachment: AttachedContainerInterface
 }
 
 /**
@@ -113,7 +114,7 @@ export interface PortMappingWithHostAddress {
  * @param hostAddresses the host's addresses, including loopback
  */
 export function expandPortMappingsPerHostAddress(
-  attachments: Iterable<Attachment>,
+  attachments: Iterable<AttachedContainerInterface>,
   hostAddresses: readonly Ip[],
 ): {
   readonly maps: readonly PortMappingWithHostAddress[]
@@ -133,7 +134,7 @@ export function expandPortMappingsPerHostAddress(
 }
 
 function expandPortMapping(
-  attachment: Attachment,
+  attachment: AttachedContainerInterface,
   mapping: PortMapping,
   hostAddresses: readonly Ip[],
 ): PortMappingWithHostAddress[] {
@@ -154,7 +155,7 @@ function keyOf({ protocol, host }: Pick<PortMappingWithHostAddress, 'protocol' |
 }
 
 function portTakenError(
-  { containerId }: Attachment,
+  { containerId }: AttachedContainerInterface,
   { protocol, hostPort }: PortMapping,
   { attachment: holder }: PortMappingWithHostAddress,
 ): NavstarError {

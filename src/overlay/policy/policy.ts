@@ -7,10 +7,10 @@ import type { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { Service } from '../../model/vip.ts'
-import type { ContextWithoutStateFiles } from '../context.ts'
+import type { DaemonContextWithoutPersistence } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { explainPacketVerdict, type PacketExplanation, type PacketToExplain } from './explain.ts'
-import type { NetworkPolicySourceTables } from './model.ts'
+import type { OverlayFirewallRuleSources } from './model.ts'
 import { POLICY_NFT_TABLE_NAME } from './ruleset.ts'
 import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
 
@@ -53,8 +53,8 @@ const MAX_BACKOFF_MS = 10_000
  * @param namespacePath the host's network namespace; defaults to that of the process
  */
 export async function startOverlayPolicyEnforcer(
-  ctx: ContextWithoutStateFiles,
-  inputs: NetworkPolicySourceTables,
+  ctx: DaemonContextWithoutPersistence,
+  inputs: OverlayFirewallRuleSources,
   namespacePath?: string,
 ): Promise<OverlayPolicyEnforcer> {
   const { clock, random, scope } = ctx

@@ -22,7 +22,7 @@ import type { NftBaseChainHook, NftExpression, NftSetSpec } from '../../kernel/n
 import {
   addressToHex,
   buildAddressLoadExpression,
-  buildDestinationLoadExpressions,
+  buildDestinationLookupKeyExpressions,
   buildDnatExpression,
   buildOriginalDestinationLoadExpressions,
   concatNftTypes,
@@ -32,7 +32,7 @@ import {
   LOOPBACK_IFINDEX_HEX,
   matchAddressRange,
   matchFamily,
-  matchProtocol,
+  matchTransportProtocol,
   NFT_DATA_TYPES,
   NFT_FAMILY_CONSTANTS,
   type NftChain,
@@ -162,7 +162,7 @@ function verdictChain(family: IpFamily): NftChain {
         lookup(`allowed${family}`),
         { expr: 'verdict', code: 'return' },
       ],
-      [...matchProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
+      [...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
       [{ expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.prohibited }],
     ],
   }
@@ -173,7 +173,7 @@ function verdictChain(family: IpFamily): NftChain {
  * nftables sends to reject a connection would itself be rejected in the `output` hook.
  */
 const RESETS_RULE: NftRule = [
-  ...matchProtocol('06'),
+  ...matchTransportProtocol('06'),
   { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
   { expr: 'bitwise', sreg: R0, dreg: R0, mask: '04', xor: '00' },
   { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
@@ -224,7 +224,7 @@ const FROM_BRIDGE: NftRule = [
 ]
 
 const PORT_RULES: readonly NftRule[] = ([4, 6] as const).map((family) => {
-  const { key, next } = buildDestinationLoadExpressions(family)
+  const { key, next } = buildDestinationLookupKeyExpressions(family)
   return [...key, lookup(`ports${family}`, next), buildDnatExpression(family, next)]
 })
 

@@ -16,7 +16,7 @@ import {
 } from 'node:fs'
 import { dirname } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
-import { type Clock, nextAlignedTimeMs } from '../../base/clock.ts'
+import { type Clock, nextPeriodBoundaryMs } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { KeyValueStore, VersionedValue } from './store.ts'
 import { getParentPath, StoreWatchListeners } from './store.ts'
@@ -85,7 +85,7 @@ export function isDatabaseDamaged(error: unknown): boolean {
 }
 
 /** Renames a damaged SQLite file and its journal to `….damaged`, so that a new one is created. */
-export function setDatabaseAside(path: string): void {
+export function moveDamagedDatabaseAside(path: string): void {
   for (const file of [`${path}-wal`, `${path}-shm`, path])
     if (existsSync(file)) renameSync(file, `${file}.damaged`)
 }
@@ -263,7 +263,7 @@ export class SqliteStore implements KeyValueStore {
     this.#checkForChanges()
     const periodMs = this.#open?.notifier === undefined ? POLL_MS : AUDIT_MS
     this.#cancelAudit = this.#clock.after(
-      nextAlignedTimeMs(this.#clock, periodMs) - this.#clock.nowMs(),
+      nextPeriodBoundaryMs(this.#clock, periodMs) - this.#clock.nowMs(),
       () => this.#audit(),
     )
   }
@@ -289,7 +289,7 @@ export class SqliteStore implements KeyValueStore {
     try {
       this.#closeFile()
       if (statSync(this.#path, { bigint: true }).ino === this.#lastInode)
-        setDatabaseAside(this.#path)
+        moveDamagedDatabaseAside(this.#path)
     } catch {
       // Ignore a failure to rename the damaged database file. The current database request still
       // fails with its own error, and the next request retries the rename.

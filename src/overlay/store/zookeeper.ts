@@ -16,7 +16,7 @@ import {
   syncWithLeader,
   watchZnode,
   writeZnode,
-  type ZnodeData,
+  type ZnodeContentAndVersion,
   type ZooKeeperSession,
 } from '../../zookeeper/session.ts'
 import type { ZooKeeperUrl } from '../../zookeeper/url.ts'
@@ -217,7 +217,7 @@ function aclsFor({ digest }: ZooKeeperUrl): readonly ACL[] {
   return [new ACL(Permission.ALL, new Id('auth', '')), new ACL(Permission.READ, anyone)]
 }
 
-function toVersionedValue({ content, version }: ZnodeData): VersionedValue {
+function toVersionedValue({ content, version }: ZnodeContentAndVersion): VersionedValue {
   return { value: content.toString(), version }
 }
 

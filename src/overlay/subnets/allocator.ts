@@ -9,12 +9,12 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import * as v from 'valibot'
 import type { Clock } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import { readStateFileSync, replaceFileSync } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { computeBackoffMs, type Random } from '../../base/random.ts'
-import { replaceChangedRows, Table } from '../../base/table.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { addressBitsOf, type Cidr, cidrContains } from '../../model/cidr.ts'
 import { familyOf, ipToBigint } from '../../model/ip.ts'
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
@@ -27,11 +27,11 @@ import {
   type Vtep,
 } from '../../model/network.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import { extendVtepRange, type OverlayOptions } from '../config.ts'
-import type { HostBootIdAndUptime, RepairLog } from '../context.ts'
+import { type OverlayOptions, widenVtepRangeIfDefault } from '../config.ts'
+import type { HostBootIdAndUptime, OverlayStorageRepairLog } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
 import type { OverlayPeerTracker } from '../peers/conflicts.ts'
-import type { ObservedOverlay } from '../recovery.ts'
+import type { OverlayStateInKernel } from '../recovery.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import type { SubnetAddressUsage } from './demand.ts'
 import {
@@ -44,18 +44,18 @@ import { LeaseGarbageCollector } from './lease-gc.ts'
 import {
   buildSubnetOwnersStorePath,
   executeKeyValueStoreRequest,
+  type KernelConfiguredSubnetOrVtep,
   type KeyValueStoreRequest,
   type KeyValueStoreResponse,
   type MonotonicAndWallTime,
   parseLease,
   RELEASED_ALLOCATION_MARKER,
-  type SavedLeaseAndAllocations,
+  type SavedSubnetAndVtepLease,
   SUBNET_OWNERS_STORE_PATH,
   type SubnetAllocatorAction,
   type SubnetAllocatorEvent,
-  type SubnetOrVtepId,
-  type SubnetOrVtepInKernel,
-  VTEP_OWNERS_STORE_PATH,
+  type SubnetOrVtepPoolPosition,
+  VTEP_OWNERS_DATABASE_PATH,
 } from './schema.ts'
 
 interface AllocatorDependencies {
@@ -85,7 +85,7 @@ interface AllocatorDependencies {
    * The VTEP and the subnets that were already configured in the Linux kernel when the daemon
    * started.
    */
-  readonly kernel: ObservedOverlay
+  readonly kernel: OverlayStateInKernel
   readonly peers: Pick<
     OverlayPeerTracker,
     | 'advertisersOfSubnet'
@@ -99,7 +99,7 @@ interface AllocatorDependencies {
    * or after a timeout.
    */
   readonly peersLoaded: Promise<void>
-  readonly repairs: RepairLog
+  readonly repairs: OverlayStorageRepairLog
 }
 
 const RETRY = { baseMs: 100, maxMs: 15_000 } as const
@@ -127,7 +127,7 @@ export class SubnetAllocator {
    * row.
    */
   readonly vteps: Table<NodeId, Vtep> = new Table()
-  readonly #ctx: Context
+  readonly #ctx: DaemonContext
   readonly #options: OverlayOptions
   readonly #deps: AllocatorDependencies
   readonly #engine: SubnetAllocationEngine
@@ -147,7 +147,7 @@ export class SubnetAllocator {
   #failures = 0
   #hasResumed = false
 
-  constructor(ctx: Context, options: OverlayOptions, deps: AllocatorDependencies) {
+  constructor(ctx: DaemonContext, options: OverlayOptions, deps: AllocatorDependencies) {
     const { clock, random, scope } = ctx
     const { gossip, store, networks, usage, boot, peers, peersLoaded } = deps
     const { self, members } = gossip
@@ -178,7 +178,7 @@ export class SubnetAllocator {
     // changed or repaired.
     scope.defer(store.watch('', () => this.#handle({ kind: 'verify' })))
     void peersLoaded.then(() => {
-      const advertisersOf = (id: SubnetOrVtepId) => this.#findAdvertisers(id)
+      const advertisersOf = (id: SubnetOrVtepPoolPosition) => this.#findAdvertisers(id)
       const isPredecessor = (node: string) => peers.isPredecessor(node as NodeId)
       this.#handle({ kind: 'peers', peers: { advertisersOf, isPredecessor } })
     })
@@ -242,9 +242,9 @@ export class SubnetAllocator {
     return mac && peers.advertisersOfMac(mac).length === 0 ? mac : deriveVtepMac(gossip.self)
   }
 
-  #findAdvertisers({ pool, index }: SubnetOrVtepId) {
+  #findAdvertisers({ pool, index }: SubnetOrVtepPoolPosition) {
     const { peers } = this.#deps
-    if (pool === VTEP_OWNERS_STORE_PATH)
+    if (pool === VTEP_OWNERS_DATABASE_PATH)
       return peers.advertisersOfAddress(buildVtep(this.#mac, index, this.#options).address)
     const networkId = pool.slice(SUBNET_OWNERS_STORE_PATH.length + 1)
     return peers.advertisersOfSubnet(`${networkId}/${index}` as SubnetKey)
@@ -282,15 +282,15 @@ export class SubnetAllocator {
     const held = this.#engine.claimedIndexes()
     const isComplete = this.ownSubnets.snapshot.isComplete || this.#engine.isSettled
     const subnets = convertAllocationsToSubnets(held, networks.snapshot.rows.values())
-    replaceChangedRows(this.ownSubnets, subnets, isComplete)
+    replaceRowsSkippingUnchanged(this.ownSubnets, subnets, isComplete)
     // Do not advertise this node's VTEP until all subnets that were found in the kernel at startup
     // are confirmed. The advertisement also lists the node's subnets, and peers would delete their
     // routes to any subnet that is missing from it.
     const isWhole = this.#hasResumed ? !this.#engine.isRecovering : subnets.size === held.length - 1
-    const vtep = held.find(({ pool }) => pool === VTEP_OWNERS_STORE_PATH)
+    const vtep = held.find(({ pool }) => pool === VTEP_OWNERS_DATABASE_PATH)
     if (isWhole || isComplete) {
       const rows = new Map(vtep && [[self, buildVtep(this.#mac, vtep.index, this.#options)]])
-      replaceChangedRows(this.vteps, rows, isComplete)
+      replaceRowsSkippingUnchanged(this.vteps, rows, isComplete)
     }
     for (const { pool } of held) this.#full.delete(pool)
   }
@@ -342,7 +342,7 @@ export class SubnetAllocator {
     )
   }
 
-  #save(saved: SavedLeaseAndAllocations | undefined): void {
+  #save(saved: SavedSubnetAndVtepLease | undefined): void {
     this.#isSaved = false
     this.#ctx.state.writeSync('overlay-claims.json', () => {
       this.#file.write(saved)
@@ -385,10 +385,10 @@ export class SubnetAllocator {
  * identified by its position in its address range, e.g. index 5 for `9.0.5.0/24` in `9.0.0.0/8`.
  */
 function listKernelAllocations(
-  { vtep, bridges }: ObservedOverlay,
+  { vtep, bridges }: OverlayStateInKernel,
   networks: readonly Network[],
   options: OverlayOptions,
-): readonly SubnetOrVtepInKernel[] {
+): readonly KernelConfiguredSubnetOrVtep[] {
   const subnets = bridges.flatMap(({ network: name, subnets: onBridge, portCount }) => {
     const network = networks.find((each) => each.name === name)
     if (network === undefined) return []
@@ -398,11 +398,11 @@ function listKernelAllocations(
     // be the clone of a running VM, and must not take the subnet away from the original VM.
     return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 && vtep !== undefined }))
   })
-  const range = extendVtepRange(options)
+  const range = widenVtepRangeIfDefault(options)
   if (vtep === undefined || !cidrContains(range, vtep.address)) return subnets
   const index = Number(ipToBigint(vtep.address) - ipToBigint(range.base))
   const isUsed = subnets.some((subnet) => subnet.isUsed)
-  return [{ pool: VTEP_OWNERS_STORE_PATH, index, isUsed }, ...subnets]
+  return [{ pool: VTEP_OWNERS_DATABASE_PATH, index, isUsed }, ...subnets]
 }
 
 function findSubnetIndex(network: Network, { base, prefixLength }: Cidr): number | undefined {
@@ -450,7 +450,7 @@ export class SubnetAllocationStateFile {
    * Reads the saved subnet and VTEP allocations. Returns undefined if the file is missing,
    * unreadable or from a previous boot.
    */
-  read(): SavedLeaseAndAllocations | undefined {
+  read(): SavedSubnetAndVtepLease | undefined {
     const file = readStateFileSync(this.#path, claimsFileSchema)
     if (file.kind !== 'valid' || file.value.boot !== this.#boot.id) return undefined
     return shiftClock(file.value, this.#clock.nowMs() - this.#boot.uptimeMs())
@@ -462,7 +462,7 @@ export class SubnetAllocationStateFile {
    *
    * @throws Error if the write fails, after deleting the outdated file
    */
-  write(saved: SavedLeaseAndAllocations | undefined): void {
+  write(saved: SavedSubnetAndVtepLease | undefined): void {
     const shifted = saved && shiftClock(saved, this.#boot.uptimeMs() - this.#clock.nowMs())
     try {
       if (shifted === undefined) rmSync(this.#path, { force: true })
@@ -475,9 +475,9 @@ export class SubnetAllocationStateFile {
 }
 
 function shiftClock(
-  { lease, held }: SavedLeaseAndAllocations,
+  { lease, held }: SavedSubnetAndVtepLease,
   byMs: number,
-): SavedLeaseAndAllocations {
+): SavedSubnetAndVtepLease {
   const { nowMs, wallMs } = lease.since
   return { lease: { ...lease, since: { nowMs: nowMs + byMs, wallMs } }, held }
 }

@@ -29,8 +29,8 @@ import {
   type Vtep,
 } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { extendVtepRange, type VtepRanges } from '../config.ts'
-import { NetworkCatalog } from '../networks/registry.ts'
+import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
+import { OverlayNetworkCatalog } from '../networks/registry.ts'
 import {
   areSubnetsNearlyFull,
   type SubnetAddressUsage,
@@ -45,24 +45,24 @@ import {
 import {
   buildSubnetOwnersStorePath,
   computeElapsedMs,
+  type KernelConfiguredSubnetOrVtep,
   type KeyValueStoreRequest,
   type KeyValueStoreResponse,
   type MonotonicAndWallTime,
   NETWORK_DEFINITIONS_STORE_PATH,
-  NODE_LEASES_STORE_PATH,
-  type PeerClaims,
-  parseAllocationOwner,
+  type PeerSubnetAndVtepAdvertisements,
   parseLease,
-  type SavedLeaseAndAllocations,
+  parseSubnetOrVtepOwner,
+  type SavedSubnetAndVtepLease,
   type SavedSubnetOrVtepAllocation,
+  SUBNET_LEASES_DATABASE_PATH,
   SUBNET_OWNERS_STORE_PATH,
   type SubnetAllocatorAction,
   type SubnetAllocatorEvent,
-  type SubnetOrVtepInKernel,
   type TimestampedKeyValueRequest,
-  VTEP_OWNERS_STORE_PATH,
+  VTEP_OWNERS_DATABASE_PATH,
 } from './schema.ts'
-import { FreeSubnetOrVtepSearch, type IndexRange } from './search.ts'
+import { FreeSubnetOrVtepFinder, type IndexRange } from './search.ts'
 
 /**
  * The maximum interval at which this node renews the lease on its subnets in the cluster's
@@ -116,9 +116,9 @@ export class SubnetAllocationEngine {
   readonly #lease: LocalSubnetLeaseTracker
   readonly #claims: SubnetAndVtepReservations
   readonly #surplus: SurplusSubnetTracker
-  readonly #pools = new Map<string, FreeSubnetOrVtepSearch>()
+  readonly #pools = new Map<string, FreeSubnetOrVtepFinder>()
   #areNetworksKnown = false
-  #peers: PeerClaims | undefined
+  #peers: PeerSubnetAndVtepAdvertisements | undefined
   #isVerificationDue = false
   #renewedAt: MonotonicAndWallTime | undefined
   #conflictCheckMs = Number.POSITIVE_INFINITY
@@ -128,7 +128,7 @@ export class SubnetAllocationEngine {
    */
   #wasExpired = false
   #usage: ReadonlyMap<SubnetKey, SubnetAddressUsage> = new Map()
-  #saved: SavedLeaseAndAllocations | undefined
+  #saved: SavedSubnetAndVtepLease | undefined
   #pending: TimestampedKeyValueRequest | undefined
   /**
    * After a failed request to the cluster's database, no further request is sent before this time.
@@ -141,15 +141,15 @@ export class SubnetAllocationEngine {
     this.#settings = settings
     this.#renewMs = Math.min(MAX_RENEW_MS, leaseMs / 12)
     this.#lease = new LocalSubnetLeaseTracker(
-      `${NODE_LEASES_STORE_PATH}/${node}`,
+      `${SUBNET_LEASES_DATABASE_PATH}/${node}`,
       instanceId,
       this.#renewMs,
     )
     this.#claims = new SubnetAndVtepReservations(node)
     this.#surplus = new SurplusSubnetTracker(surplusGraceMs)
     this.#pools.set(
-      VTEP_OWNERS_STORE_PATH,
-      new FreeSubnetOrVtepSearch(VTEP_OWNERS_STORE_PATH, vtepIndexes, node),
+      VTEP_OWNERS_DATABASE_PATH,
+      new FreeSubnetOrVtepFinder(VTEP_OWNERS_DATABASE_PATH, vtepIndexes, node),
     )
   }
 
@@ -244,7 +244,7 @@ export class SubnetAllocationEngine {
    * address. While a conflict persists, the owners are periodically reread from the cluster's
    * database.
    */
-  #resolveConflicts(peers: PeerClaims, isUsageCurrent: boolean): void {
+  #resolveConflicts(peers: PeerSubnetAndVtepAdvertisements, isUsageCurrent: boolean): void {
     for (const claim of this.#claims.all)
       if (!claim.isToBeFreed) this.#resolveConflict(claim, peers, isUsageCurrent)
     const hasConflict = this.#claims.all.some(
@@ -266,7 +266,7 @@ export class SubnetAllocationEngine {
    */
   #resolveConflict(
     claim: SubnetOrVtepReservation,
-    peers: PeerClaims,
+    peers: PeerSubnetAndVtepAdvertisements,
     isUsageCurrent: boolean,
   ): void {
     const { rival, version, inKernel } = claim
@@ -307,7 +307,7 @@ export class SubnetAllocationEngine {
    * Starts reserving for this node the subnets and the VTEP address that were already configured in
    * the kernel when the daemon started.
    */
-  #resume(inKernel: readonly SubnetOrVtepInKernel[]): void {
+  #resume(inKernel: readonly KernelConfiguredSubnetOrVtep[]): void {
     for (const { pool, index, isUsed } of inKernel) {
       const claim = this.#claims.add({ pool, index })
       claim.inKernel = { isUsed }
@@ -345,7 +345,7 @@ export class SubnetAllocationEngine {
         return
       case 'listed': {
         const taken = [...input.claims].filter(([, { value }]) => {
-          const owner = parseAllocationOwner(value)
+          const owner = parseSubnetOrVtepOwner(value)
           const isOurs = owner === this.#settings.node || this.#peers?.isPredecessor(owner ?? '')
           return owner !== undefined && !isOurs
         })
@@ -382,7 +382,7 @@ export class SubnetAllocationEngine {
 
   #checkNetworks(networks: string | undefined): void {
     try {
-      this.#claims.checkNetworks(NetworkCatalog.parse(networks).ids)
+      this.#claims.checkNetworks(OverlayNetworkCatalog.parse(networks).ids)
     } catch {
       this.#backoffUntilMs = this.#nowMs + UNREADABLE_MS
       this.#claims.postpone(NETWORK_DEFINITIONS_STORE_PATH)
@@ -405,7 +405,7 @@ export class SubnetAllocationEngine {
     for (const [path, network] of byPool) {
       const indexes = [{ first: 0, count: countSubnets(network) }]
       const pool =
-        this.#pools.get(path) ?? new FreeSubnetOrVtepSearch(path, indexes, this.#settings.node)
+        this.#pools.get(path) ?? new FreeSubnetOrVtepFinder(path, indexes, this.#settings.node)
       // Allocate no new subnets in a network that overlaps still-leased subnets of a deleted or
       // redefined network. Subnets that are already allocated are kept.
       pool.isClosed = network.awaits !== undefined
@@ -426,14 +426,17 @@ export class SubnetAllocationEngine {
     for (const claim of this.#claims.all) if (!this.#pools.has(claim.pool)) claim.isToBeFreed = true
     // A node needs only one VTEP address, but an outdated database record can list a second one.
     // Keep the address that is configured in the kernel, and release the rest.
-    const vteps = this.#claims.inPool(VTEP_OWNERS_STORE_PATH)
+    const vteps = this.#claims.inPool(VTEP_OWNERS_DATABASE_PATH)
     const kept = vteps.find(({ inKernel }) => inKernel !== undefined) ?? vteps[0]
     for (const claim of vteps) if (claim !== kept) claim.isToBeFreed = true
     const peers = this.#peers
     return peers ? [...this.#pools.values()].flatMap((pool) => this.#claimFrom(pool, peers)) : []
   }
 
-  #claimFrom(pool: FreeSubnetOrVtepSearch, peers: PeerClaims): readonly SubnetAllocatorAction[] {
+  #claimFrom(
+    pool: FreeSubnetOrVtepFinder,
+    peers: PeerSubnetAndVtepAdvertisements,
+  ): readonly SubnetAllocatorAction[] {
     const claims = this.#claims.inPool(pool.path)
     const isMissing =
       claims.length === 0 ||
@@ -495,7 +498,7 @@ export class SubnetAllocationEngine {
 }
 
 function isSubnetPool(pool: string): boolean {
-  return pool !== VTEP_OWNERS_STORE_PATH
+  return pool !== VTEP_OWNERS_DATABASE_PATH
 }
 
 /**
@@ -523,7 +526,7 @@ export function convertAllocationsToSubnets(
  * Returns the IP addresses and MAC of a node's VTEP. `index` is the offset within the VTEP address
  * ranges and starts at 1.
  */
-export function buildVtep(mac: Mac, index: number, ranges: VtepRanges): Vtep {
+export function buildVtep(mac: Mac, index: number, ranges: VtepAddressRanges): Vtep {
   return {
     address: addressAt(ranges.vtepRange, index) as Ipv4,
     address6: addressAt(ranges.vtepRange6, index) as Ipv6,
@@ -536,9 +539,9 @@ export function buildVtep(mac: Mac, index: number, ranges: VtepRanges): Vtep {
  * The default /20 range is extended to a /18 for large clusters. The configured range is listed
  * first, because older navstar versions and DC/OS nodes have no route to the additional addresses.
  */
-export function listVtepIndexes(ranges: VtepRanges): readonly IndexRange[] {
+export function listVtepIndexes(ranges: VtepAddressRanges): readonly IndexRange[] {
   const size = 2 ** (32 - ranges.vtepRange.prefixLength)
-  const length = 2 ** (ranges.vtepRange.prefixLength - extendVtepRange(ranges).prefixLength)
+  const length = 2 ** (ranges.vtepRange.prefixLength - widenVtepRangeIfDefault(ranges).prefixLength)
   return Array.from({ length }, (_, part) => ({ first: part * size + 1, count: size - 2 }))
 }
 

@@ -12,8 +12,8 @@
  * Every write is a compare-and-set. If the node comes back during the clean-up, it can therefore
  * keep any subnet or address that has not been released yet.
  */
-import { Wakeup } from '../../base/clock.ts'
-import type { Context } from '../../base/context.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
@@ -27,10 +27,10 @@ import {
   encodeLease,
   executeKeyValueStoreRequest,
   type KeyValueStoreRequest,
-  NODE_LEASES_STORE_PATH,
-  parseAllocationOwner,
   parseLease,
+  parseSubnetOrVtepOwner,
   RELEASED_ALLOCATION_MARKER,
+  SUBNET_LEASES_DATABASE_PATH,
 } from './schema.ts'
 
 /**
@@ -58,12 +58,12 @@ interface CollectorDependencies {
  * running nodes with the lowest node ids.
  */
 export class LeaseGarbageCollector {
-  readonly #ctx: Context
+  readonly #ctx: DaemonContext
   readonly #deps: CollectorDependencies
   readonly #log: Log
   readonly #expiry: LeaseExpiryDetector
 
-  constructor(ctx: Context, { leaseMs }: OverlayOptions, deps: CollectorDependencies) {
+  constructor(ctx: DaemonContext, { leaseMs }: OverlayOptions, deps: CollectorDependencies) {
     this.#ctx = ctx
     this.#deps = deps
     this.#log = ctx.log.child('overlay')
@@ -97,7 +97,7 @@ export class LeaseGarbageCollector {
   async #sweepNetworks(signal: AbortSignal): Promise<void> {
     const { clock, random, scope } = this.#ctx
     const { store, networks } = this.#deps
-    const wakeup = new Wakeup()
+    const wakeup = new AsyncWakeupSignal()
     let tries = 0
     scope.defer(
       networks.onChange(() => {
@@ -131,7 +131,7 @@ export class LeaseGarbageCollector {
 
   async #expireLeases(): Promise<void> {
     const { store, members } = this.#deps
-    const leases = await store.readAll(NODE_LEASES_STORE_PATH)
+    const leases = await store.readAll(SUBNET_LEASES_DATABASE_PATH)
     const isReachable = (node: NodeId) => {
       const state = members.snapshot.rows.get(node)?.state
       return state === 'alive' || state === 'unmanaged' || state === 'suspect'
@@ -140,7 +140,7 @@ export class LeaseGarbageCollector {
     for (const transaction of transactions) await this.#execute(transaction)
   }
 
-  async #execute(transaction: LeaseCleanupRequestGenerator): Promise<void> {
+  async #execute(transaction: ExpiredLeaseCleanupSteps): Promise<void> {
     for (let step = transaction.next(); step.done !== true; ) {
       const { value: request } = step
       const stored = await executeKeyValueStoreRequest(request, this.#deps.store)
@@ -155,7 +155,7 @@ export class LeaseGarbageCollector {
  * The subnet leases of all nodes, and a function that reports whether a node is reachable. A lease
  * expires only if it is not renewed and its node is unreachable.
  */
-export interface LeasesWithNodeReachability {
+export interface SubnetLeasesAndReachabilityCheck {
   /** The subnet lease of each node as read from the cluster's database, by node id. */
   readonly leases: ReadonlyMap<string, VersionedValue>
   /** Returns true if gossip lists the node as alive or suspect. */
@@ -167,7 +167,7 @@ export interface LeasesWithNodeReachability {
  * each yielded request and passes the response back in. The requests are not a transaction, and the
  * generator stops early if the lease's node returns.
  */
-export type LeaseCleanupRequestGenerator = Generator<
+export type ExpiredLeaseCleanupSteps = Generator<
   KeyValueStoreRequest,
   void,
   VersionedValue | undefined
@@ -207,9 +207,9 @@ export class LeaseExpiryDetector {
    * already marked. `nowMs` must come from a monotonic clock.
    */
   scan(
-    { leases, isReachable }: LeasesWithNodeReachability,
+    { leases, isReachable }: SubnetLeasesAndReachabilityCheck,
     nowMs: number,
-  ): readonly LeaseCleanupRequestGenerator[] {
+  ): readonly ExpiredLeaseCleanupSteps[] {
     // If this node has not read the subnet leases for several scan intervals, restart the expiry
     // timer of every lease. The cause may have been a database outage, during which other nodes
     // could not renew their leases either.
@@ -236,23 +236,20 @@ export class LeaseExpiryDetector {
  * Marks an unreachable node's subnet lease as expired in the cluster's database. If that node
  * returns, its next renewal fails the compare-and-set, and it rechecks which subnets it still owns.
  */
-function* markExpired(
-  node: NodeId,
-  { value, version }: VersionedValue,
-): LeaseCleanupRequestGenerator {
+function* markExpired(node: NodeId, { value, version }: VersionedValue): ExpiredLeaseCleanupSteps {
   const expired = encodeLease({ ...parseLease(value), isExpired: true })
-  yield { kind: 'replace', path: `${NODE_LEASES_STORE_PATH}/${node}`, value: expired, version }
+  yield { kind: 'replace', path: `${SUBNET_LEASES_DATABASE_PATH}/${node}`, value: expired, version }
 }
 
 /** Releases every subnet and VTEP address that an expired lease lists, then removes the lease. */
-function* freeClaims(node: NodeId, lease: VersionedValue): LeaseCleanupRequestGenerator {
-  const leasePath = `${NODE_LEASES_STORE_PATH}/${node}`
+function* freeClaims(node: NodeId, lease: VersionedValue): ExpiredLeaseCleanupSteps {
+  const leasePath = `${SUBNET_LEASES_DATABASE_PATH}/${node}`
   const { holds, frees } = parseLease(lease.value)
   for (const [pool, numbers] of [...holds, ...frees]) {
     for (const number of numbers) {
       const path = `${pool}/${number}`
       const claim = yield { kind: 'read', path }
-      if (claim === undefined || parseAllocationOwner(claim.value) !== node) continue
+      if (claim === undefined || parseSubnetOrVtepOwner(claim.value) !== node) continue
       // Reread the expired lease before each release of a subnet or VTEP address. A changed lease
       // means that its owner is running again, so stop.
       //

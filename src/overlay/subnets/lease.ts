@@ -12,20 +12,20 @@ import type { NodeId } from '../../model/node.ts'
 import type { VersionedValue } from '../store/store.ts'
 import {
   computeElapsedMs,
-  encodeAllocationOwner,
   encodeLease,
+  encodeSubnetOrVtepOwner,
   type KeyValueStoreRequest,
-  type LastLeaseRenewal,
+  type LastSubnetLeaseRenewal,
   type MonotonicAndWallTime,
   NETWORK_DEFINITIONS_STORE_PATH,
   type NodeSubnetLease,
-  parseAllocationOwner,
   parseLease,
+  parseSubnetOrVtepOwner,
   RELEASED_ALLOCATION_MARKER,
   SUBNET_OWNERS_STORE_PATH,
-  type SubnetOrVtepId,
+  type SubnetOrVtepPoolPosition,
   type TimestampedKeyValueRequest,
-  VTEP_OWNERS_STORE_PATH,
+  VTEP_OWNERS_DATABASE_PATH,
 } from './schema.ts'
 
 /**
@@ -33,9 +33,9 @@ import {
  * those being released. Each is stored as an index into its address range, e.g. 5 for 9.0.5.0/24 in
  * 9.0.0.0/8.
  */
-export type LeasedSubnetAndVtepIndexes = Pick<NodeSubnetLease, 'holds' | 'frees'>
+export type SubnetsAndVtepsInLease = Pick<NodeSubnetLease, 'holds' | 'frees'>
 
-const NOTHING: LeasedSubnetAndVtepIndexes = { holds: new Map(), frees: new Map() }
+const NOTHING: SubnetsAndVtepsInLease = { holds: new Map(), frees: new Map() }
 
 /**
  * Tracks this node's lease, the record in the cluster's database that keeps its subnets and VTEP
@@ -53,7 +53,7 @@ export class LocalSubnetLeaseTracker {
    * This node's last successful write of its subnet lease to the cluster's database. Undefined
    * before the first write, or if another host has modified the lease since.
    */
-  confirmed: LastLeaseRenewal | undefined
+  confirmed: LastSubnetLeaseRenewal | undefined
   /**
    * True once this node has loaded its subnet lease, either from the cluster's database or from the
    * local file `overlay-claims.json`.
@@ -72,7 +72,7 @@ export class LocalSubnetLeaseTracker {
    * a cloned VM.
    */
   #cloneLease: VersionedValue | undefined
-  #found: LeasedSubnetAndVtepIndexes = NOTHING
+  #found: SubnetsAndVtepsInLease = NOTHING
 
   /**
    * `instanceId` is a random id that changes at each boot. It distinguishes this host's writes from
@@ -101,7 +101,7 @@ export class LocalSubnetLeaseTracker {
    * the database or from disk. The caller resumes using them. Only the first call after a load
    * returns them; later calls return empty lists.
    */
-  takeFound(): LeasedSubnetAndVtepIndexes {
+  takeFound(): SubnetsAndVtepsInLease {
     const found = this.#found
     this.#found = NOTHING
     return found
@@ -116,7 +116,7 @@ export class LocalSubnetLeaseTracker {
   }
 
   /** Resumes a lease that was saved to disk before the daemon restarted. */
-  restore(confirmed: LastLeaseRenewal): void {
+  restore(confirmed: LastSubnetLeaseRenewal): void {
     this.#confirm(confirmed)
     // The daemon may have stopped while it was releasing subnets. Only the saved lease lists those
     // subnets, so parse it to recover them.
@@ -209,7 +209,7 @@ export class LocalSubnetLeaseTracker {
     return wasHeldHere && !isExpired && instanceId !== this.#instanceId
   }
 
-  #confirm(confirmed: LastLeaseRenewal): void {
+  #confirm(confirmed: LastSubnetLeaseRenewal): void {
     this.#uncertainWrite = undefined
     this.isRead = true
     this.#known = confirmed.claim
@@ -217,7 +217,7 @@ export class LocalSubnetLeaseTracker {
   }
 }
 
-function toLeaseContent(claims: Iterable<SubnetOrVtepReservation>): LeasedSubnetAndVtepIndexes {
+function toLeaseContent(claims: Iterable<SubnetOrVtepReservation>): SubnetsAndVtepsInLease {
   const all = [...claims]
   const numbersOf = (isToBeFreed: boolean) => {
     const listed = all.filter((claim) => claim.isToBeFreed === isToBeFreed)
@@ -251,7 +251,7 @@ function isSame(left: VersionedValue | undefined, right: VersionedValue | undefi
  * After confirming a subnet, the node checks that the overlay network still exists. This keeps a
  * removed network from gaining new subnets.
  */
-export class SubnetOrVtepReservation implements SubnetOrVtepId {
+export class SubnetOrVtepReservation implements SubnetOrVtepPoolPosition {
   readonly pool: string
   readonly index: number
   readonly path: string
@@ -308,11 +308,11 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
    */
   #accepted: { readonly version: number; readonly term: number } | undefined
 
-  constructor({ pool, index }: SubnetOrVtepId, node: NodeId) {
+  constructor({ pool, index }: SubnetOrVtepPoolPosition, node: NodeId) {
     this.pool = pool
     this.index = index
     this.path = `${pool}/${index}`
-    this.#own = encodeAllocationOwner(node)
+    this.#own = encodeSubnetOrVtepOwner(node)
   }
 
   /**
@@ -353,7 +353,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
    */
   get rival(): { readonly node: string; readonly isOlder: boolean } | undefined {
     if (typeof this.#known !== 'object' || this.#known.value === this.#own) return undefined
-    const node = parseAllocationOwner(this.#known.value)
+    const node = parseSubnetOrVtepOwner(this.#known.value)
     const isOlder = this.#known.version < (this.#accepted?.version ?? 0)
     return node === undefined ? undefined : { node, isOlder }
   }
@@ -426,7 +426,7 @@ export class SubnetOrVtepReservation implements SubnetOrVtepId {
     if (stored === undefined || this.isToBeFreed || request.kind === 'read') return
     if (request.kind === 'create' && this.inKernel !== undefined) this.needsRepair = true
     this.#written = { version: stored.version, term }
-    if (this.pool === VTEP_OWNERS_STORE_PATH) this.#accept()
+    if (this.pool === VTEP_OWNERS_DATABASE_PATH) this.#accept()
   }
 
   /**
@@ -491,7 +491,7 @@ export class SubnetAndVtepReservations {
    * Starts acquiring a subnet or VTEP address, unless it is already tracked. Returns the object
    * that tracks it.
    */
-  add(id: SubnetOrVtepId): SubnetOrVtepReservation {
+  add(id: SubnetOrVtepPoolPosition): SubnetOrVtepReservation {
     const claim = new SubnetOrVtepReservation(id, this.#node)
     const known = this.#byPath.get(claim.path) ?? claim
     this.#byPath.set(claim.path, known)
@@ -502,7 +502,7 @@ export class SubnetAndVtepReservations {
    * Restores this node's reservations of subnets and VTEP addresses after a daemon restart. They
    * are taken from the node's lease record in the cluster's database.
    */
-  adopt({ holds, frees }: LeasedSubnetAndVtepIndexes): void {
+  adopt({ holds, frees }: SubnetsAndVtepsInLease): void {
     for (const [pool, indexes] of holds) for (const index of indexes) this.add({ pool, index })
     for (const [pool, indexes] of frees) {
       for (const index of indexes) {
@@ -520,7 +520,7 @@ export class SubnetAndVtepReservations {
    * @returns the subnets and addresses that another node took over while this node was still using
    * them
    */
-  dropGone(pendingPath: string | undefined): readonly SubnetOrVtepId[] {
+  dropGone(pendingPath: string | undefined): readonly SubnetOrVtepPoolPosition[] {
     const gone = this.all.filter(({ isGone, path }) => isGone && path !== pendingPath)
     for (const { path } of gone) this.#byPath.delete(path)
     return gone.filter(({ version, inKernel, isToBeFreed }) => {

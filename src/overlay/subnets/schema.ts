@@ -23,9 +23,9 @@ export const NETWORK_DEFINITIONS_STORE_PATH = 'networks'
  * The path in the cluster's database under which each node keeps the lease on its subnets and VTEP
  * address.
  */
-export const NODE_LEASES_STORE_PATH = 'nodes'
+export const SUBNET_LEASES_DATABASE_PATH = 'nodes'
 /** The path in the cluster's database under which the owner of each VTEP address is recorded. */
-export const VTEP_OWNERS_STORE_PATH = 'vteps'
+export const VTEP_OWNERS_DATABASE_PATH = 'vteps'
 
 /**
  * The path in the cluster's database under which the owner of each subnet is recorded, as
@@ -48,7 +48,7 @@ export function buildSubnetOwnersStorePath(network: NetworkId): string {
 export const RELEASED_ALLOCATION_MARKER = '{}'
 
 /** Encodes the stored value that marks a node as the owner of a subnet or VTEP address. */
-export function encodeAllocationOwner(node: NodeId): string {
+export function encodeSubnetOrVtepOwner(node: NodeId): string {
   return JSON.stringify({ node })
 }
 
@@ -58,7 +58,7 @@ const claimSchema = v.object({ node: v.string() })
  * Returns the id of the node that owns a subnet or VTEP address, or undefined if it is released. An
  * unparsable value is returned as is, so that it counts as owned by an unknown node.
  */
-export function parseAllocationOwner(value: string): string | undefined {
+export function parseSubnetOrVtepOwner(value: string): string | undefined {
   if (value === RELEASED_ALLOCATION_MARKER) return undefined
   return parseJson(claimSchema, value)?.node ?? value
 }
@@ -218,7 +218,7 @@ export interface TimestampedKeyValueRequest {
  * This node's last successful write of its subnet lease: the value written and the time. It is
  * saved in `overlay-claims.json`, so its field names must not change.
  */
-export interface LastLeaseRenewal {
+export interface LastSubnetLeaseRenewal {
   readonly claim: VersionedValue
   /**
    * The time at which this node sent its last lease renewal. The lease duration is counted from
@@ -232,7 +232,7 @@ export interface LastLeaseRenewal {
  * Identifies a subnet or VTEP address by its address range (`pool`) and its position in that range
  * (`index`).
  */
-export interface SubnetOrVtepId {
+export interface SubnetOrVtepPoolPosition {
   /**
    * The path in the cluster's database that stands for the address range: `vteps` for VTEP
    * addresses, or `blocks/<network id>` for the subnets of an overlay network.
@@ -242,7 +242,7 @@ export interface SubnetOrVtepId {
 }
 
 /** A subnet or VTEP address that this node owns, as saved in `overlay-claims.json`. */
-export interface SavedSubnetOrVtepAllocation extends SubnetOrVtepId {
+export interface SavedSubnetOrVtepAllocation extends SubnetOrVtepPoolPosition {
   readonly version: number
 }
 
@@ -250,13 +250,13 @@ export interface SavedSubnetOrVtepAllocation extends SubnetOrVtepId {
  * The copy on local disk of this node's lease, subnets and VTEP address. A restarted daemon can use
  * this copy without contacting the cluster's database, unless the host has rebooted.
  */
-export interface SavedLeaseAndAllocations {
-  readonly lease: LastLeaseRenewal
+export interface SavedSubnetAndVtepLease {
+  readonly lease: LastSubnetLeaseRenewal
   readonly held: readonly SavedSubnetOrVtepAllocation[]
 }
 
 /** Another node's gossip advertisement of a subnet or VTEP address. */
-export interface PeerAdvertisement {
+export interface PeerSubnetOrVtepAdvertisement {
   readonly node: string
   /**
    * True if the advertised subnet has containers in it. For a VTEP address, true if any subnet of
@@ -269,12 +269,12 @@ export interface PeerAdvertisement {
  * Looks up the subnets and VTEP addresses that other nodes announce by gossip. A node uses these
  * announcements to detect outdated ownership records in the cluster's database.
  */
-export interface PeerClaims {
+export interface PeerSubnetAndVtepAdvertisements {
   /**
    * Lists the nodes on other hosts that announce by gossip that they own the given subnet or VTEP
    * address.
    */
-  advertisersOf(id: SubnetOrVtepId): readonly PeerAdvertisement[]
+  advertisersOf(id: SubnetOrVtepPoolPosition): readonly PeerSubnetOrVtepAdvertisement[]
   /**
    * Returns true if `node` is a former node id of this host, or the id of an unresponsive machine
    * that previously had this host's IP address.
@@ -283,7 +283,7 @@ export interface PeerClaims {
 }
 
 /** A subnet or VTEP address that is configured in this host's kernel. */
-export interface SubnetOrVtepInKernel extends SubnetOrVtepId {
+export interface KernelConfiguredSubnetOrVtep extends SubnetOrVtepPoolPosition {
   /** True if containers on this host depend on the subnet or VTEP address. */
   readonly isUsed: boolean
 }
@@ -299,7 +299,7 @@ export type SubnetAllocatorEvent =
    * This event carries the allocations that were saved to disk before the daemon restarted. It must
    * precede all other events.
    */
-  | { readonly kind: 'restored'; readonly saved: SavedLeaseAndAllocations }
+  | { readonly kind: 'restored'; readonly saved: SavedSubnetAndVtepLease }
   /**
    * This event carries the current list of all overlay networks. In the first such event,
    * `inKernel` also lists the subnets and the VTEP address that are already configured in the
@@ -308,13 +308,13 @@ export type SubnetAllocatorEvent =
   | {
       readonly kind: 'networks'
       readonly networks: readonly Network[]
-      readonly inKernel?: readonly SubnetOrVtepInKernel[]
+      readonly inKernel?: readonly KernelConfiguredSubnetOrVtep[]
     }
   /**
    * This event signals that the node has waited long enough to learn its peers' subnets by gossip.
    * No subnet or VTEP address is reserved or verified before this event.
    */
-  | { readonly kind: 'peers'; readonly peers: PeerClaims }
+  | { readonly kind: 'peers'; readonly peers: PeerSubnetAndVtepAdvertisements }
   /**
    * This node must check again that the cluster's database still holds its lease and subnets. The
    * database may have been replaced, for example before a new ZooKeeper session began.
@@ -345,13 +345,13 @@ export type SubnetAllocatorAction =
    * This action saves the node's subnets and VTEP address in `overlay-claims.json`, or deletes that
    * file if `saved` is undefined. It must finish before the next action starts.
    */
-  | { readonly kind: 'save'; readonly saved: SavedLeaseAndAllocations | undefined }
+  | { readonly kind: 'save'; readonly saved: SavedSubnetAndVtepLease | undefined }
   /**
    * This action sends a request to the shared database. Only one request is in flight at a time.
    */
   | { readonly kind: 'request'; readonly request: KeyValueStoreRequest }
   /** This action reports that a subnet or VTEP address of this node now belongs to another node. */
-  | { readonly kind: 'lost'; readonly number: SubnetOrVtepId }
+  | { readonly kind: 'lost'; readonly number: SubnetOrVtepPoolPosition }
   /**
    * This action reads from the database which subnets of one network, or which VTEP addresses, are
    * reserved. The read is retried until it succeeds, and its result arrives as a `listed` event.

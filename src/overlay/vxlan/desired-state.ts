@@ -16,7 +16,7 @@ import {
   type NodeSubnet,
   type Vtep,
 } from '../../model/network.ts'
-import { extendVtepRange, type VtepRanges } from '../config.ts'
+import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
   CONTAINER_TO_NODE_ROUTING_TABLE,
@@ -38,7 +38,7 @@ export interface LocalNodeTunnelConfig {
   readonly networks: ReadonlyMap<NetworkName, Network>
   readonly ownSubnets: readonly NodeSubnet[]
   readonly vtep: Vtep
-  readonly ranges: VtepRanges
+  readonly ranges: VtepAddressRanges
   readonly nodeIp: Ip
   /** The link that has the node's IP address. Undefined if no link has it, as behind some NATs. */
   readonly underlay: { readonly mtu: number } | undefined
@@ -200,7 +200,7 @@ function needsHostRoute(
 ): boolean {
   const hostBits = BigInt(32 - ranges.vtepRange.prefixLength)
   if (ipToBigint(address) >> hostBits === ipToBigint(vtep.address) >> hostBits) return false
-  return cidrContains(extendVtepRange(ranges), address)
+  return cidrContains(widenVtepRangeIfDefault(ranges), address)
 }
 
 /**

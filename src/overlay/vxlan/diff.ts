@@ -15,10 +15,10 @@ import {
   PLAINTEXT_VXLAN_DEVICE,
 } from './devices.ts'
 import {
-  type ComparableRoutingEntry,
   formatRoutingEntry,
   type IfindexByLinkName,
-  toComparableAddress,
+  linkAddressToEntryForDiffing,
+  type RoutingEntryForDiffing,
   toComparableNeighbour,
   toComparableRoute,
   toComparableRoutingRule,
@@ -48,9 +48,9 @@ export type TunnelConfigChange =
   /** Adds an address, route, rule, neighbour or FDB entry, or replaces the existing one. */
   | {
       readonly kind: 'put'
-      readonly entry: ComparableRoutingEntry & { readonly before?: ComparableRoutingEntry }
+      readonly entry: RoutingEntryForDiffing & { readonly before?: RoutingEntryForDiffing }
     }
-  | { readonly kind: 'remove'; readonly entry: ComparableRoutingEntry }
+  | { readonly kind: 'remove'; readonly entry: RoutingEntryForDiffing }
 
 /** Describes an operation in one line, for previews and error messages. */
 export function formatTunnelConfigChange(operation: TunnelConfigChange): string {
@@ -134,7 +134,7 @@ function differences(link: DesiredLink, actual: ObservedLink): readonly string[]
  * included only if `mayPrune` is true.
  */
 export function convertRoutingDiffToChanges(
-  { puts, drops }: TableRowDiff<ComparableRoutingEntry>,
+  { puts, drops }: TableRowDiff<RoutingEntryForDiffing>,
   mayPrune: boolean,
 ): readonly TunnelConfigChange[] {
   return [
@@ -144,7 +144,7 @@ export function convertRoutingDiffToChanges(
 }
 
 /** The part of a network namespace's API that the VXLAN reconciler uses. */
-export type TunnelKernelApi = Pick<NetworkNamespaceHandle, 'routes' | 'sysctls' | 'watch' | 'close'>
+export type VxlanKernelApi = Pick<NetworkNamespaceHandle, 'routes' | 'sysctls' | 'watch' | 'close'>
 
 /** A network interface as read from the kernel, plus whether its `disable_ipv6` sysctl is set. */
 export interface ObservedLink extends Link {
@@ -158,7 +158,7 @@ export interface KernelTunnelSnapshot {
    * interface whose alias is `navstar`.
    */
   readonly links: ReadonlyMap<string, ObservedLink>
-  readonly entries: readonly ComparableRoutingEntry[]
+  readonly entries: readonly RoutingEntryForDiffing[]
   /**
    * True if this snapshot includes routes, rules and neighbours, and false if it has only links and
    * addresses.
@@ -184,7 +184,7 @@ export function buildDisableIpv6SysctlPath(link: string): string {
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
 export async function readTunnelsFromKernel(
-  { routes, sysctls }: TunnelKernelApi,
+  { routes, sysctls }: VxlanKernelApi,
   nodeIp: Ip | undefined,
   isFullDump: boolean,
 ): Promise<KernelTunnelSnapshot> {
@@ -202,7 +202,7 @@ export async function readTunnelsFromKernel(
   const own = new Map(ours.map(({ index, name }) => [index, name]))
   const found = addresses.flatMap((address) => {
     const link = own.get(address.linkIndex)
-    return link === undefined ? [] : (toComparableAddress(address, link) ?? [])
+    return link === undefined ? [] : (linkAddressToEntryForDiffing(address, link) ?? [])
   })
   const more = isFullDump ? await readTables(routes, names) : []
   const underlay = all.find(({ index }) => index === underlayIndex)
@@ -210,9 +210,9 @@ export async function readTunnelsFromKernel(
 }
 
 async function readTables(
-  routes: TunnelKernelApi['routes'],
+  routes: VxlanKernelApi['routes'],
   names: ReadonlyMap<number, string>,
-): Promise<readonly ComparableRoutingEntry[]> {
+): Promise<readonly RoutingEntryForDiffing[]> {
   const devices = [...names].filter(([, name]) => isTunnelDevice(name)).map(([index]) => index)
   const [actual, rules, neighbours] = await Promise.all([
     routes.routes(OVERLAY_ROUTE_PROTOCOL_ID),

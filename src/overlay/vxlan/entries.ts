@@ -4,7 +4,7 @@
  * be compared as strings. Entries refer to links by name, because a desired link may not have an
  * ifindex yet. This file also converts entries to and from rtnetlink objects.
  */
-import type { ExternalTableRow } from '../../base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import type {
   LinkAddress,
   Neighbour,
@@ -56,7 +56,7 @@ export interface RouteSpec {
  * An address, route, rule, neighbour or FDB entry in text form, so that desired and actual state
  * can be compared. `key` identifies the kernel object, and `value` holds its attributes.
  */
-export interface ComparableRoutingEntry extends ExternalTableRow {
+export interface RoutingEntryForDiffing extends KernelOrDnsTableRow {
   /**
    * The attributes with which to create this address, route, rule, neighbour or FDB entry. It is
    * set for desired entries, and absent for entries that were read from the kernel.
@@ -74,13 +74,13 @@ export interface ComparableRoutingEntry extends ExternalTableRow {
  * example, a route gets the key `route 9.0.5.0/24 table 254` and the value `via 44.128.0.5 dev
  * vtep1024`.
  */
-export function toComparableRoutingEntry(spec: RoutingEntrySpec): ComparableRoutingEntry {
+export function toComparableRoutingEntry(spec: RoutingEntrySpec): RoutingEntryForDiffing {
   const [key, value] = toKeyAndValue(spec)
   return { table: spec.kind, key, value, spec }
 }
 
 /** Formats an address, route, rule, neighbour or FDB entry as one line of text. */
-export function formatRoutingEntry({ key, value }: ExternalTableRow): string {
+export function formatRoutingEntry({ key, value }: KernelOrDnsTableRow): string {
   return `${key} ${value}`.trimEnd()
 }
 
@@ -194,7 +194,7 @@ function observedEntry(
   spec: RoutingEntrySpec,
   removal: RouteOperation,
   difference = '',
-): ComparableRoutingEntry {
+): RoutingEntryForDiffing {
   const { table, key, value } = toComparableRoutingEntry(spec)
   return { table, key, value: value + difference, removal }
 }
@@ -206,7 +206,7 @@ function observedEntry(
 export function toComparableRoute(
   route: Route,
   names: ReadonlyMap<number, string>,
-): ComparableRoutingEntry {
+): RoutingEntryForDiffing {
   const { destination, table, gateway, linkIndex = 0, priority = 0, type } = route
   const isReject = type === UNREACHABLE
   const usual = isReject ? REJECT_ROUTE_METRIC : metricOf(destination, table)
@@ -219,7 +219,7 @@ export function toComparableRoute(
 /**
  * Converts one of navstar's routing rules, as read from the kernel, to text form for comparison.
  */
-export function toComparableRoutingRule(rule: RoutingRule): ComparableRoutingEntry {
+export function toComparableRoutingRule(rule: RoutingRule): RoutingEntryForDiffing {
   const { family, source = 'anywhere', table, priority } = rule
   const difference = priority === ROUTING_RULE_PRIORITY ? '' : `priority ${priority}`
   return observedEntry(
@@ -233,10 +233,10 @@ export function toComparableRoutingRule(rule: RoutingRule): ComparableRoutingEnt
  * Converts an address on an overlay link to text form for comparison. Returns undefined for an
  * address without global scope, because the kernel adds those itself.
  */
-export function toComparableAddress(
+export function linkAddressToEntryForDiffing(
   address: LinkAddress,
   link: string,
-): ComparableRoutingEntry | undefined {
+): RoutingEntryForDiffing | undefined {
   if (address.scope !== 0) return undefined
   return observedEntry({ kind: 'address', link, ...address }, { kind: 'deleteAddress', address })
 }
@@ -248,7 +248,7 @@ export function toComparableAddress(
 export function toComparableNeighbour(
   neighbour: Neighbour,
   link: string,
-): ComparableRoutingEntry | undefined {
+): RoutingEntryForDiffing | undefined {
   const { address, mac, state, isForwarding } = neighbour
   if (mac === undefined || address === undefined || (state & PERMANENT) === 0) return undefined
   const spec: RoutingEntrySpec = isForwarding

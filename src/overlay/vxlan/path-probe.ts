@@ -4,14 +4,14 @@
  * the tunnel, the probe retries with checksum offload disabled, and leaves it disabled if that
  * helps.
  */
-import type { Context } from '../../base/context.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { TunnelPeer } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { PLAINTEXT_VXLAN_DEVICE } from './devices.ts'
 
-type ProbeContext = Pick<Context, 'clock' | 'random' | 'log'>
+type ProbeContext = Pick<DaemonContext, 'clock' | 'random' | 'log'>
 
 interface ProbeDependencies {
   /** Returns the peers for which tunnel routes are installed in the kernel. */

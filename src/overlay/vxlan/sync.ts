@@ -4,14 +4,14 @@
  * that changed, which is cheap even with thousands of peers. This file also applies the changes,
  * and decides which netlink events require a new read.
  */
-import { ExternalTableCache } from '../../base/entry-cache.ts'
+import { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { VtepRanges } from '../config.ts'
-import type { OverlayTopologyTables } from '../context.ts'
+import type { VtepAddressRanges } from '../config.ts'
+import type { OverlayNetworkAndPeerTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
   buildDesiredLinks,
@@ -40,12 +40,12 @@ import {
   mapLinkNamesToIfindex,
   readTunnelsFromKernel,
   type TunnelConfigChange,
-  type TunnelKernelApi,
+  type VxlanKernelApi,
 } from './diff.ts'
 import {
-  type ComparableRoutingEntry,
   formatRoutingEntry,
   type IfindexByLinkName,
+  type RoutingEntryForDiffing,
   toComparableRoutingEntry,
   toNetlinkOperation,
 } from './entries.ts'
@@ -62,8 +62,12 @@ interface EntryOwner {
 
 type EntryOwnerKey = 'here' | NodeId
 
-function createEntryCache(): ExternalTableCache<EntryOwnerKey, EntryOwner, ComparableRoutingEntry> {
-  return new ExternalTableCache(({ here, peer }) => {
+function createEntryCache(): KernelOrDnsTableCache<
+  EntryOwnerKey,
+  EntryOwner,
+  RoutingEntryForDiffing
+> {
+  return new KernelOrDnsTableCache(({ here, peer }) => {
     return (
       peer === undefined ? buildLocalRoutingEntries(here) : buildPeerRoutingEntries(peer, here)
     ).map(toComparableRoutingEntry)
@@ -72,9 +76,9 @@ function createEntryCache(): ExternalTableCache<EntryOwnerKey, EntryOwner, Compa
 
 /** Reconciles VXLAN devices, bridges, addresses, routes, rules, neighbours and FDB entries. */
 export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
-  readonly #kernel: TunnelKernelApi
-  readonly #ranges: VtepRanges
-  readonly #tables: OverlayTopologyTables
+  readonly #kernel: VxlanKernelApi
+  readonly #ranges: VtepAddressRanges
+  readonly #tables: OverlayNetworkAndPeerTables
   /**
    * The tunnel state from the last full read of the kernel. It is cleared once it has been compared
    * with the desired state.
@@ -93,7 +97,11 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   #node: LocalNodeTunnelConfig | undefined
   readonly #dirty = new Set<NodeId>()
 
-  constructor(kernel: TunnelKernelApi, ranges: VtepRanges, tables: OverlayTopologyTables) {
+  constructor(
+    kernel: VxlanKernelApi,
+    ranges: VtepAddressRanges,
+    tables: OverlayNetworkAndPeerTables,
+  ) {
     this.#kernel = kernel
     this.#ranges = ranges
     this.#tables = tables
@@ -134,7 +142,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * Decides whether a netlink event requires rereading the tunnel configuration from the kernel,
    * and how much of it. Returns undefined if the event can be ignored.
    */
-  classifyEvent(event: KernelEvent): RereadScopeAfterNetlinkEvent | undefined {
+  classifyEvent(event: KernelEvent): KernelStateToReread | undefined {
     const underlay = this.#underlay?.name
     return findInvalidation(event, { known: this.#expected, indices: this.#indices, underlay })
   }
@@ -294,7 +302,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * Removing the entry would interrupt traffic to the new peer.
    */
   #keepTransferred(operations: readonly TunnelConfigChange[]): readonly TunnelConfigChange[] {
-    const removed = new Map<string, ComparableRoutingEntry>()
+    const removed = new Map<string, RoutingEntryForDiffing>()
     for (const each of operations)
       if (each.kind === 'remove') removed.set(each.entry.key, each.entry)
     if (removed.size === 0) return operations
@@ -347,8 +355,8 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
  * the correct one is then recreated.
  */
 function separateDuplicates(
-  found: readonly ComparableRoutingEntry[],
-): readonly ComparableRoutingEntry[] {
+  found: readonly RoutingEntryForDiffing[],
+): readonly RoutingEntryForDiffing[] {
   return [...Map.groupBy(found, ({ key }) => key).values()].flatMap((own) => {
     return own.length === 1 ? own : own.map((each) => ({ ...each, key: formatRoutingEntry(each) }))
   })
@@ -379,7 +387,7 @@ type Step = readonly [TunnelConfigChange, RouteOperation]
  * @returns the failures, and the ifindex of each link afterwards
  */
 async function applyPlan(
-  kernel: TunnelKernelApi,
+  kernel: VxlanKernelApi,
   operations: readonly TunnelConfigChange[],
   before: IfindexByLinkName,
 ): Promise<{ readonly failures: readonly NavstarError[]; readonly indices: IfindexByLinkName }> {
@@ -395,7 +403,7 @@ async function applyPlan(
 }
 
 async function applyLinks(
-  kernel: TunnelKernelApi,
+  kernel: VxlanKernelApi,
   operations: readonly TunnelConfigChange[],
 ): Promise<NavstarError[]> {
   const { routes, sysctls } = kernel
@@ -446,7 +454,7 @@ function entrySteps(operation: TunnelConfigChange, indices: IfindexByLinkName): 
   )
 }
 
-async function run({ routes }: TunnelKernelApi, steps: readonly Step[]): Promise<NavstarError[]> {
+async function run({ routes }: VxlanKernelApi, steps: readonly Step[]): Promise<NavstarError[]> {
   const results = await routes.applyRoutes(steps.map(([, step]) => step))
   return steps.flatMap(([operation], index) => {
     const { errno = 0, name = '', message } = results[index] ?? {}
@@ -480,7 +488,7 @@ interface ExpectedState {
  * - `underlay`: the same as `links`, but used when the host's underlay interface has changed. Such
  *   an event is not reported as an external change to the tunnels.
  */
-export type RereadScopeAfterNetlinkEvent = 'tables' | 'links' | 'underlay'
+export type KernelStateToReread = 'tables' | 'links' | 'underlay'
 
 const DEVICES = [PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE]
 const TABLES = [
@@ -497,7 +505,7 @@ const TABLES = [
 function findInvalidation(
   event: KernelEvent,
   expected: ExpectedState,
-): RereadScopeAfterNetlinkEvent | undefined {
+): KernelStateToReread | undefined {
   const { kind, subject } = event
   switch (kind) {
     case 'overflow':
@@ -520,7 +528,7 @@ function findInvalidation(
 function classifyLinkEvent(
   name: string,
   { underlay }: ExpectedState,
-): RereadScopeAfterNetlinkEvent | undefined {
+): KernelStateToReread | undefined {
   if (isTunnelDevice(name)) return 'tables'
   if (name === underlay) return 'underlay'
   return name.startsWith('m-') ? 'links' : undefined

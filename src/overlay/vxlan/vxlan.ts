@@ -8,10 +8,10 @@ import { isHostReachable } from '../../base/net.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { VtepRanges } from '../config.ts'
+import type { VtepAddressRanges } from '../config.ts'
 import {
-  type ContextWithoutStateFiles,
-  type OverlayTopologyTables,
+  type DaemonContextWithoutPersistence,
+  type OverlayNetworkAndPeerTables,
   onNodeIpChange,
 } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
@@ -20,7 +20,7 @@ import { TunnelPathProbe } from './path-probe.ts'
 import { VxlanReconciler } from './sync.ts'
 
 interface VxlanOptions {
-  readonly ranges: VtepRanges
+  readonly ranges: VtepAddressRanges
   /**
    * The network namespace for the devices, e.g. `/run/netns/h1`. Defaults to that of the process.
    */
@@ -71,9 +71,9 @@ const PROBE_TIMEOUT_MS = 1_500
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function startVxlan(
-  ctx: ContextWithoutStateFiles,
+  ctx: DaemonContextWithoutPersistence,
   { ranges, namespacePath, probePort }: VxlanOptions,
-  tables: OverlayTopologyTables,
+  tables: OverlayNetworkAndPeerTables,
 ): Promise<VxlanTunnels> {
   const { clock, random, scope } = ctx
   const { networks, ownSubnets, vteps, peers, nodeIp } = tables

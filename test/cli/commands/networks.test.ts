@@ -2,7 +2,7 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import {
   createOverlayNetworkRoutes,
-  type OverlayNetworksAndLeases,
+  type OverlayStatusReader,
 } from '../../../src/api/routes/networks.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { Table } from '../../../src/base/table.ts'
@@ -37,20 +37,20 @@ let server: string
  * Returns a fake overlay. The local node leases a subnet of every network. Its peers lease subnets
  * of `dcos` only, and one peer does not report its address usage.
  */
-function overlay(): OverlayNetworksAndLeases {
+function overlay(): OverlayStatusReader {
   const note =
     (verb: string) =>
     async (...what: unknown[]) => {
       asked.push([verb, ...what])
       return WEB
     }
-  const vteps: OverlayNetworksAndLeases['allocation']['vteps'] = new Table()
+  const vteps: OverlayStatusReader['allocation']['vteps'] = new Table()
   vteps.replace(new Map([[SELF.node, SELF]]))
-  const usage: OverlayNetworksAndLeases['addresses']['usage'] = new Table()
+  const usage: OverlayStatusReader['addresses']['usage'] = new Table()
   usage.replace(
     new Map([[subnetKeyOf(blockOf(DCOS, 1)), { used: 3, leaked: 1, resting: 1, free: 249 }]]),
   )
-  const peers: OverlayNetworksAndLeases['peers']['peers'] = new Table()
+  const peers: OverlayStatusReader['peers']['peers'] = new Table()
   const held = [{ ...seenBlockOf(DCOS, 2), usage: { used: 2, leaked: 0, free: 251 } }]
   peers.replace(new Map([{ ...OTHER, blocks: held }, SILENT].map((peer) => [peer.node, peer])))
   const table = tableOfNetworks([WEB, DCOS])
@@ -73,7 +73,7 @@ function overlay(): OverlayNetworksAndLeases {
   }
 }
 
-const resourcesOf = (shown: OverlayNetworksAndLeases | undefined) =>
+const resourcesOf = (shown: OverlayStatusReader | undefined) =>
   createOverlayNetworkRoutes({ gossip: { self: SELF.node }, nodeIp: () => nodeIp, overlay: shown })
 
 beforeEach(async () => {

@@ -1,10 +1,16 @@
 /** Tests the status line of each Mesos source: the fault, its start, its effect and the advice. */
 import { expect, test } from 'vitest'
-import { describeMesosStatus, type MesosSourceView } from '../../../src/api/routes/discovery.ts'
+import {
+  describeMesosStatus,
+  type MesosConnectionStatus,
+} from '../../../src/api/routes/discovery.ts'
 import type { ErrorCode } from '../../../src/base/error-codes.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { formatMesosSourceStatus } from '../../../src/cli/commands/status.ts'
-import type { AgentPollStatus, MasterConnectionStatus } from '../../../src/discovery/discovery.ts'
+import type {
+  AgentPollStatus,
+  MesosMasterConnectionStatus,
+} from '../../../src/discovery/discovery.ts'
 
 const since = '2026-01-31T00:00:00.000Z'
 const SINCE_MS = Date.parse(since)
@@ -21,7 +27,7 @@ function failed(code: ErrorCode, reason: string, errno?: string): { lastError: N
 function agent(
   given: Partial<AgentPollStatus>,
   url: string | undefined = AGENT_URL,
-): MesosSourceView[] {
+): MesosConnectionStatus[] {
   const status = { lastSuccessMs: 5, staleSinceWallMs: SINCE_MS, lastError: undefined }
   const whole = { ...status, consecutiveFailures: 0, skipped: [], ...given }
   return [...describeMesosStatus(url, whole, undefined).sources]
@@ -34,7 +40,7 @@ function agent(
 function masters({
   leader = {},
   stream = {},
-}: Partial<Record<keyof MasterConnectionStatus, object>>) {
+}: Partial<Record<keyof MesosMasterConnectionStatus, object>>) {
   const url = 'http://10.0.0.9:5050'
   const status = {
     leader: {
@@ -56,7 +62,7 @@ function masters({
       lastEventWallMs: undefined,
       ...stream,
     },
-  } as MasterConnectionStatus
+  } as MesosMasterConnectionStatus
   const idle = { lastSuccessMs: 5, staleSinceWallMs: undefined, lastError: undefined }
   const own = { ...idle, consecutiveFailures: 0, skipped: [] }
   return describeMesosStatus(AGENT_URL, own, { status: () => status }).sources.slice(1)
@@ -72,110 +78,113 @@ const NEVER = 'VIPs in the kernel stay; this node’s tasks are not known yet.'
 const START = 'Start mesos-agent, or correct --mesos.'
 const LEADS = 'current: 10.0.0.9:5050 (reported by zk://a:2181/mesos)'
 
-const CASES: readonly (readonly [name: string, views: readonly MesosSourceView[], ...string[]])[] =
+const CASES: readonly (readonly [
+  name: string,
+  views: readonly MesosConnectionStatus[],
+  ...string[],
+])[] = [
+  ['an agent that answers', agent({ staleSinceWallMs: undefined }), 'current: 10.0.0.1:5051'],
   [
-    ['an agent that answers', agent({ staleSinceWallMs: undefined }), 'current: 10.0.0.1:5051'],
+    'no agent',
     [
-      'no agent',
-      [
-        ...describeMesosStatus(undefined, { skipped: [] } as unknown as AgentPollStatus, undefined)
-          .sources,
-      ],
-      'absent: no Mesos agent runs here',
+      ...describeMesosStatus(undefined, { skipped: [] } as unknown as AgentPollStatus, undefined)
+        .sources,
     ],
-    ['masters that answer', masters({}), LEADS, 'current: 10.0.0.9:5050'],
-    [
-      'an agent that is unreachable',
-      agent(refused),
-      `stale: 10.0.0.1:5051 ${silent}. ${STAY} ${START}`,
-    ],
-    [
-      'an agent that was never reachable at the default address',
-      agent({ ...refused, lastSuccessMs: undefined }, DEFAULT_URL),
-      `searching: 127.0.0.1:5051 ${silent}. ${NEVER} Start mesos-agent; on a node where none is meant to run, start navstar with --mesos none.`,
-    ],
-    [
-      'an agent that was never reachable at a configured address',
-      agent({ ...refused, lastSuccessMs: undefined }),
-      `searching: 10.0.0.1:5051 ${silent}. ${NEVER} ${START}`,
-    ],
-    [
-      'an agent that answers at the default address, though not well',
-      agent(
-        {
-          ...failed('MESOS_UNREACHABLE', 'read ECONNRESET', 'ECONNRESET'),
-          lastSuccessMs: undefined,
-        },
-        DEFAULT_URL,
-      ),
-      `searching: 127.0.0.1:5051 does not respond since ${since} (read ECONNRESET). ${NEVER} ${START}`,
-    ],
-    [
-      'an agent that ended at the default address',
-      agent(refused, DEFAULT_URL),
-      `stale: 127.0.0.1:5051 ${silent}. ${STAY} ${START}`,
-    ],
-    [
-      'an agent that is gone for good',
-      agent({ ...refused, goneAgent: { agent: 'a-S1', by: 'the leading master' } }),
-      `stale: 10.0.0.1:5051 ${silent}: agent a-S1 was removed permanently (reported by the leading master). Its tasks were withdrawn. They return when an agent responds.`,
-    ],
-    [
-      'an agent that answers 401',
-      agent(failed('MESOS_FORBIDDEN', 'HTTP status 401')),
-      `stale: 10.0.0.1:5051 refuses our credentials since ${since} (HTTP status 401). ${STAY} Set --mesos-token or --mesos-credential for a principal that may view state.`,
-    ],
-    [
-      'an agent that recovers',
-      agent(failed('MESOS_UNAVAILABLE', 'HTTP status 503')),
-      `stale: 10.0.0.1:5051 is not ready yet since ${since} (HTTP status 503). ${STAY} It recovers automatically; if that takes minutes, read the agent’s log.`,
-    ],
-    [
-      'a certificate that is not trusted',
-      agent(failed('MESOS_UNTRUSTED', 'self-signed certificate')),
-      `stale: 10.0.0.1:5051 shows a certificate that is not trusted since ${since} (self-signed certificate). ${STAY} Set --mesos-ca to the certificate of the signing CA, and check that the host name matches.`,
-    ],
-    [
-      'ZooKeeper that is unreachable, and an unreachable leader',
-      masters({
-        leader: {
-          state: 'stale',
-          sinceWallMs: SINCE_MS,
-          problem: failed('ZOOKEEPER_UNREACHABLE', 'silent for 7000 ms').lastError,
-        },
-        stream: { state: 'connecting', ...stale, ...refused },
-      }),
-      `stale: zk://a:2181/mesos does not respond since ${since} (silent for 7000 ms). VIPs do not need it; the last known leader 10.0.0.9:5050 stays in use, a new one would not be noticed. Check --masters and that ZooKeeper has a quorum.`,
-      `stale: 10.0.0.9:5050 ${silent}. ${STREAM_IMPACT} See whether mesos-master runs there.`,
-    ],
-    [
-      'a cluster without a leader',
-      masters({
-        leader: { leader: undefined, leaderSinceWallMs: SINCE_MS },
-        stream: { state: 'waiting', leader: undefined, wasCurrent: false, ...stale },
-      }),
-      `missing: no leading master since ${since} (reported by zk://a:2181/mesos). VIPs stay and follow each node’s own agent; only the masters’ events are missing. See whether mesos-master runs and has its quorum.`,
-      `searching: there is no leader to follow since ${since}. ${STREAM_IMPACT} See the line of the leader.`,
-    ],
-    [
-      'a stream that is silent',
-      masters({ stream: { ...stale, ...failed('MASTER_TIMEOUT', 'silent for 45000 ms') } }),
-      LEADS,
-      `stale: 10.0.0.9:5050 has sent no heartbeat since ${since} (silent for 45000 ms). ${STREAM_IMPACT} The daemon resubscribes automatically. If this persists, check the master and the network path to it.`,
-    ],
-    [
-      'a stream whose state is on the way',
-      masters({ stream: { state: 'receiving', ...stale } }),
-      LEADS,
-      `stale: subscribed to 10.0.0.9:5050, waiting for its initial state; out of date since ${since}. ${STREAM_IMPACT} Wait; if it lasts minutes, see how busy the master is.`,
-    ],
-    [
-      'a master that recovers',
-      masters({ stream: { ...stale, ...failed('MESOS_UNAVAILABLE', 'HTTP status 503') } }),
-      LEADS,
-      `stale: 10.0.0.9:5050 is not ready yet since ${since} (HTTP status 503). ${STREAM_IMPACT} It recovers, or has no leader; if that takes minutes, read the master’s log.`,
-    ],
-  ]
+    'absent: no Mesos agent runs here',
+  ],
+  ['masters that answer', masters({}), LEADS, 'current: 10.0.0.9:5050'],
+  [
+    'an agent that is unreachable',
+    agent(refused),
+    `stale: 10.0.0.1:5051 ${silent}. ${STAY} ${START}`,
+  ],
+  [
+    'an agent that was never reachable at the default address',
+    agent({ ...refused, lastSuccessMs: undefined }, DEFAULT_URL),
+    `searching: 127.0.0.1:5051 ${silent}. ${NEVER} Start mesos-agent; on a node where none is meant to run, start navstar with --mesos none.`,
+  ],
+  [
+    'an agent that was never reachable at a configured address',
+    agent({ ...refused, lastSuccessMs: undefined }),
+    `searching: 10.0.0.1:5051 ${silent}. ${NEVER} ${START}`,
+  ],
+  [
+    'an agent that answers at the default address, though not well',
+    agent(
+      {
+        ...failed('MESOS_UNREACHABLE', 'read ECONNRESET', 'ECONNRESET'),
+        lastSuccessMs: undefined,
+      },
+      DEFAULT_URL,
+    ),
+    `searching: 127.0.0.1:5051 does not respond since ${since} (read ECONNRESET). ${NEVER} ${START}`,
+  ],
+  [
+    'an agent that ended at the default address',
+    agent(refused, DEFAULT_URL),
+    `stale: 127.0.0.1:5051 ${silent}. ${STAY} ${START}`,
+  ],
+  [
+    'an agent that is gone for good',
+    agent({ ...refused, goneAgent: { agent: 'a-S1', by: 'the leading master' } }),
+    `stale: 10.0.0.1:5051 ${silent}: agent a-S1 was removed permanently (reported by the leading master). Its tasks were withdrawn. They return when an agent responds.`,
+  ],
+  [
+    'an agent that answers 401',
+    agent(failed('MESOS_FORBIDDEN', 'HTTP status 401')),
+    `stale: 10.0.0.1:5051 refuses our credentials since ${since} (HTTP status 401). ${STAY} Set --mesos-token or --mesos-credential for a principal that may view state.`,
+  ],
+  [
+    'an agent that recovers',
+    agent(failed('MESOS_UNAVAILABLE', 'HTTP status 503')),
+    `stale: 10.0.0.1:5051 is not ready yet since ${since} (HTTP status 503). ${STAY} It recovers automatically; if that takes minutes, read the agent’s log.`,
+  ],
+  [
+    'a certificate that is not trusted',
+    agent(failed('MESOS_UNTRUSTED', 'self-signed certificate')),
+    `stale: 10.0.0.1:5051 shows a certificate that is not trusted since ${since} (self-signed certificate). ${STAY} Set --mesos-ca to the certificate of the signing CA, and check that the host name matches.`,
+  ],
+  [
+    'ZooKeeper that is unreachable, and an unreachable leader',
+    masters({
+      leader: {
+        state: 'stale',
+        sinceWallMs: SINCE_MS,
+        problem: failed('ZOOKEEPER_UNREACHABLE', 'silent for 7000 ms').lastError,
+      },
+      stream: { state: 'connecting', ...stale, ...refused },
+    }),
+    `stale: zk://a:2181/mesos does not respond since ${since} (silent for 7000 ms). VIPs do not need it; the last known leader 10.0.0.9:5050 stays in use, a new one would not be noticed. Check --masters and that ZooKeeper has a quorum.`,
+    `stale: 10.0.0.9:5050 ${silent}. ${STREAM_IMPACT} See whether mesos-master runs there.`,
+  ],
+  [
+    'a cluster without a leader',
+    masters({
+      leader: { leader: undefined, leaderSinceWallMs: SINCE_MS },
+      stream: { state: 'waiting', leader: undefined, wasCurrent: false, ...stale },
+    }),
+    `missing: no leading master since ${since} (reported by zk://a:2181/mesos). VIPs stay and follow each node’s own agent; only the masters’ events are missing. See whether mesos-master runs and has its quorum.`,
+    `searching: there is no leader to follow since ${since}. ${STREAM_IMPACT} See the line of the leader.`,
+  ],
+  [
+    'a stream that is silent',
+    masters({ stream: { ...stale, ...failed('MASTER_TIMEOUT', 'silent for 45000 ms') } }),
+    LEADS,
+    `stale: 10.0.0.9:5050 has sent no heartbeat since ${since} (silent for 45000 ms). ${STREAM_IMPACT} The daemon resubscribes automatically. If this persists, check the master and the network path to it.`,
+  ],
+  [
+    'a stream whose state is on the way',
+    masters({ stream: { state: 'receiving', ...stale } }),
+    LEADS,
+    `stale: subscribed to 10.0.0.9:5050, waiting for its initial state; out of date since ${since}. ${STREAM_IMPACT} Wait; if it lasts minutes, see how busy the master is.`,
+  ],
+  [
+    'a master that recovers',
+    masters({ stream: { ...stale, ...failed('MESOS_UNAVAILABLE', 'HTTP status 503') } }),
+    LEADS,
+    `stale: 10.0.0.9:5050 is not ready yet since ${since} (HTTP status 503). ${STREAM_IMPACT} It recovers, or has no leader; if that takes minutes, read the master’s log.`,
+  ],
+]
 
 test.for(CASES)('%s', ([, views, ...lines]) => {
   expect(views.map((view) => `${view.state}: ${formatMesosSourceStatus(view)}`)).toEqual(lines)

@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
-import type { VipsView, VipView } from '../../../src/api/routes/vips.ts'
+import type { VipSummary, VipsView } from '../../../src/api/routes/vips.ts'
 import { formatVipEvent, watchVips } from '../../../src/cli/commands/vips.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 
-const WEB: VipView = {
+const WEB: VipSummary = {
   name: 'web.marathon.example',
   protocol: 'tcp',
   address: '11.0.0.37:80',
@@ -11,7 +11,7 @@ const WEB: VipView = {
   backends: [{ address: '10.0.0.1:31000', weight: 1, state: 'active' }],
 }
 
-function viewOf(...vips: readonly VipView[]): VipsView {
+function viewOf(...vips: readonly VipSummary[]): VipsView {
   return { dataplane: 'ebpf', isComplete: true, vips, problems: [] }
 }
 

@@ -4,7 +4,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { silentLog } from '../../../src/base/log.ts'
 import { http } from '../../../src/base/net.ts'
 import type { StaticBackend } from '../../../src/discovery/file/file.ts'
-import { HealthChecker } from '../../../src/discovery/file/file.ts'
+import { ServicesFileHealthChecker } from '../../../src/discovery/file/file.ts'
 import { ip, port } from '../../l4lb/records.ts'
 
 test('a backend is unhealthy after two failures, a new one after the first', async ({ signal }) => {
@@ -30,7 +30,7 @@ test('a backend is unhealthy after two failures, a new one after the first', asy
       port: port((server.address() as AddressInfo).port),
     }),
   )
-  const checks = new HealthChecker(silentLog)
+  const checks = new ServicesFileHealthChecker(silentLog)
   const round = async () =>
     (await checks.checkAll(backends, signal)).map(({ health }) => health === 'healthy')
   expect(await round()).toEqual([true, false, true, true])

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { parseAgentState } from '../../../src/discovery/mesos/agent/state.ts'
+import { parseMesosAgentStateResponse } from '../../../src/discovery/mesos/agent/state.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { Task } from '../../../src/model/task.ts'
 import { captureText, portText } from './fixtures.ts'
@@ -51,7 +51,7 @@ function stateOf(capture: string): string {
 
 describe('captured state', () => {
   test.for(CASES)('parses the tasks of %s', ([file, agentIp, tasks], ctx) => {
-    const state = parseAgentState(stateOf(captureText(ctx, file)), agentIp as Ip)
+    const state = parseMesosAgentStateResponse(stateOf(captureText(ctx, file)), agentIp as Ip)
     expect([...state.tasks.values()].map(textOf)).toEqual(tasks)
     expect(state.skipped).toEqual([])
   })

@@ -4,8 +4,11 @@ import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Scope } from '../../../src/base/scope.ts'
-import { MESOS_DEFAULTS, parseMasters } from '../../../src/discovery/config.ts'
-import { startMesosAgentPolling, watchMasters } from '../../../src/discovery/mesos/mesos.ts'
+import { MESOS_DEFAULTS, parseMesosMastersOption } from '../../../src/discovery/config.ts'
+import {
+  startMesosAgentPolling,
+  watchLeadingMesosMaster,
+} from '../../../src/discovery/mesos/mesos.ts'
 import { discoveryMetrics } from '../../../src/discovery/metrics.ts'
 import { sumMetric } from '../../metrics.ts'
 import { HOST, openMesos } from './simulated-mesos.ts'
@@ -96,7 +99,7 @@ test('reports an empty, complete table at once on a node without an agent', () =
   expect(node.status()).toMatchObject({ staleSinceWallMs: undefined, lastError: undefined })
 })
 
-describe('watchMasters', () => {
+describe('watchLeadingMesosMaster', () => {
   test('detects the leader, reports its agent events, and stops with its scope', async () => {
     const errors: unknown[] = []
     const scope = new Scope((error) => errors.push(error))
@@ -110,9 +113,9 @@ describe('watchMasters', () => {
     const [hinted, deaf] = [nodeThatPolls(600_000), nodeThatPolls(20)]
     await expect.poll(() => hinted.tasks.snapshot.isComplete).toBe(true)
     const registry = new Registry()
-    const options = { ...MESOS_DEFAULTS, masters: parseMasters(masterUrl) }
+    const options = { ...MESOS_DEFAULTS, masters: parseMesosMastersOption(masterUrl) }
     const masters =
-      watchMasters(createContext(scope, registry), options, ({ agentId }) => {
+      watchLeadingMesosMaster(createContext(scope, registry), options, ({ agentId }) => {
         expect(agentId).toMatch(/-S0$/)
         hinted.pollSoon()
       }) ?? expect.unreachable()

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import {
-  type InvalidOverlayCallback,
+  type DcosOverlayParseErrorCallback,
   parseClusterOverlayAllocations,
   parseNodeOverlayAllocation,
 } from '../../../src/discovery/mesos/dcos-overlay.ts'
@@ -25,7 +25,10 @@ const DUAL = {
 }
 
 /** Returns the parsed result and the skipped entries. */
-function reading<T>(read: (json: unknown, skip: InvalidOverlayCallback) => T, json: unknown) {
+function reading<T>(
+  read: (json: unknown, skip: DcosOverlayParseErrorCallback) => T,
+  json: unknown,
+) {
   const skipped: { subject: string; problem: string }[] = []
   const found = read(json, (subject, problem) => skipped.push({ subject, problem }))
   return { found, skipped }

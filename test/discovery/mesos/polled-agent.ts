@@ -6,7 +6,7 @@ import { type LogFields, silentLog } from '../../../src/base/log.ts'
 import { createSeededRandom } from '../../../src/base/random.ts'
 import { MESOS_DEFAULTS, type MesosOptions } from '../../../src/discovery/config.ts'
 import { AgentPoller } from '../../../src/discovery/mesos/agent/poller.ts'
-import type { AgentApiCaller, MesosResponse } from '../../../src/discovery/mesos/client.ts'
+import type { MesosAgentApiCaller, MesosResponse } from '../../../src/discovery/mesos/client.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { AGENT_IP, stateOf } from './fixtures.ts'
 
@@ -22,7 +22,7 @@ class ScriptedAgent {
   /** The delay before each response or failure. */
   answerMs = 0
 
-  async call(type: Parameters<AgentApiCaller>[0]): Promise<MesosResponse> {
+  async call(type: Parameters<MesosAgentApiCaller>[0]): Promise<MesosResponse> {
     this.calls.push(type)
     if (type === 'GET_STATE') this.askedAtMs.push(this.clock.nowMs())
     const { signal } = new AbortController()

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { parseAgentState } from '../../../src/discovery/mesos/agent/state.ts'
+import { parseMesosAgentStateResponse } from '../../../src/discovery/mesos/agent/state.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { captureText } from '../../discovery/mesos/fixtures.ts'
 import { DnsTestCluster } from './named-cluster.ts'
@@ -63,7 +63,7 @@ test('tasks captured from a real cluster get the same names as in DC/OS', async 
   const states = agentStates(captureText(ctx, 'operator-api/operator-api.5abfd7f8.jsonl'))
   const cluster = new DnsTestCluster()
   for (const [index, [agentIp, state]] of states.entries()) {
-    await cluster.receive(index + 2, ...parseAgentState(state, agentIp).tasks.values())
+    await cluster.receive(index + 2, ...parseMesosAgentStateResponse(state, agentIp).tasks.values())
   }
   const answers = Object.keys(ANSWERS).map((name) => {
     const kinds = ['agentip', 'containerip', 'autoip']

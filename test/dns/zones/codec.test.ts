@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import {
   decodeDnsGossipPayload,
   encodeDnsGossipPayload,
-  type TaskDnsData,
+  type TaskDnsGossipPayload,
 } from '../../../src/dns/zones/codec.ts'
 import { ip, port } from '../../l4lb/records.ts'
 import { arbitraryDnsSourceData, getGossipRecordKey } from './any-name-source.ts'
@@ -23,7 +23,7 @@ test('a name source round-trips through its encoding', () => {
   )
 })
 
-const WEB: TaskDnsData = {
+const WEB: TaskDnsGossipPayload = {
   kind: 'task',
   isUnhealthy: false,
   suffix: 'x7k2f-s12',

@@ -1,9 +1,9 @@
 /** Fixtures that build the DNS zones of node 1 from gossip records that the test supplies. */
 import { decode } from 'dns-packet'
-import type { ExternalTableRow } from '../../../src/base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
-import type { MastersDnsData } from '../../../src/dns/zones/codec.ts'
+import type { MesosMasterAddressReport } from '../../../src/dns/zones/codec.ts'
 import { type LocalDnsRecordSources, publishDnsRecords } from '../../../src/dns/zones/publisher.ts'
 import {
   type DnsZoneOptions,
@@ -25,7 +25,7 @@ export class DnsPublishingTestNode {
     throw error
   })
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
-  masters: MastersDnsData | undefined
+  masters: MesosMasterAddressReport | undefined
 
   /** @param number the last octet of the node's address, 10.0.0.x */
   constructor(number: number, overrides: Partial<LocalDnsRecordSources> = {}) {
@@ -68,7 +68,10 @@ export class DnsTestCluster {
   }
 
   /** Replaces a peer's gossip records with those for the given tasks and Mesos masters. */
-  async receive(number: number, ...known: readonly (Task | MastersDnsData)[]): Promise<void> {
+  async receive(
+    number: number,
+    ...known: readonly (Task | MesosMasterAddressReport)[]
+  ): Promise<void> {
     const other = new DnsPublishingTestNode(number)
     other.masters = known.find((each) => 'kind' in each)
     other.run(...known.filter((each) => 'key' in each))
@@ -84,7 +87,7 @@ export class DnsTestCluster {
   }
 
   /** Returns the `navstar-dns` configuration entries whose key contains `text`. */
-  entriesOf(text: string): readonly ExternalTableRow[] {
+  entriesOf(text: string): readonly KernelOrDnsTableRow[] {
     return [...this.zones.entries.snapshot.rows.values()].filter(({ key }) => key.includes(text))
   }
 
@@ -102,7 +105,7 @@ export class DnsTestCluster {
 }
 
 /** Formats each RDATA of an RRset as text. */
-function answersOf(entry: ExternalTableRow | undefined): readonly string[] {
+function answersOf(entry: KernelOrDnsTableRow | undefined): readonly string[] {
   const type = entry?.key.split(' ')[1] ?? ''
   const [, ...lists] = entry?.value.split(' ') ?? []
   const texts = lists.map((list) => list.split(',').map((data) => textOf(type, data)))

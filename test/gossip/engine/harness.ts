@@ -15,7 +15,7 @@ import {
 } from '../../../src/gossip/engine/settings.ts'
 import type { Message, MessageKind } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import type { ClusterRecord, ClusterRecordId } from '../../../src/model/record.ts'
+import type { GossipRecordId, GossipRecordWithOrigin } from '../../../src/model/record.ts'
 import { announce, endpointOf, signerOf } from './nodes.ts'
 
 /** A message that the engine sent. */
@@ -33,7 +33,7 @@ export class EngineHarness {
   readonly modules: GossipProtocolModules
   readonly sent: Sent[] = []
   readonly events: GossipEngineEvent[] = []
-  readonly rows: (readonly [ClusterRecordId, ClusterRecord | undefined])[] = []
+  readonly rows: (readonly [GossipRecordId, GossipRecordWithOrigin | undefined])[] = []
   completions = 0
   #nowMs = 0
 

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import {
-  MESOS_POLL_HINT_COOLDOWN_MS,
+  MESOS_POLL_REQUEST_COOLDOWN_MS,
   MesosEventForwarder,
 } from '../../../src/gossip/engine/hints.ts'
 import { EngineHarness } from './harness.ts'
@@ -33,8 +33,8 @@ describe('a hint', () => {
     const { harness, hints } = open()
     for (let hint = 0; hint < 10; hint++) harness.call(() => hints.send(nodeOf('a')))
     expect(harness.take('hint')).toHaveLength(1)
-    harness.pass(MESOS_POLL_HINT_COOLDOWN_MS)
-    expect(harness.take('hint').map(({ atMs }) => atMs)).toEqual([MESOS_POLL_HINT_COOLDOWN_MS])
+    harness.pass(MESOS_POLL_REQUEST_COOLDOWN_MS)
+    expect(harness.take('hint').map(({ atMs }) => atMs)).toEqual([MESOS_POLL_REQUEST_COOLDOWN_MS])
     harness.pass(1000)
     expect(harness.take('hint')).toEqual([])
     expect(harness.ctx.timers.nextDueMs).toBe(Number.POSITIVE_INFINITY)

@@ -1,6 +1,9 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import type { GossipEngineEffect, MessageDestination } from '../../../src/gossip/engine/effects.ts'
+import type {
+  GossipEngineOutputAction,
+  MessageDestination,
+} from '../../../src/gossip/engine/effects.ts'
 import { MessageOutbox } from '../../../src/gossip/engine/outbox.ts'
 import { GOSSIP_ENGINE_DEFAULTS } from '../../../src/gossip/engine/settings.ts'
 import { TimerQueue } from '../../../src/gossip/engine/timers.ts'
@@ -9,7 +12,7 @@ import type { Message } from '../../../src/gossip/wire/messages.ts'
 import { anyMessage } from '../wire/any-message.ts'
 import { endpointOf, idOf } from './nodes.ts'
 
-type Send = Extract<GossipEngineEffect, { kind: 'send' }>
+type Send = Extract<GossipEngineOutputAction, { kind: 'send' }>
 
 const { datagramBytes, flushMs, chunkBytes } = GOSSIP_ENGINE_DEFAULTS
 const TO: MessageDestination = { node: idOf('a'), endpoint: endpointOf(1) }

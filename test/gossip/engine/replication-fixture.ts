@@ -3,7 +3,7 @@
 import type { LocalRecordPublisher } from '../../../src/gossip/engine/replication/local-records.ts'
 import type { RecordReplicaStore } from '../../../src/gossip/engine/replication/replicas.ts'
 import type { GossipEngineSettings } from '../../../src/gossip/engine/settings.ts'
-import type { NodeRecordsDelta } from '../../../src/gossip/wire/messages.ts'
+import type { GossipRecordsDeltaMessage } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { EngineHarness, overrideGetter } from './harness.ts'
 import { announce } from './nodes.ts'
@@ -19,7 +19,7 @@ export class Owner {
   readonly harness: EngineHarness
   readonly replicas: RecordReplicaStore
   readonly localRecords: LocalRecordPublisher
-  readonly deltas: NodeRecordsDelta[] = []
+  readonly deltas: GossipRecordsDeltaMessage[] = []
 
   constructor(name: string, { firstVersion = 1, settings = {} }: OwnerOptions = {}) {
     this.harness = new EngineHarness(name, settings, firstVersion)
@@ -43,14 +43,14 @@ export class Owner {
   }
 
   /** Returns the first delta for a peer that stores this version. */
-  deltaFrom(storedVersion: number): NodeRecordsDelta {
+  deltaFrom(storedVersion: number): GossipRecordsDeltaMessage {
     const delta = this.replicas.chunkFor({ node: this.node, storedVersion, isStaged: false })
     if (delta === undefined) throw new Error(`nothing is newer than ${storedVersion}`)
     return delta
   }
 
   /** Returns all chunks for a peer that stores this version, in the order of its requests. */
-  chunksFrom(storedVersion: number): NodeRecordsDelta[] {
+  chunksFrom(storedVersion: number): GossipRecordsDeltaMessage[] {
     const parts = [this.deltaFrom(storedVersion)]
     for (let last = parts[0]; last !== undefined && last.through < last.signedDigest.version; ) {
       const isStaged = parts[0]?.from === 0
@@ -97,7 +97,7 @@ export class Receiver {
     return this.#owner?.deltas.splice(0).map((delta) => this.receive(delta).kind) ?? []
   }
 
-  receive(delta: NodeRecordsDelta): ReturnType<RecordReplicaStore['receive']> {
+  receive(delta: GossipRecordsDeltaMessage): ReturnType<RecordReplicaStore['receive']> {
     return this.harness.call(() => this.replicas.receive(delta))
   }
 

@@ -3,13 +3,16 @@ import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { HostProber } from '../../../src/gossip/host-probes/host-prober.ts'
 import type { ProbedBackend } from '../../../src/gossip/host-probes/host-watch.ts'
-import type { BackendProbeResult, HostProbeNetwork } from '../../../src/gossip/host-probes/probe.ts'
+import type {
+  BackendProbeResult,
+  HostProbeTransport,
+} from '../../../src/gossip/host-probes/probe.ts'
 import { formatTransportEndpoint } from '../../../src/model/endpoint.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
 } from '../../../src/model/record.ts'
 import type { TaskKey } from '../../../src/model/task.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
@@ -36,7 +39,7 @@ function backendsOn(number: number): readonly ProbedBackend[] {
 /** Nodes are numbered from 1. The tests set SWIM's verdicts, which all nodes then share. */
 export class ProbingCluster {
   readonly clock = new VirtualClock()
-  readonly records = new Table<ClusterRecordId, ClusterRecord>()
+  readonly records = new Table<GossipRecordId, GossipRecordWithOrigin>()
   /** The number of probes that each backend has received. */
   readonly probeCounts = new Map<string, number>()
   isHostUp: (from: number, host: number) => boolean = () => true
@@ -86,7 +89,7 @@ export class ProbingCluster {
 
   start(number: number): void {
     const [self, scope, swim] = [nodeId(number), testScope(), new Table<NodeId, Member>()]
-    const records = new Table<ClusterRecordId, ClusterRecord>()
+    const records = new Table<GossipRecordId, GossipRecordWithOrigin>()
     const isIsolated = () =>
       [...this.#members].every(([other, { state }]) => other === number || state !== 'alive')
     const prober = new HostProber(
@@ -104,7 +107,7 @@ export class ProbingCluster {
     const publish = () => {
       const stale = [...this.records.snapshot.rows].filter(([, { node }]) => node === self)
       const own = [...prober.records.snapshot.rows].map(([id, record]) => {
-        return [clusterRecordIdOf(self, id), { ...record, node: self, version: 1 }] as const
+        return [buildGlobalGossipRecordId(self, id), { ...record, node: self, version: 1 }] as const
       })
       this.records.update(new Map([...stale.map(([id]) => [id, undefined] as const), ...own]))
     }
@@ -113,7 +116,7 @@ export class ProbingCluster {
     publish()
   }
 
-  #networkOf(from: number): HostProbeNetwork {
+  #networkOf(from: number): HostProbeTransport {
     return {
       probeHost: async ({ address }) => this.isHostUp(from, Number(address.split('.')[3])),
       probeBackend: async (backend) => {

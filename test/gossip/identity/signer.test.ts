@@ -12,8 +12,8 @@ import type {
   AliveMessage,
   EvictionMessage,
   MessageSigner,
+  SignedGossipRecordsDigest,
   SignedMessage,
-  SignedRecordSetDigest,
   SuspectMessage,
   UnsignedMessage,
 } from '../../../src/gossip/wire/messages.ts'
@@ -51,7 +51,7 @@ const suspectMessage: SuspectMessage = signer.sign({
   incarnation: 3,
   reporter: one.node,
 })
-const signedDigest: SignedRecordSetDigest = signer.sign({
+const signedDigest: SignedGossipRecordsDigest = signer.sign({
   kind: 'head',
   node: one.node,
   version: 9,

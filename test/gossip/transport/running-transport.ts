@@ -10,7 +10,7 @@ import {
 } from '../../../src/gossip/identity/keyring.ts'
 import type { TransportOptions } from '../../../src/gossip/transport/context.ts'
 import { GossipTransport } from '../../../src/gossip/transport/transport.ts'
-import type { Message, NodeRecordsDelta, Ping } from '../../../src/gossip/wire/messages.ts'
+import type { GossipRecordsDeltaMessage, Message, Ping } from '../../../src/gossip/wire/messages.ts'
 import type { Endpoint } from '../../../src/model/endpoint.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeId } from '../../../src/model/node.ts'
@@ -107,7 +107,7 @@ export function ping(sequence: number): Ping {
 }
 
 /** Builds a message of about this size. */
-export function delta(bytes: number): NodeRecordsDelta {
+export function delta(bytes: number): GossipRecordsDeltaMessage {
   const signedDigest = {
     kind: 'head',
     node: nodeId(1),

@@ -7,7 +7,11 @@ import {
   MAX_RECORD_VALUE_BYTES,
   MESSAGE_KINDS,
 } from '../../../src/gossip/wire/codec.ts'
-import type { Message, MessageKind, NodeRecordsDelta } from '../../../src/gossip/wire/messages.ts'
+import type {
+  GossipRecordsDeltaMessage,
+  Message,
+  MessageKind,
+} from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { ANY_OF_KINDS } from './any-message.ts'
 
@@ -123,7 +127,7 @@ test.for([
 })
 
 /** Builds a delta with one record that has this key and value. */
-function deltaOf(key: string, value: Uint8Array): NodeRecordsDelta {
+function deltaOf(key: string, value: Uint8Array): GossipRecordsDeltaMessage {
   const signedDigest = {
     kind: 'head',
     node,

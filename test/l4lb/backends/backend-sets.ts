@@ -5,7 +5,7 @@ import { type BackendRecord, backendRecordKeyOf } from '../../../src/model/backe
 import { type Ip, ipFromBigint, ipToBigint } from '../../../src/model/ip.ts'
 import { taskKeyOf } from '../../../src/model/task.ts'
 import type { VipOptions } from '../../../src/model/vip.ts'
-import { DRAIN_REASONS } from '../../../src/model/vip.ts'
+import { BACKEND_DRAIN_REASONS } from '../../../src/model/vip.ts'
 import { ip, port, record, vip } from '../records.ts'
 
 const anyPort = fc.integer({ min: 1, max: 65_535 }).map(port)
@@ -48,7 +48,7 @@ export function anySetOf(identity: VipPortAndProtocol): fc.Arbitrary<readonly Ba
     weight: fc.nat(65_535),
     nodeIp: fc.constantFrom(ip('10.0.0.1'), ip('10.0.0.2'), ip('fd00::1')),
     taskKey: fc.tuple(anyText, anyText).map(([one, two]) => taskKeyOf(one, two)),
-    drainReason: fc.option(fc.constantFrom(...DRAIN_REASONS), { nil: undefined }),
+    drainReason: fc.option(fc.constantFrom(...BACKEND_DRAIN_REASONS), { nil: undefined }),
     options: fc.option(fc.constantFrom(...OPTIONS), { nil: undefined }),
   })
   return fc.uniqueArray(fields, { minLength: 1, maxLength: 12, selector: keyOf }).map((all) =>

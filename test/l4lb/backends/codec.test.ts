@@ -2,8 +2,8 @@ import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import {
   decodeBackendsFromGossipRecord,
+  derivePeerBackendKey,
   encodeBackendsAsGossipRecord,
-  hashRemoteBackendKey,
   MAX_BACKENDS_PER_GOSSIP_RECORD,
 } from '../../../src/l4lb/backends/codec.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../../../src/model/backend.ts'
@@ -18,7 +18,7 @@ const node = nodeId(1)
 /** Returns the backends as a peer decodes them. */
 function foreign(backend: BackendRecord): BackendRecord {
   const { key: _, local: __, ...fields } = { ...backend, node }
-  return { key: hashRemoteBackendKey(node, backendRecordKeyOf(fields)), ...fields }
+  return { key: derivePeerBackendKey(node, backendRecordKeyOf(fields)), ...fields }
 }
 
 function written(...backends: readonly BackendRecord[]): LocalGossipRecord {

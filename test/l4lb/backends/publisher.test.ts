@@ -11,9 +11,9 @@ import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.
 import { VipAddressReservationFile } from '../../../src/l4lb/vips/claims.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import {
+  GOSSIP_RECORD_KINDS,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  RECORD_KINDS,
 } from '../../../src/model/record.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port, record, vip } from '../records.ts'
@@ -53,7 +53,7 @@ function toldIds(): string[] {
 /** Returns the published claim for `web.marathon`. */
 function webClaim(): VipAddressReservation | undefined {
   const record = node.published.get(
-    `${RECORD_KINDS.addressClaim}/4/web.marathon` as LocalGossipRecordId,
+    `${GOSSIP_RECORD_KINDS.addressClaim}/4/web.marathon` as LocalGossipRecordId,
   )
   return record && decodeVipAddressReservation({ ...record, node: node.id }).claim
 }

@@ -1,7 +1,7 @@
 import { beforeEach, describe, expect, test } from 'vitest'
 import {
+  derivePeerBackendKey,
   encodeBackendsAsGossipRecord,
-  hashRemoteBackendKey,
 } from '../../../src/l4lb/backends/codec.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
 import {
@@ -118,7 +118,7 @@ describe('the backends of the cluster', () => {
     const changes: string[][] = []
     node.cluster.records.onChange(({ keys }) => changes.push([...keys]))
     node.gossip.receiveRecords(other, published(there, { ...second, weight: 0 }, api))
-    expect(changes).toEqual([[hashRemoteBackendKey(other, second.key)]])
+    expect(changes).toEqual([[derivePeerBackendKey(other, second.key)]])
   })
 
   test('of an unmanaged node are flagged one by one when their probes fail', () => {

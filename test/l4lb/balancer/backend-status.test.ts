@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { describeBackends } from '../../../src/l4lb/balancer/weights.ts'
+import { listBackendStatuses } from '../../../src/l4lb/balancer/weights.ts'
 import {
   type EjectedBackendState,
   formatBackendEndpointKey,
@@ -32,7 +32,7 @@ test('each backend has a state, a reason and a share', () => {
   const weighted = serviceOf(24, 0, 0, 2, 0, 0)
   const [, , , , failing] = weighted.backends.map((each) => formatBackendEndpointKey('tcp', each))
   const transitionsMs = [undefined, 7]
-  const statuses = describeBackends(
+  const statuses = listBackendStatuses(
     { desired, weighted, transitionsMs, isInPanicMode: false },
     { ...NOTHING, ejected: new Map(failing && [[failing, ejectionOf(9)]]) },
   )
@@ -53,7 +53,9 @@ test('the last backend takes connections while its task is being killed', () => 
   const desired = draining(serviceOf(1), ['killing'])
   const shaped = { desired, weighted: desired, transitionsMs: [], isInPanicMode: false }
   const reason = 'its task is being killed, but there is no other'
-  expect(describeBackends(shaped, NOTHING)).toMatchObject([{ state: 'active', reason, share: 1 }])
+  expect(listBackendStatuses(shaped, NOTHING)).toMatchObject([
+    { state: 'active', reason, share: 1 },
+  ])
 })
 
 test('a failing backend that stays active has a reason', () => {
@@ -61,7 +63,7 @@ test('a failing backend that stays active has a reason', () => {
   const shaped = { desired, weighted: desired, transitionsMs: [], isInPanicMode: true }
   const [first, second] = desired.backends.map((each) => formatBackendEndpointKey('tcp', each))
   const ejected = new Map(first && [[first, ejectionOf(1)]])
-  const statuses = describeBackends(shaped, { ejected, reported: new Set(second && [second]) })
+  const statuses = listBackendStatuses(shaped, { ejected, reported: new Set(second && [second]) })
   expect(statuses.map(({ state, reason }) => `${state}: ${reason}`)).toEqual([
     'active: 3 of the last 3 connections got no answer, but most other backends fail too',
     'active: it answers this node, but peers report failures',

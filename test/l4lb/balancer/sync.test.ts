@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import { ExternalTableCache } from '../../../src/base/entry-cache.ts'
+import { KernelOrDnsTableCache } from '../../../src/base/entry-cache.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import type { Reconciler } from '../../../src/base/reconciler.ts'
@@ -27,7 +27,7 @@ class TextDataplane {
   readonly kernel = new Map<ServiceKey, string>()
   readonly refused = new Set<ServiceKey | 'repair'>()
   defects: string[] = []
-  readonly programmed = new ExternalTableCache<ServiceKey, Service>((each) => [
+  readonly programmed = new KernelOrDnsTableCache<ServiceKey, Service>((each) => [
     { table: 'texts', key: '', value: formatServiceBackendsAndOptions(each) },
   ])
 

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { ExternalTableCache } from '../../../src/base/entry-cache.ts'
+import { KernelOrDnsTableCache } from '../../../src/base/entry-cache.ts'
 import {
   formatDataplaneOperation,
   formatServiceBackendsAndOptions,
@@ -15,7 +15,7 @@ test('plans a repair, then missing or changed services, then removals', () => {
   const entriesOf = (each: Service) => [
     { table: 'services', key: serviceKeyOf(each), value: formatServiceBackendsAndOptions(each) },
   ]
-  const held = new ExternalTableCache<ServiceKey, Service>(entriesOf)
+  const held = new KernelOrDnsTableCache<ServiceKey, Service>(entriesOf)
   const found = [service('tcp/11.0.0.1/80', '10.0.0.9:8080'), service('tcp/11.0.0.3/80')]
   const stray = { table: 'links', key: 'eth0', value: '' }
   held.loadObserved([

@@ -2,7 +2,7 @@
 
 import type { BpfMap } from '../../../src/kernel/bpf.ts'
 import type { SocketDestroyRequest } from '../../../src/kernel/sockets.ts'
-import type { SocketTrackingBpfMaps } from '../../../src/l4lb/dataplane/ebpf/connections.ts'
+import type { SocketToBackendBpfMaps } from '../../../src/l4lb/dataplane/ebpf/connections.ts'
 import { EbpfDataplane, type EbpfKernelApi } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
 import {
   BPF_STRUCT_SIZES,
@@ -86,7 +86,7 @@ export class FakeEbpf {
   }
 
   /** Opens the maps that only the BPF programs write. */
-  socketMaps(): SocketTrackingBpfMaps {
+  socketMaps(): SocketToBackendBpfMaps {
     const { origins, flows, affinities, connections } = this.#kernel().maps
     return { origins, flows, affinities, connections }
   }

@@ -3,7 +3,7 @@
  */
 
 import type { NftOperation } from '../../../src/kernel/nftables.ts'
-import type { KernelEvent, OperationResult } from '../../../src/kernel/operation.ts'
+import type { KernelEvent, KernelOperationOutcome } from '../../../src/kernel/operation.ts'
 import { NftablesDataplane } from '../../../src/l4lb/dataplane/nftables/nftables.ts'
 import { formatBackendSelectionChainName } from '../../../src/l4lb/dataplane/nftables/rules.ts'
 import {
@@ -75,7 +75,7 @@ export class FakeNetwork {
   }
 
   /** Applies a third-party transaction and notifies the open dataplanes. */
-  async write(...operations: readonly NftOperation[]): Promise<readonly OperationResult[]> {
+  async write(...operations: readonly NftOperation[]): Promise<readonly KernelOperationOutcome[]> {
     const results = await this.nftables.transaction(operations)
     const areChains = operations.every(({ kind }) => /Chain$|Rule$/.test(kind))
     this.tell({

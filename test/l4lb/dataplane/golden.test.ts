@@ -2,12 +2,12 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { DataplaneChoiceFile } from '../../../src/l4lb/dataplane/select.ts'
+import { OperatorSelectedDataplaneFile } from '../../../src/l4lb/dataplane/select.ts'
 import { testDirectory } from '../../context.ts'
 
 test('writes plane.json byte for byte as d0d424b does', async () => {
   const directory = testDirectory()
-  await new DataplaneChoiceFile(directory).write('nftables')
+  await new OperatorSelectedDataplaneFile(directory).write('nftables')
   expect(readFileSync(join(directory, 'plane.json'), 'utf8')).toBe('{"plane":"nftables"}')
 })
 
@@ -21,5 +21,5 @@ test.each([
 ])('reads %s as %s', async (content, expected) => {
   const directory = testDirectory()
   writeFileSync(join(directory, 'plane.json'), content)
-  expect(await new DataplaneChoiceFile(directory).read()).toBe(expected)
+  expect(await new OperatorSelectedDataplaneFile(directory).read()).toBe(expected)
 })

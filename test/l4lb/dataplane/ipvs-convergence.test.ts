@@ -1,11 +1,11 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { formatIpvsServiceKey, type IpvsApi } from '../../../src/kernel/ipvs.ts'
-import { InheritedServices } from '../../../src/l4lb/balancer/inherited-services.ts'
+import { StartupKernelBackendMerger } from '../../../src/l4lb/balancer/inherited-services.ts'
 import { planDataplaneOperations } from '../../../src/l4lb/dataplane/diff.ts'
 import {
   buildVirtualService,
-  isTcpResetDestination,
+  isConnectionRejectingDestination,
 } from '../../../src/l4lb/dataplane/ipvs/service.ts'
 import { familyOf } from '../../../src/model/ip.ts'
 import { serviceKeyOf } from '../../../src/model/vip.ts'
@@ -64,7 +64,7 @@ describe('the ipvs dataplane on a fake network', () => {
     const withoutBackends = service('tcp/11.0.0.3/80')
     const services = [API, DNS, withoutBackends]
     await converge(network.dataplane(), servicesOf(...services))
-    const inherited = new Map(await InheritedServices.readKernel(network.dataplane()))
+    const inherited = new Map(await StartupKernelBackendMerger.readKernel(network.dataplane()))
     for (const each of services) {
       const backends = inherited.get(serviceKeyOf(each))
       expect(backends).toHaveLength(each.backends.length)
@@ -290,7 +290,7 @@ async function expectTaken(ipvs: IpvsApi): Promise<void> {
   for (const observed of await ipvs.observe()) {
     const usable = observed.destinations.filter(({ weight }) => weight > 0)
     expect(usable.length).toBeGreaterThan(0)
-    expect(usable.some((each) => isTcpResetDestination(observed, each))).toBe(false)
+    expect(usable.some((each) => isConnectionRejectingDestination(observed, each))).toBe(false)
   }
 }
 

@@ -5,7 +5,7 @@ import { L4LB_DEFAULTS } from '../../../src/l4lb/config.ts'
 import { LocalTaskBackendTracker } from '../../../src/l4lb/labels/local-backends.ts'
 import {
   FixedVipAddressPolicy,
-  type ReservedAddressRangeTable,
+  type RangesForbiddenForVipsTable,
 } from '../../../src/l4lb/vips/address-policy.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
 import { ip, port, RULES, task } from '../records.ts'
@@ -57,7 +57,7 @@ test('updates the records as tasks are added, changed and removed', () => {
 
 test('withdraws a VIP while its address is reserved', () => {
   const tasks = new Table<TaskKey, Task>()
-  const taken: ReservedAddressRangeTable = new Table()
+  const taken: RangesForbiddenForVipsTable = new Table()
   const rules = new FixedVipAddressPolicy(L4LB_DEFAULTS, taken)
   const advertiser = new LocalTaskBackendTracker({ log: silentLog }, {}, { tasks, policy: rules })
   const own = web('1', '10.0.0.8:80', '/web:80')

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import {
   FixedVipAddressPolicy,
-  type ReservedAddressRangeTable,
+  type RangesForbiddenForVipsTable,
 } from '../../../src/l4lb/vips/address-policy.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import { ip } from '../records.ts'
@@ -11,8 +11,8 @@ function cidrs(...texts: readonly string[]) {
   return texts.flatMap((text) => parseCidr(text) ?? [])
 }
 
-function takenBy(ranges: Readonly<Record<string, string>>): ReservedAddressRangeTable {
-  const taken: ReservedAddressRangeTable = new Table()
+function takenBy(ranges: Readonly<Record<string, string>>): RangesForbiddenForVipsTable {
+  const taken: RangesForbiddenForVipsTable = new Table()
   const rows = Object.entries(ranges).flatMap(([text, name]) =>
     cidrs(text).map((cidr) => [text, { name, cidr }] as const),
   )

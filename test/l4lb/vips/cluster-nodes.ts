@@ -5,7 +5,10 @@ import { Scope } from '../../../src/base/scope.ts'
 import { StateFileWriter } from '../../../src/base/state-dir.ts'
 import { Table } from '../../../src/base/table.ts'
 import { BackendPublisher } from '../../../src/l4lb/backends/publisher.ts'
-import { BackendRegistry, type GossipForLoadBalancer } from '../../../src/l4lb/backends/registry.ts'
+import {
+  BackendRegistry,
+  type GossipApiForLoadBalancer,
+} from '../../../src/l4lb/backends/registry.ts'
 import {
   DesiredServiceCalculator,
   toBackendRecordChanges,
@@ -16,9 +19,9 @@ import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
   type LocalGossipRecord,
   type LocalGossipRecordId,
 } from '../../../src/model/record.ts'
@@ -26,9 +29,9 @@ import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { ip, nodeId, port, RULES } from '../records.ts'
 
 /** Gossip tables that a test fills directly. */
-export class FakeGossip implements GossipForLoadBalancer {
+export class FakeGossip implements GossipApiForLoadBalancer {
   readonly self: NodeId
-  readonly records: Table<ClusterRecordId, ClusterRecord> = new Table()
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin> = new Table()
   readonly members: Table<NodeId, Member> = new Table()
   isCutOff = false
 
@@ -53,12 +56,12 @@ export class FakeGossip implements GossipForLoadBalancer {
   /** Replaces all records of a node. */
   receiveRecords(node: NodeId, records: ReadonlyMap<LocalGossipRecordId, LocalGossipRecord>): void {
     if (!this.members.snapshot.rows.has(node)) this.setState(node, 'alive')
-    const changes = new Map<ClusterRecordId, ClusterRecord | undefined>()
+    const changes = new Map<GossipRecordId, GossipRecordWithOrigin | undefined>()
     for (const [id, record] of this.records.snapshot.rows) {
       if (record.node === node) changes.set(id, undefined)
     }
     for (const [id, record] of records) {
-      const clusterId = clusterRecordIdOf(node, id)
+      const clusterId = buildGlobalGossipRecordId(node, id)
       const known = this.records.snapshot.rows.get(clusterId)
       const isKnown = known?.value === record.value
       changes.set(clusterId, isKnown ? known : { ...record, node, version: 1 })

@@ -4,12 +4,12 @@ import { DatabaseSync } from 'node:sqlite'
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
-import type { AttachmentRequest } from '../../../src/model/attachment.ts'
+import type { ContainerNetworkAttachRequest } from '../../../src/model/attachment.ts'
 import { parseIp } from '../../../src/model/ip.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import { toPort } from '../../../src/model/port.ts'
-import type { ObservedOverlay } from '../../../src/overlay/recovery.ts'
+import type { OverlayStateInKernel } from '../../../src/overlay/recovery.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { recordedAddresses } from '../../cni/recorded-addresses.ts'
 import { testContext, testDirectory } from '../../context.ts'
@@ -24,7 +24,7 @@ let directory = ''
 let scope: Scope | undefined
 let isFresh = true
 let bootId = 'first'
-let kernel: ObservedOverlay
+let kernel: OverlayStateInKernel
 
 beforeEach(() => {
   directory = testDirectory()
@@ -294,7 +294,7 @@ function requestOf(
     hostIp?: string
     namespacePath?: string
   } = {},
-): AttachmentRequest {
+): ContainerNetworkAttachRequest {
   const { addresses = [], hostPort, namespacePath } = options
   const [port, hostIp] = [toPort(hostPort), parseIp(options.hostIp ?? '')]
   const ports = port && { protocol: 'tcp' as const, hostPort: port, containerPort: port }
@@ -310,6 +310,6 @@ function requestOf(
   }
 }
 
-function smallOf(containerId: string): AttachmentRequest {
+function smallOf(containerId: string): ContainerNetworkAttachRequest {
   return { ...requestOf(containerId), network: SMALL.name }
 }

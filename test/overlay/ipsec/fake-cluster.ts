@@ -10,7 +10,7 @@ import {
   createKeyRingSnapshot,
 } from '../../../src/gossip/identity/keyring.ts'
 import type { Ip } from '../../../src/model/ip.ts'
-import type { ClusterKeyDerivationHandle, NodeId } from '../../../src/model/node.ts'
+import type { ClusterSubkeyDeriver, NodeId } from '../../../src/model/node.ts'
 import type { IpsecEndpoint, IpsecPeer } from '../../../src/overlay/ipsec/keys.ts'
 import {
   decodeKeyAdvertisement,
@@ -44,7 +44,7 @@ interface DaemonRun {
 export class FakeNode {
   endpoint: IpsecEndpoint
   readonly xfrm: FakeXfrm = new FakeXfrm()
-  readonly secrets: Table<string, ClusterKeyDerivationHandle> = new Table()
+  readonly secrets: Table<string, ClusterSubkeyDeriver> = new Table()
   readonly #cluster: FakeCluster
   #run: DaemonRun | undefined
   #stoppedMs = 0

@@ -6,7 +6,7 @@ import {
   createKeyRingSnapshot,
 } from '../../../src/gossip/identity/keyring.ts'
 import type { Ipv4 } from '../../../src/model/ip.ts'
-import type { ClusterKeyDerivationHandle, NodeId } from '../../../src/model/node.ts'
+import type { ClusterSubkeyDeriver, NodeId } from '../../../src/model/node.ts'
 import {
   decodeKeyAdvertisement,
   decodeSpi,
@@ -14,13 +14,13 @@ import {
   encodeKeyAdvertisement,
   encodeSpi,
   generateX25519KeyPair,
-  getVtepAddressLowBits,
+  vtepAddressToSpiSenderBits,
 } from '../../../src/overlay/ipsec/keys.ts'
 import { anyAdvertisement } from './any-advertisement.ts'
 
 const [A, B] = ['a', 'b'].map((digit) => digit.repeat(32) as NodeId) as [NodeId, NodeId]
 
-function secret(byte: number): ClusterKeyDerivationHandle {
+function secret(byte: number): ClusterSubkeyDeriver {
   const key = createClusterKey(Buffer.alloc(32, byte))
   const found = createKeyDerivationHandles(createKeyRingSnapshot([key], key)).get(key.id)
   if (found === undefined) throw new Error('no secret')
@@ -59,7 +59,11 @@ test('rejects a low-order public key', () => {
 })
 
 test('an SPI encodes the sender’s index and both key numbers', () => {
-  const fields = { index: getVtepAddressLowBits('44.128.15.255' as Ipv4), sending: 63, offer: 1 }
+  const fields = {
+    index: vtepAddressToSpiSenderBits('44.128.15.255' as Ipv4),
+    sending: 63,
+    offer: 1,
+  }
   expect(fields.index).toBe(0xfff)
   expect(encodeSpi(fields)).toBe(0xfff_fc1)
   expect(decodeSpi(encodeSpi(fields))).toEqual(fields)

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import {
-  type IpsecReadiness,
-  NetworksReadyForSetupTracker,
+  type EncryptedNetworkTrafficVerdict,
+  IpsecNetworkReadinessTracker,
 } from '../../../src/overlay/ipsec/sync.ts'
 import { networkOf, tableOfNetworks } from '../cluster.ts'
 
@@ -9,9 +9,9 @@ const OPEN = networkOf('open', [])
 const SECRET = { ...networkOf('secret', []), isEncrypted: true } as const
 
 test('allows encrypted networks once plaintext is blocked, and keeps them allowed', () => {
-  let decision: IpsecReadiness = 'undecided'
+  let decision: EncryptedNetworkTrafficVerdict = 'undecided'
   const networks = tableOfNetworks([OPEN, SECRET])
-  const gate = new NetworksReadyForSetupTracker(networks, () => decision)
+  const gate = new IpsecNetworkReadinessTracker(networks, () => decision)
   const seen = () => {
     gate.refresh()
     const { rows, isComplete } = gate.allowedNetworks.snapshot
@@ -28,7 +28,7 @@ test('allows encrypted networks once plaintext is blocked, and keeps them allowe
 })
 
 test('allows only plaintext networks if the kernel cannot encrypt', () => {
-  const gate = new NetworksReadyForSetupTracker(tableOfNetworks([OPEN, SECRET]), () => 'stop')
+  const gate = new IpsecNetworkReadinessTracker(tableOfNetworks([OPEN, SECRET]), () => 'stop')
   gate.refresh()
   expect([...gate.allowedNetworks.snapshot.rows.keys()]).toEqual(['open'])
   expect(gate.allowedNetworks.snapshot.isComplete).toBe(true)

@@ -4,19 +4,19 @@ import { createSeededRandom } from '../../../src/base/random.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { Network, NetworkDefinition, NetworkName } from '../../../src/model/network.ts'
 import { parseNetworkDefinition } from '../../../src/overlay/config.ts'
-import { RepairLog } from '../../../src/overlay/context.ts'
+import { OverlayStorageRepairLog } from '../../../src/overlay/context.ts'
 import {
-  NetworkRegistry,
   type NetworkRegistryDependencies,
+  OverlayNetworkRegistry,
 } from '../../../src/overlay/networks/networks.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { seenBlockOf } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 
 interface Node {
-  readonly networks: NetworkRegistry
+  readonly networks: OverlayNetworkRegistry
   readonly store: MemoryStore
-  readonly repairs: RepairLog
+  readonly repairs: OverlayStorageRepairLog
   stop(): Promise<void>
 }
 
@@ -34,8 +34,8 @@ async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {
     stateDirectory: given.stateDirectory ?? testDirectory(),
   }
   const store = ctx.scope.own(new MemoryStore(tree))
-  const repairs = new RepairLog(ctx)
-  const networks = await NetworkRegistry.start(ctx, given.configured, {
+  const repairs = new OverlayStorageRepairLog(ctx)
+  const networks = await OverlayNetworkRegistry.start(ctx, given.configured, {
     store: given.store ?? store,
     reserved: given.reserved ?? (() => []),
     describeUsers: given.describeUsers ?? (() => []),
@@ -212,20 +212,28 @@ describe('a network', () => {
   test.each([
     [
       'add',
-      (networks: NetworkRegistry) => networks.add({ name: 'web', subnets: [] }),
+      (networks: OverlayNetworkRegistry) => networks.add({ name: 'web', subnets: [] }),
       'NETWORK_INVALID',
     ],
     [
       'add',
-      (networks: NetworkRegistry) => networks.add({ ...WEB, name: 'dcos' }),
+      (networks: OverlayNetworkRegistry) => networks.add({ ...WEB, name: 'dcos' }),
       'NETWORK_EXISTS',
     ],
-    ['set', (networks: NetworkRegistry) => networks.set('web', {}), 'NETWORK_UNKNOWN'],
-    ['set', (networks: NetworkRegistry) => networks.set('dcos', { mtu: 1 }), 'NETWORK_INVALID'],
-    ['set', (networks: NetworkRegistry) => networks.set('dcos', { colour: 1 }), 'NETWORK_INVALID'],
+    ['set', (networks: OverlayNetworkRegistry) => networks.set('web', {}), 'NETWORK_UNKNOWN'],
+    [
+      'set',
+      (networks: OverlayNetworkRegistry) => networks.set('dcos', { mtu: 1 }),
+      'NETWORK_INVALID',
+    ],
+    [
+      'set',
+      (networks: OverlayNetworkRegistry) => networks.set('dcos', { colour: 1 }),
+      'NETWORK_INVALID',
+    ],
     [
       'remove',
-      (networks: NetworkRegistry) => networks.remove('web', { isForced: true }),
+      (networks: OverlayNetworkRegistry) => networks.remove('web', { isForced: true }),
       'NETWORK_UNKNOWN',
     ],
   ])('%s rejects an invalid request (%#)', async (_verb, change, code) => {

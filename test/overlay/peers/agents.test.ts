@@ -4,14 +4,14 @@ import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeOverlayAllocation } from '../../../src/model/network.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
 } from '../../../src/model/record.ts'
 import type { OverlayPeer } from '../../../src/overlay/peers/peer.ts'
 import {
   type MesosAgentVtepAdvertiser,
-  startMesosAgentVtepAdvertiser,
+  startAdvertisingNonNavstarVteps,
 } from '../../../src/overlay/peers/peers.ts'
 import { testScope } from '../../context.ts'
 import { nodeIdOf, peerOf } from '../cluster.ts'
@@ -25,7 +25,7 @@ function agentAllocation(number: number): [Ip, NodeOverlayAllocation] {
 /** Starts two navstar nodes. Only node 1 watches the master. */
 function start() {
   const all = new Table<Ip, NodeOverlayAllocation>()
-  const records = new Table<ClusterRecordId, ClusterRecord>()
+  const records = new Table<GossipRecordId, GossipRecordWithOrigin>()
   const members = new Table<NodeId, Member>()
   const begin = (
     number: number,
@@ -33,7 +33,7 @@ function start() {
   ): { agents: MesosAgentVtepAdvertiser; peers: Table<NodeId, OverlayPeer> } => {
     const peers = new Table<NodeId, OverlayPeer>()
     peers.replace(new Map([[nodeIdOf(other), peerOf(other)]]))
-    const agents = startMesosAgentVtepAdvertiser(
+    const agents = startAdvertisingNonNavstarVteps(
       { scope: testScope() },
       {
         gossip: { self: nodeIdOf(number), records, members },
@@ -50,7 +50,7 @@ function start() {
     records.update(
       [...keys].map((id) => {
         const record = snapshot.rows.get(id)
-        return [clusterRecordIdOf(node, id), record && { ...record, node, version: 1 }]
+        return [buildGlobalGossipRecordId(node, id), record && { ...record, node, version: 1 }]
       }),
     )
   })

@@ -1,12 +1,12 @@
 import fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import { decodeVtepRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
+import { decodeVtepGossipRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
 import { DCOS, nodeIdOf, peerOf, seenBlockOf } from '../cluster.ts'
 
 const node = nodeIdOf(3)
 
 function read(content: unknown, schema = 1) {
-  return decodeVtepRecord({ node, schema, value: Buffer.from(JSON.stringify(content)) })
+  return decodeVtepGossipRecord({ node, schema, value: Buffer.from(JSON.stringify(content)) })
 }
 
 function contentOf(changes: object): object {
@@ -21,7 +21,7 @@ describe('the VTEP record', () => {
     ],
     ['without IPv6 and without subnets', { ...peerOf(3, []), address6: undefined }],
   ])('round-trips %s', (_, published) => {
-    const { peer: found, problem } = decodeVtepRecord({
+    const { peer: found, problem } = decodeVtepGossipRecord({
       node,
       ...encodeVtepRecord(published as typeof found & {}),
     })
@@ -68,7 +68,7 @@ describe('the VTEP record', () => {
   test('never makes the decoder throw', () => {
     fc.assert(
       fc.property(fc.oneof(fc.uint8Array(), fc.json().map(Buffer.from)), (value) => {
-        expect(decodeVtepRecord({ node, schema: 1, value }).peer).toBeUndefined()
+        expect(decodeVtepGossipRecord({ node, schema: 1, value }).peer).toBeUndefined()
       }),
     )
   })

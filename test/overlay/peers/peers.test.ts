@@ -5,17 +5,17 @@ import type { Vtep } from '../../../src/model/network.ts'
 import { type NodeSubnet, type SubnetKey, subnetKeyOf } from '../../../src/model/network.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
   localGossipRecordIdOf,
 } from '../../../src/model/record.ts'
 import type { OverlayPeer } from '../../../src/overlay/peers/peer.ts'
-import { decodeVtepRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
+import { decodeVtepGossipRecord, encodeVtepRecord } from '../../../src/overlay/peers/peer.ts'
 import {
   startPeerTracker,
   startVtepAdvertisementExchange,
-  type VtepAdvertisementExchange,
+  type VtepGossipComponent,
 } from '../../../src/overlay/peers/peers.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext } from '../../context.ts'
@@ -24,13 +24,13 @@ import { DCOS, nodeIdOf, peerOf, seenBlockOf } from '../cluster.ts'
 const self = nodeIdOf(1)
 
 describe('peers', () => {
-  let records: Table<ClusterRecordId, ClusterRecord>
+  let records: Table<GossipRecordId, GossipRecordWithOrigin>
   let members: Table<NodeId, Member>
   let vteps: Table<NodeId, Vtep>
   let blocks: Table<SubnetKey, NodeSubnet>
   let nodeIp: Ip | undefined
   let clock: VirtualClock
-  let peers: VtepAdvertisementExchange
+  let peers: VtepGossipComponent
 
   beforeEach(() => {
     records = new Table()
@@ -51,7 +51,7 @@ describe('peers', () => {
   function publish(published: OverlayPeer, version = 1): void {
     const record = { ...encodeVtepRecord(published), node: published.node, version }
     records.update(
-      [[clusterRecordIdOf(published.node, localGossipRecordIdOf(record)), record]],
+      [[buildGlobalGossipRecordId(published.node, localGossipRecordIdOf(record)), record]],
       true,
     )
   }
@@ -87,7 +87,9 @@ describe('peers', () => {
       node: nodeIdOf(3),
       version: 1,
     }
-    records.update([[clusterRecordIdOf(nodeIdOf(3), localGossipRecordIdOf(record)), record]])
+    records.update([
+      [buildGlobalGossipRecordId(nodeIdOf(3), localGossipRecordIdOf(record)), record],
+    ])
     expect(found()).toEqual([peerOf(2)])
     expect(peers.problems().map(({ code }) => code)).toEqual(['RECORD_INVALID'])
     publish(peerOf(3))
@@ -170,7 +172,7 @@ describe('peers', () => {
     vteps.update([[self, { address, mac, ...(address6 && { address6 }) }]])
     const published = () =>
       [...peers.records.snapshot.rows.values()].map(
-        (record) => decodeVtepRecord({ ...record, node: self }).peer,
+        (record) => decodeVtepGossipRecord({ ...record, node: self }).peer,
       )
     expect(published()).toEqual([peerOf(1)])
     expect(peers.records.snapshot.isComplete).toBe(true)

@@ -1,5 +1,5 @@
 /** Builders of policy snapshots, networks and attachments for tests. */
-import type { Attachment, PortMapping } from '../../../src/model/attachment.ts'
+import type { AttachedContainerInterface, PortMapping } from '../../../src/model/attachment.ts'
 import { deriveVtepMac } from '../../../src/model/mac.ts'
 import type { Network, NetworkName } from '../../../src/model/network.ts'
 import type { NodeId } from '../../../src/model/node.ts'
@@ -32,7 +32,7 @@ export function attachment(
   containerId: string,
   address: string,
   portMappings: readonly PortMapping[],
-): Attachment {
+): AttachedContainerInterface {
   return {
     network: 'one' as NetworkName,
     runtime: 'cni',

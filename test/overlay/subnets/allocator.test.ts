@@ -7,11 +7,11 @@ import { Table } from '../../../src/base/table.ts'
 import { formatCidr } from '../../../src/model/cidr.ts'
 import type { SubnetKey } from '../../../src/model/network.ts'
 import { OVERLAY_DEFAULTS } from '../../../src/overlay/config.ts'
-import { RepairLog } from '../../../src/overlay/context.ts'
-import type { ObservedOverlay } from '../../../src/overlay/recovery.ts'
+import { OverlayStorageRepairLog } from '../../../src/overlay/context.ts'
+import type { OverlayStateInKernel } from '../../../src/overlay/recovery.ts'
 import { SubnetAllocator } from '../../../src/overlay/subnets/allocator.ts'
 import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
-import type { PeerAdvertisement } from '../../../src/overlay/subnets/schema.ts'
+import type { PeerSubnetOrVtepAdvertisement } from '../../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { DCOS, documentOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
@@ -33,10 +33,10 @@ class Machine {
   leaseMs: number = OVERLAY_DEFAULTS.leaseMs
   #scope: Scope | undefined
   store: MemoryStore
-  kernel: ObservedOverlay = { bridges: [], containers: [] }
-  advertisers: (key: SubnetKey) => readonly PeerAdvertisement[] = () => []
+  kernel: OverlayStateInKernel = { bridges: [], containers: [] }
+  advertisers: (key: SubnetKey) => readonly PeerSubnetOrVtepAdvertisement[] = () => []
   predecessor: string | undefined
-  repairs: RepairLog | undefined
+  repairs: OverlayStorageRepairLog | undefined
 
   constructor(index: number, tree: MemoryTree, clock: VirtualClock) {
     this.#index = index
@@ -57,7 +57,7 @@ class Machine {
     this.store = new MemoryStore(this.#tree)
     this.store.isReachable = isReachable
     const options = { ...OVERLAY_DEFAULTS, leaseMs: this.leaseMs }
-    this.repairs = new RepairLog(ctx)
+    this.repairs = new OverlayStorageRepairLog(ctx)
     const allocation = new SubnetAllocator(ctx, options, {
       kernel: this.kernel,
       peers: {

@@ -7,10 +7,10 @@ import type {
 } from '../../../src/overlay/subnets/schema.ts'
 import {
   buildSubnetOwnersStorePath,
-  encodeAllocationOwner,
-  NODE_LEASES_STORE_PATH,
+  encodeSubnetOrVtepOwner,
   parseLease,
   RELEASED_ALLOCATION_MARKER,
+  SUBNET_LEASES_DATABASE_PATH,
 } from '../../../src/overlay/subnets/schema.ts'
 import { documentOf, networkOf, nodeIdOf } from '../cluster.ts'
 import { MemoryTree } from '../memory-store.ts'
@@ -97,8 +97,8 @@ class Node {
 
   /** A claim must be listed in the lease before it is written. */
   #expectListed(request: KeyValueStoreRequest): void {
-    if (!('value' in request) || request.value !== encodeAllocationOwner(SELF)) return
-    const lease = this.tree.read(`${NODE_LEASES_STORE_PATH}/${SELF}`)
+    if (!('value' in request) || request.value !== encodeSubnetOrVtepOwner(SELF)) return
+    const lease = this.tree.read(`${SUBNET_LEASES_DATABASE_PATH}/${SELF}`)
     const [pool, index] = splitPath(request.path)
     expect(parseLease(lease?.value ?? '').holds.get(pool)).toContain(index)
   }
@@ -114,7 +114,7 @@ test('a search in a full network does not delay another network', () => {
   for (let index = 0; index < 256; index++) {
     node.tree.create(
       `${buildSubnetOwnersStorePath(FULL.id)}/${index}`,
-      encodeAllocationOwner(nodeIdOf(1)),
+      encodeSubnetOrVtepOwner(nodeIdOf(1)),
     )
   }
   node.setNetworks(FULL, ROOMY)

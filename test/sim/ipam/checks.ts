@@ -1,9 +1,12 @@
 /** The invariants that must hold after every step: no subnet, VTEP or address has two owners. */
-import type { AttachmentKey, ContainerInterfaceAddress } from '../../../src/model/attachment.ts'
+import type {
+  ContainerInterfaceAddress,
+  ContainerInterfaceKey,
+} from '../../../src/model/attachment.ts'
 import { formatCidr } from '../../../src/model/cidr.ts'
 import {
-  encodeAllocationOwner,
-  VTEP_OWNERS_STORE_PATH,
+  encodeSubnetOrVtepOwner,
+  VTEP_OWNERS_DATABASE_PATH,
 } from '../../../src/overlay/subnets/schema.ts'
 import { Violation } from '../violation.ts'
 import type { Cluster } from './cluster.ts'
@@ -33,14 +36,14 @@ function checkClaims(
 ): void {
   const { daemon, node } = host
   if (daemon === undefined || !daemon.isFresh) return
-  const own = encodeAllocationOwner(node)
+  const own = encodeSubnetOrVtepOwner(node)
   for (const { pool, index, isOpen } of daemon.engine.claimedIndexes()) {
     const path = `${pool}/${index}`
     if (!isOpen) continue
     if (valueAt(path) !== own) {
       throw new Violation('held as the store says', `${node} uses ${path}: ${valueAt(path)}`)
     }
-    if (pool === VTEP_OWNERS_STORE_PATH) claim(owners, path, host)
+    if (pool === VTEP_OWNERS_DATABASE_PATH) claim(owners, path, host)
   }
   for (const { subnets, isOpen } of daemon.blocks.snapshot.rows.values()) {
     if (isOpen) claim(owners, subnets.map(formatCidr).join(), host)
@@ -79,7 +82,7 @@ function checkContainers(host: Host, users: Map<string, Host>): void {
 
 function isRecorded(
   daemon: Daemon,
-  key: AttachmentKey,
+  key: ContainerInterfaceKey,
   attached: readonly ContainerInterfaceAddress[],
 ): boolean {
   const { rows } = daemon.attachments.snapshot

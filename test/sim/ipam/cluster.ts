@@ -1,9 +1,9 @@
 /** A simulated cluster: hosts, their store, and the networks that operators add and remove. */
 import type { Network } from '../../../src/model/network.ts'
-import { NetworkCatalog } from '../../../src/overlay/networks/registry.ts'
+import { OverlayNetworkCatalog } from '../../../src/overlay/networks/registry.ts'
 import {
   RELEASED_ALLOCATION_MARKER,
-  type SubnetOrVtepId,
+  type SubnetOrVtepPoolPosition,
 } from '../../../src/overlay/subnets/schema.ts'
 import { networkOf, nodeIdOf } from '../../overlay/cluster.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
@@ -18,7 +18,7 @@ export type SimulatedName = keyof typeof RANGES
 export class Cluster {
   readonly environment: Environment
   readonly hosts: readonly Host[]
-  #document = NetworkCatalog.parse(undefined)
+  #document = OverlayNetworkCatalog.parse(undefined)
   #generations = 0
   readonly #backups: (() => void)[] = []
   /** True once the store has been restored, after which it is no longer the only authority. */
@@ -82,7 +82,7 @@ export class Cluster {
     }
   }
 
-  #advertisersOf({ pool, index }: SubnetOrVtepId, observer: Host) {
+  #advertisersOf({ pool, index }: SubnetOrVtepPoolPosition, observer: Host) {
     const others = observer.isReachable ? this.hosts.filter((host) => host !== observer) : []
     return others.flatMap(({ node, inKernel, isReachable }) => {
       const found = inKernel.find((each) => each.pool === pool && each.index === index)
@@ -139,7 +139,7 @@ export class Cluster {
     )
   }
 
-  #write(document: NetworkCatalog): void {
+  #write(document: OverlayNetworkCatalog): void {
     const { tree } = this.environment
     this.#document = document
     tree.replace('networks', document.text, tree.read('networks')?.version ?? 0)

@@ -1,33 +1,33 @@
 /** One run of a host's daemon: the production engines with a simulated store, disk and clock. */
 
-import { replaceChangedRows, Table } from '../../../src/base/table.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../../src/base/table.ts'
 import type {
-  Attachment,
-  AttachmentKey,
+  AttachedContainerInterface,
   ContainerInterfaceAddress,
+  ContainerInterfaceKey,
 } from '../../../src/model/attachment.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { Network, NodeSubnet, SubnetKey } from '../../../src/model/network.ts'
 import type { NodeId } from '../../../src/model/node.ts'
-import { DeletionGracePeriod } from '../../../src/overlay/context.ts'
+import { DeletionGracePeriodTracker } from '../../../src/overlay/context.ts'
 import { buildContainerAddressAtOffset } from '../../../src/overlay/ipam/address-pool.ts'
 import { ContainerAddressAllocator } from '../../../src/overlay/ipam/allocations.ts'
-import type { ObservedContainer } from '../../../src/overlay/recovery.ts'
+import type { DiscoveredContainerInterface } from '../../../src/overlay/recovery.ts'
 import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
 import {
   convertAllocationsToSubnets,
   SubnetAllocationEngine,
 } from '../../../src/overlay/subnets/engine.ts'
 import {
-  type LeaseCleanupRequestGenerator,
+  type ExpiredLeaseCleanupSteps,
   LeaseExpiryDetector,
 } from '../../../src/overlay/subnets/lease-gc.ts'
 import type {
+  KernelConfiguredSubnetOrVtep,
   MonotonicAndWallTime,
-  PeerClaims,
+  PeerSubnetAndVtepAdvertisements,
   SubnetAllocatorAction,
   SubnetAllocatorEvent,
-  SubnetOrVtepInKernel,
 } from '../../../src/overlay/subnets/schema.ts'
 import { parseLease } from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
@@ -49,10 +49,10 @@ export interface Machine {
   readonly now: () => MonotonicAndWallTime
   /** Returns the inode of the namespace at this path. */
   readonly findNamespace: (path: string) => number | undefined
-  readonly peers: PeerClaims
+  readonly peers: PeerSubnetAndVtepAdvertisements
   /** The subnets and the VTEP address that are configured in the kernel. */
-  readonly inKernel: readonly SubnetOrVtepInKernel[]
-  readonly containers: () => readonly ObservedContainer[]
+  readonly inKernel: readonly KernelConfiguredSubnetOrVtep[]
+  readonly containers: () => readonly DiscoveredContainerInterface[]
 }
 
 /** Thrown to simulate a daemon that is killed in the middle of an operation. */
@@ -65,12 +65,12 @@ export class Daemon {
   readonly connection: StoreConnection
   readonly blocks: Table<SubnetKey, NodeSubnet> = new Table()
   readonly usage: Table<SubnetKey, SubnetAddressUsage> = new Table()
-  readonly attachments: Table<AttachmentKey, Attachment> = new Table()
+  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface> = new Table()
   readonly #machine: Machine
   readonly #tree: MemoryTree
-  #inKernel: readonly SubnetOrVtepInKernel[]
+  #inKernel: readonly KernelConfiguredSubnetOrVtep[]
   readonly #expiry: LeaseExpiryDetector
-  readonly #leakGrace = new DeletionGracePeriod<AttachmentKey>(LEAK_GRACE_MS)
+  readonly #leakGrace = new DeletionGracePeriodTracker<ContainerInterfaceKey>(LEAK_GRACE_MS)
   #networks: readonly Network[] = []
   #gateways: ReadonlySet<Ip> = new Set()
   /** The number of effects after which the daemon is killed. */
@@ -134,7 +134,7 @@ export class Daemon {
     const effects = this.engine.handle(input, this.#machine.now())
     const { revision } = this.blocks.snapshot
     const held = this.engine.claimedIndexes()
-    replaceChangedRows(this.blocks, convertAllocationsToSubnets(held, this.#networks))
+    replaceRowsSkippingUnchanged(this.blocks, convertAllocationsToSubnets(held, this.#networks))
     if (this.blocks.snapshot.revision !== revision) {
       const blocks = [...this.blocks.snapshot.rows.values()]
       this.#gateways = new Set(
@@ -160,7 +160,7 @@ export class Daemon {
   }
 
   /** While the disk is full nothing is released. The next scan finds the same attachments. */
-  #release(dead: readonly AttachmentKey[]): void {
+  #release(dead: readonly ContainerInterfaceKey[]): void {
     if (this.#machine.disk.isFull) return
     for (const key of dead) this.allocations.detach(key)
   }
@@ -174,8 +174,8 @@ export class Daemon {
   }
 
   #follow(
-    transaction: LeaseCleanupRequestGenerator,
-    step: ReturnType<LeaseCleanupRequestGenerator['next']>,
+    transaction: ExpiredLeaseCleanupSteps,
+    step: ReturnType<ExpiredLeaseCleanupSteps['next']>,
   ): void {
     if (step.done === true) return
     this.connection.send(step.value, (response) => {

@@ -2,20 +2,20 @@
  * A simulated disk that survives crashes. Its content is immutable, so that a test can restore an
  * older image.
  */
-import type { AttachmentKey } from '../../../src/model/attachment.ts'
-import { attachmentKeyOf } from '../../../src/model/attachment.ts'
+import type { ContainerInterfaceKey } from '../../../src/model/attachment.ts'
+import { containerInterfaceKeyOf } from '../../../src/model/attachment.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type {
   ContainerAddressAllocatorOptions,
   ReleasedAddress,
   StoredContainerInterface,
 } from '../../../src/overlay/ipam/allocations.ts'
-import type { SavedLeaseAndAllocations } from '../../../src/overlay/subnets/schema.ts'
+import type { SavedSubnetAndVtepLease } from '../../../src/overlay/subnets/schema.ts'
 
 /** An image of the claims file and the attachments database. */
 export interface DiskContent {
-  readonly claims?: { readonly boot: string; readonly saved: SavedLeaseAndAllocations }
-  readonly records: ReadonlyMap<AttachmentKey, StoredContainerInterface>
+  readonly claims?: { readonly boot: string; readonly saved: SavedSubnetAndVtepLease }
+  readonly records: ReadonlyMap<ContainerInterfaceKey, StoredContainerInterface>
   readonly released: ReadonlyMap<Ip, ReleasedAddress>
 }
 
@@ -40,18 +40,18 @@ export class Disk implements AttachmentsDatabase {
   }
 
   put(record: StoredContainerInterface, uptimeMs: number): void {
-    const key = attachmentKeyOf(record.attachment)
+    const key = containerInterfaceKeyOf(record.attachment)
     this.#change(key, record, { boot: record.boot, uptimeMs })
   }
 
-  remove(key: AttachmentKey, boot: string, uptimeMs: number): void {
+  remove(key: ContainerInterfaceKey, boot: string, uptimeMs: number): void {
     this.#change(key, undefined, { boot, uptimeMs })
   }
 
   close(): void {}
 
   #change(
-    key: AttachmentKey,
+    key: ContainerInterfaceKey,
     record: StoredContainerInterface | undefined,
     at: Omit<ReleasedAddress, 'address'>,
   ): void {

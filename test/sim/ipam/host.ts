@@ -1,15 +1,18 @@
 /** A simulated host that can crash, with its own containers, disk and clocks. */
-import type { Attachment, AttachmentKey } from '../../../src/model/attachment.ts'
-import { attachmentKeyOf } from '../../../src/model/attachment.ts'
+import type {
+  AttachedContainerInterface,
+  ContainerInterfaceKey,
+} from '../../../src/model/attachment.ts'
+import { containerInterfaceKeyOf } from '../../../src/model/attachment.ts'
 import { cidrContains } from '../../../src/model/cidr.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { type Network, type NetworkName, subnetCidrsOf } from '../../../src/model/network.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import type {
+  KernelConfiguredSubnetOrVtep,
   MonotonicAndWallTime,
-  PeerAdvertisement,
-  SubnetOrVtepId,
-  SubnetOrVtepInKernel,
+  PeerSubnetOrVtepAdvertisement,
+  SubnetOrVtepPoolPosition,
 } from '../../../src/overlay/subnets/schema.ts'
 import type { MemoryTree } from '../../overlay/memory-store.ts'
 import { Daemon, Killed, LEASE_MS } from './daemon.ts'
@@ -20,7 +23,10 @@ export interface Environment {
   readonly tree: MemoryTree
   nowMs: number
   /** Lists the other nodes whose advertisement of a subnet or VTEP address the observer has. */
-  readonly advertisersOf: (id: SubnetOrVtepId, observer: Host) => readonly PeerAdvertisement[]
+  readonly advertisersOf: (
+    id: SubnetOrVtepPoolPosition,
+    observer: Host,
+  ) => readonly PeerSubnetOrVtepAdvertisement[]
 }
 
 /** Runs a daemon and containers, and tracks how long it has been out of contact. */
@@ -40,10 +46,10 @@ export class Host {
   /** Saved images of the disk. */
   readonly #images: DiskContent[] = []
   /** The running containers, with the addresses that they were given. */
-  readonly containers: Map<AttachmentKey, Attachment> = new Map()
+  readonly containers: Map<ContainerInterfaceKey, AttachedContainerInterface> = new Map()
   wallOffsetMs = 0
   /** The subnets and the VTEP address in the kernel. They are also what the node advertises. */
-  #programmed: readonly SubnetOrVtepId[] = []
+  #programmed: readonly SubnetOrVtepPoolPosition[] = []
   #networks: readonly Network[] = []
   readonly #environment: Environment
   /** The inode of each network namespace, by path. */
@@ -80,7 +86,7 @@ export class Host {
     }
   }
 
-  get inKernel(): readonly SubnetOrVtepInKernel[] {
+  get inKernel(): readonly KernelConfiguredSubnetOrVtep[] {
     const addresses = [...this.containers.values()].flatMap(({ attached }) => attached)
     return this.#programmed.map(({ pool, index }) => {
       const network = this.#networks.find(({ id }) => pool === `blocks/${id}`)
@@ -108,7 +114,7 @@ export class Host {
       now: () => this.now(),
       findNamespace: (path: string) => this.#namespaces.get(path),
       peers: {
-        advertisersOf: (id: SubnetOrVtepId) => this.#environment.advertisersOf(id, this),
+        advertisersOf: (id: SubnetOrVtepPoolPosition) => this.#environment.advertisersOf(id, this),
         isPredecessor: () => false,
       },
       inKernel: this.inKernel,
@@ -185,7 +191,7 @@ export class Host {
       try {
         const attachment = daemon.allocations.attach(request, daemon.isFresh)
         if (isResponseLost) throw new Killed()
-        this.containers.set(attachmentKeyOf(attachment), attachment)
+        this.containers.set(containerInterfaceKeyOf(attachment), attachment)
       } catch (error) {
         this.#namespaces.delete(namespacePath)
         if (error instanceof Killed) throw error
@@ -194,7 +200,7 @@ export class Host {
   }
 
   /** Stops a container. `sendsDel` controls whether its runtime sends a CNI DEL. */
-  endContainer(key: AttachmentKey | undefined, sendsDel: boolean): void {
+  endContainer(key: ContainerInterfaceKey | undefined, sendsDel: boolean): void {
     const attachment = key && this.containers.get(key)
     if (key === undefined || attachment === undefined) return
     this.containers.delete(key)

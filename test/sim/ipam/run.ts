@@ -1,8 +1,8 @@
 /** Runs one scenario and checks the invariants after each step. */
 import { createSeededRandom } from '../../../src/base/random.ts'
 import {
-  encodeAllocationOwner,
-  VTEP_OWNERS_STORE_PATH,
+  encodeSubnetOrVtepOwner,
+  VTEP_OWNERS_DATABASE_PATH,
 } from '../../../src/overlay/subnets/schema.ts'
 import { MemoryTree } from '../../overlay/memory-store.ts'
 import { Violation } from '../violation.ts'
@@ -68,7 +68,7 @@ function endFaults(cluster: Cluster): void {
 
 /** Checks that every node has a VTEP and subnets, and that no address or claim has leaked. */
 function checkConverged({ hosts, environment, networks }: Cluster): void {
-  const pools = [VTEP_OWNERS_STORE_PATH, ...networks.map(({ id }) => `blocks/${id}`)]
+  const pools = [VTEP_OWNERS_DATABASE_PATH, ...networks.map(({ id }) => `blocks/${id}`)]
   for (const { node, daemon, containers } of hosts) {
     const recorded = daemon?.attachments.snapshot.rows.size
     if (recorded !== containers.size) {
@@ -79,7 +79,7 @@ function checkConverged({ hosts, environment, networks }: Cluster): void {
       const open = held.filter((number) => number.pool === pool && number.isOpen)
       if (open.length === 0) throw new Violation('each node has what it needs', `${node}: ${pool}`)
       const claims = [...environment.tree.readAll(pool).values()]
-      const claimed = claims.filter(({ value }) => value === encodeAllocationOwner(node)).length
+      const claimed = claims.filter(({ value }) => value === encodeSubnetOrVtepOwner(node)).length
       if (claimed !== open.length) {
         throw new Violation('no claim leaks', `${node}: ${claimed} of ${pool} for ${open.length}`)
       }

@@ -3,7 +3,7 @@ import {
   GOSSIP_ENGINE_DEFAULTS,
   type GossipEngineSettings,
 } from '../../../src/gossip/engine/settings.ts'
-import { localGossipRecordIdOf, RECORD_KINDS } from '../../../src/model/record.ts'
+import { GOSSIP_RECORD_KINDS, localGossipRecordIdOf } from '../../../src/model/record.ts'
 import { haveEqualDigests } from '../convergence.ts'
 import type { Host } from '../host.ts'
 import { LAN, type NetworkSettings } from '../network.ts'
@@ -73,7 +73,7 @@ function giveRecord(
   { count, valueBytes }: { readonly count: number; readonly valueBytes: number },
 ): void {
   const record = {
-    kind: RECORD_KINDS.backends,
+    kind: GOSSIP_RECORD_KINDS.backends,
     schema: 1,
     key: `tcp/named:/service-${count}@marathon:80`,
     value: randomBytes(random, valueBytes),

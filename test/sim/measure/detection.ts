@@ -1,5 +1,8 @@
 /** Measures the time until all nodes stop sending new connections to a dead node. */
-import type { GossipEngineEffect, GossipEngineInput } from '../../../src/gossip/engine/effects.ts'
+import type {
+  GossipEngineInput,
+  GossipEngineOutputAction,
+} from '../../../src/gossip/engine/effects.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import { between, oneOf } from '../../../testbed/random.ts'
 import type { Host } from '../host.ts'
@@ -44,7 +47,11 @@ class SuspicionWatcher implements Watcher {
     this.#startMs = simulation.nowMs
   }
 
-  onHandled(host: Host, _input: GossipEngineInput, effects: readonly GossipEngineEffect[]): void {
+  onHandled(
+    host: Host,
+    _input: GossipEngineInput,
+    effects: readonly GossipEngineOutputAction[],
+  ): void {
     for (const effect of effects) {
       if (effect.kind !== 'members') continue
       for (const [node, member] of effect.changes) {

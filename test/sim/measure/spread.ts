@@ -1,5 +1,8 @@
 /** Measures the time and the traffic needed to replicate a change to all nodes. */
-import type { GossipEngineEffect, GossipEngineInput } from '../../../src/gossip/engine/effects.ts'
+import type {
+  GossipEngineInput,
+  GossipEngineOutputAction,
+} from '../../../src/gossip/engine/effects.ts'
 import { encodeVersionedRecord } from '../../../src/gossip/wire/codec.ts'
 import type { NodeId } from '../../../src/model/node.ts'
 import type { LocalGossipRecord } from '../../../src/model/record.ts'
@@ -86,7 +89,11 @@ class Arrivals implements Watcher {
     this.#changes.set(owner.node, changes)
   }
 
-  onHandled(host: Host, _input: GossipEngineInput, effects: readonly GossipEngineEffect[]): void {
+  onHandled(
+    host: Host,
+    _input: GossipEngineInput,
+    effects: readonly GossipEngineOutputAction[],
+  ): void {
     for (const effect of effects) {
       if (effect.kind !== 'records') continue
       for (const [, record] of effect.changes) {

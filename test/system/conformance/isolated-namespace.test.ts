@@ -7,7 +7,7 @@ import { execCommand } from '../../../src/base/exec.ts'
 import { createLog } from '../../../src/base/log.ts'
 import { systemRandom } from '../../../src/base/random.ts'
 import { Table } from '../../../src/base/table.ts'
-import { IsolatedNamespaceBalancer } from '../../../src/l4lb/balancer/isolated-namespaces.ts'
+import { ContainerNamespaceVipBalancer } from '../../../src/l4lb/balancer/isolated-namespaces.ts'
 import { type Service, type ServiceKey, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ADDRESSES } from './network.ts'
 import { RANGES } from './open-dataplane.ts'
@@ -36,7 +36,7 @@ describe.each(KINDS)('the %s dataplane in a container without a route to its hos
   })
   let directory: string
   let services: Table<ServiceKey, Service>
-  let namespaces: IsolatedNamespaceBalancer
+  let namespaces: ContainerNamespaceVipBalancer
   let running: Promise<void>
   let ending: AbortController
 
@@ -44,7 +44,7 @@ describe.each(KINDS)('the %s dataplane in a container without a route to its hos
     ending = new AbortController()
     directory = await mkdtemp(join(tmpdir(), 'navstar-namespaces-'))
     services = new Table()
-    namespaces = new IsolatedNamespaceBalancer(
+    namespaces = new ContainerNamespaceVipBalancer(
       { clock: systemClock, random: systemRandom, log: createLog('warn') },
       { namespaceDirectory: directory, ranges: RANGES },
       { services, dataplane: { kind } },

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { type Answer, decode, encode, type Packet, type RecordType } from 'dns-packet'
 import { expect, onTestFinished, test } from 'vitest'
 import { seed } from '../../../dev/seed.ts'
-import type { ExternalTableRow } from '../../../src/base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
 import { createSeededRandom } from '../../../src/base/random.ts'
 import { encodeRdata } from '../../../src/dns/zones/records.ts'
 import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
@@ -59,7 +59,7 @@ function anyRecords(name: string): readonly NamedRecord[] {
 }
 
 /** The same records as entries of `navstar-dns`, in addition to the zone's own. */
-function toEntries(records: readonly NamedRecord[]): Map<string, ExternalTableRow> {
+function toEntries(records: readonly NamedRecord[]): Map<string, KernelOrDnsTableRow> {
   const entries = entriesOf({})
   const apex = {
     table: 'record',

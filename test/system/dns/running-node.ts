@@ -7,12 +7,12 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { onTestFinished } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
-import type { ExternalTableRow } from '../../../src/base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { DNS_DEFAULTS } from '../../../src/dns/config.ts'
 import { type DnsServerStatus, sendDnsControlRequest } from '../../../src/dns/server/client.ts'
-import { findOwnedDnsProcesses } from '../../../src/dns/server/process.ts'
+import { findNavstarDnsServerProcesses } from '../../../src/dns/server/process.ts'
 import { type DnsServer, superviseDnsServer } from '../../../src/dns/server/supervisor.ts'
 import { buildZoneDefinitions } from '../../../src/dns/zones/zones.ts'
 import { testContext, testDirectory } from '../../context.ts'
@@ -28,8 +28,8 @@ const LISTEN: readonly string[] = ['127.0.0.1:0']
 /** Returns the entries for the given A records and for all zones. */
 export function entriesOf(
   names: Readonly<Record<string, readonly string[]>>,
-): Map<string, ExternalTableRow> {
-  const records = Object.entries(names).map(([name, addresses]): ExternalTableRow => {
+): Map<string, KernelOrDnsTableRow> {
+  const records = Object.entries(names).map(([name, addresses]): KernelOrDnsTableRow => {
     const data = addresses.map((address) =>
       Buffer.from(address.split('.').map(Number)).toString('base64'),
     )
@@ -42,7 +42,7 @@ export function entriesOf(
 /** The supervisor of one simulated daemon run. */
 interface RunningDaemon {
   readonly dns: DnsServer
-  readonly table: Table<string, ExternalTableRow>
+  readonly table: Table<string, KernelOrDnsTableRow>
   end(): Promise<void>
 }
 
@@ -51,7 +51,7 @@ export interface RunningNode {
   /**
    * Starts another supervisor on the same state directory, by default on a free port of 127.0.0.1.
    */
-  start(known: Map<string, ExternalTableRow>, listen?: readonly string[]): Promise<RunningDaemon>
+  start(known: Map<string, KernelOrDnsTableRow>, listen?: readonly string[]): Promise<RunningDaemon>
   status(): Promise<DnsServerStatus>
   /** The server's state directory. */
   readonly directory: string
@@ -65,17 +65,17 @@ export interface RunningNode {
  * Starts a supervisor and its server, which forwards to `upstream` and stops when the test ends.
  */
 export async function startNode(
-  names: Map<string, ExternalTableRow>,
+  names: Map<string, KernelOrDnsTableRow>,
   upstream = '127.0.0.1:9',
 ): Promise<RunningNode> {
   const directory = testDirectory()
   const status = () => sendDnsControlRequest<DnsServerStatus>(join(directory, 'dns'), 'status')
-  const start = async (known: Map<string, ExternalTableRow>, listen = LISTEN) => {
+  const start = async (known: Map<string, KernelOrDnsTableRow>, listen = LISTEN) => {
     const scope = new Scope((error) => {
       throw error
     })
     onTestFinished(() => scope.close())
-    const table = new Table<string, ExternalTableRow>()
+    const table = new Table<string, KernelOrDnsTableRow>()
     table.replace(known)
     const options = {
       ...DNS_DEFAULTS,
@@ -89,7 +89,10 @@ export async function startNode(
   // Runs last, when no daemon would start another. A server that was just killed cannot be asked
   // for its pid.
   onTestFinished(async () => {
-    for await (const { remove } of findOwnedDnsProcesses(join(directory, 'dns'), systemClock))
+    for await (const { remove } of findNavstarDnsServerProcesses(
+      join(directory, 'dns'),
+      systemClock,
+    ))
       await remove()
   })
   const daemon = await start(names)

@@ -1,7 +1,7 @@
 /** Tests the supervisor with a real `navstar-dns` and a real client (c-ares). */
 import { globSync, readFileSync } from 'node:fs'
 import { expect, onTestFinished, test } from 'vitest'
-import type { ExternalTableRow } from '../../../src/base/entry-cache.ts'
+import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
 import { spawnDnsServer } from '../../../src/dns/server/process.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { DnsTestCluster } from '../../dns/zones/named-cluster.ts'
@@ -121,7 +121,7 @@ test('serves a name with more addresses than fit into a UDP response', async () 
 })
 
 test('reports a rejected entry and applies the remaining ones', async () => {
-  const wrong: ExternalTableRow = { table: 'record', key: `a..b.${ZONE} A`, value: '5 CwAAAQ==' }
+  const wrong: KernelOrDnsTableRow = { table: 'record', key: `a..b.${ZONE} A`, value: '5 CwAAAQ==' }
   const names = entriesOf({ web: ['11.0.0.1'] }).set(`record ${wrong.key}`, wrong)
   const { daemon, resolver } = await startNode(names)
   expect(daemon.dns.status.lastError?.code).toBe('DNS_ENTRY_REFUSED')

@@ -2,11 +2,11 @@
 import { cp, mkdir, readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, onTestFinished, type TestContext } from 'vitest'
-import type { DcosRecord } from '../../../src/api/routes/dcos-compat.ts'
+import type { DcosNetDnsRecord } from '../../../src/api/routes/dcos-compat.ts'
 import type { NetworkDetailsView } from '../../../src/api/routes/networks.ts'
-import type { NodesView } from '../../../src/api/routes/nodes.ts'
+import type { NodeListResponse } from '../../../src/api/routes/nodes.ts'
 import type { StatusView } from '../../../src/api/routes/status.ts'
-import type { VipsView, VipView } from '../../../src/api/routes/vips.ts'
+import type { VipSummary, VipsView } from '../../../src/api/routes/vips.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
@@ -111,7 +111,7 @@ describe('a daemon', () => {
     const backend = expect.arrayContaining(rows.map(([ip, port]) => ({ ip, port: Number(port) })))
     expect(await ask('/v1/vips')).toContainEqual({ vip: `${name}:80`, protocol: 'tcp', backend })
     expect(await ask('/v1/hosts/{name}', `name=${name}`)).toEqual([{ host: name, ip }])
-    const records = await ask<DcosRecord[]>('/v1/records')
+    const records = await ask<DcosNetDnsRecord[]>('/v1/records')
     expect(records).toContainEqual({ name, host: ip, rtype: 'A' })
     const service = records.find(({ name }) => name.startsWith('_web._tcp.'))
     const [host, port] = service?.host.split(':') ?? []
@@ -164,13 +164,13 @@ async function blocksOf(host: ClusterHost): Promise<readonly string[]> {
     .map(({ subnets }) => subnets[0] ?? '')
 }
 
-function vipIn(text: string): VipView | undefined {
+function vipIn(text: string): VipSummary | undefined {
   const { vips } = JSON.parse(text) as VipsView
   return vips.find(({ name, address }) => name?.startsWith('in-dcos.') && address.startsWith('11.'))
 }
 
 async function idOf(host: ClusterHost): Promise<string> {
-  return (JSON.parse(await host.waitFor('/v1/navstar/nodes')) as NodesView).self
+  return (JSON.parse(await host.waitFor('/v1/navstar/nodes')) as NodeListResponse).self
 }
 
 it('a daemon that cannot load its dataplane exits before it creates the overlay', async (ctx) => {

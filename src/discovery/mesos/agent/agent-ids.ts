@@ -7,20 +7,20 @@ import type { Scope } from '../../../base/scope.ts'
 import type { Table } from '../../../base/table.ts'
 import type { NodeId } from '../../../model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
   type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
-  parseClusterRecordId,
-  RECORD_KINDS,
+  parseGossipRecordId,
 } from '../../../model/record.ts'
 
-const AGENT_ID_RECORD = { kind: RECORD_KINDS.facts, key: 'mesos-agent' } as const
+const AGENT_ID_RECORD = { kind: GOSSIP_RECORD_KINDS.facts, key: 'mesos-agent' } as const
 const SCHEMA = 1
 
 /** Builds the gossip record that publishes this node's agent id, e.g. `0c8a…-S12`. */
-export function buildAgentIdRecord(
+export function buildAgentIdGossipRecord(
   agentId: string,
 ): ReadonlyMap<LocalGossipRecordId, LocalGossipRecord> {
   const record = { ...AGENT_ID_RECORD, schema: SCHEMA, value: Buffer.from(agentId) }
@@ -31,8 +31,8 @@ export function buildAgentIdRecord(
  * Builds an index from Mesos agent id to navstar nodes, and updates it from gossip until `scope`
  * closes.
  */
-export function indexNodesByAgent(
-  records: Table<ClusterRecordId, ClusterRecord>,
+export function indexNodesByMesosAgentId(
+  records: Table<GossipRecordId, GossipRecordWithOrigin>,
   scope: Scope,
 ): (agentId: string) => readonly NodeId[] {
   const nodes = scope.own(new AgentNodes(records))
@@ -44,10 +44,10 @@ class AgentNodes {
   readonly #nodesByAgent = new Map<string, Set<NodeId>>()
   readonly #stop: () => void
 
-  constructor(records: Table<ClusterRecordId, ClusterRecord>) {
-    const apply = (ids: Iterable<ClusterRecordId>) => {
+  constructor(records: Table<GossipRecordId, GossipRecordWithOrigin>) {
+    const apply = (ids: Iterable<GossipRecordId>) => {
       for (const id of ids) {
-        const { node, kind, key } = parseClusterRecordId(id)
+        const { node, kind, key } = parseGossipRecordId(id)
         if (kind !== AGENT_ID_RECORD.kind || key !== AGENT_ID_RECORD.key) continue
         this.#update(node, records.snapshot.rows.get(id))
       }
@@ -68,7 +68,7 @@ class AgentNodes {
     this.#stop()
   }
 
-  #update(node: NodeId, record: ClusterRecord | undefined): void {
+  #update(node: NodeId, record: GossipRecordWithOrigin | undefined): void {
     const before = this.#agentByNode.get(node) ?? ''
     const nodes = this.#nodesByAgent.get(before)
     nodes?.delete(node)

@@ -16,7 +16,7 @@ import { type Ip, isIpv4, isLoopback, parseIp } from '../../../model/ip.ts'
 import { parsePort } from '../../../model/port.ts'
 import { formatEndpoint } from '../../../model/vip.ts'
 import { DEFAULT_AGENT_PORT, type MesosOptions } from '../../config.ts'
-import { FieldError, getRequiredStringAt, getStringAt } from '../json.ts'
+import { getRequiredStringAt, getStringAt, InvalidJsonFieldError } from '../json.ts'
 import { parseOperatorApiResponse } from './state.ts'
 
 /**
@@ -43,7 +43,7 @@ export async function findLocalAgentUrl(
   log: Log,
   root = '/',
 ): Promise<string | undefined> {
-  const settings = await readAgentSettings(root, log)
+  const settings = await readMesosAgentConfigFiles(root, log)
   const port = parsePort(settings['MESOS_PORT'] ?? '') ?? DEFAULT_AGENT_PORT
   const links = Object.values(networkInterfaces()).flatMap((each) => each ?? [])
   const isOwn = (ip: Ip) => isLoopback(ip) || links.some(({ address }) => address === ip)
@@ -61,7 +61,10 @@ export async function findLocalAgentUrl(
 }
 
 /** Reads the agent's standard configuration files into variables such as `MESOS_PORT`. */
-export async function readAgentSettings(root: string, log: Log): Promise<NodeJS.Dict<string>> {
+export async function readMesosAgentConfigFiles(
+  root: string,
+  log: Log,
+): Promise<NodeJS.Dict<string>> {
   const read = async (path: string) => {
     if (!existsSync(path)) return ''
     return readFile(path, 'utf8').catch((error: unknown) => {
@@ -139,7 +142,7 @@ export function parseAgentIdentity(text: string): MesosAgentIdentity {
       hostname: getRequiredStringAt(agent, ['agent_info', 'hostname']),
     }
   } catch (error) {
-    if (!(error instanceof FieldError)) throw error
+    if (!(error instanceof InvalidJsonFieldError)) throw error
     throw new NavstarError('MESOS_RESPONSE_INVALID', { attempt: 'read GET_AGENT', cause: error })
   }
 }

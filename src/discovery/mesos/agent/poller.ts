@@ -7,8 +7,8 @@
  * last known tasks in place, unless the master has reported the agent as permanently removed.
  */
 import { hash } from 'node:crypto'
-import { type Clock, Wakeup } from '../../../base/clock.ts'
-import type { Context } from '../../../base/context.ts'
+import { AsyncWakeupSignal, type Clock } from '../../../base/clock.ts'
+import type { DaemonContext } from '../../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
 import { computeBackoffMs } from '../../../base/random.ts'
@@ -18,12 +18,12 @@ import type { LocalGossipRecord, LocalGossipRecordId } from '../../../model/reco
 import type { Task, TaskKey } from '../../../model/task.ts'
 import type { MesosOptions } from '../../config.ts'
 import { type AgentPollResult, type MesosMetrics, mesosMetrics } from '../../metrics.ts'
-import { type AgentApiCaller, decodeResponseText } from '../client.ts'
-import { buildAgentIdRecord } from './agent-ids.ts'
+import { decodeResponseText, type MesosAgentApiCaller } from '../client.ts'
+import { buildAgentIdGossipRecord } from './agent-ids.ts'
 import { parseAgentIdentity, resolveAgentAddress } from './locate.ts'
 import { buildLogDeduplicationKey, type SkippedMesosObject } from './ports.ts'
-import { parseAgentState, reuseUnchangedTasks } from './state.ts'
-import { type AgentExecutors, WorkDirectoryWatch } from './work-dir.ts'
+import { parseMesosAgentStateResponse, reuseUnchangedTasks } from './state.ts'
+import { type MesosAgentIdAndExecutors, MesosWorkDirectoryWatcher } from './work-dir.ts'
 
 /**
  * Once the Mesos agent's state has been unchanged for `afterMs`, it is polled only every
@@ -64,7 +64,7 @@ export interface AgentPollStatus {
   readonly goneAgent?: AgentRemovalNotice | undefined
 }
 
-type PollerContext = Pick<Context, 'clock' | 'random' | 'log' | 'registry'>
+type PollerContext = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry'>
 
 /**
  * Polls the local Mesos agent and keeps a table of its tasks. If the very first poll fails, the
@@ -77,16 +77,16 @@ export class AgentPoller {
     LocalGossipRecordId,
     LocalGossipRecord
   >()
-  readonly #call: AgentApiCaller
+  readonly #call: MesosAgentApiCaller
   readonly #ctx: PollerContext
   readonly #options: MesosOptions
   readonly #fallbackTasks: readonly Task[] | undefined
   readonly #metrics: MesosMetrics
   readonly #gone: AgentRemovalDetector
-  readonly #wakeup = new Wakeup()
+  readonly #wakeup = new AsyncWakeupSignal()
   readonly #cooldown = new PollCooldown()
-  readonly #watch: WorkDirectoryWatch
-  #contents: AgentExecutors | undefined
+  readonly #watch: MesosWorkDirectoryWatcher
+  #contents: MesosAgentIdAndExecutors | undefined
   #isPollRequested = false
   #lastChangeMs: number
   #agentIp: Ip | undefined
@@ -104,7 +104,10 @@ export class AgentPoller {
   constructor(
     ctx: PollerContext,
     options: MesosOptions,
-    { call, fallbackTasks }: { call: AgentApiCaller; fallbackTasks?: readonly Task[] | undefined },
+    {
+      call,
+      fallbackTasks,
+    }: { call: MesosAgentApiCaller; fallbackTasks?: readonly Task[] | undefined },
   ) {
     const { clock, log, registry } = ctx
     this.#call = call
@@ -115,7 +118,10 @@ export class AgentPoller {
     this.#agentIp = this.#options.agentIp
     this.#lastChangeMs = clock.nowMs()
     this.#gone = new AgentRemovalDetector(clock, log)
-    this.#watch = new WorkDirectoryWatch(ctx, options, { call, onWrite: () => this.pollSoon() })
+    this.#watch = new MesosWorkDirectoryWatcher(ctx, options, {
+      call,
+      onWrite: () => this.pollSoon(),
+    })
     this.#status = {
       lastSuccessMs: undefined,
       staleSinceWallMs: clock.wallMs(),
@@ -247,7 +253,7 @@ export class AgentPoller {
     const response = await this.#call('GET_STATE', { signal })
     const digest = `${agentIp} ${this.#agentId} ${response.contentEncoding} ${hash('sha256', response.body)}`
     if (digest === this.#lastDigest) return 'unchanged'
-    const state = parseAgentState(
+    const state = parseMesosAgentStateResponse(
       await decodeResponseText(response, this.#options.maxStateBytes),
       agentIp,
     )
@@ -304,7 +310,7 @@ export class AgentPoller {
     this.#mustIdentify = id === undefined
     if (id === undefined || id === this.#agentId) return
     this.#agentId = id
-    this.records.replace(buildAgentIdRecord(id))
+    this.records.replace(buildAgentIdGossipRecord(id))
   }
 
   #succeed(): void {

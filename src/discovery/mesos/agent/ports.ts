@@ -9,12 +9,12 @@ import { type Protocol, parseProtocol, toPort } from '../../../model/port.ts'
 import type { TaskPort, VipOptionLabel } from '../../../model/task.ts'
 import { parseVipLabels } from '../../../model/vip-label.ts'
 import {
-  FieldError,
   getArrayAt,
   getNumberAt,
   getObjectAt,
   getObjectsAt,
   getStringAt,
+  InvalidJsonFieldError,
   type JsonObject,
   toJsonObject,
 } from '../json.ts'
@@ -47,7 +47,7 @@ export function parseTaskPorts(
     ])
   } catch (error) {
     if (error instanceof ScopeError) skip('network_scope', error.message)
-    else if (error instanceof FieldError) skip('ports_malformed', error.message)
+    else if (error instanceof InvalidJsonFieldError) skip('ports_malformed', error.message)
     else throw error
     return []
   }
@@ -76,7 +76,7 @@ function orSkip(
   try {
     return read(toJsonObject(entry, 'the entry'), skip)
   } catch (error) {
-    if (!(error instanceof FieldError)) throw error
+    if (!(error instanceof InvalidJsonFieldError)) throw error
     const subject = read === parsePortMapping ? 'port mapping' : 'discovery port'
     skip('port_malformed', `${subject}: ${error.message}`)
     return undefined
@@ -234,7 +234,7 @@ const VALUE = /^(tcp|udp):\/\/(.*)$/s
  *
  * **Source:** dcos-net `dcos_net_mesos_listener.erl` (handle_task_port_resources)
  *
- * @throws FieldError when labels or resources are malformed
+ * @throws InvalidJsonFieldError when labels or resources are malformed
  */
 function parseLegacyVipPorts(
   task: JsonObject,

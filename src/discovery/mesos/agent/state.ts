@@ -6,13 +6,13 @@ import { NavstarError } from '../../../base/errors.ts'
 import { type Ip, parseIp } from '../../../model/ip.ts'
 import type { Task, TaskKey, TaskPort, VipOptionLabel } from '../../../model/task.ts'
 import {
-  FieldError,
   getArrayAt,
   getObjectAt,
   getObjectsAt,
   getRequiredStringAt,
   getStringAt,
   getValueAt,
+  InvalidJsonFieldError,
   type JsonObject,
   toJsonObject,
 } from '../json.ts'
@@ -20,7 +20,7 @@ import type { SkippedMesosObject } from './ports.ts'
 import { type MesosFramework, tryParseTask } from './task.ts'
 
 /** The parsed contents of an agent's GET_STATE response. */
-export interface AgentState {
+export interface MesosAgentTasksAndExecutors {
   readonly tasks: ReadonlyMap<TaskKey, Task>
   readonly skipped: readonly SkippedMesosObject[]
   /** The Mesos executors on this agent. Undefined if their list is missing or malformed. */
@@ -35,7 +35,10 @@ export interface AgentState {
  *
  * @throws NavstarError MESOS_RESPONSE_INVALID if the text is not a GET_STATE response
  */
-export function parseAgentState(text: string, agentIp: Ip): AgentState {
+export function parseMesosAgentStateResponse(
+  text: string,
+  agentIp: Ip,
+): MesosAgentTasksAndExecutors {
   const state = parseOperatorApiResponse(text, 'GET_STATE', 'get_state')
   const skipped: SkippedMesosObject[] = []
   try {
@@ -47,7 +50,7 @@ export function parseAgentState(text: string, agentIp: Ip): AgentState {
     }
     return { tasks, skipped, executors: parseExecutors(state) }
   } catch (error) {
-    if (error instanceof FieldError) throw invalid('GET_STATE', error)
+    if (error instanceof InvalidJsonFieldError) throw invalid('GET_STATE', error)
     throw error
   }
 }
@@ -60,9 +63,9 @@ export function parseAgentState(text: string, agentIp: Ip): AgentState {
 export function parseOperatorApiResponse(text: string, type: string, field: string): JsonObject {
   try {
     const response = toJsonObject(JSON.parse(text), 'the response')
-    if (response['type'] !== type) throw new FieldError('type', type)
+    if (response['type'] !== type) throw new InvalidJsonFieldError('type', type)
     const body = getObjectAt(response, [field])
-    if (body === undefined) throw new FieldError(field, 'set')
+    if (body === undefined) throw new InvalidJsonFieldError(field, 'set')
     return body
   } catch (error) {
     throw invalid(type, error)
@@ -76,7 +79,8 @@ export function parseOperatorApiResponse(text: string, type: string, field: stri
 function taskEntries(state: JsonObject): readonly unknown[] {
   // Mesos omits empty lists, so a missing task list means that there are no tasks. A missing
   // `get_tasks` message, however, means that the response is invalid.
-  if (getObjectAt(state, ['get_tasks']) === undefined) throw new FieldError('get_tasks', 'set')
+  if (getObjectAt(state, ['get_tasks']) === undefined)
+    throw new InvalidJsonFieldError('get_tasks', 'set')
   const isMasterLike = getValueAt(state, ['get_tasks', 'tasks']) !== undefined
   return getArrayAt(state, ['get_tasks', isMasterLike ? 'tasks' : 'launched_tasks'])
 }
@@ -140,7 +144,7 @@ function parseExecutors(state: JsonObject): readonly ExecutorIds[] | undefined {
       executorId: getRequiredStringAt(executor, ['executor_info', 'executor_id', 'value']),
     }))
   } catch (error) {
-    if (error instanceof FieldError) return undefined
+    if (error instanceof InvalidJsonFieldError) return undefined
     throw error
   }
 }

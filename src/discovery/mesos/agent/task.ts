@@ -39,7 +39,7 @@ export interface MesosFramework extends Pick<Task, 'schedulerIp'> {
 }
 
 /** The agent's address and frameworks, which are needed to parse its tasks. */
-export interface AgentIpAndFrameworks {
+export interface MesosTaskParsingContext {
   readonly agentIp: Ip
   /** The Mesos frameworks that the agent reports, keyed by framework id. */
   readonly frameworks: ReadonlyMap<string, MesosFramework>
@@ -53,7 +53,7 @@ export interface AgentIpAndFrameworks {
  */
 export function tryParseTask(
   task: unknown,
-  agent: AgentIpAndFrameworks,
+  agent: MesosTaskParsingContext,
   skipped: SkippedMesosObject[],
 ): Task | undefined {
   try {
@@ -67,10 +67,10 @@ export function tryParseTask(
   }
 }
 
-/** @throws FieldError */
+/** @throws InvalidJsonFieldError */
 function parseTask(
   task: JsonObject,
-  { agentIp, frameworks }: AgentIpAndFrameworks,
+  { agentIp, frameworks }: MesosTaskParsingContext,
   skipped: SkippedMesosObject[],
 ): Task {
   const id = getRequiredStringAt(task, ['task_id', 'value'])

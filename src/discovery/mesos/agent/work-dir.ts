@@ -15,13 +15,13 @@ import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { parseEnv } from 'node:util'
-import type { Context } from '../../../base/context.ts'
+import type { DaemonContext } from '../../../base/context.ts'
 import { errorMessageOf } from '../../../base/errors.ts'
 import { execCommand } from '../../../base/exec.ts'
 import { DirectoryWatcher } from '../../../base/files.ts'
 import type { Closeable } from '../../../base/scope.ts'
 import type { MesosOptions } from '../../config.ts'
-import { type AgentApiCaller, decodeResponseText } from '../client.ts'
+import { decodeResponseText, type MesosAgentApiCaller } from '../client.ts'
 import { getObjectsAt, getStringAt } from '../json.ts'
 import { type ExecutorIds, parseOperatorApiResponse } from './state.ts'
 
@@ -35,9 +35,9 @@ const RETRY_MS = 60_000
  * Watches the Mesos agent's work directory with inotify to detect task changes. If watching fails,
  * `isComplete` becomes false and changes are detected by polling alone.
  */
-export class WorkDirectoryWatch implements Closeable {
-  readonly #call: AgentApiCaller
-  readonly #ctx: Pick<Context, 'clock' | 'log'>
+export class MesosWorkDirectoryWatcher implements Closeable {
+  readonly #call: MesosAgentApiCaller
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #options: MesosOptions
   readonly #folders: DirectoryWatcher
   #directory: string | undefined
@@ -45,15 +45,15 @@ export class WorkDirectoryWatch implements Closeable {
    * The Mesos agent id and executors whose directories are currently watched with inotify. It is
    * cleared when one of those directories changes, so that they are scanned again.
    */
-  #watched: AgentExecutors | undefined
+  #watched: MesosAgentIdAndExecutors | undefined
   #isComplete = false
   #retryMs: number | undefined
 
   /** `onWrite` is called when a watched directory changes, which may mean that a task changed. */
   constructor(
-    ctx: Pick<Context, 'clock' | 'log'>,
+    ctx: Pick<DaemonContext, 'clock' | 'log'>,
     options: MesosOptions,
-    { call, onWrite }: { readonly call: AgentApiCaller; readonly onWrite: () => void },
+    { call, onWrite }: { readonly call: MesosAgentApiCaller; readonly onWrite: () => void },
   ) {
     this.#call = call
     this.#ctx = ctx
@@ -79,7 +79,7 @@ export class WorkDirectoryWatch implements Closeable {
    *
    * @throws the signal's reason
    */
-  async update(contents: AgentExecutors | undefined, signal: AbortSignal): Promise<void> {
+  async update(contents: MesosAgentIdAndExecutors | undefined, signal: AbortSignal): Promise<void> {
     const { clock, log } = this.#ctx
     const { workDirectory } = this.#options
     if (contents === undefined || workDirectory === undefined) return this.close()
@@ -108,7 +108,7 @@ export class WorkDirectoryWatch implements Closeable {
     this.#isComplete = false
   }
 
-  async #visit(directory: string, contents: AgentExecutors): Promise<boolean> {
+  async #visit(directory: string, contents: MesosAgentIdAndExecutors): Promise<boolean> {
     const visited = new Set<string>()
     const isComplete = await visitAgentFolders(contents, (below) => {
       const path = join(directory, below)
@@ -136,7 +136,7 @@ export class WorkDirectoryWatch implements Closeable {
 }
 
 /** The agent's id and current executors, which determine the directories to watch. */
-export interface AgentExecutors {
+export interface MesosAgentIdAndExecutors {
   readonly agentId: string
   readonly executors: readonly ExecutorIds[]
 }
@@ -159,7 +159,7 @@ const MAX_SANDBOXES = 2048
  * @throws Error if the work directory belongs to another agent, or if `list` throws
  */
 async function visitAgentFolders(
-  { agentId, executors }: AgentExecutors,
+  { agentId, executors }: MesosAgentIdAndExecutors,
   list: ListFolder,
 ): Promise<boolean> {
   await list('meta') // The agent writes `meta/boot_id` when it starts.

@@ -7,7 +7,7 @@
 import { readFile, watch } from 'node:fs/promises'
 import { basename, dirname } from 'node:path'
 import { type Deadline, withDeadline } from '../../../base/clock.ts'
-import type { Context } from '../../../base/context.ts'
+import type { DaemonContext } from '../../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../../base/errors.ts'
 import { computeBackoffMs } from '../../../base/random.ts'
 import { formatHostPort, type HostPort, parseHostPort } from '../../../model/endpoint.ts'
@@ -20,7 +20,7 @@ import {
   type MesosOptions,
 } from '../../config.ts'
 import { MesosClient } from '../client.ts'
-import { FieldError, getArrayAt, getNumberAt, toJsonObject } from '../json.ts'
+import { getArrayAt, getNumberAt, InvalidJsonFieldError, toJsonObject } from '../json.ts'
 import type { LeaderDetectionTiming, LeadingMasterTracker } from './leader.ts'
 import { watchZooKeeperLeader, type ZooKeeperDetectionOptions } from './zookeeper.ts'
 
@@ -53,7 +53,7 @@ const MAX_VERSION_BYTES = 64 * 1024
 
 /** Detects the leading master and keeps `leader` up to date until the signal aborts. */
 export async function detectLeader(
-  ctx: Pick<Context, 'clock' | 'random'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random'>,
   leader: LeadingMasterTracker,
   options: LeaderDetectionOptions,
 ): Promise<void> {
@@ -85,7 +85,7 @@ export async function detectLeader(
 }
 
 async function pollMasterList(
-  { clock, random }: Pick<Context, 'clock' | 'random'>,
+  { clock, random }: Pick<DaemonContext, 'clock' | 'random'>,
   leader: LeadingMasterTracker,
   masters: () => Promise<readonly string[]>,
   { credential, caPem, signal, timing }: LeaderDetectionOptions,
@@ -243,10 +243,10 @@ function exhibitorServers(url: string, deadline: Deadline): () => Promise<readon
 export function parseExhibitorList(text: string): readonly HostPort[] {
   const list = toJsonObject(JSON.parse(text), 'the response')
   const port = toPort(getNumberAt(list, ['port']) ?? ZOOKEEPER_PORT)
-  if (port === undefined) throw new FieldError('port', 'a port')
+  if (port === undefined) throw new InvalidJsonFieldError('port', 'a port')
   const servers = getArrayAt(list, ['servers']).map((entry) => {
     const server = typeof entry === 'string' ? parseHostPort(entry, port) : undefined
-    if (server === undefined) throw new FieldError('servers', 'a list of hosts')
+    if (server === undefined) throw new InvalidJsonFieldError('servers', 'a list of hosts')
     return server
   })
   if (servers.length === 0) throw new Error('no servers are listed')

@@ -10,12 +10,12 @@ import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import type { Readable } from 'node:stream'
 import { setImmediate as endOfTurn } from 'node:timers/promises'
-import { type Clock, Wakeup, withDeadline } from '../../../base/clock.ts'
-import type { Context } from '../../../base/context.ts'
+import { AsyncWakeupSignal, type Clock, withDeadline } from '../../../base/clock.ts'
+import type { DaemonContext } from '../../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../../base/errors.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../../base/random.ts'
 import type { MesosOptions } from '../../config.ts'
-import type { MasterMetrics } from '../../metrics.ts'
+import type { MesosMasterStreamMetricsListener } from '../../metrics.ts'
 import {
   classifyRequestError,
   type HttpStatusAndBodyExcerpt,
@@ -48,12 +48,12 @@ export interface MasterEventStreamStatus {
   readonly lastEventWallMs: number | undefined
 }
 
-type StreamContext = Pick<Context, 'clock' | 'random' | 'log'>
+type StreamContext = Pick<DaemonContext, 'clock' | 'random' | 'log'>
 type StreamOptions = Pick<MesosOptions, 'credential' | 'caPem'>
 
 interface StreamDependencies {
   readonly leader: Pick<LeadingMasterTracker, 'current' | 'onChange' | 'refresh'>
-  readonly metrics: MasterMetrics
+  readonly metrics: MesosMasterStreamMetricsListener
   /**
    * Called for each Mesos master event that concerns an agent. Events that occur while this node is
    * resubscribing are lost.
@@ -70,9 +70,9 @@ export class MasterEventStream {
   readonly #ctx: StreamContext
   readonly #options: StreamOptions
   readonly #leader: StreamDependencies['leader']
-  readonly #metrics: MasterMetrics
+  readonly #metrics: MesosMasterStreamMetricsListener
   readonly #onAgentEvent: StreamDependencies['onAgentEvent']
-  readonly #leaderChanged = new Wakeup()
+  readonly #leaderChanged = new AsyncWakeupSignal()
   #status: MasterEventStreamStatus
   #failures = 0
   #lastGone: string | undefined

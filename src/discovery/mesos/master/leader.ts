@@ -8,7 +8,7 @@
  * **Source:** Apache Mesos `src/master/contender/zookeeper.cpp`,
  * `src/master/detector/zookeeper.cpp`, `include/mesos/mesos.proto` (MasterInfo, Address)
  */
-import { type Clock, Wakeup } from '../../../base/clock.ts'
+import { AsyncWakeupSignal, type Clock } from '../../../base/clock.ts'
 import { NavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
 import type { BackoffPolicy } from '../../../base/random.ts'
@@ -16,12 +16,12 @@ import { parseHostName, parseHostPort } from '../../../model/endpoint.ts'
 import { type Ip, ipFromBigint, parseIp } from '../../../model/ip.ts'
 import { toPort } from '../../../model/port.ts'
 import { DEFAULT_MASTER_PORT, formatMasterUrl } from '../../config.ts'
-import type { LeaderMetrics } from '../../metrics.ts'
+import type { LeaderDetectionMetricsListener } from '../../metrics.ts'
 import {
-  FieldError,
   getNumberAt,
   getObjectAt,
   getStringAt,
+  InvalidJsonFieldError,
   type JsonObject,
   toJsonObject,
 } from '../json.ts'
@@ -41,7 +41,7 @@ export interface LeaderDetectionTiming {
 }
 
 /** The last known leading master, and whether that information is current. */
-export interface LeaderStatus extends MasterList {
+export interface MesosLeaderDetectionStatus extends DiscoveredMesosMasters {
   /** Where the leading master is looked up, without passwords, e.g. `zk://a:2181/mesos`. */
   readonly source: string
   /** The last known leader, e.g. `http://10.0.0.1:5050`. */
@@ -60,7 +60,7 @@ export interface LeaderStatus extends MasterList {
 }
 
 /** The Mesos masters that were last read from ZooKeeper or from the configured list. */
-export interface MasterList {
+export interface DiscoveredMesosMasters {
   /** The masters' URLs. If they come from ZooKeeper, the leader is first. */
   readonly masters: readonly string[]
   /** The parse errors of Mesos master entries in ZooKeeper that were skipped, by znode name. */
@@ -74,10 +74,10 @@ export interface MasterList {
 export class LeadingMasterTracker {
   readonly #clock: Clock
   readonly #log: Log
-  readonly #metrics: LeaderMetrics
+  readonly #metrics: LeaderDetectionMetricsListener
   readonly #listeners = new Set<(leader: string | undefined) => void>()
-  readonly #wakeup = new Wakeup()
-  #status: LeaderStatus
+  readonly #wakeup = new AsyncWakeupSignal()
+  #status: MesosLeaderDetectionStatus
 
   /**
    * `source` says where masters are looked up, e.g. a `zk://` URL. It is logged, so it must not
@@ -85,7 +85,7 @@ export class LeadingMasterTracker {
    */
   constructor(
     source: string,
-    { clock, log, metrics }: { clock: Clock; log: Log; metrics: LeaderMetrics },
+    { clock, log, metrics }: { clock: Clock; log: Log; metrics: LeaderDetectionMetricsListener },
   ) {
     this.#clock = clock
     this.#log = log
@@ -102,7 +102,7 @@ export class LeadingMasterTracker {
     }
   }
 
-  get status(): LeaderStatus {
+  get status(): MesosLeaderDetectionStatus {
     return this.#status
   }
 
@@ -176,7 +176,7 @@ export class LeadingMasterTracker {
   }
 
   /** Records the list of masters, and logs each invalid master znode when it first appears. */
-  onMastersListed({ masters, skipped }: MasterList): void {
+  onMastersListed({ masters, skipped }: DiscoveredMesosMasters): void {
     const before = this.#status.skipped
     this.#status = { ...this.#status, masters, skipped }
     for (const [name, problem] of skipped) {
@@ -186,7 +186,7 @@ export class LeadingMasterTracker {
     }
   }
 
-  #since(state: LeaderStatus['state']): number {
+  #since(state: MesosLeaderDetectionStatus['state']): number {
     const isSame = state === this.#status.state
     return isSame ? this.#status.sinceWallMs : this.#clock.wallMs()
   }
@@ -232,10 +232,10 @@ function buildMasterUrl(masterInfo: JsonObject, isTls: boolean): string {
   const ip = ips.find((each) => each !== undefined && each !== '0.0.0.0' && each !== '::')
   const hostname = getStringAt(address, ['hostname']) || getStringAt(masterInfo, ['hostname']) || ''
   const host = ip ?? parseIp(hostname) ?? parseHostName(hostname)
-  if (host === undefined) throw new FieldError('address', 'set')
+  if (host === undefined) throw new InvalidJsonFieldError('address', 'set')
   const number = getNumberAt(address, ['port']) ?? getNumberAt(masterInfo, ['port'])
   const port = number === undefined ? (pidEndpoint?.port ?? DEFAULT_MASTER_PORT) : toPort(number)
-  if (port === undefined) throw new FieldError('port', 'a port')
+  if (port === undefined) throw new InvalidJsonFieldError('port', 'a port')
   return formatMasterUrl({ host, port }, isTls)
 }
 

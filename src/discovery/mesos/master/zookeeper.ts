@@ -4,7 +4,7 @@
  * ends, it connects to the next server. The last known leader stays in use while ZooKeeper is
  * unreachable.
  */
-import type { Context } from '../../../base/context.ts'
+import type { DaemonContext } from '../../../base/context.ts'
 import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
 import type { Closeable } from '../../../base/scope.ts'
 import type { HostPort } from '../../../model/endpoint.ts'
@@ -15,7 +15,11 @@ import {
   ZooKeeperSession,
   type ZooKeeperSessionOptions,
 } from '../../../zookeeper/session.ts'
-import type { LeaderDetectionTiming, LeadingMasterTracker, MasterList } from './leader.ts'
+import type {
+  DiscoveredMesosMasters,
+  LeaderDetectionTiming,
+  LeadingMasterTracker,
+} from './leader.ts'
 import { parseMasterZnode, sortMasterZnodes } from './leader.ts'
 
 /** The ZooKeeper operations that leader detection needs. Tests provide a fake. */
@@ -82,7 +86,7 @@ const MAX_READ_ATTEMPTS = 5
 
 /** Keeps `leader` up to date from ZooKeeper until the signal aborts. */
 export async function watchZooKeeperLeader(
-  ctx: Pick<Context, 'clock' | 'random'>,
+  ctx: Pick<DaemonContext, 'clock' | 'random'>,
   leader: LeadingMasterTracker,
   ensemble: MasterZnodeLocation,
   options: ZooKeeperDetectionOptions,
@@ -110,7 +114,7 @@ export async function watchZooKeeperLeader(
  * @throws NavstarError when the session ends
  */
 async function watchThroughServer(
-  { clock, random }: Pick<Context, 'clock' | 'random'>,
+  { clock, random }: Pick<DaemonContext, 'clock' | 'random'>,
   options: ZooKeeperDetectionOptions,
   {
     server,
@@ -134,7 +138,7 @@ async function watchThroughServer(
   try {
     const either = AbortSignal.any([signal, session.signal])
     for (;;) {
-      let list: MasterList | undefined
+      let list: DiscoveredMesosMasters | undefined
       for (let attempt = 0; list === undefined && attempt < MAX_READ_ATTEMPTS; attempt++) {
         list = await readMasters(session, path, isTls)
       }
@@ -161,7 +165,7 @@ async function readMasters(
   session: ZooKeeperReader,
   path: string,
   isTls: boolean,
-): Promise<MasterList | undefined> {
+): Promise<DiscoveredMesosMasters | undefined> {
   const masters: string[] = []
   const skipped = new Map<string, NavstarError>()
   for (const name of sortMasterZnodes((await session.children(path)) ?? [])) {

@@ -26,8 +26,8 @@ import type { MemberList } from '../swim/members.ts'
 import {
   computeDigestTreeLeafIndex,
   DIGEST_TREE_FANOUT,
+  EMPTY_MEMBER_LIST_DIGEST,
   isSameMemberListDigest,
-  ZERO_DIGEST,
 } from './digest-tree.ts'
 import type { MissingRecordFetcher } from './replicas.ts'
 
@@ -122,7 +122,7 @@ export class AntiEntropyProtocol {
       membership.digests
         .below(digit)
         .flatMap((digest, second) =>
-          isSameMemberListDigest(digest, digests[second] ?? ZERO_DIGEST)
+          isSameMemberListDigest(digest, digests[second] ?? EMPTY_MEMBER_LIST_DIGEST)
             ? []
             : [digit * DIGEST_TREE_FANOUT + second],
         ),

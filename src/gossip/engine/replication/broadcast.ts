@@ -8,7 +8,7 @@ import type { NodeId } from '../../../model/node.ts'
 import type {
   AliveMessage,
   EvictionMessage,
-  NodeRecordsDelta,
+  GossipRecordsDeltaMessage,
   RecordVersionAdvertisement,
   SuspectMessage,
 } from '../../wire/messages.ts'
@@ -38,7 +38,7 @@ export class NeighbourBroadcaster {
    * (Plumtree's eager peers) get the records. The remaining neighbours get only the new version
    * number, so that they can request changes that they missed.
    */
-  broadcast(delta: NodeRecordsDelta, source?: NodeId): void {
+  broadcast(delta: GossipRecordsDeltaMessage, source?: NodeId): void {
     const { node, version } = delta.signedDigest
     const isPartial = delta.through < version
     for (const peer of this.#links.peers) {
@@ -52,7 +52,7 @@ export class NeighbourBroadcaster {
   }
 
   /** Advertises a version of a node's records to all neighbours, without sending the records. */
-  advertise({ node, version }: NodeRecordsDelta['signedDigest'], source: NodeId): void {
+  advertise({ node, version }: GossipRecordsDeltaMessage['signedDigest'], source: NodeId): void {
     for (const peer of this.#links.peers)
       if (peer !== source) this.#links.queueHave(peer, node, version)
   }

@@ -13,7 +13,7 @@ export const DIGEST_TREE_FANOUT = 16
 const LEAVES = DIGEST_TREE_FANOUT * DIGEST_TREE_FANOUT
 
 /** The digest of a range of node ids that contains no members. */
-export const ZERO_DIGEST: MemberListDigest = { high: 0, low: 0 }
+export const EMPTY_MEMBER_LIST_DIGEST: MemberListDigest = { high: 0, low: 0 }
 
 /** A hash tree over the member list that is updated incrementally. */
 export class MemberListHashTree {

@@ -5,7 +5,7 @@
  * deleted record leaves a marker (tombstone), which is purged after `retentionMs`.
  */
 import type { LocalGossipRecord, LocalGossipRecordId } from '../../../model/record.ts'
-import type { SignedRecordSetDigest } from '../../wire/messages.ts'
+import type { SignedGossipRecordsDigest } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { Timer } from '../timers.ts'
 import type { NeighbourBroadcaster } from './broadcast.ts'
@@ -284,7 +284,10 @@ export class LocalRecordPublisher {
       tombstoneHorizon,
       bucketBits,
     } as const
-    const signedDigest = signer.sign<SignedRecordSetDigest>({ ...unsigned, digest: set.digest() })
+    const signedDigest = signer.sign<SignedGossipRecordsDigest>({
+      ...unsigned,
+      digest: set.digest(),
+    })
     for (const record of entries) this.#replicas.report(record)
     this.#replicas.put(self, { signedDigest, set, committedMs: step.nowMs })
     const chunk = this.#replicas.chunkFor({ node: self, storedVersion: from, isStaged: false })

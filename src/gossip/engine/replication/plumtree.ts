@@ -9,18 +9,18 @@
 import type { NodeId } from '../../../model/node.ts'
 import { computeMessageSize } from '../../wire/codec.ts'
 import type {
+  GossipRecordsDeltaMessage,
   Message,
-  NodeRecordsDelta,
-  RecordRequestMessage,
+  MissingGossipRecordsRequest,
   RecordVersionAdvertisement,
-  SignedRecordSetDigest,
+  SignedGossipRecordsDigest,
 } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { MessageDestination } from '../effects.ts'
 import type { BroadcastTreeLinks, NeighbourBroadcaster } from './broadcast.ts'
 import type { LocalRecordPublisher } from './local-records.ts'
 import {
-  MAX_RECORD_DELTA_AGE_MS,
+  MAX_GOSSIP_UPDATE_AGE_MS,
   type MissingRecordFetcher,
   type RecordReplicaStore,
 } from './replicas.ts'
@@ -73,7 +73,7 @@ export class PlumtreeProtocol {
     this.#isCatchingUp = dependencies.isCatchingUp
   }
 
-  onDelta(from: NodeId, delta: NodeRecordsDelta): void {
+  onDelta(from: NodeId, delta: GossipRecordsDeltaMessage): void {
     const { signedDigest, through } = delta
     const { self, membership, step } = this.#ctx
     this.#links.cancelHave(from, signedDigest.node, signedDigest.version)
@@ -123,7 +123,7 @@ export class PlumtreeProtocol {
    * then raises its version number above the old one, so that its new records supersede the old
    * records.
    */
-  #onOwnDigest(signedDigest: SignedRecordSetDigest): void {
+  #onOwnDigest(signedDigest: SignedGossipRecordsDigest): void {
     const { self, membership, signer } = this.#ctx
     if (
       signedDigest.version <= membership.storedVersionOf(self) ||
@@ -147,7 +147,7 @@ export class PlumtreeProtocol {
     }
   }
 
-  onWant(from: NodeId, { isGraft, entries }: RecordRequestMessage): void {
+  onWant(from: NodeId, { isGraft, entries }: MissingGossipRecordsRequest): void {
     const to = this.#ctx.destinationOf(from)
     if (to === undefined) return
     if (isGraft) this.#links.setEager(from, true)
@@ -179,14 +179,14 @@ export class PlumtreeProtocol {
    * Forwards received record changes to the other neighbours. The message is rebuilt from this
    * node's verified copy of the records, so that unverified data is never passed on.
    */
-  #forward(delta: NodeRecordsDelta, previousVersion: number, source: NodeId): void {
+  #forward(delta: GossipRecordsDeltaMessage, previousVersion: number, source: NodeId): void {
     const { node, tombstoneHorizon } = delta.signedDigest
     const isWider = delta.from < previousVersion && delta.from >= Math.max(tombstoneHorizon, 1)
     const storedVersion = isWider ? delta.from : previousVersion
     const chunk = this.#replicas.chunkFor({ node, storedVersion, isStaged: false })
     if (chunk === undefined) return
     this.#broadcaster.broadcast(
-      { ...chunk, ageMs: Math.min(MAX_RECORD_DELTA_AGE_MS, chunk.ageMs + HOP_MS) },
+      { ...chunk, ageMs: Math.min(MAX_GOSSIP_UPDATE_AGE_MS, chunk.ageMs + HOP_MS) },
       source,
     )
   }

@@ -7,9 +7,9 @@
 import { hash } from 'node:crypto'
 import type { NodeId } from '../../../model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
 } from '../../../model/record.ts'
@@ -21,7 +21,7 @@ import type { VersionedRecord } from '../../wire/messages.ts'
  * only if these parameters match. Markers of deleted records (tombstones) up to version
  * `tombstoneHorizon` are left out, and the records are divided into 2^`bucketBits` hash buckets.
  */
-export interface RecordSetHashParameters {
+export interface GossipRecordDigestParameters {
   readonly tombstoneHorizon: number
   readonly bucketBits: number
 }
@@ -63,7 +63,7 @@ export class NodeRecordSet {
    * The records, divided into buckets that are hashed separately. Undefined after {@link shrink},
    * when the log contains exactly the current records.
    */
-  #index: Map<ClusterRecordId, CompactGossipRecord>[] | undefined
+  #index: Map<GossipRecordId, CompactGossipRecord>[] | undefined
   /**
    * The cached SHA-256 of each bucket of records, as a Latin-1 string. An element is undefined if
    * its bucket has changed and must be hashed again.
@@ -82,7 +82,7 @@ export class NodeRecordSet {
     this.#node = node
   }
 
-  get #buckets(): Map<ClusterRecordId, CompactGossipRecord>[] {
+  get #buckets(): Map<GossipRecordId, CompactGossipRecord>[] {
     this.#index ??= [new Map(this.#log.map((entry) => [entry.rowId, entry]))]
     return this.#index
   }
@@ -101,7 +101,7 @@ export class NodeRecordSet {
   }
 
   get(id: LocalGossipRecordId): CompactGossipRecord | undefined {
-    const rowId = clusterRecordIdOf(this.#node, id)
+    const rowId = buildGlobalGossipRecordId(this.#node, id)
     return this.#buckets[this.#bucketOf(rowId)]?.get(rowId)
   }
 
@@ -129,11 +129,11 @@ export class NodeRecordSet {
    */
   apply(
     records: readonly CompactGossipRecord[],
-    { tombstoneHorizon, bucketBits }: RecordSetHashParameters,
+    { tombstoneHorizon, bucketBits }: GossipRecordDigestParameters,
   ): () => void {
     const before = { bits: this.#bucketBits, log: this.#log, length: this.#log.length }
     this.#rebucket(bucketBits)
-    const replaced: (readonly [ClusterRecordId, CompactGossipRecord | undefined])[] = []
+    const replaced: (readonly [GossipRecordId, CompactGossipRecord | undefined])[] = []
     for (const entry of records) {
       replaced.push([entry.rowId, this.#put(entry.rowId, entry)])
       this.#log.push(entry)
@@ -215,7 +215,7 @@ export class NodeRecordSet {
   }
 
   #put(
-    id: ClusterRecordId,
+    id: GossipRecordId,
     entry: CompactGossipRecord | undefined,
   ): CompactGossipRecord | undefined {
     const index = this.#bucketOf(id)
@@ -238,7 +238,7 @@ export class NodeRecordSet {
     for (const entry of entries) this.#buckets[this.#bucketOf(entry.rowId)]?.set(entry.rowId, entry)
   }
 
-  #bucketOf(rowId: ClusterRecordId): number {
+  #bucketOf(rowId: GossipRecordId): number {
     if (this.#bucketBits === 0) return 0
     return fnv1a(rowId.slice(this.#node.length + 1)) >>> (32 - this.#bucketBits)
   }
@@ -248,7 +248,7 @@ function liveness(entry: CompactGossipRecord | undefined): number {
   return entry === undefined || entry.isDeleted ? 0 : 1
 }
 
-function bucketDigest(bucket: ReadonlyMap<ClusterRecordId, CompactGossipRecord>): string {
+function bucketDigest(bucket: ReadonlyMap<GossipRecordId, CompactGossipRecord>): string {
   const hashes = [...bucket.values()].map((entry) => entry.hash).sort()
   return hash('sha256', Buffer.from(hashes.join(''), 'binary'), 'binary')
 }
@@ -275,9 +275,9 @@ const VALUE_AT = VERSION_AT + 7
  * A replicated record in memory. The representation is compact, because every node stores three
  * records for each task in the cluster.
  */
-export class CompactGossipRecord implements ClusterRecord {
+export class CompactGossipRecord implements GossipRecordWithOrigin {
   readonly node: NodeId
-  readonly rowId: ClusterRecordId
+  readonly rowId: GossipRecordId
   /**
    * All other fields, packed into a Latin-1 string. This saves 330 bytes of memory compared with
    * separate fields and a `Uint8Array`.
@@ -294,7 +294,7 @@ export class CompactGossipRecord implements ClusterRecord {
     bytes.writeUInt32BE(record.version >>> 0, VERSION_AT + 3)
     bytes.set(record.value, VALUE_AT)
     this.node = node
-    this.rowId = clusterRecordIdOf(node, localGossipRecordIdOf(record))
+    this.rowId = buildGlobalGossipRecordId(node, localGossipRecordIdOf(record))
     this.packed = bytes.toString('latin1')
   }
 

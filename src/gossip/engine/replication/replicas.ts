@@ -5,11 +5,11 @@
  * records. `MissingRecordFetcher` requests updates that peers announced but did not deliver.
  */
 import type { NodeId } from '../../../model/node.ts'
-import type { ClusterRecord } from '../../../model/record.ts'
+import type { GossipRecordWithOrigin } from '../../../model/record.ts'
 import type {
-  NodeRecordsDelta,
+  GossipRecordsDeltaMessage,
   RecordsSinceVersionRequest,
-  SignedRecordSetDigest,
+  SignedGossipRecordsDigest,
 } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { MessageRejectionReason } from '../effects.ts'
@@ -18,8 +18,8 @@ import type { BroadcastTreeLinks } from './broadcast.ts'
 import { CompactGossipRecord, NodeRecordSet } from './record-set.ts'
 
 /** A local copy of one node's records, with that node's signed hash of them. */
-export interface RecordSetReplica {
-  readonly signedDigest: SignedRecordSetDigest
+export interface NodeGossipRecordsReplica {
+  readonly signedDigest: SignedGossipRecordsDigest
   readonly set: NodeRecordSet
   /**
    * The time at which the records' publisher last changed them, expressed in the local node's
@@ -55,13 +55,13 @@ interface Staging {
  * Each update of records carries its age in milliseconds, in a 32-bit field. This is the largest
  * age that fits, about seven weeks.
  */
-export const MAX_RECORD_DELTA_AGE_MS: number = 2 ** 32 - 1
+export const MAX_GOSSIP_UPDATE_AGE_MS: number = 2 ** 32 - 1
 const MAX_STAGED_BYTES = 256 * 1024 * 1024
 
 /** Stores a copy of the gossip records of every node, including this one. */
 export class RecordReplicaStore {
   readonly #ctx: GossipEngineSharedState
-  readonly #replicas = new Map<NodeId, RecordSetReplica>()
+  readonly #replicas = new Map<NodeId, NodeGossipRecordsReplica>()
   readonly #staging = new Map<NodeId, Staging>()
   /**
    * The nodes whose records must be fetched again in full. A node is listed if an incremental
@@ -74,12 +74,12 @@ export class RecordReplicaStore {
     this.#ctx = ctx
   }
 
-  of(node: NodeId): RecordSetReplica | undefined {
+  of(node: NodeId): NodeGossipRecordsReplica | undefined {
     return this.#replicas.get(node)
   }
 
   /** Yields the records of all nodes, except deleted ones. */
-  *live(): Iterable<ClusterRecord> {
+  *live(): Iterable<GossipRecordWithOrigin> {
     for (const { set } of this.#replicas.values()) {
       for (const record of set.entries()) if (!record.isDeleted) yield record
     }
@@ -109,7 +109,7 @@ export class RecordReplicaStore {
   chunkFor(
     { node, storedVersion, isStaged }: RecordsSinceVersionRequest,
     maxBytes: number = this.#ctx.settings.chunkBytes,
-  ): NodeRecordsDelta | undefined {
+  ): GossipRecordsDeltaMessage | undefined {
     const replica = this.#replicas.get(node)
     if (replica === undefined || replica.signedDigest.version <= storedVersion) return undefined
     const { signedDigest, set, committedMs } = replica
@@ -118,7 +118,7 @@ export class RecordReplicaStore {
     const { records, isAll } = set.since(from, maxBytes)
     const through = isAll ? signedDigest.version : (records.at(-1)?.version ?? signedDigest.version)
     const ageMs = Math.min(
-      MAX_RECORD_DELTA_AGE_MS,
+      MAX_GOSSIP_UPDATE_AGE_MS,
       Math.max(0, Math.round(step.nowMs - committedMs)),
     )
     return { kind: 'delta', signedDigest, from, through, ageMs, records }
@@ -129,7 +129,7 @@ export class RecordReplicaStore {
    * last part arrives. `isVerified` skips the signature check for an update from this node's disk.
    */
   receive(
-    delta: NodeRecordsDelta,
+    delta: GossipRecordsDeltaMessage,
     { isVerified = false }: { isVerified?: boolean } = {},
   ): RecordDeltaApplyOutcome {
     const { signedDigest, from } = delta
@@ -148,7 +148,7 @@ export class RecordReplicaStore {
   }
 
   #stage(
-    { signedDigest, through, records, ageMs }: NodeRecordsDelta,
+    { signedDigest, through, records, ageMs }: GossipRecordsDeltaMessage,
     staging: Staging,
   ): RecordDeltaApplyOutcome {
     const { node } = signedDigest
@@ -182,7 +182,7 @@ export class RecordReplicaStore {
    * the node signed, it undoes the update and returns false.
    */
   #apply(
-    signedDigest: SignedRecordSetDigest,
+    signedDigest: SignedGossipRecordsDigest,
     { isFull, records }: Staging,
     ageMs: number,
   ): boolean {
@@ -206,7 +206,7 @@ export class RecordReplicaStore {
    * Stores the local copy of a node's gossip records. This does not notify the rest of the daemon,
    * so the caller must call `report` for each changed record.
    */
-  put(node: NodeId, replica: RecordSetReplica): void {
+  put(node: NodeId, replica: NodeGossipRecordsReplica): void {
     this.#replicas.set(node, replica)
     this.#ctx.membership.setStoredVersion(node, replica.signedDigest.version)
   }

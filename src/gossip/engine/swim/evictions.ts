@@ -16,8 +16,8 @@ import type { EvictionMessage } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { NeighbourBroadcaster } from '../replication/broadcast.ts'
 import type { SwimFailureDetector } from './failure-detector.ts'
-import type { LocalMemberAnnouncer, MemberStateRequestHandler } from './local-member.ts'
-import type { SuspicionAndEvictionVerifier } from './verifier.ts'
+import type { LocalMemberAnnouncer, SwimMemberStatusExchange } from './local-member.ts'
+import type { SuspectAndEvictMessageVerifier } from './verifier.ts'
 
 /**
  * A verified eviction, which is a signed request to remove a member from the cluster. It stays
@@ -42,10 +42,10 @@ interface StoredEviction {
 const FORWARD_INTERVAL_MS = 1000
 
 interface EvictionsDependencies {
-  readonly verifier: SuspicionAndEvictionVerifier
+  readonly verifier: SuspectAndEvictMessageVerifier
   readonly broadcaster: NeighbourBroadcaster
   readonly localMember: LocalMemberAnnouncer
-  readonly memberRequests: MemberStateRequestHandler
+  readonly memberRequests: SwimMemberStatusExchange
   readonly prober: SwimFailureDetector
   readonly forget: (node: NodeId) => void
   /**
@@ -58,10 +58,10 @@ interface EvictionsDependencies {
 /** Issues, verifies and stores evictions, which remove dead members from all member lists early. */
 export class MemberEvictionProtocol {
   readonly #ctx: GossipEngineSharedState
-  readonly #verifier: SuspicionAndEvictionVerifier
+  readonly #verifier: SuspectAndEvictMessageVerifier
   readonly #broadcaster: NeighbourBroadcaster
   readonly #localMember: LocalMemberAnnouncer
-  readonly #memberRequests: MemberStateRequestHandler
+  readonly #memberRequests: SwimMemberStatusExchange
   readonly #prober: SwimFailureDetector
   readonly #forget: (node: NodeId) => void
   /**

@@ -9,11 +9,11 @@
 import type { Endpoint } from '../../../model/endpoint.ts'
 import type { NodeId } from '../../../model/node.ts'
 import type {
-  Ack,
   IndirectPingRequest,
   IndirectPingResult,
   Message,
   Ping,
+  SwimPingAck,
 } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { BroadcastTreeLinks } from '../replication/broadcast.ts'
@@ -131,14 +131,14 @@ export class SwimFailureDetector {
   onPing(from: NodeId, endpoint: Endpoint, { sequence }: Ping): void {
     const { outbox, membership } = this.#ctx
     const to = this.#ctx.destinationOf(from) ?? { node: from, endpoint }
-    const ack: Ack = { kind: 'ack', sequence, ...this.ownState }
+    const ack: SwimPingAck = { kind: 'ack', sequence, ...this.ownState }
     outbox.urgent(to, ack, ...this.#suspicionFor(from), ...this.#links.takeHave(from))
     if (membership.aliveMessageOf(from) === undefined) {
       outbox.urgent(to, { kind: 'want-members', nodes: [from] })
     }
   }
 
-  onAck(from: NodeId, { sequence }: Ack): void {
+  onAck(from: NodeId, { sequence }: SwimPingAck): void {
     const open = this.#open.get(sequence)
     if (open === undefined || open.node !== from || !open.isDirect) return
     const rttMs = Math.max(0, this.#ctx.step.nowMs - open.sentMs)
@@ -347,7 +347,7 @@ export class IndirectPingRelay {
   /**
    * Handles an ack. If it answers a ping sent on a peer's behalf, reports the success to that peer.
    */
-  onAck(from: NodeId, { sequence }: Ack): void {
+  onAck(from: NodeId, { sequence }: SwimPingAck): void {
     if (this.#relayed.get(sequence)?.subject === from) this.#settle(sequence, true)
   }
 

@@ -1,6 +1,6 @@
 /**
  * Tells peers about cluster members. `LocalMemberAnnouncer` signs and broadcasts this node's own
- * SWIM alive message. `MemberStateRequestHandler` answers requests for the state of specific
+ * SWIM alive message. `SwimMemberStatusExchange` answers requests for the state of specific
  * members. A starting host sends such a request to check whether its node id is already in use.
  */
 import { type Endpoint, isSameEndpoint } from '../../../model/endpoint.ts'
@@ -8,8 +8,8 @@ import type { NodeId } from '../../../model/node.ts'
 import type {
   AliveMessage,
   DuplicateNodeIdQuery,
-  MemberStateRequest,
   Message,
+  SwimMemberStateRequest,
 } from '../../wire/messages.ts'
 import type { GossipEngineOptions, GossipEngineSharedState } from '../context.ts'
 import type { MessageDestination } from '../effects.ts'
@@ -116,7 +116,7 @@ interface CloneCandidate {
 }
 
 /** Sends and serves requests for the alive and suspect messages of specific members. */
-export class MemberStateRequestHandler {
+export class SwimMemberStatusExchange {
   readonly #ctx: GossipEngineSharedState
   readonly #localMember: LocalMemberAnnouncer
   /**
@@ -173,7 +173,7 @@ export class MemberStateRequestHandler {
    * answer goes to the requester's address in the member list, or to `reply` if the requester is
    * not a member.
    */
-  onWant(from: NodeId, { nodes }: MemberStateRequest, reply: MessageDestination): void {
+  onWant(from: NodeId, { nodes }: SwimMemberStateRequest, reply: MessageDestination): void {
     const { outbox, membership } = this.#ctx
     const to = this.#ctx.destinationOf(from) ?? reply
     const messages: readonly Message[] = nodes.flatMap((node) => {

@@ -18,7 +18,7 @@ import type { GossipEngineSettings } from '../settings.ts'
  * Whether a received SWIM alive or suspect message is new, is already known, or concerns a node
  * that is unknown or was removed (forgotten). Only a `new` message is applied.
  */
-export type MembershipMessageFreshness = 'new' | 'known' | 'unknown-node' | 'forgotten-node'
+export type SwimMessageClassification = 'new' | 'known' | 'unknown-node' | 'forgotten-node'
 
 interface Forgotten {
   readonly incarnation: number
@@ -112,7 +112,7 @@ export class MemberList {
    * Checks whether a SWIM alive message is newer than the stored state of its node. Call this
    * before verifying the message's signature, which is more expensive.
    */
-  classifyAlive({ node, incarnation }: AliveMessage): MembershipMessageFreshness {
+  classifyAlive({ node, incarnation }: AliveMessage): SwimMessageClassification {
     const known = this.#aliveMessages.get(node)
     if (known !== undefined) return incarnation > known.incarnation ? 'new' : 'known'
     return this.isForgotten(node, incarnation) ? 'forgotten-node' : 'new'
@@ -144,7 +144,7 @@ export class MemberList {
     subject,
     incarnation,
     reporter,
-  }: UnsignedMessage<SuspectMessage>): MembershipMessageFreshness {
+  }: UnsignedMessage<SuspectMessage>): SwimMessageClassification {
     const known = this.#aliveMessages.get(subject)
     // Distinguish a removed member from an unknown one. For an unknown member, the caller asks a
     // peer for that member's state. For a removed member, the reply would contain this suspect

@@ -8,7 +8,7 @@
  * sessions from expiring.
  */
 import type { NodeId } from '../../../model/node.ts'
-import type { Ack, Ping } from '../../wire/messages.ts'
+import type { Ping, SwimPingAck } from '../../wire/messages.ts'
 import { NEIGHBOUR_HASH_RING_COUNT } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import { isSameMemberListDigest } from '../replication/digest-tree.ts'
@@ -103,7 +103,7 @@ export class ProbeSchedule {
   }
 
   /** Stores whether a monitored node is idle (has no application traffic), from its ping or ack. */
-  onPingOrAck(from: NodeId, { isIdle, digest }: Ping | Ack): void {
+  onPingOrAck(from: NodeId, { isIdle, digest }: Ping | SwimPingAck): void {
     if (!this.#timers.has(from)) return
     if (isIdle && isSameMemberListDigest(digest, this.#ctx.membership.digests.root)) {
       this.#idleTargets.add(from)

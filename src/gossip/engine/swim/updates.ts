@@ -12,16 +12,16 @@ import type { AntiEntropyProtocol } from '../replication/anti-entropy.ts'
 import type { NeighbourBroadcaster } from '../replication/broadcast.ts'
 import type { Timer } from '../timers.ts'
 import type { MemberEvictionProtocol } from './evictions.ts'
-import type { LocalMemberAnnouncer, MemberStateRequestHandler } from './local-member.ts'
+import type { LocalMemberAnnouncer, SwimMemberStatusExchange } from './local-member.ts'
 import { computeSuspicionTimeoutMs } from './members.ts'
-import type { RemovedMemberTracker, SuspicionAndEvictionVerifier } from './verifier.ts'
+import type { RemovedMemberRejoinTracker, SuspectAndEvictMessageVerifier } from './verifier.ts'
 
 interface MembershipUpdatesDependencies {
-  readonly verifier: SuspicionAndEvictionVerifier
+  readonly verifier: SuspectAndEvictMessageVerifier
   readonly broadcaster: NeighbourBroadcaster
   readonly localMember: LocalMemberAnnouncer
-  readonly memberRequests: MemberStateRequestHandler
-  readonly forgottenMembers: RemovedMemberTracker
+  readonly memberRequests: SwimMemberStatusExchange
+  readonly forgottenMembers: RemovedMemberRejoinTracker
   readonly evictions: MemberEvictionProtocol
   readonly antiEntropy: AntiEntropyProtocol
   readonly forget: (node: NodeId) => void
@@ -32,11 +32,11 @@ interface MembershipUpdatesDependencies {
 /** Drives the state transitions of members: alive, suspect, dead or left, and finally removed. */
 export class MembershipUpdateHandler {
   readonly #ctx: GossipEngineSharedState
-  readonly #verifier: SuspicionAndEvictionVerifier
+  readonly #verifier: SuspectAndEvictMessageVerifier
   readonly #broadcaster: NeighbourBroadcaster
   readonly #localMember: LocalMemberAnnouncer
-  readonly #memberRequests: MemberStateRequestHandler
-  readonly #forgottenMembers: RemovedMemberTracker
+  readonly #memberRequests: SwimMemberStatusExchange
+  readonly #forgottenMembers: RemovedMemberRejoinTracker
   readonly #evictions: MemberEvictionProtocol
   readonly #antiEntropy: AntiEntropyProtocol
   readonly #forget: (node: NodeId) => void

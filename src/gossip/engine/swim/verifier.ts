@@ -2,14 +2,14 @@
  * Verifies the signatures of gossip messages that suspect or evict a node.
  *
  * The signer's public key normally comes from the member list. After a long network partition, this
- * node may have removed the signer from that list. The key then comes from `RemovedMemberTracker`.
+ * node may have removed the signer from that list. The key then comes from `RemovedMemberRejoinTracker`.
  * This node can thus still verify and refute a message in which the removed node suspects it of
  * having failed.
  */
 import type { NodeId } from '../../../model/node.ts'
 import type { AliveMessage, EvictionMessage, SuspectMessage } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
-import type { MemberStateRequestHandler } from './local-member.ts'
+import type { SwimMemberStatusExchange } from './local-member.ts'
 
 interface ForgottenMember {
   readonly aliveMessage: AliveMessage
@@ -29,7 +29,7 @@ const MAX_FORGOTTEN_MEMBERS = 256
  * long partition. Each such node is asked to rejoin. Its public key is kept too, because it may
  * send a signed message that suspects this node of having failed.
  */
-export class RemovedMemberTracker {
+export class RemovedMemberRejoinTracker {
   readonly #ctx: GossipEngineSharedState
   readonly #forgottenMembers = new Map<NodeId, ForgottenMember>()
 
@@ -75,10 +75,10 @@ export class RemovedMemberTracker {
 }
 
 /** Verifies messages that one node signs about another: suspect messages and evictions. */
-export class SuspicionAndEvictionVerifier {
+export class SuspectAndEvictMessageVerifier {
   readonly #ctx: GossipEngineSharedState
-  readonly #memberRequests: MemberStateRequestHandler
-  readonly #forgottenMembers: RemovedMemberTracker
+  readonly #memberRequests: SwimMemberStatusExchange
+  readonly #forgottenMembers: RemovedMemberRejoinTracker
 
   constructor(
     ctx: GossipEngineSharedState,
@@ -86,8 +86,8 @@ export class SuspicionAndEvictionVerifier {
       memberRequests,
       forgottenMembers,
     }: {
-      readonly memberRequests: MemberStateRequestHandler
-      readonly forgottenMembers: RemovedMemberTracker
+      readonly memberRequests: SwimMemberStatusExchange
+      readonly forgottenMembers: RemovedMemberRejoinTracker
     },
   ) {
     this.#ctx = ctx

@@ -34,7 +34,7 @@ import {
 
 /** The BPF maps and kernel operations that are needed to count and terminate connections. */
 export interface EbpfConnectionKernelApi {
-  readonly maps: SocketTrackingBpfMaps
+  readonly maps: SocketToBackendBpfMaps
   readonly features: EbpfKernelCapabilities
   /**
    * The tc programs and maps that balance forwarded traffic, or the reason why they failed to load.
@@ -168,7 +168,7 @@ export class EbpfConnectionTerminator {
 
 /** A cached view of the BPF maps that track local sockets and forwarded connections. */
 interface MapSnapshot {
-  readonly sockets: BackendSocketLookup
+  readonly sockets: EbpfBackendConnectionTracker
   readonly forwarded: ForwardedConnectionTable | undefined
 }
 
@@ -187,7 +187,7 @@ function dumpOnce(map: BpfMap): BpfMap {
  * The BPF maps that record which backend each socket was sent to. The BPF programs add the entries,
  * and the daemon only deletes them.
  */
-export interface SocketTrackingBpfMaps {
+export interface SocketToBackendBpfMaps {
   /**
    * A BPF map from a socket and its backend to the VIP that the application sent to. The BPF
    * programs use it to show the VIP, not the backend, as the remote address.
@@ -202,7 +202,7 @@ export interface SocketTrackingBpfMaps {
 }
 
 /** Finds the sockets that use a given backend, and deletes their BPF map entries. */
-export interface BackendSocketLookup {
+export interface EbpfBackendConnectionTracker {
   findTargets(
     protocol: Protocol,
     removed: readonly ServiceKeyAndBackend[],
@@ -281,7 +281,9 @@ const FIRST_ALIAS = 64512
 /**
  * Returns an object that looks up sockets by backend. Each lookup dumps the BPF maps that it needs.
  */
-export function createBackendSocketLookup(maps: SocketTrackingBpfMaps): BackendSocketLookup {
+export function createBackendSocketLookup(
+  maps: SocketToBackendBpfMaps,
+): EbpfBackendConnectionTracker {
   const deleteMatching = async (
     map: BpfMap,
     layout: MapLayout,

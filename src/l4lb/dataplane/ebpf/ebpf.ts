@@ -6,7 +6,7 @@
  *
  * Maps and links are pinned, so traffic does not depend on this process.
  */
-import { ExternalTableCache, type TableRowDiff } from '../../../base/entry-cache.ts'
+import { KernelOrDnsTableCache, type TableRowDiff } from '../../../base/entry-cache.ts'
 import { NavstarError } from '../../../base/errors.ts'
 import { type Log, silentLog } from '../../../base/log.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
@@ -23,15 +23,15 @@ import {
   type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
-import { fromBinaryStrings, packUint32s } from '../slots.ts'
+import { binaryStringsToBytes, packUint32s } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
-import type { EbpfConnectionKernelApi, SocketTrackingBpfMaps } from './connections.ts'
+import type { EbpfConnectionKernelApi, SocketToBackendBpfMaps } from './connections.ts'
 import { EbpfConnectionTerminator } from './connections.ts'
 import {
   buildBpfMapEntries,
   decodeBackendsFromBpfMapEntries,
   deleteBpfMapEntries,
-  findOrphanedMapKeys,
+  findOrphanedBpfMapKeys,
   listSupportedAlgorithms,
   listSupportedVipOptions,
   readBpfMapEntries,
@@ -65,7 +65,7 @@ export const CGROUP_BPF_PROGRAMS = [
  * programs to a cgroup.
  */
 export interface EbpfKernelApi extends EbpfConnectionKernelApi {
-  readonly maps: ServiceBpfMaps & SocketTrackingBpfMaps & { readonly ranges: BpfMap }
+  readonly maps: ServiceBpfMaps & SocketToBackendBpfMaps & { readonly ranges: BpfMap }
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
   attach(program: string): Promise<void>
   /** The pinned BPF maps and links that an older navstar version left behind, if any. */
@@ -98,12 +98,12 @@ const TRAFFIC_DELAY_MS = 200
 export class EbpfDataplane implements Dataplane {
   readonly kind = 'ebpf'
   readonly isAuditConcurrent = true
-  readonly programmed: ExternalTableCache<ServiceKey, Service>
+  readonly programmed: KernelOrDnsTableCache<ServiceKey, Service>
   readonly #kernel: EbpfKernelApi
   readonly #ranges: readonly Cidr[]
   readonly #connections: EbpfConnectionTerminator
   readonly #forwarding: TcProgramAttacher | undefined
-  #orphans: Awaited<ReturnType<typeof findOrphanedMapKeys>> = []
+  #orphans: Awaited<ReturnType<typeof findOrphanedBpfMapKeys>> = []
   #hasInherited = false
   #trafficWatch: { close(): void } | undefined
 
@@ -112,7 +112,7 @@ export class EbpfDataplane implements Dataplane {
     this.#kernel = kernel
     this.#ranges = ranges
     this.#connections = new EbpfConnectionTerminator(kernel, log, (key) => this.programmed.get(key))
-    this.programmed = new ExternalTableCache((service) => buildBpfMapEntries(service, features))
+    this.programmed = new KernelOrDnsTableCache((service) => buildBpfMapEntries(service, features))
     if (typeof forwarding === 'object') this.#forwarding = new TcProgramAttacher(forwarding, log)
     else if (forwarding !== undefined) {
       log.warn('forwarded traffic is not balanced', { cause: forwarding })
@@ -144,7 +144,7 @@ export class EbpfDataplane implements Dataplane {
   async observe(): Promise<readonly string[]> {
     const found = await readBpfMapEntries(this.#kernel.maps)
     this.programmed.loadObserved(found)
-    this.#orphans = await findOrphanedMapKeys(this.#kernel.maps, found)
+    this.#orphans = await findOrphanedBpfMapKeys(this.#kernel.maps, found)
     if (!this.#hasInherited) await this.#inherit()
     return this.#defects()
   }
@@ -271,7 +271,7 @@ export class EbpfDataplane implements Dataplane {
       const indexes = Array.from({ length: MAX_VIP_RANGES }, (_, index) => index)
       const values = Buffer.concat(indexes.map((index) => encodeVipRange(this.#ranges[index])))
       for (const [map, keys] of this.#orphans)
-        await this.#kernel.maps[map].delete(fromBinaryStrings(keys))
+        await this.#kernel.maps[map].delete(binaryStringsToBytes(keys))
       const written = await this.#kernel.maps.ranges.update(packUint32s(indexes), values)
       for (const program of this.#programs()) await this.#kernel.attach(program)
       await this.#forwarding?.serve(this.programmed.keys())

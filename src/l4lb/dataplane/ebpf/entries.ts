@@ -7,7 +7,11 @@
  * failed change is rolled back.
  */
 
-import type { ExternalTableRow, ObservedTableRow, TableRowDiff } from '../../../base/entry-cache.ts'
+import type {
+  ExternalTableRowWithOwner,
+  KernelOrDnsTableRow,
+  TableRowDiff,
+} from '../../../base/entry-cache.ts'
 import { writeInBatches } from '../../../base/time-slice.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
 import {
@@ -20,11 +24,11 @@ import {
   type VipOptions,
 } from '../../../model/vip.ts'
 import {
+  binaryStringsToBytes,
   buildMaglevTable,
   buildWeightedBackendTable,
-  fromBinaryStrings,
+  splitIntoBinaryStrings,
   toBinaryString,
-  toBinaryStrings,
   uint32ToBinaryString,
 } from '../slots.ts'
 import {
@@ -75,13 +79,13 @@ const DEPENDENT_MAPS = { members: 'measures', vips: 'cursors' } as const
 export function buildBpfMapEntries(
   service: Service,
   features: EbpfKernelCapabilities,
-): readonly ExternalTableRow[] {
+): readonly KernelOrDnsTableRow[] {
   const vip = toBinaryString(encodeVipKey(service))
   const { slots, value } = buildEbpfBackendSelectionTable(
     service.backends,
     resolveOptions(service, features),
   )
-  const texts = toBinaryStrings(encodeEndpoints(service.backends), BPF_STRUCT_SIZES.endpoint)
+  const texts = splitIntoBinaryStrings(encodeEndpoints(service.backends), BPF_STRUCT_SIZES.endpoint)
   const endpoints = new Map(service.backends.map((each, at) => [each, texts[at] ?? '']))
   const entries = [{ table: 'vips', key: vip, value: toBinaryString(encodeVipBpfMapValue(value)) }]
   for (const [slot, backend] of slots.entries()) {
@@ -98,11 +102,11 @@ export function buildBpfMapEntries(
  * Decodes the backends of one service from its BPF map entries. The exact weights are not returned:
  * any nonzero weight becomes 1.
  */
-export function decodeBackendsFromBpfMapEntries(entries: Iterable<ExternalTableRow>): Backend[] {
+export function decodeBackendsFromBpfMapEntries(entries: Iterable<KernelOrDnsTableRow>): Backend[] {
   return [...entries]
     .filter(({ table }) => table === 'members')
     .map(({ key, value }) => ({
-      ...decodeEndpoint(fromBinaryStrings([key]), BPF_STRUCT_SIZES.vipKey),
+      ...decodeEndpoint(binaryStringsToBytes([key]), BPF_STRUCT_SIZES.vipKey),
       weight: value === uint32ToBinaryString(0) ? 0 : 1,
     }))
 }
@@ -114,9 +118,9 @@ export function decodeBackendsFromBpfMapEntries(entries: Iterable<ExternalTableR
  */
 export async function readBpfMapEntries(
   maps: ServiceBpfMaps,
-): Promise<readonly ObservedTableRow<ServiceKey>[]> {
+): Promise<readonly ExternalTableRowWithOwner<ServiceKey>[]> {
   const owners = new Map<string, ServiceKey | undefined>()
-  const found: ObservedTableRow<ServiceKey>[] = []
+  const found: ExternalTableRowWithOwner<ServiceKey>[] = []
   for (const table of WRITE_ORDER) {
     const [keyBytes, valueBytes] = BYTES[table]
     const dump = await maps[table].dump()
@@ -138,15 +142,15 @@ export async function readBpfMapEntries(
  *
  * @returns the orphaned keys of each map
  */
-export async function findOrphanedMapKeys(
+export async function findOrphanedBpfMapKeys(
   maps: ServiceBpfMaps,
-  found: readonly ExternalTableRow[],
+  found: readonly KernelOrDnsTableRow[],
 ): Promise<readonly (readonly [map: 'measures' | 'cursors', keys: readonly string[]])[]> {
   const parents = found.filter(({ table }) => table in DEPENDENT_MAPS)
   const present = new Set(parents.map(({ key }) => key))
   const dumps = Object.values(DEPENDENT_MAPS).map(async (map) => {
     const { keys } = await maps[map].dump()
-    const texts = toBinaryStrings(
+    const texts = splitIntoBinaryStrings(
       keys,
       map === 'measures' ? BPF_STRUCT_SIZES.memberKey : BPF_STRUCT_SIZES.vipKey,
     )
@@ -156,7 +160,7 @@ export async function findOrphanedMapKeys(
 }
 
 function findOwner(vip: string): ServiceKey | undefined {
-  const address = decodeVipKey(fromBinaryStrings([vip]), 0)
+  const address = decodeVipKey(binaryStringsToBytes([vip]), 0)
   return address && serviceKeyOf(address)
 }
 
@@ -214,7 +218,7 @@ async function writeBatch(
  */
 export async function deleteBpfMapEntries(
   maps: ServiceBpfMaps,
-  entries: readonly ExternalTableRow[],
+  entries: readonly KernelOrDnsTableRow[],
 ): Promise<readonly number[]> {
   const errnos: number[] = []
   for (const [table, own] of Map.groupBy(entries, (each) => each.table as keyof ServiceBpfMaps)) {
@@ -237,7 +241,7 @@ async function writeTogether(
     if (puts.length === 0) continue
     const errnos = await maps[table].update(
       packKeys(puts),
-      fromBinaryStrings(puts.map(({ value }) => value)),
+      binaryStringsToBytes(puts.map(({ value }) => value)),
     )
     recordFailures([own, 'puts', table], errnos, failures)
   }
@@ -261,16 +265,16 @@ async function rollBack(maps: ServiceBpfMaps, changes: readonly IndexedChange[])
     const puts = entriesIn(changes, 'puts', table)
     const [replaced, added] = [puts.filter(isReplaced), puts.filter((put) => !isReplaced(put))]
     if (replaced.length > 0) {
-      const values = fromBinaryStrings(replaced.map(({ before }) => before.value))
+      const values = binaryStringsToBytes(replaced.map(({ before }) => before.value))
       await maps[table].update(packKeys(replaced), values)
     }
     if (added.length > 0) await maps[table].delete(packKeys(added))
   }
 }
 
-function isReplaced<T extends { readonly before?: ExternalTableRow }>(
+function isReplaced<T extends { readonly before?: KernelOrDnsTableRow }>(
   put: T,
-): put is T & { before: ExternalTableRow } {
+): put is T & { before: KernelOrDnsTableRow } {
   return put.before !== undefined
 }
 
@@ -304,8 +308,8 @@ function recordFailures(
   })
 }
 
-function packKeys(entries: readonly ExternalTableRow[]): Uint8Array {
-  return fromBinaryStrings(entries.map(({ key }) => key))
+function packKeys(entries: readonly KernelOrDnsTableRow[]): Uint8Array {
+  return binaryStringsToBytes(entries.map(({ key }) => key))
 }
 
 /** The optional features that the eBPF dataplane has on this kernel. */

@@ -5,7 +5,7 @@
  */
 import { errorMessageOf } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
-import { SerialQueue } from '../../../base/state-dir.ts'
+import { SequentialAsyncTaskQueue } from '../../../base/state-dir.ts'
 import type { BpfMap, TcBpfProgramApi, TcDirection } from '../../../kernel/bpf.ts'
 import type { ConntrackApi, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { KernelEvent } from '../../../kernel/operation.ts'
@@ -52,7 +52,7 @@ export interface PinnedTcProgram {
 export class TcProgramAttacher {
   readonly #kernel: TcForwardingKernelApi
   readonly #log: Log
-  readonly #serial = new SerialQueue()
+  readonly #serial = new SequentialAsyncTaskQueue()
   /** The indexes of the links that are known to have the tc programs attached. */
   readonly #attached = new Set<number>()
   /** The indexes of the links on which attaching the tc programs failed. Each is logged once. */

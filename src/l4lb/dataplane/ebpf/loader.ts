@@ -143,7 +143,7 @@ export async function openReadOnlyEbpfKernelApi({
  * @returns a description of the dataplane for operators
  * @throws Error that lists the missing features
  */
-export async function probeEbpf(cgroup: string): Promise<string> {
+export async function assertEbpfDataplaneSupported(cgroup: string): Promise<string> {
   const probed = await probeBpfFeatures()
   const programs = CGROUP_BPF_PROGRAMS.filter((program) => program !== SOCK_OPS_PROGRAM)
   const needed = [...REQUIRED, ...programs.map((program) => `cgroup/${program}`)]

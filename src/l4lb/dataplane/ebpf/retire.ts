@@ -37,7 +37,7 @@ const LINK_PROGRAMS: readonly string[] = ['program-enter', 'program-leave']
 const VERSION = /^v\d+$/
 
 /** The kernel interface that is needed to detach tc programs. */
-export type TcProgramCleanupApi = Pick<NetworkNamespaceHandle, 'routes' | 'linkPrograms' | 'close'>
+export type TcProgramDetachApi = Pick<NetworkNamespaceHandle, 'routes' | 'linkPrograms' | 'close'>
 
 /** Callbacks into the dataplane that replaces eBPF during a switch. */
 interface Successor {
@@ -51,13 +51,13 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
   readonly kind = 'ebpf'
   readonly #paths: EbpfCgroupAndPinPaths
   readonly #successor: Successor
-  readonly #namespace: TcProgramCleanupApi
+  readonly #namespace: TcProgramDetachApi
 
   /**
    * @param namespace a handle to the host's network namespace. The caller must not close the
    * handle, because this object closes it.
    */
-  constructor(paths: EbpfCgroupAndPinPaths, successor: Successor, namespace: TcProgramCleanupApi) {
+  constructor(paths: EbpfCgroupAndPinPaths, successor: Successor, namespace: TcProgramDetachApi) {
     this.#paths = paths
     this.#successor = successor
     this.#namespace = namespace

@@ -56,7 +56,7 @@ export function planDestinationDeletion({ key, backend }: ServiceKeyAndBackend):
  * that adds the destination back, if the backend still belongs to the service. Apply it only after
  * the kernel has expired the old connections, or they would resume.
  */
-export function planDeletedDestinationRecreation(
+export function planReaddingIpvsDestination(
   { key, backend }: ServiceKeyAndBackend,
   service: Service | undefined,
 ): readonly IpvsOperation[] {

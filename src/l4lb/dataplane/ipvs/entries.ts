@@ -7,9 +7,9 @@
  * (see `service.ts`), keep their open connections, and are deleted when they become idle.
  */
 import type {
-  ExternalTableCache,
-  ExternalTableRow,
-  ObservedTableRow,
+  ExternalTableRowWithOwner,
+  KernelOrDnsTableCache,
+  KernelOrDnsTableRow,
   TableRowDiff,
 } from '../../../base/entry-cache.ts'
 import { forEachInTimeSlices } from '../../../base/time-slice.ts'
@@ -21,7 +21,7 @@ import type {
   ObservedIpvsDestination,
   ObservedIpvsService,
 } from '../../../kernel/ipvs.ts'
-import type { OperationResult } from '../../../kernel/operation.ts'
+import type { KernelOperationOutcome } from '../../../kernel/operation.ts'
 import type { Port } from '../../../model/port.ts'
 import {
   type Backend,
@@ -32,16 +32,16 @@ import {
 } from '../../../model/vip.ts'
 import {
   buildDestinationPendingDeletion,
-  buildServicePendingDeletion,
+  buildDrainingIpvsService,
   buildTcpResetDestination,
   buildVirtualService,
   formatIpvsObjectKey,
   getServiceKeyIfNavstarOwned,
   type IpvsServiceWithDestinations,
+  isConnectionRejectingDestination,
   isDestinationPendingDeletion,
   isServicePendingDeletion,
   isServiceUpToDate,
-  isTcpResetDestination,
   parseDestinationFromKey,
 } from './service.ts'
 
@@ -74,7 +74,7 @@ export async function listOwnIpvsServices(ipvs: IpvsApi): Promise<readonly Obser
 }
 
 /** Converts a service to key-value entries for diffing: its IPVS service and each destination. */
-export function serviceToComparableIpvsRows(service: Service): readonly ExternalTableRow[] {
+export function serviceToIpvsRowsForDiffing(service: Service): readonly KernelOrDnsTableRow[] {
   return toEntries(buildVirtualService(service))
 }
 
@@ -83,9 +83,9 @@ export function serviceToComparableIpvsRows(service: Service): readonly External
  * Only navstar's own services are included. Services and destinations that are only waiting for
  * their last connections to close are skipped.
  */
-export function* ipvsDumpToComparableRows(
+export function* ipvsDumpToRowsForDiffing(
   observed: readonly ObservedIpvsService[],
-): Generator<ObservedTableRow<ServiceKey>> {
+): Generator<ExternalTableRowWithOwner<ServiceKey>> {
   for (const service of observed) {
     const owner = getServiceKeyIfNavstarOwned(service)
     if (owner === undefined) continue
@@ -93,7 +93,7 @@ export function* ipvsDumpToComparableRows(
     const destinations = service.destinations.filter((each) => {
       return (
         !isDestinationPendingDeletion(each) &&
-        !(isServiceLeaving && isTcpResetDestination(service, each))
+        !(isServiceLeaving && isConnectionRejectingDestination(service, each))
       )
     })
     const entries = toEntries({ service, destinations })
@@ -136,7 +136,7 @@ export function planServiceUpdate(
   if (leaving.has(service, reject) && !byKey.has(formatIpvsObjectKey(service, reject)))
     gone.push(reject)
   const removals = gone.map((endpoint): IpvsOperation => {
-    return isTcpResetDestination(service, endpoint)
+    return isConnectionRejectingDestination(service, endpoint)
       ? { kind: 'deleteDestination', key, endpoint }
       : { kind: 'setDestination', key, destination: buildDestinationPendingDeletion(endpoint) }
   })
@@ -153,7 +153,7 @@ export function planServiceRemoval(
   leaving: IpvsObjectsPendingDeletion,
 ): IpvsServiceChangePlan {
   const key = parseServiceKey(serviceKey)
-  const isBackend = (endpoint: IpvsEndpoint) => !isTcpResetDestination({ key }, endpoint)
+  const isBackend = (endpoint: IpvsEndpoint) => !isConnectionRejectingDestination({ key }, endpoint)
   const dropped = drops
     .filter(({ table }) => table === DESTINATION)
     .map((e) => parseDestinationFromKey(e.key))
@@ -170,7 +170,7 @@ export function planServiceRemoval(
     } as const
   })
   return {
-    service: [{ kind: 'setService', service: buildServicePendingDeletion(key) }],
+    service: [{ kind: 'setService', service: buildDrainingIpvsService(key) }],
     destinations: [{ kind, key, destination: buildTcpResetDestination(key) }, ...removals],
   }
 }
@@ -183,7 +183,7 @@ export function planDrainedIpvsObjectDeletions(
     const { key, destinations } = service
     if (!isServicePendingDeletion(service) && !destinations.some(isDestinationPendingDeletion))
       return []
-    const backends = destinations.filter((each) => !isTcpResetDestination(service, each))
+    const backends = destinations.filter((each) => !isConnectionRejectingDestination(service, each))
     const isServiceLeaving = isServicePendingDeletion(service)
     const idle = backends.filter(
       (each) => isIdle(each) && (isDestinationPendingDeletion(each) || isServiceLeaving),
@@ -205,7 +205,7 @@ const DESTINATION = 'destination'
 function toEntries({
   service,
   destinations,
-}: IpvsServiceWithDestinations): readonly ExternalTableRow[] {
+}: IpvsServiceWithDestinations): readonly KernelOrDnsTableRow[] {
   const { scheduler, schedulerFlags, isPersistent, isOnePacket } = service
   const { persistenceSeconds, persistencePrefix } = service
   const scheduling = [scheduler, schedulerFlags, isPersistent, isOnePacket]
@@ -226,17 +226,22 @@ function toEntries({
  */
 export function decodeBackendsFromIpvsRows(
   key: ServiceKey,
-  rows: Iterable<ExternalTableRow>,
+  rows: Iterable<KernelOrDnsTableRow>,
 ): Backend[] {
   return [...rows]
     .filter(({ table, value }) => table === DESTINATION && value.split(' ')[1] !== '0')
     .map((row) => parseDestinationFromKey(row.key))
-    .filter((endpoint) => !isTcpResetDestination({ key: parseServiceKey(key) }, endpoint))
+    .filter(
+      (endpoint) => !isConnectionRejectingDestination({ key: parseServiceKey(key) }, endpoint),
+    )
     .map(({ address, port }) => ({ address, port: port as Port, weight: 1 }))
 }
 
 /** True if a deletion failed because the object is gone. ESRCH means that its service is gone. */
-export function isAlreadyDeletedError({ kind }: IpvsOperation, { name }: OperationResult): boolean {
+export function isAlreadyDeletedError(
+  { kind }: IpvsOperation,
+  { name }: KernelOperationOutcome,
+): boolean {
   const isDeletion = kind === 'deleteDestination' || kind === 'deleteService'
   return isDeletion && (name === 'ESRCH' || name === 'ENOENT')
 }
@@ -294,7 +299,7 @@ export class IpvsServiceCache {
   /** Checks that an IPVS dump contains exactly the services that this daemon has programmed. */
   async matches(
     observed: readonly ObservedIpvsService[],
-    programmed: ExternalTableCache<ServiceKey, Service>,
+    programmed: KernelOrDnsTableCache<ServiceKey, Service>,
   ): Promise<boolean> {
     const differing = new Set(programmed.keys())
     await forEachInTimeSlices(observed, (service) => {

@@ -6,9 +6,9 @@
  * the routes, sysctls and nftables rules that the services depend on.
  */
 import { systemClock } from '../../../base/clock.ts'
-import { ExternalTableCache } from '../../../base/entry-cache.ts'
+import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
-import { SerialQueue } from '../../../base/state-dir.ts'
+import { SequentialAsyncTaskQueue } from '../../../base/state-dir.ts'
 import { forEachInTimeSlices } from '../../../base/time-slice.ts'
 import type { IpvsApi, IpvsOperation } from '../../../kernel/ipvs.ts'
 import { toKernelError } from '../../../kernel/operation.ts'
@@ -42,21 +42,21 @@ import {
   applyIpvsDeletions,
   countConnectionsPerBackend,
   IPVS_CONNECTION_EXPIRY_WAIT_MS,
-  planDeletedDestinationRecreation,
   planDestinationDeletion,
+  planReaddingIpvsDestination,
   planStaleDestinationDeletions,
 } from './connections.ts'
 import {
   decodeBackendsFromIpvsRows,
   IpvsServiceCache,
   type IpvsServiceChangePlan,
-  ipvsDumpToComparableRows,
+  ipvsDumpToRowsForDiffing,
   isAlreadyDeletedError,
   listOwnIpvsServices,
   planDrainedIpvsObjectDeletions,
   planServiceRemoval,
   planServiceUpdate,
-  serviceToComparableIpvsRows,
+  serviceToIpvsRowsForDiffing,
 } from './entries.ts'
 import {
   type IpvsDataplaneOptions,
@@ -73,12 +73,12 @@ export class IpvsDataplane implements Dataplane {
   readonly isAuditConcurrent = true
   readonly #kernel: IpvsKernelApi
   readonly #options: IpvsDataplaneOptions
-  readonly programmed: ExternalTableCache<ServiceKey, Service> = new ExternalTableCache(
-    serviceToComparableIpvsRows,
+  readonly programmed: KernelOrDnsTableCache<ServiceKey, Service> = new KernelOrDnsTableCache(
+    serviceToIpvsRowsForDiffing,
   )
-  readonly #serial = new SerialQueue()
+  readonly #serial = new SequentialAsyncTaskQueue()
   /** Ensures that only one full dump of the IPVS services runs at a time. */
-  readonly #dumps = new SerialQueue()
+  readonly #dumps = new SequentialAsyncTaskQueue()
   readonly #hostSetup: IpvsHostConfigurator
   readonly #pending: UnansweredConnectionReader
   readonly #refusals = new ConnectionRefusalDetector()
@@ -140,7 +140,7 @@ export class IpvsDataplane implements Dataplane {
     const observed = this.#cache.read(await listOwnIpvsServices(this.#kernel.ipvs))
     const lost = before.filter((key) => !this.#cache.keys.has(key))
     this.#deletedExternally = new Map(lost.map((key, at) => [key, at]))
-    this.programmed.loadObserved(ipvsDumpToComparableRows(observed))
+    this.programmed.loadObserved(ipvsDumpToRowsForDiffing(observed))
     return (await this.#inspect()).defects
   }
 
@@ -196,7 +196,7 @@ export class IpvsDataplane implements Dataplane {
     return this.#serial.run(async () => {
       const { clock = systemClock } = this.#options
       const draining = backends.flatMap((each) =>
-        planDeletedDestinationRecreation(each, this.programmed.get(each.key)),
+        planReaddingIpvsDestination(each, this.programmed.get(each.key)),
       )
       try {
         await this.#applyDeletions(backends.map(planDestinationDeletion))

@@ -25,7 +25,7 @@ import {
   ICMPX_REJECT_CODES,
   matchAddressRange,
   matchFamily,
-  matchProtocol,
+  matchTransportProtocol,
   NFT_DATA_TYPES,
   NFT_FAMILY_CONSTANTS,
   type NftChain,
@@ -104,10 +104,10 @@ function buildChains(ranges: readonly Cidr[]): readonly NftChain[] {
       name: 'input',
       hook: { type: 'filter', hook: 'input', priority: AFTER_IPVS_PRIORITY, policy: 'accept' },
       rules: vips.flatMap((vip): NftRule[] => [
-        [...matchVip(vip), ...matchProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
+        [...matchVip(vip), ...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
         [
           ...matchVip(vip),
-          ...matchProtocol('11'),
+          ...matchTransportProtocol('11'),
           { expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.portUnreachable },
         ],
       ]),

@@ -8,7 +8,7 @@ import { assertKernelOperationsSucceeded } from '../../../kernel/operation.ts'
 import type { DrainingDataplane } from '../dataplane.ts'
 import {
   IpvsObjectsPendingDeletion,
-  ipvsDumpToComparableRows,
+  ipvsDumpToRowsForDiffing,
   listOwnIpvsServices,
   planDrainedIpvsObjectDeletions,
   planServiceRemoval,
@@ -37,7 +37,7 @@ export class DrainingIpvsDataplane implements DrainingDataplane {
     const own = await listOwnIpvsServices(ipvs)
     const leaving = new IpvsObjectsPendingDeletion()
     leaving.read(own)
-    const found = Map.groupBy(ipvsDumpToComparableRows(own), ({ owner }) => owner)
+    const found = Map.groupBy(ipvsDumpToRowsForDiffing(own), ({ owner }) => owner)
     const operations = [...found].flatMap(([key, drops]): readonly IpvsOperation[] => {
       if (key === undefined) return []
       const { service: first, destinations } = planServiceRemoval(key, { puts: [], drops }, leaving)

@@ -110,7 +110,7 @@ export function buildTcpResetDestination({ address }: IpvsEndpoint): IpvsDestina
  * Returns true for the dummy IPVS destination that rejects new connections. It points to a closed
  * port on the VIP itself, so clients get a TCP reset.
  */
-export function isTcpResetDestination(
+export function isConnectionRejectingDestination(
   { key }: Pick<IpvsService, 'key'>,
   destination: IpvsEndpoint,
 ): boolean {
@@ -121,7 +121,7 @@ export function isTcpResetDestination(
  * Returns IPVS service settings that mark the service as removed. It stays in the kernel until its
  * open connections close.
  */
-export function buildServicePendingDeletion(key: IpvsService['key']): IpvsService {
+export function buildDrainingIpvsService(key: IpvsService['key']): IpvsService {
   return buildIpvsService({ key, scheduler: 'wrr', schedulerFlags: LEAVING_FLAGS })
 }
 

@@ -12,9 +12,9 @@ import type { ServiceKey } from '../../../model/vip.ts'
 import type { BackendStatistics, BackendStatisticsByService } from '../dataplane.ts'
 import {
   getServiceKeyIfNavstarOwned,
+  isConnectionRejectingDestination,
   isDestinationPendingDeletion,
   isServicePendingDeletion,
-  isTcpResetDestination,
 } from './service.ts'
 
 /**
@@ -30,7 +30,8 @@ export function toBackendStatistics(
     if (key === undefined || isServicePendingDeletion(service)) continue
     const isTcp = service.key.protocol === 'tcp'
     const backends = service.destinations.filter(
-      (each) => !isDestinationPendingDeletion(each) && !isTcpResetDestination(service, each),
+      (each) =>
+        !isDestinationPendingDeletion(each) && !isConnectionRejectingDestination(service, each),
     )
     rows.set(
       key,

@@ -8,8 +8,8 @@
  */
 import type {
   ExternalTableCacheOptions,
-  ExternalTableRow,
-  ObservedTableRow,
+  ExternalTableRowWithOwner,
+  KernelOrDnsTableRow,
   TableRowDiff,
 } from '../../../base/entry-cache.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
@@ -24,10 +24,10 @@ import {
   serviceKeyOf,
 } from '../../../model/vip.ts'
 import {
-  fromBinaryStrings,
+  binaryStringsToBytes,
   packUint32s,
+  splitIntoBinaryStrings,
   toBinaryString,
-  toBinaryStrings,
   uint32ToBinaryString,
 } from '../slots.ts'
 import { getNftSetSpecByName, NFT_TABLE_NAME, SET_ELEMENT_BYTE_LENGTHS } from './ruleset.ts'
@@ -62,7 +62,7 @@ export const NFT_SET_ELEMENT_CACHE_OPTIONS: ExternalTableCacheOptions = {
  * The address sets `self4` and `self6` include backends that take no new connections, because the
  * rules that drop invalid TCP segments must still protect their open connections.
  */
-export function buildNftSetEntries(service: Service): readonly ExternalTableRow[] {
+export function buildNftSetEntries(service: Service): readonly KernelOrDnsTableRow[] {
   const family = familyOf(service.address)
   const { selector, slots } = buildNftBackendSelectionTable(service)
   const vip = toBinaryString(encodeVipKey(service))
@@ -74,7 +74,7 @@ export function buildNftSetEntries(service: Service): readonly ExternalTableRow[
     },
   ]
   const { backends } = service
-  const endpoints = toBinaryStrings(
+  const endpoints = splitIntoBinaryStrings(
     encodeEndpoints(backends, family),
     SET_ELEMENT_BYTE_LENGTHS[family].endpoint,
   )
@@ -98,11 +98,11 @@ export function buildNftSetEntries(service: Service): readonly ExternalTableRow[
 }
 
 /** Returns the active backends in one service's set elements, each with weight 1. */
-export function decodeBackendsFromNftSetEntries(entries: Iterable<ExternalTableRow>): Backend[] {
+export function decodeBackendsFromNftSetEntries(entries: Iterable<KernelOrDnsTableRow>): Backend[] {
   const slots = [...entries].filter(({ table }) => table.startsWith('slots'))
   const family = slots[0]?.table === 'slots4' ? 4 : 6
   return [...new Set(slots.map(({ value }) => value))].map((endpoint) => ({
-    ...decodeEndpoint(fromBinaryStrings([endpoint]), 0, family),
+    ...decodeEndpoint(binaryStringsToBytes([endpoint]), 0, family),
     weight: 1,
   }))
 }
@@ -115,8 +115,8 @@ export function decodeBackendsFromNftSetEntries(entries: Iterable<ExternalTableR
 export async function readNftSetEntries(
   nftables: NftablesApi,
   { classes, sets }: { readonly classes: Iterable<string>; readonly sets: ReadonlySet<string> },
-): Promise<readonly ObservedTableRow<ServiceKey>[]> {
-  const found = [...classes].map((key): ObservedTableRow<ServiceKey> => {
+): Promise<readonly ExternalTableRowWithOwner<ServiceKey>[]> {
+  const found = [...classes].map((key): ExternalTableRowWithOwner<ServiceKey> => {
     return { table: SELECTION_CHAIN_PSEUDO_SET_NAME, key, value: '' }
   })
   for (const set of SERVICE_SETS.filter((each) => sets.has(each))) {
@@ -142,7 +142,7 @@ export async function readNftSetEntries(
  */
 function findOwner(set: (typeof SERVICE_SETS)[number], vip: string): ServiceKey | undefined {
   if (set.startsWith('self')) return undefined
-  const address = decodeVipFromSetKey(fromBinaryStrings([vip]), 0, familyIn(set))
+  const address = decodeVipFromSetKey(binaryStringsToBytes([vip]), 0, familyIn(set))
   return address && serviceKeyOf(address)
 }
 
@@ -154,7 +154,7 @@ function familyIn(set: (typeof SERVICE_SETS)[number]): IpFamily {
  * Converts a diff to nftables set operations. An element with a new value is deleted and re-added.
  */
 export function diffToNftSetOperations({ puts, drops }: TableRowDiff): NftSetElementOperation[] {
-  const isElement = ({ table }: ExternalTableRow) => table !== SELECTION_CHAIN_PSEUDO_SET_NAME
+  const isElement = ({ table }: KernelOrDnsTableRow) => table !== SELECTION_CHAIN_PSEUDO_SET_NAME
   const stale = [...drops, ...puts.filter(({ before }) => before !== undefined)].filter(isElement)
   return [
     ...[...Map.groupBy(stale, ({ table }) => table)].map(([set, own]) =>
@@ -164,14 +164,14 @@ export function diffToNftSetOperations({ puts, drops }: TableRowDiff): NftSetEle
       const isMap = getNftSetSpecByName(set).isMap === true
       return buildAddElementsOperation(set, {
         keys: packKeys(own),
-        ...(isMap && { values: fromBinaryStrings(own.map(({ value }) => value)) }),
+        ...(isMap && { values: binaryStringsToBytes(own.map(({ value }) => value)) }),
       })
     }),
   ]
 }
 
-function packKeys(entries: readonly ExternalTableRow[]): Uint8Array {
-  return fromBinaryStrings(entries.map(({ key }) => key))
+function packKeys(entries: readonly KernelOrDnsTableRow[]): Uint8Array {
+  return binaryStringsToBytes(entries.map(({ key }) => key))
 }
 
 /** A backend's address and port, as stored in the nftables backend selection maps. */

@@ -52,7 +52,7 @@ import { parseBackendSelectionSettings } from './slot-selector.ts'
  * The differences between navstar's nftables table in the kernel and the expected chains, rules and
  * sets, with the operations that fix them.
  */
-export interface NftTableDefectsAndRepairs {
+export interface NftTableRepairPlan {
   readonly defects: readonly string[]
   /** The nftables operations that fix all defects. They are applied as one transaction. */
   readonly repairs: readonly NftOperation[]
@@ -85,13 +85,13 @@ const SLOT_CHAIN = /^slots([46])-(.+)$/
 export function inspectNftTable(
   table: NftTable | undefined,
   ranges: readonly Cidr[],
-): NftTableDefectsAndRepairs {
+): NftTableRepairPlan {
   const mistyped = buildNftSetDefinitions().filter(({ name, spec }) => {
     const found = table?.sets.find((set) => set.name === name)
     return found !== undefined && !isSameSetType(found, spec)
   })
   if (table === undefined || table.isDormant || mistyped.length > 0)
-    return planTableRecreation(table, ranges)
+    return planNftTableRecreation(table, ranges)
   const defects: string[] = []
   const repairs: NftOperation[] = []
   const hasServices = table.chains.some(({ name }) => name === VIP_DISPATCH_CHAIN_NAME)
@@ -124,10 +124,10 @@ export function inspectNftTable(
  * Returns the operations that delete navstar's nftables table, if it exists, and create it again
  * from scratch.
  */
-export function planTableRecreation(
+export function planNftTableRecreation(
   table: NftTable | undefined,
   ranges: readonly Cidr[],
-): NftTableDefectsAndRepairs {
+): NftTableRepairPlan {
   const remove: NftOperation[] = table ? [{ kind: 'deleteTable', table: NFT_TABLE_NAME }] : []
   const sets = buildNftSetDefinitions().map(
     ({ name, spec }): NftOperation => ({

@@ -6,12 +6,16 @@
  * reports external changes, so the elements, which can take seconds to dump, are reread only if
  * they may have changed.
  */
-import { ExternalTableCache } from '../../../base/entry-cache.ts'
+import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
 import { forEachInTimeSlices, writeInBatches } from '../../../base/time-slice.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
 import type { NetworkNamespaceHandle } from '../../../kernel/namespace.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
-import { type KernelEvent, type OperationResult, toKernelError } from '../../../kernel/operation.ts'
+import {
+  type KernelEvent,
+  type KernelOperationOutcome,
+  toKernelError,
+} from '../../../kernel/operation.ts'
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import { type Cidr, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
@@ -46,9 +50,9 @@ import {
   inspectNftTable,
   inspectVipRoutes,
   NFT_SET_NAMES,
-  type NftTableDefectsAndRepairs,
+  type NftTableRepairPlan,
   planHairpinSetUpdate,
-  planTableRecreation,
+  planNftTableRecreation,
   readHairpinSetInterfaceIndexes,
   type VipRouteRepairPlan,
 } from './host-setup.ts'
@@ -60,7 +64,7 @@ import {
   isBackendSelectionChainId,
   listRequiredBackendSelectionChains,
 } from './slot-chains.ts'
-import { NftablesStatisticsReader, RECENT_TCP_ACTIVITY_SET_ELEMENT } from './statistics.ts'
+import { NftablesStatisticsReader, RECENT_TCP_TRAFFIC_NFT_MARKER } from './statistics.ts'
 
 /** The kernel interface of the nftables dataplane. */
 export interface NftablesKernelApi {
@@ -86,7 +90,7 @@ export interface NftablesDataplaneOptions {
 export class NftablesDataplane implements Dataplane {
   readonly kind = 'nftables'
   readonly isAuditRare = true
-  readonly programmed: ExternalTableCache<ServiceKey, Service> = new ExternalTableCache(
+  readonly programmed: KernelOrDnsTableCache<ServiceKey, Service> = new KernelOrDnsTableCache(
     buildNftSetEntries,
     NFT_SET_ELEMENT_CACHE_OPTIONS,
   )
@@ -96,7 +100,7 @@ export class NftablesDataplane implements Dataplane {
     (key) => this.programmed.referenceCounts(SELECTION_CHAIN_PSEUDO_SET_NAME).get(key) ?? 0,
   )
   readonly #reader: NftablesStatisticsReader
-  #inspection: NftTableDefectsAndRepairs = inspectNftTable(undefined, [])
+  #inspection: NftTableRepairPlan = inspectNftTable(undefined, [])
   #routePlan: VipRouteRepairPlan = { defects: [], operations: [] }
   /** Whether the cached nftables set elements may be out of date and must be dumped again. */
   #areElementsStale = true
@@ -254,7 +258,7 @@ export class NftablesDataplane implements Dataplane {
   }
 
   async onTraffic(listener: () => void): Promise<void> {
-    await this.#kernel.pollElement?.(RECENT_TCP_ACTIVITY_SET_ELEMENT, {
+    await this.#kernel.pollElement?.(RECENT_TCP_TRAFFIC_NFT_MARKER, {
       intervalMs: TRAFFIC_INTERVAL_MS,
       listener,
     })
@@ -278,7 +282,8 @@ export class NftablesDataplane implements Dataplane {
     // saved ID outdated, so the next periodic check reads the table again.
     const generation = await nftables.generation()
     const table = await nftables.table(NFT_TABLE_NAME)
-    const plan = this.#failures < FAILURES_BEFORE_RECREATION ? inspectNftTable : planTableRecreation
+    const plan =
+      this.#failures < FAILURES_BEFORE_RECREATION ? inspectNftTable : planNftTableRecreation
     const inspection = plan(table, this.#options.ranges)
     const areElementsUnaffected =
       this.#haveChainsChanged && inspection.sets.size === NFT_SET_NAMES.size
@@ -374,7 +379,7 @@ export class NftablesDataplane implements Dataplane {
    */
   async #commitStructure(
     operations: readonly NftOperation[],
-  ): Promise<OperationResult | undefined> {
+  ): Promise<KernelOperationOutcome | undefined> {
     if (operations.length === 0) return undefined
     const results = await this.#kernel.nftables.transaction(operations)
     const failure = results.find(({ errno }) => errno !== 0)
@@ -422,8 +427,8 @@ const TRANSACTION_BYTES = 512 * 1024
 async function commitChanges(
   nftables: NftablesApi,
   changes: Iterable<ServiceNftSetChanges>,
-): Promise<Map<number, OperationResult>> {
-  const failures = new Map<number, OperationResult>()
+): Promise<Map<number, KernelOperationOutcome>> {
+  const failures = new Map<number, KernelOperationOutcome>()
   const sizeOf = ({ operations }: ServiceNftSetChanges) =>
     operations.reduce((sum, each) => sum + estimateBytes(each), 0)
   await writeInBatches(changes, { sizeOf, batchSize: TRANSACTION_BYTES }, (batch) =>
@@ -435,7 +440,7 @@ async function commitChanges(
 async function commitBatch(
   nftables: NftablesApi,
   batch: readonly ServiceNftSetChanges[],
-  failures: Map<number, OperationResult>,
+  failures: Map<number, KernelOperationOutcome>,
 ): Promise<void> {
   const all = mergeOperationsBySet(batch.flatMap(({ operations }) => operations))
   if (all.length === 0) return
@@ -458,12 +463,12 @@ async function commitBatch(
 async function commit(
   nftables: NftablesApi,
   changes: readonly ServiceNftSetChanges[],
-): Promise<Map<number, OperationResult>> {
+): Promise<Map<number, KernelOperationOutcome>> {
   const results = await nftables.transaction(changes.flatMap(({ operations }) => operations))
   const failed = results.find(({ errno }) => errno !== 0)
   if (failed === undefined) return new Map()
   const owners = changes.flatMap(({ index, operations }) => operations.map(() => index))
-  const rejected = new Map<number, OperationResult>()
+  const rejected = new Map<number, KernelOperationOutcome>()
   results.forEach((result, position) => {
     const owner = owners[position]
     if (owner !== undefined && result.errno !== 0 && !rejected.has(owner))

@@ -18,7 +18,7 @@ import type { BackendSelectionSettings } from './slot-selector.ts'
  * @returns a description of the dataplane for operators
  * @throws Error with the kernel's error if the rule set is rejected
  */
-export async function probeNftables(): Promise<string> {
+export async function assertNftablesDataplaneSupported(): Promise<string> {
   const namespace = await openNamespace()
   try {
     const results = await namespace.nftables.transaction(buildProbeOperations('navstar-trial'))

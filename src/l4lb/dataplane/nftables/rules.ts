@@ -6,7 +6,7 @@ import type { NftExpression } from '../../../kernel/nftables.ts'
 import {
   addressToHex,
   buildAddressLoadExpression,
-  buildDestinationLoadExpressions,
+  buildDestinationLookupKeyExpressions,
   buildDnatExpression,
   buildOriginalDestinationLoadExpressions,
   CT_STATE,
@@ -17,9 +17,9 @@ import {
   LOOPBACK_IFINDEX_HEX,
   matchAddressRange,
   matchAnyCtBit,
-  matchCtBits,
+  matchConntrackBits,
   matchFamily,
-  matchProtocol,
+  matchTransportProtocol,
   NFT_FAMILY_CONSTANTS,
   type NftRule,
   uint32ToHex,
@@ -55,7 +55,7 @@ export function buildVipDispatchRule(
   family: IpFamily,
   selector: BackendSelectionSettings,
 ): NftRule {
-  const { key, next } = buildDestinationLoadExpressions(family)
+  const { key, next } = buildDestinationLookupKeyExpressions(family)
   return [
     ...key,
     { expr: 'lookup', set: `vips${family}`, sreg: R0, dreg: next },
@@ -74,7 +74,7 @@ export function buildBackendDnatRule(
   family: IpFamily,
   selector: BackendSelectionSettings,
 ): NftRule {
-  const { key, next } = buildDestinationLoadExpressions(family)
+  const { key, next } = buildDestinationLookupKeyExpressions(family)
   const value = next + 1
   return [
     ...key,
@@ -110,7 +110,7 @@ function selectSlot(
 export function buildAcceptEstablishedRule(): NftRule {
   const { seenReply, dying } = CT_STATUS
   return [
-    ...matchCtBits('status', seenReply | dying, seenReply),
+    ...matchConntrackBits('status', seenReply | dying, seenReply),
     { expr: 'verdict', code: 'accept' },
   ]
 }
@@ -118,7 +118,7 @@ export function buildAcceptEstablishedRule(): NftRule {
 /** Sends the first packet of a connection, and any untracked packet, to `chain`. */
 export function buildNewConnectionDispatchRule(chain: string): NftRule {
   const { established, related, invalid } = CT_STATE
-  return [...matchCtBits('state', established | related | invalid, 0), gotoChain(chain)]
+  return [...matchConntrackBits('state', established | related | invalid, 0), gotoChain(chain)]
 }
 
 /**
@@ -126,7 +126,7 @@ export function buildNewConnectionDispatchRule(chain: string): NftRule {
  * a backend answers a SYN with a TCP reset, conntrack deletes the connection's entry. The rule
  * matches the status `dying`, which the entry has during that deletion.
  */
-export function buildDyingConntrackGotoRule(chain: string): NftRule {
+export function buildRuleForDyingConnections(chain: string): NftRule {
   return [...matchAnyCtBit('status', CT_STATUS.dying), gotoChain(chain)]
 }
 
@@ -147,7 +147,7 @@ export function buildRefusedConnectionTrackingRule(family: IpFamily, timeoutMs: 
 
 function matchReset(): NftExpression[] {
   return [
-    ...matchProtocol('06'),
+    ...matchTransportProtocol('06'),
     { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
     { expr: 'bitwise', sreg: R0, dreg: R0, mask: TCP_RST, xor: '00' },
     { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
@@ -214,14 +214,14 @@ const TCP_RST = '04'
  * Builds nftables rules that send a packet to `chain` if it was not DNATed to a backend, and so is
  * still addressed to a VIP or a VIP range.
  */
-export function buildUntranslatedVipPacketRules(ranges: readonly Cidr[], chain: string): NftRule[] {
+export function buildRulesForUntranslatedVips(ranges: readonly Cidr[], chain: string): NftRule[] {
   return untranslatedMatches(ranges).map(({ match }) => [...match, gotoChain(chain)])
 }
 
 /** Rejects like a closed port: with a reset for TCP, and otherwise with ICMP port unreachable. */
 export function buildRejectRules(): NftRule[] {
   return [
-    [...matchProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
+    [...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
     [{ expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.portUnreachable }],
   ]
 }
@@ -258,7 +258,7 @@ function matchBackend(family: IpFamily): NftExpression[] {
  */
 export function buildUdpClosedPortRedirectRules(ranges: readonly Cidr[]): NftRule[] {
   return untranslatedMatches(ranges).map(({ family, match }) => [
-    ...matchProtocol('11'),
+    ...matchTransportProtocol('11'),
     ...match,
     {
       expr: 'immediate',
@@ -280,7 +280,7 @@ function untranslatedMatches(
 }
 
 function matchVip(family: IpFamily): NftExpression[] {
-  const { key, next } = buildDestinationLoadExpressions(family)
+  const { key, next } = buildDestinationLookupKeyExpressions(family)
   return [...key, ...vipLookup(family, next)]
 }
 

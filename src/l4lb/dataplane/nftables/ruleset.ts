@@ -34,16 +34,16 @@ import {
   buildAcceptEstablishedRule,
   buildBackendDnatRule,
   buildConnectionCountingRule,
-  buildDyingConntrackGotoRule,
   buildHairpinMasqueradeRule,
   buildInvalidPacketDropRules,
   buildInvalidPacketGotoRule,
   buildNewConnectionDispatchRule,
   buildRefusedConnectionTrackingRule,
   buildRejectRules,
+  buildRuleForDyingConnections,
+  buildRulesForUntranslatedVips,
   buildSelfConnectionMasqueradeRule,
   buildUdpClosedPortRedirectRules,
-  buildUntranslatedVipPacketRules,
   formatBackendSelectionChainName,
 } from './rules.ts'
 import type { BackendSelectionSettings } from './slot-selector.ts'
@@ -191,7 +191,7 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   }
   return [
     { name: REJECT_CHAIN, rules: buildRejectRules() },
-    { name: UNTRANSLATED_CHAIN, rules: buildUntranslatedVipPacketRules(ranges, REJECT_CHAIN) },
+    { name: UNTRANSLATED_CHAIN, rules: buildRulesForUntranslatedVips(ranges, REJECT_CHAIN) },
     { name: INVALID_CHAIN, rules: buildInvalidPacketDropRules(ranges) },
     refused,
     { name: 'prerouting', hook: nat('prerouting', DNAT_PRIORITY), rules: translate },
@@ -214,7 +214,7 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
       rules: [
         buildAcceptEstablishedRule(),
         buildNewConnectionDispatchRule(UNTRANSLATED_CHAIN),
-        buildDyingConntrackGotoRule(REFUSED_CHAIN),
+        buildRuleForDyingConnections(REFUSED_CHAIN),
         buildInvalidPacketGotoRule(INVALID_CHAIN),
       ],
     })),

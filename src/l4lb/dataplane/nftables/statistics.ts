@@ -3,7 +3,7 @@
  * sets that our rules fill, and pending connections come from conntrack. This file also deletes
  * unanswered connection attempts to inactive backends, which needs the same conntrack dump.
  */
-import type { ExternalTableCache } from '../../../base/entry-cache.ts'
+import type { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
 import { repeatInTimeSlices } from '../../../base/time-slice.ts'
 import type { ConntrackApi, ConntrackFilter } from '../../../kernel/conntrack.ts'
 import type { NftSetElement } from '../../../kernel/namespace.ts'
@@ -24,7 +24,7 @@ import { getNftSetSpecByName, NFT_TABLE_NAME } from './ruleset.ts'
  * The nftables rules add this set element whenever a TCP connection to a VIP starts, and it expires
  * after a few seconds. The daemon polls for it to detect traffic.
  */
-export const RECENT_TCP_ACTIVITY_SET_ELEMENT: NftSetElement = {
+export const RECENT_TCP_TRAFFIC_NFT_MARKER: NftSetElement = {
   table: NFT_TABLE_NAME,
   set: 'begun',
   key: Uint8Array.of(protocolToNumber('tcp')),
@@ -49,19 +49,21 @@ interface RawCounts {
 export class NftablesStatisticsReader {
   readonly #nftables: NftablesApi
   readonly #pending: UnansweredConnectionReader
-  readonly #sweep: UnansweredSynCleaner
-  readonly #programmed: ExternalTableCache<ServiceKey, Service>
+  readonly #sweep: UnansweredConntrackEntryCleaner
+  readonly #programmed: KernelOrDnsTableCache<ServiceKey, Service>
   readonly #sets: () => ReadonlySet<string>
 
   /** @param sets returns the names of the nftables sets that exist and can be dumped */
   constructor(
     kernel: { readonly nftables: NftablesApi; readonly conntrack: ConntrackApi },
-    programmed: ExternalTableCache<ServiceKey, Service>,
+    programmed: KernelOrDnsTableCache<ServiceKey, Service>,
     sets: () => ReadonlySet<string>,
   ) {
     this.#nftables = kernel.nftables
     this.#pending = new UnansweredConnectionReader(kernel.conntrack)
-    this.#sweep = new UnansweredSynCleaner(kernel.conntrack, (key) => programmed.get(key))
+    this.#sweep = new UnansweredConntrackEntryCleaner(kernel.conntrack, (key) =>
+      programmed.get(key),
+    )
     this.#programmed = programmed
     this.#sets = sets
   }
@@ -188,7 +190,7 @@ interface Unanswered {
  *
  * **Source:** `net/netfilter/nf_conntrack_proto_tcp.c` (state `SYN_SENT`)
  */
-export class UnansweredSynCleaner {
+export class UnansweredConntrackEntryCleaner {
   readonly #conntrack: Pick<ConntrackApi, 'deleteUnanswered'>
   readonly #serviceAt: (key: ServiceKey) => Service | undefined
   /**

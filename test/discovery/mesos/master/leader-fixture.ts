@@ -1,11 +1,11 @@
 import { Registry } from 'prom-client'
 import { onTestFinished } from 'vitest'
 import { systemClock } from '../../../../src/base/clock.ts'
-import type { Context } from '../../../../src/base/context.ts'
+import type { DaemonContext } from '../../../../src/base/context.ts'
 import { silentLog } from '../../../../src/base/log.ts'
 import { systemRandom } from '../../../../src/base/random.ts'
 import { Scope } from '../../../../src/base/scope.ts'
-import { parseMasters } from '../../../../src/discovery/config.ts'
+import { parseMesosMastersOption } from '../../../../src/discovery/config.ts'
 import {
   DEFAULT_LEADER_DETECTION_TIMING,
   detectLeader,
@@ -23,7 +23,7 @@ export function startLeaderFixture(
     clock = systemClock,
     random = systemRandom,
     ...overrides
-  }: Partial<LeaderDetectionOptions & Pick<Context, 'clock' | 'random'>> = {},
+  }: Partial<LeaderDetectionOptions & Pick<DaemonContext, 'clock' | 'random'>> = {},
 ): LeaderFixture {
   const registry = new Registry()
   const leader = new LeadingMasterTracker(text, {
@@ -35,7 +35,7 @@ export function startLeaderFixture(
     throw error
   })
   const defaults = {
-    masters: parseMasters(text),
+    masters: parseMesosMastersOption(text),
     isTls: false,
     timing: DEFAULT_LEADER_DETECTION_TIMING,
     openSession: openZooKeeperReader,

@@ -2,9 +2,9 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import {
   DIGEST_TREE_FANOUT,
+  EMPTY_MEMBER_LIST_DIGEST,
   isSameMemberListDigest,
   MemberListHashTree,
-  ZERO_DIGEST,
 } from '../../../../src/gossip/engine/replication/digest-tree.ts'
 import type {
   AntiEntropyMemberSummary,
@@ -72,7 +72,7 @@ test('each range has the XOR of the ranges below it', () => {
       const xor = (digests: readonly MemberListDigest[]) =>
         digests.reduce(
           (sum, { high, low }) => ({ high: (sum.high ^ high) >>> 0, low: (sum.low ^ low) >>> 0 }),
-          ZERO_DIGEST,
+          EMPTY_MEMBER_LIST_DIGEST,
         )
       expect(xor(tree.ranges)).toEqual(tree.root)
       expect(tree.ranges.map((_, digit) => xor(tree.below(digit)))).toEqual(tree.ranges)

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import type {
-  NodeRecordsDelta,
-  SignedRecordSetDigest,
+  GossipRecordsDeltaMessage,
+  SignedGossipRecordsDigest,
 } from '../../../../src/gossip/wire/messages.ts'
 import { signerOf } from '../nodes.ts'
 import {
@@ -15,18 +15,20 @@ import { hexOf, recordOf } from './record-sets.ts'
 
 describe('records', () => {
   describe('are rejected without any change', () => {
-    const resign = (signedDigest: SignedRecordSetDigest, fields: Partial<SignedRecordSetDigest>) =>
-      signerOf('owner').sign<SignedRecordSetDigest>({ ...signedDigest, ...fields })
+    const resign = (
+      signedDigest: SignedGossipRecordsDigest,
+      fields: Partial<SignedGossipRecordsDigest>,
+    ) => signerOf('owner').sign<SignedGossipRecordsDigest>({ ...signedDigest, ...fields })
     const lies: readonly {
       readonly when: string
-      readonly alter: (delta: NodeRecordsDelta) => NodeRecordsDelta
+      readonly alter: (delta: GossipRecordsDeltaMessage) => GossipRecordsDeltaMessage
       readonly reason: string
     }[] = [
       {
         when: 'the digest was signed by another node',
         alter: (delta) => ({
           ...delta,
-          signedDigest: signerOf('liar').sign<SignedRecordSetDigest>(delta.signedDigest),
+          signedDigest: signerOf('liar').sign<SignedGossipRecordsDigest>(delta.signedDigest),
         }),
         reason: 'bad-signature',
       },

@@ -1,17 +1,17 @@
 import { describe, expect, test } from 'vitest'
-import { MemberStateRequestHandler } from '../../../../src/gossip/engine/swim/local-member.ts'
+import { SwimMemberStatusExchange } from '../../../../src/gossip/engine/swim/local-member.ts'
 import { EngineHarness } from '../harness.ts'
 import { endpointOf, nodeOf, signerOf, suspect } from '../nodes.ts'
 
 const NAMES = ['a', 'b', 'c', 'd', 'e', 'f']
 
-function open(): { harness: EngineHarness; members: MemberStateRequestHandler } {
+function open(): { harness: EngineHarness; members: SwimMemberStatusExchange } {
   const harness = new EngineHarness('self')
   harness.addMembers(...NAMES)
   harness.ctx.membership.suspect(suspect(signerOf('a'), nodeOf('b')), 0)
   return {
     harness,
-    members: new MemberStateRequestHandler(harness.ctx, {
+    members: new SwimMemberStatusExchange(harness.ctx, {
       localMember: harness.modules.localMember,
     }),
   }

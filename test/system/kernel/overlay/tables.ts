@@ -1,9 +1,9 @@
 /** Stands in for the overlay subsystems that feed the policy reconciler on one host. */
 import { Table } from '../../../../src/base/table.ts'
 import {
-  type Attachment,
-  type AttachmentKey,
-  attachmentKeyOf,
+  type AttachedContainerInterface,
+  type ContainerInterfaceKey,
+  containerInterfaceKeyOf,
   type PortMapping,
 } from '../../../../src/model/attachment.ts'
 import { deriveVtepMac } from '../../../../src/model/mac.ts'
@@ -11,7 +11,7 @@ import type { Network, NetworkName } from '../../../../src/model/network.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import type { Port, Protocol } from '../../../../src/model/port.ts'
 import type { OverlayPeer } from '../../../../src/overlay/peers/peer.ts'
-import type { NetworkPolicySourceTables } from '../../../../src/overlay/policy/model.ts'
+import type { OverlayFirewallRuleSources } from '../../../../src/overlay/policy/model.ts'
 import { cidr, peerOf, tableOfBlocks, tableOfNetworks } from '../../../overlay/cluster.ts'
 import {
   attachedAt,
@@ -27,14 +27,14 @@ import {
 /** The policy inputs of one host. All tables are complete. */
 export class HostTables {
   readonly host: FixtureHostName
-  readonly inputs: NetworkPolicySourceTables
+  readonly inputs: OverlayFirewallRuleSources
 
   constructor(host: FixtureHostName) {
     this.host = host
     const networks = tableOfNetworks(NETWORKS.map(networkNamed))
     const blocks = tableOfBlocks(NETWORKS.map((network) => blockOn(host, network)))
     const peers = new Table<NodeId, OverlayPeer>()
-    const attachments = new Table<AttachmentKey, Attachment>()
+    const attachments = new Table<ContainerInterfaceKey, AttachedContainerInterface>()
     const other = peerOf(host === 'h1' ? 2 : 1, NETWORKS.map(networkNamed))
     peers.replace(new Map([[other.node, other]]))
     attachments.replace(new Map())
@@ -58,11 +58,14 @@ export class HostTables {
   /** Sets the port mappings of this host's container in a network. */
   mapPorts(network: FixtureNetworkName, portMappings: readonly PortMapping[]): void {
     const attachment = attachmentOf(`${network}-${this.host}`, portMappings)
-    this.inputs.attachments.update([[attachmentKeyOf(attachment), attachment]])
+    this.inputs.attachments.update([[containerInterfaceKeyOf(attachment), attachment]])
   }
 }
 
-function attachmentOf(container: Site, portMappings: readonly PortMapping[]): Attachment {
+function attachmentOf(
+  container: Site,
+  portMappings: readonly PortMapping[],
+): AttachedContainerInterface {
   return {
     network: container.split('-')[0] as NetworkName,
     containerId: container,

@@ -14,11 +14,11 @@ import {
   createKeyRingSnapshot,
 } from '../../../../../src/gossip/identity/keyring.ts'
 import { openNamespace } from '../../../../../src/kernel/namespace.ts'
-import type { ClusterKeyDerivationHandle, Member, NodeId } from '../../../../../src/model/node.ts'
+import type { ClusterSubkeyDeriver, Member, NodeId } from '../../../../../src/model/node.ts'
 import {
-  type ClusterRecord,
-  type ClusterRecordId,
-  clusterRecordIdOf,
+  buildGlobalGossipRecordId,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
 } from '../../../../../src/model/record.ts'
 import { type IpsecSubsystem, startIpsec } from '../../../../../src/overlay/ipsec/ipsec.ts'
 import { attachedOf, blockOf, peerOf } from '../../../../overlay/cluster.ts'
@@ -42,10 +42,10 @@ export class EncryptedHosts {
   readonly fabric: Fabric
   readonly #nodes = new Map<HostNumber, TestNode>()
   readonly #containers = new Map<HostNumber, string>()
-  readonly #records = new Table<ClusterRecordId, ClusterRecord>()
+  readonly #records = new Table<GossipRecordId, GossipRecordWithOrigin>()
   readonly #members = new Table<NodeId, Member>()
   readonly #secrets = new Map(
-    NUMBERS.map((number) => [number, new Table<string, ClusterKeyDerivationHandle>()] as const),
+    NUMBERS.map((number) => [number, new Table<string, ClusterSubkeyDeriver>()] as const),
   )
   readonly #running = new Map<
     HostNumber,
@@ -113,7 +113,7 @@ export class EncryptedHosts {
       const changes = [...keys].map((key) => {
         const record = snapshot.rows.get(key)
         const said = record && { ...record, node: self, version: snapshot.revision }
-        return [clusterRecordIdOf(self, key), said] as const
+        return [buildGlobalGossipRecordId(self, key), said] as const
       })
       this.#records.update(changes)
     })
