@@ -54,7 +54,7 @@ export interface Operations {
       offset?: number
       limit?: number
     }
-    answer: cluster.ServicesView
+    answer: cluster.ServiceListResponse
   }
   /** A service by backend and by client host. */
   '/v1/navstar/cluster/services/show': { query: Named; answer: cluster.ServiceDetailsResponse }

@@ -62,7 +62,10 @@ export interface BinaryFieldCodec {
   text(value: string, maxBytes: number): string
   /** Encodes or decodes a nested structure. The `layout` function lists the structure's fields. */
   part<T>(layout: BinaryFormatCodec<T>, value: T): T
-  /** Encodes or decodes exactly `count` items, without a count prefix. */
+  /**
+   * Handles a list of exactly `count` items that has no length prefix. An encoder writes `values`.
+   * A decoder ignores `values` and returns the items that it read.
+   */
   times<T>(count: number, layout: BinaryFormatCodec<T>, values: readonly T[]): readonly T[]
   /** A list of items with a count prefix of the given type. */
   list<T>(

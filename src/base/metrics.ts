@@ -63,7 +63,7 @@ export function collectMetricFamilies(
 /**
  * A Prometheus metric whose values are computed when it is scraped, from data fetched just then.
  */
-export interface ScrapeTimeMetric<Data> {
+export interface MetricComputedOnScrape<Data> {
   readonly help: string
   readonly labels?: readonly string[]
   /** Returns one `[label values, sample value]` pair per series. Duplicate series are summed. */
@@ -78,7 +78,7 @@ export interface ScrapeTimeMetric<Data> {
  */
 export function defineScrapeTimeMetrics<Data>(
   registry: Registry,
-  metrics: Readonly<Record<string, ScrapeTimeMetric<Data>>>,
+  metrics: Readonly<Record<string, MetricComputedOnScrape<Data>>>,
   read: () => Promise<Data | undefined>,
 ): void {
   let pending: Promise<Data | undefined> | undefined

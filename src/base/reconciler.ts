@@ -127,8 +127,8 @@ export interface ReconcilerSettings<Operation> {
   /** The log level of `driftMessage`. Defaults to `info`. */
   readonly driftLevel?: 'info' | 'warn'
   /**
-   * The Prometheus counters of this reconcile loop. Applied operations are counted with their
-   * `kind` field as the label, so each operation needs that field.
+   * The Prometheus counters of this reconcile loop. One counts the changes that the loop applies,
+   * labelled with each change's `kind` field, such as `put`.
    */
   readonly metrics?: ReconcileMetrics
   onObserved?(durationMs: number): void
@@ -219,8 +219,8 @@ export class Reconciler<Operation> {
   }
 
   /**
-   * Schedules a reconcile round that first rereads the actual state. Differences are repaired, but
-   * are not logged or counted as changes by another program.
+   * Schedules a reconcile round that first rereads the actual state. Any differences are repaired
+   * silently: they are expected here, and do not indicate that another program interfered.
    */
   refresh(): void {
     this.#isStale = true

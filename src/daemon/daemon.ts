@@ -64,19 +64,8 @@ export async function startDaemon(
   const api = await bindApiServer(ctx, config.api)
   const selection = await chooseDataplane(ctx, config)
 
-  const hadTunnels = hasTunnels()
-  const taskHistory = Promise.withResolvers<TaskHistory>()
-  const discovery = await startDiscovery(ctx, toDiscoveryOptions(config), taskHistory.promise)
+  const { discovery, gossip, peerState, recoverLostTasks } = await joinCluster(ctx, config)
   const { tasks, mesos, masters, nodeIp } = discovery
-  daemonMetrics(ctx.registry, { discovery, clock: ctx.clock })
-  const peerState = new PeerStateDetector()
-  const gossip = await startGossip(ctx, config.gossip, {
-    nodeIp,
-    whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
-    unknownPeers: peerState,
-  })
-  peerState.watchMembers(ctx, gossip)
-  forwardMesosAgentEvents(ctx, discovery, gossip)
 
   // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
   // the overlay has changed the host.
@@ -92,24 +81,12 @@ export async function startDaemon(
   const l4lb = await startL4lb(ctx, config.l4lb, l4lbInputs)
   // Do not wait for I/O between here and `publishGossipRecords`. The load balancer is already
   // running, and its gossip records should be published without delay.
-  void readTaskHistory(gossip, l4lb, hadTunnels || l4lb.inherited.hadServices).then(
-    taskHistory.resolve,
-  )
+  recoverLostTasks(l4lb)
   const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordSources(discovery))
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
   await startHostFirewall(ctx, config, { l4lb, networks })
-  // In a large cluster, the load balancer's first round holds a dump of the whole dataplane. Build
-  // the DNS zones after it, so that both are not in memory at once. A failed round is logged.
-  await l4lb.balancer.applied().catch(() => undefined)
-  const { clusterId } = config.gossip
-  const dns = await startDns(ctx, config.dns, {
-    gossip,
-    ownRecords,
-    vips: l4lb.names,
-    clusterId,
-    whenJoinSettled: gossip.whenJoinSettled,
-  })
+  const dns = await startDnsAfterBalancer(ctx, config, { gossip, l4lb, ownRecords })
   peerState.examineHost(ctx, { gossip, l4lb, dns })
 
   const started = { discovery, gossip, networking, reserved, l4lb, dns }
@@ -153,6 +130,49 @@ async function chooseDataplane(
   const { kind, reason, selectionReason, note } = selection.choice
   log.info('dataplane chosen', { dataplane: kind, reason, selectionReason, ...(note && { note }) })
   return selection
+}
+
+/**
+ * Starts discovery and gossip. If a task source is down and its saved tasks are lost, discovery
+ * rebuilds them from this node's earlier gossip records and from the load balancer's state in the
+ * kernel. Call the returned `recoverLostTasks` for that, once the load balancer has started.
+ */
+async function joinCluster(ctx: DaemonContext, config: DaemonConfig) {
+  const hadTunnels = hasTunnels()
+  const taskHistory = Promise.withResolvers<TaskHistory>()
+  const discovery = await startDiscovery(ctx, toDiscoveryOptions(config), taskHistory.promise)
+  daemonMetrics(ctx.registry, { discovery, clock: ctx.clock })
+  const peerState = new PeerStateDetector()
+  const gossip = await startGossip(ctx, config.gossip, {
+    nodeIp: discovery.nodeIp,
+    whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
+    unknownPeers: peerState,
+  })
+  peerState.watchMembers(ctx, gossip)
+  forwardMesosAgentEvents(ctx, discovery, gossip)
+  const recoverLostTasks = (l4lb: LoadBalancer): void => {
+    const hadKernelState = hadTunnels || l4lb.inherited.hadServices
+    void readTaskHistory(gossip, l4lb, hadKernelState).then(taskHistory.resolve)
+  }
+  return { discovery, gossip, peerState, recoverLostTasks }
+}
+
+/**
+ * Starts DNS once the load balancer has programmed the kernel for the first time. In a large
+ * cluster, each of the two needs much temporary memory at its start.
+ */
+async function startDnsAfterBalancer(
+  ctx: DaemonContext,
+  { dns, gossip: { clusterId } }: DaemonConfig,
+  {
+    gossip,
+    l4lb,
+    ownRecords,
+  }: { gossip: Gossip; l4lb: LoadBalancer; ownRecords: RecordSources['dnsRecords'] },
+): Promise<DnsComponent> {
+  await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
+  const { whenJoinSettled } = gossip
+  return startDns(ctx, dns, { gossip, ownRecords, vips: l4lb.names, clusterId, whenJoinSettled })
 }
 
 type DrainStore = Awaited<ReturnType<typeof loadDrainedBackendStore>>

@@ -5,7 +5,7 @@
 import { readdirSync } from 'node:fs'
 import type { Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
-import { defineScrapeTimeMetrics, type ScrapeTimeMetric } from '../base/metrics.ts'
+import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
 import type { LocalTaskSources } from '../discovery/discovery.ts'
 
 const SOURCES = ['docker', 'services'] as const
@@ -15,7 +15,7 @@ interface Sources {
   readonly clock: Clock
 }
 
-const SOURCE_METRICS: Readonly<Record<string, ScrapeTimeMetric<Sources>>> = {
+const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<Sources>>> = {
   navstar_daemon_source_state: {
     help: '1 for the state of Docker and of the services file: searching, current, stale, absent',
     labels: ['source', 'state'],

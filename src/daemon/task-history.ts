@@ -5,7 +5,7 @@
  * The records come from the cluster journal or from a peer. If the node's identity was lost too,
  * they belong to its predecessor, which is the member at the same IP address.
  */
-import type { PublishedTasks, TaskHistory } from '../discovery/discovery.ts'
+import type { GossipedLocalTasksBySource, TaskHistory } from '../discovery/discovery.ts'
 import { decodeDnsGossipPayload } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import { decodeBackendsFromGossipRecord, type LoadBalancer } from '../l4lb/l4lb.ts'
@@ -15,7 +15,7 @@ import { type Task, type TaskPort, taskKeyOf } from '../model/task.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { splitVipLabel } from '../model/vip-label.ts'
 
-const NO_TASKS: PublishedTasks = { mesos: [], docker: [], services: [] }
+const NO_TASKS: GossipedLocalTasksBySource = { mesos: [], docker: [], services: [] }
 /** The Mesos framework id of all rebuilt tasks. The gossip records do not contain the real one. */
 const FRAMEWORK_ID = 'recovered'
 
@@ -61,7 +61,9 @@ function findRecordsOfThisHost({
  * Converts a node's gossip records back to tasks. Each running Mesos task has a DNS record. Every
  * backend that belongs to none of those tasks came from Docker or the services file.
  */
-export function rebuildTasks(records: readonly GossipRecordWithOrigin[]): PublishedTasks {
+export function rebuildTasks(
+  records: readonly GossipRecordWithOrigin[],
+): GossipedLocalTasksBySource {
   const ofKind = (kind: number) => records.filter((record) => record.kind === kind)
   const backends: readonly BackendRecord[] = ofKind(GOSSIP_RECORD_KINDS.backends).flatMap(
     (record) => decodeBackendsFromGossipRecord(record).backends,

@@ -36,7 +36,7 @@ import type { DiscoveryContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
 export { checkServicesFile } from './file/file.ts'
-export type { PublishedTasks, TaskHistory } from './lost-tasks.ts'
+export type { GossipedLocalTasksBySource, TaskHistory } from './lost-tasks.ts'
 export { indexNodesByMesosAgentId } from './mesos/agent/agent-ids.ts'
 export { findLocalAgentUrl, readMesosAgentConfigFiles } from './mesos/agent/locate.ts'
 export type { AgentPollStatus } from './mesos/agent/poller.ts'

@@ -11,12 +11,12 @@ import type { Task, TaskKey } from '../model/task.ts'
 export type TaskSourceName = 'mesos' | 'docker' | 'services'
 
 /** The tasks of each source, as rebuilt from the gossip records of an earlier daemon. */
-export type PublishedTasks = Readonly<Record<TaskSourceName, readonly Task[]>>
+export type GossipedLocalTasksBySource = Readonly<Record<TaskSourceName, readonly Task[]>>
 
 /** The evidence of the tasks that ran on this host before the daemon started. */
 export interface TaskHistory {
   /** Returns the previously published tasks, or undefined while no copy of them is available. */
-  publishedTasks(): PublishedTasks | undefined
+  publishedTasks(): GossipedLocalTasksBySource | undefined
   /** True if the kernel has a backend on this host that belongs to no known task. */
   hasUnexplainedLocalBackends(): boolean
 }

@@ -17,7 +17,7 @@ import type { OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import type { Ip } from '../model/ip.ts'
 import type { DnsOptions } from './config.ts'
 import {
-  findDnsListenerKernelObjects,
+  findDnsListenerRoutesAndRules,
   maintainResolverAddresses,
 } from './resolver/listen-addresses.ts'
 import {
@@ -107,7 +107,7 @@ export function findLeftoverDnsResources(
 ): OwnedKernelObjectIterable[] {
   return [
     findNavstarDnsServerProcesses(join(stateDirectory, 'dns'), clock),
-    ...findDnsListenerKernelObjects(host),
+    ...findDnsListenerRoutesAndRules(host),
   ]
 }
 

@@ -1,7 +1,7 @@
 /** Exports the counters of `navstar-dns` to Prometheus. Each scrape sends one `status` request. */
 
 import type { Registry } from 'prom-client'
-import { defineScrapeTimeMetrics, type ScrapeTimeMetric } from '../base/metrics.ts'
+import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
 import type { DnsServerStatus } from './server/client.ts'
 import { formatUpstreamQueryOutcome } from './server/client.ts'
 
@@ -9,7 +9,7 @@ import { formatUpstreamQueryOutcome } from './server/client.ts'
 const RCODES = ['NOERROR', 'FORMERR', 'SERVFAIL', 'NXDOMAIN', 'NOTIMP', 'REFUSED']
 
 /** The DNS metrics by name. A name that ends in `_total` is a counter, and any other is a gauge. */
-const METRICS: Readonly<Record<string, ScrapeTimeMetric<DnsServerStatus>>> = {
+const METRICS: Readonly<Record<string, MetricComputedOnScrape<DnsServerStatus>>> = {
   navstar_dns_queries_total: {
     help: 'Queries answered, by transport.',
     labels: ['transport'],

@@ -21,7 +21,10 @@ export interface BpfMap {
    * Writes BPF map entries. Returns one errno per entry, or an empty list if all writes succeeded.
    */
   update(keys: Uint8Array, values: Uint8Array): Promise<readonly number[]>
-  /** Deletes BPF map entries. Returns one errno per key (ENOENT if missing), or none on success. */
+  /**
+   * Deletes BPF map entries. Returns an empty list if all deletions succeeded. Otherwise the list
+   * has one errno per key, such as ENOENT for a missing key.
+   */
   delete(keys: Uint8Array): Promise<readonly number[]>
   dump(): Promise<BpfMapEntries>
   /**

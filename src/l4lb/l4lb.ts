@@ -26,7 +26,10 @@ import { BackendPublisher } from './backends/publisher.ts'
 import { BackendRegistry, type GossipApiForLoadBalancer } from './backends/registry.ts'
 import { type Balancer, startBalancer } from './balancer/balancer.ts'
 import { dryRunFromBackendRecords, dryRunFromServices } from './balancer/dry-run.ts'
-import { type LocalBackendTest, StartupKernelBackendMerger } from './balancer/inherited-services.ts'
+import {
+  type IsLocalBackendPredicate,
+  StartupKernelBackendMerger,
+} from './balancer/inherited-services.ts'
 import { ContainerNamespaceVipBalancer } from './balancer/isolated-namespaces.ts'
 import type { L4lbOptions } from './config.ts'
 import { findLoadBalancerKernelObjects } from './dataplane/cleanup.ts'
@@ -252,7 +255,7 @@ export async function startL4lb(
 function createLocalBackendTest(
   { self, records, whenJoinSettled }: GossipApiForLoadBalancer,
   nodeIp: () => Ip | undefined,
-): LocalBackendTest {
+): IsLocalBackendPredicate {
   const isLocalAddress = readLocalAddressTest()
   const published = new Set<string>()
   // The saved records have been loaded by this time, and the node has not replaced them yet.

@@ -107,7 +107,7 @@ export interface ClusterOverviewResponse {
  * part of an id, or the address of a VIP, backend or host. `sort` is `health`, `name`, `attempts`,
  * `failures` or `p99`. Without `limit`, all services are returned.
  */
-export interface ServicesView {
+export interface ServiceListResponse {
   /** The number of services that match the search parameter `q`. */
   readonly total: number
   readonly offset: number

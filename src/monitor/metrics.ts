@@ -1,10 +1,10 @@
 /** Exports the figures of `navstar status --cluster` as Prometheus metrics, for use in alerts. */
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import type { Registry } from 'prom-client'
-import { defineScrapeTimeMetrics, type ScrapeTimeMetric } from '../base/metrics.ts'
+import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
 import type { ClusterOverviewResponse } from '../model/cluster-view.ts'
 
-const METRICS: Readonly<Record<string, ScrapeTimeMetric<ClusterOverviewResponse>>> = {
+const METRICS: Readonly<Record<string, MetricComputedOnScrape<ClusterOverviewResponse>>> = {
   navstar_cluster_services: {
     help: 'Services of the cluster as seen here, by health: healthy, degraded, down',
     labels: ['health'],

@@ -9,8 +9,8 @@ import type {
   ClusterOverviewResponse,
   RootCause,
   ServiceDetailsResponse,
+  ServiceListResponse,
   ServiceRow,
-  ServicesView,
   TrafficHistoryResponse,
   TrafficStatistics,
 } from '../model/cluster-view.ts'
@@ -83,7 +83,7 @@ const SORT_KEYS = new Map<string, (counts: TrafficCounts) => number | undefined>
 export async function listServices(
   monitor: ClusterMonitor,
   query: URLSearchParams,
-): Promise<ServicesView> {
+): Promise<ServiceListResponse> {
   const sort = query.get('sort') ?? 'health'
   const offset = Number(query.get('offset') ?? 0)
   const limit = Number(query.get('limit') ?? Number.MAX_SAFE_INTEGER)

@@ -5,8 +5,8 @@ import type {
   ClusterOverviewResponse,
   MissingNode,
   ServiceDetailsResponse,
+  ServiceListResponse,
   ServiceRow,
-  ServicesView,
   TrafficHistoryResponse,
 } from '../../src/model/cluster-view.ts'
 
@@ -55,7 +55,7 @@ export const SAMPLE_CLUSTER_OVERVIEW: ClusterOverviewResponse = {
  */
 export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
   '/v1/navstar/cluster': () => SAMPLE_CLUSTER_OVERVIEW,
-  '/v1/navstar/cluster/services': (query): ServicesView => {
+  '/v1/navstar/cluster/services': (query): ServiceListResponse => {
     const row = { ...WEB, id: `${query.get('sort')}-${query.get('q')}`, traffic }
     const services = Array(Number(query.get('limit') ?? 1)).fill(row)
     return { total: 99, offset: 0, services, traffic, missing: SAMPLE_UNREACHABLE_NODES }

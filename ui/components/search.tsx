@@ -2,7 +2,7 @@
 import type { VNode } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import type { NetworksView } from '../../src/api/routes/networks.ts'
-import type { ClusterNodesView, ServicesView } from '../../src/model/cluster-view.ts'
+import type { ClusterNodesView, ServiceListResponse } from '../../src/model/cluster-view.ts'
 import { useApiFetch } from '../state/api.ts'
 import { appendQueryString, buildPageHref } from '../state/route.ts'
 import { Dialog } from './dialog.tsx'
@@ -110,7 +110,7 @@ function SearchDialog({ onClose }: { onClose: () => void }): VNode {
  * Returns the search results for the text `q`, or an empty list while its API requests are pending.
  */
 function useMatches(q: string): readonly Match[] {
-  const services = useApiFetch<ServicesView>(
+  const services = useApiFetch<ServiceListResponse>(
     appendQueryString('cluster/services', { q, limit: MAX_MATCHES_PER_KIND }),
   )
   const nodes = useApiFetch<ClusterNodesView>('cluster/nodes')

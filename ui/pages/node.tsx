@@ -5,7 +5,7 @@ import type {
   ClusterEvent,
   ClusterNodesView,
   NodeProblem,
-  ServicesView,
+  ServiceListResponse,
 } from '../../src/model/cluster-view.ts'
 import { SERVICE_COLUMNS } from '../components/columns.tsx'
 import { DrainButton, DrainingBackendsAndHostsCard } from '../components/drains.tsx'
@@ -105,7 +105,7 @@ export function NodePage({
 }
 
 function Services({ host }: { host: string }): VNode {
-  const result = useLiveApiResource<ServicesView>(
+  const result = useLiveApiResource<ServiceListResponse>(
     appendQueryString('cluster/services', { q: host, limit: 12 }),
   )
   const view = result.value

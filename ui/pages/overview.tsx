@@ -1,8 +1,8 @@
 import type { VNode } from 'preact'
 import type {
   ClusterOverviewResponse,
+  ServiceListResponse,
   ServiceRow,
-  ServicesView,
   TrafficStatistics,
 } from '../../src/model/cluster-view.ts'
 import { RootCauseList } from '../components/causes.tsx'
@@ -35,7 +35,7 @@ const DEGRADED_COLUMNS: readonly TableColumn<ServiceRow>[] = [
       sinceMs ? <SinceTimestampLabel atMs={sinceMs} /> : 'before this daemon started',
   },
 ]
-const BUSIEST_COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] = [
+const BUSIEST_COLUMNS: readonly TableColumn<ServiceListResponse['services'][number]>[] = [
   SERVICE_COLUMNS.name,
   SERVICE_COLUMNS.health,
   TRAFFIC_COLUMNS.requests,
@@ -45,7 +45,7 @@ const BUSIEST_COLUMNS: readonly TableColumn<ServicesView['services'][number]>[] 
 
 /** The landing page: degraded services and their likely causes, then the cluster's traffic. */
 export function OverviewPage({ view }: { view: ClusterOverviewResponse }): VNode {
-  const busiest = useLiveApiResource<ServicesView>('cluster/services?sort=requests&limit=8')
+  const busiest = useLiveApiResource<ServiceListResponse>('cluster/services?sort=requests&limit=8')
   return (
     <>
       <PageHeading title={formatHeadline(view)} command="status --cluster">

@@ -8,7 +8,7 @@ import { formatCount } from '../../base/text.ts'
 import type {
   BackendRow,
   ServiceDetailsResponse,
-  ServicesView,
+  ServiceListResponse,
   TrafficHistoryResponse,
 } from '../../model/cluster-view.ts'
 import {
@@ -228,7 +228,7 @@ export const topServicesCommand: CliCommand = {
 export function showClusterServices(args: ParsedArgs, word: string | undefined): Promise<number> {
   return runFetchAndPrintCommand(args, {
     fetch: () =>
-      callDaemonApi<ServicesView>(
+      callDaemonApi<ServiceListResponse>(
         args,
         appendQueryString('cluster/services', { q: word, sort: 'health' }),
       ),
@@ -262,7 +262,7 @@ async function top(args: ParsedArgs): Promise<number> {
         // old name, which both old and new daemons accept.
         const order = sort === 'attempts' ? 'requests' : sort
         const limit = String(isLive ? getTerminalSize().height : ROWS_WITHOUT_SCREEN)
-        return callDaemonApi<ServicesView>(
+        return callDaemonApi<ServiceListResponse>(
           args,
           appendQueryString('cluster/services', { q: word, sort: order, limit }),
         )
@@ -285,7 +285,7 @@ async function top(args: ParsedArgs): Promise<number> {
 
 /** Formats the table of `navstar top`. Service names are truncated to fit the terminal's width. */
 function topText(
-  view: ServicesView,
+  view: ServiceListResponse,
   title: string,
   { width = Infinity, height = Infinity },
 ): string {
@@ -313,7 +313,7 @@ function serviceCells({
   health,
   backends,
   traffic,
-}: ServicesView['services'][number]): string[] {
+}: ServiceListResponse['services'][number]): string[] {
   const total = backends.active + backends.draining + backends.inactive
   return [id, health, `${backends.active}/${total}`, ...formatTrafficTableCells(traffic)]
 }

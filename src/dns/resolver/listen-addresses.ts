@@ -287,7 +287,7 @@ export async function removeResolverAddresses(): Promise<void> {
 /**
  * Finds the local routes and the nftables table of the DNS listen addresses, for `navstar reset`.
  */
-export function findDnsListenerKernelObjects(
+export function findDnsListenerRoutesAndRules(
   host: NetworkNamespaceHandle,
 ): OwnedKernelObjectIterable[] {
   return [findOwnedRoutes(host, ROUTE_PROTOCOL), findOwnedNftTable(host, TABLE.name)]

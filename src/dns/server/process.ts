@@ -72,7 +72,7 @@ export function stopDnsServer({ pid }: Pick<DnsServerStatus, 'pid'>): void {
  *
  * @throws NavstarError `DNS_SERVER_FAILED`, always
  */
-export async function throwDnsServiceDownError(directory: string): Promise<void> {
+export async function rejectBecauseDnsServiceIsDown(directory: string): Promise<void> {
   const hint = 'See systemctl status navstar-dns.'
   throw new NavstarError('DNS_SERVER_FAILED', { attempt: `reach it in ${directory}`, hint })
 }

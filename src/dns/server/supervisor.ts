@@ -33,7 +33,7 @@ import {
   type DnsServerStatus,
   sendDnsControlRequest,
 } from './client.ts'
-import { replaceDnsServer, stopDnsServer, throwDnsServiceDownError } from './process.ts'
+import { rejectBecauseDnsServiceIsDown, replaceDnsServer, stopDnsServer } from './process.ts'
 import { DnsConfigReconciler, type DnsConfigTable } from './sync.ts'
 
 interface ServerHealth {
@@ -112,7 +112,7 @@ export async function superviseDnsServer(
   const sync = new DnsConfigReconciler(
     directory,
     [zoneEntries, settings],
-    isService ? throwDnsServiceDownError : () => replaceDnsServer(directory, clock),
+    isService ? rejectBecauseDnsServiceIsDown : () => replaceDnsServer(directory, clock),
   )
   const reconciler = createReconciler({ clock, random, log }, sync, {
     audit: AUDIT,

@@ -111,8 +111,8 @@ class RecordKeyPool {
   }
 
   /**
-   * Frees the gossip record key (such as `task/3`) of a finished task for reuse. Returns the freed
-   * key in a list, which is empty if the task had no key.
+   * Releases the name (such as `task/3`) under which a finished task was published by gossip, so
+   * that another task can reuse it. Returns that name, or nothing if the task was never published.
    */
   free(key: TaskKey): readonly string[] {
     const slot = this.#used.get(key)

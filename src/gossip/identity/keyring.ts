@@ -195,7 +195,7 @@ export async function watchKeyFile(
   return ring
 }
 
-/** Reads a key file once. @throws NavstarError `KEYRING_INVALID` */
+/** Reads and parses the file with the cluster keys. @throws NavstarError `KEYRING_INVALID` */
 async function readKeyFile(path: string): Promise<KeyRingSnapshot> {
   return parseKeyFile((await readContent(path)).text, path)
 }

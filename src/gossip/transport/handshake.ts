@@ -77,7 +77,7 @@ const MAX_SESSIONS = 4096
 
 /**
  * The maximum number of outgoing sessions that are kept after a key rotation has replaced them.
- * They are kept so that their pending anti-replay handshakes can finish.
+ * A peer may still challenge such a session before it accepts the packets already sent in it.
  */
 const MAX_RETIRED = 256
 

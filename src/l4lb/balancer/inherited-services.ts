@@ -25,7 +25,7 @@ import type { Dataplane } from '../dataplane/dataplane.ts'
 import type { ChangedServicesByKey } from './desired-state.ts'
 
 /** Describes how much of the cluster's state the daemon has loaded since it started. */
-export interface BackendDiscoveryProgress {
+export interface StartupMilestones {
   /** True once the first attempt to join the cluster has ended. */
   readonly isSettled: boolean
   /** True once the current backends of all nodes are known. */
@@ -35,7 +35,7 @@ export interface BackendDiscoveryProgress {
 }
 
 /** Returns true if a backend runs on this host, directly or in a container. */
-export type LocalBackendTest = (backend: Pick<Backend, 'address' | 'port'>) => boolean
+export type IsLocalBackendPredicate = (backend: Pick<Backend, 'address' | 'port'>) => boolean
 
 /** Merges the backends found in the kernel at start-up into the desired services. */
 export class StartupKernelBackendMerger {
@@ -68,14 +68,14 @@ export class StartupKernelBackendMerger {
   #wasSettled = false
   #wereLocalTasksKnown = false
   #isFinished = false
-  readonly #isLocal: LocalBackendTest
+  readonly #isLocal: IsLocalBackendPredicate
   /** True if the kernel had any service at start-up. */
   readonly hadServices: boolean
 
   constructor(
     inKernel: Iterable<readonly [ServiceKey, readonly Backend[]]>,
     localBackends: readonly BackendRecord[],
-    isLocal: LocalBackendTest,
+    isLocal: IsLocalBackendPredicate,
   ) {
     this.#unexplained = new Map(inKernel)
     this.#isLocal = isLocal
@@ -113,7 +113,7 @@ export class StartupKernelBackendMerger {
    * two differ only during start-up, when the backends that the previous daemon left in the kernel
    * are merged in.
    */
-  merge(changes: ChangedServicesByKey, progress: BackendDiscoveryProgress): ChangedServicesByKey {
+  merge(changes: ChangedServicesByKey, progress: StartupMilestones): ChangedServicesByKey {
     if (this.#isFinished) return changes
     const { isSettled, isComplete, areLocalTasksKnown } = progress
     const hasAdvanced =
@@ -161,7 +161,7 @@ export class StartupKernelBackendMerger {
   #mergeService(
     key: ServiceKey,
     desired: Service | undefined,
-    { isSettled, areLocalTasksKnown }: BackendDiscoveryProgress,
+    { isSettled, areLocalTasksKnown }: StartupMilestones,
   ): Service | undefined {
     const inKernel = this.#unexplained.get(key)
     const template = desired ?? this.#templates.get(key)

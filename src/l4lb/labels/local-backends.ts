@@ -165,7 +165,7 @@ export class LocalTaskBackendTracker {
     this.#refreshTasks(tasks.snapshot.rows.keys())
   }
 
-  /** Returns an error for each unusable label or endpoint of the current tasks. */
+  /** Returns an error for each VIP label of a local task that cannot be turned into a backend. */
   problems(): readonly NavstarError[] {
     return [...this.#byTask.values()].flatMap(({ problems }) => problems)
   }

@@ -24,7 +24,7 @@ import type { OverlayPeer } from '../peers/peer.ts'
  * The overlay state and address ranges that determine the isolation, masquerading and port mapping
  * rules.
  */
-export interface OverlayFirewallRuleSources
+export interface OverlayFirewallInputTables
   extends Omit<OverlayNetworkAndPeerTables, 'vteps' | 'nodeIp'> {
   readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
   /** The VTEP ranges, e.g. 44.128.0.0/20 and fd01:a::/64. */
@@ -64,7 +64,7 @@ export interface NetworkPolicySnapshot {
  * @param hostAddresses the addresses of all of the host's links
  */
 export function takeNetworkPolicySnapshot(
-  inputs: OverlayFirewallRuleSources,
+  inputs: OverlayFirewallInputTables,
   hostAddresses: readonly Ip[],
 ): NetworkPolicySnapshot | undefined {
   const { vtepRanges, reserved } = inputs

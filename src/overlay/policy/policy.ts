@@ -10,7 +10,7 @@ import type { Service } from '../../model/vip.ts'
 import type { DaemonContextWithoutPersistence } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { explainPacketVerdict, type PacketExplanation, type PacketToExplain } from './explain.ts'
-import type { OverlayFirewallRuleSources } from './model.ts'
+import type { OverlayFirewallInputTables } from './model.ts'
 import { POLICY_NFT_TABLE_NAME } from './ruleset.ts'
 import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
 
@@ -54,7 +54,7 @@ const MAX_BACKOFF_MS = 10_000
  */
 export async function startOverlayPolicyEnforcer(
   ctx: DaemonContextWithoutPersistence,
-  inputs: OverlayFirewallRuleSources,
+  inputs: OverlayFirewallInputTables,
   namespacePath?: string,
 ): Promise<OverlayPolicyEnforcer> {
   const { clock, random, scope } = ctx

@@ -24,7 +24,7 @@ import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import {
   type NetworkPolicySnapshot,
-  type OverlayFirewallRuleSources,
+  type OverlayFirewallInputTables,
   takeNetworkPolicySnapshot,
 } from './model.ts'
 import { buildOverlayNftSetElements, buildOverlayNftTable } from './ruleset.ts'
@@ -69,7 +69,7 @@ const MAX_PAUSE_MS = 3000
  */
 export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOperation> {
   readonly #kernel: NetworkNamespaceHandle
-  readonly #inputs: OverlayFirewallRuleSources
+  readonly #inputs: OverlayFirewallInputTables
   readonly #onSetting: () => void
   #poll: { readonly wanted: string; readonly end: () => void } | undefined
   #programmed: ObservedNftTable = NO_TABLE
@@ -98,7 +98,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   /** `onSetting` is called repeatedly while a required sysctl has the wrong value. */
   constructor(
     kernel: NetworkNamespaceHandle,
-    inputs: OverlayFirewallRuleSources,
+    inputs: OverlayFirewallInputTables,
     onSetting: () => void,
   ) {
     this.#onSetting = onSetting

@@ -394,8 +394,9 @@ function listKernelAllocations(
     if (network === undefined) return []
     const pool = buildSubnetOwnersStorePath(network.id)
     const indexes = onBridge.flatMap((subnet) => findSubnetIndex(network, subnet) ?? [])
-    // Report the subnet as in use only if this host also has its own VTEP. A host without one may
-    // be the clone of a running VM, and must not take the subnet away from the original VM.
+    // A node with containers in a subnet can win it back from another owner in the database. A
+    // cloned VM also finds containers there, so the subnet counts as in use only if the VTEP in the
+    // kernel belongs to this host.
     return indexes.map((index) => ({ pool, index, isUsed: portCount > 0 && vtep !== undefined }))
   })
   const range = widenVtepRangeIfDefault(options)

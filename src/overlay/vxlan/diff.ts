@@ -18,8 +18,8 @@ import {
   formatRoutingEntry,
   type IfindexByLinkName,
   linkAddressToEntryForDiffing,
+  neighbourToEntryForDiffing,
   type RoutingEntryForDiffing,
-  toComparableNeighbour,
   toComparableRoute,
   toComparableRoutingRule,
 } from './entries.ts'
@@ -225,7 +225,7 @@ async function readTables(
       .filter(({ protocol }) => protocol === OVERLAY_ROUTE_PROTOCOL_ID)
       .map(toComparableRoutingRule),
     ...neighbours.flatMap(
-      (each) => toComparableNeighbour(each, names.get(each.linkIndex) ?? '') ?? [],
+      (each) => neighbourToEntryForDiffing(each, names.get(each.linkIndex) ?? '') ?? [],
     ),
   ]
 }

@@ -245,7 +245,7 @@ export function linkAddressToEntryForDiffing(
  * Converts a neighbour or FDB entry to text form for comparison. Returns undefined for a dynamic
  * entry, because the kernel adds those itself.
  */
-export function toComparableNeighbour(
+export function neighbourToEntryForDiffing(
   neighbour: Neighbour,
   link: string,
 ): RoutingEntryForDiffing | undefined {

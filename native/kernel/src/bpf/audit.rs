@@ -32,7 +32,7 @@ const MANY_ENTRIES: usize = 32_768;
 /// Large BPF maps are checked for changes by other programs in two ways. One in this many checks
 /// reads the whole map. The remaining checks are cheaper, and only look up keys that the map should
 /// contain.
-pub const AUDITS_PER_FULL_MAP_SCAN: u32 = 16;
+pub const DRIFT_CHECKS_BETWEEN_FULL_SCANS: u32 = 16;
 
 /// A running check of one BPF map for changes made by other programs.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl BpfMapDriftCheck {
         let is_large = map.layout().max_entries >= LARGE_MAP_CAPACITY;
         let size_bytes = size_bytes(map);
         let baseline = map.baseline.as_mut()?;
-        let is_due = baseline.partial_audits >= AUDITS_PER_FULL_MAP_SCAN - 1;
+        let is_due = baseline.partial_audits >= DRIFT_CHECKS_BETWEEN_FULL_SCANS - 1;
         let is_expensive =
             is_large && baseline.all_keys().is_some() || baseline.entry_count() >= MANY_ENTRIES;
         let is_full = match baseline.audited_bytes {

@@ -312,7 +312,7 @@ async function readHead(
   }
 }
 
-/** An event is normally a few kilobytes, but unusual labels can make it larger. */
+/** The size limit for one event from the Mesos master. A normal event has a few kilobytes. */
 const MAX_EVENT_BYTES = 1024 * 1024
 
 /**

@@ -11,7 +11,7 @@ import type { Network, NetworkName } from '../../../../src/model/network.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
 import type { Port, Protocol } from '../../../../src/model/port.ts'
 import type { OverlayPeer } from '../../../../src/overlay/peers/peer.ts'
-import type { OverlayFirewallRuleSources } from '../../../../src/overlay/policy/model.ts'
+import type { OverlayFirewallInputTables } from '../../../../src/overlay/policy/model.ts'
 import { cidr, peerOf, tableOfBlocks, tableOfNetworks } from '../../../overlay/cluster.ts'
 import {
   attachedAt,
@@ -27,7 +27,7 @@ import {
 /** The policy inputs of one host. All tables are complete. */
 export class HostTables {
   readonly host: FixtureHostName
-  readonly inputs: OverlayFirewallRuleSources
+  readonly inputs: OverlayFirewallInputTables
 
   constructor(host: FixtureHostName) {
     this.host = host
