@@ -139,7 +139,8 @@ export class HostProber {
   checkPath(node: NodeId): void {
     const watch = this.#watch(node)
     if (watch !== undefined) watch.holdUntilMs = this.#ctx.clock.nowMs() + HOLD_MS
-    this.#reviewAt(0)
+    if (watch?.isUrgent) this.#reviewAt(0)
+    else this.#reviewSoon()
   }
 
   /**
@@ -156,6 +157,7 @@ export class HostProber {
       // host may now be down too.
       if (watch.isReachable) watch.isReachable = undefined
       watch.isUrgent = true
+      this.#reviewAt(0)
       if (watch.dueMs < Number.POSITIVE_INFINITY) watch.dueMs = nowMs
     }
     watch.reportUntilMs = watch.holdUntilMs
@@ -231,10 +233,11 @@ export class HostProber {
 
   #onPeersChanged(): void {
     this.#flush()
-    if (this.#view.daemonless.size + this.#watches.size > 0)
-      this.#reviewAt(
-        this.#reviewedMs + REVIEW_SPACING_MS + this.#watches.size * SPACING_PER_WATCH_MS,
-      )
+    if (this.#view.daemonless.size + this.#watches.size > 0) this.#reviewSoon()
+  }
+
+  #reviewSoon(): void {
+    this.#reviewAt(this.#reviewedMs + REVIEW_SPACING_MS + this.#watches.size * SPACING_PER_WATCH_MS)
   }
 
   #flush(): void {
@@ -394,7 +397,13 @@ export class HostProber {
     // The first probe leaves out the backends, so the next one follows at once.
     const isRepeatedNow = isFirst && watch.isAssigned
     watch.dueMs = startMs + (isRepeatedNow ? 0 : computeProbeIntervalMs(watch, startMs))
-    this.#reviewAt(this.#reviewedMs + (this.#probing > 0 ? REVIEW_SPACING_MS : 0))
+    this.#reviewAfterProbe(isFirst)
+  }
+
+  /** The result of a host's first probe is published promptly, because traffic depends on it. */
+  #reviewAfterProbe(wasFirst: boolean): void {
+    if (wasFirst) this.#reviewAt(this.#reviewedMs + (this.#probing > 0 ? REVIEW_SPACING_MS : 0))
+    else this.#reviewSoon()
   }
 
   #listDistinctBackends(node: NodeId): readonly ProbedBackend[] {

@@ -20,8 +20,8 @@ import {
   linkAddressToEntryForDiffing,
   neighbourToEntryForDiffing,
   type RoutingEntryForDiffing,
-  toComparableRoute,
-  toComparableRoutingRule,
+  routeToEntryForDiffing,
+  routingRuleToEntryForDiffing,
 } from './entries.ts'
 
 /**
@@ -220,10 +220,10 @@ async function readTables(
     devices.length === 0 ? [] : routes.neighbours(devices),
   ])
   return [
-    ...actual.map((route) => toComparableRoute(route, names)),
+    ...actual.map((route) => routeToEntryForDiffing(route, names)),
     ...rules
       .filter(({ protocol }) => protocol === OVERLAY_ROUTE_PROTOCOL_ID)
-      .map(toComparableRoutingRule),
+      .map(routingRuleToEntryForDiffing),
     ...neighbours.flatMap(
       (each) => neighbourToEntryForDiffing(each, names.get(each.linkIndex) ?? '') ?? [],
     ),

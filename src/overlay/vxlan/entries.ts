@@ -74,7 +74,7 @@ export interface RoutingEntryForDiffing extends KernelOrDnsTableRow {
  * example, a route gets the key `route 9.0.5.0/24 table 254` and the value `via 44.128.0.5 dev
  * vtep1024`.
  */
-export function toComparableRoutingEntry(spec: RoutingEntrySpec): RoutingEntryForDiffing {
+export function specToEntryForDiffing(spec: RoutingEntrySpec): RoutingEntryForDiffing {
   const [key, value] = toKeyAndValue(spec)
   return { table: spec.kind, key, value, spec }
 }
@@ -195,7 +195,7 @@ function observedEntry(
   removal: RouteOperation,
   difference = '',
 ): RoutingEntryForDiffing {
-  const { table, key, value } = toComparableRoutingEntry(spec)
+  const { table, key, value } = specToEntryForDiffing(spec)
   return { table, key, value: value + difference, removal }
 }
 
@@ -203,7 +203,7 @@ function observedEntry(
  * Converts a route that was read from the kernel to text, for comparison with the desired route.
  * The text includes the route's metric only if that metric is wrong.
  */
-export function toComparableRoute(
+export function routeToEntryForDiffing(
   route: Route,
   names: ReadonlyMap<number, string>,
 ): RoutingEntryForDiffing {
@@ -219,7 +219,7 @@ export function toComparableRoute(
 /**
  * Converts one of navstar's routing rules, as read from the kernel, to text form for comparison.
  */
-export function toComparableRoutingRule(rule: RoutingRule): RoutingEntryForDiffing {
+export function routingRuleToEntryForDiffing(rule: RoutingRule): RoutingEntryForDiffing {
   const { family, source = 'anywhere', table, priority } = rule
   const difference = priority === ROUTING_RULE_PRIORITY ? '' : `priority ${priority}`
   return observedEntry(

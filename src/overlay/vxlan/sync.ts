@@ -46,7 +46,7 @@ import {
   formatRoutingEntry,
   type IfindexByLinkName,
   type RoutingEntryForDiffing,
-  toComparableRoutingEntry,
+  specToEntryForDiffing,
   toNetlinkOperation,
 } from './entries.ts'
 
@@ -70,7 +70,7 @@ function createEntryCache(): KernelOrDnsTableCache<
   return new KernelOrDnsTableCache(({ here, peer }) => {
     return (
       peer === undefined ? buildLocalRoutingEntries(here) : buildPeerRoutingEntries(peer, here)
-    ).map(toComparableRoutingEntry)
+    ).map(specToEntryForDiffing)
   })
 }
 
@@ -254,9 +254,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     const node = this.#thisNode(observation)
     if (node === undefined) return true
     const addresses = buildLocalRoutingEntries(node).filter(({ kind }) => kind === 'address')
-    const wanted = new Set(
-      addresses.map((spec) => formatRoutingEntry(toComparableRoutingEntry(spec))),
-    )
+    const wanted = new Set(addresses.map((spec) => formatRoutingEntry(specToEntryForDiffing(spec))))
     const { links, found } = this.#planLinks(observation, node)
     const isSame =
       found.length === wanted.size && found.every((each) => wanted.has(formatRoutingEntry(each)))
