@@ -119,6 +119,9 @@ describe('a cluster under constant connection load', () => {
 
     const ended = clients.map(collectOutput)
     await cluster.kill('h3') // TCP alone would time out after about 15 minutes.
+    // A service keeps its last backend, so the connections end once a replacement runs.
+    const addresses = [first.addresses.container(1).ip]
+    await first.launch({ name: 'lone', network: 'container', addresses, ports })
     await Promise.all(ended)
   })
 
