@@ -6,7 +6,7 @@
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
-import type { NetworksView } from '../src/api/routes/networks.ts'
+import type { NetworkDetailsView } from '../src/api/routes/networks.ts'
 import { type DnsServerStatus, sendDnsControlRequest } from '../src/dns/server/client.ts'
 import { VIP_DNS_ZONE } from '../src/dns/zones/records.ts'
 import { Cluster } from '../testbed/cluster/cluster.ts'
@@ -58,7 +58,8 @@ export async function measureScale(sandbox: BenchSandbox, settings: Settings): P
 
 /**
  * Starts the synthetic cluster on host `h1`. The daemon of `h2` first runs alone for a moment, to
- * create the overlay network whose id the synthetic nodes advertise.
+ * create the overlay network whose id the synthetic nodes advertise, and to claim a VTEP address
+ * and a subnet that they must avoid.
  */
 async function startSyntheticCluster(
   cluster: Cluster,
@@ -67,12 +68,23 @@ async function startSyntheticCluster(
 ): Promise<SupervisedProcess> {
   const [seed, host] = [cluster.host('h1'), cluster.host('h2')]
   await cluster.startDaemon(host, DAEMON_OPTIONS)
-  const findId = (text: string) =>
-    (JSON.parse(text) as NetworksView).networks.find(({ name }) => name === 'dcos')?.id
-  const networkId = findId(await host.waitFor('/v1/navstar/networks', (text) => !!findId(text)))
+  const parse = (text: string) => JSON.parse(text) as Partial<NetworkDetailsView>
+  const hasVtep = (text: string) => parse(text).nodes?.[0]?.vtep !== undefined
+  const alone = parse(await host.waitFor('/v1/navstar/networks/show?name=dcos', hasVtep))
+  const taken = alone.nodes?.flatMap(({ vtep, leases }) => [
+    vtep,
+    ...leases.flatMap(({ subnets }) => subnets),
+  ])
   await host.killDaemon()
   const program = fileURLToPath(new URL('synthetic-cluster-main.ts', import.meta.url))
-  const args = [cluster.id, join(stateDirectory, 'cluster.key'), seed.ip, networkId, nodes]
+  const args = [
+    cluster.id,
+    join(stateDirectory, 'cluster.key'),
+    seed.ip,
+    alone.network?.id,
+    taken,
+    nodes,
+  ]
   const command = [process.execPath, program, ...args, TASKS_PER_NODE].map(String)
   const child = spawnOnHost(seed.sandbox, command, { stdio: 'capture' })
   const supervised = new SupervisedProcess('the synthetic cluster', child)

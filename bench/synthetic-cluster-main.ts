@@ -34,7 +34,8 @@ import { backendAddress, syntheticSet, TASKS_PER_VIP, vipAddress } from './synth
 const GOSSIP_PORT = 62_501
 const NEVER = 1e8
 
-const [clusterId = '', keyFile = '', address = '', networkId = '', ...sizes] = process.argv.slice(2)
+const [clusterId = '', keyFile = '', address = '', networkId = '', taken = '', ...sizes] =
+  process.argv.slice(2)
 const [nodes = 0, tasksPerNode = 0] = sizes.map(Number)
 
 function createSigner(): MessageSigner {
@@ -46,14 +47,21 @@ function octetsOf(number: number): string {
   return `${number >> 8}.${number & 255}`
 }
 
-/** Returns a node's DNS record and its VTEP record. The real daemon has the first VTEP and subnet. */
+/** Returns `number`, or a spare number if the real daemon has the address that `format` returns. */
+function avoidTaken(number: number, format: (octets: string) => string): number {
+  return taken.split(',').includes(format(octetsOf(number))) ? nodes + 2 : number
+}
+
+/** Returns a node's DNS record and its VTEP record. */
 function buildNodeRecords(index: number, nodeIp: Ip): LocalGossipRecord[] {
+  const block = avoidTaken(index + 1, (octets) => `9.${octets}.0/24`)
+  const vtep = avoidTaken(index + 2, (octets) => `44.128.${octets}`)
   const subnet = {
     network: 'dcos' as NetworkName,
     networkId: networkId as NetworkId,
-    index: index + 1,
+    index: block,
     version: 0,
-    subnets: [{ base: `9.${octetsOf(index + 1)}.0` as Ip, prefixLength: 24 }],
+    subnets: [{ base: `9.${octetsOf(block)}.0` as Ip, prefixLength: 24 }],
   }
   const suffix = index.toString(16).padStart(4, '0')
   return [
@@ -66,7 +74,7 @@ function buildNodeRecords(index: number, nodeIp: Ip): LocalGossipRecord[] {
     }),
     encodeVtepRecord({
       nodeIp,
-      address: `44.128.${octetsOf(index + 2)}` as Ipv4,
+      address: `44.128.${octetsOf(vtep)}` as Ipv4,
       mac: `02:5c:a1:e0:${suffix.slice(0, 2)}:${suffix.slice(2)}` as Mac,
       blocks: [subnet],
     }),

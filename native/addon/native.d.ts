@@ -486,3 +486,9 @@ export interface SocketToDestroyOrReconnect {
  * Rejects with code `SOCK_DIAG_NOT_SUPPORTED` or `NETLINK_…`.
  */
 export declare function tryDestroyingSockets(): Promise<undefined>
+
+/**
+ * Returns true if `signature` (64 bytes) is valid for `content` under `public_key` (32 bytes).
+ * Arguments of another length are invalid. **Source:** RFC 8032 §5.1.7
+ */
+export declare function verifyEd25519(content: Uint8Array, signature: Uint8Array, publicKey: Uint8Array): boolean

@@ -47,7 +47,7 @@ export interface ReconcileTarget<Operation> {
    * applied in a few large rounds. `planMs` is the time that `plan` took. The pause ends early if
    * another program's changes need repair, or if {@link Reconciler.waitUntilApplied} is called.
    */
-  pauseAfterRoundMs?(round: { readonly planMs: number; readonly operations: number }): number
+  pauseAfterRoundMs?(round: { readonly planMs: number }): number
 }
 
 /** Callbacks through which a component logs and measures its reconcile rounds. */
@@ -305,7 +305,7 @@ export class Reconciler<Operation> {
       const planStartMs = clock.nowMs()
       const operations = target.plan()
       const planMs = clock.nowMs() - planStartMs
-      this.#pauseMs = target.pauseAfterRoundMs?.({ planMs, operations: operations.length }) ?? 0
+      this.#pauseMs = target.pauseAfterRoundMs?.({ planMs }) ?? 0
       this.#detectDrift(operations)
       if (operations.length > 0) {
         const startMs = clock.nowMs()

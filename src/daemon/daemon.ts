@@ -19,6 +19,7 @@ import {
 import { type DnsComponent, publishDnsRecords, readServedVipNames, startDns } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
+import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import {
   type L4lbDependencies,
   type LoadBalancer,
@@ -147,6 +148,7 @@ async function joinCluster(ctx: DaemonContext, config: DaemonConfig) {
     nodeIp: discovery.nodeIp,
     whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
     unknownPeers: peerState,
+    verifySignature: verifyEd25519InAddon,
   })
   peerState.watchMembers(ctx, gossip)
   forwardMesosAgentEvents(ctx, discovery, gossip)

@@ -9,8 +9,11 @@ import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import type { Scope } from '../base/scope.ts'
 
 const SOFT_LIMIT_BYTES = 224 * 2 ** 20
-/** The launcher script starts the daemon with this value, for the bulk load of saved records. */
-const MIN_GROWTH_PERCENT = 5
+/**
+ * With less room than the size of the young generation, V8 starts the next collection as soon as
+ * one has ended. The launcher script sets a lower value for the bulk load of saved records.
+ */
+const MIN_GROWTH_PERCENT = 10
 const MAX_GROWTH_PERCENT = 60
 
 /** Returns the allowed growth of a heap with this much live data, in percent. */

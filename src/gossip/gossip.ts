@@ -13,6 +13,7 @@ import { formatEndpoint } from '../model/vip.ts'
 import type { GossipOptions } from './config.ts'
 import { issueNodeCertificate, loadNodeId } from './identity/certificates.ts'
 import { applyKeyRotationStep, readKeyIds } from './identity/keyring.ts'
+import type { SignatureVerifier } from './identity/signer.ts'
 import { GossipNode, type GossipRuntimeDependencies, type UnknownPeers } from './node.ts'
 
 export type { ClusterKeyIds, KeyRotationStep } from './identity/keyring.ts'
@@ -26,6 +27,8 @@ type NodeIpSource = Ip | (() => Ip | undefined)
 export type Gossip = Omit<GossipNode, 'listen' | 'checkClone' | 'joinBlocker' | 'completeWhenAlone'>
 
 interface GossipDependencies {
+  /** A faster replacement for the Ed25519 verification of `node:crypto`. */
+  readonly verifySignature?: SignatureVerifier
   readonly nodeIp: NodeIpSource
   /**
    * Resolves once the kernel and the DNS server are known to hold no entries for other nodes. A
@@ -52,12 +55,12 @@ const WATCH_MS = 1000
 export async function startGossip(
   ctx: GossipRuntimeDependencies,
   options: GossipOptions,
-  { nodeIp, whenHostHasNoPeerState, unknownPeers }: GossipDependencies,
+  { nodeIp, whenHostHasNoPeerState, unknownPeers, verifySignature }: GossipDependencies,
 ): Promise<Gossip> {
   const gossipCtx = { ...ctx, log: ctx.log.child('gossip') }
   const address = chooseAdvertisedAddress(options, nodeIp)
   const currentAddress = typeof address === 'function' ? address : () => address
-  const node = await GossipNode.open(gossipCtx, options, currentAddress())
+  const node = await GossipNode.open(gossipCtx, options, currentAddress(), verifySignature)
   node.unknownPeers = unknownPeers
   node.completeWhenAlone(whenHostHasNoPeerState)
   if (typeof address === 'function' || node.isCloneCheckPending) {

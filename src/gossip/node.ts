@@ -34,6 +34,7 @@ import {
   type NodeIdentity,
   retryDuplicateNodeIdentityCheck,
 } from './identity/identity.ts'
+import type { SignatureVerifier } from './identity/signer.ts'
 import { HostIdleDetector, watchHostIdleState } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
 import { PeerRpcEndpoint } from './rpc.ts'
@@ -144,8 +145,9 @@ export class GossipNode {
     ctx: GossipRuntimeDependencies,
     options: GossipOptions,
     address: Ip | undefined,
+    verifySignature?: SignatureVerifier,
   ): Promise<GossipNode> {
-    return new GossipNode(ctx, options, await loadIdentity(ctx, options, address))
+    return new GossipNode(ctx, options, await loadIdentity(ctx, options, address, verifySignature))
   }
 
   /**

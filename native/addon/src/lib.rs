@@ -16,6 +16,7 @@ mod bpf;
 mod bpf_map;
 mod bpf_ring;
 mod conntrack;
+mod ed25519;
 mod ipvs;
 mod link_program;
 mod namespace;

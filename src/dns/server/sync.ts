@@ -19,9 +19,6 @@ import { DnsEntriesFromPreviousRun } from './inherited-entries.ts'
 /** Limits each request to `navstar-dns` to 2,000 configuration changes. */
 const BATCHES = { sizeOf: () => 1, batchSize: 2000 } as const
 
-const LARGE_ROUND_OPERATIONS = 1000
-const PAUSE_AFTER_LARGE_ROUND_MS = 200
-
 /**
  * A placeholder for a configuration value that `navstar-dns` has, but that the daemon has not read.
  * It never equals a valid value.
@@ -179,15 +176,6 @@ export class DnsConfigReconciler implements ReconcileTarget<DnsServerConfigChang
     else this.#surplus.set(key, entry?.value ?? served ?? UNKNOWN_VALUE)
     if (isWithdrawn) return { kind: 'remove', key }
     return entry !== undefined && entry.value !== served ? { kind: 'put', key } : undefined
-  }
-
-  /**
-   * Returns how long to pause after a configuration update, so that further changes are batched.
-   * Only large updates are followed by a pause. While many nodes are joining, nearly every update
-   * would otherwise rewrite the RRsets that list all nodes, such as `slave.mesos`.
-   */
-  pauseAfterRoundMs({ operations }: { readonly operations: number }): number {
-    return operations > LARGE_ROUND_OPERATIONS ? PAUSE_AFTER_LARGE_ROUND_MS : 0
   }
 
   #isComplete(): boolean {

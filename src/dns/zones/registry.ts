@@ -11,6 +11,7 @@
  * exception, records that had been withdrawn are restored immediately.
  */
 
+import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
@@ -32,6 +33,7 @@ import {
   parseGossipRecordId,
 } from '../../model/record.ts'
 import { decodeDnsGossipPayload } from './codec.ts'
+import { DownloadBuffer } from './download-buffer.ts'
 import type { DnsNameConflictResolver } from './records.ts'
 
 /** The tables with the gossip records that carry the DNS data of all nodes. */
@@ -70,6 +72,8 @@ export interface GossipRecordForDns {
 const MAX_PROBLEMS = 100
 /** The number of gossip records to process per batch. Each yields a dozen DNS records or more. */
 const SOURCES_PER_SLICE = 20
+/** The batch size after a download. A larger batch splits fewer services. */
+const DOWNLOADED_SOURCES_PER_SLICE = 50
 
 /** Adds and withdraws DNS records as gossip records and the states of cluster members change. */
 export class GossipedDnsRecordWatcher {
@@ -94,6 +98,14 @@ export class GossipedDnsRecordWatcher {
     () => this.#notify(),
     SOURCES_PER_SLICE,
   )
+  readonly #download: DownloadBuffer
+  /** The downloaded records that have not been applied yet, in one list per task name. */
+  readonly #downloaded = new TimeSlicedWorkQueue<readonly GossipRecordId[]>(
+    (ids) => this.#applyDownloaded(ids),
+    () => this.#notify(),
+    DOWNLOADED_SOURCES_PER_SLICE,
+  )
+  #hasAllPeerRecords = false
   readonly #problems = new Map<GossipRecordId, NavstarError>()
   readonly #unsubscribes: readonly (() => void)[]
 
@@ -102,6 +114,7 @@ export class GossipedDnsRecordWatcher {
    * load of gossip records, from this node and its peers, has finished.
    */
   constructor(
+    clock: Pick<Clock, 'after'>,
     sources: GossipTablesForDns,
     claims: Pick<DnsNameConflictResolver<GossipRecordForDns>, 'put' | 'drop'>,
     onChange: (isComplete: boolean) => void,
@@ -110,13 +123,14 @@ export class GossipedDnsRecordWatcher {
     this.#sources = sources
     this.#claims = claims
     this.#onChange = onChange
+    this.#download = new DownloadBuffer(clock, (held) => this.#downloaded.add(held.values()))
     this.#unsubscribes = [
       ownRecords.onChange(({ keys }) => this.#applyOwnRecords(keys)),
       gossip.records.onChange(({ keys }) => this.#applyPeerRecords(keys)),
       gossip.members.onChange(({ keys }) => this.#applyMemberChanges([...keys])),
     ]
     this.#applyOwnRecords(ownRecords.snapshot.rows.keys())
-    this.#applyPeerRecords(gossip.records.snapshot.rows.keys())
+    this.#applySavedRecords()
   }
 
   /** Returns a `RECORD_INVALID` error for each gossip record that cannot be decoded. */
@@ -127,11 +141,14 @@ export class GossipedDnsRecordWatcher {
   close(): void {
     for (const stop of this.#unsubscribes) stop()
     this.#backlog.close()
+    this.#download.close()
+    this.#downloaded.close()
   }
 
   #notify(): void {
     const { ownRecords, gossip } = this.#sources
-    this.#onChange(ownRecords.snapshot.isComplete && gossip.records.snapshot.isComplete)
+    const areInputsComplete = ownRecords.snapshot.isComplete && gossip.records.snapshot.isComplete
+    this.#onChange(areInputsComplete && this.#hasAllPeerRecords && this.#downloaded.isEmpty)
   }
 
   #applyOwnRecords(ids: Iterable<LocalGossipRecordId>): void {
@@ -145,17 +162,48 @@ export class GossipedDnsRecordWatcher {
     this.#notify()
   }
 
-  #applyPeerRecords(ids: Iterable<GossipRecordId>): void {
-    const { self, records } = this.#sources.gossip
-    for (const id of ids) {
-      const { node, kind } = parseGossipRecordId(id)
-      if (kind !== GOSSIP_RECORD_KINDS.names || node === self) continue
-      const record = records.snapshot.rows.get(id)
-      // Prefer the record's own node id string to save memory. All records of a node share that
-      // string, whereas parsing `id` creates a new copy.
-      this.#read(record?.node ?? node, id, record)
+  /** Applies the records that exist at start-up, all at once and service by service. */
+  #applySavedRecords(): void {
+    const { rows, isComplete } = this.#sources.gossip.records.snapshot
+    const ids = [...rows.keys()].filter((id) => this.#isOfPeer(id))
+    for (const ofService of Map.groupBy(ids, (id) => taskNameOf(rows.get(id))).values()) {
+      for (const id of ofService) this.#readPeerRecord(id)
     }
+    this.#hasAllPeerRecords = isComplete
     this.#notify()
+  }
+
+  #applyPeerRecords(ids: Iterable<GossipRecordId>): void {
+    const { rows, isComplete } = this.#sources.gossip.records.snapshot
+    for (const id of ids) {
+      if (!this.#isOfPeer(id)) continue
+      const isHeld = !this.#hasAllPeerRecords && this.#download.countArrival()
+      if (isHeld) this.#download.hold(id, taskNameOf(rows.get(id)))
+      else this.#readPeerRecord(id)
+    }
+    if (isComplete) this.#download.flush()
+    this.#hasAllPeerRecords = isComplete
+    this.#notify()
+  }
+
+  *#applyDownloaded(ids: readonly GossipRecordId[]): Generator<number> {
+    for (const id of ids) {
+      this.#readPeerRecord(id)
+      yield 1
+    }
+  }
+
+  /** True if the id is that of a peer's record with DNS data. */
+  #isOfPeer(id: GossipRecordId): boolean {
+    const { node, kind } = parseGossipRecordId(id)
+    return kind === GOSSIP_RECORD_KINDS.names && node !== this.#sources.gossip.self
+  }
+
+  #readPeerRecord(id: GossipRecordId): void {
+    const record = this.#sources.gossip.records.snapshot.rows.get(id)
+    // Prefer the record's own node id string to save memory. All records of a node share that
+    // string, whereas parsing `id` creates a new copy.
+    this.#read((record ?? parseGossipRecordId(id)).node, id, record)
   }
 
   /**
@@ -216,6 +264,12 @@ export class GossipedDnsRecordWatcher {
       this.#hidden.delete(node)
     } else this.#published.set(node, all)
   }
+}
+
+/** Returns the name of the task that a record describes, or an empty string for other records. */
+function taskNameOf(record: LocalGossipRecord | undefined): string {
+  const payload = record && decodeDnsGossipPayload(record)
+  return payload?.kind === 'task' ? payload.name : ''
 }
 
 /**

@@ -19,7 +19,7 @@ import { GossipTransport } from '../transport/transport.ts'
 import type { MessageSigner } from '../wire/messages.ts'
 import { readCaKeyAndCertificate } from './certificates.ts'
 import { type KeyRing, type KeyRingAndDerivedSecrets, loadClusterKeys } from './keyring.ts'
-import { createMessageSigner, generateNodeKeyPair } from './signer.ts'
+import { createMessageSigner, generateNodeKeyPair, type SignatureVerifier } from './signer.ts'
 import {
   type IncarnationAndRecordVersionFile,
   openStateDirectory,
@@ -55,13 +55,14 @@ export async function loadIdentity(
   ctx: IdentityContext,
   options: GossipOptions,
   address: Ip | undefined,
+  verifySignature?: SignatureVerifier,
 ): Promise<NodeIdentity> {
   const { clusterId = '', keyFile, stateDirectory } = options
   const state = await openStateDirectory(ctx, stateDirectory, options.clusterId)
   const keys = await loadClusterKeys(ctx, keyFile)
   const credentials = await readCaKeyAndCertificate(options)
   const identityWithKey = (privateKey: string): NodeIdentity => {
-    const signer = createMessageSigner({ privateKey, clusterId, ...credentials })
+    const signer = createMessageSigner({ privateKey, clusterId, verifySignature, ...credentials })
     return { state, keys, signer, isCloneCheckPending: false }
   }
   const identity = identityWithKey(state.privateKeyPem)

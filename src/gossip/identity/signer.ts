@@ -47,7 +47,16 @@ export interface MessageSignerOptions {
   readonly certificate?: Uint8Array
   /** The CA's public key, 32 bytes. If it is set, only certified nodes are accepted. */
   readonly caKey?: Uint8Array
+  /** The default uses `node:crypto`, which needs no native build but is slower. */
+  readonly verifySignature?: SignatureVerifier | undefined
 }
+
+/** Returns true if an Ed25519 signature is valid for the content under a raw public key. */
+export type SignatureVerifier = (
+  content: Uint8Array,
+  signature: Uint8Array,
+  publicKey: Uint8Array,
+) => boolean
 
 export interface CertificateRequest {
   /** An Ed25519 key, as PEM (PKCS #8) or as a key object. */
@@ -55,12 +64,6 @@ export interface CertificateRequest {
   readonly clusterId: string
   readonly node: NodeId
 }
-
-/**
- * The maximum number of cached public keys. In a cluster with more nodes, keys are parsed
- * repeatedly, which only costs time.
- */
-const MAX_CACHED_KEYS = 1024
 
 const NO_CERTIFICATE = new Uint8Array(0)
 
@@ -92,28 +95,20 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
   const { clusterId, certificate = NO_CERTIFICATE, caKey } = options
   const privateKey = parsePrivateKey(options.privateKey, 'read the private key of this node')
   const publicKey = exportPublicKey(createPublicKey(privateKey))
-  const keys = new PublicKeyCache(MAX_CACHED_KEYS)
-  const ca = caKey === undefined ? undefined : parseCaKey(caKey)
+  const isSigned = options.verifySignature ?? verifyEd25519
+  if (caKey !== undefined) checkCaKey(caKey)
 
-  function isCertified(aliveMessage: AliveMessage, author: CachedPublicKey): boolean {
-    if (ca === undefined) return true
-    const { node, certificate: presented } = aliveMessage
-    if (author.certificate !== undefined && isEqual(author.certificate, presented)) return true
-    if (!isSigned(encodeCertificatePayload(node, clusterId), presented, ca)) return false
-    author.certificate = presented
-    return true
+  function isCertified({ node, certificate: presented }: AliveMessage): boolean {
+    if (caKey === undefined) return true
+    return isSigned(encodeCertificatePayload(node, clusterId), presented, caKey)
   }
 
-  function isAuthentic(
-    signedMessage: SignedMessage,
-    author: CachedPublicKey,
-    authorKey: Uint8Array,
-  ): boolean {
-    if (author.node !== authorOf(signedMessage)) return false
+  function isAuthentic(signedMessage: SignedMessage, authorKey: Uint8Array): boolean {
+    if (deriveNodeId(authorKey) !== authorOf(signedMessage)) return false
     const content = encodeMessageForSigning(signedMessage, clusterId)
-    if (!isSigned(content, signedMessage.signature, author.object)) return false
+    if (!isSigned(content, signedMessage.signature, authorKey)) return false
     if (signedMessage.kind !== 'announcement') return true
-    return isEqual(signedMessage.publicKey, authorKey) && isCertified(signedMessage, author)
+    return isEqual(signedMessage.publicKey, authorKey) && isCertified(signedMessage)
   }
 
   return {
@@ -129,8 +124,7 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
     },
     isValid: (signedMessage, authorKey) => {
       try {
-        const author = keys.get(authorKey)
-        return author !== undefined && isAuthentic(signedMessage, author, authorKey)
+        return isAuthentic(signedMessage, authorKey)
       } catch {
         // A message that cannot be encoded, or a malformed key, cannot have a valid signature.
         return false
@@ -149,8 +143,16 @@ function signBytes(content: Uint8Array, key: KeyObject): Uint8Array {
   return new Uint8Array(sign(undefined, content, key))
 }
 
-function isSigned(content: Uint8Array, signature: Uint8Array, key: KeyObject): boolean {
-  return signature.length === SIGNATURE_BYTES && verify(undefined, content, key, signature)
+/** The {@link SignatureVerifier} of `node:crypto`. */
+export function verifyEd25519(
+  content: Uint8Array,
+  signature: Uint8Array,
+  publicKey: Uint8Array,
+): boolean {
+  if (signature.length !== SIGNATURE_BYTES || publicKey.length !== PUBLIC_KEY_BYTES) return false
+  // OpenSSL imports a JWK ten times faster than it parses DER.
+  const key = { kty: 'OKP', crv: 'Ed25519', x: Buffer.from(publicKey).toString('base64url') }
+  return verify(undefined, content, { key, format: 'jwk' }, signature)
 }
 
 function isEqual(one: Uint8Array, other: Uint8Array): boolean {
@@ -167,8 +169,8 @@ function parsePrivateKey(key: string | KeyObject, attempt: string): KeyObject {
   throw new NavstarError('IDENTITY_KEY_INVALID', { attempt })
 }
 
-function parseCaKey(bytes: Uint8Array): KeyObject {
-  if (bytes.length === PUBLIC_KEY_BYTES) return importPublicKey(bytes)
+function checkCaKey(bytes: Uint8Array): void {
+  if (bytes.length === PUBLIC_KEY_BYTES) return
   throw new NavstarError('IDENTITY_KEY_INVALID', {
     attempt: `read the public key of the cluster CA, ${bytes.length} bytes`,
   })
@@ -182,69 +184,7 @@ export function deriveNodeId(publicKey: Uint8Array): NodeId {
   return hash('sha256', publicKey, 'hex').slice(0, 32) as NodeId
 }
 
-/** Converts the 32 raw bytes of an Ed25519 public key to a key object. */
-function importPublicKey(bytes: Uint8Array): KeyObject {
-  // OpenSSL imports a JWK ten times faster than it parses DER.
-  const key = { kty: 'OKP', crv: 'Ed25519', x: Buffer.from(bytes).toString('base64url') }
-  // Node.js throws and catches two errors while it inspects the argument. Capturing their stack
-  // traces would take several times as long as the import itself.
-  const { stackTraceLimit } = Error
-  Error.stackTraceLimit = 0
-  try {
-    return createPublicKey({ key, format: 'jwk' })
-  } finally {
-    Error.stackTraceLimit = stackTraceLimit
-  }
-}
-
 /** Returns the 32 raw bytes of an Ed25519 public key. */
 export function exportPublicKey(key: KeyObject): Uint8Array {
   return new Uint8Array(key.export({ format: 'der', type: 'spki' }).subarray(DER_PREFIX.length))
-}
-
-/** A cached public key with its node id. */
-export interface CachedPublicKey {
-  readonly node: NodeId
-  readonly object: KeyObject
-  /**
-   * The node certificate that was last verified for this key. It is cached to avoid verifying the
-   * same certificate twice.
-   */
-  certificate?: Uint8Array
-}
-
-/**
- * An LRU cache of parsed public keys (Node.js `KeyObject`), about 700 bytes each. It saves parsing
- * a key, and verifying its certificate, for every signature.
- */
-export class PublicKeyCache {
-  readonly #maxKeys: number
-  readonly #keys = new Map<string, CachedPublicKey>()
-
-  constructor(maxKeys: number) {
-    this.#maxKeys = maxKeys
-  }
-
-  get size(): number {
-    return this.#keys.size
-  }
-
-  /** Returns the parsed form of a raw Ed25519 public key, or undefined if its length is wrong. */
-  get(bytes: Uint8Array): CachedPublicKey | undefined {
-    if (bytes.length !== PUBLIC_KEY_BYTES) return undefined
-    const name = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('latin1')
-    const cached = this.#keys.get(name)
-    if (cached !== undefined) this.#keys.delete(name)
-    const key = cached ?? { node: deriveNodeId(bytes), object: importPublicKey(bytes) }
-    this.#keys.set(name, key)
-    if (this.#keys.size > this.#maxKeys) this.#dropOldest()
-    return key
-  }
-
-  #dropOldest(): void {
-    for (const name of this.#keys.keys()) {
-      this.#keys.delete(name)
-      return
-    }
-  }
 }

@@ -130,3 +130,36 @@ test('serves the tasks of an unmanaged node until their ports are closed', async
   expect(answers()).toEqual([])
   await cluster.close()
 })
+
+/** Delivers the records of 30 nodes with 20 tasks each, which is enough to count as a download. */
+async function download(cluster: DnsTestCluster): Promise<void> {
+  const names = Array.from({ length: 20 }, (_, at) => `app${at}`)
+  for (let number = 2; number < 32; number++) {
+    const agentIp = ip(`10.0.0.${number}`)
+    const tasks = names.map((name) => task({ name, id: name, key: taskKeyOf('f', name), agentIp }))
+    await cluster.receive(number, ...tasks)
+  }
+}
+
+test('the zones become complete only after all downloaded records have been applied', async () => {
+  const cluster = new DnsTestCluster()
+  const { entries } = cluster.zones
+  const count = () => cluster.answers('app19.marathon.mesos').length
+  const countsWhenComplete: number[] = []
+  entries.onChange(() => entries.snapshot.isComplete && countsWhenComplete.push(count()))
+  await download(cluster)
+  expect(count()).toBeLessThan(30)
+  cluster.complete()
+  await expect.poll(() => countsWhenComplete).toEqual([30])
+  expect(contentOf(cluster.zones)).toEqual(contentOf(cluster.build()))
+  await cluster.close()
+})
+
+test('applies the downloaded records if the download stalls', async () => {
+  const cluster = new DnsTestCluster()
+  await download(cluster)
+  await cluster.node.clock.advance(2000)
+  await expect.poll(() => cluster.answers('app19.marathon.mesos')).toHaveLength(30)
+  expect(cluster.zones.entries.snapshot.isComplete).toBe(false)
+  await cluster.close()
+})

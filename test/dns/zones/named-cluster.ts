@@ -63,8 +63,12 @@ export class DnsTestCluster {
   /** Builds the DNS zones from scratch, from the current gossip records. */
   build(options: Partial<DnsZoneOptions> = {}): DnsZones {
     const { node, gossip, vips } = this
-    const { scope, records: ownRecords } = node
-    return maintainDnsZones({ scope }, { cnames: [], ...options }, { ownRecords, gossip, vips })
+    const { clock, scope, records: ownRecords } = node
+    return maintainDnsZones(
+      { clock, scope },
+      { cnames: [], ...options },
+      { ownRecords, gossip, vips },
+    )
   }
 
   /** Replaces a peer's gossip records with those for the given tasks and Mesos masters. */

@@ -5,7 +5,6 @@ import {
   createMessageSigner,
   deriveNodeId,
   generateNodeKeyPair,
-  PublicKeyCache,
   signCertificate,
 } from '../../../src/gossip/identity/signer.ts'
 import type {
@@ -190,15 +189,4 @@ test.for([
   expect(() => createMessageSigner(options)).toThrow(
     expect.objectContaining({ code: 'IDENTITY_KEY_INVALID' }),
   )
-})
-
-test('caches a bounded number of recently used keys', () => {
-  const keys = new PublicKeyCache(2)
-  const [first, second, third] = [1, 2, 3].map(() => generateNodeKeyPair().publicKey)
-  const held = keys.get(first as Uint8Array)
-  keys.get(second as Uint8Array)
-  expect(keys.get(first as Uint8Array)).toBe(held)
-  keys.get(third as Uint8Array)
-  expect(keys.size).toBe(2)
-  expect(keys.get(first as Uint8Array)).toBe(held)
 })
