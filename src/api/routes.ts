@@ -61,7 +61,7 @@ function createLocalRoutes(components: DaemonComponents): ApiRoutes {
     '/v1/navstar/plan': () =>
       computeUnappliedKernelChanges({ config, discovery, l4lb, overlay, dns, zones }),
     ...createVipRoutes({ clock, config, l4lb, zones }),
-    ...createDataplaneRoutes(config, l4lb.dataplaneSwitch),
+    ...createDataplaneRoutes(clock, config, l4lb.dataplaneSwitch),
     ...createDnsRoutes({ dns }),
     ...createMembershipRoutes(gossip),
     ...createOverlayNetworkRoutes({ gossip, nodeIp, overlay }),

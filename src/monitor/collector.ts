@@ -10,6 +10,7 @@ import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
 import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
+import { TtlCache } from '../base/ttl-cache.ts'
 import type { MissingNode } from '../model/cluster-view.ts'
 import type { NodeId } from '../model/node.ts'
 import { ClockSkewDetector } from './clock-skew.ts'
@@ -23,7 +24,6 @@ import { ClusterTrafficAggregator } from './traffic/aggregate.ts'
 import type { TrafficCountsByKey } from './traffic/counts.ts'
 import { TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
 import { countLocalTraffic, TrafficMeter } from './traffic/meter.ts'
-import { TtlCache } from './ttl-cache.ts'
 
 export interface ClusterMonitorDependencies {
   readonly peers: GossipApiForMonitor

@@ -218,12 +218,18 @@ export class ClusterHost {
     withinMs = 30_000,
   ): Promise<string> {
     const deadlineMs = monotonicMs() + withinMs
+    let text: string | undefined
     while (monotonicMs() < deadlineMs) {
-      const text = await this.ask(path)
+      text = await this.ask(path)
       if (text !== undefined && isWanted(text)) return text
       await sleep(POLL_MS)
     }
-    throw new Error(`${this.name}: ${path} did not become as wanted; see ${this.logPath}`)
+    const log = await readFile(this.logPath, 'utf8').catch(() => '')
+    throw new Error(
+      `${this.name}: ${path} did not become as wanted. ` +
+        `The last response was ${text?.slice(0, QUOTED_CHARACTERS) ?? 'an error'}\n` +
+        `${this.logPath} ends with:\n${log.slice(-QUOTED_CHARACTERS)}`,
+    )
   }
 
   /**
@@ -264,6 +270,8 @@ export class ClusterHost {
 
 /** Each request costs about 20 ms of CPU time, so faster polling would starve the daemons. */
 const POLL_MS = 50
+/** How much of a response and of the daemon's log an error message quotes. */
+const QUOTED_CHARACTERS = 3000
 /** Start-up can take a minute in a guest kernel on a busy machine. */
 const START_TIMEOUT_MS = 180_000
 

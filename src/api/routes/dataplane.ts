@@ -1,11 +1,12 @@
 /**
  * Routes that report which dataplanes (eBPF, nftables, IPVS) work on this host and which one is
- * active, and that switch between them at run time. The kernel's support is tested on every
- * request.
+ * active, and that switch between them at run time.
  */
 
 import * as v from 'valibot'
+import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { TtlCache } from '../../base/ttl-cache.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import {
   DATAPLANE_PREFERENCE_ORDER,
@@ -47,16 +48,26 @@ export interface DataplaneStatusResponse {
 }
 
 /**
+ * How long a test of the kernel's support is reused. Each test commits an nftables transaction,
+ * which makes any concurrent read of the rule set start again. A client that polls the API could
+ * otherwise keep the daemon from ever reading its own table.
+ */
+const PROBE_TTL_MS = 5_000
+
+/**
  * Returns the routes that list the dataplanes and switch to a different one. The body of a switch
  * request is, for example, `{ "kind": "nftables" }`.
  */
 export function createDataplaneRoutes(
+  clock: Clock,
   { l4lb }: DaemonConfig,
   dataplaneSwitch: DataplaneSwitcher,
 ): ApiRoutes {
+  const cache = new TtlCache<ReturnType<typeof probeDataplanes>>(clock)
+  const probe = () => cache.get('probes', PROBE_TTL_MS, () => probeDataplanes(l4lb))
   return {
     '/v1/navstar/dataplane': async () =>
-      buildDataplaneStatusResponse(l4lb, await probeDataplanes(l4lb), dataplaneSwitch),
+      buildDataplaneStatusResponse(l4lb, await probe(), dataplaneSwitch),
     'POST /v1/navstar/dataplane/switch': (_query, body) =>
       dataplaneSwitch.switchTo(parseSwitchRequest(body)),
   }

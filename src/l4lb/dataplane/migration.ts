@@ -38,7 +38,7 @@ export interface DataplaneSwitcherDependencies {
   readonly dataplane: SwitchableDataplane
   readonly selection: StartupDataplaneSelection
   readonly nodeIp: () => Ip | undefined
-  readonly balancer: Pick<Balancer, 'services' | 'status'>
+  readonly balancer: Pick<Balancer, 'services' | 'applied'>
 }
 
 /** The result of a dataplane switch. */
@@ -79,7 +79,7 @@ export class DataplaneSwitcher {
       { clock: ctx.clock, log: this.#log },
       {
         active: () => dataplane.kind,
-        isReady: () => balancer.status().isInSync && balancer.services.snapshot.isComplete,
+        isReady: () => hasProgrammedAllServices(balancer),
         kinds: selection.probes.filter(({ isUsable }) => isUsable).map(({ kind }) => kind),
         open: (kind) => openDrainingDataplane(kind, { options, beforeDetaching, services }),
       },
@@ -228,6 +228,21 @@ export class DataplaneSwitcher {
   }
 }
 
+/**
+ * Waits for a reconcile round and returns true if it succeeded with all services known. Sampling
+ * the balancer's status would not do, because a busy balancer nearly always has a round pending.
+ */
+async function hasProgrammedAllServices(
+  balancer: DataplaneSwitcherDependencies['balancer'],
+): Promise<boolean> {
+  if (!balancer.services.snapshot.isComplete) return false
+  // The reconciler logs its own errors and retries.
+  return balancer.applied().then(
+    () => true,
+    () => false,
+  )
+}
+
 interface RetiredDataplanesDependencies {
   /** The dataplanes that are usable on this host. Only these can have left state in the kernel. */
   readonly kinds: readonly DataplaneKind[]
@@ -236,7 +251,7 @@ interface RetiredDataplanesDependencies {
    * Returns true once the active dataplane has programmed all services. Until then, a previously
    * used dataplane must keep taking connections, because it may be the only one that works.
    */
-  readonly isReady: () => boolean
+  readonly isReady: () => Promise<boolean>
   readonly open: (kind: DataplaneKind) => Promise<DrainingDataplane>
 }
 
@@ -309,7 +324,7 @@ export class DrainingDataplaneCleaner {
     const { isReady } = this.#dependencies
     const clock = this.#clock
     try {
-      while (!isReady()) await clock.sleep(READY_POLL_MS, { signal })
+      while (!(await isReady())) await clock.sleep(READY_POLL_MS, { signal })
       for (;;) {
         await exclusively(() => this.#cleanUp())
         const isIdle = this.#retiredAtMs.size === 0

@@ -4,13 +4,13 @@
  */
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { TtlCache } from '../../base/ttl-cache.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { formatEndpoint, serviceKeyOf } from '../../model/vip.ts'
 import { findBackendsByEndpoint } from '../drains.ts'
 import type { ClusterNodeAndServiceIndex } from '../health/inventory.ts'
 import type { BackendTrafficCounters, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { formatServiceId, serviceIdOfBackend, TOTAL_TRAFFIC_SERVICE_ID } from '../service-id.ts'
-import { TtlCache } from '../ttl-cache.ts'
 import type { TrafficQuery } from './aggregate.ts'
 import {
   addTrafficCounts,

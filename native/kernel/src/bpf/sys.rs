@@ -106,7 +106,8 @@ pub(super) fn descriptor(fd: BorrowedFd<'_>) -> u32 {
     fd.as_raw_fd().cast_unsigned()
 }
 
-/// Calls `bpf(2)`, retrying on `EINTR`.
+/// Calls `bpf(2)`, and repeats the call if a signal interrupted it. The verifier reports a signal as
+/// `EAGAIN`, and all other commands as `EINTR`.
 ///
 /// # Safety
 /// Every address inside `request` must be valid for the command's reads and writes.
@@ -121,6 +122,7 @@ pub(super) unsafe fn call<R: Plain>(command: Command, request: &mut R) -> Result
             Ok(result) if result >= 0 => return Ok(result),
             _ => match Errno::last() {
                 Errno(libc::EINTR) => {}
+                Errno(libc::EAGAIN) if matches!(command, Command::ProgramLoad) => {}
                 errno => return Err(errno),
             },
         }

@@ -1,7 +1,7 @@
 /**
  * A small cache with a TTL per entry. It lets many API requests share one expensive computation.
  */
-import type { Clock } from '../base/clock.ts'
+import type { Clock } from './clock.ts'
 
 /** When the cache is full, the oldest entry is evicted. */
 const MAX_ENTRIES = 128
