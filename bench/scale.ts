@@ -125,10 +125,10 @@ async function measureDaemon(cluster: Cluster, nodes: number): Promise<Omit<Row,
 async function waitUntilServed(host: ClusterHost, all: Served): Promise<void> {
   const deadlineMs = performance.now() + JOIN_TIMEOUT_MS
   for (;;) {
-    const { routes, names } = await countServed(host)
-    if (routes >= all.routes && names >= all.names) return
+    // Listing thousands of routes would take CPU time from the daemon, so the names are checked first.
+    if ((await countNames(host)) >= all.names && (await countRoutes(host)) >= all.routes) return
     if (performance.now() > deadlineMs)
-      throw new Error(`the join stopped at ${routes} routes and ${names} names`)
+      throw new Error(`the join stopped at ${JSON.stringify(await countServed(host))}`)
     await sleep(POLL_MS)
   }
 }
@@ -148,10 +148,18 @@ async function findMinimum(host: ClusterHost, durationMs: number): Promise<Serve
 
 /** Reads the kernel and `navstar-dns` directly, so that the daemon is not involved. */
 async function countServed(host: ClusterHost): Promise<Served> {
+  return { routes: await countRoutes(host), names: await countNames(host) }
+}
+
+async function countRoutes(host: ClusterHost): Promise<number> {
   const routes = await host.run(['ip', '-4', 'route', 'show', 'dev', 'vtep1024']).catch(() => '')
+  return routes.split(' via ').length - 1
+}
+
+async function countNames(host: ClusterHost): Promise<number> {
   const { zones } = await readDnsStatus(host)
   // The zone's apex has an NS record, which is not the name of a VIP.
-  return { routes: routes.split(' via ').length - 1, names: (zones[VIP_DNS_ZONE]?.names ?? 1) - 1 }
+  return (zones[VIP_DNS_ZONE]?.names ?? 1) - 1
 }
 
 function readDnsStatus(host: ClusterHost): Promise<DnsServerStatus> {

@@ -200,6 +200,11 @@ export class DnsNameConflictResolver<Source> {
    * a quarter of the memory that it would take in `#claimants`.
    */
   readonly #soleSources = new Map<string, Source>()
+  /**
+   * The source that was added last, with its claims. The tasks of a service usually arrive one after
+   * the other, and the second task needs the claims of the first for every name that they share.
+   */
+  #latest: { readonly source: Source; readonly claims: readonly DnsNameClaim[] } | undefined
 
   /**
    * @param claimsOf returns the DNS names, with their records, that a task or node wants to
@@ -221,7 +226,8 @@ export class DnsNameConflictResolver<Source> {
   }
 
   put(source: Source): void {
-    for (const { subject, claimant, records } of this.#claimsOf(source)) {
+    const claims = this.#claimsOf(source)
+    for (const { subject, claimant, records } of claims) {
       const claimants = this.#claimants.get(subject) ?? this.#promoteSoleSource(subject)
       const [winner] = claimants
       const own = claimants.find((each) => each.claimant === claimant)
@@ -234,6 +240,7 @@ export class DnsNameConflictResolver<Source> {
       }
       if (winner === undefined || claimant <= winner.claimant) this.#sets.put(records)
     }
+    this.#latest = { source, claims }
   }
 
   /**
@@ -244,9 +251,10 @@ export class DnsNameConflictResolver<Source> {
   #promoteSoleSource(subject: string): readonly Claimant<Source>[] {
     const source = this.#soleSources.get(subject)
     if (source === undefined) return []
+    const claims = this.#latest?.source === source ? this.#latest.claims : this.#claimsOf(source)
     // A task or node may request the same DNS name twice. Only its first request was stored, so use
     // the first match.
-    const { claimant = '' } = this.#claimsOf(source).find((each) => each.subject === subject) ?? {}
+    const { claimant = '' } = claims.find((each) => each.subject === subject) ?? {}
     const claimants = [{ claimant, sources: [source] }]
     this.#soleSources.delete(subject)
     this.#claimants.set(subject, claimants)
