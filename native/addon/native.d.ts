@@ -480,6 +480,9 @@ export interface SocketToDestroyOrReconnect {
   anew?: SocketPeer
 }
 
+/** Returns the C heap's free pages to the kernel. */
+export declare function trimCHeap(): void
+
 /**
  * Probes whether the kernel can list and destroy TCP and UDP sockets.
  *

@@ -7,6 +7,7 @@
 import { constants, type PerformanceEntry, PerformanceObserver } from 'node:perf_hooks'
 import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import type { Scope } from '../base/scope.ts'
+import { trimCHeap } from '../kernel/memory.ts'
 
 const SOFT_LIMIT_BYTES = 224 * 2 ** 20
 /**
@@ -22,12 +23,16 @@ export function computeHeapGrowthPercent(liveBytes: number): number {
   return Math.max(MIN_GROWTH_PERCENT, Math.min(MAX_GROWTH_PERCENT, percent))
 }
 
-/** Adjusts the heap's growth after each full garbage collection, until `scope` closes. */
+/**
+ * Adjusts the heap's growth after each full garbage collection, until `scope` closes. It also
+ * releases the native memory that the collection has freed, such as the buffers of kernel dumps.
+ */
 export function adjustHeapGrowth(scope: Scope): void {
   const observer = new PerformanceObserver((list) => {
     if (!list.getEntries().some(isFullCollection)) return
     const percent = computeHeapGrowthPercent(getHeapStatistics().used_heap_size)
     setFlagsFromString(`--heap-growing-percent=${percent}`)
+    trimCHeap()
   })
   observer.observe({ entryTypes: ['gc'] })
   scope.defer(() => observer.disconnect())

@@ -19,6 +19,7 @@ mod conntrack;
 mod ed25519;
 mod ipvs;
 mod link_program;
+mod memory;
 mod namespace;
 mod nftables;
 mod operation;

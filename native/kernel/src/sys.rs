@@ -301,3 +301,13 @@ pub fn is_root() -> bool {
     // SAFETY: the system call has no arguments and cannot fail.
     unsafe { libc::geteuid() == 0 }
 }
+
+/// Returns the C heap's free pages to the kernel. glibc otherwise keeps every free page that lies
+/// below a block in use. With another C library, the function does nothing.
+pub fn trim_c_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: `malloc_trim` takes no pointers and locks each arena while it works on it.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
