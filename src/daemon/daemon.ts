@@ -2,6 +2,7 @@
  * Wires the components together. This is the only file that knows all of them: components never
  * import each other, and each declares the small interface that it needs from another.
  */
+
 import { Registry } from 'prom-client'
 import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
 import { createLocalNodeStatusReader } from '../api/routes/status.ts'
@@ -30,6 +31,7 @@ import {
 import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
 import { toLocalDnsRecordSources } from './dns-records.ts'
+import { releaseStartupGarbage } from './heap-growth.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
 import { type OverlaySubsystemHandle, startOverlayNetworking } from './overlay.ts'
@@ -174,7 +176,9 @@ async function startDnsAfterBalancer(
 ): Promise<DnsComponent> {
   await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
   const { whenJoinSettled } = gossip
-  return startDns(ctx, dns, { gossip, ownRecords, vips: l4lb.names, clusterId, whenJoinSettled })
+  const sources = { gossip, ownRecords, vips: l4lb.names, clusterId, whenJoinSettled }
+  releaseStartupGarbage()
+  return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }
 
 type DrainStore = Awaited<ReturnType<typeof loadDrainedBackendStore>>

@@ -38,6 +38,15 @@ export function adjustHeapGrowth(scope: Scope): void {
   scope.defer(() => observer.disconnect())
 }
 
+/**
+ * Compacts the JavaScript heap and returns its free pages to the kernel. Loading the saved records
+ * of a large cluster leaves about 50 MiB of such pages, which V8 keeps until the daemon is idle.
+ * The function does nothing without the launcher's flag `--expose-gc`.
+ */
+export function releaseStartupGarbage(): void {
+  globalThis.gc?.({ type: 'major', execution: 'sync', flavor: 'last-resort' })
+}
+
 function isFullCollection(entry: PerformanceEntry): boolean {
   const { detail } = entry as { readonly detail?: { readonly kind?: number } }
   return detail?.kind === constants.NODE_PERFORMANCE_GC_MAJOR
