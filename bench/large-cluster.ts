@@ -44,6 +44,7 @@ export class LargeCluster {
     records: new Table(),
     isIsolated: () => false,
     rpc: { call: async () => ({}), handle: () => undefined },
+    orders: { send: async () => ({}), handle: () => undefined },
   }
 
   constructor(dataplane: Dataplane, scope: Scope) {

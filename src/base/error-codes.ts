@@ -47,6 +47,10 @@ export const API_ERROR_CODES = {
     hint: 'See navstar nodes --cluster, and try again. Nodes query each other over TCP on the gossip port.',
     effect: 'unknown',
   },
+  ORDER_REFUSED: {
+    summary: 'A node could not verify the sender of an order',
+    hint: 'Try again, or run the command on the affected node. An older node must send from its gossip address.',
+  },
 } as const
 
 /** The errors of overlay networks, IPAM and CNI. */

@@ -13,12 +13,21 @@ import { formatEndpoint } from '../model/vip.ts'
 import type { GossipOptions } from './config.ts'
 import { issueNodeCertificate, loadNodeId } from './identity/certificates.ts'
 import { applyKeyRotationStep, readKeyIds } from './identity/keyring.ts'
+import { revocationListPathOf, revokeNode } from './identity/revocations.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
 import { GossipNode, type GossipRuntimeDependencies, type UnknownPeers } from './node.ts'
 
 export type { ClusterKeyIds, KeyRotationStep } from './identity/keyring.ts'
+export type { ObservedEviction } from './runner.ts'
 export type { UnknownPeers }
-export { applyKeyRotationStep, issueNodeCertificate, loadNodeId, readKeyIds }
+export {
+  applyKeyRotationStep,
+  issueNodeCertificate,
+  loadNodeId,
+  readKeyIds,
+  revocationListPathOf,
+  revokeNode,
+}
 
 /** This node's IP address, or a function that returns it once it is known. */
 type NodeIpSource = Ip | (() => Ip | undefined)

@@ -7,7 +7,6 @@
  * the address and starts the engine. A later call with a new address replaces only the transport.
  */
 import type { DaemonContext } from '../base/context.ts'
-import { NavstarError } from '../base/errors.ts'
 import type { Scope } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
@@ -37,10 +36,19 @@ import {
 import type { SignatureVerifier } from './identity/signer.ts'
 import { HostIdleDetector, watchHostIdleState } from './idle-detector.ts'
 import { type GossipMetrics, gossipMetrics } from './metrics.ts'
+import { OrderEndpoint, runsPreviousVersion } from './orders.ts'
 import { PeerRpcEndpoint } from './rpc.ts'
-import { GossipEngineRunner, logGossipEngineEvent, MemberAndGossipRecordTables } from './runner.ts'
+import {
+  evictMember,
+  GossipEngineRunner,
+  logGossipEngineEvent,
+  MemberAndGossipRecordTables,
+  type MemberEvictionResult,
+  RecentEvictions,
+} from './runner.ts'
 import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
 import { GossipTransport } from './transport/transport.ts'
+import { isMesosAgentId } from './wire/codec.ts'
 
 /**
  * The daemon services that gossip uses, such as the clock and the log. Closing `scope` stops gossip
@@ -80,6 +88,7 @@ const LEAVE_MS = 1000
  * neighbours.
  */
 const STOP_MS = 50
+const AGENT_GONE_TIMEOUT_MS = 4000
 
 /** The local member of the gossip cluster. It starts gossiping with {@link GossipNode.listen}. */
 export class GossipNode {
@@ -92,6 +101,10 @@ export class GossipNode {
   unknownPeers?: UnknownPeers | undefined
   /** Sends requests to individual members and handles their requests. */
   readonly rpc: PeerRpcEndpoint
+  /** Sends and handles the signed requests that change a node's state. */
+  readonly orders: Pick<OrderEndpoint, 'send' | 'handle'>
+  readonly evictions: RecentEvictions
+  readonly #orders: OrderEndpoint
   readonly #ctx: GossipRuntimeDependencies
   readonly #options: GossipOptions
   readonly #identity: NodeIdentity
@@ -133,6 +146,19 @@ export class GossipNode {
     this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
+    this.orders = this.#orders = new OrderEndpoint(ctx, {
+      rpc: this.rpc,
+      signer: identity.signer,
+      members: this.members,
+      records: this.records,
+      publicKeyOf: (node) => this.#running?.engine.publicKeyOf(node),
+    })
+    this.orders.handle('agent-gone', ({ agent }, { node }) => {
+      if (typeof agent !== 'string' || !isMesosAgentId(agent)) return
+      for (const listener of this.#goneListeners) listener(agent, node)
+    })
+    this.evictions = new RecentEvictions(ctx.clock, this.members)
+    identity.revoked.onChange(() => this.#running?.runner.handle({ kind: 'revocations-changed' }))
     // This node must not join the cluster until a peer has helped it check that no other host uses
     // its private key. Reaching a peer may take long. Report the first join attempt as finished, so
     // that other components start serving the local tasks meanwhile.
@@ -239,6 +265,15 @@ export class GossipNode {
     return this.#running?.engine.isIsolated ?? false
   }
 
+  /** True if a member runs the previous version, which cannot authenticate network definitions. */
+  hasPreviousVersionMember(): boolean {
+    const members = [...this.members.snapshot.rows.values()]
+    return members.some(
+      ({ id, state, isSelf }) =>
+        !isSelf && state !== 'left' && runsPreviousVersion(this.records, id),
+    )
+  }
+
   /**
    * Publishes the records in the tables `sources` to all nodes by gossip, including later changes.
    * Call it only once, with all tables. After a restart, a table's records from the previous run
@@ -299,7 +334,11 @@ export class GossipNode {
    * @param agent the Mesos agent id
    */
   agentGone(node: NodeId, agent: string): void {
-    this.#running?.runner.handle({ kind: 'agent-gone', node, agent })
+    // The previous version accepts this report only as a gossip message.
+    if (this.#running?.engine.member(node)?.state === 'alive')
+      this.orders
+        .send(node, { kind: 'agent-gone', agent }, AGENT_GONE_TIMEOUT_MS)
+        .catch(() => this.#running?.runner.handle({ kind: 'agent-gone', node, agent }))
     this.#running?.runner.handle({ kind: 'forget', node })
   }
 
@@ -407,8 +446,13 @@ export class GossipNode {
       keys: ring,
       datagramBytes,
       onReceived: ({ from, endpoint, messages }) => {
-        this.#running?.runner.handle({ kind: 'received', from, endpoint, messages })
-        this.rpc.receive(from, messages)
+        if (this.#identity.revoked.snapshot.rows.has(from)) return
+        const sender = { node: from, address: endpoint.address }
+        const accepted = messages.filter(
+          ({ kind }) => kind !== 'agent-gone' || this.#orders.acceptsUnsignedFrom(sender),
+        )
+        this.#running?.runner.handle({ kind: 'received', from, endpoint, messages: accepted })
+        this.rpc.receive(from, accepted, endpoint.address)
       },
       onUnreachable: (to) => this.#running?.runner.handle({ kind: 'unreachable', to }),
       events: this.#metrics,
@@ -436,13 +480,20 @@ export class GossipNode {
   #onEvent(event: GossipEngineEvent): void {
     if (event.kind === 'hinted') for (const listener of this.#hintListeners) listener()
     if (event.kind === 'agent-gone') {
-      for (const listener of this.#goneListeners) listener(event.agent, event.from)
+      const { from: node, kind, agent } = event
+      const address = this.members.snapshot.rows.get(node)?.endpoint.address
+      this.#orders.execute({ kind, agent }, { node, address, isSigned: false })
     }
     if (event.kind === 'probe-overdue') this.#hostProber.checkSilentDaemon(event.node)
     if (event.kind === 'probe-relayed') this.#hostProber.checkPath(event.node)
     if (event.kind === 'probe-answered') this.#hostProber.onDirectAck(event.node)
     this.#metrics.onEvent(event)
     if (event.kind === 'cloned') this.#reportClone(event.endpoint)
+    else if (event.kind === 'evicted')
+      this.#ctx.log.info('member evicted by an operator or another node', {
+        ...this.evictions.add(event),
+        isPending: event.isPending,
+      })
     else logGossipEngineEvent(this.#ctx.log, event)
   }
 
@@ -461,7 +512,7 @@ export class GossipNode {
 function createEngine(
   { clock, random }: Pick<DaemonContext, 'clock' | 'random'>,
   options: GossipOptions,
-  { state, signer }: NodeIdentity,
+  { state, signer, revoked }: NodeIdentity,
   {
     endpoint,
     isHostUp,
@@ -476,6 +527,7 @@ function createEngine(
     endpoint,
     isHostUp,
     hasUnknownPeers,
+    isRevoked: (node) => revoked.snapshot.rows.has(node),
     incarnation,
     firstVersion: version,
     seed: Math.floor(random.next() * 2 ** 32),
@@ -487,47 +539,6 @@ function createEngine(
       datagramBytes: options.datagramBytes - PACKET_OVERHEAD_BYTES,
     },
   })
-}
-
-/** The outcome of a request to remove a failed member from the cluster. */
-export interface MemberEvictionResult {
-  /** The member's state before the eviction. */
-  readonly member: Member
-  /**
-   * True if the removal is deferred because the member is only suspected of having failed. The
-   * member is removed when it is declared dead, and stays if it recovers first.
-   */
-  readonly isPending: boolean
-}
-
-/**
- * Evicts a member on all nodes, because an operator declared that it will not return.
- *
- * @throws NavstarError `GOSSIP_MEMBER_UNKNOWN`, `GOSSIP_MEMBER_ALIVE`
- */
-export function evictMember(
-  running:
-    | {
-        readonly engine: Pick<GossipEngine, 'member'>
-        readonly runner: Pick<GossipEngineRunner, 'handle'>
-      }
-    | undefined,
-  node: NodeId,
-): MemberEvictionResult {
-  const attempt = `forget node ${node}`
-  const member = running?.engine.member(node)
-  if (running === undefined || member === undefined) {
-    throw new NavstarError('GOSSIP_MEMBER_UNKNOWN', { attempt })
-  }
-  if (member.isSelf) {
-    throw new NavstarError('GOSSIP_MEMBER_ALIVE', {
-      attempt,
-      cause: 'it is the node that received the request',
-    })
-  }
-  if (member.state === 'alive') throw new NavstarError('GOSSIP_MEMBER_ALIVE', { attempt })
-  running.runner.handle({ kind: 'forget', node })
-  return { member, isPending: running.engine.member(node) !== undefined }
 }
 
 /**

@@ -8,6 +8,7 @@ import type { Clock } from '../base/clock.ts'
 import { isErrorCode, toLegacyErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
+import type { Ip } from '../model/ip.ts'
 import type { Member, NodeId } from '../model/node.ts'
 import type { MessageDestination } from './engine/effects.ts'
 import { MAX_RPC_BODY_BYTES } from './wire/codec.ts'
@@ -20,6 +21,15 @@ const MAX_IN_FLIGHT = 64
 
 type Send = (to: MessageDestination, message: Message) => void
 
+/** The sender of a request. Any holder of the cluster key can put another node's id in a packet. */
+export interface RpcSender {
+  readonly node: NodeId
+  /** The source address of the packet. */
+  readonly address: Ip | undefined
+}
+
+type KindHandler = (request: Readonly<Record<string, unknown>>, sender: RpcSender) => unknown
+
 /** The RPC client and server of one node. */
 export class PeerRpcEndpoint {
   readonly #members: Table<NodeId, Member>
@@ -27,6 +37,7 @@ export class PeerRpcEndpoint {
   readonly #send: Send
   /** The callbacks of the requests that await a response, keyed by node id and sequence number. */
   readonly #pending = new Map<string, (body: Uint8Array) => void>()
+  readonly #handlersByKind = new Map<unknown, KindHandler>()
   #handler: ((request: unknown) => unknown) | undefined
   #sequence: number
   #inFlight = 0
@@ -43,6 +54,11 @@ export class PeerRpcEndpoint {
   /** Sets the request handler. An error that it throws is rethrown on the calling node. */
   handle(handler: (request: unknown) => unknown): void {
     this.#handler = handler
+  }
+
+  /** Sets the handler for requests with the given `kind` field, which then bypass {@link handle}. */
+  handleKind(kind: string, handler: KindHandler): void {
+    this.#handlersByKind.set(kind, handler)
   }
 
   /**
@@ -75,33 +91,39 @@ export class PeerRpcEndpoint {
   }
 
   /** Handles the RPC messages of a packet. Requests from non-members are ignored. */
-  receive(from: NodeId, messages: readonly Message[]): void {
+  receive(from: NodeId, messages: readonly Message[], address?: Ip): void {
     for (const message of messages) {
       if (message.kind === 'answer')
         this.#pending.get(`${from} ${message.sequence}`)?.(message.body)
-      if (message.kind === 'question') void this.#handleRequest(from, message)
+      if (message.kind === 'question') void this.#handleRequest({ node: from, address }, message)
     }
   }
 
-  async #handleRequest(node: NodeId, { sequence, body }: RpcMessage<'question'>): Promise<void> {
+  async #handleRequest(
+    sender: RpcSender,
+    { sequence, body }: RpcMessage<'question'>,
+  ): Promise<void> {
+    const { node } = sender
     const endpoint = this.#members.snapshot.rows.get(node)?.endpoint
     if (endpoint === undefined) return
     this.#send(
       { node, endpoint },
-      { kind: 'answer', sequence, body: await this.#buildResponse(body) },
+      { kind: 'answer', sequence, body: await this.#buildResponse(body, sender) },
     )
   }
 
-  async #buildResponse(request: Uint8Array): Promise<Uint8Array> {
+  async #buildResponse(body: Uint8Array, sender: RpcSender): Promise<Uint8Array> {
     const attempt = 'answer another node'
     this.#inFlight++
     try {
-      if (this.#handler === undefined || this.#inFlight > MAX_IN_FLIGHT)
+      const request = this.#inFlight > MAX_IN_FLIGHT ? undefined : decode(body)
+      const handler = this.#handlersByKind.get(request?.kind) ?? this.#handler
+      if (handler === undefined || request === undefined)
         throw new NavstarError('NODE_TIMEOUT', {
           attempt,
           cause: 'the node is starting or busy',
         })
-      return encode({ value: await this.#handler(decode(request)) })
+      return encode({ value: await handler(request, sender) })
     } catch (error) {
       const { code, message } = toNavstarError(error, attempt)
       return encode({ error: { code: toLegacyErrorCode(code), message: message.slice(0, 1000) } })

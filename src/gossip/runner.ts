@@ -7,6 +7,7 @@
 
 import { setImmediate as nextIteration } from 'node:timers/promises'
 import type { Clock } from '../base/clock.ts'
+import { NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
 import type { Scope } from '../base/scope.ts'
 import { Table } from '../base/table.ts'
@@ -206,8 +207,8 @@ const LOGGED_EVENTS: Partial<
   suspected: ['info', 'member is suspect'],
   refuted: ['info', 'member refuted a suspicion and is alive'],
   dead: ['warn', 'member declared dead'],
-  evicted: ['info', 'member evicted by an operator or another node'],
   forgotten: ['info', 'member removed from the member list'],
+  revoked: ['warn', 'member is on the revocation list'],
   'self-refuted': ['warn', 'refuted a suspicion about this node'],
   rejected: ['debug', 'rejected a gossip message'],
 }
@@ -224,4 +225,83 @@ export function logGossipEngineEvent(log: Log, event: GossipEngineEvent): void {
   const [level, message] = line
   const { kind: _, ...fields } = event
   log[level](message, fields)
+}
+
+/** The outcome of a request to remove a failed member from the cluster. */
+export interface MemberEvictionResult {
+  /** The member's state before the eviction. */
+  readonly member: Member
+  /**
+   * True if the removal is deferred because the member is only suspected of having failed. The
+   * member is removed when it is declared dead, and stays if it recovers first.
+   */
+  readonly isPending: boolean
+}
+
+/**
+ * Evicts a member on all nodes, because an operator declared that it will not return.
+ *
+ * @throws NavstarError `GOSSIP_MEMBER_UNKNOWN`, `GOSSIP_MEMBER_ALIVE`
+ */
+export function evictMember(
+  running:
+    | {
+        readonly engine: Pick<GossipEngine, 'member'>
+        readonly runner: Pick<GossipEngineRunner, 'handle'>
+      }
+    | undefined,
+  node: NodeId,
+): MemberEvictionResult {
+  const attempt = `forget node ${node}`
+  const member = running?.engine.member(node)
+  if (running === undefined || member === undefined) {
+    throw new NavstarError('GOSSIP_MEMBER_UNKNOWN', { attempt })
+  }
+  if (member.isSelf) {
+    throw new NavstarError('GOSSIP_MEMBER_ALIVE', {
+      attempt,
+      cause: 'it is the node that received the request',
+    })
+  }
+  if (member.state === 'alive') throw new NavstarError('GOSSIP_MEMBER_ALIVE', { attempt })
+  running.runner.handle({ kind: 'forget', node })
+  return { member, isPending: running.engine.member(node) !== undefined }
+}
+
+/** An eviction that this node has received or issued. An address is absent if it was not known. */
+export interface ObservedEviction {
+  readonly node: string
+  readonly address?: string | undefined
+  /** The node that signed the eviction. */
+  readonly issuer: string
+  readonly issuerAddress?: string | undefined
+  readonly atMs: number
+}
+
+const MAX_RECENT_EVICTIONS = 20
+
+/** Keeps the latest evictions with their issuers for `navstar nodes`. The oldest is dropped first. */
+export class RecentEvictions {
+  readonly all: ObservedEviction[] = []
+  readonly #clock: Clock
+  readonly #members: Table<NodeId, Member>
+
+  constructor(clock: Clock, members: Table<NodeId, Member>) {
+    this.#clock = clock
+    this.#members = members
+  }
+
+  add({ node, issuer }: Extract<GossipEngineEvent, { kind: 'evicted' }>): ObservedEviction {
+    const addressOf = (id: NodeId) => this.#members.snapshot.rows.get(id)?.endpoint.address
+    const atMs = Math.floor(this.#clock.wallMs())
+    const eviction = {
+      node,
+      address: addressOf(node),
+      issuer,
+      issuerAddress: addressOf(issuer),
+      atMs,
+    }
+    if (this.all.push(eviction) > MAX_RECENT_EVICTIONS) this.all.shift()
+    return eviction
+  }
 }

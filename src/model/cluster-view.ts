@@ -261,6 +261,11 @@ export interface DrainsView {
     readonly kind: 'backend' | 'host'
     readonly sinceMs: number
     /**
+     * The node that signed the order, e.g. `10.0.0.2 (3f9a01c2)`, followed by `for` and the node that
+     * requested it if that is another one. Absent if the drained node runs an older version.
+     */
+    readonly origin?: string | undefined
+    /**
      * The number of load-balanced connections that are still open to the drained backend or host,
      * summed over the nodes that responded.
      */

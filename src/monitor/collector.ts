@@ -12,7 +12,7 @@ import type { Log } from '../base/log.ts'
 import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
 import { TtlCache } from '../base/ttl-cache.ts'
 import type { MissingNode } from '../model/cluster-view.ts'
-import type { NodeId } from '../model/node.ts'
+import type { NodeId, Order } from '../model/node.ts'
 import { ClockSkewDetector } from './clock-skew.ts'
 import { assessClusterHealth, type ClusterHealthAssessment } from './health/assessment.ts'
 import { ClusterNodeAndServiceIndex } from './health/inventory.ts'
@@ -110,7 +110,10 @@ export class ClusterMonitor {
     peers.rpc.handle((body) => this.#dispatch(body))
   }
 
-  /** Registers the handler for RPC requests from peers whose `kind` field has the given value. */
+  /**
+   * Registers the handler for RPC requests whose `kind` field has the given value. The sender is not
+   * authenticated, so the handler must not change any state.
+   */
   handle(kind: string, handler: RequestHandler): void {
     this.#handlers.set(kind, handler)
   }
@@ -194,8 +197,19 @@ export class ClusterMonitor {
    */
   async call(node: NodeId, body: object): Promise<unknown> {
     if (node === this.peers.self) return this.#dispatch(body)
+    this.#assertAvailable(node)
+    return this.peers.rpc.call(node, body, RPC_TIMEOUT_MS)
+  }
+
+  /** Sends a signed order to a node, which may be this node. @throws NavstarError like {@link call} */
+  async order(node: NodeId, order: Order): Promise<void> {
+    if (node !== this.peers.self) this.#assertAvailable(node)
+    await this.peers.orders.send(node, order, RPC_TIMEOUT_MS)
+  }
+
+  #assertAvailable(node: NodeId): void {
     const cause = this.#whyUnavailable(node)
-    if (cause === undefined) return this.peers.rpc.call(node, body, RPC_TIMEOUT_MS)
+    if (cause === undefined) return
     throw new NavstarError('NODE_TIMEOUT', {
       attempt: `ask ${this.inventory.hostOf(node)}`,
       cause,

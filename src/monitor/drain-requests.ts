@@ -14,11 +14,17 @@ import { formatList } from '../base/text.ts'
 import type { BackendRecord } from '../model/backend.ts'
 import type { DrainRequest, DrainsView } from '../model/cluster-view.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { memberRecordVisibilityOf, type NodeId } from '../model/node.ts'
+import {
+  formatOrderOrigin,
+  memberRecordVisibilityOf,
+  type NodeId,
+  type OrderOrigin,
+} from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { type DrainedBackendStore, findBackendsByEndpoint } from './drains.ts'
 import { removeDuplicates } from './health/root-cause.ts'
+import { toSanitizedText } from './json.ts'
 import { WHOLE_HOST_DRAIN_TARGET } from './node-summary.ts'
 
 const requestSchema = v.object({
@@ -42,9 +48,11 @@ interface ResolvedTarget {
 
 /** The maximum time to wait until gossip confirms that a drain or undrain has been applied. */
 const GOSSIP_TIMEOUT_MS = 2_000
+/** The length of the longest result of `formatOrderOrigin`, which has an IPv6 address. */
+const MAX_REQUESTER_LENGTH = 60
 
 /**
- * Registers two RPC handlers. `drain` drains or undrains this node or one of its backends.
+ * Registers the handlers of two orders. `drain` drains or undrains this node or one of its backends.
  * `guarded-drain` drains any host or backend, after checking that no service would lose its last
  * working backend.
  */
@@ -53,10 +61,26 @@ export function registerDrainRpcHandlers(
   drains: Pick<DrainedBackendStore, 'set'>,
 ): void {
   const guarded = new SequentialAsyncTaskQueue()
-  monitor.handle('drain', ({ target, isDrained }) => drains.set(String(target), isDrained === true))
-  monitor.handle('guarded-drain', ({ target }) =>
-    guarded.run(() => drainGuarded(monitor, String(target))),
+  const { orders } = monitor.peers
+  orders.handle('drain', ({ target, isDrained, requester }, origin) =>
+    drains.set(
+      toSanitizedText(target) ?? '',
+      isDrained === true,
+      describeOrigin(origin, requester),
+    ),
   )
+  orders.handle('guarded-drain', ({ target }, origin) =>
+    guarded.run(() => drainGuarded(monitor, toSanitizedText(target) ?? '', origin)),
+  )
+}
+
+/**
+ * Names the origin of a drain. The signer comes first, because only the signer is verified. A
+ * coordinator also states the node for which it acts.
+ */
+function describeOrigin(signer: OrderOrigin, requester: unknown): string {
+  const name = toSanitizedText(requester)?.slice(0, MAX_REQUESTER_LENGTH)
+  return name === undefined ? formatOrderOrigin(signer) : `${formatOrderOrigin(signer)} for ${name}`
 }
 
 /**
@@ -66,10 +90,10 @@ export async function listDrainedHostsAndBackends(monitor: ClusterMonitor): Prom
   const { nodes, summaries } = monitor.inventory
   const drains = new Map<string, DrainsView['drains'][number]>()
   for (const [id, { host }] of [...nodes].filter(([, { state }]) => state !== 'left')) {
-    for (const { target, sinceMs } of summaries.get(id)?.drains ?? []) {
+    for (const { target, sinceMs, origin } of summaries.get(id)?.drains ?? []) {
       if (target === WHOLE_HOST_DRAIN_TARGET)
-        drains.set(host, { target: host, kind: 'host', sinceMs })
-      else drains.set(target, { target, kind: 'backend', sinceMs })
+        drains.set(host, { target: host, kind: 'host', sinceMs, origin })
+      else drains.set(target, { target, kind: 'backend', sinceMs, origin })
     }
   }
   if (drains.size === 0) return { drains: [], missing: [] }
@@ -93,7 +117,7 @@ export async function requestDrain(monitor: ClusterMonitor, body: unknown): Prom
   const { isDrained, isForced } = request
   const resolved = resolveTarget(monitor, request.target)
   if (isDrained && !isForced) {
-    await monitor.call(monitor.coordinator(), { kind: 'guarded-drain', target: request.target })
+    await monitor.order(monitor.coordinator(), { kind: 'guarded-drain', target: request.target })
     await waitForGossip(monitor, resolved, true)
   } else await sendDrain(monitor, resolved, isDrained)
   const { nodes, target } = resolved
@@ -113,21 +137,28 @@ export async function requestDrain(monitor: ClusterMonitor, body: unknown): Prom
  *
  * @throws NavstarError the same codes as {@link requestDrain}
  */
-async function drainGuarded(monitor: ClusterMonitor, target: string): Promise<void> {
+async function drainGuarded(
+  monitor: ClusterMonitor,
+  target: string,
+  origin: OrderOrigin,
+): Promise<void> {
   if (!monitor.peers.records.snapshot.isComplete)
     throw new NavstarError('NOT_READY', { attempt: `drain ${target}` })
   const resolved = resolveTarget(monitor, target)
   assertNoOutage(monitor, target, resolved.isTarget)
-  await sendDrain(monitor, resolved, true)
+  const requester = origin.node === monitor.peers.self ? undefined : formatOrderOrigin(origin)
+  await sendDrain(monitor, resolved, true, requester)
 }
 
 async function sendDrain(
   monitor: ClusterMonitor,
   resolved: ResolvedTarget,
   isDrained: boolean,
+  requester?: string,
 ): Promise<void> {
   const { nodes, target } = resolved
-  await Promise.all(nodes.map((node) => monitor.call(node, { kind: 'drain', target, isDrained })))
+  const order = { kind: 'drain', target, isDrained, requester }
+  await Promise.all(nodes.map((node) => monitor.order(node, order)))
   await waitForGossip(monitor, resolved, isDrained)
 }
 

@@ -13,7 +13,12 @@ import { readStateFile, replaceFile } from '../base/files.ts'
 import { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import { formatEndpoint } from '../model/vip.ts'
-import { buildLenientArraySchema, buildLenientObjectSchema, lenientNumberSchema } from './json.ts'
+import {
+  buildLenientArraySchema,
+  buildLenientObjectSchema,
+  lenientNumberSchema,
+  lenientTextSchema,
+} from './json.ts'
 import { NodeStatusPublisher, WHOLE_HOST_DRAIN_TARGET } from './node-summary.ts'
 
 const FILE = 'drains.json'
@@ -25,14 +30,15 @@ const fileSchema = v.pipe(
       buildLenientObjectSchema({
         target: v.optional(v.unknown()),
         sinceMs: lenientNumberSchema,
+        origin: lenientTextSchema,
         keys: buildLenientArraySchema(v.unknown()),
       }),
     ),
   }),
   v.transform((saved) => {
     const drains = new Map<string, Drain>()
-    for (const { target, sinceMs = 0, keys } of saved.drains) {
-      drains.set(String(target), { sinceMs, keys: keys as BackendRecordKey[] })
+    for (const { target, sinceMs = 0, keys, origin } of saved.drains) {
+      drains.set(String(target), { sinceMs, keys: keys as BackendRecordKey[], origin })
     }
     return drains
   }),
@@ -43,6 +49,8 @@ type BackendTable = Table<BackendRecordKey, BackendRecord>
 
 interface Drain {
   readonly sinceMs: number
+  /** The node that ordered the drain. The previous version does not save it. */
+  readonly origin: string | undefined
   /**
    * The unique keys of the drained backends. A key includes the task's identity, so a new task that
    * reuses the same address and port is not drained.
@@ -110,7 +118,7 @@ export class DrainedBackendStore {
   }
 
   /** Drains or undrains one backend (`target` is its `address:port`) or the whole node (`host`). */
-  async set(target: string, isDrained: boolean): Promise<void> {
+  async set(target: string, isDrained: boolean, origin?: string): Promise<void> {
     const { clock, log } = this.#ctx
     const { rows } = this.#input.snapshot
     const byBackend = Map.groupBy(
@@ -120,9 +128,10 @@ export class DrainedBackendStore {
     for (const each of new Set([target, ...byBackend.keys()])) {
       const keys = byBackend.get(each)?.map(({ key }) => key) ?? []
       if (!isDrained) this.#drains.delete(each)
-      else if (!this.#drains.has(each)) this.#drains.set(each, { sinceMs: clock.wallMs(), keys })
+      else if (!this.#drains.has(each))
+        this.#drains.set(each, { sinceMs: clock.wallMs(), keys, origin })
     }
-    log.info(isDrained ? 'drained by an operator' : 'no longer drained', { target })
+    log.info(isDrained ? 'drained by an operator' : 'no longer drained', { target, origin })
     this.#refresh(rows.keys())
     await this.#save()
   }
@@ -150,7 +159,11 @@ export class DrainedBackendStore {
   }
 
   #publish(): void {
-    const drains = [...this.#drains].map(([target, { sinceMs }]) => ({ target, sinceMs }))
+    const drains = [...this.#drains].map(([target, { sinceMs, origin }]) => ({
+      target,
+      sinceMs,
+      origin,
+    }))
     this.summary.setDrains(drains)
   }
 

@@ -4,7 +4,7 @@
  */
 import type { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
-import type { Member, NodeId } from '../model/node.ts'
+import type { Member, NodeId, Order, OrderHandler } from '../model/node.ts'
 import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
 import type { Backend, Service, ServiceKey } from '../model/vip.ts'
 
@@ -18,6 +18,11 @@ export interface GossipApiForMonitor {
   readonly rpc: {
     call(node: NodeId, question: unknown, timeoutMs: number): Promise<unknown>
     handle(respond: (question: unknown) => unknown): void
+  }
+  /** Signed requests. Every request that changes the receiver's state must be sent this way. */
+  readonly orders: {
+    send(node: NodeId, order: Order, timeoutMs: number): Promise<unknown>
+    handle(kind: string, handler: OrderHandler): void
   }
 }
 

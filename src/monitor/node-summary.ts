@@ -53,9 +53,13 @@ export interface GossipedNodeStatus {
   }[]
   /**
    * The backends that an operator has drained on this node. `target` is a backend's `address:port`,
-   * or the word `host` if the whole node is drained.
+   * or the word `host` if the whole node is drained. `origin` names the node that ordered it.
    */
-  readonly drains: readonly { readonly target: string; readonly sinceMs: number }[]
+  readonly drains: readonly {
+    readonly target: string
+    readonly sinceMs: number
+    readonly origin?: string | undefined
+  }[]
 }
 
 /** A node's status summary lists at most this many problems, and this many failing services. */
@@ -84,7 +88,11 @@ const summarySchema = buildLenientObjectSchema({
     MAX_ENTRIES,
   ),
   drains: buildLenientArraySchema(
-    buildLenientObjectSchema({ target: lenientTextSchema, sinceMs: lenientNumberSchema }),
+    buildLenientObjectSchema({
+      target: lenientTextSchema,
+      sinceMs: lenientNumberSchema,
+      origin: lenientTextSchema,
+    }),
     MAX_DRAINS,
   ),
 })
@@ -121,7 +129,11 @@ export function decodeGossipedNodeStatus(
     failing: failing.map(({ service = '', percent = 0, sinceMs }) => {
       return { service, percent, sinceMs: clamp(sinceMs) }
     }),
-    drains: drains.map(({ target = '', sinceMs }) => ({ target, sinceMs: clamp(sinceMs) })),
+    drains: drains.map(({ target = '', sinceMs, origin }) => ({
+      target,
+      sinceMs: clamp(sinceMs),
+      origin,
+    })),
   }
 }
 

@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
-import { evictMember } from '../../src/gossip/node.ts'
+import { evictMember } from '../../src/gossip/runner.ts'
 import type { Member } from '../../src/model/node.ts'
 import {
   fact,
@@ -48,6 +48,9 @@ describe('a node that is permanently gone', () => {
       expect.objectContaining({ code: 'GOSSIP_MEMBER_UNKNOWN' }),
     )
     expect(await metricOf(second, 'navstar_gossip_evictions_total')).toBe(1)
+    const origin = { node: self, issuer: first.gossip.self, issuerAddress: '127.0.0.1' }
+    expect(second.gossip.evictions.all).toMatchObject([origin])
+    expect(second.lines.find((line) => line.includes('evicted'))).toContain(first.gossip.self)
     const again = await nodes.start('c')
     await vi.waitFor(() => expect(statesSeenBy(first)).toHaveLength(3), SOON)
     expect(again.gossip.self).toBe(self)

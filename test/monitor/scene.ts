@@ -6,7 +6,7 @@ import { silentLog } from '../../src/base/log.ts'
 import { createSeededRandom } from '../../src/base/random.ts'
 import { Table } from '../../src/base/table.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
-import type { MemberState, NodeId } from '../../src/model/node.ts'
+import type { MemberState, NodeId, OrderHandler } from '../../src/model/node.ts'
 import {
   buildGlobalGossipRecordId,
   GOSSIP_RECORD_KINDS,
@@ -47,6 +47,7 @@ export class Scene {
       this.turn(host, 'alive')
       this.publishSummary(host, {})
     }
+    const orderHandlers = new Map<string, OrderHandler>()
     this.monitor = new ClusterMonitor(
       { clock, log: silentLog, random: createSeededRandom(1) },
       {
@@ -59,6 +60,17 @@ export class Scene {
           records: this.#records,
           isIsolated: () => this.isIsolated,
           rpc: { call: async () => ({}), handle: () => undefined },
+          orders: {
+            send: async (node, order) =>
+              node === nodeId(1)
+                ? orderHandlers.get(order.kind)?.(order, {
+                    node,
+                    address: undefined,
+                    isSigned: true,
+                  })
+                : {},
+            handle: (kind, handler) => void orderHandlers.set(kind, handler),
+          },
         },
         l4lb: {
           backends: this.#backends,

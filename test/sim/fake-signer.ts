@@ -81,6 +81,8 @@ function textOf(signedMessage: SignedMessage): string {
       return `accusation ${signedMessage.subject} ${signedMessage.incarnation} ${signedMessage.reporter}`
     case 'eviction':
       return `eviction ${signedMessage.subject} ${signedMessage.incarnation} ${signedMessage.issuer}`
+    case 'order':
+      return `order ${signedMessage.issuer} ${signedMessage.receiver} ${signedMessage.nonce} ${signedMessage.body}`
     case 'head':
       return `head ${signedMessage.node} ${signedMessage.version} ${signedMessage.tombstoneHorizon} ${signedMessage.bucketBits}`
   }

@@ -127,6 +127,7 @@ const COLUMNS: readonly TableColumn<DrainsView['drains'][number]>[] = [
     class: 'text',
     cell: ({ sinceMs }) => <SinceTimestampLabel atMs={sinceMs} />,
   },
+  { title: 'Ordered by', class: 'text', cell: ({ origin }) => origin ?? 'unknown' },
   {
     title: 'Action',
     class: 'action',

@@ -5,7 +5,7 @@
 
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
-import type { Gossip } from '../../gossip/gossip.ts'
+import type { Gossip, ObservedEviction } from '../../gossip/gossip.ts'
 import type { Member, MemberState } from '../../model/node.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 import { formatEndpoint } from '../../model/vip.ts'
@@ -30,6 +30,8 @@ export interface NodeListResponse {
   /** False until this node has finished its first gossip state sync (anti-entropy) with a peer. */
   readonly isComplete: boolean
   readonly nodes: readonly NodeView[]
+  /** The latest evictions since this daemon started, oldest first. Absent if there were none. */
+  readonly evictions?: readonly ObservedEviction[]
 }
 
 /** The response of `POST /v1/navstar/nodes/forget`, whose body is `{ "node": "ID or prefix" }`. */
@@ -101,6 +103,7 @@ function nodesView(gossip: Gossip): NodeListResponse {
     isIsolated: gossip.isIsolated(),
     isComplete: records.snapshot.isComplete,
     nodes: nodes.sort((left, right) => (left.id < right.id ? -1 : 1)),
+    ...(gossip.evictions.all.length > 0 && { evictions: gossip.evictions.all }),
   }
 }
 

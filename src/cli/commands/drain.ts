@@ -163,14 +163,15 @@ async function normalizeTarget(args: ParsedArgs, target: string): Promise<string
 
 function formatDrains({ drains, missing }: DrainsView): string {
   if (drains.length === 0) return 'nothing is drained'
-  const rows = drains.map(({ target, kind, sinceMs, openConnections }) => [
+  const rows = drains.map(({ target, kind, sinceMs, openConnections, origin = '-' }) => [
     target,
     kind,
     formatTime(sinceMs),
     formatOpenCount(openConnections, missing),
+    origin,
   ])
   return [
-    ...formatTable(['target', 'kind', 'since', 'open connections'], rows),
+    ...formatTable(['target', 'kind', 'since', 'open connections', 'ordered by'], rows),
     ...formatNonReportingNodes(missing),
   ].join('\n')
 }

@@ -14,6 +14,8 @@ import {
   type KeyRotationStep,
   loadNodeId,
   readKeyIds,
+  revocationListPathOf,
+  revokeNode,
 } from '../../gossip/gossip.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 import {
@@ -38,27 +40,48 @@ export const clusterKeysCommand: CliCommand = {
     { name: 'add', help: 'Add a new key, creating the file if needed' },
     { name: 'use', placeholder: 'ID', help: 'Encrypt with this key from now on' },
     { name: 'remove', placeholder: 'ID', help: 'Remove a key' },
+    {
+      name: 'revoke',
+      placeholder: 'NODE',
+      help: 'Revoke the certificate of a node id; copy FILE.revoked to every node',
+    },
     JSON_FLAG,
   ],
   run,
 }
 
 async function run(args: ParsedArgs): Promise<number> {
-  const { file, use, remove } = args.values
+  const { file, use, remove, revoke } = args.values
   const changes: KeyRotationStep[] = [
     ...(args.switches.has('add') ? [{ kind: 'add' } as const] : []),
     ...(use === undefined ? [] : [{ kind: 'use', id: use } as const]),
     ...(remove === undefined ? [] : [{ kind: 'remove', id: remove } as const]),
   ]
   const [change] = changes
-  if (file === undefined || changes.length > 1) {
+  if (file === undefined || changes.length > (revoke === undefined ? 1 : 0)) {
     const cause = file === undefined ? '--file is missing' : 'one change at a time'
     const hint = 'See navstar keys --help.'
     throw new NavstarError('USAGE_INVALID', { attempt: 'navstar keys', cause, hint })
   }
+  if (revoke !== undefined) return runRevoke(args, file, revoke)
   const ids =
     change === undefined ? await readKeyIds(file) : await applyKeyRotationStep(file, change)
   printTextOrJson(args, ids, idsText)
+  return 0
+}
+
+async function runRevoke(args: ParsedArgs, keyFile: string, text: string): Promise<number> {
+  const node = parseNodeId(text)
+  if (node === undefined) {
+    const cause = '--revoke needs a full node id of 32 hex digits'
+    const hint = 'Run navstar nodes --json to list the full ids.'
+    throw new NavstarError('USAGE_INVALID', { attempt: 'navstar keys', cause, hint })
+  }
+  // Reading the keys rejects a mistyped path, whose revocation list no daemon would read.
+  await readKeyIds(keyFile)
+  await revokeNode(keyFile, node)
+  const file = revocationListPathOf(keyFile)
+  printTextOrJson(args, { node, file }, () => `revoked ${node}; copy ${file} to every node`)
   return 0
 }
 

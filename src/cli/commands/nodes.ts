@@ -12,6 +12,7 @@ import {
   printTextOrJson,
   printUsageError,
 } from '../command.ts'
+import { formatTime } from '../format.ts'
 import { CLUSTER_FLAG, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
 import { showClusterNodes } from './status.ts'
 
@@ -94,7 +95,13 @@ function forgottenText({ id, address, state }: ForgetNodeResponse): string {
   return `${name} is suspect: it is forgotten once it is dead, unless it responds first`
 }
 
-function nodesText({ clusterId, isIsolated, isComplete, nodes }: NodeListResponse): string {
+function nodesText({
+  clusterId,
+  isIsolated,
+  isComplete,
+  nodes,
+  evictions = [],
+}: NodeListResponse): string {
   const where =
     clusterId === undefined ? 'no cluster: this node is standalone' : `cluster ${clusterId}`
   const note = isComplete ? '' : ' (still syncing the records of its peers)'
@@ -102,9 +109,18 @@ function nodesText({ clusterId, isIsolated, isComplete, nodes }: NodeListRespons
     ? ['PARTITIONED: no peer daemon responds. This node keeps its last known state.']
     : []
   const headings = ['  id', 'address', 'state', 'incarnation', 'rtt ms', 'records', 'unsynced']
-  return [...alarm, `${where}${note}`, ...alignColumns([headings, ...nodes.map(nodeCells)])].join(
-    '\n',
-  )
+  return [
+    ...alarm,
+    `${where}${note}`,
+    ...alignColumns([headings, ...nodes.map(nodeCells)]),
+    ...evictions.map(evictionText),
+  ].join('\n')
+}
+
+function evictionText(eviction: NonNullable<NodeListResponse['evictions']>[number]): string {
+  const name = (id: string, address = 'node') => `${address} (${id.slice(0, 8)})`
+  const { node, address, issuer, issuerAddress, atMs } = eviction
+  return `${formatTime(atMs)}: ${name(node, address)} was evicted by ${name(issuer, issuerAddress)}`
 }
 
 function nodeCells(node: NodeView): string[] {

@@ -206,13 +206,17 @@ export function buildNodeDnsNameClaims(
 
 /** ZooKeeper clients in DC/OS expect the names `zk-1.zk` to `zk-5.zk`. */
 const ZOOKEEPER_NAMES = 5
+/** A report of the masters that is dated further ahead than this counts as being from the future. */
+const MAX_CLOCK_SKEW_MS = 60_000
 
 /**
  * Builds the DNS records of the Mesos masters, such as `leader.mesos`, from one node's report.
- * Several nodes can send such reports; DNS serves the one with the most recent leader change.
+ * Several nodes can send such reports; DNS serves the one with the most recent leader change. A
+ * report from the future ranks last, because it would otherwise outlast every later leader change.
  */
 export function buildMesosMasterDnsNames(
   masters: MesosMasterAddressReport,
+  receivedWallMs: number,
 ): readonly DnsNameClaim[] {
   const { sinceMs, leaderPort, addresses } = masters
   const sorted = addresses.toSorted()
@@ -232,7 +236,8 @@ export function buildMesosMasterDnsNames(
   // Several nodes may report the addresses of the Mesos masters, and DNS must serve the newest
   // report. The report whose `claimant` string sorts first wins, so invert the timestamp to make
   // newer reports sort first.
-  const claimant = String(Number.MAX_SAFE_INTEGER - sinceMs).padStart(16, '0')
+  const rank = sinceMs > receivedWallMs + MAX_CLOCK_SKEW_MS ? 1 : 0
+  const claimant = rank + String(Number.MAX_SAFE_INTEGER - sinceMs).padStart(16, '0')
   return [{ subject: 'masters', claimant, records }]
 }
 

@@ -76,7 +76,7 @@ export function maintainDnsZones(
   const { self } = gossip
   const sets = new DnsResourceRecordSetTable()
   const claims = new DnsNameConflictResolver<GossipRecordForDns>(sets, (published) =>
-    buildClaims(published, self),
+    buildClaims(published, self, clock),
   )
   const aliases = aliasEntries(clusterId)
   let served: ReadonlyMap<string, VipDnsName> = new Map()
@@ -116,10 +116,24 @@ function vipRecords(vip: VipDnsName | undefined): readonly DnsResourceRecord[] {
   ]
 }
 
+/**
+ * The wall time at which each report of the masters arrived. The claims of a record are rebuilt when
+ * it is removed, and must then be the same as before.
+ */
+const mastersReceivedMs = new WeakMap<GossipRecordForDns, number>()
+
+function receivedWallMsOf(published: GossipRecordForDns, clock: DaemonContext['clock']): number {
+  const receivedMs = mastersReceivedMs.get(published) ?? clock.wallMs()
+  mastersReceivedMs.set(published, receivedMs)
+  return receivedMs
+}
+
 function buildClaims(
-  { record, node, view }: GossipRecordForDns,
+  published: GossipRecordForDns,
   self: NodeId,
+  clock: DaemonContext['clock'],
 ): readonly DnsNameClaim[] {
+  const { record, node, view } = published
   const source = view === 'hidden' ? undefined : decodeDnsGossipPayload(record)
   switch (source?.kind) {
     case 'task': {
@@ -136,7 +150,7 @@ function buildClaims(
       return view === 'suspect' ? claims.map(asLastResort) : claims
     }
     case 'masters': {
-      const claims = buildMesosMasterDnsNames(source)
+      const claims = buildMesosMasterDnsNames(source, receivedWallMsOf(published, clock))
       return view === 'dead' ? claims.map(asClaimOfDeadNode) : claims
     }
     case undefined:

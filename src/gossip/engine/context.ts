@@ -43,6 +43,8 @@ export interface GossipEngineOptions {
    * the member list. A peer that has just restarted cannot confirm that such a node is gone.
    */
   readonly hasUnknownPeers?: () => boolean
+  /** Returns true if an operator has revoked a node, which then cannot become a member. */
+  readonly isRevoked?: (node: NodeId) => boolean
 }
 
 /** The node id, settings, timers, outbox and member list that all gossip engine modules share. */
@@ -53,6 +55,7 @@ export class GossipEngineSharedState {
   readonly random: Random
   readonly isHostUp: (node: NodeId) => boolean
   readonly hasUnknownPeers: () => boolean
+  readonly isRevoked: (node: NodeId) => boolean
   readonly step: GossipEngineOutputCollector = new GossipEngineOutputCollector()
   readonly timers: TimerQueue = new TimerQueue(() => this.step.nowMs)
   readonly outbox: MessageOutbox
@@ -72,6 +75,7 @@ export class GossipEngineSharedState {
     this.settings = settings
     this.isHostUp = options.isHostUp ?? (() => false)
     this.hasUnknownPeers = options.hasUnknownPeers ?? (() => false)
+    this.isRevoked = (node) => node !== signer.node && options.isRevoked?.(node) === true
     this.random = createSeededRandom(seed)
     this.outbox = new MessageOutbox(settings, this.timers)
     this.membership = new MemberList((node) => this.step.touch(node), settings.maxReporters)

@@ -81,6 +81,8 @@ export type GossipEngineInput =
    * removes it from the member lists of all nodes.
    */
   | { readonly kind: 'forget'; readonly node: NodeId }
+  /** The revocation list has changed. Revoked members are removed, whatever their state. */
+  | { readonly kind: 'revocations-changed' }
   /** A TCP connection to a peer failed or broke, so messages sent over it may be lost. */
   | { readonly kind: 'unreachable'; readonly to: MessageDestination }
   /** This node's advertised endpoint changed. */
@@ -107,6 +109,7 @@ export type GossipEngineEvent =
   | { readonly kind: 'left'; readonly node: NodeId }
   | { readonly kind: 'joined'; readonly node: NodeId }
   | { readonly kind: 'forgotten'; readonly node: NodeId }
+  | { readonly kind: 'revoked'; readonly node: NodeId }
   | {
       readonly kind: 'evicted'
       readonly node: NodeId
@@ -154,6 +157,7 @@ export type MessageRejectionReason =
   | 'gap'
   | 'own-record'
   | 'forgotten-node'
+  | 'revoked-node'
   | 'too-large'
 
 /**

@@ -93,6 +93,10 @@ export class GossipEngine {
     }
   }
 
+  publicKeyOf(node: NodeId): Uint8Array | undefined {
+    return this.#ctx.membership.aliveMessageOf(node)?.publicKey
+  }
+
   /** Returns the key-value records that all members have published, except deleted ones. */
   records(): Iterable<GossipRecordWithOrigin> {
     return this.#modules.replicas.live()
@@ -176,6 +180,9 @@ export class GossipEngine {
       case 'forget':
         this.#modules.evictions.issue(input.node)
         break
+      case 'revocations-changed':
+        this.#removeRevoked()
+        break
       case 'unreachable':
         if (input.to.node !== undefined) this.#modules.prober.probe(input.to.node)
         break
@@ -194,11 +201,20 @@ export class GossipEngine {
     members,
     mayHaveUnknownPeers = false,
   }: Extract<GossipEngineInput, { kind: 'start' }>): void {
+    this.#removeRevoked()
     this.#modules.localMember.start()
     for (const member of members) this.#modules.updates.onAlive(this.#ctx.self, member)
     this.#modules.schedule.start()
     this.#modules.joining.start(seeds, mayHaveUnknownPeers)
     this.#expireForgotten()
+  }
+
+  #removeRevoked(): void {
+    const { membership, isRevoked, step } = this.#ctx
+    for (const node of [...membership.nodes()].filter(isRevoked)) {
+      step.emit({ kind: 'revoked', node })
+      this.#modules.forget(node, false)
+    }
   }
 
   #expireForgotten(): void {

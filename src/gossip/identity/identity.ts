@@ -10,6 +10,7 @@ import { networkInterfaces } from 'node:os'
 import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import type { Table } from '../../base/table.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -19,6 +20,7 @@ import { GossipTransport } from '../transport/transport.ts'
 import type { MessageSigner } from '../wire/messages.ts'
 import { readCaKeyAndCertificate } from './certificates.ts'
 import { type KeyRing, type KeyRingAndDerivedSecrets, loadClusterKeys } from './keyring.ts'
+import { watchRevocationList } from './revocations.ts'
 import { createMessageSigner, generateNodeKeyPair, type SignatureVerifier } from './signer.ts'
 import {
   type IncarnationAndRecordVersionFile,
@@ -33,6 +35,8 @@ export interface NodeIdentity {
   readonly state: PersistedGossipState
   readonly signer: MessageSigner
   readonly keys: KeyRingAndDerivedSecrets
+  /** The nodes on the revocation list. */
+  readonly revoked: Table<NodeId, true>
   /**
    * True while this host still has to check whether another host uses the same private key, e.g.
    * after a disk was cloned. The check needs a reachable peer.
@@ -60,10 +64,11 @@ export async function loadIdentity(
   const { clusterId = '', keyFile, stateDirectory } = options
   const state = await openStateDirectory(ctx, stateDirectory, options.clusterId)
   const keys = await loadClusterKeys(ctx, keyFile)
+  const revoked = await watchRevocationList(ctx, keyFile)
   const credentials = await readCaKeyAndCertificate(options)
   const identityWithKey = (privateKey: string): NodeIdentity => {
     const signer = createMessageSigner({ privateKey, clusterId, verifySignature, ...credentials })
-    return { state, keys, signer, isCloneCheckPending: false }
+    return { state, keys, revoked, signer, isCloneCheckPending: false }
   }
   const identity = identityWithKey(state.privateKeyPem)
   if (!hasMoved(state.counters, address)) return identity

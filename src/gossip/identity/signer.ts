@@ -136,7 +136,7 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
 /** Returns the node that must have signed the message. */
 function authorOf(signedMessage: SignedMessage): NodeId {
   if (signedMessage.kind === 'accusation') return signedMessage.reporter
-  return signedMessage.kind === 'eviction' ? signedMessage.issuer : signedMessage.node
+  return 'issuer' in signedMessage ? signedMessage.issuer : signedMessage.node
 }
 
 function signBytes(content: Uint8Array, key: KeyObject): Uint8Array {

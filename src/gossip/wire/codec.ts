@@ -90,6 +90,13 @@ const SIGNED: {
     incarnation: to.u53(value.incarnation),
     issuer: to.node(value.issuer),
   }),
+  order: (to, value) => ({
+    kind: 'order',
+    issuer: to.node(value.issuer),
+    receiver: to.node(value.receiver),
+    nonce: to.text(value.nonce, 0xffff),
+    body: to.text(value.body, 0xffff),
+  }),
   head: (to, value) => ({
     kind: 'head',
     node: to.node(value.node),

@@ -294,12 +294,26 @@ export interface SignedGossipRecordsDigest {
   readonly signature: Uint8Array
 }
 
-/** Any message that carries its author's signature and can therefore be forwarded. */
+/** The signed content of an order. It is sent as an RPC request by `../orders.ts`. */
+export interface SignedOrder {
+  readonly kind: 'order'
+  readonly issuer: NodeId
+  readonly receiver: NodeId
+  /** A value that the receiver issued for this order, which prevents a replay. */
+  readonly nonce: string
+  /** The order as JSON. */
+  readonly body: string
+  /** The Ed25519 signature by {@link issuer}. */
+  readonly signature: Uint8Array
+}
+
+/** Any message that carries its author's signature. */
 export type SignedMessage =
   | AliveMessage
   | SuspectMessage
   | EvictionMessage
   | SignedGossipRecordsDigest
+  | SignedOrder
 
 /** A signed message without its signature. */
 export type UnsignedMessage<S extends SignedMessage> = Omit<S, 'signature'>

@@ -88,8 +88,11 @@ export function buildNodeStatusChangeEvents(
       service,
     })),
   ]
-  if (isWholeHostDrained(now) !== isWholeHostDrained(before))
-    events.push(event(`host ${host} is ${isWholeHostDrained(now) ? '' : 'no longer '}drained`))
+  if (isWholeHostDrained(now) !== isWholeHostDrained(before)) {
+    const { origin } = now.drains.find(({ target }) => target === WHOLE_HOST_DRAIN_TARGET) ?? {}
+    const state = isWholeHostDrained(now) ? 'drained' : 'no longer drained'
+    events.push(event(`host ${host} is ${state}${origin === undefined ? '' : ` by ${origin}`}`))
+  }
   for (const fact of ['version', 'plane'] as const) {
     if (before[fact] && now[fact] && before[fact] !== now[fact])
       events.push(

@@ -7,6 +7,7 @@ import { NavstarError } from '../../../src/base/errors.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { Gossip } from '../../../src/gossip/gossip.ts'
 import { PeerRpcEndpoint } from '../../../src/gossip/rpc.ts'
+import { RecentEvictions } from '../../../src/gossip/runner.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import { ip } from '../../l4lb/records.ts'
 import { navstar, serveRoutes } from '../run-navstar.ts'
@@ -32,6 +33,9 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
   records.replace(new Map())
   return {
     rpc: new PeerRpcEndpoint(new Table(), systemClock, () => undefined),
+    orders: { send: async () => undefined, handle: () => undefined },
+    evictions: new RecentEvictions(systemClock, new Table()),
+    hasPreviousVersionMember: () => false,
     self: SELF,
     clusterId: 'blue',
     note: undefined,

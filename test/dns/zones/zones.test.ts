@@ -229,6 +229,15 @@ test('the masters come from the node that learned of the leader last', async () 
   expect(zookeepers).toEqual(['10.0.0.7', '10.0.0.8', '10.0.0.7', '10.0.0.8', '10.0.0.7', ''])
 })
 
+test('a report of the masters from the future is served only while there is no other', async () => {
+  const masters = { kind: 'masters', leaderPort: port(5050) } as const
+  const sinceMs = cluster.node.clock.wallMs() + 3_600_000
+  await cluster.receive(2, { ...masters, sinceMs, addresses: [ip('10.0.0.9')] })
+  expect(cluster.answers('leader.mesos')).toEqual(['10.0.0.9'])
+  await cluster.receive(3, { ...masters, sinceMs: 5, addresses: [ip('10.0.0.8')] })
+  expect(cluster.answers('leader.mesos')).toEqual(['10.0.0.8'])
+})
+
 describe('the zones', () => {
   /** Returns the DNS zones that are still being loaded. */
   function filling(): readonly string[] {

@@ -56,7 +56,11 @@ describe('any node of a cluster', () => {
     }
     for (const name of ['h1', 'h2', 'h3']) await order(name, false)
     await order('h4', true)
-    const left = (openConnections: number) => ({ drains: [{ openConnections }], missing: [] })
+    const origin = expect.stringMatching(/^[\d.]+ \([0-9a-f]{8}\)/)
+    const left = (openConnections: number) => ({
+      drains: [{ openConnections, origin }],
+      missing: [],
+    })
     await expect.poll(() => ask('/drains'), SOON).toMatchObject(left(2))
     for (const holder of holders) holder.kill()
     await expect.poll(() => ask('/drains'), SOON).toMatchObject(left(0))

@@ -326,7 +326,7 @@ export class MissingRecordFetcher {
    */
   note(node: NodeId, version: number, source: NodeId): void {
     const { membership, timers } = this.#ctx
-    if (membership.storedVersionOf(node) >= version) return
+    if (membership.storedVersionOf(node) >= version || this.#ctx.isRevoked(node)) return
     const known = this.#entries.get(node)
     if (known !== undefined) {
       known.version = Math.max(known.version, version)

@@ -156,15 +156,28 @@ export class MemberEvictionProtocol {
     }
     const known = membership.aliveMessageOf(subject)
     if (known === undefined || incarnation < known.incarnation) return
+    const state = membership.stateOf(subject)
+    const isPending = (state === 'alive' || state === 'suspect') && !this.#isUnconfirmed?.(subject)
+    if (isPending && incarnation > known.incarnation) {
+      // The member could not refute an incarnation that it has never used, so the eviction would
+      // stay pending until its daemon next stops. If this node is merely behind, the member turns
+      // out to be dead, and anti-entropy delivers the eviction again.
+      this.#memberRequests.want(from, subject)
+      this.#prober.probe(subject)
+      return
+    }
     const stored = this.#findApplicable(subject, incarnation)
     if (stored !== undefined) {
       this.#forwardToEvicted(stored, eviction)
       return
     }
     if (!this.#verifier.isSigned(from, eviction)) return
-    const state = membership.stateOf(subject)
-    const isPending = (state === 'alive' || state === 'suspect') && !this.#isUnconfirmed?.(subject)
-    this.#evictions.set(subject, { incarnation, sinceMs: step.nowMs, forwardedMs: step.nowMs })
+    const { nowMs } = step
+    this.#evictions.set(subject, {
+      incarnation: known.incarnation,
+      sinceMs: nowMs,
+      forwardedMs: nowMs,
+    })
     this.#broadcaster.flood(eviction, from)
     step.emit({ kind: 'evicted', node: subject, issuer, isPending })
     if (isPending) step.touch(subject)

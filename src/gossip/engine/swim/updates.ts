@@ -64,6 +64,10 @@ export class MembershipUpdateHandler {
       this.#onOwnAlive(aliveMessage)
       return
     }
+    if (this.#ctx.isRevoked(node)) {
+      step.emit({ kind: 'rejected', from, reason: 'revoked-node', message: 'announcement' })
+      return
+    }
     const verdict = membership.classifyAlive(aliveMessage)
     if (verdict === 'known') return
     if (!signer.isValid(aliveMessage, aliveMessage.publicKey)) {

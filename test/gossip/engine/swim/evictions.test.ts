@@ -58,6 +58,22 @@ describe('an eviction', () => {
     expect(isEvicted(fixture, 'b')).toBe(true)
   })
 
+  test('of a future incarnation does not apply to a running node when it later fails', () => {
+    const fixture = new MembershipFixture('a', 'b')
+    fixture.receive('a', evictionOf('a', 'b', 2 ** 50))
+    expect(fixture.flooded).toEqual([])
+    fixture.kill('b')
+    expect(isEvicted(fixture, 'b')).toBe(false)
+  })
+
+  test('of a future incarnation does not apply to a dead node after it has returned', () => {
+    const fixture = new MembershipFixture('a', 'b')
+    fixture.kill('b')
+    fixture.receive('a', evictionOf('a', 'b', 2 ** 50))
+    fixture.ctx.membership.announce(announce(signerOf('b'), { incarnation: 2 }))
+    expect(isEvicted(fixture, 'b')).toBe(false)
+  })
+
   test('expires after the retention period', () => {
     const fixture = new MembershipFixture('a', 'b')
     fixture.receive('a', evictionOf('a', 'b'))
