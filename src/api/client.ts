@@ -1,13 +1,16 @@
 /**
  * The HTTP client with which CLI commands call the daemon's API, over TCP or the Unix socket. An
  * error response is rethrown as a `NavstarError` with the daemon's own code, message and hint.
+ * Nothing is sent to a local TCP listener unless it belongs to root or to the caller's own user.
  */
 import { once } from 'node:events'
+import { readFileSync, readlinkSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
 import { text as readText } from 'node:stream/consumers'
 import { isErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
 import { http } from '../base/net.ts'
+import { connectToTrustedListener, UntrustedListenerError } from '../kernel/listeners.ts'
 import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 
 const TIMEOUT_MS = 5_000
@@ -20,6 +23,10 @@ export interface DaemonSocketAndTokenResponse {
   /** A random id that changes each time the daemon starts. */
   readonly runId: string
   readonly socketPath: string
+  /** The API's loopback `address:port`. A daemon of the previous release omits it. */
+  readonly address?: string
+  /** The daemon's {@link identifyNetworkNamespace}. A daemon of the previous release omits it. */
+  readonly namespace?: string
   /** The API token. It is included only in responses on the Unix socket. */
   readonly token?: string
 }
@@ -31,6 +38,31 @@ interface RequestOptions {
   readonly token?: string | undefined
   /** If present, the request goes to this Unix socket instead of the TCP address. */
   readonly socketPath?: string
+}
+
+/** Returns a string that identifies the network namespace of this process among those of all hosts. */
+export function identifyNetworkNamespace(): string {
+  const bootId = readFileSync('/proc/sys/kernel/random/boot_id', 'latin1').trim()
+  return `${bootId} ${readlinkSync('/proc/self/ns/net')}`
+}
+
+/**
+ * Connects to a Unix socket, and returns the API token if the socket's daemon is the one that is
+ * configured for the TCP `address` in this network namespace. The daemon need not hold that port.
+ *
+ * @returns undefined if this user cannot open the socket, or if it belongs to a different daemon
+ */
+export async function tryDaemonUnixSocket(
+  address: string,
+  socketPath: string,
+): Promise<DaemonSocketAndTokenResponse | undefined> {
+  const access = await fetchApi<DaemonSocketAndTokenResponse>(
+    address,
+    UNIX_SOCKET_DISCOVERY_API_PATH,
+    { socketPath },
+  ).catch(() => undefined)
+  const isSame = access?.address === address && access.namespace === identifyNetworkNamespace()
+  return isSame ? access : undefined
 }
 
 /**
@@ -90,18 +122,30 @@ async function sendRequest(
   const attempt = `${method} http://${address}${path}`
   const signal = AbortSignal.timeout(timeoutMs)
   const headers = {
+    connection: 'close',
     ...(body !== undefined && { 'content-type': 'application/json' }),
     ...(token !== undefined && { authorization: `Bearer ${token}` }),
   }
   let response: IncomingMessage
   let text: string
   try {
-    const options = { method, headers, signal, socketPath, agent: false }
-    const request = http.request(`http://${address}${path}`, options)
+    const url = new URL(`http://${address}${path}`)
+    const server = {
+      host: url.hostname.replace(/^\[|\]$/g, ''),
+      port: Number(url.port || 80),
+      connectTimeoutMs: timeoutMs,
+    }
+    const socket = socketPath === undefined ? await connectToTrustedListener(server) : undefined
+    const connection = socket ? { createConnection: () => socket } : { socketPath, agent: false }
+    const request = http.request(url, { method, headers, signal, ...connection })
     request.on('error', () => undefined) // Errors are caught by the two awaits below.
     response = (await once(request.end(JSON.stringify(body)), 'response'))[0]
     text = await readText(response)
   } catch (cause) {
+    if (cause instanceof UntrustedListenerError) {
+      const hint = 'The listener is not navstar. Find its process: ss --listening --tcp --processes'
+      throw new NavstarError('ADMIN_UNREACHABLE', { attempt, cause, hint })
+    }
     const waited = signal.aborted ? `, no response within ${timeoutMs} ms` : ''
     throw new NavstarError('ADMIN_UNREACHABLE', { attempt: `${attempt}${waited}`, cause })
   }

@@ -30,6 +30,8 @@ export interface DaemonComponents {
    * configuration, or undefined if there was none.
    */
   readonly refusedConfig?: (() => UserFacingError | undefined) | undefined
+  /** Returns an error for each TCP port of the API that another process holds. */
+  readonly apiProblems?: () => readonly UserFacingError[]
   readonly discovery: ServiceDiscoveryComponent
   readonly gossip: Gossip
   readonly l4lb: LoadBalancer

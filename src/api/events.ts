@@ -50,8 +50,8 @@ export class EventStreamServer {
     }
     if (this.#subscribers.size >= MAX_SUBSCRIBERS || !this.#poller.hasRoomFor(paths))
       throw new NavstarError('ADMIN_BUSY', { attempt })
-    // Cleanup runs when the TCP socket closes. With HTTP pipelining, a queued response object never
-    // emits its own `close` event.
+    // With HTTP pipelining, one connection could hold all streams. A queued response has no socket.
+    if (response.socket === null) throw new NavstarError('ADMIN_BUSY', { attempt })
     const { socket } = response.req
     if (socket.destroyed) return
     response.writeHead(200, { 'content-type': 'text/event-stream', 'x-accel-buffering': 'no' })

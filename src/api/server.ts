@@ -25,7 +25,17 @@ import {
   authorizeRequest,
   loadOrCreateApiToken,
 } from './auth.ts'
-import { type DaemonSocketAndTokenResponse, UNIX_SOCKET_DISCOVERY_API_PATH } from './client.ts'
+import {
+  type DaemonSocketAndTokenResponse,
+  fetchApi,
+  identifyNetworkNamespace,
+  UNIX_SOCKET_DISCOVERY_API_PATH,
+} from './client.ts'
+import {
+  limitConnectionsPerAddress,
+  limitConnectionsPerUser,
+  MAX_CONNECTIONS_PER_CLIENT,
+} from './connection-quota.ts'
 import { EVENT_STREAM_PATH, EventStreamServer } from './events.ts'
 import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 import { createMetricsRoutes } from './prometheus/exposition.ts'
@@ -40,6 +50,8 @@ export interface ApiServer {
    */
   readonly address: string
   readonly tlsAddress: string | undefined
+  /** Returns an `ADMIN_BIND_FAILED` error for each TCP port that another process still holds. */
+  problems(): readonly NavstarError[]
   /** Starts handling requests with these routes, in addition to the UI and the metrics. */
   serve(routes: ApiRoutes): void
 }
@@ -50,12 +62,17 @@ export interface ApiServer {
  */
 const MAX_CONNECTIONS = 1024
 const TIMEOUTS = { requestTimeout: 10_000, headersTimeout: 5_000 }
+const BIND_RETRY_MS = 1_000
+/** The minimum time between two log messages about clients that exceed their quota. */
+const QUOTA_LOG_INTERVAL_MS = 60_000
 
 /**
  * Binds the API's listening sockets, which stay open until the daemon shuts down or reloads. A
- * failure to create the Unix socket is only logged, because the file system may be read-only.
+ * failure to create the Unix socket is only logged, because the file system may be read-only. A
+ * TCP port that is in use is reported and tried again, because any local user could have taken it.
  *
- * @throws NavstarError `ADMIN_BIND_FAILED`, or `CONFIG_INVALID` for a malformed address
+ * @throws NavstarError `ADMIN_BIND_FAILED` if an address is unusable or another navstar daemon runs
+ * on this host; `CONFIG_INVALID` for a malformed address
  */
 export async function bindApiServer(
   ctx: Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope' | 'state'>,
@@ -73,8 +90,22 @@ export async function bindApiServer(
     closeWith(scope, server)
     return server
   }
-  const address = await listen(prepare('loopback'), options.listen)
-  const tlsAddress = tlsListen && (await listen(prepare('tls', tlsServer(options)), tlsListen))
+  const problems = new Map<Server, NavstarError>()
+  const onRefused = createQuotaLogger(ctx)
+  const loopback = prepare('loopback')
+  limitConnectionsPerUser(loopback, onRefused)
+  const address = await listenOrRetry(ctx, loopback, options.listen, problems)
+  if (problems.has(loopback) && (await isServedByDaemonOfThisHost(address)))
+    throw new NavstarError('ADMIN_BIND_FAILED', {
+      attempt: `listen on ${address}`,
+      cause: 'another navstar daemon listens there',
+    })
+  let tlsAddress: string | undefined
+  if (tlsListen !== undefined) {
+    const tls = prepare('tls', tlsServer(options))
+    limitConnectionsPerAddress(tls, onRefused)
+    tlsAddress = await listenOrRetry(ctx, tls, tlsListen, problems)
+  }
   await listenOnPrivateSocket(prepare('socket'), { path: socketPath }).catch((error) =>
     log.warn('failed to create API socket, writes need the token', { path: socketPath, error }),
   )
@@ -86,7 +117,12 @@ export async function bindApiServer(
       '/v1': () =>
         [...Object.keys(routes), UNIX_SOCKET_DISCOVERY_API_PATH, EVENT_STREAM_PATH].sort(),
     }
-    const access = { runId: randomUUID(), socketPath }
+    const access = {
+      runId: randomUUID(),
+      socketPath,
+      address,
+      namespace: identifyNetworkNamespace(),
+    }
     shared.resolve({
       routes,
       events: new EventStreamServer(ctx, routes),
@@ -96,7 +132,61 @@ export async function bindApiServer(
       log,
     })
   }
-  return { address, tlsAddress, serve }
+  return { address, tlsAddress, problems: () => [...problems.values()], serve }
+}
+
+function createQuotaLogger({
+  clock,
+  log,
+}: Pick<DaemonContext, 'clock' | 'log'>): (client: string) => void {
+  let nextMs = Number.NEGATIVE_INFINITY
+  return (client) => {
+    if (clock.nowMs() < nextMs) return
+    nextMs = clock.nowMs() + QUOTA_LOG_INTERVAL_MS
+    log.warn('API client has too many connections', { client, limit: MAX_CONNECTIONS_PER_CLIENT })
+  }
+}
+
+/** Two daemons in one network namespace would keep undoing each other's changes to the kernel. */
+async function isServedByDaemonOfThisHost(address: string): Promise<boolean> {
+  const access = await fetchApi<DaemonSocketAndTokenResponse>(
+    address,
+    UNIX_SOCKET_DISCOVERY_API_PATH,
+  ).catch(() => undefined)
+  if (access?.runId === undefined) return false
+  // The listener may also be an SSH tunnel to the daemon of another host.
+  return access.namespace === undefined || access.namespace === identifyNetworkNamespace()
+}
+
+/**
+ * Starts listening, and returns the bound address. If the port is in use, the error is kept in
+ * `problems` while the port is tried again in the background.
+ */
+async function listenOrRetry(
+  { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
+  server: Server,
+  address: string,
+  problems: Map<Server, NavstarError>,
+): Promise<string> {
+  try {
+    return await listen(server, address)
+  } catch (error) {
+    const isInUse =
+      error instanceof NavstarError &&
+      (error.cause as NodeJS.ErrnoException | undefined)?.code === 'EADDRINUSE'
+    if (!isInUse) throw error
+    log.error('API port is in use, will retry', { error })
+    problems.set(server, error)
+  }
+  scope.run(async (signal) => {
+    while (!server.listening) {
+      await clock.sleep(BIND_RETRY_MS, { signal })
+      await listen(server, address).catch(() => undefined) // The first error remains reported.
+    }
+    problems.delete(server)
+    log.info('API port is bound', { address })
+  })
+  return address
 }
 
 function builtinRoutes(registry: Registry): ApiRoutes {

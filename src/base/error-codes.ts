@@ -153,8 +153,8 @@ export const OVERLAY_ERROR_CODES = {
     hint: 'All nodes of an overlay need addresses of the same family, IPv4 or IPv6; see --ip.',
   },
   PORT_TAKEN: {
-    summary: 'The host port is already mapped to another container',
-    hint: 'Choose another host port; the cause shows which container uses this one.',
+    summary: 'The host port is in use by the host or by another container',
+    hint: 'Choose another host port; the cause shows what uses this one.',
   },
   STORE_FORBIDDEN: {
     summary: 'The allocation store denied access to this node',
@@ -180,6 +180,10 @@ export const GENERAL_ERROR_CODES = {
   ADDRESS_RANGE_FULL: {
     summary: 'No free address for a named VIP',
     hint: 'Enlarge the VIP range (--vip-range); the VIP stays without an address until then.',
+  },
+  BACKEND_ADDRESS_REFUSED: {
+    summary: 'A task reports an address that is not allowed as a backend',
+    hint: 'Give the task an address on a container network, or a host port; see docs/vip-options.md, Addresses.',
   },
   BACKEND_FAMILY_MISMATCH: {
     summary: 'A backend has no address of its VIP’s family',

@@ -6,16 +6,23 @@
  */
 import { existsSync } from 'node:fs'
 import { parseArgs } from 'node:util'
-import { fetchApi, findDaemonUnixSocket } from '../api/client.ts'
+import { fetchApi, findDaemonUnixSocket, tryDaemonUnixSocket } from '../api/client.ts'
 import { NavstarError } from '../base/errors.ts'
 import { OPTION_ALIASES, resolveOptionAliases } from '../config/aliases.ts'
-import { API_LISTEN_OPTION, API_TOKEN_OPTION, DEFAULT_API_ADDRESS } from '../config/api-options.ts'
+import {
+  API_LISTEN_OPTION,
+  API_SOCKET_OPTION,
+  API_TOKEN_OPTION,
+  DEFAULT_API_ADDRESS,
+  defaultApiSocketPath,
+} from '../config/api-options.ts'
 import {
   composeConfig,
   composeConfigCollectingErrors,
   type DaemonConfig,
   parseSelectedOptions,
 } from '../config/config.ts'
+import { STATE_DIRECTORY_OPTION } from '../config/gossip-options.ts'
 import { type ConfigSources, DEFAULT_CONFIG_PATH, readConfigFile } from '../config/load.ts'
 import { ALL_OPTIONS } from '../config/options.ts'
 import { runIpDetectScript } from '../discovery/discovery.ts'
@@ -235,9 +242,28 @@ export async function loadApiToken(args: ParsedArgs): Promise<string | undefined
 }
 
 /**
- * Calls `/v1/navstar/PATH` on the running daemon, and throws the same errors as {@link fetchApi}. A
- * POST goes over the daemon's Unix socket if this user can open it, and otherwise over TCP with the
- * API token.
+ * Tries the Unix socket that the configuration names. With `--admin-listen`, the address may be a
+ * tunnel to another host, so the socket is not tried.
+ */
+export async function tryConfiguredApiSocket(
+  args: ParsedArgs,
+  address: string,
+): ReturnType<typeof tryDaemonUnixSocket> {
+  if (args.values['admin-listen'] !== undefined) return undefined
+  const { socketPath, stateDirectory } = parseSelectedOptions<{
+    socketPath: string
+    stateDirectory: string
+  }>(
+    { socketPath: API_SOCKET_OPTION, stateDirectory: STATE_DIRECTORY_OPTION },
+    await loadConfigSources(args),
+  )
+  return tryDaemonUnixSocket(address, socketPath ?? defaultApiSocketPath(stateDirectory))
+}
+
+/**
+ * Calls `/v1/navstar/PATH` on the running daemon, and throws the same errors as {@link fetchApi}.
+ * The request goes over the daemon's Unix socket if this user can open it, and otherwise over TCP.
+ * A POST over TCP carries the API token.
  */
 export async function callDaemonApi<View>(
   args: ParsedArgs,
@@ -247,8 +273,10 @@ export async function callDaemonApi<View>(
   const address = await loadApiAddress(args)
   const send = (overrides?: typeof options) =>
     fetchApi<View>(address, `/v1/navstar/${path}`, { ...options, ...overrides })
+  const configured = await tryConfiguredApiSocket(args, address)
+  if (configured !== undefined) return send({ socketPath: configured.socketPath })
   if (options?.body === undefined) return send()
-  // Prefer the daemon's Unix socket. If the lookup fails, for example because an older daemon has
+  // Ask the daemon where its socket is. If that fails, for example because an older daemon has
   // no socket, fall back to TCP. If the daemon is down, the TCP request then reports the error.
   const access = await findDaemonUnixSocket(address).catch(() => undefined)
   return send(access ? { socketPath: access.socketPath } : { token: await loadApiToken(args) })

@@ -57,15 +57,18 @@ export const API_TOKEN_OPTION: ConfigOption<string> = {
   parse: parseToken,
 }
 
+/** The option that sets the API's Unix socket, which CLI commands try before the TCP address. */
+export const API_SOCKET_OPTION: ConfigOption<string> = {
+  name: 'admin-socket',
+  placeholder: 'FILE',
+  help: `API socket for root; default: ${DEFAULT_API_SOCKET}, or admin.sock in a custom state-directory`,
+  example: DEFAULT_API_SOCKET,
+  parse: (text) => resolve(requireNonEmpty(text)),
+}
+
 export const API_OPTIONS: ConfigSectionOptionDefinitions<ApiOptions> = {
   listen: API_LISTEN_OPTION,
-  socketPath: {
-    name: 'admin-socket',
-    placeholder: 'FILE',
-    help: `API socket for root; default: ${DEFAULT_API_SOCKET}, or admin.sock in a custom state-directory`,
-    example: DEFAULT_API_SOCKET,
-    parse: (text) => resolve(requireNonEmpty(text)),
-  },
+  socketPath: API_SOCKET_OPTION,
   token: API_TOKEN_OPTION,
   readToken: {
     name: 'admin-read-token',
@@ -112,17 +115,24 @@ export const API_OPTIONS_REQUIRED_TOGETHER: readonly ConfigOptionPrerequisite[] 
 ]
 
 /**
- * Builds the HTTP API's configuration. With a non-default state directory, the API's Unix socket is
- * placed in that directory, so that several daemons can run on one host.
+ * Returns the path of the API's Unix socket unless `admin-socket` is set. With a non-default state
+ * directory, the socket is placed in that directory, so that several daemons can run on one host.
  */
+export function defaultApiSocketPath(
+  stateDirectory: string = GOSSIP_DEFAULTS.stateDirectory,
+): string {
+  const isDefault = stateDirectory === GOSSIP_DEFAULTS.stateDirectory
+  return isDefault ? DEFAULT_API_SOCKET : resolve(stateDirectory, 'admin.sock')
+}
+
+/** Builds the HTTP API's configuration. */
 export function parseApiOptionsWithDefaults(
   read: ConfigSectionParser,
   stateDirectory: string,
 ): ApiOptions {
-  const isDefault = stateDirectory === GOSSIP_DEFAULTS.stateDirectory
   return {
     listen: DEFAULT_API_ADDRESS,
-    socketPath: isDefault ? DEFAULT_API_SOCKET : resolve(stateDirectory, 'admin.sock'),
+    socketPath: defaultApiSocketPath(stateDirectory),
     tokenPath: join(stateDirectory, 'admin-token'),
     ...read<ApiOptions>(API_OPTIONS),
   }

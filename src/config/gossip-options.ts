@@ -5,6 +5,7 @@
 import { GOSSIP_DEFAULTS, GOSSIP_PORT, type GossipOptions } from '../gossip/config.ts'
 import { type Endpoint, parseEndpoint } from '../model/endpoint.ts'
 import {
+  type ConfigOption,
   type ConfigOptionPrerequisite,
   type ConfigSectionOptionDefinitions,
   defineIntegerOption,
@@ -13,6 +14,15 @@ import {
   splitCommaList,
   throwInvalidOptionValue,
 } from './option.ts'
+
+/** The option that sets the daemon's state directory. */
+export const STATE_DIRECTORY_OPTION: ConfigOption<string> = {
+  name: 'state-directory',
+  placeholder: 'DIRECTORY',
+  help: 'Where this node stores its identity and known members',
+  defaultText: GOSSIP_DEFAULTS.stateDirectory,
+  parse: requireNonEmpty,
+}
 
 export const GOSSIP_OPTIONS: ConfigSectionOptionDefinitions<GossipOptions> = {
   clusterId: {
@@ -58,13 +68,7 @@ export const GOSSIP_OPTIONS: ConfigSectionOptionDefinitions<GossipOptions> = {
     example: '/etc/navstar/certificate',
     parse: requireNonEmpty,
   },
-  stateDirectory: {
-    name: 'state-directory',
-    placeholder: 'DIRECTORY',
-    help: 'Where this node stores its identity and known members',
-    defaultText: GOSSIP_DEFAULTS.stateDirectory,
-    parse: requireNonEmpty,
-  },
+  stateDirectory: STATE_DIRECTORY_OPTION,
   datagramBytes: {
     name: 'gossip-datagram-bytes',
     placeholder: 'BYTES',

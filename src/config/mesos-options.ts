@@ -1,6 +1,7 @@
 /**
  * The options for finding the local Mesos agent and the masters, and for authenticating to them.
  */
+import { readFileSync } from 'node:fs'
 import { MESOS_DEFAULTS, type MesosOptions, parseMesosMastersOption } from '../discovery/config.ts'
 import {
   type ConfigSectionOptionDefinitions,
@@ -31,6 +32,13 @@ export const MESOS_OPTIONS: ConfigSectionOptionDefinitions<MesosOptions> = {
     help: 'CA certificates (PEM) for the agent and masters; default: those built into Node.js',
     example: '/etc/navstar/mesos-ca.pem',
     parse: readCertificates,
+  },
+  agentUids: {
+    name: 'mesos-user',
+    placeholder: 'USER',
+    help: 'The user that this node’s Mesos agent runs as, if it is not root',
+    example: 'mesos',
+    parse: (text) => [parseUser(text)],
   },
   masters: {
     name: 'masters',
@@ -104,6 +112,18 @@ export function composeMesosOptions(read: ConfigSectionParser): MesosOptions {
     ...read<MesosOptions>(MESOS_OPTIONS),
     ...(credential && { credential }),
   }
+}
+
+/** Returns the id of a user, given as a number or as a name from `/etc/passwd`. */
+function parseUser(text: string): number {
+  if (/^\d{1,10}$/.test(text)) return Number(text)
+  const users = readFileSync('/etc/passwd', 'utf8')
+    .split('\n')
+    .map((line) => line.split(':'))
+  const uid = users.find(([name]) => name === text)?.[2]
+  return uid
+    ? Number(uid)
+    : throwInvalidOptionValue('expected a numeric user id, or a name from /etc/passwd')
 }
 
 function parseAgent(text: string): string | undefined {

@@ -36,7 +36,7 @@ import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
 import { type OverlaySubsystemHandle, startOverlayNetworking } from './overlay.ts'
 import { hasTunnels, PeerStateDetector } from './peer-state.ts'
-import { trackAddressesForbiddenForVips } from './reserved-addresses.ts'
+import { readReservedAddresses, watchAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
 import { readTaskHistory } from './task-history.ts'
 
@@ -74,10 +74,12 @@ export async function startDaemon(
   // the overlay has changed the host.
   const openOptions = { options: config.l4lb, nodeIp, log: ctx.log }
   const opened = await openDataplane(selection.choice.kind, openOptions)
-  const networking = await startOverlayNetworking(ctx, config, { gossip, mesos, masters, nodeIp })
+  const reserved = await readReservedAddresses(config)
+  const overlayInputs = { gossip, mesos, masters, nodeIp, tenantPolicy: reserved.policy }
+  const networking = await startOverlayNetworking(ctx, config, overlayInputs)
   const networks = networking.topology?.networks
 
-  const reserved = await trackAddressesForbiddenForVips(ctx, { config, gossip, masters, networks })
+  watchAddressesForbiddenForVips(ctx, reserved.ranges, { config, gossip, masters, networks })
   const drains = await loadDrainedBackendStore(ctx)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
@@ -262,8 +264,9 @@ function toDaemonComponents(
 function startMonitorAndServeApi(
   ctx: DaemonContext,
   api: ApiServer,
-  { components, drains }: { components: DaemonComponents; drains: DrainStore },
+  { components: started, drains }: { components: DaemonComponents; drains: DrainStore },
 ): void {
+  const components = { ...started, apiProblems: api.problems }
   const { gossip, l4lb } = components
   const facts = createLocalNodeStatusReader(components)
   const read = createPeerApiRequestHandler(components)

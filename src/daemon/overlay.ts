@@ -19,6 +19,7 @@ import {
 } from '../discovery/discovery.ts'
 import { DNS_PORT } from '../dns/config.ts'
 import type { Gossip } from '../gossip/gossip.ts'
+import type { FixedVipAddressPolicy } from '../l4lb/l4lb.ts'
 import { addressBitsOf, type Cidr } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
@@ -35,6 +36,7 @@ interface OverlayNetworkingDependencies {
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
+  readonly tenantPolicy: Pick<FixedVipAddressPolicy, 'portMappingRefusalOf'>
 }
 
 /** The result of starting overlay networking on this node, in any mode. */
@@ -60,12 +62,12 @@ export interface OverlaySubsystemHandle {
 export async function startOverlayNetworking(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { gossip, mesos, masters, nodeIp }: OverlayNetworkingDependencies,
+  dependencies: OverlayNetworkingDependencies,
 ): Promise<OverlaySubsystemHandle> {
+  const { gossip, nodeIp, tenantPolicy } = dependencies
   const { store } = config.overlay
   if (store === undefined) return { records: [] }
-  if (store.kind === 'mesos')
-    return startWithDcosModules(ctx, config, { gossip, mesos, masters, nodeIp })
+  if (store.kind === 'mesos') return startWithDcosModules(ctx, config, dependencies)
 
   // The overlay's state directory is named after the node id. A host that starts from a copy of
   // this disk gets a new id, so it does not reuse this node's address allocations.
@@ -78,6 +80,7 @@ export async function startOverlayNetworking(
       gossip,
       nodeIp,
       gossipPort: config.gossip.listen.port,
+      portMappingRefusalOf: (mapping) => tenantPolicy.portMappingRefusalOf(mapping),
       vipRanges: config.l4lb.ranges,
       listenAddresses: config.dns.listen.flatMap(parseListenAddress),
     },

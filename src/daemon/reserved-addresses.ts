@@ -10,6 +10,7 @@ import type { DaemonContext } from '../base/context.ts'
 import { replaceRowsSkippingUnchanged } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { MasterWatcher } from '../discovery/discovery.ts'
+import { decodeDnsGossipPayload } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import {
   addressToUnavailableIpRange,
@@ -20,12 +21,15 @@ import {
   readHostReservedRanges,
 } from '../l4lb/l4lb.ts'
 import type { UnavailableIpRange } from '../model/cidr.ts'
+import { parseEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
+import { GOSSIP_RECORD_KINDS, type GossipRecordId } from '../model/record.ts'
 import { widenVtepRangeIfDefault } from '../overlay/config.ts'
+import { VXLAN_PORTS } from '../overlay/overlay.ts'
 
 interface ClusterSources {
   readonly config: DaemonConfig
-  readonly gossip: Pick<Gossip, 'members'>
+  readonly gossip: Pick<Gossip, 'members' | 'records'>
   readonly masters: MasterWatcher | undefined
   /** The overlay networks, whose address ranges no VIP may use. Undefined if they are disabled. */
   readonly networks: OverlayTopology['networks'] | undefined
@@ -44,16 +48,22 @@ const MIN_UPDATE_INTERVAL_MS = 1_000
 const DNS_LOOKUP_INTERVAL_MS = 300_000
 
 /**
- * Reads the address ranges that no VIP may use, and keeps them up to date until the scope closes.
+ * Reads this host's share of the addresses that tenants may not name, and creates the policy that
+ * enforces them. {@link watchAddressesForbiddenForVips} adds the cluster's share.
  */
-export async function trackAddressesForbiddenForVips(
-  ctx: Pick<DaemonContext, 'clock' | 'scope'>,
-  sources: ClusterSources,
-): ReturnType<typeof readAddressesForbiddenForVips> {
-  const { l4lb, gossip } = sources.config
-  const reserved = await readAddressesForbiddenForVips(l4lb, gossip.listen.port)
-  watchAddressesForbiddenForVips(ctx, reserved.ranges, sources)
-  return reserved
+export function readReservedAddresses({
+  l4lb,
+  gossip,
+  api,
+}: DaemonConfig): ReturnType<typeof readAddressesForbiddenForVips> {
+  const apiPorts = [api.listen, api.tlsListen ?? ''].flatMap(
+    (text) => parseEndpoint(text)?.port ?? [],
+  )
+  const ownPorts = {
+    tcp: [gossip.listen.port, ...apiPorts],
+    udp: [gossip.listen.port, ...VXLAN_PORTS],
+  }
+  return readAddressesForbiddenForVips({ ...l4lb, ownPorts }, gossip.listen.port)
 }
 
 /** Keeps `reserved`, the address ranges that no VIP may use, up to date until the scope closes. */
@@ -77,10 +87,16 @@ export function watchAddressesForbiddenForVips(
       }
     }),
   )
+  const gossipedMasters = watchGossipedMasters(scope, gossip, () => wakeup.wake())
   if (networks) scope.defer(networks.onChange(() => wakeup.wake()))
   scope.run(async (signal) => {
     for (;;) {
-      const ranges = [...(await readHostReservedRanges()), ...lookedUp, ...clusterRanges(sources)]
+      const ranges = [
+        ...(await readHostReservedRanges()),
+        ...lookedUp,
+        ...gossipedMasters(),
+        ...clusterRanges(sources),
+      ]
       replaceRowsSkippingUnchanged(reserved, indexUnavailableIpRangesByCidr(ranges))
       await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
       await wakeup.wait({ signal, limit: { clock, timeoutMs: HOST_REFRESH_INTERVAL_MS } })
@@ -97,6 +113,36 @@ export function watchAddressesForbiddenForVips(
 }
 
 /**
+ * Collects the addresses of the Mesos masters that any node publishes for DNS, because most nodes
+ * run without `--masters`. Returns a function that lists them.
+ */
+function watchGossipedMasters(
+  scope: DaemonContext['scope'],
+  { records }: ClusterSources['gossip'],
+  onChange: () => void,
+): () => readonly UnavailableIpRange[] {
+  const suffix = `/${GOSSIP_RECORD_KINDS.names}/masters`
+  const reports = new Map<GossipRecordId, readonly Ip[]>()
+  const read = (ids: Iterable<GossipRecordId>): void => {
+    for (const id of ids) {
+      if (!id.endsWith(suffix)) continue
+      const record = records.snapshot.rows.get(id)
+      const report =
+        record?.kind === GOSSIP_RECORD_KINDS.names ? decodeDnsGossipPayload(record) : undefined
+      if (report?.kind === 'masters') reports.set(id, report.addresses)
+      else reports.delete(id)
+      onChange()
+    }
+  }
+  read(records.snapshot.rows.keys())
+  scope.defer(records.onChange(({ keys }) => read(keys)))
+  return () =>
+    [...new Set([...reports.values()].flat())].map((address) =>
+      addressToUnavailableIpRange('a Mesos master', address),
+    )
+}
+
+/**
  * Returns the address ranges that the cluster already uses: those of overlay networks and tunnels,
  * and the addresses of DNS resolvers, servers and nodes. Servers that are known only by host name
  * are omitted, because this function performs no DNS lookup.
@@ -106,7 +152,11 @@ function clusterRanges(sources: ClusterSources): readonly UnavailableIpRange[] {
   const { dns, overlay } = config
   const members = [...gossip.members.snapshot.rows.values()]
   const containers = [...(networks?.snapshot.rows.values() ?? [])].flatMap(({ name, ranges }) =>
-    ranges.map(({ cidr }) => ({ name: `container network ${name}`, cidr })),
+    ranges.map(({ cidr }) => ({
+      name: `container network ${name}`,
+      cidr,
+      use: 'containers' as const,
+    })),
   )
   const tunnels = [widenVtepRangeIfDefault(overlay), overlay.vtepRange6]
   const resolvers = [...dns.listen, ...(dns.upstreams ?? []).map(({ server }) => server)]

@@ -86,6 +86,8 @@ export interface MesosOptions {
    * leads from HTTPS to HTTP.
    */
   readonly credential?: MesosCredential
+  /** The users, besides root, that the local Mesos agent may run as. */
+  readonly agentUids?: readonly number[]
   /** CA certificates (PEM) for the agent and the masters. The default is Node.js' trust store. */
   readonly caPem?: string
   /** Where to find the Mesos masters. If absent, this node does not contact them. */
@@ -110,6 +112,7 @@ export interface MesosOptions {
 
 /** The Mesos options that apply unless the operator overrides them. */
 export const MESOS_DEFAULTS: MesosOptions & { readonly agentUrl: string } = Object.freeze({
+  agentUids: [],
   agentUrl: 'auto',
   workDirectory: 'auto',
   pollIntervalMs: 250,

@@ -262,7 +262,14 @@ async function checkResolver({ dns }: DaemonConfig): Promise<DoctorCheckResult[]
 async function checkMesos({ mesos }: DaemonConfig): Promise<DoctorCheckResult[]> {
   if (mesos.agentUrl === undefined)
     return [createPassedCheckResult('Mesos agent', 'none on this node (--mesos none)')]
-  const url = mesos.agentUrl === 'auto' ? await findLocalAgentUrl(mesos, silentLog) : mesos.agentUrl
+  const ignored: DoctorCheckResult[] = []
+  const onUntrusted = ({ message, hint }: { message: string; hint: string }) =>
+    ignored.push(createWarningCheckResult('Mesos agent', message, hint))
+  const url =
+    mesos.agentUrl === 'auto'
+      ? await findLocalAgentUrl(mesos, silentLog, '/', onUntrusted)
+      : mesos.agentUrl
+  if (url === undefined && ignored.length > 0) return ignored.slice(0, 1)
   if (url === undefined) return [createPassedCheckResult('Mesos agent', 'none found on this node')]
   const check = `Mesos agent at ${redactUrlCredentials(url)}`
   try {

@@ -138,7 +138,8 @@ function formatProcEndpoint({ address, port }: ConntrackEndpoint): string {
   return `${bytes.swap32().toString('hex')}:${number}`.toUpperCase()
 }
 
-function parseProcEndpoint(text: string): ConntrackEndpoint {
+/** Parses an endpoint of `/proc/net/tcp`, such as `0100007F:1F90`. */
+export function parseProcEndpoint(text: string): ConntrackEndpoint {
   const [address = '', port = ''] = text.split(':')
   const isMapped = address.length === 32 && address.startsWith(MAPPED_PREFIX)
   const bytes = Buffer.from(

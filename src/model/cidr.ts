@@ -59,6 +59,12 @@ export interface UnavailableIpRange {
   /** A name for the address range in error messages, e.g. `loopback` or `the VIP range`. */
   readonly name: string
   readonly cidr: Cidr
+  /**
+   * The purpose of a subnet that is not reserved for one server. `containers` is a container
+   * network. `uplink` is a subnet that this host shares with other machines, and `link` is the subnet
+   * of any other link of this host.
+   */
+  readonly use?: 'containers' | 'uplink' | 'link'
 }
 
 /**
@@ -75,6 +81,29 @@ export const NON_UNICAST_RANGES: readonly UnavailableIpRange[] = parseRanges([
   ['link-local addresses', 'fe80::/10'],
   ['multicast addresses', 'ff00::/8'],
 ])
+
+/**
+ * The metadata servers of Alibaba Cloud, AWS and Google Cloud. The usual 169.254.169.254 is not
+ * listed, because it is a link-local address.
+ */
+export const METADATA_SERVERS: readonly string[] = [
+  '100.100.100.200',
+  'fd00:ec2::254',
+  'fd20:ce::254',
+]
+
+/**
+ * Returns true for an address that means something different on each host, or no host at all: those
+ * of {@link NON_UNICAST_RANGES} and {@link METADATA_SERVERS}. It compares text, which is fast
+ * enough for every backend of a cluster.
+ */
+export function isHostDependentAddress(address: Ip): boolean {
+  if (METADATA_SERVERS.includes(address)) return true
+  if (address.includes(':'))
+    return /^(?::|[\da-f]{1,2}:|fe[89ab][\da-f]:|ff[\da-f]{2}:)/.test(address)
+  const first = Number.parseInt(address, 10)
+  return first === 0 || first === 127 || first >= 224 || address.startsWith('169.254.')
+}
 
 /**
  * Ranges that are used within an organisation and never routed on the Internet.

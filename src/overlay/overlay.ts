@@ -37,7 +37,7 @@ import {
   OverlayStorageRepairLog,
   readHostBootIdAndUptime,
 } from './context.ts'
-import { Ipam } from './ipam/ipam.ts'
+import { Ipam, type IpamDependencies } from './ipam/ipam.ts'
 import { InstalledXfrmStateCache } from './ipsec/desired-state.ts'
 import { type IpsecPeerAndKeyTables, startIpsec } from './ipsec/ipsec.ts'
 import { OverlayNetworkRegistry } from './networks/networks.ts'
@@ -61,11 +61,13 @@ import {
   ENCRYPTED_VXLAN_DEVICE,
   NAVSTAR_INTERFACE_ALIAS,
   OVERLAY_ROUTE_PROTOCOL_ID,
+  VXLAN_PORTS,
 } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
 export type { OverlayRepairSummary } from './context.ts'
 export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
+export { VXLAN_PORTS }
 
 interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp'> {
   readonly gossip: IpsecPeerAndKeyTables & {
@@ -82,7 +84,9 @@ interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp'> {
   readonly gossipPort: number
 }
 
-interface OverlayDependencies extends NodeDependencies {
+interface OverlayDependencies
+  extends NodeDependencies,
+    Pick<IpamDependencies, 'portMappingRefusalOf'> {
   /** Address ranges reserved for VIPs, e.g. 11.0.0.0/8. */
   readonly vipRanges: readonly Cidr[]
   /**
@@ -129,7 +133,14 @@ export interface Overlay {
 export async function startOverlay(
   ctx: DaemonContext,
   options: OverlayOptions & { readonly store: SubnetDatabaseLocation },
-  { gossip, nodeIp, gossipPort, vipRanges, listenAddresses }: OverlayDependencies,
+  {
+    gossip,
+    nodeIp,
+    gossipPort,
+    vipRanges,
+    listenAddresses,
+    portMappingRefusalOf,
+  }: OverlayDependencies,
 ): Promise<Overlay> {
   const store = ctx.scope.own(openStore(ctx, options.store))
   const boot = await readHostBootIdAndUptime()
@@ -183,6 +194,7 @@ export async function startOverlay(
     observeKernel: () => observeOverlay(host),
     repairs,
     isFresh: () => allocator.isFresh(),
+    portMappingRefusalOf,
     describeOwner: (address) => describeAddressOwner(address, currentPeers()),
     // Delay the response to the container runtime only if the container has port mappings, which
     // must first be installed in nftables.

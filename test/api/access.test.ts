@@ -1,7 +1,10 @@
+import { once } from 'node:events'
 import { mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
+import { connect } from 'node:net'
 import { join } from 'node:path'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { loadOrCreateApiToken } from '../../src/api/auth.ts'
+import { MAX_CONNECTIONS_PER_CLIENT } from '../../src/api/connection-quota.ts'
 import { collectSecretsToRedact } from '../../src/cli/commands/support-bundle.ts'
 import { composeConfig } from '../../src/config/config.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
@@ -117,4 +120,27 @@ test('the TLS listener requires a certificate and its matching key', (ctx) => {
   expect(withKey(pem).api.tlsListen).toBe('0.0.0.0:62443')
   expect(() => withKey(selfSigned())).toThrow('it is not the key')
   expect(() => withKey('junk')).toThrow('expected unencrypted PEM')
+})
+
+test('a remote client cannot use up the connections of the TLS listener', async (ctx) => {
+  if (pem === undefined) return ctx.skip('reason: openssl is not installed')
+  const options = { token, tlsListen: '127.0.0.1:0', certificatePem: pem, keyPem: pem }
+  const { tlsAddress = '' } = await startTestApi({ '/a': () => 1 }, options)
+  const server = { host: '127.0.0.1', port: Number(tlsAddress.split(':')[1]) }
+  const sockets = Array.from({ length: MAX_CONNECTIONS_PER_CLIENT }, () =>
+    connect({ ...server, localAddress: '127.0.0.2' }),
+  )
+  ctx.onTestFinished(() => {
+    for (const socket of sockets) socket.destroy()
+  })
+  await Promise.all(sockets.map((socket) => once(socket, 'connect')))
+  const from = (localAddress: string) =>
+    fetchUrl(`https://${tlsAddress}/a`, {
+      localAddress,
+      headers: bearer(token),
+      ca: pem,
+      servername: '',
+    })
+  await expect(from('127.0.0.2')).rejects.toThrow()
+  expect((await from('127.0.0.3')).status).toBe(200)
 })

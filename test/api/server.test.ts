@@ -113,10 +113,10 @@ describe('the API server', () => {
     expect((await ask('/v1/vips', { method: 'PUT' })).headers.allow).toBe('GET, HEAD')
   })
 
-  test('reports an address that is already in use', async () => {
+  test('refuses to start next to another daemon of this host', async () => {
     await expect(startTestApi({}, { listen: address })).rejects.toMatchObject({
       code: 'ADMIN_BIND_FAILED',
-      message: expect.stringContaining('EADDRINUSE'),
+      message: expect.stringContaining('another navstar daemon'),
     })
   })
 

@@ -23,6 +23,7 @@ export function recordedAddresses({
     usage: new Table(),
     isFresh: () => true,
     waitUntilProgrammed: async () => undefined,
+    portMappingRefusalOf: async () => undefined,
     describeOwner: () => undefined,
     kernel: { bridges: [], containers: [] },
     observeKernel: async () => ({ bridges: [], containers: [] }),

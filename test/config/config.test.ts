@@ -43,6 +43,7 @@ describe('the configuration', () => {
       docker: '/var/run/docker.sock',
       services: '/etc/navstar/services.yaml',
       mesos: {
+        agentUids: [],
         agentUrl: 'auto',
         pollIntervalMs: 250,
         workDirectory: 'auto',

@@ -2,10 +2,16 @@ import { expect, test, vi } from 'vitest'
 import { Table } from '../../src/base/table.ts'
 import { composeConfig } from '../../src/config/config.ts'
 import { watchAddressesForbiddenForVips } from '../../src/daemon/reserved-addresses.ts'
+import { encodeDnsGossipPayload } from '../../src/dns/zones/codec.ts'
 import type { Gossip } from '../../src/gossip/gossip.ts'
 import { readAddressesForbiddenForVips } from '../../src/l4lb/vips/host-addresses.ts'
 import type { Network, NetworkName } from '../../src/model/network.ts'
 import type { Member } from '../../src/model/node.ts'
+import {
+  buildGlobalGossipRecordId,
+  type GossipRecordWithOrigin,
+  localGossipRecordIdOf,
+} from '../../src/model/record.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testScope } from '../context.ts'
 import { ip, nodeId } from '../l4lb/records.ts'
@@ -22,10 +28,11 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
     config.gossip.listen.port,
   )
   const members: Gossip['members'] = new Table()
+  const records: Gossip['records'] = new Table()
   const networks: Table<NetworkName, Network> = new Table()
   const clock = new VirtualClock()
   const masters = { status: () => ({ leader: { leader: 'http://[fd50::2]:5050' } }) } as never
-  const sources = { config, gossip: { members }, masters, networks }
+  const sources = { config, gossip: { members, records }, masters, networks }
   watchAddressesForbiddenForVips({ clock, scope: testScope() }, taken, sources)
   const [node, network] = [nodeId(7), 'web' as NetworkName]
   const cidr = { base: ip('10.60.0.0'), prefixLength: 16 }
@@ -56,6 +63,14 @@ test('addresses of nodes, containers, masters, ZooKeeper and resolvers are taken
       'it belongs to container network web',
     ]),
   )
+  const addresses = [ip('10.50.0.7'), ip('fd50::7')]
+  const report = encodeDnsGossipPayload('masters', { kind: 'masters', sinceMs: 1, addresses })
+  const id = buildGlobalGossipRecordId(node, localGossipRecordIdOf(report))
+  records.update([[id, { ...report, node } as GossipRecordWithOrigin]])
+  const isMaster = 'it belongs to a Mesos master'
+  await soon(() => expect(reasons(...addresses)).toEqual([isMaster, isMaster]))
+  records.update([[id, undefined]])
+  await soon(() => expect(reasons('10.50.0.7')).toEqual([undefined]))
   members.update([[node, undefined]])
   await soon(() => expect(reasons('10.50.0.3')).toEqual([undefined]))
   networks.update([[network, undefined]])

@@ -29,7 +29,9 @@ function taskOf(frameworkName: string, vip: string, address: string): Task {
 }
 
 const backendsOf = (task: Task) =>
-  buildTaskBackends(task, { rules: { refusalOf: () => undefined } }).records
+  buildTaskBackends(task, {
+    rules: { refusalOf: () => undefined, backendRefusalOf: () => undefined },
+  }).records
 
 function dnsRecordsOf(mesosTasks: readonly Task[]) {
   const tasks = new Table<TaskKey, Task>()

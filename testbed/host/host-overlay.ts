@@ -56,8 +56,12 @@ export class HostOverlay {
   }
 
   /** Attaches a container without a backend or a task. `name` must be unique on the host. */
-  attachEmpty(network: string, name: string): Promise<OverlayContainer> {
-    return attachContainer(this.#host, network, this.#cniDirectory, name)
+  attachEmpty(
+    network: string,
+    name: string,
+    portMappings?: readonly object[],
+  ): Promise<OverlayContainer> {
+    return attachContainer(this.#host, network, this.#cniDirectory, { name, portMappings })
   }
 
   /** Restarts the backends and tasks after the host was powered off. */
@@ -105,7 +109,10 @@ export async function attachContainer(
   host: HostSandbox,
   network: string,
   cniDirectory: string,
-  name = network,
+  {
+    name = network,
+    portMappings,
+  }: { name?: string; portMappings?: readonly object[] | undefined } = {},
 ): Promise<OverlayContainer> {
   const namespace = `${host.namespace}-${name}`
   await execCommand('ip', ['netns', 'add', namespace])
@@ -113,7 +120,13 @@ export async function attachContainer(
   await writeResolvConf({ namespace })
   const configuration = join(cniDirectory, `${network}.conf`)
   await mkdir(cniDirectory, { recursive: true })
-  await writeFile(configuration, JSON.stringify(buildCniConfig(network, cniDirectory)))
+  await writeFile(
+    configuration,
+    JSON.stringify({
+      ...buildCniConfig(network, cniDirectory),
+      ...(portMappings && { runtimeConfig: { portMappings } }),
+    }),
+  )
   const variables = {
     CNI_COMMAND: 'ADD',
     CNI_CONTAINERID: namespace,

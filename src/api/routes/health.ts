@@ -11,7 +11,7 @@ const WORST_FIRST = ['critical', 'warning', 'ok'] as const
 interface ComponentHealth {
   /**
    * The name of the checked component or condition: `dataplane`, `vips`, `gossip`, `overlay`,
-   * `dns`, `docker`, `config`, `agent` (Mesos agent), `leader` (Mesos leader lookup), `stream`
+   * `dns`, `docker`, `config`, `api`, `agent` (Mesos agent), `leader` (Mesos leader lookup), `stream`
    * (Mesos master's events), `services` (services file), `state` (state directory), `backends`
    * (their reachability), `clock` (clock skew), `drift` (kernel changes by other programs) or
    * `tunnel` (VXLAN connectivity).
@@ -57,7 +57,7 @@ export function evaluateNodeHealth(
   status: StatusView,
   problems: readonly NodeProblem[] = [],
 ): HealthView {
-  const { dataplane, l4lb, vips, mesos, sources, refusedConfig, state } = status
+  const { dataplane, l4lb, vips, mesos, sources, refusedConfig, apiProblem, state } = status
   const parts = [
     componentHealth('dataplane', { critical: l4lb.lastError?.message, ok: dataplane.kind }),
     componentHealth('vips', {
@@ -75,6 +75,7 @@ export function evaluateNodeHealth(
       warning: refusedConfig && `the last good one is used: ${refusedConfig.message}`,
       ok: 'in use',
     }),
+    apiProblem && componentHealth('api', { warning: apiProblem.message, ok: '' }),
     componentHealth('state', { warning: state.problems[0]?.message, ok: state.directory }),
     ...ONLY_IN_SUMMARY.filter((name) => name !== 'tunnel' || status.overlay).map((name) => {
       const warning = problems.find((each) => each.part === name)?.message

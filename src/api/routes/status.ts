@@ -48,6 +48,8 @@ export interface StatusView {
   readonly missing: readonly ('overlay' | 'resolver')[]
   /** The configuration error that made the daemon fall back to its last working configuration. */
   readonly refusedConfig?: UserFacingError | undefined
+  /** Set while another process holds a TCP port of the API. */
+  readonly apiProblem?: UserFacingError | undefined
   readonly agentIp?: string | undefined
   readonly dns: DnsStatusView
   /** The state directory, and the errors of state files that could not be written. */
@@ -80,6 +82,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
       ...((await isNavstarHostResolver(config.dns)) ? [] : (['resolver'] as const)),
     ],
     refusedConfig: refusedConfig?.(),
+    apiProblem: components.apiProblems?.()[0],
     agentIp: mesos.agentIp(),
     dns: await describeDnsStatus(dns),
     state: {
@@ -104,7 +107,7 @@ const DRIFT_REPORT_MS = 300_000
 export function createLocalNodeStatusReader(
   components: DaemonComponents,
 ): () => Promise<LocalNodeStatus> {
-  const { config, clock, discovery, l4lb, dns, overlay, state, refusedConfig } = components
+  const { config, clock, discovery, l4lb, dns, overlay, state } = components
   const { mesos } = discovery
   let drift = { count: 0, untilMs: 0 }
   return async () => {
@@ -141,8 +144,15 @@ export function createLocalNodeStatusReader(
         overlay: overlay?.problems()[0]?.message,
         tunnel: unreachable && `${unreachable} answers, but not through the tunnel`,
         state: state.problems()[0]?.message,
-        config: refusedConfig?.() && 'the last good configuration is used',
+        config: describeConfigProblem(components),
       },
     }
   }
+}
+
+function describeConfigProblem({
+  refusedConfig,
+  apiProblems,
+}: DaemonComponents): string | undefined {
+  return refusedConfig?.() ? 'the last good configuration is used' : apiProblems?.()[0]?.message
 }

@@ -178,7 +178,7 @@ async function run(args: ParsedArgs): Promise<number> {
  */
 export function isNodeHealthy(view: StatusView): boolean {
   const { l4lb, gossip, mesos, sources, overlay, dns, state, refusedConfig } = view
-  if (refusedConfig !== undefined) return false
+  if (refusedConfig !== undefined || view.apiProblem !== undefined) return false
   const isCurrent = [...mesos.sources, ...sources].every(
     ({ state }) => state === 'current' || state === 'absent',
   )
@@ -207,6 +207,7 @@ export function formatNodeStatus(view: StatusView): string {
     ...(dns.addresses.length > 0 || dns.lastError ? [dnsCells(view)] : []),
     ...sourceRows(view),
     ...(configError ? [['config', 'stale', `the last good one is used: ${configError}`]] : []),
+    ...(view.apiProblem ? [['api', 'failing', view.apiProblem.message]] : []),
     ...state.problems.map(({ message }) => ['state', 'failing', message]),
     ...(state.losses ?? []).map(({ message }) => ['state', 'recovered', message]),
   ]).join('\n')

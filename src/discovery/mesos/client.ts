@@ -14,6 +14,7 @@ import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { http } from '../../base/net.ts'
 import type { Closeable } from '../../base/scope.ts'
+import { connectToTrustedListener, UntrustedListenerError } from '../../kernel/listeners.ts'
 import type { MesosCredential, MesosOptions } from '../config.ts'
 
 /** An HTTP response from Mesos. The body is still compressed if the server compressed it. */
@@ -39,9 +40,19 @@ const HEADERS = {
   'accept-encoding': 'gzip',
 }
 
-type ClientOptions = Pick<MesosOptions, 'credential' | 'caPem' | 'timeoutMs' | 'maxStateBytes'>
+type ClientOptions = Pick<
+  MesosOptions,
+  'credential' | 'caPem' | 'timeoutMs' | 'maxStateBytes' | 'agentUids'
+>
 
-/** Sends requests to Mesos agents and masters over keep-alive connections. */
+/** The advice for a Mesos agent's port that an unexpected user listens on. */
+export const UNTRUSTED_AGENT_HINT =
+  'If the Mesos agent runs as that user, set --mesos-user. Otherwise stop that process.'
+
+/**
+ * Sends requests to Mesos agents and masters over keep-alive connections. If `agentUids` is set, a
+ * plain HTTP server on this host must belong to root or to one of those users.
+ */
 export class MesosClient implements Closeable {
   readonly #options: ClientOptions
   readonly #clock: Clock
@@ -51,7 +62,17 @@ export class MesosClient implements Closeable {
   constructor(options: ClientOptions, clock: Clock) {
     this.#options = options
     this.#clock = clock
-    const { caPem: ca } = options
+    const { caPem: ca, agentUids } = options
+    if (agentUids !== undefined) {
+      this.#http.createConnection = ({ host, port }, done) => {
+        const server = { host: host ?? '', port: Number(port), connectTimeoutMs: options.timeoutMs }
+        connectToTrustedListener(server, agentUids).then(
+          (socket) => done?.(null, socket.setNoDelay()),
+          (error: Error) => done?.(error, undefined as never),
+        )
+        return undefined
+      }
+    }
     this.#https = new HttpsAgent({
       keepAlive: true,
       maxSockets: 4,
@@ -153,6 +174,7 @@ export class MesosClient implements Closeable {
         throw new NavstarError(classifyRequestError(error), {
           attempt: `request ${formatWithoutCredentials(url)}`,
           cause: error,
+          ...(error instanceof UntrustedListenerError && { hint: UNTRUSTED_AGENT_HINT }),
         })
       }
     }

@@ -84,8 +84,13 @@ export function startMesosAgentPolling(
   const fallbackTasks = savedTasks ?? (isAuto ? [] : undefined)
   let url = isAuto ? DEFAULT_AGENT_URL : options.agentUrl
   let isAbsent = false
+  const reported = new Set<string>()
   const search = async (): Promise<boolean> => {
-    const found = await find(options, log)
+    const found = await find(options, log, '/', (error) => {
+      if (!reported.has(error.message))
+        log.warn('ignoring listener on the mesos agent port', { error })
+      reported.add(error.message)
+    })
     url = found ?? url
     return found !== undefined
   }

@@ -18,6 +18,7 @@
  *
  * All integers are big-endian.
  */
+
 import { isUtf8 } from 'node:buffer'
 import { hash } from 'node:crypto'
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
@@ -28,6 +29,7 @@ import {
   backendRecordKeyOf,
   vipKeyOf,
 } from '../../model/backend.ts'
+import { isHostDependentAddress } from '../../model/cidr.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { type LocalityZone, type NodeId, parseLocalityZone } from '../../model/node.ts'
 import { parseProtocol } from '../../model/port.ts'
@@ -254,7 +256,7 @@ function buildBackend(
 ): PeerBackendRecord | undefined {
   const { vip, vipPort, protocol, node, zone } = context
   const isSameFamily = vip.kind === 'named' || familyOf(vip.address) === familyOf(address)
-  const isUsable = isSameFamily && isUtf8(taskKey) && !isAmbiguous(address)
+  const isUsable = isSameFamily && isUtf8(taskKey) && !isHostDependentAddress(address)
   if (port === undefined || !isUsable) return undefined
   const task = Buffer.from(taskKey).toString() as TaskKey
   const ownKey = backendRecordKeyOf({ vip, vipPort, protocol, address, port, taskKey: task })
@@ -279,15 +281,6 @@ function buildBackend(
     ...(drainReason !== undefined && { drainReason }),
     ...(zone !== undefined && { zone }),
   }
-}
-
-/**
- * True for unspecified, loopback, multicast and reserved addresses, which identify no single host.
- */
-function isAmbiguous(address: Ip): boolean {
-  if (familyOf(address) === 6) return /^(?:::1?$|ff)/.test(address)
-  const first = Number.parseInt(address, 10)
-  return first === 0 || first === 127 || first >= 224
 }
 
 /**

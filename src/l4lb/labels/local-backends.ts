@@ -15,6 +15,7 @@ import {
   type BackendRecord,
   type BackendRecordKey,
   backendRecordKeyOf,
+  SERVICES_FILE_FRAMEWORK,
 } from '../../model/backend.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { LocalityZone } from '../../model/node.ts'
@@ -39,7 +40,7 @@ type Endpoint = Pick<BackendRecord, 'address' | 'port' | 'local'>
 /** This node's availability zone, and the policy for the IP addresses allowed in VIP labels. */
 export interface NodeZoneAndVipPolicy {
   readonly zone?: LocalityZone | undefined
-  readonly rules: Pick<FixedVipAddressPolicy, 'refusalOf'>
+  readonly rules: Pick<FixedVipAddressPolicy, 'refusalOf' | 'backendRefusalOf'>
 }
 
 /** Returns the backend records of a task. A task has none unless it is running or being killed. */
@@ -56,7 +57,9 @@ export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPol
     try {
       assertAddressAllowed(label, rules)
       for (const record of buildRecords(task, port, label)) {
-        records.set(record.key, { ...record, ...shared })
+        const refusal = checkBackendAddresses(task, record, rules)
+        if (refusal === undefined) records.set(record.key, { ...record, ...shared })
+        else problems.push(refusal)
       }
     } catch (error) {
       if (!(error instanceof NavstarError)) throw error
@@ -72,6 +75,24 @@ function assertAddressAllowed(label: string, rules: NodeZoneAndVipPolicy['rules'
   const cause = address && rules.refusalOf(address, port)
   if (cause === undefined) return
   throw new NavstarError('VIP_ADDRESS_REFUSED', { attempt: `serve VIP label '${label}'`, cause })
+}
+
+/**
+ * Returns a `BACKEND_ADDRESS_REFUSED` error if the address policy forbids one of a backend's
+ * addresses. The services file is exempt, because the operator writes it.
+ */
+function checkBackendAddresses(
+  task: Task,
+  { address, local }: Endpoint,
+  rules: NodeZoneAndVipPolicy['rules'],
+): NavstarError | undefined {
+  if (task.frameworkId === SERVICES_FILE_FRAMEWORK) return undefined
+  for (const each of local === undefined ? [address] : [address, local.address]) {
+    const cause = rules.backendRefusalOf(each, task.agentIp)
+    const attempt = `use ${each} as the address of ${task.name}`
+    if (cause !== undefined) return new NavstarError('BACKEND_ADDRESS_REFUSED', { attempt, cause })
+  }
+  return undefined
 }
 
 /** @throws NavstarError `LABEL_INVALID`, `BACKEND_UNREACHABLE`, `BACKEND_FAMILY_MISMATCH` */
@@ -175,17 +196,19 @@ export class LocalTaskBackendTracker {
   }
 
   /**
-   * Returns the tasks that request a fixed VIP address for which `matches` returns true. A task
-   * requests such an address with a label value like `10.1.2.3:80`.
+   * Returns the tasks that name an address for which `matches` returns true: as their own address,
+   * or in a label value like `10.1.2.3:80`.
    */
   #tasksAt(matches: (address: Ip) => boolean): TaskKey[] {
     const tasks = [...this.#tasks.snapshot.rows.values()]
     const labels = ({ ports }: Task) => ports.flatMap(({ vips }) => vips)
-    const matching = tasks.filter((task) =>
-      labels(task).some((label) => {
-        const { address } = splitVipLabel(label)
-        return address !== undefined && matches(address)
-      }),
+    const matching = tasks.filter(
+      (task) =>
+        task.addresses.some(matches) ||
+        labels(task).some((label) => {
+          const { address } = splitVipLabel(label)
+          return address !== undefined && matches(address)
+        }),
     )
     return matching.map(({ key }) => key)
   }

@@ -1,20 +1,30 @@
 /**
- * Decides which IP addresses a task label may use as a VIP, as in `10.1.2.3:80`. A VIP captures
- * traffic to its address on every node, and any user able to start tasks can set such a label. The
- * policy therefore rejects the addresses of nodes, gateways and resolvers, special-purpose
- * addresses, and public addresses that the operator has not allowed.
+ * Decides which addresses and ports a tenant may name. Any user who can start tasks chooses them in
+ * three places:
+ *
+ * - A literal VIP, as in `10.1.2.3:80`, captures traffic to its address on every node.
+ * - A task's address receives connections that the host makes on behalf of VIP clients.
+ * - A port mapping captures traffic to a port of the host.
+ *
+ * The policy keeps all three away from the host's loopback, from metadata servers, from the cluster's
+ * infrastructure and from the other machines on the host's links.
  */
+import { networkInterfaces } from 'node:os'
 import type { Table } from '../../base/table.ts'
+import { findListeners } from '../../kernel/listeners.ts'
+import { type PortMapping, portMappingHostAddressOf } from '../../model/attachment.ts'
 import {
   addressBitsOf,
   type Cidr,
   cidrContains,
   formatCidr,
+  isHostDependentAddress,
   NON_UNICAST_RANGES,
   PRIVATE_RANGES,
   type UnavailableIpRange,
 } from '../../model/cidr.ts'
-import { familyOf, type Ip } from '../../model/ip.ts'
+import { familyOf, type Ip, isWildcard, parseIp } from '../../model/ip.ts'
+import type { Protocol } from '../../model/port.ts'
 import type { L4lbOptions } from '../config.ts'
 
 /**
@@ -23,14 +33,16 @@ import type { L4lbOptions } from '../config.ts'
  */
 export type RangesForbiddenForVipsTable = Table<string, UnavailableIpRange>
 
-type AddressOptions = Pick<L4lbOptions, 'ranges' | 'allowed'> & { readonly gossipPort?: number }
+/** The configuration of the policy. `allowed` is the option `vip-allow`. */
+export interface TenantPolicyOptions extends Pick<L4lbOptions, 'ranges' | 'allowed'> {
+  readonly gossipPort?: number
+  /** The ports that navstar needs on the host, even while it does not listen on them. */
+  readonly ownPorts?: Readonly<Record<Protocol, readonly number[]>>
+}
 
-/**
- * Decides whether a VIP label may use a given IP address, based on the configured and reserved
- * ranges.
- */
+/** Checks literal VIPs, backend addresses and port mappings against the reserved ranges. */
 export class FixedVipAddressPolicy {
-  readonly #options: AddressOptions
+  readonly #options: TenantPolicyOptions
   readonly #reserved: RangesForbiddenForVipsTable
   /**
    * A cached list of the subnets that VIPs must not use. Checking an address requires a linear
@@ -39,7 +51,7 @@ export class FixedVipAddressPolicy {
    */
   #wide: { readonly revision: number; readonly ranges: readonly UnavailableIpRange[] }
 
-  constructor(options: AddressOptions, reserved: RangesForbiddenForVipsTable) {
+  constructor(options: TenantPolicyOptions, reserved: RangesForbiddenForVipsTable) {
     this.#options = options
     this.#reserved = reserved
     this.#wide = { revision: -1, ranges: [] }
@@ -55,16 +67,56 @@ export class FixedVipAddressPolicy {
     const unusable = NON_UNICAST_RANGES.find(has)
     if (unusable !== undefined) return `${formatCidr(unusable.cidr)} is for ${unusable.name}`
     const host = formatHostRange(address)
-    const reserved = this.#reserved.snapshot.rows.get(host) ?? this.#reservedSubnets().find(has)
+    const owners = this.#ownersOf(address)
+    const reserved = owners.find(({ use }) => use === undefined || use === 'containers')
     if (reserved !== undefined) return `it belongs to ${reserved.name}`
     const { ranges, allowed } = this.#options
     if ([...ranges, ...allowed].some((range) => cidrContains(range, address))) return undefined
+    if (owners[0] !== undefined) return describeLinkRefusal(owners[0], address)
     if (!PRIVATE_RANGES.some(has))
       return `it is a public address; to allow it, start all nodes with --vip-allow ${host}`
     const isNarrowed = allowed.some(
       (range) => familyOf(range.base) === familyOf(address) && isPrivate(range),
     )
     return isNarrowed ? '--vip-allow names other private addresses, but not this one' : undefined
+  }
+
+  /**
+   * Returns the reason why a task on the node `nodeIp` may not use an address as its own, or
+   * undefined if it may. An executor can report any address, so Mesos does not vouch for it.
+   */
+  backendRefusalOf(address: Ip, nodeIp: Ip): string | undefined {
+    if (address === nodeIp) return undefined
+    if (isHostDependentAddress(address))
+      return 'it is a loopback, link-local, multicast or metadata address'
+    const owners = this.#ownersOf(address)
+    const isUplink = ({ use, cidr }: UnavailableIpRange) =>
+      use === 'uplink' || (use !== undefined && cidrContains(cidr, nodeIp))
+    // A container of this host may itself be a resolver, a gateway or a master.
+    if (
+      owners.length === 0 ||
+      owners.some((each) => each.use !== undefined && !isUplink(each)) ||
+      isAddressOfThisHost(address)
+    )
+      return undefined
+    const server = owners.find(({ use }) => use === undefined)
+    if (server !== undefined) return `it belongs to ${server.name}`
+    const isAllowed = this.#options.allowed.some((range) => cidrContains(range, address))
+    return isAllowed ? undefined : owners[0] && describeLinkRefusal(owners[0], address)
+  }
+
+  /** Returns the reason why a container may not have a port mapping, or undefined if it may. */
+  async portMappingRefusalOf(mapping: PortMapping): Promise<string | undefined> {
+    const { protocol, hostPort } = mapping
+    if (this.#options.ownPorts?.[protocol].includes(hostPort)) return 'navstar uses that port'
+    const address = portMappingHostAddressOf(mapping)
+    // A mapping on a foreign address captures the traffic to it, as a literal VIP does.
+    const refusal = address && !isAddressOfThisHost(address) ? this.refusalOf(address) : undefined
+    if (refusal !== undefined) return `${address} is not an address of this host, and ${refusal}`
+    const listener = (await findListeners(protocol, hostPort)).find(
+      (each) => address === undefined || each.address === address || isWildcard(each.address),
+    )
+    return listener && `a process of user ${listener.uid} listens on it, at ${listener.address}`
   }
 
   /**
@@ -79,6 +131,13 @@ export class FixedVipAddressPolicy {
     })
   }
 
+  /** Returns the reserved ranges that contain an address, starting with the address itself. */
+  #ownersOf(address: Ip): readonly UnavailableIpRange[] {
+    const exact = this.#reserved.snapshot.rows.get(formatHostRange(address))
+    const subnets = this.#reservedSubnets().filter(({ cidr }) => cidrContains(cidr, address))
+    return exact === undefined ? subnets : [exact, ...subnets]
+  }
+
   #reservedSubnets(): readonly UnavailableIpRange[] {
     const { revision, rows } = this.#reserved.snapshot
     if (revision !== this.#wide.revision) {
@@ -87,6 +146,16 @@ export class FixedVipAddressPolicy {
     }
     return this.#wide.ranges
   }
+}
+
+function describeLinkRefusal({ name }: UnavailableIpRange, address: Ip): string {
+  return `it is in ${name}; if no other machine uses it, start all nodes with --vip-allow ${formatHostRange(address)}`
+}
+
+function isAddressOfThisHost(address: Ip): boolean {
+  return Object.values(networkInterfaces()).some((link) =>
+    link?.some((each) => parseIp(each.address) === address),
+  )
 }
 
 function isPrivate({ base }: Cidr): boolean {

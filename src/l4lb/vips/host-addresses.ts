@@ -4,11 +4,18 @@
  * that traffic, so task labels are not allowed to use them.
  */
 import { Resolver } from 'node:dns'
+import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { Table } from '../../base/table.ts'
 import type { UnavailableIpRange } from '../../model/cidr.ts'
-import { addressBitsOf, cidrContains, formatCidr, parseCidr } from '../../model/cidr.ts'
+import {
+  addressBitsOf,
+  cidrContains,
+  formatCidr,
+  METADATA_SERVERS,
+  parseCidr,
+} from '../../model/cidr.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import {
   familyOf,
@@ -18,8 +25,11 @@ import {
   ipToBigint,
   parseIp,
 } from '../../model/ip.ts'
-import type { L4lbOptions } from '../config.ts'
-import { FixedVipAddressPolicy, type RangesForbiddenForVipsTable } from './address-policy.ts'
+import {
+  FixedVipAddressPolicy,
+  type RangesForbiddenForVipsTable,
+  type TenantPolicyOptions,
+} from './address-policy.ts'
 
 /**
  * The network interface on which Minuteman, DC/OS's own load balancer, configures its VIPs.
@@ -29,11 +39,6 @@ import { FixedVipAddressPolicy, type RangesForbiddenForVipsTable } from './addre
 const MINUTEMAN_DEVICE = 'minuteman'
 /** Matches the bridges of Docker, the CNI `bridge` plugin and Podman. */
 const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d)/
-/**
- * The metadata servers of Alibaba Cloud, AWS and Google Cloud. The usual 169.254.169.254 is not
- * listed, because link-local addresses are never allowed as VIPs.
- */
-const METADATA_SERVERS = ['100.100.100.200', 'fd00:ec2::254', 'fd20:ce::254']
 
 /** The address ranges that VIP labels must not use, and the policy that enforces them. */
 export interface ForbiddenVipRangesAndPolicy {
@@ -47,39 +52,53 @@ export interface ForbiddenVipRangesAndPolicy {
  * addresses. The daemon later adds the addresses of other nodes to `ranges`.
  */
 export async function readAddressesForbiddenForVips(
-  options: Pick<L4lbOptions, 'ranges' | 'allowed'>,
+  options: TenantPolicyOptions,
   gossipPort: number,
 ): Promise<ForbiddenVipRangesAndPolicy> {
   const ranges: RangesForbiddenForVipsTable = new Table()
   ranges.replace(indexUnavailableIpRangesByCidr(await readHostReservedRanges()))
-  const policyOptions = { ranges: options.ranges, allowed: options.allowed, gossipPort }
+  const policyOptions = { ...options, gossipPort }
   return { ranges, policy: new FixedVipAddressPolicy(policyOptions, ranges) }
 }
 
-/** Returns this host's addresses, container subnets, gateways, resolvers and metadata servers. */
+/** Returns this host's addresses, the subnets of its links, its gateways, resolvers and metadata servers. */
 export async function readHostReservedRanges(): Promise<readonly UnavailableIpRange[]> {
   const links = Object.entries(networkInterfaces()).filter(([link]) => link !== MINUTEMAN_DEVICE)
+  const gateways = await readGateways()
+  const addresses = links.flatMap(([link, infos = []]) => infos.map((info) => ({ link, ...info })))
   return [
+    ...addresses.flatMap(({ link, cidr }) => describeLinkSubnet(link, cidr ?? '', gateways)),
     ...METADATA_SERVERS.flatMap((text) =>
       parseAddressForbiddenForVips('a cloud metadata server', text),
     ),
     ...new Resolver()
       .getServers()
       .flatMap((text) => parseAddressForbiddenForVips('a resolver', text)),
-    ...(await readGateways()).map((address) => addressToUnavailableIpRange('a gateway', address)),
-    ...links.flatMap(([link, addresses = []]) =>
-      addresses.flatMap(({ address, cidr: text }) => {
-        const cidr = CONTAINER_BRIDGE.test(link) ? parseCidr(text ?? '') : undefined
-        const containers = cidr && { name: `the containers on ${link}`, cidr }
-        return (
-          containers ?? [
-            ...findBroadcast(text ?? ''),
-            ...parseAddressForbiddenForVips(`${link} of this host`, address),
-          ]
-        )
-      }),
-    ),
+    ...gateways.map((address) => addressToUnavailableIpRange('a gateway', address)),
+    ...addresses
+      .filter(({ link }) => !CONTAINER_BRIDGE.test(link))
+      .flatMap(({ link, address, cidr }) => [
+        ...findBroadcast(cidr ?? ''),
+        ...parseAddressForbiddenForVips(`${link} of this host`, address),
+      ]),
   ]
+}
+
+/** A link counts as an uplink if it has a gateway or is backed by hardware. */
+function describeLinkSubnet(
+  link: string,
+  subnet: string,
+  gateways: readonly Ip[],
+): readonly UnavailableIpRange[] {
+  const cidr = parseCidr(subnet)
+  if (cidr === undefined) return []
+  if (CONTAINER_BRIDGE.test(link))
+    return [{ name: `the containers on ${link}`, cidr, use: 'containers' }]
+  if (cidr.prefixLength === addressBitsOf(familyOf(cidr.base))) return []
+  const isUplink =
+    gateways.some((gateway) => cidrContains(cidr, gateway)) ||
+    existsSync(`/sys/class/net/${link}/device`)
+  return [{ name: `the subnet of ${link}`, cidr, use: isUplink ? 'uplink' : 'link' }]
 }
 
 /** Matches the bridges of Mesos' CNI isolator and of overlay networks. */

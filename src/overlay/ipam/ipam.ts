@@ -7,6 +7,7 @@
  */
 import { statfsSync, statSync } from 'node:fs'
 import { join } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -18,6 +19,7 @@ import {
   type ContainerInterfaceKey,
   type ContainerNetworkAttachRequest,
   containerInterfaceKeyOf,
+  type PortMapping,
 } from '../../model/attachment.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey } from '../../model/network.ts'
 import {
@@ -50,6 +52,8 @@ export interface IpamDependencies {
    * address assignment is rolled back.
    */
   readonly waitUntilProgrammed: (attachment: AttachedContainerInterface) => Promise<void>
+  /** Returns the reason why a container may not have a port mapping, or undefined if it may. */
+  readonly portMappingRefusalOf: (mapping: PortMapping) => Promise<string | undefined>
   readonly describeOwner: DescribeAddressOwnerCallback
   readonly boot: HostBootIdAndUptime
   /**
@@ -143,6 +147,7 @@ export class Ipam implements ContainerIpam {
   }
 
   async attach(request: ContainerNetworkAttachRequest): Promise<AttachedContainerInterface> {
+    await this.#assertPortsAllowed(request)
     // Check again which containers are running, because the requested port or IP address may still
     // be reserved for a stopped container. This affects containers that navstar found by scanning
     // the kernel: the container runtime cannot release their reservations.
@@ -199,6 +204,18 @@ export class Ipam implements ContainerIpam {
         if (!RETRYABLE_CODES.has(error.code) || clock.nowMs() >= deadlineMs) throw error
       }
       await clock.sleep(RETRY_MS, { signal: scope.signal })
+    }
+  }
+
+  async #assertPortsAllowed(request: ContainerNetworkAttachRequest): Promise<void> {
+    const key = containerInterfaceKeyOf(request)
+    const granted = this.attachments.snapshot.rows.get(key)?.portMappings ?? []
+    for (const mapping of request.portMappings) {
+      // A runtime may listen on a mapped port itself to reserve it, and later repeat its request.
+      if (granted.some((each) => isDeepStrictEqual(each, mapping))) continue
+      const cause = await this.#deps.portMappingRefusalOf(mapping)
+      const attempt = `map ${mapping.protocol}/${mapping.hostPort} to ${key}`
+      if (cause !== undefined) throw new NavstarError('PORT_TAKEN', { attempt, cause })
     }
   }
 

@@ -26,6 +26,12 @@ export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = { name: 'vtep1024', vni: 1024
  */
 export const ENCRYPTED_VXLAN_DEVICE: VxlanDevice = { name: 'vtep1025', vni: 1025, port: 64_001 }
 
+/** The UDP ports on which a node receives tunnel packets. */
+export const VXLAN_PORTS: readonly number[] = [
+  PLAINTEXT_VXLAN_DEVICE.port,
+  ENCRYPTED_VXLAN_DEVICE.port,
+]
+
 /** Returns the VXLAN device that carries packets to a network. */
 export function selectVxlanDevice({ isEncrypted }: Pick<Network, 'isEncrypted'>): VxlanDevice {
   return isEncrypted ? ENCRYPTED_VXLAN_DEVICE : PLAINTEXT_VXLAN_DEVICE

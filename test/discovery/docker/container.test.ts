@@ -69,7 +69,7 @@ test.each<[string, DockerContainer, string]>([
   'a container with %s yields a backend or the reason why it has none',
   (_name, given, expected) => {
     const task = containerToTask(given, false)
-    const rules = { refusalOf: () => undefined }
+    const rules = { refusalOf: () => undefined, backendRefusalOf: () => undefined }
     const { records = [], problems = [] } = task
       ? buildTaskBackends({ ...task, agentIp: ip('10.0.0.1') }, { rules })
       : {}

@@ -78,3 +78,55 @@ test('a change of the reserved ranges identifies the addresses that it may affec
   expect(concerned).toEqual([['10.0.0.8'], all, ['10.0.0.8']])
   expect(rules.refusalOf(ip('9.1.2.3'))).toContain('a network')
 })
+
+describe('with the subnets of the host', () => {
+  const rows = [
+    ['10.9.0.0/24', 'the subnet of eth0', 'link'],
+    ['10.8.0.0/24', 'the subnet of eth1', 'uplink'],
+    ['fd09::/64', 'the subnet of eth1', 'uplink'],
+    ['10.7.0.0/24', 'the subnet of virbr0', 'link'],
+    ['10.7.0.53/32', 'a resolver', undefined],
+    ['10.5.0.1/32', 'a Mesos master', undefined],
+  ] as const
+  const taken: RangesForbiddenForVipsTable = new Table()
+  taken.update(
+    rows.flatMap(([text, name, use]) =>
+      cidrs(text).map((cidr) => [text, { name, cidr, ...(use && { use }) }] as const),
+    ),
+  )
+  const nodeIp = ip('10.9.0.5')
+  const strict = new FixedVipAddressPolicy({ ranges: [], allowed: [] }, taken)
+  const lenient = new FixedVipAddressPolicy(
+    { ranges: [], allowed: cidrs('10.0.0.0/8', 'fd09::/64') },
+    taken,
+  )
+
+  test.each(['10.9.0.9', '10.8.0.9', 'fd09::9'])(
+    'a tenant may name %s only if it is allowed',
+    (text) => {
+      const address = ip(text)
+      expect(strict.refusalOf(address)).toContain('--vip-allow')
+      expect(strict.backendRefusalOf(address, nodeIp)).toContain('--vip-allow')
+      expect(lenient.refusalOf(address)).toBeUndefined()
+      expect(lenient.backendRefusalOf(address, nodeIp)).toBeUndefined()
+    },
+  )
+
+  test.each([
+    '127.0.0.1',
+    '0.0.0.0',
+    '::1',
+    'fe80::1',
+    '169.254.169.254',
+    '100.100.100.200',
+    'fd00:ec2::254',
+    '10.5.0.1',
+  ])('no backend may have the address %s', (text) =>
+    expect(lenient.backendRefusalOf(ip(text), nodeIp)).toBeDefined(),
+  )
+
+  test.each(['10.9.0.5', '10.7.0.9', '10.7.0.53', '10.50.0.1', '2001:db8::1', 'fe8::1'])(
+    'a backend may have the address %s',
+    (text) => expect(strict.backendRefusalOf(ip(text), nodeIp)).toBeUndefined(),
+  )
+})

@@ -11,11 +11,12 @@ import { join } from 'node:path'
 import { parseEnv } from 'node:util'
 import { NavstarError } from '../../../base/errors.ts'
 import type { Log } from '../../../base/log.ts'
-import { probeTcpPort } from '../../../base/net.ts'
+import { connectToTrustedListener, UntrustedListenerError } from '../../../kernel/listeners.ts'
 import { type Ip, isIpv4, isLoopback, parseIp } from '../../../model/ip.ts'
 import { parsePort } from '../../../model/port.ts'
 import { formatEndpoint } from '../../../model/vip.ts'
 import { DEFAULT_AGENT_PORT, type MesosOptions } from '../../config.ts'
+import { UNTRUSTED_AGENT_HINT } from '../client.ts'
 import { getRequiredStringAt, getStringAt, InvalidJsonFieldError } from '../json.ts'
 import { parseOperatorApiResponse } from './state.ts'
 
@@ -35,13 +36,16 @@ const CONNECT_MS = 500
 /**
  * Probes local addresses for a Mesos agent, and returns the URL of the first that accepts a
  * connection, e.g. `http://10.0.0.7:5051`. It uses `https` if CA certificates are configured.
+ * A listener counts only if it belongs to root or to one of `agentUids`.
  *
  * @param root the file system root under which the agent's configuration files are read
+ * @param onUntrusted receives a `MESOS_UNREACHABLE` error for each listener that is ignored
  */
 export async function findLocalAgentUrl(
-  { agentIp, caPem }: Pick<MesosOptions, 'agentIp' | 'caPem'>,
+  { agentIp, caPem, agentUids }: Pick<MesosOptions, 'agentIp' | 'caPem' | 'agentUids'>,
   log: Log,
   root = '/',
+  onUntrusted?: (error: NavstarError) => void,
 ): Promise<string | undefined> {
   const settings = await readMesosAgentConfigFiles(root, log)
   const port = parsePort(settings['MESOS_PORT'] ?? '') ?? DEFAULT_AGENT_PORT
@@ -53,10 +57,22 @@ export async function findLocalAgentUrl(
     .flatMap((text) => parseIp(text ?? '') ?? [])
     .filter(isOwn)
     .map((address) => ({ address, port }))
-  const results = await Promise.all(
-    candidates.map((endpoint) => probeTcpPort(endpoint, CONNECT_MS)),
-  )
-  const endpoint = candidates[results.indexOf('connected')]
+  const isAgent = async (candidate: (typeof candidates)[number]): Promise<boolean> => {
+    const server = { host: candidate.address, port, connectTimeoutMs: CONNECT_MS }
+    try {
+      const socket = await connectToTrustedListener(server, agentUids)
+      socket.destroy()
+      return true
+    } catch (cause) {
+      if (!(cause instanceof UntrustedListenerError)) return false
+      const attempt = `use ${formatEndpoint(candidate)} as the Mesos agent`
+      onUntrusted?.(
+        new NavstarError('MESOS_UNREACHABLE', { attempt, cause, hint: UNTRUSTED_AGENT_HINT }),
+      )
+      return false
+    }
+  }
+  const endpoint = candidates[(await Promise.all(candidates.map(isAgent))).indexOf(true)]
   return endpoint && `${caPem === undefined ? 'http' : 'https'}://${formatEndpoint(endpoint)}`
 }
 

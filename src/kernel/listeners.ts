@@ -1,0 +1,100 @@
+/**
+ * Reads which local users own the sockets of this network namespace. Any user can listen on a free
+ * port above 1023, so a port number alone does not identify a local server.
+ *
+ * **Source:** `Documentation/networking/proc_net_tcp.rst`
+ */
+import { once } from 'node:events'
+import { open } from 'node:fs/promises'
+import { connect, type Socket } from 'node:net'
+import { type Ip, isLoopback, isWildcard, parseIp } from '../model/ip.ts'
+import type { Protocol } from '../model/port.ts'
+import { parseProcEndpoint } from './sockets.ts'
+
+/** A socket of this network namespace. An IPv4-mapped address is given as IPv4. */
+export interface LocalSocket {
+  readonly address: Ip
+  readonly port: number
+  readonly remotePort: number
+  /** The id of the user that created the socket. */
+  readonly uid: number
+}
+
+/** The values of the state column. An unconnected UDP socket is in the state TCP_CLOSE. */
+const STATES = { established: '01', close: '07', listen: '0A' } as const
+
+/** Lists the TCP listeners or the unconnected UDP sockets on a port, in both address families. */
+export async function findListeners(protocol: Protocol, port: number): Promise<LocalSocket[]> {
+  const sockets = await readSockets(protocol, protocol === 'tcp' ? 'listen' : 'close')
+  return sockets.filter((socket) => socket.port === port)
+}
+
+/** Lists the client sockets of the established TCP connections to a port. */
+export async function findTcpClients(serverPort: number): Promise<LocalSocket[]> {
+  const sockets = await readSockets('tcp', 'established')
+  return sockets.filter(({ remotePort }) => remotePort === serverPort)
+}
+
+async function readSockets(protocol: Protocol, state: keyof typeof STATES): Promise<LocalSocket[]> {
+  const sockets: LocalSocket[] = []
+  for (const table of [protocol, `${protocol}6`]) {
+    // The IPv6 tables are missing on a host without IPv6.
+    await using file = await open(`/proc/self/net/${table}`).catch(() => undefined)
+    for await (const line of file?.readLines({ encoding: 'latin1' }) ?? []) {
+      const [slot, local = '', remote = '', lineState, , , , uid] = line.trim().split(/\s+/)
+      if (lineState === STATES[state]) {
+        const remotePort = parseProcEndpoint(remote).port
+        sockets.push({ ...parseProcEndpoint(local), remotePort, uid: Number(uid) })
+      } else if (state === 'listen' && slot !== 'sl') {
+        // The kernel lists the listeners first. A busy host has many thousands of other sockets.
+        break
+      }
+    }
+  }
+  return sockets
+}
+
+/** Returns true for root, for the user of this process and for the users in `trustedUids`. */
+export function isTrustedUser(uid: number, trustedUids: readonly number[] = []): boolean {
+  return uid === 0 || uid === process.geteuid?.() || trustedUids.includes(uid)
+}
+
+/** A local port is served by a process that may not be the expected server. */
+export class UntrustedListenerError extends Error {}
+
+/**
+ * Opens a TCP connection. If the server is on this host, its listener must belong to a trusted user
+ * ({@link isTrustedUser}). Nothing is sent before that has been verified.
+ *
+ * @throws UntrustedListenerError, or the socket's error
+ */
+export async function connectToTrustedListener(
+  server: { readonly host: string; readonly port: number; readonly connectTimeoutMs: number },
+  trustedUids: readonly number[] = [],
+): Promise<Socket> {
+  const { host, port, connectTimeoutMs } = server
+  // The listeners are read twice, because an impostor could close its listener after accepting the
+  // connection, or open it just before.
+  const before = await findListeners('tcp', port)
+  const socket = connect({ host, port })
+  try {
+    await once(socket, 'connect', { signal: AbortSignal.timeout(connectTimeoutMs) })
+    socket.on('error', () => undefined) // The caller learns of an error when it uses the socket.
+    const address = parseIp(socket.remoteAddress ?? '')
+    const isLocal = !address || isLoopback(address) || socket.remoteAddress === socket.localAddress
+    if (!isLocal) return socket
+    const matches = (each: LocalSocket) => each.address === address || isWildcard(each.address)
+    const after = (await findListeners('tcp', port)).filter(matches)
+    if (after.length === 0)
+      throw new UntrustedListenerError(`port ${port} is redirected, or its listener has closed`)
+    const listeners = [...before.filter(matches), ...after]
+    const untrusted = listeners.find(({ uid }) => !isTrustedUser(uid, trustedUids))
+    if (untrusted === undefined) return socket
+    throw new UntrustedListenerError(
+      `the listener on port ${port} belongs to user ${untrusted.uid}`,
+    )
+  } catch (error) {
+    socket.destroy()
+    throw error
+  }
+}
