@@ -112,6 +112,10 @@ export const OVERLAY_ERROR_CODES = {
     summary: 'This kernel cannot encrypt, so encrypted networks are unavailable on this node',
     hint: 'It needs ESP with AES-GCM: modules esp4, esp6, gcm (CONFIG_INET_ESP, CONFIG_INET6_ESP, CONFIG_CRYPTO_GCM).',
   },
+  NETWORKS_UNAUTHENTICATED: {
+    summary: 'The network definitions in the store were written without the cluster key',
+    hint: 'The last known definitions stay in effect, and nodes write them back within seconds. If this persists, compare the key files of the nodes. Run navstar doctor to check access to the store.',
+  },
   NETWORKS_UNREADABLE: {
     summary: 'The network definitions cannot be read',
     hint: 'The last known definitions stay in effect and cannot be changed. See the cause for details.',

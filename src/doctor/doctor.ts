@@ -10,8 +10,10 @@ import {
   type DataplaneStatusResponse,
 } from '../api/routes/dataplane.ts'
 import type { StatusView } from '../api/routes/status.ts'
+import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { silentLog } from '../base/log.ts'
+import { systemRandom } from '../base/random.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { redactUrlCredentials } from '../config/option.ts'
 import { findLocalAgentUrl } from '../discovery/discovery.ts'
@@ -24,6 +26,7 @@ import { loadNativeAddon } from '../kernel/native.ts'
 import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
+import { findStoreExposure } from '../overlay/overlay.ts'
 import {
   createFailedCheckResult,
   createPassedCheckResult,
@@ -54,6 +57,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
   forwarding: checkForwarding,
   'encrypted networks': checkEncryption,
   'neighbour tables': (_, running) => checkNeighbourTables(running?.gossip.members.alive ?? 0),
+  'overlay store': ({ overlay }) => checkStoreAccess(overlay.store),
   firewalls: () => checkFirewalls(),
   daemon: checkDaemon,
   'DNS addresses': checkDnsAddresses,
@@ -181,6 +185,29 @@ export async function checkNeighbourTables(
     return createWarningCheckResult(check, found, hint)
   })
   return Promise.all(results)
+}
+
+/**
+ * Warns if anyone can write to the overlay's store. A writer cannot change the networks without the
+ * cluster key, but it can take the subnets of running containers away.
+ */
+export async function checkStoreAccess(
+  store: DaemonConfig['overlay']['store'],
+): Promise<DoctorCheckResult[]> {
+  if (store === undefined || store.kind === 'mesos') return []
+  const check = 'overlay store'
+  const hint =
+    store.kind === 'file'
+      ? 'Keep the file in a directory that only root can write to.'
+      : 'Set overlay-store to zk://USER:PASSWORD@HOSTS/PATH, and restrict existing znodes as docs/overlay.md describes.'
+  try {
+    const exposure = await findStoreExposure({ clock: systemClock, random: systemRandom }, store)
+    if (exposure !== undefined) return [createWarningCheckResult(check, exposure, hint)]
+    return [createPassedCheckResult(check, 'write access is restricted')]
+  } catch (error) {
+    const found = `access not checked: ${errorMessageOf(error)}`
+    return [createWarningCheckResult(check, found, 'Check that ZooKeeper runs and is reachable.')]
+  }
 }
 
 async function checkEncryption(): Promise<DoctorCheckResult[]> {

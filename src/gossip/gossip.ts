@@ -33,7 +33,11 @@ export {
 type NodeIpSource = Ip | (() => Ip | undefined)
 
 /** The running gossip component, without the methods that only `startGossip` may call. */
-export type Gossip = Omit<GossipNode, 'listen' | 'checkClone' | 'joinBlocker' | 'completeWhenAlone'>
+export type Gossip = Omit<
+  GossipNode,
+  'listen' | 'checkClone' | 'joinBlocker' | 'completeWhenAlone'
+> &
+  Readonly<Pick<GossipNode, 'joinBlocker'>>
 
 interface GossipDependencies {
   /** A faster replacement for the Ed25519 verification of `node:crypto`. */

@@ -95,8 +95,8 @@ export interface NodeSubnet {
   readonly networkId: NetworkId
   readonly index: number
   /**
-   * Decides which node owns this subnet if two nodes advertise it: the higher number wins. Such a
-   * conflict arises if a node is partitioned for so long that its subnet is leased to another node.
+   * The version of the subnet's claim in the store. The previous version of navstar gives a subnet
+   * that two nodes advertise to the one with the higher number. This version reads the store instead.
    */
   readonly version: number
   /** The subnet's prefixes: one per address family of the network, IPv4 first. */

@@ -42,6 +42,7 @@ import { InstalledXfrmStateCache } from './ipsec/desired-state.ts'
 import { type IpsecPeerAndKeyTables, startIpsec } from './ipsec/ipsec.ts'
 import { OverlayNetworkRegistry } from './networks/networks.ts'
 import { listHostSubnets } from './networks/registry.ts'
+import { arbitrateConflictsByStore } from './peers/ownership.ts'
 import { describeAddressOwner, describeContainersUsingNetwork } from './peers/peer.ts'
 import {
   startAdvertisingNonNavstarVteps,
@@ -52,11 +53,12 @@ import {
 import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from './policy/policy.ts'
 import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
 import { observeOverlay } from './recovery.ts'
-import { SqliteStore } from './store/sqlite.ts'
+import { findFileExposure, SqliteStore } from './store/sqlite.ts'
 import type { KeyValueStore } from './store/store.ts'
 import { ZooKeeperStore } from './store/zookeeper.ts'
 import { SubnetAllocator } from './subnets/allocator.ts'
 import type { SubnetAddressUsage } from './subnets/demand.ts'
+import { TOP_LEVEL_STORE_PATHS } from './subnets/schema.ts'
 import {
   ENCRYPTED_VXLAN_DEVICE,
   NAVSTAR_INTERFACE_ALIAS,
@@ -76,6 +78,10 @@ interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp'> {
      * node id.
      */
     readonly isCloneCheckPending: boolean
+    /** The reason why this node has not joined the cluster, such as seeds that do not answer. */
+    readonly joinBlocker: string | undefined
+    isIsolated(): boolean
+    hasPreviousVersionMember(): boolean
   }
   /**
    * The TCP port of the gossip protocol. Health checks of the VXLAN tunnels connect to this port on
@@ -143,16 +149,28 @@ export async function startOverlay(
   }: OverlayDependencies,
 ): Promise<Overlay> {
   const store = ctx.scope.own(openStore(ctx, options.store))
+  if (options.store.kind === 'zookeeper' && options.store.digest === undefined)
+    ctx.log.warn('the overlay store is unprotected', { cause: NO_CREDENTIALS })
   const boot = await readHostBootIdAndUptime()
   const vtepRanges = [widenVtepRangeIfDefault(options), options.vtepRange6]
   const host = ctx.scope.own(await openNamespace())
   const kernel = await observeOverlay(host)
   const repairs = new OverlayStorageRepairLog(ctx)
   const tracker = startPeerTracker(ctx, gossip, { nodeIp, inheritedMac: kernel.vtep?.mac })
+  await arbitrateConflictsByStore(ctx, options, { store, tracker })
   const peersLoaded = waitForPeers(ctx, tracker.peers)
   const currentPeers = () => tracker.peers.snapshot.rows.values()
   const registry = await OverlayNetworkRegistry.start(ctx, options.networks, {
     store,
+    trust: {
+      secrets: gossip.secrets,
+      hasPreviousVersionMember: () => gossip.hasPreviousVersionMember(),
+      isMemberListCurrent: () =>
+        gossip.records.snapshot.isComplete &&
+        gossip.joinBlocker === undefined &&
+        !gossip.isIsolated(),
+      hasOverlayPeers: () => tracker.peers.snapshot.rows.size > 0,
+    },
     reserved: () => [
       ...labelRanges('the VIP range', vipRanges),
       ...labelRanges('the VTEP range', vtepRanges),
@@ -172,6 +190,7 @@ export async function startOverlay(
     repairs,
   })
   const networks = registry.table
+  tracker.checkAgainst(networks, { vtepRanges })
   const usage = new Table<SubnetKey, SubnetAddressUsage>()
   const allocator = new SubnetAllocator(ctx, options, {
     gossip,
@@ -307,12 +326,24 @@ export async function startDcosOverlay(
   }
   ctx.scope.defer(localAgent.onChange(copyAllocation))
   copyAllocation()
-  const navstarPeers = startVtepAdvertisementExchange(ctx, { gossip, nodeIp, ownSubnets, vteps })
+  const tracker = startPeerTracker(ctx, gossip)
+  tracker.checkAgainst(networks, {
+    vtepRanges: [ranges.vtepRange, ranges.vtepRange6],
+    hasIndependentFamilies: true,
+  })
+  const navstarPeers = startVtepAdvertisementExchange(ctx, {
+    gossip,
+    nodeIp,
+    ownSubnets,
+    vteps,
+    tracker,
+  })
   const agents = startAdvertisingNonNavstarVteps(ctx, {
     gossip,
     nodeIp,
     peers: navstarPeers.peers,
     allAgents,
+    mayRelay: (agent) => tracker.mayRelay(agent),
   })
   const { peers } = agents
   // Pass an empty table of local subnets, so that navstar creates no bridges. The DC/OS overlay
@@ -335,6 +366,29 @@ export async function startDcosOverlay(
     ],
   }
 }
+
+/**
+ * Finds out whether a client without credentials, or any local user, can write to the store.
+ *
+ * @returns a description of the exposure, or undefined if there is none
+ * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`
+ */
+export async function findStoreExposure(
+  ctx: Pick<DaemonContext, 'clock' | 'random'>,
+  location: SubnetDatabaseLocation,
+): Promise<string | undefined> {
+  if (location.kind === 'file') return findFileExposure(location.path)
+  if (location.digest === undefined) return NO_CREDENTIALS
+  const store = new ZooKeeperStore({ url: location, clock: ctx.clock, random: ctx.random })
+  try {
+    const open = await store.findWorldWritable(TOP_LEVEL_STORE_PATHS)
+    return open.length === 0 ? undefined : `anyone can write to ${open.join(', ')}`
+  } finally {
+    store.close()
+  }
+}
+
+const NO_CREDENTIALS = 'its URL has no credentials, so anyone who reaches ZooKeeper can write to it'
 
 function openStore({ clock, random }: DaemonContext, store: SubnetDatabaseLocation): KeyValueStore {
   if (store.kind === 'file') return new SqliteStore({ path: store.path, clock })

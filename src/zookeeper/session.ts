@@ -10,7 +10,14 @@
  * timeouts: a ping after one third of the session timeout, and a disconnect after two thirds
  */
 import type { Socket } from 'node:net'
-import { type ACL, type Client, createClient, Exception, type Stat } from 'node-zookeeper-client'
+import {
+  type ACL,
+  type Client,
+  createClient,
+  Exception,
+  Permission,
+  type Stat,
+} from 'node-zookeeper-client'
 import { type Clock, raceWithAbort, withDeadline } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { Closeable } from '../base/scope.ts'
@@ -289,6 +296,18 @@ export async function readZnode(
     },
   )
   return response.kind === 'done' ? response.result : undefined
+}
+
+/** Returns true if a znode exists and its ACL grants `world:anyone` more than read access. */
+export async function isWorldWritable(session: ZooKeeperSession, path: string): Promise<boolean> {
+  const response = await session.request<readonly ACL[]>(
+    `read the ACL of ${path}`,
+    (client, reply) => client.getACL(path, (error, acls) => reply(error, acls)),
+  )
+  // The client names the field `permission`, although its type declarations call it `perms`.
+  const isOpen = ({ id, permission = Permission.ALL }: ACL & { permission?: number }) =>
+    id.scheme === 'world' && permission > Permission.READ
+  return response.kind === 'done' && response.result.some(isOpen)
 }
 
 /**

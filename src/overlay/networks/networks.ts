@@ -5,7 +5,8 @@
  *
  * Each node keeps a copy in `networks.json`. It uses that copy while the database is unreachable,
  * even after a restart. If the database is emptied or restored from a backup, the nodes write the
- * lost changes back from their copies.
+ * lost changes back from their copies. They do the same if it holds definitions that are not
+ * authenticated with the cluster key.
  */
 
 import { readFile } from 'node:fs/promises'
@@ -35,6 +36,7 @@ import {
   RELEASED_ALLOCATION_MARKER,
   SUBNET_OWNERS_STORE_PATH,
 } from '../subnets/schema.ts'
+import { CatalogAuthenticator, type CatalogTrustSources } from './authentication.ts'
 import {
   type AddOrUpdateNetworkOptions,
   addConfiguredNetworks,
@@ -53,6 +55,7 @@ import {
  */
 export interface NetworkRegistryDependencies {
   readonly store: KeyValueStore
+  readonly trust: CatalogTrustSources
   /**
    * Returns the address ranges that no overlay network may overlap, such as the VIP range and the
    * host's own subnets. It is called whenever a network is added or changed.
@@ -299,6 +302,7 @@ export class NetworkDefinitionsReplica {
   readonly #deps: NetworkRegistryDependencies
   readonly #onChange: (document: OverlayNetworkCatalog, isCurrent: boolean) => void
   readonly #path: string
+  readonly #authenticator: CatalogAuthenticator
   /**
    * Serializes requests to the shared database, so that a late response cannot overwrite newer
    * network definitions.
@@ -319,6 +323,7 @@ export class NetworkDefinitionsReplica {
     this.#store = deps.store
     this.#deps = deps
     this.#onChange = onChange
+    this.#authenticator = new CatalogAuthenticator(ctx.clock, deps.trust)
     this.#path = join(ctx.stateDirectory, FILE)
   }
 
@@ -350,6 +355,7 @@ export class NetworkDefinitionsReplica {
       this.#store.watch('', () => wakeup.wake()),
       { once: true },
     )
+    this.#ctx.scope.defer(this.#deps.trust.secrets.onChange(() => wakeup.wake()))
     let edit = first
     for (let failures = 0; !signal.aborted; ) {
       try {
@@ -371,8 +377,8 @@ export class NetworkDefinitionsReplica {
    * Reads the network definitions from the cluster's database, applies `edit` and writes them back.
    * Changes that the database has lost are first restored from this node's copy.
    *
-   * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`, and any
-   *   error from `edit`
+   * @throws NavstarError `STORE_UNREACHABLE`, `STORE_FORBIDDEN`, `NETWORKS_UNREADABLE`,
+   *   `NETWORKS_UNAUTHENTICATED`, and any error from `edit`
    */
   async change(edit: NetworkCatalogUpdater): Promise<OverlayNetworkCatalog> {
     const document = await this.#serial.run(() => this.#change(edit))
@@ -391,8 +397,9 @@ export class NetworkDefinitionsReplica {
       const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
       const found = OverlayNetworkCatalog.parse(stored?.value)
       if (found.isNew && this.document.isNew) await this.#deps.peersLoaded
-      const current = stored === undefined ? this.document : await this.#repair(found)
-      const next = edit(current).revisedSince(current, Math.floor(this.#ctx.clock.wallMs()))
+      const current = stored === undefined ? this.document : await this.#merge(found)
+      const edited = edit(current).revisedSince(current, Math.floor(this.#ctx.clock.wallMs()))
+      const next = this.#authenticator.withTags(edited)
       const written =
         stored === undefined
           ? await store.create(NETWORK_DEFINITIONS_STORE_PATH, next.text)
@@ -407,6 +414,25 @@ export class NetworkDefinitionsReplica {
     }
     const cause = 'too many concurrent changes to the networks'
     throw new NavstarError('STORE_UNREACHABLE', { attempt: 'change the networks', cause })
+  }
+
+  /**
+   * Combines the stored definitions with this node's copy, as far as the stored ones can be trusted.
+   *
+   * @throws NavstarError `NETWORKS_UNAUTHENTICATED`
+   */
+  async #merge(stored: OverlayNetworkCatalog): Promise<OverlayNetworkCatalog> {
+    const { log } = this.#ctx
+    if (this.#authenticator.isAuthentic(stored, this.document)) return this.#repair(stored)
+    await this.#deps.peersLoaded
+    if (this.#authenticator.decideOnUnauthenticated(this.document) === 'overwrite') {
+      log.error('overwriting network definitions that were written without the cluster key')
+      return this.document
+    }
+    log.warn('adopting unauthenticated network definitions, as the previous version writes them')
+    // The previous version does not raise the revision of a network that it changes. Raise it here,
+    // so that a replay of the last authenticated catalog cannot undo the change.
+    return (await this.#repair(stored)).revisedSince(this.document, 0)
   }
 
   /**

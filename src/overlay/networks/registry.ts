@@ -1,7 +1,7 @@
 /**
  * Parses and edits the network catalog, a JSON document in the cluster's database that defines all
  * overlay networks. It is a single document so that two nodes cannot create overlapping networks
- * concurrently. It has three fields:
+ * concurrently. It has four fields:
  *
  * - `networks` defines each network, e.g.
  *   `{"dcos":{"id":"3f9a01c2d5e6f708","subnets":["9.0.0.0/8/24"]}}`.
@@ -10,6 +10,7 @@
  * - `revisions` has the revision of each network's last change, e.g.
  *   `{"<id>":{"name":"dcos","revision":1}}`. An id that appears here but not in `networks` marks a
  *   removed network (a tombstone).
+ * - `tags` authenticates the document with each cluster key, e.g. `{"<key id>":"<HMAC in hex>"}`.
  *
  * Edits are pure functions, and preserve unknown fields and entries. An older daemon that does not
  * know `revisions` therefore still leaves a tombstone when it removes a network.
@@ -113,6 +114,22 @@ export class OverlayNetworkCatalog {
 
   get text(): string {
     return JSON.stringify(this.#fields)
+  }
+
+  /**
+   * The text that the tags cover. It omits `former`, which only delays new subnets and which any
+   * node updates without verifying the catalog.
+   */
+  get authenticatedText(): string {
+    return JSON.stringify({ ...this.#fields, former: undefined, tags: undefined })
+  }
+
+  get tags(): Fields {
+    return asObject(this.#fields['tags'])
+  }
+
+  withTags(tags: Fields): OverlayNetworkCatalog {
+    return new OverlayNetworkCatalog({ ...this.#fields, tags })
   }
 
   /** Returns a copy of the network definitions in which the given network is added or replaced. */

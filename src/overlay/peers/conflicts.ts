@@ -3,8 +3,7 @@
  *
  * Two nodes can advertise the same subnet, VTEP address, MAC or node IP. For example, a node can
  * return from an outage after its subnet was given to another node. The kernel can route to only
- * one of them, so `ConflictResolver` picks a winner. Its rules are deterministic, so all remaining
- * nodes pick the same one.
+ * one of them, so `ConflictResolver` picks the owner by the rules in `ownership.ts`.
  */
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
@@ -12,8 +11,8 @@ import type { Scope } from '../../base/scope.ts'
 import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
-import { type SubnetKey, subnetKeyOf } from '../../model/network.ts'
-import { MEMBER_STATES, type Member, type MemberState, type NodeId } from '../../model/node.ts'
+import { type Network, type NetworkName, type SubnetKey, subnetKeyOf } from '../../model/network.ts'
+import type { Member, NodeId } from '../../model/node.ts'
 import {
   GOSSIP_RECORD_KINDS,
   type GossipRecordId,
@@ -21,7 +20,17 @@ import {
   parseGossipRecordId,
 } from '../../model/record.ts'
 import type { PeerSubnetOrVtepAdvertisement } from '../subnets/schema.ts'
-import { decodeVtepGossipRecord, type OverlayPeer } from './peer.ts'
+import {
+  ADDRESS_PREFIX,
+  type Candidate,
+  ConflictResolver,
+  findResourceAtNodeIp,
+  isPlannedSubnet,
+  type LostConflict,
+  type OverlayAddressPlan,
+  SUBNET_PREFIX,
+} from './ownership.ts'
+import { type DecodedVtepRecord, decodeVtepGossipRecord, type OverlayPeer } from './peer.ts'
 
 /**
  * This node's id, the list of cluster members, and the records that all nodes publish by gossip.
@@ -60,6 +69,9 @@ export class OverlayPeerTracker {
   readonly #unreadable = new Map<NodeId, NavstarError>()
   readonly #conflicts = new Map<NodeId, NavstarError>()
   readonly #listeners = new Set<() => void>()
+  readonly #conflictListeners = new Set<() => void>()
+  readonly #scope: Scope
+  #plan: OverlayAddressPlan = { networks: [], vtepRanges: [] }
   readonly #host: OwnIpAndVtepMac | undefined
   /**
    * The VTEP and subnets that this host last advertised under each of its previous node ids. A
@@ -76,6 +88,7 @@ export class OverlayPeerTracker {
     host?: OwnIpAndVtepMac,
   ) {
     this.#host = host
+    this.#scope = scope
     const { records, members } = sources
     this.#sources = sources
     this.#onProblem = onProblem
@@ -89,13 +102,68 @@ export class OverlayPeerTracker {
     return [...this.#unreadable.values(), ...this.#conflicts.values()]
   }
 
+  /** The subnets and addresses that several nodes advertise. */
+  get contested(): ReadonlySet<string> {
+    return this.#resolver.contested
+  }
+
+  get isComplete(): boolean {
+    return this.peers.snapshot.isComplete
+  }
+
+  /** Checks all advertisements against the networks, now and whenever their ranges change. */
+  checkAgainst(
+    networks: Table<NetworkName, Network>,
+    plan: Omit<OverlayAddressPlan, 'networks'>,
+  ): void {
+    const idsOf = (all: readonly Network[]) => all.map(({ id }) => id).join()
+    const recheck = (): void => {
+      const before = this.#plan.networks
+      this.#plan = { ...plan, networks: [...networks.snapshot.rows.values()] }
+      if (idsOf(before) !== idsOf(this.#plan.networks))
+        this.#applyRecords(this.#sources.records.snapshot.rows.keys())
+    }
+    this.#scope.defer(networks.onChange(recheck))
+    recheck()
+  }
+
+  /** Records or forgets the owner of a contested resource according to the store. */
+  setOwner(resource: string, owner: string | undefined): void {
+    this.#resolver.setOwner(resource, owner)
+    this.#publishPeers(new Set(this.#resolver.holdersOf(resource)))
+  }
+
+  /**
+   * Calls `listener` when a node that takes part in a conflict changes its advertisement or state.
+   * Returns a function that unsubscribes.
+   */
+  onConflict(listener: () => void): () => void {
+    this.#conflictListeners.add(listener)
+    return () => this.#conflictListeners.delete(listener)
+  }
+
+  /**
+   * Returns true if a VTEP that a member relays for a Mesos agent has valid subnets, and shares
+   * nothing with a navstar node.
+   */
+  mayRelay(agent: OverlayPeer): boolean {
+    const isPlanned = agent.blocks.every((subnet) => isPlannedSubnet(subnet, this.#plan))
+    return isPlanned && this.#resolver.isUnclaimed(this.#toCandidate(agent, { state: 'alive' }))
+  }
+
   /**
    * Sets this node's own VTEP and subnets. They take precedence over any conflicting advertisement
    * from a peer.
    */
   setOwn(own: OverlayPeer | undefined): void {
     const { self } = this.#sources
-    const candidate = own && { peer: own, state: 'alive' as const, isSelf: true }
+    const { hasIndependentFamilies } = this.#plan
+    const candidate = own && {
+      peer: own,
+      state: 'alive' as const,
+      isSelf: true,
+      hasIndependentFamilies,
+    }
     this.#publishPeers(this.#resolver.set(self, candidate))
   }
 
@@ -109,7 +177,7 @@ export class OverlayPeerTracker {
 
   /** Lists the remote nodes that advertise `address` by gossip as their VTEP address. */
   advertisersOfAddress(address: Ip): readonly PeerSubnetOrVtepAdvertisement[] {
-    return this.#advertisersOf(`address ${address}`, () => true)
+    return this.#advertisersOf(ADDRESS_PREFIX + address, () => true)
   }
 
   /**
@@ -172,7 +240,8 @@ export class OverlayPeerTracker {
       const { node, kind } = parseGossipRecordId(id)
       if (kind !== GOSSIP_RECORD_KINDS.vtep || node === self) continue
       const record = records.snapshot.rows.get(id)
-      const { peer, problem } = record === undefined ? {} : decodeVtepGossipRecord(record)
+      const { peer, problem } =
+        record === undefined ? {} : this.#withoutUnplannedSubnets(decodeVtepGossipRecord(record))
       if (peer === undefined) this.#advertised.delete(node)
       else this.#advertised.set(node, peer)
       if (peer !== undefined) this.#notePredecessor(peer)
@@ -181,6 +250,32 @@ export class OverlayPeerTracker {
     }
     this.#updateCandidates(changed)
     if (changed.size > 0) for (const listener of this.#listeners) listener()
+  }
+
+  #withoutUnplannedSubnets(decoded: DecodedVtepRecord): DecodedVtepRecord {
+    const { peer } = decoded
+    const blocks = peer?.blocks.filter((subnet) => isPlannedSubnet(subnet, this.#plan)) ?? []
+    if (peer === undefined || blocks.length === peer.blocks.length) return decoded
+    const attempt = `route to the subnets that ${peer.node} advertises`
+    const cause = `${peer.blocks.length - blocks.length} subnets do not match their network’s range and index`
+    return {
+      peer: { ...peer, blocks },
+      problem: new NavstarError('RECORD_INVALID', { attempt, cause }),
+    }
+  }
+
+  #toCandidate(
+    peer: OverlayPeer,
+    { state, endpoint }: Pick<Member, 'state'> & Partial<Member>,
+  ): Candidate {
+    return {
+      peer,
+      state,
+      isSelf: false,
+      gossipAddress: endpoint?.address,
+      resourceAtNodeIp: findResourceAtNodeIp(peer.nodeIp, this.#plan),
+      hasIndependentFamilies: this.#plan.hasIndependentFamilies,
+    }
   }
 
   #notePredecessor(peer: OverlayPeer): void {
@@ -198,15 +293,19 @@ export class OverlayPeerTracker {
   #updateCandidates(nodes: Iterable<NodeId>): void {
     const { self, members } = this.#sources
     const affected = new Set<NodeId>()
+    let hasConflict = false
     for (const node of nodes) {
       if (node === self) continue
-      const state = members.snapshot.rows.get(node)?.state
+      const member = members.snapshot.rows.get(node)
       const peer = this.#advertised.get(node)
-      const isThere = peer !== undefined && state !== undefined && state !== 'left'
-      const candidate = isThere ? { peer, state, isSelf: false } : undefined
-      for (const each of this.#resolver.set(node, candidate)) affected.add(each)
+      const isThere = peer !== undefined && member !== undefined && member.state !== 'left'
+      const candidate = isThere ? this.#toCandidate(peer, member) : undefined
+      const parties = this.#resolver.set(node, candidate)
+      hasConflict ||= parties.size > 1
+      for (const each of parties) affected.add(each)
     }
     this.#publishPeers(affected)
+    if (hasConflict) for (const listener of this.#conflictListeners) listener()
   }
 
   #publishPeers(nodes: ReadonlySet<NodeId>): void {
@@ -238,159 +337,13 @@ export class OverlayPeerTracker {
   }
 }
 
+const MAX_LISTED_CONFLICTS = 8
+
 function conflictError(node: NodeId, lost: readonly LostConflict[]): NavstarError {
   const attempt = `route to the addresses that ${node} advertises`
-  const cause = lost.map(({ resource, holder }) => `${resource} belongs to ${holder}`).join(', ')
+  const cause = lost
+    .slice(0, MAX_LISTED_CONFLICTS)
+    .map(({ resource, holder }) => `${resource} belongs to ${holder}`)
+    .join(', ')
   return new NavstarError('PEER_CONFLICT', { attempt, cause })
-}
-
-/**
- * A node's advertised VTEP and subnets, with the data that decides which node wins if two advertise
- * the same one.
- */
-interface Candidate {
-  readonly peer: OverlayPeer
-  readonly state: MemberState
-  readonly isSelf: boolean
-}
-
-/** Assigns each advertised subnet, VTEP address, MAC and node IP to exactly one node. */
-class ConflictResolver {
-  readonly #candidates = new Map<NodeId, Candidate>()
-  /**
-   * Maps each subnet, address or MAC to the nodes that advertise it. The value is a single node id,
-   * or an array of ids if there is a conflict.
-   */
-  readonly #holders = new Map<string, NodeId | readonly NodeId[]>()
-
-  /**
-   * Replaces or removes the VTEP and subnets that a node advertises. Returns that node, and every
-   * node that advertises one of its old or new subnets or addresses. Conflicts must be resolved
-   * again for these nodes.
-   */
-  set(node: NodeId, candidate: Candidate | undefined): ReadonlySet<NodeId> {
-    const affected = new Set([node])
-    const before = this.#candidates.get(node)
-    const [old, now] = [listResources(before), listResources(candidate)]
-    if (candidate === undefined) this.#candidates.delete(node)
-    else this.#candidates.set(node, candidate)
-    for (const resource of new Set([...old, ...now])) {
-      const others = this.holdersOf(resource).filter((each) => each !== node)
-      for (const other of others) affected.add(other)
-      const holders = now.has(resource) ? [...others, node] : others
-      const [only] = holders
-      if (only === undefined) this.#holders.delete(resource)
-      else this.#holders.set(resource, holders.length === 1 ? only : holders)
-    }
-    return affected
-  }
-
-  /**
-   * Resolves the conflicts in which other nodes advertise the same subnets or addresses as `node`.
-   * Each subnet or address is awarded to one node. The result has two fields:
-   *
-   * - `lost` lists the subnets and addresses that were awarded to another node.
-   * - `peer` describes `node` without the lost subnets. It is absent if `node` lost its VTEP
-   *   address, node IP or MAC, because a tunnel needs all three.
-   */
-  resolve(node: NodeId): { readonly peer?: OverlayPeer; readonly lost: readonly LostConflict[] } {
-    const candidate = this.#candidates.get(node)
-    if (candidate === undefined || candidate.isSelf) return { lost: [] }
-    const { peer } = candidate
-    // Ignore a node whose underlay IP address has been taken over by a newer node, for example the
-    // same host with a new node id. This is not reported as a conflict.
-    if (this.#isReplaced(candidate)) return { lost: [] }
-    const lost = [...listResources(candidate)].flatMap((resource): LostConflict[] => {
-      if (this.holdersOf(resource).length === 1) return []
-      const [first] = this.#rank(resource).filter((each) => !this.#isReplaced(each))
-      return first === undefined || first === candidate
-        ? []
-        : [{ resource, holder: first.peer.node }]
-    })
-    const resources = new Set(lost.map(({ resource }) => resource))
-    if (resources.size === 0) return { peer, lost }
-    if (![...resources].every((resource) => resource.startsWith(SUBNET_PREFIX))) return { lost }
-    const blocks = peer.blocks.filter(
-      (subnet) => !resources.has(SUBNET_PREFIX + subnetKeyOf(subnet)),
-    )
-    return { peer: { ...peer, blocks }, lost }
-  }
-
-  /**
-   * Returns true if a different node id has taken over this candidate's underlay IP address. That
-   * happens in two cases. The same host has a new node id, which shows in an unchanged VTEP MAC. Or
-   * the candidate has stopped responding, and a new machine uses its address.
-   */
-  #isReplaced(candidate: Candidate): boolean {
-    const resource = `node ${candidate.peer.nodeIp}`
-    if (this.holdersOf(resource).length === 1) return false
-    const [first = candidate] = this.#rank(resource)
-    const isSuccessor = first.peer.mac === candidate.peer.mac || candidate.state !== 'alive'
-    return first !== candidate && isSuccessor
-  }
-
-  /**
-   * Returns the nodes that advertise the given subnet or address. If there are several, the node
-   * that gets to use it comes first.
-   */
-  #rank(resource: string): readonly Candidate[] {
-    const candidates = this.holdersOf(resource).flatMap((each) => this.#candidates.get(each) ?? [])
-    return candidates.toSorted((left, right) => compare(left, right, resource))
-  }
-
-  holdersOf(resource: string): readonly NodeId[] {
-    const holders = this.#holders.get(resource) ?? []
-    return typeof holders === 'string' ? [holders] : holders
-  }
-}
-
-/**
- * A conflict in which two nodes advertise the same subnet, IP address or MAC address. `holder` is
- * the node that is allowed to use it.
- */
-interface LostConflict {
-  /**
-   * The subnet or address that two nodes both advertise, e.g. `address 44.128.0.5`. A subnet is
-   * written as `subnet <network id>/<subnet index>`.
-   */
-  readonly resource: string
-  readonly holder: NodeId
-}
-
-const SUBNET_PREFIX = 'subnet '
-
-function listResources(candidate: Candidate | undefined): ReadonlySet<string> {
-  if (candidate === undefined) return new Set()
-  const { mac, address, address6, nodeIp, blocks } = candidate.peer
-  return new Set([
-    `MAC ${mac}`,
-    `address ${address}`,
-    ...(address6 === undefined ? [] : [`address ${address6}`]),
-    `node ${nodeIp}`,
-    ...blocks.map((subnet) => SUBNET_PREFIX + subnetKeyOf(subnet)),
-  ])
-}
-
-/**
- * Orders two nodes that advertise the same subnet or address. The node that sorts first wins the
- * conflict. The criteria are, in order:
- *
- * - The local node wins.
- * - For a subnet, the node with the more recent reservation wins.
- * - The node that is healthier according to gossip wins.
- * - The node with the lower id wins.
- */
-function compare(left: Candidate, right: Candidate, resource: string): number {
-  if (left.isSelf !== right.isSelf) return left.isSelf ? -1 : 1
-  const versions = versionOf(right, resource) - versionOf(left, resource)
-  if (versions !== 0) return versions
-  const states = MEMBER_STATES.indexOf(left.state) - MEMBER_STATES.indexOf(right.state)
-  if (states !== 0) return states
-  return left.peer.node < right.peer.node ? -1 : 1
-}
-
-function versionOf({ peer }: Candidate, resource: string): number {
-  return (
-    peer.blocks.find((subnet) => SUBNET_PREFIX + subnetKeyOf(subnet) === resource)?.version ?? 0
-  )
 }

@@ -156,6 +156,8 @@ interface AgentsDependencies {
    */
   readonly allAgents: Table<Ip, NodeOverlayAllocation> | undefined
   readonly nodeIp: () => Ip | undefined
+  /** Returns false for an agent whose record is invalid or conflicts with a navstar node. */
+  readonly mayRelay: (agent: OverlayPeer) => boolean
 }
 
 /**
@@ -175,7 +177,7 @@ export interface MesosAgentVtepAdvertiser {
  */
 export function startAdvertisingNonNavstarVteps(
   { scope }: Pick<DaemonContext, 'scope'>,
-  { gossip, peers, allAgents, nodeIp }: AgentsDependencies,
+  { gossip, peers, allAgents, nodeIp, mayRelay }: AgentsDependencies,
 ): MesosAgentVtepAdvertiser {
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   const joined = new Table<NodeId, OverlayPeer>()
@@ -190,7 +192,9 @@ export function startAdvertisingNonNavstarVteps(
   const join = (): void => {
     const navstarPeers = [...peers.snapshot.rows.values()]
     const known = new Set([nodeIp(), ...navstarPeers.map((peer) => peer.nodeIp)])
-    const agents = decodeAgents(gossip, records).filter((peer) => !known.has(peer.nodeIp))
+    const agents = decodeAgents(gossip, records).filter(
+      (peer) => !known.has(peer.nodeIp) && mayRelay(peer),
+    )
     const rows = new Map([...agents, ...navstarPeers].map((peer) => [peer.node, peer]))
     replaceRowsSkippingUnchanged(joined, rows, peers.snapshot.isComplete)
   }

@@ -14,6 +14,7 @@ import {
   utimesSync,
   watch,
 } from 'node:fs'
+import { constants, stat } from 'node:fs/promises'
 import { dirname } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { type Clock, nextPeriodBoundaryMs } from '../../base/clock.ts'
@@ -306,4 +307,14 @@ export class SqliteStore implements KeyValueStore {
 
 function toVersionedValue(row: Readonly<Record<string, unknown>>): VersionedValue {
   return { value: String(row['value']), version: Number(row['version']) }
+}
+
+/** Returns a description if every local user can change or replace the store's file. */
+export async function findFileExposure(path: string): Promise<string | undefined> {
+  // The directory counts even with the sticky bit, because SQLite creates its journal there.
+  for (const each of [path, dirname(path)]) {
+    const mode = (await stat(each).catch(() => undefined))?.mode ?? 0
+    if ((mode & constants.S_IWOTH) !== 0) return `anyone on this host can write to ${each}`
+  }
+  return undefined
 }

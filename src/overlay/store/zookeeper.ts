@@ -10,6 +10,7 @@ import type { Random } from '../../base/random.ts'
 import { ZooKeeperConnection, type ZooKeeperConnectionTiming } from '../../zookeeper/client.ts'
 import {
   createZnode,
+  isWorldWritable,
   listChildren,
   readZnode,
   removeZnodes,
@@ -134,6 +135,15 @@ export class ZooKeeperStore implements KeyValueStore {
       if (current !== undefined) watch.arm(current)
     }
     return end
+  }
+
+  /** Returns the absolute paths of the given znodes that a client without credentials can change. */
+  async findWorldWritable(paths: readonly string[]): Promise<readonly string[]> {
+    const absolutePaths = paths.map((path) => this.#absolutePath(path))
+    return this.#request('read the access rights', async (session) => {
+      const isOpen = await Promise.all(absolutePaths.map((path) => isWorldWritable(session, path)))
+      return absolutePaths.filter((_, index) => isOpen[index])
+    })
   }
 
   close(): void {

@@ -215,7 +215,7 @@ export class SubnetAllocationEngine {
     this.#apply(input)
     this.#claims.adopt(this.#lease.takeFound())
     this.#updateProtection(at)
-    if (this.#peers !== undefined) this.#resolveConflicts(this.#peers, input.kind === 'tick')
+    if (this.#peers !== undefined) this.#resolveConflicts(this.#peers)
     const gone = this.#claims.dropGone(this.#pending?.request.path)
     const lost = gone.map(({ pool, index }) => ({ kind: 'lost', number: { pool, index } }) as const)
     const searches = this.#lease.isRead ? this.#updateClaims() : []
@@ -244,9 +244,9 @@ export class SubnetAllocationEngine {
    * address. While a conflict persists, the owners are periodically reread from the cluster's
    * database.
    */
-  #resolveConflicts(peers: PeerSubnetAndVtepAdvertisements, isUsageCurrent: boolean): void {
+  #resolveConflicts(peers: PeerSubnetAndVtepAdvertisements): void {
     for (const claim of this.#claims.all)
-      if (!claim.isToBeFreed) this.#resolveConflict(claim, peers, isUsageCurrent)
+      if (!claim.isToBeFreed) this.#resolveConflict(claim, peers)
     const hasConflict = this.#claims.all.some(
       (claim) => !claim.isToBeFreed && peers.advertisersOf(claim).length > 0,
     )
@@ -262,21 +262,16 @@ export class SubnetAllocationEngine {
    * another node also holds it. If only one of the two nodes has containers that use it, that node
    * keeps it. Otherwise, the owner recorded in the database keeps it.
    *
-   * @param isUsageCurrent true if the event being handled carried fresh counts of used addresses
+   * An advertisement alone never makes this node release a confirmed claim, because any member can
+   * advertise anything. The node with the containers must take the claim over in the database.
    */
-  #resolveConflict(
-    claim: SubnetOrVtepReservation,
-    peers: PeerSubnetAndVtepAdvertisements,
-    isUsageCurrent: boolean,
-  ): void {
+  #resolveConflict(claim: SubnetOrVtepReservation, peers: PeerSubnetAndVtepAdvertisements): void {
     const { rival, version, inKernel } = claim
     const advertisers = peers.advertisersOf(claim)
     const isUsedHere = this.#isUsed(claim)
     const users = advertisers.filter(({ isUsed }) => isUsed).map(({ node }) => node)
     const isNew = version === undefined && inKernel === undefined
-    claim.isToBeFreed = isNew
-      ? advertisers.length > 0
-      : isUsageCurrent && !isUsedHere && users.length > 0
+    claim.isToBeFreed = isNew && advertisers.length > 0
     if (claim.isToBeFreed || rival === undefined) return
     const isEntitled = (claim.isProtected || rival.isOlder) && isUsedHere
     claim.isTakingOver =

@@ -33,6 +33,15 @@ export const VTEP_OWNERS_DATABASE_PATH = 'vteps'
  */
 export const SUBNET_OWNERS_STORE_PATH = 'blocks'
 
+/** The store's root and its children. */
+export const TOP_LEVEL_STORE_PATHS: readonly string[] = [
+  '',
+  NETWORK_DEFINITIONS_STORE_PATH,
+  SUBNET_LEASES_DATABASE_PATH,
+  VTEP_OWNERS_DATABASE_PATH,
+  SUBNET_OWNERS_STORE_PATH,
+]
+
 /**
  * Returns the database path `blocks/<network id>`. Each record below that path names the node that
  * owns one subnet of the overlay network.

@@ -170,13 +170,12 @@ export function buildPeerRoutingEntries(
   if (!hasSameUnderlayFamily(peer, here)) return []
   const { plaintext, encrypted } = groupSubnetsByDevice(peer, here)
   const node = toHostPrefix(peer.nodeIp)
-  const hosts = peer.address6 === undefined ? [peer.address] : [peer.address, peer.address6]
   const vtep = needsHostRoute(peer, here) ? [toHostPrefix(peer.address)] : []
   return here.devices.flatMap((device) => {
     const isPlaintext = device === PLAINTEXT_VXLAN_DEVICE
     const [table, others] = isPlaintext
       ? [CONTAINER_TO_NODE_ROUTING_TABLE, []]
-      : [ENCRYPTED_TRAFFIC_ROUTING_TABLE, [...hosts.map(toHostPrefix), ...plaintext]]
+      : [ENCRYPTED_TRAFFIC_ROUTING_TABLE, [...listVtepPrefixes(peer, here), ...plaintext]]
     return [
       ...vtepEntries(peer, device),
       ...routes(
@@ -188,6 +187,20 @@ export function buildPeerRoutingEntries(
       ...routes(peer, device, table, [node, ...others]),
     ]
   })
+}
+
+/**
+ * Returns a peer's VTEP addresses as host prefixes. An address outside the VTEP ranges is skipped,
+ * because a route to it would divert the traffic of a container or another host.
+ */
+function listVtepPrefixes(
+  { address, address6 }: OverlayPeer,
+  { ranges }: LocalNodeTunnelConfig,
+): readonly Cidr[] {
+  return [
+    ...(cidrContains(widenVtepRangeIfDefault(ranges), address) ? [address] : []),
+    ...(address6 !== undefined && cidrContains(ranges.vtepRange6, address6) ? [address6] : []),
+  ].map(toHostPrefix)
 }
 
 /**

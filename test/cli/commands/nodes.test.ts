@@ -39,6 +39,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     self: SELF,
     clusterId: 'blue',
     note: undefined,
+    joinBlocker: undefined,
     isCloneCheckPending: false,
     whenJoinSettled: Promise.resolve(),
     members: new Table(),

@@ -1,14 +1,22 @@
 import { describe, expect, test, vi } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { createSeededRandom } from '../../../src/base/random.ts'
+import { Table } from '../../../src/base/table.ts'
+import {
+  createClusterKey,
+  createKeyDerivationHandles,
+  createKeyRingSnapshot,
+} from '../../../src/gossip/identity/keyring.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import type { Network, NetworkDefinition, NetworkName } from '../../../src/model/network.ts'
 import { parseNetworkDefinition } from '../../../src/overlay/config.ts'
 import { OverlayStorageRepairLog } from '../../../src/overlay/context.ts'
+import type { CatalogTrustSources } from '../../../src/overlay/networks/authentication.ts'
 import {
   type NetworkRegistryDependencies,
   OverlayNetworkRegistry,
 } from '../../../src/overlay/networks/networks.ts'
+import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
 import { seenBlockOf } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
@@ -23,13 +31,35 @@ interface Node {
 interface Overrides extends Partial<NetworkRegistryDependencies> {
   readonly configured?: readonly NetworkDefinition[]
   readonly stateDirectory?: string
+  readonly clock?: VirtualClock
 }
 
 let runs = 0
 
+/** Returns the view of a connected node that has the keys with these bytes, and uses the first. */
+function trustWith(
+  keyBytes: readonly number[],
+  given: Partial<CatalogTrustSources> = {},
+): CatalogTrustSources {
+  const secrets: CatalogTrustSources['secrets'] = new Table()
+  secrets.replace(secretsOf(keyBytes))
+  return {
+    secrets,
+    hasPreviousVersionMember: () => false,
+    isMemberListCurrent: () => true,
+    hasOverlayPeers: () => true,
+    ...given,
+  }
+}
+
+function secretsOf(keyBytes: readonly number[]) {
+  const keys = keyBytes.map((byte) => createClusterKey(Buffer.alloc(32, byte)))
+  return keys[0] ? createKeyDerivationHandles(createKeyRingSnapshot(keys, keys[0])) : new Map()
+}
+
 async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {
   const ctx = {
-    ...testContext(systemClock),
+    ...testContext(given.clock ?? systemClock),
     random: createSeededRandom(runs++),
     stateDirectory: given.stateDirectory ?? testDirectory(),
   }
@@ -37,6 +67,7 @@ async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {
   const repairs = new OverlayStorageRepairLog(ctx)
   const networks = await OverlayNetworkRegistry.start(ctx, given.configured, {
     store: given.store ?? store,
+    trust: given.trust ?? trustWith([]),
     reserved: given.reserved ?? (() => []),
     describeUsers: given.describeUsers ?? (() => []),
     peerSubnets: given.peerSubnets ?? (() => []),
@@ -392,4 +423,97 @@ test('an unparsable network catalog is reported and not overwritten', async () =
   await expect.poll(() => networks.problems()).toMatchObject([{ code: 'NETWORKS_UNREADABLE' }])
   await expect(networks.add(WEB)).rejects.toMatchObject({ code: 'NETWORKS_UNREADABLE' })
   expect(tree.read('networks')?.value).toBe('scribble')
+})
+
+describe('the stored networks, with a cluster key,', () => {
+  const configured = [definition({ ...WEB, isolated: true })]
+  const textIn = (tree: MemoryTree) => tree.read('networks')?.value ?? ''
+  const withoutIsolation = (text: string) => text.replace('"isolated":true', '"isolated":false')
+  const withoutTags = (text: string) => JSON.stringify({ ...JSON.parse(text), tags: undefined })
+  const isIsolated = (node: Node) => networkOf(node, 'web')?.isIsolated === true
+  const codesOf = ({ networks }: Node) => networks.problems().map(({ code }) => code)
+
+  /** Advances the clock until the condition holds. */
+  const advanceUntil = (clock: VirtualClock, condition: () => boolean) =>
+    vi.waitUntil(() => clock.advance(1000).then(condition), { interval: 1, timeout: 10_000 })
+
+  test.each([
+    { change: 'an edit', forge: withoutIsolation },
+    {
+      change: 'an edit without tags',
+      forge: (text: string) => withoutTags(withoutIsolation(text)),
+    },
+    {
+      change: 'a revision from the future',
+      forge: (text: string) => withoutIsolation(text).replace('"revision":1', '"revision":9e15'),
+    },
+    {
+      change: 'a removal',
+      forge: (text: string) => JSON.stringify({ ...JSON.parse(text), networks: {} }),
+    },
+  ])('ignore $change by a writer without the key, and are written back', async ({ forge }) => {
+    const [tree, clock] = [new MemoryTree(), new VirtualClock()]
+    const node = await startCurrent(tree, { configured, clock, trust: trustWith([1]) })
+    const original = textIn(tree)
+    overwrite(tree, forge(original))
+    const joining = await start(tree, { clock, trust: trustWith([1]) })
+    for (const each of [node, joining])
+      await expect.poll(() => codesOf(each)).toEqual(['NETWORKS_UNAUTHENTICATED'])
+    expect([isIsolated(node), namesOf(joining)]).toEqual([true, []])
+    await advanceUntil(clock, () => isIsolated(joining) && codesOf(node).length === 0)
+    expect(textIn(tree)).toBe(original)
+  })
+
+  test('are not rolled back by a replay of an earlier authentic version', async () => {
+    const tree = new MemoryTree()
+    const node = await startCurrent(tree, { configured: [definition(WEB)], trust: trustWith([1]) })
+    const earlier = textIn(tree)
+    await node.networks.set('web', { isolated: true })
+    overwrite(tree, earlier)
+    await expect.poll(() => textIn(tree)).toContain('"isolated":true')
+    expect(isIsolated(node)).toBe(true)
+  })
+
+  test('take over and tag an edit by the previous version while such a member exists', async () => {
+    const tree = new MemoryTree()
+    const trust = trustWith([1], { hasPreviousVersionMember: () => true })
+    const node = await startCurrent(tree, { configured, trust })
+    const earlier = textIn(tree)
+    overwrite(tree, withoutIsolation(earlier))
+    await expect.poll(() => isIsolated(node)).toBe(false)
+    expect(isIsolated(await startCurrent(tree, { trust: trustWith([1]) }))).toBe(false)
+    overwrite(tree, earlier)
+    await expect.poll(() => textIn(tree)).not.toContain('"isolated":true')
+  })
+
+  test('are tagged by an upgraded node whose copy equals them', async () => {
+    const [tree, stateDirectory] = [new MemoryTree(), testDirectory()]
+    const old = await startCurrent(tree, { configured, stateDirectory })
+    await old.networks.add({ name: 'db', subnets: ['10.8.0.0/16/24'] })
+    await old.stop()
+    await startCurrent(tree, { stateDirectory, trust: trustWith([1]) })
+    expect(namesOf(await startCurrent(tree, { trust: trustWith([1]) }))).toEqual(['db', 'web'])
+  })
+
+  test('are adopted without a valid tag only once it is certain that no node has a copy', async () => {
+    const [tree, clock] = [new MemoryTree(), new VirtualClock()]
+    await (await startCurrent(tree, { configured, trust: trustWith([1]) })).stop()
+    const isMemberListCurrent = () => clock.nowMs() > joinedMs
+    const joinedMs = clock.nowMs() + 60_000
+    const trust = trustWith([2], { hasOverlayPeers: () => false, isMemberListCurrent })
+    const node = await start(tree, { clock, trust })
+    await advanceUntil(clock, () => isIsolated(node))
+    expect(isMemberListCurrent()).toBe(true)
+  })
+
+  test('stay usable for new nodes at every step of a key rotation', async () => {
+    const [tree, trust] = [new MemoryTree(), trustWith([1])]
+    await startCurrent(tree, { configured, trust })
+    for (const keyBytes of [[1, 2], [2, 1], [2]]) {
+      trust.secrets.replace(secretsOf(keyBytes))
+      const joining = await startCurrent(tree, { trust: trustWith(keyBytes) })
+      expect(isIsolated(joining)).toBe(true)
+      await joining.stop()
+    }
+  })
 })

@@ -40,6 +40,7 @@ function start() {
         peers,
         allAgents: number === 1 ? all : undefined,
         nodeIp: () => peerOf(number).nodeIp,
+        mayRelay: () => true,
       },
     )
     return { agents, peers }

@@ -100,7 +100,7 @@ describe('peers', () => {
     [2, 3],
     [3, 2],
   ])(
-    'that advertise the same subnet lose it to the newer claim, in either order (%i, %i)',
+    'that advertise the same subnet lose it to the earlier advertiser, whatever their versions (%i, %i)',
     (one, other) => {
       for (const number of [one, other]) {
         setState(number, 'alive')
@@ -112,10 +112,10 @@ describe('peers', () => {
       }
       const blocksOf = (number: number) =>
         peers.peers.snapshot.rows.get(nodeIdOf(number))?.blocks.map(({ index }) => index)
-      expect([blocksOf(2), blocksOf(3)]).toEqual([[2], [7, 3]])
+      expect([blocksOf(one), blocksOf(other)]).toEqual([[7, one], [other]])
       expect(peers.problems().map(({ code }) => code)).toEqual(['PEER_CONFLICT'])
-      setState(3, 'left')
-      expect(blocksOf(2)).toEqual([7, 2])
+      setState(one, 'left')
+      expect(blocksOf(other)).toEqual([7, other])
       expect(peers.problems()).toEqual([])
     },
   )

@@ -1,0 +1,108 @@
+/**
+ * Authenticates the network catalog with the cluster key, so that write access to the store is not
+ * enough to change a network. The catalog carries one HMAC-SHA-256 tag per cluster key. A node uses
+ * a catalog if one tag is valid, or if the catalog equals the node's own copy.
+ *
+ * The previous version keeps the tags but does not update them. A catalog without a valid tag is
+ * therefore adopted while a member runs that version, and by a cluster in which no node has a copy.
+ * In all other cases the nodes ignore it and write their own copy back (`docs/adr/0025-orders.md`).
+ */
+import { createHmac, timingSafeEqual } from 'node:crypto'
+import type { Clock } from '../../base/clock.ts'
+import { NavstarError } from '../../base/errors.ts'
+import type { Table } from '../../base/table.ts'
+import type { ClusterSubkeyDeriver } from '../../model/node.ts'
+import type { OverlayNetworkCatalog } from './registry.ts'
+
+/** The cluster keys, and the facts from gossip that decide on a catalog without a valid tag. */
+export interface CatalogTrustSources {
+  /** The cluster keys by id. A standalone node has none, and trusts its store. */
+  readonly secrets: Table<string, ClusterSubkeyDeriver>
+  hasPreviousVersionMember(): boolean
+  /** True if this node has the current member list and is not cut off from the other members. */
+  isMemberListCurrent(): boolean
+  /** True if another node advertises a VTEP, which shows that it has a copy of the catalog. */
+  hasOverlayPeers(): boolean
+}
+
+/**
+ * The delay before a node acts on a catalog without a valid tag. A node of the previous version
+ * that has just started may write to the store before gossip shows its version.
+ */
+const GRACE_MS = 5000
+/** The maximum number of tags that are kept for keys which this node does not have. */
+const MAX_FOREIGN_TAGS = 16
+
+/** Verifies and tags the network catalog. */
+export class CatalogAuthenticator {
+  readonly #clock: Clock
+  readonly #sources: CatalogTrustSources
+  #graceEndsMs: number | undefined
+
+  constructor(clock: Clock, sources: CatalogTrustSources) {
+    this.#clock = clock
+    this.#sources = sources
+  }
+
+  /** Returns true if the stored catalog has a valid tag or equals this node's copy. */
+  isAuthentic(stored: OverlayNetworkCatalog, own: OverlayNetworkCatalog): boolean {
+    const isAuthentic =
+      this.#keys.length === 0 ||
+      stored.authenticatedText === own.authenticatedText ||
+      this.#keys.some((key) => hasValidTag(stored, key))
+    if (isAuthentic) this.#graceEndsMs = undefined
+    return isAuthentic
+  }
+
+  /**
+   * Decides whether a catalog that is not authentic is adopted, or overwritten with this node's copy.
+   *
+   * @throws NavstarError `NETWORKS_UNAUTHENTICATED` while this node may do neither
+   */
+  decideOnUnauthenticated(own: OverlayNetworkCatalog): 'adopt' | 'overwrite' {
+    const sources = this.#sources
+    if (sources.hasPreviousVersionMember()) return 'adopt'
+    const nowMs = this.#clock.nowMs()
+    const mayAct = sources.isMemberListCurrent() && !(own.isNew && sources.hasOverlayPeers())
+    this.#graceEndsMs = mayAct ? (this.#graceEndsMs ?? nowMs + GRACE_MS) : undefined
+    if (this.#graceEndsMs === undefined || nowMs < this.#graceEndsMs)
+      throw new NavstarError('NETWORKS_UNAUTHENTICATED', { attempt: 'read all networks' })
+    this.#graceEndsMs = undefined
+    return own.isNew ? 'adopt' : 'overwrite'
+  }
+
+  /**
+   * Returns the catalog with a tag for each cluster key, or the same object if the key in use has a
+   * valid tag. Tags of other keys are kept, so that nodes with different key files do not keep
+   * rewriting the catalog.
+   */
+  withTags(catalog: OverlayNetworkCatalog): OverlayNetworkCatalog {
+    const keys = this.#keys
+    if (keys.every((key) => !key.isUsed || hasValidTag(catalog, key))) return catalog
+    const foreignTags = Object.entries(catalog.tags).filter(
+      ([id, tag]) => !keys.some((key) => key.id === id) && /^[0-9a-f]{8}$/.test(id) && isTag(tag),
+    )
+    const ownTags = keys.map((key) => [key.id, computeTag(catalog, key).toString('hex')])
+    return catalog.withTags(
+      Object.fromEntries([...foreignTags.slice(-MAX_FOREIGN_TAGS), ...ownTags]),
+    )
+  }
+
+  get #keys(): readonly ClusterSubkeyDeriver[] {
+    return [...this.#sources.secrets.snapshot.rows.values()]
+  }
+}
+
+function isTag(value: unknown): value is string {
+  return typeof value === 'string' && /^[0-9a-f]{64}$/.test(value)
+}
+
+function hasValidTag(catalog: OverlayNetworkCatalog, key: ClusterSubkeyDeriver): boolean {
+  const tag = catalog.tags[key.id]
+  return isTag(tag) && timingSafeEqual(Buffer.from(tag, 'hex'), computeTag(catalog, key))
+}
+
+function computeTag(catalog: OverlayNetworkCatalog, key: ClusterSubkeyDeriver): Buffer {
+  const secret = key.derive({ purpose: 'network catalog', salt: new Uint8Array(), lengthBytes: 32 })
+  return createHmac('sha256', secret).update(catalog.authenticatedText).digest()
+}

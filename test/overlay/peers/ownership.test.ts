@@ -1,0 +1,135 @@
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { describe, expect, test, vi } from 'vitest'
+import { Table } from '../../../src/base/table.ts'
+import type { Ip } from '../../../src/model/ip.ts'
+import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
+import {
+  buildGlobalGossipRecordId,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
+  localGossipRecordIdOf,
+} from '../../../src/model/record.ts'
+import { OVERLAY_DEFAULTS } from '../../../src/overlay/config.ts'
+import { arbitrateConflictsByStore } from '../../../src/overlay/peers/ownership.ts'
+import { encodeVtepRecord, type OverlayPeer } from '../../../src/overlay/peers/peer.ts'
+import { startPeerTracker } from '../../../src/overlay/peers/peers.ts'
+import { encodeSubnetOrVtepOwner } from '../../../src/overlay/subnets/schema.ts'
+import { VirtualClock } from '../../../testbed/fakes/clock.ts'
+import { testContext } from '../../context.ts'
+import { cidr, DCOS, nodeIdOf, peerOf, seenBlockOf, tableOfNetworks } from '../cluster.ts'
+import { MemoryStore, MemoryTree } from '../memory-store.ts'
+
+const VICTIM = peerOf(2)
+const VTEP_RANGES = [OVERLAY_DEFAULTS.vtepRange, OVERLAY_DEFAULTS.vtepRange6]
+
+/** Starts a third node, which watches the victim and the hostile node 3. */
+function observe(given: { stateDirectory?: string; hasIndependentFamilies?: boolean } = {}) {
+  const { hasIndependentFamilies = false } = given
+  const clock = new VirtualClock()
+  const ctx = { ...testContext(clock), ...given }
+  const records = new Table<GossipRecordId, GossipRecordWithOrigin>()
+  const members = new Table<NodeId, Member>()
+  const tracker = startPeerTracker(ctx, { self: nodeIdOf(1), records, members })
+  tracker.checkAgainst(tableOfNetworks([DCOS]), { vtepRanges: VTEP_RANGES, hasIndependentFamilies })
+  const publish = (
+    number: number,
+    changes: Partial<OverlayPeer> = {},
+    state: MemberState = 'alive',
+  ) => {
+    const { node, nodeIp: address } = peerOf(number)
+    members.update([[node, { id: node, state, endpoint: { address, port: 1 } } as Member]])
+    const record = { ...encodeVtepRecord(peerOf(number, [DCOS], changes)), node, version: 1 }
+    records.update([[buildGlobalGossipRecordId(node, localGossipRecordIdOf(record)), record]])
+  }
+  const arbitrate = (tree: MemoryTree) =>
+    arbitrateConflictsByStore(ctx, OVERLAY_DEFAULTS, { store: new MemoryStore(tree), tracker })
+  const routed = (number: number) => tracker.peers.snapshot.rows.get(nodeIdOf(number))
+  return { ctx, clock, tracker, publish, arbitrate, routed }
+}
+
+function blockWith(index: number, ...subnets: string[]): Partial<OverlayPeer> {
+  return { blocks: [{ ...seenBlockOf(DCOS, index), subnets: subnets.map(cidr) }] }
+}
+
+function storeOfVictim(): MemoryTree {
+  const tree = new MemoryTree()
+  for (const pool of ['vteps', `blocks/${DCOS.id}`])
+    tree.create(`${pool}/2`, encodeSubnetOrVtepOwner(VICTIM.node))
+  return tree
+}
+
+const CLAIMS: readonly (readonly [string, Partial<OverlayPeer>])[] = [
+  ['subnet, with a version from the future', { blocks: [seenBlockOf(DCOS, 2, 2 ** 50)] }],
+  ['subnet under another index', blockWith(3, '9.0.2.0/24', 'fd01:b:0:0:2::/80')],
+  ['IPv6 subnet', blockWith(3, '9.0.3.0/24', 'fd01:b:0:0:2::/80')],
+  ['IPv4 subnet in part', blockWith(3, '9.0.2.0/25', 'fd01:b:0:0:3::/80')],
+  ['IPv6 subnet in part', blockWith(3, '9.0.3.0/24', 'fd01:b:0:0:2::/96')],
+  ['IPv4 subnet in a superset', blockWith(3, '9.0.2.0/23', 'fd01:b:0:0:3::/80')],
+  ['IPv6 subnet in a superset', blockWith(3, '9.0.3.0/24', 'fd01:b::/64')],
+  ['container address as its node IP', { nodeIp: '9.0.2.5' as Ip, blocks: [] }],
+  ['VTEP address', { address: VICTIM.address }],
+  ['IPv6 VTEP address', { address6: VICTIM.address6 as NonNullable<OverlayPeer['address6']> }],
+  ['MAC', { mac: VICTIM.mac }],
+  ['node IP', { nodeIp: VICTIM.nodeIp }],
+  ['whole VTEP', { ...VICTIM, node: nodeIdOf(3) }],
+]
+
+describe.each(CLAIMS)('a member cannot claim another node’s %s', (_, claim) => {
+  const expectNoEffect = ({ routed }: ReturnType<typeof observe>) => {
+    expect(routed(2)).toEqual(VICTIM)
+    expect(routed(3)?.blocks ?? []).toEqual([])
+    expect(routed(3)?.nodeIp).not.toBe(claim.nodeIp ?? VICTIM.nodeIp)
+  }
+
+  test.each([false, true])(
+    'without a store, while the owner’s daemon is down (DC/OS: %s)',
+    (hasIndependentFamilies) => {
+      const node = observe({ hasIndependentFamilies })
+      node.publish(2)
+      node.publish(3, claim)
+      node.publish(2, {}, 'unmanaged')
+      expectNoEffect(node)
+    },
+  )
+
+  test('by advertising it first', async () => {
+    const node = observe()
+    await node.arbitrate(storeOfVictim())
+    node.publish(3, claim)
+    node.publish(2)
+    await vi.waitFor(() => expectNoEffect(node))
+  })
+})
+
+test('a contested subnet follows its claim in the store, and keeps its owner across a restart', async () => {
+  const [node, tree] = [observe(), storeOfVictim()]
+  const claim = { blocks: [seenBlockOf(DCOS, 2)] }
+  await node.arbitrate(tree)
+  node.publish(2)
+  node.publish(3, claim)
+  const { stateDirectory } = node.ctx
+  await vi.waitUntil(() => existsSync(join(stateDirectory, 'subnet-owners.json')))
+
+  const restarted = observe({ stateDirectory })
+  restarted.publish(3, claim)
+  restarted.publish(2)
+  await restarted.arbitrate(new MemoryTree())
+  expect(restarted.routed(2)).toEqual(VICTIM)
+
+  tree.replace(`blocks/${DCOS.id}/2`, encodeSubnetOrVtepOwner(nodeIdOf(3)), 0)
+  await vi.waitUntil(
+    () => node.clock.advance(1000).then(() => node.routed(3)?.blocks.length === 1),
+    { timeout: 10_000 },
+  )
+  expect(node.routed(2)?.blocks).toEqual([])
+})
+
+test('a VTEP that is relayed for a Mesos agent takes nothing from a navstar node', () => {
+  const { tracker, publish } = observe({ hasIndependentFamilies: true })
+  publish(2)
+  expect(tracker.mayRelay(peerOf(3, [DCOS], blockWith(3, '9.0.3.0/24', 'fd01:b:0:0:7::/80')))).toBe(
+    true,
+  )
+  for (const [, claim] of CLAIMS) expect(tracker.mayRelay(peerOf(3, [DCOS], claim))).toBe(false)
+})
