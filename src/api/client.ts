@@ -3,6 +3,7 @@
  * error response is rethrown as a `NavstarError` with the daemon's own code, message and hint.
  * Nothing is sent to a local TCP listener unless it belongs to root or to the caller's own user.
  */
+
 import { once } from 'node:events'
 import { readFileSync, readlinkSync } from 'node:fs'
 import type { IncomingMessage } from 'node:http'
@@ -11,6 +12,7 @@ import { isErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
 import { http } from '../base/net.ts'
 import { connectToTrustedListener, UntrustedListenerError } from '../kernel/listeners.ts'
+import { toSingleLine } from '../base/text.ts'
 import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 
 const TIMEOUT_MS = 5_000
@@ -177,7 +179,7 @@ function parseErrorResponse(content: unknown, attempt: string): NavstarError {
     })
   return new NavstarError(code, {
     attempt,
-    ...(typeof message === 'string' && { message }),
-    ...(typeof hint === 'string' && { hint }),
+    ...(typeof message === 'string' && { message: toSingleLine(message) }),
+    ...(typeof hint === 'string' && { hint: toSingleLine(hint) }),
   })
 }

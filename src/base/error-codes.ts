@@ -364,6 +364,11 @@ export const GENERAL_ERROR_CODES = {
     summary: 'The daemon is not ready',
     hint: 'Run navstar status to see what it is waiting for.',
   },
+  QUOTA_EXCEEDED: {
+    summary: 'A task or node exceeds its quota',
+    hint: 'Use fewer VIP labels, ports or backends, or spread them over more tasks and nodes. docs/limits.md lists the quotas.',
+    effect: 'partial',
+  },
   RECORD_INVALID: {
     summary: 'A record from another node is invalid',
     hint: 'Its readable parts are used; the node may be running a different version.',

@@ -1,6 +1,8 @@
 /** Structured logging: a small interface over pino that writes one line of JSON per message. */
+
 import { type DestinationStream, pino } from 'pino'
 import { NavstarError } from './errors.ts'
+import { escapeControlChars } from './text.ts'
 
 /**
  * The fields of a log line. Put an error under the key `error` to have its code and hint logged.
@@ -31,7 +33,33 @@ export function createLog(level: LogLevel, destination?: DestinationStream): Log
   const stream = destination ?? pino.destination({ fd: 2, sync: true })
   const serializers = { error: errorFields }
   const timestamp = pino.stdTimeFunctions.isoTime
-  return wrap(pino({ level, base: null, timestamp, serializers }, stream))
+  const safeStream = { write: (line: string) => stream.write(toSafeLine(line)) }
+  return wrap(pino({ level, base: null, timestamp, serializers }, safeStream))
+}
+
+/**
+ * journald splits a line at 48 KiB, and treats the rest as a new message with its own priority. Even
+ * at three bytes per character, a line of this length stays below that.
+ */
+const MAX_LINE_LENGTH = 12_000
+const MAX_FIELD_LENGTH = 1000
+
+/**
+ * Prevents text from tasks and peers from forging log output. JSON escapes line breaks and ESC, but
+ * not the 8-bit control characters. An overlong line has its strings cut, or else loses its fields.
+ */
+function toSafeLine(line: string): string {
+  const escaped = escapeControlChars(line)
+  if (escaped.length <= MAX_LINE_LENGTH) return escaped
+  const entry = JSON.parse(line, (_, value) =>
+    typeof value === 'string' && value.length > MAX_FIELD_LENGTH
+      ? `${value.slice(0, MAX_FIELD_LENGTH)}…`
+      : value,
+  )
+  const shortened = escapeControlChars(JSON.stringify(entry))
+  if (shortened.length <= MAX_LINE_LENGTH) return `${shortened}\n`
+  const { level, time, component, msg } = entry
+  return `${escapeControlChars(JSON.stringify({ level, time, component, isTruncated: true, msg }))}\n`
 }
 
 /** Maps pino's levels to syslog priorities. **Source:** sd-daemon(3) */

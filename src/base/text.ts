@@ -1,4 +1,8 @@
-/** Formats counts, lists and spelling suggestions for messages to operators. */
+/**
+ * Formats counts, lists and spelling suggestions for messages to operators, and makes untrusted text
+ * safe to print. Tasks and peers choose their own names and messages, which could otherwise inject
+ * escape sequences or forge lines of output.
+ */
 
 /** Returns the count with the noun in singular or plural: `1 file`, `2 files`. */
 export function formatCount(count: number, noun: string): string {
@@ -37,4 +41,31 @@ function editDistance(left: string, right: string): number {
     row = next
   }
   return row.at(-1) ?? 0
+}
+
+/** Characters that move the cursor, start an escape sequence or change the text direction. */
+const CONTROLS = /(?![\n\t])[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu
+
+/**
+ * Replaces control characters with escapes such as `\u001b`. JSON text still parses to the same
+ * value.
+ */
+export function escapeControlChars(text: string): string {
+  return text.replace(
+    CONTROLS,
+    (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  )
+}
+
+/** Replaces line breaks and tabs with a space. */
+export function toSingleLine(text: string): string {
+  return text.replace(/[\n\t] */g, ' ')
+}
+
+/** Copies a JSON value, with {@link toSingleLine} applied to all of its strings and keys. */
+export function toSingleLineStrings<Json>(json: Json): Json {
+  if (typeof json === 'string') return toSingleLine(json) as Json
+  if (typeof json !== 'object' || json === null) return json
+  if (Array.isArray(json)) return json.map(toSingleLineStrings) as Json
+  return Object.fromEntries(Object.entries(json).map(toSingleLineStrings)) as Json
 }

@@ -8,6 +8,7 @@ import { existsSync } from 'node:fs'
 import { parseArgs } from 'node:util'
 import { fetchApi, findDaemonUnixSocket, tryDaemonUnixSocket } from '../api/client.ts'
 import { NavstarError } from '../base/errors.ts'
+import { escapeControlChars, toSingleLine, toSingleLineStrings } from '../base/text.ts'
 import { OPTION_ALIASES, resolveOptionAliases } from '../config/aliases.ts'
 import {
   API_LISTEN_OPTION,
@@ -26,7 +27,6 @@ import { STATE_DIRECTORY_OPTION } from '../config/gossip-options.ts'
 import { type ConfigSources, DEFAULT_CONFIG_PATH, readConfigFile } from '../config/load.ts'
 import { ALL_OPTIONS } from '../config/options.ts'
 import { runIpDetectScript } from '../discovery/discovery.ts'
-import { escapeControlChars, toSingleLine } from './sanitize.ts'
 
 /** A command-line flag, such as `--json` or `--node HOST`. */
 export interface CliFlag {
@@ -271,8 +271,11 @@ export async function callDaemonApi<View>(
   options?: Parameters<typeof fetchApi>[2],
 ): Promise<View> {
   const address = await loadApiAddress(args)
-  const send = (overrides?: typeof options) =>
-    fetchApi<View>(address, `/v1/navstar/${path}`, { ...options, ...overrides })
+  const send = async (overrides?: typeof options) => {
+    const view = await fetchApi<View>(address, `/v1/navstar/${path}`, { ...options, ...overrides })
+    // A line break in text from a task or a peer would start a forged line of output.
+    return args.switches.has('json') ? view : toSingleLineStrings(view)
+  }
   const configured = await tryConfiguredApiSocket(args, address)
   if (configured !== undefined) return send({ socketPath: configured.socketPath })
   if (options?.body === undefined) return send()

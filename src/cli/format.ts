@@ -3,7 +3,7 @@
  * root causes of failures, events and sparklines. An unknown value is printed as `-`, never as
  * zero.
  */
-import { formatList } from '../base/text.ts'
+import { formatList, toSingleLine } from '../base/text.ts'
 import type {
   ClusterEvent,
   MissingNode,
@@ -12,7 +12,6 @@ import type {
   TrafficStatistics,
 } from '../model/cluster-view.ts'
 import { alignColumns } from './command.ts'
-import { toSingleLine } from './sanitize.ts'
 
 /** The column headings for {@link formatTrafficTableCells}. */
 export const TRAFFIC_COLUMN_HEADINGS: readonly string[] = [

@@ -7,6 +7,7 @@
 import { emitKeypressEvents, type Key } from 'node:readline'
 import { type Clock, formatWallTime, systemClock } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
+import { escapeControlChars } from '../base/text.ts'
 import {
   API_CLIENT_FLAGS,
   type CliFlag,
@@ -15,7 +16,6 @@ import {
   type ParsedArgs,
   printTextOrJson,
 } from './command.ts'
-import { escapeControlChars } from './sanitize.ts'
 
 /** Defines how a read-only command fetches and formats its data. */
 export interface ReadOnlyCommandDefinition<View> {

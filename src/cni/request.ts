@@ -5,6 +5,7 @@
  *
  * **Source:** CNI specification 1.1.0, section 1 "Network configuration format"
  */
+
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
 import type {
@@ -13,6 +14,7 @@ import type {
   PortMapping,
 } from '../model/attachment.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
+import { MAX_ADDRESSES_PER_TASK, MAX_NAME_LENGTH, MAX_PORTS_PER_TASK } from '../model/limits.ts'
 import { type NetworkName, parseNetworkName } from '../model/network.ts'
 import { toPort } from '../model/port.ts'
 
@@ -47,7 +49,7 @@ export function parseCniRequest(line: string): CniRequest {
   const request = parseRequestJson(line)
   const command = COMMANDS.find((known) => known === request['verb'])
   if (request['protocol'] !== PROTOCOL || command === undefined) {
-    const attempt = `read protocol ${request['protocol']}, verb ${request['verb']}`
+    const attempt = `read protocol ${quoteJson(request['protocol'])}, verb ${quoteJson(request['verb'])}`
     const hint = 'navstar-cni and the daemon have different versions: run navstar cni install.'
     throw new NavstarError('CNI_ENVIRONMENT_INVALID', { attempt, hint })
   }
@@ -61,11 +63,15 @@ export function parseCniRequest(line: string): CniRequest {
  * @throws NavstarError `CNI_ENVIRONMENT_INVALID`
  */
 export function parseContainerInterfaceId(
-  { environment }: CniRequest,
+  { command, environment }: CniRequest,
   network: NetworkName,
 ): ContainerInterfaceId {
   // Mesos names nested containers `parent.child`.
   const containerId = requireVariable(environment, 'CNI_CONTAINERID', /^[A-Za-z0-9][\w.-]*$/)
+  if (command === 'ADD' && containerId.length > MAX_NAME_LENGTH) {
+    const cause = `it is longer than ${MAX_NAME_LENGTH} characters`
+    throw new NavstarError('CNI_ENVIRONMENT_INVALID', { attempt: 'read CNI_CONTAINERID', cause })
+  }
   const interfaceName = requireVariable(environment, 'CNI_IFNAME', /^(?!\.{1,2}$)[^/:\s]{1,15}$/)
   return { network, containerId, interfaceName }
 }
@@ -73,7 +79,7 @@ export function parseContainerInterfaceId(
 function requireVariable(environment: JsonObject, name: string, format: RegExp): string {
   const value = getJsonStringField(environment, name) ?? ''
   if (format.test(value)) return value
-  const attempt = `read ${name}: ${JSON.stringify(value)}`
+  const attempt = `read ${name}: ${quoteJson(value)}`
   throw new NavstarError('CNI_ENVIRONMENT_INVALID', { attempt })
 }
 
@@ -213,6 +219,26 @@ export function parseCniRuntimeArgs(
   { fields }: CniNetworkConfiguration,
   cniArgs: string,
 ): CniRuntimeArgs {
+  const args = readRuntimeArgs(fields, cniArgs)
+  const labels = Object.entries(args.labels ?? {})
+  const counts = [
+    ['addresses', args.addresses.length, MAX_ADDRESSES_PER_TASK],
+    ['port mappings', args.portMappings.length, MAX_PORTS_PER_TASK],
+    ['labels', labels.length, MAX_LABELS],
+    ...labels.map(([key]) => ['characters in a label’s key', key.length, MAX_NAME_LENGTH] as const),
+    ...labels.map(([, text]) => ['characters in a label', text.length, MAX_LABEL_LENGTH] as const),
+  ] as const
+  for (const [items, count, limit] of counts)
+    if (count > limit)
+      throw createInvalidFieldError(`the number of ${items}`, count, `at most ${limit}`)
+  return args
+}
+
+/** The limits on a container's labels, which the daemon stores with the container's address. */
+const MAX_LABELS = 256
+const MAX_LABEL_LENGTH = 4096
+
+function readRuntimeArgs(fields: JsonObject, cniArgs: string): CniRuntimeArgs {
   const args = getJsonObjectField(fields, 'args')
   if (args['org.apache.mesos'] != null) {
     return toMesosArgs(parseFields(mesosArgsSchema, args)['org.apache.mesos'].network_info)
@@ -293,8 +319,16 @@ export function createInvalidFieldError(
   value: unknown,
   expected: string,
 ): NavstarError {
-  const attempt = `read ${field}: ${JSON.stringify(value)}`
+  const attempt = `read ${field}: ${quoteJson(value)}`
   return new NavstarError('CNI_CONFIGURATION_INVALID', { attempt, cause: `it must be ${expected}` })
+}
+
+/** Formats an untrusted value for an error message, cut to a readable length. */
+function quoteJson(value: unknown): string {
+  // Stop after a few values, because deeply nested JSON would overflow the stack.
+  let budget = 32
+  const text = JSON.stringify(value, (_, each) => (budget-- > 0 ? each : undefined)) ?? 'undefined'
+  return text.length > MAX_NAME_LENGTH ? `${text.slice(0, MAX_NAME_LENGTH)}…` : text
 }
 
 /**

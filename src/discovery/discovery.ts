@@ -13,6 +13,7 @@ import * as v from 'valibot'
 import { readStateFile, replaceFile } from '../base/files.ts'
 import { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
+import { limitTask } from '../model/limits.ts'
 import type { Task, TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
 import type { DiscoveryOptions } from './config.ts'
 import { startDockerDiscovery } from './docker/docker.ts'
@@ -155,7 +156,7 @@ async function startTaskSources(
     agentIp = address
     const keys = [...new Set([...changed, ...readdressed])]
     mesosTasks.update(
-      keys.map((key) => [key, findMesosTask(key)]),
+      keys.map((key) => [key, withinLimits(findMesosTask(key))]),
       mesos.tasks.snapshot.isComplete && recovery.isDecided('mesos'),
     )
     const isComplete =
@@ -163,7 +164,7 @@ async function startTaskSources(
       tables.every(({ snapshot }) => snapshot.isComplete) &&
       (address !== undefined || tables.every(({ snapshot }) => snapshot.rows.size === 0))
     tasks.update(
-      keys.map((key) => [key, findTask(key)]),
+      keys.map((key) => [key, withinLimits(findTask(key))]),
       isComplete,
     )
   }
@@ -177,6 +178,10 @@ async function startTaskSources(
   if (history !== undefined)
     recovery.start(ctx, toRecoverableSources(mesos, docker, services), { history, onChange })
   return { tasks, mesosTasks, mesos, docker, services, nodeIp }
+}
+
+function withinLimits(task: Task | undefined): Task | undefined {
+  return task && limitTask(task)
 }
 
 function toRecoverableSources(

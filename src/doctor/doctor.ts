@@ -3,6 +3,7 @@
  * work without a daemon. If a daemon is running, its status is consulted, so that a port which it
  * has bound is not reported as a conflict. Each failed check names the cause and a remedy.
  */
+
 import { readFile } from 'node:fs/promises'
 import { fetchApi } from '../api/client.ts'
 import {
@@ -14,6 +15,7 @@ import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { silentLog } from '../base/log.ts'
 import { systemRandom } from '../base/random.ts'
+import { toSingleLineStrings } from '../base/text.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { redactUrlCredentials } from '../config/option.ts'
 import { findLocalAgentUrl } from '../discovery/discovery.ts'
@@ -70,7 +72,9 @@ const CHECKS: Readonly<Record<string, Check>> = {
  * Runs all checks. A check that throws is reported as failed, and the remaining checks still run.
  */
 export async function runDoctorChecks(config: DaemonConfig): Promise<DoctorCheckResult[]> {
-  const request = fetchApi<StatusView>(config.api.listen, '/v1/navstar/status')
+  const request = fetchApi<StatusView>(config.api.listen, '/v1/navstar/status').then(
+    toSingleLineStrings,
+  )
   // An unreachable daemon is not an error here, because `checkDaemon` reports it separately.
   const running = await request.catch(() => undefined)
   const diagnoses: DoctorCheckResult[] = []

@@ -45,6 +45,7 @@ import {
   MemberAndGossipRecordTables,
   type MemberEvictionResult,
   RecentEvictions,
+  RecordQuotaProblems,
 } from './runner.ts'
 import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
 import { GossipTransport } from './transport/transport.ts'
@@ -101,6 +102,7 @@ export class GossipNode {
   unknownPeers?: UnknownPeers | undefined
   /** Sends requests to individual members and handles their requests. */
   readonly rpc: PeerRpcEndpoint
+  readonly quotaProblems: RecordQuotaProblems
   /** Sends and handles the signed requests that change a node's state. */
   readonly orders: Pick<OrderEndpoint, 'send' | 'handle'>
   readonly evictions: RecentEvictions
@@ -133,6 +135,7 @@ export class GossipNode {
     this.#ctx = ctx
     this.#options = options
     this.#identity = identity
+    this.quotaProblems = new RecordQuotaProblems(ctx.log)
     this.#tables = new MemberAndGossipRecordTables(ctx.scope)
     this.#hostProber = new HostProber(ctx, {
       self: this.self,
@@ -488,6 +491,7 @@ export class GossipNode {
     if (event.kind === 'probe-relayed') this.#hostProber.checkPath(event.node)
     if (event.kind === 'probe-answered') this.#hostProber.onDirectAck(event.node)
     this.#metrics.onEvent(event)
+    this.quotaProblems.onEvent(event)
     if (event.kind === 'cloned') this.#reportClone(event.endpoint)
     else if (event.kind === 'evicted')
       this.#ctx.log.info('member evicted by an operator or another node', {

@@ -305,3 +305,37 @@ export class RecentEvictions {
     return eviction
   }
 }
+
+/** Tracks the records that do not replicate because they exceed a limit, for the node's status. */
+export class RecordQuotaProblems {
+  readonly #log: Log
+  readonly #ofPeers = new Map<NodeId, NavstarError>()
+  #own: NavstarError | undefined
+
+  constructor(log: Log) {
+    this.#log = log
+  }
+
+  list(): readonly NavstarError[] {
+    return [...(this.#own ? [this.#own] : []), ...this.#ofPeers.values()]
+  }
+
+  onEvent(event: GossipEngineEvent): void {
+    if (event.kind === 'delta-applied' || event.kind === 'forgotten')
+      this.#ofPeers.delete(event.node)
+    else if (event.kind === 'over-quota' && !this.#ofPeers.has(event.node)) {
+      const attempt = `store the records of node ${event.node}`
+      const cause = 'they are too large, so its earlier records stay in use'
+      const error = new NavstarError('QUOTA_EXCEEDED', { attempt, cause })
+      this.#ofPeers.set(event.node, error)
+      this.#log.warn('refusing the records of a member', { error })
+    } else if (event.kind === 'withheld') {
+      const attempt = `publish ${event.count} records, such as ${event.example}`
+      const cause = 'they are too large, or this node has too many records'
+      const error =
+        event.count > 0 ? new NavstarError('QUOTA_EXCEEDED', { attempt, cause }) : undefined
+      if (error && !this.#own) this.#log.warn('withholding records of this node', { error })
+      this.#own = error
+    }
+  }
+}

@@ -183,7 +183,7 @@ export async function startL4lb(
   const problems = () => [taskBackends, registry, publisher].flatMap((each) => each.problems())
 
   const dataplane = new SwitchableDataplane(opened, clock)
-  const failureReports = scope.own(new BackendFailureGossip(gossip))
+  const failureReports = scope.own(new BackendFailureGossip(gossip, ctx.log.child('l4lb')))
   const inherited = new StartupKernelBackendMerger(
     inKernel.splice(0),
     [...localBackends.snapshot.rows.values()],

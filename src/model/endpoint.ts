@@ -35,6 +35,13 @@ export function formatTransportEndpoint({ protocol, address, port }: TransportEn
   return `${protocol}/${address.includes(':') ? `[${address}]` : address}:${port}`
 }
 
+/** The inverse of {@link formatTransportEndpoint}. Returns undefined for any other text. */
+export function parseTransportEndpoint(text: string): TransportEndpoint | undefined {
+  const protocol = (['tcp', 'udp'] as const).find((each) => text.startsWith(`${each}/`))
+  const endpoint = parseEndpoint(text.slice('tcp/'.length))
+  return protocol && endpoint && { protocol, ...endpoint }
+}
+
 export function isSameEndpoint(left: Endpoint, right: Endpoint): boolean {
   return left.address === right.address && left.port === right.port
 }

@@ -70,6 +70,12 @@ export interface LocalGossipRecord {
   readonly value: Uint8Array
 }
 
+/** The maximum size of a record's key in UTF-8. */
+export const MAX_RECORD_KEY_BYTES = 512
+
+/** The maximum size of a record's value, 1 MiB. */
+export const MAX_RECORD_VALUE_BYTES: number = 2 ** 20
+
 /** Identifies a record on its node as `<kind>/<key>`, e.g. `1/tcp/named:/web@marathon:80`. */
 export type LocalGossipRecordId = Brand<string, 'OwnRecordId'>
 

@@ -97,6 +97,8 @@ export interface Task {
    */
   readonly addresses: readonly Ip[]
   readonly ports: readonly TaskPort[]
+  /** A description of each list of the task that was cut to its limit. Absent if none was. */
+  readonly exceededLimits?: readonly string[]
 }
 
 /**

@@ -1,7 +1,7 @@
 /** Parses the labels with which a task requests a VIP (`VIP_0=/web:80`) and sets its options. */
 import { type Ip, parseIp } from './ip.ts'
 import { type Port, toPort } from './port.ts'
-import type { TaskPort } from './task.ts'
+import type { TaskPort, VipOptionLabel } from './task.ts'
 
 /** The fields of a VIP label's value, such as `/web:80`. */
 export interface VipLabelFields {
@@ -39,6 +39,12 @@ function parseLabelPort(text: string): Port | undefined {
 const ENDS_WITH_PORT = /:\+?\d+$/
 
 /**
+ * The most VIP labels, and the most options, that are read from one list of labels. This bounds the
+ * parser's work, and is far above the number of VIPs that a task may use.
+ */
+const MAX_PARSED_LABELS = 2048
+
+/**
  * Splits the labels of a task's port into VIPs and VIP options. Only labels whose key starts with
  * `VIP` or `vip` are considered, so `Vip_0` is ignored.
  *
@@ -53,25 +59,38 @@ export function parseVipLabels(
   labels: readonly Readonly<Record<string, unknown>>[],
   skip: (key: string, value: unknown) => void,
 ): Pick<TaskPort, 'vips' | 'vipOptions'> {
-  const texts: { readonly key: string; readonly value: string }[] = []
+  const texts: TextLabel[] = []
   for (const { key, value } of labels) {
+    if (texts.length === MAX_PARSED_LABELS) break
     if (typeof key !== 'string' || !(key.startsWith('VIP') || key.startsWith('vip'))) continue
     if (typeof value === 'string') texts.push({ key, value })
     else skip(key, value)
   }
   const vips = texts.filter(({ value }) => ENDS_WITH_PORT.test(value))
   if (vips.length === texts.length) return { vips: vips.map(({ value }) => value) }
-  const rest = texts.filter(({ value }) => !ENDS_WITH_PORT.test(value))
+  return assignOptionsToVips(vips, texts.filter(({ value }) => !ENDS_WITH_PORT.test(value)))
+}
+
+interface TextLabel {
+  readonly key: string
+  readonly value: string
+}
+
+/** Assigns each label in `rest` to its VIP label as an option, or else returns it as a malformed VIP. */
+function assignOptionsToVips(vips: readonly TextLabel[], rest: readonly TextLabel[]): Pick<TaskPort, 'vips' | 'vipOptions'> {
   // An option label belongs to the VIP label with the longest matching key: `VIP_0_DRAIN` belongs
   // to `VIP_0` rather than to `VIP`.
-  const longestFirst = vips.map(({ key }) => key).sort((left, right) => right.length - left.length)
-  const baseOf = (key: string) => longestFirst.find((base) => key.startsWith(`${base}_`))
-  const malformed = rest.filter(({ key }) => baseOf(key) === undefined)
-  const vipOptions = rest.flatMap(({ key, value }) => {
-    const base = baseOf(key) ?? key
+  const vipsByKey = Map.groupBy(vips, ({ key }) => key)
+  const longestFirst = [...vipsByKey.keys()].sort((left, right) => right.length - left.length)
+  const malformed: TextLabel[] = []
+  const vipOptions: VipOptionLabel[] = []
+  for (const { key, value } of rest) {
+    const base = longestFirst.find((each) => key[each.length] === '_' && key.startsWith(each))
+    if (base === undefined) malformed.push({ key, value })
+    if (base === undefined || vipOptions.length >= MAX_PARSED_LABELS) continue
     const option = key.slice(base.length + 1)
-    return vips.filter((vip) => vip.key === base).map((vip) => ({ vip: vip.value, option, value }))
-  })
+    for (const vip of vipsByKey.get(base) ?? []) vipOptions.push({ vip: vip.value, option, value })
+  }
   return {
     vips: [...vips, ...malformed].map(({ value }) => value),
     ...(vipOptions.length > 0 && { vipOptions }),

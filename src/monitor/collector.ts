@@ -96,7 +96,7 @@ export class ClusterMonitor {
     this.peers = peers
     this.l4lb = l4lb
     this.clock = clock
-    this.inventory = new ClusterNodeAndServiceIndex(peers, l4lb, clock)
+    this.inventory = new ClusterNodeAndServiceIndex(peers, l4lb, { clock, log: this.#log })
     this.prober = new FailingServiceProber(this.inventory, l4lb)
     this.#meter = new TrafficMeter(l4lb, clock)
     const sources = { self: peers.self, meter: this.#meter, inventory: this.inventory, l4lb }

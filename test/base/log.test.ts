@@ -38,3 +38,18 @@ test('an error is logged with its code, hint and effect', () => {
     { error: { message: 'plain', stack: expect.any(String) } },
   ])
 })
+
+test.for([
+  ['control characters', 'a\n<3>forged\r\u001b[2J\u009b2J\u0085\u2028\u202e\u007f'],
+  ['a long string', `${'é'.repeat(100_000)}<3>forged`],
+  ['a long list', Array<string>(50_000).fill('<3>forged')],
+] as const)(
+  'a field with %s yields one printable line that journald does not split',
+  ([, task]) => {
+    const lines: string[] = []
+    createLog('info', { write: (line: string) => lines.push(line) }).warn('ignored', { task })
+    expect(lines).toEqual([expect.stringMatching(/^[ -~é…]+\n$/)])
+    expect(Buffer.byteLength(lines.join())).toBeLessThan(48 * 1024)
+    expect(JSON.parse(lines.join())).toMatchObject({ msg: 'ignored' })
+  },
+)

@@ -4,7 +4,7 @@
  */
 
 import * as v from 'valibot'
-import { NavstarError } from '../../base/errors.ts'
+import { NavstarError, type UserFacingError } from '../../base/errors.ts'
 import type { Gossip, ObservedEviction } from '../../gossip/gossip.ts'
 import type { Member, MemberState } from '../../model/node.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
@@ -64,6 +64,8 @@ export interface GossipStatusResponse {
   readonly records: number
   /** The number of members whose newest gossip records have not reached this node yet. */
   readonly missingVersions: number
+  /** The errors for records that exceed a quota and do not replicate. Absent if there are none. */
+  readonly problems?: readonly UserFacingError[]
 }
 
 export function createMembershipRoutes(gossip: Gossip): ApiRoutes {
@@ -81,6 +83,7 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
   const members = { alive: 0, unmanaged: 0, suspect: 0, dead: 0, left: 0 }
   const all = gossip.currentMembers()
   for (const { state } of all) members[state]++
+  const problems = gossip.quotaProblems.list()
   return {
     self,
     ...(clusterId !== undefined && { clusterId }),
@@ -91,6 +94,7 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
     members,
     records: records.snapshot.rows.size,
     missingVersions: all.filter(isBehind).length,
+    ...(problems.length > 0 && { problems }),
   }
 }
 

@@ -143,6 +143,7 @@ export function createLocalNodeStatusReader(
         upstream: isListening ? problems[0] : undefined,
         overlay: overlay?.problems()[0]?.message,
         tunnel: unreachable && `${unreachable} answers, but not through the tunnel`,
+        records: components.gossip.quotaProblems.list()[0]?.message,
         state: state.problems()[0]?.message,
         config: describeConfigProblem(components),
       },

@@ -11,7 +11,7 @@ import type { StatusView } from '../../api/routes/status.ts'
 import type { VipSummary, VipsView } from '../../api/routes/vips.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
-import { formatCount } from '../../base/text.ts'
+import { escapeControlChars, formatCount, toSingleLine } from '../../base/text.ts'
 import {
   type ClusterOverviewResponse,
   translateLegacySubsystemName,
@@ -24,7 +24,6 @@ import {
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
-import { escapeControlChars, toSingleLine } from '../sanitize.ts'
 import { CLUSTER_FLAG, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
 
 /**

@@ -4,6 +4,7 @@
  * Operators power off a host when that count is zero, so zero is reported only if it is certain.
  */
 import { systemClock } from '../../base/clock.ts'
+import { escapeControlChars } from '../../base/text.ts'
 import type {
   ClusterNodesView,
   DrainRequest,
@@ -21,7 +22,6 @@ import {
   printTextOrJson,
 } from '../command.ts'
 import { formatNonReportingNodes, formatTable, formatTime } from '../format.ts'
-import { escapeControlChars } from '../sanitize.ts'
 import { type DaemonPollResult, pollDaemon, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
 
 /**

@@ -179,6 +179,7 @@ async function run(args: ParsedArgs): Promise<number> {
 export function isNodeHealthy(view: StatusView): boolean {
   const { l4lb, gossip, mesos, sources, overlay, dns, state, refusedConfig } = view
   if (refusedConfig !== undefined || view.apiProblem !== undefined) return false
+  if (gossip.problems !== undefined) return false
   const isCurrent = [...mesos.sources, ...sources].every(
     ({ state }) => state === 'current' || state === 'absent',
   )
@@ -190,7 +191,7 @@ export function isNodeHealthy(view: StatusView): boolean {
 /** Formats the node status as one row per component. */
 export function formatNodeStatus(view: StatusView): string {
   const { dataplane, l4lb, vips, gossip, overlay, dns, state, missing } = view
-  const configError = view.refusedConfig?.message.replaceAll('\n', ' ')
+  const configError = view.refusedConfig?.message
   const kernel = l4lb.lastError?.message ?? (l4lb.isInSync ? 'in sync' : 'updating')
   return alignColumns([
     [
@@ -202,6 +203,7 @@ export function formatNodeStatus(view: StatusView): string {
     gossip.clusterId === undefined
       ? NO_CLUSTER
       : ['gossip', gossip.isIsolated ? 'partitioned' : 'current', gossipText(gossip)],
+    ...(gossip.problems ?? []).map(({ message }) => ['gossip', 'failing', message]),
     ...(overlay ? [overlayCells(overlay)] : []),
     ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
     ...(dns.addresses.length > 0 || dns.lastError ? [dnsCells(view)] : []),

@@ -12,6 +12,7 @@ import type {
 } from '../../api/routes/vips.ts'
 import { type Clock, formatWallTime, systemClock } from '../../base/clock.ts'
 import { errorMessageOf, type UserFacingError } from '../../base/errors.ts'
+import { escapeControlChars } from '../../base/text.ts'
 import {
   alignColumns,
   type CliCommand,
@@ -20,7 +21,6 @@ import {
   type ParsedArgs,
   printUsageError,
 } from '../command.ts'
-import { escapeControlChars } from '../sanitize.ts'
 import {
   appendQueryString,
   CLUSTER_FLAG,

@@ -203,12 +203,12 @@ function parseService(service: unknown, report: Report): StaticBackend[] {
     parse(fields[key]) ?? report([key], `${key}: expected ${EXPECTED[key]}`)
   const name = read('name', parseServiceName)
   const vipPort = read('port', toPort)
-  const protocol = read('protocol', (value = 'tcp') => parseProtocol(String(value)))
+  const protocol = read('protocol', (value = 'tcp') => parseProtocol(asText(value)))
   const check = 'health-check' in fields ? read('health-check', parseHealthCheck) : undefined
   return (read('backends', asList) ?? []).flatMap((value, index) => {
     const reject = (reason: string) =>
       report(['backends', index], `backend ${JSON.stringify(value)}: ${reason}`) ?? []
-    const endpoint = parseEndpoint(String(value))
+    const endpoint = parseEndpoint(asText(value))
     const port = toPort(endpoint?.port)
     if (!endpoint || !port)
       return reject('expected an IP address and a port, such as 10.0.0.5:8080')
@@ -235,13 +235,17 @@ function asList(value: unknown): readonly unknown[] | undefined {
   return Array.isArray(value) ? value : undefined
 }
 
+function asText(value: unknown): string {
+  return typeof value === 'string' ? value : ''
+}
+
 function parseServiceName(value: unknown): string | undefined {
   return typeof value === 'string' && value !== '' && toDnsName(value) === value ? value : undefined
 }
 
 function parseHealthCheck(value: unknown): HealthCheck | undefined {
   if (value === 'tcp') return { kind: 'tcp' }
-  const match = /^http(?: +(\/[!-~]*))?$/.exec(String(value))
+  const match = /^http(?: +(\/[!-~]*))?$/.exec(asText(value))
   return match ? { kind: 'http', path: match[1] ?? '/' } : undefined
 }
 

@@ -11,11 +11,13 @@
  * exception, records that had been withdrawn are restored immediately.
  */
 
-import type { Clock } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { Table } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
+import { LARGE_TASK_QUOTA_SHARE, LARGE_TASK_SIZE } from '../../model/limits.ts'
 import {
   type BackendProbeVerdict,
   type Member,
@@ -32,7 +34,7 @@ import {
   type LocalGossipRecordId,
   parseGossipRecordId,
 } from '../../model/record.ts'
-import { decodeDnsGossipPayload } from './codec.ts'
+import { type DnsGossipPayload, decodeDnsGossipPayload } from './codec.ts'
 import { DownloadBuffer } from './download-buffer.ts'
 import type { DnsNameConflictResolver } from './records.ts'
 
@@ -66,10 +68,10 @@ export interface GossipRecordForDns {
 }
 
 /**
- * The maximum number of decoding errors to keep. Without a limit, a peer that uses a newer format
- * would add one error for each of its gossip records.
+ * The most tasks, addresses, ports and VIP labels of one node that get DNS records. Each of them
+ * yields several DNS records, which take far more memory than the few bytes in the gossip record.
  */
-const MAX_PROBLEMS = 100
+const MAX_NAMED_ITEMS_PER_NODE = 65_536
 /** The number of gossip records to process per batch. Each yields a dozen DNS records or more. */
 const SOURCES_PER_SLICE = 20
 /** The batch size after a download. A larger batch splits fewer services. */
@@ -106,7 +108,8 @@ export class GossipedDnsRecordWatcher {
     DOWNLOADED_SOURCES_PER_SLICE,
   )
   #hasAllPeerRecords = false
-  readonly #problems = new Map<GossipRecordId, NavstarError>()
+  readonly #guard: ForeignRecordGuard
+  readonly #quota = new DnsItemQuota()
   readonly #unsubscribes: readonly (() => void)[]
 
   /**
@@ -114,7 +117,7 @@ export class GossipedDnsRecordWatcher {
    * load of gossip records, from this node and its peers, has finished.
    */
   constructor(
-    clock: Pick<Clock, 'after'>,
+    { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
     sources: GossipTablesForDns,
     claims: Pick<DnsNameConflictResolver<GossipRecordForDns>, 'put' | 'drop'>,
     onChange: (isComplete: boolean) => void,
@@ -122,6 +125,7 @@ export class GossipedDnsRecordWatcher {
     const { ownRecords, gossip } = sources
     this.#sources = sources
     this.#claims = claims
+    this.#guard = ForeignRecordGuard.logging(log.child('dns'))
     this.#onChange = onChange
     this.#download = new DownloadBuffer(clock, (held) => this.#downloaded.add(held.values()))
     this.#unsubscribes = [
@@ -133,9 +137,9 @@ export class GossipedDnsRecordWatcher {
     this.#applySavedRecords()
   }
 
-  /** Returns a `RECORD_INVALID` error for each gossip record that cannot be decoded. */
+  /** Returns an error for each gossip record that cannot be decoded or exceeds its node's quota. */
   problems(): readonly NavstarError[] {
-    return [...this.#problems.values()]
+    return this.#guard.problems
   }
 
   close(): void {
@@ -241,11 +245,18 @@ export class GossipedDnsRecordWatcher {
   }
 
   #read(node: NodeId, id: GossipRecordId, record: LocalGossipRecord | undefined): void {
-    const isReadable = record !== undefined && decodeDnsGossipPayload(record) !== undefined
-    this.#replace(id, isReadable ? { node, record, view: this.#viewOf(node, record) } : undefined)
-    if (record === undefined || isReadable) this.#problems.delete(id)
-    else if (this.#problems.size < MAX_PROBLEMS)
-      this.#problems.set(id, new NavstarError('RECORD_INVALID', { attempt: `read names: ${id}` }))
+    const before = this.#published.get(node)?.get(id)?.record
+    if (before !== undefined) this.#quota.release(node, decodeDnsGossipPayload(before))
+    const payload = this.#guard.decode(id, record, (each) => {
+      const decoded = decodeDnsGossipPayload(each)
+      if (this.#quota.admit(node, decoded)) return decoded
+      const cause = 'that node publishes too many tasks, ports and VIP labels'
+      throw new NavstarError('QUOTA_EXCEEDED', {
+        attempt: `read names: ${id.slice(0, 160)}`,
+        cause,
+      })
+    })
+    this.#replace(id, record && payload && { node, record, view: this.#viewOf(node, record) })
   }
 
   #replace(id: GossipRecordId, published: GossipRecordForDns | undefined): void {
@@ -264,6 +275,44 @@ export class GossipedDnsRecordWatcher {
       this.#hidden.delete(node)
     } else this.#published.set(node, all)
   }
+}
+
+/** Counts the items of each node against `MAX_NAMED_ITEMS_PER_NODE`. */
+class DnsItemQuota {
+  readonly #ofAllTasks = new Map<NodeId, number>()
+  readonly #ofLargeTasks = new Map<NodeId, number>()
+
+  /** Counts a record's items and returns true, or returns false if they do not fit. */
+  admit(node: NodeId, payload: DnsGossipPayload | undefined): boolean {
+    this.#count(node, payload, 1)
+    const fits =
+      (this.#ofAllTasks.get(node) ?? 0) <= MAX_NAMED_ITEMS_PER_NODE &&
+      (this.#ofLargeTasks.get(node) ?? 0) <= LARGE_TASK_QUOTA_SHARE * MAX_NAMED_ITEMS_PER_NODE
+    if (!fits) this.release(node, payload)
+    return fits
+  }
+
+  release(node: NodeId, payload: DnsGossipPayload | undefined): void {
+    this.#count(node, payload, -1)
+  }
+
+  #count(node: NodeId, payload: DnsGossipPayload | undefined, change: 1 | -1): void {
+    const items = countItems(payload)
+    const isLarge = items > LARGE_TASK_SIZE
+    for (const counts of isLarge ? [this.#ofAllTasks, this.#ofLargeTasks] : [this.#ofAllTasks]) {
+      const total = (counts.get(node) ?? 0) + change * items
+      if (total > 0) counts.set(node, total)
+      else counts.delete(node)
+    }
+  }
+}
+
+/** Returns the number of items in a record that count against `MAX_NAMED_ITEMS_PER_NODE`. */
+function countItems(payload: DnsGossipPayload | undefined): number {
+  if (payload === undefined) return 0
+  if (payload.kind !== 'task') return 1
+  const { addresses, ports } = payload
+  return ports.reduce((sum, { vips }) => sum + 1 + vips.length, 1 + addresses.length)
 }
 
 /** Returns the name of the task that a record describes, or an empty string for other records. */

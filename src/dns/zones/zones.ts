@@ -69,7 +69,7 @@ export interface DnsZones {
 
 /** Builds the DNS zones and keeps them up to date until `ctx.scope` closes. */
 export function maintainDnsZones(
-  { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
+  { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
   { cnames, clusterId }: DnsZoneOptions,
   { gossip, ownRecords, vips }: DnsZoneSources,
 ): DnsZones {
@@ -98,7 +98,7 @@ export function maintainDnsZones(
   applyVips(vips.snapshot.rows.keys())
   scope.defer(vips.onChange(({ keys }) => applyVips(keys)))
   const registry = scope.own(
-    new GossipedDnsRecordWatcher(clock, { gossip, ownRecords }, claims, (isComplete) => {
+    new GossipedDnsRecordWatcher({ clock, log }, { gossip, ownRecords }, claims, (isComplete) => {
       areTasksKnown = isComplete
       publish()
     }),

@@ -134,6 +134,10 @@ export type GossipEngineEvent =
        */
       readonly isFull: boolean
     }
+  /** An update of a member's records exceeds its quota. The member's earlier records stay in use. */
+  | { readonly kind: 'over-quota'; readonly node: NodeId }
+  /** The number of this node's records that it cannot publish has changed. `example` describes one of them. */
+  | { readonly kind: 'withheld'; readonly count: number; readonly example: string }
   | { readonly kind: 'delta-duplicate'; readonly node: NodeId }
   | { readonly kind: 'hinted'; readonly from: NodeId }
   /**

@@ -55,6 +55,11 @@ export interface GossipEngineSettings {
   /** The maximum size of the records in one message. A larger update is split into chunks. */
   readonly chunkBytes: number
   /**
+   * The most bytes of records, including tombstones, that this node stores for one member. Each
+   * record counts with its key, its value and a fixed overhead.
+   */
+  readonly memberQuotaBytes: number
+  /**
    * The interval between attempts to repair differences from a peer's member list (anti-entropy).
    */
   readonly syncIntervalMs: number
@@ -88,6 +93,7 @@ export const GOSSIP_ENGINE_DEFAULTS: GossipEngineSettings = Object.freeze({
   flushMs: 10,
   datagramBytes: 1280,
   chunkBytes: 65_536,
+  memberQuotaBytes: 32 * 2 ** 20,
   syncIntervalMs: 2500,
   reconnectIntervalMs: 2000,
   retentionMs: 86_400_000,

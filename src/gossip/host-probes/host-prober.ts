@@ -6,8 +6,10 @@
  * A node also probes a host briefly when its own pings to that host fail. That result is available
  * before SWIM's suspicion spreads, so the backends of a crashed daemon never lose their weight.
  */
+
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
+import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import { Table } from '../../base/table.ts'
 import { isExternalBackend } from '../../model/backend.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
@@ -95,6 +97,7 @@ export class HostProber {
   backendsOf: (node: NodeId) => readonly ProbedBackend[] = () => []
   readonly #ctx: Pick<DaemonContext, 'clock' | 'scope'>
   readonly #dependencies: HostProberDependencies
+  readonly #guard: ForeignRecordGuard
   readonly #view: MemberTableWithHostProbes
   readonly #watches = new Map<NodeId, HostProbeScheduleAndResults>()
   readonly #published = new Map<NodeId, HostProbeReport>()
@@ -103,9 +106,13 @@ export class HostProber {
   #reviewedMs = Number.NEGATIVE_INFINITY
   #timer: { readonly dueMs: number; cancel(): void } | undefined
 
-  constructor(ctx: Pick<DaemonContext, 'clock' | 'scope'>, dependencies: HostProberDependencies) {
+  constructor(
+    ctx: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
+    dependencies: HostProberDependencies,
+  ) {
     const { swimMembers, records, isIsolated } = dependencies
     this.#ctx = ctx
+    this.#guard = ForeignRecordGuard.logging(ctx.log)
     this.#dependencies = dependencies
     this.#view = new MemberTableWithHostProbes(swimMembers, isIsolated)
     this.#announce({})
@@ -195,9 +202,8 @@ export class HostProber {
   #onRecordsChanged(ids: Iterable<GossipRecordId>): void {
     const { records } = this.#dependencies
     for (const id of ids) {
-      const { node, kind, key } = parseGossipRecordId(id)
-      if (kind === GOSSIP_RECORD_KINDS.hostProbe)
-        this.#readRecord(node, key, records.snapshot.rows.get(id))
+      if (parseGossipRecordId(id).kind === GOSSIP_RECORD_KINDS.hostProbe)
+        this.#readRecord(id, records.snapshot.rows.get(id))
     }
     this.#onPeersChanged()
     if (records.snapshot.isComplete && !this.records.snapshot.isComplete) {
@@ -206,13 +212,14 @@ export class HostProber {
     }
   }
 
-  #readRecord(node: NodeId, key: string, record: GossipRecordWithOrigin | undefined): void {
+  #readRecord(id: GossipRecordId, record: GossipRecordWithOrigin | undefined): void {
+    const { node, key } = parseGossipRecordId(id)
     const isOwn = node === this.#dependencies.self
     if (key === HOST_PROBER_GOSSIP_RECORD_KEY && !isOwn)
-      this.#view.setAnnouncement(node, record && decodeProberAnnouncement(record))
+      this.#view.setAnnouncement(node, this.#guard.decode(id, record, decodeProberAnnouncement))
     const subject = parseNodeId(key)
     if (subject === undefined) return
-    const report = record && decodeHostProbeReport(record)
+    const report = this.#guard.decode(id, record, decodeHostProbeReport)
     if (!isOwn) this.#view.setReport(node, subject, report)
     else if (report && !this.records.snapshot.isComplete) this.#resume(subject, report)
   }

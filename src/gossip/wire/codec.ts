@@ -17,6 +17,7 @@ import {
   measureEncodedSize,
 } from '../../base/bytes.ts'
 import type { NodeId } from '../../model/node.ts'
+import { MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES } from '../../model/record.ts'
 import type {
   AliveMessage,
   AntiEntropyMemberSummary,
@@ -42,12 +43,6 @@ export const SIGNATURE_BYTES = 64
 
 /** The length of an Ed25519 public key. **Source:** RFC 8032 §5.1.5 */
 export const PUBLIC_KEY_BYTES = 32
-
-/** The maximum size of a record's key in UTF-8. */
-export const MAX_RECORD_KEY_BYTES = 512
-
-/** The maximum size of a record's value, 1 MiB. */
-export const MAX_RECORD_VALUE_BYTES: number = 2 ** 20
 
 /** A node's records are hashed into at most 2^16 buckets, enough for four million records. */
 const MAX_BUCKET_BITS = 16

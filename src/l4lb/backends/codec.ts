@@ -37,6 +37,8 @@ import {
   GOSSIP_RECORD_KINDS,
   type GossipRecordWithOrigin,
   type LocalGossipRecord,
+  MAX_RECORD_KEY_BYTES,
+  MAX_RECORD_VALUE_BYTES,
 } from '../../model/record.ts'
 import type { TaskKey } from '../../model/task.ts'
 import {
@@ -54,8 +56,6 @@ const BACKEND_SET_SCHEMA = 1
 
 /** The most backends in one gossip record. Additional backends are neither encoded nor decoded. */
 export const MAX_BACKENDS_PER_GOSSIP_RECORD = 15_000
-const MAX_KEY_BYTES = 512
-const MAX_VALUE_BYTES = 1_048_576
 const MAX_TASK_KEY_BYTES = 768
 
 const FLAGS = { ipv6: 1, legacy: 2, legacyIpv6: 4, nodeIp: 8 } as const
@@ -77,7 +77,7 @@ export function encodeBackendsAsGossipRecord(backends: readonly BackendRecord[])
   const [first] = ordered
   if (first === undefined) return {}
   const key = vipKeyOf(first)
-  if (Buffer.byteLength(key) > MAX_KEY_BYTES)
+  if (Buffer.byteLength(key) > MAX_RECORD_KEY_BYTES)
     return { problem: tooLarge(key, 'its name is too long') }
   const writer = new FieldWriter()
   const distinct = distinctOptions(ordered.map(({ options }) => options))
@@ -113,9 +113,13 @@ function writeBackends(
   let written = 0
   for (const backend of backends) {
     const taskKey = Buffer.from(backend.taskKey)
-    if (written === MAX_BACKENDS_PER_GOSSIP_RECORD || writer.sizeBytes > MAX_VALUE_BYTES - 1024)
+    if (
+      written === MAX_BACKENDS_PER_GOSSIP_RECORD ||
+      writer.sizeBytes > MAX_RECORD_VALUE_BYTES - 1024
+    )
       break
-    if (taskKey.length > MAX_TASK_KEY_BYTES) continue
+    // Peers would reject such a backend, and report the whole record as invalid.
+    if (taskKey.length > MAX_TASK_KEY_BYTES || isHostDependentAddress(backend.address)) continue
     const lengthAt = writer.sizeBytes
     writer.u16(0)
     writeEndpoints(writer, backend, header.nodeIp)
@@ -174,9 +178,12 @@ export interface DecodedPeerBackends {
  * Decodes the list of backends in a peer's gossip record. Invalid input is reported in the result
  * and never thrown. Backends with a loopback or other non-routable address are skipped. The decoded
  * objects use at most about 50 times as much memory as the input bytes.
+ *
+ * @param maxBackends the most backends to decode; further ones are reported as unusable
  */
 export function decodeBackendsFromGossipRecord(
   record: Pick<GossipRecordWithOrigin, 'node' | 'key' | 'schema' | 'value'>,
+  maxBackends: number = MAX_BACKENDS_PER_GOSSIP_RECORD,
 ): DecodedPeerBackends {
   const identity = parseVipKey(record.key)
   const reject = (
@@ -192,7 +199,7 @@ export function decodeBackendsFromGossipRecord(
   const header = readHeader(reader)
   if (header === undefined) return reject('it has no header')
   const context = { ...identity, ...header, node: record.node }
-  const { backends, skipped } = readBackends(reader, context)
+  const { backends, skipped } = readBackends(reader, context, maxBackends)
   return skipped === 0 ? { backends } : reject(`${skipped} cannot be used`, backends)
 }
 
@@ -200,11 +207,11 @@ interface SetContext extends VipPortAndProtocol, SetHeader {
   readonly node: NodeId
 }
 
-function readBackends(reader: FieldReader, context: SetContext) {
+function readBackends(reader: FieldReader, context: SetContext, maxBackends: number) {
   const backends = new Map<string, PeerBackendRecord>()
   let previous: Uint8Array = new Uint8Array()
   let skipped = 0
-  while (reader.remainingBytes > 0 && backends.size < MAX_BACKENDS_PER_GOSSIP_RECORD) {
+  while (reader.remainingBytes > 0 && backends.size + skipped < maxBackends) {
     const part = reader.subReader(reader.u16())
     const endpoints = readEndpoints(part)
     const taskKey = readTaskKey(part, previous)

@@ -9,15 +9,18 @@
  * A membership change that affects many backends is applied over several turns of the event loop.
  * All backends of one VIP are updated together, so that the balancer never sees half a change.
  */
+
 import { isDeepStrictEqual } from 'node:util'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { Log } from '../../base/log.ts'
 import { Table, type TableChange } from '../../base/table.ts'
 import { TimeSlicedWorkQueue } from '../../base/time-slice.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import { formatTransportEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
+import { MAX_BACKENDS_PER_NODE, MAX_VIPS_PER_NODE } from '../../model/limits.ts'
 import {
   type BackendReachability,
   type Member,
@@ -38,7 +41,11 @@ import {
   type VipAddressReservationChange,
   type VipAllocator,
 } from '../vips/allocator.ts'
-import { decodeBackendsFromGossipRecord, type PeerBackendRecord } from './codec.ts'
+import {
+  decodeBackendsFromGossipRecord,
+  MAX_BACKENDS_PER_GOSSIP_RECORD,
+  type PeerBackendRecord,
+} from './codec.ts'
 
 /** The part of the gossip component that the load balancer reads. */
 export interface GossipApiForLoadBalancer {
@@ -63,7 +70,11 @@ export interface BackendRegistryDependencies {
 
 /** The number of backends processed before yielding to the event loop. Each takes about 10 µs. */
 const BACKENDS_PER_SLICE = 200
-const MAX_PROBLEMS = 100
+/**
+ * A peer's records are accepted up to this multiple of the quotas that it applies to itself. An
+ * update can exceed the quotas briefly, if it adds records before it removes old ones.
+ */
+const PEER_QUOTA_TOLERANCE = 1.25
 
 /** Holds the backends of all nodes, except nodes that have left the cluster. */
 export class BackendRegistry {
@@ -97,7 +108,7 @@ export class BackendRegistry {
    * last updated. The next update applies that change to their backends.
    */
   readonly #changingNodes = new Set<NodeId>()
-  readonly #problems = new Map<GossipRecordId, NavstarError>()
+  readonly #guard: ForeignRecordGuard
   readonly #unsubscribers: readonly (() => void)[]
   #isIsolated = false
 
@@ -109,6 +120,7 @@ export class BackendRegistry {
     this.#localBackends = localBackends
     this.#gossip = gossip
     this.#log = ctx.log.child('l4lb')
+    this.#guard = ForeignRecordGuard.logging(this.#log)
     this.#metrics = l4lbMetrics(ctx.registry)
     this.#onMembersChanged([], new Map())
     this.#onRecordsChanged(gossip.records.snapshot.rows.keys())
@@ -124,7 +136,7 @@ export class BackendRegistry {
   problems(): readonly NavstarError[] {
     const attempt = `reach ${this.#gossip.members.snapshot.rows.size - 1} other nodes`
     const isolation = this.#isIsolated ? [new NavstarError('CLUSTER_ISOLATED', { attempt })] : []
-    return [...isolation, ...this.#problems.values()]
+    return [...isolation, ...this.#guard.problems]
   }
 
   /** Returns the backends that a node has published, even if the node is dead. */
@@ -176,8 +188,8 @@ export class BackendRegistry {
       const record = rows.get(id)
       if (kind === GOSSIP_RECORD_KINDS.backends) this.#replaceSet(id, record)
       if (kind !== GOSSIP_RECORD_KINDS.addressClaim) continue
-      const decoded = record && decodeVipAddressReservation(record)
-      this.#setProblem(id, decoded?.problem)
+      const decoded = this.#guard.decode(id, record, decodeVipAddressReservation)
+      if (decoded?.problem) this.#metrics.recordsRefused.inc({ kind: 'addressClaim' })
       const subject = parseVipReservationKey(key)
       if (subject !== undefined)
         claims.push({ ...subject, node: record?.node ?? node, claim: decoded?.claim })
@@ -191,8 +203,9 @@ export class BackendRegistry {
     const { node } = record ?? parseGossipRecordId(id)
     const old = this.#sets.ofNode(node).get(id)
     const known = new Map(old?.map((each) => [each.key, each] as const))
-    const decoded = record && decodeBackendsFromGossipRecord(record)
-    this.#setProblem(id, decoded?.problem)
+    const decoded = this.#guard.decode(id, record, (each) => this.#decodeWithinQuota(each, old))
+    if (record && (!decoded || decoded.problem))
+      this.#metrics.recordsRefused.inc({ kind: 'backends' })
     const backends = this.#sets.intern(node, decoded?.backends ?? []).map((backend) => {
       const before = known.get(backend.key)
       known.delete(backend.key)
@@ -205,6 +218,23 @@ export class BackendRegistry {
     if (old !== undefined) this.#sets.delete(id, old)
     if (isNonEmpty(backends)) this.#sets.add(id, backends)
     this.#stage(backends)
+  }
+
+  /**
+   * @param old the backends from the previous version of the record
+   * @throws NavstarError `QUOTA_EXCEEDED` if the record's node has too many VIPs or backends
+   */
+  #decodeWithinQuota(record: GossipRecordWithOrigin, old: readonly PeerBackendRecord[] = []) {
+    const { node } = record
+    const room =
+      PEER_QUOTA_TOLERANCE * MAX_BACKENDS_PER_NODE - this.#sets.countOf(node) + old.length
+    const hasVipRoom =
+      old.length > 0 || this.#sets.ofNode(node).size < PEER_QUOTA_TOLERANCE * MAX_VIPS_PER_NODE
+    if (room > 0 && hasVipRoom)
+      return decodeBackendsFromGossipRecord(record, Math.min(room, MAX_BACKENDS_PER_GOSSIP_RECORD))
+    const attempt = `read the backends of ${record.key.slice(0, 120)} on ${node}`
+    const cause = `that node publishes too many ${hasVipRoom ? 'backends' : 'VIPs'}`
+    throw new NavstarError('QUOTA_EXCEEDED', { attempt, cause })
   }
 
   #onMembersChanged(keys: Iterable<NodeId>, before: ReadonlyMap<NodeId, Member>): void {
@@ -298,17 +328,6 @@ export class BackendRegistry {
     this.#changes.clear()
     this.records.update(changes, isComplete)
     this.#changingNodes.clear()
-  }
-
-  #setProblem(id: GossipRecordId, problem: NavstarError | undefined): void {
-    if (problem === undefined) {
-      this.#problems.delete(id)
-      return
-    }
-    const isClaim = parseGossipRecordId(id).kind === GOSSIP_RECORD_KINDS.addressClaim
-    this.#metrics.recordsRefused.inc({ kind: isClaim ? 'addressClaim' : 'backends' })
-    this.#log.debug('invalid record from peer', { error: problem })
-    if (this.#problems.size < MAX_PROBLEMS) this.#problems.set(id, problem)
   }
 }
 

@@ -3,7 +3,11 @@
  * which its own connections fail. A peer stops using that backend only if its own connections or
  * probes fail too, so one node's faulty link cannot take a backend out of rotation everywhere.
  */
+
+import { ForeignRecordGuard } from '../../base/foreign-records.ts'
+import { type Log, silentLog } from '../../base/log.ts'
 import { Table } from '../../base/table.ts'
+import { parseTransportEndpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
   GOSSIP_RECORD_KINDS,
@@ -29,11 +33,13 @@ export class BackendFailureGossip {
    */
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
   readonly #gossip: Gossip
+  readonly #guard: ForeignRecordGuard
   readonly #reporters = new Map<BackendEndpointKey, Set<NodeId>>()
   readonly #unsubscribe: () => void
   #listener: (() => void) | undefined
 
-  constructor(gossip: Gossip) {
+  constructor(gossip: Gossip, log: Log = silentLog) {
+    this.#guard = ForeignRecordGuard.logging(log)
     const { records } = gossip
     this.#gossip = gossip
     // Start with an empty list of failing backends. Gossip then withdraws any failures that this
@@ -87,7 +93,8 @@ export class BackendFailureGossip {
       if (kind !== GOSSIP_RECORD_KINDS.failureReport || node === self) continue
       const backend = key as BackendEndpointKey
       const nodes = this.#reporters.get(backend) ?? new Set()
-      if (records.snapshot.rows.has(id)) nodes.add(node)
+      const record = records.snapshot.rows.get(id)
+      if (this.#guard.decode(id, record, () => parseTransportEndpoint(key))) nodes.add(node)
       else nodes.delete(node)
       if (nodes.size > 0) this.#reporters.set(backend, nodes)
       else this.#reporters.delete(backend)

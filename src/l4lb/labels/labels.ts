@@ -8,8 +8,10 @@
  *
  * **Source:** dcos-net `apps/dcos_l4lb/src/dcos_l4lb_mesos_poller.erl`
  */
+
 import { NavstarError } from '../../base/errors.ts'
 import { toDnsName } from '../../model/dns-name.ts'
+import { MAX_NAME_LENGTH } from '../../model/limits.ts'
 import type { Port } from '../../model/port.ts'
 import type { VipOptionLabel } from '../../model/task.ts'
 import {
@@ -36,6 +38,8 @@ export interface VipLabel {
  */
 export function parseVipLabel(value: string, framework: string): VipLabel {
   const { host, address, port } = splitVipLabel(value)
+  if (Math.max(host.length, value.length - ':65535'.length) > MAX_NAME_LENGTH)
+    throw invalid(value, `its name is longer than ${MAX_NAME_LENGTH} characters`)
   if (!value.includes(':')) throw invalid(value, 'it has no port')
   if (port === undefined) throw invalid(value, 'its port is not a number from 1 to 65535')
   if (address !== undefined) return { vip: { kind: 'address', address }, port }
@@ -47,7 +51,16 @@ function parseNamedVip(value: string, host: string, framework: string): Vip {
   const scope = toDnsName(framework)
   if (label === '') throw invalid(value, 'its name has no characters that are valid in DNS')
   if (scope === '') throw invalid(value, `framework name '${framework}' has no DNS form`)
-  return { kind: 'named', label, rawLabel: host, framework, name: `${label}.${scope}` }
+  const name = `${label}.${scope}`
+  if (Math.max(name.length, framework.length) > MAX_NAME_LENGTH)
+    throw invalid(
+      value,
+      `with its framework, its name is longer than ${MAX_NAME_LENGTH} characters`,
+    )
+  // A lone surrogate has no UTF-8 form, so peers would receive a different label.
+  if (!host.isWellFormed() || !framework.isWellFormed())
+    throw invalid(value, 'it is not valid Unicode')
+  return { kind: 'named', label, rawLabel: host, framework, name }
 }
 
 function invalid(value: string, reason: string): NavstarError {

@@ -16,8 +16,16 @@ import {
   type BackendRecordKey,
   backendRecordKeyOf,
   SERVICES_FILE_FRAMEWORK,
+  type VipKey,
+  vipKeyOf,
 } from '../../model/backend.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
+import {
+  LARGE_TASK_QUOTA_SHARE,
+  LARGE_TASK_SIZE,
+  MAX_BACKENDS_PER_NODE,
+  MAX_VIPS_PER_NODE,
+} from '../../model/limits.ts'
 import type { LocalityZone } from '../../model/node.ts'
 import type { Task, TaskKey, TaskPort } from '../../model/task.ts'
 import { type DrainReason, formatEndpoint } from '../../model/vip.ts'
@@ -47,7 +55,7 @@ export interface NodeZoneAndVipPolicy {
 export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPolicy): TaskBackends {
   if (task.phase === 'other') return { records: [], problems: [] }
   const records = new Map<string, BackendRecord>()
-  const problems: NavstarError[] = []
+  const problems = (task.exceededLimits ?? []).map((cause) => quotaExceeded(task, cause))
   const labels = task.ports.flatMap((port) => port.vips.map((label) => ({ port, label })))
   for (const { port, label } of labels) {
     const optionLabels = port.vipOptions?.filter(({ vip }) => vip === label) ?? []
@@ -67,6 +75,10 @@ export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPol
     }
   }
   return { records: [...records.values()], problems }
+}
+
+function quotaExceeded({ id }: Task, cause: string): NavstarError {
+  return new NavstarError('QUOTA_EXCEEDED', { attempt: `serve task ${id}`, cause })
 }
 
 /** @throws NavstarError `VIP_ADDRESS_REFUSED` if the address policy forbids the label's address */
@@ -155,6 +167,45 @@ function findEndpoints(task: Task, { port, hostPort, hostIp }: TaskPort): Endpoi
     : [outside]
 }
 
+type BackendChanges = Map<BackendRecordKey, BackendRecord | undefined>
+
+/** Counts this node's VIPs and backends, and admits the backends of tasks within the node's quotas. */
+class NodeBackendQuota {
+  readonly #backendsByVip = new Map<VipKey, number>()
+  #backendCount = 0
+  #backendCountOfLargeTasks = 0
+
+  /** Counts a task's backends and returns true, or returns false if they do not all fit. */
+  admit(records: readonly BackendRecord[]): boolean {
+    this.#count(records, 1)
+    const fits =
+      this.#backendsByVip.size <= MAX_VIPS_PER_NODE &&
+      this.#backendCount <= MAX_BACKENDS_PER_NODE &&
+      this.#backendCountOfLargeTasks <= LARGE_TASK_QUOTA_SHARE * MAX_VIPS_PER_NODE
+    if (!fits) this.release(records)
+    return fits
+  }
+
+  /** Counts backends without a check, because they are already in service. */
+  keep(records: readonly BackendRecord[]): void {
+    this.#count(records, 1)
+  }
+
+  release(records: readonly BackendRecord[]): void {
+    this.#count(records, -1)
+  }
+
+  #count(records: readonly BackendRecord[], change: 1 | -1): void {
+    this.#backendCount += change * records.length
+    if (records.length > LARGE_TASK_SIZE) this.#backendCountOfLargeTasks += change * records.length
+    for (const vip of records.map(vipKeyOf)) {
+      const count = (this.#backendsByVip.get(vip) ?? 0) + change
+      if (count > 0) this.#backendsByVip.set(vip, count)
+      else this.#backendsByVip.delete(vip)
+    }
+  }
+}
+
 /** Keeps this node's backend records up to date as its tasks and the address policy change. */
 export class LocalTaskBackendTracker {
   /**
@@ -166,6 +217,9 @@ export class LocalTaskBackendTracker {
   readonly #tasks: Table<TaskKey, Task>
   readonly #node: NodeZoneAndVipPolicy
   readonly #byTask = new Map<TaskKey, TaskBackends>()
+  readonly #quota = new NodeBackendQuota()
+  /** The tasks that do not fit into the node's quotas. They are tried again when backends are removed. */
+  readonly #waiting = new Set<TaskKey>()
   readonly #unsubscribers: readonly (() => void)[]
 
   constructor(
@@ -215,19 +269,60 @@ export class LocalTaskBackendTracker {
 
   #refreshTasks(keys: Iterable<TaskKey>): void {
     const { rows, isComplete } = this.#tasks.snapshot
-    const changes = new Map<BackendRecordKey, BackendRecord | undefined>()
+    const changes: BackendChanges = new Map()
+    const applicants = new Map<TaskKey, TaskBackends>()
+    let hasFreedQuota = false
     for (const key of keys) {
       const task = rows.get(key)
-      const before = this.#byTask.get(key)
-      for (const record of before?.records ?? []) changes.set(record.key, undefined)
-      this.#byTask.delete(key)
-      if (task === undefined) continue
-      const now = buildTaskBackends(task, this.#node)
-      this.#byTask.set(key, now)
-      for (const record of now.records) changes.set(record.key, record)
-      this.#report(task, now.problems, before?.problems)
+      const before = this.#byTask.get(key)?.records ?? []
+      for (const record of before) changes.set(record.key, undefined)
+      this.#quota.release(before)
+      this.#waiting.delete(key)
+      const now = task && buildTaskBackends(task, this.#node)
+      hasFreedQuota ||= before.length > (now?.records.length ?? 0)
+      if (task === undefined || now === undefined) this.#byTask.delete(key)
+      else if (now.records.every((record) => changes.has(record.key))) {
+        // A task that adds no backend keeps its place, for example when its health changes.
+        this.#quota.keep(now.records)
+        this.#store(task, now, changes)
+      } else applicants.set(key, now)
     }
+    if (hasFreedQuota) this.#addWaitingTasks(applicants)
+    this.#admit(applicants, changes)
     this.records.update(changes, isComplete)
+  }
+
+  #addWaitingTasks(applicants: Map<TaskKey, TaskBackends>): void {
+    for (const key of this.#waiting) {
+      const task = this.#tasks.snapshot.rows.get(key)
+      if (task !== undefined) applicants.set(key, buildTaskBackends(task, this.#node))
+    }
+  }
+
+  /** Adds the backends of each task that fits into the node's quotas, smallest task first. */
+  #admit(applicants: ReadonlyMap<TaskKey, TaskBackends>, changes: BackendChanges): void {
+    const ordered = [...applicants].sort(
+      ([, left], [, right]) => left.records.length - right.records.length,
+    )
+    for (const [key, backends] of ordered) {
+      const task = this.#tasks.snapshot.rows.get(key)
+      if (task === undefined) continue
+      if (this.#quota.admit(backends.records)) {
+        this.#waiting.delete(key)
+        this.#store(task, backends, changes)
+        continue
+      }
+      this.#waiting.add(key)
+      const cause = `this node has no room for its ${backends.records.length} backends`
+      const problems = [...backends.problems, quotaExceeded(task, cause)]
+      this.#store(task, { records: [], problems }, changes)
+    }
+  }
+
+  #store(task: Task, backends: TaskBackends, changes: BackendChanges): void {
+    this.#report(task, backends.problems, this.#byTask.get(task.key)?.problems)
+    this.#byTask.set(task.key, backends)
+    for (const record of backends.records) changes.set(record.key, record)
   }
 
   /**

@@ -4,10 +4,14 @@
  * timestamps each change as it arrives and records it in a timeline of events. The index is updated
  * incrementally.
  */
+
 import type { Clock } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
+import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { TableChange } from '../../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
+import { parseTransportEndpoint } from '../../model/endpoint.ts'
 import type { MemberState, NodeId } from '../../model/node.ts'
 import {
   GOSSIP_RECORD_KINDS,
@@ -80,6 +84,7 @@ export class ClusterNodeAndServiceIndex {
   readonly #peers: GossipApiForMonitor
   readonly #registry: LoadBalancerApiForMonitor['registry']
   readonly #clock: Clock
+  readonly #guard: ForeignRecordGuard
   readonly #unsubscribers: readonly (() => void)[]
   /**
    * False until the cluster's state has been loaded at start-up. Until then, changes are neither
@@ -90,8 +95,9 @@ export class ClusterNodeAndServiceIndex {
   constructor(
     peers: GossipApiForMonitor,
     { backends, registry }: Pick<LoadBalancerApiForMonitor, 'backends' | 'registry'>,
-    clock: Clock,
+    { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
   ) {
+    this.#guard = ForeignRecordGuard.logging(log)
     this.#registry = registry
     this.#peers = peers
     this.#clock = clock
@@ -154,10 +160,14 @@ export class ClusterNodeAndServiceIndex {
     for (const id of ids) {
       const { node, kind, key } = parseGossipRecordId(id)
       const record = this.#peers.records.snapshot.rows.get(id)
-      if (kind === GOSSIP_RECORD_KINDS.failureReport)
+      if (kind === GOSSIP_RECORD_KINDS.failureReport && parseTransportEndpoint(key) !== undefined)
         this.#updateFailureReport(key, node, record !== undefined)
-      if (kind === GOSSIP_RECORD_KINDS.summary && key === '')
-        this.#updateSummary(node, record && decodeGossipedNodeStatus(record, this.#clock.wallMs()))
+      if (kind !== GOSSIP_RECORD_KINDS.summary || key !== '') continue
+      const nowMs = this.#clock.wallMs()
+      const summary = this.#guard.decode(id, record, (each) =>
+        decodeGossipedNodeStatus(each, nowMs),
+      )
+      this.#updateSummary(node, summary)
     }
   }
 

@@ -371,6 +371,7 @@ const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
       'Check NTP there. VIPs are not affected, but logs and TLS are.',
     ],
   ],
+  ['records', ['node', 'Gossip records exceed a quota on', STATUS_HINT]],
   ['state', ['node', 'State cannot be written on', 'Check the disk of the state directory.']],
   [
     'config',

@@ -103,9 +103,7 @@ export function startIpsec(
   const log = ctx.log.child('encryption')
   const metrics = overlayMetrics(ctx.registry)
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
-  const peers = new IpsecPeerTracker(gossip, vtepPeers, (node) =>
-    log.warn('failed to decode a peer’s IPsec key advertisement', { node }),
-  )
+  const peers = new IpsecPeerTracker(gossip, vtepPeers, log)
   const gate = new IpsecNetworkReadinessTracker(networks, () => sync.decision)
   const sync = new IpsecReconciler(
     ctx,

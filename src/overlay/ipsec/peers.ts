@@ -3,6 +3,9 @@
  * learned by gossip. This file also estimates whether each peer has received this node's current
  * public key.
  */
+
+import { ForeignRecordGuard } from '../../base/foreign-records.ts'
+import type { Log } from '../../base/log.ts'
 import type { Table } from '../../base/table.ts'
 import type { NodeId } from '../../model/node.ts'
 import {
@@ -27,21 +30,14 @@ import {
 export class IpsecPeerTracker {
   readonly #gossip: GossipMemberAndRecordTables
   readonly #peers: Table<NodeId, OverlayPeer>
-  readonly #onInvalidRecord: (node: NodeId) => void
+  readonly #guard: ForeignRecordGuard
   readonly #vteps = new Map<NodeId, OverlayPeer>()
   readonly #advertisements = new Map<NodeId, IpsecKeyAdvertisement>()
 
-  /**
-   * `onInvalidRecord` is called when the gossip record with a node's IPsec keys cannot be decoded.
-   */
-  constructor(
-    gossip: GossipMemberAndRecordTables,
-    peers: Table<NodeId, OverlayPeer>,
-    onInvalidRecord: (node: NodeId) => void,
-  ) {
+  constructor(gossip: GossipMemberAndRecordTables, peers: Table<NodeId, OverlayPeer>, log: Log) {
     this.#gossip = gossip
     this.#peers = peers
-    this.#onInvalidRecord = onInvalidRecord
+    this.#guard = ForeignRecordGuard.logging(log)
     this.onPeersChanged(peers.snapshot.rows.keys())
     this.onRecordsChanged(gossip.records.snapshot.rows.keys())
   }
@@ -82,10 +78,11 @@ export class IpsecPeerTracker {
       if (kind !== GOSSIP_RECORD_KINDS.encryption || node === this.#gossip.self) continue
       isConcerned = true
       const record = this.#gossip.records.snapshot.rows.get(id)
-      const advertisement = record && decodeKeyAdvertisement(record.value)
+      const advertisement = this.#guard.decode(id, record, ({ value }) =>
+        decodeKeyAdvertisement(value),
+      )
       if (advertisement !== undefined) this.#advertisements.set(node, advertisement)
-      else if (record !== undefined) this.#onInvalidRecord(node)
-      else this.#forgetIfGone(node)
+      else if (record === undefined) this.#forgetIfGone(node)
     }
     return isConcerned
   }

@@ -5,8 +5,10 @@
  * return from an outage after its subnet was given to another node. The kernel can route to only
  * one of them, so `ConflictResolver` picks the owner by the rules in `ownership.ts`.
  */
+
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
+import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { Scope } from '../../base/scope.ts'
 import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
@@ -66,7 +68,7 @@ export class OverlayPeerTracker {
   readonly #onProblem: (problem: NavstarError) => void
   readonly #advertised = new Map<NodeId, OverlayPeer>()
   readonly #resolver = new ConflictResolver()
-  readonly #unreadable = new Map<NodeId, NavstarError>()
+  readonly #guard: ForeignRecordGuard
   readonly #conflicts = new Map<NodeId, NavstarError>()
   readonly #listeners = new Set<() => void>()
   readonly #conflictListeners = new Set<() => void>()
@@ -92,6 +94,7 @@ export class OverlayPeerTracker {
     const { records, members } = sources
     this.#sources = sources
     this.#onProblem = onProblem
+    this.#guard = new ForeignRecordGuard(onProblem)
     this.#applyRecords(records.snapshot.rows.keys())
     scope.defer(records.onChange(({ keys }) => this.#applyRecords(keys)))
     scope.defer(members.onChange(({ keys }) => this.#updateCandidates(keys)))
@@ -99,7 +102,7 @@ export class OverlayPeerTracker {
 
   /** The current errors for invalid records and for conflicts between nodes. */
   get problems(): readonly NavstarError[] {
-    return [...this.#unreadable.values(), ...this.#conflicts.values()]
+    return [...this.#guard.problems, ...this.#conflicts.values()]
   }
 
   /** The subnets and addresses that several nodes advertise. */
@@ -240,12 +243,10 @@ export class OverlayPeerTracker {
       const { node, kind } = parseGossipRecordId(id)
       if (kind !== GOSSIP_RECORD_KINDS.vtep || node === self) continue
       const record = records.snapshot.rows.get(id)
-      const { peer, problem } =
-        record === undefined ? {} : this.#withoutUnplannedSubnets(decodeVtepGossipRecord(record))
+      const peer = this.#guard.decode(id, record, (each) => this.#withoutUnplannedSubnets(decodeVtepGossipRecord(each)))?.peer
       if (peer === undefined) this.#advertised.delete(node)
       else this.#advertised.set(node, peer)
       if (peer !== undefined) this.#notePredecessor(peer)
-      this.#setProblem(this.#unreadable, node, problem)
       changed.add(node)
     }
     this.#updateCandidates(changed)

@@ -6,6 +6,7 @@
 import { hash } from 'node:crypto'
 import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
+import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeOverlayAllocation, SubnetKey } from '../../model/network.ts'
@@ -176,10 +177,11 @@ export interface MesosAgentVtepAdvertiser {
  * that query the leading Mesos master learn these agents' VTEPs and publish them by gossip.
  */
 export function startAdvertisingNonNavstarVteps(
-  { scope }: Pick<DaemonContext, 'scope'>,
+  { log, scope }: Pick<DaemonContext, 'log' | 'scope'>,
   { gossip, peers, allAgents, nodeIp, mayRelay }: AgentsDependencies,
 ): MesosAgentVtepAdvertiser {
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
+  const guard = ForeignRecordGuard.logging(log)
   const joined = new Table<NodeId, OverlayPeer>()
   const publish = (): void => {
     const nodes = [...(allAgents?.snapshot.rows.values() ?? [])]
@@ -192,7 +194,7 @@ export function startAdvertisingNonNavstarVteps(
   const join = (): void => {
     const navstarPeers = [...peers.snapshot.rows.values()]
     const known = new Set([nodeIp(), ...navstarPeers.map((peer) => peer.nodeIp)])
-    const agents = decodeAgents(gossip, records).filter(
+    const agents = decodeAgents(gossip, records, guard).filter(
       (peer) => !known.has(peer.nodeIp) && mayRelay(peer),
     )
     const rows = new Map([...agents, ...navstarPeers].map((peer) => [peer.node, peer]))
@@ -203,8 +205,9 @@ export function startAdvertisingNonNavstarVteps(
   scope.defer(peers.onChange(join))
   scope.defer(
     gossip.records.onChange(({ keys }) => {
-      const isConcerned = [...keys].some((id) => parseGossipRecordId(id).kind === KIND)
-      if (isConcerned) join()
+      const ids = [...keys].filter((id) => parseGossipRecordId(id).kind === KIND)
+      for (const id of ids) if (!gossip.records.snapshot.rows.has(id)) guard.forget(id)
+      if (ids.length > 0) join()
     }),
   )
   publish()
@@ -222,10 +225,15 @@ const KIND = GOSSIP_RECORD_KINDS.agentVtep
 function decodeAgents(
   gossip: GossipMemberAndRecordTables,
   own: Table<LocalGossipRecordId, LocalGossipRecord>,
+  guard: ForeignRecordGuard,
 ): readonly OverlayPeer[] {
-  const received = [...gossip.records.snapshot.rows.values()].filter(({ kind }) => kind === KIND)
-  return [...received, ...own.snapshot.rows.values()].flatMap(({ key, schema, value }) => {
+  const decode = ({ key, schema, value }: LocalGossipRecord) => {
     const node = hash('sha256', `agent ${key}`).slice(0, 32) as NodeId
-    return decodeVtepGossipRecord({ node, schema, value }).peer ?? []
-  })
+    return decodeVtepGossipRecord({ node, schema, value })
+  }
+  const received = [...gossip.records.snapshot.rows].filter(([, { kind }]) => kind === KIND)
+  return [
+    ...received.map(([id, record]) => guard.decode(id, record, decode)),
+    ...[...own.snapshot.rows.values()].map(decode),
+  ].flatMap((decoded) => decoded?.peer ?? [])
 }

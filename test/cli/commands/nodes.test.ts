@@ -4,10 +4,12 @@ import { describe, expect, test } from 'vitest'
 import { createMembershipRoutes, describeGossipStatus } from '../../../src/api/routes/nodes.ts'
 import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
+import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { Gossip } from '../../../src/gossip/gossip.ts'
 import { PeerRpcEndpoint } from '../../../src/gossip/rpc.ts'
 import { RecentEvictions } from '../../../src/gossip/runner.ts'
+import { RecordQuotaProblems } from '../../../src/gossip/runner.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import { ip } from '../../l4lb/records.ts'
 import { navstar, serveRoutes } from '../run-navstar.ts'
@@ -36,6 +38,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     orders: { send: async () => undefined, handle: () => undefined },
     evictions: new RecentEvictions(systemClock, new Table()),
     hasPreviousVersionMember: () => false,
+    quotaProblems: new RecordQuotaProblems(silentLog),
     self: SELF,
     clusterId: 'blue',
     note: undefined,

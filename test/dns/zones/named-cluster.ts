@@ -1,6 +1,8 @@
 /** Fixtures that build the DNS zones of node 1 from gossip records that the test supplies. */
+
 import { decode } from 'dns-packet'
 import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
+import { silentLog } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { MesosMasterAddressReport } from '../../../src/dns/zones/codec.ts'
@@ -65,7 +67,7 @@ export class DnsTestCluster {
     const { node, gossip, vips } = this
     const { clock, scope, records: ownRecords } = node
     return maintainDnsZones(
-      { clock, scope },
+      { clock, log: silentLog, scope },
       { cnames: [], ...options },
       { ownRecords, gossip, vips },
     )

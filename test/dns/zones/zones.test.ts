@@ -28,6 +28,17 @@ function instance(node: number, overrides: Partial<Task> = {}): Task {
 }
 
 describe('a task', () => {
+  test('gets its names even if large tasks of its node exceed their quota', async () => {
+    const vips = Array.from({ length: 255 }, (_, at) => `10.1.2.3:${at + 1}`)
+    const ports = [{ protocol: 'tcp' as const, port: port(80), vips }]
+    const large = Array.from({ length: 300 }, (_, at) => instance(2, { name: `large${at}`, ports }))
+    cluster.complete()
+    await cluster.receive(2, ...large, instance(2))
+    expect(cluster.answers('large299.marathon.mesos')).toEqual([])
+    expect(cluster.answers('web.marathon.mesos')).toEqual(['10.0.0.2'])
+    expect(cluster.zones.problems()[0]?.code).toBe('QUOTA_EXCEEDED')
+  })
+
   test('is removed while being killed, and its name disappears with the last instance', async () => {
     cluster.node.run(instance(1))
     await cluster.receive(2, instance(2))

@@ -1,4 +1,5 @@
 /** Host probers of several nodes that share their records at once, on a fake network. */
+import { silentLog } from '../../../src/base/log.ts'
 import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import { HostProber } from '../../../src/gossip/host-probes/host-prober.ts'
@@ -93,7 +94,7 @@ export class ProbingCluster {
     const isIsolated = () =>
       [...this.#members].every(([other, { state }]) => other === number || state !== 'alive')
     const prober = new HostProber(
-      { clock: this.clock, scope },
+      { clock: this.clock, log: silentLog, scope },
       { self, swimMembers: swim, records, isIsolated, network: this.#networkOf(number) },
     )
     prober.backendsOf = (node) => backendsOn(Number.parseInt(node, 16))

@@ -1,18 +1,13 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import {
-  decodeMessages,
-  encodeMessages,
-  MAX_RECORD_KEY_BYTES,
-  MAX_RECORD_VALUE_BYTES,
-  MESSAGE_KINDS,
-} from '../../../src/gossip/wire/codec.ts'
+import { decodeMessages, encodeMessages, MESSAGE_KINDS } from '../../../src/gossip/wire/codec.ts'
 import type {
   GossipRecordsDeltaMessage,
   Message,
   MessageKind,
 } from '../../../src/gossip/wire/messages.ts'
 import type { NodeId } from '../../../src/model/node.ts'
+import { MAX_RECORD_KEY_BYTES, MAX_RECORD_VALUE_BYTES } from '../../../src/model/record.ts'
 import { ANY_OF_KINDS } from './any-message.ts'
 
 const node = '000102030405060708090a0b0c0d0e0f' as NodeId

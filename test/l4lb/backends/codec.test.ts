@@ -6,11 +6,14 @@ import {
   encodeBackendsAsGossipRecord,
   MAX_BACKENDS_PER_GOSSIP_RECORD,
 } from '../../../src/l4lb/backends/codec.ts'
-import { type BackendRecord, backendRecordKeyOf } from '../../../src/model/backend.ts'
+import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
+import { type BackendRecord, backendRecordKeyOf, vipKeyOf } from '../../../src/model/backend.ts'
+import { isIpv4, writeIp } from '../../../src/model/ip.ts'
+import { limitTask } from '../../../src/model/limits.ts'
 import { parseLocalityZone } from '../../../src/model/node.ts'
 import type { LocalGossipRecord } from '../../../src/model/record.ts'
 import { taskKeyOf } from '../../../src/model/task.ts'
-import { ip, nodeId, port, record, vip } from '../records.ts'
+import { ip, nodeId, port, RULES, record, task, vip } from '../records.ts'
 import { anySet } from './backend-sets.ts'
 
 const node = nodeId(1)
@@ -144,10 +147,44 @@ describe('a backend set', () => {
   test('from a peer has no `local` endpoint and no non-routable address', () => {
     const local = { address: ip('9.0.1.5'), port: port(80) }
     const bad = ['127.0.0.1', '0.0.0.0', '224.0.0.1', '255.255.255.255', '::1', '::', 'ff02::1']
-    const ambiguous = bad.map((address) => record({ address: ip(address) }))
-    const { backends, problem } = read(written(record({ local }), ...ambiguous))
-    expect(backends).toEqual([foreign(record())])
-    expect(problem?.message).toContain('7 cannot be used')
+    expect(read(written(record({ local }))).backends).toEqual([foreign(record())])
+    for (const address of bad.map(ip)) {
+      const hostile = written(record({ address: ip(isIpv4(address) ? '10.0.0.9' : 'fd00::9') }))
+      // The address follows the header, the backend's length, its flags and its weight.
+      writeIp(address, hostile.value, 17 + 2 + 1 + 2)
+      const { backends, problem } = read(hostile)
+      expect(backends).toEqual([])
+      expect(problem?.message).toContain('1 cannot be used')
+    }
+  })
+
+  test('of any task that discovery accepts is decoded without an error', () => {
+    const unit = fc.constantFrom('a', 'a', '.', '/', '@', '%', ':', '\n', 'é', '😀', '\ud800')
+    const anyName = fc.oneof(fc.string({ unit }), fc.string({ unit, maxLength: 600, size: 'max' }))
+    const anyAddress = fc
+      .constantFrom('10.0.0.1', 'fd00::1', '127.0.0.1', '::', '224.0.0.1')
+      .map(ip)
+    const anyTask = fc
+      .tuple(anyName, anyName, fc.array(anyName), fc.uniqueArray(anyAddress))
+      .map(([id, frameworkName, names, addresses]) => {
+        const vips = names.map((name) => `${name}:80`)
+        return task({
+          id,
+          frameworkName,
+          addresses,
+          ports: [{ protocol: 'udp', port: port(1), vips }],
+        })
+      })
+    const property = fc.property(anyTask, (each) => {
+      const { records } = buildTaskBackends(limitTask(each), { rules: RULES })
+      for (const backends of Map.groupBy(records, vipKeyOf).values()) {
+        const { record: own } = encodeBackendsAsGossipRecord(backends)
+        if (own === undefined) continue
+        expect(read({ ...own, key: Buffer.from(own.key).toString() }).problem).toBeUndefined()
+        expect(Buffer.from(own.key).toString()).toBe(own.key)
+      }
+    })
+    fc.assert(property, { numRuns: 500 })
   })
 
   test('skips duplicates, and backends of a different family than its literal VIP', () => {

@@ -4,6 +4,7 @@ import {
   encodeBackendsAsGossipRecord,
 } from '../../../src/l4lb/backends/codec.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
+import { MAX_VIPS_PER_NODE } from '../../../src/model/limits.ts'
 import {
   type LocalGossipRecord,
   type LocalGossipRecordId,
@@ -155,6 +156,15 @@ describe('the backends of the cluster', () => {
       'no peer daemon responds, probing their hosts',
       'peer daemons respond again',
     ])
+  })
+
+  test('include only a bounded number of VIPs of one peer', { timeout: 60_000 }, () => {
+    const flood = Array.from({ length: 21_000 }, (_, at) => record({ vip: vip(`/flood${at}`) }))
+    node.gossip.receiveRecords(other, published(...flood))
+    node.gossip.receiveRecords(third, published(there))
+    expect(node.cluster.countPublishedBy(other)).toBe(1.25 * MAX_VIPS_PER_NODE)
+    expect(node.cluster.countPublishedBy(third)).toBe(1)
+    expect(node.cluster.problems()[0]?.code).toBe('QUOTA_EXCEEDED')
   })
 
   test('skip invalid records and report them', () => {

@@ -7,6 +7,7 @@ import {
   FixedVipAddressPolicy,
   type RangesForbiddenForVipsTable,
 } from '../../../src/l4lb/vips/address-policy.ts'
+import { limitTask, MAX_VIPS_PER_NODE, MAX_VIPS_PER_TASK } from '../../../src/model/limits.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
 import { ip, port, RULES, task } from '../records.ts'
 
@@ -91,4 +92,61 @@ test('logs a persistent problem only once', () => {
   expect(problems).toEqual(['1', '1'])
   tasks.update([[broken.key, undefined]])
   expect(advertiser.problems()).toEqual([])
+})
+
+function withVips(id: string, count: number): Task {
+  return limitTask(web(id, ...Array.from({ length: count }, (_, at) => `/${id}:${at + 1}`)))
+}
+
+function run(tasks: Table<TaskKey, Task>, ...added: readonly Task[]): void {
+  tasks.update(added.map((each) => [each.key, each]))
+}
+
+test('a task gets no more than its quota of VIPs, and an error names the quota', () => {
+  const tasks = new Table<TaskKey, Task>()
+  const { advertiser } = follow(tasks)
+  run(tasks, withVips('many', 60_000))
+  expect(advertiser.records.snapshot.rows.size).toBe(MAX_VIPS_PER_TASK)
+  expect(advertiser.problems()).toMatchObject([
+    { code: 'QUOTA_EXCEEDED', message: expect.stringContaining('more than 256 VIP labels') },
+  ])
+})
+
+test('large tasks leave room for small ones, and a refused task gets the room that is freed', () => {
+  const tasks = new Table<TaskKey, Task>()
+  const { advertiser } = follow(tasks)
+  const large = Array.from({ length: 33 }, (_, at) => withVips(`large${at}`, MAX_VIPS_PER_TASK))
+  run(tasks, ...large)
+  run(tasks, withVips('small', 1))
+  expect(labelsOf(advertiser)).toContain('named:/small@marathon:1')
+  expect(labelsOf(advertiser)).not.toContain('named:/large32@marathon:1')
+  expect(advertiser.problems()).toMatchObject([{ code: 'QUOTA_EXCEEDED' }])
+  tasks.update(large.slice(0, 1).map(({ key }) => [key, undefined]))
+  expect(labelsOf(advertiser)).toContain('named:/large32@marathon:1')
+  expect(advertiser.problems()).toEqual([])
+})
+
+test('a node at its quota of VIPs refuses new VIPs and keeps serving the existing ones', () => {
+  const tasks = new Table<TaskKey, Task>()
+  const { advertiser } = follow(tasks)
+  run(tasks, ...Array.from({ length: MAX_VIPS_PER_NODE / 16 }, (_, at) => withVips(`t${at}`, 16)))
+  run(tasks, withVips('late', 1), { ...withVips('t0', 16), health: 'unhealthy' })
+  run(tasks, web('second-instance', '/t1:1'))
+  expect(advertiser.records.snapshot.rows.size).toBe(MAX_VIPS_PER_NODE + 1)
+  expect(advertiser.problems()).toMatchObject([
+    { code: 'QUOTA_EXCEEDED', message: expect.stringContaining('task late') },
+  ])
+})
+
+test.for([
+  ['a long name', `/${'b.'.repeat(300)}b:80`],
+  ['a name that is too long with its framework', `${'b.'.repeat(124)}b:80`],
+  ['a long run of dropped characters', `${'!'.repeat(1_000_000)}b:80`],
+  ['a lone surrogate', '/b\ud800:80'],
+] as const)('a label with %s affects only its own VIP', ([, label]) => {
+  const tasks = new Table<TaskKey, Task>()
+  const { advertiser } = follow(tasks)
+  run(tasks, limitTask(web('1', label, '/web:80')))
+  expect(labelsOf(advertiser)).toEqual(['named:/web@marathon:80'])
+  expect(advertiser.problems()).toMatchObject([{ code: 'LABEL_INVALID' }])
 })

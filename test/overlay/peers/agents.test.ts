@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest'
+import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { NodeOverlayAllocation } from '../../../src/model/network.ts'
@@ -34,7 +35,7 @@ function start() {
     const peers = new Table<NodeId, OverlayPeer>()
     peers.replace(new Map([[nodeIdOf(other), peerOf(other)]]))
     const agents = startAdvertisingNonNavstarVteps(
-      { scope: testScope() },
+      { log: silentLog, scope: testScope() },
       {
         gossip: { self: nodeIdOf(number), records, members },
         peers,

@@ -26,6 +26,12 @@ import {
 class ScopeError extends Error {}
 
 /**
+ * The most definitions that are read from each of the three places. This bounds the parser's work,
+ * and is above the number of ports that a task may use.
+ */
+const MAX_PARSED_PORTS = 4096
+
+/**
  * Returns the merged ports of a task. Malformed input is reported to `skip` instead of thrown.
  *
  * @param networks the NetworkInfo messages from the task's status
@@ -36,14 +42,12 @@ export function parseTaskPorts(
   skip: InvalidTaskFieldCallback,
 ): readonly TaskPort[] {
   try {
+    const mappings = findPortMappings(task, networks).slice(0, MAX_PARSED_PORTS)
+    const discovered = getArrayAt(task, ['discovery', 'ports', 'ports']).slice(0, MAX_PARSED_PORTS)
     return mergeTaskPorts([
-      ...findPortMappings(task, networks).flatMap(
-        (entry) => orSkip(entry, parsePortMapping, skip) ?? [],
-      ),
+      ...mappings.flatMap((entry) => orSkip(entry, parsePortMapping, skip) ?? []),
       ...parseLegacyVipPorts(task, skip),
-      ...getArrayAt(task, ['discovery', 'ports', 'ports']).flatMap(
-        (entry) => orSkip(entry, parseDiscoveryPort, skip) ?? [],
-      ),
+      ...discovered.flatMap((entry) => orSkip(entry, parseDiscoveryPort, skip) ?? []),
     ])
   } catch (error) {
     if (error instanceof ScopeError) skip('network_scope', error.message)
@@ -240,7 +244,8 @@ function parseLegacyVipPorts(
   task: JsonObject,
   skip: InvalidTaskFieldCallback,
 ): readonly TaskPort[] {
-  return getObjectsAt(task, ['labels', 'labels']).flatMap(({ key, value }) => {
+  const labels = getObjectsAt(task, ['labels', 'labels']).slice(0, MAX_PARSED_PORTS)
+  return labels.flatMap(({ key, value }) => {
     const [, digits] = typeof key === 'string' ? (KEY.exec(key) ?? []) : []
     const [, scheme, vip] = typeof value === 'string' ? (VALUE.exec(value) ?? []) : []
     if (digits === undefined || vip === undefined) return []

@@ -3,13 +3,27 @@
  * The node then signs a hash of all its records and broadcasts only the changes. After a restart,
  * it first fetches its old records from its peers, so that unchanged records are not sent again. A
  * deleted record leaves a marker (tombstone), which is purged after `retentionMs`.
+ *
+ * Peers accept an update only as a whole, so one unacceptable record would block all the rest. A
+ * record that the wire format cannot carry, or that exceeds this node's quota, is therefore withheld.
  */
-import type { LocalGossipRecord, LocalGossipRecordId } from '../../../model/record.ts'
+import {
+  GOSSIP_RECORD_KINDS,
+  type LocalGossipRecord,
+  type LocalGossipRecordId,
+  MAX_RECORD_KEY_BYTES,
+  MAX_RECORD_VALUE_BYTES,
+} from '../../../model/record.ts'
 import type { SignedGossipRecordsDigest } from '../../wire/messages.ts'
 import type { GossipEngineSharedState } from '../context.ts'
 import type { Timer } from '../timers.ts'
 import type { NeighbourBroadcaster } from './broadcast.ts'
-import { CompactGossipRecord, chooseHashBucketCountLog2, NodeRecordSet } from './record-set.ts'
+import {
+  CompactGossipRecord,
+  chooseHashBucketCountLog2,
+  NodeRecordSet,
+  quotaBytesOf,
+} from './record-set.ts'
 import type { RecordReplicaStore } from './replicas.ts'
 
 /**
@@ -31,6 +45,16 @@ const EMPTY = new Uint8Array()
 const BATCH_FRACTION = 1 / 1000
 const NO_KINDS: ReadonlySet<number> = new Set()
 
+/** The share of this node's quota that its records may fill. The rest is left for tombstones. */
+const LIVE_SHARE = 3 / 4
+/** The records that describe tasks get a smaller share, which leaves room for the node's own state. */
+const TASK_SHARE = 11 / 16
+const TASK_KINDS: readonly number[] = [
+  GOSSIP_RECORD_KINDS.backends,
+  GOSSIP_RECORD_KINDS.names,
+  GOSSIP_RECORD_KINDS.addressClaim,
+]
+
 interface LocalRecordsDependencies {
   readonly replicas: RecordReplicaStore
   readonly broadcaster: NeighbourBroadcaster
@@ -47,6 +71,9 @@ export class LocalRecordPublisher {
   readonly #broadcaster: NeighbourBroadcaster
   readonly #hasJoined: () => boolean
   readonly #desired = new Map<LocalGossipRecordId, LocalGossipRecord>()
+  #desiredBytes = 0
+  /** The records that cannot be published. They are tried again when other records shrink. */
+  readonly #withheld = new Map<LocalGossipRecordId, LocalGossipRecord>()
   /**
    * The ids of the records to check for changes before the next broadcast. If undefined, all
    * records are checked.
@@ -136,14 +163,42 @@ export class LocalRecordPublisher {
     isComplete: boolean,
     openKinds: ReadonlySet<number> = NO_KINDS,
   ): void {
-    for (const [id, record] of changes) {
-      if (record === undefined) this.#desired.delete(id)
-      else this.#desired.set(id, record)
-      this.#pending?.add(id)
+    const before = { bytes: this.#desiredBytes, withheld: this.#withheld.size }
+    for (const [id, record] of changes) this.#setDesired(id, record)
+    if (this.#desiredBytes < before.bytes)
+      for (const [id, record] of [...this.#withheld]) this.#setDesired(id, record)
+    if (this.#withheld.size !== before.withheld) {
+      const [id = ''] = this.#withheld.keys()
+      this.#ctx.step.emit({
+        kind: 'withheld',
+        count: this.#withheld.size,
+        example: id.slice(0, 120),
+      })
     }
     this.#isComplete ||= isComplete
     this.#openKinds = openKinds
     this.#schedule()
+  }
+
+  /** Accepts a change, or withholds it. The previous version of a withheld record stays published. */
+  #setDesired(id: LocalGossipRecordId, record: LocalGossipRecord | undefined): void {
+    const old = this.#desired.get(id)
+    const growthBytes = (record ? quotaBytesOf(record) : 0) - (old ? quotaBytesOf(old) : 0)
+    if (record !== undefined && !(fitsWireFormat(record) && this.#hasRoom(record, growthBytes))) {
+      this.#withheld.set(id, record)
+      return
+    }
+    this.#withheld.delete(id)
+    if (record === undefined) this.#desired.delete(id)
+    else this.#desired.set(id, record)
+    this.#desiredBytes += growthBytes
+    this.#pending?.add(id)
+  }
+
+  #hasRoom({ kind }: LocalGossipRecord, growthBytes: number): boolean {
+    const share = TASK_KINDS.includes(kind) ? TASK_SHARE : LIVE_SHARE
+    const limitBytes = share * this.#ctx.settings.memberQuotaBytes
+    return growthBytes <= 0 || this.#desiredBytes + growthBytes <= limitBytes
   }
 
   /**
@@ -275,8 +330,13 @@ export class LocalRecordPublisher {
   ): void {
     const { self, signer, step } = this.#ctx
     const bucketBits = chooseHashBucketCountLog2(set.size + entries.length, set.bucketBits)
+    set.apply(entries, { tombstoneHorizon: this.#tombstoneHorizon, bucketBits })
+    if (set.quotaBytes > this.#ctx.settings.memberQuotaBytes) {
+      // Purge all tombstones early to stay within the quota. Peers then fetch all records again.
+      this.#tombstoneHorizon = this.#version
+      set.apply([], { tombstoneHorizon: this.#version, bucketBits })
+    }
     const tombstoneHorizon = this.#tombstoneHorizon
-    set.apply(entries, { tombstoneHorizon, bucketBits })
     const unsigned = {
       kind: 'head',
       node: self,
@@ -333,6 +393,12 @@ export class LocalRecordPublisher {
     this.#hasPublished = true
     this.#signAndBroadcast(replica.set, [], from)
   }
+}
+
+/** True if a peer decodes the record to the same key and value. A lone surrogate has no UTF-8 form. */
+function fitsWireFormat({ key, value }: LocalGossipRecord): boolean {
+  const isKeyValid = key.isWellFormed() && Buffer.byteLength(key) <= MAX_RECORD_KEY_BYTES
+  return isKeyValid && value.length <= MAX_RECORD_VALUE_BYTES
 }
 
 const EMPTY_RECORD = { kind: 0, schema: 0, key: '', value: EMPTY } as const

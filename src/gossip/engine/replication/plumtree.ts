@@ -112,7 +112,10 @@ export class PlumtreeProtocol {
         break
       case 'rejected':
         step.emit({ kind: 'rejected', from, reason: outcome.reason, message: 'delta' })
-        this.#missing.settle(signedDigest.node, from)
+        if (outcome.reason === 'too-large') {
+          step.emit({ kind: 'over-quota', node: signedDigest.node })
+          this.#missing.backOff(signedDigest.node, from)
+        } else this.#missing.settle(signedDigest.node, from)
         break
     }
   }

@@ -10,6 +10,7 @@ import {
   buildGlobalGossipRecordId,
   type GossipRecordId,
   type GossipRecordWithOrigin,
+  type LocalGossipRecord,
   type LocalGossipRecordId,
   localGossipRecordIdOf,
 } from '../../../model/record.ts'
@@ -35,6 +36,8 @@ const EMPTY_RECORD_BYTES = encodeVersionedRecord({
   key: '',
   value: new Uint8Array(),
 }).length
+/** The approximate memory that a stored record takes in addition to its key and value. */
+const RECORD_OVERHEAD_BYTES = 256
 const RECORDS_PER_BUCKET = 64
 const MAX_BUCKET_BITS = 16
 /**
@@ -42,6 +45,13 @@ const MAX_BUCKET_BITS = 16
  * when the number of old versions exceeds this fraction of the number of current records.
  */
 const STALE_SHARE = 1 / 8
+/** The change log is also compacted when its old versions take this many bytes. */
+const MAX_STALE_BYTES = 2 * 2 ** 20
+
+/** Returns the size with which a record counts against its node's quota. */
+export function quotaBytesOf({ key, value }: LocalGossipRecord): number {
+  return RECORD_OVERHEAD_BYTES + key.length + value.length
+}
 
 /**
  * Returns log2 of the number of hash buckets to use for `size` records. The target is 64 records
@@ -72,6 +82,8 @@ export class NodeRecordSet {
   #bucketBits = 0
   #size = 0
   #liveCount = 0
+  #quotaBytes = 0
+  #staleBytes = 0
   /**
    * The gossip records, sorted by version. A record that has been replaced by a newer version stays
    * in this array until the array is compacted.
@@ -94,6 +106,11 @@ export class NodeRecordSet {
 
   get liveCount(): number {
     return this.#liveCount
+  }
+
+  /** The size with which all records, including tombstones, count against their node's quota. */
+  get quotaBytes(): number {
+    return this.#quotaBytes
   }
 
   get bucketBits(): number {
@@ -119,6 +136,7 @@ export class NodeRecordSet {
     if (this.#bucketBits > 0 || this.#size > 2 * RECORDS_PER_BUCKET) return
     // The copy has no spare capacity.
     this.#log = this.#log.filter((entry) => this.#isPresent(entry)).slice()
+    this.#staleBytes = 0
     this.#index = undefined
   }
 
@@ -132,6 +150,7 @@ export class NodeRecordSet {
     { tombstoneHorizon, bucketBits }: GossipRecordDigestParameters,
   ): () => void {
     const before = { bits: this.#bucketBits, log: this.#log, length: this.#log.length }
+    const staleBytesBefore = this.#staleBytes
     this.#rebucket(bucketBits)
     const replaced: (readonly [GossipRecordId, CompactGossipRecord | undefined])[] = []
     for (const entry of records) {
@@ -143,6 +162,7 @@ export class NodeRecordSet {
     this.#cleanLog()
     return () => {
       for (const [id, entry] of replaced.reverse()) this.#put(id, entry)
+      this.#staleBytes = staleBytesBefore
       this.#log = before.log
       this.#log.length = before.length
       this.#rebucket(before.bits)
@@ -200,7 +220,10 @@ export class NodeRecordSet {
   }
 
   #cleanLog(): void {
-    if (this.#log.length - this.#size <= STALE_SHARE * this.#size + RECORDS_PER_BUCKET) return
+    const hasFewStale =
+      this.#log.length - this.#size <= STALE_SHARE * this.#size + RECORDS_PER_BUCKET
+    if (hasFewStale && this.#staleBytes <= MAX_STALE_BYTES) return
+    this.#staleBytes = 0
     this.#log = this.#log.filter((entry) => this.#isPresent(entry))
   }
 
@@ -226,6 +249,8 @@ export class NodeRecordSet {
     this.#bucketDigests[index] = undefined
     this.#size += (entry ? 1 : 0) - (previous ? 1 : 0)
     this.#liveCount += liveness(entry) - liveness(previous)
+    this.#quotaBytes += (entry?.quotaBytes ?? 0) - (previous?.quotaBytes ?? 0)
+    this.#staleBytes += previous?.quotaBytes ?? 0
     return previous
   }
 
@@ -329,6 +354,12 @@ export class CompactGossipRecord implements GossipRecordWithOrigin {
   get value(): Uint8Array {
     const { buffer, byteOffset, length } = Buffer.from(this.packed, 'latin1')
     return new Uint8Array(buffer, byteOffset + VALUE_AT, length - VALUE_AT)
+  }
+
+  /** The result of {@link quotaBytesOf}, computed without unpacking the record. */
+  get quotaBytes(): number {
+    const keyLength = this.rowId.length - this.rowId.indexOf('/', this.node.length + 1) - 1
+    return RECORD_OVERHEAD_BYTES + keyLength + this.packed.length - VALUE_AT
   }
 
   /** The record's truncated SHA-256 as a Latin-1 string, which sorts like the raw bytes. */

@@ -15,7 +15,7 @@ import type { GossipEngineSharedState } from '../context.ts'
 import type { MessageRejectionReason } from '../effects.ts'
 import type { Timer } from '../timers.ts'
 import type { BroadcastTreeLinks } from './broadcast.ts'
-import { CompactGossipRecord, NodeRecordSet } from './record-set.ts'
+import { CompactGossipRecord, NodeRecordSet, quotaBytesOf } from './record-set.ts'
 
 /** A local copy of one node's records, with that node's signed hash of them. */
 export interface NodeGossipRecordsReplica {
@@ -56,7 +56,6 @@ interface Staging {
  * age that fits, about seven weeks.
  */
 export const MAX_GOSSIP_UPDATE_AGE_MS: number = 2 ** 32 - 1
-const MAX_STAGED_BYTES = 256 * 1024 * 1024
 
 /** Stores a copy of the gossip records of every node, including this one. */
 export class RecordReplicaStore {
@@ -154,24 +153,26 @@ export class RecordReplicaStore {
     const { node } = signedDigest
     for (const record of records) {
       if (record.version <= staging.through) continue
+      staging.bytes += quotaBytesOf(record)
+      if (staging.bytes > this.#ctx.settings.memberQuotaBytes) {
+        this.#staging.delete(node)
+        return { kind: 'rejected', reason: 'too-large' }
+      }
       staging.records.push(new CompactGossipRecord(node, record))
-      staging.bytes += record.value.length + record.key.length
       staging.through = record.version
     }
     staging.through = Math.max(staging.through, through)
-    if (staging.bytes > MAX_STAGED_BYTES) {
-      this.#staging.delete(node)
-      return { kind: 'rejected', reason: 'too-large' }
-    }
     if (through < signedDigest.version) {
       this.#staging.set(node, staging)
       return { kind: 'staged', next: this.nextRequestFor(node) }
     }
     this.#staging.delete(node)
-    if (!this.#apply(signedDigest, staging, ageMs)) {
+    const reason = this.#apply(signedDigest, staging, ageMs)
+    if (reason === 'too-large') return { kind: 'rejected', reason }
+    if (reason === 'wrong-digest') {
       if (staging.isFull) this.#needsFullTransfer.delete(node)
       else this.#needsFullTransfer.add(node)
-      return { kind: 'rejected', reason: 'wrong-digest' }
+      return { kind: 'rejected', reason }
     }
     this.#needsFullTransfer.delete(node)
     return { kind: 'applied', isFull: staging.isFull }
@@ -179,27 +180,28 @@ export class RecordReplicaStore {
 
   /**
    * Applies a fully received update of a node's records. If the result does not match the hash that
-   * the node signed, it undoes the update and returns false.
+   * the node signed, or exceeds the node's quota, it undoes the update and returns the reason.
    */
   #apply(
     signedDigest: SignedGossipRecordsDigest,
     { isFull, records }: Staging,
     ageMs: number,
-  ): boolean {
+  ): 'wrong-digest' | 'too-large' | undefined {
     const before = this.#replicas.get(signedDigest.node)
     const set = isFull || before === undefined ? new NodeRecordSet(signedDigest.node) : before.set
     const storedVersion = isFull ? 0 : (before?.signedDigest.version ?? 0)
     const newer = records.filter(({ version }) => version > storedVersion)
     const undo = set.apply(newer, signedDigest)
-    if (Buffer.compare(set.digest(), signedDigest.digest) !== 0) {
+    const isAuthentic = Buffer.compare(set.digest(), signedDigest.digest) === 0
+    if (!isAuthentic || set.quotaBytes > this.#ctx.settings.memberQuotaBytes) {
       undo()
-      return false
+      return isAuthentic ? 'too-large' : 'wrong-digest'
     }
     if (set !== before?.set && before !== undefined) this.#reportReplaced(before.set, set)
     else for (const record of newer) this.report(record)
     set.shrink()
     this.put(signedDigest.node, { signedDigest, set, committedMs: this.#ctx.step.nowMs - ageMs })
-    return true
+    return undefined
   }
 
   /**
@@ -273,6 +275,8 @@ const MAX_REQUESTS = 32
  */
 const REQUESTS_PER_BATCH = 16
 const MAX_SOURCES = 4
+/** After a peer has sent more records of a member than its quota allows, that peer is not asked for them for this long. */
+const OVER_QUOTA_BACKOFF_MS = 30_000
 
 /** Requests record changes that peers have announced but that no broadcast has delivered. */
 export class MissingRecordFetcher {
@@ -283,6 +287,11 @@ export class MissingRecordFetcher {
   readonly #links: BroadcastTreeLinks
   readonly #entries = new Map<NodeId, MissingVersion>()
   readonly #queue = new Set<NodeId>()
+  /**
+   * The transfers that exceeded a member's quota, as `<member> <peer>`. The peer is part of the key
+   * because an unfinished transfer cannot be verified, so the peer may have forged it.
+   */
+  readonly #overQuota = new Set<string>()
   #requestCount = 0
   /** True from reaching `MAX_REQUESTS` until there is room for a batch of requests. */
   #isSaturated = false
@@ -327,6 +336,7 @@ export class MissingRecordFetcher {
   note(node: NodeId, version: number, source: NodeId): void {
     const { membership, timers } = this.#ctx
     if (membership.storedVersionOf(node) >= version || this.#ctx.isRevoked(node)) return
+    if (this.#overQuota.size > 0 && this.#overQuota.has(`${node} ${source}`)) return
     const known = this.#entries.get(node)
     if (known !== undefined) {
       known.version = Math.max(known.version, version)
@@ -374,6 +384,23 @@ export class MissingRecordFetcher {
     if (isHeld) this.#remove(node, entry)
     else if (failedSource !== undefined && entry.requestedFrom === failedSource)
       this.#tryNextSource(node, entry)
+  }
+
+  /**
+   * Stops fetching the records of `node` from the peer `source` for a while, because they exceed the
+   * quota. This does not count as an abandoned request, so it does not prevent this node from joining.
+   */
+  backOff(node: NodeId, source: NodeId): void {
+    const key = `${node} ${source}`
+    if (!this.#overQuota.has(key))
+      this.#ctx.timers.after(OVER_QUOTA_BACKOFF_MS, () => void this.#overQuota.delete(key))
+    this.#overQuota.add(key)
+    const entry = this.#entries.get(node)
+    if (entry === undefined) return
+    if (entry.sources.includes(source)) entry.sources.splice(entry.sources.indexOf(source), 1)
+    if (entry.requestedFrom !== undefined && entry.requestedFrom !== source) return
+    if (entry.sources.length === 0) this.#remove(node, entry)
+    else this.settle(node, source)
   }
 
   /** Stops trying to fetch the missing gossip records of `node`. */
