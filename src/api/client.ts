@@ -11,8 +11,8 @@ import { text as readText } from 'node:stream/consumers'
 import { isErrorCode, translateLegacyErrorCode } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
 import { http } from '../base/net.ts'
-import { connectToTrustedListener, UntrustedListenerError } from '../kernel/listeners.ts'
 import { toSingleLine } from '../base/text.ts'
+import { connectToTrustedListener, UntrustedListenerError } from '../kernel/listeners.ts'
 import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
 
 const TIMEOUT_MS = 5_000

@@ -68,7 +68,10 @@ export function parseVipLabels(
   }
   const vips = texts.filter(({ value }) => ENDS_WITH_PORT.test(value))
   if (vips.length === texts.length) return { vips: vips.map(({ value }) => value) }
-  return assignOptionsToVips(vips, texts.filter(({ value }) => !ENDS_WITH_PORT.test(value)))
+  return assignOptionsToVips(
+    vips,
+    texts.filter(({ value }) => !ENDS_WITH_PORT.test(value)),
+  )
 }
 
 interface TextLabel {
@@ -77,7 +80,10 @@ interface TextLabel {
 }
 
 /** Assigns each label in `rest` to its VIP label as an option, or else returns it as a malformed VIP. */
-function assignOptionsToVips(vips: readonly TextLabel[], rest: readonly TextLabel[]): Pick<TaskPort, 'vips' | 'vipOptions'> {
+function assignOptionsToVips(
+  vips: readonly TextLabel[],
+  rest: readonly TextLabel[],
+): Pick<TaskPort, 'vips' | 'vipOptions'> {
   // An option label belongs to the VIP label with the longest matching key: `VIP_0_DRAIN` belongs
   // to `VIP_0` rather than to `VIP`.
   const vipsByKey = Map.groupBy(vips, ({ key }) => key)

@@ -4,9 +4,9 @@ import { expect, test } from 'vitest'
 import { replaceFile } from '../../src/base/files.ts'
 import { composeConfig, toDiscoveryOptions } from '../../src/config/config.ts'
 import { startDiscovery, type TaskHistory } from '../../src/discovery/discovery.ts'
-import { type Task, taskKeyOf } from '../../src/model/task.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../context.ts'
+import { task } from '../l4lb/records.ts'
 import { HOST, openMesos } from './mesos/simulated-mesos.ts'
 
 const DOWN = 'http://127.0.0.1:1'
@@ -82,7 +82,7 @@ test('leaves the tasks incomplete if a configured agent has never responded', as
   expect(node.names()).toBe('incomplete')
 })
 
-const publishedTask = (name: string) => ({ key: taskKeyOf('recovered', name), name }) as Task
+const publishedTask = (name: string) => task({ frameworkId: 'recovered', id: name, name })
 
 test('published tasks stand in for unreadable sources without saved tasks, until they respond', async () => {
   const directory = testDirectory()

@@ -243,7 +243,9 @@ export class OverlayPeerTracker {
       const { node, kind } = parseGossipRecordId(id)
       if (kind !== GOSSIP_RECORD_KINDS.vtep || node === self) continue
       const record = records.snapshot.rows.get(id)
-      const peer = this.#guard.decode(id, record, (each) => this.#withoutUnplannedSubnets(decodeVtepGossipRecord(each)))?.peer
+      const peer = this.#guard.decode(id, record, (each) =>
+        this.#withoutUnplannedSubnets(decodeVtepGossipRecord(each)),
+      )?.peer
       if (peer === undefined) this.#advertised.delete(node)
       else this.#advertised.set(node, peer)
       if (peer !== undefined) this.#notePredecessor(peer)
