@@ -9,6 +9,7 @@ import { createLocalNodeStatusReader } from '../api/routes/status.ts'
 import { createApiRoutes, createPeerApiRequestHandler } from '../api/routes.ts'
 import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { DaemonContext } from '../base/context.ts'
+import type { NameSeniority } from '../base/name-seniority.ts'
 import { StateFileWriter } from '../base/state-dir.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
 import {
@@ -17,7 +18,13 @@ import {
   startDiscovery,
   type TaskHistory,
 } from '../discovery/discovery.ts'
-import { type DnsComponent, publishDnsRecords, readServedVipNames, startDns } from '../dns/dns.ts'
+import {
+  type DnsComponent,
+  openTaskNameSeniority,
+  publishDnsRecords,
+  readServedVipNames,
+  startDns,
+} from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
@@ -81,17 +88,18 @@ export async function startDaemon(
 
   watchAddressesForbiddenForVips(ctx, reserved.ranges, { config, gossip, masters, networks })
   const drains = await loadDrainedBackendStore(ctx)
+  const seniority = await openTaskNameSeniority(ctx, gossip)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
   const l4lb = await startL4lb(ctx, config.l4lb, l4lbInputs)
   // Do not wait for I/O between here and `publishGossipRecords`. The load balancer is already
   // running, and its gossip records should be published without delay.
   recoverLostTasks(l4lb)
-  const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordSources(discovery))
+  const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordSources(discovery), seniority)
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
   await startHostFirewall(ctx, config, { l4lb, networks })
-  const dns = await startDnsAfterBalancer(ctx, config, { gossip, l4lb, ownRecords })
+  const dns = await startDnsAfterBalancer(ctx, config, { gossip, l4lb, ownRecords, seniority })
   peerState.examineHost(ctx, { gossip, l4lb, dns })
 
   const started = { discovery, gossip, networking, reserved, l4lb, dns }
@@ -174,11 +182,17 @@ async function startDnsAfterBalancer(
     gossip,
     l4lb,
     ownRecords,
-  }: { gossip: Gossip; l4lb: LoadBalancer; ownRecords: RecordSources['dnsRecords'] },
+    seniority,
+  }: {
+    gossip: Gossip
+    l4lb: LoadBalancer
+    ownRecords: RecordSources['dnsRecords']
+    seniority: NameSeniority
+  },
 ): Promise<DnsComponent> {
   await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
   const { whenJoinSettled } = gossip
-  const sources = { gossip, ownRecords, vips: l4lb.names, clusterId, whenJoinSettled }
+  const sources = { gossip, ownRecords, vips: l4lb.names, seniority, clusterId, whenJoinSettled }
   releaseStartupGarbage()
   return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }

@@ -33,7 +33,7 @@ import { addressesInRrSet } from './server/inherited-entries.ts'
 import { findNavstarDnsServerProcesses } from './server/process.ts'
 import { type DnsServer, superviseDnsServer } from './server/supervisor.ts'
 import { decodeDnsGossipPayload } from './zones/codec.ts'
-import { publishDnsRecords } from './zones/publisher.ts'
+import { openTaskNameSeniority, publishDnsRecords } from './zones/publisher.ts'
 import { decodeDnsRecords, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
 
@@ -45,6 +45,7 @@ export {
   decodeDnsGossipPayload,
   decodeDnsRecords,
   isNavstarHostResolver,
+  openTaskNameSeniority,
   planHostResolverChanges,
   pointHostResolverAtNavstar,
   publishDnsRecords,
@@ -74,6 +75,7 @@ export async function startDns(
     gossip,
     ownRecords,
     vips,
+    seniority,
     clusterId,
     whenJoinSettled,
   }: DnsZoneSources & {
@@ -85,7 +87,7 @@ export async function startDns(
   const zones = maintainDnsZones(
     ctx,
     { cnames: options.cnames, clusterId },
-    { gossip, ownRecords, vips },
+    { gossip, ownRecords, vips, seniority },
   )
   const server = await superviseDnsServer(ctx, options, {
     zoneEntries: zones.entries,

@@ -7,6 +7,7 @@
  * 4. `balancer/` computes services and weights, and `health/` ejects backends that fail.
  * 5. `dataplane/` programs the services into the kernel.
  */
+
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Table } from '../base/table.ts'
@@ -56,6 +57,7 @@ import {
   readHostReservedRanges,
   readLocalAddressTest,
 } from './vips/host-addresses.ts'
+import { openVipNameSeniority, VipNameOwners } from './vips/name-owners.ts'
 
 export type { ServiceProgrammingStatus } from './balancer/balancer.ts'
 export type { BackendStatistics, DataplaneKind } from './dataplane/dataplane.ts'
@@ -168,17 +170,20 @@ export async function startL4lb(
   const { policy } = reserved
   const inKernel = await StartupKernelBackendMerger.readKernel(opened)
   const quarantine = await openVipAddressQuarantine(ctx, readServedNames)
+  const seniority = await openVipNameSeniority(ctx, gossip)
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
   const localBackends = drains.apply(taskBackends.records)
 
   const allocator = new VipAllocator(options.ranges.map(cidrToVipRange))
   const registry = scope.own(new BackendRegistry(ctx, { localBackends, gossip, allocator }))
+  const nameOwners = scope.own(new VipNameOwners({ seniority, localBackends, registry, gossip }))
   const file = new VipAddressReservationFile(ctx.stateDirectory)
   const publisher = await BackendPublisher.start(ctx, options, {
     localBackends,
     gossip,
     allocator,
     file,
+    seniority,
   })
   const problems = () => [taskBackends, registry, publisher].flatMap((each) => each.problems())
 
@@ -199,6 +204,7 @@ export async function startL4lb(
     nodeIp,
     failureReports,
     quarantine,
+    nameOwners,
     startup: {
       inherited,
       whenJoinSettled: gossip.whenJoinSettled,

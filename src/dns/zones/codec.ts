@@ -11,6 +11,7 @@
  * | task name | scheduler count (1), then address list and framework name of each | |
  * | address list, agent first | | |
  * | port count (1), then each port | | |
+ * | time count (1), then each time (8); absent in the previous version | | |
  *
  * A port consists of IP protocol (1), port (2), host port (2), name, VIP label count (1) and the
  * labels. An unknown number is 0. A string is preceded by its length (1). An address list is
@@ -33,6 +34,11 @@ export interface TaskDnsGossipPayload
    * task id and the Mesos agent's number, e.g. `x7k2f-s12`.
    */
   readonly suffix: string
+  /**
+   * The Unix time in milliseconds of each of the task's claims on a DNS name: first its own name,
+   * then the name of each of its VIPs. The earliest claim wins a contested name.
+   */
+  readonly claimTimesMs?: readonly number[]
 }
 
 /** The fields of a node from which its DNS records are built. */
@@ -121,6 +127,7 @@ function writeTask(writer: FieldWriter, task: TaskDnsGossipPayload): void {
     writer.shortText(name ?? '')
     writeList(writer, vips, (vip) => writer.shortText(vip))
   })
+  if (task.claimTimesMs) writeList(writer, task.claimTimesMs, (sinceMs) => writer.u53(sinceMs))
 }
 
 function writeAddresses(writer: FieldWriter, addresses: readonly Ip[]): void {
@@ -185,9 +192,22 @@ function readTask(reader: FieldReader): TaskDnsGossipPayload | undefined {
   const [suffix, frameworkName, name] = [reader.shortText(), reader.shortText(), reader.shortText()]
   const [agentIp, ...addresses] = readAddresses(reader)
   const ports = readList(reader, () => readPort(reader))
-  return (
-    agentIp && { kind: 'task', isUnhealthy, suffix, frameworkName, name, agentIp, addresses, ports }
-  )
+  if (agentIp === undefined) return undefined
+  const task: TaskDnsGossipPayload = {
+    kind: 'task',
+    isUnhealthy,
+    suffix,
+    frameworkName,
+    name,
+    agentIp,
+    addresses,
+    ports,
+  }
+  if (reader.remainingBytes === 0) return task
+  // The times are optional, so a fault in them must not invalidate the record.
+  const rest = reader.subReader(reader.remainingBytes)
+  const claimTimesMs = readList(rest, () => rest.u53())
+  return rest.hasFailed || claimTimesMs.length === 0 ? task : { ...task, claimTimesMs }
 }
 
 function readPort(reader: FieldReader): TaskPort | undefined {

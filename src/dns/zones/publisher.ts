@@ -3,9 +3,16 @@
  * per running task, one for the node itself, and one for the Mesos masters. Task records are
  * updated on each change. The node's address and the masters have no change events and are polled.
  */
+
 import { hash } from 'node:crypto'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
+import {
+  type NameClaim,
+  type NameSeniority,
+  openNameSeniority,
+  UNDATED_CLAIM_MS,
+} from '../../base/name-seniority.ts'
 import { Table } from '../../base/table.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
@@ -18,11 +25,14 @@ import {
 import type { Task, TaskKey } from '../../model/task.ts'
 import {
   type DnsGossipPayload,
+  decodeDnsGossipPayload,
   encodeDnsGossipPayload,
   type MesosMasterAddressReport,
   type NodeFieldsForDnsRecords,
   type TaskDnsGossipPayload,
 } from './codec.ts'
+import type { GossipTablesForDns } from './registry.ts'
+import { listDatedTaskClaims } from './task-records.ts'
 
 /** The local data from which this node's DNS records are generated. */
 export interface LocalDnsRecordSources {
@@ -38,17 +48,71 @@ export interface LocalDnsRecordSources {
 
 const POLL_MS = 1000
 
+/** Restores the times of this node's claims on task names, and keeps them saved in `task-names.json`. */
+export function openTaskNameSeniority(
+  ctx: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
+  gossip: GossipTablesForDns['gossip'],
+): Promise<NameSeniority> {
+  const kind = GOSSIP_RECORD_KINDS.names
+  return openNameSeniority(ctx, 'task-names.json', { gossip, kind, claimsIn })
+}
+
+function claimsIn(record: LocalGossipRecord) {
+  const payload = decodeDnsGossipPayload(record)
+  return payload?.kind === 'task' ? listDatedTaskClaims(payload) : []
+}
+
+type NamedTask = readonly [TaskKey, TaskDnsGossipPayload | undefined]
+
+/** Tracks the DNS names that each local task claims, and adds the times of the claims to its record. */
+class TaskNameClaims {
+  readonly #seniority: NameSeniority
+  readonly #byTask = new Map<TaskKey, readonly NameClaim[]>()
+
+  constructor(seniority: NameSeniority) {
+    this.#seniority = seniority
+  }
+
+  /** Updates the claims of changed tasks, and returns those tasks with the times of their claims. */
+  date(tasks: readonly NamedTask[], areTasksKnown: boolean): readonly NamedTask[] {
+    const claimsOf = ([key]: NamedTask) => this.#byTask.get(key) ?? []
+    const removed = tasks.flatMap(claimsOf)
+    for (const [key, task] of tasks) {
+      // Encoding cuts long names and lists, so derive the claims from the bytes that peers receive.
+      if (task !== undefined) this.#byTask.set(key, claimsIn(encodeDnsGossipPayload('task/', task)))
+      else this.#byTask.delete(key)
+    }
+    this.#seniority.update(tasks.flatMap(claimsOf), removed, areTasksKnown)
+    const timeOf = (claim: NameClaim) => this.#seniority.sinceMsOf(claim) ?? UNDATED_CLAIM_MS
+    return tasks.map((named) => {
+      const [key, task] = named
+      return [key, task && { ...task, claimTimesMs: claimsOf(named).map(timeOf) }]
+    })
+  }
+
+  tasksClaiming(names: ReadonlySet<string>): readonly TaskKey[] {
+    const matching = [...this.#byTask].filter(([, claims]) =>
+      claims.some(({ name }) => names.has(name)),
+    )
+    return matching.map(([key]) => key)
+  }
+}
+
 /**
  * Encodes the DNS data of this node, its tasks and the Mesos masters as gossip records, from which
  * all nodes build their DNS zones. The returned table is kept up to date until shutdown.
+ *
+ * @param seniority dates the tasks' claims on their names; without it, they are published undated
  */
 export function publishDnsRecords(
   { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
   sources: LocalDnsRecordSources,
+  seniority?: NameSeniority,
 ): Table<LocalGossipRecordId, LocalGossipRecord> {
   const { tasks } = sources
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   const slots = new RecordKeyPool()
+  const claims = seniority && new TaskNameClaims(seniority)
   const poll = () => JSON.stringify([sources.nodeIp(), sources.agentPort(), sources.masters()])
   let published = ''
   // Publishes the DNS data of the given tasks by gossip. The same update also carries this node's
@@ -57,7 +121,8 @@ export function publishDnsRecords(
   const publish = (keys: Iterable<TaskKey>): void => {
     published = poll()
     const { rows, isComplete } = tasks.snapshot
-    const named = [...keys].map((key) => [key, buildTaskSource(rows.get(key))] as const)
+    const undated = [...keys].map((key) => [key, buildTaskSource(rows.get(key))] as const)
+    const named = claims?.date(undated, isComplete) ?? undated
     const removed = named.filter(([, task]) => task === undefined)
     const updates: (readonly [string, DnsGossipPayload | undefined])[] = [
       ...removed.flatMap(([key]) => slots.free(key)).map((slot) => [slot, undefined] as const),
@@ -70,6 +135,7 @@ export function publishDnsRecords(
   }
   publish(tasks.snapshot.rows.keys())
   scope.defer(tasks.onChange(({ keys }) => publish(keys)))
+  if (claims) scope.defer(seniority.onChange((names) => publish(claims.tasksClaiming(names))))
   scope.run(async (signal) => {
     for (;;) {
       await pollUntil(() => poll() !== published, { clock, periodMs: POLL_MS, signal })

@@ -5,8 +5,14 @@
  * {@link DnsNameConflictResolver} picks one winner when different services map to the same DNS
  * name. `rrsets.ts` merges the winners' records into RRsets.
  */
+
 import { type Answer, decode, encode } from 'dns-packet'
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import {
+  compareNameClaims,
+  type PublishedNameClaims,
+  UNDATED_CLAIM_MS,
+} from '../../base/name-seniority.ts'
 import { type Ip, ipToBigint, isIpv4, writeIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 
@@ -160,9 +166,13 @@ export interface DnsNameClaim {
   readonly subject: string
   /**
    * The service or node that wants to publish the DNS name, e.g. `app.group@marathon`. If several
-   * want the same name, the alphabetically first gets it.
+   * want the same name, the one with the earliest `sinceMs` gets it, or else the one that sorts first.
    */
   readonly claimant: string
+  /** The Unix time in milliseconds since which the claim exists. Only the names of tasks have one. */
+  readonly sinceMs?: number
+  /** A claim of a dead node loses to every claim of a live node. */
+  readonly isOfDeadNode?: true
   readonly records: readonly DnsResourceRecord[]
 }
 
@@ -174,6 +184,9 @@ interface DnsRecordSink {
 
 interface Claimant<Source> {
   readonly claimant: string
+  readonly isOfDeadNode: boolean
+  /** The earliest time among the claims of `sources`. If undefined, it is computed when a conflict needs it. */
+  sinceMs: number | undefined
   /**
    * The tasks or nodes that publish this DNS name together, such as all instances of one service.
    * Never empty.
@@ -183,10 +196,12 @@ interface Claimant<Source> {
 
 /**
  * Decides which DNS records are served when different services or nodes want the same DNS name. The
- * service or node that sorts first alphabetically gets the name. Tasks of the same service do not
+ * senior claimant gets the name (`base/name-seniority.ts`). Tasks of the same service do not
  * conflict, and can share one name.
  */
-export class DnsNameConflictResolver<Source> {
+export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
+  /** Called when the claims on a name change while it is contested, and when the contest ends. */
+  onContestChanged: ((subject: string) => void) | undefined
   readonly #sets: DnsRecordSink
   readonly #claimsOf: (source: Source) => readonly DnsNameClaim[]
   /**
@@ -216,49 +231,36 @@ export class DnsNameConflictResolver<Source> {
   }
 
   /**
-   * Yields each DNS name that several services or nodes want to publish, with a list of them. The
-   * first in the list is the one whose records are served.
+   * Yields each DNS name that several services or nodes want to publish, with a list of those on
+   * live nodes. The first in the list is the one whose records are served.
    */
   *conflicts(): Iterable<readonly [subject: string, claimants: readonly string[]]> {
     for (const [subject, claimants] of this.#claimants) {
-      if (claimants.length > 1) yield [subject, claimants.map(({ claimant }) => claimant)]
+      if (claimants.length === 1) continue
+      yield [
+        subject,
+        claimants.filter((each) => !each.isOfDeadNode).map(({ claimant }) => claimant),
+      ]
     }
+  }
+
+  claimantsOf(subject: string): readonly string[] {
+    return this.#readClaimants(subject).map(({ claimant }) => claimant)
+  }
+
+  earliestTimesOf(subject: string): ReadonlyMap<string, number> {
+    const times = new Map<string, number>()
+    for (const each of this.#readClaimants(subject)) {
+      const sinceMs = this.#sinceMsOf(subject, each)
+      times.set(each.claimant, Math.min(sinceMs, times.get(each.claimant) ?? sinceMs))
+    }
+    return times
   }
 
   put(source: Source): void {
     const claims = this.#claimsOf(source)
-    for (const { subject, claimant, records } of claims) {
-      const claimants = this.#claimants.get(subject) ?? this.#promoteSoleSource(subject)
-      const [winner] = claimants
-      const own = claimants.find((each) => each.claimant === claimant)
-      if (winner === undefined) this.#soleSources.set(subject, source)
-      else if (own !== undefined) own.sources.push(source)
-      else {
-        const all = [...claimants, { claimant, sources: [source] }]
-        this.#claimants.set(subject, all.sort(compareClaimants))
-        if (claimant < winner.claimant) this.#sets.drop(this.#recordsOf(subject, winner))
-      }
-      if (winner === undefined || claimant <= winner.claimant) this.#sets.put(records)
-    }
+    for (const claim of claims) this.#put(claim, source)
     this.#latest = { source, claims }
-  }
-
-  /**
-   * Prepares a DNS name for having several competing publishers, such as tasks or nodes. Moves the
-   * name's only publisher so far from `#soleSources` to a new list in `#claimants`, and returns
-   * that list.
-   */
-  #promoteSoleSource(subject: string): readonly Claimant<Source>[] {
-    const source = this.#soleSources.get(subject)
-    if (source === undefined) return []
-    const claims = this.#latest?.source === source ? this.#latest.claims : this.#claimsOf(source)
-    // A task or node may request the same DNS name twice. Only its first request was stored, so use
-    // the first match.
-    const { claimant = '' } = claims.find((each) => each.subject === subject) ?? {}
-    const claimants = [{ claimant, sources: [source] }]
-    this.#soleSources.delete(subject)
-    this.#claimants.set(subject, claimants)
-    return claimants
   }
 
   /**
@@ -269,40 +271,125 @@ export class DnsNameConflictResolver<Source> {
     for (const claim of this.#claimsOf(source)) this.#drop(claim, source)
   }
 
-  #drop({ subject, claimant, records }: DnsNameClaim, source: Source): void {
+  #put(claim: DnsNameClaim, source: Source): void {
+    const { subject, records, sinceMs = UNDATED_CLAIM_MS } = claim
+    const claimants = this.#readClaimants(subject)
+    const [winner] = claimants
+    if (winner === undefined) {
+      this.#soleSources.set(subject, source)
+      this.#sets.put(records)
+      return
+    }
+    this.#soleSources.delete(subject)
+    const own = claimants.find((each) => isClaimOf(each, claim))
+    own?.sources.push(source)
+    if (own?.sinceMs !== undefined) own.sinceMs = Math.min(own.sinceMs, sinceMs)
+    if (own === winner) this.#sets.put(records)
+    this.#rank(subject, own ? claimants : [...claimants, toClaimant(claim, source)], winner)
+  }
+
+  /**
+   * Returns the claimants of a DNS name, the winner first. If the name is in `#soleSources`, the
+   * result is a new list, which is not stored yet.
+   */
+  #readClaimants(subject: string): readonly Claimant<Source>[] {
+    const source = this.#soleSources.get(subject)
+    if (source === undefined) return this.#claimants.get(subject) ?? []
+    const claims = this.#latest?.source === source ? this.#latest.claims : this.#claimsOf(source)
+    // A task or node may request the same DNS name twice. Only its first request was stored, so use
+    // the first match.
+    const claim = claims.find((each) => each.subject === subject)
+    return claim === undefined ? [] : [toClaimant(claim, source)]
+  }
+
+  #drop(claim: DnsNameClaim, source: Source): void {
+    const { subject, records, sinceMs = UNDATED_CLAIM_MS } = claim
     if (this.#soleSources.get(subject) === source) {
       this.#soleSources.delete(subject)
       this.#sets.drop(records)
       return
     }
     const claimants = this.#claimants.get(subject) ?? []
-    const own = claimants.find((each) => each.claimant === claimant)
+    const [winner] = claimants
+    const own = claimants.find((each) => isClaimOf(each, claim))
     const at = own?.sources.indexOf(source) ?? -1
-    if (own === undefined || at < 0) return
+    if (own === undefined || winner === undefined || at < 0) return
     own.sources.splice(at, 1)
-    const isWinner = own === claimants[0]
-    if (isWinner) this.#sets.drop(records)
-    if (own.sources.length > 0) return
-    const remaining = claimants.filter((each) => each !== own)
-    const [nextWinner] = remaining
-    if (nextWinner === undefined) this.#claimants.delete(subject)
-    else this.#claimants.set(subject, remaining)
-    if (nextWinner !== undefined && isWinner) this.#sets.put(this.#recordsOf(subject, nextWinner))
+    if (own === winner) this.#sets.drop(records)
+    if (own.sinceMs === sinceMs) {
+      own.sinceMs = undefined
+      if (claimants.length > 1) this.#sinceMsOf(subject, own, sinceMs)
+    }
+    const remaining = own.sources.length > 0 ? claimants : claimants.filter((each) => each !== own)
+    if (claimants.length === 2) this.onContestChanged?.(subject)
+    this.#rank(subject, remaining, winner)
   }
 
-  #recordsOf(
+  /** Stores the claimants of a name in order of rank, and exchanges the records if the winner changes. */
+  #rank(
     subject: string,
-    { claimant, sources }: Claimant<Source>,
-  ): readonly DnsResourceRecord[] {
-    const claims = sources.flatMap((source) => this.#claimsOf(source))
-    return claims.flatMap((claim) =>
-      claim.subject === subject && claim.claimant === claimant ? claim.records : [],
+    claimants: readonly Claimant<Source>[],
+    oldWinner: Claimant<Source>,
+  ): void {
+    const dated = (each: Claimant<Source>) => ({
+      claimant: each.claimant,
+      sinceMs: this.#sinceMsOf(subject, each),
+    })
+    const compare = (left: Claimant<Source>, right: Claimant<Source>) =>
+      Number(left.isOfDeadNode) - Number(right.isOfDeadNode) ||
+      compareNameClaims(dated(left), dated(right))
+    const ranked = claimants.length > 1 ? claimants.toSorted(compare) : claimants
+    const [winner] = ranked
+    if (winner === undefined) this.#claimants.delete(subject)
+    else this.#claimants.set(subject, ranked)
+    if (ranked.length > 1) this.onContestChanged?.(subject)
+    if (winner === undefined || winner === oldWinner) return
+    this.#sets.drop(this.#recordsOf(subject, oldWinner))
+    this.#sets.put(this.#recordsOf(subject, winner))
+  }
+
+  /**
+   * Returns the earliest time among a claimant's tasks.
+   *
+   * @param floorMs a known lower bound. The tasks of a contested name all adopt the earliest time, so
+   * the search usually ends at the first task.
+   */
+  #sinceMsOf(subject: string, claimant: Claimant<Source>, floorMs = 0): number {
+    if (claimant.sinceMs !== undefined) return claimant.sinceMs
+    let earliestMs = Number.POSITIVE_INFINITY
+    for (const source of claimant.sources) {
+      const claim = this.#findClaim(source, subject, claimant)
+      earliestMs = Math.min(earliestMs, claim?.sinceMs ?? UNDATED_CLAIM_MS)
+      if (earliestMs <= floorMs) break
+    }
+    claimant.sinceMs = earliestMs
+    return earliestMs
+  }
+
+  #recordsOf(subject: string, claimant: Claimant<Source>): readonly DnsResourceRecord[] {
+    return claimant.sources.flatMap(
+      (source) => this.#findClaim(source, subject, claimant)?.records ?? [],
+    )
+  }
+
+  #findClaim(
+    source: Source,
+    subject: string,
+    claimant: Claimant<Source>,
+  ): DnsNameClaim | undefined {
+    return this.#claimsOf(source).find(
+      (claim) => claim.subject === subject && isClaimOf(claimant, claim),
     )
   }
 }
 
-function compareClaimants(left: Claimant<unknown>, right: Claimant<unknown>): number {
-  return left.claimant < right.claimant ? -1 : 1
+function toClaimant<Source>(claim: DnsNameClaim, source: Source): Claimant<Source> {
+  const { claimant, isOfDeadNode = false, sinceMs = UNDATED_CLAIM_MS } = claim
+  return { claimant, isOfDeadNode, sinceMs, sources: [source] }
+}
+
+function isClaimOf({ claimant, isOfDeadNode }: Claimant<unknown>, claim: DnsNameClaim): boolean {
+  return claim.claimant === claimant && (claim.isOfDeadNode ?? false) === isOfDeadNode
 }
 
 /**

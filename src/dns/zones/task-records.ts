@@ -6,6 +6,7 @@
  * **Source:** dcos-net `apps/dcos_dns/src/dcos_dns_mesos.erl`, `dcos_dns_zk_record_server.erl`;
  * Mesos-DNS `records/generator.go`, `records/chains.go`
  */
+import { type DatedNameClaim, UNDATED_CLAIM_MS } from '../../base/name-seniority.ts'
 import { toDnsLabel, toDnsName } from '../../model/dns-name.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Port } from '../../model/port.ts'
@@ -40,14 +41,19 @@ export function buildTaskDnsNames(
   task: TaskDnsGossipPayload,
   node: string,
 ): readonly DnsNameClaim[] {
-  const { name, frameworkName, agentIp, addresses } = task
+  const { name, frameworkName, agentIp, addresses, claimTimesMs = [] } = task
   const [label, framework] = [toDnsLabel(name), toDnsLabel(frameworkName)]
   if (label === '' || framework === '') return []
   const own = `${label}.${framework}`
   const records = [...directoryRecords(task, own), ...mesosRecords(task, label)]
-  const containers = addresses.filter((address) => address !== agentIp)
+  const containers = [...new Set(addresses)].filter((address) => address !== agentIp)
   return [
-    { subject: `task ${own}`, claimant: `${name}@${frameworkName}`, records },
+    {
+      subject: `task ${own}`,
+      claimant: `${name}@${frameworkName}`,
+      sinceMs: claimTimesMs[0] ?? UNDATED_CLAIM_MS,
+      records,
+    },
     ...buildVipClaims(task),
     ...containers.map((address) => ({
       subject: toReverseDnsName(address),
@@ -55,6 +61,13 @@ export function buildTaskDnsNames(
       records: buildPtrRecords(address, containerName(own)),
     })),
   ]
+}
+
+/** Lists the claims of a task that are decided by seniority, in the order of `claimTimesMs`. */
+export function listDatedTaskClaims(task: TaskDnsGossipPayload): readonly DatedNameClaim[] {
+  return buildTaskDnsNames(task, '').flatMap(({ subject: name, claimant, sinceMs }) =>
+    sinceMs === undefined ? [] : [{ name, claimant, sinceMs }],
+  )
 }
 
 function containerName(own: string): string {
@@ -148,7 +161,11 @@ function portRecords(
 /**
  * Returns the SRV records for the ports of a task's named VIPs, by port number and by port name.
  */
-function buildVipClaims({ frameworkName, ports }: TaskDnsGossipPayload): readonly DnsNameClaim[] {
+function buildVipClaims({
+  frameworkName,
+  ports,
+  claimTimesMs = [],
+}: TaskDnsGossipPayload): readonly DnsNameClaim[] {
   const claims = new Map<string, DnsNameClaim & { readonly records: DnsResourceRecord[] }>()
   for (const { protocol, name = '', vips } of ports) {
     for (const label of vips) {
@@ -156,7 +173,13 @@ function buildVipClaims({ frameworkName, ports }: TaskDnsGossipPayload): readonl
       const vip = `${toDnsName(host)}.${toDnsName(frameworkName)}`
       if (address !== undefined || port === undefined || vip.startsWith('.')) continue
       const claimant = `${host}@${frameworkName}`
-      const claim = claims.get(claimant) ?? { subject: `vip ${vip}`, claimant, records: [] }
+      const sinceMs = claimTimesMs[1 + claims.size] ?? UNDATED_CLAIM_MS
+      const claim = claims.get(claimant) ?? {
+        subject: `vip ${vip}`,
+        claimant,
+        sinceMs,
+        records: [],
+      }
       const target = `${vip}.${VIP_DNS_ZONE}`
       const labels = [String(port), toDnsLabel(name)].filter((each) => each !== '')
       const names = labels.map((each) => `_${each}._${protocol}.${target}`)

@@ -10,7 +10,9 @@
 import type { DaemonContext } from '../../base/context.ts'
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
+import type { NameSeniority } from '../../base/name-seniority.ts'
 import type { Table } from '../../base/table.ts'
+import { formatList } from '../../base/text.ts'
 import { DNS_TTL_SECONDS, toDnsLabel, type VipDnsName } from '../../model/dns-name.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -52,6 +54,8 @@ export interface DnsZoneOptions {
 export interface DnsZoneSources extends GossipTablesForDns {
   /** The DNS names and addresses of the VIPs that this node serves. */
   readonly vips: Table<string, VipDnsName>
+  /** The times of this node's claims on task names, which depend on the claims of all nodes. */
+  readonly seniority?: Pick<NameSeniority, 'compareWith' | 'review'> | undefined
 }
 
 export interface DnsZones {
@@ -71,13 +75,14 @@ export interface DnsZones {
 export function maintainDnsZones(
   { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
   { cnames, clusterId }: DnsZoneOptions,
-  { gossip, ownRecords, vips }: DnsZoneSources,
+  { gossip, ownRecords, vips, seniority }: DnsZoneSources,
 ): DnsZones {
   const { self } = gossip
   const sets = new DnsResourceRecordSetTable()
   const claims = new DnsNameConflictResolver<GossipRecordForDns>(sets, (published) =>
     buildClaims(published, self, clock),
   )
+  claims.onContestChanged = (subject) => seniority?.review(subject)
   const aliases = aliasEntries(clusterId)
   let served: ReadonlyMap<string, VipDnsName> = new Map()
   let areTasksKnown = false
@@ -100,6 +105,7 @@ export function maintainDnsZones(
   const registry = scope.own(
     new GossipedDnsRecordWatcher({ clock, log }, { gossip, ownRecords }, claims, (isComplete) => {
       areTasksKnown = isComplete
+      if (isComplete) seniority?.compareWith(claims)
       publish()
     }),
   )
@@ -159,17 +165,11 @@ function buildClaims(
 }
 
 /**
- * Prepended to the name of a dead node's service, so that the service loses every conflict over a
- * DNS name. The alphabetically first service wins a conflict, and this character sorts last.
- */
-const DEAD_CLAIMANT_PREFIX = '\uffff'
-
-/**
  * Gives a dead node's request for a DNS name the lowest priority. If a live node requests the same
  * name, the live node's records are served.
  */
 function asClaimOfDeadNode(claim: DnsNameClaim): DnsNameClaim {
-  return { ...claim, claimant: DEAD_CLAIMANT_PREFIX + claim.claimant }
+  return { ...claim, isOfDeadNode: true }
 }
 
 function asLastResort(claim: DnsNameClaim): DnsNameClaim {
@@ -183,10 +183,9 @@ function asLastResort(claim: DnsNameClaim): DnsNameClaim {
 function findCollisions(
   claims: DnsNameConflictResolver<GossipRecordForDns>,
 ): readonly NavstarError[] {
-  return [...claims.conflicts()].flatMap(([subject, claimants]) => {
-    const [winner, ...losers] = claimants.filter((each) => !each.startsWith(DEAD_CLAIMANT_PREFIX))
+  return [...claims.conflicts()].flatMap(([subject, [winner, ...losers]]) => {
     if (!subject.startsWith('task ') || losers.length === 0) return []
-    const attempt = `name ${losers.join(', ')} ${subject.slice(5)}`
+    const attempt = `name ${formatList(losers)} ${subject.slice(5)}`
     return new NavstarError('NAME_COLLISION', { attempt, cause: `${winner} has the name` })
   })
 }

@@ -23,6 +23,7 @@ import { isUtf8 } from 'node:buffer'
 import { hash } from 'node:crypto'
 import { FieldReader, FieldWriter } from '../../base/bytes.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { UNDATED_CLAIM_MS } from '../../base/name-seniority.ts'
 import {
   type BackendRecord,
   type BackendRecordKey,
@@ -66,10 +67,14 @@ const DRAIN_SHIFT = 4
  * input.
  *
  * @param backends at least one, all with the same VIP, port and protocol
+ * @param labelSinceMs the time since which the VIP's label claims its DNS name
  * @returns no record if the VIP's gossip key is too long, and an error in `problem` if any data had
  * to be omitted
  */
-export function encodeBackendsAsGossipRecord(backends: readonly BackendRecord[]): {
+export function encodeBackendsAsGossipRecord(
+  backends: readonly BackendRecord[],
+  labelSinceMs?: number,
+): {
   readonly record?: LocalGossipRecord
   readonly problem?: NavstarError
 } {
@@ -83,7 +88,12 @@ export function encodeBackendsAsGossipRecord(backends: readonly BackendRecord[])
   const distinct = distinctOptions(ordered.map(({ options }) => options))
   const entries = distinct.slice(0, MAX_OPTION_ENTRIES)
   const { nodeIp, zone } = first
-  writeHeader(writer, { nodeIp, zone, options: entries.map(([, options]) => options) })
+  writeHeader(writer, {
+    nodeIp,
+    zone,
+    labelSinceMs,
+    options: entries.map(([, options]) => options),
+  })
   const optionNumbers = new Map(entries.map(([text], number) => [text, number] as const))
   const omitted = writeBackends(writer, ordered, { nodeIp, optionNumbers })
   const { backends: kind } = GOSSIP_RECORD_KINDS
@@ -306,10 +316,11 @@ export function derivePeerBackendKey(node: NodeId, ownKey: BackendRecordKey): Ba
  * | --- | --- | --- |
  * | size | 1 | length of the remaining header |
  * | node address | 16 | IPv4 addresses are IPv4-mapped |
- * | count | 1 | number of option entries; absent if there are no options and no zone |
+ * | count | 1 | number of option entries; absent if all further fields are |
  * | size | 1 | length of one entry; newer versions may append fields |
  * | entries | 18 each | see below |
- * | zone | 1 + n | length and text; absent if the node has no zone |
+ * | zone | 1 + n | length and text; empty or absent if the node has no zone |
+ * | label time | 8 | Unix time in milliseconds of the label's claim on its DNS name; absent for a fixed address |
  *
  * Each distinct combination of options is one entry, and a set usually has at most one. A field
  * that is 0, or has a value that this version does not know, leaves its option unset.
@@ -331,16 +342,19 @@ interface SetHeader {
    */
   readonly options: readonly (VipOptions | undefined)[]
   readonly zone?: LocalityZone | undefined
+  readonly labelSinceMs?: number | undefined
 }
 
-function writeHeader(writer: FieldWriter, { nodeIp, options, zone }: SetHeader): void {
+function writeHeader(
+  writer: FieldWriter,
+  { nodeIp, options, zone, labelSinceMs }: SetHeader,
+): void {
   const header = new FieldWriter()
   header.ip16(nodeIp)
-  if (options.length > 0 || zone !== undefined) writeOptionTable(header, options)
-  if (zone !== undefined) {
-    header.u8(zone.length)
-    header.bytes(Buffer.from(zone))
-  }
+  const hasZoneField = zone !== undefined || labelSinceMs !== undefined
+  if (options.length > 0 || hasZoneField) writeOptionTable(header, options)
+  if (hasZoneField) header.shortText(zone ?? '')
+  if (labelSinceMs !== undefined) header.u53(labelSinceMs)
   writer.u8(header.sizeBytes)
   writer.bytes(header.finish())
 }
@@ -355,7 +369,13 @@ function readHeader(reader: FieldReader): SetHeader | undefined {
   if (header.hasFailed) return undefined
   const options = readOptionTable(header)
   const zone = parseLocalityZone(Buffer.from(header.view(header.u8())).toString('latin1'))
-  return { nodeIp, options, zone }
+  const labelSinceMs = header.u53()
+  return { nodeIp, options, zone, labelSinceMs: header.hasFailed ? undefined : labelSinceMs }
+}
+
+/** Returns the time since which the label of a list of backends claims its DNS name. */
+export function decodeLabelSinceMs({ value }: Pick<LocalGossipRecord, 'value'>): number {
+  return readHeader(new FieldReader(value))?.labelSinceMs ?? UNDATED_CLAIM_MS
 }
 
 const ENTRY_BYTES = 18
@@ -454,7 +474,7 @@ export type VipPortAndProtocol = Pick<BackendRecord, 'vip' | 'vipPort' | 'protoc
  * Parses a gossip record key such as `tcp/named:/web@marathon:80` or `udp/address:10.1.2.3:53`.
  * Returns undefined if the key is malformed or not in canonical form.
  */
-function parseVipKey(text: string): VipPortAndProtocol | undefined {
+export function parseVipKey(text: string): VipPortAndProtocol | undefined {
   const match = /^(tcp|udp)\/(named|address):(.*):(\d{1,5})$/su.exec(text)
   const protocol = parseProtocol(match?.[1] ?? '')
   const [, , kind, target = '', port = ''] = match ?? []

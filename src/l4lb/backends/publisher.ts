@@ -7,10 +7,12 @@
  * back until this node has tried to join the cluster. They are also saved to disk, so that they
  * survive a restart.
  */
+
 import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
+import type { NameSeniority } from '../../base/name-seniority.ts'
 import { Table } from '../../base/table.ts'
 import {
   type BackendRecord,
@@ -29,6 +31,7 @@ import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
 import { decodeVipAddressReservation, type VipAllocator } from '../vips/allocator.ts'
 import { LocalVipAddressReservations, type VipAddressReservationFile } from '../vips/claims.ts'
+import { toNameClaim } from '../vips/name-owners.ts'
 import { encodeBackendsAsGossipRecord } from './codec.ts'
 import type { GossipApiForLoadBalancer } from './registry.ts'
 
@@ -40,6 +43,8 @@ export interface BackendPublisherDependencies {
   readonly gossip: Pick<GossipApiForLoadBalancer, 'self' | 'records' | 'whenJoinSettled'>
   readonly allocator: VipAllocator
   readonly file: Pick<VipAddressReservationFile, 'read' | 'write'>
+  /** The times of the labels' claims on their DNS names. Without it, backends are published undated. */
+  readonly seniority?: Pick<NameSeniority, 'sinceMsOf' | 'onChange'>
 }
 
 const COOL_DOWN_CHECK_MS = 10_000
@@ -61,7 +66,7 @@ export class BackendPublisher {
   readonly #log: Log
   /** This node's backends as of the previous change notification, used to compute differences. */
   #lastBackends: ReadonlyMap<BackendRecordKey, BackendRecord> = new Map()
-  readonly #sets = new LocalBackendSets()
+  readonly #sets: LocalBackendSets
   readonly #claims: LocalVipAddressReservations
   readonly #wakeup = new AsyncWakeupSignal()
   readonly #saveWakeup = new AsyncWakeupSignal()
@@ -74,13 +79,14 @@ export class BackendPublisher {
   private constructor(
     ctx: PublisherContext,
     options: PublisherOptions,
-    { localBackends, gossip, allocator, file }: BackendPublisherDependencies,
+    { localBackends, gossip, allocator, file, seniority }: BackendPublisherDependencies,
   ) {
     const metrics = l4lbMetrics(ctx.registry)
     this.#ctx = ctx
     this.#localBackends = localBackends
     this.#gossip = gossip
     this.#file = file
+    this.#sets = new LocalBackendSets(seniority)
     this.#log = ctx.log.child('l4lb')
     this.#claims = new LocalVipAddressReservations({
       self: gossip.self,
@@ -101,6 +107,10 @@ export class BackendPublisher {
         this.#claims.markMoved(names)
         this.#wakeup.wake()
       }),
+      seniority?.onChange((names) => {
+        this.#sets.markNamesChanged(names)
+        this.#wakeup.wake()
+      }) ?? (() => undefined),
     ]
   }
 
@@ -230,6 +240,19 @@ interface LocalSet {
 class LocalBackendSets {
   readonly #sets = new Map<VipKey, LocalSet>()
   readonly #changed = new Set<VipKey>()
+  /** For each DNS name, the keys of its VIPs in `#sets`. */
+  readonly #keysByName = new Map<string, readonly VipKey[]>()
+  readonly #seniority: BackendPublisherDependencies['seniority']
+
+  constructor(seniority: BackendPublisherDependencies['seniority']) {
+    this.#seniority = seniority
+  }
+
+  /** Makes the next flush encode the records of these DNS names again. */
+  markNamesChanged(names: Iterable<string>): void {
+    for (const name of names)
+      for (const key of this.#keysByName.get(name) ?? []) this.#changed.add(key)
+  }
 
   /** An error for each VIP whose backends do not all fit into one gossip record. */
   get problems(): readonly NavstarError[] {
@@ -241,8 +264,17 @@ class LocalBackendSets {
     const set = this.#sets.get(vip) ?? { backends: new Map() }
     if (isPresent) set.backends.set(backend.key, backend)
     else set.backends.delete(backend.key)
+    const isFirstOrLast = set.backends.size === (isPresent ? 1 : 0)
+    if (isFirstOrLast && backend.vip.kind === 'named') this.#index(backend.vip.name, vip, isPresent)
     this.#sets.set(vip, set)
     this.#changed.add(vip)
+  }
+
+  #index(name: string, vip: VipKey, isPresent: boolean): void {
+    const rest = this.#keysByName.get(name)?.filter((each) => each !== vip) ?? []
+    const keys = isPresent ? rest.concat(vip) : rest
+    if (keys.length > 0) this.#keysByName.set(name, keys)
+    else this.#keysByName.delete(name)
   }
 
   /**
@@ -255,7 +287,10 @@ class LocalBackendSets {
     this.#changed.clear()
     return vips.map((vip) => {
       const set: LocalSet = this.#sets.get(vip) ?? { backends: new Map() }
-      const { record, problem } = encodeBackendsAsGossipRecord([...set.backends.values()])
+      const backends = [...set.backends.values()]
+      const claim = backends[0] && toNameClaim(backends[0].vip)
+      const sinceMs = claim && this.#seniority?.sinceMsOf(claim)
+      const { record, problem } = encodeBackendsAsGossipRecord(backends, sinceMs)
       const isSame = record && set.record && Buffer.compare(record.value, set.record.value) === 0
       if (!isSame) set.record = record
       set.problem = problem

@@ -110,6 +110,7 @@ export class BackendRegistry {
   readonly #changingNodes = new Set<NodeId>()
   readonly #guard: ForeignRecordGuard
   readonly #unsubscribers: readonly (() => void)[]
+  readonly #nameListeners = new Set<(names: ReadonlySet<string>) => void>()
   #isIsolated = false
 
   constructor(
@@ -143,6 +144,20 @@ export class BackendRegistry {
   publishedBy(node: NodeId): readonly BackendRecord[] {
     if (node === this.#gossip.self) return [...this.#localBackends.snapshot.rows.values()]
     return [...this.#sets.ofNode(node).values()].flat()
+  }
+
+  /** Returns the lists of backends that peers have published for the labels of a VIP's DNS name. */
+  peerSetsOfName(name: string): readonly NonEmptyPeerBackendList[] {
+    return this.#sets.ofName(name)
+  }
+
+  /**
+   * Calls `listener` after each update of the gossip records, with the DNS names of the VIPs whose
+   * records have changed. Returns a function that unsubscribes.
+   */
+  onPeerNamesChanged(listener: (names: ReadonlySet<string>) => void): () => void {
+    this.#nameListeners.add(listener)
+    return () => this.#nameListeners.delete(listener)
   }
 
   /** Counts the backends that a node has published, even if the node is dead. */
@@ -182,11 +197,12 @@ export class BackendRegistry {
     const gossip = this.#gossip
     const { rows } = gossip.records.snapshot
     const claims: VipAddressReservationChange[] = []
+    const names = new Set<string>()
     for (const id of ids) {
       const { node, kind, key } = parseGossipRecordId(id)
       if (node === gossip.self) continue
       const record = rows.get(id)
-      if (kind === GOSSIP_RECORD_KINDS.backends) this.#replaceSet(id, record)
+      if (kind === GOSSIP_RECORD_KINDS.backends) this.#replaceSet(id, record, names)
       if (kind !== GOSSIP_RECORD_KINDS.addressClaim) continue
       const decoded = this.#guard.decode(id, record, decodeVipAddressReservation)
       if (decoded?.problem) this.#metrics.recordsRefused.inc({ kind: 'addressClaim' })
@@ -196,10 +212,15 @@ export class BackendRegistry {
     }
     if (claims.length > 0) this.#allocator.claim(claims)
     this.#publish()
+    for (const listener of this.#nameListeners) listener(names)
   }
 
-  /** Replaces the backends that one peer has published for one port of a VIP. */
-  #replaceSet(id: GossipRecordId, record: GossipRecordWithOrigin | undefined): void {
+  /** Replaces the backends that one peer has published for one port of a VIP, and adds the VIP's DNS name to `names`. */
+  #replaceSet(
+    id: GossipRecordId,
+    record: GossipRecordWithOrigin | undefined,
+    names: Set<string>,
+  ): void {
     const { node } = record ?? parseGossipRecordId(id)
     const old = this.#sets.ofNode(node).get(id)
     const known = new Map(old?.map((each) => [each.key, each] as const))
@@ -213,6 +234,7 @@ export class BackendRegistry {
     })
     const vip = (backends[0] ?? old?.[0])?.vip
     if (vip === undefined) return
+    if (vip.kind === 'named') names.add(vip.name)
     this.#catchUpVip(vip)
     for (const key of known.keys()) this.#changes.set(key, undefined)
     if (old !== undefined) this.#sets.delete(id, old)
@@ -384,7 +406,11 @@ class RemoteBackendIndex {
    * DNS name, such as those from the labels `/web` and `web`, count as one VIP here.
    */
   ofVip(vip: Vip): readonly NonEmptyPeerBackendList[] {
-    return this.#byVip.get(nameOf(vip)) ?? []
+    return this.ofName(nameOf(vip))
+  }
+
+  ofName(name: string): readonly NonEmptyPeerBackendList[] {
+    return this.#byVip.get(name) ?? []
   }
 
   /**

@@ -6,6 +6,7 @@
  * dataplane. A DNS name is published only after its service is programmed, so DNS never returns a
  * VIP that does not work.
  */
+
 import { AsyncWakeupSignal, pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -32,6 +33,7 @@ import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
 import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
 import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
+import type { VipNameOwners } from '../vips/name-owners.ts'
 import {
   type BackendRecordChanges,
   DesiredServiceCalculator,
@@ -65,6 +67,7 @@ export interface BalancerDependencies {
   readonly onRemoteFailure?: (node: NodeId) => void
   readonly failureReports?: Pick<BackendFailureGossip, 'reportedByPeers' | 'publish' | 'onChange'>
   readonly quarantine?: VipAddressQuarantine
+  readonly nameOwners?: Pick<VipNameOwners, 'labelTimesOf' | 'onChange'>
   readonly startup?: {
     /** The services that an earlier daemon left in the kernel. */
     readonly inherited: StartupKernelBackendMerger
@@ -154,6 +157,7 @@ export class Balancer {
       options.addressDrainMs,
       dependencies.quarantine,
     )
+    this.#desired.nameOwners = dependencies.nameOwners
     this.#startup = dependencies.startup
     this.#sync = new DataplaneServiceSynchronizer(
       { clock, log },
@@ -189,6 +193,10 @@ export class Balancer {
       allocator.onMoved(
         (names, cause) => cause === 'claims' && this.#applyChanges([], { moved: names }),
       ),
+      dependencies.nameOwners?.onChange((names) => {
+        const moved = [...names].filter((name) => this.#desired.isContested(name))
+        if (moved.length > 0) this.#applyChanges([], { moved })
+      }) ?? (() => undefined),
       this.#startup?.onLocalChange?.(() => this.#onLocalChange()) ?? (() => undefined),
       policy.onChange((isPolicyChanged) => this.#applyChanges([], { isPolicyChanged })),
     ]

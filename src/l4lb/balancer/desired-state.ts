@@ -7,6 +7,7 @@
  * collisions between VIPs, and keeps serving a named VIP's old address for a while after its
  * address changes.
  */
+
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
 import type { TableChange } from '../../base/table.ts'
@@ -29,6 +30,7 @@ import {
 import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
 import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
+import { resolveNameCollision, type VipNameOwners } from '../vips/name-owners.ts'
 import { PreviousVipAddresses } from '../vips/previous-addresses.ts'
 
 /** Identifies a VIP with all of its ports: `address:10.1.2.3` or `named:web.marathon`. */
@@ -39,6 +41,7 @@ interface Group {
   records: readonly BackendRecord[]
   services: ReadonlyMap<ServiceKey, Service>
   problems: readonly NavstarError[]
+  isContested: boolean
 }
 
 /**
@@ -78,7 +81,7 @@ export interface ServiceRecalculationOptions extends NodeAddressAndZone {
   readonly nowMs?: number
   /** True once the backends of all nodes are known. */
   readonly isComplete?: boolean
-  /** The names of the VIPs whose allocated address has changed since the last update. */
+  /** The names of the VIPs whose allocated address or senior label has changed since the last update. */
   readonly moved?: Iterable<string>
   /**
    * Set only if the rules for permitted VIP addresses have changed since the last update. The
@@ -90,6 +93,8 @@ export interface ServiceRecalculationOptions extends NodeAddressAndZone {
 
 /** Keeps the desired services up to date as backends and the addresses of named VIPs change. */
 export class DesiredServiceCalculator {
+  /** Ranks the labels that map to one DNS name. Without it, the label that sorts first wins. */
+  nameOwners: Pick<VipNameOwners, 'labelTimesOf'> | undefined
   readonly #allocator: VipAllocator
   readonly #policy: Pick<FixedVipAddressPolicy, 'refusalOf'>
   readonly #previous: PreviousVipAddresses
@@ -151,6 +156,11 @@ export class DesiredServiceCalculator {
       this.#previous.nextDueMs,
       this.#quarantine?.nextDueMs ?? Number.POSITIVE_INFINITY,
     )
+  }
+
+  /** True if the backends of a named VIP have different labels. */
+  isContested(name: string): boolean {
+    return this.#groups.get(`named:${name}`)?.isContested === true
   }
 
   /**
@@ -234,7 +244,12 @@ export class DesiredServiceCalculator {
   }
 
   #put(key: GroupKey, changes: BackendRecordChanges): void {
-    const group = this.#groups.get(key) ?? { records: [], services: NONE, problems: [] }
+    const group = this.#groups.get(key) ?? {
+      records: [],
+      services: NONE,
+      problems: [],
+      isContested: false,
+    }
     const records = new Map(group.records.map((record) => [record.key, record]))
     for (const [record, isPresent] of changes) {
       if (isPresent) records.set(record.key, record)
@@ -294,7 +309,7 @@ export class DesiredServiceCalculator {
     const address = literalAddressOf(key)
     const { accepted, problems } = address
       ? this.#applyPolicy(address, records)
-      : resolveNameCollisions(key, records)
+      : resolveNameCollision(key.slice(6), records, { isGone, owners: this.nameOwners })
     const services = this.#buildServices(key, accepted)
     const released = this.#applyQuarantine(key, group, services)
     for (const each of new Set([...group.services.keys(), ...services.keys()])) {
@@ -302,6 +317,7 @@ export class DesiredServiceCalculator {
       this.#setCandidate(each, key, services.get(each))
     }
     group.services = services
+    group.isContested = address === undefined && accepted.length < records.length
     group.problems = [...problems, ...findOptionConflicts(accepted)]
     if (records.length === 0) this.#groups.delete(key)
     // Rebuild any VIP whose fixed IP address has just been released by this named VIP. Clients may
@@ -385,28 +401,6 @@ function literalAddressOf(key: GroupKey): Ip | undefined {
 
 function extractNames(groups: Iterable<GroupKey>): string[] {
   return [...groups].filter((key) => key.startsWith('named:')).map((key) => key.slice(6))
-}
-
-/**
- * Keeps the backends of only one VIP label if several labels map to the same DNS name, such as
- * `/web` and `web`. The label that sorts first wins, so that all nodes agree. The rest are reported
- * as a collision.
- */
-function resolveNameCollisions(key: GroupKey, records: readonly BackendRecord[]): Accepted {
-  const formatLabel = (vip: Vip) =>
-    vip.kind === 'named' ? `${vip.rawLabel}@${vip.framework}` : vip.address
-  const listLabels = (of: readonly BackendRecord[]) =>
-    [...new Set([...new Set(of.map(({ vip }) => vip))].map(formatLabel))].sort()
-  if (listLabels(records).length <= 1) return { accepted: records, problems: [] }
-  // Several task labels map to the same VIP name, and only one can have it. Prefer labels that have
-  // a running backend over labels whose backends are all down.
-  const running = records.filter((record) => !isGone(record))
-  const [owner, ...losers] = listLabels(running.length > 0 ? running : records)
-  const accepted = records.filter(({ vip }) => formatLabel(vip) === owner)
-  if (losers.length === 0) return { accepted, problems: [] }
-  const attempt = `serve ${key.slice(6)} for ${losers.join(', ')}`
-  const problem = new NavstarError('LABEL_COLLISION', { attempt, cause: `${owner} owns the name` })
-  return { accepted, problems: [problem] }
 }
 
 /**
