@@ -57,7 +57,7 @@ vip-allow: [203.0.113.0/24]
 dns-upstream:
   - 10.0.0.53
   - corp.example=10.0.0.54                # names below corp.example
-overlay-store: zk://10.0.0.1:2181,10.0.0.2:2181/navstar
+overlay-store: zk://USER:PASSWORD@10.0.0.1:2181,10.0.0.2:2181/navstar
 log-level: info
 \`\`\`
 

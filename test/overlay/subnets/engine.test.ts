@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
-import type { Network } from '../../../src/model/network.ts'
+import type { Network, SubnetKey } from '../../../src/model/network.ts'
+import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
 import { SubnetAllocationEngine } from '../../../src/overlay/subnets/engine.ts'
 import type {
   KeyValueStoreRequest,
@@ -80,6 +81,13 @@ class Node {
       .some(({ pool, isOpen }) => isOpen && pool === buildSubnetOwnersStorePath(id))
   }
 
+  subnetKeysOf({ id }: Network): SubnetKey[] {
+    const claims = this.#engine
+      .claimedIndexes()
+      .filter(({ pool }) => pool === buildSubnetOwnersStorePath(id))
+    return claims.map(({ index }): SubnetKey => `${id}/${index}`)
+  }
+
   #respond(): void {
     const request = this.#pending
     this.#pending = undefined
@@ -119,6 +127,18 @@ test('a search in a full network does not delay another network', () => {
   }
   node.setNetworks(FULL, ROOMY)
   expect(node.respondUntil(() => node.hasBlockOf(ROOMY))).toBeLessThan(20)
+})
+
+test('a peer’s advertisement alone does not make a node release its empty subnet', () => {
+  const node = new Node([ROOMY])
+  node.setNetworks(ROOMY)
+  node.respondUntil(() => node.hasBlockOf(ROOMY))
+  const advertisersOf = () => [{ node: nodeIdOf(9), isUsed: true }]
+  node.handle({ kind: 'peers', peers: { advertisersOf, isPredecessor: () => false } })
+  const empty = { used: 0, leaked: 0, free: 253 } as SubnetAddressUsage
+  const usage = new Map(node.subnetKeysOf(ROOMY).map((key) => [key, empty]))
+  node.handle({ kind: 'tick', usage })
+  expect(node.hasBlockOf(ROOMY)).toBe(true)
 })
 
 test('failing requests for one network do not block claims in another', () => {

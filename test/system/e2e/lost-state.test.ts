@@ -1,12 +1,13 @@
-/** Tests that containers stay connected while the allocation store or a node's files are lost. */
+/** Tests that containers stay connected while the allocation store or a node's files are lost or forged. */
 import { readdir, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
-import { afterAll, describe, expect, it, type TestContext } from 'vitest'
+import { afterAll, describe, expect, it, onTestFinished, type TestContext } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { OVERLAY_PORT } from '../../../testbed/host/host-overlay.ts'
+import { firstLine, spawnOnHost } from '../../../testbed/host/host-process.ts'
 import { ConnectionStream } from '../../../testbed/load/connection-stream.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
@@ -63,6 +64,43 @@ describe('containers on two hosts', () => {
       await expectNoFailure()
     },
   )
+
+  it('stay connected when a writer without the cluster key removes their network', async (ctx) => {
+    const { storePath, expectNoFailure } = await open(ctx)
+    using store = new DatabaseSync(storePath, { timeout: 5000 })
+    const catalog = store.prepare(
+      `SELECT json_extract(value, '$.networks') FROM claims WHERE path = 'networks'`,
+    )
+    const before = catalog.get()
+    store.exec(
+      `UPDATE claims SET value = json_remove(value, '$.networks.dcos'), version = version + 1 WHERE path = 'networks'`,
+    )
+    expect(catalog.get()).not.toEqual(before)
+    await expect.poll(() => catalog.get(), SOON).toEqual(before)
+    await expectNoFailure()
+  })
+
+  it('stay connected when a member claims their subnet, and its unsigned drain is refused', async (ctx) => {
+    const { cluster, server, directory, expectNoFailure } = await open(ctx)
+    const client = cluster.host('h1')
+    const routes = () => client.run(['ip', '-6', 'route', 'show', 'dev', 'vtep1024'])
+    const before = await routes()
+    const program = join(import.meta.dirname, 'hostile-member-main.ts')
+    const files = [join(directory, 'cluster.key'), join(directory, 'hostile')]
+    const hostile = spawnOnHost(client.sandbox, [
+      process.execPath,
+      program,
+      cluster.id,
+      ...files,
+      client.ip,
+      server.ip,
+    ])
+    onTestFinished(() => void hostile.kill())
+    expect(await firstLine(hostile, 'outcome')).toContain('ORDER_REFUSED')
+    await client.waitFor('/v1/navstar/status', (text) => text.includes('PEER_CONFLICT'))
+    await expectNoFailure()
+    expect(await routes()).toBe(before)
+  })
 })
 
 async function untilRepaired(host: ClusterHost): Promise<void> {
@@ -97,6 +135,7 @@ async function start({ sandbox }: OwnedSandbox) {
     server,
     address,
     stream,
+    directory: sandbox.stateDirectory,
     storePath: join(sandbox.stateDirectory, 'claims.db'),
     expectNoFailure: async () => {
       expect(await stream.untilStable(2000, SOON.timeout)).toBe(true)

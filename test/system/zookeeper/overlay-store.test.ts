@@ -4,6 +4,7 @@ import { afterAll, expect, onTestFinished, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { NavstarError } from '../../../src/base/errors.ts'
 import { systemRandom } from '../../../src/base/random.ts'
+import { checkStoreAccess } from '../../../src/doctor/doctor.ts'
 import { ZooKeeperStore } from '../../../src/overlay/store/zookeeper.ts'
 import { parseZooKeeperUrl } from '../../../src/zookeeper/url.ts'
 import { ZooKeeperEnsemble } from '../../../testbed/zookeeper.ts'
@@ -130,6 +131,30 @@ test('a client without the credentials can read but not write', LONG, async (ctx
   }
   expect(await owner.read('blocks/1')).toEqual(created)
 })
+
+test(
+  'doctor warns about znodes that were created before the credentials were set',
+  LONG,
+  async (ctx) => {
+    await requireFeature(ctx, 'zookeeper')
+    const { hosts } = await ensemble()
+    const diagnose = async (url: string) => {
+      const parsed = parseZooKeeperUrl(url)
+      if (parsed.kind === 'problem') throw new Error(parsed.problem)
+      return checkStoreAccess({ kind: 'zookeeper', ...parsed.place })
+    }
+    for (const url of [`zk://${hosts}/open`, `zk://nav:secret@${hosts}/closed`]) {
+      const store = open(url)
+      await retryWhileUnreachable(() => store.create('networks', '{}'))
+    }
+    await expect
+      .poll(() => diagnose(`zk://nav:secret@${hosts}/closed`), POLL_OPTIONS)
+      .toMatchObject([{ verdict: 'pass' }])
+    await expect
+      .poll(() => diagnose(`zk://nav:secret@${hosts}/open`), POLL_OPTIONS)
+      .toMatchObject([{ verdict: 'warn', found: 'anyone can write to /open, /open/networks' }])
+  },
+)
 
 test('reports a lost quorum and recovers when it returns', LONG, async (ctx) => {
   await requireFeature(ctx, 'zookeeper')
