@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
+import type { Ipv4, Ipv6 } from '../../src/model/ip.ts'
 import type { Vtep } from '../../src/model/network.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
@@ -9,7 +10,7 @@ import { VxlanReconciler } from '../../src/overlay/vxlan/sync.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
 
 /** Returns a function that sets the peers of a node and lists the resulting kernel changes. */
-async function startPlanning(): Promise<(...peers: OverlayPeer[]) => string[]> {
+async function startPlanning(network = DCOS): Promise<(...peers: OverlayPeer[]) => string[]> {
   const none = async () => []
   const routes = { links: none, addresses: none, routes: none, rules: none, neighbours: none }
   const kernel = { routes, sysctls: { read: async () => new Map() } } as unknown as VxlanKernelApi
@@ -20,7 +21,7 @@ async function startPlanning(): Promise<(...peers: OverlayPeer[]) => string[]> {
   ]
   vteps.replace(new Map([[self.node, self]]))
   const sync = new VxlanReconciler(kernel, OVERLAY_DEFAULTS, {
-    networks: tableOfNetworks([DCOS]),
+    networks: tableOfNetworks([network]),
     ownSubnets: tableOfBlocks(self.blocks),
     vteps,
     peers,
@@ -46,4 +47,12 @@ test('adds a host route only for a VTEP address beyond the default range', async
   const changes = plan(peerOf(4094), peerOf(10_000))
   const hostRoutes = changes.filter((change) => change.startsWith('put route 44.128.'))
   expect(hostRoutes).toEqual([expect.stringContaining('44.128.39.16/32')])
+})
+
+test('adds no host route for a VTEP address that lies in the subnet of another node', async () => {
+  const plan = await startPlanning({ ...DCOS, isEncrypted: true })
+  const stolen = { address: '9.0.2.5' as Ipv4, address6: 'fd01:b:0:0:2::5' as Ipv6 }
+  const changes = plan(peerOf(2), peerOf(3, [DCOS], stolen)).join('\n')
+  expect(changes).toContain('44.128.0.2/32')
+  expect(changes).not.toMatch(/9\.0\.2\.5\/32|:5\/128/)
 })
