@@ -57,7 +57,8 @@ vip-allow: [203.0.113.0/24]
 dns-upstream:
   - 10.0.0.53
   - corp.example=10.0.0.54                # names below corp.example
-overlay-store: zk://USER:PASSWORD@10.0.0.1:2181,10.0.0.2:2181/navstar
+# Anyone can write to a store without credentials. Use zk://USER:PASSWORD@…, and chmod 600 this file.
+overlay-store: zk://10.0.0.1:2181,10.0.0.2:2181/navstar
 log-level: info
 \`\`\`
 
