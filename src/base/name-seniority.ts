@@ -51,13 +51,15 @@ export interface PublishedNameClaims {
   earliestTimesOf(name: string): ReadonlyMap<string, number>
 }
 
-/** Sorts the senior claim first. A tie goes to the claimant that sorts first. */
-export function compareNameClaims(
-  left: Omit<DatedNameClaim, 'name'>,
-  right: Omit<DatedNameClaim, 'name'>,
-): number {
-  if (left.sinceMs !== right.sinceMs) return left.sinceMs < right.sinceMs ? -1 : 1
-  return left.claimant < right.claimant ? -1 : 1
+interface RankedClaimant {
+  readonly claimant: string
+  readonly sinceMs: number | undefined
+}
+
+/** Sorts the senior claim first, and one without a time last. A tie goes to the claimant that sorts first. */
+export function compareNameClaims(left: RankedClaimant, right: RankedClaimant): number {
+  if (left.sinceMs === right.sinceMs) return left.claimant < right.claimant ? -1 : 1
+  return (left.sinceMs ?? Number.POSITIVE_INFINITY) - (right.sinceMs ?? Number.POSITIVE_INFINITY)
 }
 
 interface OwnClaim extends DatedNameClaim {

@@ -3,7 +3,10 @@
  * the data of all nodes, so a single source without a limit could exhaust the whole cluster.
  * `docs/limits.md` lists the values for operators.
  */
+
+import { toDnsName } from './dns-name.ts'
 import type { Task, TaskPort } from './task.ts'
+import { splitVipLabel } from './vip-label.ts'
 
 /** The longest name of a VIP, task, port or framework. **Source:** RFC 1035 §2.3.4 */
 export const MAX_NAME_LENGTH = 253
@@ -13,6 +16,11 @@ export const MAX_VIPS_PER_TASK = 256
 export const MAX_PORTS_PER_TASK = 1024
 export const MAX_ADDRESSES_PER_TASK = 16
 const MAX_OPTIONS_PER_PORT = 2048
+/**
+ * The most different labels of one task that may map to one DNS name, such as `/web` and `web`. Only
+ * one of them can be served, and every node must rank them all.
+ */
+export const MAX_LABELS_PER_NAME = 2
 
 /** The most VIPs for which one node has backends. Each port and protocol counts separately. */
 export const MAX_VIPS_PER_NODE = 16_384
@@ -46,6 +54,9 @@ export function limitTask(task: Task): Task {
   const exceededLimits = counts
     .filter(([, count, limit]) => count > limit)
     .map(([items, , limit]) => `it has more than ${limit} ${items}, and the rest are ignored`)
+  const surplus = vipCount > MAX_LABELS_PER_NAME ? findSurplusLabels(ports) : NO_LABELS
+  if (surplus.size > 0)
+    exceededLimits.push(`more than ${MAX_LABELS_PER_NAME} of its VIP labels map to one DNS name`)
   const hasLongText = [id, name, frameworkName].some(isTooLong) || ports.some(hasOversizedField)
   if (exceededLimits.length === 0 && !hasLongText) return task
   return {
@@ -54,9 +65,28 @@ export function limitTask(task: Task): Task {
     name: name.slice(0, MAX_NAME_LENGTH),
     frameworkName: cutLabel(frameworkName),
     addresses: addresses.slice(0, MAX_ADDRESSES_PER_TASK),
-    ports: limitPorts(ports),
+    ports: limitPorts(ports, surplus),
     ...(exceededLimits.length > 0 && { exceededLimits }),
   }
+}
+
+const NO_LABELS: ReadonlySet<string> = new Set()
+
+/** Returns the VIP labels beyond {@link MAX_LABELS_PER_NAME}. Labels that differ only in their port count as one. */
+function findSurplusLabels(ports: readonly TaskPort[]): ReadonlySet<string> {
+  const spellingsByName = new Map<string, Set<string>>()
+  const labels = ports
+    .flatMap(({ vips }) => vips)
+    .filter((label) => label.length <= MAX_LABEL_LENGTH)
+  const surplus = labels.filter((label) => {
+    const { host, address } = splitVipLabel(label)
+    const name = address === undefined ? toDnsName(host) : ''
+    if (name === '') return false
+    const spellings = spellingsByName.get(name) ?? new Set()
+    if (spellings.size < MAX_LABELS_PER_NAME) spellingsByName.set(name, spellings.add(host))
+    return !spellings.has(host)
+  })
+  return new Set(surplus)
 }
 
 function isTooLong(text: string): boolean {
@@ -77,7 +107,7 @@ function cutLabel(text: string): string {
 }
 
 /** If a task has too many ports, the ports with VIP labels are kept first. */
-function limitPorts(ports: readonly TaskPort[]): readonly TaskPort[] {
+function limitPorts(ports: readonly TaskPort[], surplus: ReadonlySet<string>): readonly TaskPort[] {
   const rankOf = ({ vips }: TaskPort) => (vips.length > 0 ? 0 : 1)
   const kept =
     ports.length > MAX_PORTS_PER_TASK
@@ -85,7 +115,7 @@ function limitPorts(ports: readonly TaskPort[]): readonly TaskPort[] {
       : ports
   let vipBudget = MAX_VIPS_PER_TASK
   return kept.map(({ name, vips: allVips, vipOptions: allOptions = [], ...port }) => {
-    const vips = new Set(allVips.slice(0, vipBudget))
+    const vips = new Set(allVips.filter((vip) => !surplus.has(vip)).slice(0, vipBudget))
     vipBudget -= vips.size
     const vipOptions = allOptions
       .filter(({ vip }) => vips.has(vip))

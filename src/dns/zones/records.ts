@@ -331,14 +331,7 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
     claimants: readonly Claimant<Source>[],
     oldWinner: Claimant<Source>,
   ): void {
-    const dated = (each: Claimant<Source>) => ({
-      claimant: each.claimant,
-      sinceMs: this.#sinceMsOf(subject, each),
-    })
-    const compare = (left: Claimant<Source>, right: Claimant<Source>) =>
-      Number(left.isOfDeadNode) - Number(right.isOfDeadNode) ||
-      compareNameClaims(dated(left), dated(right))
-    const ranked = claimants.length > 1 ? claimants.toSorted(compare) : claimants
+    const ranked = claimants.length > 1 ? this.#sort(subject, claimants) : claimants
     const [winner] = ranked
     if (winner === undefined) this.#claimants.delete(subject)
     else this.#claimants.set(subject, ranked)
@@ -346,6 +339,14 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
     if (winner === undefined || winner === oldWinner) return
     this.#sets.drop(this.#recordsOf(subject, oldWinner))
     this.#sets.put(this.#recordsOf(subject, winner))
+  }
+
+  #sort(subject: string, claimants: readonly Claimant<Source>[]): readonly Claimant<Source>[] {
+    for (const each of claimants) this.#sinceMsOf(subject, each)
+    return claimants.toSorted(
+      (left, right) =>
+        Number(left.isOfDeadNode) - Number(right.isOfDeadNode) || compareNameClaims(left, right),
+    )
   }
 
   /**

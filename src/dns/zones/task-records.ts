@@ -6,8 +6,10 @@
  * **Source:** dcos-net `apps/dcos_dns/src/dcos_dns_mesos.erl`, `dcos_dns_zk_record_server.erl`;
  * Mesos-DNS `records/generator.go`, `records/chains.go`
  */
+
 import { type DatedNameClaim, UNDATED_CLAIM_MS } from '../../base/name-seniority.ts'
 import { toDnsLabel, toDnsName } from '../../model/dns-name.ts'
+import { MAX_LABELS_PER_NAME } from '../../model/limits.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Port } from '../../model/port.ts'
 import type { TaskPort } from '../../model/task.ts'
@@ -187,7 +189,13 @@ function buildVipClaims({
       claims.set(claimant, claim)
     }
   }
-  return [...claims.values()]
+  const all = [...claims.values()]
+  if (all.length <= MAX_LABELS_PER_NAME) return all
+  // A peer of the previous version, or a hostile one, does not apply this limit to its tasks.
+  const bySubject = Map.groupBy(all, ({ subject }) => subject)
+  return all.filter((claim) =>
+    bySubject.get(claim.subject)?.slice(0, MAX_LABELS_PER_NAME).includes(claim),
+  )
 }
 
 /**

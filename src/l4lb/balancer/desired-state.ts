@@ -72,10 +72,7 @@ export function* toBackendRecordChanges({
 /** Maps the key of each changed service to its new value, or to undefined if it was deleted. */
 export type ChangedServicesByKey = ReadonlyMap<ServiceKey, Service | undefined>
 
-/**
- * The inputs for recalculating the load balancer's desired services, such as this node's address,
- * the current time and the VIPs whose address has changed.
- */
+/** The inputs for recalculating the desired services, in addition to the changed backends. */
 export interface ServiceRecalculationOptions extends NodeAddressAndZone {
   /** The current time on the monotonic clock. */
   readonly nowMs?: number
@@ -381,10 +378,7 @@ export class DesiredServiceCalculator {
 /** One empty map that all VIPs without services share, to save memory. */
 const NONE: ReadonlyMap<ServiceKey, Service> = new Map()
 
-/**
- * The result of validating a VIP's backends: the accepted backends, and errors that explain any
- * rejections.
- */
+/** A VIP's accepted backends, and errors that explain why the rest were rejected. */
 interface Accepted {
   readonly accepted: readonly BackendRecord[]
   readonly problems: readonly NavstarError[]

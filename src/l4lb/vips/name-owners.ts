@@ -59,7 +59,7 @@ export function resolveNameCollision(
   const running = records.filter((record) => !isGone(record))
   const times = owners?.labelTimesOf(name)
   const [owner, ...losers] = listLabels(running.length > 0 ? running : records)
-    .map((claimant) => ({ claimant, sinceMs: times?.get(claimant) ?? Number.POSITIVE_INFINITY }))
+    .map((claimant) => ({ claimant, sinceMs: times?.get(claimant) }))
     .sort(compareNameClaims)
     .map(({ claimant }) => claimant)
   const accepted = records.filter(({ vip }) => claimantOf(vip) === owner)

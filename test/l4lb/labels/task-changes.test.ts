@@ -150,3 +150,10 @@ test.for([
   expect(labelsOf(advertiser)).toEqual(['named:/web@marathon:80'])
   expect(advertiser.problems()).toMatchObject([{ code: 'LABEL_INVALID' }])
 })
+
+test('a task can enter only two labels into the contest for one name', () => {
+  const spellings = Array.from({ length: 100 }, (_, at) => `a${'!'.repeat(at)}:80`)
+  const { ports, exceededLimits } = limitTask(web('1', ...spellings, 'a:81', '/b:80'))
+  expect(ports[0]?.vips).toEqual(['a:80', 'a!:80', 'a:81', '/b:80'])
+  expect(exceededLimits).toHaveLength(1)
+})
