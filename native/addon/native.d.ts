@@ -196,7 +196,7 @@ export declare class NetworkNamespace {
   /** Returns the ruleset generation, which every transaction in this namespace increments. */
   nftGeneration(): Promise<number>
   /**
-   * Reads an `inet` table without its set elements. Resolves with JSON of the type in
+   * Reads a table without its set elements. Resolves with JSON of the type in
    * `src/kernel/nftables.ts`, which is `null` if the table does not exist.
    *
    * Rejects with code `NETLINK_INTERRUPTED` if the table changed during every read attempt.
@@ -227,6 +227,10 @@ export declare class NetworkNamespace {
   pollElement(element: NftSetElementId, intervalMs: number, callback: () => void): Promise<KernelStatePoller>
   /** Lists all links. */
   links(): Promise<string>
+  /** Reads the MAC address of a veth's far end, or `null` if that is not in another namespace. */
+  vethPeerMac(index: number): Promise<string>
+  /** Lists the indexes of the links that the default routes use. */
+  defaultRouteLinks(): Promise<string>
   /** Lists all IPv4 and IPv6 addresses. */
   addresses(): Promise<string>
   /** Lists the IPv4 and IPv6 routes of all tables, optionally filtered by protocol (`RTPROT_…`). */

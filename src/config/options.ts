@@ -152,6 +152,14 @@ export const DNS_OPTIONS: ConfigSectionOptionDefinitions<DnsOptions> = {
     schema: LIST_OPTION_SCHEMA,
     parse: parseEndpoints,
   },
+  allowed: {
+    name: 'dns-allow',
+    placeholder: 'CIDR,…',
+    help: 'Other clients that may query DNS; default: only this host and its containers',
+    example: '10.0.0.0/24,fd00::/64',
+    schema: LIST_OPTION_SCHEMA,
+    parse: parseCidrs,
+  },
   upstreams: {
     name: 'dns-upstream',
     placeholder: '[NAME=]ADDRESS,…|none',

@@ -35,6 +35,7 @@ import {
   selectDataplane,
   startL4lb,
 } from '../l4lb/l4lb.ts'
+import type { Ip } from '../model/ip.ts'
 import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
 import { toLocalDnsRecordSources } from './dns-records.ts'
@@ -99,7 +100,7 @@ export async function startDaemon(
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
   await startHostFirewall(ctx, config, { l4lb, networks })
-  const dns = await startDnsAfterBalancer(ctx, config, { gossip, l4lb, ownRecords, seniority })
+  const dns = await startDnsAfterBalancer(ctx, config, { gossip, l4lb, ownRecords, seniority, nodeIp })
   peerState.examineHost(ctx, { gossip, l4lb, dns })
 
   const started = { discovery, gossip, networking, reserved, l4lb, dns }
@@ -183,16 +184,18 @@ async function startDnsAfterBalancer(
     l4lb,
     ownRecords,
     seniority,
+    nodeIp,
   }: {
     gossip: Gossip
     l4lb: LoadBalancer
     ownRecords: RecordSources['dnsRecords']
     seniority: NameSeniority
+    nodeIp: () => Ip | undefined
   },
 ): Promise<DnsComponent> {
   await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
   const { whenJoinSettled } = gossip
-  const sources = { gossip, ownRecords, vips: l4lb.names, seniority, clusterId, whenJoinSettled }
+  const sources = { gossip, ownRecords, vips: l4lb.names, seniority, clusterId, whenJoinSettled, nodeIp }
   releaseStartupGarbage()
   return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }

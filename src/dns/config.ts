@@ -2,6 +2,7 @@
  * The options of the DNS component, their defaults, and the addresses on which every node serves
  * DNS.
  */
+import type { Cidr } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { VIP_DNS_ZONE } from './zones/records.ts'
@@ -13,6 +14,8 @@ export const DNS_PORT = 53
 export interface DnsOptions {
   /** The UDP and TCP listen addresses, e.g. `198.51.100.1:53` or `[fd01:d::c633:6401]:53`. */
   readonly listen: readonly string[]
+  /** The clients that may query the resolver, besides this host and its containers. */
+  readonly allowed?: readonly Cidr[]
   /** The DNS zone that holds the names of VIPs, without a trailing dot. */
   readonly zone: string
   /**

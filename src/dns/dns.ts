@@ -78,12 +78,18 @@ export async function startDns(
     seniority,
     clusterId,
     whenJoinSettled,
+    nodeIp,
   }: DnsZoneSources & {
     readonly clusterId: string | undefined
+    readonly nodeIp: () => Ip | undefined
     readonly whenJoinSettled?: Promise<void>
   },
 ): Promise<DnsComponent> {
-  await maintainResolverAddresses(ctx, { listen: options.listen })
+  await maintainResolverAddresses(ctx, {
+    listen: options.listen,
+    allowed: options.allowed ?? [],
+    nodeIp,
+  })
   const zones = maintainDnsZones(
     ctx,
     { cnames: options.cnames, clusterId },

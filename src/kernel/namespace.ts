@@ -216,6 +216,9 @@ function packedElements(operation: NftOperation): Uint8Array[] {
 function wrapRoutes(native: NativeNamespace): RtnetlinkApi {
   return {
     links: () => readJson('links', () => native.links()),
+    vethPeerMac: async (index) =>
+      (await readJson('the peer of a veth', () => native.vethPeerMac(index))) ?? undefined,
+    defaultRouteLinks: () => readJson('default routes', () => native.defaultRouteLinks()),
     addresses: () => readJson('addresses', () => native.addresses()),
     routes: (protocol) => readJson('routes', () => native.routes(protocol)),
     rules: () => readJson('rules', () => native.rules()),

@@ -29,6 +29,7 @@ export const NFT_DATA_TYPES = {
   family: 2,
   ipv4: 7,
   ipv6: 8,
+  mac: 9,
   protocol: 12,
   port: 13,
   mark: 19,
@@ -83,7 +84,12 @@ export const NFT_FAMILY_CONSTANTS: Readonly<Record<IpFamily, NftIpFamilyConstant
 export const LOOPBACK_IFINDEX_HEX = '01000000'
 
 /** Bits of `ct status` (IPS_…). **Source:** linux/netfilter/nf_conntrack_common.h */
-export const CT_STATUS = { seenReply: 0x2, destinationNat: 0x20, dying: 0x200 } as const
+export const CT_STATUS = {
+  seenReply: 0x2,
+  sourceNat: 0x10,
+  destinationNat: 0x20,
+  dying: 0x200,
+} as const
 
 /** Bits of `ct state` (NF_CT_STATE_…). **Source:** linux/netfilter/nf_conntrack_common.h */
 export const CT_STATE = { invalid: 0x1, established: 0x2, related: 0x4 } as const
@@ -104,6 +110,54 @@ export function jumpToChain(chain: string): NftExpression {
   return { expr: 'verdict', code: 'jump', chain }
 }
 
+/** The verdict that lets a packet pass the current base chain. */
+export const ACCEPT: NftExpression = { expr: 'verdict', code: 'accept' }
+
+/** Drops a packet, and counts it for `nft list`. */
+export const COUNT_AND_DROP: NftRule = [{ expr: 'counter' }, { expr: 'verdict', code: 'drop' }]
+
+/** Returns the hook of a filter chain that accepts packets by default. */
+export function filterHook(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook {
+  return { type: 'filter', hook, priority, policy: 'accept' }
+}
+
+/** Looks up the key in the first registers. For a map, `dreg` receives the value. */
+export function lookupInSet(
+  set: string,
+  dreg?: NftRegister,
+): Extract<NftExpression, { expr: 'lookup' }> {
+  return { expr: 'lookup', set, sreg: R0, ...(dreg !== undefined && { dreg }) }
+}
+
+/** The size of an interface name in an nftables register (IFNAMSIZ). */
+export const INTERFACE_NAME_BYTES = 16
+
+/** Encodes an interface name as it appears in a register, padded with zeroes. */
+export function interfaceNameToHex(name: string): string {
+  return Buffer.from(name)
+    .toString('hex')
+    .padEnd(2 * INTERFACE_NAME_BYTES, '0')
+}
+
+/** Matches the name of the input or output interface, or the input interface's kind. */
+export function matchInterfaceName(
+  key: 'iifname' | 'oifname' | 'iifkind',
+  name: string,
+): NftExpression[] {
+  return [
+    { expr: 'meta', key, dreg: R0 },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: interfaceNameToHex(name) },
+  ]
+}
+
+/** Matches packets that arrive on an interface whose name starts with `prefix`. */
+export function matchInputInterfacePrefix(prefix: string): NftExpression[] {
+  return [
+    { expr: 'meta', key: 'iifname', dreg: R0 },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: Buffer.from(prefix).toString('hex') },
+  ]
+}
+
 /** Equivalent to `meta nfproto ipv4` or `meta nfproto ipv6`. */
 export function matchFamily(family: IpFamily): NftExpression[] {
   return [
@@ -112,8 +166,8 @@ export function matchFamily(family: IpFamily): NftExpression[] {
   ]
 }
 
-/** Matches the transport protocol, given in hexadecimal: `06` for TCP, `11` for UDP. */
-export function matchTransportProtocol(protocol: '06' | '11'): NftExpression[] {
+/** Matches the transport protocol, given in hexadecimal: `06` TCP, `11` UDP or `3a` ICMPv6. */
+export function matchTransportProtocol(protocol: '06' | '11' | '3a'): NftExpression[] {
   return [
     { expr: 'meta', key: 'l4proto', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: protocol },

@@ -118,6 +118,16 @@ export function diffNftTable(
   }
 }
 
+/** Returns the operations that add these elements. Elements that already exist are no error. */
+export function planNftElementAdditions(
+  structure: NftTableDeclaration,
+  elements: NftElementsBySet,
+): NftOperation[] {
+  return [...elements].flatMap(([set, all]) =>
+    elementOperations('addElements', structure, [set, [...all]]),
+  )
+}
+
 function toEntries(elements: NftElementsBySet): readonly KernelOrDnsTableRow[] {
   return [...elements].flatMap(([table, members]) =>
     [...members].map(([key, value]) => ({ table, key: `${table} ${key}`, value })),
@@ -158,9 +168,7 @@ function planRecreation(
     ...Object.entries(sets).map(
       ([set, setSpec]) => ({ kind: 'addSet', table, set, setSpec }) as const,
     ),
-    ...[...elements].flatMap(([set, all]) =>
-      elementOperations('addElements', structure, [set, [...all]]),
-    ),
+    ...planNftElementAdditions(structure, elements),
     ...chains.map(
       ({ name: chain, hook }) =>
         ({ kind: 'addChain', table, chain, ...(hook && { hook }) }) as const,

@@ -1,7 +1,8 @@
 /**
  * Types for nftables rules, sets and transactions. They mirror the kernel's netlink attributes and
  * are passed to the native addon as JSON, so the field names must match the Rust side. Each
- * component owns one table in family inet. `namespace.ts` implements {@link NftablesApi}.
+ * component owns its tables. A table is in family inet, unless its name starts with `bridge `.
+ * `namespace.ts` implements {@link NftablesApi}.
  *
  * **Source:** `include/uapi/linux/netfilter/nf_tables.h`
  */
@@ -16,7 +17,7 @@ export type NftExpression =
   | { readonly expr: 'meta'; readonly key: string; readonly dreg: NftRegister }
   | {
       readonly expr: 'payload'
-      readonly base: 'network' | 'transport'
+      readonly base: 'link' | 'network' | 'transport'
       readonly offset: number
       readonly length: number
       readonly dreg: NftRegister
@@ -95,6 +96,11 @@ export type NftExpression =
       readonly key: string
       /** For address and port keys, selects the tuple of the original or the reply direction. */
       readonly direction?: 'original' | 'reply'
+      readonly dreg: NftRegister
+    }
+  | {
+      /** Loads the input ifindex if the route to the packet's source uses that link, or else 0. */
+      readonly expr: 'reversePath'
       readonly dreg: NftRegister
     }
   | { readonly expr: 'counter' }
@@ -213,7 +219,7 @@ export interface NftSetDumpRequest {
 export interface NftablesApi {
   /** Returns the ruleset's generation ID, which changes with every transaction on any table. */
   generation(): Promise<number>
-  /** Reads a table of family inet. Returns undefined if the table does not exist. */
+  /** Reads a table. Returns undefined if the table does not exist. */
   table(name: string): Promise<NftTable | undefined>
   elements(request: NftSetDumpRequest): Promise<PackedNftSetElements>
   /** Applies the operations atomically: if one fails, none takes effect. */

@@ -28,7 +28,7 @@ export interface OwnedKernelObject {
  */
 export type OwnedKernelObjectIterable = AsyncIterable<OwnedKernelObject>
 
-/** Yields the nftables table of family inet with this name, if it exists. */
+/** Yields the nftables table with this name, if it exists. */
 export async function* findOwnedNftTable(
   { nftables }: NetworkNamespaceHandle,
   table: string,
@@ -36,7 +36,7 @@ export async function* findOwnedNftTable(
   if (!(await hasNftables(nftables))) return
   const found = await nftables.table(table)
   if (found === undefined) return
-  const name = `table inet ${table}`
+  const name = table.includes(' ') ? `table ${table}` : `table inet ${table}`
   yield {
     name,
     read: async () => {

@@ -26,6 +26,8 @@ export interface Link {
   /** The free-text interface alias, such as `navstar`. */
   readonly alias?: string
   readonly vxlan?: VxlanParameters
+  /** Bit N makes a bridge treat frames to 01:80:c2:00:00:0N like ordinary multicast. */
+  readonly groupForwardMask?: number
 }
 
 /** The parameters of a VXLAN device. Changing one requires recreating the device. */
@@ -126,12 +128,17 @@ export type LinkOperation =
       readonly mtu?: number
       readonly mac?: Mac
       readonly alias?: string
+      readonly groupForwardMask?: number
     }
   | { readonly kind: 'deleteLink'; readonly index: number }
 
 /** The rtnetlink state of one network namespace. Failed reads throw `KERNEL_READ_FAILED`. */
 export interface RtnetlinkApi {
   links(): Promise<readonly Link[]>
+  /** Returns the MAC address of a veth's far end, if that end is in another network namespace. */
+  vethPeerMac(index: number): Promise<Mac | undefined>
+  /** Lists the indexes of the links that the IPv4 and IPv6 default routes use. */
+  defaultRouteLinks(): Promise<readonly number[]>
   addresses(): Promise<readonly LinkAddress[]>
   /** Lists the routes of all tables, optionally only those with this `RTPROT_…` number. */
   routes(protocol?: number): Promise<readonly Route[]>

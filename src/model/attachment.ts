@@ -27,6 +27,22 @@ export function containerInterfaceKeyOf(id: ContainerInterfaceId): ContainerInte
   return `${id.network}/${id.containerId}/${id.interfaceName}` as ContainerInterfaceKey
 }
 
+/**
+ * Returns the name that `navstar-cni` gives to the host side of a container's veth pair: `nv` and
+ * 52 bits of an FNV-1a hash.
+ *
+ * **Source:** `derive_host_veth_name` in `native/cni/src/call.rs`
+ */
+export function hostVethNameOf({ containerId, interfaceName }: ContainerInterfaceId): string {
+  let hash = 0xcbf2_9ce4_8422_2325n
+  for (const byte of Buffer.from(`${containerId}/${interfaceName}`)) {
+    hash = BigInt.asUintN(64, (hash ^ BigInt(byte)) * 0x0100_0000_01b3n)
+  }
+  return `nv${BigInt.asUintN(52, hash ^ (hash >> 52n))
+    .toString(16)
+    .padStart(13, '0')}`
+}
+
 /** Forwards a port of the host to a port of the container. */
 export interface PortMapping {
   readonly protocol: Protocol

@@ -1,4 +1,5 @@
 import type { Brand } from './brand.ts'
+import { type Ip, ipFromBigint } from './ip.ts'
 import type { NodeId } from './node.ts'
 
 /** An Ethernet address in lower case, e.g. `70:b3:d5:80:00:01`. */
@@ -20,4 +21,12 @@ export function deriveVtepMac(node: NodeId): Mac {
   const first = (Number.parseInt(node.slice(0, 2), 16) & 0xfc) | 0x02
   const bytes = [first.toString(16).padStart(2, '0'), ...(node.slice(2, 12).match(/../g) ?? [])]
   return bytes.join(':') as Mac
+}
+
+/** Returns the link-local address for a MAC (modified EUI-64). **Source:** RFC 4291 appendix A */
+export function linkLocalOf(mac: Mac): Ip {
+  const digits = mac.replaceAll(':', '')
+  const first = (Number.parseInt(digits.slice(0, 2), 16) ^ 2).toString(16).padStart(2, '0')
+  const identifier = `${first}${digits.slice(2, 6)}fffe${digits.slice(6)}`
+  return ipFromBigint(BigInt(`0xfe80000000000000${identifier}`), 6)
 }

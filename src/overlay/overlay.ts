@@ -51,6 +51,8 @@ import {
   type VtepGossipComponent,
 } from './peers/peers.ts'
 import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from './policy/policy.ts'
+import { type PortSecurity, startPortSecurity } from './policy/port-security.ts'
+import { PORT_SECURITY_NFT_TABLE } from './policy/port-security-rules.ts'
 import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
 import { observeOverlay } from './recovery.ts'
 import { findFileExposure, SqliteStore } from './store/sqlite.ts'
@@ -215,12 +217,14 @@ export async function startOverlay(
     isFresh: () => allocator.isFresh(),
     portMappingRefusalOf,
     describeOwner: (address) => describeAddressOwner(address, currentPeers()),
-    // Delay the response to the container runtime only if the container has port mappings, which
-    // must first be installed in nftables.
+    // Respond to the container runtime only once the container is bound to its addresses and its
+    // port mappings are installed.
     waitUntilProgrammed: async ({ portMappings }) => {
+      await portSecurity.settled()
       if (portMappings.length > 0) await policy.applied()
     },
   })
+  const portSecurity: PortSecurity = await startPortSecurity(ctx, ipam.attachments)
   const peers: VtepGossipComponent = startVtepAdvertisementExchange(ctx, {
     gossip,
     nodeIp,
@@ -235,6 +239,7 @@ export async function startOverlay(
     networks,
     ownSubnets,
     peers: peers.peers,
+    nodeIp,
     attachments: ipam.attachments,
     vtepRanges,
     reserved: [...vipRanges, ...listenAddresses],
@@ -246,7 +251,7 @@ export async function startOverlay(
     // approved once the kernel has IPsec policies that drop its unencrypted packets.
     { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp },
   )
-  const subsystems = [registry, allocator, ipam, peers, policy, ipsec, tunnel]
+  const subsystems = [registry, allocator, ipam, peers, policy, portSecurity, ipsec, tunnel]
   return {
     networks: registry,
     allocation: allocator,
@@ -418,6 +423,7 @@ export function findOverlayKernelObjects(
     findOwnedRoutes(host, OVERLAY_ROUTE_PROTOCOL_ID),
     findIpsecObjects(host),
     findOwnedNftTable(host, POLICY_NFT_TABLE_NAME),
+    findOwnedNftTable(host, PORT_SECURITY_NFT_TABLE.name),
   ]
 }
 

@@ -43,6 +43,16 @@ export class FakeRouteTables implements RtnetlinkApi {
     return protocol === undefined ? routes : routes.filter((each) => each.protocol === protocol)
   }
 
+  /** The fake has only one namespace, so no veth has a far end in another one. */
+  async vethPeerMac(): Promise<undefined> {
+    return undefined
+  }
+
+  async defaultRouteLinks(): Promise<readonly number[]> {
+    const defaults = this.#state.routes.filter(({ destination }) => destination.endsWith('/0'))
+    return defaults.flatMap(({ linkIndex }) => linkIndex ?? [])
+  }
+
   async rules(): Promise<readonly RoutingRule[]> {
     return this.#state.rules
   }

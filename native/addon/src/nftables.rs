@@ -34,7 +34,7 @@ impl NetworkNamespace {
         })
     }
 
-    /// Reads an `inet` table without its set elements. Resolves with JSON of the type in
+    /// Reads a table without its set elements. Resolves with JSON of the type in
     /// `src/kernel/nftables.ts`, which is `null` if the table does not exist.
     ///
     /// Rejects with code `NETLINK_INTERRUPTED` if the table changed during every read attempt.

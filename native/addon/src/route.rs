@@ -19,6 +19,26 @@ impl NetworkNamespace {
         self.read(env, |sockets| Ok(kernel::list_links(sockets.route()?)?))
     }
 
+    /// Reads the MAC address of a veth's far end, or `null` if that is not in another namespace.
+    #[napi(catch_unwind)]
+    pub fn veth_peer_mac<'env>(
+        &self,
+        env: &'env Env,
+        index: u32,
+    ) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, move |sockets| {
+            Ok(kernel::read_veth_peer_mac(sockets.route()?, index)?)
+        })
+    }
+
+    /// Lists the indexes of the links that the default routes use.
+    #[napi(catch_unwind)]
+    pub fn default_route_links<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, |sockets| {
+            Ok(kernel::list_default_route_links(sockets.route()?)?)
+        })
+    }
+
     /// Lists all IPv4 and IPv6 addresses.
     #[napi(catch_unwind)]
     pub fn addresses<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, String>> {

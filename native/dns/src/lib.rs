@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod answer;
+mod client_quota;
 pub mod clock;
 pub mod control;
 pub mod entries;

@@ -4,9 +4,10 @@
 //! succeeds. Bound sockets are also passed to [`RestartSocketHandoff`], so they survive a restart.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use nix::libc::EAFNOSUPPORT;
@@ -20,6 +21,8 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+use crate::client_quota::PerClientQuota;
+use crate::clock::unix_time_seconds;
 use crate::log;
 use crate::server::DnsServer;
 use crate::socket_handoff::{InheritedSockets, RestartSocketHandoff, format_socket_fd_name};
@@ -30,7 +33,11 @@ use crate::{tcp, udp};
 const RECEIVE_BUFFER_BYTES: usize = 8 << 20;
 
 /// The maximum number of open TCP connections per address. Further clients wait in the backlog.
+/// One client gets at most half of them, and its further connections are closed at once.
 const MAX_CONNECTIONS: usize = 1000;
+
+/// The number of UDP sockets per address family that are created in advance.
+const SPARE_SOCKETS_PER_FAMILY: usize = 8;
 
 /// The maximum number of attempts to bind when the configured port is 0. The kernel then picks a
 /// free TCP port, but the same port may be taken for UDP.
@@ -59,6 +66,41 @@ fn is_local(mut address: SocketAddr) -> bool {
     UdpSocket::bind(address).is_ok()
 }
 
+/// Unbound UDP sockets with large receive buffers. A buffer above `net.core.rmem_max` requires
+/// `CAP_NET_ADMIN`, so the server creates these sockets before it drops that capability.
+#[derive(Default)]
+pub struct SpareUdpSockets(Mutex<Vec<(AddressFamily, OwnedFd)>>);
+
+impl SpareUdpSockets {
+    /// Creates the sockets. The result is empty if this process lacks `CAP_NET_ADMIN`.
+    #[must_use]
+    pub fn create() -> Self {
+        let families = [AddressFamily::Inet, AddressFamily::Inet6].repeat(SPARE_SOCKETS_PER_FAMILY);
+        let sockets = families.into_iter().filter_map(|family| {
+            let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None).ok()?;
+            setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES).ok()?;
+            Some((family, socket))
+        });
+        Self(Mutex::new(sockets.collect()))
+    }
+
+    /// Returns a spare socket or, if none is left, a new one with the largest permitted buffer.
+    fn take(&self, family: AddressFamily) -> std::io::Result<OwnedFd> {
+        let mut spares = self.0.lock();
+        if let Some(position) = spares.iter().position(|(each, _)| *each == family) {
+            return Ok(spares.swap_remove(position).1);
+        }
+        let socket = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
+        setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES)?;
+        Ok(socket)
+    }
+
+    /// Keeps a socket that could not be bound for the next attempt.
+    fn put_back(&self, family: AddressFamily, socket: OwnedFd) {
+        self.0.lock().push((family, socket));
+    }
+}
+
 struct Listener {
     state: Arc<Mutex<ListenerState>>,
     task: JoinHandle<()>,
@@ -68,6 +110,7 @@ struct Listener {
 pub struct DnsListeners {
     open: Mutex<BTreeMap<SocketAddr, Listener>>,
     inherited: Mutex<InheritedSockets>,
+    spare_sockets: SpareUdpSockets,
     handoff: RestartSocketHandoff,
     runtime: Handle,
 }
@@ -77,12 +120,14 @@ impl DnsListeners {
     /// before a restart of the DNS server. [`Self::open`] uses those instead of binding new ones.
     pub fn new(
         inherited: InheritedSockets,
+        spare_sockets: SpareUdpSockets,
         handoff: RestartSocketHandoff,
         runtime: Handle,
     ) -> Self {
         Self {
             open: Mutex::default(),
             inherited: Mutex::new(inherited),
+            spare_sockets,
             handoff,
             runtime,
         }
@@ -177,7 +222,9 @@ async fn run_listener(
 ) {
     let mut wait = RETRY_MIN;
     loop {
-        let opened = inherited.take().map_or_else(|| open_both(address), Ok);
+        let opened = inherited
+            .take()
+            .map_or_else(|| open_both(address, &server.listeners.spare_sockets), Ok);
         let started = opened.and_then(|sockets| {
             server.listeners.hand_off(address, &sockets);
             let (tcp, udp) = sockets;
@@ -216,6 +263,7 @@ async fn run_listener(
 
 async fn accept(listener: TcpListener, server: &Arc<DnsServer>) -> std::io::Error {
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let quota = Arc::new(PerClientQuota::new(MAX_CONNECTIONS));
     let listener = match listener
         .set_nonblocking(true)
         .and_then(|()| tokio::net::TcpListener::from_std(listener))
@@ -229,9 +277,12 @@ async fn accept(listener: TcpListener, server: &Arc<DnsServer>) -> std::io::Erro
         };
         match listener.accept().await {
             Ok((stream, client)) => {
-                let server = server.clone();
+                let (server, quota) = (server.clone(), quota.clone());
                 tokio::spawn(async move {
-                    tcp::serve_tcp_connection(stream, client.ip(), server).await;
+                    match quota.acquire(quota_key(client.ip())) {
+                        Some(_slot) => tcp::serve_tcp_connection(stream, client.ip(), server).await,
+                        None => warn_about_quota(client.ip()),
+                    }
                     drop(permit);
                 });
             }
@@ -242,8 +293,32 @@ async fn accept(listener: TcpListener, server: &Arc<DnsServer>) -> std::io::Erro
     }
 }
 
+/// Any local user can send from every address in 127.0.0.0/8, so these count as one client.
+fn quota_key(client: IpAddr) -> IpAddr {
+    if client.is_loopback() {
+        Ipv4Addr::LOCALHOST.into()
+    } else {
+        client
+    }
+}
+
+/// Logs a refused connection, at most once a minute.
+fn warn_about_quota(client: IpAddr) {
+    static LAST_MINUTE: AtomicU64 = AtomicU64::new(0);
+    let minute = u64::from(unix_time_seconds()) / 60;
+    if LAST_MINUTE.swap(minute, Ordering::Relaxed) != minute {
+        log::warn(
+            "closed a DNS connection, because its client has too many open",
+            json!({ "client": client }),
+        );
+    }
+}
+
 /// Binds TCP and UDP to the same port. For port 0, retries until a port is free for both.
-fn open_both(address: SocketAddr) -> std::io::Result<(TcpListener, UdpSocket)> {
+fn open_both(
+    address: SocketAddr,
+    spares: &SpareUdpSockets,
+) -> std::io::Result<(TcpListener, UdpSocket)> {
     let attempts = if address.port() == 0 {
         ANY_PORT_ATTEMPTS
     } else {
@@ -251,8 +326,8 @@ fn open_both(address: SocketAddr) -> std::io::Result<(TcpListener, UdpSocket)> {
     };
     let mut failure = None;
     for _ in 0..attempts {
-        let tcp = TcpListener::from(open(SockType::Stream, address)?);
-        match open(SockType::Datagram, tcp.local_addr()?) {
+        let tcp = TcpListener::from(open(SockType::Stream, address, spares)?);
+        match open(SockType::Datagram, tcp.local_addr()?, spares) {
             Ok(udp) => return Ok((tcp, udp.into())),
             Err(error) => failure = Some(error),
         }
@@ -260,13 +335,17 @@ fn open_both(address: SocketAddr) -> std::io::Result<(TcpListener, UdpSocket)> {
     Err(failure.unwrap_or_else(|| std::io::ErrorKind::AddrInUse.into()))
 }
 
-fn open(kind: SockType, address: SocketAddr) -> std::io::Result<OwnedFd> {
+fn open(kind: SockType, address: SocketAddr, spares: &SpareUdpSockets) -> std::io::Result<OwnedFd> {
     let family = if address.is_ipv4() {
         AddressFamily::Inet
     } else {
         AddressFamily::Inet6
     };
-    let socket = socket(family, kind, SockFlag::SOCK_CLOEXEC, None)?;
+    let socket = if kind == SockType::Datagram {
+        spares.take(family)?
+    } else {
+        socket(family, kind, SockFlag::SOCK_CLOEXEC, None)?
+    };
     // `IP_FREEBIND` allows binding to an address that is not assigned to the host yet.
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
     if address.is_ipv6() {
@@ -274,17 +353,18 @@ fn open(kind: SockType, address: SocketAddr) -> std::io::Result<OwnedFd> {
     }
     if kind == SockType::Stream {
         setsockopt(&socket, sockopt::ReuseAddr, &true)?;
-    } else {
-        let enlarged = setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES);
-        enlarged.or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER_BYTES))?;
-        if address.ip().is_unspecified() {
-            match address {
-                SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
-                SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
-            }
+    } else if address.ip().is_unspecified() {
+        match address {
+            SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
+            SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
         }
     }
-    bind(socket.as_raw_fd(), &SockaddrStorage::from(address))?;
+    if let Err(errno) = bind(socket.as_raw_fd(), &SockaddrStorage::from(address)) {
+        if kind == SockType::Datagram {
+            spares.put_back(family, socket);
+        }
+        return Err(errno.into());
+    }
     if kind == SockType::Stream {
         listen(&socket, Backlog::new(1024)?)?;
     }

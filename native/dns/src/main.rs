@@ -1,19 +1,23 @@
 //! `navstar-dns --directory DIR` runs the DNS server. DIR holds the control socket `dns.sock`, the
 //! saved configuration `dns.journal`, and the lock files.
+//!
+//! The server parses packets from every container, so it drops all capabilities except
+//! `CAP_NET_BIND_SERVICE` before it reads any input.
 #![forbid(unsafe_code)]
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use navstar_dns::listeners::DnsListeners;
+use navstar_dns::listeners::{DnsListeners, SpareUdpSockets};
 use navstar_dns::server::DnsServer;
 use navstar_dns::socket_handoff::{
     InheritedSockets, RestartSocketHandoff, STANDBY_PROCESS_FLAG, wait_for_parent_exit,
 };
 use navstar_dns::{control, log, watchdog};
+use navstar_kernel::sys::{CAP_NET_BIND_SERVICE, drop_capabilities_except};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -41,7 +45,7 @@ fn main() -> ExitCode {
     if option != "--directory" {
         return usage();
     }
-    match serve(Path::new(directory), &arguments, is_standby) {
+    match serve(Path::new(directory), is_standby) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             log::warn(
@@ -68,9 +72,9 @@ fn usage() -> ExitCode {
     clippy::disallowed_methods,
     reason = "the process boundary accesses the OS directly"
 )]
-fn lock_directory(directory: &Path, is_standby: bool) -> std::io::Result<File> {
-    let standby_lock = File::create(directory.join("standby.lock"))?;
-    let server_lock = File::create(directory.join("dns.lock"))?;
+fn lock_directory(is_standby: bool) -> std::io::Result<File> {
+    let standby_lock = File::create("standby.lock")?;
+    let server_lock = File::create("dns.lock")?;
     if is_standby {
         standby_lock.lock_shared()?;
         wait_for_parent_exit();
@@ -83,19 +87,38 @@ fn lock_directory(directory: &Path, is_standby: bool) -> std::io::Result<File> {
     Ok(server_lock)
 }
 
+/// Makes `directory` the working directory, so that its files stay reachable without the capability
+/// to traverse the directories of other users. A standby lacks that capability from its start, but
+/// has inherited the working directory.
+fn enter_directory(directory: &Path, is_standby: bool) -> std::io::Result<()> {
+    match std::env::set_current_dir(directory) {
+        Err(error) if is_standby && error.kind() == ErrorKind::PermissionDenied => Ok(()),
+        outcome => outcome,
+    }
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "the process boundary accesses the OS directly"
 )]
-fn serve(directory: &Path, arguments: &[String], is_standby: bool) -> std::io::Result<()> {
-    let _lock = lock_directory(directory, is_standby)?;
+fn serve(directory: &Path, is_standby: bool) -> std::io::Result<()> {
+    let directory = std::path::absolute(directory)?;
+    enter_directory(&directory, is_standby)?;
+    let spare_sockets = SpareUdpSockets::create();
+    // Capabilities belong to a thread, so they must be dropped before any other thread starts.
+    drop_capabilities_except(CAP_NET_BIND_SERVICE)
+        .map_err(|errno| std::io::Error::from_raw_os_error(errno.0))?;
+    let _lock = lock_directory(is_standby)?;
     let inherited =
         InheritedSockets::from_environment(&std::env::var("LISTEN_FDNAMES").unwrap_or_default());
     let handoff = if std::env::var_os("NOTIFY_SOCKET").is_some() {
         RestartSocketHandoff::Systemd
     } else {
         let program: PathBuf = std::env::current_exe()?;
-        RestartSocketHandoff::standby(program, arguments.to_vec())
+        RestartSocketHandoff::standby(
+            program,
+            vec!["--directory".to_owned(), directory.display().to_string()],
+        )
     };
     // Every upstream query uses its own socket, so raise the descriptor limit.
     let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
@@ -109,9 +132,10 @@ fn serve(directory: &Path, arguments: &[String], is_standby: bool) -> std::io::R
             signal(SignalKind::terminate())?,
             signal(SignalKind::interrupt())?,
         ];
-        let control_socket = control::bind_control_socket(&directory.join("dns.sock"))?;
-        let listeners = DnsListeners::new(inherited, handoff, runtime.handle().clone());
-        let server = DnsServer::start(directory.join("dns.journal"), listeners)?;
+        let control_socket = control::bind_control_socket(Path::new("dns.sock"))?;
+        let listeners =
+            DnsListeners::new(inherited, spare_sockets, handoff, runtime.handle().clone());
+        let server = DnsServer::start("dns.journal".into(), listeners)?;
         // Signal readiness to the parent process, which waits for this line. A write error is
         // ignored, because it only means that the parent has exited.
         let _ = writeln!(std::io::stdout(), "ready");

@@ -8,10 +8,11 @@
 //! **Source:** `sd_notify(3)` (FDSTORE), `sd_listen_fds(3)`
 
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{BorrowedFd, OwnedFd};
-use std::path::PathBuf;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use command_fds::{CommandFdExt, FdMapping};
@@ -133,8 +134,18 @@ impl RestartSocketHandoff {
             });
         }
         let names: Vec<&str> = sockets.keys().map(String::as_str).collect();
-        let mut command = Command::new(program);
+        // Without capabilities, this process cannot reach a program in another user's private
+        // directory by its path.
+        let is_hidden = program
+            .metadata()
+            .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+        let mut command = Command::new(if is_hidden {
+            Path::new("/proc/self/exe")
+        } else {
+            program
+        });
         command
+            .arg0(program)
             .arg(STANDBY_PROCESS_FLAG)
             .args(arguments)
             .stdin(Stdio::piped())

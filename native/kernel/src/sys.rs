@@ -10,9 +10,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::errno::Errno;
+pub use capabilities::{CAP_NET_BIND_SERVICE, drop_capabilities_except};
 pub use ethtool::run_ethtool_command;
 pub use foreign_socket::{duplicate_foreign_fd, reconnect_socket, socket_cookie};
 
+mod capabilities;
 mod ethtool;
 mod foreign_socket;
 

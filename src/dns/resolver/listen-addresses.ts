@@ -7,17 +7,35 @@
  * An nftables table exempts their packets from connection tracking. When a client sends an A and an
  * AAAA query from one port at the same time, conntrack can drop one of them, and the client waits
  * five seconds. As a side effect, third-party port mappings do not apply to these packets.
+ *
+ * The same table drops queries from other machines, unless `dns-allow` lists them. It identifies
+ * this host's containers by their link, because the source address of a query can be forged.
  */
+
 import type { DaemonContext } from '../../base/context.ts'
 import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
+import {
+  buildUplinkElements,
+  type HostLinks,
+  matchContainerLinks,
+  UPLINKS_NFT_SET,
+} from '../../kernel/container-links.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
 import type { NftOperation } from '../../kernel/nftables.ts'
 import {
+  ACCEPT,
   buildAddressLoadExpression,
+  COUNT_AND_DROP,
+  FIRST_NFT_REGISTER,
+  filterHook,
+  gotoChain,
   matchAddressRange,
   matchFamily,
+  matchInterfaceName,
+  matchTransportProtocol,
+  type NftChain,
   type NftRule,
 } from '../../kernel/nftables-expr.ts'
 import {
@@ -38,7 +56,7 @@ import {
 } from '../../kernel/owned.ts'
 import type { Route, RouteOperation } from '../../kernel/routes.ts'
 import { addressBitsOf, type Cidr, formatCidr } from '../../model/cidr.ts'
-import { parseEndpoint } from '../../model/endpoint.ts'
+import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import { DNS_PORT, type DnsOptions, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../config.ts'
 
@@ -75,22 +93,78 @@ const UNTRACKED_PREFIXES: readonly Cidr[] = [
   { base: 'fd01:d::c633:6401' as Ip, prefixLength: 128 },
 ]
 
-const TABLE: NftTableDeclaration = {
-  name: 'navstar-dns',
-  sets: {},
-  chains: (['prerouting', 'output'] as const).map((hook) => ({
+const TABLE_NAME = 'navstar-dns'
+/** Runs after IPVS (about 100), so that a VIP that leads to the resolver is filtered too. */
+const PRIORITY_AFTER_NAT = 200
+
+function buildNotrackChains(): NftChain[] {
+  return (['prerouting', 'output'] as const).map((hook) => ({
     name: hook,
-    hook: { type: 'filter', hook, priority: PRIORITY_RAW, policy: 'accept' },
-    rules: UNTRACKED_PREFIXES.flatMap((block): NftRule[] => {
-      const family = familyOf(block.base)
-      return (['source', 'destination'] as const).map((end) => [
-        ...matchFamily(family),
-        buildAddressLoadExpression(family, end),
-        ...matchAddressRange(block),
-        { expr: 'notrack' },
-      ])
-    }),
-  })),
+    hook: filterHook(hook, PRIORITY_RAW),
+    rules: UNTRACKED_PREFIXES.flatMap((block) =>
+      (['source', 'destination'] as const).map(
+        (end): NftRule => [...matchRange(end, block), { expr: 'notrack' }],
+      ),
+    ),
+  }))
+}
+
+/** Returns the chains that drop queries from all clients except local and allowed ones. */
+function buildClientFilterChains(
+  listen: readonly Endpoint[],
+  allowed: readonly Cidr[],
+): NftChain[] {
+  const toListeners = listen.flatMap(({ address, port }) =>
+    (['06', '11'] as const).map(
+      (protocol): NftRule => [
+        { expr: 'payload', base: 'transport', offset: 2, length: 2, dreg: FIRST_NFT_REGISTER },
+        {
+          expr: 'cmp',
+          op: 'eq',
+          sreg: FIRST_NFT_REGISTER,
+          bytes: port.toString(16).padStart(4, '0'),
+        },
+        ...matchTransportProtocol(protocol),
+        ...matchRange('destination', {
+          base: address,
+          prefixLength: isWildcard(address) ? 0 : addressBitsOf(familyOf(address)),
+        }),
+        gotoChain('clients'),
+      ],
+    ),
+  )
+  const fromHost: NftRule = [...matchInterfaceName('iifname', 'lo'), ACCEPT]
+  const clients = [
+    ...matchContainerLinks([ACCEPT]),
+    ...allowed.map((range) => [...matchRange('source', range), ACCEPT]),
+    COUNT_AND_DROP,
+  ]
+  return [
+    {
+      name: 'input',
+      hook: filterHook('input', PRIORITY_AFTER_NAT),
+      rules: [fromHost, ...toListeners],
+    },
+    { name: 'clients', rules: clients },
+  ]
+}
+
+function matchRange(end: 'source' | 'destination', range: Cidr): NftRule {
+  const family = familyOf(range.base)
+  if (range.prefixLength === 0) return matchFamily(family)
+  return [
+    ...matchFamily(family),
+    buildAddressLoadExpression(family, end),
+    ...matchAddressRange(range),
+  ]
+}
+
+function isWildcard(address: Ip): boolean {
+  return address === '0.0.0.0' || address === '::'
+}
+
+function isReachableFromOtherHosts({ address, port }: Endpoint): boolean {
+  return port !== 0 && address !== '::1' && !address.startsWith('127.')
 }
 
 /** A kernel route, together with a string form for comparing desired and actual routes. */
@@ -102,13 +176,15 @@ type AddressOperation =
 
 /**
  * Maintains the local routes for the DNS listen addresses, and the nftables table with their
- * `notrack` rules.
+ * `notrack` rules and client filter.
  */
 class AddressSync implements ReconcileTarget<AddressOperation> {
   readonly #kernel: Pick<NetworkNamespaceHandle, 'routes' | 'nftables'>
-  readonly #isWanted: boolean
+  readonly #needsRoutes: boolean
+  readonly #structure: NftTableDeclaration
+  readonly #nodeIp: DnsListenAddressOptions['nodeIp']
   #routes: readonly Route[] = []
-  #hostAddresses: readonly Ip[] = []
+  #host: HostLinks = { links: [], addresses: [], defaultRouteLinks: [] }
   /** The nftables table as last read from the kernel. Undefined on a kernel without nf_tables. */
   #table: ObservedNftTable | undefined
   /**
@@ -116,16 +192,30 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
    */
   readonly #foreignRoutes = new Set<string>()
 
-  constructor(kernel: Pick<NetworkNamespaceHandle, 'routes' | 'nftables'>, isWanted: boolean) {
+  constructor(
+    kernel: Pick<NetworkNamespaceHandle, 'routes' | 'nftables'>,
+    options: DnsListenAddressOptions,
+  ) {
+    const listen = options.listen.flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
+    const exposed = listen.filter(isReachableFromOtherHosts)
     this.#kernel = kernel
-    this.#isWanted = isWanted
+    this.#nodeIp = options.nodeIp
+    this.#needsRoutes = listen
+      .flatMap(({ address }) => expandWildcardAddress(address))
+      .some(isResolverAddress)
+    const chains = [
+      ...(this.#needsRoutes ? buildNotrackChains() : []),
+      ...(exposed.length > 0 ? buildClientFilterChains(exposed, options.allowed ?? []) : []),
+    ]
+    this.#structure = { name: TABLE_NAME, sets: { uplinks: UPLINKS_NFT_SET }, chains }
   }
 
   async observe(): Promise<void> {
     const { routes, nftables } = this.#kernel
     this.#routes = await routes.routes(ROUTE_PROTOCOL)
-    this.#hostAddresses = (await routes.addresses()).map(({ address }) => address)
-    this.#table = await observeNftTable(nftables, TABLE).catch(() => undefined)
+    const [links, addresses] = [await routes.links(), await routes.addresses()]
+    this.#host = { links, addresses, defaultRouteLinks: await routes.defaultRouteLinks() }
+    this.#table = await observeNftTable(nftables, this.#structure).catch(() => undefined)
   }
 
   plan(): readonly AddressOperation[] {
@@ -133,17 +223,19 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
       all.map(buildRouteEntry),
     )
     entries.loadObserved(this.#routes.map((route) => ({ ...toRouteEntry(route), owner: 'host' })))
-    const { puts, drops } = entries.change('host', this.#isWanted ? this.#missing() : [])
+    const { puts, drops } = entries.change('host', this.#needsRoutes ? this.#missing() : [])
     const stale = [...drops, ...puts.flatMap(({ before }) => before ?? [])]
     const routes: readonly RouteOperation[] = [
       ...stale.map(({ route }) => ({ kind: 'deleteRoute', route }) as const),
       ...puts.map(({ route }) => ({ kind: 'addRoute', route }) as const),
     ]
-    const elements = this.#isWanted ? new Map() : undefined
-    const table = this.#table ? diffNftTable(TABLE, elements, this.#table).operations : []
+    const uplinks = buildUplinkElements(this.#host, this.#nodeIp?.())
+    const elements = this.#structure.chains.length > 0 ? new Map([['uplinks', uplinks]]) : undefined
+    const table = this.#table ? diffNftTable(this.#structure, elements, this.#table).operations : []
+    // The client filter must exist before the routes make the resolver reachable.
     return [
-      ...(routes.length > 0 ? [{ kind: 'routes', operations: routes } as const] : []),
       ...(table.length > 0 ? [{ kind: 'table', operations: table } as const] : []),
+      ...(routes.length > 0 ? [{ kind: 'routes', operations: routes } as const] : []),
     ]
   }
 
@@ -195,7 +287,7 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
    * skipped on a host without IPv6, and likewise for IPv4.
    */
   #missing(): readonly Ip[] {
-    const has = this.#hostAddresses
+    const has = this.#host.addresses.map(({ address }) => address)
     return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter(
       (address) =>
         !has.includes(address) &&
@@ -226,7 +318,8 @@ function toRouteEntry(route: Route): RouteEntry {
   return { table: 'route', key: `${destination} ${table}`, value: `${type} ${linkIndex}`, route }
 }
 
-export interface DnsListenAddressOptions extends Pick<DnsOptions, 'listen'> {
+export interface DnsListenAddressOptions extends Pick<DnsOptions, 'listen' | 'allowed'> {
+  readonly nodeIp?: () => Ip | undefined
   /** The path of the host's network namespace. Defaults to the namespace of this process. */
   readonly namespace?: string
 }
@@ -247,12 +340,8 @@ export async function maintainResolverAddresses(
 ): Promise<void> {
   const { clock, random, scope } = ctx
   const log = ctx.log.child('dns')
-  const kernel = scope.own(await openNamespace(options.namespace, TABLE.name))
-  const listen = options.listen.flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
-  const isWanted = listen
-    .flatMap(({ address }) => expandWildcardAddress(address))
-    .some(isResolverAddress)
-  const target = new AddressSync(kernel, isWanted)
+  const kernel = scope.own(await openNamespace(options.namespace, TABLE_NAME))
+  const target = new AddressSync(kernel, options)
   const loop = createReconciler({ clock, random, log }, target, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
@@ -262,20 +351,21 @@ export async function maintainResolverAddresses(
   })
   kernel.watch((event) => {
     if (isRelevantEvent(event)) loop.invalidate(`${event.kind} ${event.subject}`)
+    else if (mayChangeUplinks(event)) loop.refresh()
   })
   loop.start(scope)
   await loop.waitUntilApplied().catch(() => undefined) // The reconciler has logged the error.
 }
 
 /**
- * Removes the local routes and the nftables `notrack` table of the DNS listen addresses.
+ * Removes the local routes and the nftables table of the DNS listen addresses.
  *
  * @throws NavstarError `KERNEL_OPERATION_FAILED`, `KERNEL_READ_FAILED`
  */
 export async function removeResolverAddresses(): Promise<void> {
   const kernel = await openNamespace()
   try {
-    const target = new AddressSync(kernel, false)
+    const target = new AddressSync(kernel, { listen: [] })
     await target.observe()
     const [error] = await target.apply(target.plan())
     if (error) throw error
@@ -290,7 +380,7 @@ export async function removeResolverAddresses(): Promise<void> {
 export function findDnsListenerRoutesAndRules(
   host: NetworkNamespaceHandle,
 ): OwnedKernelObjectIterable[] {
-  return [findOwnedRoutes(host, ROUTE_PROTOCOL), findOwnedNftTable(host, TABLE.name)]
+  return [findOwnedRoutes(host, ROUTE_PROTOCOL), findOwnedNftTable(host, TABLE_NAME)]
 }
 
 /**
@@ -298,7 +388,7 @@ export function findDnsListenerRoutesAndRules(
  * is returned unchanged.
  */
 export function expandWildcardAddress(address: Ip): readonly Ip[] {
-  if (address !== '0.0.0.0' && address !== '::') return [address]
+  if (!isWildcard(address)) return [address]
   return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter((own) => familyOf(own) === familyOf(address))
 }
 
@@ -316,4 +406,8 @@ function isRelevantEvent({ kind, subject }: KernelEvent): boolean {
     return WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((address) => subject.startsWith(`${address}/`))
   }
   return kind !== 'link' || subject === 'lo'
+}
+
+function mayChangeUplinks({ kind, subject }: KernelEvent): boolean {
+  return kind !== 'route' || subject.includes('/0')
 }

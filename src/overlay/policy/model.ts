@@ -5,6 +5,8 @@
  */
 import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
+import { buildUplinkElements, type HostLinks } from '../../kernel/container-links.ts'
+import type { NftSetContents } from '../../kernel/nftables-table.ts'
 import {
   type AttachedContainerInterface,
   type ContainerInterfaceKey,
@@ -24,8 +26,7 @@ import type { OverlayPeer } from '../peers/peer.ts'
  * The overlay state and address ranges that determine the isolation, masquerading and port mapping
  * rules.
  */
-export interface OverlayFirewallInputTables
-  extends Omit<OverlayNetworkAndPeerTables, 'vteps' | 'nodeIp'> {
+export interface OverlayFirewallInputTables extends Omit<OverlayNetworkAndPeerTables, 'vteps'> {
   readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
   /** The VTEP ranges, e.g. 44.128.0.0/20 and fd01:a::/64. */
   readonly vtepRanges: readonly Cidr[]
@@ -49,6 +50,13 @@ export interface NetworkPolicySnapshot {
    */
   readonly hasAllNodes: boolean
   readonly hostAddresses: readonly Ip[]
+  /**
+   * This node's end of the tunnels: its node IP or, if no link has that address because the host is
+   * behind NAT, all of the host's addresses.
+   */
+  readonly tunnelAddresses: readonly Ip[]
+  /** The bridges and veths that lead to other machines, as nftables set elements. */
+  readonly uplinks: NftSetContents
   readonly reserved: readonly Cidr[]
   readonly attachments: readonly AttachedContainerInterface[]
   readonly ports: readonly PortMappingWithHostAddress[]
@@ -60,12 +68,10 @@ export interface NetworkPolicySnapshot {
  * Takes a snapshot of the state that determines the nftables rules. Returns undefined until
  * networks, subnets and container interfaces are fully loaded; the kernel must not be changed
  * before that.
- *
- * @param hostAddresses the addresses of all of the host's links
  */
 export function takeNetworkPolicySnapshot(
   inputs: OverlayFirewallInputTables,
-  hostAddresses: readonly Ip[],
+  host: HostLinks,
 ): NetworkPolicySnapshot | undefined {
   const { vtepRanges, reserved } = inputs
   const networks = inputs.networks.snapshot
@@ -73,6 +79,8 @@ export function takeNetworkPolicySnapshot(
   const attachments = inputs.attachments.snapshot
   const peers = inputs.peers.snapshot
   if (!networks.isComplete || !ownSubnets.isComplete || !attachments.isComplete) return undefined
+  const hostAddresses = host.addresses.map(({ address }) => address)
+  const nodeIp = inputs.nodeIp()
   const mapped = hostAddresses.filter((address) =>
     [...reserved, ...UNMAPPED].every((range) => !cidrContains(range, address)),
   )
@@ -84,6 +92,8 @@ export function takeNetworkPolicySnapshot(
     peers: [...peers.rows.values()],
     hasAllNodes: peers.isComplete,
     hostAddresses,
+    tunnelAddresses: nodeIp && hostAddresses.includes(nodeIp) ? [nodeIp] : hostAddresses,
+    uplinks: buildUplinkElements(host, nodeIp),
     reserved,
     attachments: [...attachments.rows.values()],
     ports: maps,

@@ -7,7 +7,7 @@ import type { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { Service } from '../../model/vip.ts'
-import type { DaemonContextWithoutPersistence } from '../context.ts'
+import { type DaemonContextWithoutPersistence, onNodeIpChange } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { explainPacketVerdict, type PacketExplanation, type PacketToExplain } from './explain.ts'
 import type { OverlayFirewallInputTables } from './model.ts'
@@ -101,6 +101,9 @@ export async function startOverlayPolicyEnforcer(
     }
     scope.defer(table.onChange(onChange))
   }
+  scope.defer(peers.onChange(({ keys }) => void sync.admitNodes(keys)))
+  // Waiting for a round ends the pause between rounds. The reconciler logs a failure.
+  onNodeIpChange(ctx, inputs.nodeIp, () => void loop.waitUntilApplied().catch(() => undefined))
   kernel.watch(({ kind, subject }) => {
     if (kind === 'nftables' || kind === 'chains' || kind === 'overflow') {
       sync.invalidateTable()

@@ -13,6 +13,7 @@
  *   through the tunnel, and to port-mapped connections whose replies would bypass this host.
  * - `loopback` keeps containers from reaching services on 127.0.0.1. Port mappings on that address
  *   need `route_localnet` on the bridges, which would otherwise expose those services.
+ * - `tunnel-*` authenticate VXLAN packets; see `tunnel-rules.ts`.
  *
  * No rule uses the sets `ended4` and `ended6`. They list the UDP flows that still have to be
  * flushed from conntrack, so that the list survives a daemon restart.
@@ -27,11 +28,16 @@ import {
   buildOriginalDestinationLoadExpressions,
   concatNftTypes,
   FIRST_NFT_REGISTER,
+  filterHook,
   gotoChain,
   ICMPX_REJECT_CODES,
+  INTERFACE_NAME_BYTES,
+  interfaceNameToHex,
   LOOPBACK_IFINDEX_HEX,
+  lookupInSet,
   matchAddressRange,
   matchFamily,
+  matchInputInterfacePrefix,
   matchTransportProtocol,
   NFT_DATA_TYPES,
   NFT_FAMILY_CONSTANTS,
@@ -47,7 +53,9 @@ import { type Cidr, lastAddressOf } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily, type Ipv4 } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import { protocolToNumber } from '../../model/port.ts'
+import { PLAINTEXT_VXLAN_DEVICE, selectVxlanDevice } from '../vxlan/devices.ts'
 import type { NetworkPolicySnapshot, PortMappingWithHostAddress } from './model.ts'
+import { buildTunnelChains, TUNNEL_NFT_SETS } from './tunnel-rules.ts'
 
 /**
  * The name of the nftables table that holds the overlay's isolation, masquerading and port mapping
@@ -56,9 +64,6 @@ import type { NetworkPolicySnapshot, PortMappingWithHostAddress } from './model.
 export const POLICY_NFT_TABLE_NAME = 'navstar-overlay'
 
 const R0 = FIRST_NFT_REGISTER
-
-/** The size of an interface name in an nftables register (IFNAMSIZ). */
-const INTERFACE_NAME_BYTES = 16
 
 const PRIORITY = { raw: -300, ports: -105, isolate: -10, masquerade: 100 } as const
 
@@ -76,13 +81,14 @@ export function buildOverlayNftTable(): NftTableDeclaration {
       },
       ...defineSets(4),
       ...defineSets(6),
+      ...TUNNEL_NFT_SETS,
     },
     chains: [
       verdictChain(4),
       verdictChain(6),
       ...(['input', 'forward', 'output'] as const).map((hook) => ({
         name: `isolate-${hook}`,
-        hook: filter(hook, PRIORITY.isolate),
+        hook: filterHook(hook, PRIORITY.isolate),
         rules: [
           ...(hook === 'output'
             ? [RESETS_RULE]
@@ -98,7 +104,8 @@ export function buildOverlayNftTable(): NftTableDeclaration {
         hook: nat('postrouting', PRIORITY.masquerade),
         rules: [...masqueradeRules(4), ...masqueradeRules(6)],
       },
-      { name: 'loopback', hook: filter('prerouting', PRIORITY.raw), rules: [loopbackRule()] },
+      { name: 'loopback', hook: filterHook('prerouting', PRIORITY.raw), rules: [loopbackRule()] },
+      ...buildTunnelChains(),
     ],
   }
 }
@@ -159,7 +166,7 @@ function verdictChain(family: IpFamily): NftChain {
       [
         ...matchFamily(family),
         ...loadPair(family),
-        lookup(`allowed${family}`),
+        lookupInSet(`allowed${family}`),
         { expr: 'verdict', code: 'return' },
       ],
       [...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
@@ -185,7 +192,7 @@ function isolationRules(family: IpFamily): NftRule[] {
     buildAddressLoadExpression(family, 'source'),
     buildAddressLoadExpression(family, 'destination'),
   ]
-  const [isolated, networks] = [lookup(`isolated${family}`), lookup(`networks${family}`)]
+  const [isolated, networks] = [lookupInSet(`isolated${family}`), lookupInSet(`networks${family}`)]
   const end = gotoChain(`judge${family}`)
   return [
     [...matchFamily(family), source, isolated, destination, networks, end],
@@ -202,37 +209,34 @@ function antiSpoofingRules(family: IpFamily): NftRule[] {
   const behindName = R0 + INTERFACE_NAME_BYTES / 4
   const isForged: NftRule = [
     buildAddressLoadExpression(family, 'source', behindName),
-    { ...lookup(`sources${family}`), isInverted: true },
+    { ...lookupInSet(`sources${family}`), isInverted: true },
     { expr: 'verdict', code: 'drop' },
   ]
   const to = [...matchFamily(family), buildAddressLoadExpression(family, 'destination')]
   const byIsolated: NftRule = [
     { expr: 'meta', key: 'iifname', dreg: R0 },
     { expr: 'meta', key: 'nfproto', dreg: behindName },
-    lookup('isolated-bridges'),
+    lookupInSet('isolated-bridges'),
   ]
   return [
-    [...to, lookup(`isolated${family}`), ...FROM_BRIDGE, ...isForged],
-    [...to, lookup(`networks${family}`), ...byIsolated, ...isForged],
+    [...to, lookupInSet(`isolated${family}`), ...FROM_BRIDGE, ...isForged],
+    [...to, lookupInSet(`networks${family}`), ...byIsolated, ...isForged],
   ]
 }
 
 /** Matches packets that arrive on an overlay bridge, whose name starts with `m-`. */
-const FROM_BRIDGE: NftRule = [
-  { expr: 'meta', key: 'iifname', dreg: R0 },
-  { expr: 'cmp', op: 'eq', sreg: R0, bytes: Buffer.from('m-').toString('hex') },
-]
+const FROM_BRIDGE: NftRule = matchInputInterfacePrefix('m-')
 
 const PORT_RULES: readonly NftRule[] = ([4, 6] as const).map((family) => {
   const { key, next } = buildDestinationLookupKeyExpressions(family)
-  return [...key, lookup(`ports${family}`, next), buildDnatExpression(family, next)]
+  return [...key, lookupInSet(`ports${family}`, next), buildDnatExpression(family, next)]
 })
 
 function masqueradeRules(family: IpFamily): NftRule[] {
   const { key, next } = buildOriginalDestinationLoadExpressions(family)
   const own: NftRule = [
     ...key,
-    lookup(`ports${family}`, next),
+    lookupInSet(`ports${family}`, next),
     // This comparison is always true and has no effect on packets. It exists because `nft list`
     // does not display a map lookup whose result is unused.
     { expr: 'cmp', op: 'neq', sreg: next, bytes: 'ffffffff' },
@@ -240,17 +244,17 @@ function masqueradeRules(family: IpFamily): NftRule[] {
   ]
   const toOutside = ['networks', 'tunnels', 'nodes'].flatMap((set) => [
     buildAddressLoadExpression(family, 'destination'),
-    { ...lookup(`${set}${family}`), isInverted: true },
+    { ...lookupInSet(`${set}${family}`), isInverted: true },
   ])
   return [
     [
       ...matchFamily(family),
       buildAddressLoadExpression(family, 'source'),
-      lookup(`networks${family}`),
+      lookupInSet(`networks${family}`),
       ...toOutside,
       { expr: 'masquerade' },
     ],
-    [...matchFamily(family), ...loadPair(family), lookup(`neighbours${family}`), ...own],
+    [...matchFamily(family), ...loadPair(family), lookupInSet(`neighbours${family}`), ...own],
     ...(family === 4 ? [[...fromLoopback(), ...own]] : []),
   ]
 }
@@ -286,16 +290,8 @@ function loadPair(family: IpFamily): NftExpression[] {
   ]
 }
 
-function lookup(set: string, dreg?: number): Extract<NftExpression, { expr: 'lookup' }> {
-  return { expr: 'lookup', set, sreg: R0, ...(dreg !== undefined && { dreg }) }
-}
-
 function nat(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook {
   return { type: 'nat', hook, priority, policy: 'accept' }
-}
-
-function filter(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook {
-  return { type: 'filter', hook, priority, policy: 'accept' }
 }
 
 /**
@@ -312,7 +308,8 @@ export function buildOverlayNftSetElements(
   const isolated = facts.networks.filter(({ isIsolated }) => isIsolated)
   const bridges = isolated.flatMap(({ name }) =>
     ([4, 6] as const).map(
-      (each) => `${nameHex(bridgeNameOf(name))}${NFT_FAMILY_CONSTANTS[each].nfproto}000000`,
+      (each) =>
+        `${interfaceNameToHex(bridgeNameOf(name))}${NFT_FAMILY_CONSTANTS[each].nfproto}000000`,
     ),
   )
   const retained = facts.hasAllNodes
@@ -320,16 +317,26 @@ export function buildOverlayNftSetElements(
     : [...programmed].filter(([set]) => set.startsWith('nodes'))
   const elements = [...buildElements(4, facts), ...buildElements(6, facts)]
   const known = new Map(retained)
+  const devices = [PLAINTEXT_VXLAN_DEVICE, ...facts.networks.map(selectVxlanDevice)]
   return new Map([
     ['isolated-bridges', toSetElements(bridges)],
+    ['tunnel-ports', toSetElements(devices.map(({ port }) => port.toString(16).padStart(4, '0')))],
+    ['uplinks', facts.uplinks],
     ...elements.map(([set, all]) => [set, new Map([...(known.get(set) ?? []), ...all])] as const),
   ])
+}
+
+/** Returns the elements of the sets `nodes4` and `nodes6` for these node IPs. */
+export function buildNodeElements(nodeIps: readonly Ip[]): NftElementsBySet {
+  const byFamily = Map.groupBy(nodeIps, (address) => `nodes${familyOf(address)}`)
+  return new Map([...byFamily].map(([set, all]) => [set, toSetElements(all.map(addressToHex))]))
 }
 
 function buildElements(family: IpFamily, facts: NetworkPolicySnapshot): [string, NftSetContents][] {
   const isOwn = (address: Ip) => familyOf(address) === family
   const networks = disjointSpans(facts.networks, family)
   const isolated = networks.filter(({ network }) => network.isIsolated)
+  const encrypted = networks.filter(({ network }) => network.isEncrypted)
   const spans = (intervals: readonly Cidr[]) =>
     intervals.filter(({ base }) => isOwn(base)).map(spanOf)
   const intervals = spans(facts.ownSubnets.flatMap(({ subnets }) => subnets))
@@ -342,6 +349,8 @@ function buildElements(family: IpFamily, facts: NetworkPolicySnapshot): [string,
     [`sources${family}`, toSetElements(networks.map(sourceHex))],
     [`tunnels${family}`, toSetElements(spans(facts.vtepRanges).map(spanHex))],
     [`nodes${family}`, toSetElements(nodes.filter(isOwn).map(addressToHex))],
+    [`local${family}`, toSetElements(facts.tunnelAddresses.filter(isOwn).map(addressToHex))],
+    [`encrypted${family}`, toSetElements(encrypted.map(spanHex))],
     [`neighbours${family}`, toSetElements(intervals.map((subnet) => pairHex(subnet, subnet)))],
     [`ports${family}`, new Map(ports.map(portElement))],
   ]
@@ -420,14 +429,8 @@ function pairHex(left: Span, right: Span): string {
  * addresses that are valid on that bridge.
  */
 function sourceHex({ network, first, last }: NetworkSpan): string {
-  const bridge = nameHex(bridgeNameOf(network.name))
+  const bridge = interfaceNameToHex(bridgeNameOf(network.name))
   return bridge + first + bridge + last
-}
-
-function nameHex(name: string): string {
-  return Buffer.from(name)
-    .toString('hex')
-    .padEnd(2 * INTERFACE_NAME_BYTES, '0')
 }
 
 function toSetElements(keys: readonly string[]): NftSetContents {

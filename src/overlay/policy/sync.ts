@@ -6,28 +6,32 @@
 import { type NavstarError, toNavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { ConntrackFilter } from '../../kernel/conntrack.ts'
+import type { HostLinks } from '../../kernel/container-links.ts'
 import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
 import type { NftOperation } from '../../kernel/nftables.ts'
-import { NFT_FAMILY_CONSTANTS } from '../../kernel/nftables-expr.ts'
+import { addressToHex, NFT_FAMILY_CONSTANTS } from '../../kernel/nftables-expr.ts'
 import {
   diffNftTable,
   type NftElementsBySet,
   type NftSetContents,
   type ObservedNftTable,
   observeNftTable,
+  planNftElementAdditions,
 } from '../../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
-import type { Link } from '../../kernel/routes.ts'
+import type { Link, RtnetlinkApi } from '../../kernel/routes.ts'
 import type { SysctlApi } from '../../kernel/sysctls.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
+import type { NodeId } from '../../model/node.ts'
+import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
 import {
   type NetworkPolicySnapshot,
   type OverlayFirewallInputTables,
   takeNetworkPolicySnapshot,
 } from './model.ts'
-import { buildOverlayNftSetElements, buildOverlayNftTable } from './ruleset.ts'
+import { buildNodeElements, buildOverlayNftSetElements, buildOverlayNftTable } from './ruleset.ts'
 
 /**
  * One change to the kernel: an nftables update, a sysctl write or a conntrack flush. The `kind`
@@ -79,8 +83,15 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    */
   #isTableStale = true
   #generation = -1
-  #hostAddresses: readonly Ip[] | undefined
-  #links: readonly Link[] = []
+  #host: HostLinks | undefined
+  /**
+   * The nodes to which the VXLAN devices had tunnels when the nftables table was found missing or
+   * outdated, as after an upgrade. Their packets stay accepted until the peers are fully loaded.
+   */
+  #inheritedNodes: NftElementsBySet = new Map()
+  /** The new node IPs that {@link admitNodes} has not written yet. */
+  readonly #nodesToAdmit: Ip[] = []
+  #isAdmitting = false
   #advertised: ReadonlySet<number> = new Set()
   #wrongSettings: readonly MismatchedSysctl[] = []
   #facts: NetworkPolicySnapshot | undefined
@@ -113,11 +124,10 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   get facts(): NetworkPolicySnapshot | undefined {
     const { networks, ownSubnets, attachments, peers } = this.#inputs
     const snapshots = [networks, ownSubnets, attachments, peers].map(({ snapshot }) => snapshot)
-    const sources = [...snapshots, this.#hostAddresses]
+    const sources = [...snapshots, this.#host, this.#inputs.nodeIp()]
     if (sources.some((source, index) => source !== this.#sources[index])) {
       this.#sources = sources
-      this.#facts =
-        this.#hostAddresses && takeNetworkPolicySnapshot(this.#inputs, this.#hostAddresses)
+      this.#facts = this.#host && takeNetworkPolicySnapshot(this.#inputs, this.#host)
     }
     return this.#facts
   }
@@ -136,8 +146,14 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
       this.#programmed = await observeNftTable(nftables, STRUCTURE)
       this.#isTableStale = false
     }
-    this.#links = await routes.links()
-    this.#hostAddresses = (await routes.addresses()).map(({ address }) => address)
+    const links = await routes.links()
+    const needsInheritedNodes =
+      !this.#programmed.isIntact && !this.#inputs.peers.snapshot.isComplete
+    this.#inheritedNodes = buildNodeElements(
+      needsInheritedNodes ? await listTunnelPeers(routes, links) : [],
+    )
+    const addresses = await routes.addresses()
+    this.#host = { links, addresses, defaultRouteLinks: await routes.defaultRouteLinks() }
     const learned = await routes.routes(PROTOCOL_ROUTER_ADVERTISEMENT)
     this.#advertised = new Set(learned.flatMap(({ linkIndex }) => linkIndex ?? []))
     await this.#readSettings()
@@ -148,7 +164,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     if (facts === undefined) return []
     const settings = this.#wrongSettings.map((setting) => ({ kind: 'setting', setting }) as const)
     if (facts === this.#settled) return settings
-    const programmed = this.#programmed.elements
+    const programmed = this.#programmed.isIntact ? this.#programmed.elements : this.#inheritedNodes
     // If there are no overlay networks, the nftables table is deleted, so that the host does not
     // need conntrack.
     const isNeeded = facts.networks.length > 0
@@ -171,8 +187,36 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
    * the CPU usage while many nodes join or leave.
    */
   pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
-    const isLargeCluster = this.#inputs.peers.snapshot.rows.size > MAX_PEERS_WITHOUT_PAUSE
-    return isLargeCluster ? Math.min(planMs / MAX_PLANNING_SHARE, MAX_PAUSE_MS) : 0
+    return this.#isLargeCluster ? Math.min(planMs / MAX_PLANNING_SHARE, MAX_PAUSE_MS) : 0
+  }
+
+  get #isLargeCluster(): boolean {
+    return this.#inputs.peers.snapshot.rows.size > MAX_PEERS_WITHOUT_PAUSE
+  }
+
+  /**
+   * Accepts VXLAN from these peers at once, without waiting for the pause between rounds to end.
+   * Routes to a new node are installed immediately, and its replies would be dropped meanwhile.
+   */
+  async admitNodes(changed: Iterable<NodeId>): Promise<void> {
+    if (!this.#isLargeCluster || !this.#programmed.isIntact) return
+    const { rows } = this.#inputs.peers.snapshot
+    for (const node of changed) {
+      const nodeIp = rows.get(node)?.nodeIp
+      if (nodeIp === undefined) continue
+      const admitted = this.#programmed.elements.get(`nodes${familyOf(nodeIp)}`)
+      if (!admitted?.has(addressToHex(nodeIp))) this.#nodesToAdmit.push(nodeIp)
+    }
+    if (this.#isAdmitting) return
+    this.#isAdmitting = true
+    while (this.#nodesToAdmit.length > 0) {
+      const elements = buildNodeElements(this.#nodesToAdmit.splice(0))
+      // The next round adds the same elements again, and reports the error if that fails too.
+      await this.#kernel.nftables
+        .transaction(planNftElementAdditions(STRUCTURE, elements))
+        .catch(() => undefined)
+    }
+    this.#isAdmitting = false
   }
 
   async apply(operations: readonly NetworkPolicyOperation[]): Promise<readonly NavstarError[]> {
@@ -242,7 +286,9 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
 
   async #readSettings(): Promise<void> {
     const { facts } = this
-    const desired = facts ? listRequiredSysctls(facts.networks, this.#links, this.#advertised) : []
+    const desired = facts
+      ? listRequiredSysctls(facts.networks, this.#host?.links ?? [], this.#advertised)
+      : []
     this.#wrongSettings = await findMismatchedSysctls(this.#kernel.sysctls, desired)
     await this.#pollSettings(Object.fromEntries(desired.map(({ name, value }) => [name, value])))
   }
@@ -257,6 +303,14 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     const poll = { intervalMs: SETTINGS_INTERVAL_MS, listener: this.#onSetting }
     this.#poll = { wanted, end: await this.#kernel.pollSettings(settings, poll) }
   }
+}
+
+/** Returns the remote addresses in the FDB entries of navstar's VXLAN devices. */
+async function listTunnelPeers(routes: RtnetlinkApi, links: readonly Link[]): Promise<Ip[]> {
+  const names = [PLAINTEXT_VXLAN_DEVICE.name, ENCRYPTED_VXLAN_DEVICE.name]
+  const devices = links.filter(({ name }) => names.includes(name)).map(({ index }) => index)
+  const entries = devices.length > 0 ? await routes.neighbours(devices) : []
+  return entries.flatMap(({ isForwarding, address }) => (isForwarding && address ? [address] : []))
 }
 
 /** A required sysctl value, with the reason that is logged when navstar sets it. */

@@ -8,7 +8,7 @@ import { BlockList } from 'node:net'
 import type { VxlanParameters } from '../../kernel/routes.ts'
 import { type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint, isIpv4 } from '../../model/ip.ts'
-import type { Mac } from '../../model/mac.ts'
+import { linkLocalOf, type Mac } from '../../model/mac.ts'
 import {
   bridgeNameOf,
   type Network,
@@ -269,14 +269,6 @@ function toHostPrefix(address: Ip): Cidr {
 function gatewaysOf({ address, address6, mac }: OverlayPeer, device: VxlanDevice): readonly Ip[] {
   if (device === ENCRYPTED_VXLAN_DEVICE) return [address, linkLocalOf(mac)]
   return address6 === undefined ? [address] : [address, address6]
-}
-
-/** Returns the link-local address for a MAC (modified EUI-64). **Source:** RFC 4291 appendix A */
-function linkLocalOf(mac: Mac): Ip {
-  const digits = mac.replaceAll(':', '')
-  const first = (Number.parseInt(digits.slice(0, 2), 16) ^ 2).toString(16).padStart(2, '0')
-  const identifier = `${first}${digits.slice(2, 6)}fffe${digits.slice(6)}`
-  return ipFromBigint(BigInt(`0xfe80000000000000${identifier}`), 6)
 }
 
 function vtepEntries(peer: OverlayPeer, device: VxlanDevice): readonly RoutingEntrySpec[] {

@@ -16,6 +16,8 @@ export function factsWith(given: Partial<NetworkPolicySnapshot> = {}): NetworkPo
     peers: [],
     hasAllNodes: true,
     hostAddresses: [],
+    tunnelAddresses: [],
+    uplinks: new Map(),
     reserved: [],
     attachments: [],
     ports: [],

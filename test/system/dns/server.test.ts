@@ -1,5 +1,7 @@
 /** Tests the supervisor with a real `navstar-dns` and a real client (c-ares). */
+import { once } from 'node:events'
 import { globSync, readFileSync } from 'node:fs'
+import { connect } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
 import { spawnDnsServer } from '../../../src/dns/server/process.ts'
@@ -157,4 +159,36 @@ test('accepts every kind of cluster name and resolves it correctly', async () =>
   expect(await resolver.reverse('fd01:c::1')).toEqual([vip])
   expect(await resolver.reverse('10.0.0.1')).toEqual(['worker1.node.dcos.thisdcos.directory'])
   await expect(resolver.resolve4('api.marathon.mesos')).rejects.toThrow('ENOTFOUND')
+})
+
+test('every thread of the server and of its successor has only CAP_NET_BIND_SERVICE', async () => {
+  const { status, resolver } = await startNode(entriesOf({ web: ['11.0.0.1'] }))
+  for (let round = 0; round < 2; round++) {
+    const { pid } = await status()
+    for (const path of globSync(`/proc/${pid}/task/*/status`)) {
+      expect(readFileSync(path, 'utf8')).toMatch(
+        /CapPrm:\t0+[04]00\nCapEff:\t0+[04]00\n.*NoNewPrivs:\t1/s,
+      )
+    }
+    process.kill(pid, 'SIGKILL')
+    await expect.poll(() => threadCount(pid), { interval: 1 }).toBeLessThanOrEqual(1)
+    expect(await resolver.resolve4(`web.${ZONE}`)).toEqual(['11.0.0.1'])
+  }
+})
+
+test('one client gets at most half of the TCP connections, even from many loopback addresses', async () => {
+  const { address } = await startNode(entriesOf({}))
+  const port = Number(address.split(':')[1])
+  let closedCount = 0
+  for (let index = 0; index < 600; index++) {
+    const socket = connect({
+      port,
+      host: '127.0.0.1',
+      localAddress: `127.0.0.${1 + (index % 100)}`,
+    })
+    onTestFinished(() => void socket.destroy())
+    socket.on('close', () => closedCount++).resume()
+    await once(socket, 'connect')
+  }
+  await expect.poll(() => closedCount).toBe(100)
 })

@@ -22,7 +22,6 @@ use crate::query::{self, DnsQuery, Rcode, Transport};
 
 mod answer;
 mod cache;
-mod clients;
 mod exchange;
 mod inflight;
 mod question;
@@ -31,9 +30,9 @@ mod status;
 pub(crate) mod tests;
 mod upstream;
 
+use crate::client_quota::PerClientQuota;
 use answer::CacheableDnsAnswer;
 use cache::{CacheFreshness, CachedDnsAnswer, DnsAnswerCache, DnsCacheKey};
-use clients::PerClientQueryLimiter;
 use inflight::InflightQuery;
 pub use inflight::UpstreamQueryAttempt;
 pub use status::DnsForwarderStats;
@@ -86,7 +85,7 @@ pub struct CachingForwarder {
     limits: ForwarderLimits,
     runtime: Handle,
     cache: DnsAnswerCache,
-    clients: PerClientQueryLimiter,
+    clients: PerClientQuota,
     inflight_queries: Mutex<HashMap<DnsCacheKey, Arc<InflightQuery>>>,
     upstreams: Mutex<HashMap<SocketAddr, Arc<UpstreamServer>>>,
     sockets: Arc<Semaphore>,
@@ -103,7 +102,7 @@ impl CachingForwarder {
             limits,
             runtime: Handle::current(),
             cache: DnsAnswerCache::new(limits.cache_bytes),
-            clients: PerClientQueryLimiter::new(limits.max_inflight),
+            clients: PerClientQuota::new(limits.max_inflight),
             inflight_queries: Mutex::default(),
             upstreams: Mutex::default(),
             sockets: Arc::new(Semaphore::new(2 * limits.max_inflight)),

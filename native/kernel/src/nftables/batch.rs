@@ -4,7 +4,7 @@
 
 use thiserror::Error;
 
-use super::codes::{FAMILY_INET, NFTABLES_NETLINK_SUBSYSTEM_ID, message, set};
+use super::codes::{NFTABLES_NETLINK_SUBSYSTEM_ID, message, set, split_table_family};
 use super::elements;
 use super::encode::put_expressions;
 use super::operation::{BaseChainHook, NftOperation, NftSetDefinition, TableChange};
@@ -58,11 +58,12 @@ pub fn encode_batch(
     };
     for (index, operation) in operations.iter().enumerate() {
         let (kind, flags) = kind(&operation.action);
-        let bodies =
-            bodies(operation, index).map_err(|reason| InvalidOperationError { index, reason })?;
+        let (family, table) = split_table_family(&operation.table);
+        let bodies = bodies(table, &operation.action, index)
+            .map_err(|reason| InvalidOperationError { index, reason })?;
         for attributes in bodies {
             let reason = "an attribute is too long";
-            let message = build_nftables_request(kind, flags, attributes);
+            let message = build_nftables_request(family, kind, flags, attributes);
             let message = message.map_err(|_| InvalidOperationError { index, reason })?;
             batch.messages.push(message);
             batch.operation_indexes.push(Some(index));
@@ -93,11 +94,12 @@ impl EncodedTransaction {
     }
 }
 
-/// Builds an nf_tables request for the `inet` family.
+/// Builds an nf_tables request for a netfilter family (`NFPROTO_…`).
 ///
 /// # Errors
 /// Returns [`NetlinkError::Malformed`] when an attribute is longer than 65535 bytes.
 pub fn build_nftables_request(
+    family: u8,
     kind: u16,
     flags: u16,
     attributes: AttributeListBuilder,
@@ -105,7 +107,7 @@ pub fn build_nftables_request(
     NetlinkRequest::new(
         NFTABLES_NETLINK_SUBSYSTEM_ID << 8 | kind,
         flags,
-        &[FAMILY_INET, 0, 0, 0],
+        &[family, 0, 0, 0],
         attributes,
     )
 }
@@ -135,12 +137,13 @@ const fn kind(action: &TableChange) -> (u16, u16) {
 }
 
 fn bodies(
-    operation: &NftOperation,
+    table: &str,
+    action: &TableChange,
     index: usize,
 ) -> Result<Vec<AttributeListBuilder>, &'static str> {
     let mut body = AttributeListBuilder::new();
-    body.put_text(1, &operation.table);
-    match &operation.action {
+    body.put_text(1, table);
+    match action {
         TableChange::AddTable => {
             body.put_u32_be(2, 0);
         }
@@ -169,9 +172,9 @@ fn bodies(
             body.put_text(2, set);
         }
         TableChange::AddElements(list) | TableChange::DeleteElements(list) => {
-            let is_addition = matches!(operation.action, TableChange::AddElements(_));
+            let is_addition = matches!(action, TableChange::AddElements(_));
             return elements::encode_element_messages(list, is_addition, |message| {
-                message.put_text(1, &operation.table).put_text(2, &list.set);
+                message.put_text(1, table).put_text(2, &list.set);
             });
         }
     }

@@ -34,8 +34,8 @@ macro_rules! codes {
 codes! {
     /// The packet property that a `meta` expression loads. **Source:** `enum nft_meta_keys`
     MetaKey {
-        Mark = 3 "mark", Iif = 4 "iif", Oif = 5 "oif", IifName = 6 "iifname",
-        NfProto = 15 "nfproto", L4Proto = 16 "l4proto",
+        Mark = 3 "mark", Iif = 4 "iif", Oif = 5 "oif", IifName = 6 "iifname", OifName = 7 "oifname",
+        NfProto = 15 "nfproto", L4Proto = 16 "l4proto", IifKind = 26 "iifkind",
     }
 }
 
@@ -61,7 +61,7 @@ codes! {
 
 codes! {
     /// Which header a payload offset counts from. **Source:** `enum nft_payload_bases`
-    PayloadBase { Network = 1 "network", Transport = 2 "transport" }
+    PayloadBase { Link = 0 "link", Network = 1 "network", Transport = 2 "transport" }
 }
 
 codes! {
@@ -91,7 +91,8 @@ codes! {
 }
 
 codes! {
-    /// The netfilter hook of an `inet` base chain. **Source:** `enum nf_inet_hooks`
+    /// The netfilter hook of a base chain. The `bridge` family uses the same numbers.
+    /// **Source:** `enum nf_inet_hooks`
     HookPoint {
         Prerouting = 0 "prerouting", Input = 1 "input", Forward = 2 "forward",
         Output = 3 "output", Postrouting = 4 "postrouting",
@@ -124,8 +125,25 @@ impl ChainType {
     }
 }
 
-/// The netfilter family of every object that this module touches: `NFPROTO_INET`.
+/// The netfilter family of a table whose name has no prefix: `NFPROTO_INET`.
 pub const FAMILY_INET: u8 = 1;
+/// `NFPROTO_BRIDGE`.
+const FAMILY_BRIDGE: u8 = 7;
+
+/// Splits a table name such as `bridge filter` into the netfilter family and the kernel's name for
+/// the table. A name without that prefix belongs to the `inet` family.
+#[must_use]
+pub fn split_table_family(table: &str) -> (u8, &str) {
+    table
+        .strip_prefix("bridge ")
+        .map_or((FAMILY_INET, table), |name| (FAMILY_BRIDGE, name))
+}
+
+/// The result type of a `fib` expression that loads an interface index: `NFT_FIB_RESULT_OIF`.
+pub const FIB_RESULT_INTERFACE: u32 = 1;
+/// The `fib` flags for a reverse path lookup: `NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF`.
+pub const FIB_REVERSE_PATH_FLAGS: u32 = 0x1 | 0x8;
+
 /// `NFNL_SUBSYS_NFTABLES`, the high byte of every message type below.
 pub const NFTABLES_NETLINK_SUBSYSTEM_ID: u16 = 10;
 

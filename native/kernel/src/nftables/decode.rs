@@ -8,8 +8,9 @@
 use super::body::NftObjectAttributes;
 use super::bytes::HexBytes;
 use super::codes::{
-    CompareOperator, CtDirection, CtKey, DynsetOperation, HashType, MetaKey, NatFamily, NatType,
-    NumgenType, PayloadBase, verdict,
+    CompareOperator, CtDirection, CtKey, DynsetOperation, FIB_RESULT_INTERFACE,
+    FIB_REVERSE_PATH_FLAGS, HashType, MetaKey, NatFamily, NatType, NumgenType, PayloadBase,
+    verdict,
 };
 use super::expression::{Expression, RejectType, VerdictCode};
 use super::register::Register;
@@ -74,6 +75,11 @@ fn decode_known(name: &str, body: &NftObjectAttributes<'_>) -> Option<Expression
             sreg: register(body, 1)?,
             bytes: bytes(body, 3)?,
         }),
+        "fib" if body.u32(2)? == FIB_RESULT_INTERFACE && body.u32(3)? == FIB_REVERSE_PATH_FLAGS => {
+            Some(Expression::ReversePath {
+                dreg: register(body, 1)?,
+            })
+        }
         "bitwise" => bitwise(body),
         "lookup" => lookup(body),
         "immediate" => immediate(body),

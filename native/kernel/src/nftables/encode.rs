@@ -2,6 +2,7 @@
 //! that tests can compare the bytes with captures of that tool.
 
 use super::codes::verdict;
+use super::codes::{FIB_RESULT_INTERFACE, FIB_REVERSE_PATH_FLAGS};
 use super::expression::{Expression, RejectType, VerdictCode};
 use super::register::Register;
 use crate::netlink::AttributeListBuilder;
@@ -67,6 +68,7 @@ fn put_expression(writer: &mut AttributeListBuilder, expression: &Expression) {
         Expression::Meta { .. }
         | Expression::Payload { .. }
         | Expression::Ct { .. }
+        | Expression::ReversePath { .. }
         | Expression::Numgen { .. }
         | Expression::Hash { .. }
         | Expression::Immediate { .. } => put_load(writer, expression),
@@ -82,6 +84,11 @@ fn put_load(writer: &mut AttributeListBuilder, expression: &Expression) {
         Expression::Meta { key, dreg } => put_named(writer, "meta", |writer| {
             writer.put_u32_be(2, key.code());
             put_register(writer, 1, *dreg);
+        }),
+        Expression::ReversePath { dreg } => put_named(writer, "fib", |writer| {
+            put_register(writer, 1, *dreg);
+            writer.put_u32_be(2, FIB_RESULT_INTERFACE);
+            writer.put_u32_be(3, FIB_REVERSE_PATH_FLAGS);
         }),
         Expression::Payload {
             base,

@@ -173,6 +173,12 @@ pub enum Expression {
         /// The destination register.
         dreg: Register,
     },
+    /// Looks up the route to the packet's source (`fib saddr . iif oif`). Loads the index of the
+    /// input interface if that route uses it, and 0 otherwise.
+    ReversePath {
+        /// The destination register.
+        dreg: Register,
+    },
     /// Counts packets and bytes. The counter values are ignored when rules are compared.
     Counter {},
     /// An expression read from the kernel that this crate cannot represent or encode.

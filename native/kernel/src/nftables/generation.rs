@@ -2,7 +2,7 @@
 
 use super::batch::build_nftables_request;
 use super::body::NftObjectAttributes;
-use super::codes::message::GETGEN;
+use super::codes::{FAMILY_INET, message::GETGEN};
 use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkSocket};
 
 /// Returns the current generation. While it is unchanged, no transaction has been committed.
@@ -11,6 +11,7 @@ use crate::netlink::{AttributeListBuilder, NetlinkError, NetlinkSocket};
 /// Returns the same errors as [`NetlinkSocket::request`].
 pub fn read_ruleset_generation(socket: &mut NetlinkSocket) -> Result<u32, NetlinkError> {
     let responses = socket.request(&build_nftables_request(
+        FAMILY_INET,
         GETGEN,
         0,
         AttributeListBuilder::new(),

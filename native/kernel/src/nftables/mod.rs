@@ -1,4 +1,4 @@
-//! nf_tables over netlink: tables, chains, rules, sets and their elements, in family inet.
+//! nf_tables over netlink: tables, chains, rules, sets and their elements, in families inet and bridge.
 //!
 //! The caller defines the content of the tables. A register's byte order depends on the expression
 //! that wrote it: `payload` copies network byte order, while `meta` (mark, interface indexes),

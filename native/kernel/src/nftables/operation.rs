@@ -95,10 +95,10 @@ pub struct PackedSetElements {
     pub values: Vec<u8>,
 }
 
-/// One operation of a transaction, on a table of the `inet` family.
+/// One operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct NftOperation {
-    /// The table's name.
+    /// The table's name, with the prefix `bridge ` for a table of that family.
     pub table: String,
     /// The change to make in the table.
     #[serde(flatten)]

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::batch::build_nftables_request;
 use super::body::NftObjectAttributes;
-use super::codes::{ChainType, HookPoint, Policy, message, set};
+use super::codes::{ChainType, HookPoint, Policy, message, set, split_table_family};
 use super::decode;
 use super::elements::{self, SetElementDump};
 use super::expression::Expression;
@@ -68,7 +68,7 @@ pub struct ObservedSet {
     pub spec: NftSetDefinition,
 }
 
-/// Reads an `inet` table. Returns `None` if it does not exist.
+/// Reads a table; see [`split_table_family`] for its name. Returns `None` if it does not exist.
 ///
 /// # Errors
 /// Returns [`NetlinkError::Interrupted`] when it changed during every attempt.
@@ -100,13 +100,19 @@ pub fn read_set_elements(
     set: &str,
     lengths: (u32, u32),
 ) -> Result<SetElementDump, NetlinkError> {
+    let (family, table) = split_table_family(table);
     let target = || {
         let mut attributes = AttributeListBuilder::new();
         attributes.put_text(1, table).put_text(2, set);
         attributes
     };
     read_consistent(socket, |socket| {
-        let responses = socket.request(&build_nftables_request(message::GETSET, 0, target())?)?;
+        let responses = socket.request(&build_nftables_request(
+            family,
+            message::GETSET,
+            0,
+            target(),
+        )?)?;
         let response = responses.first();
         let spec = response
             .and_then(|response| decode_set(NftObjectAttributes::from_message(&response.payload)))
@@ -116,7 +122,12 @@ pub fn read_set_elements(
             let what = "set: unexpected key or value length";
             return Err(NetlinkError::Malformed { what });
         }
-        let messages = socket.dump(&build_nftables_request(message::GETSETELEM, 0, target())?)?;
+        let messages = socket.dump(&build_nftables_request(
+            family,
+            message::GETSETELEM,
+            0,
+            target(),
+        )?)?;
         let payloads = messages.iter().map(|message| message.payload.as_slice());
         let dump =
             elements::decode_set_elements(payloads, &spec).ok_or(NetlinkError::Malformed {
@@ -164,9 +175,10 @@ fn read_consistent<T>(
 
 /// Reads a table's flags (`NFTA_TABLE_FLAGS`). Returns `None` if the table does not exist.
 fn read_table_flags(socket: &mut NetlinkSocket, table: &str) -> Result<Option<u32>, NetlinkError> {
+    let (family, table) = split_table_family(table);
     let mut name = AttributeListBuilder::new();
     name.put_text(1, table);
-    match socket.request(&build_nftables_request(message::GETTABLE, 0, name)?) {
+    match socket.request(&build_nftables_request(family, message::GETTABLE, 0, name)?) {
         Ok(responses) => {
             let body = responses
                 .first()
@@ -188,9 +200,10 @@ fn dump<T>(
     table: &str,
     read: impl Fn(NftObjectAttributes<'_>) -> Option<T>,
 ) -> Result<Vec<T>, NetlinkError> {
+    let (family, table) = split_table_family(table);
     let mut filter = AttributeListBuilder::new();
     filter.put_text(1, table);
-    let responses = socket.dump(&build_nftables_request(kind, 0, filter)?)?;
+    let responses = socket.dump(&build_nftables_request(family, kind, 0, filter)?)?;
     responses
         .iter()
         .map(|response| NftObjectAttributes::from_message(&response.payload))

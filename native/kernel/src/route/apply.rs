@@ -64,6 +64,10 @@ impl RtnetlinkOperation {
             Self::AddAddress { address } => (Message::NewAddress(address.add_message()), ADD),
             Self::DeleteAddress { address } => (Message::DelAddress(address.message()), 0),
             Self::AddLink(link) => (Message::NewLink(link.message()), ADD),
+            // Only RTM_NEWLINK changes the options of a link type.
+            Self::SetLink(change) if change.group_forward_mask.is_some() => {
+                (Message::NewLink(change.message()), 0)
+            }
             Self::SetLink(change) => (Message::SetLink(change.message()), 0),
             Self::DeleteLink { index } => (Message::DelLink(link::index_message(*index)), 0),
             Self::AddRule { rule } => (Message::NewRule(rule.message()), ADD),

@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoBridge, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +40,9 @@ pub struct Link {
     /// The VXLAN parameters, if the link is a VXLAN device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vxlan: Option<Vxlan>,
+    /// A bridge's `group_fwd_mask`, if it is not 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_forward_mask: Option<u16>,
 }
 
 /// The parameters of a VXLAN device.
@@ -87,6 +90,8 @@ pub struct LinkChange {
     pub mac: Option<Mac>,
     /// The new `ifalias`, e.g. `navstar`.
     pub alias: Option<String>,
+    /// The new `group_fwd_mask` of a bridge.
+    pub group_forward_mask: Option<u16>,
 }
 
 impl Link {
@@ -118,6 +123,12 @@ impl Link {
                 LinkInfo::Kind(kind) => self.kind = Some(kind.to_string()),
                 LinkInfo::Data(InfoData::Vxlan(options)) => {
                     self.vxlan = Some(Vxlan::from_options(options));
+                }
+                LinkInfo::Data(InfoData::Bridge(options)) => {
+                    self.group_forward_mask = options.iter().find_map(|option| match option {
+                        InfoBridge::GroupFwdMask(mask) if *mask != 0 => Some(*mask),
+                        _ => None,
+                    });
                 }
                 _ => {}
             }
@@ -181,6 +192,10 @@ impl LinkChange {
         attributes.extend(self.mtu.map(LinkAttribute::Mtu));
         attributes.extend(self.mac.map(|mac| LinkAttribute::Address(mac.0.to_vec())));
         attributes.extend(self.alias.clone().map(LinkAttribute::IfAlias));
+        attributes.extend(self.group_forward_mask.map(|mask| {
+            let data = InfoData::Bridge(vec![InfoBridge::GroupFwdMask(mask)]);
+            LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge), LinkInfo::Data(data)])
+        }));
         message
     }
 }

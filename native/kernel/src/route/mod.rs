@@ -22,5 +22,8 @@ pub use link::{Link, LinkChange, NewLink, Vxlan};
 pub use mac::Mac;
 pub use neighbour::Neighbour;
 pub use prefix::Prefix;
-pub use read::{list_addresses, list_links, list_neighbours, list_routes, list_rules};
+pub use read::{
+    list_addresses, list_default_route_links, list_links, list_neighbours, list_routes, list_rules,
+    read_veth_peer_mac,
+};
 pub use rule::PolicyRoutingRule;

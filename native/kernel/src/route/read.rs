@@ -1,14 +1,16 @@
 //! Dumps the rtnetlink tables. Each dump is consistent, because an interrupted one is repeated.
 
+use std::net::{Ipv4Addr, Ipv6Addr};
+
 use netlink_packet_route::address::AddressMessage;
-use netlink_packet_route::link::LinkMessage;
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
 use netlink_packet_route::neighbour::NeighbourMessage;
-use netlink_packet_route::route::{RouteMessage, RouteProtocol};
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
 use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::codec::{decode, encode};
-use super::{Address, Link, Neighbour, PolicyRoutingRule, Route};
+use super::{Address, Link, Mac, Neighbour, PolicyRoutingRule, Route};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 
 const IP_FAMILIES: [AddressFamily; 2] = [AddressFamily::Inet, AddressFamily::Inet6];
@@ -23,6 +25,95 @@ pub fn list_links(socket: &mut NetlinkSocket) -> Result<Vec<Link>, NetlinkError>
         RouteNetlinkMessage::NewLink(link) => Some(Link::decode(&link)),
         _ => None,
     })
+}
+
+/// Returns the MAC address of the far end of a veth pair. Returns `None` if the link no longer
+/// exists, or if its far end is not in another network namespace.
+///
+/// # Errors
+/// Returns the same errors as [`list_links`].
+pub fn read_veth_peer_mac(
+    socket: &mut NetlinkSocket,
+    index: u32,
+) -> Result<Option<Mac>, NetlinkError> {
+    let mut request = LinkMessage::default();
+    request.header.index = index;
+    let Some(RouteNetlinkMessage::NewLink(near)) =
+        get(socket, "link", &RouteNetlinkMessage::GetLink(request))?
+    else {
+        return Ok(None);
+    };
+    let mut request = LinkMessage::default();
+    for attribute in near.attributes {
+        match attribute {
+            LinkAttribute::Link(peer) => request.header.index = peer,
+            LinkAttribute::LinkNetNsId(id) => request.attributes.push(LinkAttribute::IfNetnsId(id)),
+            _ => {}
+        }
+    }
+    if request.attributes.is_empty() {
+        return Ok(None);
+    }
+    Ok(
+        match get(socket, "link", &RouteNetlinkMessage::GetLink(request))? {
+            Some(RouteNetlinkMessage::NewLink(far)) => Link::decode(&far).mac,
+            _ => None,
+        },
+    )
+}
+
+/// Returns the indexes of the links that the IPv4 and IPv6 default routes use. It looks up
+/// documentation addresses (RFC 5737, RFC 3849), because a dump of all routes is slow in a large
+/// cluster.
+///
+/// # Errors
+/// Returns the same errors as [`list_links`].
+pub fn list_default_route_links(socket: &mut NetlinkSocket) -> Result<Vec<u32>, NetlinkError> {
+    let ipv4 = RouteAddress::Inet(Ipv4Addr::new(192, 0, 2, 1));
+    let ipv6 = RouteAddress::Inet6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
+    let mut links = Vec::new();
+    for (family, bits, address) in [
+        (AddressFamily::Inet, 32, ipv4),
+        (AddressFamily::Inet6, 128, ipv6),
+    ] {
+        let mut request = RouteMessage::default();
+        request.header.address_family = family;
+        request.header.destination_prefix_length = bits;
+        request
+            .attributes
+            .push(RouteAttribute::Destination(address));
+        if let Some(RouteNetlinkMessage::NewRoute(route)) =
+            get(socket, "route", &RouteNetlinkMessage::GetRoute(request))?
+        {
+            links.extend(
+                route
+                    .attributes
+                    .iter()
+                    .find_map(|attribute| match attribute {
+                        RouteAttribute::Oif(index) => Some(*index),
+                        _ => None,
+                    }),
+            );
+        }
+    }
+    Ok(links)
+}
+
+/// Requests a single object. Returns `None` if the kernel refuses, which it does with various
+/// errors for a link, namespace or route that does not exist.
+fn get(
+    socket: &mut NetlinkSocket,
+    object: &'static str,
+    request: &RouteNetlinkMessage,
+) -> Result<Option<RouteNetlinkMessage>, NetlinkError> {
+    match socket.request(&encode(request, 0)) {
+        Ok(responses) => responses
+            .first()
+            .map(|response| decode(object, response))
+            .transpose(),
+        Err(NetlinkError::Refused { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Lists all IPv4 and IPv6 addresses.

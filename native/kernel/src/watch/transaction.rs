@@ -13,7 +13,7 @@ const CHAINS_AND_RULES: std::ops::RangeInclusive<u16> = 3..=8;
 const NEW_GENERATION: u16 = 15;
 /// The prefix for table names in change events, by nftables family (`NFPROTO_…`). For example, the
 /// IPv4 table `filter` is reported as `ip filter`. Tables of family `inet` get no prefix.
-const FAMILIES: [(u8, &str); 3] = [(1, ""), (2, "ip "), (10, "ip6 ")];
+const FAMILIES: [(u8, &str); 4] = [(1, ""), (2, "ip "), (7, "bridge "), (10, "ip6 ")];
 /// The attribute that holds the table's name in every message about a table or its content.
 const ATTRIBUTE_TABLE: u16 = 1;
 

@@ -6,6 +6,7 @@ import {
   containerInterfaceKeyOf,
   type PortMapping,
 } from '../../../../src/model/attachment.ts'
+import type { Ip } from '../../../../src/model/ip.ts'
 import { deriveVtepMac } from '../../../../src/model/mac.ts'
 import type { Network, NetworkName } from '../../../../src/model/network.ts'
 import type { NodeId } from '../../../../src/model/node.ts'
@@ -14,6 +15,7 @@ import type { OverlayPeer } from '../../../../src/overlay/peers/peer.ts'
 import type { OverlayFirewallInputTables } from '../../../../src/overlay/policy/model.ts'
 import { cidr, peerOf, tableOfBlocks, tableOfNetworks } from '../../../overlay/cluster.ts'
 import {
+  addressOf,
   attachedAt,
   blockOn,
   type FixtureHostName,
@@ -28,9 +30,11 @@ import {
 export class HostTables {
   readonly host: FixtureHostName
   readonly inputs: OverlayFirewallInputTables
+  nodeIp: Ip
 
   constructor(host: FixtureHostName) {
     this.host = host
+    this.nodeIp = addressOf(host, 4) as Ip
     const networks = tableOfNetworks(NETWORKS.map(networkNamed))
     const blocks = tableOfBlocks(NETWORKS.map((network) => blockOn(host, network)))
     const peers = new Table<NodeId, OverlayPeer>()
@@ -47,6 +51,7 @@ export class HostTables {
       attachments,
       vtepRanges: tunnels,
       reserved,
+      nodeIp: () => this.nodeIp,
     }
   }
 

@@ -1,5 +1,5 @@
-//! Limits each client's share of the DNS queries that this server forwards concurrently. A client
-//! may start a query only while its own in-flight queries are fewer than the server's free slots.
+//! Limits each client's share of a resource, such as forwarded queries or TCP connections. A client
+//! may take a slot only while it holds fewer slots than are free.
 //!
 //! For example, with 300 slots, one flooding client gets at most 150, and two get about 100 each.
 //! The remaining slots stay free for well-behaved clients.
@@ -10,8 +10,8 @@ use std::net::IpAddr;
 
 use parking_lot::Mutex;
 
-/// Counts the in-flight queries of each client address.
-pub struct PerClientQueryLimiter {
+/// Counts the slots that each client address holds.
+pub struct PerClientQuota {
     open: Mutex<Usage>,
     capacity: usize,
 }
@@ -22,14 +22,13 @@ struct Usage {
     all: usize,
 }
 
-/// Represents one in-flight forwarded query of a client. The query counts against the client's
-/// quota until this value is dropped.
-pub struct InflightQueryPermit<'a> {
-    clients: &'a PerClientQueryLimiter,
+/// One slot, which counts against the client's quota until this value is dropped.
+pub struct QuotaPermit<'a> {
+    clients: &'a PerClientQuota,
     client: IpAddr,
 }
 
-impl PerClientQueryLimiter {
+impl PerClientQuota {
     pub fn new(capacity: usize) -> Self {
         Self {
             open: Mutex::default(),
@@ -37,9 +36,8 @@ impl PerClientQueryLimiter {
         }
     }
 
-    /// Counts a new forwarded query against the quota of `client`. Returns `None` if that client
-    /// already has too many queries in flight.
-    pub fn acquire(&self, client: IpAddr) -> Option<InflightQueryPermit<'_>> {
+    /// Takes a slot for `client`. Returns `None` if that client already holds its share.
+    pub fn acquire(&self, client: IpAddr) -> Option<QuotaPermit<'_>> {
         let mut open = self.open.lock();
         let own = open.by_client.get(&client).copied().unwrap_or(0);
         if own >= self.capacity.saturating_sub(open.all) {
@@ -47,14 +45,14 @@ impl PerClientQueryLimiter {
         }
         open.by_client.insert(client, own + 1);
         open.all += 1;
-        Some(InflightQueryPermit {
+        Some(QuotaPermit {
             clients: self,
             client,
         })
     }
 }
 
-impl Drop for InflightQueryPermit<'_> {
+impl Drop for QuotaPermit<'_> {
     fn drop(&mut self) {
         let mut open = self.clients.open.lock();
         open.all -= 1;

@@ -1,0 +1,280 @@
+/**
+ * Binds each container's bridge port to the addresses that IPAM has assigned to it, and keeps the
+ * table of `port-security-rules.ts` up to date.
+ *
+ * The name of a port that `navstar-cni` creates follows from the container's id. Docker and other
+ * CNI plugins choose their own names, so their ports are identified by the MAC address at the far
+ * end of the veth. Such a binding lasts as long as the port, also across daemon restarts, so a
+ * container cannot escape it by changing its MAC address. Ports that belong to no known container,
+ * such as an operator's tap device, are not restricted.
+ */
+import { NavstarError } from '../../base/errors.ts'
+import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
+import type { Table } from '../../base/table.ts'
+import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
+import type { NftOperation } from '../../kernel/nftables.ts'
+import {
+  diffNftTable,
+  type NftElementsBySet,
+  type ObservedNftTable,
+  observeNftTable,
+} from '../../kernel/nftables-table.ts'
+import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
+import type { Link, LinkOperation } from '../../kernel/routes.ts'
+import {
+  type AttachedContainerInterface,
+  type ContainerInterfaceKey,
+  hostVethNameOf,
+} from '../../model/attachment.ts'
+import { type Mac, parseMac } from '../../model/mac.ts'
+import { bridgeNameOf } from '../../model/network.ts'
+import type { DaemonContextWithoutPersistence } from '../context.ts'
+import {
+  buildPortSecurityElements,
+  findPortBinding,
+  PORT_SECURITY_NFT_TABLE,
+  type PortBinding,
+} from './port-security-rules.ts'
+
+type AttachmentTable = Table<ContainerInterfaceKey, AttachedContainerInterface>
+
+/** The running subsystem that stops containers from sending with the addresses of other senders. */
+export interface PortSecurity {
+  /**
+   * Resolves once the current containers are bound to their ports. It also resolves if that fails,
+   * so that containers can still start; the failure is then reported by {@link problems}.
+   */
+  settled(): Promise<void>
+  problems(): readonly NavstarError[]
+}
+
+/** The kernel reports changes to the table and to links, so the periodic check can be rare. */
+const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
+const MAX_BACKOFF_MS = 10_000
+
+/**
+ * Starts maintaining the port security table. The table stays in the kernel when the daemon stops.
+ *
+ * @param namespacePath the host's network namespace; defaults to that of the process
+ */
+export async function startPortSecurity(
+  {
+    clock,
+    random,
+    scope,
+    log,
+  }: Pick<DaemonContextWithoutPersistence, 'clock' | 'random' | 'scope' | 'log'>,
+  attachments: AttachmentTable,
+  namespacePath?: string,
+): Promise<PortSecurity> {
+  const kernel = scope.own(await openNamespace(namespacePath, PORT_SECURITY_NFT_TABLE.name))
+  const target = new PortSecurityReconciler(kernel, attachments)
+  const loop = createReconciler({ clock, random, log: log.child('policy') }, target, {
+    audit: AUDIT,
+    maxBackoffMs: MAX_BACKOFF_MS,
+    driftMessage: 'port security rules were changed externally',
+    failureMessage: 'failed to program port security, will retry',
+    logsFirstFailureOnly: true,
+  })
+  scope.defer(attachments.onChange(() => loop.refresh()))
+  kernel.watch(({ kind, subject }) => {
+    if (kind === 'nftables' || kind === 'chains' || kind === 'overflow') {
+      target.invalidateTable()
+      loop.invalidate(`${kind} ${subject}`)
+    } else if (kind !== 'route' && kind !== 'address') loop.refresh()
+  })
+  loop.start(scope)
+  return {
+    settled: async () => {
+      if (loop.status.failures === 0) await loop.waitUntilApplied().catch(() => undefined)
+    },
+    problems: () => {
+      const { lastError: cause } = loop.status
+      if (cause === undefined || attachments.snapshot.rows.size === 0) return []
+      const attempt = 'bind containers to their addresses'
+      return [new NavstarError('PORT_SECURITY_FAILED', { attempt, cause })]
+    },
+  }
+}
+
+/**
+ * The bit for LLDP in a bridge's `group_fwd_mask`. Without it, frames to the LLDP address pass no
+ * netfilter hook, although the bridge learns their source address and delivers them to the host.
+ *
+ * **Source:** `br_handle_frame` in `net/bridge/br_input.c`
+ */
+const FORWARD_LLDP = 1 << 0x0e
+
+type PortSecurityOperation = TableUpdate | Extract<LinkOperation, { kind: 'setLink' }>
+
+interface TableUpdate {
+  readonly kind: 'table'
+  readonly operations: readonly NftOperation[]
+  readonly elements: NftElementsBySet | undefined
+}
+
+class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
+  readonly #kernel: NetworkNamespaceHandle
+  readonly #attachments: AttachmentTable
+  /** The table as it is in the kernel, or undefined if it must be read again. */
+  #programmed: ObservedNftTable | undefined
+  #isTableStale = true
+  #links: readonly Link[] = []
+  /** The bindings of the ports that `navstar-cni` has not named, by ifindex. */
+  #foreignPorts = new Map<number, PortBinding>()
+
+  constructor(kernel: NetworkNamespaceHandle, attachments: AttachmentTable) {
+    this.#kernel = kernel
+    this.#attachments = attachments
+  }
+
+  invalidateTable(): void {
+    this.#isTableStale = true
+  }
+
+  async observe(): Promise<void> {
+    const { nftables, routes } = this.#kernel
+    if (this.#isTableStale || this.#programmed === undefined) {
+      this.#isTableStale = false
+      this.#programmed = undefined
+      this.#programmed = await observeNftTable(nftables, PORT_SECURITY_NFT_TABLE)
+    }
+    this.#links = await routes.links()
+    await this.#bindForeignPorts(this.#programmed.elements)
+  }
+
+  plan(): readonly PortSecurityOperation[] {
+    const { rows, isComplete } = this.#attachments.snapshot
+    if (!isComplete || this.#programmed === undefined) return []
+    const indexes = new Map(this.#links.map(({ name, index }) => [name, index]))
+    const bindings = [...rows.values()].filter(isFromCni).map((attachment) => {
+      const name = portNameOf(attachment)
+      return toBinding(attachment, { name, index: indexes.get(name), mac: attachment.mac })
+    })
+    const all = [...bindings, ...this.#foreignPorts.values()]
+    // Creating and deleting a table is slow, so an empty table stays as long as a bridge exists.
+    const isNeeded = all.length > 0 || (this.#programmed.exists && this.#bridges().size > 0)
+    const elements = isNeeded ? buildPortSecurityElements(all) : undefined
+    const { operations } = diffNftTable(PORT_SECURITY_NFT_TABLE, elements, this.#programmed)
+    const bridges = isNeeded ? this.#bridges() : new Map()
+    const masks = this.#links.flatMap(({ index, groupForwardMask: mask = 0 }) =>
+      bridges.has(index) && (mask & FORWARD_LLDP) === 0
+        ? [{ kind: 'setLink', index, groupForwardMask: mask | FORWARD_LLDP } as const]
+        : [],
+    )
+    return operations.length > 0 ? [{ kind: 'table', operations, elements }, ...masks] : masks
+  }
+
+  async apply(updates: readonly PortSecurityOperation[]): Promise<readonly NavstarError[]> {
+    const { routes } = this.#kernel
+    for (const update of updates) {
+      if (update.kind === 'setLink') {
+        assertKernelOperationsSucceeded('filter LLDP on a bridge', await routes.applyRoutes([update]))
+        this.#links = await routes.links()
+        continue
+      }
+      const { operations, elements } = update
+      this.#programmed = undefined
+      const results = await this.#kernel.nftables.transaction(operations)
+      assertKernelOperationsSucceeded(`change table ${PORT_SECURITY_NFT_TABLE.name}`, results)
+      const exists = elements !== undefined
+      this.#programmed = { exists, isIntact: exists, elements: elements ?? new Map() }
+    }
+    return []
+  }
+
+  async audit(): Promise<boolean> {
+    this.invalidateTable()
+    await this.observe()
+    return this.plan().length === 0
+  }
+
+  #bridges(): ReadonlyMap<number | undefined, string> {
+    const bridges = this.#links.filter(
+      ({ kind, name }) => kind === 'bridge' && name.startsWith('m-'),
+    )
+    return new Map(bridges.map(({ index, name }) => [index, name]))
+  }
+
+  async #bindForeignPorts(programmed: NftElementsBySet): Promise<void> {
+    const attachments = [...this.#attachments.snapshot.rows.values()]
+    const ownNames = new Set(attachments.filter(isFromCni).map(portNameOf))
+    const bridges = this.#bridges()
+    const ports = this.#links.filter(
+      ({ kind, name, masterIndex }) =>
+        kind === 'veth' && bridges.has(masterIndex) && !ownNames.has(name),
+    )
+    const bound = new Map<number, PortBinding>()
+    for (const port of ports) {
+      const known = this.#foreignPorts.get(port.index)
+      const binding = known?.name === port.name ? known : findPortBinding(programmed, port)
+      if (binding !== undefined) bound.set(port.index, binding)
+    }
+    this.#foreignPorts = bound
+    if (bound.size === ports.length) return
+    const candidates = await this.#findUnboundContainers(attachments)
+    for (const { name, index, masterIndex } of ports.filter((port) => !bound.has(port.index))) {
+      const mac = candidates.size > 0 ? await this.#kernel.routes.vethPeerMac(index) : undefined
+      const key = `${bridges.get(masterIndex)} ${mac}`
+      const attachment = candidates.get(key)
+      if (mac === undefined || attachment === undefined) continue
+      bound.set(index, toBinding(attachment, { name, index, mac }))
+      candidates.delete(key)
+    }
+  }
+
+  /** Returns the containers that have no port yet, by the name of their bridge and their MAC. */
+  async #findUnboundContainers(
+    attachments: readonly AttachedContainerInterface[],
+  ): Promise<Map<string, AttachedContainerInterface>> {
+    const names = new Set(this.#links.map(({ name }) => name))
+    const taken = new Set([...this.#foreignPorts.values()].flatMap(({ addresses }) => addresses))
+    const candidates = new Map<string, AttachedContainerInterface>()
+    for (const attachment of attachments) {
+      const hasOwnPort = isFromCni(attachment) && names.has(portNameOf(attachment))
+      if (hasOwnPort || attachment.attached.some(({ address }) => taken.has(address))) continue
+      const mac = await findContainerMac(attachment)
+      if (mac !== undefined)
+        candidates.set(`${bridgeNameOf(attachment.network)} ${mac}`, attachment)
+    }
+    return candidates
+  }
+}
+
+const portNames = new WeakMap<AttachedContainerInterface, string>()
+
+/** Caches {@link hostVethNameOf}, because every round needs the names of all ports. */
+function portNameOf(attachment: AttachedContainerInterface): string {
+  const name = portNames.get(attachment) ?? hostVethNameOf(attachment)
+  portNames.set(attachment, name)
+  return name
+}
+
+function isFromCni({ runtime }: AttachedContainerInterface): boolean {
+  return runtime === 'cni' || runtime === 'mesos'
+}
+
+function toBinding(
+  { attached }: AttachedContainerInterface,
+  port: Omit<PortBinding, 'addresses'>,
+): PortBinding {
+  return { ...port, addresses: attached.map(({ address }) => address) }
+}
+
+/** Returns the MAC address of a container's interface that `navstar-cni` has not created. */
+async function findContainerMac(attachment: AttachedContainerInterface): Promise<Mac | undefined> {
+  const { runtime, containerId, namespacePath, interfaceName } = attachment
+  if (runtime === 'recovered') return attachment.mac
+  // The Docker IPAM driver derives the container id from the MAC: `docker-0242ac110002`.
+  if (runtime === 'docker') return parseMac(containerId.slice(-12).replaceAll(/..(?=.)/g, '$&:'))
+  if (!namespacePath) return undefined
+  let namespace: NetworkNamespaceHandle | undefined
+  try {
+    namespace = await openNamespace(namespacePath)
+    return (await namespace.routes.links()).find(({ name }) => name === interfaceName)?.mac
+  } catch {
+    return undefined // The container has stopped, and IPAM will release its addresses.
+  } finally {
+    namespace?.close()
+  }
+}
