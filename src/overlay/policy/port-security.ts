@@ -169,7 +169,10 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
     const { routes } = this.#kernel
     for (const update of updates) {
       if (update.kind === 'setLink') {
-        assertKernelOperationsSucceeded('filter LLDP on a bridge', await routes.applyRoutes([update]))
+        assertKernelOperationsSucceeded(
+          'filter LLDP on a bridge',
+          await routes.applyRoutes([update]),
+        )
         this.#links = await routes.links()
         continue
       }

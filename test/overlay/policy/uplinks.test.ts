@@ -15,11 +15,29 @@ const LINKS: readonly Link[] = [
 
 test.for([
   { title: 'a bridge with a NIC is an uplink', nodeLink: 0, routes: [], uplinks: ['lan'] },
-  { title: 'a link with a default route is an uplink', nodeLink: 0, routes: [5], uplinks: ['lan', 'eth0'] },
-  { title: 'a veth with the node’s IP is an uplink', nodeLink: 5, routes: [], uplinks: ['lan', 'eth0'] },
-  { title: 'a bridge of containers is no uplink, even with the node’s IP', nodeLink: 2, routes: [], uplinks: ['lan'] },
+  {
+    title: 'a link with a default route is an uplink',
+    nodeLink: 0,
+    routes: [5],
+    uplinks: ['lan', 'eth0'],
+  },
+  {
+    title: 'a veth with the node’s IP is an uplink',
+    nodeLink: 5,
+    routes: [],
+    uplinks: ['lan', 'eth0'],
+  },
+  {
+    title: 'a bridge of containers is no uplink, even with the node’s IP',
+    nodeLink: 2,
+    routes: [],
+    uplinks: ['lan'],
+  },
 ])('$title', ({ nodeLink, routes, uplinks }) => {
   const addresses = [{ linkIndex: nodeLink, address: ip('10.0.0.1'), prefixLength: 24, scope: 0 }]
-  const elements = buildUplinkElements({ links: LINKS, addresses, defaultRouteLinks: routes }, ip('10.0.0.1'))
+  const elements = buildUplinkElements(
+    { links: LINKS, addresses, defaultRouteLinks: routes },
+    ip('10.0.0.1'),
+  )
   expect([...elements.keys()]).toEqual(uplinks.map(interfaceNameToHex))
 })

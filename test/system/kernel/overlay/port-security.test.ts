@@ -132,8 +132,11 @@ test('a container sends only from its own addresses, starting with its first fra
   await plug(hostVethNameOf(attachment))
   expect(await send()).toEqual(Object.keys(GENUINE))
   await runDaemon()
-  const toGroup = (group: number) => `0180c200000${group.toString(16)}${OTHER.mac}88cc${'00'.repeat(46)}`
-  const linkLocal = Object.fromEntries(Array.from({ length: 16 }, (_, group) => [`group ${group}`, toGroup(group)]))
+  const toGroup = (group: number) =>
+    `0180c200000${group.toString(16)}${OTHER.mac}88cc${'00'.repeat(46)}`
+  const linkLocal = Object.fromEntries(
+    Array.from({ length: 16 }, (_, group) => [`group ${group}`, toGroup(group)]),
+  )
   expect(await send({ ...linkLocal, ...ALL })).toEqual(Object.keys(GENUINE))
   expect(await onHost('bridge', 'fdb', 'show')).not.toContain('02:42:00:00:00:03')
   expect(await onHost('nft', 'list table bridge navstar-ports')).toContain(MAC)
