@@ -100,7 +100,13 @@ export async function startDaemon(
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
   await startHostFirewall(ctx, config, { l4lb, networks })
-  const dns = await startDnsAfterBalancer(ctx, config, { gossip, l4lb, ownRecords, seniority, nodeIp })
+  const dns = await startDnsAfterBalancer(ctx, config, {
+    gossip,
+    l4lb,
+    ownRecords,
+    seniority,
+    nodeIp,
+  })
   peerState.examineHost(ctx, { gossip, l4lb, dns })
 
   const started = { discovery, gossip, networking, reserved, l4lb, dns }
@@ -195,7 +201,15 @@ async function startDnsAfterBalancer(
 ): Promise<DnsComponent> {
   await l4lb.balancer.applied().catch(() => undefined) // The balancer logs its own failures.
   const { whenJoinSettled } = gossip
-  const sources = { gossip, ownRecords, vips: l4lb.names, seniority, clusterId, whenJoinSettled, nodeIp }
+  const sources = {
+    gossip,
+    ownRecords,
+    vips: l4lb.names,
+    seniority,
+    clusterId,
+    whenJoinSettled,
+    nodeIp,
+  }
   releaseStartupGarbage()
   return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }
