@@ -121,13 +121,25 @@ export class OverlayPeerTracker {
   ): void {
     const idsOf = (all: readonly Network[]) => all.map(({ id }) => id).join()
     const recheck = (): void => {
-      const before = this.#plan.networks
+      const before = this.#plan
       this.#plan = { ...plan, networks: [...networks.snapshot.rows.values()] }
-      if (idsOf(before) !== idsOf(this.#plan.networks))
-        this.#applyRecords(this.#sources.records.snapshot.rows.keys())
+      if (idsOf(before.networks) !== idsOf(this.#plan.networks)) this.#reapplyRecords(before)
     }
     this.#scope.defer(networks.onChange(recheck))
     recheck()
+  }
+
+  /** Decodes again only the records for which the new address plan can give a different result. */
+  #reapplyRecords(before: OverlayAddressPlan): void {
+    const plan = this.#plan
+    const isAffected = ({ nodeIp, blocks }: OverlayPeer) =>
+      plan.hasIndependentFamilies !== before.hasIndependentFamilies ||
+      !blocks.every((subnet) => isPlannedSubnet(subnet, plan)) ||
+      findResourceAtNodeIp(nodeIp, plan) !== findResourceAtNodeIp(nodeIp, before)
+    const nodes = new Set([...this.#advertised.values()].filter(isAffected).map(({ node }) => node))
+    if (nodes.size === 0) return
+    const ids = [...this.#sources.records.snapshot.rows.keys()]
+    this.#applyRecords(ids.filter((id) => nodes.has(parseGossipRecordId(id).node)))
   }
 
   /** Records or forgets the owner of a contested resource according to the store. */

@@ -31,7 +31,8 @@ function observe(given: { stateDirectory?: string; hasIndependentFamilies?: bool
   const records = new Table<GossipRecordId, GossipRecordWithOrigin>()
   const members = new Table<NodeId, Member>()
   const tracker = startPeerTracker(ctx, { self: nodeIdOf(1), records, members })
-  tracker.checkAgainst(tableOfNetworks([DCOS]), { vtepRanges: VTEP_RANGES, hasIndependentFamilies })
+  const networks = tableOfNetworks([DCOS])
+  tracker.checkAgainst(networks, { vtepRanges: VTEP_RANGES, hasIndependentFamilies })
   const publish = (
     number: number,
     changes: Partial<OverlayPeer> = {},
@@ -45,7 +46,7 @@ function observe(given: { stateDirectory?: string; hasIndependentFamilies?: bool
   const arbitrate = (tree: MemoryTree) =>
     arbitrateConflictsByStore(ctx, OVERLAY_DEFAULTS, { store: new MemoryStore(tree), tracker })
   const routed = (number: number) => tracker.peers.snapshot.rows.get(nodeIdOf(number))
-  return { ctx, clock, tracker, publish, arbitrate, routed }
+  return { ctx, clock, networks, tracker, publish, arbitrate, routed }
 }
 
 function blockWith(index: number, ...subnets: string[]): Partial<OverlayPeer> {
@@ -92,6 +93,15 @@ describe.each(CLAIMS)('a member cannot claim another node’s %s', (_, claim) =>
       expectNoEffect(node)
     },
   )
+
+  test('before this node knows the network', () => {
+    const node = observe()
+    node.networks.replace(new Map())
+    node.publish(2)
+    node.publish(3, claim)
+    node.networks.replace(new Map([[DCOS.name, DCOS]]))
+    expectNoEffect(node)
+  })
 
   test('by advertising it first', async () => {
     const node = observe()
