@@ -114,27 +114,24 @@ function buildClientFilterChains(
   listen: readonly Endpoint[],
   allowed: readonly Cidr[],
 ): NftChain[] {
-  const toListeners = listen.flatMap(({ address, port }) =>
-    (['06', '11'] as const).map(
-      (protocol): NftRule => [
-        { expr: 'payload', base: 'transport', offset: 2, length: 2, dreg: FIRST_NFT_REGISTER },
-        {
-          expr: 'cmp',
-          op: 'eq',
-          sreg: FIRST_NFT_REGISTER,
-          bytes: port.toString(16).padStart(4, '0'),
-        },
-        ...matchTransportProtocol(protocol),
-        ...matchRange('destination', {
-          base: address,
-          prefixLength: isWildcard(address) ? 0 : addressBitsOf(familyOf(address)),
-        }),
-        gotoChain('clients'),
-      ],
-    ),
-  )
-  const fromHost: NftRule = [...matchInterfaceName('iifname', 'lo'), ACCEPT]
+  const matchPort = (port: number): NftRule => [
+    { expr: 'payload', base: 'transport', offset: 2, length: 2, dreg: FIRST_NFT_REGISTER },
+    { expr: 'cmp', op: 'eq', sreg: FIRST_NFT_REGISTER, bytes: port.toString(16).padStart(4, '0') },
+  ]
+  // Every packet to the host passes the base chain, so it compares only the port.
+  const ports = [...new Set(listen.map(({ port }) => port))]
+  const toPorts = ports.map((port) => [...matchPort(port), gotoChain('listeners')])
+  const toListeners = listen.flatMap(({ address, port }) => {
+    const prefixLength = isWildcard(address) ? 0 : addressBitsOf(familyOf(address))
+    return (['06', '11'] as const).map((protocol) => [
+      ...matchRange('destination', { base: address, prefixLength }),
+      ...matchTransportProtocol(protocol),
+      ...matchPort(port),
+      gotoChain('clients'),
+    ])
+  })
   const clients = [
+    [...matchInterfaceName('iifname', 'lo'), ACCEPT],
     ...matchContainerLinks([ACCEPT]),
     ...allowed.map((range) => [...matchRange('source', range), ACCEPT]),
     COUNT_AND_DROP,
@@ -143,8 +140,9 @@ function buildClientFilterChains(
     {
       name: 'input',
       hook: filterHook('input', PRIORITY_AFTER_NAT),
-      rules: [fromHost, ...toListeners],
+      rules: toPorts,
     },
+    { name: 'listeners', rules: toListeners },
     { name: 'clients', rules: clients },
   ]
 }

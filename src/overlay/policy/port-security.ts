@@ -67,7 +67,7 @@ export async function startPortSecurity(
   attachments: AttachmentTable,
   namespacePath?: string,
 ): Promise<PortSecurity> {
-  const kernel = scope.own(await openNamespace(namespacePath, PORT_SECURITY_NFT_TABLE.name))
+  const kernel = scope.own(await openNamespace(namespacePath))
   const target = new PortSecurityReconciler(kernel, attachments)
   const loop = createReconciler({ clock, random, log: log.child('policy') }, target, {
     audit: AUDIT,
@@ -77,11 +77,12 @@ export async function startPortSecurity(
     logsFirstFailureOnly: true,
   })
   scope.defer(attachments.onChange(() => loop.refresh()))
-  kernel.watch(({ kind, subject }) => {
-    if (kind === 'nftables' || kind === 'chains' || kind === 'overflow') {
-      target.invalidateTable()
-      loop.invalidate(`${kind} ${subject}`)
-    } else if (kind !== 'route' && kind !== 'address') loop.refresh()
+  kernel.watchTables([PORT_SECURITY_NFT_TABLE.name], ({ kind, subject }) => {
+    target.invalidateTable()
+    loop.invalidate(`${kind} ${subject}`)
+  })
+  kernel.watchLinks(({ kind }) => {
+    if (kind === 'link' || kind === 'overflow') loop.refresh()
   })
   loop.start(scope)
   return {

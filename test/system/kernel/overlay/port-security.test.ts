@@ -109,9 +109,10 @@ async function openHost(ctx: TestContext, runtime: ContainerRuntimeKind) {
       await addContainer({ namespace: container, bridge: [host, 'm-open'], port, addresses: [] })
       await ipIn(container, [`link set eth0 address ${MAC}`])
     },
-    /** Starts port security, waits for its first round, and stops it. */
-    runDaemon: async () => {
+    /** Starts port security, waits for its first round, calls `whileRunning`, and stops it. */
+    runDaemon: async (whileRunning?: () => Promise<void>) => {
       const scope = new Scope((error) => ctx.onTestFailed(() => console.error(error)))
+      onTestFinished(() => scope.close())
       const security = await startPortSecurity(
         { ...testContext(systemClock), scope },
         attachments,
@@ -119,6 +120,7 @@ async function openHost(ctx: TestContext, runtime: ContainerRuntimeKind) {
       )
       await security.settled()
       expect(security.problems()).toEqual([])
+      await whileRunning?.()
       await scope.close()
     },
     send: (frames = ALL) =>
@@ -163,4 +165,17 @@ test('a table that a rollback leaves behind does not restrict a container that i
   await removeNamespaces([container])
   await plug(hostVethNameOf(attachment))
   expect(await send()).toEqual(Object.keys(ALL))
+})
+
+test('binds a port that appears later, and restores the table if it is deleted', async (ctx) => {
+  const { plug, runDaemon, onHost, container } = await openHost(ctx, 'docker')
+  const listTable = () => onHost('nft', 'list table bridge navstar-ports').catch(() => '')
+  await runDaemon(async () => {
+    await plug('veth1234')
+    // Docker sets the MAC address before it brings the link up.
+    await ipIn(container, ['link set eth0 down', 'link set eth0 up'])
+    await expect.poll(listTable, { timeout: 15_000 }).toContain(MAC)
+    await onHost('nft', 'delete table bridge navstar-ports')
+    await expect.poll(listTable, { timeout: 15_000 }).toContain(MAC)
+  })
 })

@@ -149,6 +149,12 @@ test.for(['host', 'box'])(
   },
 )
 
+test('both units limit their memory', async () => {
+  const show = (unit: string) => host.sh(`systemctl show --value --property=MemoryMax ${unit}`)
+  expect(Number(await show('navstar'))).toBe(2 ** 31)
+  expect(Number(await show('navstar-dns'))).toBe(2 ** 30)
+})
+
 test('the daemon pings the systemd watchdog', async () => {
   await host.sh(`
     mkdir /run/systemd/system/navstar.service.d
