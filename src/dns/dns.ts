@@ -28,7 +28,11 @@ import {
   restoreHostResolverConfig,
   uninstallNavstarAsHostResolver,
 } from './resolver/takeover.ts'
-import { streamControlReplies } from './server/client.ts'
+import {
+  type DnsServerStatus,
+  sendDnsControlRequest,
+  streamControlReplies,
+} from './server/client.ts'
 import { addressesInRrSet } from './server/inherited-entries.ts'
 import { findNavstarDnsServerProcesses } from './server/process.ts'
 import { type DnsServer, superviseDnsServer } from './server/supervisor.ts'
@@ -120,6 +124,22 @@ export function findLeftoverDnsResources(
 }
 
 const READ_TIMEOUT_MS = 10_000
+
+/**
+ * Returns the state of each listen address of a running `navstar-dns`, without involving the daemon.
+ * The result is empty if no server responds.
+ */
+export async function readDnsListeners(
+  { serviceDirectory }: DnsOptions,
+  stateDirectory: string,
+): Promise<DnsServerStatus['listeners']> {
+  const directory = serviceDirectory ?? join(stateDirectory, 'dns')
+  const signal = AbortSignal.timeout(READ_TIMEOUT_MS)
+  const status = await sendDnsControlRequest<DnsServerStatus>(directory, 'status', signal).catch(
+    () => undefined,
+  )
+  return status?.listeners ?? []
+}
 
 /**
  * Returns the VIP name, such as `web.marathon`, for each address that a running `navstar-dns` gives

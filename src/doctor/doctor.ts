@@ -20,7 +20,7 @@ import type { DaemonConfig } from '../config/config.ts'
 import { redactUrlCredentials } from '../config/option.ts'
 import { findLocalAgentUrl } from '../discovery/discovery.ts'
 import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
-import { isNavstarHostResolver } from '../dns/dns.ts'
+import { isNavstarHostResolver, readDnsListeners } from '../dns/dns.ts'
 import { findDefaultDenyChains } from '../firewall/firewall.ts'
 import { findEspSupportError } from '../kernel/esp-probe.ts'
 import { openNamespace } from '../kernel/namespace.ts'
@@ -257,15 +257,20 @@ async function checkDaemon({ api }: DaemonConfig): Promise<DoctorCheckResult[]> 
 }
 
 async function checkDnsAddresses(
-  { dns }: DaemonConfig,
+  { dns, gossip }: DaemonConfig,
   running: StatusView | undefined,
 ): Promise<DoctorCheckResult[]> {
-  const listening = (running?.dns.addresses ?? []).filter(({ state }) => state === 'listening')
+  // `navstar-dns` keeps answering while the daemon is down.
+  const addresses = running?.dns.addresses ?? (await readDnsListeners(dns, gossip.stateDirectory))
+  const listening = addresses.filter(({ state }) => state === 'listening')
   return Promise.all(
     dns.listen.map(async (address) => {
       const check = `DNS at ${address}`
       if (listening.some((each) => each.address === address))
-        return createPassedCheckResult(check, 'answered by the daemon')
+        return createPassedCheckResult(
+          check,
+          running ? 'answered by the daemon' : 'answered by navstar-dns',
+        )
       const found = await tryBindTcp(address)
       if (found === undefined) return createPassedCheckResult(check, 'can be bound')
       const isGiven = WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((own) => own === hostOf(address))
@@ -275,7 +280,7 @@ async function checkDnsAddresses(
         check,
         found,
         found.includes('EADDRINUSE')
-          ? "Set --dns-listen, or stop the process that uses the port: ss -lntup 'sport = 53'."
+          ? "Find the process: ss -lntup 'sport = 53'. If it is navstar-dns, leave it running; otherwise set --dns-listen."
           : 'Add the address to this host, or set --dns-listen.',
       )
     }),

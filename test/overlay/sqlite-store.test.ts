@@ -95,3 +95,13 @@ test('rejects requests after it is closed', async () => {
   store.close()
   await expect(store.read('a')).rejects.toMatchObject({ code: 'STORE_UNREACHABLE' })
 })
+
+test('continues as an empty store after an empty backup was restored', async () => {
+  const path = join(testDirectory(), 'claims.db')
+  const store = open(path)
+  await store.create('a', 'x')
+  using other = new DatabaseSync(path)
+  other.exec('DROP TABLE claims')
+  expect(await store.read('a')).toBeUndefined()
+  expect(await store.create('a', 'y')).toEqual({ value: 'y', version: 0 })
+})

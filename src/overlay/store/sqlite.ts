@@ -183,15 +183,24 @@ export class SqliteStore implements KeyValueStore {
       try {
         return work(this.#database())
       } catch (cause) {
-        const code = resultCodeOf(cause)
-        if (isDatabaseDamaged(cause) && DATABASE_NAME.test(this.#path)) this.#discardFile()
-        if (!LOCKED.includes(code) || this.#clock.nowMs() > deadlineMs) {
-          const kind = FORBIDDEN.includes(code) ? 'STORE_FORBIDDEN' : 'STORE_UNREACHABLE'
+        if (!this.#recoverFrom(cause) || this.#clock.nowMs() > deadlineMs) {
+          const kind = FORBIDDEN.includes(resultCodeOf(cause))
+            ? 'STORE_FORBIDDEN'
+            : 'STORE_UNREACHABLE'
           throw new NavstarError(kind, { attempt: `${attempt} in ${this.#path}`, cause })
         }
       }
       await this.#clock.sleep(RETRY_MS, { signal: this.#closed.signal })
     }
+  }
+
+  /** Repairs the cause of an error if possible. Returns true if the request should be repeated. */
+  #recoverFrom(error: unknown): boolean {
+    if (isDatabaseDamaged(error) && DATABASE_NAME.test(this.#path)) this.#discardFile()
+    // Restoring an empty backup drops the table. Opening the file again creates it.
+    const isEmptied = error instanceof Error && error.message.startsWith('no such table')
+    if (isEmptied) this.#closeFile()
+    return isEmptied || LOCKED.includes(resultCodeOf(error))
   }
 
   /**

@@ -6,6 +6,7 @@ import type { StatusView } from '../../../src/api/routes/status.ts'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
+import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import { healFabric, partitionFabric } from '../../../testbed/network/fabric.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { requireFeature } from '../../feature.ts'
@@ -44,6 +45,22 @@ describe('a restarted daemon', () => {
     expect(await backendsOf(h1, 'web')).toEqual(['h1-web-1', 'h2-web-1', 'h2-web-3'])
     expect(await backendsOf(h1, 'db')).toEqual(['h2-db-2'])
     expect((await statusOf(h1)).gossip.isComplete).toBe(false)
+  })
+
+  it('is not needed for doctor to recognise navstar-dns on port 53', async (ctx) => {
+    const { cluster, h1 } = await open(ctx)
+    await h1.killDaemon()
+    const doctor = navstarCommand(
+      'doctor',
+      '--config',
+      '/dev/null',
+      '--state-directory',
+      h1.statePath,
+    )
+    const report = await h1.run(['sh', '-c', '"$@"; true', 'sh', ...doctor])
+    expect(report).toContain('answered by navstar-dns')
+    expect(report).not.toContain('EADDRINUSE')
+    await startUntilReady(cluster, h1)
   })
 
   it.for(['h1', 'h2'])(
