@@ -245,7 +245,7 @@ export async function loadApiToken(args: ParsedArgs): Promise<string | undefined
  * Tries the Unix socket that the configuration names. With `--admin-listen`, the address may be a
  * tunnel to another host, so the socket is not tried.
  */
-export async function tryConfiguredApiSocket(
+async function tryConfiguredApiSocket(
   args: ParsedArgs,
   address: string,
 ): ReturnType<typeof tryDaemonUnixSocket> {
