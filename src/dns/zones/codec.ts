@@ -203,11 +203,16 @@ function readTask(reader: FieldReader): TaskDnsGossipPayload | undefined {
     addresses,
     ports,
   }
-  if (reader.remainingBytes === 0) return task
-  // The times are optional, so a fault in them must not invalidate the record.
+  const claimTimesMs = reader.remainingBytes > 0 ? readClaimTimes(reader) : undefined
+  // `Object.assign` is several times faster than spread syntax, and this runs for every task.
+  return claimTimesMs ? Object.assign(task, { claimTimesMs }) : task
+}
+
+/** The times are optional, so a fault in them does not invalidate the record. */
+function readClaimTimes(reader: FieldReader): readonly number[] | undefined {
   const rest = reader.subReader(reader.remainingBytes)
-  const claimTimesMs = readList(rest, () => rest.u53())
-  return rest.hasFailed || claimTimesMs.length === 0 ? task : { ...task, claimTimesMs }
+  const times = readList(rest, () => rest.u53())
+  return rest.hasFailed || times.length === 0 ? undefined : times
 }
 
 function readPort(reader: FieldReader): TaskPort | undefined {

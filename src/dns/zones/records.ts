@@ -280,11 +280,12 @@ export class DnsNameConflictResolver<Source> implements PublishedNameClaims {
       this.#sets.put(records)
       return
     }
-    this.#soleSources.delete(subject)
+    const wasSole = this.#soleSources.delete(subject)
     const own = claimants.find((each) => isClaimOf(each, claim))
     own?.sources.push(source)
     if (own?.sinceMs !== undefined) own.sinceMs = Math.min(own.sinceMs, sinceMs)
     if (own === winner) this.#sets.put(records)
+    if (own !== undefined && claimants.length === 1 && !wasSole) return
     this.#rank(subject, own ? claimants : [...claimants, toClaimant(claim, source)], winner)
   }
 

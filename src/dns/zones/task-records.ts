@@ -48,7 +48,9 @@ export function buildTaskDnsNames(
   if (label === '' || framework === '') return []
   const own = `${label}.${framework}`
   const records = [...directoryRecords(task, own), ...mesosRecords(task, label)]
-  const containers = [...new Set(addresses)].filter((address) => address !== agentIp)
+  const containers = addresses.filter(
+    (address, at) => address !== agentIp && addresses.indexOf(address) === at,
+  )
   return [
     {
       subject: `task ${own}`,
