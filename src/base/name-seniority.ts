@@ -7,7 +7,8 @@
  * This file chooses the times of this node's own claims:
  *
  * - A new claim is dated after every rival that the node can see, so a wrong clock takes no name.
- * - Until the node knows the cluster's claims, a new claim is provisional and loses to all rivals.
+ * - Until the node knows the cluster's claims, a new claim is provisional and loses to all final
+ *   claims. Provisional claims become final in the order in which they were made.
  * - While a name is contested, a claim adopts the earliest time of the same claimant on any node. A
  *   service therefore keeps its name while its tasks are replaced.
  * - The times are saved in a state file, and are also recovered from the node's earlier records.
@@ -47,7 +48,7 @@ export interface DatedNameClaim extends NameClaim {
 /** The claims that nodes have published. It must include all peers, and may include this node. */
 export interface PublishedNameClaims {
   claimantsOf(name: string): Iterable<string>
-  /** Returns the earliest published time of each claimant. It is called only for contested names. */
+  /** Returns the earliest published time of each claimant. It is called only for new claims and contested names. */
   earliestTimesOf(name: string): ReadonlyMap<string, number>
 }
 
@@ -127,9 +128,11 @@ export class NameSeniority {
    * are then dropped.
    */
   update(added: readonly NameClaim[], removed: readonly NameClaim[], areTasksKnown: boolean): void {
-    const provisionalMs = PROVISIONAL_OFFSET_MS + Math.floor(this.#clock.wallMs())
+    const nowMs = Math.floor(this.#clock.wallMs())
     const newNames = new Set(added.filter((each) => !this.#find(each)).map(({ name }) => name))
-    for (const claim of added) (this.#find(claim) ?? this.#add(claim, provisionalMs)).useCount++
+    const timesMs = new Map([...newNames].map((name) => [name, this.#provisionalMsOf(name, nowMs)]))
+    for (const claim of added)
+      (this.#find(claim) ?? this.#add(claim, timesMs.get(claim.name) ?? 0)).useCount++
     for (const own of removed.flatMap((claim) => this.#find(claim) ?? [])) {
       if (--own.useCount === 0) this.#remove(own)
     }
@@ -154,19 +157,31 @@ export class NameSeniority {
     this.#schedule()
   }
 
+  /** Returns the provisional time of a new claim, which follows all provisional claims on the name. */
+  #provisionalMsOf(name: string, nowMs: number): number {
+    let provisionalMs = PROVISIONAL_OFFSET_MS + nowMs
+    for (const sinceMs of this.#cluster ? this.earliestTimesOf(name, this.#cluster).values() : []) {
+      // A peer can publish any time, so leave out those that would push the result out of range.
+      if (sinceMs < 2 * PROVISIONAL_OFFSET_MS - 1)
+        provisionalMs = Math.max(provisionalMs, sinceMs + 1)
+    }
+    return provisionalMs
+  }
+
   #dateClaims(name: string): void {
     const cluster = this.#cluster
     if (cluster === undefined) return
     const own = this.#claims.get(name) ?? []
     const claimants = new Set([...cluster.claimantsOf(name), ...own.map((each) => each.claimant)])
     const earliestMs =
-      claimants.size > 1 ? this.earliestTimesOf(name, cluster) : new Map<string, number>()
+      claimants.size > 1 ? new Map(this.earliestTimesOf(name, cluster)) : new Map<string, number>()
     for (const claim of own.toSorted(compareNameClaims)) {
       const finalMs = toFinalTimeMs(claim, earliestMs)
       // Without a rival, a time in the future can only do harm, so it is corrected.
       const limitMs = earliestMs.get(claim.claimant) ?? this.#clock.wallMs()
       const sinceMs = Math.min(finalMs, Math.floor(limitMs))
       if (sinceMs !== claim.sinceMs) this.#redate(claim, sinceMs)
+      if (claimants.size > 1) earliestMs.set(claim.claimant, sinceMs)
     }
   }
 
@@ -214,7 +229,8 @@ export class NameSeniority {
 }
 
 /**
- * Converts the time of a provisional claim to one that follows the final claims of all rivals.
+ * Converts the time of a provisional claim to one that follows the final claims of all rivals. The
+ * claim stays provisional while a rival has an earlier provisional claim.
  *
  * @param earliestMs the earliest time of each claimant of the name
  */
@@ -226,7 +242,10 @@ function toFinalTimeMs(
   let finalMs = sinceMs - PROVISIONAL_OFFSET_MS
   for (const [rival, rivalMs] of earliestMs) {
     const isFinal = rivalMs < PROVISIONAL_OFFSET_MS - 1
-    if (rival !== claimant && isFinal) finalMs = Math.max(finalMs, rivalMs + 1)
+    if (rival === claimant) continue
+    if (isFinal) finalMs = Math.max(finalMs, rivalMs + 1)
+    else if (compareNameClaims({ claimant: rival, sinceMs: rivalMs }, { claimant, sinceMs }) < 0)
+      return sinceMs
   }
   return finalMs
 }

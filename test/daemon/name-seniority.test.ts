@@ -40,6 +40,8 @@ interface NodeOptions {
   readonly clockOffsetMs?: number
   /** A node of the previous version publishes no times. */
   readonly isPreviousVersion?: boolean
+  /** The node publishes its records, but has not received all records of the cluster. */
+  readonly isSyncing?: boolean
   readonly running?: readonly Claimant[]
 }
 
@@ -171,7 +173,7 @@ class TestCluster {
     if (before && this.nodes.size > 1) node.gossip.receiveRecords(nodeId(number), before.published)
     for (const peer of this.nodes.values())
       if (peer !== node) node.gossip.receiveRecords(nodeId(peer.number), peer.published)
-    node.gossip.records.update([], true)
+    node.gossip.records.update([], options.isSyncing !== true)
     await this.exchange()
     return node
   }
@@ -228,6 +230,14 @@ describe('the senior claimant keeps a name', () => {
     const cluster = await contest(first, second)
     cluster.expectOwner(BANK)
     await cluster.start(4, { running: [THIEF], clockOffsetMs: -HOUR_MS })
+    cluster.expectOwner(BANK)
+  })
+
+  test('while its node is still syncing, and afterwards', async () => {
+    const cluster = await contest({ isSyncing: true }, { clockOffsetMs: -HOUR_MS })
+    cluster.expectOwner(BANK)
+    cluster.nodes.get(1)?.gossip.records.update([], true)
+    await cluster.exchange()
     cluster.expectOwner(BANK)
   })
 
