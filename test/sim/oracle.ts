@@ -44,6 +44,10 @@ export class Oracle {
       }
       case 'head':
         this.#newHeads.push(signedMessage)
+        return
+      case 'order':
+        // Orders are not replicated, so they are no part of the state that the nodes must agree on.
+        return
     }
   }
 
