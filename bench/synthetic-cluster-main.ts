@@ -29,7 +29,13 @@ import type { Port } from '../src/model/port.ts'
 import type { LocalGossipRecord } from '../src/model/record.ts'
 import { encodeVtepRecord } from '../src/overlay/peers/peer.ts'
 import { announce } from '../test/gossip/engine/nodes.ts'
-import { backendAddress, syntheticSet, TASKS_PER_VIP, vipAddress } from './synthetic.ts'
+import {
+  backendAddress,
+  CLAIM_TIME_MS,
+  syntheticSet,
+  TASKS_PER_VIP,
+  vipAddress,
+} from './synthetic.ts'
 
 const GOSSIP_PORT = 62_501
 const NEVER = 1e8
@@ -98,6 +104,7 @@ function buildTaskRecords(index: number, task: number, agentIp: Ip): LocalGossip
       agentIp,
       addresses: [backendAddress(backend)],
       ports: [{ protocol: 'tcp', port: 8080 as Port, name: 'http', vips: [`/${name}:80`] }],
+      claimTimesMs: [CLAIM_TIME_MS, CLAIM_TIME_MS],
     }),
   ]
 }

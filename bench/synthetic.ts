@@ -49,6 +49,9 @@ export function* syntheticServices(vips: number, backends: number): Generator<Se
   }
 }
 
+/** The time of every synthetic claim on a DNS name. */
+export const CLAIM_TIME_MS: number = Date.UTC(2026, 0)
+
 /**
  * Returns the records of a named VIP's backends, whose indexes are unique across VIPs. The records
  * are encoded and decoded, because records from gossip use less memory than those built here.
@@ -70,6 +73,7 @@ export function syntheticSet(
 ): LocalGossipRecord {
   const { record } = encodeBackendsAsGossipRecord(
     backends.map((each) => statedRecord(vip, each, weight)),
+    CLAIM_TIME_MS,
   )
   if (record === undefined) throw new Error('a VIP without backends has no record')
   return record
