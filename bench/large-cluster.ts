@@ -13,7 +13,7 @@ import { BackendRegistry } from '../src/l4lb/backends/registry.ts'
 import { startBalancer } from '../src/l4lb/balancer/balancer.ts'
 import { L4LB_DEFAULTS } from '../src/l4lb/config.ts'
 import type { Dataplane } from '../src/l4lb/dataplane/dataplane.ts'
-import { FixedVipAddressPolicy, type RunningBalancer } from '../src/l4lb/l4lb.ts'
+import { type RunningBalancer, TenantAddressPolicy } from '../src/l4lb/l4lb.ts'
 import { cidrToVipRange } from '../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../src/l4lb/vips/allocator.ts'
 import type { Member, MemberState } from '../src/model/node.ts'
@@ -62,7 +62,7 @@ export class LargeCluster {
       dataplane,
       allocator,
       records,
-      policy: new FixedVipAddressPolicy({ ranges, allowed: [] }, new Table()),
+      policy: new TenantAddressPolicy({ ranges, allowed: [] }, new Table()),
       problems: () => [],
       nodeIp: () => undefined,
     })

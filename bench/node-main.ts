@@ -12,7 +12,7 @@ import { Table } from '../src/base/table.ts'
 import { startBalancer } from '../src/l4lb/balancer/balancer.ts'
 import { L4LB_DEFAULTS } from '../src/l4lb/config.ts'
 import type { Dataplane } from '../src/l4lb/dataplane/dataplane.ts'
-import { FixedVipAddressPolicy } from '../src/l4lb/vips/address-policy.ts'
+import { TenantAddressPolicy } from '../src/l4lb/vips/address-policy.ts'
 import { cidrToVipRange } from '../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../src/l4lb/vips/allocator.ts'
 import type { BackendRecord, BackendRecordKey } from '../src/model/backend.ts'
@@ -51,7 +51,7 @@ async function measure(): Promise<NodeReport> {
   const l4lb = startBalancer(ctx, L4LB_DEFAULTS, {
     dataplane: applied.watch(dataplane),
     allocator: new VipAllocator([cidrToVipRange(VIP_RANGE)]),
-    policy: new FixedVipAddressPolicy({ ranges: [VIP_RANGE], allowed: [] }, new Table()),
+    policy: new TenantAddressPolicy({ ranges: [VIP_RANGE], allowed: [] }, new Table()),
     records,
     problems: () => [],
     nodeIp: () => undefined,

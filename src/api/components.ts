@@ -12,7 +12,7 @@ import type { EffectiveOptionValue } from '../config/load.ts'
 import type { ServiceDiscoveryComponent } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
-import type { FixedVipAddressPolicy, LoadBalancer } from '../l4lb/l4lb.ts'
+import type { LoadBalancer, TenantAddressPolicy } from '../l4lb/l4lb.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
@@ -36,7 +36,7 @@ export interface DaemonComponents {
   readonly gossip: Gossip
   readonly l4lb: LoadBalancer
   /** Decides whether an IP address that a task requests as its VIP is allowed. */
-  readonly addressPolicy: FixedVipAddressPolicy
+  readonly addressPolicy: TenantAddressPolicy
   readonly dns: DnsComponent
   /**
    * The DNS records that this node serves, and the errors found in DNS data received from peers.

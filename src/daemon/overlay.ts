@@ -19,7 +19,7 @@ import {
 } from '../discovery/discovery.ts'
 import { DNS_PORT } from '../dns/config.ts'
 import type { Gossip } from '../gossip/gossip.ts'
-import type { FixedVipAddressPolicy } from '../l4lb/l4lb.ts'
+import type { TenantAddressPolicy } from '../l4lb/l4lb.ts'
 import { addressBitsOf, type Cidr } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
@@ -36,7 +36,7 @@ interface OverlayNetworkingDependencies {
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
-  readonly tenantPolicy: Pick<FixedVipAddressPolicy, 'portMappingRefusalOf'>
+  readonly tenantPolicy: Pick<TenantAddressPolicy, 'portMappingRefusalOf'>
 }
 
 /** The result of starting overlay networking on this node, in any mode. */

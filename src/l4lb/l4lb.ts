@@ -43,7 +43,7 @@ import { BackendFailureGossip } from './health/failure-reports.ts'
 import { acceptsTcpConnection } from './health/monitor.ts'
 import { pingUdpBackendHosts } from './health/udp-paths.ts'
 import { explainTaskPortBackendStatus, LocalTaskBackendTracker } from './labels/local-backends.ts'
-import { FixedVipAddressPolicy } from './vips/address-policy.ts'
+import { TenantAddressPolicy } from './vips/address-policy.ts'
 import { openVipAddressQuarantine } from './vips/address-quarantine.ts'
 import { cidrToVipRange } from './vips/address-space.ts'
 import { VipAllocator } from './vips/allocator.ts'
@@ -73,7 +73,6 @@ export {
   dryRunFromBackendRecords,
   dryRunFromServices,
   explainTaskPortBackendStatus,
-  FixedVipAddressPolicy,
   findLoadBalancerKernelObjects,
   indexUnavailableIpRangesByCidr,
   openDataplane,
@@ -82,6 +81,7 @@ export {
   readAddressesForbiddenForVips,
   readHostReservedRanges,
   selectDataplane,
+  TenantAddressPolicy,
 }
 
 type BackendTable = Table<BackendRecordKey, BackendRecord>
@@ -284,10 +284,7 @@ function createLocalBackendTest(
 export function watchTaskBackends(
   ctx: Pick<DaemonContext, 'log' | 'scope'>,
   options: Pick<L4lbOptions, 'zone'>,
-  {
-    tasks,
-    policy,
-  }: { readonly tasks: Table<TaskKey, Task>; readonly policy: FixedVipAddressPolicy },
+  { tasks, policy }: { readonly tasks: Table<TaskKey, Task>; readonly policy: TenantAddressPolicy },
 ): LocalTaskBackendTracker {
   return ctx.scope.own(
     new LocalTaskBackendTracker({ log: ctx.log.child('l4lb') }, options, { tasks, policy }),

@@ -8,8 +8,8 @@ import { startBalancer } from '../../src/l4lb/balancer/balancer.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
 import type { RunningBalancer } from '../../src/l4lb/l4lb.ts'
 import {
-  FixedVipAddressPolicy,
   type RangesForbiddenForVipsTable,
+  TenantAddressPolicy,
 } from '../../src/l4lb/vips/address-policy.ts'
 import { cidrToVipRange } from '../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../src/l4lb/vips/allocator.ts'
@@ -133,7 +133,7 @@ describe('VIPs', () => {
 
   test('are removed when their address becomes reserved', async () => {
     const taken: RangesForbiddenForVipsTable = new Table()
-    const l4lb = await start(undefined, new FixedVipAddressPolicy(L4LB_DEFAULTS, taken))
+    const l4lb = await start(undefined, new TenantAddressPolicy(L4LB_DEFAULTS, taken))
     put(record({ vip: vip('10.1.2.3') }))
     await clock.advance(0)
     expect([...l4lb.services.snapshot.rows.keys()]).toEqual(['tcp/10.1.2.3/80'])

@@ -2,7 +2,7 @@
 import { Table } from '../../src/base/table.ts'
 import { derivePeerBackendKey } from '../../src/l4lb/backends/codec.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
-import { FixedVipAddressPolicy } from '../../src/l4lb/vips/address-policy.ts'
+import { TenantAddressPolicy } from '../../src/l4lb/vips/address-policy.ts'
 import { type BackendRecord, backendRecordKeyOf } from '../../src/model/backend.ts'
 import { toDnsName } from '../../src/model/dns-name.ts'
 import { type Ip, parseIp } from '../../src/model/ip.ts'
@@ -83,4 +83,4 @@ export function task(fields: Partial<Task> = {}): Task {
 }
 
 /** A policy without reserved ranges, which allows all private addresses and the VIP ranges. */
-export const RULES: FixedVipAddressPolicy = new FixedVipAddressPolicy(L4LB_DEFAULTS, new Table())
+export const RULES: TenantAddressPolicy = new TenantAddressPolicy(L4LB_DEFAULTS, new Table())

@@ -10,8 +10,8 @@ import type { LocalMesosAgent } from '../../discovery/discovery.ts'
 import type { Gossip } from '../../gossip/gossip.ts'
 import {
   explainTaskPortBackendStatus,
-  type FixedVipAddressPolicy,
   type TaskPortVipExplanation,
+  type TenantAddressPolicy,
 } from '../../l4lb/l4lb.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Task, TaskKey } from '../../model/task.ts'
@@ -81,7 +81,7 @@ export interface ExplainTaskDependencies extends DockerAndFileTaskSources {
   readonly tasks: Table<TaskKey, Task>
   readonly mesos: Pick<LocalMesosAgent, 'agentUrl' | 'status'>
   readonly gossip: Pick<Gossip, 'members'>
-  readonly rules: FixedVipAddressPolicy
+  readonly rules: TenantAddressPolicy
   /** The VIP backends that all nodes publish by gossip. */
   readonly backends: Table<BackendRecordKey, BackendRecord>
 }
@@ -164,7 +164,7 @@ function explain(
   }
 }
 
-function describeLocalTask(task: Task, rules: FixedVipAddressPolicy): LocalTaskDescription {
+function describeLocalTask(task: Task, rules: TenantAddressPolicy): LocalTaskDescription {
   const { name, phase, health, runtime, agentIp, addresses, frameworkName: framework } = task
   const ports = explainTaskPortBackendStatus(task, rules)
   return { name, framework, phase, health, runtime, agentIp, addresses, ports }

@@ -30,7 +30,7 @@ import type { BackendFailureGossip } from '../health/failure-reports.ts'
 import { HealthMonitor, isBackendHostReachable } from '../health/monitor.ts'
 import type { EjectedBackendState } from '../health/outlier-detector.ts'
 import { type L4lbMetrics, l4lbMetrics } from '../metrics.ts'
-import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
+import type { TenantAddressPolicy } from '../vips/address-policy.ts'
 import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import type { VipNameOwners } from '../vips/name-owners.ts'
@@ -50,7 +50,7 @@ type BalancerOptions = Pick<L4lbOptions, 'addressDrainMs' | 'zone'>
 export interface BalancerDependencies {
   readonly dataplane: Dataplane
   readonly allocator: VipAllocator
-  readonly policy: FixedVipAddressPolicy
+  readonly policy: TenantAddressPolicy
   /** The backend records of all nodes. */
   readonly records: Table<BackendRecordKey, BackendRecord>
   /**

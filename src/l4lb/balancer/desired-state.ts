@@ -27,7 +27,7 @@ import {
   type VipOptionName,
   type VipOptions,
 } from '../../model/vip.ts'
-import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
+import type { TenantAddressPolicy } from '../vips/address-policy.ts'
 import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import { resolveNameCollision, type VipNameOwners } from '../vips/name-owners.ts'
@@ -93,7 +93,7 @@ export class DesiredServiceCalculator {
   /** Ranks the labels that map to one DNS name. Without it, the label that sorts first wins. */
   nameOwners: Pick<VipNameOwners, 'labelTimesOf'> | undefined
   readonly #allocator: VipAllocator
-  readonly #policy: Pick<FixedVipAddressPolicy, 'refusalOf'>
+  readonly #policy: Pick<TenantAddressPolicy, 'refusalOf'>
   readonly #previous: PreviousVipAddresses
   readonly #quarantine: VipAddressQuarantine | undefined
   /**
@@ -117,7 +117,7 @@ export class DesiredServiceCalculator {
    */
   constructor(
     addresses: VipAllocator,
-    rules: Pick<FixedVipAddressPolicy, 'refusalOf'>,
+    rules: Pick<TenantAddressPolicy, 'refusalOf'>,
     drainMs: number = 0,
     quarantine?: VipAddressQuarantine,
   ) {

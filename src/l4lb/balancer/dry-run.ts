@@ -12,7 +12,7 @@ import {
   planDataplaneOperations,
 } from '../dataplane/diff.ts'
 import { type OpenDataplaneOptions, openDataplaneReadOnly } from '../dataplane/open.ts'
-import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
+import type { TenantAddressPolicy } from '../vips/address-policy.ts'
 import { cidrToVipRange } from '../vips/address-space.ts'
 import { VipAllocator } from '../vips/allocator.ts'
 import { DesiredServiceCalculator } from './desired-state.ts'
@@ -34,7 +34,7 @@ export async function dryRunFromBackendRecords(
   kind: DataplaneKind,
   inputs: OpenDataplaneOptions & {
     readonly records: Iterable<BackendRecord>
-    readonly rules: FixedVipAddressPolicy
+    readonly rules: TenantAddressPolicy
   },
 ): Promise<DataplaneDryRunResult & { readonly problems: readonly NavstarError[] }> {
   const { options, nodeIp, records, rules } = inputs

@@ -30,7 +30,7 @@ import type { LocalityZone } from '../../model/node.ts'
 import type { Task, TaskKey, TaskPort } from '../../model/task.ts'
 import { type DrainReason, formatEndpoint } from '../../model/vip.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
-import type { FixedVipAddressPolicy } from '../vips/address-policy.ts'
+import type { TenantAddressPolicy } from '../vips/address-policy.ts'
 import { parseVipLabel, parseVipOptionLabels } from './labels.ts'
 
 /** The backend records of one task, and an error for each label or option that is unusable. */
@@ -48,7 +48,7 @@ type Endpoint = Pick<BackendRecord, 'address' | 'port' | 'local'>
 /** This node's availability zone, and the policy for the IP addresses allowed in VIP labels. */
 export interface NodeZoneAndVipPolicy {
   readonly zone?: LocalityZone | undefined
-  readonly rules: Pick<FixedVipAddressPolicy, 'refusalOf' | 'backendRefusalOf'>
+  readonly rules: Pick<TenantAddressPolicy, 'refusalOf' | 'backendRefusalOf'>
 }
 
 /** Returns the backend records of a task. A task has none unless it is running or being killed. */
@@ -228,7 +228,7 @@ export class LocalTaskBackendTracker {
     {
       tasks,
       policy,
-    }: { readonly tasks: Table<TaskKey, Task>; readonly policy: FixedVipAddressPolicy },
+    }: { readonly tasks: Table<TaskKey, Task>; readonly policy: TenantAddressPolicy },
   ) {
     this.#log = ctx.log
     this.#tasks = tasks

@@ -41,7 +41,7 @@ export interface TenantPolicyOptions extends Pick<L4lbOptions, 'ranges' | 'allow
 }
 
 /** Checks literal VIPs, backend addresses and port mappings against the reserved ranges. */
-export class FixedVipAddressPolicy {
+export class TenantAddressPolicy {
   readonly #options: TenantPolicyOptions
   readonly #reserved: RangesForbiddenForVipsTable
   /**

@@ -26,8 +26,8 @@ import {
   parseIp,
 } from '../../model/ip.ts'
 import {
-  FixedVipAddressPolicy,
   type RangesForbiddenForVipsTable,
+  TenantAddressPolicy,
   type TenantPolicyOptions,
 } from './address-policy.ts'
 
@@ -43,7 +43,7 @@ const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d)/
 /** The address ranges that VIP labels must not use, and the policy that enforces them. */
 export interface ForbiddenVipRangesAndPolicy {
   readonly ranges: RangesForbiddenForVipsTable
-  readonly policy: FixedVipAddressPolicy
+  readonly policy: TenantAddressPolicy
 }
 
 /**
@@ -58,7 +58,7 @@ export async function readAddressesForbiddenForVips(
   const ranges: RangesForbiddenForVipsTable = new Table()
   ranges.replace(indexUnavailableIpRangesByCidr(await readHostReservedRanges()))
   const policyOptions = { ...options, gossipPort }
-  return { ranges, policy: new FixedVipAddressPolicy(policyOptions, ranges) }
+  return { ranges, policy: new TenantAddressPolicy(policyOptions, ranges) }
 }
 
 /** Returns this host's addresses, the subnets of its links, its gateways, resolvers and metadata servers. */

@@ -6,7 +6,7 @@ import {
   type ChangedServicesByKey,
   DesiredServiceCalculator,
 } from '../../../src/l4lb/balancer/desired-state.ts'
-import { FixedVipAddressPolicy } from '../../../src/l4lb/vips/address-policy.ts'
+import { TenantAddressPolicy } from '../../../src/l4lb/vips/address-policy.ts'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord, BackendRecordKey } from '../../../src/model/backend.ts'
@@ -209,7 +209,7 @@ describe('the desired services of changing records', () => {
   })
 
   test('reject a peer’s literal VIP on the gossip port, and serve its other ports', () => {
-    const rules = new FixedVipAddressPolicy(
+    const rules = new TenantAddressPolicy(
       { ranges: [], allowed: [], gossipPort: 62501 },
       new Table(),
     )

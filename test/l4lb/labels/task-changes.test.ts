@@ -4,8 +4,8 @@ import { Table } from '../../../src/base/table.ts'
 import { L4LB_DEFAULTS } from '../../../src/l4lb/config.ts'
 import { LocalTaskBackendTracker } from '../../../src/l4lb/labels/local-backends.ts'
 import {
-  FixedVipAddressPolicy,
   type RangesForbiddenForVipsTable,
+  TenantAddressPolicy,
 } from '../../../src/l4lb/vips/address-policy.ts'
 import { limitTask, MAX_VIPS_PER_NODE, MAX_VIPS_PER_TASK } from '../../../src/model/limits.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
@@ -59,7 +59,7 @@ test('updates the records as tasks are added, changed and removed', () => {
 test('withdraws a VIP while its address is reserved', () => {
   const tasks = new Table<TaskKey, Task>()
   const taken: RangesForbiddenForVipsTable = new Table()
-  const rules = new FixedVipAddressPolicy(L4LB_DEFAULTS, taken)
+  const rules = new TenantAddressPolicy(L4LB_DEFAULTS, taken)
   const advertiser = new LocalTaskBackendTracker({ log: silentLog }, {}, { tasks, policy: rules })
   const own = web('1', '10.0.0.8:80', '/web:80')
   tasks.update([[own.key, own]])

@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
 import {
-  FixedVipAddressPolicy,
   type RangesForbiddenForVipsTable,
+  TenantAddressPolicy,
 } from '../../../src/l4lb/vips/address-policy.ts'
 import { parseCidr } from '../../../src/model/cidr.ts'
 import { ip } from '../records.ts'
@@ -40,7 +40,7 @@ describe('a literal VIP', () => {
   ])('may not use %s: %s', (address, reason) => {
     const everything = cidrs('9.0.0.0/8', '10.0.0.0/8', '127.0.0.0/8')
     for (const allowed of [[], reason.startsWith('--') ? [] : everything]) {
-      const rules = new FixedVipAddressPolicy(
+      const rules = new TenantAddressPolicy(
         { ranges: cidrs('11.0.0.0/8'), allowed },
         takenBy(TAKEN),
       )
@@ -50,13 +50,13 @@ describe('a literal VIP', () => {
 
   test('may use other private addresses, the VIP range and allowed ranges', () => {
     const [ranges, allowed] = [cidrs('11.0.0.0/8'), cidrs('1.2.3.0/24')]
-    const rules = new FixedVipAddressPolicy({ ranges, allowed }, takenBy(TAKEN))
+    const rules = new TenantAddressPolicy({ ranges, allowed }, takenBy(TAKEN))
     for (const address of ['10.0.0.9', '192.168.1.1', 'fd00::5', '11.0.0.5', '1.2.3.4'])
       expect(rules.refusalOf(ip(address)), address).toBeUndefined()
   })
 
   test('may use only the listed private ranges once the operator lists any', () => {
-    const rules = new FixedVipAddressPolicy(
+    const rules = new TenantAddressPolicy(
       { ranges: [], allowed: cidrs('10.1.0.0/16') },
       takenBy({}),
     )
@@ -68,7 +68,7 @@ describe('a literal VIP', () => {
 
 test('a change of the reserved ranges identifies the addresses that it may affect', () => {
   const taken = takenBy({})
-  const rules = new FixedVipAddressPolicy({ ranges: [], allowed: [] }, taken)
+  const rules = new TenantAddressPolicy({ ranges: [], allowed: [] }, taken)
   const concerned: string[][] = []
   const all = ['10.0.0.8', '10.0.0.9', '9.1.2.3'].map(ip)
   rules.onChange((isConcerned) => concerned.push(all.filter(isConcerned)))
@@ -95,8 +95,8 @@ describe('with the subnets of the host', () => {
     ),
   )
   const nodeIp = ip('10.9.0.5')
-  const strict = new FixedVipAddressPolicy({ ranges: [], allowed: [] }, taken)
-  const lenient = new FixedVipAddressPolicy(
+  const strict = new TenantAddressPolicy({ ranges: [], allowed: [] }, taken)
+  const lenient = new TenantAddressPolicy(
     { ranges: [], allowed: cidrs('10.0.0.0/8', 'fd09::/64') },
     taken,
   )
