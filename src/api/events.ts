@@ -50,8 +50,6 @@ export class EventStreamServer {
     }
     if (this.#subscribers.size >= MAX_SUBSCRIBERS || !this.#poller.hasRoomFor(paths))
       throw new NavstarError('ADMIN_BUSY', { attempt })
-    // With HTTP pipelining, one connection could hold all streams. A queued response has no socket.
-    if (response.socket === null) throw new NavstarError('ADMIN_BUSY', { attempt })
     const { socket } = response.req
     if (socket.destroyed) return
     response.writeHead(200, { 'content-type': 'text/event-stream', 'x-accel-buffering': 'no' })

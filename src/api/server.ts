@@ -34,7 +34,9 @@ import {
 import {
   limitConnectionsPerAddress,
   limitConnectionsPerUser,
+  limitUnreadBytes,
   MAX_CONNECTIONS_PER_CLIENT,
+  waitForTurn,
 } from './connection-quota.ts'
 import { EVENT_STREAM_PATH, EventStreamServer } from './events.ts'
 import { RENAMED_API_PATHS, translateApiResponseForRelease } from './previous-spelling.ts'
@@ -83,7 +85,9 @@ export async function bindApiServer(
   const shared = Promise.withResolvers<ServerState>()
   const prepare = (listener: ApiListenerKind, server = http.createServer(TIMEOUTS)) => {
     server.maxConnections = MAX_CONNECTIONS
-    server.on('request', async (_, reply) => handleRequest(reply, listener, await shared.promise))
+    server.on('request', async (_, reply) => {
+      if (await waitForTurn(reply)) await handleRequest(reply, listener, await shared.promise)
+    })
     server.once('listening', () => {
       server.on('error', (error) => log.warn('API server failed', { error }))
     })
@@ -363,8 +367,10 @@ function jsonResponse(value: unknown, status = 200): RawHttpResponse {
 
 /** Writes an HTTP response. Node.js omits the body for HEAD requests and for status 304. */
 function send(response: ServerResponse, { status, body, headers }: RawHttpResponse): void {
+  const sizeBytes = Buffer.byteLength(body)
+  limitUnreadBytes(response, sizeBytes)
   response.writeHead(status, {
-    'content-length': Buffer.byteLength(body),
+    'content-length': sizeBytes,
     ...(!response.req.complete && { connection: 'close' }),
     ...headers,
   })

@@ -412,7 +412,7 @@ export const GENERAL_ERROR_CODES = {
     hint: 'Run `navstar COMMAND --help` to see the arguments and flags of a command.',
   },
   VIP_ADDRESS_COLLISION: {
-    summary: 'A literal VIP has the address and port of a named VIP',
+    summary: 'A literal VIP has the address of a named VIP',
     hint: 'Give the literal VIP an address outside of --vip-range; until then only the named VIP is served.',
   },
   VIP_ADDRESS_REFUSED: {

@@ -7,7 +7,7 @@
 import { once } from 'node:events'
 import { open } from 'node:fs/promises'
 import { connect, type Socket } from 'node:net'
-import { type Ip, isLoopback, isWildcard, parseIp } from '../model/ip.ts'
+import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
 import type { Protocol } from '../model/port.ts'
 import { parseProcEndpoint } from './sockets.ts'
 
@@ -83,11 +83,10 @@ export async function connectToTrustedListener(
     const address = parseIp(socket.remoteAddress ?? '')
     const isLocal = !address || isLoopback(address) || socket.remoteAddress === socket.localAddress
     if (!isLocal) return socket
-    const matches = (each: LocalSocket) => each.address === address || isWildcard(each.address)
-    const after = (await findListeners('tcp', port)).filter(matches)
+    const after = selectListeners(await findListeners('tcp', port), address)
     if (after.length === 0)
       throw new UntrustedListenerError(`port ${port} is redirected, or its listener has closed`)
-    const listeners = [...before.filter(matches), ...after]
+    const listeners = [...selectListeners(before, address), ...after]
     const untrusted = listeners.find(({ uid }) => !isTrustedUser(uid, trustedUids))
     if (untrusted === undefined) return socket
     throw new UntrustedListenerError(
@@ -97,4 +96,21 @@ export async function connectToTrustedListener(
     socket.destroy()
     throw error
   }
+}
+
+/**
+ * Returns the listeners among which the kernel chooses for a connection to `address`: those bound to
+ * that address, or else to its family's wildcard. An IPv6 wildcard takes IPv4 connections last.
+ *
+ * **Source:** Linux `net/ipv4/inet_hashtables.c` (__inet_lookup_listener, compute_score)
+ */
+function selectListeners(
+  listeners: readonly LocalSocket[],
+  address: Ip | undefined,
+): LocalSocket[] {
+  for (const bound of [address, address && isIpv4(address) ? '0.0.0.0' : '::', '::']) {
+    const matching = listeners.filter((each) => each.address === bound)
+    if (matching.length > 0) return matching
+  }
+  return []
 }

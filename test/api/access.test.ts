@@ -2,6 +2,7 @@ import { once } from 'node:events'
 import { mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
+import { buffer } from 'node:stream/consumers'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { loadOrCreateApiToken } from '../../src/api/auth.ts'
 import { MAX_CONNECTIONS_PER_CLIENT } from '../../src/api/connection-quota.ts'
@@ -11,7 +12,7 @@ import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { navstar } from '../cli/run-navstar.ts'
 import { testContext, testDirectory } from '../context.ts'
 import { selfSigned } from '../discovery/mesos/servers.ts'
-import { fetchUrl, startTestApi } from './api-fixture.ts'
+import { fetchUrl, openUrl, startTestApi } from './api-fixture.ts'
 
 const [token, readToken] = ['the-token-for-writes', 'the-token-for-reads']
 const pem = selfSigned()
@@ -141,6 +142,29 @@ test('a remote client cannot use up the connections of the TLS listener', async 
       ca: pem,
       servername: '',
     })
-  await expect(from('127.0.0.2')).rejects.toThrow()
   expect((await from('127.0.0.3')).status).toBe(200)
+  expect(sockets.filter(({ closed }) => closed)).toEqual([])
+  const firstClosed = Promise.any(sockets.map((socket) => once(socket.resume(), 'close')))
+  expect((await from('127.0.0.2')).status).toBe(200)
+  await firstClosed
+  expect(sockets.filter(({ closed }) => closed)).toHaveLength(1)
+})
+
+test('a client that pipelines requests and never reads gets one response at a time', async () => {
+  let calls = 0
+  const { address } = await startTestApi({ '/large': () => `${calls++}`.padEnd(2 ** 25) })
+  const socket = connect(Number(address.split(':')[1]), '127.0.0.1').on('error', () => undefined)
+  socket.write('GET /large HTTP/1.1\r\nHost: localhost\r\n\r\n'.repeat(10))
+  await once(socket, 'readable')
+  expect((await fetchUrl(`http://${address}/healthz`)).status).toBe(200)
+  expect(calls).toBe(1)
+  socket.destroy()
+})
+
+test('unread responses take a bounded amount of memory', async () => {
+  const { address } = await startTestApi({ '/large': () => ''.padEnd(50 * 2 ** 20) })
+  const responses = []
+  for (let count = 0; count < 3; count++) responses.push(await openUrl(`http://${address}/large`))
+  const outcomes = await Promise.allSettled(responses.map((response) => buffer(response)))
+  expect(outcomes.map(({ status }) => status)).toEqual(['rejected', 'fulfilled', 'fulfilled'])
 })

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use parking_lot::Mutex;
 
@@ -38,6 +38,12 @@ impl PerClientQuota {
 
     /// Takes a slot for `client`. Returns `None` if that client already holds its share.
     pub fn acquire(&self, client: IpAddr) -> Option<QuotaPermit<'_>> {
+        // Any local user can send from every address in 127.0.0.0/8, so these count as one client.
+        let client = if client.to_canonical().is_loopback() {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            client
+        };
         let mut open = self.open.lock();
         let own = open.by_client.get(&client).copied().unwrap_or(0);
         if own >= self.capacity.saturating_sub(open.all) {
@@ -62,5 +68,20 @@ impl Drop for QuotaPermit<'_> {
                 own.remove();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_all_loopback_addresses_as_one_client() {
+        let quota = PerClientQuota::new(8);
+        let permits: Vec<_> = (1..=8)
+            .filter_map(|host| quota.acquire(Ipv4Addr::new(127, 0, 0, host).into()))
+            .collect();
+        assert_eq!(permits.len(), 4);
+        assert!(quota.acquire(Ipv4Addr::new(9, 0, 0, 2).into()).is_some());
     }
 }

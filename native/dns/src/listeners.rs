@@ -4,7 +4,7 @@
 //! succeeds. Bound sockets are also passed to [`RestartSocketHandoff`], so they survive a restart.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -279,7 +279,7 @@ async fn accept(listener: TcpListener, server: &Arc<DnsServer>) -> std::io::Erro
             Ok((stream, client)) => {
                 let (server, quota) = (server.clone(), quota.clone());
                 tokio::spawn(async move {
-                    match quota.acquire(quota_key(client.ip())) {
+                    match quota.acquire(client.ip()) {
                         Some(_slot) => tcp::serve_tcp_connection(stream, client.ip(), server).await,
                         None => warn_about_quota(client.ip()),
                     }
@@ -290,15 +290,6 @@ async fn accept(listener: TcpListener, server: &Arc<DnsServer>) -> std::io::Erro
             // file descriptors have run out temporarily.
             Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
-    }
-}
-
-/// Any local user can send from every address in 127.0.0.0/8, so these count as one client.
-fn quota_key(client: IpAddr) -> IpAddr {
-    if client.is_loopback() {
-        Ipv4Addr::LOCALHOST.into()
-    } else {
-        client
     }
 }
 

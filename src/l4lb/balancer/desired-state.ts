@@ -218,7 +218,7 @@ export class DesiredServiceCalculator {
    * may have that name's DNS answer cached. The VIP's services at such an address get no backends.
    * A named VIP is recorded as the owner of its other addresses.
    *
-   * @returns the addresses that the VIP no longer uses
+   * @returns the addresses that a named VIP uses or has just released
    */
   #applyQuarantine(key: GroupKey, group: Group, services: Map<ServiceKey, Service>): readonly Ip[] {
     const quarantine = this.#quarantine
@@ -237,7 +237,7 @@ export class DesiredServiceCalculator {
     const released = addressesOf(group.services).filter((address) => !served.includes(address))
     for (const address of served) quarantine.acquire(address, name)
     for (const address of released) quarantine.release(address)
-    return released
+    return [...served, ...released]
   }
 
   #put(key: GroupKey, changes: BackendRecordChanges): void {
@@ -308,7 +308,7 @@ export class DesiredServiceCalculator {
       ? this.#applyPolicy(address, records)
       : resolveNameCollision(key.slice(6), records, { isGone, owners: this.nameOwners })
     const services = this.#buildServices(key, accepted)
-    const released = this.#applyQuarantine(key, group, services)
+    const affected = this.#applyQuarantine(key, group, services)
     for (const each of new Set([...group.services.keys(), ...services.keys()])) {
       if (!before.has(each)) before.set(each, this.#candidates.get(each)?.[0]?.service)
       this.#setCandidate(each, key, services.get(each))
@@ -316,11 +316,13 @@ export class DesiredServiceCalculator {
     group.services = services
     group.isContested = address === undefined && accepted.length < records.length
     group.problems = [...problems, ...findOptionConflicts(accepted)]
+    if (address !== undefined && this.#quarantine?.allows(address, undefined) === false) {
+      const attempt = `serve ${address}`
+      group.problems = [...group.problems, new NavstarError('VIP_ADDRESS_COLLISION', { attempt })]
+    }
     if (records.length === 0) this.#groups.delete(key)
-    // Rebuild any VIP whose fixed IP address has just been released by this named VIP. Clients may
-    // still have the address in their DNS caches, and must not reach a different service through
-    // it.
-    for (const each of released) this.#rebuild(`address:${each}`, before)
+    // A literal VIP at one of these addresses must not receive the connections to this VIP's name.
+    for (const each of affected) this.#rebuild(`address:${each}`, before)
   }
 
   /**

@@ -68,12 +68,10 @@ export class VipAddressQuarantine {
 
   /**
    * True if a VIP may use an IP address. A named VIP may not use an address that belongs to another
-   * name. For a VIP with a fixed IP address, `name` is undefined. Such a VIP may share a named
-   * VIP's current address, but may not use a recently released address that DNS caches could still
-   * hold.
+   * name. For a VIP with a fixed IP address, `name` is undefined. Such a VIP may not use any port
+   * of a named VIP's address, because it would receive connections to that name.
    */
   allows(address: Ip, name: string | undefined): boolean {
-    if (name === undefined) return !this.#released.has(address) && !this.#endsMs.has(address)
     return (this.#owners.get(address) ?? name) === name
   }
 

@@ -7,6 +7,7 @@ import {
 } from '../../../src/l4lb/vips/address-quarantine.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { BackendRecord } from '../../../src/model/backend.ts'
+import type { Port } from '../../../src/model/port.ts'
 import type { Service } from '../../../src/model/vip.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
@@ -49,6 +50,29 @@ describe.each([
     expect(update(99 + ADDRESS_QUARANTINE_MS)).toBe('refused')
     expect(update(100 + ADDRESS_QUARANTINE_MS)).toBe(name)
   })
+
+  test.each(['before', 'after'])(
+    'serves no other port for a literal VIP that starts %s the name',
+    (order) => {
+      const allocator = new VipAllocator([{ first: ip(address), last: ip(address) }])
+      const policy = { refusalOf: () => undefined }
+      const calculator = new DesiredServiceCalculator(
+        allocator,
+        policy,
+        0,
+        new VipAddressQuarantine(),
+      )
+      const otherPort = { ...literal, vipPort: 443 as Port }
+      const services = new Map<string, Service | undefined>()
+      for (const record of order === 'before' ? [otherPort, web] : [web, otherPort]) {
+        for (const change of calculator.update([[record, true]], { nodeIp: undefined }))
+          services.set(...change)
+      }
+      const served = [...services.values()].filter((service) => service?.backends.length)
+      expect(served).toMatchObject([{ name: 'web.marathon' }])
+      expect(calculator.problems).toMatchObject([{ code: 'VIP_ADDRESS_COLLISION' }])
+    },
+  )
 
   test('returns to its last name without a delay', () => {
     const update = open()

@@ -1,5 +1,6 @@
 /** Tests what a tenant, or an unprivileged user of a host, cannot do to the daemon and the host. */
 import { writeFile } from 'node:fs/promises'
+import type { ListenOptions } from 'node:net'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
@@ -90,6 +91,15 @@ describe('on a cluster', () => {
     expect(await h2.waitFor('/v1/navstar/status')).not.toContain('EADDRINUSE')
   })
 
+  it('a user on the same port of another address does not disqualify the agent', async (ctx) => {
+    const { cluster, h1, h2 } = await open(ctx)
+    await using _ = await listenAs(NOBODY, h2, { host: '::', port: 5051, ipv6Only: true })
+    await h2.killDaemon()
+    await startDaemon(cluster, h2)
+    await h2.startBackend(3, { name: 'web', ports: [{ port: 8080, vips: ['/web:80'] }] })
+    await expect.poll(() => callWeb(h1), SOON).toContain('h2-web-3')
+  })
+
   it.for([
     ['http://127.0.0.1:5099', '127.0.0.1'],
     ['http://[::1]:5099', '::'],
@@ -108,7 +118,7 @@ describe('on a cluster', () => {
 })
 
 async function openCluster({ sandbox }: OwnedSandbox): Promise<Cluster> {
-  const options = { hosts: 2, backendsPerHost: 1, containersPerHost: 2, dataplane: 'ebpf' } as const
+  const options = { hosts: 2, backendsPerHost: 1, containersPerHost: 3, dataplane: 'ebpf' } as const
   const cluster = await Cluster.open({ sandbox, ...options })
   await Promise.all(cluster.hosts.map((host) => startDaemon(cluster, host)))
   for (const host of cluster.hosts)
@@ -133,7 +143,7 @@ async function callWeb(host: ClusterHost): Promise<string[]> {
 }
 
 /** Starts a TCP server that never responds, and prints all bytes that it receives. */
-function listenAs(uid: number, host: ClusterHost, at: { host: string; port: number }) {
+function listenAs(uid: number, host: ClusterHost, at: ListenOptions) {
   return runAs(
     uid,
     host,
