@@ -2,7 +2,9 @@
  * Starts a cluster and opens Chromium for its first host's UI. Shared by the UI tests, the UI
  * benchmark and the screenshot script.
  */
+
 import { chromium, type Page } from 'playwright-core'
+import { LARGE_TASK_SIZE } from '../../../src/model/limits.ts'
 import { BACKEND_PORT, Cluster } from '../../../testbed/cluster/cluster.ts'
 import { backendAddresses, untilServed } from '../../../testbed/cluster/convergence.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
@@ -62,7 +64,9 @@ export async function showManyServices({ cluster, page, url }: UiFixture): Promi
     (_, index) => `bulk-${String(index).padStart(4, '0')}`,
   )
   const host = cluster.host('h1')
-  while (names.length > 0) await addServices(host, names.splice(0, 500))
+  // Large tasks may fill only half of a node's quota, so the last services need small tasks.
+  while (names.length > 2_000) await addServices(host, names.splice(0, 250))
+  while (names.length > 0) await addServices(host, names.splice(0, LARGE_TASK_SIZE))
   // Wait on the API rather than in the page, because the daemon throttles expensive streams.
   const hasAll = (text: string) => JSON.parse(text).total === 10_000
   await host.waitFor('/v1/navstar/cluster/services?q=bulk&limit=1', hasAll, TIMEOUT_MS)
