@@ -56,7 +56,7 @@ export function testDirectory(): string {
   onTestFinished(async () => {
     // A scope that is older than the directory closes later, and may still be writing to it.
     for (const scope of [...openScopes].reverse()) await closeScope(scope)
-    rmSync(directory, { recursive: true })
+    rmSync(directory, { recursive: true, force: true })
   })
   return directory
 }
