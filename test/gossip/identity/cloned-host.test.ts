@@ -2,14 +2,7 @@ import { cp } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { type Ip, parseIp } from '../../../src/model/ip.ts'
-import {
-  fact,
-  LOOPBACK,
-  RunningNodes,
-  recordsStoredBy,
-  seedOf,
-  statesSeenBy,
-} from '../running-nodes.ts'
+import { fact, LOOPBACK, RunningNodes, recordsStoredBy, seedOf } from '../running-nodes.ts'
 
 let nodes: RunningNodes
 
@@ -83,7 +76,12 @@ describe('a host whose address has changed', () => {
     expect(alone.gossip.note).toContain('waiting for a reachable peer')
     await vi.waitFor(() => expect(alone.gossip.records.snapshot.isComplete).toBe(true), SOON)
     const late = await nodes.start('c', { listen })
-    await vi.waitFor(() => expect(statesSeenBy(late)).toEqual(['alive', 'alive']), SOON)
+    // The stopped witness is listed too if `a` had saved it before stopping, which depends on timing.
+    const statesExceptWitness = () =>
+      [...late.gossip.members.snapshot.rows].flatMap(([id, { state }]) =>
+        id === witness.gossip.self ? [] : [state],
+      )
+    await vi.waitFor(() => expect(statesExceptWitness()).toEqual(['alive', 'alive']), SOON)
     await vi.waitFor(() => expect(alone.gossip.note).toBeUndefined(), SOON)
   })
 })
