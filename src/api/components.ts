@@ -35,7 +35,7 @@ export interface DaemonComponents {
   readonly discovery: ServiceDiscoveryComponent
   readonly gossip: Gossip
   readonly l4lb: LoadBalancer
-  /** Decides whether an IP address that a task requests as its VIP is allowed. */
+  /** Decides which addresses a task may use, as a literal VIP or as a backend. */
   readonly addressPolicy: TenantAddressPolicy
   readonly dns: DnsComponent
   /**

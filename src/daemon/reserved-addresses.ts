@@ -7,6 +7,7 @@ import { lookup } from 'node:dns/promises'
 import type { OverlayTopology } from '../api/components.ts'
 import { AsyncWakeupSignal } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
+import { ForeignRecordGuard } from '../base/foreign-records.ts'
 import { replaceRowsSkippingUnchanged } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import type { MasterWatcher } from '../discovery/discovery.ts'
@@ -122,13 +123,14 @@ function watchGossipedMasters(
   onChange: () => void,
 ): () => readonly UnavailableIpRange[] {
   const suffix = `/${GOSSIP_RECORD_KINDS.names}/masters`
+  const guard = new ForeignRecordGuard(() => undefined) // DNS reports the invalid records.
   const reports = new Map<GossipRecordId, readonly Ip[]>()
   const read = (ids: Iterable<GossipRecordId>): void => {
     for (const id of ids) {
       if (!id.endsWith(suffix)) continue
       const record = records.snapshot.rows.get(id)
-      const report =
-        record?.kind === GOSSIP_RECORD_KINDS.names ? decodeDnsGossipPayload(record) : undefined
+      const isDnsRecord = record?.kind === GOSSIP_RECORD_KINDS.names
+      const report = guard.decode(id, isDnsRecord ? record : undefined, decodeDnsGossipPayload)
       if (report?.kind === 'masters') reports.set(id, report.addresses)
       else reports.delete(id)
       onChange()

@@ -5,6 +5,7 @@
  * **Source:** `Documentation/networking/proc_net_tcp.rst`
  */
 import { once } from 'node:events'
+import { existsSync } from 'node:fs'
 import { open } from 'node:fs/promises'
 import { connect, type Socket } from 'node:net'
 import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
@@ -38,9 +39,10 @@ export async function findTcpClients(serverPort: number): Promise<LocalSocket[]>
 async function readSockets(protocol: Protocol, state: keyof typeof STATES): Promise<LocalSocket[]> {
   const sockets: LocalSocket[] = []
   for (const table of [protocol, `${protocol}6`]) {
-    // The IPv6 tables are missing on a host without IPv6.
-    await using file = await open(`/proc/self/net/${table}`).catch(() => undefined)
-    for await (const line of file?.readLines({ encoding: 'latin1' }) ?? []) {
+    const path = `/proc/self/net/${table}`
+    if (!existsSync(path)) continue // The IPv6 tables are missing on a host without IPv6.
+    await using file = await open(path)
+    for await (const line of file.readLines({ encoding: 'latin1' })) {
       const [slot, local = '', remote = '', lineState, , , , uid] = line.trim().split(/\s+/)
       if (lineState === STATES[state]) {
         const remotePort = parseProcEndpoint(remote).port

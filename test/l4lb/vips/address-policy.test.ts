@@ -4,7 +4,13 @@ import {
   type RangesForbiddenForVipsTable,
   TenantAddressPolicy,
 } from '../../../src/l4lb/vips/address-policy.ts'
-import { parseCidr } from '../../../src/model/cidr.ts'
+import {
+  cidrContains,
+  isHostDependentAddress,
+  NON_UNICAST_RANGES,
+  parseCidr,
+} from '../../../src/model/cidr.ts'
+import { type Ip, ipFromBigint } from '../../../src/model/ip.ts'
 import { ip } from '../records.ts'
 
 function cidrs(...texts: readonly string[]) {
@@ -129,4 +135,17 @@ describe('with the subnets of the host', () => {
     'a backend may have the address %s',
     (text) => expect(strict.backendRefusalOf(ip(text), nodeIp)).toBeUndefined(),
   )
+})
+
+test('the fast test for unusable backend addresses agrees with the table of ranges', () => {
+  const prefixes = Array.from({ length: 65_536 }, (_, prefix) => BigInt(prefix))
+  const addresses = prefixes.flatMap((prefix) => [
+    ipFromBigint((prefix << 16n) | 1n, 4),
+    ipFromBigint((prefix << 112n) | 1n, 6),
+  ])
+  const isListed = (address: Ip) =>
+    NON_UNICAST_RANGES.some(({ cidr }) => cidrContains(cidr, address))
+  expect(
+    addresses.filter((address) => isHostDependentAddress(address) !== isListed(address)),
+  ).toEqual([])
 })
