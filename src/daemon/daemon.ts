@@ -96,7 +96,8 @@ export async function startDaemon(
   // Do not wait for I/O between here and `publishGossipRecords`. The load balancer is already
   // running, and its gossip records should be published without delay.
   recoverLostTasks(l4lb)
-  const ownRecords = publishDnsRecords(ctx, toLocalDnsRecordSources(discovery), seniority)
+  const dnsSources = { ...toLocalDnsRecordSources(discovery), addressPolicy: reserved.policy }
+  const ownRecords = publishDnsRecords(ctx, dnsSources, seniority)
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
   await startHostFirewall(ctx, config, { l4lb, networks })

@@ -19,7 +19,7 @@ export function toLocalDnsRecordSources({
   readonly mesosTasks?: LocalDnsRecordSources['tasks']
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
-}): LocalDnsRecordSources {
+}): Omit<LocalDnsRecordSources, 'addressPolicy'> {
   return {
     tasks: mesosTasks,
     nodeIp,

@@ -99,6 +99,7 @@ class TestNode {
     const sources = {
       tasks,
       nodeIp,
+      addressPolicy: RULES,
       hostName: 'h',
       agentPort: () => undefined,
       masters: () => undefined,

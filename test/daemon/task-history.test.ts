@@ -8,7 +8,7 @@ import type { GossipRecordWithOrigin } from '../../src/model/record.ts'
 import { type Task, type TaskKey, taskKeyOf } from '../../src/model/task.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { testContext } from '../context.ts'
-import { ip, nodeId, port } from '../l4lb/records.ts'
+import { ip, nodeId, port, RULES } from '../l4lb/records.ts'
 
 function taskOf(frameworkName: string, vip: string, address: string): Task {
   const vipOptions = [{ vip, option: 'SLOW_START', value: '5m' }]
@@ -37,7 +37,14 @@ function dnsRecordsOf(mesosTasks: readonly Task[]) {
   const tasks = new Table<TaskKey, Task>()
   tasks.replace(new Map(mesosTasks.map((task) => [task.key, task])))
   const unset = () => undefined
-  const sources = { tasks, nodeIp: unset, hostName: 'h1', agentPort: unset, masters: unset }
+  const sources = {
+    tasks,
+    nodeIp: unset,
+    hostName: 'h1',
+    agentPort: unset,
+    masters: unset,
+    addressPolicy: RULES,
+  }
   return [...publishDnsRecords(testContext(new VirtualClock()), sources).snapshot.rows.values()]
 }
 

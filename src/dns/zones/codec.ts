@@ -12,6 +12,7 @@
  * | address list, agent first | | |
  * | port count (1), then each port | | |
  * | time count (1), then each time (8); absent in the previous version | | |
+ * | address list with the addresses that get no PTR record; absent if empty | | |
  *
  * A port consists of IP protocol (1), port (2), host port (2), name, VIP label count (1) and the
  * labels. An unknown number is 0. A string is preceded by its length (1). An address list is
@@ -39,6 +40,8 @@ export interface TaskDnsGossipPayload
    * then the name of each of its VIPs. The earliest claim wins a contested name.
    */
   readonly claimTimesMs?: readonly number[]
+  /** The members of `addresses` that may belong to another machine, and so get no PTR record. */
+  readonly addressesWithoutPtr?: readonly Ip[]
 }
 
 /** The fields of a node from which its DNS records are built. */
@@ -127,7 +130,10 @@ function writeTask(writer: FieldWriter, task: TaskDnsGossipPayload): void {
     writer.shortText(name ?? '')
     writeList(writer, vips, (vip) => writer.shortText(vip))
   })
-  if (task.claimTimesMs) writeList(writer, task.claimTimesMs, (sinceMs) => writer.u53(sinceMs))
+  const { claimTimesMs, addressesWithoutPtr } = task
+  if (claimTimesMs || addressesWithoutPtr)
+    writeList(writer, claimTimesMs ?? [], (sinceMs) => writer.u53(sinceMs))
+  if (addressesWithoutPtr) writeAddresses(writer, addressesWithoutPtr)
 }
 
 function writeAddresses(writer: FieldWriter, addresses: readonly Ip[]): void {
@@ -203,16 +209,16 @@ function readTask(reader: FieldReader): TaskDnsGossipPayload | undefined {
     addresses,
     ports,
   }
-  const claimTimesMs = reader.remainingBytes > 0 ? readClaimTimes(reader) : undefined
-  // `Object.assign` is several times faster than spread syntax, and this runs for every task.
-  return claimTimesMs ? Object.assign(task, { claimTimesMs }) : task
-}
-
-/** The times are optional, so a fault in them does not invalidate the record. */
-function readClaimTimes(reader: FieldReader): readonly number[] | undefined {
+  if (reader.remainingBytes === 0) return task
+  // The remaining fields are optional, so a fault in them does not invalidate the record.
   const rest = reader.subReader(reader.remainingBytes)
-  const times = readList(rest, () => rest.u53())
-  return rest.hasFailed || times.length === 0 ? undefined : times
+  const claimTimesMs = readList(rest, () => rest.u53())
+  // `Object.assign` is several times faster than spread syntax, and this runs for every task.
+  if (!rest.hasFailed && claimTimesMs.length > 0) Object.assign(task, { claimTimesMs })
+  if (rest.remainingBytes === 0) return task
+  const addressesWithoutPtr = readAddresses(rest)
+  if (rest.hasFailed || addressesWithoutPtr.length === 0) return task
+  return Object.assign(task, { addressesWithoutPtr })
 }
 
 function readPort(reader: FieldReader): TaskPort | undefined {

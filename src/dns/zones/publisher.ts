@@ -14,6 +14,7 @@ import {
   UNDATED_CLAIM_MS,
 } from '../../base/name-seniority.ts'
 import { Table } from '../../base/table.ts'
+import { isHostDependentAddress } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import {
@@ -34,9 +35,18 @@ import {
 import type { GossipTablesForDns } from './registry.ts'
 import { listDatedTaskClaims } from './task-records.ts'
 
+/** Decides which addresses a task may report as its own. */
+interface TaskAddressPolicy {
+  /** Returns the reason why a task on the node `nodeIp` may not use an address, or undefined if it may. */
+  backendRefusalOf(address: Ip, nodeIp: Ip): string | undefined
+  /** Calls `listener` when the decision for some addresses may have changed. Returns a function that unsubscribes. */
+  onChange(listener: (isAffected: (address: Ip) => boolean) => void): () => void
+}
+
 /** The local data from which this node's DNS records are generated. */
 export interface LocalDnsRecordSources {
   readonly tasks: Table<TaskKey, Task>
+  readonly addressPolicy: TaskAddressPolicy
   /** Returns this node's address, or undefined until it is known. The address can change. */
   readonly nodeIp: () => Ip | undefined
   readonly hostName: string
@@ -109,7 +119,7 @@ export function publishDnsRecords(
   sources: LocalDnsRecordSources,
   seniority?: NameSeniority,
 ): Table<LocalGossipRecordId, LocalGossipRecord> {
-  const { tasks } = sources
+  const { tasks, addressPolicy } = sources
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   const slots = new RecordKeyPool()
   const claims = seniority && new TaskNameClaims(seniority)
@@ -121,7 +131,9 @@ export function publishDnsRecords(
   const publish = (keys: Iterable<TaskKey>): void => {
     published = poll()
     const { rows, isComplete } = tasks.snapshot
-    const undated = [...keys].map((key) => [key, buildTaskSource(rows.get(key))] as const)
+    const undated = [...keys].map(
+      (key) => [key, buildTaskSource(rows.get(key), addressPolicy)] as const,
+    )
     const named = claims?.date(undated, isComplete) ?? undated
     const removed = named.filter(([, task]) => task === undefined)
     const updates: (readonly [string, DnsGossipPayload | undefined])[] = [
@@ -135,6 +147,14 @@ export function publishDnsRecords(
   }
   publish(tasks.snapshot.rows.keys())
   scope.defer(tasks.onChange(({ keys }) => publish(keys)))
+  scope.defer(
+    addressPolicy.onChange((isAffected) => {
+      const affected = [...tasks.snapshot.rows].filter(([, task]) =>
+        task.addresses.some(isAffected),
+      )
+      if (affected.length > 0) publish(affected.map(([key]) => key))
+    }),
+  )
   if (claims) scope.defer(seniority.onChange((names) => publish(claims.tasksClaiming(names))))
   scope.run(async (signal) => {
     for (;;) {
@@ -211,10 +231,19 @@ function buildNodeSource(sources: LocalDnsRecordSources): NodeFieldsForDnsRecord
 /**
  * Extracts the data for a task's DNS records. Returns undefined if the task is not running or is
  * being killed.
+ *
+ * An address that the policy refuses gets no PTR record, because it may be another machine's. It
+ * stays in the task's own A or AAAA records, so that a macvlan task resolves without `vip-allow`.
+ * A loopback or metadata address is left out entirely: it would lead each client to its own host.
  */
-function buildTaskSource(task: Task | undefined): TaskDnsGossipPayload | undefined {
+function buildTaskSource(
+  task: Task | undefined,
+  policy: TaskAddressPolicy,
+): TaskDnsGossipPayload | undefined {
   if (task?.phase !== 'running') return undefined
   const { id, agentId = '', frameworkName, name, agentIp, addresses, ports, health } = task
+  const refused = addresses.filter((each) => policy.backendRefusalOf(each, agentIp) !== undefined)
+  const addressesWithoutPtr = refused.filter((each) => !isHostDependentAddress(each))
   const agent = agentId.slice(agentId.lastIndexOf('-') + 1).toLowerCase()
   return {
     kind: 'task',
@@ -223,7 +252,10 @@ function buildTaskSource(task: Task | undefined): TaskDnsGossipPayload | undefin
     frameworkName,
     name,
     agentIp,
-    addresses,
+    addresses: addresses.filter(
+      (each) => !refused.includes(each) || addressesWithoutPtr.includes(each),
+    ),
+    ...(addressesWithoutPtr.length > 0 && { addressesWithoutPtr }),
     ports,
   }
 }

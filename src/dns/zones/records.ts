@@ -26,6 +26,11 @@ export interface DnsResourceRecord {
    * unhealthy tasks and for tasks on suspect nodes.
    */
   readonly isLastResort?: boolean
+  /**
+   * An RRset serves only its records with the lowest rank. The default is 0. Ranks keep apart the
+   * services whose names coincide in the `mesos` zone; see `task-records.ts`.
+   */
+  readonly rank?: number
 }
 
 type Data<Type> = Extract<Answer, { readonly type: Type }> extends { data: infer D } ? D : never

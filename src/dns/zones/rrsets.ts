@@ -15,7 +15,7 @@ import type { DnsResourceRecord } from './records.ts'
 /**
  * Counts how many tasks or nodes contribute each record of an RRset, keyed by the record's RDATA in
  * base64. A key that starts with `-` denotes a record that goes last in DNS answers, such as that
- * of an unhealthy task.
+ * of an unhealthy task. A rank other than 0 follows the RDATA, as in `CgAAAQ==~2`.
  */
 type Counts = Map<string, number>
 
@@ -131,9 +131,10 @@ export class DnsResourceRecordSetTable implements DnsConfigTable {
     for (const listener of this.#listeners) listener({ keys })
   }
 
-  #count({ key, data, isLastResort }: DnsResourceRecord, change: 1 | -1): void {
+  #count({ key, data, isLastResort, rank }: DnsResourceRecord, change: 1 | -1): void {
     const { counts } = this.#modified.get(key) ?? this.#unpack(key)
-    const text = isLastResort ? `-${data}` : data
+    const ranked = rank ? `${data}~${rank}` : data
+    const text = isLastResort ? `-${ranked}` : ranked
     const count = (counts.get(text) ?? 0) + change
     if (count === 0) counts.delete(text)
     else counts.set(text, count)
@@ -187,16 +188,33 @@ function unpackCounts(packed: string): Counts {
 }
 
 function formatPackedRecords(packed: string | undefined): string | undefined {
-  if (packed?.includes('-')) return formatRecords(unpackCounts(packed))
+  if (packed?.includes('-') || packed?.includes('~')) return formatRecords(unpackCounts(packed))
   // The order stays sorted, because `*` sorts before every character of base64.
   return packed?.includes('*') ? packed.replaceAll(/\*\d+/g, '') : packed
+}
+
+/** Returns the records of an RRset that have the lowest rank, with the rank removed from their keys. */
+function selectLowestRank(counts: Counts): Counts {
+  if (![...counts.keys()].some((text) => text.includes('~'))) return counts
+  const selected: Counts = new Map()
+  let lowest = Number.POSITIVE_INFINITY
+  for (const [text, count] of counts) {
+    const rankAt = text.indexOf('~')
+    const rank = rankAt < 0 ? 0 : Number(text.slice(rankAt + 1))
+    if (rank > lowest) continue
+    if (rank < lowest) selected.clear()
+    lowest = rank
+    selected.set(rankAt < 0 ? text : text.slice(0, rankAt), count)
+  }
+  return selected
 }
 
 /**
  * Encodes an RRset for `navstar-dns` as up to two fields: the preferred records, and the records
  * that go last in answers (such as those of unhealthy tasks).
  */
-function formatRecords(counts: Counts): string {
+function formatRecords(all: Counts): string {
+  const counts = selectLowestRank(all)
   const first: string[] = []
   const last: string[] = []
   for (const text of counts.keys()) {

@@ -43,13 +43,16 @@ export function buildTaskDnsNames(
   task: TaskDnsGossipPayload,
   node: string,
 ): readonly DnsNameClaim[] {
-  const { name, frameworkName, agentIp, addresses, claimTimesMs = [] } = task
+  const { name, frameworkName, agentIp, addresses, addressesWithoutPtr, claimTimesMs = [] } = task
   const [label, framework] = [toDnsLabel(name), toDnsLabel(frameworkName)]
   if (label === '' || framework === '') return []
   const own = `${label}.${framework}`
   const records = [...directoryRecords(task, own), ...mesosRecords(task, label)]
   const containers = addresses.filter(
-    (address, at) => address !== agentIp && addresses.indexOf(address) === at,
+    (address, at) =>
+      address !== agentIp &&
+      addresses.indexOf(address) === at &&
+      !addressesWithoutPtr?.includes(address),
   )
   return [
     {
@@ -113,6 +116,38 @@ interface MesosNames {
  */
 const SUFFIX_LIMIT = 20
 
+/** Matches every label that can be the name of an instance, and harmless ones such as `my-cache-s3`. */
+const INSTANCE_LABEL = /-[a-z\d]{5}(?:-[a-z\d]+)?$/
+/** The tasks of such a framework have names below `slave.mesos`, as do those of all other frameworks. */
+const FRAMEWORK_BELOW_SLAVE = /(?:^|\.)slave$/
+/** This exceeds every result of {@link rankOfServiceName}, because a DNS name has at most 127 labels. */
+const RANK_BELOW_SLAVE = 200
+const RANK_OF_DOTTED_SCHEDULER = 2 * RANK_BELOW_SLAVE
+
+/**
+ * Ranks a service's name in `mesos`. Names in that zone are ambiguous: `db.prod.marathon.mesos` can
+ * be the task `db.prod` of `marathon`, or the task `db` of `prod.marathon`. An RRset serves only its
+ * lowest rank, so the order of precedence is:
+ *
+ * 1. the name of an instance, which is the target of SRV records;
+ * 2. the name of a service, with the fewest dots first;
+ * 3. the same two in a framework whose name ends in `slave`;
+ * 4. the name of a scheduler.
+ *
+ * A name that cannot coincide with one of higher precedence gets rank 0, which takes no memory.
+ */
+function rankOfServiceName(name: string): number {
+  if (name.includes('.')) return name.split('.').length
+  return INSTANCE_LABEL.test(name) ? 1 : 0
+}
+
+function withRank(
+  records: readonly DnsResourceRecord[],
+  rank: number,
+): readonly DnsResourceRecord[] {
+  return rank === 0 ? records : records.map(({ key, data }) => ({ key, data, rank }))
+}
+
 /**
  * Returns a task's records in the `mesos` zone. All A and AAAA records point to the Mesos agent,
  * because DC/OS configured Mesos-DNS that way.
@@ -128,11 +163,15 @@ function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsRe
   }
   const { labels, unique, framework } = names
   const records: DnsResourceRecord[] = []
+  const baseRank = FRAMEWORK_BELOW_SLAVE.test(framework) ? RANK_BELOW_SLAVE : 0
   for (const each of [...labels, unique]) {
-    records.push(...buildAddressRecords(`${each}.${framework}.${MESOS_ZONE}`, [agentIp]))
-    records.push(...buildAddressRecords(`${each}.${framework}.slave.${MESOS_ZONE}`, [agentIp]))
+    const rank = baseRank + (each === unique ? 0 : rankOfServiceName(each))
+    const plain = buildAddressRecords(`${each}.${framework}.${MESOS_ZONE}`, [agentIp])
+    const onAgent = buildAddressRecords(`${each}.${framework}.slave.${MESOS_ZONE}`, [agentIp])
+    records.push(...withRank(plain, rank), ...withRank(onAgent, rank))
   }
-  for (const port of ports) records.push(...portRecords(task, port, names))
+  // The underscores in an SRV name delimit the task's name, so only `slave` is ambiguous there.
+  for (const port of ports) records.push(...withRank(portRecords(task, port, names), baseRank))
   return records
 }
 
@@ -229,9 +268,9 @@ export function buildNodeDnsNameClaims(
         ]),
     ...schedulers.flatMap((each) => {
       const framework = toDnsName(each.frameworkName)
-      return RESERVED_FRAMEWORK_NAMES.test(framework)
-        ? []
-        : buildAddressRecords(`${framework}.${MESOS_ZONE}`, [each.address])
+      if (RESERVED_FRAMEWORK_NAMES.test(framework)) return []
+      const rank = framework.includes('.') ? RANK_OF_DOTTED_SCHEDULER : 0
+      return withRank(buildAddressRecords(`${framework}.${MESOS_ZONE}`, [each.address]), rank)
     }),
   ]
   return [{ subject: `node ${node}`, claimant: '', records }]

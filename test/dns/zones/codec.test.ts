@@ -40,6 +40,17 @@ test('a typical task encodes to about 50 bytes', () => {
   expect(encodeDnsGossipPayload('task/1', WEB).value.length).toBeLessThan(60)
 })
 
+test.each([{}, { claimTimesMs: [5] }])(
+  'addresses without PTR are appended to a task with %j',
+  (times) => {
+    const before = encodeDnsGossipPayload('task/1', { ...WEB, ...times }).value
+    const source = { ...WEB, ...times, addressesWithoutPtr: WEB.addresses }
+    const record = encodeDnsGossipPayload('task/1', source)
+    expect(decodeDnsGossipPayload(record)).toEqual(source)
+    expect(record.value.subarray(0, before.length)).toEqual(before)
+  },
+)
+
 test('a task with too many labels is published without its ports', () => {
   const vips = Array.from({ length: 255 }, (_, index) => `/${'x'.repeat(250)}${index}:80`)
   const ports = [1, 2, 3].map((number) => ({ protocol: 'tcp' as const, port: port(number), vips }))

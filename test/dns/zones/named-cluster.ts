@@ -12,6 +12,10 @@ import {
   type DnsZones,
   maintainDnsZones,
 } from '../../../src/dns/zones/zones.ts'
+import {
+  type RangesForbiddenForVipsTable,
+  TenantAddressPolicy,
+} from '../../../src/l4lb/vips/address-policy.ts'
 import type { VipDnsName } from '../../../src/model/dns-name.ts'
 import type { LocalGossipRecord, LocalGossipRecordId } from '../../../src/model/record.ts'
 import type { Task, TaskKey } from '../../../src/model/task.ts'
@@ -22,6 +26,7 @@ import { FakeGossip } from '../../l4lb/vips/cluster-nodes.ts'
 /** A simulated node that publishes the DNS data of its tasks as gossip records. */
 export class DnsPublishingTestNode {
   readonly tasks: Table<TaskKey, Task> = new Table()
+  readonly reserved: RangesForbiddenForVipsTable = new Table()
   readonly clock: VirtualClock = new VirtualClock()
   readonly scope: Scope = new Scope((error) => {
     throw error
@@ -40,6 +45,7 @@ export class DnsPublishingTestNode {
         agentPort: () => port(5051),
         nodeIp: () => ip(`10.0.0.${number}`),
         hostName: `worker${number}`,
+        addressPolicy: new TenantAddressPolicy({ ranges: [], allowed: [] }, this.reserved),
         ...overrides,
       },
     )
