@@ -36,7 +36,7 @@ interface OverlayNetworkingDependencies {
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
-  readonly tenantPolicy: Pick<TenantAddressPolicy, 'portMappingRefusalOf'>
+  readonly tenantPolicy: Pick<TenantAddressPolicy, 'portMappingRefusalOf' | 'serverAt' | 'onChange'>
 }
 
 /** The result of starting overlay networking on this node, in any mode. */
@@ -80,6 +80,7 @@ export async function startOverlayNetworking(
       gossip,
       nodeIp,
       gossipPort: config.gossip.listen.port,
+      servers: tenantPolicy,
       portMappingRefusalOf: (mapping) => tenantPolicy.portMappingRefusalOf(mapping),
       vipRanges: config.l4lb.ranges,
       listenAddresses: config.dns.listen.flatMap(parseListenAddress),
@@ -100,7 +101,7 @@ export async function startOverlayNetworking(
 async function startWithDcosModules(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { gossip, mesos, masters, nodeIp }: OverlayNetworkingDependencies,
+  { gossip, mesos, masters, nodeIp, tenantPolicy }: OverlayNetworkingDependencies,
 ): Promise<OverlaySubsystemHandle> {
   const { own, all } = pollDcosOverlayAllocations(ctx, config.mesos, { mesos, masters })
   if (own === undefined) {
@@ -117,6 +118,7 @@ async function startWithDcosModules(
     gossip,
     nodeIp,
     gossipPort: config.gossip.listen.port,
+    servers: tenantPolicy,
     localAgent: own,
     allAgents: all,
   })

@@ -154,10 +154,11 @@ function clusterRanges(sources: ClusterSources): readonly UnavailableIpRange[] {
   const { dns, overlay } = config
   const members = [...gossip.members.snapshot.rows.values()]
   const containers = [...(networks?.snapshot.rows.values() ?? [])].flatMap(({ name, ranges }) =>
-    ranges.map(({ cidr }) => ({
+    ranges.map(({ cidr, blockLength }) => ({
       name: `container network ${name}`,
       cidr,
       use: 'containers' as const,
+      nodePrefixLength: blockLength,
     })),
   )
   const tunnels = [widenVtepRangeIfDefault(overlay), overlay.vtepRange6]

@@ -65,6 +65,8 @@ export interface UnavailableIpRange {
    * of any other link of this host.
    */
   readonly use?: 'containers' | 'uplink' | 'link'
+  /** For an overlay network, the prefix length of each node's subnet. */
+  readonly nodePrefixLength?: number
 }
 
 /**

@@ -42,6 +42,7 @@ import { InstalledXfrmStateCache } from './ipsec/desired-state.ts'
 import { type IpsecPeerAndKeyTables, startIpsec } from './ipsec/ipsec.ts'
 import { OverlayNetworkRegistry } from './networks/networks.ts'
 import { listHostSubnets } from './networks/registry.ts'
+import type { ServerAddresses } from './peers/conflicts.ts'
 import { arbitrateConflictsByStore } from './peers/ownership.ts'
 import { describeAddressOwner, describeContainersUsingNetwork } from './peers/peer.ts'
 import {
@@ -90,6 +91,8 @@ interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp'> {
    * other nodes, because it is known to be open in every node's firewall.
    */
   readonly gossipPort: number
+  /** The servers whose addresses no peer may claim as its node IP. */
+  readonly servers?: ServerAddresses
 }
 
 interface OverlayDependencies
@@ -145,6 +148,7 @@ export async function startOverlay(
     gossip,
     nodeIp,
     gossipPort,
+    servers,
     vipRanges,
     listenAddresses,
     portMappingRefusalOf,
@@ -193,6 +197,7 @@ export async function startOverlay(
   })
   const networks = registry.table
   tracker.checkAgainst(networks, { vtepRanges })
+  if (servers) tracker.protectServers(servers)
   const usage = new Table<SubnetKey, SubnetAddressUsage>()
   const allocator = new SubnetAllocator(ctx, options, {
     gossip,
@@ -317,7 +322,7 @@ export interface DcosManagedOverlay extends Omit<OverlayNetworkAndPeerTables, 'n
 export async function startDcosOverlay(
   ctx: DaemonContext,
   ranges: VtepAddressRanges,
-  { gossip, nodeIp, gossipPort, localAgent, allAgents }: DcosOverlayDependencies,
+  { gossip, nodeIp, gossipPort, servers, localAgent, allAgents }: DcosOverlayDependencies,
 ): Promise<DcosManagedOverlay> {
   const networks: OverlayNetworkAndPeerTables['networks'] = new Table()
   const ownSubnets: OverlayNetworkAndPeerTables['ownSubnets'] = new Table()
@@ -336,6 +341,7 @@ export async function startDcosOverlay(
     vtepRanges: [ranges.vtepRange, ranges.vtepRange6],
     hasIndependentFamilies: true,
   })
+  if (servers) tracker.protectServers(servers)
   const navstarPeers = startVtepAdvertisementExchange(ctx, {
     gossip,
     nodeIp,

@@ -56,3 +56,12 @@ test('adds no host route for a VTEP address that lies in the subnet of another n
   expect(changes).toContain('44.128.0.2/32')
   expect(changes).not.toMatch(/9\.0\.2\.5\/32|:5\/128/)
 })
+
+test('routes containers to a node IP through the tunnel, unless that address is unverified', async () => {
+  const plan = await startPlanning()
+  const [verified, unverified] = [peerOf(2), peerOf(3, [DCOS], { hasUnverifiedNodeIp: true })]
+  const changes = plan(verified, unverified).join('\n')
+  expect(changes).toContain(`route ${verified.nodeIp}/32`)
+  expect(changes).toContain('route 9.0.3.0/24')
+  expect(changes).not.toContain(`route ${unverified.nodeIp}/32`)
+})

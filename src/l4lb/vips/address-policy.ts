@@ -23,7 +23,7 @@ import {
   PRIVATE_RANGES,
   type UnavailableIpRange,
 } from '../../model/cidr.ts'
-import { familyOf, type Ip, isWildcard, parseIp } from '../../model/ip.ts'
+import { familyOf, type Ip, ipToBigint, isWildcard, parseIp } from '../../model/ip.ts'
 import type { Protocol } from '../../model/port.ts'
 import type { L4lbOptions } from '../config.ts'
 
@@ -90,6 +90,9 @@ export class TenantAddressPolicy {
     if (isHostDependentAddress(address))
       return 'it is a loopback, link-local, multicast or metadata address'
     const owners = this.#ownersOf(address)
+    const network = owners.find((range) => isNodeGatewayIn(range, address))
+    if (network !== undefined && !isAddressOfThisHost(address))
+      return `it is the gateway of another node in ${network.name}`
     const isUplink = ({ use, cidr }: UnavailableIpRange) =>
       use === 'uplink' || (use !== undefined && cidrContains(cidr, nodeIp))
     // A container of this host may itself be a resolver, a gateway or a master.
@@ -99,10 +102,15 @@ export class TenantAddressPolicy {
       isAddressOfThisHost(address)
     )
       return undefined
-    const server = owners.find(({ use }) => use === undefined)
-    if (server !== undefined) return `it belongs to ${server.name}`
+    const server = this.serverAt(address)
+    if (server !== undefined) return `it belongs to ${server}`
     const isAllowed = this.#options.allowed.some((range) => cidrContains(range, address))
     return isAllowed ? undefined : owners[0] && describeLinkRefusal(owners[0], address)
+  }
+
+  /** Returns the server, such as `a Mesos master`, for which an address is reserved, if any. */
+  serverAt(address: Ip): string | undefined {
+    return this.#ownersOf(address).find(({ use }) => use === undefined)?.name
   }
 
   /** Returns the reason why a container may not have a port mapping, or undefined if it may. */
@@ -150,6 +158,13 @@ export class TenantAddressPolicy {
 
 function describeLinkRefusal({ name }: UnavailableIpRange, address: Ip): string {
   return `it is in ${name}; if no other machine uses it, start all nodes with --vip-allow ${formatHostRange(address)}`
+}
+
+/** Returns true for the first host address of a node's subnet, which is on that node's bridge. */
+function isNodeGatewayIn({ nodePrefixLength }: UnavailableIpRange, address: Ip): boolean {
+  if (nodePrefixLength === undefined) return false
+  const hostBits = addressBitsOf(familyOf(address)) - nodePrefixLength
+  return BigInt.asUintN(hostBits, ipToBigint(address)) === 1n
 }
 
 function isAddressOfThisHost(address: Ip): boolean {

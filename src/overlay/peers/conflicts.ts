@@ -53,6 +53,14 @@ export interface OwnIpAndVtepMac {
   readonly inheritedMac: Mac | undefined
 }
 
+/** The addresses of masters, resolvers, gateways and other servers that this node knows. */
+export interface ServerAddresses {
+  /** Returns a description of the server that has the address, if any. */
+  serverAt(address: Ip): string | undefined
+  /** Calls the listener after a change. Returns a function that unsubscribes. */
+  onChange(listener: (isAffected: (address: Ip) => boolean) => void): () => void
+}
+
 /**
  * Maintains the list of nodes to which this node has VXLAN tunnels. A node is listed until it
  * leaves the cluster or is removed from the gossip membership. A node that has stopped responding
@@ -74,6 +82,7 @@ export class OverlayPeerTracker {
   readonly #conflictListeners = new Set<() => void>()
   readonly #scope: Scope
   #plan: OverlayAddressPlan = { networks: [], vtepRanges: [] }
+  #servers: ServerAddresses | undefined
   readonly #host: OwnIpAndVtepMac | undefined
   /**
    * The VTEP and subnets that this host last advertised under each of its previous node ids. A
@@ -127,6 +136,34 @@ export class OverlayPeerTracker {
     }
     this.#scope.defer(networks.onChange(recheck))
     recheck()
+  }
+
+  /** Keeps peers from diverting the containers' traffic to these servers into the tunnel. */
+  protectServers(servers: ServerAddresses): void {
+    this.#servers = servers
+    const recheck = (isAffected: (address: Ip) => boolean): void => {
+      const peers = [...this.#advertised.values()].filter(
+        (peer) => !this.#gossipsFromNodeIp(peer) && isAffected(peer.nodeIp),
+      )
+      if (peers.length > 0) this.#publishPeers(new Set(peers.map(({ node }) => node)))
+    }
+    this.#scope.defer(servers.onChange(recheck))
+    recheck(() => true)
+  }
+
+  #gossipsFromNodeIp({ node, nodeIp }: OverlayPeer): boolean {
+    return this.#sources.members.snapshot.rows.get(node)?.endpoint.address === nodeIp
+  }
+
+  /** Marks a peer whose node IP is a server's, and logs that once. */
+  #verifyNodeIp(peer: OverlayPeer): OverlayPeer {
+    const { node, nodeIp } = peer
+    if (this.#servers === undefined || this.#gossipsFromNodeIp(peer)) return peer
+    const server = this.#servers.serverAt(nodeIp)
+    if (server === undefined) return peer
+    if (!this.peers.snapshot.rows.get(node)?.hasUnverifiedNodeIp)
+      this.#onProblem(conflictError(node, [{ resource: `address ${nodeIp}`, holder: server }]))
+    return { ...peer, hasUnverifiedNodeIp: true }
   }
 
   /** Decodes again only the records for which the new address plan can give a different result. */
@@ -326,7 +363,8 @@ export class OverlayPeerTracker {
   #publishPeers(nodes: ReadonlySet<NodeId>): void {
     const { rows } = this.peers.snapshot
     const changes = [...nodes].map((node) => {
-      const { peer, lost } = this.#resolver.resolve(node)
+      const { peer: resolved, lost } = this.#resolver.resolve(node)
+      const peer = resolved && this.#verifyNodeIp(resolved)
       this.#setProblem(
         this.#conflicts,
         node,

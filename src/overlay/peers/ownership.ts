@@ -234,7 +234,8 @@ export interface LostConflict {
    * written as `subnet <network id>/<subnet index>`.
    */
   readonly resource: string
-  readonly holder: NodeId
+  /** A node id, or the description of a server. */
+  readonly holder: string
 }
 
 function listResources(candidate: Candidate | undefined): ReadonlySet<string> {

@@ -39,6 +39,11 @@ interface PeerSubnet extends NodeSubnet {
 /** Another node of the overlay, with its VTEP and the subnets leased to it. */
 export interface OverlayPeer extends TunnelPeer {
   readonly blocks: readonly PeerSubnet[]
+  /**
+   * Set if the node IP is known to be a server's, and the peer gossips from another address.
+   * Containers then reach that address by the underlay, because it may have no tunnel endpoint.
+   */
+  readonly hasUnverifiedNodeIp?: true
 }
 
 /**

@@ -144,6 +144,8 @@ function defineSets(family: IpFamily): Record<string, NftSetSpec> {
     },
     [`tunnels${family}`]: intervals,
     [`nodes${family}`]: { keyLength: length, keyType: type },
+    // The node IPs that containers reach by the underlay; see `OverlayPeer.hasUnverifiedNodeIp`.
+    [`unverified${family}`]: { keyLength: length, keyType: type },
     [`neighbours${family}`]: pairs,
     [`ports${family}`]: {
       ...port,
@@ -246,14 +248,20 @@ function masqueradeRules(family: IpFamily): NftRule[] {
     buildAddressLoadExpression(family, 'destination'),
     { ...lookupInSet(`${set}${family}`), isInverted: true },
   ])
+  const toUnverifiedNode = [
+    buildAddressLoadExpression(family, 'destination'),
+    lookupInSet(`unverified${family}`),
+  ]
   return [
-    [
-      ...matchFamily(family),
-      buildAddressLoadExpression(family, 'source'),
-      lookupInSet(`networks${family}`),
-      ...toOutside,
-      { expr: 'masquerade' },
-    ],
+    ...[toOutside, toUnverifiedNode].map(
+      (destination): NftRule => [
+        ...matchFamily(family),
+        buildAddressLoadExpression(family, 'source'),
+        lookupInSet(`networks${family}`),
+        ...destination,
+        { expr: 'masquerade' },
+      ],
+    ),
     [...matchFamily(family), ...loadPair(family), lookupInSet(`neighbours${family}`), ...own],
     ...(family === 4 ? [[...fromLoopback(), ...own]] : []),
   ]
@@ -341,6 +349,7 @@ function buildElements(family: IpFamily, facts: NetworkPolicySnapshot): [string,
     intervals.filter(({ base }) => isOwn(base)).map(spanOf)
   const intervals = spans(facts.ownSubnets.flatMap(({ subnets }) => subnets))
   const nodes = facts.peers.map(({ nodeIp }) => nodeIp)
+  const unverified = facts.peers.filter((peer) => peer.hasUnverifiedNodeIp && isOwn(peer.nodeIp))
   const ports = facts.ports.filter(({ host }) => isOwn(host.address))
   return [
     [`networks${family}`, toSetElements(networks.map(spanHex))],
@@ -349,6 +358,7 @@ function buildElements(family: IpFamily, facts: NetworkPolicySnapshot): [string,
     [`sources${family}`, toSetElements(networks.map(sourceHex))],
     [`tunnels${family}`, toSetElements(spans(facts.vtepRanges).map(spanHex))],
     [`nodes${family}`, toSetElements(nodes.filter(isOwn).map(addressToHex))],
+    [`unverified${family}`, toSetElements(unverified.map(({ nodeIp }) => addressToHex(nodeIp)))],
     [`local${family}`, toSetElements(facts.tunnelAddresses.filter(isOwn).map(addressToHex))],
     [`encrypted${family}`, toSetElements(encrypted.map(spanHex))],
     [`neighbours${family}`, toSetElements(intervals.map((subnet) => pairHex(subnet, subnet)))],

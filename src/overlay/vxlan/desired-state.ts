@@ -169,7 +169,7 @@ export function buildPeerRoutingEntries(
 ): readonly RoutingEntrySpec[] {
   if (!hasSameUnderlayFamily(peer, here)) return []
   const { plaintext, encrypted } = groupSubnetsByDevice(peer, here)
-  const node = toHostPrefix(peer.nodeIp)
+  const node = peer.hasUnverifiedNodeIp ? [] : [toHostPrefix(peer.nodeIp)]
   const vtep = needsHostRoute(peer, here) ? [toHostPrefix(peer.address)] : []
   return here.devices.flatMap((device) => {
     const isPlaintext = device === PLAINTEXT_VXLAN_DEVICE
@@ -184,7 +184,7 @@ export function buildPeerRoutingEntries(
         MAIN_ROUTING_TABLE,
         isPlaintext ? [...plaintext, ...vtep] : encrypted,
       ),
-      ...routes(peer, device, table, [node, ...others]),
+      ...routes(peer, device, table, [...node, ...others]),
     ]
   })
 }

@@ -137,6 +137,23 @@ describe('with the subnets of the host', () => {
   )
 })
 
+test.each([
+  ['9.0.0.0/8', 24, '9.0.7.1', '9.0.7.2'],
+  ['fd01:b::/64', 80, 'fd01:b:0:0:7::1', 'fd01:b:0:0:7::101'],
+])(
+  'a backend in %s cannot be another node’s gateway',
+  (range, nodePrefixLength, gateway, container) => {
+    const taken: RangesForbiddenForVipsTable = new Table()
+    const network = { name: 'network dcos', use: 'containers', nodePrefixLength } as const
+    taken.update(cidrs(range).map((cidr) => [range, { ...network, cidr }]))
+    const policy = new TenantAddressPolicy({ ranges: [], allowed: [] }, taken)
+    expect(policy.backendRefusalOf(ip(gateway), ip('10.9.0.5'))).toContain(
+      'gateway of another node',
+    )
+    expect(policy.backendRefusalOf(ip(container), ip('10.9.0.5'))).toBeUndefined()
+  },
+)
+
 test('the fast test for unusable backend addresses agrees with the table of ranges', () => {
   const prefixes = Array.from({ length: 65_536 }, (_, prefix) => BigInt(prefix))
   const addresses = prefixes.flatMap((prefix) => [

@@ -2,6 +2,14 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test, vi } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
+import {
+  addressToUnavailableIpRange,
+  indexUnavailableIpRangesByCidr,
+} from '../../../src/l4lb/l4lb.ts'
+import {
+  type RangesForbiddenForVipsTable,
+  TenantAddressPolicy,
+} from '../../../src/l4lb/vips/address-policy.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
 import {
@@ -110,6 +118,22 @@ describe.each(CLAIMS)('a member cannot claim another node’s %s', (_, claim) =>
     node.publish(2)
     await vi.waitFor(() => expectNoEffect(node))
   })
+})
+
+test('a member cannot divert the traffic to a server by advertising its address', () => {
+  const node = observe()
+  const reserved: RangesForbiddenForVipsTable = new Table()
+  node.tracker.protectServers(new TenantAddressPolicy({ ranges: [], allowed: [] }, reserved))
+  const master = '10.200.0.1' as Ip
+  node.publish(2)
+  node.publish(3, { nodeIp: master })
+  expect(node.routed(3)).not.toHaveProperty('hasUnverifiedNodeIp')
+
+  const masters = [master, VICTIM.nodeIp].map((each) => addressToUnavailableIpRange('master', each))
+  reserved.replace(indexUnavailableIpRangesByCidr(masters))
+  expect(node.routed(3)).toMatchObject({ nodeIp: master, hasUnverifiedNodeIp: true })
+  // A master that is itself a member gossips from its address.
+  expect(node.routed(2)).toEqual(VICTIM)
 })
 
 test('a contested subnet follows its claim in the store, and keeps its owner across a restart', async () => {

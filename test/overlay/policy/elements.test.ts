@@ -36,3 +36,13 @@ test('the sets grow with networks and allowed pairs, not with pairs of networks'
   expect(elements.get('allowed4')?.size).toBe(100)
   expect(elements.get('isolated4')?.size).toBe(100)
 })
+
+test('traffic to an unverified node IP is masqueraded, and its tunnel packets are accepted', () => {
+  const peers = [
+    peerOf(2, [], { nodeIp: ip('10.0.0.2') }),
+    peerOf(3, [], { nodeIp: ip('10.0.0.3'), hasUnverifiedNodeIp: true }),
+  ]
+  const elements = buildOverlayNftSetElements(factsWith({ peers }), NONE)
+  expect([...(elements.get('unverified4') ?? NONE).keys()]).toEqual(['0a000003'])
+  expect([...(elements.get('nodes4') ?? NONE).keys()]).toEqual(['0a000002', '0a000003'])
+})
