@@ -262,6 +262,10 @@ export const GENERAL_ERROR_CODES = {
     summary: 'The gossip address cannot be bound',
     hint: 'Another process holds the port, or the address is not on this host; see --gossip-listen.',
   },
+  GOSSIP_CERTIFICATE_INVALID: {
+    summary: 'A node’s certificate does not match its id or the cluster’s CA',
+    hint: 'Check gossip-ca. Certify the id that navstar identity prints, install the certificate and reload.',
+  },
   GOSSIP_MEMBER_ALIVE: {
     summary: 'A node that is alive cannot be forgotten',
     hint: 'To remove it for good, drain it, move its tasks, and then run `navstar leave --yes` there.',

@@ -56,8 +56,8 @@ export const GOSSIP_OPTIONS: ConfigSectionOptionDefinitions<GossipOptions> = {
   },
   caKey: {
     name: 'gossip-ca',
-    placeholder: 'FILE|BASE64',
-    help: 'Ed25519 public key of the cluster’s CA; if set, only certified nodes are trusted',
+    placeholder: 'FILE|BASE64,…',
+    help: 'Ed25519 public keys of the cluster’s CAs; if set, only certified nodes are trusted',
     example: '/etc/navstar/ca',
     parse: requireNonEmpty,
   },

@@ -7,7 +7,7 @@ import type { GossipStatusResponse } from '../api/routes/nodes.ts'
 import { errorMessageOf } from '../base/errors.ts'
 import { checkSecretFileMode } from '../base/files.ts'
 import type { DaemonConfig } from '../config/config.ts'
-import { readKeyIds } from '../gossip/gossip.ts'
+import { checkConfiguredCertificate, readKeyIds } from '../gossip/gossip.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
@@ -36,6 +36,7 @@ export async function checkGossip(
   return [
     await checkKeyFile(keyFile),
     await checkStateDirectory(stateDirectory),
+    ...(config.gossip.caKey === undefined ? [] : [await checkCertificate(config)]),
     await checkPort(config, running?.listen),
     await checkMtu(config),
   ]
@@ -64,6 +65,15 @@ async function checkKeyFile(path: string): Promise<DoctorCheckResult> {
       'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar keys`.'
     return createFailedCheckResult(check, errorMessageOf(error), hint)
   }
+}
+
+async function checkCertificate({ gossip }: DaemonConfig): Promise<DoctorCheckResult> {
+  const check = 'gossip certificate'
+  const result = await checkConfiguredCertificate(gossip)
+  if (result === 'valid') return createPassedCheckResult(check, 'valid for this node and gossip-ca')
+  if (result !== 'unchecked') return createFailedCheckResult(check, result.message, result.hint)
+  const hint = 'Run doctor as root. On a new node, run navstar identity first.'
+  return createWarningCheckResult(check, 'this node’s identity cannot be read', hint)
 }
 
 async function checkStateDirectory(path: string): Promise<DoctorCheckResult> {

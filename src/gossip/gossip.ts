@@ -11,7 +11,11 @@ import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { GossipOptions } from './config.ts'
-import { issueNodeCertificate, loadNodeId } from './identity/certificates.ts'
+import {
+  checkConfiguredCertificate,
+  issueNodeCertificate,
+  loadNodeId,
+} from './identity/certificates.ts'
 import { applyKeyRotationStep, readKeyIds } from './identity/keyring.ts'
 import { revocationListPathOf, revokeNode } from './identity/revocations.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
@@ -22,6 +26,7 @@ export type { ObservedEviction } from './runner.ts'
 export type { UnknownPeers }
 export {
   applyKeyRotationStep,
+  checkConfiguredCertificate,
   issueNodeCertificate,
   loadNodeId,
   readKeyIds,

@@ -27,6 +27,7 @@ import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
 import { HostProber } from './host-probes/host-prober.ts'
 import type { ProbedBackend } from './host-probes/host-watch.ts'
 import { tcpHostProbeTransport } from './host-probes/probe.ts'
+import { CertificateProblems } from './identity/certificate-problems.ts'
 import { GossipStateJournalFile } from './identity/cluster-journal.ts'
 import {
   loadIdentity,
@@ -103,6 +104,7 @@ export class GossipNode {
   /** Sends requests to individual members and handles their requests. */
   readonly rpc: PeerRpcEndpoint
   readonly quotaProblems: RecordQuotaProblems
+  readonly certificates: CertificateProblems
   /** Sends and handles the signed requests that change a node's state. */
   readonly orders: Pick<OrderEndpoint, 'send' | 'handle'>
   readonly evictions: RecentEvictions
@@ -144,8 +146,11 @@ export class GossipNode {
       isIsolated: () => this.isIsolated(),
       network: tcpHostProbeTransport,
     })
-    if (options.clusterId !== undefined)
-      this.#journal = new GossipStateJournalFile(ctx, options.stateDirectory, options.clusterId)
+    const { certificateError, confirmedCaKeys } = identity
+    const { clusterId, stateDirectory } = options
+    this.certificates = new CertificateProblems(ctx, this.#tables.members, certificateError)
+    if (clusterId !== undefined)
+      this.#journal = new GossipStateJournalFile(ctx, stateDirectory, clusterId, confirmedCaKeys)
     this.rpc = new PeerRpcEndpoint(this.members, ctx.clock, (to, message) =>
       this.#running?.transport?.send(to, 'stream', [message]),
     )
@@ -238,7 +243,9 @@ export class GossipNode {
   completeWhenAlone(whenHostHasNoPeerState: Promise<void> | undefined): void {
     this.#mayHaveUnknownPeers = this.clusterId !== undefined && whenHostHasNoPeerState !== undefined
     void this.whenJoinSettled.then(async () => {
-      if (!this.#journal?.wasComplete) await whenHostHasNoPeerState
+      // A node whose CA rejects all its former peers may have the wrong CA, so it keeps their state.
+      const hasRemovedPeers = this.certificates.removedEndpoints.length > 0
+      if (!this.#journal?.wasComplete || hasRemovedPeers) await whenHostHasNoPeerState
       const check = (): void => {
         const { rows, isComplete } = this.#tables.members.snapshot
         if (isComplete) stop()
@@ -413,9 +420,15 @@ export class GossipNode {
     const engine = createEngine(this.#ctx, options, this.#identity, {
       endpoint,
       isHostUp: (node) => this.members.snapshot.rows.get(node)?.state === 'unmanaged',
-      hasUnknownPeers: () => this.unknownPeers?.exist() ?? false,
+      // Entries of the members that a change of the CAs removed are not of unknown origin.
+      hasUnknownPeers: () =>
+        !(hasJournal && removedEndpoints.length > 0) && (this.unknownPeers?.exist() ?? false),
     })
     engine.restore(saved, clock.nowMs())
+    if (this.#journal?.hasCaChanged && this.#identity.confirmedCaKeys.length > 0)
+      this.certificates.onRemoved(engine.removeUncertified())
+    const { removedEndpoints } = this.certificates
+    const seeds = [...options.seeds, ...removedEndpoints]
     const restoredNodes = new Set(engine.savedNodes())
     const runner = new GossipEngineRunner(clock, {
       engine,
@@ -427,7 +440,7 @@ export class GossipNode {
     const hasJournal = this.#journal?.wasComplete === true
     const mayHaveUnknownPeers = this.#mayHaveUnknownPeers && !hasJournal
     const known = hasJournal ? [] : cached
-    runner.handle({ kind: 'start', seeds: options.seeds, members: known, mayHaveUnknownPeers })
+    runner.handle({ kind: 'start', seeds, members: known, mayHaveUnknownPeers })
     restoredNodes.delete(this.self)
     this.#journal?.startSaving(engine, restoredNodes)
     publishSources(this.#sources, runner, scope)
@@ -487,6 +500,7 @@ export class GossipNode {
       const address = this.members.snapshot.rows.get(node)?.endpoint.address
       this.#orders.execute({ kind, agent }, { node, address, isSigned: false })
     }
+    if (event.kind === 'uncertified') this.certificates.onRejected(event)
     if (event.kind === 'probe-overdue') this.#hostProber.checkSilentDaemon(event.node)
     if (event.kind === 'probe-relayed') this.#hostProber.checkPath(event.node)
     if (event.kind === 'probe-answered') this.#hostProber.onDirectAck(event.node)

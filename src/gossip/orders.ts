@@ -118,7 +118,7 @@ export class OrderEndpoint {
     const handler = this.#handlers.get(order.kind)
     if (handler === undefined)
       throw new NavstarError('NOT_READY', { attempt: 'carry out an order of this kind' })
-    this.#ctx.log.info('accepted an order', { order: order.kind, ...origin })
+    this.#ctx.log.info('accepted an order', { ...describeOrder(order), ...origin })
     return handler(order, origin)
   }
 
@@ -189,4 +189,14 @@ export function runsPreviousVersion(
     has(GOSSIP_RECORD_KINDS.summary, '') &&
     !has(GOSSIP_RECORD_KINDS.hostProbe, HOST_PROBER_GOSSIP_RECORD_KEY)
   )
+}
+
+/** Returns the log fields that name an order's action and its target. */
+function describeOrder({ kind, target, agent, isDrained }: Order): {
+  order: string
+  target?: string
+} {
+  const subject = target ?? agent
+  const order = kind === 'drain' && isDrained === false ? 'undrain' : kind
+  return { order, ...(typeof subject === 'string' && { target: subject }) }
 }

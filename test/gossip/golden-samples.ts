@@ -56,7 +56,7 @@ export const IDENTITY_PEM = privateKey.export({ format: 'pem', type: 'pkcs8' }) 
 export const signer = createMessageSigner({
   privateKey,
   clusterId: CLUSTER_ID,
-  caKey: exportPublicKey(createPublicKey(caPrivateKey)),
+  caKeys: [exportPublicKey(createPublicKey(caPrivateKey))],
   certificate: signCertificate({ caPrivateKey, clusterId: CLUSTER_ID, node }),
 })
 

@@ -106,6 +106,13 @@ describe('a signed order', () => {
     expect(receiver.lines[0]).toContain(sender.id)
   })
 
+  test('is logged with its action and target', async () => {
+    await sender
+      .start()
+      .send(receiver.id, { kind: 'drain', target: 'web:80', isDrained: false }, 1000)
+    expect(receiver.lines[0]).toMatch(/undrain.*web:80/)
+  })
+
   test('is refused in the name of another member', async () => {
     const attacker = new TestNode('fd00::3')
     attacker.source = sender.source

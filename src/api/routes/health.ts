@@ -90,7 +90,8 @@ function gossipHealth({ gossip }: StatusView): ComponentHealth | undefined {
   if (gossip.clusterId === undefined) return undefined
   return componentHealth('gossip', {
     critical: gossip.isIsolated && 'no other node answers',
-    warning: !gossip.isComplete && (gossip.reason ?? 'still syncing'),
+    warning:
+      gossip.problems?.[0]?.message ?? (!gossip.isComplete && (gossip.reason ?? 'still syncing')),
     ok: `cluster ${gossip.clusterId}: ${gossip.members.alive} alive`,
   })
 }

@@ -83,7 +83,7 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
   const members = { alive: 0, unmanaged: 0, suspect: 0, dead: 0, left: 0 }
   const all = gossip.currentMembers()
   for (const { state } of all) members[state]++
-  const problems = gossip.quotaProblems.list()
+  const problems = [gossip.certificates.current ?? [], gossip.quotaProblems.list()].flat()
   return {
     self,
     ...(clusterId !== undefined && { clusterId }),

@@ -15,6 +15,7 @@ import {
   findDefaultSourceAddress,
   findLocalAgentUrl,
 } from '../../discovery/discovery.ts'
+import { checkConfiguredCertificate } from '../../gossip/gossip.ts'
 import {
   alignColumns,
   type CliCommand,
@@ -55,8 +56,13 @@ async function run(args: ParsedArgs): Promise<number> {
 async function check(args: ParsedArgs): Promise<number> {
   try {
     const sources = await loadConfigSources(args)
-    const { services } = composeConfig(sources)
+    const { services, gossip } = composeConfig(sources)
     const { path } = sources.file ?? {}
+    const certificate = await checkConfiguredCertificate(gossip)
+    if (certificate instanceof NavstarError) {
+      console.log(`${certificate.message}\n${certificate.hint}`)
+      return 1
+    }
     console.log(path ? `${path}: fine` : `There is no ${DEFAULT_CONFIG_PATH}: defaults apply.`)
     const problems = services === undefined ? undefined : await checkServicesFile(services)
     if (problems !== undefined) console.log(problems.join('\n') || `${services}: fine`)

@@ -111,7 +111,7 @@ export const certifyNodeCommand: CliCommand = {
     {
       name: 'ca-key-file',
       placeholder: 'FILE',
-      help: 'The CA’s Ed25519 private key (PEM); created if it does not exist',
+      help: 'The CA’s Ed25519 private key (PEM); a missing file is created, with a warning',
     },
     { name: 'cluster-id', placeholder: 'NAME', help: 'The name of the cluster' },
     { name: 'node', placeholder: 'ID', help: 'The node’s id, as printed by navstar identity' },
@@ -142,6 +142,12 @@ async function printCertificate(args: ParsedArgs): Promise<number> {
     throw new NavstarError('USAGE_INVALID', { attempt: 'navstar certify', cause, hint })
   }
   const certified = await issueNodeCertificate({ caKeyFile, clusterId, node })
+  if (certified.isNewCa) {
+    console.error(`WARNING: ${caKeyFile} did not exist, so a NEW CA was created in it.`)
+    console.error(
+      'Nodes that use another CA reject this certificate. If the path is a mistake, delete the file.',
+    )
+  }
   printTextOrJson(args, certified, ({ ca, certificate }) =>
     [`gossip-ca           ${ca}`, `gossip-certificate  ${certificate}`].join('\n'),
   )

@@ -110,6 +110,13 @@ export type GossipEngineEvent =
   | { readonly kind: 'joined'; readonly node: NodeId }
   | { readonly kind: 'forgotten'; readonly node: NodeId }
   | { readonly kind: 'revoked'; readonly node: NodeId }
+  /** A node's alive message was rejected, because its certificate is not from a cluster CA. */
+  | {
+      readonly kind: 'uncertified'
+      readonly node: NodeId
+      readonly address: string
+      readonly incarnation: number
+    }
   | {
       readonly kind: 'evicted'
       readonly node: NodeId
@@ -162,6 +169,7 @@ export type MessageRejectionReason =
   | 'own-record'
   | 'forgotten-node'
   | 'revoked-node'
+  | 'uncertified-node'
   | 'too-large'
 
 /**

@@ -4,19 +4,23 @@
  * certify` and reads the CA key and the certificate from the daemon's options.
  */
 import { createPrivateKey, createPublicKey } from 'node:crypto'
+import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
+import { join } from 'node:path'
 import { NavstarError } from '../../base/errors.ts'
 import { createFileIfAbsent } from '../../base/files.ts'
 import { silentLog } from '../../base/log.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { GossipOptions } from '../config.ts'
+import { encodeCertificatePayload } from '../wire/codec.ts'
 import {
   createMessageSigner,
   exportPublicKey,
   generateNodeKeyPair,
   signCertificate,
+  verifyEd25519,
 } from './signer.ts'
-import { loadOrCreateIdentityKey } from './state.ts'
+import { IDENTITY_FILE, loadOrCreateIdentityKey } from './state.ts'
 
 export interface IssueCertificateOptions {
   /** The path of the CA's private key in PEM format. A missing file is created with a new key. */
@@ -34,6 +38,8 @@ export interface Base64CaKeyAndCertificate {
   readonly ca: string
   /** The value of `--gossip-certificate`, which is valid for this node only. */
   readonly certificate: string
+  /** True if the CA's key file did not exist, so that a new CA was created. */
+  readonly isNewCa: boolean
 }
 
 /** Issues a certificate for a node. @throws NavstarError `IDENTITY_KEY_INVALID` */
@@ -41,11 +47,11 @@ export async function issueNodeCertificate(
   request: IssueCertificateOptions,
 ): Promise<Base64CaKeyAndCertificate> {
   const { caKeyFile: path, clusterId, node } = request
-  await createFileIfAbsent(path, generateNodeKeyPair().privateKeyPem)
+  const isNewCa = await createFileIfAbsent(path, generateNodeKeyPair().privateKeyPem)
   const caPrivateKey = await readFile(path, 'utf8')
   const certificate = signCertificate({ caPrivateKey, clusterId, node })
   const publicKey = createPublicKey(createPrivateKey(caPrivateKey))
-  return { ca: base64(exportPublicKey(publicKey)), certificate: base64(certificate) }
+  return { ca: base64(exportPublicKey(publicKey)), certificate: base64(certificate), isNewCa }
 }
 
 /**
@@ -68,8 +74,8 @@ function base64(bytes: Uint8Array): string {
 
 /** The decoded CA key and node certificate. Both are absent in a cluster without a CA. */
 export interface DecodedCaKeyAndCertificate {
-  /** The CA's Ed25519 public key, 32 bytes. */
-  readonly caKey?: Uint8Array
+  /** The CAs' Ed25519 public keys, 32 bytes each. There are two while a CA is being replaced. */
+  readonly caKeys?: readonly Uint8Array[]
   /** The CA's signature over the cluster id and node id, 64 bytes. */
   readonly certificate?: Uint8Array
 }
@@ -81,8 +87,49 @@ export async function readCaKeyAndCertificate(
   const { caKey, certificate } = options
   if (caKey === undefined || certificate === undefined) return {}
   return {
-    caKey: await readBytes('gossip-ca', caKey, 32),
+    caKeys: await Promise.all(
+      caKey.split(',').map((each) => readBytes('gossip-ca', each.trim(), 32)),
+    ),
     certificate: await readBytes('gossip-certificate', certificate, 64),
+  }
+}
+
+/** Returns an error if CAs are configured and none of them issued the certificate for this node. */
+export function verifyOwnCertificate(
+  { caKeys, certificate }: DecodedCaKeyAndCertificate,
+  node: NodeId,
+  clusterId: string,
+): NavstarError | undefined {
+  if (caKeys === undefined || certificate === undefined) return undefined
+  const payload = encodeCertificatePayload(node, clusterId)
+  if (caKeys.some((caKey) => verifyEd25519(payload, certificate, caKey))) return undefined
+  return new NavstarError('GOSSIP_CERTIFICATE_INVALID', {
+    attempt: `join cluster ${clusterId} as node ${node}`,
+    cause: 'gossip-certificate was issued for another node id or cluster, or not by gossip-ca',
+  })
+}
+
+/**
+ * Verifies the configured certificate against the identity in the state directory, without creating
+ * one. Returns `unchecked` if there is no CA, or the state directory is absent or unreadable.
+ */
+export async function checkConfiguredCertificate(
+  options: GossipOptions,
+): Promise<NavstarError | 'valid' | 'unchecked'> {
+  const { caKey, clusterId = '', stateDirectory } = options
+  if (caKey === undefined || !existsSync(stateDirectory)) return 'unchecked'
+  try {
+    const privateKey = await readFile(join(stateDirectory, IDENTITY_FILE), 'utf8')
+    const { node } = createMessageSigner({ privateKey, clusterId })
+    return verifyOwnCertificate(await readCaKeyAndCertificate(options), node, clusterId) ?? 'valid'
+  } catch (error) {
+    if (error instanceof NavstarError) return error
+    if ((error as NodeJS.ErrnoException).code !== 'ENOENT') return 'unchecked'
+    const cause = `${stateDirectory} has no ${IDENTITY_FILE}, so this node will get a new id`
+    return new NavstarError('GOSSIP_CERTIFICATE_INVALID', {
+      attempt: 'use gossip-certificate',
+      cause,
+    })
   }
 }
 

@@ -18,7 +18,7 @@ import type { GossipOptions } from '../config.ts'
 import type { TransportMetricsListener } from '../transport/context.ts'
 import { GossipTransport } from '../transport/transport.ts'
 import type { MessageSigner } from '../wire/messages.ts'
-import { readCaKeyAndCertificate } from './certificates.ts'
+import { readCaKeyAndCertificate, verifyOwnCertificate } from './certificates.ts'
 import { type KeyRing, type KeyRingAndDerivedSecrets, loadClusterKeys } from './keyring.ts'
 import { watchRevocationList } from './revocations.ts'
 import { createMessageSigner, generateNodeKeyPair, type SignatureVerifier } from './signer.ts'
@@ -37,6 +37,13 @@ export interface NodeIdentity {
   readonly keys: KeyRingAndDerivedSecrets
   /** The nodes on the revocation list. */
   readonly revoked: Table<NodeId, true>
+  /** Set if none of the configured CAs issued this node's certificate for its id. */
+  readonly certificateError: NavstarError | undefined
+  /**
+   * The CAs against which saved members are verified. The list is empty if this node's own
+   * certificate is invalid, because a mistaken CA must not remove the members.
+   */
+  readonly confirmedCaKeys: readonly Uint8Array[]
   /**
    * True while this host still has to check whether another host uses the same private key, e.g.
    * after a disk was cloned. The check needs a reachable peer.
@@ -68,7 +75,17 @@ export async function loadIdentity(
   const credentials = await readCaKeyAndCertificate(options)
   const identityWithKey = (privateKey: string): NodeIdentity => {
     const signer = createMessageSigner({ privateKey, clusterId, verifySignature, ...credentials })
-    return { state, keys, revoked, signer, isCloneCheckPending: false }
+    const certificateError = verifyOwnCertificate(credentials, signer.node, clusterId)
+    const confirmedCaKeys = certificateError ? [] : (credentials.caKeys ?? [])
+    return {
+      state,
+      keys,
+      revoked,
+      signer,
+      certificateError,
+      confirmedCaKeys,
+      isCloneCheckPending: false,
+    }
   }
   const identity = identityWithKey(state.privateKeyPem)
   if (!hasMoved(state.counters, address)) return identity
@@ -82,7 +99,7 @@ export async function loadIdentity(
   const original = result.original?.address
   const copied = identity.signer.node
   ctx.log.warn('this host is a clone, generated a new identity', { original, copied, self })
-  const certify = credentials.caKey ? '; certify it: see navstar certify' : ''
+  const certify = credentials.caKeys ? '; certify it: see navstar certify' : ''
   const note = `this host was cloned from ${original ?? 'another host'} and now has its own identity${certify}`
   return { ...identityWithKey(privateKeyPem), note }
 }

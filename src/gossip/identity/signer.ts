@@ -45,8 +45,8 @@ export interface MessageSignerOptions {
   readonly clusterId: string
   /** This node's certificate, from {@link signCertificate}. */
   readonly certificate?: Uint8Array
-  /** The CA's public key, 32 bytes. If it is set, only certified nodes are accepted. */
-  readonly caKey?: Uint8Array
+  /** The CAs' public keys, 32 bytes each. If set, a node needs a certificate from one of them. */
+  readonly caKeys?: readonly Uint8Array[]
   /** The default uses `node:crypto`, which needs no native build but is slower. */
   readonly verifySignature?: SignatureVerifier | undefined
 }
@@ -92,23 +92,28 @@ export function signCertificate(request: CertificateRequest): Uint8Array {
  * @throws NavstarError `IDENTITY_KEY_INVALID`
  */
 export function createMessageSigner(options: MessageSignerOptions): MessageSigner {
-  const { clusterId, certificate = NO_CERTIFICATE, caKey } = options
+  const { clusterId, certificate = NO_CERTIFICATE, caKeys = [] } = options
   const privateKey = parsePrivateKey(options.privateKey, 'read the private key of this node')
   const publicKey = exportPublicKey(createPublicKey(privateKey))
   const isSigned = options.verifySignature ?? verifyEd25519
-  if (caKey !== undefined) checkCaKey(caKey)
+  for (const caKey of caKeys) checkCaKey(caKey)
 
   function isCertified({ node, certificate: presented }: AliveMessage): boolean {
-    if (caKey === undefined) return true
-    return isSigned(encodeCertificatePayload(node, clusterId), presented, caKey)
+    if (caKeys.length === 0) return true
+    const payload = encodeCertificatePayload(node, clusterId)
+    return caKeys.some((caKey) => isSigned(payload, presented, caKey))
   }
 
   function isAuthentic(signedMessage: SignedMessage, authorKey: Uint8Array): boolean {
-    if (deriveNodeId(authorKey) !== authorOf(signedMessage)) return false
-    const content = encodeMessageForSigning(signedMessage, clusterId)
-    if (!isSigned(content, signedMessage.signature, authorKey)) return false
-    if (signedMessage.kind !== 'announcement') return true
-    return isEqual(signedMessage.publicKey, authorKey) && isCertified(signedMessage)
+    try {
+      if (deriveNodeId(authorKey) !== authorOf(signedMessage)) return false
+      const content = encodeMessageForSigning(signedMessage, clusterId)
+      if (!isSigned(content, signedMessage.signature, authorKey)) return false
+      return signedMessage.kind !== 'announcement' || isEqual(signedMessage.publicKey, authorKey)
+    } catch {
+      // A message that cannot be encoded, or a malformed key, cannot have a valid signature.
+      return false
+    }
   }
 
   return {
@@ -122,14 +127,11 @@ export function createMessageSigner(options: MessageSignerOptions): MessageSigne
       )
       return { ...signedMessage, signature } as unknown as S
     },
-    isValid: (signedMessage, authorKey) => {
-      try {
-        return isAuthentic(signedMessage, authorKey)
-      } catch {
-        // A message that cannot be encoded, or a malformed key, cannot have a valid signature.
-        return false
-      }
-    },
+    isValid: (signedMessage, authorKey) =>
+      isAuthentic(signedMessage, authorKey) &&
+      (signedMessage.kind !== 'announcement' || isCertified(signedMessage)),
+    isUncertified: (message) =>
+      caKeys.length > 0 && isAuthentic(message, message.publicKey) && !isCertified(message),
   }
 }
 

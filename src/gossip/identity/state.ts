@@ -42,7 +42,8 @@ export interface PersistedGossipState {
 
 type StateContext = Pick<DaemonContext, 'state' | 'log'>
 
-const IDENTITY_FILE = 'identity.pem'
+/** The file in the state directory that holds the node's private key. */
+export const IDENTITY_FILE = 'identity.pem'
 /** The error codes that mean the state path is not a directory, so that a retry cannot succeed. */
 const NOT_A_DIRECTORY: readonly unknown[] = ['EEXIST', 'ENOTDIR']
 

@@ -332,6 +332,8 @@ export interface MessageSigner {
    * @param publicKey the key of the node that must have signed the message
    */
   isValid(signedMessage: SignedMessage, publicKey: Uint8Array): boolean
+  /** True if the message is correctly signed, but its certificate is not from a cluster CA. */
+  isUncertified?(aliveMessage: AliveMessage): boolean
 }
 
 /**

@@ -7,6 +7,7 @@ import { NavstarError } from '../../../src/base/errors.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { Gossip } from '../../../src/gossip/gossip.ts'
+import { CertificateProblems } from '../../../src/gossip/identity/certificate-problems.ts'
 import { PeerRpcEndpoint } from '../../../src/gossip/rpc.ts'
 import { RecentEvictions, RecordQuotaProblems } from '../../../src/gossip/runner.ts'
 import type { Member, MemberState, NodeId } from '../../../src/model/node.ts'
@@ -37,6 +38,11 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     orders: { send: async () => undefined, handle: () => undefined },
     evictions: new RecentEvictions(systemClock, new Table()),
     hasPreviousVersionMember: () => false,
+    certificates: new CertificateProblems(
+      { clock: systemClock, log: silentLog },
+      new Table(),
+      undefined,
+    ),
     quotaProblems: new RecordQuotaProblems(silentLog),
     self: SELF,
     clusterId: 'blue',

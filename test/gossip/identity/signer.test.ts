@@ -124,12 +124,12 @@ test('accepts only certified nodes when a CA is set', () => {
     clusterId,
     node: one.node,
   })
-  const caKey = ca.publicKey
-  const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKey })
+  const caKeys = [ca.publicKey]
+  const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKeys })
   const certified = createMessageSigner({
     privateKey: one.privateKeyPem,
     clusterId,
-    caKey,
+    caKeys,
     certificate,
   })
   const valid: AliveMessage = certified.sign(aliveMessageOf(certified))
@@ -149,8 +149,8 @@ test.for([
     clusterId: cluster,
     node,
   })
-  const caKey = ca.publicKey
-  const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKey })
+  const caKeys = [ca.publicKey]
+  const strict = createMessageSigner({ privateKey: other.privateKeyPem, clusterId, caKeys })
   const claimant = createMessageSigner({ privateKey: one.privateKeyPem, clusterId, certificate })
   const claim: AliveMessage = claimant.sign(aliveMessageOf(claimant))
   expect(strict.isValid(claim, one.publicKey)).toBe(false)
@@ -184,7 +184,7 @@ test.for([
   ['no PEM', { privateKey: 'x', clusterId }],
   ['a key of another kind', { privateKey: generateKeyPairSync('x25519').privateKey, clusterId }],
   ['a public key', { privateKey: generateKeyPairSync('ed25519').publicKey, clusterId }],
-  ['a short CA key', { privateKey: one.privateKeyPem, clusterId, caKey: new Uint8Array(31) }],
+  ['a short CA key', { privateKey: one.privateKeyPem, clusterId, caKeys: [new Uint8Array(31)] }],
 ] as const)('rejects %s', ([, options]) => {
   expect(() => createMessageSigner(options)).toThrow(
     expect.objectContaining({ code: 'IDENTITY_KEY_INVALID' }),
