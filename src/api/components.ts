@@ -32,6 +32,8 @@ export interface DaemonComponents {
   readonly refusedConfig?: (() => UserFacingError | undefined) | undefined
   /** Returns an error for each TCP port of the API that another process holds. */
   readonly apiProblems?: () => readonly UserFacingError[]
+  /** Returns true if an operator has drained this host. */
+  readonly isHostDrained?: () => boolean
   readonly discovery: ServiceDiscoveryComponent
   readonly gossip: Gossip
   readonly l4lb: LoadBalancer

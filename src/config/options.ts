@@ -11,7 +11,12 @@ import {
   type DnsUpstream,
   WELL_KNOWN_DNS_LISTEN_ADDRESSES,
 } from '../dns/config.ts'
-import { DEFAULT_VIP_RANGES, L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
+import {
+  DEFAULT_VIP_RANGES,
+  L4LB_DEFAULTS,
+  type L4lbOptions,
+  VIP_ALLOW_DEFAULTS,
+} from '../l4lb/config.ts'
 import { type Cidr, parseCidr } from '../model/cidr.ts'
 import { parseEndpoint, parseHostName } from '../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../model/ip.ts'
@@ -136,10 +141,10 @@ export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
   allowed: {
     name: 'vip-allow',
     placeholder: 'CIDR,…',
-    help: 'Address ranges allowed for literal VIPs; default: private addresses not otherwise in use',
+    help: 'Address ranges allowed for literal VIPs; default: private addresses not otherwise in use. A private range replaces the default, unless default-ipv4 or default-ipv6 is listed too',
     example: '203.0.113.0/24',
     schema: LIST_OPTION_SCHEMA,
-    parse: parseCidrs,
+    parse: parseVipAllow,
   },
 }
 
@@ -241,6 +246,12 @@ function parseCname(text: string): Cname {
 function parseCidrs(text: string): readonly Cidr[] {
   return splitCommaList(text).map(
     (part) => parseCidr(part) ?? throwInvalidOptionValue(`'${part}' is not a CIDR block`),
+  )
+}
+
+function parseVipAllow(text: string): L4lbOptions['allowed'] {
+  return splitCommaList(text).flatMap<L4lbOptions['allowed'][number]>(
+    (part) => Object.values(VIP_ALLOW_DEFAULTS).find((each) => each === part) ?? parseCidrs(part),
   )
 }
 

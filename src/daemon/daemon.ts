@@ -89,6 +89,7 @@ export async function startDaemon(
 
   watchAddressesForbiddenForVips(ctx, reserved.ranges, { config, gossip, masters, networks })
   const drains = await loadDrainedBackendStore(ctx)
+  drains.followPeerDrains(gossip)
   const seniority = await openTaskNameSeniority(ctx, gossip)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
@@ -298,7 +299,11 @@ function startMonitorAndServeApi(
   api: ApiServer,
   { components: started, drains }: { components: DaemonComponents; drains: DrainStore },
 ): void {
-  const components = { ...started, apiProblems: api.problems }
+  const components = {
+    ...started,
+    apiProblems: api.problems,
+    isHostDrained: () => drains.isHostDrained,
+  }
   const { gossip, l4lb } = components
   const facts = createLocalNodeStatusReader(components)
   const read = createPeerApiRequestHandler(components)

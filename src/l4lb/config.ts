@@ -4,6 +4,10 @@ import { parseCidr } from '../model/cidr.ts'
 import type { LocalityZone } from '../model/node.ts'
 import type { DataplaneKind } from './dataplane/dataplane.ts'
 
+/** The entries of `vip-allow` that keep the default for the private addresses of one IP version. */
+export const VIP_ALLOW_DEFAULTS = { 4: 'default-ipv4', 6: 'default-ipv6' } as const
+type VipAllowKeyword = (typeof VIP_ALLOW_DEFAULTS)[keyof typeof VIP_ALLOW_DEFAULTS]
+
 export interface L4lbOptions {
   /**
    * The dataplane that serves VIPs. `auto` picks the first usable one of ebpf, nftables and ipvs.
@@ -25,9 +29,9 @@ export interface L4lbOptions {
    * The address ranges in which a task's label may request a fixed IP address for a VIP. By
    * default, all private addresses are allowed and public addresses are not. Listing a public range
    * allows that range too. Listing a private range forbids all unlisted private addresses of the
-   * same IP version.
+   * same IP version, unless the list also has that version's keyword from `VIP_ALLOW_DEFAULTS`.
    */
-  readonly allowed: readonly Cidr[]
+  readonly allowed: readonly (Cidr | VipAllowKeyword)[]
   /**
    * How long this node keeps an IP address reserved for a named VIP after the VIP's last backend on
    * this node is removed. The VIP thus keeps its address across a redeployment or cluster restart.

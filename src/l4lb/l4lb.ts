@@ -103,7 +103,9 @@ export interface L4lbDependencies {
    * Applies operators' requests to drain backends. `apply` returns a live copy of the given backend
    * table in which drained backends have weight 0 and so get no new connections.
    */
-  readonly drains: { apply(backends: BackendTable): BackendTable }
+  readonly drains: {
+    apply(backends: BackendTable, readTest: typeof readLocalAddressTest): BackendTable
+  }
   /**
    * The dataplane to use. The daemon selects it before joining the cluster, so that a host without
    * a usable dataplane fails early.
@@ -172,7 +174,7 @@ export async function startL4lb(
   const quarantine = await openVipAddressQuarantine(ctx, readServedNames)
   const seniority = await openVipNameSeniority(ctx, gossip)
   const taskBackends = watchTaskBackends(ctx, options, { tasks, policy })
-  const localBackends = drains.apply(taskBackends.records)
+  const localBackends = drains.apply(taskBackends.records, readLocalAddressTest)
 
   const allocator = new VipAllocator(options.ranges.map(cidrToVipRange))
   const registry = scope.own(new BackendRegistry(ctx, { localBackends, gossip, allocator }))

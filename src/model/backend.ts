@@ -91,3 +91,11 @@ export function isExternalBackend({
 }: Pick<BackendRecord, 'taskKey' | 'address' | 'nodeIp'>): boolean {
   return address !== nodeIp && taskKey.startsWith(`${SERVICES_FILE_FRAMEWORK}/`)
 }
+
+/**
+ * Returns the address of the machine that runs a backend. A backend from the services file belongs
+ * to the machine at its address, whichever node lists it.
+ */
+export function hostAddressOfBackend(record: BackendRecord): Ip {
+  return isExternalBackend(record) ? record.address : record.nodeIp
+}

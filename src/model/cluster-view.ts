@@ -261,8 +261,8 @@ export interface DrainsView {
     readonly kind: 'backend' | 'host'
     readonly sinceMs: number
     /**
-     * The node that signed the order, e.g. `10.0.0.2 (3f9a01c2)`, followed by `for` and the node that
-     * requested it if that is another one. Absent if the drained node runs an older version.
+     * The node that signed the order, e.g. `10.0.0.2 (3f9a01c2)`, followed by `relaying a request from`
+     * and another node if it acted for that one. Absent if the drained node runs an older version.
      */
     readonly origin?: string | undefined
     /**
@@ -270,6 +270,11 @@ export interface DrainsView {
      * summed over the nodes that responded.
      */
     readonly openConnections?: number | undefined
+    /**
+     * The target's backends that a services file still publishes as active. If there are any, the
+     * drain is incomplete, and `openConnections` is absent.
+     */
+    readonly stillActive?: readonly { readonly backend: string; readonly listedBy: string }[]
   }[]
   readonly missing: readonly MissingNode[]
 }

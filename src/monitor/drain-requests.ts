@@ -11,7 +11,7 @@ import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
 import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
 import { formatList } from '../base/text.ts'
-import type { BackendRecord } from '../model/backend.ts'
+import { type BackendRecord, isExternalBackend } from '../model/backend.ts'
 import type { DrainRequest, DrainsView } from '../model/cluster-view.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import {
@@ -22,7 +22,11 @@ import {
 } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
-import { type DrainedBackendStore, findBackendsByEndpoint } from './drains.ts'
+import {
+  type DrainedBackendStore,
+  findBackendsByEndpoint,
+  findBackendsOfDrainedHost,
+} from './drains.ts'
 import { removeDuplicates } from './health/root-cause.ts'
 import { toSanitizedText } from './json.ts'
 import { WHOLE_HOST_DRAIN_TARGET } from './node-summary.ts'
@@ -80,7 +84,9 @@ export function registerDrainRpcHandlers(
  */
 function describeOrigin(signer: OrderOrigin, requester: unknown): string {
   const name = toSanitizedText(requester)?.slice(0, MAX_REQUESTER_LENGTH)
-  return name === undefined ? formatOrderOrigin(signer) : `${formatOrderOrigin(signer)} for ${name}`
+  return name === undefined
+    ? formatOrderOrigin(signer)
+    : `${formatOrderOrigin(signer)}, relaying a request from ${name}`
 }
 
 /**
@@ -97,12 +103,55 @@ export async function listDrainedHostsAndBackends(monitor: ClusterMonitor): Prom
     }
   }
   if (drains.size === 0) return { drains: [], missing: [] }
-  const { totals, missing } = await monitor.queryTraffic('open', [...drains.keys()].join(' '))
+  const external = listExternalBackends(monitor)
+  const listed = new Map(
+    [...drains.keys()].map((target) => [target, findListedBackends(monitor, target, external)]),
+  )
+  // The previous version counts a backend for the node that lists it. Ask for the listed backends
+  // by name too, so that their connections from such nodes are not missed.
+  const endpointsOf = (target: string) =>
+    removeDuplicates((listed.get(target) ?? []).map(formatEndpoint))
+  const subjects = removeDuplicates(
+    [...drains.keys()].flatMap((each) => [each, ...endpointsOf(each)]),
+  )
+  const { totals, missing } = await monitor.queryTraffic('open', subjects.join(' '))
   const all = [...drains.values()].sort((left, right) => left.sinceMs - right.sinceMs)
   return {
-    drains: all.map((each) => ({ ...each, openConnections: totals.get(each.target)?.open })),
+    drains: all.map((each) => {
+      const stillActive = (listed.get(each.target) ?? [])
+        .filter(takesConnections)
+        .map((record) => ({ backend: formatEndpoint(record), listedBy: record.nodeIp }))
+      if (stillActive.length > 0) return { ...each, stillActive }
+      const open = totals.get(each.target)?.open
+      const ofListed = endpointsOf(each.target).reduce(
+        (sum, key) => sum + (totals.get(key)?.open ?? 0),
+        0,
+      )
+      return { ...each, openConnections: open === undefined ? undefined : Math.max(open, ofListed) }
+    }),
     missing,
   }
+}
+
+function listExternalBackends({ l4lb }: ClusterMonitor): BackendRecord[] {
+  return [...l4lb.backends.snapshot.rows.values()].filter(isExternalBackend)
+}
+
+/** Returns the records among `external` that list a drained backend, or a backend of a drained host. */
+function findListedBackends(
+  { inventory }: ClusterMonitor,
+  target: string,
+  external: readonly BackendRecord[],
+): BackendRecord[] {
+  const endpoints = new Set([
+    target,
+    ...findBackendsOfDrainedHost(target, external, inventory).map(formatEndpoint),
+  ])
+  return external.filter((each) => endpoints.has(formatEndpoint(each)))
+}
+
+function takesConnections({ weight, reachability }: BackendRecord): boolean {
+  return weight > 0 && reachability !== 'closed' && reachability !== 'dead'
 }
 
 /**
@@ -120,10 +169,13 @@ export async function requestDrain(monitor: ClusterMonitor, body: unknown): Prom
     await monitor.order(monitor.coordinator(), { kind: 'guarded-drain', target: request.target })
     await waitForGossip(monitor, resolved, true)
   } else await sendDrain(monitor, resolved, isDrained)
-  const { nodes, target } = resolved
-  const host = nodes.find((node) => hasDrain(monitor, node, WHOLE_HOST_DRAIN_TARGET))
-  if (isDrained || target === WHOLE_HOST_DRAIN_TARGET || host === undefined)
-    return listDrainedHostsAndBackends(monitor)
+  const { target, isTarget } = resolved
+  if (isDrained || target === WHOLE_HOST_DRAIN_TARGET) return listDrainedHostsAndBackends(monitor)
+  const host = [...monitor.l4lb.backends.snapshot.rows.values()]
+    .filter(isTarget)
+    .map((record) => monitor.inventory.nodeRunning(record))
+    .find((node) => hasDrain(monitor, node, WHOLE_HOST_DRAIN_TARGET))
+  if (host === undefined) return listDrainedHostsAndBackends(monitor)
   throw new NavstarError('ADMIN_REQUEST_INVALID', {
     attempt: `undrain ${target}`,
     message: `${target} stays drained, because its whole host is`,
@@ -162,7 +214,12 @@ async function sendDrain(
   await waitForGossip(monitor, resolved, isDrained)
 }
 
-function hasDrain({ inventory }: ClusterMonitor, node: NodeId, target: string): boolean {
+function hasDrain(
+  { inventory }: ClusterMonitor,
+  node: NodeId | undefined,
+  target: string,
+): boolean {
+  if (node === undefined) return false
   return inventory.summaries.get(node)?.drains.some((each) => each.target === target) === true
 }
 
@@ -181,13 +238,16 @@ function resolveTarget(monitor: ClusterMonitor, text: string): ResolvedTarget {
     return {
       nodes: [id],
       target: WHOLE_HOST_DRAIN_TARGET,
-      isTarget: ({ node = peers.self }) => node === id,
+      // An address that is no member's may be a secondary address of the node that lists it.
+      isTarget: (record) =>
+        (monitor.inventory.nodeRunning(record) ?? record.node ?? peers.self) === id,
     }
   }
   const target = formatEndpoint(endpoint)
   const records = findBackendsByEndpoint(target, [...l4lb.backends.snapshot.rows.values()])
   const nodes = removeDuplicates(records.map(({ node = peers.self }) => node))
-  if (nodes.length > 0) return { nodes, target, isTarget: (record) => records.includes(record) }
+  const keys = new Set(records.map(({ key }) => key))
+  if (nodes.length > 0) return { nodes, target, isTarget: ({ key }) => keys.has(key) }
   throw new NavstarError('VIP_UNKNOWN', {
     attempt: `find backend ${text}`,
     message: `no live node has a backend ${text}`,
@@ -205,13 +265,14 @@ function assertNoOutage(
   // node's list of drains, and one sets the backend's weight to 0. The list may arrive first, so
   // check it as well as the weight.
   const isDrained = (record: BackendRecord) =>
-    [WHOLE_HOST_DRAIN_TARGET, formatEndpoint(record)].some((each) =>
-      hasDrain(monitor, record.node ?? peers.self, each),
-    )
+    hasDrain(monitor, inventory.nodeRunning(record), WHOLE_HOST_DRAIN_TARGET) ||
+    hasDrain(monitor, record.node ?? peers.self, formatEndpoint(record))
   // A node's backends may still be listed shortly after gossip has marked the node as failed, so
   // check the node's membership state too.
-  const isNodeAlive = ({ node = peers.self }: BackendRecord) =>
-    memberRecordVisibilityOf(peers.members.snapshot.rows.get(node)) === 'shown'
+  const isNodeAlive = (record: BackendRecord) => {
+    const node = inventory.nodeRunning(record) ?? record.node ?? peers.self
+    return memberRecordVisibilityOf(peers.members.snapshot.rows.get(node)) === 'shown'
+  }
   const isWorking = (record: BackendRecord) =>
     !isDrained(record) &&
     isNodeAlive(record) &&
@@ -233,11 +294,18 @@ async function waitForGossip(
   isDrained: boolean,
 ): Promise<void> {
   const { peers, clock } = monitor
-  const isApplied = () => nodes.every((node) => hasDrain(monitor, node, target) === isDrained)
+  const name = target === WHOLE_HOST_DRAIN_TARGET ? monitor.inventory.hostOf(nodes[0]) : target
+  const isApplied = () =>
+    nodes.every((node) => hasDrain(monitor, node, target) === isDrained) &&
+    !(
+      isDrained &&
+      findListedBackends(monitor, name, listExternalBackends(monitor)).some(takesConnections)
+    )
   if (isApplied()) return
   const { promise, resolve } = Promise.withResolvers<void>()
   const stops = [
     peers.records.onChange(() => isApplied() && resolve()),
+    monitor.l4lb.backends.onChange(() => isApplied() && resolve()),
     clock.after(GOSSIP_TIMEOUT_MS, resolve),
   ]
   await promise

@@ -5,21 +5,40 @@
  * A drained backend is gossiped with weight 0, which peers of any version honour. Drains are saved
  * in `drains.json` and survive restarts. A host stays drained until it is undrained; the drain of a
  * single backend also ends when its task ends.
+ *
+ * The services file can list backends on other machines. Such a backend is drained with the member
+ * that has its address, not with the node that lists it.
  */
 import { join } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import type { DaemonContext } from '../base/context.ts'
 import { readStateFile, replaceFile } from '../base/files.ts'
 import { Table } from '../base/table.ts'
-import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
+import {
+  type BackendRecord,
+  type BackendRecordKey,
+  hostAddressOfBackend,
+  isExternalBackend,
+} from '../model/backend.ts'
+import type { Ip } from '../model/ip.ts'
+import type { NodeId } from '../model/node.ts'
+import { GOSSIP_RECORD_KINDS, type GossipRecordId, parseGossipRecordId } from '../model/record.ts'
 import { formatEndpoint } from '../model/vip.ts'
+import type { ClusterNodeAndServiceIndex } from './health/inventory.ts'
+import { isWholeHostDrained } from './health/timeline.ts'
+import type { GossipApiForMonitor } from './inputs.ts'
 import {
   buildLenientArraySchema,
   buildLenientObjectSchema,
   lenientNumberSchema,
   lenientTextSchema,
 } from './json.ts'
-import { NodeStatusPublisher, WHOLE_HOST_DRAIN_TARGET } from './node-summary.ts'
+import {
+  decodeGossipedNodeStatus,
+  NodeStatusPublisher,
+  WHOLE_HOST_DRAIN_TARGET,
+} from './node-summary.ts'
 
 const FILE = 'drains.json'
 
@@ -45,6 +64,9 @@ const fileSchema = v.pipe(
 )
 
 type DrainsContext = Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'state' | 'stateDirectory'>
+type PeerTables = Pick<GossipApiForMonitor, 'self' | 'members' | 'records'>
+/** Returns true if an address belongs to this host or to one of its containers. */
+type LocalAddressTest = (address: Ip, nodeIp: Ip) => boolean
 type BackendTable = Table<BackendRecordKey, BackendRecord>
 
 interface Drain {
@@ -76,6 +98,46 @@ export function findBackendsByEndpoint(
 }
 
 /**
+ * Returns the backends whose connections count for a drained host. A backend from the services file
+ * can be at a secondary address of the host, which only the host itself knows. The host reveals
+ * that by publishing the backend as drained.
+ */
+export function findBackendsOfDrainedHost(
+  host: string,
+  records: readonly BackendRecord[],
+  inventory: Pick<ClusterNodeAndServiceIndex, 'nodeRunning'>,
+): BackendRecord[] {
+  return records.filter(
+    (each) =>
+      hostAddressOfBackend(each) === host ||
+      (each.nodeIp === host &&
+        each.weight === 0 &&
+        each.drainReason === undefined &&
+        inventory.nodeRunning(each) === undefined),
+  )
+}
+
+/** A drained member's address stays drained while it is down, unless a live member has taken it over. */
+function listAddressesOfDrainedMembers(
+  drained: ReadonlySet<NodeId>,
+  members: PeerTables['members'],
+): Set<Ip> {
+  const { rows } = members.snapshot
+  const addresses = new Set<Ip>()
+  let isAnyDown = false
+  for (const id of drained) {
+    const member = rows.get(id)
+    if (member === undefined || member.state === 'left') continue
+    addresses.add(member.endpoint.address)
+    isAnyDown ||= member.state !== 'alive'
+  }
+  for (const { id, state, endpoint } of isAnyDown ? rows.values() : []) {
+    if (state === 'alive' && !drained.has(id)) addresses.delete(endpoint.address)
+  }
+  return addresses
+}
+
+/**
  * Loads the list of drained backends from `drains.json`. If it is unreadable, nothing is drained.
  */
 export async function loadDrainedBackendStore(ctx: DrainsContext): Promise<DrainedBackendStore> {
@@ -99,6 +161,8 @@ export class DrainedBackendStore {
   readonly #drains: Map<string, Drain>
   #input: BackendTable = new Table()
   readonly #output: BackendTable = new Table()
+  #drainedPeerAddresses: ReadonlySet<Ip> = new Set()
+  #readLocalAddressTest: () => LocalAddressTest = () => () => false
 
   constructor(ctx: DrainsContext, drains: Map<string, Drain>) {
     this.#ctx = ctx
@@ -110,11 +174,43 @@ export class DrainedBackendStore {
    * Returns a continuously updated copy of the backend table in which drained backends have weight
    * 0. Call it only once.
    */
-  apply(backends: BackendTable): BackendTable {
+  apply(backends: BackendTable, readLocalAddressTest: () => LocalAddressTest): BackendTable {
+    this.#readLocalAddressTest = readLocalAddressTest
     this.#input = backends
     this.#refresh(backends.snapshot.rows.keys())
     this.#ctx.scope.defer(backends.onChange(({ keys }) => this.#refresh(keys)))
     return this.#output
+  }
+
+  get isHostDrained(): boolean {
+    return this.#drains.has(WHOLE_HOST_DRAIN_TARGET)
+  }
+
+  /** Drains the backends that the services file lists at the address of a drained peer. */
+  followPeerDrains({ self, members, records }: PeerTables): void {
+    const drained = new Set<NodeId>()
+    const update = () => {
+      const addresses = listAddressesOfDrainedMembers(drained, members)
+      if (isDeepStrictEqual(addresses, this.#drainedPeerAddresses)) return
+      this.#drainedPeerAddresses = addresses
+      this.#refresh(this.#input.snapshot.rows.keys())
+    }
+    const readSummaries = (ids: Iterable<GossipRecordId>) => {
+      let hasChanged = false
+      for (const id of ids) {
+        const { node, kind, key } = parseGossipRecordId(id)
+        if (kind !== GOSSIP_RECORD_KINDS.summary || key !== '' || node === self) continue
+        const record = records.snapshot.rows.get(id)
+        const isDrained = isWholeHostDrained(record && decodeGossipedNodeStatus(record, 0))
+        hasChanged ||= isDrained !== drained.has(node)
+        if (isDrained) drained.add(node)
+        else drained.delete(node)
+      }
+      if (hasChanged) update()
+    }
+    readSummaries(records.snapshot.rows.keys())
+    this.#ctx.scope.defer(records.onChange(({ keys }) => readSummaries(keys)))
+    this.#ctx.scope.defer(members.onChange(update))
   }
 
   /** Drains or undrains one backend (`target` is its `address:port`) or the whole node (`host`). */
@@ -143,15 +239,29 @@ export class DrainedBackendStore {
       this.#drains.delete(target)
       this.#ctx.scope.run(() => this.#save())
     }
-    const changes = [...keys].map((key) => [key, this.#applyDrain(rows.get(key))] as const)
+    let isLocalAddress: LocalAddressTest | undefined
+    const isOnThisHost = (record: BackendRecord) => {
+      if (!isExternalBackend(record)) return true
+      isLocalAddress ??= this.#readLocalAddressTest()
+      return isLocalAddress(record.address, record.nodeIp)
+    }
+    const changes = [...keys].map(
+      (key) => [key, this.#applyDrain(rows.get(key), isOnThisHost)] as const,
+    )
     this.#output.update(changes, isComplete)
   }
 
-  #applyDrain(record: BackendRecord | undefined): BackendRecord | undefined {
-    if (record === undefined || this.#drains.size === 0) return record
-    const drain = this.#drains.get(formatEndpoint(record))
-    if (!this.#drains.has(WHOLE_HOST_DRAIN_TARGET) && !drain?.keys.includes(record.key))
+  #applyDrain(
+    record: BackendRecord | undefined,
+    isOnThisHost: (record: BackendRecord) => boolean,
+  ): BackendRecord | undefined {
+    if (record === undefined || this.#drains.size + this.#drainedPeerAddresses.size === 0)
       return record
+    const isDrained =
+      this.#drains.get(formatEndpoint(record))?.keys.includes(record.key) ||
+      (this.isHostDrained && isOnThisHost(record)) ||
+      (isExternalBackend(record) && this.#drainedPeerAddresses.has(record.address))
+    if (!isDrained) return record
     // Set the backend's weight to 0, which stops new connections to it. Also remove its
     // `drainReason`: other nodes interpret weight 0 without a reason as a drain by an operator.
     const { drainReason: _, ...rest } = record

@@ -3,8 +3,10 @@
  * health with the traffic counters of all nodes. `model/cluster-view.ts` defines the response
  * types.
  */
+
 import { NavstarError } from '../base/errors.ts'
 import { formatList } from '../base/text.ts'
+import { hostAddressOfBackend } from '../model/backend.ts'
 import type {
   ClusterOverviewResponse,
   RootCause,
@@ -135,7 +137,7 @@ async function searchServices(monitor: ClusterMonitor, word: string): Promise<Se
   if (!isAddress) return assessment.services.filter(({ id }) => id.includes(withoutZone(word)))
   const served = findIdsByAddress(monitor, word)
   const hasBackend = (id: string) =>
-    assessment.recordsOf(id).some((each) => each.nodeIp === word || isAt(each, word))
+    assessment.recordsOf(id).some((each) => hostAddressOfBackend(each) === word || isAt(each, word))
   return assessment.services.filter(
     ({ id }) => id.includes(word) || served.has(id) || hasBackend(id),
   )

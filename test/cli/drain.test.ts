@@ -60,11 +60,28 @@ test('--wait fails if the drain is cancelled', async () => {
   })
 })
 
+test('an incomplete drain fails and names the backend, and a needless undrain says so', async () => {
+  const stillActive = [{ backend: '10.0.0.8:80', listedBy: '10.0.0.2' }]
+  const value = {
+    drains: [{ target: '10.0.0.8', kind: 'host', sinceMs: 0, stillActive }],
+    missing: [],
+  }
+  const server = await serveRoutes({
+    '/v1/navstar/cluster/drains': () => value,
+    'POST /v1/navstar/cluster/drains': () => value,
+  })
+  expect(await navstar('drain', '10.0.0.8', server)).toMatchObject({
+    status: 1,
+    stdout: expect.stringContaining('10.0.0.8:80 still gets new connections'),
+  })
+  expect((await navstar('undrain', '10.0.0.9', server)).stdout).toMatch(/was not drained; nothing/)
+})
+
 test.for([
   ['drain', undefined, / -\nno statistics from /, SAMPLE_UNREACHABLE_NODES],
   ['drain h8 --force', { isDrained: true, isForced: true }, /^h8 is draining/, []],
   ['drain h8 --wait', { isDrained: true, isForced: false }, /no connection is open$/, []],
-  ['undrain h8', { isDrained: false }, /^h8 is not drained/, []],
+  ['undrain h8', { isDrained: false }, /^ended the drain of h8/, []],
 ] as const)('%s orders %j', async ([words, order, text, missing]) => {
   const { value } = open(0, missing)
   let sent: unknown

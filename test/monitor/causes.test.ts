@@ -2,15 +2,20 @@
 import { setImmediate as endOfTurn } from 'node:timers/promises'
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
+import { buildServicesFromBackendRecords } from '../../src/l4lb/balancer/desired-state.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
 import { GOSSIP_RECORD_KINDS } from '../../src/model/record.ts'
+import { taskKeyOf } from '../../src/model/task.ts'
 import {
   buildClusterOverview,
   describeService,
+  listDrainedHostsAndBackends,
   listServices,
   requestDrain,
 } from '../../src/monitor/monitor.ts'
+import { countLocalTraffic, TrafficMeter } from '../../src/monitor/traffic/meter.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
+import { ip, port } from '../l4lb/records.ts'
 import { Scene } from './scene.ts'
 
 const HOSTS = [1, 2, 3, 4, 5, 6, 7, 8, 9]
@@ -252,6 +257,46 @@ describe('services', () => {
     const [first, second] = await asked
     expect(first === second).toBe(true)
     expect(first.services.filter(({ health }) => health === 'degraded')).toHaveLength(5003)
+  })
+
+  it('show a drain as incomplete while another node lists the host as active', async () => {
+    const { scene } = open()
+    const taskKey = taskKeyOf('services', 'file')
+    for (const each of scene.launch('file', [2]))
+      scene.state({ ...each, address: ip('10.0.0.3'), taskKey })
+    const drain = requestDrain(scene.monitor, { target: '10.0.0.3', isDrained: true })
+    await expect(drain).rejects.toThrow(/without a working backend.*: file.marathon:80$/)
+    scene.publishSummary(3, { drains: [{ target: 'host', sinceMs: 0 }] })
+    const { drains } = await listDrainedHostsAndBackends(scene.monitor)
+    expect(drains).toMatchObject([{ stillActive: [{ listedBy: '10.0.0.2' }] }])
+    expect(drains[0]?.openConnections).toBeUndefined()
+  })
+
+  it('count the connections of a listed backend once, for the host at its address', async () => {
+    const { scene } = open()
+    const listed = scene.launch('file', [2, 4]).flatMap((each) =>
+      ['10.0.0.2', '10.0.0.3'].map((address) =>
+        scene.state({
+          ...each,
+          key: `${each.key}/${address}` as BackendRecord['key'],
+          address: ip(address),
+          port: port(80),
+          taskKey: taskKeyOf('services', address),
+        }),
+      ),
+    )
+    const { inventory, l4lb } = scene.monitor
+    l4lb.services.update(
+      buildServicesFromBackendRecords(listed, () => ip('11.0.0.1'), { nodeIp: undefined }),
+    )
+    l4lb.dataplane.openConnections = async (members) =>
+      members.map(({ backend }) => (backend.address === '10.0.0.2' ? 8 : 10))
+    const sources = { self: '', meter: new TrafficMeter(l4lb, new VirtualClock()), inventory, l4lb }
+    const totals = await countLocalTraffic(sources, {
+      topic: 'open',
+      subject: '10.0.0.2 10.0.0.3 10.0.0.4',
+    })
+    expect([...totals.values()].map((each) => each.open)).toEqual([8, 10, 0])
   })
 
   it('reject a drain of their last working backend', async () => {

@@ -60,7 +60,7 @@ describe('a drain', () => {
   async function open(stateDirectory: string) {
     const advertised = new Table<BackendRecord['key'], BackendRecord>()
     const drains = await loadDrainedBackendStore({ ...testContext(), stateDirectory })
-    const records = drains.apply(advertised)
+    const records = drains.apply(advertised, () => (address) => address === 'fd00::1')
     const weightsOf = (...all: BackendRecord[]) => {
       advertised.replace(new Map(all.map((each) => [each.key, each])))
       return all.map(({ key }) => records.snapshot.rows.get(key)?.weight)
@@ -86,6 +86,15 @@ describe('a drain', () => {
     expect(weightsOf(...all)).toEqual([0, 0, 1])
     await drains.set('[fd00::1]:8080', false)
     expect(weightsOf(...all)).toEqual([1, 1, 1])
+  })
+
+  it('of a host covers the listed backends at its own addresses only', async () => {
+    const { drains, weightsOf } = await open(testDirectory())
+    await drains.set(WHOLE_HOST_DRAIN_TARGET, true)
+    const listed = ['fd00::1', '10.0.0.2', '192.168.0.9'].map((address) =>
+      record({ address: ip(address), taskKey: taskKeyOf('services', address) }),
+    )
+    expect(weightsOf(...listed)).toEqual([0, 1, 1])
   })
 
   it('of a host covers later tasks until it is lifted', async () => {

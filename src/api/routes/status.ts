@@ -50,6 +50,8 @@ export interface StatusView {
   readonly refusedConfig?: UserFacingError | undefined
   /** Set while another process holds a TCP port of the API. */
   readonly apiProblem?: UserFacingError | undefined
+  /** True if an operator has drained this host. */
+  readonly isDrained?: boolean | undefined
   readonly agentIp?: string | undefined
   readonly dns: DnsStatusView
   /** The state directory, and the errors of state files that could not be written. */
@@ -83,6 +85,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     ],
     refusedConfig: refusedConfig?.(),
     apiProblem: components.apiProblems?.()[0],
+    isDrained: components.isHostDrained?.(),
     agentIp: mesos.agentIp(),
     dns: await describeDnsStatus(dns),
     state: {

@@ -68,6 +68,7 @@ function describeProgress(target: string, result: DaemonPollResult<DrainsView>) 
   const { drains, missing } = result.value
   const drain = drains.find((each) => each.target === target)
   if (drain === undefined) return { text: `${target} is no longer drained`, isFinal: true }
+  if (drain.stillActive) return { text: formatIncompleteDrain(drain).join('; ') }
   const open = drain.openConnections
   const notes =
     open === undefined && missing.length === 0
@@ -75,6 +76,17 @@ function describeProgress(target: string, result: DaemonPollResult<DrainsView>) 
       : formatNonReportingNodes(missing)
   const text = [`open connections: ${formatOpenCount(open, missing)}`, ...notes].join('; ')
   return { text, isFinal: open === 0 && missing.length === 0, drained: result.value }
+}
+
+/** Returns one line for each backend that still gets new connections despite the drain. */
+function formatIncompleteDrain({
+  target,
+  stillActive = [],
+}: DrainsView['drains'][number]): string[] {
+  return [...Map.groupBy(stillActive, ({ backend }) => backend)].map(([backend, listings]) => {
+    const hosts = listings.map(({ listedBy }) => listedBy).join(', ')
+    return `the drain of ${target} is incomplete: ${backend} still gets new connections through the services file of ${hosts}; run navstar drain '${backend}'`
+  })
 }
 
 export const drainCommand: CliCommand = {
@@ -119,7 +131,10 @@ async function drain(args: ParsedArgs): Promise<number> {
   const head = `${target} is draining; to cancel: navstar undrain ${target}`
   if (!args.switches.has('wait')) {
     printTextOrJson(args, view, () => `${head}\n${formatDrains(view)}`)
-    return 0
+    const incomplete = view.drains.filter(({ stillActive }) => stillActive)
+    if (incomplete.length === 0) return 0
+    const name = await normalizeTarget(args, target)
+    return incomplete.some((each) => each.target === name) ? 1 : 0
   }
   const log = args.switches.has('json') ? console.error : console.log
   const report = (text: string) =>
@@ -137,8 +152,14 @@ async function drain(args: ParsedArgs): Promise<number> {
 
 async function undrain(args: ParsedArgs): Promise<number> {
   const [target = ''] = args.operands
+  const { drains } = await callDaemonApi<DrainsView>(args, 'cluster/drains')
   const view = await send(args, { target, isDrained: false })
-  printTextOrJson(args, view, () => `${target} is not drained`)
+  const name = await normalizeTarget(args, target)
+  printTextOrJson(args, view, () =>
+    drains.some((each) => each.target === name)
+      ? `ended the drain of ${target}: it may get new connections again`
+      : `${target} was not drained; nothing changed`,
+  )
   return 0
 }
 
@@ -172,6 +193,7 @@ function formatDrains({ drains, missing }: DrainsView): string {
   ])
   return [
     ...formatTable(['target', 'kind', 'since', 'open connections', 'ordered by'], rows),
+    ...drains.flatMap(formatIncompleteDrain),
     ...formatNonReportingNodes(missing),
   ].join('\n')
 }

@@ -203,6 +203,7 @@ export function formatNodeStatus(view: StatusView): string {
     gossip.clusterId === undefined
       ? NO_CLUSTER
       : ['gossip', gossip.isIsolated ? 'partitioned' : 'current', gossipText(gossip)],
+    ...drainRows(view),
     ...(gossip.problems ?? []).map(({ message }) => ['gossip', 'failing', message]),
     ...(overlay ? [overlayCells(overlay)] : []),
     ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
@@ -215,10 +216,19 @@ export function formatNodeStatus(view: StatusView): string {
   ]).join('\n')
 }
 
+function drainRows({ isDrained }: StatusView): string[][] {
+  return isDrained ? [HOST_DRAINED] : []
+}
+
 const NO_CLUSTER = [
   'gossip',
   'absent',
   'no cluster: to join one, set cluster-id, gossip-key-file and gossip-seed',
+]
+const HOST_DRAINED = [
+  'host',
+  'drained',
+  'an operator drained this host: see navstar drain and navstar undrain',
 ]
 const NO_OVERLAY = ['overlay', 'absent', 'no container networks: set overlay-store']
 

@@ -39,7 +39,7 @@ export interface VipLabel {
 export function parseVipLabel(value: string, framework: string): VipLabel {
   const { host, address, port } = splitVipLabel(value)
   if (Math.max(host.length, value.length - ':65535'.length) > MAX_NAME_LENGTH)
-    throw invalid(value, `its name is longer than ${MAX_NAME_LENGTH} characters`)
+    throw invalid(value, `its name is longer than ${MAX_NAME_LENGTH} characters`, SHORTEN_HINT)
   if (!value.includes(':')) throw invalid(value, 'it has no port')
   if (port === undefined) throw invalid(value, 'its port is not a number from 1 to 65535')
   if (address !== undefined) return { vip: { kind: 'address', address }, port }
@@ -49,23 +49,40 @@ export function parseVipLabel(value: string, framework: string): VipLabel {
 function parseNamedVip(value: string, host: string, framework: string): Vip {
   const label = toDnsName(host)
   const scope = toDnsName(framework)
-  if (label === '') throw invalid(value, 'its name has no characters that are valid in DNS')
-  if (scope === '') throw invalid(value, `framework name '${framework}' has no DNS form`)
+  if (label === '')
+    throw invalid(
+      value,
+      'its name has no characters that are valid in DNS',
+      'Use ASCII letters or digits in the name.',
+    )
+  if (scope === '')
+    throw invalid(
+      value,
+      `framework name '${framework}' has no DNS form`,
+      'Use ASCII letters or digits in the framework’s name.',
+    )
   const name = `${label}.${scope}`
   if (Math.max(name.length, framework.length) > MAX_NAME_LENGTH)
     throw invalid(
       value,
       `with its framework, its name is longer than ${MAX_NAME_LENGTH} characters`,
+      SHORTEN_HINT,
     )
   // A lone surrogate has no UTF-8 form, so peers would receive a different label.
   if (!host.isWellFormed() || !framework.isWellFormed())
-    throw invalid(value, 'it is not valid Unicode')
+    throw invalid(value, 'it is not valid Unicode', 'Remove the invalid characters from the name.')
   return { kind: 'named', label, rawLabel: host, framework, name }
 }
 
-function invalid(value: string, reason: string): NavstarError {
+const SHORTEN_HINT = `Shorten the name: with its framework’s name, it may have ${MAX_NAME_LENGTH} characters.`
+
+function invalid(value: string, reason: string, hint?: string): NavstarError {
   const shown = value.length > 80 ? `${value.slice(0, 80)}…` : value
-  return new NavstarError('LABEL_INVALID', { attempt: `parse VIP label '${shown}'`, cause: reason })
+  return new NavstarError('LABEL_INVALID', {
+    attempt: `parse VIP label '${shown}'`,
+    cause: reason,
+    ...(hint && { hint }),
+  })
 }
 
 /** The valid options of a VIP, and an error for each invalid one. */

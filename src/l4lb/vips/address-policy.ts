@@ -25,7 +25,7 @@ import {
 } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipToBigint, isWildcard, parseIp } from '../../model/ip.ts'
 import type { Protocol } from '../../model/port.ts'
-import type { L4lbOptions } from '../config.ts'
+import { type L4lbOptions, VIP_ALLOW_DEFAULTS } from '../config.ts'
 
 /**
  * The address ranges that VIPs must not use, keyed by CIDR such as `10.0.0.7/32`. Each value
@@ -43,6 +43,7 @@ export interface TenantPolicyOptions extends Pick<L4lbOptions, 'ranges' | 'allow
 /** Checks literal VIPs, backend addresses and port mappings against the reserved ranges. */
 export class TenantAddressPolicy {
   readonly #options: TenantPolicyOptions
+  readonly #allowedRanges: readonly Cidr[]
   readonly #reserved: RangesForbiddenForVipsTable
   /**
    * A cached list of the subnets that VIPs must not use. Checking an address requires a linear
@@ -53,6 +54,7 @@ export class TenantAddressPolicy {
 
   constructor(options: TenantPolicyOptions, reserved: RangesForbiddenForVipsTable) {
     this.#options = options
+    this.#allowedRanges = options.allowed.filter((each) => typeof each !== 'string')
     this.#reserved = reserved
     this.#wide = { revision: -1, ranges: [] }
   }
@@ -66,19 +68,20 @@ export class TenantAddressPolicy {
     const has = ({ cidr }: UnavailableIpRange) => cidrContains(cidr, address)
     const unusable = NON_UNICAST_RANGES.find(has)
     if (unusable !== undefined) return `${formatCidr(unusable.cidr)} is for ${unusable.name}`
-    const host = formatHostRange(address)
     const owners = this.#ownersOf(address)
     const reserved = owners.find(({ use }) => use === undefined || use === 'containers')
     if (reserved !== undefined) return `it belongs to ${reserved.name}`
-    const { ranges, allowed } = this.#options
-    if ([...ranges, ...allowed].some((range) => cidrContains(range, address))) return undefined
-    if (owners[0] !== undefined) return describeLinkRefusal(owners[0], address)
-    if (!PRIVATE_RANGES.some(has))
-      return `it is a public address; to allow it, start all nodes with --vip-allow ${host}`
-    const isNarrowed = allowed.some(
-      (range) => familyOf(range.base) === familyOf(address) && isPrivate(range),
+    if (
+      [...this.#options.ranges, ...this.#allowedRanges].some((range) =>
+        cidrContains(range, address),
+      )
     )
-    return isNarrowed ? '--vip-allow names other private addresses, but not this one' : undefined
+      return undefined
+    if (owners[0] !== undefined) return this.#describeLinkRefusal(owners[0], address)
+    if (!PRIVATE_RANGES.some(has))
+      return `it is a public address; to allow it, ${this.#describeHowToAllow(address)}`
+    if (!this.#isDefaultReplaced(address)) return undefined
+    return `vip-allow names other private addresses; to allow this one, ${this.#describeHowToAllow(address)}`
   }
 
   /**
@@ -104,8 +107,8 @@ export class TenantAddressPolicy {
       return undefined
     const server = this.serverAt(address)
     if (server !== undefined) return `it belongs to ${server}`
-    const isAllowed = this.#options.allowed.some((range) => cidrContains(range, address))
-    return isAllowed ? undefined : owners[0] && describeLinkRefusal(owners[0], address)
+    const isAllowed = this.#allowedRanges.some((range) => cidrContains(range, address))
+    return isAllowed ? undefined : owners[0] && this.#describeLinkRefusal(owners[0], address)
   }
 
   /** Returns the server, such as `a Mesos master`, for which an address is reserved, if any. */
@@ -139,6 +142,30 @@ export class TenantAddressPolicy {
     })
   }
 
+  /** True if `vip-allow` forbids the unlisted private addresses of this address's IP version. */
+  #isDefaultReplaced(address: Ip): boolean {
+    const family = familyOf(address)
+    return (
+      !this.#options.allowed.includes(VIP_ALLOW_DEFAULTS[family]) &&
+      this.#allowedRanges.some((range) => familyOf(range.base) === family && isPrivate(range))
+    )
+  }
+
+  /** Suggests a complete value of `vip-allow` that allows one more address and changes nothing else. */
+  #describeHowToAllow(address: Ip): string {
+    const entries = new Set<string>(
+      this.#options.allowed.map((each) => (typeof each === 'string' ? each : formatCidr(each))),
+    )
+    if (isPrivate({ base: address }) && !this.#isDefaultReplaced(address))
+      entries.add(VIP_ALLOW_DEFAULTS[familyOf(address)])
+    const list = [...entries, formatHostRange(address)]
+    return `set vip-allow: [${list.join(', ')}] in config.yaml (or --vip-allow ${list.join(',')}) on all nodes and restart them`
+  }
+
+  #describeLinkRefusal({ name }: UnavailableIpRange, address: Ip): string {
+    return `it is in ${name}; if no other machine uses it, ${this.#describeHowToAllow(address)}`
+  }
+
   /** Returns the reserved ranges that contain an address, starting with the address itself. */
   #ownersOf(address: Ip): readonly UnavailableIpRange[] {
     const exact = this.#reserved.snapshot.rows.get(formatHostRange(address))
@@ -156,10 +183,6 @@ export class TenantAddressPolicy {
   }
 }
 
-function describeLinkRefusal({ name }: UnavailableIpRange, address: Ip): string {
-  return `it is in ${name}; if no other machine uses it, start all nodes with --vip-allow ${formatHostRange(address)}`
-}
-
 /** Returns true for the first host address of a node's subnet, which is on that node's bridge. */
 function isNodeGatewayIn({ nodePrefixLength }: UnavailableIpRange, address: Ip): boolean {
   if (nodePrefixLength === undefined) return false
@@ -173,7 +196,7 @@ function isAddressOfThisHost(address: Ip): boolean {
   )
 }
 
-function isPrivate({ base }: Cidr): boolean {
+function isPrivate({ base }: Pick<Cidr, 'base'>): boolean {
   return PRIVATE_RANGES.some(({ cidr }) => cidrContains(cidr, base))
 }
 

@@ -6,7 +6,7 @@
  */
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import { forEachInTimeSlices } from '../../base/time-slice.ts'
-import { type BackendRecord, isExternalBackend } from '../../model/backend.ts'
+import { type BackendRecord, hostAddressOfBackend, isExternalBackend } from '../../model/backend.ts'
 import type { NodeRow, RootCause, ServiceRow } from '../../model/cluster-view.ts'
 import { translateLegacySubsystemName } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
@@ -148,18 +148,30 @@ class HealthEvaluator {
   }
 
   #evaluate(service: string, record: BackendRecord): BackendWithHealth {
-    const { taskKey, zone, nodeIp: host } = record
-    const { addedMs, changedMs: sinceMs } = this.#inputs.inventory.times.get(record) ?? {}
+    const { inventory } = this.#inputs
+    const { taskKey } = record
+    const host = hostAddressOfBackend(record)
+    const node = inventory.nodeRunning(record)
+    const zone = isExternalBackend(record)
+      ? node && inventory.summaries.get(node)?.zone
+      : record.zone
+    const { addedMs, changedMs: sinceMs } = inventory.times.get(record) ?? {}
     const task = taskKey.slice(taskKey.indexOf('/') + 1)
     const address = formatEndpoint(record)
     return { service, address, host, zone, task, addedMs, sinceMs, ...this.#verdict(record) }
+  }
+
+  #drainKindOf(record: BackendRecord): 'host' | 'backend' {
+    const { inventory, peers } = this.#inputs
+    const node = inventory.nodeRunning(record) ?? record.node ?? peers.self
+    return isWholeHostDrained(inventory.summaries.get(node)) ? 'host' : 'backend'
   }
 
   #verdict(record: BackendRecord): Verdict {
     const { inventory, peers } = this.#inputs
     const { node = peers.self, weight, drainReason } = record
     if (weight === 0 && drainReason === undefined) {
-      const drained = isWholeHostDrained(inventory.summaries.get(node)) ? 'host' : 'backend'
+      const drained = this.#drainKindOf(record)
       const reason =
         drained === 'host' ? 'an operator drained its host' : describeDrainReason(record)
       return { state: 'draining', reason, drained }

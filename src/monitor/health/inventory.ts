@@ -9,7 +9,12 @@ import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { ForeignRecordGuard } from '../../base/foreign-records.ts'
 import type { TableChange } from '../../base/table.ts'
-import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
+import {
+  type BackendRecord,
+  type BackendRecordKey,
+  hostAddressOfBackend,
+  isExternalBackend,
+} from '../../model/backend.ts'
 import type { ClusterEvent } from '../../model/cluster-view.ts'
 import { parseTransportEndpoint } from '../../model/endpoint.ts'
 import type { MemberState, NodeId } from '../../model/node.ts'
@@ -91,6 +96,8 @@ export class ClusterNodeAndServiceIndex {
    * timestamped nor added to the event timeline.
    */
   #isComplete = false
+  /** The members by address. The index is built on demand, and only the services file needs it. */
+  #nodesByAddress: Map<string, NodeId> | undefined
 
   constructor(
     peers: GossipApiForMonitor,
@@ -121,6 +128,22 @@ export class ClusterNodeAndServiceIndex {
   }
 
   /**
+   * Returns the member that runs a backend, which need not be the one that publishes it. Returns
+   * undefined for a backend from the services file whose address is not a member's.
+   */
+  nodeRunning(record: BackendRecord): NodeId | undefined {
+    if (!isExternalBackend(record)) return record.node ?? this.#peers.self
+    if (this.#nodesByAddress === undefined) {
+      this.#nodesByAddress = new Map()
+      for (const [id, { host, state }] of this.nodes) {
+        if (state === 'alive' || (state !== 'left' && !this.#nodesByAddress.has(host)))
+          this.#nodesByAddress.set(host, id)
+      }
+    }
+    return this.#nodesByAddress.get(record.address)
+  }
+
+  /**
    * Returns the reports in which live nodes state that their connections to a service are failing.
    */
   serviceReports(): ServiceFailureReport[] {
@@ -139,6 +162,7 @@ export class ClusterNodeAndServiceIndex {
   }
 
   #onMembersChanged(ids: Iterable<NodeId>): void {
+    this.#nodesByAddress = undefined
     for (const id of ids) {
       const before = this.nodes.get(id)
       const member = this.#peers.members.snapshot.rows.get(id)
@@ -219,7 +243,12 @@ export class ClusterNodeAndServiceIndex {
       this.#updateTimes(old, now, event !== undefined)
       if (event === undefined) continue
       eventBudget--
-      this.#addEvent({ ...event, service, host: record.nodeIp, backend: formatEndpoint(record) })
+      this.#addEvent({
+        ...event,
+        service,
+        host: hostAddressOfBackend(record),
+        backend: formatEndpoint(record),
+      })
       changedServices.add(service)
     }
     for (const service of changedServices) {

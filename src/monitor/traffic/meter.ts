@@ -5,9 +5,10 @@
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { TtlCache } from '../../base/ttl-cache.ts'
+import { isExternalBackend } from '../../model/backend.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { formatEndpoint, serviceKeyOf } from '../../model/vip.ts'
-import { findBackendsByEndpoint } from '../drains.ts'
+import { findBackendsByEndpoint, findBackendsOfDrainedHost } from '../drains.ts'
 import type { ClusterNodeAndServiceIndex } from '../health/inventory.ts'
 import type { BackendTrafficCounters, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { formatServiceId, serviceIdOfBackend, TOTAL_TRAFFIC_SERVICE_ID } from '../service-id.ts'
@@ -223,7 +224,7 @@ async function countService(
 }
 
 async function countOpen(
-  { l4lb }: TrafficSources,
+  { l4lb, inventory }: TrafficSources,
   targets: readonly string[],
 ): Promise<TrafficCountsByKey> {
   const attempt = 'count open connections'
@@ -235,13 +236,20 @@ async function countOpen(
   // Count connections to all TCP backends, not only those marked as drained. The news that a
   // backend is drained may not have reached this node by gossip yet.
   const all = [...l4lb.backends.snapshot.rows.values()].filter(({ protocol }) => protocol === 'tcp')
-  const byHost = Map.groupBy(all, ({ nodeIp }): string => nodeIp)
+  const byPublisher = Map.groupBy(all, ({ nodeIp }): string => nodeIp)
+  const externalByAddress = Map.groupBy(
+    all.filter(isExternalBackend),
+    ({ address }): string => address,
+  )
   const byPort = Map.groupBy(all, ({ port }): number | undefined => port)
   const served = Map.groupBy(l4lb.services.snapshot.rows.values(), formatServiceId)
   const members = targets.flatMap((target) => {
+    const port = parseEndpoint(target)?.port
+    const candidates = [byPublisher, externalByAddress].flatMap((each) => each.get(target) ?? [])
     const matching =
-      byHost.get(target) ??
-      findBackendsByEndpoint(target, byPort.get(parseEndpoint(target)?.port) ?? [])
+      port === undefined
+        ? findBackendsOfDrainedHost(target, candidates, inventory)
+        : findBackendsByEndpoint(target, byPort.get(port) ?? [])
     return [...Map.groupBy(matching, serviceIdOfBackend)].flatMap(([id, records]) => {
       const endpoints = new Set(records.map((each) => formatEndpoint(each.local ?? each)))
       return (served.get(id) ?? []).flatMap((service) => {

@@ -57,6 +57,11 @@ describe('a VIP label', () => {
     expect(parseVipLabel('10.1.2.3:80', '/').vip.kind).toBe('address')
   })
 
+  test.each([250, 300])('with a name of %i characters gets the hint to shorten it', (length) => {
+    const parse = () => parseVipLabel(`/${'abcd.'.repeat(length / 5)}:80`, 'marathon')
+    expect(parse).toThrow(expect.objectContaining({ hint: expect.stringMatching(/^Shorten/) }))
+  })
+
   test('is truncated in the error message if it is long', () => {
     const parse = () => parseVipLabel('x'.repeat(10_000), 'marathon')
     expect(parse).toThrow(expect.objectContaining({ message: expect.stringMatching(/^.{0,200}$/) }))

@@ -1,5 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import { Table } from '../../../src/base/table.ts'
+import { ALL_OPTIONS } from '../../../src/config/options.ts'
+import type { L4lbOptions } from '../../../src/l4lb/config.ts'
 import {
   type RangesForbiddenForVipsTable,
   TenantAddressPolicy,
@@ -105,6 +107,32 @@ describe('with the subnets of the host', () => {
   const lenient = new TenantAddressPolicy(
     { ranges: [], allowed: cidrs('10.0.0.0/8', 'fd09::/64') },
     taken,
+  )
+
+  test.each(['', '1.2.3.0/24', '10.1.0.0/16', 'fd01::/64', 'default-ipv4,10.3.0.0/16'])(
+    'a pasted hint allows its address and no other, starting from vip-allow=%s',
+    (text) => {
+      const open = (list: string) => {
+        const allowed = ALL_OPTIONS.find(({ name }) => name === 'vip-allow')?.parse(list)
+        return new TenantAddressPolicy(
+          { ranges: [], allowed: allowed as L4lbOptions['allowed'] },
+          taken,
+        )
+      }
+      const all = '10.9.0.9 10.9.0.10 10.1.2.3 192.168.1.1 1.2.3.4 8.8.4.4 fd09::9 fd00::5 fd01::1'
+      const listRefused = (policy: TenantAddressPolicy) =>
+        all
+          .split(' ')
+          .map(ip)
+          .filter((each) => policy.refusalOf(each))
+      const refused = listRefused(open(text))
+      for (const address of refused) {
+        const hint = open(text).refusalOf(address) ?? ''
+        const [, list = ''] = /--vip-allow ([^\s)]+)/.exec(hint) ?? []
+        expect(listRefused(open(list))).toEqual(refused.filter((each) => each !== address))
+        expect(hint).toContain(`vip-allow: [${list.replaceAll(',', ', ')}] in config.yaml`)
+      }
+    },
   )
 
   test.each(['10.9.0.9', '10.8.0.9', 'fd09::9'])(

@@ -118,3 +118,28 @@ test('serves containers and file services on all hosts, in any order of starts a
   await two.launch({ name: 'late', ports: [{ port: 8080, vips: ['/late:80'] }] })
   for (const host of [one, two]) await untilVips(host, 'late.marathon active')
 })
+
+test('drains a listed backend with the host at its address, whichever hosts list it', async (ctx) => {
+  for (const feature of ['root', 'ebpf', 'nftables'] as const) await requireFeature(ctx, feature)
+  const { one, two, services } = await openHosts()
+  const navstar = (...args: string[]) => two.run(navstarCommand(...args, '--config', '/dev/null'))
+  const backends = [one.ip, two.ip, '192.168.77.1'].map((address) => `${address}:8080`)
+  await writeFile(services, `services: [{ name: web, port: 80, backends: [${backends}] }]`)
+  for (const host of [one, two]) {
+    await host.waitFor('/metrics', (text) => text.includes('source_tasks{source="services"} 3'))
+    await untilVips(host, 'web.services active,active,active')
+  }
+  await expect.poll(() => navstar('drain', two.ip), POLL_OPTIONS).toContain('is draining')
+  for (const host of [one, two]) await untilVips(host, 'web.services active,draining,active')
+  expect(await navstar('drain', two.ip, '--wait')).toContain('no connection is open')
+  expect(await navstar('status')).toMatch(/host +drained/)
+  const rows = await navstar('backends', 'web')
+  for (const { ip } of [one, two]) expect(rows).toMatch(new RegExp(`${ip}:8080 +${ip} `))
+  const undrain = navstarCommand('undrain', `${two.ip}:8080`, '--config', '/dev/null')
+  await expect(two.run(['sh', '-c', '"$@" 2>&1', 'sh', ...undrain])).rejects.toThrow(
+    `undrain ${two.ip}.`,
+  )
+  expect(await navstar('undrain', `${one.ip}:8080`)).toContain('was not drained')
+  expect(await navstar('undrain', two.ip)).toContain('ended the drain')
+  for (const host of [one, two]) await untilVips(host, 'web.services active,active,active')
+})
