@@ -274,6 +274,10 @@ export const GENERAL_ERROR_CODES = {
     summary: 'No such node is known here',
     hint: 'List them with `navstar nodes`; the node may be forgotten already.',
   },
+  GOSSIP_REVOCATIONS_UNREADABLE: {
+    summary: 'The revocation list cannot be read',
+    hint: 'Only the revocations that this node has read before are in effect. Make the file readable for the daemon.',
+  },
   GOSSIP_STATE_UNUSABLE: {
     summary: 'The state directory of this node cannot be used',
     hint: 'The node needs it to keep its identity across restarts; see --state-directory.',

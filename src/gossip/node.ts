@@ -166,7 +166,8 @@ export class GossipNode {
       for (const listener of this.#goneListeners) listener(agent, node)
     })
     this.evictions = new RecentEvictions(ctx.clock, this.members)
-    identity.revoked.onChange(() => this.#running?.runner.handle({ kind: 'revocations-changed' }))
+    const { nodes: revoked } = identity.revoked
+    revoked.onChange(() => this.#running?.runner.handle({ kind: 'revocations-changed' }))
     // This node must not join the cluster until a peer has helped it check that no other host uses
     // its private key. Reaching a peer may take long. Report the first join attempt as finished, so
     // that other components start serving the local tasks meanwhile.
@@ -268,6 +269,10 @@ export class GossipNode {
   /** Returns the bound endpoint, or undefined before binding and on a standalone node. */
   endpoint(): Endpoint | undefined {
     return this.#running?.transport?.endpoint
+  }
+
+  get revocationProblem(): NodeIdentity['revoked']['problem'] {
+    return this.#identity.revoked.problem
   }
 
   /** True if all other members are suspect or dead, which means that this node is partitioned. */
@@ -462,7 +467,7 @@ export class GossipNode {
       keys: ring,
       datagramBytes,
       onReceived: ({ from, endpoint, messages }) => {
-        if (this.#identity.revoked.snapshot.rows.has(from)) return
+        if (this.#identity.revoked.nodes.snapshot.rows.has(from)) return
         const sender = { node: from, address: endpoint.address }
         const accepted = messages.filter(
           ({ kind }) => kind !== 'agent-gone' || this.#orders.acceptsUnsignedFrom(sender),
@@ -545,7 +550,7 @@ function createEngine(
     endpoint,
     isHostUp,
     hasUnknownPeers,
-    isRevoked: (node) => revoked.snapshot.rows.has(node),
+    isRevoked: (node) => revoked.nodes.snapshot.rows.has(node),
     incarnation,
     firstVersion: version,
     seed: Math.floor(random.next() * 2 ** 32),

@@ -123,7 +123,7 @@ export class OrderEndpoint {
   }
 
   #onSigned(envelope: unknown, sender: RpcSender): unknown {
-    const { signer, members, publicKeyOf } = this.#deps
+    const { signer, publicKeyOf } = this.#deps
     const parsed = v.safeParse(envelopeSchema, envelope)
     const order = parsed.success ? parseJson(orderSchema, parsed.output.body) : undefined
     if (!parsed.success || order === undefined) throw this.#refuse(sender, 'it is malformed')
@@ -135,8 +135,8 @@ export class OrderEndpoint {
     if (publicKey === undefined || !signer.isValid({ ...signed, signature }, publicKey))
       throw this.#refuse(sender, 'its signature is invalid')
     if (!this.#useNonce(node, nonce)) throw this.#refuse(sender, 'it was replayed or has expired')
-    const address = members.snapshot.rows.get(node)?.endpoint.address
-    return this.execute(order, { node, address, isSigned: true })
+    // A member can announce any address, so the origin shows the source address of the request.
+    return this.execute(order, { ...sender, isSigned: true })
   }
 
   #issueNonce(): string {

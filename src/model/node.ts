@@ -157,7 +157,7 @@ export interface Order {
 /** The member that sent an order. */
 export interface OrderOrigin {
   readonly node: NodeId
-  /** The member's gossip address. It is undefined until a standalone node knows its address. */
+  /** The order's source address. It is undefined until a standalone node knows its address. */
   readonly address: Endpoint['address'] | undefined
   /** False for an order from the previous version, which is identified only by its address. */
   readonly isSigned: boolean

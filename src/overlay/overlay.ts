@@ -83,6 +83,7 @@ interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp'> {
     readonly isCloneCheckPending: boolean
     /** The reason why this node has not joined the cluster, such as seeds that do not answer. */
     readonly joinBlocker: string | undefined
+    readonly clusterId: string | undefined
     isIsolated(): boolean
     hasPreviousVersionMember(): boolean
   }
@@ -170,6 +171,7 @@ export async function startOverlay(
     store,
     trust: {
       secrets: gossip.secrets,
+      clusterId: gossip.clusterId,
       hasPreviousVersionMember: () => gossip.hasPreviousVersionMember(),
       isMemberListCurrent: () =>
         gossip.records.snapshot.isComplete &&

@@ -106,6 +106,12 @@ describe('a signed order', () => {
     expect(receiver.lines[0]).toContain(sender.id)
   })
 
+  test('is attributed to its source address, not to the announced address', async () => {
+    sender.source = { id: sender.id, address: 'fd00::9' as Ip }
+    await sender.start().send(receiver.id, DRAIN, 1000)
+    expect(receiver.origins).toMatchObject([{ address: 'fd00::9' }])
+  })
+
   test('is logged with its action and target', async () => {
     await sender
       .start()

@@ -83,7 +83,11 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
   const members = { alive: 0, unmanaged: 0, suspect: 0, dead: 0, left: 0 }
   const all = gossip.currentMembers()
   for (const { state } of all) members[state]++
-  const problems = [gossip.certificates.current ?? [], gossip.quotaProblems.list()].flat()
+  const problems = [
+    gossip.certificates.current ?? [],
+    gossip.revocationProblem ?? [],
+    gossip.quotaProblems.list(),
+  ].flat()
   return {
     self,
     ...(clusterId !== undefined && { clusterId }),

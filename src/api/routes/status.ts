@@ -148,7 +148,7 @@ export function createLocalNodeStatusReader(
         tunnel: unreachable && `${unreachable} answers, but not through the tunnel`,
         records: components.gossip.quotaProblems.list()[0]?.message,
         state: state.problems()[0]?.message,
-        config: describeConfigProblem(components),
+        config: describeConfigProblem(components) ?? components.gossip.revocationProblem?.message,
       },
     }
   }

@@ -10,7 +10,6 @@ import { networkInterfaces } from 'node:os'
 import { AsyncWakeupSignal } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import type { Table } from '../../base/table.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
@@ -20,7 +19,7 @@ import { GossipTransport } from '../transport/transport.ts'
 import type { MessageSigner } from '../wire/messages.ts'
 import { readCaKeyAndCertificate, verifyOwnCertificate } from './certificates.ts'
 import { type KeyRing, type KeyRingAndDerivedSecrets, loadClusterKeys } from './keyring.ts'
-import { watchRevocationList } from './revocations.ts'
+import { type RevocationList, watchRevocationList } from './revocations.ts'
 import { createMessageSigner, generateNodeKeyPair, type SignatureVerifier } from './signer.ts'
 import {
   type IncarnationAndRecordVersionFile,
@@ -36,7 +35,7 @@ export interface NodeIdentity {
   readonly signer: MessageSigner
   readonly keys: KeyRingAndDerivedSecrets
   /** The nodes on the revocation list. */
-  readonly revoked: Table<NodeId, true>
+  readonly revoked: RevocationList
   /** Set if none of the configured CAs issued this node's certificate for its id. */
   readonly certificateError: NavstarError | undefined
   /**
@@ -71,7 +70,7 @@ export async function loadIdentity(
   const { clusterId = '', keyFile, stateDirectory } = options
   const state = await openStateDirectory(ctx, stateDirectory, options.clusterId)
   const keys = await loadClusterKeys(ctx, keyFile)
-  const revoked = await watchRevocationList(ctx, keyFile)
+  const revoked = await watchRevocationList(ctx, options)
   const credentials = await readCaKeyAndCertificate(options)
   const identityWithKey = (privateKey: string): NodeIdentity => {
     const signer = createMessageSigner({ privateKey, clusterId, verifySignature, ...credentials })

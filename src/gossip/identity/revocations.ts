@@ -4,13 +4,23 @@
  * operators distribute both files in the same way. The key file cannot hold the list, because the
  * previous version rejects a key file with unknown fields.
  */
-import { pollUntil } from '../../base/clock.ts'
+import { join } from 'node:path'
+import { pollUntil, sleepUntilNextPeriod } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
+import { NavstarError } from '../../base/errors.ts'
 import { createFileChangeDetector, readOptionalFile, replaceFile } from '../../base/files.ts'
 import { Table } from '../../base/table.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 
 const POLL_MS = 2000
+/** The copy of the list in the state directory. It applies if the list is unreadable at startup. */
+const SAVED_FILE = 'revoked-nodes'
+
+/** The revoked nodes, and the error that prevents reading the current list, if there is one. */
+export interface RevocationList {
+  readonly nodes: Table<NodeId, true>
+  problem: NavstarError | undefined
+}
 
 /** Returns the path of the revocation list that belongs to a key file. */
 export function revocationListPathOf(keyFile: string): string {
@@ -29,17 +39,34 @@ export async function revokeNode(keyFile: string, node: NodeId): Promise<void> {
  * unreadable file lifts no revocation, and an invalid line does not affect the other lines.
  */
 export async function watchRevocationList(
-  { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
-  keyFile: string | undefined,
-): Promise<Table<NodeId, true>> {
-  const revoked = new Table<NodeId, true>()
+  { clock, log, scope, state }: Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'state'>,
+  { keyFile, stateDirectory }: { keyFile?: string | undefined; stateDirectory: string },
+): Promise<RevocationList> {
+  const revoked: RevocationList = { nodes: new Table(), problem: undefined }
   if (keyFile === undefined) return revoked
   const path = revocationListPathOf(keyFile)
   let loadedText: string | undefined
+  const savedPath = join(stateDirectory, SAVED_FILE)
+  let savedText = await readOptionalFile(savedPath).catch(() => undefined)
+  const read = async (): Promise<string | undefined> => {
+    try {
+      const text = await readOptionalFile(path)
+      revoked.problem = undefined
+      return text
+    } catch (cause) {
+      if (!revoked.problem) log.error('failed to read the revocation list', { path, error: cause })
+      const attempt = `read ${path}`
+      revoked.problem = new NavstarError('GOSSIP_REVOCATIONS_UNREADABLE', { attempt, cause })
+      return savedText
+    }
+  }
   const load = async (): Promise<void> => {
-    const text = await readOptionalFile(path).catch((error) => {
-      log.error('failed to read the revocation list', { path, error })
-    })
+    const text = await read()
+    const current = text ?? loadedText ?? ''
+    if (current !== (savedText ?? '')) {
+      savedText = current
+      await state.write(SAVED_FILE, () => replaceFile(savedPath, current))
+    }
     if (text === undefined || text === loadedText) return
     loadedText = text
     const lines = splitLines(text).filter((line) => !line.startsWith('#'))
@@ -47,13 +74,14 @@ export async function watchRevocationList(
     if (nodes.length < lines.length)
       log.error('the revocation list has lines that are not full node ids', { path })
     log.info('loaded the revocation list', { path, nodes: nodes.length })
-    revoked.replace(new Map(nodes.map((node) => [node, true])))
+    revoked.nodes.replace(new Map(nodes.map((node) => [node, true])))
   }
   await load()
   scope.run(async (signal) => {
     const hasChanged = createFileChangeDetector(path)
     while (!signal.aborted) {
-      await pollUntil(hasChanged, { clock, periodMs: POLL_MS, signal })
+      if (revoked.problem) await sleepUntilNextPeriod(clock, POLL_MS, signal)
+      else await pollUntil(hasChanged, { clock, periodMs: POLL_MS, signal })
       await load()
     }
   })

@@ -18,6 +18,8 @@ import type { OverlayNetworkCatalog } from './registry.ts'
 export interface CatalogTrustSources {
   /** The cluster keys by id. A standalone node has none, and trusts its store. */
   readonly secrets: Table<string, ClusterSubkeyDeriver>
+  /** The tags depend on the cluster id, because several clusters may share a key. */
+  readonly clusterId: string | undefined
   hasPreviousVersionMember(): boolean
   /** True if this node has the current member list and is not cut off from the other members. */
   isMemberListCurrent(): boolean
@@ -44,24 +46,30 @@ export class CatalogAuthenticator {
     this.#sources = sources
   }
 
+  /** Returns true if the catalog has a valid tag for one of the cluster keys. */
+  isTagged(catalog: OverlayNetworkCatalog): boolean {
+    return this.#keys.some((key) => this.#hasValidTag(catalog, key))
+  }
+
   /** Returns true if the stored catalog has a valid tag or equals this node's copy. */
   isAuthentic(stored: OverlayNetworkCatalog, own: OverlayNetworkCatalog): boolean {
     const isAuthentic =
       this.#keys.length === 0 ||
       stored.authenticatedText === own.authenticatedText ||
-      this.#keys.some((key) => hasValidTag(stored, key))
+      this.isTagged(stored)
     if (isAuthentic) this.#graceEndsMs = undefined
     return isAuthentic
   }
 
   /**
-   * Decides whether a catalog that is not authentic is adopted, or overwritten with this node's copy.
+   * Decides whether a catalog that is not authentic is merged as an edit by the previous version,
+   * adopted for lack of a copy, or overwritten with this node's copy.
    *
    * @throws NavstarError `NETWORKS_UNAUTHENTICATED` while this node may do neither
    */
-  decideOnUnauthenticated(own: OverlayNetworkCatalog): 'adopt' | 'overwrite' {
+  decideOnUnauthenticated(own: OverlayNetworkCatalog): 'merge' | 'adopt' | 'overwrite' {
     const sources = this.#sources
-    if (sources.hasPreviousVersionMember()) return 'adopt'
+    if (sources.hasPreviousVersionMember()) return 'merge'
     const nowMs = this.#clock.nowMs()
     const mayAct = sources.isMemberListCurrent() && !(own.isNew && sources.hasOverlayPeers())
     this.#graceEndsMs = mayAct ? (this.#graceEndsMs ?? nowMs + GRACE_MS) : undefined
@@ -78,14 +86,25 @@ export class CatalogAuthenticator {
    */
   withTags(catalog: OverlayNetworkCatalog): OverlayNetworkCatalog {
     const keys = this.#keys
-    if (keys.every((key) => !key.isUsed || hasValidTag(catalog, key))) return catalog
+    if (keys.every((key) => !key.isUsed || this.#hasValidTag(catalog, key))) return catalog
     const foreignTags = Object.entries(catalog.tags).filter(
       ([id, tag]) => !keys.some((key) => key.id === id) && /^[0-9a-f]{8}$/.test(id) && isTag(tag),
     )
-    const ownTags = keys.map((key) => [key.id, computeTag(catalog, key).toString('hex')])
+    const ownTags = keys.map((key) => [key.id, this.#computeTag(catalog, key).toString('hex')])
     return catalog.withTags(
       Object.fromEntries([...foreignTags.slice(-MAX_FOREIGN_TAGS), ...ownTags]),
     )
+  }
+
+  #hasValidTag(catalog: OverlayNetworkCatalog, key: ClusterSubkeyDeriver): boolean {
+    const tag = catalog.tags[key.id]
+    return isTag(tag) && timingSafeEqual(Buffer.from(tag, 'hex'), this.#computeTag(catalog, key))
+  }
+
+  #computeTag(catalog: OverlayNetworkCatalog, key: ClusterSubkeyDeriver): Buffer {
+    const salt = Buffer.from(this.#sources.clusterId ?? '')
+    const secret = key.derive({ purpose: 'network catalog', salt, lengthBytes: 32 })
+    return createHmac('sha256', secret).update(catalog.authenticatedText).digest()
   }
 
   get #keys(): readonly ClusterSubkeyDeriver[] {
@@ -95,14 +114,4 @@ export class CatalogAuthenticator {
 
 function isTag(value: unknown): value is string {
   return typeof value === 'string' && /^[0-9a-f]{64}$/.test(value)
-}
-
-function hasValidTag(catalog: OverlayNetworkCatalog, key: ClusterSubkeyDeriver): boolean {
-  const tag = catalog.tags[key.id]
-  return isTag(tag) && timingSafeEqual(Buffer.from(tag, 'hex'), computeTag(catalog, key))
-}
-
-function computeTag(catalog: OverlayNetworkCatalog, key: ClusterSubkeyDeriver): Buffer {
-  const secret = key.derive({ purpose: 'network catalog', salt: new Uint8Array(), lengthBytes: 32 })
-  return createHmac('sha256', secret).update(catalog.authenticatedText).digest()
 }

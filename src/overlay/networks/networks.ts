@@ -331,7 +331,9 @@ export class NetworkDefinitionsReplica {
   async restore(): Promise<void> {
     try {
       this.#savedText = await readFile(this.#path, 'utf8')
-      this.document = OverlayNetworkCatalog.parse(this.#savedText)
+      const saved = OverlayNetworkCatalog.parse(this.#savedText)
+      // The previous version saves whatever the store holds.
+      this.document = this.#authenticator.isTagged(saved) ? saved : saved.withBoundedRevisions()
       this.#onChange(this.document, false)
     } catch (error) {
       const isMissing = (error as NodeJS.ErrnoException).code === 'ENOENT'
@@ -395,9 +397,10 @@ export class NetworkDefinitionsReplica {
     const store = this.#store
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
       const stored = await store.read(NETWORK_DEFINITIONS_STORE_PATH)
-      const found = OverlayNetworkCatalog.parse(stored?.value)
+      const parsed = stored && this.#parseStored(stored.value)
+      const found = parsed ?? OverlayNetworkCatalog.parse(undefined)
       if (found.isNew && this.document.isNew) await this.#deps.peersLoaded
-      const current = stored === undefined ? this.document : await this.#merge(found)
+      const current = parsed === undefined ? this.document : await this.#merge(found)
       const edited = edit(current).revisedSince(current, Math.floor(this.#ctx.clock.wallMs()))
       const next = this.#authenticator.withTags(edited)
       const written =
@@ -417,22 +420,51 @@ export class NetworkDefinitionsReplica {
   }
 
   /**
+   * Parses the stored catalog. Returns undefined if it is not a JSON object and this node has an
+   * authenticated copy to replace it. A newer version also writes a JSON object, because this
+   * version must be able to read it during an upgrade.
+   *
+   * @throws NavstarError `NETWORKS_UNREADABLE`
+   */
+  #parseStored(text: string): OverlayNetworkCatalog | undefined {
+    try {
+      return OverlayNetworkCatalog.parse(text)
+    } catch (error) {
+      if (!this.#authenticator.isTagged(this.document)) throw error
+      this.#ctx.log.error('overwriting unreadable network definitions', { error })
+      return undefined
+    }
+  }
+
+  /**
    * Combines the stored definitions with this node's copy, as far as the stored ones can be trusted.
    *
    * @throws NavstarError `NETWORKS_UNAUTHENTICATED`
    */
   async #merge(stored: OverlayNetworkCatalog): Promise<OverlayNetworkCatalog> {
-    const { log } = this.#ctx
-    if (this.#authenticator.isAuthentic(stored, this.document)) return this.#repair(stored)
+    const { log, clock } = this.#ctx
+    const [authenticator, own] = [this.#authenticator, this.document]
+    if (authenticator.isAuthentic(stored, own)) {
+      if (stored.adoptedMs === own.adoptedMs || !authenticator.isTagged(own))
+        return this.#repair(stored)
+      // A node has adopted an unverified catalog although an authenticated copy existed. The
+      // adopted catalog may be forged, so none of it is merged.
+      log.error('discarding network definitions that were adopted without authentication')
+      return stored.adoptedMs < own.adoptedMs ? stored : own
+    }
     await this.#deps.peersLoaded
-    if (this.#authenticator.decideOnUnauthenticated(this.document) === 'overwrite') {
+    const decision = authenticator.decideOnUnauthenticated(own)
+    if (decision === 'overwrite') {
       log.error('overwriting network definitions that were written without the cluster key')
       return this.document
     }
     log.warn('adopting unauthenticated network definitions, as the previous version writes them')
+    const mergedAdoptedMs = own.isNew ? stored.adoptedMs : own.adoptedMs
+    const adoptedMs = decision === 'adopt' ? Math.floor(clock.wallMs()) : mergedAdoptedMs
+    const bounded = stored.withBoundedRevisions(own).withAdoptedMs(adoptedMs)
     // The previous version does not raise the revision of a network that it changes. Raise it here,
     // so that a replay of the last authenticated catalog cannot undo the change.
-    return (await this.#repair(stored)).revisedSince(this.document, 0)
+    return (await this.#repair(bounded)).revisedSince(this.document, 0)
   }
 
   /**

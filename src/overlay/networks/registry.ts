@@ -1,7 +1,7 @@
 /**
  * Parses and edits the network catalog, a JSON document in the cluster's database that defines all
  * overlay networks. It is a single document so that two nodes cannot create overlapping networks
- * concurrently. It has four fields:
+ * concurrently. It has five fields:
  *
  * - `networks` defines each network, e.g.
  *   `{"dcos":{"id":"3f9a01c2d5e6f708","subnets":["9.0.0.0/8/24"]}}`.
@@ -10,6 +10,7 @@
  * - `revisions` has the revision of each network's last change, e.g.
  *   `{"<id>":{"name":"dcos","revision":1}}`. An id that appears here but not in `networks` marks a
  *   removed network (a tombstone).
+ * - `adoptedMs` is the Unix time at which a node without a copy adopted the document unverified.
  * - `tags` authenticates the document with each cluster key, e.g. `{"<key id>":"<HMAC in hex>"}`.
  *
  * Edits are pure functions, and preserve unknown fields and entries. An older daemon that does not
@@ -57,6 +58,11 @@ interface NetworkRevision {
  * are dropped first.
  */
 const MAX_TOMBSTONES = 1000
+/**
+ * The highest revision that is taken from an unauthenticated catalog. It is far above any Unix time
+ * in milliseconds, and far enough below 2^53 that later changes can always increment it.
+ */
+const MAX_UNAUTHENTICATED_REVISION = 2 ** 48
 
 /** An immutable set of all overlay network definitions. Each edit returns a new instance. */
 export class OverlayNetworkCatalog {
@@ -130,6 +136,26 @@ export class OverlayNetworkCatalog {
 
   withTags(tags: Fields): OverlayNetworkCatalog {
     return new OverlayNetworkCatalog({ ...this.#fields, tags })
+  }
+
+  /** The time at which a node without a copy adopted this catalog unverified, or 0 if none did. */
+  get adoptedMs(): number {
+    return Math.max(Number(this.#fields['adoptedMs']) || 0, 0)
+  }
+
+  withAdoptedMs(adoptedMs: number): OverlayNetworkCatalog {
+    return new OverlayNetworkCatalog({ ...this.#fields, adoptedMs: adoptedMs || undefined })
+  }
+
+  /** Lowers the revisions that are implausibly high, but not below their values in `trusted`. */
+  withBoundedRevisions(trusted?: OverlayNetworkCatalog): OverlayNetworkCatalog {
+    const revisions = this.#revisions
+    const known = trusted === undefined ? undefined : trusted.#revisions
+    for (const [id, { name, revision }] of revisions) {
+      const limit = Math.max(MAX_UNAUTHENTICATED_REVISION, known?.get(id)?.revision ?? 0)
+      revisions.set(id, { name, revision: Math.max(1, Math.min(revision, limit)) })
+    }
+    return this.#withRevisions(revisions)
   }
 
   /** Returns a copy of the network definitions in which the given network is added or replaced. */

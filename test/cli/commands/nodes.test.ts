@@ -47,6 +47,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     self: SELF,
     clusterId: 'blue',
     note: undefined,
+    revocationProblem: undefined,
     joinBlocker: undefined,
     isCloneCheckPending: false,
     whenJoinSettled: Promise.resolve(),

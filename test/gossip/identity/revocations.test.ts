@@ -1,5 +1,9 @@
+import { mkdir, rm } from 'node:fs/promises'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { systemClock } from '../../../src/base/clock.ts'
 import { issueNodeCertificate, loadNodeId, revokeNode } from '../../../src/gossip/gossip.ts'
+import { watchRevocationList } from '../../../src/gossip/identity/revocations.ts'
+import { testContext, testDirectory } from '../../context.ts'
 import { fact, type RunningNode, RunningNodes, recordsStoredBy, seedOf } from '../running-nodes.ts'
 
 const SOON = { timeout: 40_000, interval: 10 }
@@ -37,4 +41,18 @@ test('a revoked node loses its membership and records, also if a peer still list
     }, SOON)
   await expectExcludedBy(running)
   await expectExcludedBy(await nodes.start('new', { seeds, ...(await certified('new')) }))
+})
+
+test('a list that is unreadable at startup is reported, and its revocations stay', async () => {
+  const options = { keyFile: `${testDirectory()}/keys.json`, stateDirectory: testDirectory() }
+  const node = await loadNodeId(nodes.options('hostile').stateDirectory)
+  await revokeNode(options.keyFile, node)
+  const firstRun = testContext(systemClock)
+  await watchRevocationList(firstRun, options)
+  await firstRun.scope.close()
+  await rm(`${options.keyFile}.revoked`)
+  await mkdir(`${options.keyFile}.revoked`)
+  const list = await watchRevocationList(testContext(systemClock), options)
+  expect([...list.nodes.snapshot.rows.keys()]).toEqual([node])
+  expect(list.problem?.code).toBe('GOSSIP_REVOCATIONS_UNREADABLE')
 })

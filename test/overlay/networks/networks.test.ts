@@ -45,6 +45,7 @@ function trustWith(
   secrets.replace(secretsOf(keyBytes))
   return {
     secrets,
+    clusterId: 'blue',
     hasPreviousVersionMember: () => false,
     isMemberListCurrent: () => true,
     hasOverlayPeers: () => true,
@@ -504,6 +505,48 @@ describe('the stored networks, with a cluster key,', () => {
     const node = await start(tree, { clock, trust })
     await advanceUntil(clock, () => isIsolated(node))
     expect(isMemberListCurrent()).toBe(true)
+  })
+
+  test.each(['1e300', '9007199254740991'])('survive a replay after revision %s', async (huge) => {
+    const tree = new MemoryTree()
+    const trust = trustWith([1], { hasPreviousVersionMember: () => true })
+    const node = await startCurrent(tree, { configured, trust })
+    overwrite(tree, textIn(tree).replace('"revision":1', `"revision":${huge}`))
+    await node.networks.set('web', { isolated: false })
+    const earlier = textIn(tree)
+    await node.networks.set('web', { isolated: true })
+    overwrite(tree, earlier)
+    await node.networks.set('web', { mtu: 1300 })
+    expect(isIsolated(node)).toBe(true)
+  })
+
+  test('that a new node has adopted yield to an authenticated copy', async () => {
+    const [tree, clock, stateDirectory] = [new MemoryTree(), new VirtualClock(), testDirectory()]
+    const first = await startCurrent(tree, { configured, stateDirectory, trust: trustWith([1]) })
+    await first.networks.set('web', { mtu: 1300 })
+    await first.stop()
+    overwrite(tree, withoutIsolation(textIn(tree)).replace(/"revision":\d+/, '"revision":9e12'))
+    const trust = trustWith([1], { hasOverlayPeers: () => false })
+    const fresh = await start(tree, { clock, trust })
+    await advanceUntil(clock, () => namesOf(fresh).length > 0)
+    const returned = await startCurrent(tree, { stateDirectory, trust: trustWith([1]) })
+    expect(isIsolated(returned)).toBe(true)
+    await advanceUntil(clock, () => isIsolated(fresh))
+  })
+
+  test.each(['x', '[]'])('are written back over the text %s', async (garbage) => {
+    const tree = new MemoryTree()
+    await startCurrent(tree, { configured, trust: trustWith([1]) })
+    const original = textIn(tree)
+    overwrite(tree, garbage)
+    await expect.poll(() => textIn(tree)).toBe(original)
+  })
+
+  test('are refused by another cluster that has the same key', async () => {
+    const tree = new MemoryTree()
+    await (await startCurrent(tree, { configured, trust: trustWith([1]) })).stop()
+    const node = await start(tree, { trust: trustWith([1], { clusterId: 'green' }) })
+    await expect.poll(() => codesOf(node)).toEqual(['NETWORKS_UNAUTHENTICATED'])
   })
 
   test('stay usable for new nodes at every step of a key rotation', async () => {

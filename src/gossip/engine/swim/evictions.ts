@@ -158,12 +158,12 @@ export class MemberEvictionProtocol {
     if (known === undefined || incarnation < known.incarnation) return
     const state = membership.stateOf(subject)
     const isPending = (state === 'alive' || state === 'suspect') && !this.#isUnconfirmed?.(subject)
-    if (isPending && incarnation > known.incarnation) {
-      // The member could not refute an incarnation that it has never used, so the eviction would
-      // stay pending until its daemon next stops. If this node is merely behind, the member turns
-      // out to be dead, and anti-entropy delivers the eviction again.
+    if (incarnation > known.incarnation) {
+      // The member could not refute an incarnation that it has never used, so the eviction could
+      // be replayed whenever its daemon stops. If this node is merely behind, anti-entropy delivers
+      // an eviction of the incarnation that this node lists.
       this.#memberRequests.want(from, subject)
-      this.#prober.probe(subject)
+      if (isPending) this.#prober.probe(subject)
       return
     }
     const stored = this.#findApplicable(subject, incarnation)
@@ -199,7 +199,7 @@ export class MemberEvictionProtocol {
     if (incarnation > forgotten || stored.incarnation < forgotten) return false
     // Sign the order to remove the member with this node's own key. The original order may have
     // come from another node, whose public key the receiving peer may not know.
-    if (stored.reply?.incarnation !== forgotten) stored.reply = this.#sign(node, forgotten)
+    if (stored.reply?.incarnation !== incarnation) stored.reply = this.#sign(node, incarnation)
     const to = this.#ctx.destinationOf(peer)
     if (to !== undefined) outbox.deferred(to, stored.reply)
     return true

@@ -17,11 +17,6 @@ describe('an eviction', () => {
   test.each([
     { what: 'dead', incarnation: 1, turn: (fixture: MembershipFixture) => fixture.kill('b') },
     { what: 'left', incarnation: 2, turn: (fixture: MembershipFixture) => fixture.leave('b') },
-    {
-      what: 'dead, of a lower incarnation,',
-      incarnation: 5,
-      turn: (h: MembershipFixture) => h.kill('b'),
-    },
   ])('of a node that is $what removes it immediately and is flooded', (given) => {
     const fixture = new MembershipFixture('a', 'b')
     given.turn(fixture)
@@ -74,6 +69,13 @@ describe('an eviction', () => {
     expect(isEvicted(fixture, 'b')).toBe(false)
   })
 
+  test('of a future incarnation does not remove a dead node', () => {
+    const fixture = new MembershipFixture('a', 'b')
+    fixture.kill('b')
+    fixture.receive('a', evictionOf('a', 'b', 2 ** 50))
+    expect([fixture.forgotten, fixture.flooded]).toEqual([[], []])
+  })
+
   test('expires after the retention period', () => {
     const fixture = new MembershipFixture('a', 'b')
     fixture.receive('a', evictionOf('a', 'b'))
@@ -89,7 +91,7 @@ describe('an eviction', () => {
 
   const forgeries: readonly (readonly [string, EvictionMessage])[] = [
     ['another issuer', { ...evictionOf('b', 'b'), issuer: nodeOf('a') }],
-    ['another incarnation', { ...evictionOf('a', 'b'), incarnation: 9 }],
+    ['another incarnation', { ...evictionOf('a', 'b', 9), incarnation: 1 }],
     ['another subject', { ...evictionOf('a', 'c'), subject: nodeOf('b') }],
   ]
   test.each(forgeries)('of %s than was signed is rejected', (_, forged) => {
@@ -203,11 +205,18 @@ describe('a peer that still lists an evicted node', () => {
   test('receives an eviction of the forgotten incarnation, signed by the responder', () => {
     const fixture = new MembershipFixture('a', 'b')
     fixture.kill('b')
-    fixture.receive('a', evictionOf('a', 'b', 1_000_000))
+    fixture.receive('a', evictionOf('a', 'b'))
     const issuer = fixture.ctx.self
     expect(answersTo(fixture, 1)).toEqual([evictionOf('self', 'b', 1)])
     expect(answersTo(fixture, 1)).toMatchObject([{ incarnation: 1, issuer }])
     expect(fixture.modules.evictions.notifyStalePeer(nodeOf('a'), nodeOf('b'), 2)).toBe(false)
+  })
+
+  test('receives an eviction of its own incarnation if it is behind', () => {
+    const fixture = new MembershipFixture('a', 'b')
+    fixture.leave('b')
+    fixture.receive('a', evictionOf('a', 'b', 2))
+    expect(answersTo(fixture, 1)).toEqual([evictionOf('self', 'b', 1)])
   })
 
   test('receives nothing for a node that was forgotten without an eviction', () => {
