@@ -63,6 +63,14 @@ groups:
           summary: "Over a fifth of the cluster is unreachable: {{ $value }} nodes"
           runbook: docs/runbook.md#navstarmanynodesunreachable
 
+      - alert: NavstarConntrackNearlyFull
+        expr: count by (job) (navstar_daemon_conntrack_entries / (navstar_daemon_conntrack_entries_limit > 0) > 0.8)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes whose conntrack table is over 80 % full: {{ $value }}"
+          runbook: docs/runbook.md#navstarconntracknearlyfull
+
       - alert: NavstarScrapesFailing
         expr: count by (job) (up{job=~"navstar.*"} == 0)
         for: 5m

@@ -32,6 +32,7 @@ export async function writeTree(
     install: own('packaging/install'),
     purge: own('packaging/scripts/after-remove'),
     units: own('packaging/units'),
+    'share/network-manager.conf': own('packaging/network-manager.conf'),
     docs: own('docs'),
     'CHANGELOG.md': own('CHANGELOG.md'),
     monitoring: own('monitoring'),

@@ -231,6 +231,13 @@ export declare class NetworkNamespace {
   vethPeerMac(index: number): Promise<string>
   /** Lists the indexes of the links that the default routes use. */
   defaultRouteLinks(): Promise<string>
+  /**
+   * Looks up the routes from `source` to these addresses, and lists the distinct paths. Text
+   * that is not an IP address is skipped.
+   */
+  paths(destinations: Array<string>, source?: string | undefined | null): Promise<string>
+  /** Lists the routes of all tables, except those with one of these protocols (`RTPROT_…`). */
+  routesExcept(protocols: Array<number>): Promise<string>
   /** Lists all IPv4 and IPv6 addresses. */
   addresses(): Promise<string>
   /** Lists the IPv4 and IPv6 routes of all tables, optionally filtered by protocol (`RTPROT_…`). */

@@ -13,6 +13,7 @@ import type { ServiceDiscoveryComponent } from '../discovery/discovery.ts'
 import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import type { LoadBalancer, TenantAddressPolicy } from '../l4lb/l4lb.ts'
+import type { RangeConflict } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
@@ -39,6 +40,8 @@ export interface DaemonComponents {
   readonly l4lb: LoadBalancer
   /** Decides which addresses a task may use, as a literal VIP or as a backend. */
   readonly addressPolicy: TenantAddressPolicy
+  /** Returns the overlaps between navstar's address ranges and the addresses that the host uses. */
+  readonly rangeConflicts?: () => readonly RangeConflict[]
   readonly dns: DnsComponent
   /**
    * The DNS records that this node serves, and the errors found in DNS data received from peers.

@@ -381,6 +381,10 @@ export const GENERAL_ERROR_CODES = {
     hint: 'Use fewer VIP labels, ports or backends, or spread them over more tasks and nodes. docs/limits.md lists the quotas.',
     effect: 'partial',
   },
+  RANGE_CONFLICT: {
+    summary: 'An address range of navstar overlaps addresses that this host uses',
+    hint: 'Choose unused addresses on all nodes with vip-range, vtep-range, dns-listen or the subnets of the network; see docs/overlay.md, Address conflicts.',
+  },
   RECORD_INVALID: {
     summary: 'A record from another node is invalid',
     hint: 'Its readable parts are used; the node may be running a different version.',

@@ -11,6 +11,7 @@ import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { NameSeniority } from '../base/name-seniority.ts'
 import { StateFileWriter } from '../base/state-dir.ts'
+import { Table } from '../base/table.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../config/config.ts'
 import {
   type LocalMesosAgent,
@@ -40,6 +41,7 @@ import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
 import { toLocalDnsRecordSources } from './dns-records.ts'
 import { releaseStartupGarbage } from './heap-growth.ts'
+import { HostAddressWatcher } from './host-network.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
 import { type OverlaySubsystemHandle, startOverlayNetworking } from './overlay.ts'
@@ -66,13 +68,15 @@ export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'setting
  */
 export async function startDaemon(
   processContext: DaemonProcessDependencies,
-  config: DaemonConfig,
+  configured: DaemonConfig,
   loadStatus: ConfigLoadStatus,
 ): Promise<DaemonComponents> {
-  // Lock the state directory, bind the API and probe the dataplanes first, so that a daemon that
-  // cannot run fails before it changes anything.
-  const ctx = await openContext(processContext, config.gossip.stateDirectory)
-  const api = await bindApiServer(ctx, config.api)
+  // Lock the state directory, bind the API, check the address ranges and probe the dataplanes first,
+  // so that a daemon that cannot run fails before it changes anything.
+  const ctx = await openContext(processContext, configured.gossip.stateDirectory)
+  const api = await bindApiServer(ctx, configured.api)
+  const hostAddresses = await HostAddressWatcher.open(ctx, configured)
+  const config = { ...configured, l4lb: { ...configured.l4lb, rangesInUse: hostAddresses.inUse } }
   const selection = await chooseDataplane(ctx, config)
 
   const { discovery, gossip, peerState, recoverLostTasks } = await joinCluster(ctx, config)
@@ -83,11 +87,13 @@ export async function startDaemon(
   const openOptions = { options: config.l4lb, nodeIp, log: ctx.log }
   const opened = await openDataplane(selection.choice.kind, openOptions)
   const reserved = await readReservedAddresses(config)
-  const overlayInputs = { gossip, mesos, masters, nodeIp, tenantPolicy: reserved.policy }
+  const host = { rangesInUse: hostAddresses.inUse, trackingNeeds: new Table<'udp', boolean>() }
+  const overlayInputs = { gossip, mesos, masters, nodeIp, tenantPolicy: reserved.policy, host }
   const networking = await startOverlayNetworking(ctx, config, overlayInputs)
   const networks = networking.topology?.networks
 
   watchAddressesForbiddenForVips(ctx, reserved.ranges, { config, gossip, masters, networks })
+  hostAddresses.follow(ctx, { nodeIp, networks, reserved: reserved.ranges })
   const drains = await loadDrainedBackendStore(ctx)
   drains.followPeerDrains(gossip)
   const seniority = await openTaskNameSeniority(ctx, gossip)
@@ -101,7 +107,7 @@ export async function startDaemon(
   const ownRecords = publishDnsRecords(ctx, dnsSources, seniority)
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
-  await startHostFirewall(ctx, config, { l4lb, networks })
+  await startHostFirewall(ctx, config, { l4lb, networks, trackingNeeds: host.trackingNeeds })
   const dns = await startDnsAfterBalancer(ctx, config, {
     gossip,
     l4lb,
@@ -111,7 +117,7 @@ export async function startDaemon(
   })
   peerState.examineHost(ctx, { gossip, l4lb, dns })
 
-  const started = { discovery, gossip, networking, reserved, l4lb, dns }
+  const started = { discovery, gossip, networking, reserved, l4lb, dns, hostAddresses }
   const components = toDaemonComponents(ctx, config, loadStatus, started)
   startMonitorAndServeApi(ctx, api, { components, drains })
   ctx.log.info('navstar is running', { admin: api.address, dataplane: selection.choice.kind })
@@ -249,12 +255,21 @@ function publishGossipRecords(
 async function startHostFirewall(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { l4lb, networks }: { l4lb: LoadBalancer; networks: OverlayTopology['networks'] | undefined },
+  {
+    l4lb,
+    networks,
+    trackingNeeds,
+  }: {
+    l4lb: LoadBalancer
+    networks: OverlayTopology['networks'] | undefined
+    trackingNeeds: Table<'udp', boolean>
+  },
 ): Promise<void> {
   await startFirewall(ctx, {
     services: l4lb.services,
     backends: l4lb.localBackends,
     networks,
+    trackingNeeds,
     vipRanges: config.l4lb.ranges,
     bridges: config.overlay.store?.kind === 'mesos' ? ['m-', 'd-'] : ['m-'],
   })
@@ -267,6 +282,7 @@ interface StartedComponents {
   readonly reserved: L4lbDependencies['reserved']
   readonly l4lb: LoadBalancer
   readonly dns: DnsComponent
+  readonly hostAddresses: HostAddressWatcher
 }
 
 /** Collects the running components and the configuration in the form that the API routes read. */
@@ -274,7 +290,7 @@ function toDaemonComponents(
   { clock, state }: DaemonContext,
   config: DaemonConfig,
   { settings, refusedConfig }: ConfigLoadStatus,
-  { discovery, gossip, networking, reserved, l4lb, dns }: StartedComponents,
+  { discovery, gossip, networking, reserved, l4lb, dns, hostAddresses }: StartedComponents,
 ): DaemonComponents {
   return {
     clock,
@@ -286,6 +302,7 @@ function toDaemonComponents(
     gossip,
     l4lb,
     addressPolicy: reserved.policy,
+    rangeConflicts: () => hostAddresses.conflicts,
     dns,
     zones: dns.zones,
     overlay: networking.overlay,

@@ -1,8 +1,9 @@
 /**
- * Prometheus metrics of the daemon's process, and of its service discovery from Docker and from the
+ * Prometheus metrics of the daemon's process, of conntrack, and of service discovery from Docker and from the
  * services file (a static list of backends).
  */
 import { readdirSync } from 'node:fs'
+import { readFile } from 'node:fs/promises'
 import type { Registry } from 'prom-client'
 import type { Clock } from '../base/clock.ts'
 import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
@@ -43,10 +44,37 @@ const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<Sources>>> 
 /**
  * Registers Prometheus metrics about backend discovery from Docker and from the YAML file of static
  * services. They show whether each source is readable, and how many containers or backends it
- * lists.
+ * lists. It also registers the metrics on the usage of the conntrack table.
  */
 export function daemonMetrics(registry: Registry, sources?: Sources): void {
   defineScrapeTimeMetrics(registry, SOURCE_METRICS, async () => sources)
+  defineScrapeTimeMetrics(registry, CONNTRACK_METRICS, readConntrackUsage)
+}
+
+interface ConntrackUsage {
+  readonly count: number
+  readonly max: number
+}
+
+const CONNTRACK_METRICS: Readonly<Record<string, MetricComputedOnScrape<ConntrackUsage>>> = {
+  navstar_daemon_conntrack_entries: {
+    help: 'Connections that the kernel tracks in the network namespace of the host',
+    valuesOf: ({ count }) => [[[], count]],
+  },
+  navstar_daemon_conntrack_entries_limit: {
+    help: 'The value of nf_conntrack_max, beyond which the kernel drops new connections',
+    valuesOf: ({ max }) => [[[], max]],
+  },
+}
+
+/** Returns undefined if the kernel has not loaded conntrack. */
+function readConntrackUsage(): Promise<ConntrackUsage | undefined> {
+  const read = async (name: string) =>
+    Number(await readFile(`/proc/sys/net/netfilter/nf_conntrack_${name}`, 'utf8'))
+  return Promise.all([read('count'), read('max')]).then(
+    ([count, max]) => ({ count, max }),
+    () => undefined,
+  )
 }
 
 /**

@@ -24,6 +24,7 @@ import { addressBitsOf, type Cidr } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
 import {
+  type HostConstraints,
   type OutgoingOverlayGossipTables,
   type Overlay,
   startDcosOverlay,
@@ -36,6 +37,7 @@ interface OverlayNetworkingDependencies {
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
+  readonly host: HostConstraints
   readonly tenantPolicy: Pick<TenantAddressPolicy, 'portMappingRefusalOf' | 'serverAt' | 'onChange'>
 }
 
@@ -64,7 +66,7 @@ export async function startOverlayNetworking(
   config: DaemonConfig,
   dependencies: OverlayNetworkingDependencies,
 ): Promise<OverlaySubsystemHandle> {
-  const { gossip, nodeIp, tenantPolicy } = dependencies
+  const { gossip, nodeIp, tenantPolicy, host } = dependencies
   const { store } = config.overlay
   if (store === undefined) return { records: [] }
   if (store.kind === 'mesos') return startWithDcosModules(ctx, config, dependencies)
@@ -79,6 +81,7 @@ export async function startOverlayNetworking(
     {
       gossip,
       nodeIp,
+      host,
       gossipPort: config.gossip.listen.port,
       servers: tenantPolicy,
       portMappingRefusalOf: (mapping) => tenantPolicy.portMappingRefusalOf(mapping),
@@ -101,7 +104,7 @@ export async function startOverlayNetworking(
 async function startWithDcosModules(
   ctx: DaemonContext,
   config: DaemonConfig,
-  { gossip, mesos, masters, nodeIp, tenantPolicy }: OverlayNetworkingDependencies,
+  { gossip, mesos, masters, nodeIp, tenantPolicy, host }: OverlayNetworkingDependencies,
 ): Promise<OverlaySubsystemHandle> {
   const { own, all } = pollDcosOverlayAllocations(ctx, config.mesos, { mesos, masters })
   if (own === undefined) {
@@ -117,6 +120,7 @@ async function startWithDcosModules(
   } = await startDcosOverlay(ctx, config.overlay, {
     gossip,
     nodeIp,
+    host,
     gossipPort: config.gossip.listen.port,
     servers: tenantPolicy,
     localAgent: own,

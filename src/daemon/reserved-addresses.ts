@@ -24,6 +24,7 @@ import {
 import type { UnavailableIpRange } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
+import type { Protocol } from '../model/port.ts'
 import { GOSSIP_RECORD_KINDS, type GossipRecordId } from '../model/record.ts'
 import { widenVtepRangeIfDefault } from '../overlay/config.ts'
 import { VXLAN_PORTS } from '../overlay/overlay.ts'
@@ -35,6 +36,9 @@ interface ClusterSources {
   /** The overlay networks, whose address ranges no VIP may use. Undefined if they are disabled. */
   readonly networks: OverlayTopology['networks'] | undefined
 }
+
+/** The owner of a master's address in the table of reserved addresses. */
+export const MESOS_MASTER_NAME = 'a Mesos master'
 
 /** The interval at which the host's own addresses are read again. */
 const HOST_REFRESH_INTERVAL_MS = 10_000
@@ -52,19 +56,22 @@ const DNS_LOOKUP_INTERVAL_MS = 300_000
  * Reads this host's share of the addresses that tenants may not name, and creates the policy that
  * enforces them. {@link watchAddressesForbiddenForVips} adds the cluster's share.
  */
-export function readReservedAddresses({
-  l4lb,
+export function readReservedAddresses(
+  config: DaemonConfig,
+): ReturnType<typeof readAddressesForbiddenForVips> {
+  const ownPorts = listOwnPorts(config)
+  return readAddressesForbiddenForVips({ ...config.l4lb, ownPorts }, config.gossip.listen.port)
+}
+
+/** Returns the ports that navstar needs on the host, for gossip, the API and the tunnels. */
+export function listOwnPorts({
   gossip,
   api,
-}: DaemonConfig): ReturnType<typeof readAddressesForbiddenForVips> {
+}: DaemonConfig): Readonly<Record<Protocol, readonly number[]>> {
   const apiPorts = [api.listen, api.tlsListen ?? ''].flatMap(
     (text) => parseEndpoint(text)?.port ?? [],
   )
-  const ownPorts = {
-    tcp: [gossip.listen.port, ...apiPorts],
-    udp: [gossip.listen.port, ...VXLAN_PORTS],
-  }
-  return readAddressesForbiddenForVips({ ...l4lb, ownPorts }, gossip.listen.port)
+  return { tcp: [gossip.listen.port, ...apiPorts], udp: [gossip.listen.port, ...VXLAN_PORTS] }
 }
 
 /** Keeps `reserved`, the address ranges that no VIP may use, up to date until the scope closes. */
@@ -140,7 +147,7 @@ function watchGossipedMasters(
   scope.defer(records.onChange(({ keys }) => read(keys)))
   return () =>
     [...new Set([...reports.values()].flat())].map((address) =>
-      addressToUnavailableIpRange('a Mesos master', address),
+      addressToUnavailableIpRange(MESOS_MASTER_NAME, address),
     )
 }
 
@@ -181,7 +188,10 @@ interface Server {
 }
 
 /** Returns the configured Mesos masters and ZooKeeper servers, and the leading master. */
-function listServers({ config, masters }: ClusterSources): readonly Server[] {
+export function listServers({
+  config,
+  masters,
+}: Pick<ClusterSources, 'config' | 'masters'>): readonly Server[] {
   const { masters: source } = config.mesos
   const { store } = config.overlay
   const leader = masters?.status().leader.leader
@@ -192,7 +202,7 @@ function listServers({ config, masters }: ClusterSources): readonly Server[] {
   const ensembles = [source, store].flatMap((url) => (url?.kind === 'zookeeper' ? url.servers : []))
   return [
     ...urls.map((url) => ({
-      name: 'a Mesos master',
+      name: MESOS_MASTER_NAME,
       host: new URL(url).hostname.replace(/^\[|\]$/g, ''),
     })),
     ...ensembles.map(({ host }) => ({ name: 'a ZooKeeper server', host })),

@@ -17,9 +17,11 @@ import type { OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import type { Ip } from '../model/ip.ts'
 import type { DnsOptions } from './config.ts'
 import {
+  ROUTE_PROTOCOL as DNS_ROUTE_PROTOCOL,
   findDnsListenerRoutesAndRules,
   maintainResolverAddresses,
 } from './resolver/listen-addresses.ts'
+import { listHostResolverAddresses } from './resolver/resolv-conf.ts'
 import {
   isNavstarHostResolver,
   planHostResolverChanges,
@@ -46,9 +48,11 @@ export type { ResolverFileChange } from './resolver/takeover.ts'
 export type { MesosMasterAddressReport } from './zones/codec.ts'
 export type { LocalDnsRecordSources } from './zones/publisher.ts'
 export {
+  DNS_ROUTE_PROTOCOL,
   decodeDnsGossipPayload,
   decodeDnsRecords,
   isNavstarHostResolver,
+  listHostResolverAddresses,
   openTaskNameSeniority,
   planHostResolverChanges,
   pointHostResolverAtNavstar,

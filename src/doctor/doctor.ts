@@ -18,6 +18,7 @@ import { systemRandom } from '../base/random.ts'
 import { toSingleLineStrings } from '../base/text.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { redactUrlCredentials } from '../config/option.ts'
+import { readRangeConflicts } from '../daemon/host-network.ts'
 import { findLocalAgentUrl } from '../discovery/discovery.ts'
 import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
 import { isNavstarHostResolver, readDnsListeners } from '../dns/dns.ts'
@@ -57,6 +58,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
   privileges: checkPrivileges,
   dataplanes: checkDataplanes,
   forwarding: checkForwarding,
+  'address ranges': checkRanges,
   'encrypted networks': checkEncryption,
   'neighbour tables': (_, running) => checkNeighbourTables(running?.gossip.members.alive ?? 0),
   'overlay store': ({ overlay }) => checkStoreAccess(overlay.store),
@@ -147,6 +149,26 @@ function diagnoseDataplane({
   return createPassedCheckResult(
     check,
     `${state === 'serves' ? 'chosen' : 'works, not chosen'}: ${reason}${lack}`,
+  )
+}
+
+/** Compares navstar's address ranges with the host's addresses, routes, resolvers and servers. */
+async function checkRanges(
+  config: DaemonConfig,
+  running: StatusView | undefined,
+): Promise<DoctorCheckResult[]> {
+  const check = 'address ranges'
+  const conflicts = running ? (running.rangeConflicts ?? []) : await readRangeConflicts(config)
+  if (conflicts.length === 0) return [createPassedCheckResult(check, 'not used by this host')]
+  const { hint } = new NavstarError('RANGE_CONFLICT', { attempt: check })
+  return conflicts.map(({ message, isExcluded }) =>
+    isExcluded
+      ? createWarningCheckResult(
+          check,
+          `${message}; navstar leaves those addresses to the host`,
+          hint,
+        )
+      : createFailedCheckResult(check, message, hint),
   )
 }
 

@@ -16,10 +16,12 @@ import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { type ExecCommand, execCommand as runHere } from '../base/exec.ts'
 import type { Log } from '../base/log.ts'
 import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
+import type { Table } from '../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import type { NftablesApi } from '../kernel/nftables.ts'
 import { hasNftables, type OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import {
+  distinguishesUntrackedUdp,
   type FirewallTableUpdate,
   findJumpRulePositions,
   NAVSTAR_CHAIN_NAME,
@@ -44,13 +46,15 @@ interface FirewallDependencies extends ServicesAndNetworksForFirewall {
    * default is the daemon's own namespace.
    */
   readonly host?: { readonly namespace: string; readonly run: ExecCommand }
+  /** Receives in the row `udp` whether a firewall distinguishes untracked UDP packets from new ones. */
+  readonly trackingNeeds?: Table<'udp', boolean>
 }
 
 /**
- * The firewall tables of iptables and firewalld, whose changes are watched through netlink. Changes
+ * The firewall tables of iptables, nftables.conf and firewalld, whose changes are watched through netlink. Changes
  * to other tables are detected by a periodic check.
  */
-const WATCHED = ['ip filter', 'ip6 filter', 'firewalld'] as const
+const WATCHED = ['ip filter', 'ip6 filter', 'filter', 'firewalld'] as const
 const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 10_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 30_000
 
@@ -62,7 +66,7 @@ const MAX_BACKOFF_MS = 30_000
  */
 export async function startFirewall(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
-  { services, backends, vipRanges, networks, bridges, host }: FirewallDependencies,
+  { services, backends, vipRanges, networks, bridges, host, trackingNeeds }: FirewallDependencies,
 ): Promise<void> {
   const { clock, random, scope } = ctx
   const log = ctx.log.child('firewall')
@@ -71,6 +75,7 @@ export async function startFirewall(
   const sync = new HostFirewallReconciler({
     nftables,
     inputs: () => readInputs(),
+    trackingNeeds,
     run: host?.run ?? runHere,
     log,
   })
@@ -157,6 +162,7 @@ interface FirewallSyncDependencies {
   readonly inputs: () => ForwardedTrafficToAccept
   readonly run: ExecCommand
   readonly log: Log
+  readonly trackingNeeds?: Table<'udp', boolean> | undefined
 }
 
 /**
@@ -168,6 +174,7 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   readonly #inputs: () => ForwardedTrafficToAccept
   readonly #run: ExecCommand
   readonly #log: Log
+  readonly #trackingNeeds: Table<'udp', boolean> | undefined
   #firewalls: readonly Firewall[] = []
   #generation: number | undefined
   /**
@@ -176,7 +183,8 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
    */
   #lastReadError = ''
 
-  constructor({ nftables, inputs: needs, run, log }: FirewallSyncDependencies) {
+  constructor({ nftables, inputs: needs, run, log, trackingNeeds }: FirewallSyncDependencies) {
+    this.#trackingNeeds = trackingNeeds
     this.#nftables = nftables
     this.#inputs = needs
     this.#run = run
@@ -187,7 +195,14 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     // Read the nftables generation counter before the rules, so that the next periodic check
     // detects a change made while the rules were being read.
     this.#generation = await this.#readGeneration()
-    const { firewalls, readError } = await tryReadFirewalls(this.#run)
+    // This never returns to false, because a firewall has no rules for a moment while it reloads.
+    let needsTracking = this.#trackingNeeds?.snapshot.rows.get('udp') ?? false
+    const { firewalls, readError } = await tryReadFirewalls(async (...call) => {
+      const listing = await this.#run(...call)
+      needsTracking ||= distinguishesUntrackedUdp(listing)
+      return listing
+    })
+    this.#trackingNeeds?.update([['udp', needsTracking]], true)
     this.#firewalls = firewalls
     // An undefined `#generation` means that the kernel lacks nftables support. The firewall
     // commands that use nftables are then expected to fail, so ignore the read error.

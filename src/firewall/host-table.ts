@@ -161,3 +161,23 @@ function isDenying({ effect }: HostFirewallRule, table: HostFirewallTable): bool
   if (effect.kind !== 'calls') return effect.kind === 'refuses'
   return chainRules(table, effect.chain).some((rule) => isDenying(rule, table))
 }
+
+/**
+ * Returns true if a firewall rule could treat an untracked UDP packet differently from a new one.
+ * Such a firewall may accept VXLAN only in the state `new`, so tunnel packets must stay tracked.
+ *
+ * @param listing the output of `iptables-save` or of `nft -j list`
+ */
+export function distinguishesUntrackedUdp(listing: string): boolean {
+  const isJson = listing.startsWith('{')
+  const rules = isJson ? listing.split('{"rule":').slice(1) : listing.split('\n')
+  return rules.some((rule) => {
+    const [state, tcpOnly] = isJson
+      ? [/"key": ?"state".*/s, /"protocol": ?"tcp"|"op": ?"==",[^\]]{0,80}?"right": ?"tcp"/]
+      : [/--(?:ct)?state \S+/, /(?<!! )-p tcp /]
+    const states = state.exec(rule)?.[0] ?? ''
+    // ufw fills its `track` chains only if the policy accepts the packet anyway.
+    if (tcpOnly.test(rule) || /^-A ufw6?-track-/.test(rule)) return false
+    return /\bnew\b/i.test(states) !== /\buntracked\b/i.test(states)
+  })
+}

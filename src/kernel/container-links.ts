@@ -23,7 +23,7 @@ import type { Link, LinkAddress } from './routes.ts'
 const CONTAINER_LINK_KINDS: readonly string[] = ['bridge', 'veth']
 
 /** The kinds of bridge ports that end on this host. Virtual machines use `tun`. */
-const LOCAL_PORT_KINDS: readonly string[] = ['veth', 'tun', 'dummy']
+export const LOCAL_PORT_KINDS: readonly string[] = ['veth', 'tun', 'dummy']
 
 /** The definition of the set `uplinks`, which a table needs for {@link matchContainerLinks}. */
 export const UPLINKS_NFT_SET: NftSetSpec = {

@@ -221,6 +221,9 @@ function wrapRoutes(native: NativeNamespace): RtnetlinkApi {
     defaultRouteLinks: () => readJson('default routes', () => native.defaultRouteLinks()),
     addresses: () => readJson('addresses', () => native.addresses()),
     routes: (protocol) => readJson('routes', () => native.routes(protocol)),
+    routesExcept: (protocols) => readJson('routes', () => native.routesExcept([...protocols])),
+    paths: (destinations, source) =>
+      readJson('routes', () => native.paths([...destinations], source)),
     rules: () => readJson('rules', () => native.rules()),
     neighbours: (links) => readJson('neighbours', () => native.neighbours(links && [...links])),
     applyRoutes: async (operations) =>

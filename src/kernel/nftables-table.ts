@@ -66,6 +66,18 @@ export async function observeNftTable(
   if (table === undefined || table.isDormant || !isIntact(table, structure)) {
     return { exists: table !== undefined, isIntact: false, elements: new Map() }
   }
+  return { exists: true, isIntact: true, elements: await readNftSetElements(nftables, structure) }
+}
+
+/**
+ * Reads the elements of these sets, which must exist.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`
+ */
+export async function readNftSetElements(
+  nftables: NftablesApi,
+  structure: Pick<NftTableDeclaration, 'name' | 'sets'>,
+): Promise<NftElementsBySet> {
   const elements = new Map<string, NftSetContents>()
   for (const [set, spec] of Object.entries(structure.sets)) {
     const { keyLength, valueLength = 0 } = spec
@@ -73,7 +85,7 @@ export async function observeNftTable(
     const { keys, values } = await nftables.elements(request)
     elements.set(set, unpack(spec, keys, values))
   }
-  return { exists: true, isIntact: true, elements }
+  return elements
 }
 
 /**

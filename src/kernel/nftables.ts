@@ -79,7 +79,7 @@ export type NftExpression =
     }
   | {
       readonly expr: 'nat'
-      readonly type: 'dnat'
+      readonly type: 'dnat' | 'snat'
       readonly family: 'ip' | 'ip6'
       readonly addressRegister: NftRegister
       readonly portRegister?: NftRegister

@@ -61,7 +61,8 @@ export async function* findOwnedRoutes(
 ): OwnedKernelObjectIterable {
   for (const rule of await kernel.routes.rules()) {
     if (rule.protocol !== protocol) continue
-    const name = `rule from ${rule.source ?? 'all'} lookup ${rule.table}`
+    const match = rule.destination ? `to ${rule.destination}` : `from ${rule.source ?? 'all'}`
+    const name = `rule ${match} lookup ${rule.table}`
     yield toRemovableKernelObject(kernel, name, [{ kind: 'deleteRule', rule }])
   }
   const routes = await kernel.routes.routes(protocol)

@@ -51,6 +51,9 @@ export interface LinkAddress {
   readonly scope: number
 }
 
+/** The `RTPROT_…` numbers of navstar's routes: two dataplanes, the overlay and DNS. */
+export const NAVSTAR_ROUTE_PROTOCOLS: readonly number[] = [117, 118, 119, 120]
+
 /** A route. The next hops of a multipath route are omitted. */
 export interface Route {
   /** A prefix such as `11.0.0.0/8`. The default route has `0.0.0.0/0` or `::/0`. */
@@ -71,6 +74,14 @@ export interface Route {
   readonly priority?: number
   /** The `onlink` flag: treats the gateway as directly reachable. Defaults to false. */
   readonly isOnlink?: boolean
+}
+
+/** The properties of a route that limit the size of its packets. */
+export interface RoutePath {
+  /** The outgoing links. A multipath route has several. */
+  readonly linkIndexes: readonly number[]
+  /** The route's own MTU (`mtu` in `ip route`). */
+  readonly mtu?: number
 }
 
 /** A policy routing rule (`ip rule`) that selects a routing table. */
@@ -142,6 +153,10 @@ export interface RtnetlinkApi {
   addresses(): Promise<readonly LinkAddress[]>
   /** Lists the routes of all tables, optionally only those with this `RTPROT_…` number. */
   routes(protocol?: number): Promise<readonly Route[]>
+  /** Lists the routes of all tables, except those with one of these `RTPROT_…` numbers. */
+  routesExcept(protocols: readonly number[]): Promise<readonly Route[]>
+  /** Looks up the routes from a local address to these destinations, and lists the distinct paths. */
+  paths(destinations: readonly Ip[], source?: Ip): Promise<readonly RoutePath[]>
   rules(): Promise<readonly RoutingRule[]>
   /** Lists neighbour and FDB entries, optionally only those of the links with these indexes. */
   neighbours(links?: readonly number[]): Promise<readonly Neighbour[]>

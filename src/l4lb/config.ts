@@ -1,5 +1,6 @@
 /** The load balancer's options and their defaults. */
-import type { Cidr } from '../model/cidr.ts'
+import type { Table } from '../base/table.ts'
+import type { Cidr, RangeInUse } from '../model/cidr.ts'
 import { parseCidr } from '../model/cidr.ts'
 import type { LocalityZone } from '../model/node.ts'
 import type { DataplaneKind } from './dataplane/dataplane.ts'
@@ -25,6 +26,8 @@ export interface L4lbOptions {
   readonly namespaceDirectory: string
   /** The ranges from which named VIPs get their addresses, at most one per address family. */
   readonly ranges: readonly Cidr[]
+  /** The addresses that this host needs for other purposes. The daemon keeps them up to date. */
+  readonly rangesInUse?: Table<string, RangeInUse>
   /**
    * The address ranges in which a task's label may request a fixed IP address for a VIP. By
    * default, all private addresses are allowed and public addresses are not. Listing a public range

@@ -54,6 +54,72 @@ export function cidrsOverlap(left: Cidr, right: Cidr): boolean {
   return cidrContains(left, right.base) || cidrContains(right, left.base)
 }
 
+/** Returns the prefix that contains only this address. */
+export function toHostPrefix(address: Ip): Cidr {
+  return { base: address, prefixLength: addressBitsOf(familyOf(address)) }
+}
+
+/** Returns the fewest prefixes that cover `range` without any address of `holes`. */
+export function subtractCidrs(range: Cidr, holes: readonly Cidr[]): readonly Cidr[] {
+  const inside = holes.filter((hole) => cidrsOverlap(hole, range))
+  if (inside.length === 0) return [range]
+  if (inside.some(({ prefixLength }) => prefixLength <= range.prefixLength)) return []
+  const family = familyOf(range.base)
+  const prefixLength = range.prefixLength + 1
+  const halfSize = 1n << BigInt(addressBitsOf(family) - prefixLength)
+  return [range.base, ipFromBigint(ipToBigint(range.base) + halfSize, family)].flatMap((base) =>
+    subtractCidrs({ base, prefixLength }, inside),
+  )
+}
+
+/** Addresses that a host needs to reach, and that navstar's ranges must therefore not capture. */
+export interface RangeInUse {
+  /** A description for operators, e.g. `the subnet of eth0`. */
+  readonly name: string
+  readonly cidr: Cidr
+  /**
+   * `uplink` is the subnet of a link to other machines, and `bridge` that of local containers. `node`
+   * is this node's address or a seed. `server` is any other single address.
+   */
+  readonly kind: 'uplink' | 'bridge' | 'route' | 'node' | 'server'
+}
+
+/** An overlap between one of navstar's ranges and addresses that the host uses. */
+export interface RangeConflict {
+  readonly message: string
+  /** True if navstar leaves the addresses to the host. Otherwise it may capture their traffic. */
+  readonly isExcluded: boolean
+}
+
+/**
+ * Returns the entries of `inUse` that conflict with one of navstar's ranges. A route to the whole
+ * range, or to more, is no conflict: operators add such routes to reach VIPs and containers.
+ */
+export function findUsedParts(range: Cidr, inUse: Iterable<RangeInUse>): readonly RangeInUse[] {
+  return [...inUse].filter(
+    ({ cidr, kind }) =>
+      (kind !== 'route' || cidr.prefixLength > range.prefixLength) && cidrsOverlap(cidr, range),
+  )
+}
+
+/** Each prefix costs a route or a rule, so a range is not split into more than this many. */
+export const MAX_PREFIXES_PER_RANGE = 128
+
+/**
+ * Returns the parts of a range in which a host may reject all addresses that navstar does not serve.
+ * There are none if the site's own machines are numbered from the range, because more of them are
+ * then likely to be behind the default route.
+ */
+export function listUnusedPrefixes(range: Cidr, inUse: Iterable<RangeInUse>): readonly Cidr[] {
+  const used = findUsedParts(range, inUse)
+  if (used.some(({ kind }) => kind === 'uplink' || kind === 'node')) return []
+  const unused = subtractCidrs(
+    range,
+    used.map(({ cidr }) => cidr),
+  )
+  return unused.length > MAX_PREFIXES_PER_RANGE ? [] : unused
+}
+
 /** A prefix that is already in use or has a special purpose. */
 export interface UnavailableIpRange {
   /** A name for the address range in error messages, e.g. `loopback` or `the VIP range`. */

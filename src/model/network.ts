@@ -166,3 +166,6 @@ export interface NodeOverlayAllocation {
   /** The node's VXLAN tunnel endpoint. Absent until one has been allocated. */
   readonly vtep?: Vtep
 }
+
+/** Matches the names of overlay bridges and VXLAN devices, both navstar's and those of DC/OS. */
+export const OVERLAY_LINK_NAME: RegExp = /^(m-|d-|vtep\d)/

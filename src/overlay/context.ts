@@ -7,6 +7,7 @@ import { uptime } from 'node:os'
 import { formatWallTime, pollUntil } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { Table } from '../base/table.ts'
+import type { RangeInUse } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'
@@ -34,6 +35,18 @@ export interface OverlayNetworkAndPeerTables {
   readonly peers: Table<NodeId, OverlayPeer>
   /** Returns this node's underlay address, or undefined until it is known. It can change. */
   readonly nodeIp: () => Ip | undefined
+  readonly host?: HostConstraints | undefined
+}
+
+/** The parts of the host's own configuration that the overlay must not disturb. */
+export interface HostConstraints {
+  /** The addresses that the host needs. The overlay's routes and rules leave them out. */
+  readonly rangesInUse: Table<string, RangeInUse>
+  /**
+   * The row `udp` is true if a firewall of the host treats untracked UDP packets differently from new
+   * ones. The table is incomplete until the firewalls have been read.
+   */
+  readonly trackingNeeds: Table<'udp', boolean>
 }
 
 /** Polls the node's underlay address every second and calls the listener when it has changed. */

@@ -70,11 +70,11 @@ import {
 } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
-export type { OverlayRepairSummary } from './context.ts'
+export type { HostConstraints, OverlayRepairSummary } from './context.ts'
 export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
 export { VXLAN_PORTS }
 
-interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp'> {
+interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp' | 'host'> {
   readonly gossip: IpsecPeerAndKeyTables & {
     /**
      * True while gossip checks whether another host, such as a cloned VM, is running with the same
@@ -148,6 +148,7 @@ export async function startOverlay(
   {
     gossip,
     nodeIp,
+    host: constraints,
     gossipPort,
     servers,
     vipRanges,
@@ -247,6 +248,7 @@ export async function startOverlay(
     ownSubnets,
     peers: peers.peers,
     nodeIp,
+    host: constraints,
     attachments: ipam.attachments,
     vtepRanges,
     reserved: [...vipRanges, ...listenAddresses],
@@ -256,7 +258,7 @@ export async function startOverlay(
     { ranges: options, probePort: gossipPort },
     // Give VXLAN only the networks that the IPsec component has approved. An encrypted network is
     // approved once the kernel has IPsec policies that drop its unencrypted packets.
-    { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp },
+    { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp, host: constraints },
   )
   const subsystems = [registry, allocator, ipam, peers, policy, portSecurity, ipsec, tunnel]
   return {
@@ -324,7 +326,7 @@ export interface DcosManagedOverlay extends Omit<OverlayNetworkAndPeerTables, 'n
 export async function startDcosOverlay(
   ctx: DaemonContext,
   ranges: VtepAddressRanges,
-  { gossip, nodeIp, gossipPort, servers, localAgent, allAgents }: DcosOverlayDependencies,
+  { gossip, nodeIp, host, gossipPort, servers, localAgent, allAgents }: DcosOverlayDependencies,
 ): Promise<DcosManagedOverlay> {
   const networks: OverlayNetworkAndPeerTables['networks'] = new Table()
   const ownSubnets: OverlayNetworkAndPeerTables['ownSubnets'] = new Table()
@@ -366,7 +368,7 @@ export async function startDcosOverlay(
   await startVxlan(
     ctx,
     { ranges, probePort: gossipPort },
-    { networks, ownSubnets: noSubnets, vteps, peers, nodeIp },
+    { networks, ownSubnets: noSubnets, vteps, peers, nodeIp, host },
   )
   return {
     networks,

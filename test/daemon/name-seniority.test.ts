@@ -2,6 +2,7 @@
  * Tests which claimant keeps a contested name. Each node runs the real publishers and resolvers for
  * both VIP names and task names, and the test copies gossip records between the nodes.
  */
+
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
@@ -11,11 +12,8 @@ import { openTaskNameSeniority, publishDnsRecords } from '../../src/dns/zones/pu
 import { decodeDnsRecords } from '../../src/dns/zones/records.ts'
 import { maintainDnsZones } from '../../src/dns/zones/zones.ts'
 import { BackendPublisher } from '../../src/l4lb/backends/publisher.ts'
-import { BackendRegistry } from '../../src/l4lb/backends/registry.ts'
-import {
-  DesiredServiceCalculator,
-  toBackendRecordChanges,
-} from '../../src/l4lb/balancer/desired-state.ts'
+import { BackendRegistry, toBackendRecordChanges } from '../../src/l4lb/backends/registry.ts'
+import { DesiredServiceCalculator } from '../../src/l4lb/balancer/desired-state.ts'
 import { L4LB_DEFAULTS } from '../../src/l4lb/config.ts'
 import { LocalTaskBackendTracker } from '../../src/l4lb/labels/local-backends.ts'
 import { cidrToVipRange } from '../../src/l4lb/vips/address-space.ts'

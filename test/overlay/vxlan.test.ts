@@ -5,14 +5,18 @@ import type { Vtep } from '../../src/model/network.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
-import { formatTunnelConfigChange, type VxlanKernelApi } from '../../src/overlay/vxlan/diff.ts'
+import {
+  chooseRulePriorities,
+  formatTunnelConfigChange,
+  type VxlanKernelApi,
+} from '../../src/overlay/vxlan/diff.ts'
 import { VxlanReconciler } from '../../src/overlay/vxlan/sync.ts'
+import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
 
 /** Returns a function that sets the peers of a node and lists the resulting kernel changes. */
 async function startPlanning(network = DCOS): Promise<(...peers: OverlayPeer[]) => string[]> {
-  const none = async () => []
-  const routes = { links: none, addresses: none, routes: none, rules: none, neighbours: none }
+  const routes = new FakeRouteTables({ links: [], addresses: [], routes: [] })
   const kernel = { routes, sysctls: { read: async () => new Map() } } as unknown as VxlanKernelApi
   const [self, vteps, peers] = [
     peerOf(1),
@@ -64,4 +68,17 @@ test('routes containers to a node IP through the tunnel, unless that address is 
   expect(changes).toContain(`route ${verified.nodeIp}/32`)
   expect(changes).toContain('route 9.0.3.0/24')
   expect(changes).not.toContain(`route ${unverified.nodeIp}/32`)
+})
+
+test.each([
+  [[], 0, [9999, 9999]],
+  [[10_000], 0, [9999, 9999]],
+  [[5270, 100], 0, [99, 99]],
+  [[1000], 32_765, [999, 32_765]],
+])('host rules at %j and the local rule at %i give the priorities %j', (host, local, expected) => {
+  const rules = [
+    { family: 4, priority: local, table: 255 } as const,
+    ...host.map((priority) => ({ family: 4, priority, table: 100 }) as const),
+  ]
+  expect(Object.values(chooseRulePriorities(rules))).toEqual(expected)
 })

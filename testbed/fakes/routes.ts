@@ -7,10 +7,12 @@ import type {
   Neighbour,
   Route,
   RouteOperation,
+  RoutePath,
   RoutingRule,
   RtnetlinkApi,
 } from '../../src/kernel/routes.ts'
-import { isIpv4 } from '../../src/model/ip.ts'
+import { cidrContains, parseCidr } from '../../src/model/cidr.ts'
+import { type Ip, isIpv4 } from '../../src/model/ip.ts'
 import { toOperationResult } from './errno.ts'
 import { changeLinks, changeRows, type Outcome, type RouteState } from './links.ts'
 
@@ -41,6 +43,24 @@ export class FakeRouteTables implements RtnetlinkApi {
   async routes(protocol?: number): Promise<readonly Route[]> {
     const { routes } = this.#state
     return protocol === undefined ? routes : routes.filter((each) => each.protocol === protocol)
+  }
+
+  async routesExcept(protocols: readonly number[]): Promise<readonly Route[]> {
+    return this.#state.routes.filter(({ protocol }) => !protocols.includes(protocol))
+  }
+
+  /** Finds the longest matching prefix in any table. The fake's routes have no MTU. */
+  async paths(destinations: readonly Ip[]): Promise<readonly RoutePath[]> {
+    const routes = this.#state.routes
+      .flatMap(({ destination, linkIndex }) => {
+        const cidr = parseCidr(destination)
+        return cidr === undefined || linkIndex === undefined ? [] : [{ cidr, linkIndex }]
+      })
+      .sort((left, right) => right.cidr.prefixLength - left.cidr.prefixLength)
+    const links = destinations.flatMap(
+      (address) => routes.find(({ cidr }) => cidrContains(cidr, address))?.linkIndex ?? [],
+    )
+    return [...new Set(links)].map((index) => ({ linkIndexes: [index] }))
   }
 
   /** The fake has only one namespace, so no veth has a far end in another one. */

@@ -39,6 +39,43 @@ impl NetworkNamespace {
         })
     }
 
+    /// Looks up the routes from `source` to these addresses, and lists the distinct paths. Text
+    /// that is not an IP address is skipped.
+    #[napi(catch_unwind)]
+    pub fn paths<'env>(
+        &self,
+        env: &'env Env,
+        destinations: Vec<String>,
+        source: Option<String>,
+    ) -> Result<PromiseRaw<'env, String>> {
+        let destinations: Vec<_> = destinations
+            .into_iter()
+            .filter_map(|text| text.parse().ok())
+            .collect();
+        let source = source.and_then(|text| text.parse().ok());
+        self.read(env, move |sockets| {
+            Ok(kernel::look_up_paths(
+                sockets.route()?,
+                &destinations,
+                source,
+            )?)
+        })
+    }
+
+    /// Lists the routes of all tables, except those with one of these protocols (`RTPROT_…`).
+    #[napi(catch_unwind)]
+    pub fn routes_except<'env>(
+        &self,
+        env: &'env Env,
+        protocols: Vec<u8>,
+    ) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, move |sockets| {
+            let mut routes = kernel::list_routes(sockets.route()?, None)?;
+            routes.retain(|route| !protocols.contains(&route.protocol));
+            Ok(routes)
+        })
+    }
+
     /// Lists all IPv4 and IPv6 addresses.
     #[napi(catch_unwind)]
     pub fn addresses<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, String>> {

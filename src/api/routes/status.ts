@@ -7,6 +7,7 @@ import { hostname } from 'node:os'
 import type { UserFacingError } from '../../base/errors.ts'
 import { VERSION } from '../../base/paths.ts'
 import { isNavstarHostResolver } from '../../dns/dns.ts'
+import type { RangeConflict } from '../../model/cidr.ts'
 import type { LocalNodeStatus } from '../../monitor/monitor.ts'
 import type { DaemonComponents } from '../components.ts'
 import {
@@ -50,6 +51,8 @@ export interface StatusView {
   readonly refusedConfig?: UserFacingError | undefined
   /** Set while another process holds a TCP port of the API. */
   readonly apiProblem?: UserFacingError | undefined
+  /** The overlaps between navstar's address ranges and the host's addresses. Absent if there is none. */
+  readonly rangeConflicts?: readonly RangeConflict[]
   /** True if an operator has drained this host. */
   readonly isDrained?: boolean | undefined
   readonly agentIp?: string | undefined
@@ -68,6 +71,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
   const { mesos, masters } = discovery
   const { kind, reason } = l4lb.dataplaneSwitch.choice
   const losses = state.losses()
+  const rangeConflicts = components.rangeConflicts?.() ?? []
   return {
     dataplane: { kind, reason },
     l4lb: l4lb.balancer.status(),
@@ -85,6 +89,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     ],
     refusedConfig: refusedConfig?.(),
     apiProblem: components.apiProblems?.()[0],
+    ...(rangeConflicts.length > 0 && { rangeConflicts }),
     isDrained: components.isHostDrained?.(),
     agentIp: mesos.agentIp(),
     dns: await describeDnsStatus(dns),
@@ -157,6 +162,8 @@ export function createLocalNodeStatusReader(
 function describeConfigProblem({
   refusedConfig,
   apiProblems,
+  rangeConflicts,
 }: DaemonComponents): string | undefined {
-  return refusedConfig?.() ? 'the last good configuration is used' : apiProblems?.()[0]?.message
+  if (refusedConfig?.()) return 'the last good configuration is used'
+  return (apiProblems?.()[0] ?? rangeConflicts?.().find(({ isExcluded }) => !isExcluded))?.message
 }

@@ -180,6 +180,7 @@ export function isNodeHealthy(view: StatusView): boolean {
   const { l4lb, gossip, mesos, sources, overlay, dns, state, refusedConfig } = view
   if (refusedConfig !== undefined || view.apiProblem !== undefined) return false
   if (gossip.problems !== undefined) return false
+  if (view.rangeConflicts?.some(({ isExcluded }) => !isExcluded)) return false
   const isCurrent = [...mesos.sources, ...sources].every(
     ({ state }) => state === 'current' || state === 'absent',
   )
@@ -209,11 +210,20 @@ export function formatNodeStatus(view: StatusView): string {
     ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
     ...(dns.addresses.length > 0 || dns.lastError ? [dnsCells(view)] : []),
     ...sourceRows(view),
+    ...rangeRows(view),
     ...(configError ? [['config', 'stale', `the last good one is used: ${configError}`]] : []),
     ...(view.apiProblem ? [['api', 'failing', view.apiProblem.message]] : []),
     ...state.problems.map(({ message }) => ['state', 'failing', message]),
     ...(state.losses ?? []).map(({ message }) => ['state', 'recovered', message]),
   ]).join('\n')
+}
+
+function rangeRows({ rangeConflicts = [] }: StatusView): string[][] {
+  return rangeConflicts.map(({ message, isExcluded }) =>
+    isExcluded
+      ? ['ranges', 'degraded', `${message}; navstar leaves those addresses to the host`]
+      : ['ranges', 'failing', `${message}; see navstar doctor`],
+  )
 }
 
 function drainRows({ isDrained }: StatusView): string[][] {

@@ -64,7 +64,7 @@ import { DNS_PORT, type DnsOptions, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../c
  * The `rtm_protocol` value that marks the routes for the DNS addresses. navstar's dataplanes and
  * overlay networks use 117 to 119.
  */
-const ROUTE_PROTOCOL = 120
+export const ROUTE_PROTOCOL = 120
 
 const LOCAL_TABLE = 255
 const TYPE_LOCAL = 2

@@ -156,3 +156,14 @@ export async function readTextOrEmpty(path: string): Promise<string> {
     return ''
   }
 }
+
+/** Returns the address of every resolver that the host uses or used before navstar, by any path. */
+export async function listHostResolverAddresses({
+  resolvConfPath: path = RESOLV_CONF_PATH,
+}: {
+  readonly resolvConfPath?: string
+}): Promise<readonly Ip[]> {
+  const files = [path, getResolvConfBackupPath(path), SYSTEMD_RESOLVED_UPSTREAMS_PATH]
+  const texts = await Promise.all(files.map((file) => readTextOrEmpty(file).catch(() => '')))
+  return texts.flatMap(parseResolvConf).map(({ address }) => address)
+}

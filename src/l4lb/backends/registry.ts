@@ -459,3 +459,19 @@ class RemoteBackendIndex {
 function nameOf(vip: Vip): string {
   return vip.kind === 'named' ? vip.name : vip.address
 }
+
+/** The backend records that changed. A removed record appears with `isPresent` set to false. */
+export type BackendRecordChanges = Iterable<readonly [record: BackendRecord, isPresent: boolean]>
+
+/** Converts a change notification from the backend table to a list of changed backend records. */
+export function* toBackendRecordChanges({
+  snapshot: { rows },
+  keys,
+  before,
+}: TableChange<BackendRecordKey, BackendRecord>): Generator<readonly [BackendRecord, boolean]> {
+  for (const key of keys) {
+    const record = rows.get(key)
+    const latest = record ?? before.get(key)
+    if (latest !== undefined) yield [latest, record !== undefined]
+  }
+}

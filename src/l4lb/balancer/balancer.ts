@@ -23,6 +23,7 @@ import type { VipDnsName } from '../../model/dns-name.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { LocalityZone, NodeId } from '../../model/node.ts'
 import { formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
+import { type BackendRecordChanges, toBackendRecordChanges } from '../backends/registry.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { Dataplane, DataplaneOperation } from '../dataplane/dataplane.ts'
 import { DeadConnectionReaper } from '../health/dead-connections.ts'
@@ -34,12 +35,7 @@ import type { TenantAddressPolicy } from '../vips/address-policy.ts'
 import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import type { VipNameOwners } from '../vips/name-owners.ts'
-import {
-  type BackendRecordChanges,
-  DesiredServiceCalculator,
-  type ServiceRecalculationOptions,
-  toBackendRecordChanges,
-} from './desired-state.ts'
+import { DesiredServiceCalculator, type ServiceRecalculationOptions } from './desired-state.ts'
 import type { StartupKernelBackendMerger } from './inherited-services.ts'
 import { DataplaneServiceSynchronizer } from './sync.ts'
 import { type BackendStatus, BackendWeightCalculator, listBackendStatuses } from './weights.ts'
@@ -199,6 +195,7 @@ export class Balancer {
       }) ?? (() => undefined),
       this.#startup?.onLocalChange?.(() => this.#onLocalChange()) ?? (() => undefined),
       policy.onChange((isPolicyChanged) => this.#applyChanges([], { isPolicyChanged })),
+      policy.onRangeConflictChange(() => this.#applyChanges([], { isEverythingStale: true })),
     ]
     this.#applyChanges([...records.snapshot.rows.values()].map((record) => [record, true]))
     metrics.dataplane.set({ dataplane: dataplane.kind }, 1)

@@ -10,8 +10,7 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { NavstarError } from '../../base/errors.ts'
-import type { TableChange } from '../../base/table.ts'
-import { type BackendRecord, type BackendRecordKey, vipKeyOf } from '../../model/backend.ts'
+import { type BackendRecord, vipKeyOf } from '../../model/backend.ts'
 import { isSameEndpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
 import type { LocalityZone } from '../../model/node.ts'
@@ -27,7 +26,8 @@ import {
   type VipOptionName,
   type VipOptions,
 } from '../../model/vip.ts'
-import type { TenantAddressPolicy } from '../vips/address-policy.ts'
+import type { BackendRecordChanges } from '../backends/registry.ts'
+import { removeServicesInHostNetworks, type VipAddressRules } from '../vips/address-policy.ts'
 import type { VipAddressQuarantine } from '../vips/address-quarantine.ts'
 import type { VipAllocator } from '../vips/allocator.ts'
 import { resolveNameCollision, type VipNameOwners } from '../vips/name-owners.ts'
@@ -53,22 +53,6 @@ interface Candidate {
   readonly service: Service
 }
 
-/** The backend records that changed. A removed record appears with `isPresent` set to false. */
-export type BackendRecordChanges = Iterable<readonly [record: BackendRecord, isPresent: boolean]>
-
-/** Converts a change notification from the backend table to a list of changed backend records. */
-export function* toBackendRecordChanges({
-  snapshot: { rows },
-  keys,
-  before,
-}: TableChange<BackendRecordKey, BackendRecord>): Generator<readonly [BackendRecord, boolean]> {
-  for (const key of keys) {
-    const record = rows.get(key)
-    const latest = record ?? before.get(key)
-    if (latest !== undefined) yield [latest, record !== undefined]
-  }
-}
-
 /** Maps the key of each changed service to its new value, or to undefined if it was deleted. */
 export type ChangedServicesByKey = ReadonlyMap<ServiceKey, Service | undefined>
 
@@ -86,6 +70,7 @@ export interface ServiceRecalculationOptions extends NodeAddressAndZone {
    * again.
    */
   readonly isPolicyChanged?: (address: Ip) => boolean
+  readonly isEverythingStale?: boolean
 }
 
 /** Keeps the desired services up to date as backends and the addresses of named VIPs change. */
@@ -93,7 +78,7 @@ export class DesiredServiceCalculator {
   /** Ranks the labels that map to one DNS name. Without it, the label that sorts first wins. */
   nameOwners: Pick<VipNameOwners, 'labelTimesOf'> | undefined
   readonly #allocator: VipAllocator
-  readonly #policy: Pick<TenantAddressPolicy, 'refusalOf'>
+  readonly #policy: VipAddressRules
   readonly #previous: PreviousVipAddresses
   readonly #quarantine: VipAddressQuarantine | undefined
   /**
@@ -117,7 +102,7 @@ export class DesiredServiceCalculator {
    */
   constructor(
     addresses: VipAllocator,
-    rules: Pick<TenantAddressPolicy, 'refusalOf'>,
+    rules: VipAddressRules,
     drainMs: number = 0,
     quarantine?: VipAddressQuarantine,
   ) {
@@ -172,10 +157,12 @@ export class DesiredServiceCalculator {
       nowMs = 0,
       moved = [],
       isPolicyChanged,
+      isEverythingStale,
       isComplete = true,
     }: ServiceRecalculationOptions,
   ): ChangedServicesByKey {
-    const touched = new Set(nodeIp === this.#location.nodeIp ? [] : this.#groups.keys())
+    const isStale = isEverythingStale || nodeIp !== this.#location.nodeIp
+    const touched = new Set(isStale ? this.#groups.keys() : [])
     this.#location = { nodeIp, zone }
     for (const name of [...moved, ...this.#previous.expire(nowMs)]) touched.add(`named:${name}`)
     // Group the changes by VIP object identity first. That is cheaper than building a string key
@@ -308,6 +295,7 @@ export class DesiredServiceCalculator {
       ? this.#applyPolicy(address, records)
       : resolveNameCollision(key.slice(6), records, { isGone, owners: this.nameOwners })
     const services = this.#buildServices(key, accepted)
+    const conflicts = removeServicesInHostNetworks(services, this.#policy)
     const affected = this.#applyQuarantine(key, group, services)
     for (const each of new Set([...group.services.keys(), ...services.keys()])) {
       if (!before.has(each)) before.set(each, this.#candidates.get(each)?.[0]?.service)
@@ -315,7 +303,7 @@ export class DesiredServiceCalculator {
     }
     group.services = services
     group.isContested = address === undefined && accepted.length < records.length
-    group.problems = [...problems, ...findOptionConflicts(accepted)]
+    group.problems = [...problems, ...conflicts, ...findOptionConflicts(accepted)]
     if (address !== undefined && this.#quarantine?.allows(address, undefined) === false) {
       const attempt = `serve ${address}`
       group.problems = [...group.problems, new NavstarError('VIP_ADDRESS_COLLISION', { attempt })]
@@ -594,6 +582,5 @@ function findOptionConflicts(records: readonly BackendRecord[]): readonly Navsta
 type Count = readonly [value: VipOptions[VipOptionName], count: number]
 
 function byCountAndText([left, leftCount]: Count, [right, rightCount]: Count): number {
-  if (leftCount !== rightCount) return rightCount - leftCount
-  return String(left) < String(right) ? -1 : 1
+  return rightCount - leftCount || (String(left) < String(right) ? -1 : 1)
 }

@@ -50,12 +50,12 @@ export async function openDataplane(
   kind: DataplaneKind,
   { options, nodeIp, log }: OpenDataplaneOptions,
 ): Promise<Dataplane> {
-  const { ranges } = options
+  const { ranges, rangesInUse } = options
   if (kind !== 'ebpf') {
     const namespace = await openNamespace(undefined, undefined, { hasConntrackThread: true })
     return kind === 'ipvs'
-      ? new IpvsDataplane(namespace, { ranges, nodeIp })
-      : new NftablesDataplane(namespace, { ranges, nodeIp })
+      ? new IpvsDataplane(namespace, { ranges, rangesInUse, nodeIp })
+      : new NftablesDataplane(namespace, { ranges, rangesInUse, nodeIp })
   }
   const cgroup = await resolveCgroup(options)
   await preparePinDirectory(options.pinDirectory)

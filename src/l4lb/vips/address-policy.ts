@@ -10,6 +10,7 @@
  * infrastructure and from the other machines on the host's links.
  */
 import { networkInterfaces } from 'node:os'
+import { NavstarError } from '../../base/errors.ts'
 import type { Table } from '../../base/table.ts'
 import { findListeners } from '../../kernel/listeners.ts'
 import { type PortMapping, portMappingHostAddressOf } from '../../model/attachment.ts'
@@ -17,14 +18,17 @@ import {
   addressBitsOf,
   type Cidr,
   cidrContains,
+  findUsedParts,
   formatCidr,
   isHostDependentAddress,
   NON_UNICAST_RANGES,
   PRIVATE_RANGES,
+  type RangeInUse,
   type UnavailableIpRange,
 } from '../../model/cidr.ts'
 import { familyOf, type Ip, ipToBigint, isWildcard, parseIp } from '../../model/ip.ts'
 import type { Protocol } from '../../model/port.ts'
+import type { Service, ServiceKey } from '../../model/vip.ts'
 import { type L4lbOptions, VIP_ALLOW_DEFAULTS } from '../config.ts'
 
 /**
@@ -34,7 +38,8 @@ import { type L4lbOptions, VIP_ALLOW_DEFAULTS } from '../config.ts'
 export type RangesForbiddenForVipsTable = Table<string, UnavailableIpRange>
 
 /** The configuration of the policy. `allowed` is the option `vip-allow`. */
-export interface TenantPolicyOptions extends Pick<L4lbOptions, 'ranges' | 'allowed'> {
+export interface TenantPolicyOptions
+  extends Pick<L4lbOptions, 'ranges' | 'rangesInUse' | 'allowed'> {
   readonly gossipPort?: number
   /** The ports that navstar needs on the host, even while it does not listen on them. */
   readonly ownPorts?: Readonly<Record<Protocol, readonly number[]>>
@@ -51,6 +56,11 @@ export class TenantAddressPolicy {
    * because they can be looked up directly.
    */
   #wide: { readonly revision: number; readonly ranges: readonly UnavailableIpRange[] }
+  /** A cached list of the host's networks that overlap a VIP range. */
+  #conflicts: { readonly revision: number; readonly networks: readonly RangeInUse[] } = {
+    revision: -1,
+    networks: [],
+  }
 
   constructor(options: TenantPolicyOptions, reserved: RangesForbiddenForVipsTable) {
     this.#options = options
@@ -71,6 +81,8 @@ export class TenantAddressPolicy {
     const owners = this.#ownersOf(address)
     const reserved = owners.find(({ use }) => use === undefined || use === 'containers')
     if (reserved !== undefined) return `it belongs to ${reserved.name}`
+    const conflict = this.rangeConflictOf(address)
+    if (conflict !== undefined) return conflict
     if (
       [...this.#options.ranges, ...this.#allowedRanges].some((range) =>
         cidrContains(range, address),
@@ -82,6 +94,28 @@ export class TenantAddressPolicy {
       return `it is a public address; to allow it, ${this.#describeHowToAllow(address)}`
     if (!this.#isDefaultReplaced(address)) return undefined
     return `vip-allow names other private addresses; to allow this one, ${this.#describeHowToAllow(address)}`
+  }
+
+  /**
+   * Returns the reason why this host cannot serve an address of a VIP range: it lies in a network to
+   * which the host is connected or has a route. A single address in use does not count, because
+   * operators assign or route VIPs individually to announce them.
+   */
+  rangeConflictOf(address: Ip): string | undefined {
+    const { ranges, rangesInUse } = this.#options
+    if (rangesInUse === undefined) return undefined
+    const { revision, rows } = rangesInUse.snapshot
+    if (revision !== this.#conflicts.revision) {
+      const used = ranges.flatMap((range) => findUsedParts(range, rows.values()))
+      this.#conflicts = {
+        revision,
+        networks: used.filter(({ cidr }) => !isHostRange(formatCidr(cidr))),
+      }
+    }
+    const network = this.#conflicts.networks.find(({ cidr }) => cidrContains(cidr, address))
+    if (network === undefined || !ranges.some((range) => cidrContains(range, address)))
+      return undefined
+    return `it is in ${formatCidr(network.cidr)}, ${network.name} on this host`
   }
 
   /**
@@ -142,6 +176,11 @@ export class TenantAddressPolicy {
     })
   }
 
+  /** Calls `listener` when {@link rangeConflictOf} may have changed. Returns an unsubscribe function. */
+  onRangeConflictChange(listener: () => void): () => void {
+    return this.#options.rangesInUse?.onChange(listener) ?? (() => undefined)
+  }
+
   /** True if `vip-allow` forbids the unlisted private addresses of this address's IP version. */
   #isDefaultReplaced(address: Ip): boolean {
     const family = familyOf(address)
@@ -181,6 +220,30 @@ export class TenantAddressPolicy {
     }
     return this.#wide.ranges
   }
+}
+
+/** The checks of {@link TenantAddressPolicy} that decide whether a VIP is served. */
+export type VipAddressRules = Pick<TenantAddressPolicy, 'refusalOf'> &
+  Partial<Pick<TenantAddressPolicy, 'rangeConflictOf'>>
+
+/**
+ * Removes a VIP's services at addresses that lie in a network of this host, and returns an error for
+ * each such address. A named VIP keeps its address, so that all nodes still agree on it.
+ */
+export function removeServicesInHostNetworks(
+  services: Map<ServiceKey, Service>,
+  rules: VipAddressRules,
+): readonly NavstarError[] {
+  const errors: NavstarError[] = []
+  for (const [key, { address, name }] of services) {
+    const cause = rules.rangeConflictOf?.(address)
+    if (cause === undefined) continue
+    services.delete(key)
+    const attempt = `serve ${name ?? 'a VIP'} at ${address}`
+    if (!errors.some(({ message }) => message.includes(attempt)))
+      errors.push(new NavstarError('RANGE_CONFLICT', { attempt, cause }))
+  }
+  return errors
 }
 
 /** Returns true for the first host address of a node's subnet, which is on that node's bridge. */

@@ -33,6 +33,7 @@ import {
   type NetworkDefinition,
   type NetworkId,
   type NetworkName,
+  OVERLAY_LINK_NAME,
   parseNetworkId,
 } from '../../model/network.ts'
 import {
@@ -502,12 +503,11 @@ function assertNoOverlaps(attempt: string, conflicts: readonly string[]): void {
   throw new NavstarError('NETWORK_INVALID', { attempt, cause: conflicts.join('; ') })
 }
 
-/** Matches the names of overlay bridges and VXLAN devices, both navstar's and those of DC/OS. */
-const OVERLAY_LINK = /^(m-|d-|vtep\d)/
-
 /** Returns the subnets of this host's interfaces, except those of overlay networks. */
 export function listHostSubnets(): readonly UnavailableIpRange[] {
-  const links = Object.entries(networkInterfaces()).filter(([link]) => !OVERLAY_LINK.test(link))
+  const links = Object.entries(networkInterfaces()).filter(
+    ([link]) => !OVERLAY_LINK_NAME.test(link),
+  )
   return links.flatMap(([link, addresses = []]) =>
     addresses.flatMap(({ address, cidr: text }) => {
       const cidr = parseCidr(text ?? '')

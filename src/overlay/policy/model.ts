@@ -13,7 +13,7 @@ import {
   type PortMapping,
   portMappingHostAddressOf,
 } from '../../model/attachment.ts'
-import { type Cidr, cidrContains, parseCidr } from '../../model/cidr.ts'
+import { type Cidr, cidrContains, parseCidr, type RangeInUse } from '../../model/cidr.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { Network, NodeSubnet } from '../../model/network.ts'
@@ -57,6 +57,10 @@ export interface NetworkPolicySnapshot {
   readonly tunnelAddresses: readonly Ip[]
   /** The bridges and veths that lead to other machines, as nftables set elements. */
   readonly uplinks: NftSetContents
+  /** Whether tunnel packets bypass conntrack. Undefined until the host's firewalls have been read. */
+  readonly isTunnelUntracked?: boolean | undefined
+  /** The addresses that the host needs for other purposes. */
+  readonly rangesInUse?: readonly RangeInUse[]
   readonly reserved: readonly Cidr[]
   readonly attachments: readonly AttachedContainerInterface[]
   readonly ports: readonly PortMappingWithHostAddress[]
@@ -81,6 +85,7 @@ export function takeNetworkPolicySnapshot(
   if (!networks.isComplete || !ownSubnets.isComplete || !attachments.isComplete) return undefined
   const hostAddresses = host.addresses.map(({ address }) => address)
   const nodeIp = inputs.nodeIp()
+  const needsTracking = inputs.host?.trackingNeeds.snapshot.rows.get('udp')
   const mapped = hostAddresses.filter((address) =>
     [...reserved, ...UNMAPPED].every((range) => !cidrContains(range, address)),
   )
@@ -94,6 +99,8 @@ export function takeNetworkPolicySnapshot(
     hostAddresses,
     tunnelAddresses: nodeIp && hostAddresses.includes(nodeIp) ? [nodeIp] : hostAddresses,
     uplinks: buildUplinkElements(host, nodeIp),
+    isTunnelUntracked: needsTracking === undefined ? undefined : !needsTracking,
+    rangesInUse: [...(inputs.host?.rangesInUse.snapshot.rows.values() ?? [])],
     reserved,
     attachments: [...attachments.rows.values()],
     ports: maps,

@@ -101,6 +101,8 @@ export async function startOverlayPolicyEnforcer(
     }
     scope.defer(table.onChange(onChange))
   }
+  for (const table of inputs.host ? [inputs.host.rangesInUse, inputs.host.trackingNeeds] : [])
+    scope.defer(table.onChange(() => loop.wake()))
   scope.defer(peers.onChange(({ keys }) => void sync.admitNodes(keys)))
   // Waiting for a round ends the pause between rounds. The reconciler logs a failure.
   onNodeIpChange(ctx, inputs.nodeIp, () => void loop.waitUntilApplied().catch(() => undefined))

@@ -10,7 +10,10 @@
  * - `ports-*` translate port mappings. They run after the VIPs in table `navstar` (priority −110)
  *   and before standard destination NAT (−100).
  * - `masquerade` applies source NAT to traffic that leaves the overlay, except to nodes reached
- *   through the tunnel, and to port-mapped connections whose replies would bypass this host.
+ *   through the tunnel, and to port-mapped connections whose replies would bypass this host. It also
+ *   applies to containers of other bridges that send into the tunnel.
+ * - `invalid` and `resets` handle packets that conntrack marks invalid, such as segments outside the
+ *   TCP window. NAT skips them, so they would leak a container's address or provoke a reset.
  * - `loopback` keeps containers from reaching services on 127.0.0.1. Port mappings on that address
  *   need `route_localnet` on the bridges, which would otherwise expose those services.
  * - `tunnel-*` authenticate VXLAN packets; see `tunnel-rules.ts`.
@@ -19,6 +22,7 @@
  * flushed from conntrack, so that the list survives a daemon restart.
  */
 
+import { matchContainerLinks } from '../../kernel/container-links.ts'
 import type { NftBaseChainHook, NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
   addressToHex,
@@ -26,6 +30,8 @@ import {
   buildDestinationLookupKeyExpressions,
   buildDnatExpression,
   buildOriginalDestinationLoadExpressions,
+  COUNT_AND_DROP,
+  CT_STATE,
   concatNftTypes,
   FIRST_NFT_REGISTER,
   filterHook,
@@ -36,6 +42,7 @@ import {
   LOOPBACK_IFINDEX_HEX,
   lookupInSet,
   matchAddressRange,
+  matchAnyCtBit,
   matchFamily,
   matchInputInterfacePrefix,
   matchTransportProtocol,
@@ -49,7 +56,7 @@ import type {
   NftSetContents,
   NftTableDeclaration,
 } from '../../kernel/nftables-table.ts'
-import { type Cidr, lastAddressOf } from '../../model/cidr.ts'
+import { type Cidr, findUsedParts, lastAddressOf, subtractCidrs } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily, type Ipv4 } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import { protocolToNumber } from '../../model/port.ts'
@@ -95,8 +102,11 @@ export function buildOverlayNftTable(): NftTableDeclaration {
             : [...antiSpoofingRules(4), ...antiSpoofingRules(6)]),
           ...isolationRules(4),
           ...isolationRules(6),
+          ...(hook === 'forward' ? [[...IS_INVALID, gotoChain('invalid')]] : []),
         ],
       })),
+      { name: 'invalid', rules: [...invalidPacketRules(4), ...invalidPacketRules(6)] },
+      { name: 'resets', rules: [INVALID_RESET_RULE] },
       { name: 'ports-prerouting', hook: nat('prerouting', PRIORITY.ports), rules: PORT_RULES },
       { name: 'ports-output', hook: nat('output', PRIORITY.ports), rules: PORT_RULES },
       {
@@ -186,8 +196,27 @@ const RESETS_RULE: NftRule = [
   { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
   { expr: 'bitwise', sreg: R0, dreg: R0, mask: '04', xor: '00' },
   { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
-  { expr: 'verdict', code: 'accept' },
+  gotoChain('resets'),
 ]
+
+const IS_INVALID: NftRule = matchAnyCtBit('state', CT_STATE.invalid)
+
+/**
+ * An invalid segment of a masqueraded connection is not translated back, so it reaches this host's
+ * TCP stack, which has no socket for it and responds with a reset. Conntrack knows no connection for
+ * that reset either. This rule drops it, because it would end the container's connection.
+ */
+const INVALID_RESET_RULE: NftRule = [
+  ...IS_INVALID,
+  { expr: 'meta', key: 'oif', dreg: R0 },
+  { expr: 'cmp', op: 'neq', sreg: R0, bytes: LOOPBACK_IFINDEX_HEX },
+  ...COUNT_AND_DROP,
+]
+
+/** Drops an invalid packet if a valid one with the same addresses would be masqueraded. */
+function invalidPacketRules(family: IpFamily): NftRule[] {
+  return matchMasqueradedPackets(family).map((match) => [...match, ...COUNT_AND_DROP])
+}
 
 function isolationRules(family: IpFamily): NftRule[] {
   const [source, destination] = [
@@ -244,26 +273,34 @@ function masqueradeRules(family: IpFamily): NftRule[] {
     { expr: 'cmp', op: 'neq', sreg: next, bytes: 'ffffffff' },
     { expr: 'masquerade' },
   ]
-  const toOutside = ['networks', 'tunnels', 'nodes'].flatMap((set) => [
-    buildAddressLoadExpression(family, 'destination'),
-    { ...lookupInSet(`${set}${family}`), isInverted: true },
-  ])
-  const toUnverifiedNode = [
-    buildAddressLoadExpression(family, 'destination'),
-    lookupInSet(`unverified${family}`),
-  ]
   return [
-    ...[toOutside, toUnverifiedNode].map(
-      (destination): NftRule => [
-        ...matchFamily(family),
-        buildAddressLoadExpression(family, 'source'),
-        lookupInSet(`networks${family}`),
-        ...destination,
-        { expr: 'masquerade' },
-      ],
-    ),
+    ...matchMasqueradedPackets(family).map((match): NftRule => [...match, { expr: 'masquerade' }]),
     [...matchFamily(family), ...loadPair(family), lookupInSet(`neighbours${family}`), ...own],
     ...(family === 4 ? [[...fromLoopback(), ...own]] : []),
+  ]
+}
+
+/** Returns one match for each kind of packet whose destination has no route back to its source. */
+function matchMasqueradedPackets(family: IpFamily): NftRule[] {
+  const match = (end: 'source' | 'destination', set: string, isInverted = false): NftRule => [
+    buildAddressLoadExpression(family, end),
+    { ...lookupInSet(`${set}${family}`), ...(isInverted && { isInverted }) },
+  ]
+  const toTunnel: NftRule = [
+    { expr: 'meta', key: 'oifname', dreg: R0 },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: Buffer.from('vtep').toString('hex') },
+  ]
+  const fromOverlay = [...matchFamily(family), ...match('source', 'networks')]
+  const toOutside = ['networks', 'tunnels', 'nodes'].flatMap((set) =>
+    match('destination', set, true),
+  )
+  return [
+    [...fromOverlay, ...toOutside],
+    [...fromOverlay, ...match('destination', 'unverified')],
+    // Other nodes have no route through the tunnel to bridges such as `docker0`.
+    ...matchContainerLinks([...matchFamily(family), ...match('source', 'networks', true)]).map(
+      (rule) => [...toTunnel, ...rule],
+    ),
   ]
 }
 
@@ -323,12 +360,15 @@ export function buildOverlayNftSetElements(
   const retained = facts.hasAllNodes
     ? []
     : [...programmed].filter(([set]) => set.startsWith('nodes'))
-  const elements = [...buildElements(4, facts), ...buildElements(6, facts)]
+  const elements = [...buildElements(4, facts, programmed), ...buildElements(6, facts, programmed)]
   const known = new Map(retained)
   const devices = [PLAINTEXT_VXLAN_DEVICE, ...facts.networks.map(selectVxlanDevice)]
+  const ports = toSetElements(devices.map(({ port }) => port.toString(16).padStart(4, '0')))
+  const isUntracked = facts.isTunnelUntracked ?? Boolean(programmed.get('untracked-ports')?.size)
   return new Map([
     ['isolated-bridges', toSetElements(bridges)],
-    ['tunnel-ports', toSetElements(devices.map(({ port }) => port.toString(16).padStart(4, '0')))],
+    ['tunnel-ports', ports],
+    ['untracked-ports', isUntracked ? ports : toSetElements([])],
     ['uplinks', facts.uplinks],
     ...elements.map(([set, all]) => [set, new Map([...(known.get(set) ?? []), ...all])] as const),
   ])
@@ -340,11 +380,19 @@ export function buildNodeElements(nodeIps: readonly Ip[]): NftElementsBySet {
   return new Map([...byFamily].map(([set, all]) => [set, toSetElements(all.map(addressToHex))]))
 }
 
-function buildElements(family: IpFamily, facts: NetworkPolicySnapshot): [string, NftSetContents][] {
+function buildElements(
+  family: IpFamily,
+  facts: NetworkPolicySnapshot,
+  programmed: NftElementsBySet,
+): [string, NftSetContents][] {
   const isOwn = (address: Ip) => familyOf(address) === family
   const networks = disjointSpans(facts.networks, family)
   const isolated = networks.filter(({ network }) => network.isIsolated)
   const encrypted = networks.filter(({ network }) => network.isEncrypted)
+  const toOwnedElements = (selected: readonly NetworkSpan[]) =>
+    toSetElements(
+      selected.flatMap(({ cidr }) => excludeHostParts(cidr, facts, programmed)).map(spanHex),
+    )
   const spans = (intervals: readonly Cidr[]) =>
     intervals.filter(({ base }) => isOwn(base)).map(spanOf)
   const intervals = spans(facts.ownSubnets.flatMap(({ subnets }) => subnets))
@@ -352,18 +400,50 @@ function buildElements(family: IpFamily, facts: NetworkPolicySnapshot): [string,
   const unverified = facts.peers.filter((peer) => peer.hasUnverifiedNodeIp && isOwn(peer.nodeIp))
   const ports = facts.ports.filter(({ host }) => isOwn(host.address))
   return [
-    [`networks${family}`, toSetElements(networks.map(spanHex))],
-    [`isolated${family}`, toSetElements(isolated.map(spanHex))],
+    [`networks${family}`, toOwnedElements(networks)],
+    [`isolated${family}`, toOwnedElements(isolated)],
     [`allowed${family}`, toSetElements(allowedPairs(networks))],
     [`sources${family}`, toSetElements(networks.map(sourceHex))],
     [`tunnels${family}`, toSetElements(spans(facts.vtepRanges).map(spanHex))],
     [`nodes${family}`, toSetElements(nodes.filter(isOwn).map(addressToHex))],
     [`unverified${family}`, toSetElements(unverified.map(({ nodeIp }) => addressToHex(nodeIp)))],
     [`local${family}`, toSetElements(facts.tunnelAddresses.filter(isOwn).map(addressToHex))],
-    [`encrypted${family}`, toSetElements(encrypted.map(spanHex))],
+    [`encrypted${family}`, toOwnedElements(encrypted)],
     [`neighbours${family}`, toSetElements(intervals.map((subnet) => pairHex(subnet, subnet)))],
     [`ports${family}`, new Map(ports.map(portElement))],
   ]
+}
+
+/**
+ * Returns a network's range without the parts that the host uses itself, which count as outside the
+ * overlay. A part that overlaps the subnet of any node stays inside, so that it remains isolated.
+ * While the peers are loading, no part leaves the overlay that the kernel's table has inside.
+ */
+function excludeHostParts(
+  range: Cidr,
+  facts: NetworkPolicySnapshot,
+  programmed: NftElementsBySet,
+): readonly Span[] {
+  const current = facts.hasAllNodes
+    ? []
+    : [...(programmed.get(`networks${familyOf(range.base)}`)?.keys() ?? [])]
+  const isInside = ({ first }: Span) =>
+    current.some((key) => key.slice(0, first.length) <= first && first <= key.slice(first.length))
+  const used = findUsedParts(range, facts.rangesInUse ?? []).filter(
+    ({ cidr }) => !isInside(spanOf(cidr)),
+  )
+  if (used.length === 0) return [spanOf(range)]
+  const blocks = [...facts.ownSubnets, ...facts.peers.flatMap((peer) => peer.blocks)]
+  const allocated = blocks.flatMap(({ subnets }) => subnets)
+  const holes = used.flatMap(({ cidr }) => subtractCidrs(cidr, allocated))
+  const spans: Span[] = []
+  for (const { first, last } of subtractCidrs(range, holes).map(spanOf)) {
+    const previous = spans.at(-1)
+    if (previous && BigInt(`0x${previous.last}`) + 1n === BigInt(`0x${first}`))
+      spans[spans.length - 1] = { first: previous.first, last }
+    else spans.push({ first, last })
+  }
+  return spans
 }
 
 /** An address range as fixed-length hexadecimal strings, which sort in address order. */
@@ -374,6 +454,7 @@ interface Span {
 
 interface NetworkSpan extends Span {
   readonly network: Network
+  readonly cidr: Cidr
 }
 
 function spanOf(cidr: Cidr): Span {
@@ -392,7 +473,7 @@ function disjointSpans(networks: readonly Network[], family: IpFamily): NetworkS
     if (range === undefined) continue
     const { first, last } = spanOf(range.cidr)
     const isApart = chosen.every((other) => other.first > last || other.last < first)
-    if (isApart) chosen.push({ network, first, last })
+    if (isApart) chosen.push({ network, cidr: range.cidr, first, last })
   }
   return chosen
 }

@@ -124,7 +124,14 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   get facts(): NetworkPolicySnapshot | undefined {
     const { networks, ownSubnets, attachments, peers } = this.#inputs
     const snapshots = [networks, ownSubnets, attachments, peers].map(({ snapshot }) => snapshot)
-    const sources = [...snapshots, this.#host, this.#inputs.nodeIp()]
+    const { rangesInUse, trackingNeeds } = this.#inputs.host ?? {}
+    const sources = [
+      ...snapshots,
+      rangesInUse?.snapshot,
+      trackingNeeds?.snapshot,
+      this.#host,
+      this.#inputs.nodeIp(),
+    ]
     if (sources.some((source, index) => source !== this.#sources[index])) {
       this.#sources = sources
       this.#facts = this.#host && takeNetworkPolicySnapshot(this.#inputs, this.#host)

@@ -8,6 +8,10 @@
  * - A container on a bridge without port security, such as `docker0`, cannot use a node's address.
  * - Addresses of encrypted networks never pass the plaintext VXLAN device.
  *
+ * Tunnel packets between nodes bypass conntrack, because each inner flow has its own outer source port
+ * and would take two more entries. The set `untracked-ports` is empty if the host's firewall needs them
+ * to be tracked (ADR 27).
+ *
  * The rules see ports after port mappings and VIPs have been translated. They belong to the table
  * that older versions also manage, so that a rollback removes them before their list of nodes gets
  * out of date.
@@ -50,6 +54,7 @@ const PRIORITY = { beforeNat: -300, filter: -10, afterNat: 200 } as const
  */
 export const TUNNEL_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
   'tunnel-ports': { keyLength: 2, keyType: NFT_DATA_TYPES.port },
+  'untracked-ports': { keyLength: 2, keyType: NFT_DATA_TYPES.port },
   uplinks: UPLINKS_NFT_SET,
   ...Object.fromEntries(
     forBothFamilies((family) => {
@@ -71,7 +76,13 @@ export function buildTunnelChains(): NftChain[] {
       hook: filterHook('prerouting', PRIORITY.beforeNat),
       rules: arrivalRules(),
     },
-    { name: 'from-node-address', rules: nodeAddressRules() },
+    { name: 'from-node-address', rules: [...nodeAddressRules(), ...notrackRules('destination')] },
+    {
+      name: 'tunnel-notrack',
+      hook: filterHook('output', PRIORITY.beforeNat),
+      rules: [[...matchTunnelPort('destination', 'untracked-ports'), gotoChain('to-tunnel-port')]],
+    },
+    { name: 'to-tunnel-port', rules: notrackRules('source') },
     { name: 'from-encrypted-address', rules: encryptedAddressRules() },
     {
       name: 'tunnel-input',
@@ -141,6 +152,18 @@ function nodeAddressRules(): NftRule[] {
   ])
 }
 
+/** Exempts VXLAN between this node, which is at the end `here` of the packet, and another node. */
+function notrackRules(here: 'source' | 'destination'): NftRule[] {
+  return forBothFamilies((family): NftRule[] => [
+    [
+      ...matchTunnelPort('destination', 'untracked-ports'),
+      ...matchAddress(family, here, 'local'),
+      ...(here === 'source' ? matchAddress(family, 'destination', 'nodes') : []),
+      { expr: 'notrack' },
+    ],
+  ])
+}
+
 /** A packet from an encrypted network is genuine only if it is local or has arrived in ESP. */
 function encryptedAddressRules(): NftRule[] {
   return [
@@ -187,12 +210,12 @@ function plaintextRules(link: 'iifname' | 'oifname', family: IpFamily): NftRule[
   ])
 }
 
-function matchTunnelPort(end: 'source' | 'destination'): NftExpression[] {
+function matchTunnelPort(end: 'source' | 'destination', set = 'tunnel-ports'): NftExpression[] {
   const offset = end === 'source' ? 0 : 2
   return [
     ...UDP,
     { expr: 'payload', base: 'transport', offset, length: 2, dreg: R0 },
-    lookupInSet('tunnel-ports'),
+    lookupInSet(set),
   ]
 }
 

@@ -1,12 +1,23 @@
 /**
  * Computes the kernel objects that the tunnels need, without any I/O. This node needs VXLAN
- * devices, bridges, their addresses, and a rule and a reject route per network. Each peer needs
+ * devices, bridges, their addresses, and rules and a reject route per network. Each peer needs
  * static neighbour and FDB entries and routes, so the devices never flood or learn.
  */
 
 import { BlockList } from 'node:net'
 import type { VxlanParameters } from '../../kernel/routes.ts'
-import { type Cidr, cidrContains, formatCidr } from '../../model/cidr.ts'
+import {
+  type Cidr,
+  cidrContains,
+  cidrsOverlap,
+  findUsedParts,
+  formatCidr,
+  listUnusedPrefixes,
+  MAX_PREFIXES_PER_RANGE,
+  type RangeInUse,
+  subtractCidrs,
+  toHostPrefix,
+} from '../../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint, isIpv4 } from '../../model/ip.ts'
 import { linkLocalOf, type Mac } from '../../model/mac.ts'
 import {
@@ -25,6 +36,7 @@ import {
   ENCRYPTED_VXLAN_DEVICE,
   MAIN_ROUTING_TABLE,
   PLAINTEXT_VXLAN_DEVICE,
+  ROUTING_RULE_PRIORITY,
   selectVxlanDevice,
   type VxlanDevice,
 } from './devices.ts'
@@ -42,6 +54,11 @@ export interface LocalNodeTunnelConfig {
   readonly nodeIp: Ip
   /** The link that has the node's IP address. Undefined if no link has it, as behind some NATs. */
   readonly underlay: { readonly mtu: number } | undefined
+  /** The smallest MTU on the way to the peers. The default is the MTU of `underlay`. */
+  readonly pathMtu?: number | undefined
+  readonly rulePriorities?: { readonly source: number; readonly destination: number }
+  /** The addresses that the host needs for other purposes, if they overlap an overlay range. */
+  readonly rangesInUse?: readonly RangeInUse[]
   /**
    * The VXLAN devices that this node needs. One device carries all unencrypted overlay networks,
    * and a second carries all encrypted ones.
@@ -65,7 +82,8 @@ export interface DesiredLink {
 export function buildDesiredLinks(node: LocalNodeTunnelConfig): readonly DesiredLink[] {
   const { networks, ownSubnets, vtep, nodeIp, underlay, devices } = node
   const leasedNetworks = new Set(ownSubnets.map(({ networkId }) => networkId))
-  const mtuOf = (device: VxlanDevice) => computeTunnelMtu(underlay?.mtu, nodeIp, device)
+  const mtuOf = (device: VxlanDevice) =>
+    computeTunnelMtu(node.pathMtu ?? underlay?.mtu, nodeIp, device)
   const tunnels = devices.map((device): DesiredLink => {
     const { name, vni, port } = device
     const vxlan = { vni, port, ...(underlay && { local: nodeIp }), isLearning: false }
@@ -90,7 +108,8 @@ export function buildLocalRoutingEntries(node: LocalNodeTunnelConfig): readonly 
   return [
     ...node.devices.flatMap((device) => vtepAddresses(device, node)),
     ...node.ownSubnets.flatMap((subnet) => gatewayAddresses(subnet, node)),
-    ...[...node.networks.values()].flatMap(networkEntries),
+    ...[...node.networks.values()].flatMap((network) => networkEntries(network, node)),
+    ...destinationRules(node),
   ]
 }
 
@@ -132,17 +151,43 @@ function gatewayAddresses(
  * routing table for packets from the network's containers, so that they reach node IPs through the
  * tunnel. The route keeps packets for unallocated subnets from following the default route.
  */
-function networkEntries(network: Network): readonly RoutingEntrySpec[] {
+function networkEntries(
+  network: Network,
+  { rulePriorities, rangesInUse = [] }: LocalNodeTunnelConfig,
+): readonly RoutingEntrySpec[] {
   const table =
     selectVxlanDevice(network) === PLAINTEXT_VXLAN_DEVICE
       ? CONTAINER_TO_NODE_ROUTING_TABLE
       : ENCRYPTED_TRAFFIC_ROUTING_TABLE
-  return network.ranges.flatMap(({ cidr }): readonly RoutingEntrySpec[] => {
-    const range = formatCidr(cidr)
-    return [
-      { kind: 'rule', family: familyOf(cidr.base), source: range, table },
-      { kind: 'route', destination: range, table: MAIN_ROUTING_TABLE },
-    ]
+  const priority = rulePriorities?.source ?? ROUTING_RULE_PRIORITY
+  return network.ranges.flatMap(({ cidr }): readonly RoutingEntrySpec[] => [
+    { kind: 'rule', family: familyOf(cidr.base), source: formatCidr(cidr), table, priority },
+    ...listUnusedPrefixes(cidr, rangesInUse).map(
+      (prefix) =>
+        ({ kind: 'route', destination: formatCidr(prefix), table: MAIN_ROUTING_TABLE }) as const,
+    ),
+  ])
+}
+
+/**
+ * Returns the rules that select the main table for packets to containers and VTEPs. Without them, a
+ * host's rule such as `from 10.0.0.1 lookup 100` would send those packets to its default gateway.
+ */
+function destinationRules(node: LocalNodeTunnelConfig): readonly RoutingEntrySpec[] {
+  const { networks, ranges, rulePriorities, rangesInUse = [] } = node
+  const priority = rulePriorities?.destination ?? ROUTING_RULE_PRIORITY
+  const containers = [...networks.values()].flatMap((each) => each.ranges.map(({ cidr }) => cidr))
+  const vteps = containers.length > 0 ? [widenVtepRangeIfDefault(ranges), ranges.vtepRange6] : []
+  return [...containers, ...vteps].flatMap((range) => {
+    const used = findUsedParts(range, rangesInUse).map(({ cidr }) => cidr)
+    const unused = subtractCidrs(range, used)
+    return (unused.length > MAX_PREFIXES_PER_RANGE ? [range] : unused).map((prefix) => ({
+      kind: 'rule',
+      family: familyOf(prefix.base),
+      destination: formatCidr(prefix),
+      table: MAIN_ROUTING_TABLE,
+      priority,
+    }))
   })
 }
 
@@ -219,16 +264,24 @@ function needsHostRoute(
 /**
  * Splits a peer's subnets into those of unencrypted and those of encrypted networks, which use
  * different VXLAN devices. A subnet is skipped if this node does not know its network, or if it
- * lies outside that network's address range.
+ * lies outside that network's address range. It is also skipped if it overlaps the subnet of one of
+ * this host's links, from which its route would cut the host off.
  */
-function groupSubnetsByDevice({ blocks }: OverlayPeer, { networks }: LocalNodeTunnelConfig) {
+function groupSubnetsByDevice(
+  { blocks }: OverlayPeer,
+  { networks, rangesInUse = [] }: LocalNodeTunnelConfig,
+) {
+  const isOnLink = (subnet: Cidr) =>
+    rangesInUse.some(
+      ({ kind, cidr }) => (kind === 'uplink' || kind === 'bridge') && cidrsOverlap(cidr, subnet),
+    )
   const subnets = { plaintext: [] as Cidr[], encrypted: [] as Cidr[] }
   for (const { network: name, networkId, subnets: advertised } of blocks) {
     const network = networks.get(name)
     if (network === undefined || network.id !== networkId) continue
     const side =
       selectVxlanDevice(network) === PLAINTEXT_VXLAN_DEVICE ? subnets.plaintext : subnets.encrypted
-    side.push(...advertised.filter((subnet) => isWithin(subnet, network)))
+    side.push(...advertised.filter((subnet) => isWithin(subnet, network) && !isOnLink(subnet)))
   }
   return subnets
 }
@@ -254,10 +307,6 @@ function blockListOf(network: Network): BlockList {
     blockLists.set(network, list)
   }
   return list
-}
-
-function toHostPrefix(address: Ip): Cidr {
-  return { base: address, prefixLength: isIpv4(address) ? 32 : 128 }
 }
 
 /**

@@ -61,7 +61,7 @@ export const ENCRYPTED_TRAFFIC_ROUTING_TABLE = 43
 /** The kernel's main routing table (`RT_TABLE_MAIN`). */
 export const MAIN_ROUTING_TABLE = 254
 
-/** The priority of the overlay's policy routing rules (`ip rule`). */
+/** The priority of the overlay's routing rules (`ip rule`), unless the host has earlier rules. */
 export const ROUTING_RULE_PRIORITY = 9999
 
 /**
@@ -77,12 +77,12 @@ const IP_BYTES = { 4: 20, 6: 40 } as const
 const ESP_BYTES = 37
 
 /** The MTU to assume if the underlay link is unknown. */
-const ETHERNET_MTU = 1500
+export const ETHERNET_MTU = 1500
 
 /**
  * Returns the underlay MTU minus the encapsulation overhead, e.g. 1450 for 1500.
  *
- * @param underlayMtu the MTU of the link that has the node's IP address
+ * @param underlayMtu the smallest MTU on the way to the peers
  */
 export function computeTunnelMtu(
   underlayMtu: number | undefined,

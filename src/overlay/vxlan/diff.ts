@@ -1,18 +1,26 @@
 /**
  * Reads the links, addresses, routes, rules, neighbours and FDB entries of the VXLAN tunnels from
- * the kernel, and computes the changes that bring them to the desired state. Only
- * `readTunnelsFromKernel` performs I/O.
+ * the kernel, and computes the changes that bring them to the desired state. It also decides which
+ * netlink events require a new read. Only `readTunnelsFromKernel` performs I/O.
  */
 import type { TableRowDiff } from '../../base/entry-cache.ts'
 import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
-import type { Link, VxlanParameters } from '../../kernel/routes.ts'
+import type { KernelEvent } from '../../kernel/operation.ts'
+import type { Link, RoutingRule, VxlanParameters } from '../../kernel/routes.ts'
+import { cidrContains, parseCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { DesiredLink } from './desired-state.ts'
 import {
+  CONTAINER_TO_NODE_ROUTING_TABLE,
+  computeTunnelMtu,
+  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
   ENCRYPTED_VXLAN_DEVICE,
+  ETHERNET_MTU,
+  MAIN_ROUTING_TABLE,
   NAVSTAR_INTERFACE_ALIAS,
   OVERLAY_ROUTE_PROTOCOL_ID,
   PLAINTEXT_VXLAN_DEVICE,
+  ROUTING_RULE_PRIORITY,
 } from './devices.ts'
 import {
   formatRoutingEntry,
@@ -21,7 +29,7 @@ import {
   neighbourToEntryForDiffing,
   type RoutingEntryForDiffing,
   routeToEntryForDiffing,
-  routingRuleToEntryForDiffing,
+  routingRulesToEntriesForDiffing,
 } from './entries.ts'
 
 /**
@@ -166,6 +174,36 @@ export interface KernelTunnelSnapshot {
   readonly isFullDump: boolean
   /** The link that has the node's IP address. */
   readonly underlay: Link | undefined
+  /** The links that tunnel packets use, and the smallest MTU of those links and their routes. */
+  readonly path: { readonly links: readonly string[]; readonly mtu: number | undefined }
+  readonly rulePriorities: RulePriorities
+}
+
+/** The priorities of the rules that match on a network as the source, and as the destination. */
+export interface RulePriorities {
+  readonly source: number
+  readonly destination: number
+}
+
+/** A larger MTU was taken from `lo` by a previous version. */
+const MAX_JUMBO_MTU = 16_384
+const LOCAL_ROUTING_TABLE = 255
+const DEFAULT_ROUTING_TABLE = 253
+
+/**
+ * Chooses priorities just ahead of the host's own rules, which could otherwise send overlay traffic to
+ * a table with a default route. The rules for destinations stay behind the rule for local addresses.
+ * Priority 0 is not used by default, because `ip rule add` would then give it to every new rule.
+ */
+export function chooseRulePriorities(rules: readonly RoutingRule[]): RulePriorities {
+  const standard = [LOCAL_ROUTING_TABLE, MAIN_ROUTING_TABLE, DEFAULT_ROUTING_TABLE]
+  const foreign = rules.filter(
+    ({ protocol, table }) => protocol !== OVERLAY_ROUTE_PROTOCOL_ID && !standard.includes(table),
+  )
+  const first = Math.min(ROUTING_RULE_PRIORITY + 1, ...foreign.map(({ priority }) => priority))
+  const source = Math.max(0, first - 1)
+  const local = rules.filter(({ table }) => table === LOCAL_ROUTING_TABLE)
+  return { source, destination: Math.max(source, ...local.map(({ priority }) => priority)) }
 }
 
 /** Returns true if the interface name is that of one of the overlay's two VXLAN devices. */
@@ -185,10 +223,14 @@ export function buildDisableIpv6SysctlPath(link: string): string {
  */
 export async function readTunnelsFromKernel(
   { routes, sysctls }: VxlanKernelApi,
-  nodeIp: Ip | undefined,
+  { nodeIp, peerIps }: { readonly nodeIp: Ip | undefined; readonly peerIps: readonly Ip[] },
   isFullDump: boolean,
 ): Promise<KernelTunnelSnapshot> {
-  const [all, addresses] = await Promise.all([routes.links(), routes.addresses()])
+  const [all, addresses, rules] = await Promise.all([
+    routes.links(),
+    routes.addresses(),
+    routes.rules(),
+  ])
   const ours = all.filter(({ name, alias }) => {
     return alias === NAVSTAR_INTERFACE_ALIAS || isTunnelDevice(name) || name.startsWith('m-')
   })
@@ -204,26 +246,81 @@ export async function readTunnelsFromKernel(
     const link = own.get(address.linkIndex)
     return link === undefined ? [] : (linkAddressToEntryForDiffing(address, link) ?? [])
   })
-  const more = isFullDump ? await readTables(routes, names) : []
+  const ownRules = rules.filter(({ protocol }) => protocol === OVERLAY_ROUTE_PROTOCOL_ID)
+  const more = isFullDump ? await readTables(routes, names, ownRules) : []
   const underlay = all.find(({ index }) => index === underlayIndex)
-  return { links: new Map(links), entries: [...found, ...more], isFullDump, underlay }
+  const carriers = all.filter(
+    ({ index, isLoopback, kind }) => !own.has(index) && !isLoopback && kind !== 'dummy',
+  )
+  const path = await readPath(routes, carriers, { underlay, nodeIp, peerIps })
+  const rulePriorities = chooseRulePriorities(rules)
+  return {
+    links: new Map(links),
+    entries: [...found, ...more],
+    isFullDump,
+    underlay,
+    path,
+    rulePriorities,
+  }
+}
+
+/**
+ * Finds the smallest MTU of the routes to the peers and of the link that has the node's IP address.
+ * Without either, the default routes are used.
+ *
+ * @param carriers the links that can carry tunnel packets, which excludes loopback and dummy links
+ */
+async function readPath(
+  routes: VxlanKernelApi['routes'],
+  carriers: readonly Link[],
+  {
+    underlay,
+    nodeIp,
+    peerIps,
+  }: { underlay: Link | undefined; nodeIp: Ip | undefined; peerIps: readonly Ip[] },
+): Promise<KernelTunnelSnapshot['path']> {
+  const paths = peerIps.length > 0 ? await routes.paths(peerIps, underlay && nodeIp) : []
+  const select = (indexes: readonly (number | undefined)[]) =>
+    carriers.filter(({ index }) => indexes.includes(index))
+  const known = select([underlay?.index, ...paths.flatMap(({ linkIndexes }) => linkIndexes)])
+  const links = known.length > 0 ? known : select(await routes.defaultRouteLinks())
+  const mtus = [...links, ...paths].flatMap(({ mtu }) => mtu || [])
+  return {
+    links: links.map(({ name }) => name),
+    mtu: mtus.length > 0 ? Math.min(...mtus) : undefined,
+  }
+}
+
+/**
+ * Returns the MTU from which that of the tunnels is derived. It does not rise while the peers are
+ * loading, because a peer behind a narrow link may still be missing.
+ */
+export function choosePathMtu(
+  { path, links }: KernelTunnelSnapshot,
+  nodeIp: Ip,
+  hasAllPeers: boolean,
+): number {
+  const device = links.get(PLAINTEXT_VXLAN_DEVICE.name)
+  const overhead = ETHERNET_MTU - computeTunnelMtu(ETHERNET_MTU, nodeIp, PLAINTEXT_VXLAN_DEVICE)
+  const current = device && device.mtu + overhead
+  if (path.mtu === undefined)
+    return current !== undefined && current <= MAX_JUMBO_MTU ? current : ETHERNET_MTU
+  return hasAllPeers ? path.mtu : Math.min(path.mtu, current ?? path.mtu)
 }
 
 async function readTables(
   routes: VxlanKernelApi['routes'],
   names: ReadonlyMap<number, string>,
+  rules: readonly RoutingRule[],
 ): Promise<readonly RoutingEntryForDiffing[]> {
   const devices = [...names].filter(([, name]) => isTunnelDevice(name)).map(([index]) => index)
-  const [actual, rules, neighbours] = await Promise.all([
+  const [actual, neighbours] = await Promise.all([
     routes.routes(OVERLAY_ROUTE_PROTOCOL_ID),
-    routes.rules(),
     devices.length === 0 ? [] : routes.neighbours(devices),
   ])
   return [
     ...actual.map((route) => routeToEntryForDiffing(route, names)),
-    ...rules
-      .filter(({ protocol }) => protocol === OVERLAY_ROUTE_PROTOCOL_ID)
-      .map(routingRuleToEntryForDiffing),
+    ...routingRulesToEntriesForDiffing(rules),
     ...neighbours.flatMap(
       (each) => neighbourToEntryForDiffing(each, names.get(each.linkIndex) ?? '') ?? [],
     ),
@@ -235,4 +332,111 @@ export function mapLinkNamesToIfindex(
   links: Iterable<Pick<Link, 'name' | 'index'>>,
 ): IfindexByLinkName {
   return new Map([...links].map(({ name, index }) => [name, index]))
+}
+
+/**
+ * The tunnel configuration that navstar expects the kernel to have. A netlink event that does not
+ * match it was caused by another program.
+ */
+interface ExpectedState {
+  /**
+   * The IP addresses, routes, routing rules and neighbour entries that the kernel should have. The
+   * map's values are their expected attributes, formatted as text.
+   */
+  readonly known: ReadonlyMap<string, string>
+  readonly indices: IfindexByLinkName
+  /** The names of the link that has the node's IP address, and of the links to the peers. */
+  readonly underlay: readonly (string | undefined)[]
+}
+
+/**
+ * Specifies which kernel state to reread after a netlink event.
+ *
+ * - `tables`: links, addresses, routes, rules and neighbours.
+ * - `links`: only links and addresses.
+ * - `underlay`: the same as `links`, but used when the host's own links, routes or rules changed. Such
+ *   an event is not reported as an external change to the tunnels.
+ */
+export type KernelStateToReread = 'tables' | 'links' | 'underlay'
+
+const DEVICES = [PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE]
+const TABLES = [
+  MAIN_ROUTING_TABLE,
+  CONTAINER_TO_NODE_ROUTING_TABLE,
+  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
+]
+
+/**
+ * Decides whether a netlink event requires rereading the tunnel configuration from the kernel, and
+ * how much of it. Returns undefined for an event that does not concern the tunnels or that matches
+ * the expected configuration.
+ */
+export function findInvalidation(
+  event: KernelEvent,
+  expected: ExpectedState,
+  peerIps: readonly Ip[],
+): KernelStateToReread | undefined {
+  const { kind, subject } = event
+  switch (kind) {
+    case 'overflow':
+      return subject === 'nftables' ? undefined : 'tables'
+    case 'link':
+      return classifyLinkEvent(subject, expected)
+    case 'address':
+      return 'links'
+    case 'route':
+      if (isOurRoute(subject, expected)) return 'tables'
+      return isRouteToPeer(subject, peerIps) ? 'underlay' : undefined
+    case 'rule':
+      return isOurRule(subject) ? 'tables' : 'underlay'
+    case 'neighbour':
+      return isExpectedNeighbour(event, expected) ? undefined : 'tables'
+    default:
+      return undefined
+  }
+}
+
+function classifyLinkEvent(
+  name: string,
+  { underlay }: ExpectedState,
+): KernelStateToReread | undefined {
+  if (isTunnelDevice(name)) return 'tables'
+  if (underlay.includes(name)) return 'underlay'
+  return name.startsWith('m-') ? 'links' : undefined
+}
+
+function isOurRoute(destination: string, { known }: ExpectedState): boolean {
+  const places = TABLES.map((table) => `${destination} table ${table}`)
+  return places.some((place) => known.has(`route ${place}`) || known.has(`reject ${place}`))
+}
+
+function isRouteToPeer(destination: string, peerIps: readonly Ip[]): boolean {
+  const prefix = parseCidr(destination)
+  return prefix?.prefixLength === 0 || peerIps.some((ip) => prefix && cidrContains(prefix, ip))
+}
+
+function isOurRule(subject: string): boolean {
+  const [priority, table = 0] = subject.split(' ').map(Number)
+  return priority === ROUTING_RULE_PRIORITY || TABLES.includes(table)
+}
+
+/**
+ * Returns true if a netlink event about a neighbour or FDB entry can be ignored, because the
+ * entries that navstar installed are still correct. For example, the kernel itself adds and removes
+ * unresolved neighbours on the VXLAN devices.
+ */
+function isExpectedNeighbour(
+  { subject, isRemoval }: KernelEvent,
+  expected: ExpectedState,
+): boolean {
+  const { known, indices } = expected
+  const [number, address, mac] = subject.split(' ')
+  const device = DEVICES.find(({ name }) => indices.get(name) === Number(number))
+  if (device === undefined) return true
+  const { name: link } = device
+  const neighbour = known.get(`neighbour ${address} dev ${link}`)
+  const isForwarding = known.get(`forwarding ${mac} dev ${link}`) === `dst ${address}`
+  if (isRemoval) return neighbour === undefined && !isForwarding
+  if (mac === '-') return neighbour === undefined
+  return isForwarding || neighbour === `lladdr ${mac}`
 }

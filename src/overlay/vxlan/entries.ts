@@ -15,6 +15,7 @@ import type {
 import type { Ip, IpFamily } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import {
+  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
   MAIN_ROUTING_TABLE,
   OVERLAY_ROUTE_PROTOCOL_ID,
   REJECT_ROUTE_METRIC,
@@ -34,8 +35,11 @@ export type RoutingEntrySpec =
       readonly kind: 'rule'
       readonly family: IpFamily
       /** The source prefix that the rule matches, in CIDR notation. */
-      readonly source: string
+      readonly source?: string
+      /** The destination prefix that the rule matches. A rule has either this or `source`. */
+      readonly destination?: string
       readonly table: number
+      readonly priority: number
     }
   /** A static ARP or NDP entry that maps a VTEP address to its MAC. */
   | { readonly kind: 'neighbour'; readonly link: string; readonly address: Ip; readonly mac: Mac }
@@ -104,8 +108,12 @@ function toKeyAndValue(spec: RoutingEntrySpec): readonly [key: string, state: st
         words('via', via.gateway, 'dev', via.link),
       ]
     }
-    case 'rule':
-      return [`rule from ${spec.source} lookup ${spec.table}`, '']
+    case 'rule': {
+      const { source = 'anywhere', destination, table, priority } = spec
+      const match = destination === undefined ? `from ${source}` : `to ${destination}`
+      const value = priority === ROUTING_RULE_PRIORITY ? '' : `priority ${priority}`
+      return [`rule ${match} lookup ${table}`, value]
+    }
     case 'neighbour':
       return [words('neighbour', spec.address, 'dev', spec.link), words('lladdr', spec.mac)]
     case 'forwarding':
@@ -135,14 +143,8 @@ export function toNetlinkOperation(
 ): RouteOperation | undefined {
   const isAddition = action === 'add'
   if (spec.kind === 'rule') {
-    const { family, source, table } = spec
-    const rule = {
-      family,
-      source,
-      table,
-      priority: ROUTING_RULE_PRIORITY,
-      protocol: OVERLAY_ROUTE_PROTOCOL_ID,
-    }
+    const { kind: _, ...selectors } = spec
+    const rule = { ...selectors, protocol: OVERLAY_ROUTE_PROTOCOL_ID }
     return { kind: isAddition ? 'addRule' : 'deleteRule', rule }
   }
   if (spec.kind === 'route') {
@@ -217,16 +219,30 @@ export function routeToEntryForDiffing(
 }
 
 /**
- * Converts one of navstar's routing rules, as read from the kernel, to text form for comparison.
+ * Converts navstar's routing rules, in the kernel's order, to text form for comparison.
+ *
+ * A rule for a destination must follow the rules of encrypted networks, which would otherwise send
+ * through the plaintext device. Rules of equal priority apply in the order of their creation, so a
+ * misplaced rule is marked as different and thereby recreated.
  */
-export function routingRuleToEntryForDiffing(rule: RoutingRule): RoutingEntryForDiffing {
-  const { family, source = 'anywhere', table, priority } = rule
-  const difference = priority === ROUTING_RULE_PRIORITY ? '' : `priority ${priority}`
-  return observedEntry(
-    { kind: 'rule', family, source, table },
-    { kind: 'deleteRule', rule },
-    difference,
-  )
+export function routingRulesToEntriesForDiffing(
+  rules: readonly RoutingRule[],
+): readonly RoutingEntryForDiffing[] {
+  return rules.map((rule, position) => {
+    const isMisplaced =
+      rule.destination !== undefined &&
+      rules
+        .slice(position)
+        .some(
+          ({ family, table }) =>
+            family === rule.family && table === ENCRYPTED_TRAFFIC_ROUTING_TABLE,
+        )
+    return observedEntry(
+      { kind: 'rule', ...rule },
+      { kind: 'deleteRule', rule },
+      isMisplaced ? ' too early' : '',
+    )
+  })
 }
 
 /**

@@ -1,16 +1,18 @@
 /**
  * The VXLAN reconciler. After a full read of the kernel it compares all links, addresses, routes,
  * rules, neighbours and FDB entries with the desired state. Between reads it handles only the peers
- * that changed, which is cheap even with thousands of peers. This file also applies the changes,
- * and decides which netlink events require a new read.
+ * that changed, which is cheap even with thousands of peers. This file also applies the changes.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
+import { findUsedParts } from '../../model/cidr.ts'
+import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
-import type { VtepAddressRanges } from '../config.ts'
+import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
 import type { OverlayNetworkAndPeerTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
 import {
@@ -21,21 +23,19 @@ import {
   type LocalNodeTunnelConfig,
 } from './desired-state.ts'
 import {
-  CONTAINER_TO_NODE_ROUTING_TABLE,
-  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
   ENCRYPTED_VXLAN_DEVICE,
-  MAIN_ROUTING_TABLE,
   NAVSTAR_INTERFACE_ALIAS,
   PLAINTEXT_VXLAN_DEVICE,
-  ROUTING_RULE_PRIORITY,
   selectVxlanDevice,
 } from './devices.ts'
 import {
   buildDisableIpv6SysctlPath,
+  choosePathMtu,
   computeLinkChanges,
   convertRoutingDiffToChanges,
+  findInvalidation,
   formatTunnelConfigChange,
-  isTunnelDevice,
+  type KernelStateToReread,
   type KernelTunnelSnapshot,
   mapLinkNamesToIfindex,
   readTunnelsFromKernel,
@@ -74,6 +74,9 @@ function createEntryCache(): KernelOrDnsTableCache<
   })
 }
 
+/** The number of peers whose routes determine the MTU. A larger cluster rarely has further paths. */
+const MAX_SAMPLED_PEERS = 256
+
 /** Reconciles VXLAN devices, bridges, addresses, routes, rules, neighbours and FDB entries. */
 export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   readonly #kernel: VxlanKernelApi
@@ -87,6 +90,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   #isFullDumpDue = true
   #indices: IfindexByLinkName = new Map()
   #underlay: KernelTunnelSnapshot['underlay']
+  /** The links on which tunnel packets leave, and the peers whose routes were looked up to find them. */
+  #pathLinks: readonly string[] = []
+  #sampledPeers: readonly Ip[] = []
   readonly #entries = createEntryCache()
   #hasDeferredChanges = false
   /**
@@ -143,8 +149,26 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * and how much of it. Returns undefined if the event can be ignored.
    */
   classifyEvent(event: KernelEvent): KernelStateToReread | undefined {
-    const underlay = this.#underlay?.name
-    return findInvalidation(event, { known: this.#expected, indices: this.#indices, underlay })
+    const underlay = [this.#underlay?.name, ...this.#pathLinks]
+    const expected = { known: this.#expected, indices: this.#indices, underlay }
+    return findInvalidation(event, expected, this.#sampledPeers)
+  }
+
+  /** True if the peers whose routes determine the MTU have changed since the last read. */
+  get hasOtherPaths(): boolean {
+    return this.#samplePeers().join() !== this.#sampledPeers.join()
+  }
+
+  #samplePeers(): readonly Ip[] {
+    const sample: Ip[] = []
+    for (const { nodeIp } of this.#tables.peers.snapshot.rows.values())
+      if (sample.push(nodeIp) === MAX_SAMPLED_PEERS) break
+    return sample
+  }
+
+  #readKernel(isFullDump: boolean): Promise<KernelTunnelSnapshot> {
+    const ends = { nodeIp: this.#tables.nodeIp(), peerIps: this.#samplePeers() }
+    return readTunnelsFromKernel(this.#kernel, ends, isFullDump)
   }
 
   /**
@@ -172,14 +196,14 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
   }
 
   async #read(isFullDump: boolean): Promise<void> {
-    const nodeIp = this.#tables.nodeIp()
-    let observation = await readTunnelsFromKernel(this.#kernel, nodeIp, isFullDump)
+    this.#sampledPeers = this.#samplePeers()
+    let observation = await this.#readKernel(isFullDump)
     const isIntact = !isFullDump && this.#isIntact(observation)
-    if (!isFullDump && !isIntact)
-      observation = await readTunnelsFromKernel(this.#kernel, nodeIp, true)
+    if (!isFullDump && !isIntact) observation = await this.#readKernel(true)
     this.#observation = isIntact ? undefined : observation
     this.#indices = mapLinkNamesToIfindex(observation.links.values())
     this.#underlay = observation.underlay ?? this.#underlay
+    this.#pathLinks = observation.path.links
   }
 
   plan(): readonly TunnelConfigChange[] {
@@ -238,12 +262,13 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * wrote. In a large cluster, this check needs half the memory of {@link preview}.
    */
   async #isAsProgrammed(): Promise<boolean> {
-    const observation = await readTunnelsFromKernel(this.#kernel, this.#tables.nodeIp(), true)
+    const observation = await this.#readKernel(true)
     const node = this.#thisNode(observation)
     if (node === undefined) return false
     const { links, found } = this.#planLinks(observation, node)
     return (
       links.length === 0 &&
+      isDeepStrictEqual(node.rulePriorities, this.#node?.rulePriorities) &&
       found.length === this.#expected.size &&
       new Set(found.map(({ key }) => key)).size === found.length &&
       found.every(({ key, value }) => this.#expected.get(key) === value)
@@ -258,7 +283,11 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     const { links, found } = this.#planLinks(observation, node)
     const isSame =
       found.length === wanted.size && found.every((each) => wanted.has(formatRoutingEntry(each)))
-    return links.length === 0 && isSame
+    return (
+      links.length === 0 &&
+      isSame &&
+      isDeepStrictEqual(node.rulePriorities, this.#node?.rulePriorities)
+    )
   }
 
   /**
@@ -329,9 +358,8 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
    * subnets and IP address. Returns undefined until the node has both a VTEP and an IP address. No
    * tunnel is configured until then.
    */
-  #thisNode({
-    underlay = this.#underlay,
-  }: KernelTunnelSnapshot): LocalNodeTunnelConfig | undefined {
+  #thisNode(observation: KernelTunnelSnapshot): LocalNodeTunnelConfig | undefined {
+    const { underlay = this.#underlay, rulePriorities } = observation
     const { vteps, ownSubnets } = this.#tables
     const ranges = this.#ranges
     const networks = this.#tables.networks.snapshot.rows
@@ -343,7 +371,26 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
       used.has(device),
     )
     const leased = [...ownSubnets.snapshot.rows.values()]
-    return { networks, ownSubnets: leased, vtep, ranges, nodeIp, underlay, devices }
+    const claimed = [
+      widenVtepRangeIfDefault(ranges),
+      ranges.vtepRange6,
+      ...[...networks.values()].flatMap((each) => each.ranges.map(({ cidr }) => cidr)),
+    ]
+    const inUse = [...(this.#tables.host?.rangesInUse.snapshot.rows.values() ?? [])]
+    const rangesInUse = claimed.flatMap((range) => findUsedParts(range, inUse))
+    const pathMtu = choosePathMtu(observation, nodeIp, this.#tables.peers.snapshot.isComplete)
+    return {
+      networks,
+      ownSubnets: leased,
+      vtep,
+      ranges,
+      nodeIp,
+      underlay,
+      devices,
+      pathMtu,
+      rulePriorities,
+      rangesInUse,
+    }
   }
 }
 
@@ -461,108 +508,4 @@ async function run({ routes }: VxlanKernelApi, steps: readonly Step[]): Promise<
     const cause = message === undefined ? name : `${name}: ${message}`
     return [new NavstarError('KERNEL_OPERATION_FAILED', { attempt, cause })]
   })
-}
-
-/**
- * The tunnel configuration that navstar expects the kernel to have. A netlink event that does not
- * match it was caused by another program.
- */
-interface ExpectedState {
-  /**
-   * The IP addresses, routes, routing rules and neighbour entries that the kernel should have. The
-   * map's values are their expected attributes, formatted as text.
-   */
-  readonly known: ReadonlyMap<string, string>
-  readonly indices: IfindexByLinkName
-  /** The name of the link that has the node's IP address. */
-  readonly underlay: string | undefined
-}
-
-/**
- * Specifies which kernel state to reread after a netlink event.
- *
- * - `tables`: links, addresses, routes, rules and neighbours.
- * - `links`: only links and addresses.
- * - `underlay`: the same as `links`, but used when the host's underlay interface has changed. Such
- *   an event is not reported as an external change to the tunnels.
- */
-export type KernelStateToReread = 'tables' | 'links' | 'underlay'
-
-const DEVICES = [PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE]
-const TABLES = [
-  MAIN_ROUTING_TABLE,
-  CONTAINER_TO_NODE_ROUTING_TABLE,
-  ENCRYPTED_TRAFFIC_ROUTING_TABLE,
-]
-
-/**
- * Decides whether a netlink event requires rereading the tunnel configuration from the kernel, and
- * how much of it. Returns undefined for an event that does not concern the tunnels or that matches
- * the expected configuration.
- */
-function findInvalidation(
-  event: KernelEvent,
-  expected: ExpectedState,
-): KernelStateToReread | undefined {
-  const { kind, subject } = event
-  switch (kind) {
-    case 'overflow':
-      return subject === 'nftables' ? undefined : 'tables'
-    case 'link':
-      return classifyLinkEvent(subject, expected)
-    case 'address':
-      return 'links'
-    case 'route':
-      return isOurRoute(subject, expected) ? 'tables' : undefined
-    case 'rule':
-      return isOurRule(subject) ? 'tables' : undefined
-    case 'neighbour':
-      return isExpectedNeighbour(event, expected) ? undefined : 'tables'
-    default:
-      return undefined
-  }
-}
-
-function classifyLinkEvent(
-  name: string,
-  { underlay }: ExpectedState,
-): KernelStateToReread | undefined {
-  if (isTunnelDevice(name)) return 'tables'
-  if (name === underlay) return 'underlay'
-  return name.startsWith('m-') ? 'links' : undefined
-}
-
-function isOurRoute(destination: string, { known }: ExpectedState): boolean {
-  const places = TABLES.map((table) => `${destination} table ${table}`)
-  return places.some((place) => known.has(`route ${place}`) || known.has(`reject ${place}`))
-}
-
-function isOurRule(subject: string): boolean {
-  const [priority, table] = subject.split(' ').map(Number)
-  return (
-    priority === ROUTING_RULE_PRIORITY ||
-    table === CONTAINER_TO_NODE_ROUTING_TABLE ||
-    table === ENCRYPTED_TRAFFIC_ROUTING_TABLE
-  )
-}
-
-/**
- * Returns true if a netlink event about a neighbour or FDB entry can be ignored, because the
- * entries that navstar installed are still correct. For example, the kernel itself adds and removes
- * unresolved neighbours on the VXLAN devices.
- */
-function isExpectedNeighbour(
-  { subject, isRemoval }: KernelEvent,
-  expected: ExpectedState,
-): boolean {
-  const { known, indices } = expected
-  const [number, address, mac] = subject.split(' ')
-  const device = DEVICES.find(({ name }) => indices.get(name) === Number(number))
-  if (device === undefined) return true
-  const { name: link } = device
-  const neighbour = known.get(`neighbour ${address} dev ${link}`)
-  const isForwarding = known.get(`forwarding ${mac} dev ${link}`) === `dst ${address}`
-  if (isRemoval) return neighbour === undefined && !isForwarding
-  if (mac === '-') return neighbour === undefined
-  return isForwarding || neighbour === `lladdr ${mac}`
 }

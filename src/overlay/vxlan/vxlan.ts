@@ -104,13 +104,15 @@ export async function startVxlan(
     else if (invalidation !== undefined) loop.invalidate(`${event.kind} ${event.subject}`)
   }, 'tunnels')
   for (const table of [networks, ownSubnets, vteps]) scope.defer(table.onChange(readAll))
+  if (tables.host) scope.defer(tables.host.rangesInUse.onChange(readAll))
   let wasComplete = sync.isComplete
   scope.defer(
     peers.onChange(({ keys }) => {
       sync.markDirty(keys)
-      if (sync.isComplete === wasComplete) loop.wake()
-      else if (sync.hasDeferredChanges) readAll()
-      else loop.refresh()
+      const hasLoaded = sync.isComplete !== wasComplete
+      if (hasLoaded && sync.hasDeferredChanges) readAll()
+      else if (hasLoaded || sync.hasOtherPaths) loop.refresh()
+      else loop.wake()
       wasComplete = sync.isComplete
     }),
   )

@@ -2,6 +2,7 @@ import { describe, expect, test } from 'vitest'
 import type { LinkAddress, Route } from '../../../src/kernel/routes.ts'
 import {
   buildVipRangeRoutes,
+  createUnroutedVipTest,
   planVipRouteRepairs,
 } from '../../../src/l4lb/dataplane/nftables/host-setup.ts'
 import { FakeRouteTables } from '../../../testbed/fakes/routes.ts'
@@ -17,21 +18,57 @@ const SIX = address(2, 'fd0a::1')
 const LINK_LOCAL = address(2, 'fe80::1', 253)
 const OTHER_LINK = address(3, 'fd0b::1')
 
+const LINKS = ['lo', 'eth0', 'eth1'].map((name, position) => ({
+  name,
+  index: position + 1,
+  isUp: true,
+  isLoopback: name === 'lo',
+  mtu: 1500,
+}))
+
+function host(addresses: readonly LinkAddress[], nodeIp: string, routes: readonly Route[] = []) {
+  return { links: LINKS, addresses, routes, nodeIp: ip(nodeIp) }
+}
+
 /** Host addresses, the node IP, and the expected routes as `destination via link from source`. */
 const CASES: readonly (readonly [string, readonly LinkAddress[], string, readonly string[]])[] = [
   ['one family', [FOUR], '10.0.0.1', ['11.0.0.0/8 2 10.0.0.1']],
   ['both families', [FOUR, SIX], '10.0.0.1', ['11.0.0.0/8 2 10.0.0.1', 'fd01:c::/64 2 fd0a::1']],
   ['a node on IPv6', [FOUR, SIX], 'fd0a::1', ['11.0.0.0/8 2 10.0.0.1', 'fd01:c::/64 2 fd0a::1']],
   ['only a link-local address', [FOUR, LINK_LOCAL], '10.0.0.1', ['11.0.0.0/8 2 10.0.0.1']],
-  ['IPv6 on another link', [FOUR, OTHER_LINK], '10.0.0.1', ['11.0.0.0/8 2 10.0.0.1']],
-  ['an address that is not on this host', [FOUR], '10.0.0.9', []],
+  [
+    'IPv6 on another link',
+    [FOUR, OTHER_LINK],
+    '10.0.0.1',
+    ['11.0.0.0/8 2 10.0.0.1', 'fd01:c::/64 3 fd0b::1'],
+  ],
+  ['a node behind NAT', [FOUR], '10.0.0.9', ['11.0.0.0/8 2 10.0.0.1']],
+  ['the node IP on lo', [address(1, 'fd0c::1'), LINK_LOCAL], 'fd0c::1', ['fd01:c::/64 2 fd0c::1']],
 ]
 
 test.each(CASES)('routes with %s', (...[, addresses, nodeIp, expected]) => {
-  const routes = buildVipRangeRoutes(RANGES, addresses, ip(nodeIp))
+  const routes = buildVipRangeRoutes(RANGES, host(addresses, nodeIp))
   expect(
     routes.map((route) => `${route.destination} ${route.linkIndex} ${route.preferredSource}`),
   ).toEqual(expected)
+})
+
+test('a literal VIP needs a route only if the host has no usable one', () => {
+  const route = (destination: string, type = 1): Route => ({
+    destination,
+    type,
+    table: 254,
+    protocol: 4,
+    scope: 0,
+  })
+  const findUnrouted = (...routes: Route[]) => {
+    const isUnrouted = createUnroutedVipTest(RANGES, host([FOUR], FOUR.address, routes))
+    return ['10.0.0.7', '10.200.0.1', '11.0.0.1'].filter((vip) => isUnrouted?.(ip(vip)))
+  }
+  const [connected, fallback] = [route('10.0.0.0/24'), route('0.0.0.0/0')]
+  expect(findUnrouted(connected, fallback)).toEqual([])
+  expect(findUnrouted(connected)).toEqual(['10.200.0.1'])
+  expect(findUnrouted(connected, fallback, route('10.0.0.0/8', 6))).toEqual(['10.200.0.1'])
 })
 
 describe('planning VIP routes', () => {
@@ -40,7 +77,7 @@ describe('planning VIP routes', () => {
     { ...link, index: 2, name: 'eth0' },
     { ...link, index: 3, name: 'eth1' },
   ]
-  const desired = buildVipRangeRoutes(RANGES, [FOUR, SIX], FOUR.address)
+  const desired = buildVipRangeRoutes(RANGES, host([FOUR, SIX], FOUR.address))
 
   async function repair(tables: FakeRouteTables): Promise<readonly string[]> {
     const { operations } = planVipRouteRepairs(desired, await tables.routes())

@@ -1,4 +1,5 @@
 /** Fake cluster nodes without real gossip. A test delivers the records between them explicitly. */
+
 import { Registry } from 'prom-client'
 import { type Log, type LogFields, silentLog } from '../../../src/base/log.ts'
 import { Scope } from '../../../src/base/scope.ts'
@@ -8,11 +9,9 @@ import { BackendPublisher } from '../../../src/l4lb/backends/publisher.ts'
 import {
   BackendRegistry,
   type GossipApiForLoadBalancer,
-} from '../../../src/l4lb/backends/registry.ts'
-import {
-  DesiredServiceCalculator,
   toBackendRecordChanges,
-} from '../../../src/l4lb/balancer/desired-state.ts'
+} from '../../../src/l4lb/backends/registry.ts'
+import { DesiredServiceCalculator } from '../../../src/l4lb/balancer/desired-state.ts'
 import type { VipRange } from '../../../src/l4lb/vips/address-space.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import type { SavedVipAddressReservations } from '../../../src/l4lb/vips/claims.ts'

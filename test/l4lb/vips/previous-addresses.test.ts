@@ -1,8 +1,6 @@
 import { beforeEach, describe, expect, test } from 'vitest'
-import {
-  type BackendRecordChanges,
-  DesiredServiceCalculator,
-} from '../../../src/l4lb/balancer/desired-state.ts'
+import type { BackendRecordChanges } from '../../../src/l4lb/backends/registry.ts'
+import { DesiredServiceCalculator } from '../../../src/l4lb/balancer/desired-state.ts'
 import { VipAllocator } from '../../../src/l4lb/vips/allocator.ts'
 import { PreviousVipAddresses } from '../../../src/l4lb/vips/previous-addresses.ts'
 

@@ -82,7 +82,7 @@ codes! {
 
 codes! {
     /// Which address `nat` rewrites. **Source:** `enum nft_nat_types`
-    NatType { Destination = 1 "dnat" }
+    NatType { Source = 0 "snat", Destination = 1 "dnat" }
 }
 
 codes! {

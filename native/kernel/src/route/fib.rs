@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
-    RouteType, RouteVia,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric,
+    RouteProtocol, RouteScope, RouteType, RouteVia,
 };
 use serde::{Deserialize, Serialize};
 
@@ -121,6 +121,39 @@ impl Route {
             }
             _ => RouteAttribute::Gateway(gateway.into()),
         }
+    }
+}
+
+/// The properties of a route that limit the size of its packets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RoutePath {
+    /// The outgoing links. A multipath route has several.
+    pub link_indexes: Vec<u32>,
+    /// The route's own MTU (`mtu` in `ip route`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u32>,
+}
+
+impl RoutePath {
+    pub(super) fn decode(message: &RouteMessage) -> Self {
+        let mut path = Self::default();
+        for attribute in &message.attributes {
+            match attribute {
+                RouteAttribute::Oif(index) => path.link_indexes.push(*index),
+                RouteAttribute::MultiPath(hops) => path
+                    .link_indexes
+                    .extend(hops.iter().map(|hop| hop.interface_index)),
+                RouteAttribute::Metrics(metrics) => {
+                    path.mtu = metrics.iter().find_map(|metric| match metric {
+                        RouteMetric::Mtu(mtu) => Some(*mtu),
+                        _ => None,
+                    });
+                }
+                _ => {}
+            }
+        }
+        path
     }
 }
 

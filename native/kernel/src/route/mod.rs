@@ -17,13 +17,13 @@ pub mod rule;
 
 pub use address::Address;
 pub use apply::{RtnetlinkOperation, apply_rtnetlink_operations};
-pub use fib::Route;
+pub use fib::{Route, RoutePath};
 pub use link::{Link, LinkChange, NewLink, Vxlan};
 pub use mac::Mac;
 pub use neighbour::Neighbour;
 pub use prefix::Prefix;
 pub use read::{
     list_addresses, list_default_route_links, list_links, list_neighbours, list_routes, list_rules,
-    read_veth_peer_mac,
+    look_up_paths, read_veth_peer_mac,
 };
 pub use rule::PolicyRoutingRule;

@@ -1,16 +1,18 @@
 //! Dumps the rtnetlink tables. Each dump is consistent, because an interrupted one is repeated.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::{LinkAttribute, LinkMessage};
 use netlink_packet_route::neighbour::NeighbourMessage;
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol,
+};
 use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
-use super::codec::{decode, encode};
-use super::{Address, Link, Mac, Neighbour, PolicyRoutingRule, Route};
+use super::codec::{decode, encode, family_of};
+use super::{Address, Link, Mac, Neighbour, PolicyRoutingRule, Route, RoutePath};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 
 const IP_FAMILIES: [AddressFamily; 2] = [AddressFamily::Inet, AddressFamily::Inet6];
@@ -97,6 +99,45 @@ pub fn list_default_route_links(socket: &mut NetlinkSocket) -> Result<Vec<u32>, 
         }
     }
     Ok(links)
+}
+
+/// Looks up the routes from a local address to these destinations, and returns the distinct paths.
+/// Unreachable destinations are skipped. The lookup returns the configured route (`fibmatch`), so
+/// an MTU that the kernel has learned from ICMP has no effect.
+///
+/// # Errors
+/// Returns the same errors as [`list_links`].
+pub fn look_up_paths(
+    socket: &mut NetlinkSocket,
+    destinations: &[IpAddr],
+    source: Option<IpAddr>,
+) -> Result<Vec<RoutePath>, NetlinkError> {
+    let mut paths = Vec::new();
+    for destination in destinations {
+        let bits = if destination.is_ipv4() { 32 } else { 128 };
+        let mut request = RouteMessage::default();
+        request.header.address_family = family_of(*destination);
+        request.header.destination_prefix_length = bits;
+        request.header.flags = RouteFlags::FibMatch;
+        request
+            .attributes
+            .push(RouteAttribute::Destination((*destination).into()));
+        if let Some(source) = source.filter(|source| source.is_ipv4() == destination.is_ipv4()) {
+            request.header.source_prefix_length = bits;
+            request
+                .attributes
+                .push(RouteAttribute::Source(source.into()));
+        }
+        if let Some(RouteNetlinkMessage::NewRoute(route)) =
+            get(socket, "route", &RouteNetlinkMessage::GetRoute(request))?
+        {
+            let path = RoutePath::decode(&route);
+            if !paths.contains(&path) {
+                paths.push(path);
+            }
+        }
+    }
+    Ok(paths)
 }
 
 /// Requests a single object. Returns `None` if the kernel refuses, which it does with various

@@ -15,10 +15,17 @@ import type { IpvsApi } from '../../../kernel/ipvs.ts'
 import type { NftablesApi } from '../../../kernel/nftables.ts'
 import type { NftTableDiff } from '../../../kernel/nftables-table.ts'
 import { assertKernelOperationsSucceeded, type KernelEvent } from '../../../kernel/operation.ts'
-import type { LinkAddress, Route, RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
+import type { Route, RouteOperation, RtnetlinkApi } from '../../../kernel/routes.ts'
 import type { SysctlApi } from '../../../kernel/sysctls.ts'
-import { addressBitsOf, type Cidr, cidrContains, formatCidr } from '../../../model/cidr.ts'
+import { type Cidr, cidrContains, formatCidr, toHostPrefix } from '../../../model/cidr.ts'
 import { familyOf, type Ip } from '../../../model/ip.ts'
+import {
+  findVipSource,
+  type HostTopology,
+  listClaimedVipPrefixes,
+  readHostTopology,
+  type VipRangesOnHost,
+} from '../return-path.ts'
 import { kernelSupportsIpvsNftTable, planIpvsNftTableRepair } from './nft-rules.ts'
 
 /** The kernel interface of the IPVS dataplane. */
@@ -33,11 +40,7 @@ export interface IpvsKernelApi {
   close(): void
 }
 
-export interface IpvsDataplaneOptions {
-  /**
-   * The CIDR ranges from which VIPs are allocated. Connections to unused addresses are rejected.
-   */
-  readonly ranges: readonly Cidr[]
+export interface IpvsDataplaneOptions extends VipRangesOnHost {
   /** The source address of packets to VIPs. Returns undefined until the node IP is known. */
   readonly nodeIp: () => Ip | undefined
   readonly clock?: Clock
@@ -72,21 +75,20 @@ export class IpvsHostConfigurator {
    */
   async plan(vips: ReadonlySet<Ip>): Promise<IpvsHostRepairPlan> {
     const { ipvs, routes, nftables, sysctls } = this.#kernel
-    const { ranges, nodeIp } = this.#options
+    const ranges = listClaimedVipPrefixes(this.#options)
     const settings = await planSysctls(sysctls, ipvs)
-    const addresses = await routes.addresses()
-    const own = nodeIp()
+    const host = await readHostTopology(routes, this.#options.nodeIp())
+    const literals = literalVips({ ranges, vips, host })
     const routePlan =
-      own === undefined
+      host.nodeIp === undefined
         ? { defects: [], additions: [], removals: [] }
         : planLocalRouteRepairs(
-            desiredRoutes({ ranges, vips, addresses, nodeIp: own }),
-            await routes.routes(),
+            desiredRoutes([...ranges, ...literals.map(toHostPrefix)], host),
+            await routes.routes(IPVS_ROUTE_PROTOCOL),
           )
     this.#supportsHelperTable ??= await kernelSupportsIpvsNftTable(nftables)
-    const literals = literalVips({ ranges, vips, addresses })
     const helperRules = this.#supportsHelperTable
-      ? await planIpvsNftTableRepair(nftables, { ranges, literals, links: await routes.links() })
+      ? await planIpvsNftTableRepair(nftables, { ranges, literals, host })
       : { defects: [], operations: [] }
     return {
       defects: [...settings.defects, ...routePlan.defects, ...helperRules.defects],
@@ -262,8 +264,7 @@ interface RouteInputs {
   readonly ranges: readonly Cidr[]
   /** The virtual IPs of all IPVS services. */
   readonly vips: Iterable<Ip>
-  readonly addresses: readonly LinkAddress[]
-  readonly nodeIp: Ip
+  readonly host: HostTopology
 }
 
 /**
@@ -284,8 +285,8 @@ export interface LocalRouteRepairPlan {
  * Returns the VIPs that need their own /32 or /128 local route. These are the VIPs that lie outside
  * the configured VIP ranges and are not already an address of this host.
  */
-function literalVips({ ranges, vips, addresses }: Omit<RouteInputs, 'nodeIp'>): Ip[] {
-  const own = new Set(addresses.map(({ address }) => address))
+function literalVips({ ranges, vips, host }: RouteInputs): Ip[] {
+  const own = new Set(host.addresses.map(({ address }) => address))
   return [...new Set(vips)].filter(
     (vip) => !own.has(vip) && !ranges.some((range) => cidrContains(range, vip)),
   )
@@ -295,13 +296,11 @@ function literalVips({ ranges, vips, addresses }: Omit<RouteInputs, 'nodeIp'>): 
  * Returns the routes of type `local` that make the kernel pass packets for VIPs to IPVS. IPv4 or
  * IPv6 routes are omitted if this node has no source address of that family.
  */
-function desiredRoutes(inputs: RouteInputs): Route[] {
-  const literal = literalVips(inputs).map((base): Cidr => {
-    return { base, prefixLength: addressBitsOf(familyOf(base)) }
-  })
-  return [...inputs.ranges, ...literal].flatMap((range): Route[] => {
+function desiredRoutes(prefixes: readonly Cidr[], host: HostTopology): Route[] {
+  const sources = { 4: findVipSource(4, host), 6: findVipSource(6, host) }
+  return prefixes.flatMap((range): Route[] => {
     const family = familyOf(range.base)
-    const source = findSourceAddress(family, inputs)
+    const source = sources[family]?.address
     if (source === undefined) return []
     return [
       {
@@ -325,8 +324,9 @@ export function planLocalRouteRepairs(
   observed: readonly Route[],
 ): LocalRouteRepairPlan {
   const ours = observed.filter(({ protocol }) => protocol === IPVS_ROUTE_PROTOCOL)
-  const missing = desired.filter((route) => !ours.some((existing) => isSameRoute(existing, route)))
-  const stale = ours.filter((existing) => !desired.some((route) => isSameRoute(existing, route)))
+  const [present, wanted] = [new Set(ours.map(formatRoute)), new Set(desired.map(formatRoute))]
+  const missing = desired.filter((route) => !present.has(formatRoute(route)))
+  const stale = ours.filter((existing) => !wanted.has(formatRoute(existing)))
   const conflicts = (existing: Route) =>
     missing.some((route) => hasSameDestination(existing, route))
   return {
@@ -346,30 +346,10 @@ export function planLocalRouteRepairs(
   }
 }
 
-/**
- * Returns the preferred source address for routes to VIPs. It is this node's IP if that has the
- * requested address family. Otherwise it is the first global address of that family on the same
- * interface.
- */
-function findSourceAddress(family: 4 | 6, { addresses, nodeIp }: RouteInputs): Ip | undefined {
-  const own = addresses.find(({ address }) => address === nodeIp)
-  if (own === undefined || familyOf(nodeIp) === family) return own?.address
-  const other = addresses.find(
-    ({ address, linkIndex, scope }) =>
-      linkIndex === own.linkIndex && scope === SCOPE_UNIVERSE && familyOf(address) === family,
-  )
-  return other?.address
-}
-
 function hasSameDestination(left: Route, right: Route): boolean {
   return left.destination === right.destination && left.table === right.table
 }
 
-function isSameRoute(left: Route, right: Route): boolean {
-  return (
-    hasSameDestination(left, right) &&
-    left.linkIndex === right.linkIndex &&
-    left.preferredSource === right.preferredSource &&
-    left.type === right.type
-  )
+function formatRoute({ destination, table, linkIndex, preferredSource, type }: Route): string {
+  return `${destination} ${table} ${linkIndex} ${preferredSource} ${type}`
 }

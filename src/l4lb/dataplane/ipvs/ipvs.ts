@@ -12,7 +12,7 @@ import { SequentialAsyncTaskQueue } from '../../../base/state-dir.ts'
 import { forEachInTimeSlices } from '../../../base/time-slice.ts'
 import type { IpvsApi, IpvsOperation } from '../../../kernel/ipvs.ts'
 import { toKernelError } from '../../../kernel/operation.ts'
-import { cidrContains, formatCidr } from '../../../model/cidr.ts'
+import { type Cidr, cidrContains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
 import {
   type Backend,
@@ -37,6 +37,7 @@ import {
   type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
+import { listClaimedVipPrefixes } from '../return-path.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import {
   applyIpvsDeletions,
@@ -94,11 +95,18 @@ export class IpvsDataplane implements Dataplane {
    * VIP.
    */
   readonly #literals = new Map<Ip, boolean>()
+  #claimed: readonly Cidr[]
+  readonly #subscriptions: (() => void)[] = []
 
   constructor(kernel: IpvsKernelApi, options: IpvsDataplaneOptions) {
     this.#kernel = kernel
     this.#options = options
     this.#hostSetup = new IpvsHostConfigurator(kernel, options)
+    this.#claimed = listClaimedVipPrefixes(options)
+    this.#onRangesChange(() => {
+      this.#claimed = listClaimedVipPrefixes(options)
+      this.#literals.clear()
+    })
     this.#pending = new UnansweredConnectionReader(kernel.conntrack)
   }
 
@@ -233,15 +241,22 @@ export class IpvsDataplane implements Dataplane {
   }
 
   onChange(listener: (change: ExternalKernelChange) => void): void {
-    const ranges = new Set(this.#options.ranges.map(formatCidr))
+    this.#onRangesChange(() => listener({ subject: 'ranges in use', isOwn: false }))
     this.#kernel.watch(({ kind, subject }) => {
-      if (kind === 'nftables' || (kind === 'route' && !ranges.has(subject))) return
-      listener({ subject: `${kind} ${subject}`, isOwn: kind === 'route' })
+      const isOwn = kind === 'route' && this.#claimed.some((each) => formatCidr(each) === subject)
+      if (kind === 'nftables' || (kind === 'route' && !isOwn && !subject.endsWith('/0'))) return
+      listener({ subject: `${kind} ${subject}`, isOwn })
     })
   }
 
   close(): Promise<void> {
+    for (const unsubscribe of this.#subscriptions.splice(0)) unsubscribe()
     return this.#dumps.run(() => this.#serial.run(async () => this.#kernel.close()))
+  }
+
+  #onRangesChange(listener: () => void): void {
+    const { rangesInUse } = this.#options
+    if (rangesInUse) this.#subscriptions.push(rangesInUse.onChange(listener))
   }
 
   #applyDeletions(operations: readonly IpvsOperation[]): Promise<void> {
@@ -252,7 +267,7 @@ export class IpvsDataplane implements Dataplane {
   #isLiteral(address: Ip): boolean {
     const known = this.#literals.get(address)
     if (known !== undefined) return known
-    const isLiteral = !this.#options.ranges.some((range) => cidrContains(range, address))
+    const isLiteral = !this.#claimed.some((range) => cidrContains(range, address))
     if (this.#literals.size >= MAX_CACHED_ADDRESSES) this.#literals.clear()
     this.#literals.set(address, isLiteral)
     return isLiteral

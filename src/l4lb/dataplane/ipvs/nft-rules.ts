@@ -5,8 +5,8 @@
  * Chains `prerouting` and `output`: VIPs are local addresses, so third-party port mappings such as
  * Docker's would match them. DNATing a VIP to itself prevents any later chain from translating it.
  *
- * Chain `postrouting`: if a balanced connection leaves through the link on which it arrived, the
- * backend would reply directly to the client and bypass IPVS. Such hairpin traffic is masqueraded.
+ * Chain `postrouting`: a balanced connection is masqueraded if the backend would otherwise reply
+ * directly to the client and bypass IPVS; see `return-path.ts`.
  *
  * Chain `input`: a process that listens on all addresses would accept connections to VIPs that have
  * no service. This chain runs after IPVS and rejects packets that are still addressed to a VIP.
@@ -20,7 +20,6 @@ import type { NftablesApi, NftExpression, NftSetSpec, NftTable } from '../../../
 import {
   addressToHex,
   buildAddressLoadExpression,
-  concatNftTypes,
   FIRST_NFT_REGISTER,
   ICMPX_REJECT_CODES,
   matchAddressRange,
@@ -39,26 +38,23 @@ import {
   type NftTableDiff,
   observeNftTable,
 } from '../../../kernel/nftables-table.ts'
-import type { Link } from '../../../kernel/routes.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
-import { encodeHairpinSetKey } from '../nftables/entries.ts'
+import {
+  buildReturnPathElements,
+  buildReturnPathRules,
+  type HostTopology,
+  RETURN_PATH_NFT_SETS,
+} from '../return-path.ts'
 
 /**
  * The name of the nftables table with the rules that IPVS needs. navstar owns all of its content.
  */
 export const IPVS_NFT_TABLE_NAME = 'navstar-ipvs'
 
-/**
- * The nftables sets of the IPVS dataplane. `hairpin` matches packets that leave through the
- * interface on which they arrived: it holds (input, output) pairs such as (eth0, eth0). `vips4` and
- * `vips6` hold the VIPs that lie outside the configured VIP ranges.
- */
-const HELPER_SETS: Readonly<Record<'hairpin' | 'vips4' | 'vips6', NftSetSpec>> = {
-  hairpin: {
-    keyLength: 8,
-    keyType: concatNftTypes(NFT_DATA_TYPES.interface, NFT_DATA_TYPES.interface),
-  },
+/** The sets of the table. `vips4` and `vips6` hold the VIPs that lie outside the VIP ranges. */
+const HELPER_SETS: Readonly<Record<string, NftSetSpec>> = {
+  ...RETURN_PATH_NFT_SETS,
   vips4: { keyLength: 4, keyType: NFT_DATA_TYPES.ipv4 },
   vips6: { keyLength: 16, keyType: NFT_DATA_TYPES.ipv6 },
 }
@@ -85,20 +81,7 @@ function buildChains(ranges: readonly Cidr[]): readonly NftChain[] {
     {
       name: 'postrouting',
       hook: { type: 'nat', hook: 'postrouting', priority: SNAT_PRIORITY, policy: 'accept' },
-      rules: vips.map(({ family, match }) => [
-        { expr: 'meta', key: 'iif', dreg: R0 },
-        { expr: 'meta', key: 'oif', dreg: R0 + 1 },
-        { expr: 'lookup', set: 'hairpin', sreg: R0 },
-        ...matchFamily(family),
-        {
-          expr: 'ct',
-          key: NFT_FAMILY_CONSTANTS[family].originalDaddr,
-          direction: 'original',
-          dreg: R0,
-        },
-        ...match,
-        { expr: 'masquerade' },
-      ]),
+      rules: buildReturnPathRules(vips.map(toConnectionMatch)),
     },
     {
       name: 'input',
@@ -118,6 +101,13 @@ function buildChains(ranges: readonly Cidr[]): readonly NftChain[] {
 /** Matches packets that are addressed to these VIPs. */
 function matchVip({ family, match }: VipMatch): NftExpression[] {
   return [...matchFamily(family), buildAddressLoadExpression(family, 'destination'), ...match]
+}
+
+/** Matches connections whose original destination is one of these VIPs. */
+function toConnectionMatch({ family, match }: VipMatch): VipMatch {
+  const key = NFT_FAMILY_CONSTANTS[family].originalDaddr
+  const load: NftExpression = { expr: 'ct', key, direction: 'original', dreg: R0 }
+  return { family, match: [...matchFamily(family), load, ...match] }
 }
 
 function dnatToSelf(family: IpFamily): NftExpression[] {
@@ -150,7 +140,7 @@ export interface IpvsVipAddressesAndInterfaces {
   readonly ranges: readonly Cidr[]
   /** The VIPs with an explicitly configured address that lies outside the VIP ranges. */
   readonly literals: readonly Ip[]
-  readonly links: readonly Link[]
+  readonly host: HostTopology
 }
 
 /** The IPVS limitations that are shown to operators if the kernel cannot run the nftables rules. */
@@ -202,16 +192,10 @@ function buildStructure(ranges: readonly Cidr[]): NftTableDeclaration {
   return { name: IPVS_NFT_TABLE_NAME, chains: buildChains(ranges), sets: HELPER_SETS }
 }
 
-function buildElements({ literals, links }: IpvsVipAddressesAndInterfaces): NftElementsBySet {
-  const outer = links.filter(({ isLoopback }) => !isLoopback)
+function buildElements({ literals, host }: IpvsVipAddressesAndInterfaces): NftElementsBySet {
   const literal = (family: 4 | 6) => literals.filter((address) => familyOf(address) === family)
   return new Map([
-    [
-      'hairpin',
-      toSetElements(
-        outer.map(({ index }) => Buffer.from(encodeHairpinSetKey(index)).toString('hex')),
-      ),
-    ],
+    ...buildReturnPathElements(host),
     ['vips4', toSetElements(literal(4).map(addressToHex))],
     ['vips6', toSetElements(literal(6).map(addressToHex))],
   ])

@@ -25,7 +25,6 @@ import {
 } from '../../../model/vip.ts'
 import {
   binaryStringsToBytes,
-  packUint32s,
   splitIntoBinaryStrings,
   toBinaryString,
   uint32ToBinaryString,
@@ -240,14 +239,6 @@ export function decodeBackendFromCounterKey(
   family: IpFamily,
 ): BackendAddressAndPort {
   return decodeEndpoint(bytes, offset + SET_ELEMENT_BYTE_LENGTHS[family].vipKey, family)
-}
-
-/**
- * Encodes an (input interface, output interface) pair with the same index twice. The nftables set
- * `hairpin` uses such keys to match packets that leave on the interface on which they arrived.
- */
-export function encodeHairpinSetKey(linkIndex: number): Uint8Array {
-  return packUint32s([linkIndex, linkIndex])
 }
 
 export function concatBytes(chunks: readonly Uint8Array[]): Uint8Array {

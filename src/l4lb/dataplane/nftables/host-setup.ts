@@ -1,11 +1,12 @@
 /**
  * Checks the parts of the nftables dataplane that all services share, and plans their repair. These
- * are the chains, rules and sets of the nftables table, the elements of the `hairpin` set, and the
- * routes to VIPs.
+ * are the chains, rules and sets of the nftables table, the sets that describe the host's
+ * links, and the routes to VIPs.
  *
  * Each VIP range needs a route, because the kernel routes a locally generated packet and picks its
  * source address before DNAT. The routes point to the interface that has the node IP. A packet to a
- * VIP that is not DNATed is rejected before it leaves the host.
+ * VIP that is not DNATed is rejected before it leaves the host. A VIP outside the ranges gets a route
+ * only if the host has none to it, because the address's other ports may belong to a real machine.
  */
 import { toCanonicalJson } from '../../../base/table.ts'
 import type {
@@ -16,29 +17,32 @@ import type {
   NftTable,
 } from '../../../kernel/nftables.ts'
 import type { NftChain } from '../../../kernel/nftables-expr.ts'
-import type {
-  Link,
-  LinkAddress,
-  Route,
-  RouteOperation,
-  RtnetlinkApi,
-} from '../../../kernel/routes.ts'
-import { type Cidr, formatCidr } from '../../../model/cidr.ts'
-import { familyOf, type Ip } from '../../../model/ip.ts'
-import { readUint32 } from '../slots.ts'
 import {
-  buildAddElementsOperation,
-  buildDeleteElementsOperation,
-  concatBytes,
-  encodeHairpinSetKey,
-} from './entries.ts'
+  diffNftTable,
+  type NftTableDiff,
+  readNftSetElements,
+} from '../../../kernel/nftables-table.ts'
+import type { Route, RouteOperation } from '../../../kernel/routes.ts'
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  parseCidr,
+  toHostPrefix,
+} from '../../../model/cidr.ts'
+import { familyOf, type Ip } from '../../../model/ip.ts'
+import {
+  buildReturnPathElements,
+  findVipSource,
+  type HostTopology,
+  RETURN_PATH_NFT_SETS,
+} from '../return-path.ts'
 import { buildVipDispatchRule } from './rules.ts'
 import {
   buildBackendSelectionChain,
   buildNftSetDefinitions,
   buildStaticChains,
   NFT_TABLE_NAME,
-  SET_ELEMENT_BYTE_LENGTHS,
   VIP_DISPATCH_CHAIN_NAME,
 } from './ruleset.ts'
 import {
@@ -234,48 +238,23 @@ function isSameSetType(found: NftSetSpec, spec: NftSetSpec): boolean {
 }
 
 /**
- * Reads the interface indexes in the nftables set `hairpin`. Each element is a pair of equal input
- * and output interfaces, such as (3, 3). A rule uses the set to match packets that leave through
- * the interface on which they arrived.
+ * Plans the changes to the sets that describe the host's links and addresses.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`
  */
-export async function readHairpinSetInterfaceIndexes(
+export async function planReturnPathSetUpdate(
   nftables: NftablesApi,
-  { sets }: { readonly sets: ReadonlySet<string> },
-): Promise<Set<number>> {
-  if (!sets.has('hairpin')) return new Set()
-  const { hairpinKey: keyLength } = SET_ELEMENT_BYTE_LENGTHS
-  const request = { table: NFT_TABLE_NAME, set: 'hairpin', keyLength, valueLength: 0 }
-  const { keys } = await nftables.elements(request)
-  const indexes = new Set<number>()
-  for (let offset = 0; offset < keys.length; offset += keyLength) {
-    indexes.add(readUint32(keys, offset))
-  }
-  return indexes
-}
-
-/**
- * Plans the changes that give the nftables set `hairpin` one element per non-loopback interface.
- * The set matches packets that leave on the interface on which they arrived.
- */
-export function planHairpinSetUpdate(
-  links: readonly Link[],
-  existing: ReadonlySet<number>,
-): { defects: string[]; repairs: NftOperation[] } {
-  const wanted = new Set(links.filter(({ isLoopback }) => !isLoopback).map(({ index }) => index))
-  const missing = [...wanted].filter((index) => !existing.has(index))
-  const stale = [...existing].filter((index) => !wanted.has(index))
-  const repairs: NftOperation[] = []
-  if (stale.length > 0)
-    repairs.push(
-      buildDeleteElementsOperation('hairpin', concatBytes(stale.map(encodeHairpinSetKey))),
-    )
-  if (missing.length > 0) {
-    repairs.push(
-      buildAddElementsOperation('hairpin', { keys: concatBytes(missing.map(encodeHairpinSetKey)) }),
-    )
-  }
-  const count = missing.length + stale.length
-  return { repairs, defects: count > 0 ? [`set hairpin differs for ${count} links`] : [] }
+  { sets: existing }: Pick<NftTableRepairPlan, 'sets'>,
+  host: HostTopology,
+): Promise<NftTableDiff> {
+  const readable = Object.entries(RETURN_PATH_NFT_SETS).filter(([name]) => existing.has(name))
+  const sets = Object.fromEntries(readable)
+  const elements = await readNftSetElements(nftables, { name: NFT_TABLE_NAME, sets })
+  return diffNftTable(
+    { name: NFT_TABLE_NAME, sets: RETURN_PATH_NFT_SETS, chains: [] },
+    buildReturnPathElements(host),
+    { exists: true, isIntact: true, elements },
+  )
 }
 
 /**
@@ -296,33 +275,47 @@ export interface VipRouteRepairPlan {
 }
 
 /**
- * Reads the kernel's routes and computes the changes that the VIP ranges need. No changes are
- * returned until the node IP is known.
- *
- * @throws NavstarError `KERNEL_READ_FAILED`
+ * Returns a test for the VIPs to which the main table has no usable route, so that `connect()` would
+ * fail before DNAT. Returns undefined if default routes cover every IP version that the host has.
  */
-export async function inspectVipRoutes(
-  tables: Pick<RtnetlinkApi, 'addresses' | 'routes'>,
+export function createUnroutedVipTest(
   ranges: readonly Cidr[],
-  nodeIp: Ip | undefined,
-): Promise<VipRouteRepairPlan> {
-  if (nodeIp === undefined) return { defects: [], operations: [] }
-  const desired = buildVipRangeRoutes(ranges, await tables.addresses(), nodeIp)
-  return planVipRouteRepairs(desired, await tables.routes())
+  host: HostTopology,
+): ((vip: Ip) => boolean) | undefined {
+  const main = host.routes.filter(({ table }) => table === MAIN_TABLE)
+  const families = ([4, 6] as const).filter((family) => {
+    const own = main.filter(({ destination }) => destination.includes(':') === (family === 6))
+    const isCovered =
+      own.some(({ destination }) => destination.endsWith('/0')) &&
+      own.every(({ type }) => type === TYPE_UNICAST)
+    return !isCovered && findVipSource(family, host) !== undefined
+  })
+  if (families.length === 0) return undefined
+  const routes = main
+    .flatMap(({ destination, type, priority = 0 }) => {
+      const cidr = parseCidr(destination)
+      return cidr === undefined ? [] : [{ cidr, type, priority }]
+    })
+    .sort((a, b) => b.cidr.prefixLength - a.cidr.prefixLength || a.priority - b.priority)
+  return (vip) => {
+    if (!families.includes(familyOf(vip)) || ranges.some((range) => cidrContains(range, vip)))
+      return false
+    const best = routes.find(({ cidr }) => cidrContains(cidr, vip))
+    // An operator's reject route for exactly this address cannot be overridden.
+    const isExact = best?.cidr.prefixLength === toHostPrefix(vip).prefixLength
+    return best?.type !== TYPE_UNICAST && !isExact
+  }
 }
 
 /**
- * Returns one route for each VIP range, through the interface that has this node's IP. A range is
- * skipped if that interface has no address of the range's family.
+ * Returns one route for each of these prefixes. A prefix is skipped if the host has no address of
+ * its IP version.
  */
-export function buildVipRangeRoutes(
-  ranges: readonly Cidr[],
-  addresses: readonly LinkAddress[],
-  nodeIp: Ip,
-): Route[] {
+export function buildVipRangeRoutes(ranges: readonly Cidr[], host: HostTopology): Route[] {
+  const sources = { 4: findVipSource(4, host), 6: findVipSource(6, host) }
   return ranges.flatMap((range): Route[] => {
     const family = familyOf(range.base)
-    const source = findSourceAddress(family, addresses, nodeIp)
+    const source = sources[family]
     if (source === undefined) return []
     return [
       {
@@ -348,14 +341,12 @@ export function planVipRouteRepairs(
 ): VipRouteRepairPlan {
   const ours = observed.filter(({ protocol }) => protocol === NFTABLES_ROUTE_PROTOCOL)
   const foreign = observed.filter(({ protocol }) => protocol !== NFTABLES_ROUTE_PROTOCOL)
+  const [present, wanted] = [new Set(ours.map(formatRoute)), new Set(desired.map(formatRoute))]
+  const provided = new Set(foreign.map(formatDestination))
   const missing = desired.filter(
-    (route) =>
-      !ours.some((existing) => isSameRoute(existing, route)) &&
-      !foreign.some(
-        (existing) => hasSameDestination(existing, route) && existing.type === route.type,
-      ),
+    (route) => !present.has(formatRoute(route)) && !provided.has(formatDestination(route)),
   )
-  const stale = ours.filter((existing) => !desired.some((route) => isSameRoute(existing, route)))
+  const stale = ours.filter((existing) => !wanted.has(formatRoute(existing)))
   return {
     defects: [
       ...missing.map(({ destination }) => `route ${destination} is missing`),
@@ -368,33 +359,10 @@ export function planVipRouteRepairs(
   }
 }
 
-/**
- * Returns the preferred source address for routes to VIPs. It is this node's IP if that has the
- * requested address family. Otherwise it is the first global address of that family on the same
- * interface.
- */
-function findSourceAddress(
-  family: 4 | 6,
-  addresses: readonly LinkAddress[],
-  nodeIp: Ip,
-): LinkAddress | undefined {
-  const own = addresses.find(({ address }) => address === nodeIp)
-  if (own === undefined || familyOf(nodeIp) === family) return own
-  return addresses.find(
-    ({ address, linkIndex, scope }) =>
-      linkIndex === own.linkIndex && scope === SCOPE_UNIVERSE && familyOf(address) === family,
-  )
+function formatDestination({ destination, table, type }: Route): string {
+  return `${destination} ${table} ${type}`
 }
 
-function hasSameDestination(left: Route, right: Route): boolean {
-  return left.destination === right.destination && left.table === right.table
-}
-
-function isSameRoute(left: Route, right: Route): boolean {
-  return (
-    hasSameDestination(left, right) &&
-    left.linkIndex === right.linkIndex &&
-    left.preferredSource === right.preferredSource &&
-    left.type === right.type
-  )
+function formatRoute(route: Route): string {
+  return `${formatDestination(route)} ${route.linkIndex} ${route.preferredSource}`
 }

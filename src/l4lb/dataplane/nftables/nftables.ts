@@ -17,9 +17,9 @@ import {
   toKernelError,
 } from '../../../kernel/operation.ts'
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
-import { type Cidr, formatCidr } from '../../../model/cidr.ts'
+import { type Cidr, formatCidr, toHostPrefix } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
-import type { Backend, Service, ServiceKey } from '../../../model/vip.ts'
+import { type Backend, parseServiceKey, type Service, type ServiceKey } from '../../../model/vip.ts'
 import {
   buildBackendConntrackFilter,
   countConntrackEntriesPerBackend,
@@ -37,6 +37,12 @@ import {
   type UnsupportedVipOption,
 } from '../dataplane.ts'
 import {
+  type HostTopology,
+  listClaimedVipPrefixes,
+  readHostTopology,
+  type VipRangesOnHost,
+} from '../return-path.ts'
+import {
   buildNftSetEntries,
   decodeBackendsFromNftSetEntries,
   diffToNftSetOperations,
@@ -47,13 +53,15 @@ import {
   SELECTION_CHAIN_PSEUDO_SET_NAME,
 } from './entries.ts'
 import {
+  buildVipRangeRoutes,
+  createUnroutedVipTest,
   inspectNftTable,
-  inspectVipRoutes,
   NFT_SET_NAMES,
+  NFTABLES_ROUTE_PROTOCOL,
   type NftTableRepairPlan,
-  planHairpinSetUpdate,
   planNftTableRecreation,
-  readHairpinSetInterfaceIndexes,
+  planReturnPathSetUpdate,
+  planVipRouteRepairs,
   type VipRouteRepairPlan,
 } from './host-setup.ts'
 import { NFT_TABLE_NAME } from './ruleset.ts'
@@ -77,11 +85,7 @@ export interface NftablesKernelApi {
   close(): void
 }
 
-export interface NftablesDataplaneOptions {
-  /**
-   * The CIDR ranges from which VIPs are allocated. Connections to unused addresses are rejected.
-   */
-  readonly ranges: readonly Cidr[]
+export interface NftablesDataplaneOptions extends VipRangesOnHost {
   /** The source address of packets to VIPs. Returns undefined until the node IP is known. */
   readonly nodeIp: () => Ip | undefined
 }
@@ -121,6 +125,13 @@ export class NftablesDataplane implements Dataplane {
    */
   #inspected: { readonly generation: number; readonly nodeIp: Ip | undefined } | undefined
   #audits = 0
+  /** The host's links and routes, and the claimed VIP prefixes, as of the last inspection. */
+  #host: HostTopology | undefined
+  #claimed: readonly Cidr[] = []
+  #isUnrouted: ((vip: Ip) => boolean) | undefined
+  /** The destinations of the routes that the dataplane needs. */
+  #routed: ReadonlySet<string> = new Set()
+  #unsubscribe: (() => void) | undefined
 
   constructor(kernel: NftablesKernelApi, options: NftablesDataplaneOptions) {
     this.#kernel = kernel
@@ -147,7 +158,10 @@ export class NftablesDataplane implements Dataplane {
   async observe(): Promise<readonly string[]> {
     await this.#inspect()
     this.#classes.reset(this.#inspection.classes)
-    if (this.#areElementsStale) await this.#readElements()
+    if (this.#areElementsStale) {
+      await this.#readElements()
+      if (this.#isUnrouted) await this.#planRoutes()
+    }
     this.#haveChainsChanged = false
     return [...this.#inspection.defects, ...this.#routePlan.defects]
   }
@@ -193,7 +207,15 @@ export class NftablesDataplane implements Dataplane {
     for (const operation of operations) {
       if (operation.kind === 'repair') outcomes.push(await this.#repair(operation))
     }
-    outcomes.push(...(await this.#applyServices(operations.filter(isPutOrRemoveServiceOperation))))
+    const changes = operations.filter(isPutOrRemoveServiceOperation)
+    outcomes.push(...(await this.#applyServices(changes)))
+    if (changes.some((change) => this.#needsRouteChange(change))) {
+      await this.#planRoutes()
+      // The next audit finds a route that could not be written, and reports the repair's error.
+      await this.#kernel.routes.applyRoutes(this.#routePlan.operations)
+      this.#routePlan = { defects: [], operations: [] }
+      this.#inspected = undefined
+    }
     for (const operation of operations) {
       if (operation.kind === 'sweep') outcomes.push(await this.#sweep(operation))
     }
@@ -247,9 +269,16 @@ export class NftablesDataplane implements Dataplane {
 
   onChange(listener: (change: ExternalKernelChange) => void): void {
     this.#isWatching = true
-    const ranges = new Set(this.#options.ranges.map(formatCidr))
+    this.#unsubscribe = this.#options.rangesInUse?.onChange(() => {
+      this.#inspected = undefined
+      listener({ subject: 'ranges in use', isOwn: false })
+    })
     this.#kernel.watch(({ kind, subject }) => {
-      if (kind === 'route' && !ranges.has(subject)) return
+      if (kind === 'route' && !this.#routed.has(subject)) {
+        if (!this.#isAffectedByRoute(subject)) return
+        this.#inspected = undefined
+        return listener({ subject: `route ${subject}`, isOwn: false })
+      }
       this.#inspected = undefined
       if (kind === 'nftables' || kind === 'overflow') this.#areElementsStale = true
       if (kind === 'chains') this.#haveChainsChanged = true
@@ -264,7 +293,14 @@ export class NftablesDataplane implements Dataplane {
     })
   }
 
+  /** Default routes classify links. Other routes matter if they may cover a VIP without a route. */
+  #isAffectedByRoute(destination: string): boolean {
+    if (destination.endsWith('/0')) return true
+    return this.#isUnrouted !== undefined && !/\/(32|128)$|^f[ef]/.test(destination)
+  }
+
   async close(): Promise<void> {
+    this.#unsubscribe?.()
     this.#kernel.close()
   }
 
@@ -284,21 +320,54 @@ export class NftablesDataplane implements Dataplane {
     const table = await nftables.table(NFT_TABLE_NAME)
     const plan =
       this.#failures < FAILURES_BEFORE_RECREATION ? inspectNftTable : planNftTableRecreation
-    const inspection = plan(table, this.#options.ranges)
+    this.#claimed = listClaimedVipPrefixes(this.#options)
+    const inspection = plan(table, this.#claimed)
     const areElementsUnaffected =
       this.#haveChainsChanged && inspection.sets.size === NFT_SET_NAMES.size
     if (inspection.defects.length > 0 && !areElementsUnaffected) this.#areElementsStale = true
-    const hairpin = planHairpinSetUpdate(
-      await routes.links(),
-      await readHairpinSetInterfaceIndexes(nftables, inspection),
+    const host = await readHostTopology(routes, nodeIp)
+    const { defects: linkDefects, operations } = await planReturnPathSetUpdate(
+      nftables,
+      inspection,
+      host,
     )
     this.#inspection = inspection
-    for (const defect of hairpin.defects) this.#addRepairs(hairpin.repairs, defect)
+    if (linkDefects.length > 0) this.#addRepairs(operations, linkDefects.join(', '))
     const isIntact = (each: BackendSelectionChainId) => inspection.classes.has(each)
     if (!this.#neededClasses().every(isIntact)) this.#addRepairs([], 'slot chains are missing')
-    this.#routePlan = await inspectVipRoutes(routes, this.#options.ranges, nodeIp)
+    this.#host = host
+    this.#isUnrouted = createUnroutedVipTest(this.#claimed, host)
+    await this.#planRoutes()
     const defects = [...this.#inspection.defects, ...this.#routePlan.defects]
     if (this.#isWatching && defects.length === 0) this.#inspected = { generation, nodeIp }
+  }
+
+  /** Plans the routes to the VIP ranges and to unrouted VIPs, once the node IP is known. */
+  async #planRoutes(): Promise<void> {
+    const [host, isUnrouted] = [this.#host, this.#isUnrouted]
+    if (host?.nodeIp === undefined) {
+      this.#routePlan = { defects: [], operations: [] }
+      return
+    }
+    const keys = isUnrouted ? [...this.programmed.keys()] : []
+    const vips = new Set(keys.map((key) => parseServiceKey(key).address))
+    const prefixes = [
+      ...this.#claimed,
+      ...[...vips].filter((vip) => isUnrouted?.(vip)).map(toHostPrefix),
+    ]
+    this.#routed = new Set(prefixes.map(formatCidr))
+    const own = await this.#kernel.routes.routes(NFTABLES_ROUTE_PROTOCOL)
+    this.#routePlan = planVipRouteRepairs(buildVipRangeRoutes(prefixes, host), [
+      ...own,
+      ...host.routes,
+    ])
+  }
+
+  #needsRouteChange({ kind, key }: PutOrRemoveServiceOperation): boolean {
+    if (this.#isUnrouted === undefined) return false
+    const { address } = parseServiceKey(key)
+    if (!this.#isUnrouted(address)) return false
+    return kind === 'remove' || !this.#routed.has(formatCidr(toHostPrefix(address)))
   }
 
   #neededClasses(): readonly BackendSelectionChainId[] {

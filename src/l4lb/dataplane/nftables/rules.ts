@@ -15,6 +15,7 @@ import {
   gotoChain,
   ICMPX_REJECT_CODES,
   LOOPBACK_IFINDEX_HEX,
+  lookupInSet,
   matchAddressRange,
   matchAnyCtBit,
   matchConntrackBits,
@@ -26,6 +27,7 @@ import {
 } from '../../../kernel/nftables-expr.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
+import { buildReturnPathRules } from '../return-path.ts'
 import {
   type BackendSelectionSettings,
   encodeBackendSelectionSettings,
@@ -229,25 +231,36 @@ export function buildRejectRules(): NftRule[] {
 /**
  * Builds nftables rules that keep out-of-window TCP segments from killing a healthy connection.
  * Conntrack marks such a segment invalid and does not NAT it, so it would provoke a reset. The
- * rules drop invalid packets addressed to a VIP, and invalid resets addressed to a backend.
+ * rules drop invalid packets addressed to a VIP, and invalid resets addressed to a backend. They
+ * also drop invalid packets that would leave the host with the address of a local container that is
+ * a backend.
  */
 export function buildInvalidPacketDropRules(ranges: readonly Cidr[]): NftRule[] {
   const drop: NftExpression = { expr: 'verdict', code: 'drop' }
   return [
     ...untranslatedMatches(ranges).map(({ match }) => [...match, drop]),
     ...([4, 6] as const).map((family) => [...matchReset(), ...matchBackend(family), drop]),
+    ...([4, 6] as const).map(
+      (family): NftRule => [
+        { expr: 'meta', key: 'iif', dreg: R0 },
+        { ...lookupInSet('clients'), isInverted: true },
+        { expr: 'meta', key: 'oif', dreg: R0 },
+        lookupInSet('external'),
+        ...matchBackend(family, 'source'),
+        drop,
+      ],
+    ),
   ]
 }
 
-function matchBackend(family: IpFamily): NftExpression[] {
+function matchBackend(
+  family: IpFamily,
+  end: 'source' | 'destination' = 'destination',
+): NftExpression[] {
   return [
     ...matchFamily(family),
-    buildAddressLoadExpression(family, 'destination'),
-    buildAddressLoadExpression(
-      family,
-      'destination',
-      R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4,
-    ),
+    buildAddressLoadExpression(family, end),
+    buildAddressLoadExpression(family, end, R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4),
     { expr: 'lookup', set: `self${family}`, sreg: R0 },
   ]
 }
@@ -305,20 +318,12 @@ function matchVipRange(range: Cidr): NftExpression[] {
   ]
 }
 
-/**
- * Masquerades a VIP connection that leaves through the interface on which it arrived. The backend
- * would otherwise reply directly to the client and bypass the reverse NAT.
- */
-export function buildHairpinMasqueradeRule(family: IpFamily): NftRule {
+/** Builds the rules that masquerade a VIP connection if its replies would bypass this node. */
+export function buildMasqueradeRules(): NftRule[] {
+  const families = [4, 6] as const
   return [
-    { expr: 'meta', key: 'iif', dreg: R0 },
-    // Locally generated packets have input interface 0, so they skip the set lookup.
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: uint32ToHex(0) },
-    { expr: 'meta', key: 'iif', dreg: R0 },
-    { expr: 'meta', key: 'oif', dreg: R0 + 1 },
-    { expr: 'lookup', set: 'hairpin', sreg: R0 },
-    ...matchOwnDnat(family),
-    { expr: 'masquerade' },
+    ...buildReturnPathRules(families.map((family) => ({ family, match: matchOwnDnat(family) }))),
+    ...families.map(buildSelfConnectionMasqueradeRule),
   ]
 }
 
@@ -330,7 +335,7 @@ export function buildHairpinMasqueradeRule(family: IpFamily): NftRule {
  * navstar's other rule for hairpin NAT does not match these packets on a bridge with
  * `bridge-nf-call-iptables` enabled.
  */
-export function buildSelfConnectionMasqueradeRule(family: IpFamily): NftRule {
+function buildSelfConnectionMasqueradeRule(family: IpFamily): NftRule {
   return [
     ...matchFamily(family),
     ...matchAnyCtBit('status', CT_STATUS.destinationNat), // Connections without DNAT skip the lookup.

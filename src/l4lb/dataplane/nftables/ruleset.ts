@@ -30,19 +30,19 @@ import {
 } from '../../../kernel/nftables-expr.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import type { IpFamily } from '../../../model/ip.ts'
+import { RETURN_PATH_NFT_SETS } from '../return-path.ts'
 import {
   buildAcceptEstablishedRule,
   buildBackendDnatRule,
   buildConnectionCountingRule,
-  buildHairpinMasqueradeRule,
   buildInvalidPacketDropRules,
   buildInvalidPacketGotoRule,
+  buildMasqueradeRules,
   buildNewConnectionDispatchRule,
   buildRefusedConnectionTrackingRule,
   buildRejectRules,
   buildRuleForDyingConnections,
   buildRulesForUntranslatedVips,
-  buildSelfConnectionMasqueradeRule,
   buildUdpClosedPortRedirectRules,
   formatBackendSelectionChainName,
 } from './rules.ts'
@@ -66,7 +66,6 @@ const FILTER_PRIORITY = 10
 export const SET_ELEMENT_BYTE_LENGTHS = {
   4: { vipKey: 12, slotKey: 16, endpoint: 8, memberKey: 20, selfKey: 8 },
   6: { vipKey: 24, slotKey: 28, endpoint: 20, memberKey: 44, selfKey: 32 },
-  hairpinKey: 8,
 } as const
 
 /** The capacity of each nftables set that records backends that recently refused a connection. */
@@ -133,10 +132,9 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
       },
     ]
   })
-  const hairpinType = concatNftTypes(NFT_DATA_TYPES.interface, NFT_DATA_TYPES.interface)
-  const hairpin = { keyLength: SET_ELEMENT_BYTE_LENGTHS.hairpinKey, keyType: hairpinType }
+  const returnPath = Object.entries(RETURN_PATH_NFT_SETS).map(([name, spec]) => ({ name, spec }))
   const begun = { keyLength: 1, keyType: NFT_DATA_TYPES.protocol, isDynamic: true, sizeHint: 256 }
-  return [...families, { name: 'hairpin', spec: hairpin }, { name: 'begun', spec: begun }]
+  return [...families, ...returnPath, { name: 'begun', spec: begun }]
 }
 
 /**
@@ -176,12 +174,6 @@ export const VIP_DISPATCH_CHAIN_NAME = 'services'
 export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   const translate = [[jumpToChain(VIP_DISPATCH_CHAIN_NAME)], [jumpToChain(VIP_DISPATCH_CHAIN_NAME)]]
   const count = [buildConnectionCountingRule(4), buildConnectionCountingRule(6)]
-  const masquerade = [
-    buildHairpinMasqueradeRule(4),
-    buildHairpinMasqueradeRule(6),
-    buildSelfConnectionMasqueradeRule(4),
-    buildSelfConnectionMasqueradeRule(6),
-  ]
   const refused = {
     name: REFUSED_CHAIN,
     rules: [
@@ -203,7 +195,7 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
     {
       name: 'postrouting',
       hook: nat('postrouting', SNAT_PRIORITY),
-      rules: [...count, ...masquerade],
+      rules: [...count, ...buildMasqueradeRules()],
     },
     // This chain counts connections from other hosts and from containers to backends that run
     // directly on this host.

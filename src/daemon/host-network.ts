@@ -1,0 +1,357 @@
+/**
+ * Keeps navstar from disturbing the host's own networking (ADR 27).
+ *
+ * The VIP, overlay and VTEP ranges and the DNS listen addresses are compared with the addresses that
+ * the host needs: its subnets, routes, resolvers, seeds and masters. The load balancer and the overlay
+ * leave those addresses out of their routes and rules. The VTEP range and the DNS addresses cannot be
+ * split, so a daemon refuses to add them to a host that uses them. It does not remove them from a
+ * host that already has them, because traffic depends on them.
+ */
+import { lookup } from 'node:dns/promises'
+import { AsyncWakeupSignal } from '../base/clock.ts'
+import type { DaemonContext } from '../base/context.ts'
+import { errorMessageOf, NavstarError } from '../base/errors.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../base/table.ts'
+import type { DaemonConfig } from '../config/config.ts'
+import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
+import { DNS_ROUTE_PROTOCOL, listHostResolverAddresses } from '../dns/dns.ts'
+import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
+import { NAVSTAR_ROUTE_PROTOCOLS, type RtnetlinkApi } from '../kernel/routes.ts'
+import type { SysctlApi } from '../kernel/sysctls.ts'
+import type { RangesForbiddenForVipsTable } from '../l4lb/l4lb.ts'
+import {
+  type Cidr,
+  cidrContains,
+  cidrsOverlap,
+  findUsedParts,
+  formatCidr,
+  parseCidr,
+  type RangeConflict,
+  type RangeInUse,
+  toHostPrefix,
+} from '../model/cidr.ts'
+import { parseEndpoint } from '../model/endpoint.ts'
+import { type Ip, parseIp } from '../model/ip.ts'
+import { type Network, type NetworkName, OVERLAY_LINK_NAME } from '../model/network.ts'
+import { listOwnPorts, listServers, MESOS_MASTER_NAME } from './reserved-addresses.ts'
+
+/** One of navstar's ranges, with a name for operators such as `the VIP range`. */
+interface OwnRange {
+  readonly name: string
+  readonly cidr: Cidr
+  /** `vtep` and `dns` are claimed whole. The parts in use are excluded from the other kinds. */
+  readonly kind: 'vip' | 'overlay' | 'vtep' | 'dns'
+}
+
+/** The links of DC/OS on which VIPs and DNS addresses are configured. */
+const DCOS_LINKS = ['minuteman', 'spartan']
+const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d|virbr\d|mesos-cni\d|ucr-br\d)/
+const SCOPE_UNIVERSE = 0
+const TYPE_UNICAST = 1
+/** A route that is shorter than this is an aggregate, which is no evidence of a particular network. */
+const MIN_SPECIFIC_PREFIX_LENGTH = 16
+const MIN_UPDATE_INTERVAL_MS = 500
+/** The interval at which resolvers are read again. Netlink reports changed addresses and routes. */
+const RESOLVER_INTERVAL_MS = 10_000
+const LOOKUP_TIMEOUT_MS = 2_000
+
+/** Lists the subnets of the host's links and the destinations of its routes, except navstar's. */
+export async function readLinksAndRoutesInUse(
+  kernel: RtnetlinkApi,
+  nodeIp: Ip | undefined,
+): Promise<readonly RangeInUse[]> {
+  const names = new Map((await kernel.links()).map(({ index, name }) => [index, name]))
+  const isForeign = (link: string) => !OVERLAY_LINK_NAME.test(link) && !DCOS_LINKS.includes(link)
+  const routes = (await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS)).flatMap(
+    ({ destination, type, linkIndex = 0 }): RangeInUse[] => {
+      const cidr = parseCidr(destination)
+      const isRelevant = type === TYPE_UNICAST && isForeign(names.get(linkIndex) ?? '')
+      return cidr && isRelevant ? [{ name: 'the destination of a route', cidr, kind: 'route' }] : []
+    },
+  )
+  const subnets = (await kernel.addresses()).flatMap(
+    ({ address, prefixLength, scope, linkIndex }): RangeInUse[] => {
+      const [link = '', cidr] = [names.get(linkIndex), parseCidr(`${address}/${prefixLength}`)]
+      if (cidr === undefined || scope !== SCOPE_UNIVERSE || !isForeign(link)) return []
+      if (prefixLength === toHostPrefix(address).prefixLength)
+        return [
+          { name: `an address of ${link}`, cidr, kind: address === nodeIp ? 'node' : 'server' },
+        ]
+      const kind = CONTAINER_BRIDGE.test(link) ? 'bridge' : 'uplink'
+      return [{ name: `the subnet of ${link}`, cidr, kind }]
+    },
+  )
+  return [...routes, ...subnets]
+}
+
+function toServer(name: string, address: Ip): RangeInUse {
+  return { name, cidr: toHostPrefix(address), kind: 'server' }
+}
+
+async function readResolvers({ dns }: DaemonConfig): Promise<readonly RangeInUse[]> {
+  const configured = (dns.upstreams ?? []).flatMap(
+    ({ server }) => parseEndpoint(server, DNS_PORT)?.address ?? [],
+  )
+  return [...configured, ...(await listHostResolverAddresses(dns))]
+    .filter((address) => !WELL_KNOWN_DNS_LISTEN_ADDRESSES.includes(address))
+    .map((address) => toServer('a resolver', address))
+}
+
+/** Returns the seeds, masters and ZooKeeper servers. A name that does not resolve in time is skipped. */
+async function readConfiguredServers(config: DaemonConfig): Promise<readonly RangeInUse[]> {
+  const servers = listServers({ config, masters: undefined }).map(async ({ name, host }) => {
+    const timeout = AbortSignal.timeout(LOOKUP_TIMEOUT_MS)
+    const found = await new Promise<readonly { address: string }[]>((resolve) => {
+      timeout.addEventListener('abort', () => resolve([]))
+      lookup(host, { all: true }).then(resolve, () => resolve([]))
+    })
+    return found.flatMap(({ address }) => parseIp(address) ?? []).map((ip) => toServer(name, ip))
+  })
+  const seeds = config.gossip.seeds.map(
+    ({ address }): RangeInUse => ({ ...toServer('a seed', address), kind: 'node' }),
+  )
+  return [...(await Promise.all(servers)).flat(), ...seeds]
+}
+
+/** Lists the ranges that navstar claims with this configuration and these overlay networks. */
+export function listOwnRanges(
+  { l4lb, overlay, dns }: Pick<DaemonConfig, 'l4lb' | 'overlay' | 'dns'>,
+  networks: Iterable<Pick<Network, 'name' | 'ranges'>>,
+): readonly OwnRange[] {
+  const label = (kind: OwnRange['kind'], name: string, ranges: readonly Cidr[]) =>
+    ranges.map((cidr) => ({ kind, name, cidr }))
+  // DNS adds all of its well-known addresses to the host if it listens on one of them.
+  const hasWellKnown = dns.listen.some((text) =>
+    WELL_KNOWN_DNS_LISTEN_ADDRESSES.some((each) => each === parseEndpoint(text, DNS_PORT)?.address),
+  )
+  const dnsAddresses = hasWellKnown ? WELL_KNOWN_DNS_LISTEN_ADDRESSES.map(toHostPrefix) : []
+  return [
+    ...label('vip', 'the VIP range', l4lb.ranges),
+    ...label(
+      'vtep',
+      'the VTEP range',
+      overlay.store ? [overlay.vtepRange, overlay.vtepRange6] : [],
+    ),
+    ...label('dns', 'the DNS address', dnsAddresses),
+    ...[...networks].flatMap(({ name, ranges }) =>
+      label(
+        'overlay',
+        `network ${name}`,
+        ranges.map(({ cidr }) => cidr),
+      ),
+    ),
+  ]
+}
+
+/** Describes each overlap between navstar's ranges and the addresses in use. */
+export function findRangeConflicts(
+  ranges: readonly OwnRange[],
+  inUse: readonly RangeInUse[],
+): readonly RangeConflict[] {
+  return ranges.flatMap(({ name, cidr, kind }) => {
+    const used = kind === 'dns' ? findNetworksAround(cidr, inUse) : findUsedParts(cidr, inUse)
+    return used.map((part) => ({
+      message: `${name} ${formatCidr(cidr)} overlaps ${formatCidr(part.cidr)}, ${part.name}`,
+      // A more specific route takes precedence over the connected route of the VTEP range.
+      isExcluded:
+        kind === 'vip' || kind === 'overlay' || (kind === 'vtep' && part.kind === 'route'),
+    }))
+  })
+}
+
+/** Returns the networks that contain a DNS address. The host may have the address itself. */
+function findNetworksAround(address: Cidr, inUse: readonly RangeInUse[]): readonly RangeInUse[] {
+  return inUse.filter(({ cidr, kind }) => {
+    if (!cidrContains(cidr, address.base)) return false
+    if (cidr.prefixLength === address.prefixLength) return kind === 'node'
+    return (
+      kind !== 'route' ||
+      cidr.prefixLength >= Math.max(MIN_SPECIFIC_PREFIX_LENGTH, address.prefixLength / 2)
+    )
+  })
+}
+
+/** Compares the configured ranges with this host, without a daemon. */
+export async function readRangeConflicts(config: DaemonConfig): Promise<readonly RangeConflict[]> {
+  const kernel = await openNamespace()
+  try {
+    const inUse = [
+      ...(await readResolvers(config)),
+      ...(await readConfiguredServers(config)),
+      ...(await readLinksAndRoutesInUse(kernel.routes, undefined)),
+    ]
+    const rows = indexByPrefix(inUse)
+    return findRangeConflicts(listOwnRanges(config, config.overlay.networks ?? []), [
+      ...rows.values(),
+    ])
+  } finally {
+    kernel.close()
+  }
+}
+
+/** Later entries replace earlier ones, except that a node's address keeps its stronger meaning. */
+function indexByPrefix(inUse: readonly RangeInUse[]): Map<string, RangeInUse> {
+  const ordered = [...inUse, ...inUse.filter(({ kind }) => kind === 'node')]
+  return new Map(ordered.map((each) => [formatCidr(each.cidr), each]))
+}
+
+/** The parts of the running daemon from which further ranges and servers become known. */
+interface ClusterSources {
+  readonly nodeIp: () => Ip | undefined
+  readonly networks: Table<NetworkName, Network> | undefined
+  /** Contains the addresses of the current Mesos masters, among others. */
+  readonly reserved: RangesForbiddenForVipsTable
+}
+
+/** Tracks the addresses that this host needs, and their conflicts with navstar's ranges. */
+export class HostAddressWatcher {
+  /** The addresses in use, by prefix. Only the entries that overlap one of navstar's ranges stay current. */
+  readonly inUse: Table<string, RangeInUse> = new Table()
+  readonly #config: DaemonConfig
+  readonly #kernel: NetworkNamespaceHandle
+  #sources: ClusterSources | undefined
+  #servers: readonly RangeInUse[] = []
+  #linksAndRoutes: readonly RangeInUse[] = []
+  #isKernelStale = true
+  #logged: readonly string[] = []
+
+  private constructor(config: DaemonConfig, kernel: NetworkNamespaceHandle) {
+    this.#config = config
+    this.#kernel = kernel
+  }
+
+  /**
+   * Reads the host's addresses and routes, and then reserves navstar's ports.
+   *
+   * @throws NavstarError `RANGE_CONFLICT` if the VTEP range or the DNS addresses would capture
+   *   traffic, and an earlier daemon has not already added them
+   */
+  static async open(
+    { scope, log }: Pick<DaemonContext, 'scope' | 'log'>,
+    config: DaemonConfig,
+  ): Promise<HostAddressWatcher> {
+    const kernel = scope.own(await openNamespace())
+    const watcher = new HostAddressWatcher(config, kernel)
+    watcher.#servers = await readConfiguredServers(config)
+    await watcher.#update()
+    const isInstalled = {
+      vip: true,
+      overlay: true,
+      vtep: (await kernel.routes.links()).some(({ name }) => /^vtep\d/.test(name)),
+      dns: (await kernel.routes.routes(DNS_ROUTE_PROTOCOL)).length > 0,
+    }
+    const added = listOwnRanges(config, []).filter(({ kind }) => !isInstalled[kind])
+    const inUse = [...watcher.inUse.snapshot.rows.values()]
+    const fatal = findRangeConflicts(added, inUse).filter(({ isExcluded }) => !isExcluded)
+    if (fatal.length > 0) {
+      const cause = fatal.map(({ message }) => message).join('; ')
+      throw new NavstarError('RANGE_CONFLICT', { attempt: 'start on this host', cause })
+    }
+    await reservePorts(kernel.sysctls, listOwnPorts(config)).catch((error) =>
+      log.warn('failed to reserve ports against ephemeral use', { cause: errorMessageOf(error) }),
+    )
+    return watcher
+  }
+
+  get conflicts(): readonly RangeConflict[] {
+    return findRangeConflicts(this.#ownRanges(), [...this.inUse.snapshot.rows.values()])
+  }
+
+  /** Keeps {@link inUse} up to date and logs new conflicts, until the scope closes. */
+  follow(ctx: Pick<DaemonContext, 'clock' | 'scope' | 'log'>, sources: ClusterSources): void {
+    const { clock, scope, log } = ctx
+    const wakeup = new AsyncWakeupSignal()
+    const readKernel = (): void => {
+      this.#isKernelStale = true
+      wakeup.wake()
+    }
+    this.#sources = sources
+    this.#kernel.watch(({ kind, subject }) => {
+      const changed = kind === 'route' || kind === 'address' ? parseCidr(subject) : undefined
+      const overlaps = changed && this.#ownRanges().some(({ cidr }) => cidrsOverlap(cidr, changed))
+      if (overlaps || kind === 'overflow') readKernel()
+    })
+    if (sources.networks) scope.defer(sources.networks.onChange(readKernel))
+    const masters = new Map<string, RangeInUse>()
+    const configured = this.#servers
+    const readMasters = (keys: Iterable<string>): void => {
+      for (const key of keys) {
+        const row = sources.reserved.snapshot.rows.get(key)
+        if (row?.name === MESOS_MASTER_NAME) masters.set(key, toServer(row.name, row.cidr.base))
+        else if (!masters.delete(key)) continue
+        this.#servers = [...masters.values(), ...configured]
+        wakeup.wake()
+      }
+    }
+    readMasters(sources.reserved.snapshot.rows.keys())
+    scope.defer(sources.reserved.onChange(({ keys }) => readMasters(keys)))
+    this.#isKernelStale = true
+    scope.run(async (signal) => {
+      for (;;) {
+        const before = this.inUse.snapshot
+        await this.#update().catch((error) =>
+          log.warn('failed to read the host’s routes, will retry', {
+            cause: errorMessageOf(error),
+          }),
+        )
+        const { conflicts } = this
+        this.#logNewConflicts(log, conflicts)
+        // The overlay replaces a foreign route to a peer's subnet, which raises no event here.
+        if (before !== this.inUse.snapshot && conflicts.length > 0) readKernel()
+        await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
+        await wakeup.wait({ signal, limit: { clock, timeoutMs: RESOLVER_INTERVAL_MS } })
+        // The kernel deletes the IPv4 routes of a link that goes down without any route event.
+        if (conflicts.length > 0) this.#isKernelStale = true
+      }
+    })
+  }
+
+  #logNewConflicts(log: DaemonContext['log'], conflicts: readonly RangeConflict[]): void {
+    for (const { message, isExcluded } of conflicts)
+      if (!this.#logged.includes(message))
+        log.warn('address conflict', { conflict: message, isExcluded })
+    this.#logged = conflicts.map(({ message }) => message)
+  }
+
+  #ownRanges(): readonly OwnRange[] {
+    return listOwnRanges(this.#config, this.#sources?.networks?.snapshot.rows.values() ?? [])
+  }
+
+  async #update(): Promise<void> {
+    if (this.#isKernelStale) {
+      this.#isKernelStale = false
+      const reading = readLinksAndRoutesInUse(this.#kernel.routes, this.#sources?.nodeIp())
+      this.#linksAndRoutes = await reading.catch((error: unknown) => {
+        this.#isKernelStale = true
+        throw error
+      })
+    }
+    const all = [...(await readResolvers(this.#config)), ...this.#servers, ...this.#linksAndRoutes]
+    replaceRowsSkippingUnchanged(this.inUse, indexByPrefix(all))
+  }
+}
+
+const RESERVED_PORTS_SYSCTL = 'ipv4/ip_local_reserved_ports'
+
+/**
+ * Adds ports to `ip_local_reserved_ports`, which also applies to IPv6. Otherwise an outgoing
+ * connection could take one as its source port while the daemon is down, and block the next start.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
+ */
+export async function reservePorts(
+  sysctls: SysctlApi,
+  { tcp, udp }: ReturnType<typeof listOwnPorts>,
+): Promise<void> {
+  const text = (await sysctls.read([RESERVED_PORTS_SYSCTL])).get(RESERVED_PORTS_SYSCTL)
+  if (text === undefined) return
+  const entries = text.split(',').filter((entry) => entry !== '')
+  const isReserved = (port: number) =>
+    entries.some((entry) => {
+      const [first = 0, last = first] = entry.split('-').map(Number)
+      return first <= port && port <= last
+    })
+  const missing = [...new Set([...tcp, ...udp])].filter((port) => port !== 0 && !isReserved(port))
+  if (missing.length > 0)
+    await sysctls.write(RESERVED_PORTS_SYSCTL, [...entries, ...missing].join(','))
+}

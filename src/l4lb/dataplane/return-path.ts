@@ -1,0 +1,254 @@
+/**
+ * Ensures that a backend's replies return through this node, which must reverse the translation of
+ * the VIP. The nftables and IPVS dataplanes share these rules and sets (ADR 27).
+ *
+ * A link is *external* if it leads to other machines, and internal if it leads to containers whose
+ * gateway is this host. If the client or the backend is behind an internal link, the reply passes
+ * this node anyway, and the backend sees the client's address. A connection is masqueraded if
+ *
+ * - it arrives on an external link and leaves through an external link,
+ * - it comes from a local process whose source address belongs neither to the outgoing link nor to
+ *   the node, or
+ * - it leaves through the link on which it arrived (hairpin).
+ *
+ * The bridges of overlay networks are always internal. Masquerading a container towards another
+ * node would hide its address from that node's isolation rules.
+ */
+import type { Table } from '../../base/table.ts'
+import { LOCAL_PORT_KINDS } from '../../kernel/container-links.ts'
+import type { NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
+import {
+  ACCEPT,
+  addressToHex,
+  buildAddressLoadExpression,
+  concatNftTypes,
+  FIRST_NFT_REGISTER,
+  lookupInSet,
+  matchFamily,
+  NFT_DATA_TYPES,
+  NFT_FAMILY_CONSTANTS,
+  type NftRule,
+  uint32ToHex,
+} from '../../kernel/nftables-expr.ts'
+import type { NftElementsBySet, NftSetContents } from '../../kernel/nftables-table.ts'
+import {
+  type Link,
+  type LinkAddress,
+  NAVSTAR_ROUTE_PROTOCOLS,
+  type Route,
+  type RtnetlinkApi,
+} from '../../kernel/routes.ts'
+import { addressBitsOf, type Cidr, listUnusedPrefixes, type RangeInUse } from '../../model/cidr.ts'
+import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
+import { OVERLAY_LINK_NAME } from '../../model/network.ts'
+
+const R0 = FIRST_NFT_REGISTER
+const FAMILIES = [4, 6] as const
+const SCOPE_UNIVERSE = 0
+
+/** The VIP ranges, and the parts of them that this host uses for other purposes. */
+export interface VipRangesOnHost {
+  /** The ranges from which VIPs are allocated. Connections to unused addresses are rejected. */
+  readonly ranges: readonly Cidr[]
+  readonly rangesInUse?: Table<string, RangeInUse> | undefined
+}
+
+/** Returns the prefixes that a dataplane routes to itself and in which it rejects unused addresses. */
+export function listClaimedVipPrefixes({ ranges, rangesInUse }: VipRangesOnHost): readonly Cidr[] {
+  const inUse = [...(rangesInUse?.snapshot.rows.values() ?? [])]
+  return ranges.flatMap((range) => listUnusedPrefixes(range, inUse))
+}
+
+/** The host's network configuration. */
+export interface HostTopology {
+  readonly links: readonly Link[]
+  readonly addresses: readonly LinkAddress[]
+  /** The routes of all tables, except navstar's own. */
+  readonly routes: readonly Route[]
+  readonly nodeIp: Ip | undefined
+}
+
+/** @throws NavstarError `KERNEL_READ_FAILED` */
+export async function readHostTopology(
+  kernel: RtnetlinkApi,
+  nodeIp: Ip | undefined,
+): Promise<HostTopology> {
+  const [links, addresses] = [await kernel.links(), await kernel.addresses()]
+  return { links, addresses, routes: await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS), nodeIp }
+}
+
+const LINK_SET: NftSetSpec = { keyLength: 4, keyType: NFT_DATA_TYPES.interface }
+
+/**
+ * The sets of the masquerading rules. A link that is created while the daemon is down is in none of
+ * them, so its connections keep their source address.
+ *
+ * - `hairpin` has a pair of equal input and output interfaces for each link, such as (eth0, eth0).
+ * - `external` has the external links. `clients` also has the input interfaces of local processes.
+ * - `sources4` has the pairs of source address and outgoing link that need no masquerading.
+ * - `snat4` maps a link to the node IP, if the host sends from that address instead of the link's.
+ */
+export const RETURN_PATH_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
+  hairpin: {
+    keyLength: 8,
+    keyType: concatNftTypes(NFT_DATA_TYPES.interface, NFT_DATA_TYPES.interface),
+  },
+  external: LINK_SET,
+  clients: LINK_SET,
+  ...Object.fromEntries(
+    FAMILIES.flatMap((family) => {
+      const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+      const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.interface)
+      const toAddress = { isMap: true, valueLength: addressBytes, valueType: addressType }
+      return [
+        [`sources${family}`, { keyLength: addressBytes + 4, keyType }],
+        [`snat${family}`, { ...LINK_SET, ...toAddress }],
+      ]
+    }),
+  ),
+}
+
+/** Matches the connections to some VIPs of one IP version. */
+export interface VipConnectionMatch {
+  readonly family: IpFamily
+  readonly match: readonly NftExpression[]
+}
+
+/** Returns the rules for a NAT chain on the postrouting hook, which sees only first packets. */
+export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRule[] {
+  const loadOutputLink = (dreg: number): NftExpression => ({ expr: 'meta', key: 'oif', dreg })
+  const loadInputLink: NftExpression = { expr: 'meta', key: 'iif', dreg: R0 }
+  const isRouted = [loadInputLink, lookupInSet('clients'), loadOutputLink(R0)]
+  return [
+    ...FAMILIES.map((family) => [
+      ...matchFamily(family),
+      buildAddressLoadExpression(family, 'source'),
+      loadOutputLink(R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4),
+      lookupInSet(`sources${family}`),
+      ACCEPT,
+    ]),
+    ...vips.flatMap(({ family, match }): NftRule[] => [
+      [
+        ...match,
+        ...isRouted,
+        lookupInSet(`snat${family}`, R0),
+        {
+          expr: 'nat',
+          type: 'snat',
+          family: NFT_FAMILY_CONSTANTS[family].dnat,
+          addressRegister: R0,
+        },
+      ],
+      [...isRouted, lookupInSet('external'), ...match, { expr: 'masquerade' }],
+      [
+        loadInputLink,
+        loadOutputLink(R0 + 1),
+        lookupInSet('hairpin'),
+        ...match,
+        { expr: 'masquerade' },
+      ],
+    ]),
+  ]
+}
+
+/** Computes the elements of {@link RETURN_PATH_NFT_SETS}. */
+export function buildReturnPathElements(host: HostTopology): NftElementsBySet {
+  const external = listExternalLinks(host)
+  const toKey = ({ index }: Pick<Link, 'index'>) => uint32ToHex(index)
+  const loopbacks = host.links.filter(({ isLoopback }) => isLoopback)
+  const others = host.links.filter(({ isLoopback }) => !isLoopback)
+  return new Map([
+    ['hairpin', toSetElements(others.map((link) => toKey(link) + toKey(link)))],
+    ['external', toSetElements(external.map(toKey))],
+    // A packet from a local process has no input interface, or `lo` if IPVS has handled it.
+    ['clients', toSetElements([{ index: 0 }, ...loopbacks, ...external].map(toKey))],
+    ...FAMILIES.flatMap((family) => buildSourceElements(family, host, external)),
+  ])
+}
+
+function buildSourceElements(
+  family: IpFamily,
+  { addresses, routes, nodeIp }: HostTopology,
+  external: readonly Link[],
+): [string, NftSetContents][] {
+  const own = addresses.filter(
+    ({ address, scope }) => familyOf(address) === family && scope === SCOPE_UNIVERSE,
+  )
+  const node = own.find(({ address }) => address === nodeIp)
+  const sources = external.flatMap(({ index }) =>
+    own
+      .filter((each) => each.linkIndex === index || each === node)
+      .map(({ address }) => addressToHex(address) + uint32ToHex(index)),
+  )
+  // With the node IP on `lo`, the links' own addresses are often not routed beyond the next hop.
+  // The host's routes then name the node IP as their source. A multipath route lists no link.
+  const linksFromNodeIp = new Set(
+    routes.filter((route) => route.preferredSource === nodeIp).map(({ linkIndex }) => linkIndex),
+  )
+  const translated = external.flatMap(({ index, name }) => {
+    if (node === undefined || node.linkIndex === index || OVERLAY_LINK_NAME.test(name)) return []
+    const isFromNodeIp = linksFromNodeIp.has(index) || linksFromNodeIp.has(undefined)
+    return isFromNodeIp ? [[uint32ToHex(index), addressToHex(node.address)] as const] : []
+  })
+  return [
+    [`sources${family}`, toSetElements(sources)],
+    [`snat${family}`, new Map(translated)],
+  ]
+}
+
+/**
+ * Returns the links that lead to other machines. Bridges and veths are internal, unless they have
+ * the node IP, a default route, a port such as a NIC, or (for a veth) a subnet.
+ */
+function listExternalLinks({ links, addresses, routes, nodeIp }: HostTopology): readonly Link[] {
+  const uplinks = new Set([
+    ...addresses.filter(({ address }) => address === nodeIp).map(({ linkIndex }) => linkIndex),
+    ...routes.filter(({ destination }) => destination.endsWith('/0')).map((each) => each.linkIndex),
+    ...links
+      .filter(({ kind = '' }) => !LOCAL_PORT_KINDS.includes(kind))
+      .map((each) => each.masterIndex),
+  ])
+  const withSubnet = new Set(
+    addresses
+      .filter(({ scope }) => scope === SCOPE_UNIVERSE)
+      .filter(({ address, prefixLength }) => prefixLength < addressBitsOf(familyOf(address)))
+      .map(({ linkIndex }) => linkIndex),
+  )
+  return links.filter(({ index, name, kind, isLoopback }) => {
+    if (kind === 'bridge') return uplinks.has(index) && !OVERLAY_LINK_NAME.test(name)
+    if (kind === 'veth') return uplinks.has(index) || withSubnet.has(index)
+    return !isLoopback && kind !== 'dummy'
+  })
+}
+
+/**
+ * Returns the address from which local processes connect to VIPs of one IP version, and the link for
+ * a route to those VIPs. The address is the node IP, or else a global address of the same link, or
+ * else one of an external link. On a node that has only IPv6, that is the IPv4 address of the VTEP.
+ */
+export function findVipSource(
+  family: IpFamily,
+  host: HostTopology,
+): Pick<LinkAddress, 'address' | 'linkIndex'> | undefined {
+  const { links, addresses, nodeIp } = host
+  const ofFamily = addresses.filter(({ address }) => familyOf(address) === family)
+  const global = ofFamily.filter(({ scope }) => scope === SCOPE_UNIVERSE)
+  const external = listExternalLinks(host).filter(({ isUp }) => isUp)
+  const isExternal = ({ linkIndex }: LinkAddress) =>
+    external.some(({ index }) => index === linkIndex)
+  const nodeLink = addresses.find(({ address }) => address === nodeIp)?.linkIndex
+  const isOnLoopback = links.some(({ index, isLoopback }) => isLoopback && index === nodeLink)
+  const source =
+    ofFamily.find(({ address }) => address === nodeIp) ??
+    global.find(({ linkIndex }) => linkIndex === nodeLink && !isOnLoopback) ??
+    global.find(isExternal) ??
+    global.find(({ linkIndex }) => linkIndex === nodeLink)
+  if (source === undefined) return undefined
+  // The kernel turns an IPv6 route through `lo` into a reject route.
+  const via = isOnLoopback && !isExternal(source) ? (ofFamily.find(isExternal) ?? source) : source
+  return { address: source.address, linkIndex: via.linkIndex }
+}
+
+function toSetElements(keys: readonly string[]): NftSetContents {
+  return new Map(keys.map((key) => [key, '']))
+}

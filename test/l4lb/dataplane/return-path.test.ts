@@ -1,0 +1,55 @@
+import { expect, test } from 'vitest'
+import { addressToHex, uint32ToHex } from '../../../src/kernel/nftables-expr.ts'
+import type { Link } from '../../../src/kernel/routes.ts'
+import { buildReturnPathElements } from '../../../src/l4lb/dataplane/return-path.ts'
+import { ip } from '../records.ts'
+
+const NODE_IP = ip('10.98.0.1')
+
+const LINKS: readonly Link[] = [
+  { name: 'lo', isLoopback: true },
+  { name: 'eth0' },
+  { name: 'wg0', kind: 'wireguard' },
+  { name: 'docker0', kind: 'bridge' },
+  { name: 'veth1', kind: 'veth', masterIndex: 4 },
+  { name: 'm-dcos', kind: 'bridge' },
+  { name: 'eth1', masterIndex: 6 },
+  { name: 'vtep1024', kind: 'vxlan' },
+].map((link, position) => ({
+  isUp: true,
+  isLoopback: false,
+  mtu: 1500,
+  index: position + 1,
+  ...link,
+}))
+
+const ELEMENTS = buildReturnPathElements({
+  links: LINKS,
+  addresses: [{ linkIndex: 1, address: NODE_IP, prefixLength: 32, scope: 0 }],
+  routes: [
+    {
+      destination: '10.98.0.0/16',
+      linkIndex: 2,
+      preferredSource: NODE_IP,
+      table: 254,
+      protocol: 186,
+      scope: 0,
+      type: 1,
+    },
+  ],
+  nodeIp: NODE_IP,
+})
+
+function listLinksIn(set: string): readonly string[] {
+  return LINKS.filter(({ index }) => ELEMENTS.get(set)?.has(uint32ToHex(index))).map(
+    ({ name }) => name,
+  )
+}
+
+test('container bridges are not external, not even an overlay bridge with a NIC', () => {
+  expect(listLinksIn('external')).toEqual(['eth0', 'wg0', 'eth1', 'vtep1024'])
+})
+
+test('a node IP on lo is the source on the links whose routes name it', () => {
+  expect(ELEMENTS.get('snat4')).toEqual(new Map([[uint32ToHex(2), addressToHex(NODE_IP)]]))
+})
