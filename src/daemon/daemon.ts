@@ -21,6 +21,7 @@ import {
 } from '../discovery/discovery.ts'
 import {
   type DnsComponent,
+  listResolverEndpoints,
   openTaskNameSeniority,
   publishDnsRecords,
   readServedVipNames,
@@ -107,7 +108,7 @@ export async function startDaemon(
   const ownRecords = publishDnsRecords(ctx, dnsSources, seniority)
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
-  await startHostFirewall(ctx, config, { l4lb, networks, trackingNeeds: host.trackingNeeds })
+  await startHostFirewall(ctx, config, { l4lb, networks, nodeIp, trackingNeeds: host.trackingNeeds })
   const dns = await startDnsAfterBalancer(ctx, config, {
     gossip,
     l4lb,
@@ -258,14 +259,18 @@ async function startHostFirewall(
   {
     l4lb,
     networks,
+    nodeIp,
     trackingNeeds,
   }: {
     l4lb: LoadBalancer
     networks: OverlayTopology['networks'] | undefined
+    nodeIp: () => Ip | undefined
     trackingNeeds: Table<'udp', boolean>
   },
 ): Promise<void> {
   await startFirewall(ctx, {
+    nodeIp,
+    resolver: listResolverEndpoints(config.dns),
     services: l4lb.services,
     backends: l4lb.localBackends,
     networks,

@@ -44,6 +44,7 @@ import { decodeDnsRecords, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
 
 export type { NameExplanation } from './explain.ts'
+export { listResolverEndpoints } from './resolver/listen-addresses.ts'
 export type { ResolverFileChange } from './resolver/takeover.ts'
 export type { MesosMasterAddressReport } from './zones/codec.ts'
 export type { LocalDnsRecordSources } from './zones/publisher.ts'

@@ -346,7 +346,7 @@ function hostOf(text: string): string {
 const FIREWALL_CHECK = 'forwarded packets'
 
 /**
- * Inspects every third-party firewall chain that forwarded packets traverse. A chain that drops by
+ * Inspects every third-party firewall chain that the packets of containers traverse. A chain that drops by
  * default, such as Docker's, cuts off overlay containers unless it has navstar's accept rules.
  *
  * @param run executes `iptables` and `nft`; by default they run on this host
@@ -358,15 +358,14 @@ export async function checkFirewalls(
     const closed = await findDefaultDenyChains(...run)
     if (closed.length === 0)
       return [createPassedCheckResult(FIREWALL_CHECK, 'dropped by no firewall')]
-    return closed.map(({ name, hasAcceptRules: isOpened }) => {
-      if (isOpened)
-        return createPassedCheckResult(
-          FIREWALL_CHECK,
-          `${name} lets overlay networks and VIPs through`,
-        )
-      const hint =
-        'Start navstar agent: it adds accept rules as soon as an overlay network or a VIP exists.'
-      return createWarningCheckResult(FIREWALL_CHECK, `${name} drops packets by default`, hint)
+    return closed.map(({ name, role, hasAcceptRules }) => {
+      const [check, traffic] =
+        role === 'forward'
+          ? [FIREWALL_CHECK, 'overlay networks and VIPs']
+          : ['local containers', 'DNS queries and connections to VIPs']
+      if (hasAcceptRules) return createPassedCheckResult(check, `${name} lets ${traffic} through`)
+      const hint = `Start navstar agent: it adds the accept rules that ${traffic} need.`
+      return createWarningCheckResult(check, `${name} drops packets by default`, hint)
     })
   } catch {
     const found = 'not checked: neither iptables nor nft could be run'

@@ -4,7 +4,8 @@
  * Many firewalls drop forwarded packets: Docker sets the policy of iptables' FORWARD chain to DROP,
  * and firewalld and ufw reject unsolicited traffic. In netfilter, an accept in one table cannot
  * override a drop in another. We therefore add a `NAVSTAR` chain to the firewall's own table, with
- * a jump rule whose comment starts with `navstar`. A host that drops nothing gets no rules.
+ * a jump rule whose comment starts with `navstar`. A second chain lets local containers reach the
+ * resolver and services on this host. A host that drops nothing gets no rules.
  *
  * Rules are read and written with the host's `iptables` and `nft` commands, so that the firewalls'
  * own tools can still parse their tables.
@@ -19,18 +20,24 @@ import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
 import type { Table } from '../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.ts'
 import type { NftablesApi } from '../kernel/nftables.ts'
-import { hasNftables, type OwnedKernelObjectIterable } from '../kernel/owned.ts'
+import { findOwnedNftTable, hasNftables, type OwnedKernelObjectIterable } from '../kernel/owned.ts'
+import type { ServiceAddress } from '../model/vip.ts'
+import { type ConnectionMarkInputs, MARKS_TABLE_NAME, startConnectionMarks } from './connection-marks.ts'
 import {
   distinguishesUntrackedUdp,
+  type FilterChain,
   type FirewallTableUpdate,
   findJumpRulePositions,
-  NAVSTAR_CHAIN_NAME,
+  isThirdParty,
+  OWN_CHAINS,
   planFirewallTableUpdate,
 } from './host-table.ts'
 import { applyIptablesUpdate, type IptablesTable, readIptables } from './iptables.ts'
 import { applyNftUpdate, type NftTable, readNftFirewallTables } from './nft.ts'
 import {
+  type AcceptRule,
   buildAcceptRules,
+  buildLocalAcceptRules,
   type ForwardedTrafficToAccept,
   type ServicesAndNetworksForFirewall,
   watchTrafficAllowedThroughFirewall,
@@ -40,7 +47,9 @@ import {
  * The services, backends and overlay networks whose traffic the host's firewall must accept, and
  * the host whose firewall is changed.
  */
-interface FirewallDependencies extends ServicesAndNetworksForFirewall {
+interface FirewallDependencies extends ServicesAndNetworksForFirewall, Pick<ConnectionMarkInputs, 'nodeIp'> {
+  /** The resolver's endpoints, by whether conntrack sees their packets. */
+  readonly resolver: Readonly<Record<'tracked' | 'untracked', readonly ServiceAddress[]>>
   /**
    * The network namespace whose firewall is changed, and a function that runs commands in it. The
    * default is the daemon's own namespace.
@@ -66,16 +75,19 @@ const MAX_BACKOFF_MS = 30_000
  */
 export async function startFirewall(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
-  { services, backends, vipRanges, networks, bridges, host, trackingNeeds }: FirewallDependencies,
+  dependencies: FirewallDependencies,
 ): Promise<void> {
+  const { resolver, host, trackingNeeds } = dependencies
   const { clock, random, scope } = ctx
   const log = ctx.log.child('firewall')
-  const kernel = scope.own(await openNamespace(host?.namespace))
+  const kernel = scope.own(await openNamespace(host?.namespace, MARKS_TABLE_NAME))
   const { nftables } = kernel
   const sync = new HostFirewallReconciler({
     nftables,
     inputs: () => readInputs(),
     trackingNeeds,
+    untracked: resolver.untracked,
+    onObserved: () => marks.wake(),
     run: host?.run ?? runHere,
     log,
   })
@@ -90,25 +102,27 @@ export async function startFirewall(
       }
     },
   })
-  const readInputs = watchTrafficAllowedThroughFirewall(
-    scope,
-    { services, backends, vipRanges, networks, bridges },
-    () => loop.wake(),
-  )
+  const readInputs = watchTrafficAllowedThroughFirewall(scope, dependencies, () => loop.wake())
+  const marks = startConnectionMarks({ ...ctx, log }, kernel, {
+    ...dependencies,
+    resolvers: resolver.tracked,
+    denyingRoles: () => sync.denyingRoles,
+  })
   kernel.watchTables(WATCHED, () => loop.refresh())
   loop.start(scope)
 }
 
-/** A forward chain of a host firewall that drops or rejects packets by default. */
+/** A chain of a host firewall that drops or rejects packets by default. */
 export interface DefaultDenyChain {
   /** A description of the chain for operators, e.g. `chain FORWARD of iptables-nft`. */
   readonly name: string
+  readonly role: FilterChain['role']
   /** True if the chain jumps to navstar's accept rules. */
   readonly hasAcceptRules: boolean
 }
 
 /**
- * Finds the forward chains that drop by default.
+ * Finds the chains that drop by default.
  *
  * @throws Error if neither iptables nor nft works
  */
@@ -117,30 +131,38 @@ export async function findDefaultDenyChains(
 ): Promise<readonly DefaultDenyChain[]> {
   const firewalls = await readFirewalls(run)
   return firewalls.flatMap((table) =>
-    findJumpRulePositions(table).map(({ chain }) => ({
+    listDenyingChains(table).map(({ chain, role }) => ({
       name: `chain ${chain} of ${table.name}`,
-      hasAcceptRules: (table.chains.get(chain) ?? []).some(
-        ({ effect }) => effect.kind === 'calls' && effect.chain === NAVSTAR_CHAIN_NAME,
-      ),
+      role,
+      hasAcceptRules: !(table.chains.get(chain) ?? []).every(isThirdParty),
     })),
   )
 }
 
+function listDenyingChains(table: Firewall): readonly FilterChain[] {
+  const positions = OWN_CHAINS.flatMap((ownChain) => findJumpRulePositions(table, ownChain))
+  return table.filterChains.filter(({ chain }) => positions.some((each) => each.chain === chain))
+}
+
 /**
- * Finds the `NAVSTAR` chain in each host firewall, so that `navstar reset` can remove the chain and
- * the rules that jump to it.
+ * Finds navstar's chains in each host firewall and the table that marks connections, so that
+ * `navstar reset` can remove them and the rules that jump to them.
  */
-export async function* findNavstarFirewallChains({
-  nftables,
-}: NetworkNamespaceHandle): OwnedKernelObjectIterable {
+export async function* findNavstarFirewallChains(
+  host: NetworkNamespaceHandle,
+): OwnedKernelObjectIterable {
+  const { nftables } = host
+  yield* findOwnedNftTable(host, MARKS_TABLE_NAME)
   const { firewalls, readError } = await tryReadFirewalls(runHere)
   for (const table of firewalls) {
-    const update = planFirewallTableUpdate(table, [])
-    if (update === undefined) continue
-    yield {
-      name: `chain ${NAVSTAR_CHAIN_NAME} of ${table.name}`,
-      read: () => table.chains.get(NAVSTAR_CHAIN_NAME),
-      remove: () => applyUpdate(runHere, { table, update }),
+    for (const ownChain of OWN_CHAINS) {
+      const update = planFirewallTableUpdate(table, ownChain, [])
+      if (update === undefined) continue
+      yield {
+        name: `chain ${ownChain} of ${table.name}`,
+        read: () => table.chains.get(ownChain),
+        remove: () => applyUpdate(runHere, { table, update }),
+      }
     }
   }
   // Throw the error from reading the host's firewall rules only if the kernel supports nftables.
@@ -160,14 +182,17 @@ interface FirewallOperation {
 interface FirewallSyncDependencies {
   readonly nftables: Pick<NftablesApi, 'generation'>
   readonly inputs: () => ForwardedTrafficToAccept
+  /** The resolver's endpoints whose packets bypass conntrack. */
+  readonly untracked?: readonly ServiceAddress[]
+  readonly onObserved?: () => void
   readonly run: ExecCommand
   readonly log: Log
   readonly trackingNeeds?: Table<'udp', boolean> | undefined
 }
 
 /**
- * Keeps navstar's accept rules installed in every firewall of this host. The rules are in a chain
- * named `NAVSTAR`, to which the firewall's forward chains jump.
+ * Keeps navstar's accept rules installed in every firewall of this host. The rules are in chains
+ * of their own, to which the firewall's chains jump.
  */
 export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation> {
   readonly #nftables: Pick<NftablesApi, 'generation'>
@@ -175,6 +200,10 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   readonly #run: ExecCommand
   readonly #log: Log
   readonly #trackingNeeds: Table<'udp', boolean> | undefined
+  readonly #localRules: readonly AcceptRule[]
+  readonly #onObserved: (() => void) | undefined
+  /** The roles of the chains that drop by default. Undefined while the firewalls cannot be read. */
+  denyingRoles: ReadonlySet<FilterChain['role']> | undefined
   #firewalls: readonly Firewall[] = []
   #generation: number | undefined
   /**
@@ -183,10 +212,12 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
    */
   #lastReadError = ''
 
-  constructor({ nftables, inputs: needs, run, log, trackingNeeds }: FirewallSyncDependencies) {
+  constructor({ nftables, inputs, untracked = [], onObserved, run, log, trackingNeeds }: FirewallSyncDependencies) {
     this.#trackingNeeds = trackingNeeds
     this.#nftables = nftables
-    this.#inputs = needs
+    this.#inputs = inputs
+    this.#localRules = buildLocalAcceptRules(untracked)
+    this.#onObserved = onObserved
     this.#run = run
     this.#log = log
   }
@@ -204,6 +235,9 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     })
     this.#trackingNeeds?.update([['udp', needsTracking]], true)
     this.#firewalls = firewalls
+    const roles = new Set(firewalls.flatMap(listDenyingChains).map(({ role }) => role))
+    this.denyingRoles = readError === '' || roles.size > 0 ? roles : undefined
+    this.#onObserved?.()
     // An undefined `#generation` means that the kernel lacks nftables support. The firewall
     // commands that use nftables are then expected to fail, so ignore the read error.
     if (readError === '' || this.#generation === undefined) return
@@ -217,17 +251,17 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     const inputs = this.#inputs()
     const rules = buildAcceptRules(inputs)
     return this.#firewalls.flatMap((table) => {
-      const update = planFirewallTableUpdate(table, rules)
-      const isDue = update !== undefined && (inputs.isComplete || update.oldJumps.length === 0)
-      return isDue ? [{ table, update }] : []
+      const forward = planFirewallTableUpdate(table, 'NAVSTAR', rules)
+      const isDue = inputs.isComplete || forward?.oldJumps.length === 0
+      const local = planFirewallTableUpdate(table, 'NAVSTAR-LOCAL', this.#localRules)
+      return [isDue ? forward : undefined, local].flatMap((update) => (update ? [{ table, update }] : []))
     })
   }
 
   async apply(operations: readonly FirewallOperation[]): Promise<readonly NavstarError[]> {
     const errors: NavstarError[] = []
-    await Promise.all(
-      operations.map((each) => applyUpdate(this.#run, each).catch((error) => errors.push(error))),
-    )
+    // Legacy iptables fails if two commands run at once.
+    for (const each of operations) await applyUpdate(this.#run, each).catch((error) => errors.push(error))
     await this.observe()
     return errors
   }
@@ -292,14 +326,14 @@ async function tryReadFirewalls(
 }
 
 /**
- * Reads all tables that filter forwarded packets.
+ * Reads all tables that filter packets.
  *
  * @throws Error if neither iptables nor nft works
  */
 async function readFirewalls(run: ExecCommand): Promise<readonly Firewall[]> {
   const iptables = await readIptables(run)
   const read: readonly string[] = iptables
-    .filter(({ command, forwardChains: gates }) => !command.endsWith('legacy') && gates.length > 0)
+    .filter(({ command, filterChains }) => !command.endsWith('legacy') && filterChains.length > 0)
     .map(({ family }) => (family === 4 ? 'ip filter' : 'ip6 filter'))
   const nftTables = readNftFirewallTables(run, (table) => read.includes(table))
   return [

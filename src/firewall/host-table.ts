@@ -31,17 +31,19 @@ export interface HostFirewallRule {
   readonly comment?: string | undefined
 }
 
-/** A firewall chain that decides whether forwarded packets pass, such as iptables' FORWARD. */
-export interface ForwardChain {
+/** A firewall chain that decides whether packets pass, such as iptables' FORWARD. */
+export interface FilterChain {
   readonly chain: string
+  /** `isolation` is the chain in which Docker drops the traffic between its networks. */
+  readonly role: 'forward' | 'input' | 'output' | 'isolation'
   readonly hasDropPolicy: boolean
 }
 
-/** A host firewall's table that filters forwarded packets. */
+/** A host firewall's filter table. */
 export interface HostFirewallTable {
   /** The name for logs and diagnostics, e.g. `iptables-nft` or `table inet firewalld`. */
   readonly name: string
-  readonly forwardChains: readonly ForwardChain[]
+  readonly filterChains: readonly FilterChain[]
   readonly chains: ReadonlyMap<string, readonly HostFirewallRule[]>
   /**
    * The IP version that this firewall table filters. Undefined if it filters both IPv4 and IPv6.
@@ -51,7 +53,7 @@ export interface HostFirewallTable {
 }
 
 /**
- * The position in a firewall's forward chain at which to insert the rule that jumps to navstar's
+ * The position in a firewall's chain at which to insert the rule that jumps to navstar's
  * accept rules.
  */
 export interface JumpRulePosition {
@@ -72,6 +74,7 @@ export interface JumpRulePosition {
  * The changes to navstar's rules in one firewall table, which are applied in a single transaction.
  */
 export interface FirewallTableUpdate {
+  readonly ownChain: OwnChain
   /** The existing rules that jump to navstar's chain. Applying this update deletes them. */
   readonly oldJumps: readonly { readonly chain: string; readonly rule: HostFirewallRule }[]
   readonly hasOwnChain: boolean
@@ -86,18 +89,30 @@ export interface FirewallTableUpdate {
 }
 
 /**
- * The name of navstar's chain in a host firewall. A restarted daemon finds its chain by this name.
+ * The names of navstar's chains in a host firewall, by which a restarted daemon finds them.
+ * `NAVSTAR` accepts forwarded traffic. `NAVSTAR-LOCAL` accepts only the traffic of local containers
+ * to the resolver and to VIPs, and is called from the chains of all other roles.
  */
-export const NAVSTAR_CHAIN_NAME = 'NAVSTAR'
+export const OWN_CHAINS = ['NAVSTAR', 'NAVSTAR-LOCAL'] as const
+
+export type OwnChain = (typeof OWN_CHAINS)[number]
+
+function listCallers({ filterChains }: HostFirewallTable, ownChain: OwnChain): FilterChain[] {
+  return filterChains.filter(({ role }) => (role === 'forward') === (ownChain === 'NAVSTAR'))
+}
 
 /**
- * Finds each forward chain that drops packets by default, and returns the position in it for the
- * rule that jumps to navstar's accept rules. That position is just before the chain's final log and
- * drop rules.
+ * Finds each chain that drops packets by default, and returns the position in it for the rule that
+ * jumps to `ownChain`. That position is just before the chain's final log and drop rules. Docker's
+ * isolation chain consists of drop rules, so there the jump comes first.
  */
-export function findJumpRulePositions(table: HostFirewallTable): readonly JumpRulePosition[] {
-  return table.forwardChains.flatMap(({ chain, hasDropPolicy }) => {
+export function findJumpRulePositions(
+  table: HostFirewallTable,
+  ownChain: OwnChain,
+): readonly JumpRulePosition[] {
+  return listCallers(table, ownChain).flatMap(({ chain, role, hasDropPolicy }) => {
     const rules = chainRules(table, chain).filter(isThirdParty)
+    if (role === 'isolation') return [{ chain, index: 0, next: rules[0] }]
     const index = rules.findLastIndex((rule) => !isChainEnding(rule, table)) + 1
     const isDefaultDeny = hasDropPolicy || rules.slice(index).some((rule) => isDenying(rule, table))
     return isDefaultDeny ? [{ chain, index, next: rules[index] }] : []
@@ -113,21 +128,22 @@ export function findJumpRulePositions(table: HostFirewallTable): readonly JumpRu
  */
 export function planFirewallTableUpdate(
   table: HostFirewallTable,
+  ownChain: OwnChain,
   acceptRules: readonly AcceptRule[],
 ): FirewallTableUpdate | undefined {
-  const { family, syntax, forwardChains } = table
+  const { family, syntax } = table
   const rules = acceptRules
     .filter((rule) => (rule.family ?? family) === (family ?? rule.family))
     .map((rule) => rule[syntax])
-  const positions = rules.length === 0 ? [] : findJumpRulePositions(table)
+  const positions = rules.length === 0 ? [] : findJumpRulePositions(table, ownChain)
   const digest = createHash('sha256').update(rules.join('\n')).digest('hex')
   const comment = `navstar ${digest.slice(0, 8)}`
-  const oldJumps = forwardChains.flatMap(({ chain }) =>
+  const oldJumps = listCallers(table, ownChain).flatMap(({ chain }) =>
     chainRules(table, chain).flatMap((rule, index) =>
       isThirdParty(rule) ? [] : [{ chain, rule, index }],
     ),
   )
-  const own = table.chains.get(NAVSTAR_CHAIN_NAME)
+  const own = table.chains.get(ownChain)
   const isUpToDate =
     oldJumps.length === positions.length &&
     positions.every(({ chain, index }) =>
@@ -136,15 +152,16 @@ export function planFirewallTableUpdate(
     own?.length === (positions.length === 0 ? undefined : rules.length)
   return isUpToDate
     ? undefined
-    : { oldJumps, hasOwnChain: own !== undefined, positions, comment, rules }
+    : { ownChain, oldJumps, hasOwnChain: own !== undefined, positions, comment, rules }
 }
 
 function chainRules({ chains }: HostFirewallTable, chain: string): readonly HostFirewallRule[] {
   return chains.get(chain) ?? []
 }
 
-function isThirdParty({ effect }: HostFirewallRule): boolean {
-  return effect.kind !== 'calls' || effect.chain !== NAVSTAR_CHAIN_NAME
+/** Returns false for a jump to one of navstar's chains. */
+export function isThirdParty({ effect }: HostFirewallRule): boolean {
+  return effect.kind !== 'calls' || !OWN_CHAINS.some((name) => name === effect.chain)
 }
 
 /**

@@ -1,5 +1,5 @@
 /**
- * Reads and updates the FORWARD chain of iptables, which Docker, ufw and most other firewalls use.
+ * Reads and updates the filter table of iptables, which Docker, ufw and most other firewalls use.
  * The nf_tables and legacy backends can be active at the same time, and each has its own commands.
  *
  * **Source:** iptables-save(8), iptables-restore(8)
@@ -12,7 +12,6 @@ import {
   type FirewallTableUpdate,
   type HostFirewallRule,
   type HostFirewallTable,
-  NAVSTAR_CHAIN_NAME,
 } from './host-table.ts'
 
 /** The `filter` table of one iptables variant (legacy or nf_tables, IPv4 or IPv6). */
@@ -50,19 +49,19 @@ export async function readIptables(run: ExecCommand): Promise<IptablesTable[]> {
 export async function applyIptablesUpdate(
   run: ExecCommand,
   { command }: IptablesTable,
-  { oldJumps, hasOwnChain, positions, comment, rules }: FirewallTableUpdate,
+  { ownChain, oldJumps, hasOwnChain, positions, comment, rules }: FirewallTableUpdate,
 ): Promise<void> {
   const lines = [
     '*filter',
     // In `iptables-restore` input, declaring a chain also flushes its rules.
-    ...(positions.length > 0 || hasOwnChain ? [`:${NAVSTAR_CHAIN_NAME} - [0:0]`] : []),
+    ...(positions.length > 0 || hasOwnChain ? [`:${ownChain} - [0:0]`] : []),
     ...oldJumps.map(({ rule }) => rule.id.replace('-A', '-D')),
     ...(positions.length > 0
-      ? rules.map((rule) => `-A ${NAVSTAR_CHAIN_NAME} ${rule}`)
-      : [`-X ${NAVSTAR_CHAIN_NAME}`]),
+      ? rules.map((rule) => `-A ${ownChain} ${rule}`)
+      : [`-X ${ownChain}`]),
     ...positions.map(
       ({ chain, index }) =>
-        `-I ${chain} ${index + 1} -m comment --comment "${comment}" -j ${NAVSTAR_CHAIN_NAME}`,
+        `-I ${chain} ${index + 1} -m comment --comment "${comment}" -j ${ownChain}`,
     ),
     'COMMIT',
   ]
@@ -70,7 +69,7 @@ export async function applyIptablesUpdate(
 }
 
 /** Parses the `filter` table in the output of `iptables-save`. */
-function parseFilterTable(saved: string): Pick<HostFirewallTable, 'forwardChains' | 'chains'> {
+function parseFilterTable(saved: string): Pick<HostFirewallTable, 'filterChains' | 'chains'> {
   const filter = /^\*filter\n([\s\S]*?)^COMMIT/m.exec(saved)?.[1] ?? ''
   const chains = new Map<string, HostFirewallRule[]>()
   for (const line of filter.split('\n')) {
@@ -78,12 +77,18 @@ function parseFilterTable(saved: string): Pick<HostFirewallTable, 'forwardChains
     if (line.startsWith(':')) chains.set(chain, [])
     else if (rule !== undefined) chains.get(chain)?.push(parseRule(line, rule))
   }
-  const hasDropPolicy = /^:FORWARD DROP/m.test(filter)
-  return {
-    chains,
-    forwardChains: chains.has('FORWARD') ? [{ chain: 'FORWARD', hasDropPolicy }] : [],
-  }
+  const filterChains = FILTER_CHAINS.filter(([chain]) => chains.has(chain)).map(
+    ([chain, role]) => ({ chain, role, hasDropPolicy: `\n${filter}`.includes(`\n:${chain} DROP`) }),
+  )
+  return { chains, filterChains }
 }
+
+const FILTER_CHAINS = [
+  ['FORWARD', 'forward'],
+  ['INPUT', 'input'],
+  ['OUTPUT', 'output'],
+  ['DOCKER-ISOLATION-STAGE-2', 'isolation'],
+] as const
 
 /**
  * Parses one rule line of `iptables-save`. `rule` is the part of the line after the chain name,

@@ -10,13 +10,12 @@ import type { IpFamily } from '../model/ip.ts'
 import {
   type FirewallRuleEffect,
   type FirewallTableUpdate,
-  type ForwardChain,
+  type FilterChain,
   type HostFirewallRule,
   type HostFirewallTable,
-  NAVSTAR_CHAIN_NAME,
 } from './host-table.ts'
 
-/** An nftables table that has a chain on the forward hook. */
+/** An nftables table that has a filter chain. */
 export interface NftTable extends HostFirewallTable {
   readonly syntax: 'nft'
   /** The table's nftables family and name, e.g. `inet firewalld`. */
@@ -29,6 +28,7 @@ interface Listing {
       readonly family: string
       readonly table: string
       readonly name: string
+      readonly type?: string
       readonly hook?: string
       readonly policy?: string
     }
@@ -41,7 +41,7 @@ interface Listing {
   }[]
 }
 
-/** Maps the nftables families that see forwarded IP packets to an IP version. `inet` has both. */
+/** Maps the nftables families that see IP packets to an IP version. `inet` has both. */
 const FAMILIES: ReadonlyMap<string, IpFamily | undefined> = new Map([
   ['ip', 4],
   ['ip6', 6],
@@ -55,7 +55,7 @@ const FAMILIES: ReadonlyMap<string, IpFamily | undefined> = new Map([
 const IGNORED_TABLES = /^(navstar|firewalld_policy_drop$)/
 
 /**
- * Reads the third-party tables that have a chain on the forward hook.
+ * Reads the third-party tables that have a filter chain.
  *
  * @param isRead returns true for a table that was already read through iptables, e.g. `ip filter`
  * @throws Error when `nft` is missing or fails
@@ -67,7 +67,7 @@ export async function readNftFirewallTables(
   const { nftables } = JSON.parse(await run('nft', ['-j', 'list', 'chains'])) as Listing
   const families = new Map<string, IpFamily | undefined>()
   for (const { chain } of nftables) {
-    if (chain?.hook !== 'forward' || !FAMILIES.has(chain.family)) continue
+    if (chain === undefined || roleOf(chain) === undefined || !FAMILIES.has(chain.family)) continue
     const table = `${chain.family} ${chain.table}`
     if (!IGNORED_TABLES.test(chain.table) && !isRead(table))
       families.set(table, FAMILIES.get(chain.family))
@@ -87,9 +87,9 @@ export async function readNftFirewallTables(
 export async function applyNftUpdate(
   run: ExecCommand,
   { table }: NftTable,
-  { oldJumps, hasOwnChain, positions, comment, rules }: FirewallTableUpdate,
+  { ownChain, oldJumps, hasOwnChain, positions, comment, rules }: FirewallTableUpdate,
 ): Promise<void> {
-  const own = `${table} ${NAVSTAR_CHAIN_NAME}`
+  const own = `${table} ${ownChain}`
   const lines = [
     ...oldJumps.map(({ chain, rule }) => `delete rule ${table} ${chain} handle ${rule.id}`),
     ...(positions.length > 0 ? [`add chain ${own}`, `flush chain ${own}`] : []),
@@ -100,41 +100,49 @@ export async function applyNftUpdate(
         next === undefined
           ? `add rule ${table} ${chain}`
           : `insert rule ${table} ${chain} handle ${next.id}`
-      return `${where} jump ${NAVSTAR_CHAIN_NAME} comment "${comment}"`
+      return `${where} jump ${ownChain} comment "${comment}"`
     }),
   ]
   await run('nft', ['-f', '-'], `${lines.join('\n')}\n`)
 }
 
-function parseTable(listing: string): Pick<HostFirewallTable, 'forwardChains' | 'chains'> {
+function parseTable(listing: string): Pick<HostFirewallTable, 'filterChains' | 'chains'> {
   const chains = new Map<string, HostFirewallRule[]>()
-  const forwardChains: ForwardChain[] = []
+  const filterChains: FilterChain[] = []
   for (const { chain, rule } of (JSON.parse(listing) as Listing).nftables) {
     if (chain !== undefined) {
       chains.set(chain.name, [])
-      if (chain.hook === 'forward')
-        forwardChains.push({ chain: chain.name, hasDropPolicy: chain.policy === 'drop' })
+      const role = roleOf(chain)
+      if (role) filterChains.push({ chain: chain.name, role, hasDropPolicy: chain.policy === 'drop' })
     } else if (rule !== undefined) {
       const { handle, comment, expr } = rule
       chains.get(rule.chain)?.push({ id: String(handle), comment, effect: parseEffect(expr) })
     }
   }
-  return { chains, forwardChains: [...forwardChains, ...findZoneChains(chains)] }
+  return { chains, filterChains: [...filterChains, ...findZoneChains(chains)] }
+}
+
+function roleOf(chain: { readonly type?: string; readonly hook?: string }) {
+  const hooks = ['forward', 'input', 'output'] as const
+  return chain.type === 'filter' ? hooks.find((hook) => hook === chain.hook) : undefined
 }
 
 /**
- * Returns the forward chain of each firewalld zone, because firewalld accepts or rejects packets in
+ * Returns the forward and input chains of each firewalld zone, because firewalld accepts or rejects packets in
  * those chains. The zones `drop` and `block` are skipped, so that navstar does not accept traffic
  * that the operator has deliberately blocked.
  *
  * **Source:** firewalld `core/nftables.py`
  */
-function findZoneChains(chains: ReadonlyMap<string, unknown>): ForwardChain[] {
+function findZoneChains(chains: ReadonlyMap<string, unknown>): FilterChain[] {
   const zones = [...chains.keys()].filter(
     (name) =>
-      /^filter_FWD[IO]?_/.test(name) && chains.has(`${name}_post`) && !/_(drop|block)$/.test(name),
+      /^filter_(FWD[IO]?|IN)_/.test(name) && chains.has(`${name}_post`) && !/_(drop|block)$/.test(name),
   )
-  return zones.map((chain) => ({ chain, hasDropPolicy: false }))
+  return zones.map((chain) => {
+    const role = chain.startsWith('filter_IN_') ? 'input' : 'forward'
+    return { chain, role, hasDropPolicy: false }
+  })
 }
 
 function parseEffect(expression: readonly Readonly<Record<string, unknown>>[]): FirewallRuleEffect {

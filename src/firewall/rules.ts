@@ -1,5 +1,5 @@
 /**
- * Computes the accept rules that overlay networks and VIPs need in the host's forward chains. Each
+ * Computes the accept rules that overlay networks and VIPs need in the host's firewall. Each
  * rule is generated in both iptables and nft syntax. This file performs no I/O.
  */
 
@@ -25,6 +25,7 @@ export interface ForwardedTrafficToAccept {
   /**
    * Addresses and ports that each need their own firewall rule. These are VIPs outside the reserved
    * VIP ranges, and local backends whose container address is not in an overlay network.
+   * For a port-mapped backend, they include the port on the host.
    */
   readonly endpoints: readonly ServiceAddress[]
 }
@@ -40,11 +41,13 @@ export interface AcceptRule {
 }
 
 /**
- * The packet mark that the eBPF dataplane sets on forwarded VIP traffic (`FORWARDED` in
- * native/bpf/src/layout.h). netfilter sees these packets after their destination has been
- * translated, so the mark is the only way to recognize them.
+ * The bit of the conntrack mark that identifies a container's connection to a service; see
+ * `connection-marks.ts`. The previous version's eBPF dataplane sets the same bit in the packet mark.
  */
-const MARK = '0x1000'
+export const SERVICE_MARK = 0x1000
+
+const MARK = `0x${SERVICE_MARK.toString(16)}`
+const ACCEPT_MARKED = acceptRule(`-m connmark --mark ${MARK}/${MARK}`, `ct mark & ${MARK} != 0`)
 
 /**
  * Builds the firewall rules that accept forwarded overlay and VIP traffic in both directions. The
@@ -65,16 +68,36 @@ export function buildAcceptRules({
 }
 
 /**
- * Accepts VIP traffic that the eBPF dataplane has marked. Only a connection's first packet is
- * certain to carry the packet mark, so the rules copy it to the conntrack mark.
+ * Accepts marked connections. The first rule serves connections that the previous version still
+ * translates after an upgrade: it copies their packet mark to the conntrack mark.
  */
 const MARK_RULES: readonly AcceptRule[] = [
   {
     iptables: `-m mark --mark ${MARK}/${MARK} -j CONNMARK --set-xmark ${MARK}/${MARK}`,
     nft: `meta mark & ${MARK} != 0 ct mark set ct mark or ${MARK}`,
   },
-  acceptRule(`-m connmark --mark ${MARK}/${MARK}`, `ct mark & ${MARK} != 0`),
+  ACCEPT_MARKED,
 ]
+
+/**
+ * Builds the rules that let local containers reach services and the resolver on this host.
+ *
+ * @param untracked the resolver's endpoints whose packets bypass conntrack, and so have no mark.
+ * The resolver's own filter drops the queries of other machines.
+ */
+export function buildLocalAcceptRules(untracked: readonly ServiceAddress[]): readonly AcceptRule[] {
+  const resolverRules = untracked.flatMap(({ address, port, protocol }) => {
+    const family = familyOf(address)
+    return ['d', 's'].map((end) => ({
+      family,
+      ...acceptRule(
+        `-${end} ${address} -p ${protocol} --${end}port ${port}`,
+        `${NFT_FAMILIES[family]} ${end}addr ${address} ${protocol} ${end}port ${port}`,
+      ),
+    }))
+  })
+  return [ACCEPT_MARKED, ...resolverRules]
+}
 
 /**
  * Builds the firewall rules for the bridges of overlay networks. Every packet from a container is
@@ -165,7 +188,7 @@ export function watchTrafficAllowedThroughFirewall(
     scope.defer(table.onChange(apply))
   }
   watch(services, ({ address }) => !vipRanges.some((range) => cidrContains(range, address)))
-  watch(backends, ({ address, nodeIp }) => address !== nodeIp)
+  watch(backends, ({ address, nodeIp, local }) => address !== nodeIp || local !== undefined)
   if (networks) scope.defer(networks.onChange(onChange))
   const known = [services, backends, ...(networks ? [networks] : [])]
   return () => {

@@ -68,3 +68,11 @@ export function buildUplinkElements(
     )
   return new Map(uplinks.map(({ name }) => [interfaceNameToHex(name), '']))
 }
+
+/** Lists the links on which {@link matchContainerLinks} can match. A bridge stands for its ports. */
+export function listContainerLinks({ links }: HostLinks, uplinks: NftSetContents): readonly Link[] {
+  return links.filter(
+    ({ name, kind = '', masterIndex }) =>
+      CONTAINER_LINK_KINDS.includes(kind) && !masterIndex && !uplinks.has(interfaceNameToHex(name)),
+  )
+}

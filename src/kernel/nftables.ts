@@ -103,6 +103,7 @@ export type NftExpression =
       readonly expr: 'reversePath'
       readonly dreg: NftRegister
     }
+  | { readonly expr: 'ctSet'; readonly key: 'mark'; readonly sreg: NftRegister }
   | { readonly expr: 'counter' }
   | { readonly expr: 'unknown'; readonly name: string }
 

@@ -144,7 +144,8 @@ export const NON_UNICAST_RANGES: readonly UnavailableIpRange[] = parseRanges([
   ['unspecified addresses', '0.0.0.0/8'],
   ['loopback', '127.0.0.0/8'],
   ['link-local addresses', '169.254.0.0/16'],
-  ['multicast and reserved addresses', '224.0.0.0/3'],
+  ['multicast addresses', '224.0.0.0/4'],
+  ['reserved and broadcast addresses', '255.0.0.0/8'],
   ['loopback and mapped addresses', '::/8'],
   ['link-local addresses', 'fe80::/10'],
   ['multicast addresses', 'ff00::/8'],
@@ -170,7 +171,8 @@ export function isHostDependentAddress(address: Ip): boolean {
   if (address.includes(':'))
     return /^(?::|[\da-f]{1,2}:|fe[89ab][\da-f]:|ff[\da-f]{2}:)/.test(address)
   const first = Number.parseInt(address, 10)
-  return first === 0 || first === 127 || first >= 224 || address.startsWith('169.254.')
+  const isMulticast = first >= 224 && first < 240
+  return [0, 127, 255].includes(first) || isMulticast || address.startsWith('169.254.')
 }
 
 /**

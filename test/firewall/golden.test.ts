@@ -18,7 +18,7 @@ test('writes the iptables rules of d0d424b', async () => {
       return ''
     },
     table,
-    planFirewallTableUpdate(table, rules) ?? expect.unreachable(),
+    planFirewallTableUpdate(table, 'NAVSTAR', rules) ?? expect.unreachable(),
   )
   expect(written).toMatchInlineSnapshot(`
     "*filter

@@ -119,7 +119,7 @@ export function applyStatusUpdate(
 }
 
 /** Builds the requested NetworkInfo messages. Host networking has none. */
-function networks({ network = 'host', ports = [] }: SimulatedTask): readonly object[] {
+export function networks({ network = 'host', ports = [] }: SimulatedTask): readonly object[] {
   if (network === 'host') return []
   const port_mappings = ports.flatMap(({ port, hostPort, protocol = 'tcp' }) =>
     hostPort === undefined ? [] : [{ host_port: hostPort, container_port: port, protocol }],

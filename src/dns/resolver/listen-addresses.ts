@@ -58,6 +58,8 @@ import type { Route, RouteOperation } from '../../kernel/routes.ts'
 import { addressBitsOf, type Cidr, formatCidr } from '../../model/cidr.ts'
 import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
+import type { Port } from '../../model/port.ts'
+import type { ServiceAddress } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../config.ts'
 
 /**
@@ -388,6 +390,19 @@ export function findDnsListenerRoutesAndRules(
 export function expandWildcardAddress(address: Ip): readonly Ip[] {
   if (!isWildcard(address)) return [address]
   return WELL_KNOWN_DNS_LISTEN_ADDRESSES.filter((own) => familyOf(own) === familyOf(address))
+}
+
+/** Lists the endpoints at which containers can reach the resolver, by whether conntrack sees them. */
+export function listResolverEndpoints({ listen }: Pick<DnsOptions, 'listen'>): Record<'tracked' | 'untracked', ServiceAddress[]> {
+  const endpoints = listen
+    .flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
+    .filter(isReachableFromOtherHosts)
+    .flatMap(({ address, port }) => expandWildcardAddress(address).map((each) => ({ address: each, port: port as Port })))
+    .flatMap((endpoint) => (['udp', 'tcp'] as const).map((protocol) => ({ ...endpoint, protocol })))
+  return {
+    tracked: endpoints.filter(({ address }) => !isResolverAddress(address)),
+    untracked: endpoints.filter(({ address }) => isResolverAddress(address)),
+  }
 }
 
 /** Returns true for the well-known addresses on which every node serves DNS. */

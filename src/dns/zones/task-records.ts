@@ -9,6 +9,7 @@
 
 import { type DatedNameClaim, UNDATED_CLAIM_MS } from '../../base/name-seniority.ts'
 import { toDnsLabel, toDnsName } from '../../model/dns-name.ts'
+import { familyOf } from '../../model/ip.ts'
 import { MAX_LABELS_PER_NAME } from '../../model/limits.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { Port } from '../../model/port.ts'
@@ -149,11 +150,14 @@ function withRank(
 }
 
 /**
- * Returns a task's records in the `mesos` zone. All A and AAAA records point to the Mesos agent,
- * because DC/OS configured Mesos-DNS that way.
+ * Returns a task's records in the `mesos` zone. As in DC/OS' configuration of Mesos-DNS, they point
+ * to the Mesos agent. If the agent has no IPv6 address, the AAAA records point to the container,
+ * unless its ports are mapped and therefore differ from the agent's.
  */
 function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsResourceRecord[] {
-  const { name, agentIp, ports } = task
+  const { name, agentIp, addresses, ports } = task
+  const isDirect = familyOf(agentIp) === 4 && ports.every(({ hostPort }) => hostPort === undefined)
+  const targets = [agentIp, ...addresses.filter((each) => isDirect && familyOf(each) === 6)]
   const suffix = toDnsLabel(task.suffix.slice(0, SUFFIX_LIMIT))
   const hasDots = name.includes('.') && toDnsName(name) === name
   const names: MesosNames = {
@@ -166,7 +170,7 @@ function mesosRecords(task: TaskDnsGossipPayload, label: string): readonly DnsRe
   const baseRank = FRAMEWORK_BELOW_SLAVE.test(framework) ? RANK_BELOW_SLAVE : 0
   for (const each of [...labels, unique]) {
     const rank = baseRank + (each === unique ? 0 : rankOfServiceName(each))
-    const plain = buildAddressRecords(`${each}.${framework}.${MESOS_ZONE}`, [agentIp])
+    const plain = buildAddressRecords(`${each}.${framework}.${MESOS_ZONE}`, targets)
     const onAgent = buildAddressRecords(`${each}.${framework}.slave.${MESOS_ZONE}`, [agentIp])
     records.push(...withRank(plain, rank), ...withRank(onAgent, rank))
   }

@@ -385,13 +385,15 @@ export interface AddOrUpdateNetworkOptions {
 }
 
 /**
- * The overlay networks that a new cluster gets if none are configured.
+ * The overlay networks that a new cluster gets if none are configured. Unlike in DC/OS, `dcos6`
+ * also has an IPv4 range, without which Docker cannot join it. That range is part of the reserved
+ * 240.0.0.0/4 (RFC 1112 §4), which Linux routes but the Internet does not, so it hides no host.
  *
  * **Source:** dcos `gen/calc.py` (dcos_overlay_network)
  */
 export const DEFAULT_NETWORKS: readonly NetworkDefinition[] = parseNetworkDefinitions([
   { name: 'dcos', subnets: ['9.0.0.0/8/24'] },
-  { name: 'dcos6', subnets: ['fd01:b::/64/80'] },
+  { name: 'dcos6', subnets: ['246.0.0.0/8/24', 'fd01:b::/64/80'] },
 ])
 
 /**

@@ -73,7 +73,7 @@ describe('a network’s overlaps', () => {
     ['127.1.0.0/16/24', ['loopback, 127.0.0.0/8']],
     ['169.254.0.0/16/24', ['link-local addresses, 169.254.0.0/16']],
     ['fe80::/64/80', ['link-local addresses, fe80::/10']],
-    ['239.0.0.0/8/24', ['multicast and reserved addresses, 224.0.0.0/3']],
+    ['239.0.0.0/8/24', ['multicast addresses, 224.0.0.0/4']],
     ['10.0.0.0/8/24', []],
     ['fd07::/64/80', []],
   ])('%s', (subnet, others) => {

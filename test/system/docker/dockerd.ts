@@ -7,7 +7,7 @@ import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
 import type { HostSandbox } from '../../../testbed/sandbox/layout.ts'
 import { DOCKER_PACKAGES } from '../../feature.ts'
 
-const CLIENT = join(DOCKER_PACKAGES, 'usr/bin/docker')
+export const DOCKER_CLIENT: string = join(DOCKER_PACKAGES, 'usr/bin/docker')
 
 /** Docker sees the host's cgroup as the root cgroup, and has a private /run, /opt and /etc. */
 const START = `
@@ -17,7 +17,8 @@ const START = `
   mount --bind "$1" /mnt
   mount -t tmpfs none /run
   mount -t tmpfs none /opt
-  mkdir /run/upper /run/work /run/packages
+  mkdir /run/upper /run/work /run/packages /run/docker
+  ln -s /mnt/plugins /run/docker/plugins
   mount --no-canonicalize --bind . /run/packages
   mount -t overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work none /etc
   export PATH="/run/packages/usr/bin:/run/packages/usr/sbin:/usr/sbin:/usr/bin"
@@ -25,7 +26,7 @@ const START = `
 
 /** Runs the Docker CLI against the daemon in `directory` and returns its output. */
 export function docker(directory: string, ...args: readonly string[]): Promise<string> {
-  return execCommand(CLIENT, [
+  return execCommand(DOCKER_CLIENT, [
     '--config',
     directory,
     '-H',
@@ -34,12 +35,15 @@ export function docker(directory: string, ...args: readonly string[]): Promise<s
   ])
 }
 
-/** Starts Docker with a `busybox` image. Returns a function that kills it and its containers. */
+/**
+ * Starts Docker with a `busybox` image. It finds plugins in `directory/plugins`. Returns a function
+ * that kills it and its containers.
+ */
 export async function startDockerd(
   host: HostSandbox,
   directory: string,
 ): Promise<() => Promise<void>> {
-  await mkdir(directory, { recursive: true })
+  await mkdir(join(directory, 'plugins'), { recursive: true })
   await writeFile(join(directory, 'daemon.json'), '{}')
   const apart = ['unshare', '--mount', '--cgroup', '--pid', '--mount-proc', '--kill-child']
   const command = [...apart, 'sh', '-ec', START, 'sh', directory, DOCKER_PACKAGES]

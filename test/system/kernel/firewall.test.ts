@@ -79,6 +79,8 @@ test.for(FIREWALLS)('overlay networks and VIPs pass %s', async ([, file, command
       backends,
       vipRanges: [cidr('11.0.0.0/8'), cidr('fd01:c::/64')],
       bridges: ['m-'],
+      nodeIp: () => undefined,
+      resolver: { tracked: [], untracked: [] },
       host: { namespace, run: on },
     },
   )
@@ -101,13 +103,79 @@ test.for(FIREWALLS)('overlay networks and VIPs pass %s', async ([, file, command
   networks.replace(new Map())
   backends.replace(new Map())
   services.replace(new Map())
-  await expect.poll(list, POLL_OPTIONS).toBe(before)
+  await expect.poll(list, POLL_OPTIONS).not.toMatch(/NAVSTAR(?!-LOCAL)/)
+  await scope.close()
+  await on(process.execPath, [join(import.meta.dirname, 'firewall-reset-main.ts')])
+  expect(await list()).toBe(before)
 })
+
+const DENY_ALL = {
+  iptables: ['INPUT', 'FORWARD', 'OUTPUT'].flatMap((chain) => [
+    `iptables -P ${chain} DROP; ip6tables -P ${chain} DROP; ip6tables -A ${chain} -p icmpv6 -j ACCEPT`,
+  ]),
+  nft: ['input', 'forward', 'output'].map(
+    (hook) =>
+      `nft 'table inet f { chain c${hook} { type filter hook ${hook} priority 0; policy drop; meta l4proto icmpv6 accept; }; }'`,
+  ),
+}
+
+test.for(['iptables', 'nft'] as const)(
+  'containers reach only the resolver and backends through a firewall that denies all, with %s',
+  async (syntax, ctx) => {
+    const { on, reach, namespace } = await openHost(ctx)
+    await on('ip', ['route', 'add', 'default', 'via', OUTSIDE[0]]) // This makes eth0 an uplink.
+    await on('ip', ['address', 'add', '198.51.100.1/32', 'dev', 'lo'])
+    await on('ip', ['address', 'add', '11.9.9.9/32', 'dev', 'lo'])
+    await on('sh', ['-ec', DENY_ALL[syntax].join('\n')])
+    const endpoint = (address: string, number: number) =>
+      ({ address: ip(address), port: port(number), protocol: 'tcp' }) as const
+    const services = new Table<ServiceKey, Service>()
+    const remote = OUTSIDE.map((address, index) => ({
+      ...serviceOf(VIPS[index] ?? ''),
+      backends: [{ ...endpoint(address, 8080), weight: 1 }],
+    }))
+    services.replace(new Map(remote.map((vip) => [serviceKeyOf(vip), vip])))
+    const backends = new Table<BackendRecordKey, BackendRecord>()
+    const onHost = record({ ...endpoint('10.2.0.1', 31_000), nodeIp: ip('10.2.0.1') })
+    backends.replace(new Map([[onHost.key, onHost]]))
+    const scope = new Scope((error) => ctx.onTestFailed(() => console.error(error)))
+    onTestFinished(() => scope.close())
+    await startFirewall(
+      { clock: systemClock, random: systemRandom, log: silentLog, scope },
+      {
+        services,
+        backends,
+        vipRanges: [cidr('11.0.0.0/8')],
+        bridges: ['m-'],
+        nodeIp: () => ip('10.2.0.1'),
+        resolver: { tracked: [endpoint('fd03::1', 53)], untracked: [endpoint('198.51.100.1', 53)] },
+        host: { namespace, run: on },
+      },
+    )
+    type Target = readonly [address: string, port: number]
+    const reachAll = (link: string, targets: readonly Target[]) =>
+      Promise.all(targets.map(([address, number]) => reach(link, address, number)))
+    // A socket hook connects directly to the backend, so the firewall sees no VIP.
+    const open: Target[] = [
+      ...OUTSIDE.map((address) => [address, 8080] as const),
+      ['10.2.0.1', 31_000],
+      ['198.51.100.1', 53],
+      ['fd03::1', 53],
+    ]
+    await expect.poll(() => reachAll('lan', open), POLL_OPTIONS).toEqual(open.map(() => true))
+    const closed = [...open.map(([address]) => address), '11.9.9.9'].map((to) => [to, 22] as const)
+    expect(await reachAll('lan', closed)).toEqual(closed.map(() => false))
+    expect(await reach('eth0', '10.2.0.1', 31_000)).toBe(false)
+
+    backends.replace(new Map())
+    await expect.poll(() => reach('lan', '10.2.0.1', 31_000), POLL_OPTIONS).toBe(false)
+  },
+)
 
 test('a firewall that drops only some forwarded packets gets no rules', async (ctx) => {
   const { nftables, path } = await freshNamespace(ctx, 'nftables')
   const on = runIn(path)
-  await on('nft', ['table inet a { chain i { type filter hook input priority 0; policy drop; }; }'])
+  await on('nft', ['table inet a { chain i { type filter hook input priority 0; tcp dport 25 drop; }; }'])
   await on('nft', [
     'table inet b { chain f { type filter hook forward priority 0; ct state invalid drop; }; }',
   ])

@@ -1,6 +1,6 @@
 /**
- * A command executor for a real Mesos agent, replacing Mesos' own, which the package lacks. It
- * sends the status updates that its framework requests by message, and survives an agent restart.
+ * Replaces Mesos' command, default (pod) and Docker executors, which the package lacks. It runs one
+ * task, sends the status updates that its framework requests by message, and survives an agent restart.
  *
  * **Source:** Apache Mesos `docs/executor-http-api.md`
  */
@@ -8,10 +8,12 @@ import { spawn } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { RecordioDecoder } from '../../../src/discovery/mesos/master/events.ts'
+import { type DockerContainerInfo, type RunningTask, runInDocker } from './docker-task.ts'
 
 interface Event {
   readonly type: string
   readonly launch?: { readonly task: Task }
+  readonly launch_group?: { readonly task_group: { readonly tasks: readonly Task[] } }
   readonly acknowledged?: { readonly uuid: string }
   readonly message?: { readonly data: string }
 }
@@ -19,6 +21,7 @@ interface Event {
 interface Task {
   readonly task_id: { readonly value: string }
   readonly command: { readonly value: string }
+  readonly container?: DockerContainerInfo
 }
 
 const { MESOS_AGENT_ENDPOINT, MESOS_FRAMEWORK_ID, MESOS_EXECUTOR_ID } = process.env
@@ -51,16 +54,22 @@ async function report(status: object): Promise<void> {
 
 async function launch(launched: Task): Promise<void> {
   task = launched
-  const child = spawn('sh', ['-c', launched.command.value], { stdio: 'inherit' })
+  const { command, container } = launched
+  await report({ state: 'TASK_STARTING' })
+  const running = container?.docker ? await runInDocker(container, command.value) : run(command.value)
   const end = async (): Promise<void> => {
-    child.kill('SIGKILL')
+    await running.kill()
     await report({ state: 'TASK_KILLED' })
     while (updates.size > 0) await sleep(RETRY_MS)
     process.exit()
   }
   process.once('SIGTERM', () => void end())
-  await report({ state: 'TASK_STARTING' })
-  await report({ state: 'TASK_RUNNING' })
+  await report({ state: 'TASK_RUNNING', ...running.status })
+}
+
+function run(command: string): RunningTask {
+  const child = spawn('sh', ['-c', command], { stdio: 'inherit' })
+  return { status: {}, kill: async () => void child.kill('SIGKILL') }
 }
 
 async function follow(): Promise<void> {
@@ -75,8 +84,9 @@ async function follow(): Promise<void> {
   }
 }
 
-function hear({ type, launch: launched, acknowledged, message }: Event): void {
-  if (launched !== undefined) void launch(launched.task)
+function hear({ type, launch: single, launch_group, acknowledged, message }: Event): void {
+  const launched = single?.task ?? launch_group?.task_group.tasks[0]
+  if (launched !== undefined) void launch(launched)
   if (acknowledged !== undefined) updates.delete(acknowledged.uuid)
   if (message !== undefined) {
     void report(JSON.parse(Buffer.from(message.data, 'base64').toString()) as object)

@@ -60,12 +60,22 @@ export class Framework {
     void this.#stay()
   }
 
-  /** Launches a task, given its TaskInfo without the agent, as soon as there is an offer. */
-  async launch(task: object): Promise<void> {
+  /**
+   * Launches a task, given its TaskInfo without the agent, as soon as there is an offer.
+   *
+   * @param executor if given, the task is launched as a task group (a pod) with this ExecutorInfo
+   */
+  async launch(task: object, executor?: object): Promise<void> {
     await this.#until(() => this.#offers.length > 0)
     const offers = this.#offers.splice(0)
     const task_infos = [{ ...task, agent_id: offers[0]?.agent_id }]
-    const operations = [{ type: 'LAUNCH', launch: { task_infos } }]
+    const launch_group = {
+      executor: { ...executor, framework_id: this.#id },
+      task_group: { tasks: task_infos },
+    }
+    const operations = [
+      executor ? { type: 'LAUNCH_GROUP', launch_group } : { type: 'LAUNCH', launch: { task_infos } },
+    ]
     const filters = { refuse_seconds: 0 }
     const accept = { offer_ids: offers.map(({ id }) => id), operations, filters }
     await this.#call('ACCEPT', { accept })

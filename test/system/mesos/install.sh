@@ -42,7 +42,9 @@ ln -sf mesos mesos-containerizer
 cat >mesos-executor <<'END'
 #!/bin/sh
 checkout=$(dirname "$0")/../..
-exec "$checkout/node_modules/.bin/node" "$checkout/test/system/mesos/executor-main.ts"
+exec "$checkout/node_modules/.bin/node" "$checkout/test/system/mesos/executor-main.ts" "$@"
 END
 chmod +x mesos-executor
+ln -sf mesos-executor mesos-default-executor
+ln -sf mesos-executor mesos-docker-executor
 rm -rf download empty.* python.*

@@ -4,7 +4,7 @@
  */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdir } from 'node:fs/promises'
-import { dirname, join } from 'node:path'
+import { basename, dirname, join } from 'node:path'
 import { firstLine, quoteCommand, testbedCommand } from '../../../testbed/host/host-process.ts'
 import { SupervisedProcess } from '../../../testbed/host/supervised-process.ts'
 import { monotonicMs } from '../../../testbed/load/monotonic.ts'
@@ -16,9 +16,35 @@ import {
 } from '../../../testbed/mesos/mesos.ts'
 import type { MesosProxy } from '../../../testbed/mesos/proxy.ts'
 import { openSockets } from '../../../testbed/mesos/sockets.ts'
-import { type SimulatedTask, type StatusUpdate, taskInfo } from '../../../testbed/mesos/task.ts'
+import { networks, type SimulatedTask, type StatusUpdate, taskInfo } from '../../../testbed/mesos/task.ts'
 import { MESOS_PROGRAM } from '../../feature.ts'
+import { DOCKER_CLIENT } from '../docker/dockerd.ts'
 import { Framework } from './framework.ts'
+
+/** A task with the properties that only a real Mesos can honour. */
+export interface RealTask extends SimulatedTask {
+  /** A shell command. The default is a backend that answers with the task's name. */
+  readonly command?: string
+  /** Runs the task in Docker's `busybox` image, on the Docker network with this name. */
+  readonly dockerNetwork?: string
+}
+
+function buildDockerContainerInfo({ dockerNetwork: name, network = 'host', ports = [] }: RealTask) {
+  const port_mappings = ports.flatMap(({ port, hostPort }) =>
+    hostPort === undefined ? [] : [{ host_port: hostPort, container_port: port, protocol: 'tcp' }],
+  )
+  const mode = { host: 'HOST', bridge: 'BRIDGE', container: 'USER' }[network]
+  const docker = { image: 'busybox', network: mode, port_mappings }
+  return { type: 'DOCKER', docker, network_infos: mode === 'USER' ? [{ name }] : [] }
+}
+
+function buildPodExecutor(task: RealTask): object {
+  const resources = Object.entries({ cpus: 0.1, mem: 64, disk: 10 }).map(([name, value]) => {
+    return { name, type: 'SCALAR', scalar: { value } }
+  })
+  const container = { type: 'MESOS', network_infos: networks(task) }
+  return { type: 'DEFAULT', executor_id: { value: task.pod }, resources, container }
+}
 
 /**
  * The agent reads network configurations from `cni` and plugins from `bin`, both in `directory`.
@@ -26,6 +52,7 @@ import { Framework } from './framework.ts'
 export class RealMesos implements MesosProxy {
   readonly #directory: string
   readonly #cgroup: string
+  readonly #dockerSocket: string | undefined
   #ip = ''
   #framework: Framework | undefined
   /** Keeps the agent's mount namespace alive across agent restarts, until the test ends. */
@@ -33,8 +60,12 @@ export class RealMesos implements MesosProxy {
   #process: SupervisedProcess | undefined
   #lastTask = 0
 
-  /** @param cgroup the name of the containers' cgroup under each controller */
-  constructor(directory: string, cgroup: string) {
+  /**
+   * @param cgroup the name of the containers' cgroup under each controller
+   * @param dockerSocket enables the Docker containerizer
+   */
+  constructor(directory: string, cgroup: string, dockerSocket?: string) {
+    this.#dockerSocket = dockerSocket
     this.#directory = directory
     this.#cgroup = cgroup
   }
@@ -42,7 +73,9 @@ export class RealMesos implements MesosProxy {
   async addHost({ ip, namespacePath }: MesosHostOptions): Promise<readonly string[]> {
     this.#ip = ip
     for (const name of ['cni', 'bin']) await mkdir(join(this.#directory, name), { recursive: true })
-    const hold = ['unshare', '--mount', 'sh', '-c', 'echo ready && exec sleep infinity']
+    const resolvConf = `/etc/netns/${basename(namespacePath)}/resolv.conf`
+    const script = `mount --bind ${resolvConf} /etc/resolv.conf && echo ready && exec sleep infinity`
+    const hold = ['unshare', '--mount', 'sh', '-c', script]
     this.#mounts = spawn('nsenter', [`--net=${namespacePath}`, ...hold])
     await firstLine(this.#mounts, 'ready')
     await this.startMaster()
@@ -83,13 +116,15 @@ export class RealMesos implements MesosProxy {
     return this.#ip
   }
 
-  async launch(_ip: string, task: SimulatedTask): Promise<StartedTask> {
+  async launch(_ip: string, task: RealTask): Promise<StartedTask> {
     const taskId = `${task.name}.${++this.#lastTask}`
     const [port] = task.ports ?? []
     const backend = ['--port', String(port?.port), '--name', task.name]
     const program = port && quoteCommand(testbedCommand('host/backend-main.ts', ...backend))
-    const command = { value: `exec ${program ?? 'sleep infinity'}` }
-    await this.#running.launch({ ...taskInfo(task), task_id: { value: taskId }, command })
+    const command = { value: task.command ?? `exec ${program ?? 'sleep infinity'}` }
+    const container = task.dockerNetwork && { container: buildDockerContainerInfo(task) }
+    const info = { ...taskInfo(task), ...container, task_id: { value: taskId }, command }
+    await this.#running.launch(info, task.pod === undefined ? undefined : buildPodExecutor(task))
     await this.#running.reported(taskId, { state: 'TASK_RUNNING' })
     return { taskId, runningMs: monotonicMs() }
   }
@@ -128,7 +163,9 @@ export class RealMesos implements MesosProxy {
       MESOS_REGISTRY: 'in_memory',
       MESOS_ALLOCATION_INTERVAL: '50ms',
       MESOS_RESOURCES: 'cpus:64;mem:65536;ports:[31000-31999]',
-      MESOS_CONTAINERIZERS: 'mesos',
+      MESOS_CONTAINERIZERS: this.#dockerSocket ? 'docker,mesos' : 'mesos',
+      MESOS_DOCKER: DOCKER_CLIENT,
+      MESOS_DOCKER_SOCKET: this.#dockerSocket,
       MESOS_LAUNCHER_DIR: dirname(MESOS_PROGRAM),
       MESOS_SYSTEMD_ENABLE_SUPPORT: 'false',
       MESOS_LAUNCHER: 'linux',

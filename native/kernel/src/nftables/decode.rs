@@ -208,12 +208,16 @@ fn reject(body: &NftObjectAttributes<'_>) -> Option<Expression> {
 }
 
 fn ct(body: &NftObjectAttributes<'_>) -> Option<Expression> {
+    let key = CtKey::from_code(body.u32(2)?)?;
+    if let Some(sreg) = register(body, 4) {
+        return Some(Expression::CtSet { key, sreg });
+    }
     let direction = match body.find(3) {
         None => None,
         Some(number) => Some(CtDirection::from_code(u32::from(*number.payload.first()?))?),
     };
     Some(Expression::Ct {
-        key: CtKey::from_code(body.u32(2)?)?,
+        key,
         direction,
         dreg: register(body, 1)?,
     })

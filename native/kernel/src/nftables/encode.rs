@@ -192,6 +192,10 @@ fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
             writer.put_u32_be(1, 0);
             writer.nest(2, |writer| put_verdict(writer, *code, chain.as_deref()));
         }),
+        Expression::CtSet { key, sreg } => put_named(writer, "ct", |writer| {
+            writer.put_u32_be(2, key.code());
+            put_register(writer, 4, *sreg);
+        }),
         Expression::Nat {
             r#type,
             family,

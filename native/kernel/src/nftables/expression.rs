@@ -173,6 +173,13 @@ pub enum Expression {
         /// The destination register.
         dreg: Register,
     },
+    /// Stores a register in a property of the packet's conntrack entry.
+    CtSet {
+        /// The property to change.
+        key: CtKey,
+        /// The source register.
+        sreg: Register,
+    },
     /// Looks up the route to the packet's source (`fib saddr . iif oif`). Loads the index of the
     /// input interface if that route uses it, and 0 otherwise.
     ReversePath {

@@ -1,0 +1,250 @@
+/**
+ * Marks the connections of local containers to services, so that the host's firewall can accept
+ * exactly those. A firewall cannot recognize them by itself: the eBPF socket hooks replace the VIP
+ * before the first packet exists, so the connection looks like a direct one to the backend.
+ *
+ * The table `inet navstar-firewall` exists only while a firewall drops by default and the host has
+ * a container link. Its chain has the type `nat`, so it sees only the first packet of a connection.
+ */
+import type { DaemonContext } from '../base/context.ts'
+import type { NavstarError } from '../base/errors.ts'
+import { createReconciler, type ReconcileTarget, type Reconciler } from '../base/reconciler.ts'
+import {
+  buildUplinkElements,
+  type HostLinks,
+  listContainerLinks,
+  matchContainerLinks,
+  UPLINKS_NFT_SET,
+} from '../kernel/container-links.ts'
+import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import type { NftOperation, NftSetSpec } from '../kernel/nftables.ts'
+import {
+  addressToHex,
+  buildAddressLoadExpression,
+  buildDestinationLookupKeyExpressions,
+  concatNftTypes,
+  FIRST_NFT_REGISTER,
+  gotoChain,
+  lookupInSet,
+  matchAddressRange,
+  matchFamily,
+  NFT_DATA_TYPES,
+  NFT_FAMILY_CONSTANTS,
+  type NftRule,
+  uint32ToHex,
+} from '../kernel/nftables-expr.ts'
+import {
+  diffNftTable,
+  type NftElementsBySet,
+  type NftTableDeclaration,
+  type ObservedNftTable,
+  observeNftTable,
+} from '../kernel/nftables-table.ts'
+import { assertKernelOperationsSucceeded } from '../kernel/operation.ts'
+import { hasNftables } from '../kernel/owned.ts'
+import { type Cidr, cidrContains } from '../model/cidr.ts'
+import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
+import { protocolToNumber } from '../model/port.ts'
+import type { ServiceAddress } from '../model/vip.ts'
+import type { FilterChain } from './host-table.ts'
+import { SERVICE_MARK, type ServicesAndNetworksForFirewall } from './rules.ts'
+
+export const MARKS_TABLE_NAME = 'navstar-firewall'
+
+/** The state from which the marked destinations are computed. */
+export interface ConnectionMarkInputs
+  extends Pick<ServicesAndNetworksForFirewall, 'services' | 'backends' | 'vipRanges' | 'bridges'> {
+  readonly nodeIp: () => Ip | undefined
+  /** The resolver's endpoints that conntrack sees. */
+  readonly resolvers: readonly ServiceAddress[]
+  /** Returns the roles of the chains that drop by default, or undefined if they are unknown. */
+  readonly denyingRoles: () => ReadonlySet<FilterChain['role']> | undefined
+}
+
+type Kernel = Pick<NetworkNamespaceHandle, 'routes' | 'nftables' | 'watch'>
+
+const R0 = FIRST_NFT_REGISTER
+/** Runs before the dataplane translates VIPs, at -110. */
+const PRIORITY = -120
+/** Docker accepts all outgoing traffic of its bridges itself. */
+const DOCKER_BRIDGE_PREFIXES = ['docker', 'br-']
+const AUDIT = { minIntervalMs: 30_000, maxIntervalMs: 300_000, maxShare: 0.001 } as const
+const MAX_BACKOFF_MS = 30_000
+/** The share of the daemon's time that computing the set may take while backends keep changing. */
+const MAX_PLANNING_SHARE = 0.1
+
+/** Maintains the table until the scope closes. The caller wakes the loop when the firewalls change. */
+export function startConnectionMarks(
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
+  kernel: Kernel,
+  inputs: ConnectionMarkInputs,
+): Pick<Reconciler<NftOperation>, 'wake'> {
+  const target = new ConnectionMarkSync(kernel, inputs)
+  const loop = createReconciler(ctx, target, {
+    audit: AUDIT,
+    maxBackoffMs: MAX_BACKOFF_MS,
+    failureMessage: 'failed to mark connections for the host firewall, will retry',
+  })
+  const hasFirewall = () => (inputs.denyingRoles()?.size ?? 0) > 0
+  for (const table of [inputs.services, inputs.backends])
+    ctx.scope.defer(table.onChange(() => hasFirewall() && loop.wake()))
+  let hadFirewall = false
+  kernel.watch(({ kind, subject }) => {
+    if (hasFirewall() && (kind !== 'route' || subject.includes('/0'))) loop.refresh()
+  })
+  loop.start(ctx.scope)
+  return {
+    wake: () => {
+      // Links are not watched without a firewall, so they are read again when one appears.
+      if (hadFirewall === hasFirewall()) loop.wake()
+      else loop.refresh()
+      hadFirewall = hasFirewall()
+    },
+  }
+}
+
+class ConnectionMarkSync implements ReconcileTarget<NftOperation> {
+  readonly #kernel: Kernel
+  readonly #inputs: ConnectionMarkInputs
+  readonly #structure: NftTableDeclaration
+  #host: HostLinks = { links: [], addresses: [], defaultRouteLinks: [] }
+  /** Undefined on a kernel without nf_tables. */
+  #table: ObservedNftTable | undefined
+  #planned: NftElementsBySet | undefined
+
+  constructor(kernel: Kernel, inputs: ConnectionMarkInputs) {
+    this.#kernel = kernel
+    this.#inputs = inputs
+    this.#structure = declareTable(inputs.vipRanges)
+  }
+
+  async observe(): Promise<void> {
+    const { routes, nftables } = this.#kernel
+    const [links, addresses] = [await routes.links(), await routes.addresses()]
+    this.#host = { links, addresses, defaultRouteLinks: await routes.defaultRouteLinks() }
+    const isSupported = this.#table !== undefined || (await hasNftables(nftables))
+    this.#table = isSupported ? await observeNftTable(nftables, this.#structure) : undefined
+  }
+
+  plan(): readonly NftOperation[] {
+    const roles = this.#inputs.denyingRoles()
+    if (this.#table === undefined || roles === undefined) return []
+    this.#planned = this.#buildElements(roles, this.#table.elements)
+    return diffNftTable(this.#structure, this.#planned, this.#table).operations
+  }
+
+  async apply(operations: readonly NftOperation[]): Promise<readonly NavstarError[]> {
+    const outcomes = await this.#kernel.nftables.transaction(operations)
+    assertKernelOperationsSucceeded(`change table ${MARKS_TABLE_NAME}`, outcomes)
+    const exists = this.#planned !== undefined
+    this.#table = { exists, isIntact: exists, elements: this.#planned ?? new Map() }
+    return []
+  }
+
+  async audit(): Promise<boolean> {
+    await this.observe()
+    return this.plan().length === 0
+  }
+
+  pauseAfterRoundMs({ planMs }: { readonly planMs: number }): number {
+    return planMs / MAX_PLANNING_SHARE
+  }
+
+  /** Returns undefined if the table is not needed. */
+  #buildElements(
+    roles: ReadonlySet<FilterChain['role']>,
+    programmed: NftElementsBySet,
+  ): NftElementsBySet | undefined {
+    const { services, backends, bridges, nodeIp } = this.#inputs
+    const uplinks = buildUplinkElements(this.#host, nodeIp())
+    const links = listContainerLinks(this.#host, uplinks)
+    if (roles.size === 0 || links.length === 0) return undefined
+    const isComplete = services.snapshot.isComplete && backends.snapshot.isComplete
+    const sets = new Map([['uplinks', new Map(uplinks)]])
+    for (const family of [4, 6] as const) {
+      const name = `services${family}`
+      sets.set(name, new Map(isComplete ? [] : programmed.get(name)))
+      sets.set(`host${family}`, new Map())
+    }
+    for (const { address } of this.#host.addresses)
+      sets.get(`host${familyOf(address)}`)?.set(addressToHex(address), '')
+    // Listing every backend of the cluster is expensive, and only necessary for containers whose
+    // outgoing traffic no other rule accepts.
+    const accepted = [...bridges, ...DOCKER_BRIDGE_PREFIXES]
+    const hasBlockedLink = links.some(({ name }) => !accepted.some((each) => name.startsWith(each)))
+    for (const endpoint of listEndpoints(this.#inputs, roles.has('forward') && hasBlockedLink))
+      sets.get(`services${familyOf(endpoint.address)}`)?.set(encodeEndpoint(endpoint), '')
+    return sets
+  }
+}
+
+/** Lists the destinations to mark, apart from the VIP ranges. */
+function* listEndpoints(
+  { services, backends, vipRanges, resolvers }: ConnectionMarkInputs,
+  includesRemoteBackends: boolean,
+): Iterable<ServiceAddress> {
+  yield* resolvers
+  for (const backend of backends.snapshot.rows.values()) {
+    yield backend
+    if (backend.local) yield { ...backend.local, protocol: backend.protocol }
+  }
+  for (const service of services.snapshot.rows.values()) {
+    const { protocol } = service
+    if (!vipRanges.some((range) => cidrContains(range, service.address))) yield service
+    if (!includesRemoteBackends) continue
+    for (const { address, port } of service.backends) yield { address, port, protocol }
+  }
+}
+
+/** Encodes a set key, whose fields are padded to four bytes. */
+function encodeEndpoint({ address, protocol, port }: ServiceAddress): string {
+  const protocolHex = protocolToNumber(protocol).toString(16).padStart(2, '0')
+  return `${addressToHex(address)}${protocolHex}000000${port.toString(16).padStart(4, '0')}0000`
+}
+
+function declareTable(vipRanges: readonly Cidr[]): NftTableDeclaration {
+  const toEndpoints = ([4, 6] as const).map((family): NftRule => {
+    const { key } = buildDestinationLookupKeyExpressions(family)
+    return [...key, lookupInSet(`services${family}`), ...SET_MARK]
+  })
+  const toRanges = vipRanges.map((range): NftRule => {
+    const family = familyOf(range.base)
+    const destination = buildAddressLoadExpression(family, 'destination')
+    // An address of the host may lie in a VIP range, and must stay behind the firewall.
+    const isNotHost = [destination, { ...lookupInSet(`host${family}`), isInverted: true }]
+    return [...matchFamily(family), destination, ...matchAddressRange(range), ...isNotHost, ...SET_MARK]
+  })
+  return {
+    name: MARKS_TABLE_NAME,
+    sets: { uplinks: UPLINKS_NFT_SET, ...declareSets(4), ...declareSets(6) },
+    chains: [
+      {
+        name: 'prerouting',
+        hook: { type: 'nat', hook: 'prerouting', priority: PRIORITY, policy: 'accept' },
+        rules: matchContainerLinks([gotoChain('from-container')]),
+      },
+      { name: 'from-container', rules: [...toEndpoints, ...toRanges] },
+    ],
+  }
+}
+
+function declareSets(family: IpFamily): Record<string, NftSetSpec> {
+  const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+  const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
+  return {
+    [`services${family}`]: { keyLength: addressBytes + 8, keyType },
+    [`host${family}`]: { keyLength: addressBytes, keyType: addressType },
+  }
+}
+
+const SET_MARK: NftRule = [
+  { expr: 'ct', key: 'mark', dreg: R0 },
+  {
+    expr: 'bitwise',
+    sreg: R0,
+    dreg: R0,
+    mask: uint32ToHex(~SERVICE_MARK >>> 0),
+    xor: uint32ToHex(SERVICE_MARK),
+  },
+  { expr: 'ctSet', key: 'mark', sreg: R0 },
+]
