@@ -45,7 +45,8 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: 'mesos',
-    description: 'a real Apache Mesos next to the simulated one, and the acceptance matrix of DC/OS',
+    description:
+      'a real Apache Mesos next to the simulated one, and the acceptance matrix of DC/OS',
     tools: ['netfilter', 'mesos', 'docker', 'cni'],
   },
   {

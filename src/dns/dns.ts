@@ -19,6 +19,7 @@ import type { DnsOptions } from './config.ts'
 import {
   ROUTE_PROTOCOL as DNS_ROUTE_PROTOCOL,
   findDnsListenerRoutesAndRules,
+  listResolverEndpoints,
   maintainResolverAddresses,
 } from './resolver/listen-addresses.ts'
 import { listHostResolverAddresses } from './resolver/resolv-conf.ts'
@@ -44,7 +45,6 @@ import { decodeDnsRecords, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
 
 export type { NameExplanation } from './explain.ts'
-export { listResolverEndpoints } from './resolver/listen-addresses.ts'
 export type { ResolverFileChange } from './resolver/takeover.ts'
 export type { MesosMasterAddressReport } from './zones/codec.ts'
 export type { LocalDnsRecordSources } from './zones/publisher.ts'
@@ -54,6 +54,7 @@ export {
   decodeDnsRecords,
   isNavstarHostResolver,
   listHostResolverAddresses,
+  listResolverEndpoints,
   openTaskNameSeniority,
   planHostResolverChanges,
   pointHostResolverAtNavstar,

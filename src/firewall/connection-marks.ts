@@ -8,7 +8,7 @@
  */
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
-import { createReconciler, type ReconcileTarget, type Reconciler } from '../base/reconciler.ts'
+import { createReconciler, type Reconciler, type ReconcileTarget } from '../base/reconciler.ts'
 import {
   buildUplinkElements,
   type HostLinks,
@@ -212,7 +212,13 @@ function declareTable(vipRanges: readonly Cidr[]): NftTableDeclaration {
     const destination = buildAddressLoadExpression(family, 'destination')
     // An address of the host may lie in a VIP range, and must stay behind the firewall.
     const isNotHost = [destination, { ...lookupInSet(`host${family}`), isInverted: true }]
-    return [...matchFamily(family), destination, ...matchAddressRange(range), ...isNotHost, ...SET_MARK]
+    return [
+      ...matchFamily(family),
+      destination,
+      ...matchAddressRange(range),
+      ...isNotHost,
+      ...SET_MARK,
+    ]
   })
   return {
     name: MARKS_TABLE_NAME,

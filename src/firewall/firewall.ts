@@ -22,7 +22,11 @@ import { type NetworkNamespaceHandle, openNamespace } from '../kernel/namespace.
 import type { NftablesApi } from '../kernel/nftables.ts'
 import { findOwnedNftTable, hasNftables, type OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import type { ServiceAddress } from '../model/vip.ts'
-import { type ConnectionMarkInputs, MARKS_TABLE_NAME, startConnectionMarks } from './connection-marks.ts'
+import {
+  type ConnectionMarkInputs,
+  MARKS_TABLE_NAME,
+  startConnectionMarks,
+} from './connection-marks.ts'
 import {
   distinguishesUntrackedUdp,
   type FilterChain,
@@ -47,7 +51,9 @@ import {
  * The services, backends and overlay networks whose traffic the host's firewall must accept, and
  * the host whose firewall is changed.
  */
-interface FirewallDependencies extends ServicesAndNetworksForFirewall, Pick<ConnectionMarkInputs, 'nodeIp'> {
+interface FirewallDependencies
+  extends ServicesAndNetworksForFirewall,
+    Pick<ConnectionMarkInputs, 'nodeIp'> {
   /** The resolver's endpoints, by whether conntrack sees their packets. */
   readonly resolver: Readonly<Record<'tracked' | 'untracked', readonly ServiceAddress[]>>
   /**
@@ -254,14 +260,17 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
       const forward = planFirewallTableUpdate(table, 'NAVSTAR', rules)
       const isDue = inputs.isComplete || forward?.oldJumps.length === 0
       const local = planFirewallTableUpdate(table, 'NAVSTAR-LOCAL', this.#localRules)
-      return [isDue ? forward : undefined, local].flatMap((update) => (update ? [{ table, update }] : []))
+      return [isDue ? forward : undefined, local].flatMap((update) =>
+        update ? [{ table, update }] : [],
+      )
     })
   }
 
   async apply(operations: readonly FirewallOperation[]): Promise<readonly NavstarError[]> {
     const errors: NavstarError[] = []
     // Legacy iptables fails if two commands run at once.
-    for (const each of operations) await applyUpdate(this.#run, each).catch((error) => errors.push(error))
+    for (const each of operations)
+      await applyUpdate(this.#run, each).catch((error) => errors.push(error))
     await this.observe()
     return errors
   }

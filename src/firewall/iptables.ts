@@ -7,11 +7,11 @@
 
 import type { ExecCommand } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
-import {
-  type FirewallRuleEffect,
-  type FirewallTableUpdate,
-  type HostFirewallRule,
-  type HostFirewallTable,
+import type {
+  FirewallRuleEffect,
+  FirewallTableUpdate,
+  HostFirewallRule,
+  HostFirewallTable,
 } from './host-table.ts'
 
 /** The `filter` table of one iptables variant (legacy or nf_tables, IPv4 or IPv6). */
@@ -56,9 +56,7 @@ export async function applyIptablesUpdate(
     // In `iptables-restore` input, declaring a chain also flushes its rules.
     ...(positions.length > 0 || hasOwnChain ? [`:${ownChain} - [0:0]`] : []),
     ...oldJumps.map(({ rule }) => rule.id.replace('-A', '-D')),
-    ...(positions.length > 0
-      ? rules.map((rule) => `-A ${ownChain} ${rule}`)
-      : [`-X ${ownChain}`]),
+    ...(positions.length > 0 ? rules.map((rule) => `-A ${ownChain} ${rule}`) : [`-X ${ownChain}`]),
     ...positions.map(
       ({ chain, index }) =>
         `-I ${chain} ${index + 1} -m comment --comment "${comment}" -j ${ownChain}`,

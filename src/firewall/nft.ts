@@ -7,12 +7,12 @@
 
 import type { ExecCommand } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
-import {
-  type FirewallRuleEffect,
-  type FirewallTableUpdate,
-  type FilterChain,
-  type HostFirewallRule,
-  type HostFirewallTable,
+import type {
+  FilterChain,
+  FirewallRuleEffect,
+  FirewallTableUpdate,
+  HostFirewallRule,
+  HostFirewallTable,
 } from './host-table.ts'
 
 /** An nftables table that has a filter chain. */
@@ -113,7 +113,8 @@ function parseTable(listing: string): Pick<HostFirewallTable, 'filterChains' | '
     if (chain !== undefined) {
       chains.set(chain.name, [])
       const role = roleOf(chain)
-      if (role) filterChains.push({ chain: chain.name, role, hasDropPolicy: chain.policy === 'drop' })
+      if (role)
+        filterChains.push({ chain: chain.name, role, hasDropPolicy: chain.policy === 'drop' })
     } else if (rule !== undefined) {
       const { handle, comment, expr } = rule
       chains.get(rule.chain)?.push({ id: String(handle), comment, effect: parseEffect(expr) })
@@ -137,7 +138,9 @@ function roleOf(chain: { readonly type?: string; readonly hook?: string }) {
 function findZoneChains(chains: ReadonlyMap<string, unknown>): FilterChain[] {
   const zones = [...chains.keys()].filter(
     (name) =>
-      /^filter_(FWD[IO]?|IN)_/.test(name) && chains.has(`${name}_post`) && !/_(drop|block)$/.test(name),
+      /^filter_(FWD[IO]?|IN)_/.test(name) &&
+      chains.has(`${name}_post`) &&
+      !/_(drop|block)$/.test(name),
   )
   return zones.map((chain) => {
     const role = chain.startsWith('filter_IN_') ? 'input' : 'forward'

@@ -28,6 +28,8 @@ export interface Link {
   readonly vxlan?: VxlanParameters
   /** Bit N makes a bridge treat frames to 01:80:c2:00:00:0N like ordinary multicast. */
   readonly groupForwardMask?: number
+  /** Set for a bridge port that may send a frame back to its sender. */
+  readonly isHairpin?: boolean
 }
 
 /** The parameters of a VXLAN device. Changing one requires recreating the device. */
@@ -140,6 +142,7 @@ export type LinkOperation =
       readonly mac?: Mac
       readonly alias?: string
       readonly groupForwardMask?: number
+      readonly isHairpin?: boolean
     }
   | { readonly kind: 'deleteLink'; readonly index: number }
 

@@ -393,11 +393,15 @@ export function expandWildcardAddress(address: Ip): readonly Ip[] {
 }
 
 /** Lists the endpoints at which containers can reach the resolver, by whether conntrack sees them. */
-export function listResolverEndpoints({ listen }: Pick<DnsOptions, 'listen'>): Record<'tracked' | 'untracked', ServiceAddress[]> {
+export function listResolverEndpoints({
+  listen,
+}: Pick<DnsOptions, 'listen'>): Record<'tracked' | 'untracked', ServiceAddress[]> {
   const endpoints = listen
     .flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
     .filter(isReachableFromOtherHosts)
-    .flatMap(({ address, port }) => expandWildcardAddress(address).map((each) => ({ address: each, port: port as Port })))
+    .flatMap(({ address, port }) =>
+      expandWildcardAddress(address).map((each) => ({ address: each, port: port as Port })),
+    )
     .flatMap((endpoint) => (['udp', 'tcp'] as const).map((protocol) => ({ ...endpoint, protocol })))
   return {
     tracked: endpoints.filter(({ address }) => !isResolverAddress(address)),

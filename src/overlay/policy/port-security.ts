@@ -163,7 +163,14 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
         ? [{ kind: 'setLink', index, groupForwardMask: mask | FORWARD_LLDP } as const]
         : [],
     )
-    return operations.length > 0 ? [{ kind: 'table', operations, elements }, ...masks] : masks
+    // Like the ports of `navstar-cni`, these need hairpin mode for a container to reach its own VIP.
+    const hairpins = this.#links.flatMap(({ index, isHairpin }) =>
+      this.#foreignPorts.has(index) && !isHairpin
+        ? [{ kind: 'setLink', index, isHairpin: true } as const]
+        : [],
+    )
+    const table = operations.length > 0 ? [{ kind: 'table', operations, elements } as const] : []
+    return [...table, ...masks, ...hairpins]
   }
 
   async apply(updates: readonly PortSecurityOperation[]): Promise<readonly NavstarError[]> {
@@ -171,7 +178,7 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
     for (const update of updates) {
       if (update.kind === 'setLink') {
         assertKernelOperationsSucceeded(
-          'filter LLDP on a bridge',
+          'configure a bridge or its port',
           await routes.applyRoutes([update]),
         )
         this.#links = await routes.links()

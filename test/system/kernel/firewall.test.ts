@@ -175,7 +175,9 @@ test.for(['iptables', 'nft'] as const)(
 test('a firewall that drops only some forwarded packets gets no rules', async (ctx) => {
   const { nftables, path } = await freshNamespace(ctx, 'nftables')
   const on = runIn(path)
-  await on('nft', ['table inet a { chain i { type filter hook input priority 0; tcp dport 25 drop; }; }'])
+  await on('nft', [
+    'table inet a { chain i { type filter hook input priority 0; tcp dport 25 drop; }; }',
+  ])
   await on('nft', [
     'table inet b { chain f { type filter hook forward priority 0; ct state invalid drop; }; }',
   ])

@@ -103,54 +103,62 @@ afterAll(async () => {
     if (owned) await removeCgroups(join(FREEZER, mesosCgroupOf(owned.sandbox, number)))
 })
 
-describe.for(['nftables', 'ebpf'] as const)('on dataplane %s', { timeout: 300_000 }, (dataplane) => {
-  let switching: Promise<readonly ClusterHost[]> | undefined
-  const open = async (ctx: TestContext): Promise<readonly ClusterHost[]> => {
-    for (const feature of ['root', dataplane, 'mesos', 'docker', 'cni-plugins'] as const)
-      await requireFeature(ctx, feature)
-    opening ??= launchApplications()
-    switching ??= opening.then(async (agents) => {
-      if (dataplane !== 'nftables') for (const agent of agents) await agent.restartDaemon(dataplane)
-      await Promise.all(agents.map(untilServing))
-      return agents.map(({ host }) => host)
-    })
-    return await switching
-  }
+describe.for(['nftables', 'ebpf'] as const)(
+  'on dataplane %s',
+  { timeout: 300_000 },
+  (dataplane) => {
+    let switching: Promise<readonly ClusterHost[]> | undefined
+    const open = async (ctx: TestContext): Promise<readonly ClusterHost[]> => {
+      for (const feature of ['root', dataplane, 'mesos', 'docker', 'cni-plugins'] as const)
+        await requireFeature(ctx, feature)
+      opening ??= launchApplications()
+      switching ??= opening.then(async (agents) => {
+        if (dataplane !== 'nftables')
+          for (const agent of agents) await agent.restartDaemon(dataplane)
+        await Promise.all(agents.map(untilServing))
+        return agents.map(({ host }) => host)
+      })
+      return await switching
+    }
 
-  const cells = APPLICATIONS.flatMap((server) =>
-    APPLICATIONS.filter(({ kind }) => kind === server.kind).flatMap((client) =>
-      (['named', 'literal'] as const).flatMap((vip) =>
-        (['the same', 'another'] as const).map((place) => ({ server, client, vip, place })),
+    const cells = APPLICATIONS.flatMap((server) =>
+      APPLICATIONS.filter(({ kind }) => kind === server.kind).flatMap((client) =>
+        (['named', 'literal'] as const).flatMap((vip) =>
+          (['the same', 'another'] as const).map((place) => ({ server, client, vip, place })),
+        ),
       ),
-    ),
-  )
+    )
 
-  it.for(cells)(
-    '$client.name reaches the $vip VIP of $server.name on $place host',
-    async ({ server, client, vip, place }, ctx) => {
-      const host = (await open(ctx))[place === 'the same' ? 0 : 1] ?? expect.unreachable()
-      const url = `http://${vip === 'named' ? namedVipOf(server) : server.literalVip}/`
-      expect(await fetchFrom(host, client, url)).toBe(`${server.name}-h1`)
-    },
-  )
+    it.for(cells)(
+      '$client.name reaches the $vip VIP of $server.name on $place host',
+      async ({ server, client, vip, place }, ctx) => {
+        const host = (await open(ctx))[place === 'the same' ? 0 : 1] ?? expect.unreachable()
+        const url = `http://${vip === 'named' ? namedVipOf(server) : server.literalVip}/`
+        expect(await fetchFrom(host, client, url)).toBe(`${server.name}-h1`)
+      },
+    )
 
-  it('Docker containers on dcos6 reach each other by VIP and by name, over IPv6', async (ctx) => {
-    const [, h2 = expect.unreachable()] = await open(ctx)
-    const { name, port, literalVip } = IPV6_APPLICATION
-    const lookUp = async (target: string) =>
-      (await h2.run(['getent', 'ahostsv6', target])).split(' ')[0]
-    const [container, vip] = [`${name}-h1.marathon.mesos`, namedVipOf(IPV6_APPLICATION)]
-    expect(await lookUp(container)).toMatch(/^fd01:b:/)
-    const targets = [`[${await lookUp(container)}]:${port}`, `[${await lookUp(vip)}]`, vip]
-    for (const target of [...targets, literalVip])
-      expect(await fetchFrom(h2, IPV6_APPLICATION, `http://${target}/`), target).toBe(`${name}-h1`)
-  })
+    it('Docker containers on dcos6 reach each other by VIP and by name, over IPv6', async (ctx) => {
+      const [, h2 = expect.unreachable()] = await open(ctx)
+      const { name, port, literalVip } = IPV6_APPLICATION
+      const lookUp = async (target: string) =>
+        (await h2.run(['getent', 'ahostsv6', target])).split(' ')[0]
+      const [container, vip] = [`${name}-h1.marathon.mesos`, namedVipOf(IPV6_APPLICATION)]
+      expect(await lookUp(container)).toMatch(/^fd01:b:/)
+      const targets = [`[${await lookUp(container)}]:${port}`, `[${await lookUp(vip)}]`, vip]
+      for (const target of [...targets, literalVip])
+        expect(await fetchFrom(h2, IPV6_APPLICATION, `http://${target}/`), target).toBe(
+          `${name}-h1`,
+        )
+    })
 
-  it('the firewall still drops forwarded traffic that goes to no VIP', async (ctx) => {
-    const [h1 = expect.unreachable()] = await open(ctx)
-    const find = (name: string) => APPLICATIONS.find((each) => each.name === name) ?? expect.unreachable()
-    const unlabelled = `http://10.99.0.2:${find('mesos-host').port}/`
-    expect(await fetchFrom(h1, find('docker-bridge'), unlabelled)).toBe('mesos-host-h2')
-    expect(await fetchFrom(h1, find('mesos-bridge'), unlabelled)).toContain('status 143')
-  })
-})
+    it('the firewall still drops forwarded traffic that goes to no VIP', async (ctx) => {
+      const [h1 = expect.unreachable()] = await open(ctx)
+      const find = (name: string) =>
+        APPLICATIONS.find((each) => each.name === name) ?? expect.unreachable()
+      const unlabelled = `http://10.99.0.2:${find('mesos-host').port}/`
+      expect(await fetchFrom(h1, find('docker-bridge'), unlabelled)).toBe('mesos-host-h2')
+      expect(await fetchFrom(h1, find('mesos-bridge'), unlabelled)).toContain('status 143')
+    })
+  },
+)

@@ -56,7 +56,9 @@ async function launch(launched: Task): Promise<void> {
   task = launched
   const { command, container } = launched
   await report({ state: 'TASK_STARTING' })
-  const running = container?.docker ? await runInDocker(container, command.value) : run(command.value)
+  const running = container?.docker
+    ? await runInDocker(container, command.value)
+    : run(command.value)
   const end = async (): Promise<void> => {
     await running.kill()
     await report({ state: 'TASK_KILLED' })

@@ -74,7 +74,9 @@ export class Framework {
       task_group: { tasks: task_infos },
     }
     const operations = [
-      executor ? { type: 'LAUNCH_GROUP', launch_group } : { type: 'LAUNCH', launch: { task_infos } },
+      executor
+        ? { type: 'LAUNCH_GROUP', launch_group }
+        : { type: 'LAUNCH', launch: { task_infos } },
     ]
     const filters = { refuse_seconds: 0 }
     const accept = { offer_ids: offers.map(({ id }) => id), operations, filters }

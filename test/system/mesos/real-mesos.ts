@@ -16,7 +16,12 @@ import {
 } from '../../../testbed/mesos/mesos.ts'
 import type { MesosProxy } from '../../../testbed/mesos/proxy.ts'
 import { openSockets } from '../../../testbed/mesos/sockets.ts'
-import { networks, type SimulatedTask, type StatusUpdate, taskInfo } from '../../../testbed/mesos/task.ts'
+import {
+  networks,
+  type SimulatedTask,
+  type StatusUpdate,
+  taskInfo,
+} from '../../../testbed/mesos/task.ts'
 import { MESOS_PROGRAM } from '../../feature.ts'
 import { DOCKER_CLIENT } from '../docker/dockerd.ts'
 import { Framework } from './framework.ts'

@@ -65,7 +65,9 @@ impl RtnetlinkOperation {
             Self::DeleteAddress { address } => (Message::DelAddress(address.message()), 0),
             Self::AddLink(link) => (Message::NewLink(link.message()), ADD),
             // Only RTM_NEWLINK changes the options of a link type.
-            Self::SetLink(change) if change.group_forward_mask.is_some() => {
+            Self::SetLink(change)
+                if change.group_forward_mask.is_some() || change.is_hairpin.is_some() =>
+            {
                 (Message::NewLink(change.message()), 0)
             }
             Self::SetLink(change) => (Message::SetLink(change.message()), 0),

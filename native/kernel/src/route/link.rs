@@ -5,7 +5,8 @@
 use std::net::IpAddr;
 
 use netlink_packet_route::link::{
-    InfoBridge, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVxlan,
+    LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +44,9 @@ pub struct Link {
     /// A bridge's `group_fwd_mask`, if it is not 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_forward_mask: Option<u16>,
+    /// Whether the link is a bridge port in hairpin mode.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_hairpin: bool,
 }
 
 /// The parameters of a VXLAN device.
@@ -92,6 +96,8 @@ pub struct LinkChange {
     pub alias: Option<String>,
     /// The new `group_fwd_mask` of a bridge.
     pub group_forward_mask: Option<u16>,
+    /// The new hairpin mode of a bridge port.
+    pub is_hairpin: Option<bool>,
 }
 
 impl Link {
@@ -129,6 +135,9 @@ impl Link {
                         InfoBridge::GroupFwdMask(mask) if *mask != 0 => Some(*mask),
                         _ => None,
                     });
+                }
+                LinkInfo::PortData(InfoPortData::BridgePort(options)) => {
+                    self.is_hairpin = options.contains(&InfoBridgePort::HairpinMode(true));
                 }
                 _ => {}
             }
@@ -195,6 +204,11 @@ impl LinkChange {
         attributes.extend(self.group_forward_mask.map(|mask| {
             let data = InfoData::Bridge(vec![InfoBridge::GroupFwdMask(mask)]);
             LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge), LinkInfo::Data(data)])
+        }));
+        attributes.extend(self.is_hairpin.map(|is_on| {
+            let data = InfoPortData::BridgePort(vec![InfoBridgePort::HairpinMode(is_on)]);
+            let kind = LinkInfo::PortKind(InfoPortKind::Bridge);
+            LinkAttribute::LinkInfo(vec![kind, LinkInfo::PortData(data)])
         }));
         message
     }
