@@ -108,7 +108,12 @@ export async function startDaemon(
   const ownRecords = publishDnsRecords(ctx, dnsSources, seniority)
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
-  await startHostFirewall(ctx, config, { l4lb, networks, nodeIp, trackingNeeds: host.trackingNeeds })
+  await startHostFirewall(ctx, config, {
+    l4lb,
+    networks,
+    nodeIp,
+    trackingNeeds: host.trackingNeeds,
+  })
   const dns = await startDnsAfterBalancer(ctx, config, {
     gossip,
     l4lb,

@@ -218,7 +218,15 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
    */
   #lastReadError = ''
 
-  constructor({ nftables, inputs, untracked = [], onObserved, run, log, trackingNeeds }: FirewallSyncDependencies) {
+  constructor({
+    nftables,
+    inputs,
+    untracked = [],
+    onObserved,
+    run,
+    log,
+    trackingNeeds,
+  }: FirewallSyncDependencies) {
     this.#trackingNeeds = trackingNeeds
     this.#nftables = nftables
     this.#inputs = inputs
