@@ -51,7 +51,7 @@ export interface NetworkNamespaceHandle {
   watch(listener: (event: KernelEvent) => void, also?: 'tunnels'): void
   /**
    * Reports changes to the given nftables tables. A table outside family inet is named with its
-   * family, as in `ip filter`.
+   * family, as in `ip filter`. The name `*` matches every table.
    */
   watchTables(tables: readonly string[], listener: (event: KernelEvent) => void): void
   /** Watches links, their addresses and their tc filters, including BPF programs. */

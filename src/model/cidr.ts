@@ -54,6 +54,14 @@ export function cidrsOverlap(left: Cidr, right: Cidr): boolean {
   return cidrContains(left, right.base) || cidrContains(right, left.base)
 }
 
+/** Returns true if one of these prefixes, in CIDR notation, overlaps one of the ranges. */
+export function anyPrefixOverlaps(prefixes: Iterable<string>, ranges: readonly Cidr[]): boolean {
+  return [...prefixes].some((text) => {
+    const prefix = parseCidr(text)
+    return prefix !== undefined && ranges.some((range) => cidrsOverlap(range, prefix))
+  })
+}
+
 /** Returns the prefix that contains only this address. */
 export function toHostPrefix(address: Ip): Cidr {
   return { base: address, prefixLength: addressBitsOf(familyOf(address)) }

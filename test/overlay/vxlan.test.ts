@@ -4,6 +4,8 @@ import type { Ipv4, Ipv6 } from '../../src/model/ip.ts'
 import type { Vtep } from '../../src/model/network.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
+import { type Cidr, parseCidr, type RangeInUse } from '../../src/model/cidr.ts'
+import type { HostConstraints } from '../../src/overlay/context.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
 import {
   chooseRulePriorities,
@@ -15,7 +17,7 @@ import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
 
 /** Returns a function that sets the peers of a node and lists the resulting kernel changes. */
-async function startPlanning(network = DCOS): Promise<(...peers: OverlayPeer[]) => string[]> {
+async function startPlanning(network = DCOS, host?: HostConstraints): Promise<(...peers: OverlayPeer[]) => string[]> {
   const routes = new FakeRouteTables({ links: [], addresses: [], routes: [] })
   const kernel = { routes, sysctls: { read: async () => new Map() } } as unknown as VxlanKernelApi
   const [self, vteps, peers] = [
@@ -30,6 +32,7 @@ async function startPlanning(network = DCOS): Promise<(...peers: OverlayPeer[]) 
     vteps,
     peers,
     nodeIp: () => self.nodeIp,
+    host,
   })
   peers.onChange(({ keys }) => sync.markDirty(keys))
   await sync.observe()
@@ -81,4 +84,14 @@ test.each([
     ...host.map((priority) => ({ family: 4, priority, table: 100 }) as const),
   ]
   expect(Object.values(chooseRulePriorities(rules))).toEqual(expected)
+})
+
+test('adds no route to a peer’s subnet that lies in the subnet of one of the host’s links', async () => {
+  const rangesInUse = new Table<string, RangeInUse>()
+  const cidr = parseCidr('9.0.2.0/23') as Cidr
+  rangesInUse.replace(new Map([['9.0.2.0/23', { name: 'eth0', kind: 'uplink', cidr }]]))
+  const plan = await startPlanning(DCOS, { rangesInUse, trackingNeeds: new Table() })
+  const changes = plan(peerOf(2), peerOf(4)).join('\n')
+  expect(changes).toContain('route 9.0.4.0/24')
+  expect(changes).not.toContain('route 9.0.2.0/24')
 })

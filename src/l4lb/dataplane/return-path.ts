@@ -38,7 +38,7 @@ import {
   type Route,
   type RtnetlinkApi,
 } from '../../kernel/routes.ts'
-import { addressBitsOf, type Cidr, listUnusedPrefixes, type RangeInUse } from '../../model/cidr.ts'
+import { addressBitsOf, anyPrefixOverlaps, type Cidr, listUnusedPrefixes, type RangeInUse } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 
@@ -57,6 +57,14 @@ export interface VipRangesOnHost {
 export function listClaimedVipPrefixes({ ranges, rangesInUse }: VipRangesOnHost): readonly Cidr[] {
   const inUse = [...(rangesInUse?.snapshot.rows.values() ?? [])]
   return ranges.flatMap((range) => listUnusedPrefixes(range, inUse))
+}
+
+/** Calls `listener` when the host's use of the VIP ranges changes. Returns an unsubscribe function. */
+export function onVipRangeUseChange({ ranges, rangesInUse }: VipRangesOnHost, listener: () => void): () => void {
+  const unsubscribe = rangesInUse?.onChange(({ keys }) => {
+    if (anyPrefixOverlaps(keys, ranges)) listener()
+  })
+  return unsubscribe ?? (() => undefined)
 }
 
 /** The host's network configuration. */

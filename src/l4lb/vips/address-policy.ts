@@ -30,6 +30,7 @@ import { familyOf, type Ip, ipToBigint, isWildcard, parseIp } from '../../model/
 import type { Protocol } from '../../model/port.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import { type L4lbOptions, VIP_ALLOW_DEFAULTS } from '../config.ts'
+import { onVipRangeUseChange } from '../dataplane/return-path.ts'
 
 /**
  * The address ranges that VIPs must not use, keyed by CIDR such as `10.0.0.7/32`. Each value
@@ -178,7 +179,7 @@ export class TenantAddressPolicy {
 
   /** Calls `listener` when {@link rangeConflictOf} may have changed. Returns an unsubscribe function. */
   onRangeConflictChange(listener: () => void): () => void {
-    return this.#options.rangesInUse?.onChange(listener) ?? (() => undefined)
+    return onVipRangeUseChange(this.#options, listener)
   }
 
   /** True if `vip-allow` forbids the unlisted private addresses of this address's IP version. */

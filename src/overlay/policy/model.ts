@@ -86,8 +86,13 @@ export function takeNetworkPolicySnapshot(
   const hostAddresses = host.addresses.map(({ address }) => address)
   const nodeIp = inputs.nodeIp()
   const needsTracking = inputs.host?.trackingNeeds.snapshot.rows.get('udp')
-  const mapped = hostAddresses.filter((address) =>
-    [...reserved, ...UNMAPPED].every((range) => !cidrContains(range, address)),
+  const rangesInUse = [...(inputs.host?.rangesInUse.snapshot.rows.values() ?? [])]
+  // The host's real addresses get port mappings even if they lie in a VIP range.
+  const real = rangesInUse.filter(({ kind }) => kind !== 'server' && kind !== 'route')
+  const mapped = hostAddresses.filter(
+    (address) =>
+      real.some(({ cidr }) => cidrContains(cidr, address)) ||
+      [...reserved, ...UNMAPPED].every((range) => !cidrContains(range, address)),
   )
   const { maps, problems } = expandPortMappingsPerHostAddress(attachments.rows.values(), mapped)
   return {
@@ -100,7 +105,7 @@ export function takeNetworkPolicySnapshot(
     tunnelAddresses: nodeIp && hostAddresses.includes(nodeIp) ? [nodeIp] : hostAddresses,
     uplinks: buildUplinkElements(host, nodeIp),
     isTunnelUntracked: needsTracking === undefined ? undefined : !needsTracking,
-    rangesInUse: [...(inputs.host?.rangesInUse.snapshot.rows.values() ?? [])],
+    rangesInUse,
     reserved,
     attachments: [...attachments.rows.values()],
     ports: maps,

@@ -59,6 +59,8 @@ export interface LocalNodeTunnelConfig {
   readonly rulePriorities?: { readonly source: number; readonly destination: number }
   /** The addresses that the host needs for other purposes, if they overlap an overlay range. */
   readonly rangesInUse?: readonly RangeInUse[]
+  /** The keys of the kernel's entries. They are listed only if `rangesInUse` is not empty. */
+  readonly existingRoutes?: ReadonlySet<string>
   /**
    * The VXLAN devices that this node needs. One device carries all unencrypted overlay networks,
    * and a second carries all encrypted ones.
@@ -78,12 +80,20 @@ export interface DesiredLink {
   readonly vxlan?: VxlanParameters
 }
 
+/** **Source:** RFC 8200 §5 */
+const MIN_IPV6_MTU = 1280
+
 /** Returns the VXLAN devices, and a bridge for each network in which this node has a subnet. */
 export function buildDesiredLinks(node: LocalNodeTunnelConfig): readonly DesiredLink[] {
   const { networks, ownSubnets, vtep, nodeIp, underlay, devices } = node
   const leasedNetworks = new Set(ownSubnets.map(({ networkId }) => networkId))
+  // Linux removes IPv6 from a link whose MTU is too small, so a narrower path causes fragmentation
+  // instead. Only the node's own link can force a smaller MTU.
   const mtuOf = (device: VxlanDevice) =>
-    computeTunnelMtu(node.pathMtu ?? underlay?.mtu, nodeIp, device)
+    Math.max(
+      computeTunnelMtu(node.pathMtu ?? underlay?.mtu, nodeIp, device),
+      Math.min(MIN_IPV6_MTU, computeTunnelMtu(underlay?.mtu, nodeIp, device)),
+    )
   const tunnels = devices.map((device): DesiredLink => {
     const { name, vni, port } = device
     const vxlan = { vni, port, ...(underlay && { local: nodeIp }), isLearning: false }
@@ -264,26 +274,32 @@ function needsHostRoute(
 /**
  * Splits a peer's subnets into those of unencrypted and those of encrypted networks, which use
  * different VXLAN devices. A subnet is skipped if this node does not know its network, or if it
- * lies outside that network's address range. It is also skipped if it overlaps the subnet of one of
- * this host's links, from which its route would cut the host off.
+ * lies outside that network's address range. It is also skipped if its route would cut the host off
+ * from one of its links.
  */
-function groupSubnetsByDevice(
-  { blocks }: OverlayPeer,
-  { networks, rangesInUse = [] }: LocalNodeTunnelConfig,
-) {
-  const isOnLink = (subnet: Cidr) =>
-    rangesInUse.some(
-      ({ kind, cidr }) => (kind === 'uplink' || kind === 'bridge') && cidrsOverlap(cidr, subnet),
-    )
+function groupSubnetsByDevice({ blocks }: OverlayPeer, here: LocalNodeTunnelConfig) {
+  const { networks } = here
   const subnets = { plaintext: [] as Cidr[], encrypted: [] as Cidr[] }
   for (const { network: name, networkId, subnets: advertised } of blocks) {
     const network = networks.get(name)
     if (network === undefined || network.id !== networkId) continue
     const side =
       selectVxlanDevice(network) === PLAINTEXT_VXLAN_DEVICE ? subnets.plaintext : subnets.encrypted
-    side.push(...advertised.filter((subnet) => isWithin(subnet, network) && !isOnLink(subnet)))
+    side.push(...advertised.filter((subnet) => isWithin(subnet, network) && !wouldCaptureLink(subnet, here)))
   }
   return subnets
+}
+
+/**
+ * Returns true if a route to a peer's subnet would take addresses from the subnet of one of the
+ * host's links. An existing route inside a larger subnet is kept, because containers depend on it.
+ */
+function wouldCaptureLink(subnet: Cidr, { rangesInUse = [], existingRoutes }: LocalNodeTunnelConfig): boolean {
+  return rangesInUse.some(({ kind, cidr }) => {
+    if ((kind !== 'uplink' && kind !== 'bridge') || !cidrsOverlap(cidr, subnet)) return false
+    if (cidr.prefixLength >= subnet.prefixLength) return cidr.prefixLength === subnet.prefixLength
+    return !existingRoutes?.has(`route ${formatCidr(subnet)} table ${MAIN_ROUTING_TABLE}`)
+  })
 }
 
 /** Returns true if a subnet lies within one of the overlay network's address ranges. */

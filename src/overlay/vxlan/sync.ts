@@ -9,7 +9,7 @@ import { NavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { KernelEvent } from '../../kernel/operation.ts'
 import type { RouteOperation } from '../../kernel/routes.ts'
-import { findUsedParts } from '../../model/cidr.ts'
+import { type Cidr, findUsedParts } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
 import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
@@ -159,10 +159,19 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     return this.#samplePeers().join() !== this.#sampledPeers.join()
   }
 
+  /** The VTEP ranges and the ranges of all networks. */
+  get ownRanges(): readonly Cidr[] {
+    const networks = [...this.#tables.networks.snapshot.rows.values()]
+    const containers = networks.flatMap(({ ranges }) => ranges.map(({ cidr }) => cidr))
+    return [widenVtepRangeIfDefault(this.#ranges), this.#ranges.vtepRange6, ...containers]
+  }
+
+  /** The seeds count as peers, so that a node's first containers already get the right MTU. */
   #samplePeers(): readonly Ip[] {
-    const sample: Ip[] = []
+    const inUse = [...(this.#tables.host?.rangesInUse.snapshot.rows.values() ?? [])]
+    const sample = inUse.filter(({ kind }) => kind === 'node').map(({ cidr }) => cidr.base)
     for (const { nodeIp } of this.#tables.peers.snapshot.rows.values())
-      if (sample.push(nodeIp) === MAX_SAMPLED_PEERS) break
+      if (sample.push(nodeIp) >= MAX_SAMPLED_PEERS) break
     return sample
   }
 
@@ -371,13 +380,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
       used.has(device),
     )
     const leased = [...ownSubnets.snapshot.rows.values()]
-    const claimed = [
-      widenVtepRangeIfDefault(ranges),
-      ranges.vtepRange6,
-      ...[...networks.values()].flatMap((each) => each.ranges.map(({ cidr }) => cidr)),
-    ]
     const inUse = [...(this.#tables.host?.rangesInUse.snapshot.rows.values() ?? [])]
-    const rangesInUse = claimed.flatMap((range) => findUsedParts(range, inUse))
+    const rangesInUse = this.ownRanges.flatMap((range) => findUsedParts(range, inUse))
+    const existingRoutes = new Set(rangesInUse.length > 0 ? observation.entries.map(({ key }) => key) : [])
     const pathMtu = choosePathMtu(observation, nodeIp, this.#tables.peers.snapshot.isComplete)
     return {
       networks,
@@ -390,6 +395,7 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
       pathMtu,
       rulePriorities,
       rangesInUse,
+      existingRoutes,
     }
   }
 }

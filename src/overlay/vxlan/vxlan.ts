@@ -7,6 +7,7 @@ import { NavstarError } from '../../base/errors.ts'
 import { isHostReachable } from '../../base/net.ts'
 import { createReconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
+import { anyPrefixOverlaps } from '../../model/cidr.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { VtepAddressRanges } from '../config.ts'
 import {
@@ -104,7 +105,10 @@ export async function startVxlan(
     else if (invalidation !== undefined) loop.invalidate(`${event.kind} ${event.subject}`)
   }, 'tunnels')
   for (const table of [networks, ownSubnets, vteps]) scope.defer(table.onChange(readAll))
-  if (tables.host) scope.defer(tables.host.rangesInUse.onChange(readAll))
+  const onRangeUse = tables.host?.rangesInUse.onChange(({ keys }) => {
+    if (anyPrefixOverlaps(keys, sync.ownRanges)) readAll()
+  })
+  if (onRangeUse) scope.defer(onRangeUse)
   let wasComplete = sync.isComplete
   scope.defer(
     peers.onChange(({ keys }) => {

@@ -53,6 +53,7 @@ pub struct KernelWatchOptions {
     /// Whether to report changes to tc filters and qdiscs.
     pub filters: bool,
     /// The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix.
+    /// The name `*` matches every table.
     pub nft_tables: Vec<String>,
 }
 

@@ -38,7 +38,8 @@ impl NftChangeCollector {
         if kind == NEW_GENERATION {
             return std::mem::take(&mut self.touched);
         }
-        if let Some(table) = table_name(message).filter(|table| watched.contains(table)) {
+        let is_watched = |table: &String| watched.iter().any(|it| it == table || it == "*");
+        if let Some(table) = table_name(message).filter(is_watched) {
             self.record(kind, table);
         }
         Vec::new()

@@ -37,7 +37,7 @@ import {
   type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
-import { listClaimedVipPrefixes } from '../return-path.ts'
+import { listClaimedVipPrefixes, onVipRangeUseChange } from '../return-path.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import {
   applyIpvsDeletions,
@@ -255,8 +255,7 @@ export class IpvsDataplane implements Dataplane {
   }
 
   #onRangesChange(listener: () => void): void {
-    const { rangesInUse } = this.#options
-    if (rangesInUse) this.#subscriptions.push(rangesInUse.onChange(listener))
+    this.#subscriptions.push(onVipRangeUseChange(this.#options, listener))
   }
 
   #applyDeletions(operations: readonly IpvsOperation[]): Promise<void> {

@@ -39,6 +39,7 @@ import {
 import {
   type HostTopology,
   listClaimedVipPrefixes,
+  onVipRangeUseChange,
   readHostTopology,
   type VipRangesOnHost,
 } from '../return-path.ts'
@@ -269,7 +270,7 @@ export class NftablesDataplane implements Dataplane {
 
   onChange(listener: (change: ExternalKernelChange) => void): void {
     this.#isWatching = true
-    this.#unsubscribe = this.#options.rangesInUse?.onChange(() => {
+    this.#unsubscribe = onVipRangeUseChange(this.#options, () => {
       this.#inspected = undefined
       listener({ subject: 'ranges in use', isOwn: false })
     })
