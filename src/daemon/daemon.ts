@@ -33,6 +33,7 @@ import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import {
   type L4lbDependencies,
   type LoadBalancer,
+  listClaimedVipPrefixes,
   openDataplane,
   selectDataplane,
   startL4lb,
@@ -280,7 +281,7 @@ async function startHostFirewall(
     backends: l4lb.localBackends,
     networks,
     trackingNeeds,
-    vipRanges: config.l4lb.ranges,
+    vipRanges: listClaimedVipPrefixes(config.l4lb),
     bridges: config.overlay.store?.kind === 'mesos' ? ['m-', 'd-'] : ['m-'],
   })
 }

@@ -65,11 +65,8 @@ interface FirewallDependencies
   readonly trackingNeeds?: Table<'udp', boolean>
 }
 
-/**
- * The firewall tables of iptables, nftables.conf and firewalld, whose changes are watched through netlink. Changes
- * to other tables are detected by a periodic check.
- */
-const WATCHED = ['ip filter', 'ip6 filter', 'filter', 'firewalld'] as const
+/** Any table can hold a firewall. Changes to legacy iptables are detected by a periodic check. */
+const WATCHED = ['*'] as const
 const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 10_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 30_000
 
