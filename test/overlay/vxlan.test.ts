@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest'
 import { Table } from '../../src/base/table.ts'
+import { type Cidr, parseCidr, type RangeInUse } from '../../src/model/cidr.ts'
 import type { Ipv4, Ipv6 } from '../../src/model/ip.ts'
 import type { Vtep } from '../../src/model/network.ts'
 import type { NodeId } from '../../src/model/node.ts'
 import { OVERLAY_DEFAULTS } from '../../src/overlay/config.ts'
-import { type Cidr, parseCidr, type RangeInUse } from '../../src/model/cidr.ts'
 import type { HostConstraints } from '../../src/overlay/context.ts'
 import type { OverlayPeer } from '../../src/overlay/peers/peer.ts'
 import {
@@ -17,7 +17,10 @@ import { FakeRouteTables } from '../../testbed/fakes/routes.ts'
 import { DCOS, nodeIdOf, peerOf, tableOfBlocks, tableOfNetworks } from './cluster.ts'
 
 /** Returns a function that sets the peers of a node and lists the resulting kernel changes. */
-async function startPlanning(network = DCOS, host?: HostConstraints): Promise<(...peers: OverlayPeer[]) => string[]> {
+async function startPlanning(
+  network = DCOS,
+  host?: HostConstraints,
+): Promise<(...peers: OverlayPeer[]) => string[]> {
   const routes = new FakeRouteTables({ links: [], addresses: [], routes: [] })
   const kernel = { routes, sysctls: { read: async () => new Map() } } as unknown as VxlanKernelApi
   const [self, vteps, peers] = [

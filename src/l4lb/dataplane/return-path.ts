@@ -38,7 +38,13 @@ import {
   type Route,
   type RtnetlinkApi,
 } from '../../kernel/routes.ts'
-import { addressBitsOf, anyPrefixOverlaps, type Cidr, listUnusedPrefixes, type RangeInUse } from '../../model/cidr.ts'
+import {
+  addressBitsOf,
+  anyPrefixOverlaps,
+  type Cidr,
+  listUnusedPrefixes,
+  type RangeInUse,
+} from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../model/ip.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 
@@ -60,7 +66,10 @@ export function listClaimedVipPrefixes({ ranges, rangesInUse }: VipRangesOnHost)
 }
 
 /** Calls `listener` when the host's use of the VIP ranges changes. Returns an unsubscribe function. */
-export function onVipRangeUseChange({ ranges, rangesInUse }: VipRangesOnHost, listener: () => void): () => void {
+export function onVipRangeUseChange(
+  { ranges, rangesInUse }: VipRangesOnHost,
+  listener: () => void,
+): () => void {
   const unsubscribe = rangesInUse?.onChange(({ keys }) => {
     if (anyPrefixOverlaps(keys, ranges)) listener()
   })

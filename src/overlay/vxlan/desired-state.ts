@@ -285,7 +285,11 @@ function groupSubnetsByDevice({ blocks }: OverlayPeer, here: LocalNodeTunnelConf
     if (network === undefined || network.id !== networkId) continue
     const side =
       selectVxlanDevice(network) === PLAINTEXT_VXLAN_DEVICE ? subnets.plaintext : subnets.encrypted
-    side.push(...advertised.filter((subnet) => isWithin(subnet, network) && !wouldCaptureLink(subnet, here)))
+    side.push(
+      ...advertised.filter(
+        (subnet) => isWithin(subnet, network) && !wouldCaptureLink(subnet, here),
+      ),
+    )
   }
   return subnets
 }
@@ -294,7 +298,10 @@ function groupSubnetsByDevice({ blocks }: OverlayPeer, here: LocalNodeTunnelConf
  * Returns true if a route to a peer's subnet would take addresses from the subnet of one of the
  * host's links. An existing route inside a larger subnet is kept, because containers depend on it.
  */
-function wouldCaptureLink(subnet: Cidr, { rangesInUse = [], existingRoutes }: LocalNodeTunnelConfig): boolean {
+function wouldCaptureLink(
+  subnet: Cidr,
+  { rangesInUse = [], existingRoutes }: LocalNodeTunnelConfig,
+): boolean {
   return rangesInUse.some(({ kind, cidr }) => {
     if ((kind !== 'uplink' && kind !== 'bridge') || !cidrsOverlap(cidr, subnet)) return false
     if (cidr.prefixLength >= subnet.prefixLength) return cidr.prefixLength === subnet.prefixLength

@@ -382,7 +382,9 @@ export class VxlanReconciler implements ReconcileTarget<TunnelConfigChange> {
     const leased = [...ownSubnets.snapshot.rows.values()]
     const inUse = [...(this.#tables.host?.rangesInUse.snapshot.rows.values() ?? [])]
     const rangesInUse = this.ownRanges.flatMap((range) => findUsedParts(range, inUse))
-    const existingRoutes = new Set(rangesInUse.length > 0 ? observation.entries.map(({ key }) => key) : [])
+    const existingRoutes = new Set(
+      rangesInUse.length > 0 ? observation.entries.map(({ key }) => key) : [],
+    )
     const pathMtu = choosePathMtu(observation, nodeIp, this.#tables.peers.snapshot.isComplete)
     return {
       networks,
