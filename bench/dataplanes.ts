@@ -6,10 +6,9 @@ import type {
   DataplaneKind,
   DataplaneOperation,
 } from '../src/l4lb/dataplane/dataplane.ts'
-import { EbpfDataplane } from '../src/l4lb/dataplane/ebpf/ebpf.ts'
-import { loadEbpfKernelApi } from '../src/l4lb/dataplane/ebpf/loader.ts'
 import { IpvsDataplane } from '../src/l4lb/dataplane/ipvs/ipvs.ts'
 import { NftablesDataplane } from '../src/l4lb/dataplane/nftables/nftables.ts'
+import { openAcceleratedDataplane } from '../src/l4lb/dataplane/open.ts'
 import type { Ip } from '../src/model/ip.ts'
 import { type Service, serviceKeyOf } from '../src/model/vip.ts'
 import type { HostSandbox } from '../testbed/sandbox/layout.ts'
@@ -35,8 +34,8 @@ export async function openHostDataplane(
     return new IpvsDataplane(await open(), { ranges, nodeIp: () => nodeIp })
   }
   await mkdir(pinDirectory, { recursive: true, mode: 0o700 })
-  const kernel = await loadEbpfKernelApi({ cgroup, pinDirectory, namespace: namespacePath })
-  return new EbpfDataplane(kernel, { ranges })
+  const hooks = { cgroup, pinDirectory, namespace: namespacePath }
+  return openAcceleratedDataplane(hooks, { ranges, nodeIp: () => nodeIp })
 }
 
 /** Repairs the dataplane's base objects and programs the services. */

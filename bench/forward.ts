@@ -16,7 +16,7 @@ import { ipBatch } from '../testbed/network/ip-command.ts'
 import type { HostSandbox } from '../testbed/sandbox/layout.ts'
 import { fill, openHostDataplane } from './dataplanes.ts'
 import { buildLoad, serve } from './load.ts'
-import { addNamespace, inNamespace } from './network.ts'
+import { addNamespace, inNamespace, shortenConntrackMemory } from './network.ts'
 import { measurePaths } from './paths.ts'
 import type { BenchSandbox } from './places.ts'
 import type { Settings } from './settings.ts'
@@ -45,9 +45,10 @@ export async function measureForwarded(sandbox: BenchSandbox, settings: Settings
     const backends = [{ address: SERVER.ebpf, port: 9003 as Port, weight: 1 }]
     const measured = { address: VIP, port: 80 as Port, protocol: 'tcp', backends } as const
     await fill(dataplane, [...syntheticServices(OTHER_VIPS, BACKENDS), measured])
+    await shortenConntrackMemory(router)
     const paths = [
       { name: 'routed', client, target: `${SERVER.plain}:9001` },
-      { name: 'routed past the programs of ebpf', client, target: `${SERVER.ebpf}:9002` },
+      { name: 'routed past the table of ebpf', client, target: `${SERVER.ebpf}:9002` },
       { name: 'ebpf', client, target: `${VIP}:80` },
     ]
     return await measurePaths('forwarded', paths, settings)

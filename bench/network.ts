@@ -33,6 +33,8 @@ export async function addClient(
     `link set c${number} up`,
   ])
   await ipIn(client, [`address add ${addresses.client}/24 dev eth0`, 'link set eth0 up'])
+  // A new namespace inherits this setting, and the eBPF dataplane enables conntrack if it is on.
+  await inNamespace(client, 'echo 0 > /proc/sys/net/ipv4/ip_forward')
   // Use the whole port range, so that no source port is reused within one run.
   await inNamespace(client, 'echo 1024 65535 > /proc/sys/net/ipv4/ip_local_port_range')
 }

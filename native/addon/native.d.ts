@@ -84,14 +84,6 @@ export declare class BpfObject {
    * Idempotent.
    */
   close(): void
-  /**
-   * Pins a program in the BPF file system, so that it can be attached as a tc filter, and
-   * resolves with its kernel id. A program that is already pinned there is kept if it has the
-   * same instructions, maps and constants.
-   *
-   * Rejects with code `BPF_UNKNOWN`, `BPF_PIN` or `BPF_FACTS`.
-   */
-  pinProgram(program: string, pin: string): Promise<number>
 }
 
 /** Watches a ring buffer on its own thread. It does not keep the process alive. */
@@ -174,12 +166,6 @@ export declare class NetworkNamespace {
   ipvsSetTcpTimeout(seconds: number): Promise<undefined>
   /** Lists navstar's tc BPF programs on the given interfaces. Deleted interfaces are skipped. */
   linkPrograms(linkIndexes: Array<number>): Promise<string>
-  /**
-   * Attaches BPF programs to network interfaces as tc filters. Each atomically replaces
-   * navstar's previous program on the same hook, and filters of other software are not affected.
-   * Resolves with the attachments that failed.
-   */
-  attachToLinks(attachments: string): Promise<Array<KernelOperationRejection>>
   /** Detaches navstar's tc BPF programs from the given interfaces. Resolves with the failures. */
   detachFromLinks(linkIndexes: Array<number>): Promise<Array<KernelOperationRejection>>
   /**
@@ -188,6 +174,11 @@ export declare class NetworkNamespace {
    * Rejects with code `NAMESPACE_ENTER` (with `errno`) or `NAMESPACE_THREAD`.
    */
   static open(path?: string | undefined | null): Promise<NetworkNamespace>
+  /**
+   * Resolves with the cookie by which BPF programs identify this namespace, as JSON. It is `null`
+   * before Linux 5.14.
+   */
+  cookie(): Promise<string>
   /**
    * Stops this handle's worker thread and closes its sockets after all queued operations.
    * Idempotent. Later calls to other methods reject with code `NAMESPACE_CLOSED`.
@@ -383,8 +374,8 @@ export interface KernelChangeWatchOptions {
   rules?: boolean
   /** Whether to report changes to neighbour and FDB entries. */
   neighbours?: boolean
-  /** Whether to report changes to tc filters, including BPF programs. */
-  filters?: boolean
+  /** Whether to report changes to per-interface IP settings such as `forwarding`. */
+  netconf?: boolean
   /** The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix. */
   nftTables: Array<string>
 }
@@ -398,10 +389,10 @@ export interface KernelNetworkChangeEvent {
    * The kind of object that changed. The special value `overflow` means that events were lost:
    * `subject` then names a kind of object, and the caller must reread all objects of that kind.
    */
-  kind: 'link' | 'filter' | 'address' | 'route' | 'rule' | 'neighbour' | 'nftables' | 'chains' | 'overflow'
+  kind: 'link' | 'netconf' | 'address' | 'route' | 'rule' | 'neighbour' | 'nftables' | 'chains' | 'overflow'
   /**
    * Identifies the object that changed. The format depends on its kind: the name of an interface
-   * or nftables table, the interface index of a tc filter, `address/length` for an IP address,
+   * or nftables table, `address/length` for an IP address,
    * the destination of a route, `priority table` for a routing rule, or `ifindex address mac`
    * for a neighbour.
    */

@@ -107,6 +107,12 @@ export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
     example: '/sys/fs/cgroup/containers',
     parse: requireNonEmpty,
   },
+  bpfNamespaces: {
+    name: 'bpf-namespaces',
+    help: 'The network namespaces in which the ebpf dataplane translates sockets; host lets sidecar proxies see the VIP',
+    defaultText: L4LB_DEFAULTS.bpfNamespaces,
+    ...defineEnumOption(['all', 'host'] as const),
+  },
   pinDirectory: {
     name: 'bpf-pin-directory',
     placeholder: 'DIRECTORY',

@@ -1,6 +1,6 @@
 /**
  * Typed access to BPF through the native addon: loading objects, reading and writing maps,
- * inspecting pinned links, probing kernel features and attaching tc programs to network devices.
+ * inspecting pinned links, probing kernel features and removing tc programs from network devices.
  * Objects that are pinned in the BPF file system outlive this process.
  *
  * **Source:** `include/uapi/linux/bpf.h`
@@ -94,19 +94,16 @@ export async function probeBpfFeatures(): Promise<ReadonlySet<string>> {
   return features
 }
 
-/** The tc hook of a network device: `ingress` runs before the IP stack and `egress` after it. */
-export type TcDirection = 'ingress' | 'egress'
-
-/** A tc program that navstar attached to a network device. */
+/** A tc program that an earlier navstar version attached to a network device. */
 interface LinkProgram {
   readonly linkIndex: number
-  readonly direction: TcDirection
+  readonly direction: 'ingress' | 'egress'
   /** The tc program's name, which begins with `navstar-`, e.g. `navstar-enter`. */
   readonly name: string
 }
 
 /**
- * Manages navstar's tc programs on the devices of one network namespace. Third-party programs are
+ * Finds and removes navstar's tc programs on the devices of one network namespace. Third-party programs are
  * never touched.
  *
  * **Source:** `include/uapi/linux/pkt_cls.h`
@@ -116,13 +113,5 @@ export interface TcBpfProgramApi {
   read(
     linkIndexes: readonly number[],
   ): Promise<readonly (LinkProgram & { readonly programId: number })[]>
-  /**
-   * Attaches tc programs. Each one atomically replaces navstar's previous program on the same hook.
-   *
-   * @param attachments `program` is the path at which the program is pinned
-   */
-  attach(
-    attachments: readonly (LinkProgram & { readonly program: string })[],
-  ): Promise<readonly KernelOperationOutcome[]>
   detach(linkIndexes: readonly number[]): Promise<readonly KernelOperationOutcome[]>
 }

@@ -54,8 +54,12 @@ export interface NetworkNamespaceHandle {
    * family, as in `ip filter`. The name `*` matches every table.
    */
   watchTables(tables: readonly string[], listener: (event: KernelEvent) => void): void
-  /** Watches links, their addresses and their tc filters, including BPF programs. */
+  /** Watches links and their addresses. */
   watchLinks(listener: (event: KernelEvent) => void): void
+  /** Watches per-link IP settings such as `forwarding`. New and deleted links count as changes. */
+  watchNetconf(listener: () => void): void
+  /** Returns the number by which BPF programs identify the namespace. It needs Linux 5.14. */
+  cookie(): Promise<number | undefined>
   /**
    * Polls sysctls and calls the listener every `intervalMs` while one differs from its wanted value
    * or is unreadable. Polling runs on a native thread and does not wake Node.js otherwise.
@@ -121,9 +125,14 @@ export async function openNamespace(
       watches.add(native.watch(options, listener))
     },
     watchLinks: (listener) => {
-      const options = { routes: false, links: true, addresses: true, filters: true, nftTables: [] }
+      const options = { routes: false, links: true, addresses: true, nftTables: [] }
       watches.add(native.watch(options, listener))
     },
+    watchNetconf: (listener) => {
+      const options = { routes: false, links: false, addresses: false, netconf: true, nftTables: [] }
+      watches.add(native.watch(options, listener))
+    },
+    cookie: async () => (await readJson('the namespace cookie', () => native.cookie())) ?? undefined,
     pollSettings: (wanted, { intervalMs, listener }) =>
       watches.addWhenStarted(
         read('sysctls', () => native.pollSettings(wanted, intervalMs, listener)),
@@ -235,10 +244,6 @@ function wrapLinkPrograms(native: NativeNamespace): TcBpfProgramApi {
   return {
     read: (linkIndexes) =>
       readJson('programs on links', () => native.linkPrograms([...linkIndexes])),
-    attach: (attachments) =>
-      change('attach programs to links', async () =>
-        toOperationResults(attachments, await native.attachToLinks(JSON.stringify(attachments))),
-      ),
     detach: (linkIndexes) =>
       change('detach programs from links', async () =>
         toOperationResults(linkIndexes, await native.detachFromLinks([...linkIndexes])),

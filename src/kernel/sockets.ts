@@ -28,7 +28,10 @@ export interface SocketDestroyRequest {
    * The expected remote address. The socket is skipped if it is now connected to a different one.
    */
   readonly peer: SocketPeer
-  /** UDP only: reconnects the socket to this peer, without an error for the application. */
+  /**
+   * UDP only: reconnects the socket to this peer, without an error for the application. If this is
+   * the current peer, the socket is left unchanged, even if a request with cookie 0 selects it.
+   */
   readonly reconnectTo?: SocketPeer
 }
 

@@ -4,6 +4,7 @@
  *
  * **Source:** `Documentation/networking/ip-sysctl.rst`, `Documentation/networking/ipvs-sysctl.rst`
  */
+import type { RtnetlinkApi } from './routes.ts'
 
 /**
  * Reads and writes network sysctls. Each is named by its path below `/proc/sys/net`, such as
@@ -18,4 +19,26 @@ export interface SysctlApi {
   read(names: readonly string[]): Promise<ReadonlyMap<string, string>>
   /** Sets one sysctl. @throws NavstarError `KERNEL_OPERATION_FAILED` */
   write(name: string, value: string): Promise<void>
+}
+
+/**
+ * True if the namespace forwards IPv4 or IPv6 packets that arrive on any link. The global settings
+ * are not sufficient, because forwarding can also be enabled for a single link.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`
+ */
+export async function isForwardingEnabled(namespace: {
+  readonly sysctls: Pick<SysctlApi, 'read'>
+  readonly routes: Pick<RtnetlinkApi, 'links'>
+}): Promise<boolean> {
+  const isAnySet = async (names: readonly string[]) =>
+    [...(await namespace.sysctls.read(names)).values()].some((value) => value !== '0')
+  if (await isAnySet(['ipv4/ip_forward', 'ipv6/conf/all/forwarding'])) return true
+  const links = (await namespace.routes.links()).filter(({ isLoopback }) => !isLoopback)
+  return isAnySet(
+    links.flatMap(({ name }) => [
+      `ipv4/conf/${name}/forwarding`,
+      `ipv6/conf/${name}/force_forwarding`,
+    ]),
+  )
 }

@@ -16,6 +16,11 @@ export interface L4lbOptions {
   readonly dataplane: 'auto' | DataplaneKind
   /** The cgroup2 directory whose processes the `ebpf` dataplane serves. The default is the root. */
   readonly cgroup?: string
+  /**
+   * The network namespaces in which the `ebpf` dataplane translates sockets. With `host`, the
+   * packets of containers keep the VIP as their destination until they reach the host.
+   */
+  readonly bpfNamespaces: 'all' | 'host'
   /** The directory in a BPF file system where the `ebpf` dataplane pins its maps and links. */
   readonly pinDirectory: string
   /**
@@ -59,6 +64,7 @@ export const DEFAULT_VIP_RANGES: readonly string[] = ['11.0.0.0/8', 'fd01:c::/64
 
 export const L4LB_DEFAULTS: L4lbOptions = Object.freeze({
   dataplane: 'auto',
+  bpfNamespaces: 'all',
   pinDirectory: '/sys/fs/bpf/navstar',
   namespaceDirectory: '/run/dcos/cni/l4lb',
   ranges: Object.freeze(DEFAULT_VIP_RANGES.map(parseCidr).filter((cidr) => cidr !== undefined)),

@@ -53,6 +53,7 @@ describe('the configuration', () => {
       },
       l4lb: {
         dataplane: 'auto',
+        bpfNamespaces: 'all',
         pinDirectory: '/sys/fs/bpf/navstar',
         namespaceDirectory: '/run/dcos/cni/l4lb',
         allowed: [],

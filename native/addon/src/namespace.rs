@@ -44,6 +44,13 @@ impl NetworkNamespace {
         })
     }
 
+    /// Resolves with the cookie by which BPF programs identify this namespace, as JSON. It is `null`
+    /// before Linux 5.14.
+    #[napi(catch_unwind)]
+    pub fn cookie<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, |sockets| Ok(sockets.cookie()?))
+    }
+
     /// Stops this handle's worker thread and closes its sockets after all queued operations.
     /// Idempotent. Later calls to other methods reject with code `NAMESPACE_CLOSED`.
     #[napi(catch_unwind)]

@@ -34,11 +34,11 @@ pub struct KernelNetworkChangeEvent {
     /// The kind of object that changed. The special value `overflow` means that events were lost:
     /// `subject` then names a kind of object, and the caller must reread all objects of that kind.
     #[napi(
-        ts_type = "'link' | 'filter' | 'address' | 'route' | 'rule' | 'neighbour' | 'nftables' | 'chains' | 'overflow'"
+        ts_type = "'link' | 'netconf' | 'address' | 'route' | 'rule' | 'neighbour' | 'nftables' | 'chains' | 'overflow'"
     )]
     pub kind: String,
     /// Identifies the object that changed. The format depends on its kind: the name of an interface
-    /// or nftables table, the interface index of a tc filter, `address/length` for an IP address,
+    /// or nftables table, `address/length` for an IP address,
     /// the destination of a route, `priority table` for a routing rule, or `ifindex address mac`
     /// for a neighbour.
     pub subject: String,
@@ -60,8 +60,8 @@ pub struct KernelChangeWatchOptions {
     pub rules: Option<bool>,
     /// Whether to report changes to neighbour and FDB entries.
     pub neighbours: Option<bool>,
-    /// Whether to report changes to tc filters, including BPF programs.
-    pub filters: Option<bool>,
+    /// Whether to report changes to per-interface IP settings such as `forwarding`.
+    pub netconf: Option<bool>,
     /// The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix.
     pub nft_tables: Vec<String>,
 }
@@ -111,7 +111,7 @@ impl NetworkNamespace {
             addresses: options.addresses,
             rules: options.rules.unwrap_or(false),
             neighbours: options.neighbours.unwrap_or(false),
-            filters: options.filters.unwrap_or(false),
+            netconf: options.netconf.unwrap_or(false),
             nft_tables: options.nft_tables,
         };
         let watch = self.with(|namespace| {

@@ -119,16 +119,16 @@ struct choice {
 	struct member_key *chosen;
 };
 
-static __always_inline int has_affinity(const struct vip *vip, const struct client *client)
+static __always_inline int has_affinity(const struct vip *vip)
 {
-	return vip->affinity_seconds != 0 && has_identity(client);
+	return vip->affinity_seconds != 0 && client_by != BY_NONE;
 }
 
 /* Picks a backend by client affinity if there is one, otherwise by the VIP's algorithm. */
-static __always_inline enum pick pick(const struct client *client, struct choice *choice,
+static __always_inline enum pick pick(struct bpf_sock_addr *client, struct choice *choice,
 				      int *is_affinity_hit)
 {
-	if (has_affinity(&choice->vip, client)) {
+	if (has_affinity(&choice->vip)) {
 		choice->affinity.client = client_identity(client);
 		choice->affinity.vip = choice->chosen->vip;
 		if (reuse_affinity_backend(&choice->affinity, &choice->vip, choice->chosen)) {
@@ -144,7 +144,7 @@ static __always_inline enum pick pick(const struct client *client, struct choice
  * from an unconnected UDP socket, `flow` identifies that socket; otherwise it is NULL.
  * `is_existing_flow` is set if the socket keeps the backend of its previous datagrams.
  */
-static __always_inline enum verdict choose(const struct client *client, const struct flow_key *flow,
+static __always_inline enum verdict choose(struct bpf_sock_addr *client, const struct flow_key *flow,
 					   struct member_key *chosen, int *is_existing_flow)
 {
 	struct choice choice = { .chosen = chosen };
@@ -174,7 +174,7 @@ static __always_inline enum verdict choose(const struct client *client, const st
 		count(outcome == FULL ? REJECTED_FULL : REJECTED_NO_BACKEND);
 		return REFUSE;
 	}
-	if (has_affinity(&choice.vip, client) && !is_affinity_hit)
+	if (has_affinity(&choice.vip) && !is_affinity_hit)
 		save_affinity(&choice.affinity, chosen);
 	return TRANSLATE;
 }

@@ -2,16 +2,13 @@
 /*
  * Identifies the client of a connection, for client affinity and Maglev hashing. A local socket has
  * no source address yet when it connects, so it is identified by its network namespace. A client is
- * then either one container or all processes of the host. The sender of a forwarded packet is
- * identified by its source address.
+ * then either one container or all processes of the host.
  */
 #ifndef NAVSTAR_CLIENT_H
 #define NAVSTAR_CLIENT_H
 
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
-
-#include "address.h"
 
 enum client_by {
 	BY_NONE = 0,
@@ -26,34 +23,8 @@ enum client_by {
  */
 const volatile __u32 client_by = BY_NONE;
 
-struct client {
-	/* The client's socket, or NULL if the client is the sender of a forwarded packet. */
-	struct bpf_sock_addr *socket;
-	/*
-	 * Identifies the sender of a forwarded packet: its source IP address, reduced to 64 bits (by XOR
-	 * for IPv6).
-	 */
-	__u64 address;
-};
-
-static __always_inline int has_identity(const struct client *client)
+static __always_inline __u64 client_identity(struct bpf_sock_addr *context)
 {
-	return !client->socket || client_by != BY_NONE;
-}
-
-static __always_inline __u64 fold_address(const __u32 *address_be)
-{
-	if (is_mapped(address_be))
-		return address_be[3];
-	return ((__u64)(address_be[0] ^ address_be[2]) << 32) | (address_be[1] ^ address_be[3]);
-}
-
-static __always_inline __u64 client_identity(const struct client *client)
-{
-	struct bpf_sock_addr *context = client->socket;
-
-	if (!context)
-		return client->address;
 	if (client_by == BY_NAMESPACE)
 		return bpf_get_netns_cookie(context);
 	if (client_by == BY_CGROUP)
@@ -76,13 +47,8 @@ static __always_inline __u32 hash64(__u64 number)
  * Hashes the client's source address. For a socket that is not bound to an address, hashes the ID
  * of its network namespace or cgroup instead.
  */
-static __always_inline __u32 hash_source(const struct client *client)
+static __always_inline __u32 hash_source(struct bpf_sock_addr *context)
 {
-	struct bpf_sock_addr *context = client->socket;
-
-	if (!context)
-		return hash64(client->address);
-
 	/*
 	 * The pointer is volatile so that clang does not merge the field reads of the two branches
 	 * below, which the BPF verifier would reject.
@@ -95,7 +61,7 @@ static __always_inline __u32 hash_source(const struct client *client)
 	else if (socket)
 		source = ((__u64)(socket->src_ip6[0] ^ socket->src_ip6[2]) << 32) |
 			 (socket->src_ip6[1] ^ socket->src_ip6[3]);
-	return hash64(source ? source : client_identity(client));
+	return hash64(source ? source : client_identity(context));
 }
 
 #endif

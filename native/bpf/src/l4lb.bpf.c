@@ -3,7 +3,8 @@
  * Socket-level load balancing. These cgroup programs replace a VIP with a backend when a socket
  * connects or sends, and restore the VIP in recvmsg() and getpeername(). They never touch a packet,
  * so there is no SNAT, no conntrack entry and no cost after connect(). The sock_ops program counts
- * the outcome of each TCP connection.
+ * the outcome of each TCP connection. A socket that cannot be translated safely keeps the VIP as
+ * its destination (fall_through.h).
  *
  * A connected UDP socket keeps sending to the address that was chosen in connect(). The daemon
  * therefore reconnects such a socket when its backend is removed, or when its VIP had no backends
@@ -21,9 +22,9 @@
 #include <bpf/bpf_helpers.h>
 
 #include "address.h"
-#include "alias_assign.h"
 #include "choose.h"
 #include "connection.h"
+#include "fall_through.h"
 #include "layout.h"
 #include "maps.h"
 #include "origin.h"
@@ -55,29 +56,50 @@ static __always_inline struct vip_key make_vip_key(const struct bpf_sock_addr *c
 	return vip;
 }
 
-/* Handles connect(): replaces `destination` with a backend if it is a VIP. */
-static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *context,
+/*
+ * Leaves a connecting socket untranslated. A UDP socket is recorded with the VIP as its backend.
+ * The daemon would otherwise reconnect it, like a socket that connected before its VIP existed.
+ */
+static __always_inline enum verdict connect_untranslated(__u64 cookie,
+							 struct connection *connection)
+{
+	struct member_key *member = &connection->member;
+
+	if (member->vip.protocol == IPPROTO_UDP && bpf_map_lookup_elem(&vips, &member->vip)) {
+		member->backend = vip_endpoint(&member->vip);
+		bpf_map_update_elem(&connections, &cookie, connection, BPF_ANY);
+	}
+	return UNTOUCHED;
+}
+
+/*
+ * Handles connect(): replaces `destination` with a backend if it is a VIP. `family` is the address
+ * family of the hook.
+ */
+static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *context, int family,
 						       struct endpoint *destination)
 {
 	struct connection connection = { .member.vip = make_vip_key(context, destination) };
 	struct member_key *chosen = &connection.member;
-	const struct client client = { .socket = context };
 	__u64 cookie = bpf_get_socket_cookie(context);
 	int is_udp = chosen->vip.protocol == IPPROTO_UDP;
 	int is_existing_flow = 0;
-	enum verdict verdict = choose(&client, NULL, chosen, &is_existing_flow);
 
+	if (is_namespace_excluded(context))
+		return connect_untranslated(cookie, &connection);
+
+	enum verdict verdict = choose(context, NULL, chosen, &is_existing_flow);
+
+	if (verdict == UNTOUCHED)
+		return UNTOUCHED;
 	/*
-	 * A TCP client that binds its own source port may reach one backend through two VIPs, and
-	 * both connections would have the same 5-tuple. The second one then gets a placeholder
-	 * destination port (see alias.h). Source ports that the kernel picks cannot collide.
+	 * The host's own addresses are never VIPs. Its namespace is not checked, because a retired
+	 * IPVS dataplane still has local routes for the VIPs there.
 	 */
-	if (verdict == TRANSLATE && !is_udp && source_port(context)) {
-		__u64 owner = ((__u64)source_port(context) << 48) ^ client_identity(&client);
-
-		assign_alias_on_conflict(context, owner, &chosen->backend, destination);
-		save_origin(owner, &chosen->backend, destination);
-	}
+	if (!is_in_host_namespace(context) && is_local_address(context, family, &chosen->vip))
+		return connect_untranslated(cookie, &connection);
+	if (verdict == TRANSLATE && has_port_collision(context, cookie, chosen))
+		return connect_untranslated(cookie, &connection);
 	if (verdict == REFUSE && is_udp)
 		chosen->backend = closed_port(destination);
 	else if (verdict != TRANSLATE)
@@ -106,19 +128,27 @@ static __always_inline enum verdict send_to_backend(struct bpf_sock_addr *contex
 		.cookie = bpf_get_socket_cookie(context),
 		.vip = chosen.vip,
 	};
-	const struct client client = { .socket = context };
 	int is_existing_flow = 0;
-	enum verdict verdict = choose(&client, &flow, &chosen, &is_existing_flow);
+	enum verdict verdict = choose(context, &flow, &chosen, &is_existing_flow);
 
-	if (verdict == UNTOUCHED)
+	if (verdict == UNTOUCHED) {
 		record_direct_send(flow.cookie, destination);
+		return UNTOUCHED;
+	}
+	if (is_mapped(destination->address_be) && is_connected_to(context, destination))
+		return UNTOUCHED;
+	if (!is_existing_flow && !is_in_host_namespace(context) &&
+	    has_local_listener(context, &chosen.vip))
+		return UNTOUCHED;
 	if (verdict != TRANSLATE)
 		return verdict;
-	if (!is_existing_flow) {
+	/* A flow that falls through is stored too, so that its next datagram collides again. */
+	if (!is_existing_flow)
 		bpf_map_update_elem(&flows, &flow, &chosen.backend, BPF_ANY);
+	if (has_flow_collision(flow.cookie, &chosen.backend, destination))
+		return UNTOUCHED;
+	if (!is_existing_flow)
 		count_flow(&chosen);
-	}
-	assign_alias_on_conflict(context, flow.cookie, &chosen.backend, destination);
 	save_origin(flow.cookie, &chosen.backend, destination);
 	count(TRANSLATED);
 	*destination = chosen.backend;
@@ -133,7 +163,7 @@ int connect4(struct bpf_sock_addr *context)
 
 	struct endpoint destination = destination4(context);
 
-	switch (connect_to_backend(context, &destination)) {
+	switch (connect_to_backend(context, ADDRESS_FAMILY_IPV4, &destination)) {
 	case TRANSLATE:
 		set_destination4(context, &destination);
 		return PROCEED;
@@ -158,7 +188,7 @@ int connect6(struct bpf_sock_addr *context)
 
 	struct endpoint destination = destination6(context);
 
-	switch (connect_to_backend(context, &destination)) {
+	switch (connect_to_backend(context, ADDRESS_FAMILY_IPV6, &destination)) {
 	case TRANSLATE:
 		set_destination6(context, &destination);
 		return PROCEED;
@@ -183,7 +213,7 @@ int connect6(struct bpf_sock_addr *context)
 SEC("cgroup/sendmsg4")
 int sendmsg4(struct bpf_sock_addr *context)
 {
-	if (!is_balanced(context))
+	if (!is_balanced(context) || is_namespace_excluded(context))
 		return PROCEED;
 
 	struct endpoint destination = destination4(context);
@@ -207,7 +237,7 @@ int sendmsg4(struct bpf_sock_addr *context)
 SEC("cgroup/sendmsg6")
 int sendmsg6(struct bpf_sock_addr *context)
 {
-	if (!is_balanced(context))
+	if (!is_balanced(context) || is_namespace_excluded(context))
 		return PROCEED;
 
 	struct endpoint destination = destination6(context);

@@ -132,120 +132,28 @@ struct connection {
 };
 _Static_assert(sizeof(struct connection) == 56, "connections: value");
 
-/*
- * A packet's addresses and ports. The two addresses are adjacent, and so are the two ports, because
- * checksum updates read each pair as one block.
- */
-struct ends {
-	__u32 source_be[4];	 /*  0 */
-	__u32 destination_be[4]; /* 16 */
-	__u16 source_port_be;	 /* 32 */
-	__u16 destination_port_be; /* 34 */
+/* A source port that a client has bound itself, and a backend to which it is connected. */
+struct bound_port_key {
+	__u64 client;		 /*  0: network namespace cookie or cgroup id */
+	struct endpoint backend; /*  8 */
+	__u16 source_port;	 /* 28: in host byte order */
+	__u16 protocol;		 /* 30 */
 };
-_Static_assert(sizeof(struct ends) == 36, "tracked: ends");
+_Static_assert(sizeof(struct bound_port_key) == 32, "bound_ports: key");
 
-/* The 5-tuple of one direction of a forwarded connection, before NAT. */
-struct way {
-	struct ends ends; /*  0 */
-	__u32 protocol;	  /* 36: IPPROTO_TCP or IPPROTO_UDP */
-};
-_Static_assert(sizeof(struct way) == 40, "tracked: key");
-
-/*
- * The firewall mark (skb->mark) that the tc programs set on packets to VIPs and on their replies,
- * at least on the first packet of a connection. navstar adds rules to the host's firewall that
- * accept packets with this mark (src/firewall/rules.ts). No software known to run alongside Mesos
- * uses this bit.
- */
-enum { FORWARDED = 0x1000 };
-
-/* The flags of a NAT entry, stored in the `marks` field of `struct tracked`. */
-enum mark {
-	/* Set on the NAT entry of a connection's reply direction, from backend to client. */
-	REPLY = 1,
-	/*
-	 * The connection's client is also its backend. Its packets are sent straight back out of
-	 * the interface on which they arrived, and bypass the host's network stack.
-	 */
-	HAIRPIN = 2,
-	/* A TCP FIN or RST was seen in this direction of the connection. */
-	ENDED = 4,
-	/*
-	 * The daemon has marked this connection for termination. The tc ingress program answers the
-	 * client's next packet with a TCP RST or an ICMP port unreachable error.
-	 */
-	CUT = 8,
-	/*
-	 * Set on a NAT entry that reverses SNAT. It matches replies that are addressed to this host
-	 * and restores the client's address.
-	 */
-	SHOWS = 16,
-	/*
-	 * The client is a container or VM with its own bridge port on this host. Replies always
-	 * pass through that port, so the connection needs no SNAT.
-	 */
-	GUEST = 32,
-	/*
-	 * This connection was opened while the daemon still used nftables or IPVS for load
-	 * balancing, and is still translated there. The eBPF programs leave its packets unchanged.
-	 * The daemon sets this flag when it switches to eBPF.
-	 */
-	FOREIGN = 64,
-	/*
-	 * The client sends to a placeholder port, which NAT rewrites to the backend's real port. If a
-	 * client reaches one backend through two VIPs from the same source port, the placeholder gives the
-	 * two flows different 5-tuples (see alias.h).
-	 */
-	ALIASED = 128,
+/* Indexes into the `fall_through` map, which holds one 64-bit number per index. */
+enum fall_through_index {
+	TABLE_STATE = 0,       /* The daemon writes an `enum table_state`. */
+	LAST_COLLISION_NS = 1, /* The programs write the time of the last 5-tuple collision. */
+	FALL_THROUGH_COUNT = 2,
 };
 
-/*
- * The NAT entry for one direction of a forwarded connection. `ends` holds the addresses and ports
- * after translation.
- */
-struct tracked {
-	struct ends ends;     /*  0 */
-	__u16 marks;	      /* 36: enum mark */
-	__u16 hidden_port_be; /* 38: SNAT port on this host; 0 without SNAT */
-	__u64 seen_ns;	      /* 40: time of the last packet, accurate to a second */
+/* Whether the host's nftables table serves the sockets that the programs do not translate. */
+enum table_state {
+	TABLE_UNAVAILABLE = 0,
+	TABLE_ON_REQUEST = 1,
+	TABLE_SERVING = 2,
 };
-_Static_assert(sizeof(struct tracked) == 48, "tracked: value");
-
-/*
- * The key of the `aliases` map, which resolves a placeholder destination port to a backend's real
- * port (see alias.h). It consists of the backend's address, the placeholder port, the client's
- * source port and the protocol.
- */
-struct alias_key {
-	__u32 address_be[4];  /*  0 */
-	__u16 port_be;	      /* 16 */
-	__u16 source_port_be; /* 18 */
-	__u32 protocol;	      /* 20 */
-};
-_Static_assert(sizeof(struct alias_key) == 24, "aliases: key");
-
-/*
- * The settings of a network interface on which the tc programs load-balance incoming traffic. The
- * daemon writes one entry per interface to the `links` map.
- */
-struct link {
-	__u8 mac[6];	       /*  0: destination MAC of frames for this host */
-	__u8 is_guest;	       /*  6: 1 for the bridge port of a container or VM */
-	__u8 pad;	       /*  7 */
-	__u32 upper;	       /*  8: ifindex of its bridge, or its own if it has none */
-	__u32 address4_be[4];  /* 12: the host's address on the link; 0 if none */
-	__u32 address6_be[4];  /* 28 */
-};
-_Static_assert(sizeof(struct link) == 44, "links: value");
-
-/* The fields shared by all fragments of a datagram. Only the first fragment carries ports. */
-struct fragment_key {
-	__u32 source_be[4];	 /*  0 */
-	__u32 destination_be[4]; /* 16 */
-	__u32 identification;	 /* 32 */
-	__u32 protocol;		 /* 36 */
-};
-_Static_assert(sizeof(struct fragment_key) == 40, "fragments: key");
 
 /*
  * An address range that is reserved for VIPs. A connection to an address and port in this range is

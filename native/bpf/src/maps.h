@@ -103,6 +103,24 @@ struct {
 	__uint(pinning, LIBBPF_PIN_BY_NAME);
 } connections SEC(".maps");
 
+/* Maps a bound source port and a backend to the cookie of the socket that connected them. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 16384);
+	__type(key, struct bound_port_key);
+	__type(value, __u64);
+	__uint(pinning, LIBBPF_PIN_BY_NAME);
+} bound_ports SEC(".maps");
+
+/* The state that the programs and the daemon exchange about the nftables table (fall_through.h). */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, FALL_THROUGH_COUNT);
+	__type(key, __u32);
+	__type(value, __u64);
+	__uint(pinning, LIBBPF_PIN_BY_NAME);
+} fall_through SEC(".maps");
+
 /*
  * Per-CPU scratch space for initializing a backend's counters (struct measure), which are too large
  * for the BPF stack.

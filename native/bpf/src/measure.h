@@ -133,9 +133,8 @@ static __always_inline __u32 histogram_bucket(__u64 duration_ns)
 }
 
 /*
- * Counts a new UDP flow, or a new connection that the tc programs forward, in its backend's total
- * number of connections. The number of open connections is not incremented, because no event
- * reports when such a connection closes.
+ * Counts a new UDP flow in its backend's total number of connections. The number of open
+ * connections is not incremented, because no event reports the end of a flow.
  */
 static __always_inline void count_flow(const struct member_key *member)
 {

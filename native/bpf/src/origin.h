@@ -29,8 +29,8 @@ static __always_inline void save_origin(__u64 cookie, const struct endpoint *bac
  * directly. Replies must then show the backend's address instead of the VIP, so the socket's map
  * entry is updated.
  *
- * If the socket later sends to the VIP again, the two flows are told apart by a placeholder
- * destination port (see alias.h).
+ * If the socket later sends to the VIP again, that flow falls through to nftables, which keeps the
+ * two flows apart (see fall_through.h).
  */
 static __always_inline void record_direct_send(__u64 cookie, const struct endpoint *destination)
 {

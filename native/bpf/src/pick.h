@@ -169,7 +169,7 @@ static __always_inline enum pick pick_p2c_ewma(const struct vip *vip, struct mem
 	return PICKED;
 }
 
-static __always_inline enum pick pick_by_algorithm(const struct client *client,
+static __always_inline enum pick pick_by_algorithm(struct bpf_sock_addr *client,
 						   const struct vip *vip,
 						   struct member_key *candidate)
 {
@@ -218,7 +218,7 @@ static __always_inline int pick_below_limit(const struct vip *vip, struct member
 }
 
 /* Picks a backend for the VIP in `candidate->vip` and stores it in `candidate->backend`. */
-static __always_inline enum pick pick_backend(const struct client *client, const struct vip *vip,
+static __always_inline enum pick pick_backend(struct bpf_sock_addr *client, const struct vip *vip,
 					      struct member_key *candidate)
 {
 	enum pick outcome = pick_by_algorithm(client, vip, candidate);

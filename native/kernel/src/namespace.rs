@@ -69,6 +69,14 @@ impl NamespaceNetlinkSockets {
         get_or_open(&mut self.route, NetlinkProtocol::Route)
     }
 
+    /// The cookie by which BPF programs identify this namespace, or `None` before Linux 5.14.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`NetlinkSocket::open`].
+    pub fn cookie(&mut self) -> Result<Option<u64>, NetlinkError> {
+        Ok(sys::namespace_cookie(self.route()?.as_fd()).ok())
+    }
+
     /// The netfilter socket, through which all our nf_tables changes in this namespace are made.
     ///
     /// # Errors

@@ -174,6 +174,27 @@ pub fn set_receive_timeout(fd: BorrowedFd<'_>, timeout: Duration) -> Result<(), 
     set_option_value(fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, &value)
 }
 
+/// Returns the cookie of a socket's network namespace, by which BPF programs identify it.
+///
+/// # Errors
+/// Returns `ENOPROTOOPT` before Linux 5.14.
+pub fn namespace_cookie(fd: BorrowedFd<'_>) -> Result<u64, Errno> {
+    const SO_NETNS_COOKIE: i32 = 71;
+    let mut cookie = 0_u64;
+    let mut length = socket_length::<u64>();
+    // SAFETY: `cookie` and `length` are live for the call, and `length` is the size of `cookie`.
+    let result = unsafe {
+        libc::getsockopt(
+            fd.as_raw_fd(),
+            libc::SOL_SOCKET,
+            SO_NETNS_COOKIE,
+            (&raw mut cookie).cast(),
+            &raw mut length,
+        )
+    };
+    check(result).map(|_| cookie)
+}
+
 fn set_option_value<T>(fd: BorrowedFd<'_>, level: i32, name: i32, value: &T) -> Result<(), Errno> {
     // SAFETY: `value` is live for the call and its size is passed with it.
     let result = unsafe {

@@ -139,7 +139,7 @@ export function createLocalNodeStatusReader(
       // them, so they must not be renamed.
       plane: l4lb.dataplane.kind,
       problems: {
-        plane: lastError?.message,
+        plane: (lastError ?? l4lb.dataplane.problems?.()[0])?.message,
         drift: hasRecentDrift
           ? 'another program changed the dataplane; navstar repairs it'
           : undefined,

@@ -252,7 +252,8 @@ export class Balancer {
 
   /** Returns an error for each VIP that cannot be served as specified in its task labels. */
   problems(): readonly NavstarError[] {
-    return [...this.#desired.problems, ...this.#unsupportedOptions()]
+    const unserved = this.dataplane.problems?.() ?? []
+    return [...unserved, ...this.#desired.problems, ...this.#unsupportedOptions()]
   }
 
   status(): ReconcileStatus {

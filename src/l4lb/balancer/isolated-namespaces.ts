@@ -2,7 +2,8 @@
  * Serves VIPs in containers that have no route to their host, for example on a network without a
  * default route. The host's nftables and IPVS rules never see the packets of such a container, so
  * the services are also programmed inside its network namespace. The `ebpf` dataplane does not need
- * this, because it translates addresses in `connect`.
+ * this, because it translates addresses in `connect`, unless it is restricted to the host's
+ * namespace.
  *
  * The program that creates such a container writes a file with the path of the namespace into
  * `namespaceDirectory`. It names the file after the container, and deletes the file before it
@@ -25,7 +26,7 @@ import type { Dataplane, DataplaneKind } from '../dataplane/dataplane.ts'
 import { openDataplaneInNamespace } from '../dataplane/open.ts'
 import { DataplaneServiceSynchronizer } from './sync.ts'
 
-type NamespaceOptions = Pick<L4lbOptions, 'namespaceDirectory' | 'ranges'>
+type NamespaceOptions = Pick<L4lbOptions, 'namespaceDirectory' | 'ranges'> & Partial<Pick<L4lbOptions, 'bpfNamespaces'>>
 
 /** The load balancer of the host's network namespace. Its services are copied into containers. */
 interface HostBalancer {
@@ -80,13 +81,12 @@ export class ContainerNamespaceVipBalancer {
 
   async run(signal: AbortSignal): Promise<void> {
     const { clock } = this.#ctx
-    const { dataplane } = this.#host
     const hasChanged = createFileChangeDetector(this.#options.namespaceDirectory)
     // Each container has a file in the directory, containing the path of its network namespace.
     // Rescan periodically while any such file exists. The directory's modification time is not
     // enough: it stays the same when a file is rewritten or a namespace is deleted.
     const isDue = () =>
-      this.#served.size > 0 || (dataplane.kind !== 'ebpf' && (hasChanged() || this.#hasFiles))
+      this.#served.size > 0 || (this.#kind() !== undefined && (hasChanged() || this.#hasFiles))
     while (!signal.aborted) {
       const desired = await this.#readDesired()
       await this.#keepOnly(desired)
@@ -118,11 +118,18 @@ export class ContainerNamespaceVipBalancer {
     }
   }
 
+  /** Returns the dataplane to run inside containers, or undefined if the socket hooks serve them. */
+  #kind(): DesiredNamespace['kind'] | undefined {
+    const { kind } = this.#host.dataplane
+    if (kind !== 'ebpf') return kind
+    return this.#options.bpfNamespaces === 'host' ? 'nftables' : undefined
+  }
+
   /** Returns the network namespaces that need VIPs, as listed by files in `namespaceDirectory`. */
   async #readDesired(): Promise<ReadonlyMap<string, DesiredNamespace>> {
     const options = this.#options
-    const { kind } = this.#host.dataplane
-    if (kind === 'ebpf') return new Map()
+    const kind = this.#kind()
+    if (kind === undefined) return new Map()
     this.#hasFiles = (await listFiles(options.namespaceDirectory)).length > 0
     const named = await listContainerNetworkNamespaces(options.namespaceDirectory)
     return new Map(named.map(({ identity, path }) => [`${identity} ${kind}`, { path, kind }]))

@@ -13,6 +13,11 @@ import type { Backend, Service, ServiceKey, VipOptionName } from '../../model/vi
 /** The kernel mechanisms that can serve VIPs. */
 export type DataplaneKind = 'ebpf' | 'nftables' | 'ipvs'
 
+/** Lists the mechanisms whose kernel state a dataplane manages while it is active. */
+export function listManagedMechanisms(kind: DataplaneKind): readonly DataplaneKind[] {
+  return kind === 'ebpf' ? ['ebpf', 'nftables'] : [kind]
+}
+
 /** One change to the kernel that brings a dataplane closer to the desired services. */
 export type DataplaneOperation =
   /** Recreates missing or altered BPF programs, nftables tables, chains or routes. */
@@ -114,6 +119,8 @@ export interface Dataplane {
   readonly programmed: ServicesProgrammedInKernel
   /** Returns the options of this service that the dataplane ignores. */
   unsupported(service: Service): readonly UnsupportedVipOption[]
+  /** Returns an error for each kind of client that the dataplane cannot serve on this host. */
+  problems?(): readonly NavstarError[]
   /** Reads the kernel's counters. @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED` */
   statistics(): Promise<BackendStatisticsByService>
   /**
@@ -123,6 +130,8 @@ export interface Dataplane {
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
   healthCounters(): Promise<BackendStatisticsByService>
+  /** True if the last `healthCounters` of the `ebpf` dataplane covered forwarded connections. */
+  readonly isScanningConntrack?: boolean
   /**
    * Reads the services that are currently in the kernel, and caches them in {@link programmed}.
    *

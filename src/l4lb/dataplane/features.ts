@@ -33,7 +33,7 @@ const SAMPLES: Required<Omit<VipOptions, 'algorithm'>> = {
 
 /** Each dataplane's limitations other than unsupported VIP options, as shown to operators. */
 const OTHER_LIMITATIONS: Readonly<Record<DataplaneKind, readonly string[]>> = {
-  ebpf: ['clients behind links without Ethernet frames (tun, WireGuard)'],
+  ebpf: ['least-conn, p2c-ewma and connectionLimit for forwarded clients, which nftables serves'],
   nftables: [],
   ipvs: [],
 }

@@ -17,7 +17,7 @@ import type { Balancer } from '../balancer/balancer.ts'
 import type { L4lbOptions } from '../config.ts'
 import { l4lbMetrics } from '../metrics.ts'
 import { addOpenConnectionsToConntrack } from './conntrack.ts'
-import type { DataplaneKind, DrainingDataplane } from './dataplane.ts'
+import { type DataplaneKind, type DrainingDataplane, listManagedMechanisms } from './dataplane.ts'
 import {
   chooseDataplane,
   type DataplaneChoice,
@@ -339,8 +339,9 @@ export class DrainingDataplaneCleaner {
   async #cleanUp(): Promise<void> {
     const { kinds, active } = this.#dependencies
     const [clock, log] = [this.#clock, this.#log]
-    this.#retiredAtMs.delete(active())
-    for (const kind of kinds.filter((each) => each !== active())) {
+    const managed = listManagedMechanisms(active())
+    for (const kind of managed) this.#retiredAtMs.delete(kind)
+    for (const kind of kinds.filter((each) => !managed.includes(each))) {
       try {
         await this.#open(kind, async (retired) => {
           await this.#retire(retired)

@@ -3,17 +3,24 @@
  * the real kernel. Support is detected by trying each mechanism, not from the kernel version.
  */
 import { mkdir } from 'node:fs/promises'
+import { join } from 'node:path'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
-import type { Log } from '../../base/log.ts'
+import { type Log, silentLog } from '../../base/log.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { findBpfMount, findCgroupRoot } from '../../kernel/procfs.ts'
+import { isForwardingEnabled } from '../../kernel/sysctls.ts'
 import { type Ip, isIpv4 } from '../../model/ip.ts'
 import type { Service } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
+import { AcceleratedDataplane, type AcceleratedHostApi } from './accelerated.ts'
+import { addOpenConnectionsToConntrack } from './conntrack.ts'
 import type { Dataplane, DataplaneKind, DrainingDataplane } from './dataplane.ts'
 import { EbpfDataplane } from './ebpf/ebpf.ts'
+import { LegacyBpfNat } from './ebpf/legacy-nat.ts'
 import {
   assertEbpfDataplaneSupported,
+  BPF_MAP_LAYOUT_VERSION,
+  type EbpfLoadOptions,
   loadEbpfKernelApi,
   openReadOnlyEbpfKernelApi,
 } from './ebpf/loader.ts'
@@ -21,9 +28,10 @@ import { DrainingEbpfDataplane } from './ebpf/retire.ts'
 import { IpvsDataplane } from './ipvs/ipvs.ts'
 import { probeIpvs } from './ipvs/probe.ts'
 import { DrainingIpvsDataplane } from './ipvs/retire.ts'
-import { NftablesDataplane } from './nftables/nftables.ts'
+import { NftablesDataplane, type NftablesDataplaneOptions } from './nftables/nftables.ts'
 import { assertNftablesDataplaneSupported } from './nftables/probe.ts'
 import { DrainingNftablesDataplane } from './nftables/retire.ts'
+import { NFT_TABLE_NAME } from './nftables/ruleset.ts'
 
 /** The configuration and collaborators for opening a dataplane. */
 export interface OpenDataplaneOptions {
@@ -57,15 +65,48 @@ export async function openDataplane(
       ? new IpvsDataplane(namespace, { ranges, rangesInUse, nodeIp })
       : new NftablesDataplane(namespace, { ranges, rangesInUse, nodeIp })
   }
-  const cgroup = await resolveCgroup(options)
+  const hooks = await resolveHookOptions(options)
   await preparePinDirectory(options.pinDirectory)
-  return new EbpfDataplane(
-    await loadEbpfKernelApi({ cgroup, pinDirectory: options.pinDirectory }),
-    {
-      ranges,
-      ...(log && { log: log.child('ebpf') }),
+  return openAcceleratedDataplane(hooks, { ranges, nodeIp }, { log: log?.child('ebpf') })
+}
+
+/**
+ * Opens the dataplane `ebpf`, which consists of the socket hooks and the nftables dataplane.
+ *
+ * @throws NavstarError `BPF_LOAD_FAILED`
+ */
+export async function openAcceleratedDataplane(
+  hookOptions: EbpfLoadOptions,
+  options: NftablesDataplaneOptions,
+  { log = silentLog, isReadOnly = false }: { log?: Log | undefined; isReadOnly?: boolean } = {},
+): Promise<Dataplane> {
+  const { namespace: path, pinDirectory, isHostOnly = false } = hookOptions
+  const kernel = await (isReadOnly ? openReadOnlyEbpfKernelApi : loadEbpfKernelApi)(hookOptions)
+  const namespace = await openNamespace(path)
+  const host: AcceleratedHostApi = {
+    isForwarding: () => isForwardingEnabled(namespace),
+    watchForwarding: (listener) => namespace.watchNetconf(listener),
+    // The read fails on a kernel without nf_tables.
+    hasTable: () => namespace.nftables.table(NFT_TABLE_NAME).then(Boolean, () => false),
+    openTable: async () => {
+      await assertNftablesDataplaneSupported(path)
+      const own = await openNamespace(path, undefined, { hasConntrackThread: true })
+      return {
+        dataplane: new NftablesDataplane(own, options),
+        sweep: (services) => new DrainingNftablesDataplane(own, () => services).sweep(),
+      }
     },
-  )
+    trackOpenConnections: (services) => addOpenConnectionsToConntrack(services, path),
+    legacyNat: new LegacyBpfNat(join(pinDirectory, BPF_MAP_LAYOUT_VERSION), namespace),
+    close: () => namespace.close(),
+  }
+  const hooks = new EbpfDataplane(kernel, { ...options, log })
+  return new AcceleratedDataplane(hooks, host, { isHostOnly, log })
+}
+
+async function resolveHookOptions(options: L4lbOptions): Promise<EbpfLoadOptions> {
+  const { pinDirectory, bpfNamespaces } = options
+  return { cgroup: await resolveCgroup(options), pinDirectory, isHostOnly: bpfNamespaces === 'host' }
 }
 
 /**
@@ -112,11 +153,11 @@ export async function openDataplaneReadOnly(
   kind: DataplaneKind,
   { options, nodeIp }: OpenDataplaneOptions,
 ): Promise<Dataplane> {
-  const { ranges, pinDirectory } = options
+  const { ranges } = options
   if (kind === 'nftables') return new NftablesDataplane(await openNamespace(), { ranges, nodeIp })
   if (kind === 'ipvs') return new IpvsDataplane(await openNamespace(), { ranges, nodeIp })
-  const cgroup = await resolveCgroup(options)
-  return new EbpfDataplane(await openReadOnlyEbpfKernelApi({ cgroup, pinDirectory }), { ranges })
+  const hooks = await resolveHookOptions(options)
+  return openAcceleratedDataplane(hooks, { ranges, nodeIp }, { isReadOnly: true })
 }
 
 /**
@@ -187,7 +228,7 @@ export interface DataplaneHostSupport {
 type Probe = () => Promise<string>
 
 /**
- * The dataplanes in order of preference. eBPF is first because it has no per-packet cost. IPVS is
+ * The dataplanes in order of preference. eBPF is first because it has the lowest cost. IPVS is
  * last, so `auto` selects it only if no other dataplane works.
  */
 export const DATAPLANE_PREFERENCE_ORDER: readonly DataplaneKind[] = ['ebpf', 'nftables', 'ipvs']

@@ -12,16 +12,17 @@ import { NavstarError } from '../../base/errors.ts'
 import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
 import type { TableSnapshot } from '../../base/table.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
-import type {
-  BackendStatisticsByService,
-  Dataplane,
-  DataplaneKind,
-  DataplaneOperation,
-  DataplaneOperationOutcome,
-  ExternalKernelChange,
-  ServiceKeyAndBackend,
-  ServicesProgrammedInKernel,
-  UnsupportedVipOption,
+import {
+  type BackendStatisticsByService,
+  type Dataplane,
+  type DataplaneKind,
+  type DataplaneOperation,
+  type DataplaneOperationOutcome,
+  type ExternalKernelChange,
+  listManagedMechanisms,
+  type ServiceKeyAndBackend,
+  type ServicesProgrammedInKernel,
+  type UnsupportedVipOption,
 } from './dataplane.ts'
 import { planDataplaneOperations } from './diff.ts'
 
@@ -86,6 +87,14 @@ export class SwitchableDataplane implements Dataplane {
 
   unsupported(service: Service): readonly UnsupportedVipOption[] {
     return this.#active.unsupported(service)
+  }
+
+  problems(): readonly NavstarError[] {
+    return this.#active.problems?.() ?? []
+  }
+
+  get isScanningConntrack(): boolean {
+    return this.#active.isScanningConntrack === true
   }
 
   statistics(): Promise<BackendStatisticsByService> {
@@ -169,7 +178,7 @@ export class SwitchableDataplane implements Dataplane {
       const old = await this.#changes.run(() => this.#handOver(request))
       try {
         await this.#clock.sleep(SETTLE_MS, { signal: request.signal })
-        await request.retire(old.kind)
+        for (const kind of listUnusedMechanisms(old, request.next)) await request.retire(kind)
       } finally {
         await old.close()
       }
@@ -189,7 +198,7 @@ export class SwitchableDataplane implements Dataplane {
       const attempt = `switch the dataplane from ${old.kind} to ${next.kind}`
       // Ignore an error while undoing the failed switch, so that the switch's own error is
       // reported.
-      if (next.kind !== old.kind) await retire(next.kind).catch(() => undefined)
+      for (const kind of listUnusedMechanisms(next, old)) await retire(kind).catch(() => undefined)
       await next.close()
       throw new NavstarError('DATAPLANE_SWITCH_FAILED', { attempt, cause })
     }
@@ -208,6 +217,12 @@ export class SwitchableDataplane implements Dataplane {
       if (dataplane === this.#active) this.#listener?.(change)
     })
   }
+}
+
+/** Lists the mechanisms of `inactive` that `active` does not use. Two of them share nftables. */
+function listUnusedMechanisms(inactive: Dataplane, active: Dataplane): readonly DataplaneKind[] {
+  const used = listManagedMechanisms(active.kind)
+  return listManagedMechanisms(inactive.kind).filter((kind) => !used.includes(kind))
 }
 
 /** Programs the desired services, and reads them back to verify that no difference remains. */

@@ -33,7 +33,7 @@ import {
 } from './outlier-detector.ts'
 
 export interface HealthMonitorDependencies {
-  readonly dataplane: Pick<Dataplane, 'kind' | 'healthCounters' | 'onTraffic'>
+  readonly dataplane: Pick<Dataplane, 'kind' | 'healthCounters' | 'isScanningConntrack' | 'onTraffic'>
   /**
    * The backends of all nodes. When a peer reports an endpoint as failing, this node probes it only
    * if it is one of these backends.
@@ -114,11 +114,11 @@ export class HealthMonitor {
 
   /**
    * True if the dataplane counts all successful and failed TCP handshakes per backend, which only
-   * eBPF does. With nftables and IPVS, the health monitor sees only unanswered and refused
+   * the socket hooks do. With nftables and IPVS, the health monitor sees only unanswered and refused
    * handshakes.
    */
   get #countsAll(): boolean {
-    return this.#dataplane.kind === 'ebpf'
+    return this.#dataplane.kind === 'ebpf' && !this.#dataplane.isScanningConntrack
   }
 
   async run(signal: AbortSignal): Promise<void> {

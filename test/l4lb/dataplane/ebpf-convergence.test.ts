@@ -74,7 +74,7 @@ describe('the ebpf dataplane on fake maps', () => {
     expect(dumps()).toEqual([4, 3, 3, 1])
   })
 
-  test('deletes socket entries of backends removed while no daemon ran, except aliased ones', async () => {
+  test('deletes socket entries of backends removed while no daemon ran', async () => {
     const kernel = new FakeEbpf()
     const dataplane = kernel.dataplane()
     const dns = service('udp/11.0.0.3/53', '10.0.0.1:53')
@@ -88,8 +88,7 @@ describe('the ebpf dataplane on fake maps', () => {
       ])
     for (const port of [53, 54, 64_512]) origins.edit(keyOf(port), encodeEndpoint(dns))
     await dataplane.terminateStaleFlows([dns])
-    const left = [53, 64_512].map((port) => keyOf(port).toString('hex'))
-    expect([...origins.entries.keys()]).toEqual(left)
+    expect([...origins.entries.keys()]).toEqual([keyOf(53).toString('hex')])
   })
 
   test('detects any tampering in its audit', async () => {

@@ -57,6 +57,7 @@ type MapName = (typeof MAP_NAMES)[number]
 export class FakeEbpf {
   readonly contents: Readonly<Record<MapName, FakeBpfContent>>
   readonly attached: Set<string> = new Set()
+  readonly fallThrough: FakeBpfContent = new FakeBpfContent({ keySize: 4, valueSize: 8, maxEntries: 2, kind: 'array' })
   /** Records the sockets that were destroyed. */
   readonly destroyed: (SocketDestroyRequest & { readonly protocol: Protocol })[] = []
   /** Attaching this program throws. */
@@ -110,6 +111,7 @@ export class FakeEbpf {
         affinities: open('affinities'),
         connections: open('connections'),
         ranges: open('ranges'),
+        fallThrough: new FakeBpfMap(this.fallThrough),
       },
       features: { tracksConnections: true, identifiesClients: true, canDestroySockets: true },
       destroySockets: async (protocol, targets) => {

@@ -78,7 +78,6 @@ describe('a switchable dataplane', () => {
     expect(steps).toEqual([
       'nftables observe',
       'nftables apply',
-      'nftables is retired while ebpf serves',
       'nftables close',
     ])
     expect(changes).toEqual([])
@@ -136,7 +135,6 @@ describe('a switchable dataplane', () => {
     expect(dataplane.kind).toBe('ebpf')
     expect(steps.filter((step) => step.includes('retired'))).toEqual([
       'ebpf is retired while nftables serves',
-      'nftables is retired while ebpf serves',
     ])
   })
 

@@ -7,10 +7,9 @@ import type {
   DataplaneOperation,
 } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { planDataplaneOperations } from '../../../src/l4lb/dataplane/diff.ts'
-import { EbpfDataplane } from '../../../src/l4lb/dataplane/ebpf/ebpf.ts'
-import { loadEbpfKernelApi } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { IpvsDataplane } from '../../../src/l4lb/dataplane/ipvs/ipvs.ts'
 import { NftablesDataplane } from '../../../src/l4lb/dataplane/nftables/nftables.ts'
+import { openAcceleratedDataplane } from '../../../src/l4lb/dataplane/open.ts'
 import { type Cidr, parseCidr } from '../../../src/model/cidr.ts'
 import { type Ip, parseIp } from '../../../src/model/ip.ts'
 import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
@@ -24,6 +23,7 @@ export const RANGES: readonly Cidr[] = ['11.0.0.0/8', 'fd01:c::/64'].map((text) 
 export async function openDataplaneAt(
   kind: DataplaneKind,
   places: SandboxPaths,
+  { isHostOnly = false }: { readonly isHostOnly?: boolean } = {},
 ): Promise<Dataplane> {
   const log = createLog('warn')
   const options = { ranges: RANGES, nodeIp: () => ip(ADDRESSES.host[4]), log }
@@ -36,8 +36,7 @@ export async function openDataplaneAt(
     return new IpvsDataplane(namespace, options)
   }
   const { inside: cgroup, pinDirectory, hostNamespace: namespace } = places
-  const kernel = await loadEbpfKernelApi({ cgroup, pinDirectory, namespace })
-  return new EbpfDataplane(kernel, { ranges: RANGES })
+  return openAcceleratedDataplane({ cgroup, pinDirectory, namespace, isHostOnly }, options, { log })
 }
 
 /** Plans the operations that make the dataplane serve exactly these services. */

@@ -118,10 +118,7 @@ describe.each(VARIANTS)('the $kind dataplane on $network', (variant) => {
         expect(error).toBeUndefined()
         expect(exchange?.server).toBe(`${backend}:${BACKEND_PORT}`)
         expect(exchange?.source).toEqual(vip)
-        // With eBPF, the client address changes only if a backend is its own client.
-        const own = client === backend ? vip.address : clientAddress({ client, backend, family })
-        const expected =
-          kind === 'ebpf' ? own : clientBehindNat(variant, { client, backend, family })
+        const expected = clientBehindNat(variant, { client, backend, family })
         expect(exchange?.client.address).toBe(expected)
       },
     )
@@ -144,10 +141,6 @@ function clientBehindNat(
   const turnsRound = site === backend || (backend === 'c1' && site === 'c2' && !isSeen)
   if (site !== 'host' && turnsRound) return (site === 'remote' ? UPLINK : BRIDGE)[family]
   return ADDRESSES[site][family]
-}
-
-function clientAddress({ client, family }: Path): string {
-  return ADDRESSES[client === 'outsider' ? 'c2' : client][family]
 }
 
 interface Path {

@@ -38,7 +38,6 @@ describe('a host', () => {
     await restart(cluster, '--dataplane', 'ebpf')
     const reason = expect.stringContaining('is overridden by')
     expect(await serving(cluster)).toMatchObject({ kind: 'ebpf', reason })
-    await host.waitFor('/v1/navstar/dataplane', (text) => text.includes('"isRetired":true'))
 
     await restart(cluster, '--dataplane', 'nftables')
     await host.waitFor('/v1/navstar/dataplane', (text) => text.includes('"isRetired":true'))

@@ -71,7 +71,7 @@ fn failure(operation: &'static str) -> impl Fn(Errno) -> BpfError {
     move |source| BpfError::Query { operation, source }
 }
 
-pub(super) fn program_id_and_tag(program: BorrowedFd<'_>) -> Result<(u32, String), BpfError> {
+fn program_id_and_tag(program: BorrowedFd<'_>) -> Result<(u32, String), BpfError> {
     let info =
         sys::object_info(program, ProgramInfo::zeroed()).map_err(failure("reading a program"))?;
     Ok((
@@ -138,10 +138,7 @@ impl LoadedBpfObject {
         }
     }
 
-    pub(super) fn duplicate_program(
-        &mut self,
-        program: &str,
-    ) -> Result<std::os::fd::OwnedFd, BpfError> {
+    fn duplicate_program(&mut self, program: &str) -> Result<std::os::fd::OwnedFd, BpfError> {
         self.program_fd(program)?
             .as_fd()
             .try_clone_to_owned()
@@ -209,7 +206,7 @@ fn attach_failure(
 /// Returns true if two loaded BPF programs use the same maps and constants. Comparing program tags
 /// is not enough, because a tag hashes only the instructions. Read-only maps of constants are
 /// compared by content, because every load recreates them.
-pub(super) fn has_same_maps(ours: BorrowedFd<'_>, other: u32) -> Result<bool, BpfError> {
+fn has_same_maps(ours: BorrowedFd<'_>, other: u32) -> Result<bool, BpfError> {
     let other = sys::open_program(other).map_err(failure("opening the program of a link"))?;
     let maps_of = |program| -> Result<BTreeSet<u32>, BpfError> {
         let maps = sys::program_maps(program).map_err(failure("reading a program's maps"))?;

@@ -17,7 +17,6 @@ pub mod link;
 pub mod map;
 pub mod object;
 mod pin;
-pub mod program;
 pub mod ring;
 mod sys;
 mod walk;

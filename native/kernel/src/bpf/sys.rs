@@ -26,7 +26,6 @@ pub(super) enum Command {
     MapDeleteElement = 3,
     MapGetNextKey = 4,
     ProgramLoad = 5,
-    ObjectPin = 6,
     ObjectGet = 7,
     ProgramGetByIdentifier = 13,
     MapGetByIdentifier = 14,
@@ -144,18 +143,6 @@ pub(super) fn open_pin(path: &Path) -> Result<OwnedFd, Errno> {
     };
     // SAFETY: the path is a string that ends with NUL and outlives the call.
     unsafe { call(Command::ObjectGet, &mut request) }.map(owned)
-}
-
-/// Pins a descriptor at `path`.
-pub(super) fn pin(fd: BorrowedFd<'_>, path: &Path) -> Result<(), Errno> {
-    let path = CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno(libc::EINVAL))?;
-    let mut request = PathRequest {
-        path: address(path.as_bytes_with_nul()),
-        fd: descriptor(fd),
-        flags: 0,
-    };
-    // SAFETY: the path is a string that ends with NUL and outlives the call.
-    unsafe { call(Command::ObjectPin, &mut request) }.map(drop)
 }
 
 /// Opens a program by its identifier.

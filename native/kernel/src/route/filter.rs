@@ -1,34 +1,27 @@
-//! Attaches BPF programs to network interfaces as direct-action tc filters on the `clsact` qdisc.
+//! Lists and removes the tc filters that navstar versions with NAT in BPF attached to interfaces.
 //!
-//! An interface has a single `clsact` qdisc, which navstar shares with other software. navstar
-//! recognizes its filters by name and priority. It uses a filter's tc handle to record whether it
-//! also created the qdisc. If so, it deletes the qdisc together with the last filter.
+//! An interface has a single `clsact` qdisc, which navstar shared with other software. The filters
+//! are recognized by name and priority. A filter's tc handle records whether navstar also created
+//! the qdisc. If so, the qdisc is deleted together with the last filter.
 //!
 //! **Source:** `include/uapi/linux/pkt_cls.h`, `net/sched/cls_bpf.c`
 
-use std::os::fd::{AsRawFd, BorrowedFd};
-
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::tc::{
-    TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
-};
-use serde::{Deserialize, Serialize};
+use netlink_packet_route::tc::{TcAttribute, TcFilterBpfOption, TcHandle, TcMessage, TcOption};
+use serde::Serialize;
 
 use super::codec::encode;
 use super::read::dump;
-use crate::errno::Errno;
-use crate::netlink::message::{CREATE, NETLINK_FLAG_EXCLUSIVE};
 use crate::netlink::{NetlinkError, NetlinkSocket};
 
 /// The tc priority of our filters. Filters with lower values run first.
 const PRIORITY: u16 = 117;
 /// `ETH_P_ALL` in network order.
 const ALL_PROTOCOLS: u16 = 0x0003_u16.to_be();
-const HANDLE_SHARED_QDISC: u16 = 1;
 const HANDLE_OWN_QDISC: u16 = 2;
 
 /// The tc hook of a link.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TcDirection {
     /// Received packets, before they enter the network stack.
@@ -90,37 +83,6 @@ pub fn list_filters(
     Ok(found)
 }
 
-/// Attaches a program to a link, atomically replacing navstar's previous program on that hook.
-///
-/// # Errors
-/// Returns [`NetlinkError`] with `ENODEV` if the link is missing, or `EINVAL` if other software has
-/// installed an `ingress` qdisc instead of `clsact`.
-pub fn attach_tc_bpf_program(
-    socket: &mut NetlinkSocket,
-    (link_index, direction): (u32, TcDirection),
-    (program, name): (BorrowedFd<'_>, &str),
-) -> Result<(), NetlinkError> {
-    let present = list_filters(socket, &[link_index])?;
-    let minor = match present.iter().find(|it| it.direction == direction) {
-        Some(filter) => filter.handle.minor,
-        None if ensure_clsact(socket, link_index)? => HANDLE_OWN_QDISC,
-        None => HANDLE_SHARED_QDISC,
-    };
-    let mut message = filter_message(link_index, direction, minor);
-    message.attributes = vec![
-        TcAttribute::Kind("bpf".to_owned()),
-        TcAttribute::Options(vec![
-            TcOption::Bpf(TcFilterBpfOption::ProgFd(
-                program.as_raw_fd().cast_unsigned(),
-            )),
-            TcOption::Bpf(TcFilterBpfOption::ProgName(name.to_owned())),
-            TcOption::Bpf(TcFilterBpfOption::Flags(TcBpfFlags::DirectAction)),
-        ]),
-    ];
-    let message = RouteNetlinkMessage::NewTrafficFilter(message);
-    request(socket, &message, CREATE)
-}
-
 /// Removes navstar's filters from a link. Also removes the `clsact` qdisc if we created it and it
 /// has no other filters.
 ///
@@ -131,7 +93,7 @@ pub fn detach_tc_filters(socket: &mut NetlinkSocket, link_index: u32) -> Result<
     for filter in &present {
         let message = filter_message(link_index, filter.direction, filter.handle.minor);
         let message = RouteNetlinkMessage::DelTrafficFilter(message);
-        ignore_missing(request(socket, &message, 0))?;
+        ignore_missing(request(socket, &message))?;
     }
     let is_ours = present.iter().any(|it| it.handle.minor == HANDLE_OWN_QDISC);
     if !is_ours {
@@ -143,19 +105,7 @@ pub fn detach_tc_filters(socket: &mut NetlinkSocket, link_index: u32) -> Result<
         }
     }
     let message = RouteNetlinkMessage::DelQueueDiscipline(clsact(link_index));
-    ignore_missing(request(socket, &message, 0))
-}
-
-/// Ensures that the link has a `clsact` qdisc, and returns true if this call created it. If a qdisc
-/// already exists, a second request without `NLM_F_EXCL` makes the kernel check that it is
-/// `clsact`.
-fn ensure_clsact(socket: &mut NetlinkSocket, link_index: u32) -> Result<bool, NetlinkError> {
-    let message = RouteNetlinkMessage::NewQueueDiscipline(clsact(link_index));
-    let mut make = |flags| request(socket, &message, flags);
-    match make(CREATE | NETLINK_FLAG_EXCLUSIVE) {
-        Err(error) if error.errno() == Errno(libc::EEXIST) => make(CREATE).map(|()| false),
-        outcome => outcome.map(|()| true),
-    }
+    ignore_missing(request(socket, &message))
 }
 
 fn clsact(link_index: u32) -> TcMessage {
@@ -179,12 +129,8 @@ fn filter_message(link_index: u32, direction: TcDirection, minor: u16) -> TcMess
     message
 }
 
-fn request(
-    socket: &mut NetlinkSocket,
-    message: &RouteNetlinkMessage,
-    flags: u16,
-) -> Result<(), NetlinkError> {
-    socket.request(&encode(message, flags)).map(drop)
+fn request(socket: &mut NetlinkSocket, message: &RouteNetlinkMessage) -> Result<(), NetlinkError> {
+    socket.request(&encode(message, 0)).map(drop)
 }
 
 /// Ignores the errors for a missing filter (`ENOENT`), link (`ENODEV`) or qdisc (`EINVAL`).

@@ -53,7 +53,8 @@ impl SocketsToDestroyOrReconnect {
 /// target is removed from `targets`.
 ///
 /// A wildcard target ([`WILDCARD_SOCKET_COOKIE`]) matches all sockets with a given peer. It can
-/// only reconnect sockets, never destroy them, and it stays in `targets`.
+/// only reconnect sockets, never destroy them, and it stays in `targets`. A socket is exempt from it
+/// if its own target specifies the peer to which it is already connected.
 ///
 /// # Errors
 /// Returns [`SockDiagError::NotSupported`] or [`SockDiagError::Netlink`]. Some targets may already
@@ -65,7 +66,11 @@ pub fn terminate_sockets(
     processes: &[i32],
 ) -> Result<TerminatedSocketCounts, SockDiagError> {
     let mut found = list_sockets(netlink, transport)?;
-    found.retain(|socket| targets.find(socket).is_some());
+    found.retain(|socket| {
+        targets.find(socket).is_some_and(|(key, new_peer)| {
+            key.0 == WILDCARD_SOCKET_COOKIE || new_peer != Some(socket.peer)
+        })
+    });
     let wanted = found.iter().filter(|socket| {
         let target = targets.find(socket);
         target.is_some_and(|(_, new_peer)| new_peer.is_some())

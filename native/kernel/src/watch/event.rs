@@ -9,13 +9,16 @@ use crate::netlink::{NetlinkError, ReceivedNetlinkMessage};
 use crate::route::codec::decode;
 use crate::route::{Address, Link, Neighbour, PolicyRoutingRule, Route};
 
+/// `RTM_NEWNETCONF` and `RTM_DELNETCONF`. The subscriber rereads the settings that it needs.
+const NETCONF_MESSAGES: [u16; 2] = [80, 81];
+
 /// The kind of object that changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum KernelChangeKind {
     /// A link changed. The event's `subject` is the interface name.
     Link,
-    /// A tc filter or qdisc changed. The event's `subject` is the interface index.
-    Filter,
+    /// A per-interface IP setting such as `forwarding` changed. The event's `subject` is empty.
+    Netconf,
     /// An IP address changed. The event's `subject` is `address/length`.
     Address,
     /// A route changed. The event's `subject` is its destination, e.g. `11.0.0.0/8`.
@@ -42,7 +45,7 @@ impl KernelChangeKind {
     pub fn name(self) -> &'static str {
         match self {
             Self::Link => "link",
-            Self::Filter => "filter",
+            Self::Netconf => "netconf",
             Self::Address => "address",
             Self::Route => "route",
             Self::Rule => "rule",
@@ -85,6 +88,13 @@ pub fn decode_rtnetlink_event(
     message: &ReceivedNetlinkMessage,
 ) -> Result<Option<KernelChangeEvent>, NetlinkError> {
     use RouteNetlinkMessage as Rtnetlink;
+    if NETCONF_MESSAGES.contains(&message.kind) {
+        return Ok(Some(KernelChangeEvent {
+            kind: KernelChangeKind::Netconf,
+            subject: String::new(),
+            is_removal: false,
+        }));
+    }
     let (kind, subject, is_removal) = match decode("notification", message)? {
         // An AF_BRIDGE deletion means that a port left its bridge; the link itself still exists.
         Rtnetlink::DelLink(link) if link.header.interface_family == AddressFamily::Bridge => (
@@ -98,16 +108,6 @@ pub fn decode_rtnetlink_event(
             false,
         ),
         Rtnetlink::DelLink(link) => (KernelChangeKind::Link, Some(Link::decode(&link).name), true),
-        Rtnetlink::NewTrafficFilter(it) | Rtnetlink::NewQueueDiscipline(it) => (
-            KernelChangeKind::Filter,
-            Some(it.header.index.to_string()),
-            false,
-        ),
-        Rtnetlink::DelTrafficFilter(it) | Rtnetlink::DelQueueDiscipline(it) => (
-            KernelChangeKind::Filter,
-            Some(it.header.index.to_string()),
-            true,
-        ),
         Rtnetlink::NewAddress(address) => (
             KernelChangeKind::Address,
             address_subject(Address::decode(&address)),

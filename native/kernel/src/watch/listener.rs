@@ -158,7 +158,7 @@ impl Listener {
 fn route_kinds(options: &KernelWatchOptions) -> Vec<KernelChangeKind> {
     let kinds = [
         (options.links, KernelChangeKind::Link),
-        (options.filters, KernelChangeKind::Filter),
+        (options.netconf, KernelChangeKind::Netconf),
         (options.addresses, KernelChangeKind::Address),
         (options.routes, KernelChangeKind::Route),
         (options.rules, KernelChangeKind::Rule),

@@ -25,7 +25,7 @@ use listener::Listener;
 
 const RECEIVE_BUFFER_BYTES: i32 = 1 << 20;
 const GROUP_LINK: u32 = 1;
-const GROUP_FILTERS: u32 = 4;
+const GROUPS_NETCONF: [u32; 2] = [24, 25];
 const GROUPS_ADDRESS: [u32; 2] = [5, 9];
 const GROUPS_ROUTE: [u32; 2] = [7, 11];
 const GROUPS_RULE: [u32; 2] = [8, 19];
@@ -50,8 +50,8 @@ pub struct KernelWatchOptions {
     /// Whether to report changes to neighbour and FDB entries. On VXLAN devices, this includes
     /// navstar's own changes.
     pub neighbours: bool,
-    /// Whether to report changes to tc filters and qdiscs.
-    pub filters: bool,
+    /// Whether to report changes to per-interface IP settings such as `forwarding`.
+    pub netconf: bool,
     /// The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix.
     /// The name `*` matches every table.
     pub nft_tables: Vec<String>,
@@ -134,7 +134,7 @@ fn subscribe(
 ) -> Result<Listener, NetlinkError> {
     let mut groups = Vec::new();
     groups.extend(options.links.then_some(GROUP_LINK));
-    groups.extend(options.filters.then_some(GROUP_FILTERS));
+    groups.extend(GROUPS_NETCONF.into_iter().filter(|_| options.netconf));
     groups.extend(GROUPS_ADDRESS.into_iter().filter(|_| options.addresses));
     groups.extend(GROUPS_ROUTE.into_iter().filter(|_| options.routes));
     groups.extend(GROUPS_RULE.into_iter().filter(|_| options.rules));

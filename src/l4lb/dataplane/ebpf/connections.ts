@@ -1,6 +1,5 @@
 /**
- * Counts and terminates the eBPF dataplane's connections to individual backends, for both local
- * sockets and forwarded traffic.
+ * Counts and terminates the connections that the socket hooks sent to individual backends.
  *
  * The BPF programs record in maps which socket they sent to which backend, and through which VIP.
  * This file dumps those maps, selects the sockets of a backend by cookie, and has the kernel
@@ -22,8 +21,6 @@ import {
 import type { ServiceKeyAndBackend } from '../dataplane.ts'
 import { toBinaryString } from '../slots.ts'
 import type { EbpfKernelCapabilities } from './entries.ts'
-import { ForwardedConnectionTable } from './forwarded-flows.ts'
-import type { TcForwardingKernelApi } from './forwarding.ts'
 import {
   BPF_STRUCT_SIZES,
   decodeEndpoint,
@@ -36,10 +33,6 @@ import {
 export interface EbpfConnectionKernelApi {
   readonly maps: SocketToBackendBpfMaps
   readonly features: EbpfKernelCapabilities
-  /**
-   * The tc programs and maps that balance forwarded traffic, or the reason why they failed to load.
-   */
-  readonly forwarding?: TcForwardingKernelApi | string
   /** Set if the dataplane was opened read-only, in which case it must not terminate sockets. */
   readonly isReadOnly?: true
   /** Destroys sockets in every network namespace that has a process of the cgroup. */
@@ -77,7 +70,7 @@ export class EbpfConnectionTerminator {
   async connected(
     backends: readonly ServiceKeyAndBackend[],
   ): Promise<readonly ServiceKeyAndBackend[]> {
-    const counts = this.#canTerminate() ? await this.#snapshot().sockets.count(backends) : []
+    const counts = this.#canTerminate() ? await this.#snapshot().count(backends) : []
     return backends.filter((_, index) => counts[index])
   }
 
@@ -86,7 +79,7 @@ export class EbpfConnectionTerminator {
    * this, because they reset when a backend is removed and added again.
    */
   async count(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
-    if (this.#kernel.features.tracksConnections) return this.#snapshot().sockets.count(backends)
+    if (this.#kernel.features.tracksConnections) return this.#snapshot().count(backends)
     const cause = 'this kernel does not report TCP events to the ebpf dataplane'
     throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections', cause })
   }
@@ -94,14 +87,12 @@ export class EbpfConnectionTerminator {
   /** Terminates all connections to the given backends. */
   async terminate(
     backends: readonly ServiceKeyAndBackend[],
-    snapshot: MapSnapshot = this.#snapshot(),
+    sockets: EbpfBackendConnectionTracker = this.#snapshot(),
   ): Promise<void> {
     if (!this.#canTerminate()) return
-    const { sockets, forwarded } = snapshot
     for (const protocol of ['udp', 'tcp'] as const) {
       const own = backends.filter(({ key }) => key.startsWith(protocol))
       if (own.length === 0) continue
-      await forwarded?.end(protocol, own)
       const targets = await sockets.findTargets(protocol, own)
       // Delete the BPF map entries of these UDP flows before reconnecting their sockets. A
       // reconnected socket may create a new entry with the same key, which a later deletion would
@@ -123,14 +114,14 @@ export class EbpfConnectionTerminator {
     const byKey = new Map(services.map((each) => [serviceKeyOf(each), each]))
     const stale: ServiceKeyAndBackend[] = []
     for (const protocol of new Set(services.map((each) => each.protocol))) {
-      const backends = await snapshot.sockets.backends(protocol)
-      const forwarded = (await snapshot.forwarded?.members(protocol)) ?? []
+      const backends = await snapshot.backends(protocol)
       const isStale = ({ key, backend }: ServiceKeyAndBackend) =>
         byKey.get(key)?.backends.every((each) => !isSameEndpoint(each, backend)) === true
-      stale.push(...[...backends, ...forwarded].filter(isStale))
+      stale.push(...backends.filter(isStale))
     }
     // Also find UDP sockets that connected to a VIP's address before the VIP existed. The BPF
-    // programs never redirected them, so their remote address is still the VIP itself.
+    // programs never redirected them, so their remote address is still the VIP itself. The
+    // sockets that the programs left untranslated on purpose have an entry, which exempts them.
     const activeUdp = services.filter(
       (each) => each.protocol === 'udp' && hasBackendAcceptingConnections(each),
     )
@@ -142,16 +133,10 @@ export class EbpfConnectionTerminator {
    * Returns a cached reader for the BPF maps that track connections. It dumps each large map only
    * once, on first use.
    */
-  #snapshot(): MapSnapshot {
-    const { maps, forwarding } = this.#kernel
+  #snapshot(): EbpfBackendConnectionTracker {
+    const { maps } = this.#kernel
     const [connections, origins] = [dumpOnce(maps.connections), dumpOnce(maps.origins)]
-    return {
-      sockets: createBackendSocketLookup({ ...maps, connections, origins }),
-      forwarded:
-        typeof forwarding === 'object'
-          ? new ForwardedConnectionTable(dumpOnce(forwarding.tracked))
-          : undefined,
-    }
+    return createBackendSocketLookup({ ...maps, connections, origins })
   }
 
   #canTerminate(): boolean {
@@ -164,12 +149,6 @@ export class EbpfConnectionTerminator {
     const fields = { protocol, reconnected, destroyed }
     this.#log.info('terminated sockets of removed backends', fields)
   }
-}
-
-/** A cached view of the BPF maps that track local sockets and forwarded connections. */
-interface MapSnapshot {
-  readonly sockets: EbpfBackendConnectionTracker
-  readonly forwarded: ForwardedConnectionTable | undefined
 }
 
 function dumpOnce(map: BpfMap): BpfMap {
@@ -267,18 +246,6 @@ const CONNECTIONS: MapLayout = {
 const UDP = 17
 
 /**
- * The lowest port number that the BPF programs use as a placeholder ("alias") for a backend's real
- * port. A placeholder tells two flows apart when one socket reaches the same backend through two
- * VIPs.
- *
- * The daemon ignores BPF map entries with a placeholder port, because the BPF programs pick a new
- * backend for those sockets themselves.
- *
- * **Source:** `native/bpf/src/alias.h`
- */
-const FIRST_ALIAS = 64512
-
-/**
  * Returns an object that looks up sockets by backend. Each lookup dumps the BPF maps that it needs.
  */
 export function createBackendSocketLookup(
@@ -299,7 +266,7 @@ export function createBackendSocketLookup(
     // recorded only in the BPF map `origins`, so read that map too.
     if (protocol === 'tcp') return own
     const origins = decodeEntries(await maps.origins.dump(), ORIGINS)
-    return [...own, ...origins.filter(({ memberKey }) => readBackendPort(memberKey) < FIRST_ALIAS)]
+    return [...own, ...origins]
   }
   return {
     findTargets: async (protocol, removed) => {
@@ -355,13 +322,6 @@ function decodeEntries({ keys, values }: BpfMapEntries, layout: MapLayout): Entr
       memberKey: toMemberKey(key, values.subarray(index * valueSize, (index + 1) * valueSize)),
     }
   })
-}
-
-/** Reads the backend's port from a binary (VIP, backend) key, a `struct member_key`. */
-function readBackendPort(memberKey: Uint8Array): number {
-  return new DataView(memberKey.buffer, memberKey.byteOffset).getUint16(
-    BPF_STRUCT_SIZES.vipKey + 16,
-  )
 }
 
 function matching(dump: BpfMapEntries, layout: MapLayout, backends: ReadonlySet<string>): Entry[] {

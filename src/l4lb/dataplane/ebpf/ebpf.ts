@@ -1,5 +1,5 @@
 /**
- * The eBPF dataplane, which balances at the socket layer. BPF programs on a cgroup rewrite the
+ * The socket hooks of the eBPF dataplane; `../accelerated.ts` puts them in front of nftables. BPF programs on a cgroup rewrite the
  * destination of connect() and sendmsg(), and restore the VIP in recvmsg() and getpeername(). One
  * attachment covers every network namespace. There is no per-packet cost, and the backend sees the
  * client's address.
@@ -17,7 +17,6 @@ import {
   type Dataplane,
   type DataplaneOperation,
   type DataplaneOperationOutcome,
-  type ExternalKernelChange,
   isPutOrRemoveServiceOperation,
   type PutOrRemoveServiceOperation,
   type ServiceKeyAndBackend,
@@ -38,7 +37,6 @@ import {
   type ServiceBpfMaps,
   writeBpfMapChanges,
 } from './entries.ts'
-import { TcProgramAttacher } from './forwarding.ts'
 import { bpfMapMatchesVipRanges, encodeVipRange, MAX_VIP_RANGES } from './maps.ts'
 import { decodeBackendCounters } from './statistics.ts'
 import type { PreviousVersionBpfPins } from './upgrade.ts'
@@ -65,7 +63,7 @@ export const CGROUP_BPF_PROGRAMS = [
  * programs to a cgroup.
  */
 export interface EbpfKernelApi extends EbpfConnectionKernelApi {
-  readonly maps: ServiceBpfMaps & SocketToBackendBpfMaps & { readonly ranges: BpfMap }
+  readonly maps: ServiceBpfMaps & SocketToBackendBpfMaps & Readonly<Record<'ranges' | 'fallThrough', BpfMap>>
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
   attach(program: string): Promise<void>
   /** The pinned BPF maps and links that an older navstar version left behind, if any. */
@@ -94,6 +92,10 @@ export interface EbpfDataplaneOptions {
 
 const TRAFFIC_DELAY_MS = 200
 
+/** The index of each state is its value in the C `enum table_state`. */
+const TABLE_STATES = ['unavailable', 'on request', 'serving'] as const
+export type NftTableState = (typeof TABLE_STATES)[number]
+
 /** Balances VIP traffic with BPF programs that are attached to a cgroup. */
 export class EbpfDataplane implements Dataplane {
   readonly kind = 'ebpf'
@@ -102,21 +104,16 @@ export class EbpfDataplane implements Dataplane {
   readonly #kernel: EbpfKernelApi
   readonly #ranges: readonly Cidr[]
   readonly #connections: EbpfConnectionTerminator
-  readonly #forwarding: TcProgramAttacher | undefined
   #orphans: Awaited<ReturnType<typeof findOrphanedBpfMapKeys>> = []
   #hasInherited = false
   #trafficWatch: { close(): void } | undefined
 
   constructor(kernel: EbpfKernelApi, { ranges, log = silentLog }: EbpfDataplaneOptions) {
-    const { features, forwarding } = kernel
+    const { features } = kernel
     this.#kernel = kernel
     this.#ranges = ranges
     this.#connections = new EbpfConnectionTerminator(kernel, log, (key) => this.programmed.get(key))
     this.programmed = new KernelOrDnsTableCache((service) => buildBpfMapEntries(service, features))
-    if (typeof forwarding === 'object') this.#forwarding = new TcProgramAttacher(forwarding, log)
-    else if (forwarding !== undefined) {
-      log.warn('forwarded traffic is not balanced', { cause: forwarding })
-    }
   }
 
   unsupported({ protocol, options }: Service): readonly UnsupportedVipOption[] {
@@ -197,12 +194,30 @@ export class EbpfDataplane implements Dataplane {
     return findings.every(Boolean)
   }
 
+  /** External writes to BPF maps raise no kernel event, so only the periodic audit detects them. */
+  onChange(): void {
+    // The listener is never called.
+  }
+
   /**
-   * Registers a listener for the removal of navstar's tc programs from a link. External writes to
-   * BPF maps raise no kernel event, so only the periodic audit detects those.
+   * Returns the state of the nftables table that the programs assume, and the time since a socket
+   * last needed that table because of a 5-tuple collision.
    */
-  onChange(listener: (change: ExternalKernelChange) => void): void {
-    this.#forwarding?.onChange(listener)
+  async readFallThroughState(): Promise<{ table: NftTableState; collisionAgeMs: number }> {
+    const { values } = await this.#kernel.maps.fallThrough.dump()
+    const [state = 0n, collisionNs = 0n] = new BigUint64Array(Uint8Array.from(values).buffer)
+    const ageMs = Number(process.hrtime.bigint() - collisionNs) / 1e6
+    return {
+      table: TABLE_STATES[Number(state)] ?? 'unavailable',
+      collisionAgeMs: collisionNs === 0n ? Number.POSITIVE_INFINITY : ageMs,
+    }
+  }
+
+  /** Informs the programs whether nftables serves the sockets that they leave untranslated. */
+  async writeTableState(state: NftTableState): Promise<void> {
+    const value = packUint32s([TABLE_STATES.indexOf(state), 0])
+    const [errno] = await this.#kernel.maps.fallThrough.update(packUint32s([0]), value)
+    if (errno) throw mapFailure('write the state of the nftables table', errno)
   }
 
   async onTraffic(listener: () => void): Promise<void> {
@@ -211,7 +226,6 @@ export class EbpfDataplane implements Dataplane {
 
   async close(): Promise<void> {
     this.#trafficWatch?.close()
-    this.#forwarding?.close()
     this.#kernel.close()
   }
 
@@ -256,7 +270,7 @@ export class EbpfDataplane implements Dataplane {
     const { previousVersion } = this.#kernel
     if (this.#orphans.length > 0) defects.push('counters of removed backends remain')
     if (previousVersion?.isPinned) defects.push(`pins of version ${previousVersion.version} remain`)
-    return [...defects, ...((await this.#forwarding?.defects()) ?? [])]
+    return defects
   }
 
   #programs(): readonly string[] {
@@ -274,7 +288,6 @@ export class EbpfDataplane implements Dataplane {
         await this.#kernel.maps[map].delete(binaryStringsToBytes(keys))
       const written = await this.#kernel.maps.ranges.update(packUint32s(indexes), values)
       for (const program of this.#programs()) await this.#kernel.attach(program)
-      await this.#forwarding?.serve(this.programmed.keys())
       await this.#kernel.previousVersion?.remove()
       const errno = written.find((number) => number !== 0)
       return errno === undefined ? { operation } : { operation, error: mapFailure('repair', errno) }

@@ -5,7 +5,7 @@
  */
 import { existsSync } from 'node:fs'
 import { basename, join } from 'node:path'
-import { errorMessageOf, NavstarError } from '../../../base/errors.ts'
+import { NavstarError } from '../../../base/errors.ts'
 import {
   areBpfLinksAttached,
   type BpfMap,
@@ -15,10 +15,10 @@ import {
   readBpfLinkState,
   watchRingBuffer,
 } from '../../../kernel/bpf.ts'
+import { openNamespace } from '../../../kernel/namespace.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { CGROUP_BPF_PROGRAMS, type EbpfKernelApi, SOCK_OPS_PROGRAM } from './ebpf.ts'
 import type { EbpfKernelCapabilities } from './entries.ts'
-import { loadTcForwardingPrograms } from './forwarding-kernel.ts'
 import { moveBpfLinkPin, reusePreviousVersionBpfMaps } from './upgrade.ts'
 
 /** Where the eBPF dataplane is attached and pinned. */
@@ -29,6 +29,11 @@ export interface EbpfCgroupAndPinPaths {
   readonly pinDirectory: string
   /** The host's network namespace, such as `/run/netns/blue`. Defaults to that of this process. */
   readonly namespace?: string
+}
+
+export interface EbpfLoadOptions extends EbpfCgroupAndPinPaths {
+  /** True if only the sockets of the host's network namespace are translated. */
+  readonly isHostOnly?: boolean
 }
 
 /** The name of the bpffs subdirectory for navstar's pins. It changes with the BPF map layout. */
@@ -52,6 +57,7 @@ const MAPS = [
   'flows',
   'affinities',
   'connections',
+  'fall_through',
 ] as const
 
 type Maps = EbpfKernelApi['maps']
@@ -69,8 +75,8 @@ const CLIENT_BY = [
 ] as const
 
 /** Loads the programs and opens the maps. @throws NavstarError `BPF_LOAD_FAILED` */
-export async function loadEbpfKernelApi(paths: EbpfCgroupAndPinPaths): Promise<EbpfKernelApi> {
-  const { cgroup, pinDirectory, namespace } = paths
+export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfKernelApi> {
+  const { cgroup, pinDirectory, namespace, isHostOnly } = options
   const directory = join(pinDirectory, BPF_MAP_LAYOUT_VERSION)
   const probed = await probeBpfFeatures()
   const features = toFeatures(probed, await canDestroySockets())
@@ -82,16 +88,15 @@ export async function loadEbpfKernelApi(paths: EbpfCgroupAndPinPaths): Promise<E
       constants: {
         has_set_retval: probed.has('bpf_set_retval') ? 1 : 0,
         client_by: clientBy(probed),
+        host_namespace: (await readNamespaceCookie(namespace)) ?? 0,
+        is_host_only: isHostOnly ? 1 : 0,
       },
       maxEntries: MAP_SIZES,
       leftOut: features.tracksConnections ? [] : [SOCK_OPS_PROGRAM],
     })
     const maps = openMaps((name) => object.map(name))
-    const opening = loadTcForwardingPrograms({ directory, maxEntries: MAP_SIZES, namespace })
     return {
       maps,
-      // Local sockets are still balanced if the tc programs for forwarded traffic fail to load.
-      forwarding: await opening.catch((error: unknown) => errorMessageOf(error)),
       features,
       destroySockets: (protocol, targets) => destroySockets(cgroup, protocol, targets),
       ...(previousVersion && { previousVersion }),
@@ -160,6 +165,15 @@ function toFeatures(probed: ReadonlySet<string>, canDestroy: boolean): EbpfKerne
   }
 }
 
+async function readNamespaceCookie(path: string | undefined): Promise<number | undefined> {
+  const namespace = await openNamespace(path)
+  try {
+    return await namespace.cookie()
+  } finally {
+    namespace.close()
+  }
+}
+
 function clientBy(probed: ReadonlySet<string>): number {
   return CLIENT_BY.find(([name]) => probed.has(name))?.[1] ?? 0
 }
@@ -176,6 +190,7 @@ function openMaps(open: (name: (typeof MAPS)[number]) => BpfMap): Maps {
     flows: open('flows'),
     affinities: open('affinities'),
     connections: open('connections'),
+    fallThrough: open('fall_through'),
   }
 }
 

@@ -3,7 +3,7 @@
  *
  * First, the BPF programs that choose a backend for new connections are detached. Open connections
  * still need the BPF maps and the remaining programs, so these are removed later. The remaining
- * programs count traffic, make `getpeername()` return the VIP, and translate forwarded packets.
+ * programs count traffic and make `getpeername()` return the VIP.
  *
  * This file looks only for pinned BPF objects and tc filters, because no other BPF state outlives
  * the daemon. A cgroup program is detached by unpinning its BPF link.
@@ -19,7 +19,7 @@ import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { parseServiceKey, type Service, serviceKeyOf } from '../../../model/vip.ts'
 import type { DrainingDataplane, ServiceKeyAndBackend } from '../dataplane.ts'
 import { createBackendSocketLookup } from './connections.ts'
-import { ForwardedConnectionTable } from './forwarded-flows.ts'
+import { LegacyBpfNat, type TcFilterDetachApi } from './legacy-nat.ts'
 import { BPF_MAP_LAYOUT_VERSION, type EbpfCgroupAndPinPaths } from './loader.ts'
 
 /** The pin names of the cgroup BPF links whose programs rewrite a VIP to a backend address. */
@@ -27,17 +27,10 @@ const TRANSLATING_LINKS: readonly string[] = ['connect4', 'connect6', 'sendmsg4'
   (program) => `link-${program}`,
 )
 
-/**
- * The bpffs file names of the pinned tc programs. Deleting these pins stops the daemon from
- * attaching the programs to new interfaces.
- */
-const LINK_PROGRAMS: readonly string[] = ['program-enter', 'program-leave']
-
 /** Matches the names of navstar's bpffs subdirectories, one per BPF map format, such as `v2`. */
 const VERSION = /^v\d+$/
 
-/** The kernel interface that is needed to detach tc programs. */
-export type TcProgramDetachApi = Pick<NetworkNamespaceHandle, 'routes' | 'linkPrograms' | 'close'>
+type HostNamespace = TcFilterDetachApi & Pick<NetworkNamespaceHandle, 'close'>
 
 /** Callbacks into the dataplane that replaces eBPF during a switch. */
 interface Successor {
@@ -51,20 +44,22 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
   readonly kind = 'ebpf'
   readonly #paths: EbpfCgroupAndPinPaths
   readonly #successor: Successor
-  readonly #namespace: TcProgramDetachApi
+  readonly #namespace: HostNamespace
 
   /**
    * @param namespace a handle to the host's network namespace. The caller must not close the
    * handle, because this object closes it.
    */
-  constructor(paths: EbpfCgroupAndPinPaths, successor: Successor, namespace: TcProgramDetachApi) {
+  constructor(paths: EbpfCgroupAndPinPaths, successor: Successor, namespace: HostNamespace) {
     this.#paths = paths
     this.#successor = successor
     this.#namespace = namespace
   }
 
-  handOverStaleFlows(): Promise<void> {
-    return handOverFlows(this.#paths, this.#successor.services())
+  async handOverStaleFlows(): Promise<void> {
+    // The maps of a retired dataplane are not updated, so its tc filters keep removed backends.
+    for (const nat of await this.#legacyNats()) await nat.deleteUdpFlows()
+    await handOverFlows(this.#paths, this.#successor.services())
   }
 
   async retire(): Promise<boolean> {
@@ -77,34 +72,21 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
     )
     const links = pins.flat().filter((pin) => TRANSLATING_LINKS.includes(basename(pin)))
     if (links.length > 0) await this.#successor.beforeDetaching()
-    // Disable the tc programs, which balance packets on interfaces, before the cgroup programs,
-    // which balance local sockets. Otherwise the tc programs would take over new local connections
-    // and apply NAT to them. The translated source ports could collide with connections that are
-    // already open to the same backend.
-    for (const pin of pins.flat().filter((each) => LINK_PROGRAMS.includes(basename(each)))) {
-      await this.#remove(pin)
-    }
-    await this.#withMaps('links', async (map) => {
-      const { keys } = await map.dump()
-      if (keys.length > 0) await map.delete(keys)
-    })
+    // The tc filters of an earlier version are retired first. They would otherwise take over the
+    // new connections of containers.
+    for (const nat of await this.#legacyNats()) await nat.retire()
     for (const link of links) await this.#remove(link)
     return versions.length > 0
   }
 
   /**
-   * Removes the remaining BPF programs and maps, unless a forwarded connection still needs the tc
-   * programs. Local TCP sockets do not delay the removal, because they are connected directly to
-   * their backend. Their getpeername() then returns the backend instead of the VIP.
+   * Removes the remaining BPF programs and maps, unless a connection still needs the tc filters of
+   * an earlier version. Local TCP sockets do not delay the removal, because they are connected
+   * directly to their backend. Their getpeername() then returns the backend instead of the VIP.
    */
   async sweep(): Promise<boolean> {
-    let isInUse = false
-    await this.#withMaps('tracked', async (map) => {
-      isInUse ||= await new ForwardedConnectionTable(map).isInUse()
-    })
-    if (isInUse) return false
+    for (const nat of await this.#legacyNats()) if (!(await nat.sweep())) return false
     await handOverFlows(this.#paths, [])
-    await this.#detachFromLinks()
     for (const version of await this.#versions()) await this.#remove(version)
     return true
   }
@@ -113,31 +95,9 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
     this.#namespace.close()
   }
 
-  async #detachFromLinks(): Promise<void> {
-    const { routes, linkPrograms } = this.#namespace
-    const links = await routes.links()
-    const results = await linkPrograms.detach(links.map(({ index }) => index))
-    const failed = results.find(({ errno }) => errno !== 0)
-    if (failed === undefined) return
-    const attempt = 'detach programs from links'
-    throw new NavstarError('KERNEL_OPERATION_FAILED', { attempt, cause: failed.name })
-  }
-
-  /**
-   * Calls `use` with each pinned BPF map called `name`. There can be one for each navstar version
-   * that has left pins in bpffs.
-   */
-  async #withMaps(name: string, use: (map: BpfMap) => Promise<void>): Promise<void> {
-    for (const version of await this.#versions()) {
-      const path = join(this.#paths.pinDirectory, version, name)
-      if (!existsSync(path)) continue
-      const map = await openPinnedMap(path)
-      try {
-        await use(map)
-      } finally {
-        map.close()
-      }
-    }
+  async #legacyNats(): Promise<readonly LegacyBpfNat[]> {
+    const directories = (await this.#versions()).map((each) => join(this.#paths.pinDirectory, each))
+    return directories.map((directory) => new LegacyBpfNat(directory, this.#namespace))
   }
 
   async #versions(): Promise<readonly string[]> {
@@ -176,8 +136,8 @@ async function list(directory: string): Promise<readonly string[]> {
 
 /**
  * Moves UDP flows from eBPF to nftables or IPVS after the load balancer has switched away from
- * eBPF. Local sockets are reconnected to their VIP, and forwarded flows are deleted from the BPF
- * connection table. The new load balancer then handles each flow's next datagram.
+ * eBPF. Local sockets are reconnected to their VIP, and the new load balancer then handles each
+ * flow's next datagram.
  *
  * @param exempt services whose flows stay with eBPF, provided that the flow's backend still belongs
  * to the service
@@ -193,13 +153,11 @@ async function handOverFlows(
     )
   const maps: (BpfMap | undefined)[] = []
   try {
-    for (const name of ['tracked', 'origins', 'flows', 'affinities', 'connections']) {
+    for (const name of ['origins', 'flows', 'affinities', 'connections']) {
       const pin = join(pinDirectory, BPF_MAP_LAYOUT_VERSION, name)
       maps.push(existsSync(pin) ? await openPinnedMap(pin) : undefined)
     }
-    const [tracked, origins, flows, affinities, connections] = maps
-    const forwarded = tracked && new ForwardedConnectionTable(tracked)
-    await forwarded?.end('udp', (await forwarded.members('udp')).filter(isStale))
+    const [origins, flows, affinities, connections] = maps
     if (!(origins && flows && affinities && connections)) return
     const sockets = createBackendSocketLookup({ origins, flows, affinities, connections })
     const targets = await sockets.findTargets(

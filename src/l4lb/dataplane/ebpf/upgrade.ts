@@ -36,7 +36,7 @@ const VERSIONS = [
     version: 'v2',
     unchanged: [
       ...['flows', 'origins', 'affinities', 'connections', 'measures', 'cursors'],
-      ...['tracked', 'links', 'fragments', 'ranges', 'stats', 'blanks'],
+      ...['tracked', 'links', 'ranges', 'stats', 'blanks'],
     ],
   },
   { version: 'v1', unchanged: ['flows', 'origins'] },

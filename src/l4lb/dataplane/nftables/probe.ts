@@ -15,11 +15,12 @@ import type { BackendSelectionSettings } from './slot-selector.ts'
  * Creates the rule set in a temporary table and deletes that table in the same transaction, so the
  * rules never see a packet.
  *
+ * @param path the network namespace to test; defaults to that of this process
  * @returns a description of the dataplane for operators
  * @throws Error with the kernel's error if the rule set is rejected
  */
-export async function assertNftablesDataplaneSupported(): Promise<string> {
-  const namespace = await openNamespace()
+export async function assertNftablesDataplaneSupported(path?: string): Promise<string> {
+  const namespace = await openNamespace(path)
   try {
     const results = await namespace.nftables.transaction(buildProbeOperations('navstar-trial'))
     const failure = results.find(({ errno }) => errno !== 0)

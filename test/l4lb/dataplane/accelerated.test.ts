@@ -1,0 +1,159 @@
+import { describe, expect, test } from 'vitest'
+import { silentLog } from '../../../src/base/log.ts'
+import { AcceleratedDataplane } from '../../../src/l4lb/dataplane/accelerated.ts'
+import type { Dataplane, ExternalKernelChange } from '../../../src/l4lb/dataplane/dataplane.ts'
+import { hasLiveConnection } from '../../../src/l4lb/dataplane/ebpf/legacy-nat.ts'
+import { DrainingNftablesDataplane } from '../../../src/l4lb/dataplane/nftables/retire.ts'
+import { service, servicesOf } from '../services.ts'
+import { FakeEbpf } from './fake-ebpf.ts'
+import { FakeNetwork } from './fake-nftables.ts'
+import { converge, expectExactly, round, testRounds } from './rounds.ts'
+
+const WEB = service('tcp/11.0.0.1/80', '10.0.0.1:8080', '10.0.0.2:8080')
+const API = service('tcp/11.0.0.2/443', '10.0.0.1:8080')
+const BOTH = servicesOf(WEB, API)
+
+/** An in-memory host with BPF maps and nftables. */
+class FakeHost {
+  readonly ebpf = new FakeEbpf()
+  readonly network = new FakeNetwork()
+  isForwarding = true
+  hasNftables = true
+  isLegacyNatRetired = false
+  onNetconf: () => void = () => undefined
+
+  get hasTable(): boolean {
+    return this.network.nftables.tableNames.includes('navstar')
+  }
+
+  dataplane(): AcceleratedDataplane {
+    const { nftables, routes, conntrack } = this.network
+    const kernel = { nftables, routes, conntrack, close: () => undefined }
+    return new AcceleratedDataplane(
+      this.ebpf.dataplane(),
+      {
+        isForwarding: async () => this.isForwarding,
+        watchForwarding: (listener) => {
+          this.onNetconf = listener
+        },
+        hasTable: async () => this.hasTable,
+        openTable: async () => {
+          if (!this.hasNftables) throw new Error('nf_tables is missing')
+          return {
+            dataplane: this.network.dataplane({ isListening: false }),
+            sweep: (services) => new DrainingNftablesDataplane(kernel, () => services).sweep(),
+          }
+        },
+        trackOpenConnections: async () => undefined,
+        legacyNat: {
+          retire: async () => {
+            this.isLegacyNatRetired = true
+          },
+          sweep: async () => true,
+        },
+        close: () => undefined,
+      },
+      { isHostOnly: false, log: silentLog },
+    )
+  }
+}
+
+/** Runs enough audits to include a clean-up. */
+async function auditRepeatedly(dataplane: Dataplane): Promise<void> {
+  for (let count = 0; count < 8; count++) await dataplane.audit()
+}
+
+describe('the socket hooks in front of nftables', () => {
+  testRounds(() => new FakeHost())
+
+  test('creates the table once the host forwards, and removes it afterwards', async () => {
+    const host = Object.assign(new FakeHost(), { isForwarding: false })
+    const dataplane = host.dataplane()
+    const changes: ExternalKernelChange[] = []
+    dataplane.onChange((change) => changes.push(change))
+    await converge(dataplane, BOTH)
+    expect(host.hasTable).toBe(false)
+    host.isForwarding = true
+    host.onNetconf()
+    await expect.poll(() => changes).toMatchObject([{ isOwn: false }])
+    await converge(dataplane, BOTH)
+    await expectExactly(host.network.dataplane(), BOTH)
+    host.isForwarding = false
+    host.onNetconf()
+    await auditRepeatedly(dataplane)
+    expect(host.hasTable).toBe(false)
+    expect(await round(dataplane, BOTH)).toEqual([])
+  })
+
+  test('keeps an inherited table until the hooks have all of its services', async () => {
+    const host = Object.assign(new FakeHost(), { isForwarding: false })
+    await converge(host.network.dataplane(), BOTH)
+    const dataplane = host.dataplane()
+    await round(dataplane, servicesOf(WEB), false)
+    await auditRepeatedly(dataplane)
+    await expectExactly(host.network.dataplane(), BOTH)
+    await converge(dataplane, BOTH)
+    await auditRepeatedly(dataplane)
+    expect(host.hasTable).toBe(false)
+  })
+
+  test('retires the tc filters of an earlier version only when the table has all services', async () => {
+    const host = new FakeHost()
+    await converge(host.ebpf.dataplane(), BOTH)
+    const dataplane = host.dataplane()
+    await round(dataplane, servicesOf(WEB), false)
+    await auditRepeatedly(dataplane)
+    expect(host.isLegacyNatRetired).toBe(false)
+    await converge(dataplane, BOTH)
+    await auditRepeatedly(dataplane)
+    expect(host.isLegacyNatRetired).toBe(true)
+  })
+
+  test('balances local sockets without nf_tables, and reports the clients that it cannot serve', async () => {
+    const host = Object.assign(new FakeHost(), { hasNftables: false })
+    const dataplane = host.dataplane()
+    await converge(dataplane, BOTH)
+    await expectExactly(host.ebpf.dataplane(), BOTH)
+    expect(dataplane.problems()).toMatchObject([{ code: 'FORWARDED_TRAFFIC_NOT_BALANCED' }])
+    await auditRepeatedly(dataplane)
+    expect(host.isLegacyNatRetired).toBe(false)
+  })
+
+  test('repairs a deleted table', async () => {
+    const host = new FakeHost()
+    const dataplane = host.dataplane()
+    dataplane.onChange(() => undefined)
+    await converge(dataplane, BOTH)
+    await host.network.write({ kind: 'deleteTable', table: 'navstar' })
+    await converge(dataplane, BOTH)
+    await expectExactly(host.network.dataplane(), BOTH)
+  })
+})
+
+describe('the connection table of the earlier tc filters', () => {
+  const [TCP, UDP, REPLY, ENDED] = [6, 17, 1, 4]
+  const [CLIENT, VIP, BACKEND] = [1, 2, 3]
+  const encodeEndpoints = (source: number, destination: number, size: number) => {
+    const bytes = Buffer.alloc(size)
+    for (const offset of [0, 32]) bytes[offset] = source
+    for (const offset of [16, 34]) bytes[offset] = destination
+    return bytes
+  }
+
+  test.each([
+    { protocol: TCP, replyFlags: REPLY, idleSeconds: 7_000, isLive: true },
+    { protocol: TCP, replyFlags: REPLY, idleSeconds: 8_000, isLive: false },
+    { protocol: TCP, replyFlags: REPLY | ENDED, idleSeconds: 1, isLive: true },
+    { protocol: TCP, replyFlags: REPLY | ENDED, idleSeconds: 10, isLive: false },
+    { protocol: UDP, replyFlags: REPLY, idleSeconds: 10, isLive: true },
+    { protocol: UDP, replyFlags: REPLY, idleSeconds: 60, isLive: false },
+  ])('is judged by state and idle time: %o', ({ protocol, replyFlags, idleSeconds, isLive }) => {
+    const keys = [encodeEndpoints(CLIENT, VIP, 40), encodeEndpoints(BACKEND, CLIENT, 40)]
+    for (const key of keys) key[36] = protocol
+    const reply = encodeEndpoints(VIP, CLIENT, 48)
+    reply[36] = replyFlags
+    const values = Buffer.concat([encodeEndpoints(CLIENT, BACKEND, 48), reply])
+    const nowNs = BigInt(idleSeconds) * 1_000_000_000n
+    expect(hasLiveConnection({ keys: Buffer.concat(keys), values }, nowNs)).toBe(isLive)
+  })
+})
