@@ -103,8 +103,8 @@ interface LinkProgram {
 }
 
 /**
- * Finds and removes navstar's tc programs on the devices of one network namespace. Third-party programs are
- * never touched.
+ * Finds and removes navstar's tc programs on the devices of one network namespace. Third-party
+ * programs are never touched.
  *
  * **Source:** `include/uapi/linux/pkt_cls.h`
  */

@@ -140,23 +140,32 @@ static __always_inline int is_connected_to(const struct bpf_sock_addr *context,
 }
 
 /*
- * Infers from the listening sockets of the client's namespace whether a VIP is local there. A
- * listener on the wildcard address proves nothing. It counts only for a VIP outside the VIP ranges,
- * and only while the nftables table serves the socket in case the address is not local.
+ * Infers from the sockets of the client's namespace whether a VIP is local there. A listener on the
+ * wildcard address proves nothing. It counts if the client would otherwise be refused, or if the VIP
+ * is outside the VIP ranges and the nftables table serves the client in case it is not local.
+ *
+ * The lookup uses the VIP as the source address too. It thereby finds a connected UDP socket to
+ * which a local server sends its reply.
  */
 static __always_inline int has_local_listener(struct bpf_sock_addr *context,
-					      const struct vip_key *vip)
+					      const struct vip_key *vip, enum verdict verdict)
 {
+	const volatile struct bpf_sock *socket = context->sk;
+	__u16 source_port = socket ? (__u16)socket->src_port : 0;
 	struct bpf_sock_tuple tuple = {};
 	__u32 size = sizeof(tuple.ipv6);
 	int is_ipv4 = is_mapped(vip->address_be);
 	struct bpf_sock *listener;
 
 	if (is_ipv4) {
+		tuple.ipv4.saddr = vip->address_be[3];
+		tuple.ipv4.sport = bpf_htons(source_port);
 		tuple.ipv4.daddr = vip->address_be[3];
 		tuple.ipv4.dport = vip->port_be;
 		size = sizeof(tuple.ipv4);
 	} else {
+		__builtin_memcpy(tuple.ipv6.saddr, vip->address_be, 16);
+		tuple.ipv6.sport = bpf_htons(source_port);
 		__builtin_memcpy(tuple.ipv6.daddr, vip->address_be, 16);
 		tuple.ipv6.dport = vip->port_be;
 	}
@@ -171,7 +180,8 @@ static __always_inline int has_local_listener(struct bpf_sock_addr *context,
 	int is_specific = listener->src_ip4 != 0;
 
 	bpf_sk_release(listener);
-	return is_specific || (read_table_state() == TABLE_SERVING && !is_in_range(vip));
+	return is_specific || verdict == REFUSE ||
+	       (read_table_state() == TABLE_SERVING && !is_in_range(vip));
 }
 
 /* Sets the socket's source address without reserving a port. Returns 0 or a negative errno. */
@@ -200,7 +210,7 @@ static __always_inline long bind_address(struct bpf_sock_addr *context, int fami
  * hook.
  */
 static __always_inline int is_local_address(struct bpf_sock_addr *context, int family,
-					    const struct vip_key *vip)
+					    const struct vip_key *vip, enum verdict verdict)
 {
 	const volatile struct bpf_sock *socket = context->sk;
 	__u32 source_be[4] = {};
@@ -229,7 +239,7 @@ static __always_inline int is_local_address(struct bpf_sock_addr *context, int f
 	int is_conclusive = bind_address(context, family, unassigned_be) == -EADDRNOTAVAIL;
 
 	bind_address(context, family, source_be);
-	return is_conclusive || has_local_listener(context, vip);
+	return is_conclusive || has_local_listener(context, vip, verdict);
 }
 
 #endif

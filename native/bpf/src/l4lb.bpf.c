@@ -96,7 +96,8 @@ static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *con
 	 * The host's own addresses are never VIPs. Its namespace is not checked, because a retired
 	 * IPVS dataplane still has local routes for the VIPs there.
 	 */
-	if (!is_in_host_namespace(context) && is_local_address(context, family, &chosen->vip))
+	if (!is_in_host_namespace(context) &&
+	    is_local_address(context, family, &chosen->vip, verdict))
 		return connect_untranslated(cookie, &connection);
 	if (verdict == TRANSLATE && has_port_collision(context, cookie, chosen))
 		return connect_untranslated(cookie, &connection);
@@ -138,7 +139,7 @@ static __always_inline enum verdict send_to_backend(struct bpf_sock_addr *contex
 	if (is_mapped(destination->address_be) && is_connected_to(context, destination))
 		return UNTOUCHED;
 	if (!is_existing_flow && !is_in_host_namespace(context) &&
-	    has_local_listener(context, &chosen.vip))
+	    has_local_listener(context, &chosen.vip, verdict))
 		return UNTOUCHED;
 	if (verdict != TRANSLATE)
 		return verdict;

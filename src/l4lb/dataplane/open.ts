@@ -89,7 +89,7 @@ export async function openAcceleratedDataplane(
     // The read fails on a kernel without nf_tables.
     hasTable: () => namespace.nftables.table(NFT_TABLE_NAME).then(Boolean, () => false),
     openTable: async () => {
-      await assertNftablesDataplaneSupported(path)
+      if (!(await host.hasTable())) await assertNftablesDataplaneSupported(path)
       const own = await openNamespace(path, undefined, { hasConntrackThread: true })
       return {
         dataplane: new NftablesDataplane(own, options),
