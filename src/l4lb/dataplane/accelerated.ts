@@ -85,6 +85,7 @@ export class AcceleratedDataplane implements Dataplane {
   #areMapsKnown = false
   /** True if a change of the host's links, routes or settings has requested the next observation. */
   #hasHostChanged = false
+  #haveHookSettingsChanged = false
   #hasTableTraffic = false
   #isScanningConntrack = false
   #isLegacyNatRemoved = false
@@ -196,6 +197,10 @@ export class AcceleratedDataplane implements Dataplane {
     this.#onChange = listener
     if (isWatching) return
     if (this.#table) this.#watchTable(this.#table)
+    this.#hooks.onChange((change) => {
+      this.#haveHookSettingsChanged = true
+      this.#onChange?.(change)
+    })
     this.#host.watchForwarding(() => this.#inBackground(() => this.#readForwarding()))
   }
 
@@ -232,8 +237,9 @@ export class AcceleratedDataplane implements Dataplane {
    * not dumped again, provided that their audit passes.
    */
   async #observeHooks(): Promise<readonly string[]> {
-    const mayBeSkipped = this.#hasHostChanged && this.#areMapsKnown
+    const mayBeSkipped = this.#hasHostChanged && this.#areMapsKnown && !this.#haveHookSettingsChanged
     this.#hasHostChanged = false
+    this.#haveHookSettingsChanged = false
     if (mayBeSkipped && !this.#defective.has(this.#hooks) && (await this.#hooks.audit())) return []
     this.#areMapsKnown = false
     const defects = await this.#observePart(this.#hooks)

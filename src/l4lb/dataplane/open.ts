@@ -67,7 +67,7 @@ export async function openDataplane(
   }
   const hooks = await resolveHookOptions(options)
   await preparePinDirectory(options.pinDirectory)
-  return openAcceleratedDataplane(hooks, { ranges, nodeIp }, { log: log?.child('ebpf') })
+  return openAcceleratedDataplane(hooks, { ranges, rangesInUse, nodeIp }, { log: log?.child('ebpf') })
 }
 
 /**

@@ -1,11 +1,15 @@
 import { describe, expect, test } from 'vitest'
 import { silentLog } from '../../../src/base/log.ts'
+import { Table } from '../../../src/base/table.ts'
 import { AcceleratedDataplane } from '../../../src/l4lb/dataplane/accelerated.ts'
 import type { Dataplane, ExternalKernelChange } from '../../../src/l4lb/dataplane/dataplane.ts'
 import { hasLiveConnection } from '../../../src/l4lb/dataplane/ebpf/legacy-nat.ts'
 import { DrainingNftablesDataplane } from '../../../src/l4lb/dataplane/nftables/retire.ts'
+import { bpfMapMatchesVipRanges } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
+import { parseCidr, type RangeInUse } from '../../../src/model/cidr.ts'
+import { FakeBpfMap } from '../../../testbed/fakes/bpf-map.ts'
 import { service, servicesOf } from '../services.ts'
-import { FakeEbpf } from './fake-ebpf.ts'
+import { FakeEbpf, RANGES } from './fake-ebpf.ts'
 import { FakeNetwork } from './fake-nftables.ts'
 import { converge, expectExactly, round, testRounds } from './rounds.ts'
 
@@ -17,6 +21,7 @@ const BOTH = servicesOf(WEB, API)
 class FakeHost {
   readonly ebpf = new FakeEbpf()
   readonly network = new FakeNetwork()
+  readonly rangesInUse = new Table<string, RangeInUse>()
   isForwarding = true
   hasNftables = true
   isLegacyNatRetired = false
@@ -30,7 +35,7 @@ class FakeHost {
     const { nftables, routes, conntrack } = this.network
     const kernel = { nftables, routes, conntrack, close: () => undefined }
     return new AcceleratedDataplane(
-      this.ebpf.dataplane(),
+      this.ebpf.dataplane(this.rangesInUse),
       {
         isForwarding: async () => this.isForwarding,
         watchForwarding: (listener) => {
@@ -117,6 +122,20 @@ describe('the socket hooks in front of nftables', () => {
     expect(dataplane.problems()).toMatchObject([{ code: 'FORWARDED_TRAFFIC_NOT_BALANCED' }])
     await auditRepeatedly(dataplane)
     expect(host.isLegacyNatRetired).toBe(false)
+  })
+
+  test('stops refusing sockets in a VIP range once the host uses a part of it', async () => {
+    const host = new FakeHost()
+    const dataplane = host.dataplane()
+    const changes: ExternalKernelChange[] = []
+    dataplane.onChange((change) => changes.push(change))
+    await converge(dataplane, BOTH)
+    const cidr = parseCidr('11.5.0.0/24') ?? expect.fail()
+    host.rangesInUse.replace(new Map([['vpn', { name: 'a route', cidr, kind: 'route' }]]))
+    await expect.poll(() => changes).toMatchObject([{ isOwn: false }])
+    await converge(dataplane, BOTH)
+    const { values } = await new FakeBpfMap(host.ebpf.contents.ranges).dump()
+    expect(bpfMapMatchesVipRanges(values, RANGES.slice(1))).toBe(true)
   })
 
   test('repairs a deleted table', async () => {

@@ -1,5 +1,6 @@
 /** An in-memory kernel for the eBPF dataplane. Its state outlives the dataplanes opened on it. */
 
+import type { Table } from '../../../src/base/table.ts'
 import type { BpfMap } from '../../../src/kernel/bpf.ts'
 import type { SocketDestroyRequest } from '../../../src/kernel/sockets.ts'
 import type { SocketToBackendBpfMaps } from '../../../src/l4lb/dataplane/ebpf/connections.ts'
@@ -10,7 +11,7 @@ import {
   MAX_VIP_RANGES,
   type VipBpfMapValue,
 } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
-import { type Cidr, parseCidr } from '../../../src/model/cidr.ts'
+import { type Cidr, parseCidr, type RangeInUse } from '../../../src/model/cidr.ts'
 import type { Protocol } from '../../../src/model/port.ts'
 import { FakeBpfContent, FakeBpfMap } from '../../../testbed/fakes/bpf-map.ts'
 
@@ -93,8 +94,8 @@ export class FakeEbpf {
   }
 
   /** Opens a new dataplane, as a restarted daemon would. */
-  dataplane(): EbpfDataplane {
-    return new EbpfDataplane(this.#kernel(), { ranges: RANGES })
+  dataplane(rangesInUse?: Table<string, RangeInUse>): EbpfDataplane {
+    return new EbpfDataplane(this.#kernel(), { ranges: RANGES, rangesInUse })
   }
 
   #kernel(): EbpfKernelApi {

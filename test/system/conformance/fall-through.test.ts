@@ -2,9 +2,9 @@
 import { describe, expect, it } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import type { ExternalKernelChange } from '../../../src/l4lb/dataplane/dataplane.ts'
-import { serviceKeyOf } from '../../../src/model/vip.ts'
+import { type Service, serviceKeyOf } from '../../../src/model/vip.ts'
 import { ADDRESSES, type Site } from './network.ts'
-import { openDataplaneAt } from './open-dataplane.ts'
+import { openDataplaneAt, reconcileDataplane } from './open-dataplane.ts'
 import { openFlow, probeFlow } from './outcomes.ts'
 import { WAIT_TIMEOUT_MS } from './patience.ts'
 import { type DataplaneFixture, service, tcp, udp } from './rig.ts'
@@ -18,14 +18,13 @@ function runAt(fixture: DataplaneFixture, site: Site, command: string): Promise<
   return execCommand('nsenter', [`--net=${fixture.sandbox.namespacePath(site)}`, 'sh', '-ec', command])
 }
 
-/** Serves each address on port 80, by TCP and UDP, with one backend on the remote host. */
-function putVips(fixture: DataplaneFixture, ...addresses: readonly string[]): Promise<void> {
-  const services = addresses.flatMap((address) =>
+/** Returns TCP and UDP services on port 80 of each address, with one backend on the remote host. */
+function servicesAt(...addresses: readonly string[]): Service[] {
+  return addresses.flatMap((address) =>
     (['tcp', 'udp'] as const).map((protocol) =>
       service(protocol, [address, 80], [[remote[address.includes(':') ? 6 : 4], 8080]]),
     ),
   )
-  return fixture.put(...services)
 }
 
 describe('the ebpf dataplane on a host that forwards', () => {
@@ -36,7 +35,7 @@ describe('the ebpf dataplane on a host that forwards', () => {
     { client: 'c2', vips: ['fd01:c::801', 'fd01:c::802'] },
     { client: 'c3', vips: ['::ffff:11.8.0.1', '::ffff:11.8.0.2'] },
   ] as const)('connects one source port of $client to $vips', async ({ client, vips }) => {
-    await putVips(fixture(), ...vips.map((vip) => vip.replace('::ffff:', '')))
+    await fixture().put(...servicesAt(...vips.map((vip) => vip.replace('::ffff:', ''))))
     for (const vip of vips) {
       const to = { client, ...tcp(vip, 80), localPort: 20_800 }
       expect(await openFlow(fixture(), vip, to)).toBe(SERVER)
@@ -52,7 +51,8 @@ describe('the ebpf dataplane on a host that forwards', () => {
     { vip: '11.8.1.1', listener: '11.8.1.1', site: 'c3' },
     { vip: 'fd01:c::811', listener: 'fd01:c::811', site: 'c3' },
   ] as const)('leaves $vip to a container that has that address', async ({ vip, listener, site }) => {
-    await putVips(fixture(), vip)
+    // Unlike `put`, this starts no search for stale flows, which could reconnect a brand-new socket.
+    await reconcileDataplane(fixture().dataplane, servicesAt(vip))
     await runAt(fixture(), site, `ip address add ${vip} dev lo`)
     await fixture().serveAt(site, { address: listener, port: 80 })
     for (const to of [tcp(vip, 80), udp(vip, 80), udp(vip, 80, false)]) {
@@ -64,7 +64,7 @@ describe('the ebpf dataplane on a host that forwards', () => {
   it.each([0, 1])(
     'translates for a container that listens on the port of the VIP, with ip_nonlocal_bind=%i',
     async (value) => {
-      await putVips(fixture(), '11.8.2.1', 'fd01:c::821')
+      await fixture().put(...servicesAt('11.8.2.1', 'fd01:c::821'))
       await fixture().serveAt('c2', { address: '::', port: 80 })
       const settings = `net.ipv4.ip_nonlocal_bind=${value} net.ipv6.ip_nonlocal_bind=${value}`
       await runAt(fixture(), 'c2', `sysctl -qw ${settings}`)
@@ -94,7 +94,7 @@ describe('the ebpf dataplane on a host that forwards', () => {
 
   it('does not reconnect an untranslated UDP socket when it looks for stale flows', async () => {
     const served = service('udp', ['11.8.4.1', 80], [[remote[4], 8080]])
-    await fixture().put(served)
+    await reconcileDataplane(fixture().dataplane, [served])
     const agent = fixture().at('c1')
     await agent.call({ call: 'open', flow: 'kept', ...udp('11.8.4.1', 80) })
     const { client } = await agent.say('kept')
@@ -120,7 +120,7 @@ describe('the ebpf dataplane on a host that does not forward', () => {
   }
 
   it('balances without an nftables table, also when a source port is reused', async () => {
-    await putVips(fixture(), '11.9.0.1', '11.9.0.2')
+    await fixture().put(...servicesAt('11.9.0.1', '11.9.0.2'))
     for (const vip of ['11.9.0.1', '11.9.0.2']) {
       const visit = async () => (await fixture().at('host').visit({ ...tcp(vip, 80), localPort: 20_900 })).exchange?.server
       expect(await visit()).toBe(SERVER)

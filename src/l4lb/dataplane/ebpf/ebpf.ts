@@ -6,22 +6,25 @@
  *
  * Maps and links are pinned, so traffic does not depend on this process.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { KernelOrDnsTableCache, type TableRowDiff } from '../../../base/entry-cache.ts'
 import { NavstarError } from '../../../base/errors.ts'
 import { type Log, silentLog } from '../../../base/log.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
-import type { Cidr } from '../../../model/cidr.ts'
+import { type Cidr, findUsedParts } from '../../../model/cidr.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import {
   type BackendStatisticsByService,
   type Dataplane,
   type DataplaneOperation,
   type DataplaneOperationOutcome,
+  type ExternalKernelChange,
   isPutOrRemoveServiceOperation,
   type PutOrRemoveServiceOperation,
   type ServiceKeyAndBackend,
   type UnsupportedVipOption,
 } from '../dataplane.ts'
+import type { VipRangesOnHost } from '../return-path.ts'
 import { binaryStringsToBytes, packUint32s } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
 import type { EbpfConnectionKernelApi, SocketToBackendBpfMaps } from './connections.ts'
@@ -82,11 +85,7 @@ export interface EbpfKernelApi extends EbpfConnectionKernelApi {
   close(): void
 }
 
-export interface EbpfDataplaneOptions {
-  /**
-   * The CIDR ranges from which VIPs are allocated. Connections to unused addresses are rejected.
-   */
-  readonly ranges: readonly Cidr[]
+export interface EbpfDataplaneOptions extends VipRangesOnHost {
   readonly log?: Log
 }
 
@@ -102,16 +101,18 @@ export class EbpfDataplane implements Dataplane {
   readonly isAuditConcurrent = true
   readonly programmed: KernelOrDnsTableCache<ServiceKey, Service>
   readonly #kernel: EbpfKernelApi
-  readonly #ranges: readonly Cidr[]
+  readonly #options: VipRangesOnHost
   readonly #connections: EbpfConnectionTerminator
   #orphans: Awaited<ReturnType<typeof findOrphanedBpfMapKeys>> = []
   #hasInherited = false
+  #unsubscribe: (() => void) | undefined
   #trafficWatch: { close(): void } | undefined
 
-  constructor(kernel: EbpfKernelApi, { ranges, log = silentLog }: EbpfDataplaneOptions) {
+  constructor(kernel: EbpfKernelApi, options: EbpfDataplaneOptions) {
+    const { log = silentLog } = options
     const { features } = kernel
     this.#kernel = kernel
-    this.#ranges = ranges
+    this.#options = options
     this.#connections = new EbpfConnectionTerminator(kernel, log, (key) => this.programmed.get(key))
     this.programmed = new KernelOrDnsTableCache((service) => buildBpfMapEntries(service, features))
   }
@@ -194,9 +195,17 @@ export class EbpfDataplane implements Dataplane {
     return findings.every(Boolean)
   }
 
-  /** External writes to BPF maps raise no kernel event, so only the periodic audit detects them. */
-  onChange(): void {
-    // The listener is never called.
+  /**
+   * Registers a listener for changes of the addresses that the host uses within the VIP ranges.
+   * External writes to BPF maps raise no kernel event, so only the periodic audit detects those.
+   */
+  onChange(listener: (change: ExternalKernelChange) => void): void {
+    let known = this.#refusedRanges()
+    this.#unsubscribe = this.#options.rangesInUse?.onChange(() => {
+      const before = known
+      known = this.#refusedRanges()
+      if (!isDeepStrictEqual(known, before)) listener({ subject: 'ranges in use', isOwn: false })
+    })
   }
 
   /**
@@ -225,6 +234,7 @@ export class EbpfDataplane implements Dataplane {
   }
 
   async close(): Promise<void> {
+    this.#unsubscribe?.()
     this.#trafficWatch?.close()
     this.#kernel.close()
   }
@@ -266,11 +276,21 @@ export class EbpfDataplane implements Dataplane {
     const missing = programs.filter((_, index) => areCurrent[index] === false)
     const { values } = await this.#kernel.maps.ranges.dump()
     const defects = missing.map((program) => `program ${program} is not attached`)
-    if (!bpfMapMatchesVipRanges(values, this.#ranges)) defects.push('VIP ranges differ')
+    if (!bpfMapMatchesVipRanges(values, this.#refusedRanges())) defects.push('VIP ranges differ')
     const { previousVersion } = this.#kernel
     if (this.#orphans.length > 0) defects.push('counters of removed backends remain')
     if (previousVersion?.isPinned) defects.push(`pins of version ${previousVersion.version} remain`)
     return defects
+  }
+
+  /**
+   * Returns the VIP ranges in which the programs refuse addresses without a service. A range that
+   * the host partly uses is left to nftables, which rejects only the unused parts.
+   */
+  #refusedRanges(): readonly Cidr[] {
+    const { ranges, rangesInUse } = this.#options
+    const inUse = [...(rangesInUse?.snapshot.rows.values() ?? [])]
+    return ranges.filter((range) => findUsedParts(range, inUse).length === 0)
   }
 
   #programs(): readonly string[] {
@@ -283,7 +303,8 @@ export class EbpfDataplane implements Dataplane {
   async #repair(operation: DataplaneOperation): Promise<DataplaneOperationOutcome> {
     try {
       const indexes = Array.from({ length: MAX_VIP_RANGES }, (_, index) => index)
-      const values = Buffer.concat(indexes.map((index) => encodeVipRange(this.#ranges[index])))
+      const ranges = this.#refusedRanges()
+      const values = Buffer.concat(indexes.map((index) => encodeVipRange(ranges[index])))
       for (const [map, keys] of this.#orphans)
         await this.#kernel.maps[map].delete(binaryStringsToBytes(keys))
       const written = await this.#kernel.maps.ranges.update(packUint32s(indexes), values)
