@@ -43,7 +43,8 @@ export const API_ERROR_CODES = {
     hint: 'Start other instances first. A forced drain (--force) makes these services refuse connections.',
   },
   FORWARDED_TRAFFIC_NOT_BALANCED: {
-    summary: 'Only local sockets reach VIPs on this node; virtual machines and routed clients do not',
+    summary:
+      'Only local sockets reach VIPs on this node; virtual machines and routed clients do not',
     hint: 'The ebpf dataplane needs nf_tables with NAT for them. Load it and restart navstar: modprobe -a nf_tables nft_chain_nat',
   },
   NODE_TIMEOUT: {

@@ -129,10 +129,17 @@ export async function openNamespace(
       watches.add(native.watch(options, listener))
     },
     watchNetconf: (listener) => {
-      const options = { routes: false, links: false, addresses: false, netconf: true, nftTables: [] }
+      const options = {
+        routes: false,
+        links: false,
+        addresses: false,
+        netconf: true,
+        nftTables: [],
+      }
       watches.add(native.watch(options, listener))
     },
-    cookie: async () => (await readJson('the namespace cookie', () => native.cookie())) ?? undefined,
+    cookie: async () =>
+      (await readJson('the namespace cookie', () => native.cookie())) ?? undefined,
     pollSettings: (wanted, { intervalMs, listener }) =>
       watches.addWhenStarted(
         read('sysctls', () => native.pollSettings(wanted, intervalMs, listener)),

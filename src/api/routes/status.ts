@@ -119,7 +119,7 @@ export function createLocalNodeStatusReader(
   const { mesos } = discovery
   let drift = { count: 0, untilMs: 0 }
   return async () => {
-    const { drifts, lastError } = l4lb.balancer.status()
+    const { drifts } = l4lb.balancer.status()
     if (drifts > drift.count) drift = { count: drifts, untilMs: clock.nowMs() + DRIFT_REPORT_MS }
     const [unreachable] = overlay?.tunnel.unreachablePeers() ?? []
     const hasRecentDrift = clock.nowMs() < drift.untilMs
@@ -139,7 +139,7 @@ export function createLocalNodeStatusReader(
       // them, so they must not be renamed.
       plane: l4lb.dataplane.kind,
       problems: {
-        plane: (lastError ?? l4lb.dataplane.problems?.()[0])?.message,
+        plane: describeDataplaneProblem(components),
         drift: hasRecentDrift
           ? 'another program changed the dataplane; navstar repairs it'
           : undefined,
@@ -157,6 +157,10 @@ export function createLocalNodeStatusReader(
       },
     }
   }
+}
+
+function describeDataplaneProblem({ l4lb }: DaemonComponents): string | undefined {
+  return (l4lb.balancer.status().lastError ?? l4lb.dataplane.problems?.()[0])?.message
 }
 
 function describeConfigProblem({

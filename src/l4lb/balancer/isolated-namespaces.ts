@@ -26,7 +26,8 @@ import type { Dataplane, DataplaneKind } from '../dataplane/dataplane.ts'
 import { openDataplaneInNamespace } from '../dataplane/open.ts'
 import { DataplaneServiceSynchronizer } from './sync.ts'
 
-type NamespaceOptions = Pick<L4lbOptions, 'namespaceDirectory' | 'ranges'> & Partial<Pick<L4lbOptions, 'bpfNamespaces'>>
+type NamespaceOptions = Pick<L4lbOptions, 'namespaceDirectory' | 'ranges'> &
+  Partial<Pick<L4lbOptions, 'bpfNamespaces'>>
 
 /** The load balancer of the host's network namespace. Its services are copied into containers. */
 interface HostBalancer {

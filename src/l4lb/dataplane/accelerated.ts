@@ -94,7 +94,11 @@ export class AcceleratedDataplane implements Dataplane {
   #onChange: ((change: ExternalKernelChange) => void) | undefined
   #onTraffic: (() => void) | undefined
 
-  constructor(hooks: EbpfDataplane, host: AcceleratedHostApi, options: AcceleratedDataplaneOptions) {
+  constructor(
+    hooks: EbpfDataplane,
+    host: AcceleratedHostApi,
+    options: AcceleratedDataplaneOptions,
+  ) {
     this.#hooks = hooks
     this.#host = host
     this.#options = options
@@ -237,7 +241,8 @@ export class AcceleratedDataplane implements Dataplane {
    * not dumped again, provided that their audit passes.
    */
   async #observeHooks(): Promise<readonly string[]> {
-    const mayBeSkipped = this.#hasHostChanged && this.#areMapsKnown && !this.#haveHookSettingsChanged
+    const mayBeSkipped =
+      this.#hasHostChanged && this.#areMapsKnown && !this.#haveHookSettingsChanged
     this.#hasHostChanged = false
     this.#haveHookSettingsChanged = false
     if (mayBeSkipped && !this.#defective.has(this.#hooks) && (await this.#hooks.audit())) return []
@@ -404,7 +409,9 @@ export class AcceleratedDataplane implements Dataplane {
 
   /** Runs work whose failure must not fail the programming of services. */
   async #attempt(attempt: string, work: () => Promise<unknown>): Promise<void> {
-    await work().catch((error: unknown) => this.#options.log.warn(`failed to ${attempt}`, { error }))
+    await work().catch((error: unknown) =>
+      this.#options.log.warn(`failed to ${attempt}`, { error }),
+    )
   }
 }
 

@@ -67,7 +67,11 @@ export async function openDataplane(
   }
   const hooks = await resolveHookOptions(options)
   await preparePinDirectory(options.pinDirectory)
-  return openAcceleratedDataplane(hooks, { ranges, rangesInUse, nodeIp }, { log: log?.child('ebpf') })
+  return openAcceleratedDataplane(
+    hooks,
+    { ranges, rangesInUse, nodeIp },
+    { log: log?.child('ebpf') },
+  )
 }
 
 /**
@@ -106,7 +110,11 @@ export async function openAcceleratedDataplane(
 
 async function resolveHookOptions(options: L4lbOptions): Promise<EbpfLoadOptions> {
   const { pinDirectory, bpfNamespaces } = options
-  return { cgroup: await resolveCgroup(options), pinDirectory, isHostOnly: bpfNamespaces === 'host' }
+  return {
+    cgroup: await resolveCgroup(options),
+    pinDirectory,
+    isHostOnly: bpfNamespaces === 'host',
+  }
 }
 
 /**

@@ -136,7 +136,7 @@ export function readUint32(bytes: Uint8Array, offset: number): number {
 }
 
 /** Writes a 32-bit number in host byte order. */
-export function writeUint32(value: number, bytes: Uint8Array, offset: number): void {
+function writeUint32(value: number, bytes: Uint8Array, offset: number): void {
   bytes[offset] = value
   bytes[offset + 1] = value >>> 8
   bytes[offset + 2] = value >>> 16

@@ -33,7 +33,10 @@ import {
 } from './outlier-detector.ts'
 
 export interface HealthMonitorDependencies {
-  readonly dataplane: Pick<Dataplane, 'kind' | 'healthCounters' | 'isScanningConntrack' | 'onTraffic'>
+  readonly dataplane: Pick<
+    Dataplane,
+    'kind' | 'healthCounters' | 'isScanningConntrack' | 'onTraffic'
+  >
   /**
    * The backends of all nodes. When a peer reports an endpoint as failing, this node probes it only
    * if it is one of these backends.

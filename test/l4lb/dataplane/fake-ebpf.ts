@@ -58,7 +58,12 @@ type MapName = (typeof MAP_NAMES)[number]
 export class FakeEbpf {
   readonly contents: Readonly<Record<MapName, FakeBpfContent>>
   readonly attached: Set<string> = new Set()
-  readonly fallThrough: FakeBpfContent = new FakeBpfContent({ keySize: 4, valueSize: 8, maxEntries: 2, kind: 'array' })
+  readonly fallThrough: FakeBpfContent = new FakeBpfContent({
+    keySize: 4,
+    valueSize: 8,
+    maxEntries: 2,
+    kind: 'array',
+  })
   /** Records the sockets that were destroyed. */
   readonly destroyed: (SocketDestroyRequest & { readonly protocol: Protocol })[] = []
   /** Attaching this program throws. */

@@ -75,11 +75,7 @@ describe('a switchable dataplane', () => {
       cause: FAILED,
     })
     expect(dataplane.kind).toBe('ebpf')
-    expect(steps).toEqual([
-      'nftables observe',
-      'nftables apply',
-      'nftables close',
-    ])
+    expect(steps).toEqual(['nftables observe', 'nftables apply', 'nftables close'])
     expect(changes).toEqual([])
     expect(await dataplane.audit()).toBe(true)
     await expectExactly(ebpf.dataplane(), servicesOf(WEB, API))

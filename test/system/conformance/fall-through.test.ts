@@ -15,7 +15,12 @@ const POLL = { interval: 5, timeout: WAIT_TIMEOUT_MS }
 const SERVER = 'remote:8080'
 
 function runAt(fixture: DataplaneFixture, site: Site, command: string): Promise<string> {
-  return execCommand('nsenter', [`--net=${fixture.sandbox.namespacePath(site)}`, 'sh', '-ec', command])
+  return execCommand('nsenter', [
+    `--net=${fixture.sandbox.namespacePath(site)}`,
+    'sh',
+    '-ec',
+    command,
+  ])
 }
 
 /** Returns TCP and UDP services on port 80 of each address, with one backend on the remote host. */
@@ -50,16 +55,19 @@ describe('the ebpf dataplane on a host that forwards', () => {
     { vip: 'fd96::1', listener: '::', site: 'c2' },
     { vip: '11.8.1.1', listener: '11.8.1.1', site: 'c3' },
     { vip: 'fd01:c::811', listener: 'fd01:c::811', site: 'c3' },
-  ] as const)('leaves $vip to a container that has that address', async ({ vip, listener, site }) => {
-    // Unlike `put`, this starts no search for stale flows, which could reconnect a brand-new socket.
-    await reconcileDataplane(fixture().dataplane, servicesAt(vip))
-    await runAt(fixture(), site, `ip address add ${vip} dev lo`)
-    await fixture().serveAt(site, { address: listener, port: 80 })
-    for (const to of [tcp(vip, 80), udp(vip, 80), udp(vip, 80, false)]) {
-      const { exchange } = await fixture().at(site).visit(to)
-      expect(exchange?.server, to.transport).toBe(`${site}:80`)
-    }
-  })
+  ] as const)(
+    'leaves $vip to a container that has that address',
+    async ({ vip, listener, site }) => {
+      // Unlike `put`, this starts no search for stale flows, which could reconnect a brand-new socket.
+      await reconcileDataplane(fixture().dataplane, servicesAt(vip))
+      await runAt(fixture(), site, `ip address add ${vip} dev lo`)
+      await fixture().serveAt(site, { address: listener, port: 80 })
+      for (const to of [tcp(vip, 80), udp(vip, 80), udp(vip, 80, false)]) {
+        const { exchange } = await fixture().at(site).visit(to)
+        expect(exchange?.server, to.transport).toBe(`${site}:80`)
+      }
+    },
+  )
 
   it.each([0, 1])(
     'translates for a container that listens on the port of the VIP, with ip_nonlocal_bind=%i',
@@ -74,7 +82,9 @@ describe('the ebpf dataplane on a host that forwards', () => {
           expect(exchange?.server, `${to.transport} to ${vip}`).toBe(SERVER)
         }
       }
-      expect(await runAt(fixture(), 'host', 'nft list set inet navstar connected4')).not.toContain('11.8.2.1')
+      expect(await runAt(fixture(), 'host', 'nft list set inet navstar connected4')).not.toContain(
+        '11.8.2.1',
+      )
     },
   )
 
@@ -108,7 +118,11 @@ describe('the ebpf dataplane on a host that does not forward', () => {
   const fixture = useDataplaneFixture({ kind: 'ebpf' }, async (opened) => {
     await runAt(opened, 'host', 'sysctl -qw net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0')
     await runAt(opened, 'host', `ip route add default via ${remote[4]}`)
-    await runAt(opened, 'remote', 'sysctl -qw net.ipv4.ip_forward=0; ip route add blackhole 11.9.0.0/24')
+    await runAt(
+      opened,
+      'remote',
+      'sysctl -qw net.ipv4.ip_forward=0; ip route add blackhole 11.9.0.0/24',
+    )
     await opened.serve('remote', 8080)
     opened.dataplane.onChange((change) => void changes.push(change))
     await opened.dataplane.onTraffic?.(() => undefined)
@@ -122,7 +136,12 @@ describe('the ebpf dataplane on a host that does not forward', () => {
   it('balances without an nftables table, also when a source port is reused', async () => {
     await fixture().put(...servicesAt('11.9.0.1', '11.9.0.2'))
     for (const vip of ['11.9.0.1', '11.9.0.2']) {
-      const visit = async () => (await fixture().at('host').visit({ ...tcp(vip, 80), localPort: 20_900 })).exchange?.server
+      const visit = async () =>
+        (
+          await fixture()
+            .at('host')
+            .visit({ ...tcp(vip, 80), localPort: 20_900 })
+        ).exchange?.server
       expect(await visit()).toBe(SERVER)
       await expect.poll(() => runAt(fixture(), 'host', 'ss -tnH sport = :20900'), POLL).toBe('')
     }
@@ -130,18 +149,22 @@ describe('the ebpf dataplane on a host that does not forward', () => {
     expect(await listTables()).toBe('')
   })
 
-  it.each(['ipv4.conf.c0', 'ipv6.conf.all'])('has the table while net.%s.forwarding is set', async (scope) => {
-    changes.length = 0
-    await runAt(fixture(), 'host', `sysctl -qw net.${scope}.forwarding=1`)
-    await reconcileWhenAsked()
-    expect(await listTables()).toContain('table inet navstar')
-    await runAt(fixture(), 'host', `sysctl -qw net.${scope}.forwarding=0`)
-    await expect.poll(() => fixture().dataplane.audit().then(listTables), POLL).toBe('')
-    expect(await fixture().plan()).toEqual([])
-  })
+  it.each(['ipv4.conf.c0', 'ipv6.conf.all'])(
+    'has the table while net.%s.forwarding is set',
+    async (scope) => {
+      changes.length = 0
+      await runAt(fixture(), 'host', `sysctl -qw net.${scope}.forwarding=1`)
+      await reconcileWhenAsked()
+      expect(await listTables()).toContain('table inet navstar')
+      await runAt(fixture(), 'host', `sysctl -qw net.${scope}.forwarding=0`)
+      await expect.poll(() => fixture().dataplane.audit().then(listTables), POLL).toBe('')
+      expect(await fixture().plan()).toEqual([])
+    },
+  )
 
   it('creates the table for a source port that reaches one backend through two VIPs', async () => {
-    const open = (vip: string) => openFlow(fixture(), vip, { client: 'host', ...tcp(vip, 80), localPort: 20_901 })
+    const open = (vip: string) =>
+      openFlow(fixture(), vip, { client: 'host', ...tcp(vip, 80), localPort: 20_901 })
     expect(await open('11.9.0.1')).toBe(SERVER)
     changes.length = 0
     const [second] = await Promise.all([open('11.9.0.2'), reconcileWhenAsked()])

@@ -64,7 +64,10 @@ describe('forwarded traffic on the ebpf dataplane', () => {
     expect((await agent.visit(tcp('11.7.2.1', 80))).exchange?.server).toBe('c3:8080')
     await put('reset', [c1[4], 8080, 0], [c3[4], 8080])
     await expect
-      .poll(() => probeFlow(fixture(), 'drains', 'outsider'), { interval: 5, timeout: WAIT_TIMEOUT_MS })
+      .poll(() => probeFlow(fixture(), 'drains', 'outsider'), {
+        interval: 5,
+        timeout: WAIT_TIMEOUT_MS,
+      })
       .toMatch(/^(ECLOSED|ECONNRESET|EPIPE)$/)
   })
 
@@ -116,7 +119,14 @@ describe('forwarded traffic on the ebpf dataplane', () => {
   })
 
   it('reveals a backend that refuses connections', async () => {
-    const served = service('tcp', ['11.7.9.1', 80], [[c1[4], 9], [c3[4], 9]])
+    const served = service(
+      'tcp',
+      ['11.7.9.1', 80],
+      [
+        [c1[4], 9],
+        [c3[4], 9],
+      ],
+    )
     await fixture().put(served)
     expect((await fixture().at('remote').visit(tcp('11.7.9.1', 80))).error).toBe('ECONNREFUSED')
     const rows = (await fixture().dataplane.healthCounters()).get(serviceKeyOf(served))

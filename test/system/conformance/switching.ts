@@ -33,7 +33,7 @@ export async function openRetiredAt(
 }
 
 /** Retires a dataplane. @returns true if kernel state remains */
-export async function retireAt(
+async function retireAt(
   kind: DataplaneKind,
   places: SandboxPaths,
   services: Iterable<Service>,

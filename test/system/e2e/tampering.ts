@@ -27,7 +27,7 @@ export const TAMPERINGS: Readonly<Record<'nftables' | 'ebpf', readonly Tampering
     },
     {
       name: 'its route is deleted',
-      make: ({ host }) => inHost(host, 'ip', 'route', 'delete', '11.0.0.0/8'),
+      make: ({ host }) => inHost(host, 'ip', 'route', 'flush', 'proto', '117'),
     },
   ],
   ebpf: [

@@ -66,7 +66,9 @@ export const CGROUP_BPF_PROGRAMS = [
  * programs to a cgroup.
  */
 export interface EbpfKernelApi extends EbpfConnectionKernelApi {
-  readonly maps: ServiceBpfMaps & SocketToBackendBpfMaps & Readonly<Record<'ranges' | 'fallThrough', BpfMap>>
+  readonly maps: ServiceBpfMaps &
+    SocketToBackendBpfMaps &
+    Readonly<Record<'ranges' | 'fallThrough', BpfMap>>
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
   attach(program: string): Promise<void>
   /** The pinned BPF maps and links that an older navstar version left behind, if any. */
