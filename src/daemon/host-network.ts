@@ -56,7 +56,7 @@ const RESOLVER_INTERVAL_MS = 10_000
 const LOOKUP_TIMEOUT_MS = 2_000
 
 /** Lists the subnets of the host's links and the destinations of its routes, except navstar's. */
-export async function readLinksAndRoutesInUse(
+async function readLinksAndRoutesInUse(
   kernel: RtnetlinkApi,
   nodeIp: Ip | undefined,
 ): Promise<readonly RangeInUse[]> {

@@ -250,7 +250,17 @@ export function findVipSource(
   const { links, addresses, nodeIp } = host
   const ofFamily = addresses.filter(({ address }) => familyOf(address) === family)
   const global = ofFamily.filter(({ scope }) => scope === SCOPE_UNIVERSE)
-  const external = listExternalLinks(host).filter(({ isUp }) => isUp)
+  // A VTEP has addresses of both IP versions, but leads to backends only if an overlay network has
+  // this one. Without a route, clients fail at once and fall back to the other version.
+  const hasNetwork = links.some(
+    ({ index, name, kind }) =>
+      kind === 'bridge' &&
+      OVERLAY_LINK_NAME.test(name) &&
+      global.some(({ linkIndex }) => linkIndex === index),
+  )
+  const external = listExternalLinks(host).filter(
+    ({ isUp, name }) => isUp && (hasNetwork || !OVERLAY_LINK_NAME.test(name)),
+  )
   const isExternal = ({ linkIndex }: LinkAddress) =>
     external.some(({ index }) => index === linkIndex)
   const nodeLink = addresses.find(({ address }) => address === nodeIp)?.linkIndex

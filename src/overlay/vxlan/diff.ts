@@ -207,7 +207,7 @@ export function chooseRulePriorities(rules: readonly RoutingRule[]): RulePriorit
 }
 
 /** Returns true if the interface name is that of one of the overlay's two VXLAN devices. */
-export function isTunnelDevice(name: string): boolean {
+function isTunnelDevice(name: string): boolean {
   return name === PLAINTEXT_VXLAN_DEVICE.name || name === ENCRYPTED_VXLAN_DEVICE.name
 }
 

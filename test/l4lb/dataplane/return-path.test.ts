@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { addressToHex, uint32ToHex } from '../../../src/kernel/nftables-expr.ts'
 import type { Link } from '../../../src/kernel/routes.ts'
-import { buildReturnPathElements } from '../../../src/l4lb/dataplane/return-path.ts'
+import { buildReturnPathElements, findVipSource } from '../../../src/l4lb/dataplane/return-path.ts'
 import { ip } from '../records.ts'
 
 const NODE_IP = ip('10.98.0.1')
@@ -52,4 +52,12 @@ test('container bridges are not external, not even an overlay bridge with a NIC'
 
 test('a node IP on lo is the source on the links whose routes name it', () => {
   expect(ELEMENTS.get('snat4')).toEqual(new Map([[uint32ToHex(2), addressToHex(NODE_IP)]]))
+})
+
+test('the VTEP is the source for IPv6 VIPs only if an overlay network has IPv6', () => {
+  const vtep = { linkIndex: 8, address: ip('fd01:a::1'), prefixLength: 64, scope: 0 }
+  const gateway = { ...vtep, linkIndex: 6, address: ip('fd01:b::1') }
+  const find = (...addresses: (typeof vtep)[]) =>
+    findVipSource(6, { links: LINKS, addresses, routes: [], nodeIp: NODE_IP })?.address
+  expect([find(vtep), find(vtep, gateway)]).toEqual([undefined, vtep.address])
 })
