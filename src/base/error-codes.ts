@@ -292,6 +292,10 @@ export const GENERAL_ERROR_CODES = {
     hint: 'See the cause, then run the command again; `navstar resolvconf --undo` reverts the changes.',
     effect: 'partial',
   },
+  HOST_RESOLVER_UNVERIFIED: {
+    summary: 'Names do not resolve through navstar, so the host keeps its own resolvers',
+    hint: 'Check the upstreams with `navstar dns query example.com`, and firewalls with `navstar doctor`.',
+  },
   IDENTITY_KEY_INVALID: {
     summary: 'A node key or cluster CA key is not an Ed25519 key',
     hint: 'Private keys are PEM (PKCS #8); the CA’s public key is base64 of 32 bytes.',

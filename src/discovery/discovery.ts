@@ -36,6 +36,7 @@ import { watchNodeIp } from './node-ip.ts'
 import type { DiscoveryContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
+export { type DockerResolverUsers, readDockerResolverUsers } from './docker/docker.ts'
 export { checkServicesFile } from './file/file.ts'
 export type { GossipedLocalTasksBySource, TaskHistory } from './lost-tasks.ts'
 export { indexNodesByMesosAgentId } from './mesos/agent/agent-ids.ts'

@@ -21,12 +21,16 @@ import {
   findDnsListenerRoutesAndRules,
   listResolverEndpoints,
   maintainResolverAddresses,
+  shouldSharePort,
+  toAdvertisedAddress,
 } from './resolver/listen-addresses.ts'
 import { listHostResolverAddresses } from './resolver/resolv-conf.ts'
+import { parseResolvConf } from './resolver/resolv-conf.ts'
 import {
   isNavstarHostResolver,
   planHostResolverChanges,
   pointHostResolverAtNavstar,
+  readTakeoverWallMs,
   repairHostResolverConfig,
   restoreHostResolverConfig,
   uninstallNavstarAsHostResolver,
@@ -56,9 +60,11 @@ export {
   listHostResolverAddresses,
   listResolverEndpoints,
   openTaskNameSeniority,
+  parseResolvConf,
   planHostResolverChanges,
   pointHostResolverAtNavstar,
   publishDnsRecords,
+  readTakeoverWallMs,
   repairHostResolverConfig,
   restoreHostResolverConfig,
   uninstallNavstarAsHostResolver,
@@ -95,7 +101,9 @@ export async function startDns(
     readonly whenJoinSettled?: Promise<void>
   },
 ): Promise<DnsComponent> {
-  await maintainResolverAddresses(ctx, {
+  const running = await readBoundListeners(options, ctx.stateDirectory)
+  const listen = await maintainResolverAddresses(ctx, {
+    sharesPort: shouldSharePort(options.listen, running),
     listen: options.listen,
     allowed: options.allowed ?? [],
     nodeIp,
@@ -105,10 +113,14 @@ export async function startDns(
     { cnames: options.cnames, clusterId },
     { gossip, ownRecords, vips, seniority },
   )
-  const server = await superviseDnsServer(ctx, options, {
-    zoneEntries: zones.entries,
-    whenJoinSettled,
-  })
+  const server = await superviseDnsServer(
+    ctx,
+    { ...options, listen },
+    {
+      zoneEntries: zones.entries,
+      whenJoinSettled,
+    },
+  )
   // Use `Object.assign` instead of spread syntax, which would freeze `server.status` (a getter) at
   // its current value.
   return Object.assign(server, { zones })
@@ -136,6 +148,14 @@ const READ_TIMEOUT_MS = 10_000
  * The result is empty if no server responds.
  */
 export async function readDnsListeners(
+  options: DnsOptions,
+  stateDirectory: string,
+): Promise<DnsServerStatus['listeners']> {
+  const listeners = await readBoundListeners(options, stateDirectory)
+  return listeners.map((each) => ({ ...each, address: toAdvertisedAddress(each.address) }))
+}
+
+async function readBoundListeners(
   { serviceDirectory }: DnsOptions,
   stateDirectory: string,
 ): Promise<DnsServerStatus['listeners']> {

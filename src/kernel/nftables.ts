@@ -86,6 +86,8 @@ export type NftExpression =
     }
   | { readonly expr: 'masquerade' }
   | { readonly expr: 'notrack' }
+  /** Overwrites the source port (offset 0) or the destination port (2), without conntrack. */
+  | { readonly expr: 'setport'; readonly offset: 0 | 2; readonly sreg: NftRegister }
   | {
       readonly expr: 'reject'
       readonly type: 'tcpReset' | 'icmpx'

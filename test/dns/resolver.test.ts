@@ -4,14 +4,16 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
+import { DNS_DEFAULTS } from '../../src/dns/config.ts'
+import { shouldSharePort } from '../../src/dns/resolver/listen-addresses.ts'
 import {
   buildResolvConf,
+  formatNameserver,
   getResolvConfBackupPath,
   parseResolvConf,
   readHostResolvers,
 } from '../../src/dns/resolver/resolv-conf.ts'
 import type { Ip } from '../../src/model/ip.ts'
-import { formatEndpoint } from '../../src/model/vip.ts'
 import { testDirectory } from '../context.ts'
 
 const SERVERS = ['198.51.100.1', '198.51.100.3'] as readonly string[] as readonly Ip[]
@@ -25,20 +27,22 @@ test('parses name servers in order and skips invalid lines', () => {
     '  nameserver\tfd00::2 # trailing',
     'nameserver 10.0.0.3:5353',
     'nameserver [fd00::3]:5353',
-    'nameserver fe80::1%eth0',
+    'nameserver fe80::1%missing0',
+    'nameserver fe80::1%7',
     'nameserver resolver.example.org',
     'nameserver',
     'options timeout:1',
   ].join('\n')
-  expect(parseResolvConf(text).map(formatEndpoint)).toEqual([
+  expect(parseResolvConf(text).map(formatNameserver)).toEqual([
     '10.0.0.2:53',
     '[fd00::2]:53',
     '10.0.0.3:5353',
     '[fd00::3]:5353',
+    '[fe80::1%7]:53',
   ])
 })
 
-test('the generated resolv.conf keeps search domains and options, except trust-ad', () => {
+test('the generated resolv.conf keeps search domains and options, and adds none', () => {
   const former = [
     'domain a.example',
     'search a.example b.example',
@@ -51,7 +55,7 @@ test('the generated resolv.conf keeps search domains and options, except trust-a
   expect(pointed.split('\n').slice(1)).toEqual([
     ...['domain a.example', 'search a.example b.example', 'sortlist 10.0.0.0'],
     ...['nameserver 198.51.100.1', 'nameserver 198.51.100.3'],
-    ...['options ndots:2 attempts:5 timeout:1', ''],
+    ...['options ndots:2 trust-ad', 'options attempts:5', ''],
   ])
   expect(buildResolvConf(pointed, SERVERS)).toBe(pointed)
 })
@@ -59,7 +63,7 @@ test('the generated resolv.conf keeps search domains and options, except trust-a
 test('the host’s resolvers are the original ones and exclude navstar’s addresses', async () => {
   const path = join(testDirectory(), 'resolv.conf')
   const asked = async (...listen: readonly string[]) =>
-    (await readHostResolvers({ listen, resolvConfPath: path })).map(formatEndpoint)
+    (await readHostResolvers({ listen, resolvConfPath: path })).servers.map(formatNameserver)
   expect(await asked()).toEqual([])
   writeFileSync(path, 'nameserver 10.0.0.2\nnameserver 198.51.100.2\nnameserver 10.0.0.2\n')
   expect(await asked()).toEqual(['10.0.0.2:53'])
@@ -71,4 +75,30 @@ test('the host’s resolvers are the original ones and exclude navstar’s addre
   writeFileSync(path, 'nameserver 127.0.0.1\nnameserver ::1\nnameserver 10.0.0.2\n')
   expect(await asked('127.0.0.1:53')).toEqual(['[::1]:53', '10.0.0.2:53'])
   expect(await asked('127.0.0.1:5353', '10.0.0.2:53')).toEqual(['127.0.0.1:53', '[::1]:53'])
+})
+
+test('the host’s resolvers are those that the C library uses, with its transport', async () => {
+  const path = join(testDirectory(), 'resolv.conf')
+  const servers = [1, 2, 3, 4].map((last) => `nameserver 10.0.0.${last}\n`)
+  writeFileSync(path, `${servers.join('')}options rotate use-vc\n`)
+  const found = await readHostResolvers({ listen: [], resolvConfPath: path })
+  expect(found.servers.map(formatNameserver)).toEqual(['10.0.0.1:53', '10.0.0.2:53', '10.0.0.3:53'])
+  expect(found.isTcpOnly).toBe(true)
+})
+
+test('the stub listener of systemd-resolved stays the first name server', () => {
+  const written = parseResolvConf(buildResolvConf('nameserver 127.0.0.53\n', SERVERS))
+  expect(written.map(({ address }) => address)).toEqual(['127.0.0.53', ...SERVERS])
+})
+
+test.for([
+  ['no server runs', undefined, 'listening', true],
+  ['the server has the substitute port', '198.51.100.1:653', 'listening', true],
+  ['the server answers on port 53', '198.51.100.1:53', 'listening', false],
+  ['the host has just booted', '198.51.100.1:53', 'absent', true],
+  ['another program has port 53', '198.51.100.1:53', 'failed', true],
+] as const)('decides whether to leave port 53 free if %s', ([, address, state, isShared]) => {
+  const running = address === undefined ? [] : [{ address, state }]
+  expect(shouldSharePort(DNS_DEFAULTS.listen, running)).toBe(isShared)
+  expect(shouldSharePort(['198.51.100.1:53'], running)).toBe(false)
 })

@@ -8,7 +8,7 @@
 //! | `zone` | `l4lb.thisdcos.directory` | TTL, SOA RDATA in base64, `complete` or `filling` |
 //! | `record` | `web.marathon.l4lb.thisdcos.directory A` | TTL, rotated records, trailing records |
 //! | `alias` | `dclb.thisdcos.directory` | `l4lb.thisdcos.directory` |
-//! | `rule` | `corp.example`, `.` | `10.0.0.2:53,[fd00::2]:5353` |
+//! | `rule` | `corp.example`, `.` | `10.0.0.2:53,[fe80::2%3]:5353`, then `tcp` to rule out UDP |
 //!
 //! The fields of a value are separated by spaces. Records are comma-separated RDATA in base64.
 
@@ -18,7 +18,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 
 use crate::name::DomainName;
-use crate::query::rtype;
+use crate::query::{Transport, rtype};
 use crate::records::AuthoritativeZone;
 use crate::rrset::{RECORD_HEADER_BYTES, RrSet};
 
@@ -51,7 +51,7 @@ pub enum DnsConfigChange {
     /// Maps one domain to another: names in the first are resolved as if they were in the second.
     Alias(DomainName, Option<DomainName>),
     /// Forwards queries for this domain and its subdomains to these upstream servers.
-    Rule(DomainName, Option<Vec<SocketAddr>>),
+    Rule(DomainName, Option<(Vec<SocketAddr>, Transport)>),
 }
 
 impl DnsConfigEntry {
@@ -177,8 +177,24 @@ pub fn format_rrset(set: &RrSet) -> String {
     format!("{} {}{last}", set.ttl(), first.join(","))
 }
 
-fn parse_upstreams(text: &str) -> Option<Vec<SocketAddr>> {
-    text.split(',').map(|server| server.parse().ok()).collect()
+fn parse_upstreams(text: &str) -> Option<(Vec<SocketAddr>, Transport)> {
+    let (servers, transport) = match text.strip_suffix(" tcp") {
+        Some(servers) => (servers, Transport::Tcp),
+        None => (text, Transport::Udp),
+    };
+    let addresses = servers.split(',').map(|server| server.parse().ok());
+    Some((addresses.collect::<Option<_>>()?, transport))
+}
+
+/// Formats the value of a forwarding rule.
+#[must_use]
+pub fn format_upstreams(addresses: &[SocketAddr], transport: Transport) -> String {
+    let addresses: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+    let suffix = match transport {
+        Transport::Udp => "",
+        Transport::Tcp => " tcp",
+    };
+    format!("{}{suffix}", addresses.join(","))
 }
 
 const RTYPES: [(&str, u16); 10] = [

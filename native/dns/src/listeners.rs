@@ -61,7 +61,7 @@ pub enum ListenerState {
 
 /// Returns true if the IP address is assigned to this host. The DNS listeners bind with
 /// `IP_FREEBIND`, which succeeds for any address, so a separate test bind is needed.
-fn is_local(mut address: SocketAddr) -> bool {
+pub(crate) fn is_local(mut address: SocketAddr) -> bool {
     address.set_port(0);
     UdpSocket::bind(address).is_ok()
 }

@@ -14,7 +14,8 @@ use tokio::sync::watch;
 use crate::answer::answer_from_local_records;
 use crate::clock::{monotonic_now, unix_time_seconds};
 use crate::entries::{
-    DnsConfigChange, DnsConfigEntry, format_rrset, format_rtype, format_zone_config,
+    DnsConfigChange, DnsConfigEntry, format_rrset, format_rtype, format_upstreams,
+    format_zone_config,
 };
 use crate::forward::{CacheLookupResult, CachingForwarder, ForwarderLimits, UpstreamServerList};
 use crate::journal::{CurrentDnsConfigProvider, DnsConfigJournal};
@@ -156,8 +157,8 @@ impl DnsServer {
                     .set_suffix(name, to.map(DomainResolutionRule::Alias), now);
             }
             DnsConfigChange::Rule(name, addresses) => {
-                let rule = addresses.map(|addresses| {
-                    let upstreams = self.forwarder.upstreams(&addresses);
+                let rule = addresses.map(|(addresses, transport)| {
+                    let upstreams = self.forwarder.upstreams(&addresses, transport);
                     DomainResolutionRule::Rule(ForwardingRule {
                         addresses,
                         upstreams,
@@ -288,8 +289,8 @@ impl CurrentDnsConfigProvider for Arc<DnsServer> {
                 DnsConfigEntry::new("alias", name.to_string(), to.to_string())
             }
             DomainResolutionRule::Rule(rule) => {
-                let addresses: Vec<_> = rule.addresses.iter().map(ToString::to_string).collect();
-                DnsConfigEntry::new("rule", name.to_string(), addresses.join(","))
+                let value = format_upstreams(&rule.addresses, rule.upstreams.transport);
+                DnsConfigEntry::new("rule", name.to_string(), value)
             }
         });
         let records = records.names().flat_map(|(name, node)| {

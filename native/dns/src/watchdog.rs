@@ -43,16 +43,16 @@ pub async fn feed_systemd_watchdog(listeners: &DnsListeners) {
     }
 }
 
-/// Sends a query for the root name and waits for any response.
+/// Sends a query for the root name and waits for any response. The socket is not connected, because
+/// the daemon's nftables table may change the response's source port to 53.
 async fn probe(address: SocketAddr) -> std::io::Result<()> {
     let socket = UdpSocket::bind(wildcard_bind_address_for(address)).await?;
-    socket.connect(address).await?;
     let mut query = [0; DNS_HEADER_BYTES + 5];
     query[2..4].copy_from_slice(&flag::RD.to_be_bytes());
     query[5] = 1;
     query[DNS_HEADER_BYTES + 2] = 1;
     query[DNS_HEADER_BYTES + 4] = 255; // Class ANY is refused locally, so no upstream is queried.
-    socket.send(&query).await?;
+    socket.send_to(&query, address).await?;
     socket.recv(&mut [0; DNS_HEADER_BYTES]).await?;
     Ok(())
 }

@@ -2,16 +2,23 @@
  * `navstar dns` traces a query or flushes the cache through the daemon. `navstar resolvconf` makes
  * navstar the host's resolver by editing `/etc/resolv.conf` and related files, or restores them.
  */
-import type { DnsOptions } from '../../dns/config.ts'
+import { readFile } from 'node:fs/promises'
+import { errorMessageOf } from '../../base/errors.ts'
+import type { DaemonConfig } from '../../config/config.ts'
+import { type DockerResolverUsers, readDockerResolverUsers } from '../../discovery/discovery.ts'
+import { WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../../dns/config.ts'
 import {
   isNavstarHostResolver,
   type NameExplanation,
+  parseResolvConf,
   planHostResolverChanges,
   pointHostResolverAtNavstar,
   type ResolverFileChange,
+  readTakeoverWallMs,
   repairHostResolverConfig,
   uninstallNavstarAsHostResolver,
 } from '../../dns/dns.ts'
+import { parseEndpoint } from '../../model/endpoint.ts'
 import {
   API_CLIENT_FLAGS,
   alignColumns,
@@ -86,8 +93,8 @@ export const resolvconfCommand: CliCommand = {
     'Shows which files would change: /etc/resolv.conf, and drop-ins that stop systemd-resolved, NetworkManager or',
     'dhclient from bypassing navstar or overwriting that file. Changes nothing without a flag.',
     '',
-    'If navstar does not respond, --write restores the host’s own resolvers and exits with 1. The package runs',
-    '--keep every minute, so the host can still resolve names if navstar fails.',
+    '--write verifies its result. If that fails, it restores the host’s own resolvers and exits with 1. The package',
+    'runs --keep every minute, so the host can still resolve names if navstar fails.',
   ].join('\n'),
   flags: [
     { name: 'write', help: 'Apply the changes' },
@@ -100,37 +107,43 @@ export const resolvconfCommand: CliCommand = {
       name: 'check',
       help: 'Exit with 1 unless this host uses navstar as its resolver and navstar responds',
     },
-    ...CONFIG_FLAGS.filter(({ name }) => ['dns-listen', 'config'].includes(name)),
+    ...CONFIG_FLAGS.filter(({ name }) =>
+      ['dns-listen', 'state-directory', 'config'].includes(name),
+    ),
   ],
   run: runResolvconf,
 }
 
 /** The action of `navstar resolvconf` for each of its flags. `show` runs if no flag is given. */
-const ACTIONS: Readonly<Record<string, (dns: DnsOptions) => Promise<number>>> = {
-  write: async (dns) => {
-    const { answering, changes } = await pointHostResolverAtNavstar(dns)
+const ACTIONS: Readonly<Record<string, (config: DaemonConfig) => Promise<number>>> = {
+  write: async (config) => {
+    const { answering, changes, verified } = await pointHostResolverAtNavstar(config)
     return printLines(
-      ...changes.map(({ path }) => `wrote ${path}`),
+      ...changes.map(describeAppliedChange),
       `This host uses navstar at ${answering.join(', ')}.`,
+      verified,
+      ...(await describeContainersAfterSetup(config)),
     )
   },
-  undo: async (dns) => {
-    const { answering, changes } = await uninstallNavstarAsHostResolver(dns)
+  undo: async (config) => {
+    const containers = await describeContainersAfterRemoval(config)
+    const { answering, changes } = await uninstallNavstarAsHostResolver(config.dns)
     return printLines(
       ...changes.map(({ path }) => `reverted ${path}`),
       answering.length > 0
         ? 'This host uses its own resolvers. navstar still responds to direct queries.'
         : 'This host uses its own resolvers.',
+      ...containers,
     )
   },
-  check: async (dns) => {
+  check: async ({ dns }) => {
     const isPointed = await isNavstarHostResolver(dns)
     const isAnswered = isPointed && (await planHostResolverChanges(dns)).answering.length > 0
     const usage = isAnswered ? 'uses navstar' : 'uses navstar, which does not respond'
     printLines(`This host ${isPointed ? usage : 'does not use navstar'}.`)
     return isAnswered ? 0 : 1
   },
-  show: async (dns) => {
+  show: async ({ dns }) => {
     const { answering, changes } = await planHostResolverChanges(dns)
     const head = answering.length > 0 ? [] : ['navstar is not responding. If it did:', '']
     if (changes.length === 0) return printLines('Nothing to change: this host uses navstar.')
@@ -143,9 +156,9 @@ async function runResolvconf(args: ParsedArgs): Promise<number> {
   if (switches.size > 1)
     return printUsageError('Use only one of --write, --undo, --keep and --check.')
   if (switches.has('keep')) return keep(args)
-  const { dns } = await loadConfig(args)
+  const config = await loadConfig(args)
   const [action = 'show'] = switches
-  return ACTIONS[action]?.(dns) ?? 0
+  return ACTIONS[action]?.(config) ?? 0
 }
 
 /**
@@ -155,11 +168,15 @@ async function runResolvconf(args: ParsedArgs): Promise<number> {
  */
 async function keep(args: ParsedArgs): Promise<number> {
   const changes = await repairHostResolverConfig(
-    async () => (await loadBestEffortConfig(args)).config.dns,
+    async () => (await loadBestEffortConfig(args)).config,
   )
-  for (const { path, text } of changes)
-    console.log(`${text === undefined ? 'reverted' : 'wrote'} ${path}`)
+  for (const change of changes) console.log(describeAppliedChange(change))
   return 0
+}
+
+/** Returns the line that reports a change to a resolver file. */
+export function describeAppliedChange({ path, text }: ResolverFileChange): string {
+  return `${text === undefined ? 'reverted' : 'wrote'} ${path}`
 }
 
 function printLines(...lines: readonly string[]): number {
@@ -172,4 +189,68 @@ function printLines(...lines: readonly string[]): number {
  */
 export function formatResolverFileChange({ path, text = '' }: ResolverFileChange): string {
   return `${path}:\n${text.replaceAll(/^(?=.)/gm, '    ')}`
+}
+
+/** Docker's embedded DNS server. It forwards to the host's name servers as of the container's start. */
+const DOCKER_EMBEDDED_DNS = '127.0.0.11'
+
+/**
+ * Returns the advice for containers that will not use navstar although the host does. Before
+ * `--write`, it shows what to expect.
+ */
+export function describeContainersAfterSetup(config: DaemonConfig): Promise<readonly string[]> {
+  return describeDocker(config, async ({ containers, detachedNetworks }) => {
+    const users = await findContainersUsingNavstar(config, containers)
+    const stale = containers.filter((each) => !users.includes(each)).map(({ name }) => name)
+    const advice = 'These containers need a restart to resolve navstar’s names:'
+    return [
+      ...(stale.length > 0 ? [advice, `  docker restart ${stale.join(' ')}`] : []),
+      ...detachedNetworks.map(
+        ({ name, driver }) =>
+          `warning: containers on the ${driver} network ${name} cannot reach this host. With Docker before 28, they resolve no outside names after their next start, unless you give them a name server with --dns.`,
+      ),
+    ]
+  })
+}
+
+/** Returns the advice for containers that still use navstar. Call it before the removal. */
+export function describeContainersAfterRemoval(config: DaemonConfig): Promise<readonly string[]> {
+  return describeDocker(config, async ({ containers }) => {
+    const names = (await findContainersUsingNavstar(config, containers)).map(({ name }) => name)
+    const advice =
+      'These containers still query navstar, and need a restart to resolve names without it:'
+    return names.length > 0 ? [advice, `  docker restart ${names.join(' ')}`] : []
+  })
+}
+
+async function describeDocker(
+  { docker }: DaemonConfig,
+  describe: (users: DockerResolverUsers) => Promise<readonly string[]>,
+): Promise<readonly string[]> {
+  try {
+    return docker === undefined ? [] : await describe(await readDockerResolverUsers(docker))
+  } catch (error) {
+    if (['ENOENT', 'ECONNREFUSED'].includes((error as NodeJS.ErrnoException).code ?? '')) return []
+    return [`warning: cannot list the containers that need a restart: ${errorMessageOf(error)}`]
+  }
+}
+
+async function findContainersUsingNavstar(
+  { dns }: DaemonConfig,
+  containers: DockerResolverUsers['containers'],
+): Promise<DockerResolverUsers['containers']> {
+  const takeoverWallMs = (await readTakeoverWallMs()) ?? Number.POSITIVE_INFINITY
+  const listen = dns.listen.flatMap((text) => parseEndpoint(text, 0)?.address ?? [])
+  const own = [...WELL_KNOWN_DNS_LISTEN_ADDRESSES, ...listen]
+  const users = []
+  for (const container of containers) {
+    const text = await readFile(container.resolvConfPath, 'utf8').catch(() => '')
+    const servers = parseResolvConf(text).map(({ address }) => address)
+    const isIndirect = servers.every((address) => address === DOCKER_EMBEDDED_DNS)
+    const isUser = isIndirect
+      ? container.startedWallMs > takeoverWallMs
+      : servers.some((address) => own.includes(address))
+    if (isUser) users.push(container)
+  }
+  return users
 }

@@ -28,7 +28,6 @@ import {
   findAgentSystemdUnit,
   readMesosAgentConfigFiles,
 } from '../../discovery/discovery.ts'
-import type { DnsOptions } from '../../dns/config.ts'
 import {
   planHostResolverChanges,
   pointHostResolverAtNavstar,
@@ -38,13 +37,19 @@ import type { NetworkName } from '../../model/network.ts'
 import {
   type CliCommand,
   CONFIG_FLAGS,
+  loadBestEffortConfig,
   loadConfig,
   type ParsedArgs,
   printErrors,
   printUsageError,
 } from '../command.ts'
 import { DEFAULT_CNI_DIRECTORIES, parseNetworkNames } from './cni.ts'
-import { formatResolverFileChange } from './dns.ts'
+import {
+  describeAppliedChange,
+  describeContainersAfterRemoval,
+  describeContainersAfterSetup,
+  formatResolverFileChange,
+} from './dns.ts'
 
 /**
  * The file that lists the directories in which `navstar setup` installed the CNI plugin. `navstar
@@ -278,11 +283,11 @@ export const hostSetupCommand: CliCommand = {
 async function runSetup(args: ParsedArgs): Promise<number> {
   const { switches } = args
   if (switches.size > 1) return printUsageError('Use only one of --write and --undo.')
-  if (switches.has('undo')) return runSteps([undoResolver, ...cniUndoSteps(args)])
+  if (switches.has('undo')) return runSteps([() => undoResolver(args), ...cniUndoSteps(args)])
   const config = await loadConfig(args)
   const isWriting = switches.has('write')
   return runSteps([
-    () => setUpResolver(config.dns, isWriting),
+    () => setUpResolver(config, isWriting),
     () => setUpCni(args, config),
     async () =>
       isWriting ? [] : ['Nothing was changed. To apply the changes: navstar setup --write'],
@@ -308,22 +313,26 @@ async function runSteps(steps: readonly (() => Promise<readonly string[]>)[]): P
   return printErrors(failures)
 }
 
-async function setUpResolver(dns: DnsOptions, isWriting: boolean): Promise<readonly string[]> {
-  if (dns.listen.length === 0) return ['Resolver: skipped, dns-listen is none.']
-  const { answering, changes } = await (isWriting
-    ? pointHostResolverAtNavstar(dns)
-    : planHostResolverChanges(dns))
+async function setUpResolver(config: DaemonConfig, isWriting: boolean): Promise<readonly string[]> {
+  if (config.dns.listen.length === 0) return ['Resolver: skipped, dns-listen is none.']
+  const written = isWriting ? await pointHostResolverAtNavstar(config) : undefined
+  const { answering, changes } = written ?? (await planHostResolverChanges(config.dns))
   const usage = isWriting || changes.length === 0 ? 'uses' : 'would use'
   return [
     answering.length > 0
       ? `Resolver: this host ${usage} navstar at ${answering.join(', ')}.`
       : 'Resolver: navstar is not responding; start it before --write.',
     ...changes.map((each) =>
-      isWriting ? `wrote ${each.path}` : `would write ${formatResolverFileChange(each)}`,
+      isWriting ? describeAppliedChange(each) : `would write ${formatResolverFileChange(each)}`,
     ),
+    ...(written ? [written.verified] : []),
+    ...(await describeContainersAfterSetup(config)),
   ]
 }
 
-async function undoResolver(): Promise<readonly string[]> {
-  return (await restoreHostResolverConfig()).map(({ path }) => `reverted ${path}`)
+async function undoResolver(args: ParsedArgs): Promise<readonly string[]> {
+  const { config } = await loadBestEffortConfig(args)
+  const containers = await describeContainersAfterRemoval(config)
+  const changes = await restoreHostResolverConfig()
+  return [...changes.map(({ path }) => `reverted ${path}`), ...containers]
 }

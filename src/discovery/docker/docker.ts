@@ -197,6 +197,56 @@ async function inspect(docker: Connection, id: string): Promise<DockerContainer 
   return undefined
 }
 
+const resolverSettingsSchema = v.object({
+  Name: v.string(),
+  ResolvConfPath: v.optional(v.string(), ''),
+  State: v.object({ StartedAt: v.string() }),
+  HostConfig: v.object({
+    NetworkMode: v.nullish(v.string()),
+    Dns: v.nullish(v.array(v.string()), []),
+  }),
+})
+
+const networkListSchema = v.array(v.object({ Name: v.string(), Driver: v.string() }))
+
+/** The Docker objects that a change of the host's resolv.conf affects. */
+export interface DockerResolverUsers {
+  /** The running containers that have a network and took their name servers from the host. */
+  readonly containers: readonly {
+    readonly name: string
+    readonly startedWallMs: number
+    /** The container's resolv.conf, as a path on the host. */
+    readonly resolvConfPath: string
+  }[]
+  /** The macvlan and ipvlan networks, whose containers cannot reach their host. */
+  readonly detachedNetworks: readonly { readonly name: string; readonly driver: string }[]
+}
+
+/** Asks Docker for the containers and networks that depend on the host's resolv.conf. */
+export async function readDockerResolverUsers(socketPath: string): Promise<DockerResolverUsers> {
+  const docker = { socketPath, signal: new AbortController().signal }
+  const containers: DockerResolverUsers['containers'][number][] = []
+  for (const { Id } of await listContainers(docker)) {
+    const body = await text(await get(docker, `/containers/${Id}/json`))
+    const { success, output } = v.safeParse(resolverSettingsSchema, JSON.parse(body))
+    // A container that was removed in the meantime yields an error object.
+    if (!success || output.HostConfig.NetworkMode === 'none' || output.HostConfig.Dns.length > 0)
+      continue
+    containers.push({
+      name: output.Name.replace(/^\//, ''),
+      // biome-ignore lint/style/noRestrictedGlobals: this parses a timestamp, and reads no clock.
+      startedWallMs: Date.parse(output.State.StartedAt),
+      resolvConfPath: output.ResolvConfPath,
+    })
+  }
+  const body = await text(await requireOk(await get(docker, '/networks')))
+  const detachedNetworks = v
+    .parse(networkListSchema, JSON.parse(body))
+    .filter(({ Driver }) => Driver === 'macvlan' || Driver === 'ipvlan')
+    .map(({ Name, Driver }) => ({ name: Name, driver: Driver }))
+  return { containers, detachedNetworks }
+}
+
 async function* readEvents(response: IncomingMessage): AsyncGenerator<ContainerEvent> {
   let rest = ''
   for await (const chunk of response.setEncoding('utf8')) {

@@ -1,38 +1,40 @@
 /**
  * The configuration files that navstar installs, in addition to resolv.conf, to become the host's
- * resolver. They direct systemd-resolved to navstar, and stop NetworkManager and dhclient from
- * overwriting resolv.conf. A file is rewritten whenever its text differs from the text here.
+ * resolver. They stop systemd-resolved from reading resolv.conf, and NetworkManager and dhclient
+ * from overwriting it. A file is rewritten whenever its text differs from the text here.
  */
 import { existsSync } from 'node:fs'
-import type { Ip } from '../../model/ip.ts'
 import {
+  belongsToSystemdResolved,
   getResolvConfBackupPath,
   SYSTEMD_RESOLVED_DROP_IN_NAME,
-  SYSTEMD_RESOLVED_UPSTREAMS_PATH,
 } from './resolv-conf.ts'
+import { RESOLVED_LINK_NAME } from './resolved.ts'
 
 /** A configuration file that navstar installs for another program. */
 export interface ResolverDropInFile {
   readonly path: string
-  isNeeded(): boolean
+  /** @param original the resolv.conf that the host would have without navstar */
+  isNeeded(original: string): boolean
   /** The systemd unit to reload after this file changes. Absent if no reload is needed. */
   readonly service?: string
-  text(servers: readonly Ip[]): string
+  text(): string
 }
 
+export const RESOLVED_DROP_IN_PATH: string = `/etc/systemd/resolved.conf.d/${SYSTEMD_RESOLVED_DROP_IN_NAME}`
+
 /**
- * Directs systemd-resolved to navstar, for programs that bypass resolv.conf through D-Bus or
- * `nss-resolve`. The routing domain `~.` sends every query to navstar. Without it, the per-link
- * servers are queried too.
+ * Stops systemd-resolved from taking its global servers from navstar's resolv.conf, which would form
+ * a loop. Any `Domains=` setting has that effect. This one adds to the operator's settings, and
+ * matches no real name.
  *
  * **Source:** resolved.conf(5), systemd-resolved.service(8)
  */
 const RESOLVED: ResolverDropInFile = {
-  path: `/etc/systemd/resolved.conf.d/${SYSTEMD_RESOLVED_DROP_IN_NAME}`,
-  isNeeded: () => existsSync(SYSTEMD_RESOLVED_UPSTREAMS_PATH),
+  path: RESOLVED_DROP_IN_PATH,
+  isNeeded: belongsToSystemdResolved,
   service: 'systemd-resolved',
-  text: (servers) =>
-    lines('[Resolve]', 'DNS=', `DNS=${servers.join(' ')}`, 'Domains=~.', 'DNSOverTLS=no'),
+  text: () => lines('[Resolve]', 'Domains=~navstar.invalid'),
 }
 
 /**
@@ -46,7 +48,14 @@ const NETWORK_MANAGER: ResolverDropInFile = {
   path: '/etc/NetworkManager/conf.d/zz-navstar.conf',
   isNeeded: () => existsSync('/run/NetworkManager') && !existsSync('/run/resolvconf'),
   service: 'NetworkManager',
-  text: () => lines('[main]', 'rc-manager=unmanaged'),
+  text: () =>
+    lines(
+      '[main]',
+      'rc-manager=unmanaged',
+      `[device-${RESOLVED_LINK_NAME}]`,
+      `match-device=interface-name:${RESOLVED_LINK_NAME}`,
+      'managed=0',
+    ),
 }
 
 /**
@@ -65,8 +74,10 @@ const DHCLIENT: ResolverDropInFile = {
       '  make_resolv_conf() {',
       '    [ -n "$new_domain_name_servers$new_dhcp6_name_servers" ] || return 0',
       '    {',
-      '      [ -z "$new_domain_name" ] || echo "search $new_domain_name"',
+      '      domains=$(echo $new_domain_name $new_domain_search $new_dhcp6_domain_search)',
+      '      [ -z "$domains" ] || echo "search $domains"',
       '      for server in $new_domain_name_servers $new_dhcp6_name_servers; do',
+      '        case $server in fe80:*) server=$server%$interface ;; esac',
       '        echo "nameserver $server"',
       '      done',
       `    } >${getResolvConfBackupPath()}.new`,

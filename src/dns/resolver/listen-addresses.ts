@@ -10,6 +10,11 @@
  *
  * The same table drops queries from other machines, unless `dns-allow` lists them. It identifies
  * this host's containers by their link, because the source address of a query can be forged.
+ *
+ * A socket on port 53 of any address would keep dnsmasq, or a container with `-p 53:53`, from binding
+ * the wildcard address. With the default listen addresses, the server therefore binds another port,
+ * and the table rewrites the port in both directions. It does so after the host's input filters and
+ * before its output filters, so firewalls see only port 53.
  */
 
 import type { DaemonContext } from '../../base/context.ts'
@@ -59,8 +64,14 @@ import { addressBitsOf, type Cidr, formatCidr } from '../../model/cidr.ts'
 import { type Endpoint, parseEndpoint } from '../../model/endpoint.ts'
 import { familyOf, type Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
-import type { ServiceAddress } from '../../model/vip.ts'
-import { DNS_PORT, type DnsOptions, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../config.ts'
+import { formatEndpoint, type ServiceAddress } from '../../model/vip.ts'
+import {
+  DNS_DEFAULTS,
+  DNS_PORT,
+  type DnsOptions,
+  WELL_KNOWN_DNS_LISTEN_ADDRESSES,
+} from '../config.ts'
+import type { DnsListenerStatus } from '../server/client.ts'
 
 /**
  * The `rtm_protocol` value that marks the routes for the DNS addresses. navstar's dataplanes and
@@ -99,27 +110,58 @@ const TABLE_NAME = 'navstar-dns'
 /** Runs after IPVS (about 100), so that a VIP that leads to the resolver is filtered too. */
 const PRIORITY_AFTER_NAT = 200
 
-function buildNotrackChains(): NftChain[] {
-  return (['prerouting', 'output'] as const).map((hook) => ({
+/** The port that `navstar-dns` binds in place of 53. It is privileged, so no local user can take it. */
+const SUBSTITUTE_PORT = 653
+
+const SOURCE_PORT_OFFSET = 0
+const DESTINATION_PORT_OFFSET = 2
+type PortOffset = typeof SOURCE_PORT_OFFSET | typeof DESTINATION_PORT_OFFSET
+
+function portToHex(port: number): string {
+  return port.toString(16).padStart(4, '0')
+}
+
+function matchPort(port: number, offset: PortOffset = DESTINATION_PORT_OFFSET): NftRule {
+  return [
+    { expr: 'payload', base: 'transport', offset, length: 2, dreg: FIRST_NFT_REGISTER },
+    { expr: 'cmp', op: 'eq', sreg: FIRST_NFT_REGISTER, bytes: portToHex(port) },
+  ]
+}
+
+/** Returns the rules that change a port of TCP and UDP packets. */
+function buildPortRewriteRules(offset: PortOffset, from: number, to: number): NftRule[] {
+  return (['11', '06'] as const).map((protocol) => [
+    ...matchTransportProtocol(protocol),
+    ...matchPort(from, offset),
+    { expr: 'immediate', dreg: FIRST_NFT_REGISTER, bytes: portToHex(to) },
+    { expr: 'setport', offset, sreg: FIRST_NFT_REGISTER },
+  ])
+}
+
+function buildNotrackChains(isRedirected: boolean): NftChain[] {
+  const hooked = (['prerouting', 'output'] as const).map((hook) => ({
     name: hook,
     hook: filterHook(hook, PRIORITY_RAW),
     rules: UNTRACKED_PREFIXES.flatMap((block) =>
-      (['source', 'destination'] as const).map(
-        (end): NftRule => [...matchRange(end, block), { expr: 'notrack' }],
-      ),
+      (['source', 'destination'] as const).map((end): NftRule => {
+        const isResponse = isRedirected && hook === 'output' && end === 'source'
+        const rest = isResponse ? [gotoChain('responses')] : []
+        return [...matchRange(end, block), { expr: 'notrack' }, ...rest]
+      }),
     ),
   }))
+  const rules = buildPortRewriteRules(SOURCE_PORT_OFFSET, SUBSTITUTE_PORT, DNS_PORT)
+  return isRedirected ? [...hooked, { name: 'responses', rules }] : hooked
 }
 
 /** Returns the chains that drop queries from all clients except local and allowed ones. */
 function buildClientFilterChains(
   listen: readonly Endpoint[],
   allowed: readonly Cidr[],
+  isRedirected: boolean,
 ): NftChain[] {
-  const matchPort = (port: number): NftRule => [
-    { expr: 'payload', base: 'transport', offset: 2, length: 2, dreg: FIRST_NFT_REGISTER },
-    { expr: 'cmp', op: 'eq', sreg: FIRST_NFT_REGISTER, bytes: port.toString(16).padStart(4, '0') },
-  ]
+  const accept = isRedirected ? gotoChain('queries') : ACCEPT
+  const rewrite = buildPortRewriteRules(DESTINATION_PORT_OFFSET, DNS_PORT, SUBSTITUTE_PORT)
   // Every packet to the host passes the base chain, so it compares only the port.
   const ports = [...new Set(listen.map(({ port }) => port))]
   const toPorts = ports.map((port) => [...matchPort(port), gotoChain('listeners')])
@@ -133,9 +175,9 @@ function buildClientFilterChains(
     ])
   })
   const clients = [
-    [...matchInterfaceName('iifname', 'lo'), ACCEPT],
-    ...matchContainerLinks([ACCEPT]),
-    ...allowed.map((range) => [...matchRange('source', range), ACCEPT]),
+    [...matchInterfaceName('iifname', 'lo'), accept],
+    ...matchContainerLinks([accept]),
+    ...allowed.map((range) => [...matchRange('source', range), accept]),
     COUNT_AND_DROP,
   ]
   return [
@@ -146,6 +188,7 @@ function buildClientFilterChains(
     },
     { name: 'listeners', rules: toListeners },
     { name: 'clients', rules: clients },
+    ...(isRedirected ? [{ name: 'queries', rules: rewrite }] : []),
   ]
 }
 
@@ -195,17 +238,21 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
   constructor(
     kernel: Pick<NetworkNamespaceHandle, 'routes' | 'nftables'>,
     options: DnsListenAddressOptions,
+    isRedirected = false,
   ) {
     const listen = options.listen.flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
-    const exposed = listen.filter(isReachableFromOtherHosts)
+    const substitutes = isRedirected ? listen.map(withSubstitutePort) : []
+    const exposed = [...listen, ...substitutes].filter(isReachableFromOtherHosts)
     this.#kernel = kernel
     this.#nodeIp = options.nodeIp
     this.#needsRoutes = listen
       .flatMap(({ address }) => expandWildcardAddress(address))
       .some(isResolverAddress)
     const chains = [
-      ...(this.#needsRoutes ? buildNotrackChains() : []),
-      ...(exposed.length > 0 ? buildClientFilterChains(exposed, options.allowed ?? []) : []),
+      ...(this.#needsRoutes ? buildNotrackChains(isRedirected) : []),
+      ...(exposed.length > 0
+        ? buildClientFilterChains(exposed, options.allowed ?? [], isRedirected)
+        : []),
     ]
     this.#structure = { name: TABLE_NAME, sets: { uplinks: UPLINKS_NFT_SET }, chains }
   }
@@ -322,6 +369,37 @@ export interface DnsListenAddressOptions extends Pick<DnsOptions, 'listen' | 'al
   readonly nodeIp?: () => Ip | undefined
   /** The path of the host's network namespace. Defaults to the namespace of this process. */
   readonly namespace?: string
+  /** If true, the server is expected on a substitute port, provided that the kernel has nf_tables. */
+  readonly sharesPort?: boolean
+}
+
+function withSubstitutePort({ address }: Endpoint): Endpoint {
+  return { address, port: SUBSTITUTE_PORT }
+}
+
+/**
+ * Returns true if `navstar-dns` should leave port 53 to other programs. An operator's own listen
+ * addresses are bound as given. A server that already answers on port 53 keeps that port until the
+ * next boot, so that neither an upgrade nor its rollback loses a query.
+ *
+ * @param running the listeners of the running server, with the ports that it has bound
+ */
+export function shouldSharePort(
+  listen: readonly string[],
+  running: readonly DnsListenerStatus[],
+): boolean {
+  if (listen.join() !== DNS_DEFAULTS.listen.join()) return false
+  if (running.some(({ address }) => address !== toAdvertisedAddress(address))) return true
+  return !running.some(
+    ({ address, state }) => listen.includes(address) && ['starting', 'listening'].includes(state),
+  )
+}
+
+/** Returns the address at which clients reach a listener: `198.51.100.1:53` for its substitute port. */
+export function toAdvertisedAddress(bound: string): string {
+  const endpoint = parseEndpoint(bound)
+  if (endpoint?.port !== SUBSTITUTE_PORT || !isResolverAddress(endpoint.address)) return bound
+  return formatEndpoint({ address: endpoint.address, port: DNS_PORT })
 }
 
 const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 10_000, maxShare: 1 } as const
@@ -332,16 +410,23 @@ const MAX_BACKOFF_MS = 30_000
  * `ctx.scope` closes. Closing the scope does not remove them. Returns after the first attempt; a
  * failure is logged and retried.
  *
+ * @returns the addresses that `navstar-dns` must bind
  * @throws NavstarError `NATIVE_MISSING`
  */
 export async function maintainResolverAddresses(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
   options: DnsListenAddressOptions,
-): Promise<void> {
+): Promise<readonly string[]> {
   const { clock, random, scope } = ctx
   const log = ctx.log.child('dns')
   const kernel = scope.own(await openNamespace(options.namespace, TABLE_NAME))
-  const target = new AddressSync(kernel, options)
+  const isRedirected =
+    options.sharesPort === true &&
+    (await kernel.nftables.generation().then(
+      () => true,
+      () => false,
+    ))
+  const target = new AddressSync(kernel, options, isRedirected)
   const loop = createReconciler({ clock, random, log }, target, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
@@ -355,6 +440,9 @@ export async function maintainResolverAddresses(
   })
   loop.start(scope)
   await loop.waitUntilApplied().catch(() => undefined) // The reconciler has logged the error.
+  if (!isRedirected) return options.listen
+  const listen = options.listen.flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
+  return listen.map(withSubstitutePort).map(formatEndpoint)
 }
 
 /**

@@ -1,47 +1,89 @@
 /**
  * Parses and generates resolv.conf, and finds the resolvers that the host would use without
  * navstar. They are the default upstreams of `navstar-dns`. Once navstar has replaced
- * /etc/resolv.conf, they are read from its backup, or from the runtime files of systemd-resolved or
- * NetworkManager.
+ * /etc/resolv.conf, they are read from its backup, or from the runtime files of NetworkManager. On
+ * a host with systemd-resolved, the upstream is its stub listener, which applies the per-link
+ * domains, DNSSEC and DNS over TLS.
  *
  * **Source:** resolv.conf(5)
  */
 
 import { readFileSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
+import { findListeners } from '../../kernel/listeners.ts'
 import { type Endpoint, isSameEndpoint, parseEndpoint } from '../../model/endpoint.ts'
-import type { Ip } from '../../model/ip.ts'
+import { type Ip, isLoopback, isWildcard } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
 import { isResolverAddress } from './listen-addresses.ts'
 
 const HEADER = '# Written by navstar'
 
-/** The resolv.conf options, as in DC/OS: a one-second timeout per server, and three attempts. */
-const OPTIONS = ['timeout:1', 'attempts:3']
+/** The C library ignores further `nameserver` lines. **Source:** resolv.h (MAXNS) */
+export const MAX_NAMESERVERS = 3
 
-/** Returns the name servers in order. Lines without a valid address are skipped. */
-export function parseResolvConf(text: string): readonly Endpoint[] {
+/** A name server of the host. */
+export interface Nameserver extends Endpoint {
+  /** The index of the link on which a link-local address is valid. */
+  readonly scopeId?: number
+}
+
+/**
+ * Returns the name servers in order. Lines without a valid address are skipped, and so is a
+ * link-local address whose link does not exist.
+ */
+export function parseResolvConf(text: string): readonly Nameserver[] {
   return findDirectives(text, 'nameserver').flatMap(([server = '']) => {
-    return parseEndpoint(server, DNS_PORT) ?? []
+    const [address = '', link] = server.split('%')
+    const endpoint = parseEndpoint(address, DNS_PORT)
+    if (endpoint === undefined || link === undefined) return endpoint ?? []
+    const scopeId = /^\d+$/.test(link) ? Number(link) : findIpv6LinkIndex(link)
+    return scopeId === undefined ? [] : { ...endpoint, scopeId }
   })
 }
 
-/** Returns a resolv.conf for `servers` that keeps the search domains and options of `original`. */
+/** Formats a name server for `navstar-dns`, such as `10.0.0.2:53` or `[fe80::1%2]:53`. */
+export function formatNameserver(server: Nameserver): string {
+  const { address, scopeId, port } = server
+  return scopeId ? `[${address}%${scopeId}]:${port}` : formatEndpoint(server)
+}
+
+function findIpv6LinkIndex(link: string): number | undefined {
+  const rows = readTextOrEmptySync('/proc/self/net/if_inet6').split('\n')
+  const [, hexIndex] = rows.map((row) => row.split(/\s+/)).find((row) => row[5] === link) ?? []
+  return hexIndex === undefined ? undefined : Number.parseInt(hexIndex, 16)
+}
+
+/**
+ * Returns a resolv.conf for `servers` that keeps the search domains and options of `original`. It
+ * adds no option: musl, for example, takes `timeout` as the limit for all attempts together.
+ *
+ * The stub listener of systemd-resolved stays first, so the host's own lookups do not change.
+ * Container runtimes omit that loopback address from their copy of the file.
+ */
 export function buildResolvConf(original: string, servers: readonly Ip[]): string {
-  // The `trust-ad` option is dropped. It declares that the host's original resolver is trusted to
-  // validate DNSSEC, and must not carry over to navstar.
-  const options = findDirectives(original, 'options')
-    .flat()
-    .filter((option) => option !== 'trust-ad')
-  const isUnset = (option: string) => !options.some((own) => optionName(own) === optionName(option))
+  const stub = parseResolvConf(original).find(({ address }) => isSystemdResolvedStub(address))
+  const named = [...(stub ? [stub.address] : []), ...servers].slice(0, MAX_NAMESERVERS)
+  const linesOf = (pattern: RegExp) => original.split('\n').filter((line) => pattern.test(line))
   const lines = [
-    `${HEADER}, through which every name goes. "navstar resolvconf --undo" brings back what was here.`,
-    ...original.split('\n').filter((line) => /^(search|domain|sortlist)\s/.test(line)),
-    ...servers.map((server) => `nameserver ${server}`),
-    `options ${[...options, ...OPTIONS.filter(isUnset)].join(' ')}`,
+    `${HEADER}. "navstar resolvconf --undo" restores the original file.`,
+    ...linesOf(/^(search|domain|sortlist)\s/),
+    ...named.map((server) => `nameserver ${server}`),
+    ...linesOf(/^options\s/),
   ]
   return `${lines.join('\n')}\n`
+}
+
+/** Returns the domains of all `search` and `domain` lines, without a trailing dot. */
+export function findSearchDomains(text: string): readonly string[] {
+  const domains = [...findDirectives(text, 'search'), ...findDirectives(text, 'domain')].flat()
+  return domains.filter((domain) => /^\w/.test(domain)).map((domain) => domain.replace(/\.$/, ''))
+}
+
+/** Returns true if this resolv.conf leads to systemd-resolved, or was written by it. */
+export function belongsToSystemdResolved(text: string): boolean {
+  const hasStub = parseResolvConf(text).some(({ address }) => isSystemdResolvedStub(address))
+  return hasStub || /^#.*managed by man:systemd-resolved/.test(text)
 }
 
 /** Returns true if navstar, in any version, generated this resolv.conf content. */
@@ -57,10 +99,6 @@ function findDirectives(text: string, keyword: string): readonly (readonly strin
     .flatMap(([first, ...values]) => (first === keyword ? [values] : []))
 }
 
-function optionName(option: string): string {
-  return option.split(':')[0] ?? option
-}
-
 /** The resolver configuration file that the C library reads. */
 export const RESOLV_CONF_PATH = '/etc/resolv.conf'
 
@@ -68,15 +106,14 @@ export const RESOLV_CONF_PATH = '/etc/resolv.conf'
 export const SYSTEMD_RESOLVED_UPSTREAMS_PATH = '/run/systemd/resolve/resolv.conf'
 /** NetworkManager keeps this file current even when it does not manage /etc/resolv.conf. */
 const NETWORK_MANAGER_CONF = '/run/NetworkManager/no-stub-resolv.conf'
+/** The same, but with the local server, such as dnsmasq, that NetworkManager is set up to use. */
+const NETWORK_MANAGER_STUB_CONF = '/run/NetworkManager/resolv.conf'
 
 /** The file name of navstar's systemd-resolved drop-in. It sorts last, so it takes precedence. */
 export const SYSTEMD_RESOLVED_DROP_IN_NAME = 'zz-navstar.conf'
 const RESOLVED_CONF = '/etc/systemd/resolved.conf'
 
-/**
- * The stub listeners of systemd-resolved. They forward to navstar, so using them as upstreams would
- * create a loop.
- */
+/** The stub listeners of systemd-resolved. */
 const STUBS: readonly string[] = ['127.0.0.53', '127.0.0.54']
 
 /**
@@ -87,30 +124,58 @@ export function getResolvConfBackupPath(path: string = RESOLV_CONF_PATH): string
   return `${path}.before-navstar`
 }
 
+/** The resolvers that the host would use without navstar. */
+export interface HostResolvers {
+  /** In order of preference. Empty if the host has no resolver. */
+  readonly servers: readonly Nameserver[]
+  /** True if the host never queries them over UDP (`options use-vc`). */
+  readonly isTcpOnly: boolean
+}
+
 /**
- * Returns the host's own resolvers in order of preference. Each call reads a few small files, so it
- * reflects a renewed DHCP lease. Addresses on which navstar listens are excluded, and the list is
- * empty if the host has no resolver.
+ * Returns the host's own resolvers, without the addresses on which navstar listens. Each call reads
+ * a few small files, so it reflects a renewed DHCP lease.
  */
 export async function readHostResolvers({
   listen,
   resolvConfPath,
-}: Pick<DnsOptions, 'listen' | 'resolvConfPath'>): Promise<readonly Endpoint[]> {
-  const named = parseResolvConf(await readOriginalResolvConf(resolvConfPath))
-  const servers = named.some(({ address }) => isSystemdResolvedStub(address))
-    ? [
-        ...(await readResolvedGlobalServers()),
-        ...parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH)),
-      ]
-    : named
+}: Pick<DnsOptions, 'listen' | 'resolvConfPath'>): Promise<HostResolvers> {
+  const original = await readOriginalResolvConf(resolvConfPath)
   const own = listen.flatMap((text) => parseEndpoint(text, DNS_PORT) ?? [])
-  const upstreams = servers.filter(
-    (server) =>
-      !isResolverAddress(server.address) &&
-      !isSystemdResolvedStub(server.address) &&
-      !own.some((listener) => isSameEndpoint(listener, server)),
-  )
-  return [...new Map(upstreams.map((each) => [formatEndpoint(each), each])).values()]
+  const isOwn = (server: Endpoint) =>
+    isResolverAddress(server.address) || own.some((listener) => isSameEndpoint(listener, server))
+  const named = parseResolvConf(original)
+  const hasStub = named.some(({ address }) => isSystemdResolvedStub(address))
+  let candidates = named
+  if (named.length === 0 && !own.some(({ address }) => isWildcard(address)))
+    candidates = await findDefaultNameserver()
+  else if (hasStub && (await doesResolvedForwardEverything()))
+    candidates = [
+      ...(await readResolvedGlobalServers()),
+      ...parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH)),
+    ]
+  const upstreams = candidates.filter((server) => !isOwn(server)).slice(0, MAX_NAMESERVERS)
+  return {
+    servers: [...new Map(upstreams.map((each) => [formatNameserver(each), each])).values()],
+    isTcpOnly: findDirectives(original, 'options').flat().includes('use-vc'),
+  }
+}
+
+/** Without a `nameserver` line, the C library queries 127.0.0.1. Returns it if a server runs there. */
+async function findDefaultNameserver(): Promise<readonly Nameserver[]> {
+  const address = '127.0.0.1' as Ip
+  const listeners = await findListeners('udp', DNS_PORT)
+  const isServed = listeners.some((each) => each.address === address || isWildcard(each.address))
+  return isServed ? [{ address, port: DNS_PORT }] : []
+}
+
+/**
+ * Returns true while systemd-resolved still has the drop-in of the previous version, which sends
+ * every query to navstar. Its stub listener as an upstream would then form a loop.
+ */
+async function doesResolvedForwardEverything(): Promise<boolean> {
+  const dropIn = await readTextOrEmpty(`${RESOLVED_CONF}.d/${SYSTEMD_RESOLVED_DROP_IN_NAME}`)
+  return /^DNS=/m.test(dropIn)
 }
 
 /** Returns the resolv.conf that the host would have without navstar, or '' if there is none. */
@@ -120,7 +185,10 @@ export async function readOriginalResolvConf(path: string = RESOLV_CONF_PATH): P
     ? await readTextOrEmpty(getResolvConfBackupPath(path))
     : text
   if (!original.startsWith('# Generated by NetworkManager')) return original
-  return (await readTextOrEmpty(NETWORK_MANAGER_CONF)) || original
+  const hasStub = parseResolvConf(original).some(({ address }) => isLoopback(address))
+  return (
+    (await readTextOrEmpty(hasStub ? NETWORK_MANAGER_STUB_CONF : NETWORK_MANAGER_CONF)) || original
+  )
 }
 
 /** Returns true for the address of a stub listener of systemd-resolved. */
@@ -130,7 +198,7 @@ export function isSystemdResolvedStub(address: Ip): boolean {
 
 /**
  * Reads the global `DNS=` servers from the operator's systemd-resolved configuration, which
- * navstar's drop-in overrides.
+ * the drop-in of the previous version overrides.
  */
 async function readResolvedGlobalServers(): Promise<readonly Endpoint[]> {
   const folder = `${RESOLVED_CONF}.d`
@@ -150,8 +218,12 @@ async function readResolvedGlobalServers(): Promise<readonly Endpoint[]> {
 
 /** Returns '' for a missing or unreadable file, which the C library also treats as empty. */
 export async function readTextOrEmpty(path: string): Promise<string> {
+  return readTextOrEmptySync(path) // An asynchronous read would wake the daemon four times.
+}
+
+function readTextOrEmptySync(path: string): string {
   try {
-    return readFileSync(path, 'utf8') // An asynchronous read would wake the daemon four times.
+    return readFileSync(path, 'utf8')
   } catch {
     return ''
   }

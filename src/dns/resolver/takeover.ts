@@ -4,12 +4,12 @@
  *
  * `/etc/resolv.conf` is replaced by a regular file even if it was a symlink, so that containers
  * copy addresses which they can reach. The original is kept next to it as a backup. Only addresses
- * that respond to a probe are written, and if none responds, the original is restored.
+ * that respond to a probe are written, and if none responds or the result fails the tests in
+ * `verify.ts`, the original is restored.
  */
-import { Resolver } from 'node:dns/promises'
 import { existsSync } from 'node:fs'
-import { copyFile, link, lstat, mkdir, open, rename, rm } from 'node:fs/promises'
-import { dirname } from 'node:path'
+import { copyFile, link, lstat, mkdir, open, rename, rm, stat } from 'node:fs/promises'
+import { dirname, join } from 'node:path'
 import { NavstarError } from '../../base/errors.ts'
 import { execCommand } from '../../base/exec.ts'
 import { replaceFile } from '../../base/files.ts'
@@ -17,25 +17,49 @@ import { parseEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
-import { RESOLV_CONF_MANAGED_MARKER_PATH, RESOLVER_DROP_IN_FILES } from './drop-ins.ts'
+import { listServedDomains } from '../zones/zones.ts'
+import {
+  RESOLV_CONF_MANAGED_MARKER_PATH,
+  RESOLVED_DROP_IN_PATH,
+  RESOLVER_DROP_IN_FILES,
+} from './drop-ins.ts'
 import { expandWildcardAddress, removeResolverAddresses } from './listen-addresses.ts'
 import {
+  belongsToSystemdResolved,
   buildResolvConf,
   getResolvConfBackupPath,
   isSystemdResolvedStub,
   isWrittenByNavstar,
+  MAX_NAMESERVERS,
   parseResolvConf,
   RESOLV_CONF_PATH,
   readOriginalResolvConf,
   readTextOrEmpty,
   SYSTEMD_RESOLVED_UPSTREAMS_PATH,
 } from './resolv-conf.ts'
+import {
+  hasResolvedLink,
+  isResolvedListening,
+  removeResolvedLink,
+  routeDomainsInResolved,
+} from './resolved.ts'
+import {
+  findForeignServer,
+  findResolvableNames,
+  servesNavstarZones,
+  verifyResolution,
+} from './verify.ts'
 
-/**
- * The addresses on which navstar serves DNS, and a zone whose SOA record can be queried to test
- * that they respond.
- */
-type TakeoverOptions = Pick<DnsOptions, 'listen' | 'zone'>
+/** The parts of the daemon's configuration that determine the host's resolver configuration. */
+export interface TakeoverConfig {
+  readonly dns: DnsOptions
+  readonly gossip: { readonly stateDirectory: string; readonly clusterId?: string }
+}
+
+type TakeoverOptions = Pick<DnsOptions, 'listen'>
+
+/** The directory of the package's `navstar-dns`. Only the daemon's command line names it. */
+const PACKAGED_SERVER_DIRECTORY = '/var/lib/navstar-dns'
 
 /** The planned or completed changes to the host's resolver configuration. */
 export interface HostResolverChanges {
@@ -47,11 +71,6 @@ export interface HostResolverChanges {
   readonly changes: readonly ResolverFileChange[]
 }
 
-/** The C library ignores further `nameserver` lines. **Source:** resolv.h (MAXNS) */
-const MAX_NAMESERVERS = 3
-
-const PROBE = { timeout: 1_000, maxTimeout: 1_000, tries: 3 } as const
-
 /**
  * Returns the file changes that would make navstar this host's DNS resolver, without applying them.
  */
@@ -62,63 +81,130 @@ export async function planHostResolverChanges(dns: TakeoverOptions): Promise<Hos
 }
 
 /**
- * Points the host's resolver at navstar. If navstar does not respond, restores the original
- * configuration and throws.
+ * Points the host's resolver at navstar, and verifies the result. If navstar does not respond or
+ * the verification fails, restores the original configuration and throws.
  *
- * @throws NavstarError `DNS_TIMEOUT`, `HOST_RESOLVER_REFUSED`
+ * @returns the changes, and a sentence on what was verified
+ * @throws NavstarError `DNS_TIMEOUT`, `HOST_RESOLVER_REFUSED`, `HOST_RESOLVER_UNVERIFIED`
  */
 export async function pointHostResolverAtNavstar(
-  dns: TakeoverOptions,
-): Promise<HostResolverChanges> {
-  const plan = await planHostResolverChanges(dns)
-  if (plan.answering.length > 0) {
-    await applyChanges(plan.changes)
-    return plan
+  config: TakeoverConfig,
+): Promise<HostResolverChanges & { readonly verified: string }> {
+  const { dns, gossip } = config
+  const { answering, changes } = await planHostResolverChanges(dns)
+  if (answering.length === 0) {
+    await restoreHostResolverConfig()
+    throw new NavstarError('DNS_TIMEOUT', { attempt: `ask ${dns.listen.join(', ')}` })
   }
-  await restoreHostResolverConfig()
-  throw new NavstarError('DNS_TIMEOUT', { attempt: `ask ${dns.listen.join(', ')}` })
+  const ownDirectory = dns.serviceDirectory ?? join(gossip.stateDirectory, 'dns')
+  const foreign = await findForeignServer(answering, [ownDirectory, PACKAGED_SERVER_DIRECTORY])
+  if (foreign !== undefined)
+    throw new NavstarError('HOST_RESOLVER_UNVERIFIED', {
+      attempt: `ask ${foreign}`,
+      cause: `the server that answers is not the navstar-dns in ${ownDirectory}`,
+      hint: 'Nothing was changed. Run this command as root, with the state directory of the daemon. To find the other server: ss -lnup',
+    })
+  const original = await readOriginalResolvConf()
+  const names = await findResolvableNames(original)
+  try {
+    await routeOwnDomains(config, answering)
+    await applyChanges(changes)
+    const { failure, containerSkipReason } = await verifyResolution(answering, names)
+    const cause = failure ?? (await findLoopThroughResolved(original, answering))
+    if (cause !== undefined)
+      throw new NavstarError('HOST_RESOLVER_UNVERIFIED', { attempt: 'verify the result', cause })
+    const verified = containerSkipReason
+      ? `Verified from this host, but not from a container: ${containerSkipReason}`
+      : 'Verified from this host and from a container’s position.'
+    return { answering, changes, verified }
+  } catch (error) {
+    await restoreHostResolverConfig()
+    throw error
+  }
+}
+
+/** Describes the fault if systemd-resolved has taken its servers from navstar's resolv.conf. */
+async function findLoopThroughResolved(
+  original: string,
+  servers: readonly Ip[],
+): Promise<string | undefined> {
+  if (!belongsToSystemdResolved(original)) return undefined
+  const upstreams = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
+  if (!upstreams.some(({ address }) => servers.includes(address))) return undefined
+  return 'systemd-resolved sends all queries to navstar, which sends them back'
 }
 
 /**
- * Points resolv.conf at navstar again if another program overwrote the file. If navstar's DNS
- * server does not respond, restores the host's original name servers instead.
+ * Routes navstar's zones, and the domains that have a `dns-upstream` rule, from systemd-resolved to
+ * navstar. Does nothing on a host without systemd-resolved.
  *
- * @param readOptions returns the DNS settings; called only if the operator has made navstar the
+ * @throws NavstarError `HOST_RESOLVER_REFUSED`
+ */
+async function routeOwnDomains(
+  { dns, gossip }: TakeoverConfig,
+  servers: readonly Ip[],
+): Promise<void> {
+  if (!belongsToSystemdResolved(await readOriginalResolvConf()) && !(await isResolvedListening()))
+    return
+  const forwarded = (dns.upstreams ?? []).map(({ below }) => below).filter((each) => each !== '.')
+  const domains = new Set([...listServedDomains(gossip.clusterId), ...forwarded])
+  await routeDomainsInResolved(servers, [...domains]).catch((cause: unknown) => {
+    const attempt = 'route the zones of navstar in systemd-resolved'
+    throw new NavstarError('HOST_RESOLVER_REFUSED', { attempt, cause })
+  })
+}
+
+/** Returns the wall time at which navstar became the host's resolver, or undefined if it is not. */
+export async function readTakeoverWallMs(): Promise<number | undefined> {
+  return (await stat(RESOLV_CONF_MANAGED_MARKER_PATH).catch(() => undefined))?.mtimeMs
+}
+
+/**
+ * Points resolv.conf at navstar again if another program overwrote the file, and updates its search
+ * domains and the other files. If navstar's DNS server does not respond, restores the host's original name servers instead.
+ *
+ * @param readConfig returns the settings; called only if the operator has made navstar the
  * host's resolver
  * @returns the changes that were made
  * @throws NavstarError `HOST_RESOLVER_REFUSED`
  */
 export async function repairHostResolverConfig(
-  readOptions: () => Promise<TakeoverOptions>,
+  readConfig: () => Promise<TakeoverConfig>,
 ): Promise<readonly ResolverFileChange[]> {
   if (!existsSync(RESOLV_CONF_MANAGED_MARKER_PATH)) return []
-  const dns = await readOptions()
+  const config = await readConfig()
   const text = await readTextOrEmpty(RESOLV_CONF_PATH)
-  // First test the name servers that navstar wrote to resolv.conf; if one responds, no repair is
-  // needed. They can differ from the configured addresses, for example if the configuration file
+  // First test the name servers that navstar wrote to resolv.conf; if one responds, they are
+  // kept. They can differ from the configured addresses, for example if the configuration file
   // has become invalid since the daemon started.
-  const listen = isWrittenByNavstar(text) ? parseResolvConf(text).map(formatEndpoint) : []
-  if ((await probeNameservers({ ...dns, listen })).length > 0) return []
-  const plan = await planHostResolverChanges(dns)
+  const named = isWrittenByNavstar(text) ? parseResolvConf(text) : []
+  const written = {
+    listen: named.filter(({ address }) => !isSystemdResolvedStub(address)).map(formatEndpoint),
+  }
+  const isAnswered = (await probeNameservers(written)).length > 0
+  const servers = isAnswered ? listNameservers(written) : await probeNameservers(config.dns)
   const changes =
-    plan.answering.length > 0
-      ? plan.changes
+    servers.length > 0
+      ? await planTakeoverChanges(servers)
       : (await planUndoChanges()).filter(({ path }) => path !== RESOLV_CONF_MANAGED_MARKER_PATH)
   // Check again that navstar should still be the host's resolver. The test queries can take
   // seconds, and the operator may have run `navstar resolvconf --undo` in the meantime.
   if (!existsSync(RESOLV_CONF_MANAGED_MARKER_PATH)) return []
+  if (servers.length > 0) await routeOwnDomains(config, servers)
   await applyChanges(changes)
+  if (servers.length === 0) await removeResolvedLink()
   return changes
 }
 
 /**
- * Restores the original resolv.conf and removes the drop-ins.
+ * Restores the original resolv.conf and removes the drop-ins and the link for systemd-resolved.
  *
  * @throws NavstarError `HOST_RESOLVER_REFUSED`
  */
 export async function restoreHostResolverConfig(): Promise<readonly ResolverFileChange[]> {
   const changes = await planUndoChanges()
   await applyChanges(changes)
+  await removeResolvedLink()
   return changes
 }
 
@@ -137,7 +223,7 @@ export async function uninstallNavstarAsHostResolver(
   return { answering, changes }
 }
 
-/** Returns true if all lookups of this host go to navstar, directly or through systemd-resolved. */
+/** Returns true if this host resolves navstar's names, directly or through systemd-resolved. */
 export async function isNavstarHostResolver(dns: TakeoverOptions): Promise<boolean> {
   const servers = listNameservers(dns)
   const isOurs = (address: Ip) => servers.includes(address)
@@ -145,9 +231,8 @@ export async function isNavstarHostResolver(dns: TakeoverOptions): Promise<boole
     ({ address }) => address,
   )
   if (!named.some(isSystemdResolvedStub)) return named.length > 0 && named.every(isOurs)
-  // The host resolves through systemd-resolved, so check whether its first upstream is navstar.
-  // With navstar's drop-in file installed, systemd-resolved lists navstar first and sends it all
-  // queries.
+  if (await hasResolvedLink()) return true
+  // The operator, or the previous version, may have made navstar systemd-resolved's only upstream.
   const [first] = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
   return first !== undefined && isOurs(first.address)
 }
@@ -162,22 +247,8 @@ function listNameservers({ listen }: TakeoverOptions): readonly Ip[] {
 
 async function probeNameservers(dns: TakeoverOptions): Promise<readonly Ip[]> {
   const servers = listNameservers(dns)
-  const answers = await Promise.all(servers.map((server) => probeNameserver(server, dns.zone)))
+  const answers = await Promise.all(servers.map(servesNavstarZones))
   return servers.filter((_, index) => answers[index]).slice(0, MAX_NAMESERVERS)
-}
-
-/**
- * True if `server` answers a query for one of navstar's own zones, which needs no upstream server.
- */
-async function probeNameserver(server: Ip, zone: string): Promise<boolean> {
-  const resolver = new Resolver(PROBE)
-  resolver.setServers([server])
-  try {
-    await resolver.resolveSoa(zone)
-    return true
-  } catch (error) {
-    return ['ENODATA', 'ENOTFOUND'].includes((error as NodeJS.ErrnoException).code ?? '')
-  }
 }
 
 /** A change to a file. If `text` is absent, the file is removed or restored from its backup. */
@@ -190,14 +261,20 @@ const FILE_MODE = 0o644
 
 /** Returns the files whose content must change for the host to use `servers`. */
 async function planTakeoverChanges(servers: readonly Ip[]): Promise<readonly ResolverFileChange[]> {
+  const original = await readOriginalResolvConf()
   const wanted = [
-    ...RESOLVER_DROP_IN_FILES.filter((each) => each.isNeeded()).map((each) => {
-      return { path: each.path, text: each.text(servers) }
-    }),
-    { path: RESOLV_CONF_PATH, text: buildResolvConf(await readOriginalResolvConf(), servers) },
+    ...RESOLVER_DROP_IN_FILES.filter(({ isNeeded }) => isNeeded(original)).map(
+      ({ path, text }) => ({ path, text: text() }),
+    ),
+    { path: RESOLV_CONF_PATH, text: buildResolvConf(original, servers) },
   ]
   const texts = await Promise.all(wanted.map(({ path }) => readTextOrEmpty(path)))
-  return wanted.filter(({ text }, index) => text !== texts[index])
+  // If resolv.conf bypasses systemd-resolved, that service may depend on the file for its servers.
+  const isObsolete = !belongsToSystemdResolved(original) && existsSync(RESOLVED_DROP_IN_PATH)
+  return [
+    ...(isObsolete ? [{ path: RESOLVED_DROP_IN_PATH }] : []),
+    ...wanted.filter(({ text }, index) => text !== texts[index]),
+  ]
 }
 
 /**

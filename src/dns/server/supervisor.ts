@@ -21,7 +21,10 @@ import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
 import { flushDnsCacheForName, type NameExplanation, traceDnsQuery } from '../explain.ts'
 import { dnsMetrics } from '../metrics.ts'
+import { toAdvertisedAddress } from '../resolver/listen-addresses.ts'
 import {
+  formatNameserver,
+  type HostResolvers,
   isWrittenByNavstar,
   RESOLV_CONF_PATH,
   readHostResolvers,
@@ -126,9 +129,12 @@ export async function superviseDnsServer(
     sendDnsControlRequest<DnsServerStatus>(directory, 'status').catch(() => undefined)
   const readHealth = async (): Promise<ServerHealth> => {
     const status = await readStatus()
-    return status
-      ? { addresses: status.listeners, problems: describeProblems(status) }
-      : { addresses: [], problems: [] }
+    if (status === undefined) return { addresses: [], problems: [] }
+    const addresses = status.listeners.map((each) => ({
+      ...each,
+      address: toAdvertisedAddress(each.address),
+    }))
+    return { addresses, problems: describeProblems(status) }
   }
   const server: DnsServer = {
     inspect: readHealth,
@@ -190,18 +196,18 @@ async function maintainSettings(
   const rules = Map.groupBy(upstreams ?? [], ({ below }) => below)
   const isStatic = rules.has(ROOT_ZONE) || upstreams?.length === 0
   const update = async (): Promise<void> => {
-    const resolvers = isStatic ? [] : await readHostResolvers(options)
+    const resolvers = isStatic ? undefined : await readHostResolvers(options)
     const entries: readonly KernelOrDnsTableRow[] = [
       ...options.listen.map((text) => {
         return { table: 'listen', key: formatEndpoint(parseDnsEndpoint(text)), value: '' }
       }),
       ...[...rules].map(([suffix, servers]) =>
-        toRuleEntry(
-          suffix,
-          servers.map(({ server }) => parseDnsEndpoint(server)),
-        ),
+        toRuleEntry(suffix, {
+          servers: servers.map(({ server }) => parseDnsEndpoint(server)),
+          isTcpOnly: false,
+        }),
       ),
-      ...(resolvers.length > 0 ? [toRuleEntry(ROOT_ZONE, resolvers)] : []),
+      ...(resolvers?.servers.length ? [toRuleEntry(ROOT_ZONE, resolvers)] : []),
     ]
     replaceRowsSkippingUnchanged(
       settings,
@@ -218,8 +224,9 @@ async function maintainSettings(
   })
 }
 
-function toRuleEntry(suffix: string, servers: readonly Endpoint[]): KernelOrDnsTableRow {
-  return { table: 'rule', key: suffix, value: servers.map(formatEndpoint).join(',') }
+function toRuleEntry(suffix: string, { servers, isTcpOnly }: HostResolvers): KernelOrDnsTableRow {
+  const value = `${servers.map(formatNameserver).join(',')}${isTcpOnly ? ' tcp' : ''}`
+  return { table: 'rule', key: suffix, value }
 }
 
 function parseDnsEndpoint(text: string): Endpoint {

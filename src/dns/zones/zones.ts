@@ -251,6 +251,13 @@ function aliasEntries(clusterId: string | undefined): readonly KernelOrDnsTableR
   return aliases.map(([key, value]) => ({ table: 'alias', key, value }))
 }
 
+/** Returns the domains below which navstar answers every name itself, except `localhost`. */
+export function listServedDomains(clusterId: string | undefined): readonly string[] {
+  const aliases = aliasEntries(clusterId).map(({ key }) => key)
+  const all = [...FIXED_ZONES, ...CLUSTER_ZONES, ...aliases].filter((each) => each !== 'localhost')
+  return all.filter((domain) => !all.some((parent) => domain.endsWith(`.${parent}`)))
+}
+
 /** Returns the DNS records that never change. **Source:** dcos-net `dcos_dns_sup.erl` */
 function fixedRecords(cnames: readonly Cname[]): readonly DnsResourceRecord[] {
   const ns = encodeRdata('NS', 'ns.spartan')

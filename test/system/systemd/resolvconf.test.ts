@@ -17,6 +17,8 @@ const POLL_OPTIONS = { timeout: 60_000, interval: 200 }
 const LAN_ANSWER = '192.0.2.7'
 const VIP = 'nobody.l4lb.thisdcos.directory.'
 const OUTSIDE = 'outside.example.'
+/** Only the resolver of the link `vpn0` has this answer. */
+const VPN = { name: 'wiki.vpn.example.', answer: '192.0.2.8' } as const
 
 const C_LIBRARIES = [['ask-glibc'], ['ask-musl']] as const
 /** The last client resolves over D-Bus. */
@@ -59,7 +61,9 @@ describe('a host', () => {
     await on('systemd-run', ['--unit=navstar', ...DAEMON])
     const log = () => on('journalctl', ['--unit=navstar', '--output=cat'])
     await expect.poll(log, POLL_OPTIONS).toContain('navstar is running')
-    await expect.poll(() => navstar('--write'), POLL_OPTIONS).toContain('This host uses navstar')
+    await on('sh', ['-e'], VPN_LINK)
+    await expect.poll(() => navstar('--write'), POLL_OPTIONS).toContain('a container’s position')
+    expect(await ask(VPN.name, [...ON_HOST, ...IN_CONTAINER])).toEqual(Array(5).fill(VPN.answer))
     await navstar('--check')
     expect(await navstar('--write')).not.toContain('wrote')
     const isServed = async () => {
@@ -75,6 +79,17 @@ describe('a host', () => {
     expect(await on('ip', dig.split(' '))).toBe('127.0.0.1\n')
     await isServed()
 
+    // A reboot removes the link.
+    await on('ip', ['link', 'delete', 'navstar-dns'])
+    await navstar('--keep')
+    await expect.poll(isServed, POLL_OPTIONS).toBeUndefined()
+
+    // The previous version sent all queries of systemd-resolved to navstar.
+    await on('sh', ['-e'], PREVIOUS_SETUP)
+    expect(await navstar('--keep')).toContain('wrote /etc/systemd/resolved.conf.d/zz-navstar.conf')
+    await expect.poll(isServed, POLL_OPTIONS).toBeUndefined()
+    expect(await ask(VPN.name)).toEqual(Array(3).fill(VPN.answer))
+
     await lease('10.7.0.2')
     await on('sh', ['-ec', CONNECT])
     await expect.poll(isServed, POLL_OPTIONS).toBeUndefined()
@@ -87,6 +102,7 @@ describe('a host', () => {
 
     await navstar('--undo')
     expect(await files()).toEqual(before)
+    expect(await on('ip', ['link'])).not.toContain('navstar-dns')
     await expect(navstar('--check')).rejects.toThrow('exit 1')
     expect(await ask(VIP)).toEqual([LAN_ANSWER, LAN_ANSWER, LAN_ANSWER])
   })
@@ -117,6 +133,32 @@ describe('a host', () => {
     },
   )
 
+  it('shares port 53 with a server on all addresses that forwards to resolv.conf', async (ctx) => {
+    const { on, navstar, ask } = await open(ctx)
+    await on('sh', ['-e'], LOCAL_DNSMASQ)
+    await navstar('--write')
+    await expect
+      .poll(() => ask('printer.lan.', IN_CONTAINER), POLL_OPTIONS)
+      .toEqual(['192.0.2.9', '192.0.2.9'])
+    expect(await ask(OUTSIDE, IN_CONTAINER)).toEqual([LAN_ANSWER, LAN_ANSWER])
+    const overTcp = 'netns exec container dig +short +tcp @198.51.100.1 ready.spartan'
+    expect(await on('ip', overTcp.split(' '))).toBe('127.0.0.1\n')
+    await navstar('--undo')
+    await on('sh', ['-ec', 'systemctl stop local-dnsmasq; sed -i /127.0.0.1/d /etc/resolv.conf'])
+  })
+
+  it('keeps its own resolvers if the server is not its own, or containers cannot reach it', async (ctx) => {
+    const { on, navstar, files } = await open(ctx)
+    const before = await files()
+    await expect(navstar('--write', '--state-directory=/tmp')).rejects.toThrow(
+      'is not the navstar-dns',
+    )
+    await on('nft', ['-f', '-'], DENY_VETH)
+    await expect(navstar('--write')).rejects.toThrow('a container does not resolve')
+    await on('nft', ['delete table inet deny'])
+    expect(await files()).toEqual(before)
+  })
+
   it('writes resolv.conf in place if it is a mount point, as in a container', async (ctx) => {
     const { on, navstar } = await open(ctx)
     const text = 'search a.example b.example\nnameserver 10.7.0.2\noptions ndots:2 timeout:7\n'
@@ -127,7 +169,7 @@ describe('a host', () => {
     expect(written.split('\n').slice(1)).toEqual([
       'search a.example b.example',
       ...['nameserver 198.51.100.1', 'nameserver 198.51.100.2', 'nameserver 198.51.100.3'],
-      ...['options ndots:2 timeout:7 attempts:3', ''],
+      ...['options ndots:2 timeout:7', ''],
     ])
     await navstar('--undo')
     expect(await on('cat', ['/tmp/mounted'])).toBe(text)
@@ -271,6 +313,39 @@ systemd-run --quiet --unit=dnsmasq --property=NetworkNamespacePath=/run/netns/la
   --dhcp-range=10.7.0.50,10.7.0.99,2m --dhcp-option=option:dns-server,$resolver \
   --dhcp-option=option:domain-name,corp.example
 `
+
+const VPN_LINK = `
+ip link add vpn0 type veth peer name vpn netns lan
+ip address add 10.9.0.2/24 dev vpn0
+ip link set vpn0 up
+ip -n lan address add 10.9.0.1/24 dev vpn
+ip -n lan link set vpn up
+systemd-run --quiet --unit=vpn-dnsmasq --property=NetworkNamespacePath=/run/netns/lan --property=Type=forking \
+  dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --address=/#/${VPN.answer} --address=/#/2001:db8::8 \
+  --bind-interfaces --listen-address=10.9.0.1 --pid-file=
+resolvectl domain vpn0 '~vpn.example'
+resolvectl dns vpn0 10.9.0.1
+`
+
+const PREVIOUS_SETUP = `
+ip link delete navstar-dns
+printf '[Resolve]\\nDNS=\\nDNS=198.51.100.1\\nDomains=~.\\n' >/etc/systemd/resolved.conf.d/zz-navstar.conf
+sed -i /127.0.0.53/d /etc/resolv.conf
+systemctl reset-failed systemd-resolved
+systemctl restart systemd-resolved
+`
+
+/** dnsmasq with its defaults: it binds the wildcard address, and reads its upstreams from resolv.conf. */
+const LOCAL_DNSMASQ = `
+sed -i '1i nameserver 127.0.0.1' /etc/resolv.conf
+systemd-run --quiet --unit=local-dnsmasq --property=Type=forking \
+  dnsmasq --conf-file=/dev/null --user=root --pid-file= --host-record=printer.lan,192.0.2.9
+`
+
+/** It rejects after navstar's own firewall rules, and has no drop policy that navstar would open. */
+const DENY_VETH = `table inet deny {
+  chain input { type filter hook input priority 10; iifname "nvcheck*" reject; }
+}`
 
 const NETWORK_MANAGER = `
 ln -sf ../run/systemd/resolve/stub-resolv.conf /etc/resolv.conf

@@ -30,7 +30,7 @@ fn put(records: &mut TestRecords, table: &str, key: &str, value: &str) {
         DnsConfigChange::Rule(name, servers) => {
             records.set_suffix(
                 name,
-                servers.map(|servers| DomainResolutionRule::Rule(format!("{servers:?}"))),
+                servers.map(|(servers, _)| DomainResolutionRule::Rule(format!("{servers:?}"))),
                 7,
             );
         }

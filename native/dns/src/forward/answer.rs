@@ -54,6 +54,8 @@ pub struct CacheableDnsAnswer {
     /// If no upstream server gave a usable answer, a description of the failure. It is sent to the
     /// client as the text of an Extended DNS Error (RFC 8914).
     pub reason: Option<String>,
+    /// Whether the response is NXDOMAIN or NODATA.
+    pub is_negative: bool,
     flags: u16,
     counts: [u16; 3],
     /// The records after the question section, in wire format.
@@ -71,6 +73,7 @@ impl CacheableDnsAnswer {
             quality: UpstreamResponseKind::Failure,
             seconds: TIMEOUT_SECONDS,
             reason: Some(reason.to_owned()),
+            is_negative: false,
             flags: rcode as u16,
             counts: [0; 3],
             records: Vec::new(),
@@ -87,6 +90,7 @@ impl CacheableDnsAnswer {
             quality: UpstreamResponseKind::Failure,
             seconds: 0,
             reason: None,
+            is_negative: false,
             flags: flags & (flag::AD | flag::TC | 15),
             counts: [0; 3],
             records: Vec::with_capacity(message.len()),
@@ -115,9 +119,8 @@ impl CacheableDnsAnswer {
                 answer.ttls_at.push(u16::try_from(fixed + 4 - start).ok()?);
                 *answer.counts.get_mut(section)? += 1;
                 answer.records.extend(record);
-                // This server randomizes the letter case of the names that it queries (0x20
-                // encoding), and upstreams copy that case into their records. Convert the record's
-                // owner name back to lowercase.
+                // Upstreams copy the letter case of the question into their records. The cache
+                // serves all spellings, so convert the record's owner name to lowercase.
                 let owner = answer.records.get_mut(at - start..at - start + name.len());
                 if let Some(owner) = owner.filter(|owner| owner.eq_ignore_ascii_case(name)) {
                     owner.make_ascii_lowercase();
@@ -126,6 +129,7 @@ impl CacheableDnsAnswer {
             }
         }
         (answer.quality, answer.seconds) = summary.quality(flags);
+        answer.is_negative = answer.quality == UpstreamResponseKind::Good && !summary.has_wanted;
         Some(answer)
     }
 

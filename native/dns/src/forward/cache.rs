@@ -52,20 +52,6 @@ impl DnsCacheKey {
             .split_last_chunk::<KEY_SUFFIX_BYTES>()
             .map_or(&[], |(question, _)| question)
     }
-
-    fn bits(&self) -> u8 {
-        self.0
-            .last_chunk::<KEY_SUFFIX_BYTES>()
-            .map_or(0, |[bits, ..]| *bits)
-    }
-
-    pub fn is_dnssec_ok(&self) -> bool {
-        self.bits() & 2 != 0
-    }
-
-    pub fn is_checking_disabled(&self) -> bool {
-        self.bits() & 1 != 0
-    }
 }
 
 impl Borrow<[u8]> for DnsCacheKey {
@@ -102,6 +88,14 @@ pub struct CachedDnsAnswer {
 }
 
 impl CachedDnsAnswer {
+    pub fn new(answer: CacheableDnsAnswer, now: Instant) -> Arc<Self> {
+        Arc::new(Self {
+            answer,
+            stored: now,
+            backoff_until: Mutex::new(now),
+        })
+    }
+
     pub fn state(&self, now: Instant) -> CacheFreshness {
         let age = now.saturating_duration_since(self.stored);
         let ttl = Duration::from_secs(self.answer.seconds.into());
@@ -181,12 +175,7 @@ impl DnsAnswerCache {
             older.back_off(now);
             return older;
         }
-        let backoff_until = Mutex::new(now);
-        let entry = Arc::new(CachedDnsAnswer {
-            answer,
-            stored: now,
-            backoff_until,
-        });
+        let entry = CachedDnsAnswer::new(answer, now);
         self.0.insert(key, Arc::clone(&entry));
         entry
     }

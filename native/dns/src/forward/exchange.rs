@@ -1,14 +1,11 @@
 //! Sends one query to one upstream and retransmits it until a response arrives.
 //!
 //! Each query uses a new UDP socket, and thus a random source port. A truncated response is retried
-//! over TCP. The query is repeated without EDNS or 0x20 encoding if the upstream cannot handle
-//! them.
+//! over TCP. The query is repeated without EDNS if the upstream rejects EDNS.
 //!
 //! **Source:** RFC 5452 §9.2 (ports), RFC 6891 §7 (servers without EDNS), RFC 7766 §5 (TC → TCP)
 
 use std::io;
-use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,9 +15,9 @@ use tokio::time::timeout;
 use super::MonotonicClockFn;
 use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use super::inflight::InflightQuery;
-use super::question::{UpstreamQueryPacket, UpstreamResponseMatchKind};
-use super::upstream::UpstreamServer;
-use crate::query::Rcode;
+use super::question::{UpstreamEdns, UpstreamQueryPacket, UpstreamResponseMatchKind};
+use super::upstream::{RACE_TIMEOUT, UpstreamServer};
+use crate::query::{Rcode, Transport};
 use crate::udp::wildcard_bind_address_for;
 
 /// The delay before the first retransmission.
@@ -51,6 +48,7 @@ struct Reply {
 pub struct UpstreamQuerySender<'a> {
     pub inflight: &'a InflightQuery,
     pub server: &'a UpstreamServer,
+    pub transport: Transport,
     pub clock: MonotonicClockFn,
 }
 
@@ -59,23 +57,25 @@ impl UpstreamQuerySender<'_> {
     /// Returns `None` if the server is unreachable. Also returns `None` if the answer is no longer
     /// needed, because another upstream has answered or the time limit has passed.
     pub async fn query_upstream(&self) -> Option<CacheableDnsAnswer> {
-        let mut has_edns = true;
+        let mut edns = match (self.server.is_local, self.inflight.question.has_edns) {
+            (true, _) => UpstreamEdns::WithLoopMark,
+            (false, true) => UpstreamEdns::Plain,
+            (false, false) => UpstreamEdns::Absent,
+        };
         loop {
-            let has_random_case = self.server.preserves_case.load(Ordering::Relaxed);
-            let question =
-                UpstreamQueryPacket::new(&self.inflight.key, has_random_case, has_edns).ok()?;
+            let question = UpstreamQueryPacket::new(&self.inflight.question, edns).ok()?;
             let sent_at = (self.clock)();
             self.inflight
-                .record_attempt(self.server.address, &question, sent_at);
-            let reply = self.query_udp(question, sent_at).await?;
+                .record_attempt(self.server, &question, sent_at);
+            let reply = match self.transport {
+                Transport::Udp => self.query_udp(question, sent_at).await?,
+                Transport::Tcp => self.query_tcp_only(question, sent_at).await?,
+            };
             let rcode = reply.message.get(3).map_or(0, |flags| flags & 15);
-            if reply.kind == UpstreamResponseMatchKind::CaseMismatch {
-                self.server.preserves_case.store(false, Ordering::Relaxed);
-            } else if has_edns && matches!(rcode, 1 | 4) {
-                has_edns = false;
-            } else {
+            if edns == UpstreamEdns::Absent || !matches!(rcode, 1 | 4) {
                 return Some(self.read(reply).await);
             }
+            edns = UpstreamEdns::Absent;
         }
     }
 
@@ -89,12 +89,48 @@ impl UpstreamQuerySender<'_> {
         if answer.quality != UpstreamResponseKind::Truncated {
             return answer;
         }
-        let whole = timeout(TCP_TIMEOUT, query_tcp(self.server.address, &reply.question)).await;
+        let retry = async {
+            let stream = TcpStream::connect(self.server.address).await?;
+            query_tcp(stream, &reply.question).await
+        };
+        let whole = timeout(TCP_TIMEOUT, retry).await.ok().and_then(Result::ok);
         whole
-            .ok()
-            .and_then(Result::ok)
-            .and_then(|message| read(&message))
+            .filter(|(_, kind)| *kind == UpstreamResponseMatchKind::Answer)
+            .and_then(|(message, _)| read(&message))
             .unwrap_or(answer)
+    }
+
+    /// Queries an upstream that must not be queried over UDP. An accepted connection shows that
+    /// the upstream is up.
+    async fn query_tcp_only(
+        &self,
+        question: UpstreamQueryPacket,
+        sent_at: Instant,
+    ) -> Option<Reply> {
+        let mut connecting = std::pin::pin!(TcpStream::connect(self.server.address));
+        let stream = loop {
+            match timeout(FIRST_RETRANSMIT_DELAY, &mut connecting).await {
+                Ok(Ok(stream)) => break stream,
+                Ok(Err(_)) => {
+                    self.record_unreachable(sent_at);
+                    return None;
+                }
+                Err(_) => self.record_timeout(sent_at),
+            }
+            if self.inflight.is_complete() {
+                return None;
+            }
+        };
+        self.server.score.lock().record_liveness();
+        let response = timeout(RACE_TIMEOUT, query_tcp(stream, &question)).await;
+        let (message, kind) = response.ok()?.ok()?;
+        let now = (self.clock)();
+        self.server.score.lock().record_response(now, now - sent_at);
+        Some(Reply {
+            message,
+            question,
+            kind,
+        })
     }
 
     async fn query_udp(&self, question: UpstreamQueryPacket, sent_at: Instant) -> Option<Reply> {
@@ -104,18 +140,27 @@ impl UpstreamQuerySender<'_> {
             .ok()?;
         // Once the socket is connected, the kernel drops datagrams from other sources.
         if socket.connect(self.server.address).await.is_err() {
-            self.record_timeout(sent_at);
+            self.record_unreachable(sent_at);
             return None;
         }
         let mut max_wait = FIRST_RETRANSMIT_DELAY;
         let mut last_seen = sent_at;
         let mut should_probe = self.server.score.lock().is_down(sent_at);
-        while !self.inflight.is_complete() {
+        // Clients do not wait for a server that is down. One exchange at a time keeps listening,
+        // or a server that has recovered but responds slowly would stay down forever.
+        let is_unreachable = self.server.score.lock().is_unreachable;
+        let late_listener = (should_probe && !is_unreachable)
+            .then(|| self.server.late_listener.try_lock().ok())
+            .flatten();
+        let is_listening = || late_listener.is_some() && (self.clock)() - sent_at < RACE_TIMEOUT;
+        while !self.inflight.is_complete() || is_listening() {
             // Ignore send errors. On a connected UDP socket, they report an ICMP error caused by an
             // earlier datagram, and the upstream server may have recovered since.
-            let _ = socket.send(&question.packet).await;
-            if should_probe {
-                let _ = socket.send(&question.liveness_probe()).await;
+            if !self.inflight.is_complete() {
+                let _ = socket.send(&question.packet).await;
+                if should_probe {
+                    let _ = socket.send(&question.liveness_probe()).await;
+                }
             }
             let received =
                 timeout(max_wait, self.receive(&socket, &question, &mut last_seen)).await;
@@ -144,7 +189,7 @@ impl UpstreamQuerySender<'_> {
         let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
             let Ok(size) = socket.recv(&mut buffer).await else {
-                self.record_timeout(*last_seen);
+                self.record_unreachable(*last_seen);
                 continue;
             };
             let message = buffer.get(..size).unwrap_or_default();
@@ -159,6 +204,11 @@ impl UpstreamQuerySender<'_> {
         }
     }
 
+    fn record_unreachable(&self, since: Instant) {
+        let now = (self.clock)();
+        self.server.score.lock().record_unreachable(now, since);
+    }
+
     fn record_timeout(&self, since: Instant) {
         self.server
             .score
@@ -167,8 +217,10 @@ impl UpstreamQuerySender<'_> {
     }
 }
 
-async fn query_tcp(server: SocketAddr, question: &UpstreamQueryPacket) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+async fn query_tcp(
+    mut stream: TcpStream,
+    question: &UpstreamQueryPacket,
+) -> io::Result<(Vec<u8>, UpstreamResponseMatchKind)> {
     let size = u16::try_from(question.packet.len()).unwrap_or_default();
     stream
         .write_all(&[&size.to_be_bytes(), &question.packet[..]].concat())
@@ -176,11 +228,8 @@ async fn query_tcp(server: SocketAddr, question: &UpstreamQueryPacket) -> io::Re
     loop {
         let mut message = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut message).await?;
-        if question
-            .match_response(&message)
-            .is_some_and(|kind| kind != UpstreamResponseMatchKind::HeaderOnly)
-        {
-            return Ok(message);
+        if let Some(kind) = question.match_response(&message) {
+            return Ok((message, kind));
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Resolves one DNS question by querying several upstream servers in parallel.
 //!
-//! The two fastest upstreams are queried first. More are added when those fail or time out, and the
-//! first good answer wins. Concurrent clients with the same question share the result.
+//! The first two responsive upstreams are queried at once, and more are added when those fail or
+//! time out. As in the C library, the configured order decides between their answers: only an
+//! earlier upstream may know a company's internal names. Concurrent clients with the same question
+//! share the result.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,18 +19,26 @@ use super::MonotonicClockFn;
 use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use super::cache::{CachedDnsAnswer, DnsCacheKey};
 use super::exchange::{FIRST_RETRANSMIT_DELAY, UpstreamQuerySender};
-use super::question::UpstreamQueryPacket;
-use super::upstream::{UpstreamQueryOutcome, UpstreamServer, UpstreamServerList};
-use crate::query::{DnsQuery, Rcode};
+use super::question::{ForwardedQuestion, UpstreamQueryPacket};
+use super::upstream::{RACE_TIMEOUT, UpstreamQueryOutcome, UpstreamServer, UpstreamServerList};
+use crate::query::{DnsQuery, Rcode, Transport};
 
 /// The number of upstream servers to which a query is sent at first. Whenever a retransmission
 /// timeout passes without an answer, this many additional servers are queried.
 const PARALLEL_UPSTREAMS: usize = 2;
 
-/// The time limit for resolving a question through the upstreams. It is below the five seconds
-/// after which clients time out by default. **Source:** `resolv.conf(5)`, timeout
-const RACE_TIMEOUT: Duration = Duration::from_millis(4500);
-const ALL_DOWN_TIMEOUT: Duration = FIRST_RETRANSMIT_DELAY;
+const ALL_DEAD_TIMEOUT: Duration = FIRST_RETRANSMIT_DELAY;
+
+/// For this long after the start of a query, a positive answer waits for the earlier upstreams,
+/// which may have a different address for the name (split horizon).
+const POSITIVE_ANSWER_DELAY: Duration = Duration::from_millis(100);
+
+/// The cache time of an answer that can become wrong before its TTL ends.
+const PROVISIONAL_SECONDS: u32 = 1;
+
+/// The stub listener of systemd-resolved. Its answers change when a VPN connects, and it has its
+/// own cache.
+const RESOLVED_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
 /// The maximum length of the error text in a SERVFAIL response (Extended DNS Error). With this
 /// limit, the response fits into 512 bytes even for the longest domain name.
@@ -50,21 +60,25 @@ pub struct UpstreamQueryAttempt {
     question: UpstreamQueryPacket,
     #[serde(skip)]
     sent: Instant,
+    #[serde(skip)]
+    is_local: bool,
 }
 
 /// A DNS question that has been forwarded to the upstream servers and is awaiting an answer.
 /// Clients that ask the same question in the meantime wait for the same answer.
 pub struct InflightQuery {
     pub key: DnsCacheKey,
+    pub question: ForwardedQuestion,
     pub started: Instant,
     attempts: Mutex<Vec<UpstreamQueryAttempt>>,
     result: watch::Sender<Option<Arc<CachedDnsAnswer>>>,
 }
 
 impl InflightQuery {
-    pub fn new(key: DnsCacheKey, started: Instant) -> Self {
+    pub fn new(key: DnsCacheKey, question: ForwardedQuestion, started: Instant) -> Self {
         Self {
             key,
+            question,
             started,
             attempts: Mutex::default(),
             result: watch::Sender::new(None),
@@ -99,15 +113,16 @@ impl InflightQuery {
 
     pub fn record_attempt(
         &self,
-        server: SocketAddr,
+        server: &UpstreamServer,
         question: &UpstreamQueryPacket,
         sent: Instant,
     ) {
         let mut attempts = self.attempts.lock();
-        attempts.retain(|other| other.server != server);
+        attempts.retain(|other| other.server != server.address);
         let (outcome, question) = (None, question.clone());
         attempts.push(UpstreamQueryAttempt {
-            server,
+            server: server.address,
+            is_local: server.is_local,
             took_ms: 0,
             outcome,
             question,
@@ -116,12 +131,15 @@ impl InflightQuery {
     }
 
     /// Detects a forwarding loop: returns true if the incoming `query` is one that this server
-    /// itself sent to an upstream server. That upstream is then recorded as causing a loop.
-    pub fn is_looped(&self, query: &DnsQuery<'_>) -> bool {
+    /// itself sent to an upstream server, or if `client` is a remote upstream that has yet to
+    /// answer this question. That upstream is then recorded as causing a loop.
+    pub fn is_looped(&self, query: &DnsQuery<'_>, client: Option<IpAddr>) -> bool {
         let mut attempts = self.attempts.lock();
-        let own = attempts
-            .iter_mut()
-            .find(|attempt| attempt.question.is_looped(query));
+        let own = attempts.iter_mut().find(|attempt| {
+            let is_open = matches!(attempt.outcome, None | Some(UpstreamQueryOutcome::Loop));
+            attempt.question.is_looped(query)
+                || is_open && client == Some(attempt.server.ip()) && !attempt.is_local
+        });
         own.map(|attempt| attempt.outcome = Some(UpstreamQueryOutcome::Loop))
             .is_some()
     }
@@ -166,17 +184,18 @@ impl InflightQuery {
         reason
     }
 
-    /// Queries one upstream server and returns it together with its answer. There is no answer if
+    /// Queries one upstream server and returns its answer. There is no answer if
     /// the server did not respond, or if the limit on open sockets prevented the query.
     async fn query_upstream(
         self: Arc<Self>,
-        server: Arc<UpstreamServer>,
+        (server, transport): (Arc<UpstreamServer>, Transport),
         sockets: Arc<Semaphore>,
         clock: MonotonicClockFn,
-    ) -> (Arc<UpstreamServer>, Option<CacheableDnsAnswer>) {
+    ) -> Option<CacheableDnsAnswer> {
         let exchange = UpstreamQuerySender {
             inflight: &self,
             server: &server,
+            transport,
             clock,
         };
         let answer = match sockets.try_acquire() {
@@ -191,64 +210,138 @@ impl InflightQuery {
             Some(_) => UpstreamQueryOutcome::Failed,
         };
         self.record_outcome(&server, clock(), outcome);
-        (server, answer)
+        answer
     }
 
-    /// Queries the upstream servers in parallel and returns the first complete, successful answer
-    /// (NXDOMAIN counts as one). If none arrives in time, returns a truncated answer or an error
-    /// from an upstream, or else SERVFAIL.
+    /// Queries the upstream servers and returns the complete, successful answer (NXDOMAIN counts as
+    /// one) that [`choose_answer`] selects. If none arrives in time, returns a truncated answer or
+    /// an error from an upstream, or else SERVFAIL.
     pub async fn race(
         self: Arc<Self>,
         servers: Arc<UpstreamServerList>,
         sockets: Arc<Semaphore>,
         clock: MonotonicClockFn,
     ) -> CacheableDnsAnswer {
-        let mut waiting = servers.ranked(self.started).into_iter();
-        let mut unanswered = servers.all.clone();
-        let mut failed: Vec<(Arc<UpstreamServer>, CacheableDnsAnswer)> = Vec::new();
+        let mut contenders: Vec<_> = servers.all.iter().map(Contender::new).collect();
         let mut open = JoinSet::new();
-        let mut wanted = PARALLEL_UPSTREAMS;
-        let good = loop {
-            for server in waiting.by_ref().take(wanted.saturating_sub(open.len())) {
-                open.spawn(Arc::clone(&self).query_upstream(server, Arc::clone(&sockets), clock));
+        let (mut started_count, mut wanted) = (0, PARALLEL_UPSTREAMS);
+        loop {
+            let elapsed = clock() - self.started;
+            if choose_answer(&contenders, self.started, clock()).is_some() {
+                break;
             }
-            let now = clock();
-            let is_any_up = unanswered
-                .iter()
-                .any(|server| !server.score.lock().is_down(now));
-            let time_limit = match (is_any_up, failed.is_empty()) {
-                (true, _) => RACE_TIMEOUT,
-                (false, true) => ALL_DOWN_TIMEOUT,
-                (false, false) => Duration::ZERO,
+            let has_answer = contenders.iter().any(Contender::has_good_answer);
+            while let Some((started, [next, ..])) = contenders.split_at_checked(started_count)
+                && !has_answer
+                && started.iter().filter(|it| it.is_promising()).count() < wanted
+            {
+                let (index, upstream) =
+                    (started_count, (Arc::clone(next.server), servers.transport));
+                let query = Arc::clone(&self).query_upstream(upstream, Arc::clone(&sockets), clock);
+                open.spawn(async move { (index, query.await) });
+                started_count += 1;
+            }
+            let left = time_limit(&contenders, clock()).saturating_sub(elapsed);
+            let pause = match POSITIVE_ANSWER_DELAY.checked_sub(elapsed) {
+                Some(delay) if has_answer && !delay.is_zero() => delay,
+                _ => FIRST_RETRANSMIT_DELAY,
             };
-            let left = time_limit.saturating_sub(now - self.started);
-            match timeout(FIRST_RETRANSMIT_DELAY.min(left), open.join_next()).await {
-                Ok(Some(Ok((_, Some(answer))))) if answer.quality == UpstreamResponseKind::Good => {
-                    break Some(answer);
-                }
-                Ok(Some(Ok((server, answer)))) => {
-                    unanswered.retain(|other| other.address != server.address);
-                    failed.extend(answer.map(|answer| (server, answer)));
+            match timeout(pause.min(left), open.join_next()).await {
+                Ok(Some(Ok((index, answer)))) => {
+                    if let Some(contender) = contenders.get_mut(index) {
+                        (contender.is_pending, contender.answer) = (false, answer);
+                    }
                 }
                 Ok(Some(Err(_))) => {}
-                Err(_) if FIRST_RETRANSMIT_DELAY < left => wanted += PARALLEL_UPSTREAMS,
-                Ok(None) | Err(_) => break None,
+                Err(_) if pause < left => wanted += PARALLEL_UPSTREAMS,
+                Ok(None) | Err(_) => break,
             }
-        };
+        }
         open.detach_all(); // The slower exchanges continue, to measure those upstreams.
-        if let Some(answer) = good {
-            for (server, _) in failed {
-                server.score.lock().record_failure(clock());
+        let first_good = contenders.iter().position(Contender::has_good_answer);
+        if let Some(index) = first_good
+            && let Some(Contender { server, answer, .. }) = contenders.get_mut(index)
+            && let Some(mut answer) = answer.take()
+        {
+            // An earlier upstream may know the name as soon as it has recovered.
+            if (answer.is_negative && index > 0) || server.address.ip() == RESOLVED_STUB {
+                answer.seconds = PROVISIONAL_SECONDS;
             }
             return answer;
         }
-        let answers = failed.into_iter().map(|(_, answer)| answer);
-        let best = answers
+        let best = contenders
+            .into_iter()
+            .rev()
+            .filter_map(|contender| contender.answer)
             .filter(CacheableDnsAnswer::is_informative)
             .max_by_key(|answer| answer.quality);
         let mut answer = best.unwrap_or_else(|| CacheableDnsAnswer::empty(Rcode::ServFail, ""));
         answer.reason = Some(self.give_up(clock()));
         answer
+    }
+}
+
+/// One upstream's part in resolving a question.
+struct Contender<'a> {
+    server: &'a Arc<UpstreamServer>,
+    /// True until the exchange with the server has ended.
+    is_pending: bool,
+    answer: Option<CacheableDnsAnswer>,
+}
+
+impl<'a> Contender<'a> {
+    fn new(server: &'a Arc<UpstreamServer>) -> Self {
+        Self {
+            server,
+            is_pending: true,
+            answer: None,
+        }
+    }
+
+    fn has_good_answer(&self) -> bool {
+        let quality = self.answer.as_ref().map(|answer| answer.quality);
+        quality == Some(UpstreamResponseKind::Good)
+    }
+
+    /// Returns true if an answer from this upstream can be expected soon.
+    fn is_promising(&self) -> bool {
+        self.is_pending && self.server.score.lock().is_responsive()
+    }
+}
+
+/// Returns the answer of the earliest upstream that has one, unless it must wait for upstreams
+/// before that one. A negative answer waits for all of them that are up, a positive one only for
+/// [`POSITIVE_ANSWER_DELAY`].
+fn choose_answer<'a>(
+    contenders: &'a [Contender<'_>],
+    started: Instant,
+    now: Instant,
+) -> Option<&'a CacheableDnsAnswer> {
+    let index = contenders.iter().position(Contender::has_good_answer)?;
+    let answer = contenders.get(index)?.answer.as_ref()?;
+    let must_wait = contenders.iter().take(index).any(|earlier| {
+        // An upstream that forwards to this server may itself be waiting for this answer.
+        let has_looped = earlier.server.score.lock().has_looped();
+        if answer.is_negative && !has_looped {
+            earlier.is_pending && !earlier.server.score.lock().is_down(now)
+        } else {
+            earlier.is_promising() && now - started < POSITIVE_ANSWER_DELAY
+        }
+    });
+    (!must_wait).then_some(answer)
+}
+
+/// Returns how long after its start a question waits for the upstreams that have not responded.
+fn time_limit(contenders: &[Contender<'_>], now: Instant) -> Duration {
+    let has_response = contenders.iter().any(|it| it.answer.is_some());
+    let is_worth_waiting = contenders.iter().filter(|it| it.is_pending).any(|it| {
+        let score = it.server.score.lock();
+        !score.is_down(now) || !(has_response || score.is_dead(now))
+    });
+    match (is_worth_waiting, has_response) {
+        (true, _) => RACE_TIMEOUT,
+        (false, false) => ALL_DEAD_TIMEOUT,
+        (false, true) => Duration::ZERO,
     }
 }
 

@@ -35,6 +35,7 @@ use answer::CacheableDnsAnswer;
 use cache::{CacheFreshness, CachedDnsAnswer, DnsAnswerCache, DnsCacheKey};
 use inflight::InflightQuery;
 pub use inflight::UpstreamQueryAttempt;
+use question::ForwardedQuestion;
 pub use status::DnsForwarderStats;
 use upstream::UpstreamServer;
 pub use upstream::{UpstreamQueryOutcome, UpstreamServerList, UpstreamServerStats};
@@ -113,8 +114,13 @@ impl CachingForwarder {
 
     /// Builds the list of upstream servers for one forwarding rule (a domain and the servers that
     /// resolve it). A server that appears in several rules has a single set of latency statistics.
+    /// `transport` is TCP if the servers must never be queried over UDP.
     #[must_use]
-    pub fn upstreams(&self, addresses: &[SocketAddr]) -> Arc<UpstreamServerList> {
+    pub fn upstreams(
+        &self,
+        addresses: &[SocketAddr],
+        transport: Transport,
+    ) -> Arc<UpstreamServerList> {
         let mut known = self.upstreams.lock();
         known.retain(|_, server| Arc::strong_count(server) > 1);
         let mut id = DefaultHasher::new();
@@ -125,6 +131,7 @@ impl CachingForwarder {
         };
         Arc::new(UpstreamServerList {
             id: id.finish(),
+            transport,
             all: addresses.iter().map(server).collect(),
         })
     }
@@ -146,7 +153,7 @@ impl CachingForwarder {
             CacheFreshness::Fresh => CacheLookupResult::Fresh,
             CacheFreshness::Expiring => {
                 if !entry.is_backing_off(now) {
-                    self.start_or_join(out, upstreams);
+                    self.start_or_join(query, out, upstreams);
                 }
                 CacheLookupResult::Fresh
             }
@@ -186,10 +193,10 @@ impl CachingForwarder {
         };
         DnsCacheKey::write(&query, upstreams.id, &mut traced.answer);
         let old = self.cache.get(&traced.answer);
-        let Some(inflight) = self.start_or_join(&traced.answer, upstreams) else {
+        let Some(inflight) = self.start_or_join(&query, &traced.answer, upstreams) else {
             return self.refuse(&query, "too many queries in flight");
         };
-        if inflight.is_looped(&query) {
+        if inflight.is_looped(&query, Some(client)) {
             return self.refuse(&query, "forwarding loop: an upstream sent our query back");
         }
         let started = (self.clock)();
@@ -224,6 +231,7 @@ impl CachingForwarder {
     /// flight.
     fn start_or_join(
         self: &Arc<Self>,
+        query: &DnsQuery<'_>,
         key: &[u8],
         upstreams: &Arc<UpstreamServerList>,
     ) -> Option<Arc<InflightQuery>> {
@@ -234,7 +242,8 @@ impl CachingForwarder {
         if inflight_queries.len() >= self.limits.max_inflight {
             return None;
         }
-        let inflight = Arc::new(InflightQuery::new(key.into(), (self.clock)()));
+        let question = ForwardedQuestion::new(query);
+        let inflight = Arc::new(InflightQuery::new(key.into(), question, (self.clock)()));
         inflight_queries.insert(key.into(), Arc::clone(&inflight));
         let (upstreams, sockets) = (Arc::clone(upstreams), Arc::clone(&self.sockets));
         // Query the upstream servers in one Tokio task, and clean up in a second task. The cleanup
@@ -248,7 +257,13 @@ impl CachingForwarder {
                 || CacheableDnsAnswer::empty(Rcode::ServFail, "upstream query was aborted");
             let answer = race.await.unwrap_or_else(|_| failure());
             let now = (forwarder.clock)();
-            completing.complete(forwarder.cache.store(completing.key.clone(), answer, now));
+            // A case-sensitive upstream may know the name in lowercase. One client's spelling must
+            // not hide it from the other clients.
+            completing.complete(if answer.is_negative && completing.question.has_capitals {
+                CachedDnsAnswer::new(answer, now)
+            } else {
+                forwarder.cache.store(completing.key.clone(), answer, now)
+            });
             forwarder.inflight_queries.lock().remove(&completing.key);
         });
         Some(inflight)
@@ -271,7 +286,7 @@ impl CachingForwarder {
         (is_full || entry.is_backing_off((self.clock)()))
             && !inflight_queries
                 .get(key)
-                .is_some_and(|inflight| inflight.is_looped(query))
+                .is_some_and(|inflight| inflight.is_looped(query, None))
     }
 
     fn write(

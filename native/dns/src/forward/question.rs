@@ -1,16 +1,47 @@
 //! Builds the query that is sent to an upstream, and matches responses against it. A random ID and
-//! random letter case (0x20 encoding) make responses harder to forge.
+//! source port make responses hard to forge.
 //!
-//! **Source:** RFC 5452 §9 (id, port, address and question of an answer),
-//! draft-vixie-dnsext-dns0x20 (case)
+//! The query keeps the client's letter case and uses EDNS only if the client did, because some
+//! upstreams answer nothing else.
+//!
+//! **Source:** RFC 5452 §9 (id, port, address and question of an answer)
 
-use super::cache::DnsCacheKey;
 use crate::query::{DNS_HEADER_BYTES, DnsQuery, MAX_UDP_RESPONSE_BYTES, flag, read_u16_be};
 
-/// This server randomizes the letter case of the names that it forwards (0x20 encoding). An
-/// incoming query with exactly the same case then reveals a forwarding loop. The test is used only
-/// for names with at least this many letters, since shorter ones could match by chance.
-const MIN_DISTINCTIVE_LETTERS: usize = 12;
+/// The start of the EDNS option that reveals a forwarding loop: a code for local use (RFC 6891 §9)
+/// and the length of the random value that follows. Forwarders such as dnsmasq pass it on.
+const LOOP_MARK_HEADER: [u8; 4] = [0xff, 0x98, 0, 8];
+
+/// The parts of a client's query that are passed on to the upstreams. EDNS options never are.
+pub struct ForwardedQuestion {
+    /// The question section in the client's letter case.
+    section: Box<[u8]>,
+    is_checking_disabled: bool,
+    is_dnssec_ok: bool,
+    pub has_edns: bool,
+    pub has_capitals: bool,
+}
+
+impl ForwardedQuestion {
+    pub fn new(query: &DnsQuery<'_>) -> Self {
+        Self {
+            section: query.question().into(),
+            is_checking_disabled: query.flags & flag::CD != 0,
+            is_dnssec_ok: query.edns.is_some_and(|edns| edns.is_dnssec_ok),
+            has_edns: query.edns.is_some(),
+            has_capitals: !query.question().starts_with(query.name()),
+        }
+    }
+}
+
+/// The kind of OPT record in a query to an upstream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UpstreamEdns {
+    Absent,
+    Plain,
+    /// For an upstream on this host, which may read `resolv.conf` and forward to this server.
+    WithLoopMark,
+}
 
 /// A query as sent to one upstream.
 #[derive(Debug, Clone)]
@@ -19,61 +50,58 @@ pub struct UpstreamQueryPacket {
     pub packet: Vec<u8>,
     /// The size of the header and the question section.
     size: usize,
-    has_random_case: bool,
+    loop_mark: Option<[u8; 8]>,
 }
 
 /// How closely a packet from the upstream matches the query that was sent to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpstreamResponseMatchKind {
-    /// The response has exactly the same message ID and question section as the query.
+    /// The response has the query's message ID and question, in any letter case.
     Answer,
     /// An error response with the right ID but no question section.
     HeaderOnly,
-    /// The response's question has a different letter case than the query's. Either the upstream
-    /// server does not preserve case, or the response is forged.
-    CaseMismatch,
 }
 
 impl UpstreamQueryPacket {
-    /// Builds the query packet for an upstream server. `key` provides the question and the DNSSEC
-    /// bits DO and CD. The client's EDNS options are never forwarded.
+    /// Builds the query packet for an upstream server.
     ///
     /// # Errors
     /// Fails if the kernel cannot provide random bytes.
-    pub fn new(
-        key: &DnsCacheKey,
-        has_random_case: bool,
-        has_edns: bool,
-    ) -> Result<Self, getrandom::Error> {
-        let mut random = [0; 34];
+    pub fn new(question: &ForwardedQuestion, edns: UpstreamEdns) -> Result<Self, getrandom::Error> {
+        let mut random = [0; 10];
         getrandom::fill(&mut random)?;
-        let [id_high, id_low, capitals @ ..] = random;
-        let checking = u16::from(key.is_checking_disabled()) * flag::CD;
+        let [id_high, id_low, mark @ ..] = random;
+        let loop_mark = (edns == UpstreamEdns::WithLoopMark).then_some(mark);
+        let has_edns = edns != UpstreamEdns::Absent;
+        let checking = u16::from(question.is_checking_disabled) * flag::CD;
         let flags = flag::RD | flag::AD | checking;
         let mut packet = vec![id_high, id_low];
         for number in [flags, 1, 0, 0, has_edns.into()] {
             packet.extend(number.to_be_bytes());
         }
-        packet.extend(key.question());
+        packet.extend(&question.section);
         let size = packet.len();
-        let name = packet.iter_mut().skip(DNS_HEADER_BYTES);
-        let bits = capitals
-            .iter()
-            .flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1));
-        for (byte, bit) in name.zip(bits).take(key.question().len() - 4) {
-            if has_random_case && bit == 1 {
-                byte.make_ascii_uppercase(); // Label lengths (0 to 63) are never ASCII letters.
-            }
-        }
         if has_edns {
             packet.extend([0, 0, 41]);
             packet.extend(MAX_UDP_RESPONSE_BYTES.to_be_bytes());
-            packet.extend([0, 0, u8::from(key.is_dnssec_ok()) << 7, 0, 0, 0]);
+            let options_bytes = if loop_mark.is_some() { 12 } else { 0 };
+            packet.extend([
+                0,
+                0,
+                u8::from(question.is_dnssec_ok) << 7,
+                0,
+                0,
+                options_bytes,
+            ]);
+        }
+        if let Some(mark) = loop_mark {
+            packet.extend(LOOP_MARK_HEADER);
+            packet.extend(mark);
         }
         Ok(Self {
             packet,
             size,
-            has_random_case,
+            loop_mark,
         })
     }
 
@@ -121,25 +149,14 @@ impl UpstreamQueryPacket {
         if read_u16_be(message, 4)? != 1 || !section.eq_ignore_ascii_case(self.section()) {
             return None;
         }
-        let is_same = !self.has_random_case || section == self.section();
-        Some(if is_same {
-            UpstreamResponseMatchKind::Answer
-        } else {
-            UpstreamResponseMatchKind::CaseMismatch
-        })
+        Some(UpstreamResponseMatchKind::Answer)
     }
 
-    /// Detects a forwarding loop: returns true if the incoming `query` is a copy of this outgoing
-    /// query. The questions must be identical, including the randomized letter case (0x20
-    /// encoding). For a short name, whose case could match by chance, the message IDs must be equal
-    /// too.
+    /// Detects a forwarding loop: returns true if the incoming `query`, which has the same question,
+    /// also has this outgoing query's message ID or loop mark.
     #[must_use]
     pub fn is_looped(&self, query: &DnsQuery<'_>) -> bool {
-        let section = self.section();
-        let letters = section.iter().filter(|byte| byte.is_ascii_alphabetic());
-        let is_distinctive = letters.clone().count() >= MIN_DISTINCTIVE_LETTERS
-            && letters.clone().any(u8::is_ascii_uppercase);
-        let has_our_id = query.packet.get(..2) == self.packet.get(..2);
-        query.question() == section && (has_our_id || is_distinctive)
+        let has_mark = |mark: [u8; 8]| query.packet.windows(mark.len()).any(|part| part == mark);
+        query.packet.get(..2) == self.packet.get(..2) || self.loop_mark.is_some_and(has_mark)
     }
 }

@@ -1,28 +1,25 @@
-//! Ranks upstream servers by their recent response time, and detects those that are down.
-//!
-//! A server's recorded response time decays exponentially towards zero, so a server that was slow
-//! or down is soon tried again. That does not delay clients, because two servers are queried in
-//! parallel.
+//! Tracks the response time of upstream servers, and detects those that are down.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// An upstream server's recorded response time is halved for each such interval without a new
-/// measurement. A slow server is therefore eventually tried again.
-const HALF_LIFE: Duration = Duration::from_secs(10);
+use crate::listeners::is_local;
+use crate::query::Transport;
 
-/// Upstream servers are ranked by response time. A failed query counts as a response that took this
-/// long.
+/// A failed query counts as a response that took this long.
 const FAILURE_PENALTY: Duration = Duration::from_secs(1);
 
 /// An upstream that has been unresponsive for this long is considered down.
 const DOWN_AFTER: Duration = Duration::from_millis(800);
+
+/// The time limit for resolving a question through the upstreams. It is below the five seconds
+/// after which clients time out by default. **Source:** `resolv.conf(5)`, timeout
+pub const RACE_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// How long an upstream is still considered down after its last failure.
 const DOWN_FOR: Duration = Duration::from_secs(30);
@@ -49,19 +46,21 @@ pub struct UpstreamLatencyTracker {
     updated_at: Instant,
     /// The time since which the upstream has not responded, or `None` if it is responding.
     unresponsive_since: Option<Instant>,
+    /// Whether the kernel has reported the upstream as unreachable since its last response.
+    pub is_unreachable: bool,
     last: Option<UpstreamQueryOutcome>,
     outcomes: BTreeMap<UpstreamQueryOutcome, u64>,
 }
 
 impl UpstreamLatencyTracker {
-    /// Creates the statistics for a newly configured upstream server. Its response time starts at
-    /// zero, so it ranks as the fastest and is tried at once.
+    /// Creates the statistics for a newly configured upstream server.
     pub fn new(now: Instant) -> Self {
         let latency = Duration::ZERO;
         Self {
             latency,
             updated_at: now,
             unresponsive_since: None,
+            is_unreachable: false,
             last: None,
             outcomes: BTreeMap::new(),
         }
@@ -77,26 +76,27 @@ impl UpstreamLatencyTracker {
             (self.latency * 3 + latency) / 4
         };
         self.updated_at = now;
-        self.unresponsive_since = None;
-    }
-
-    /// Records a failed query as a response time of [`FAILURE_PENALTY`], which lowers the
-    /// upstream's rank.
-    pub fn record_failure(&mut self, now: Instant) {
-        self.latency = FAILURE_PENALTY;
-        self.updated_at = now;
+        self.record_liveness();
     }
 
     /// Records that the upstream has not responded since `since`.
     pub fn record_timeout(&mut self, now: Instant, since: Instant) {
-        self.record_failure(now);
+        self.latency = FAILURE_PENALTY;
+        self.updated_at = now;
         self.unresponsive_since.get_or_insert(since);
+    }
+
+    /// Records an ICMP error, a refused connection or a missing route.
+    pub fn record_unreachable(&mut self, now: Instant, since: Instant) {
+        self.record_timeout(now, since);
+        self.is_unreachable = true;
     }
 
     /// Marks the upstream server as up, because it has answered a test query for the root NS
     /// records. This shows that the server works even if it is slow to answer a client's query.
     pub fn record_liveness(&mut self) {
         self.unresponsive_since = None;
+        self.is_unreachable = false;
     }
 
     /// Counts the outcome of a finished query.
@@ -105,15 +105,25 @@ impl UpstreamLatencyTracker {
         *self.outcomes.entry(outcome).or_default() += 1;
     }
 
-    /// Returns the value by which upstream servers are ranked, lowest first. It is the average
-    /// response time, halved for every `HALF_LIFE` since the last measurement.
-    pub fn cost(&self, now: Instant) -> Duration {
-        let age = now.saturating_duration_since(self.updated_at);
-        self.latency
-            .mul_f64(0.5_f64.powf(age.div_duration_f64(HALF_LIFE)))
+    /// Returns true if the upstream has ever sent a query back to this server.
+    pub fn has_looped(&self) -> bool {
+        self.outcomes.contains_key(&UpstreamQueryOutcome::Loop)
     }
 
-    /// Returns true if the upstream is unresponsive, so that clients should not wait for it.
+    /// Returns true unless the upstream has missed a query and has not responded since.
+    pub fn is_responsive(&self) -> bool {
+        self.unresponsive_since.is_none()
+    }
+
+    /// Returns true if the upstream is down and cannot be merely slow. Clients then do not wait for
+    /// it even if it is the only upstream.
+    pub fn is_dead(&self, now: Instant) -> bool {
+        let is_overdue = |since| now.saturating_duration_since(since) >= RACE_TIMEOUT;
+        self.is_down(now)
+            && (self.is_unreachable || self.unresponsive_since.is_some_and(is_overdue))
+    }
+
+    /// Returns true if the upstream is unresponsive, so that other upstreams answer in its place.
     pub fn is_down(&self, now: Instant) -> bool {
         let has_elapsed = |since: Instant, time| now.saturating_duration_since(since) >= time;
         self.unresponsive_since
@@ -128,9 +138,10 @@ impl UpstreamLatencyTracker {
 pub struct UpstreamServer {
     pub address: SocketAddr,
     pub score: Mutex<UpstreamLatencyTracker>,
-    /// Whether queries to this server use randomized letter case (0x20 encoding) against spoofing.
-    /// It becomes false once the server returns a question in a different case.
-    pub preserves_case: AtomicBool,
+    /// Whether the server runs on this host.
+    pub is_local: bool,
+    /// Held by the one exchange that waits for a late response while the server is down.
+    pub late_listener: tokio::sync::Mutex<()>,
 }
 
 /// The statistics of one upstream, as reported on the control socket.
@@ -153,7 +164,8 @@ impl UpstreamServer {
         Self {
             address,
             score: Mutex::new(UpstreamLatencyTracker::new(now)),
-            preserves_case: AtomicBool::new(true),
+            is_local: is_local(address),
+            late_listener: tokio::sync::Mutex::default(),
         }
     }
 
@@ -174,17 +186,13 @@ pub struct UpstreamServerList {
     /// A hash of the servers' addresses, used in DNS cache keys. It keeps answers from different
     /// sets of upstream servers apart.
     pub(super) id: u64,
+    /// TCP if the servers must never be queried over UDP, as with `options use-vc`.
+    pub transport: Transport,
+    /// The servers in order of preference.
     pub(super) all: Vec<Arc<UpstreamServer>>,
 }
 
 impl UpstreamServerList {
-    /// Returns the upstreams sorted by recent response time, fastest first.
-    pub(super) fn ranked(&self, now: Instant) -> Vec<Arc<UpstreamServer>> {
-        let mut ranked = self.all.clone();
-        ranked.sort_by_cached_key(|server| server.score.lock().cost(now));
-        ranked
-    }
-
     /// Returns the addresses of the upstreams that are not down.
     pub(super) fn available(&self, now: Instant) -> Vec<SocketAddr> {
         let up = self

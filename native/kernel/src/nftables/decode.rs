@@ -64,6 +64,14 @@ fn decode_known(name: &str, body: &NftObjectAttributes<'_>) -> Option<Expression
             key: MetaKey::from_code(body.u32(2)?)?,
             dreg: register(body, 1)?,
         }),
+        "payload" if body.find(5).is_some() => {
+            let is_port = PayloadBase::from_code(body.u32(2)?)? == PayloadBase::Transport
+                && body.u32(4)? == 2;
+            is_port.then_some(Expression::Setport {
+                offset: body.u32(3)?,
+                sreg: register(body, 5)?,
+            })
+        }
         "payload" => Some(Expression::Payload {
             base: PayloadBase::from_code(body.u32(2)?)?,
             offset: body.u32(3)?,

@@ -211,6 +211,14 @@ fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
         }),
         Expression::Masquerade {} => put_named(writer, "masq", |_| {}),
         Expression::Notrack {} => put_named(writer, "notrack", |_| {}),
+        Expression::Setport { offset, sreg } => put_named(writer, "payload", |writer| {
+            put_register(writer, 5, *sreg);
+            writer.put_u32_be(2, super::codes::PayloadBase::Transport.code());
+            writer.put_u32_be(3, *offset);
+            writer.put_u32_be(4, 2);
+            // `NFT_PAYLOAD_L4CSUM_PSEUDOHDR`: the kernel finds the checksum of TCP or UDP itself.
+            writer.put_u32_be(8, 1);
+        }),
         Expression::Reject { r#type, code } => put_named(writer, "reject", |writer| {
             writer.put_u32_be(
                 1,

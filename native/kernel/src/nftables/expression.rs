@@ -153,6 +153,13 @@ pub enum Expression {
     Masquerade {},
     /// Keeps the packet out of connection tracking.
     Notrack {},
+    /// Overwrites a TCP or UDP port without connection tracking, and updates the checksum.
+    Setport {
+        /// Byte offset in the transport header: 0 for the source port, 2 for the destination port.
+        offset: u32,
+        /// The register that holds the port, in network byte order.
+        sreg: Register,
+    },
     /// Drops the packet and sends an error to its source.
     Reject {
         /// The kind of error to send.

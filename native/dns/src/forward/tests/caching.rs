@@ -209,7 +209,7 @@ async fn keys_the_cache_by_dnssec_flags_and_upstreams() {
     );
     fixture.servers = fixture
         .forwarder
-        .upstreams(&["192.0.2.1:53".parse().unwrap()]);
+        .upstreams(&["192.0.2.1:53".parse().unwrap()], Transport::Udp);
     assert_eq!(fixture.cached("web.example. A").0, CacheLookupResult::Miss);
 }
 

@@ -40,49 +40,48 @@ async fn ignores_forged_responses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn randomizes_source_port_id_and_case() {
+async fn randomizes_source_port_and_id() {
     let fixture = Fixture::with(1).await;
-    let (mut ports, mut ids, mut names) = (HashSet::new(), HashSet::new(), HashSet::new());
+    let (mut ports, mut ids) = (HashSet::new(), HashSet::new());
     for number in 10..42 {
-        let pending = fixture.ask(&format!("long-enough-{number}.example. A"));
-        let question = fixture.upstreams[0].next_query().await;
-        let name = String::from_utf8(question.packet[13..24].to_vec()).unwrap();
-        let record = format!("{name}-{number}.example. 60 IN A 192.0.2.1");
-        let answer = build_upstream_response(&question.packet, &format!("NOERROR: {record}"));
-        fixture.upstreams[0].send(&question, &answer).await;
+        let pending = fixture.ask(&format!("{number}.example. A"));
+        let question = fixture.upstreams[0].answer("NXDOMAIN").await;
         ports.insert(question.from.port());
         ids.insert(question.packet[..2].to_vec());
-        names.insert(question.packet[13..24].to_vec());
-        // The client must not see the randomized letter case (0x20 encoding) of the upstream query.
-        let answer = pending.await.unwrap().answer;
-        assert_eq!(answer[13..24], *b"long-enough");
-        assert_eq!(
-            format_response(&answer),
-            format!(
-                "NOERROR: {}",
-                record.to_lowercase().replace(" in a ", " IN A ")
-            )
-        );
+        pending.await.unwrap();
     }
-    assert!(ports.len() > 16 && ids.len() > 16 && names.len() > 16);
+    assert!(ports.len() > 16 && ids.len() > 16);
 }
 
 #[tokio::test(start_paused = true)]
-async fn disables_random_case_for_an_upstream_that_does_not_echo_it() {
+async fn keeps_the_letter_case_for_a_case_sensitive_upstream() {
     let fixture = Fixture::with(1).await;
     let server = &fixture.upstreams[0];
-    let pending = fixture.ask("long-enough-1.example. A");
-    for _ in 0..2 {
-        let question = server.next_query().await;
-        let mut answer = build_upstream_response(&question.packet, "NXDOMAIN");
-        answer[12..].make_ascii_lowercase();
-        server.send(&question, &answer).await;
-    }
+    let pending = fixture.ask("WeB.example. A");
+    let question = server.next_query().await;
+    assert_eq!(question.packet[13..24], *b"WeB\x07example");
+    // This upstream also changes the case of the question in its response.
+    let mut answer = build_upstream_response(&question.packet, "NXDOMAIN");
+    answer[12..].make_ascii_lowercase();
+    server.send(&question, &answer).await;
     assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
-    let pending = fixture.ask("long-enough-2.example. A");
-    let question = server.answer("NXDOMAIN").await;
-    assert_eq!(question.packet[13..24], *b"long-enough");
-    assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
+    let pending = fixture.ask("web.example. A");
+    let question = server.answer(ADDRESS).await;
+    assert_eq!(question.packet[13..24], *b"web\x07example");
+    assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sends_no_datagram_to_an_upstream_that_is_queried_over_tcp() {
+    let fixture = Fixture::with(1).await;
+    let server = &fixture.upstreams[0];
+    let servers = fixture
+        .forwarder
+        .upstreams(&[server.address], Transport::Tcp);
+    let pending = fixture.ask_of(&servers, CLIENT, build_query("web.example. A"));
+    server.answer_by_tcp(ADDRESS).await;
+    assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
+    assert!(server.is_idle());
 }
 
 #[tokio::test(start_paused = true)]
@@ -104,7 +103,10 @@ async fn forwards_do_and_cd_but_strips_edns_options() {
     let pending = fixture.ask("web.example. A do cd cookie");
     let signed = ADDRESS.replace(':', " cookie ad:");
     let question = fixture.upstreams[0].answer(&signed).await;
-    assert_eq!(format_edns(&question.packet).unwrap(), "1232 do");
+    // The only option is the loop mark, which an upstream on this host receives.
+    let edns = format_edns(&question.packet).unwrap();
+    assert!(edns.starts_with("1232 do UnknownOptData"), "{edns}");
+    assert!(edns.contains("65432") && !edns.contains("Cookie"), "{edns}");
     assert_eq!(question.packet[3] & 0x10, 0x10);
     let answer = pending.await.unwrap().answer;
     assert_eq!(format_edns(&answer).unwrap(), "1232 do");
@@ -181,7 +183,9 @@ async fn returns_the_truncated_answer_if_tcp_fails() {
 async fn supports_ipv6_upstreams() {
     let fixture = Fixture::with(0).await;
     let server = FakeUpstream::start("[::1]:0").await;
-    let servers = fixture.forwarder.upstreams(&[server.address]);
+    let servers = fixture
+        .forwarder
+        .upstreams(&[server.address], Transport::Udp);
     let pending = fixture.ask_of(&servers, CLIENT, build_query("web.example. A"));
     server.answer(ADDRESS).await;
     assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
@@ -190,7 +194,7 @@ async fn supports_ipv6_upstreams() {
 #[tokio::test(start_paused = true)]
 async fn detects_and_refuses_a_forwarding_loop() {
     // The forwarder must detect a loop in both cases: when its query comes back unchanged, and when
-    // it comes back with a new message ID, as happens through systemd-resolved.
+    // it comes back with a new message ID, as happens through dnsmasq.
     for (name, has_own_id) in [("t.co", false), ("a-rather-long-name.example", true)] {
         let fixture = Fixture::with(1).await;
         let pending = fixture.ask(&format!("{name}. A edns"));

@@ -2,8 +2,7 @@
 
 use super::messages::{build_query, build_upstream_response};
 use crate::forward::answer::CacheableDnsAnswer;
-use crate::forward::cache::DnsCacheKey;
-use crate::forward::question::UpstreamQueryPacket;
+use crate::forward::question::{ForwardedQuestion, UpstreamEdns, UpstreamQueryPacket};
 use crate::fuzz::{XorshiftRng, find_dns_message_end, read_env_number};
 use crate::query::{Transport, parse_query};
 
@@ -20,13 +19,8 @@ fn fuzz_upstream_responses() {
     let mut random = XorshiftRng::new(seed);
     let clients =
         ["", " edns", " do"].map(|options| build_query(&format!("web.example. A{options}")));
-    let mut bytes = Vec::new();
-    DnsCacheKey::write(
-        &parse_query(&clients[0], Transport::Udp).unwrap(),
-        0,
-        &mut bytes,
-    );
-    let question = UpstreamQueryPacket::new(&DnsCacheKey::from(&bytes[..]), true, true).unwrap();
+    let forwarded = ForwardedQuestion::new(&parse_query(&clients[0], Transport::Udp).unwrap());
+    let question = UpstreamQueryPacket::new(&forwarded, UpstreamEdns::Plain).unwrap();
     let replies = REPLIES.map(|text| build_upstream_response(&question.packet, text));
     let mut readable = 0;
     for input in 0..read_env_number("INPUTS", 100_000) {

@@ -66,7 +66,7 @@ impl Fixture {
         };
         let forwarder = CachingForwarder::new(limits, now);
         let addresses: Vec<_> = upstreams.iter().map(|upstream| upstream.address).collect();
-        let servers = forwarder.upstreams(&addresses);
+        let servers = forwarder.upstreams(&addresses, Transport::Udp);
         Self {
             forwarder,
             upstreams,

@@ -64,6 +64,7 @@ async fn waits_for_dead_upstreams_only_once() {
     advance(301).await;
     good.answer(ADDRESS).await;
     assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
+    advance(600).await;
     // The forwarder must not wait for the dead upstreams. The test clock is paused, so any wait
     // would hang the test.
     for name in ["a", "b", "c"] {
@@ -74,37 +75,69 @@ async fn waits_for_dead_upstreams_only_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ranks_a_failed_upstream_last_until_its_penalty_decays() {
-    let fixture = Fixture::with(3).await;
-    let [lame, good, good_too] = &fixture.upstreams[..] else {
-        panic!()
-    };
-    let pending = fixture.ask("a.example. A");
-    lame.answer("REFUSED").await;
-    for server in [good, good_too] {
-        server.answer("NXDOMAIN").await;
-    }
-    assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
-    for name in ["b", "c"] {
-        let pending = fixture.ask(&format!("{name}.example. A"));
-        let questions = [good.next_query().await, good_too.next_query().await];
-        assert!(lame.is_idle());
-        advance(20).await;
-        for (server, question) in [good, good_too].into_iter().zip(questions) {
-            server
-                .send(
-                    &question,
-                    &build_upstream_response(&question.packet, "NXDOMAIN"),
-                )
-                .await;
+async fn a_negative_answer_waits_for_an_earlier_upstream_that_is_up() {
+    for negative in ["NXDOMAIN", "NOERROR"] {
+        let fixture = Fixture::with(2).await;
+        let [company, public] = &fixture.upstreams[..] else {
+            panic!()
+        };
+        let pending = fixture.ask("web.example. A");
+        let question = company.next_query().await;
+        public.answer(negative).await;
+        fixture.until(1, UpstreamQueryOutcome::Answered).await;
+        for _ in 0..4 {
+            advance(601).await;
+            company.answer_probe().await;
         }
-        assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
-        fixture.until(2, UpstreamQueryOutcome::Answered).await;
-        advance(if name == "b" { 120_000 } else { 0 }).await;
+        let answer = build_upstream_response(&question.packet, ADDRESS);
+        company.send(&question, &answer).await;
+        assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
     }
-    let pending = fixture.ask("d.example. A");
-    lame.answer("NXDOMAIN").await;
-    assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_positive_answer_waits_only_briefly_for_an_earlier_upstream() {
+    const PUBLIC: &str = "NOERROR: web.example. 60 IN A 203.0.113.1";
+    for (delay_ms, expected) in [(50, ADDRESS), (101, PUBLIC)] {
+        let fixture = Fixture::with(2).await;
+        let pending = fixture.ask("web.example. A");
+        fixture.upstreams[1].answer(PUBLIC).await;
+        fixture.until(1, UpstreamQueryOutcome::Answered).await;
+        advance(delay_ms).await;
+        if expected == ADDRESS {
+            fixture.upstreams[0].answer(ADDRESS).await;
+        }
+        assert_eq!(format_response(&pending.await.unwrap().answer), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn caches_a_negative_answer_briefly_if_an_earlier_upstream_failed() {
+    let fixture = Fixture::with(2).await;
+    let pending = fixture.ask("web.example. A");
+    fixture.upstreams[0].answer("SERVFAIL").await;
+    let negative = "NXDOMAIN:  / example. 60 IN SOA ns.example. root.example. 1 60 60 60 60";
+    fixture.upstreams[1].answer(negative).await;
+    assert_eq!(format_response(&pending.await.unwrap().answer), negative);
+    advance(1001).await;
+    assert_eq!(
+        fixture.resolve_with("web.example. A", ADDRESS).await,
+        ADDRESS
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn waits_for_an_only_upstream_that_is_slow_even_for_probes() {
+    let fixture = Fixture::with(1).await;
+    let server = &fixture.upstreams[0];
+    let pending = fixture.ask("web.example. A");
+    let question = server.next_query().await;
+    for _ in 0..200 {
+        advance(10).await;
+    }
+    let answer = build_upstream_response(&question.packet, ADDRESS);
+    server.send(&question, &answer).await;
+    assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,7 +158,8 @@ async fn detects_a_dead_upstream_even_if_another_answers_first() {
     advance(301).await;
     fixture.until(1, UpstreamQueryOutcome::Silent).await;
     let pending = fixture.ask("b.example. A");
-    good_too.answer("NXDOMAIN").await;
+    good_too.next_query().await; // It is queried at once, in place of the dead upstream.
+    good.answer("NXDOMAIN").await;
     assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
 }
 
@@ -146,8 +180,8 @@ async fn returns_an_error_at_once_if_the_other_upstream_is_down() {
     let pending = fixture.ask("b.example. A");
     server.answer("SERVFAIL").await;
     assert_eq!(format_response(&pending.await.unwrap().answer), "SERVFAIL");
-    // From here on, neither upstream responds.
-    for (name, most) in [("c", 1000), ("d", 300)] {
+    // From here on, neither upstream responds. The first query cannot tell that from slowness.
+    for (name, most) in [("c", 4500), ("d", 300)] {
         let asked = now();
         let pending = fixture.ask(&format!("{name}.example. A"));
         while !pending.is_finished() {

@@ -1,0 +1,119 @@
+/**
+ * Routes navstar's DNS zones, and nothing else, from systemd-resolved to navstar.
+ *
+ * systemd-resolved assigns servers and routing domains to links, and has only one global set, which
+ * belongs to the operator. navstar therefore gets a link of its own, a bridge without ports, as a
+ * VPN would. The link does not survive a reboot; `navstar resolvconf --keep` restores it.
+ *
+ * **Source:** systemd-resolved.service(8) (Protocols and Routing), resolvectl(1)
+ */
+import { systemClock } from '../../base/clock.ts'
+import { execCommand } from '../../base/exec.ts'
+import { findListeners } from '../../kernel/listeners.ts'
+import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
+import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
+import type { RouteOperation } from '../../kernel/routes.ts'
+import { addressBitsOf } from '../../model/cidr.ts'
+import { familyOf, type Ip, isIpv4, isLoopback } from '../../model/ip.ts'
+import { DNS_PORT } from '../config.ts'
+import { isSystemdResolvedStub, readTextOrEmpty } from './resolv-conf.ts'
+
+/** The link through which systemd-resolved reaches navstar. */
+export const RESOLVED_LINK_NAME = 'navstar-dns'
+
+/** The link's address if navstar listens on loopback. systemd-resolved ignores a link without one. */
+const PLACEHOLDER_ADDRESS = '198.51.100.3' as Ip
+
+/** `RT_SCOPE_SITE`. The kernel never selects such an address as the source for a global route. */
+const SCOPE_SITE = 200
+
+const RETRY = { attempts: 10, pauseMs: 100 } as const
+
+/** Returns true if the stub listener of systemd-resolved is running. */
+export async function isResolvedListening(): Promise<boolean> {
+  const listeners = await findListeners('udp', DNS_PORT)
+  return listeners.some(({ address }) => isSystemdResolvedStub(address))
+}
+
+/** Returns true if the link for systemd-resolved exists. It needs no privileges. */
+export async function hasResolvedLink(): Promise<boolean> {
+  return (await readTextOrEmpty('/proc/self/net/dev')).includes(`${RESOLVED_LINK_NAME}:`)
+}
+
+/** Makes systemd-resolved send the queries for `domains` to one of `servers`. It can be repeated. */
+export async function routeDomainsInResolved(
+  servers: readonly Ip[],
+  domains: readonly string[],
+): Promise<void> {
+  const server = servers.find(isIpv4) ?? servers[0]
+  if (server === undefined) return
+  // systemd-resolved sends through the link, which reaches only the link's own local addresses.
+  await addLink(isLoopback(server) ? PLACEHOLDER_ADDRESS : server)
+  // The server comes last, because a link without routing domains would receive every query.
+  const settings = [
+    ['domain', ...domains.map((domain) => `~${domain}`)],
+    ...['dnssec', 'dnsovertls', 'llmnr', 'mdns'].map((feature) => [feature, 'no']),
+    ['dns', server],
+  ]
+  for (const [verb = '', ...values] of settings)
+    await runResolvectl([verb, RESOLVED_LINK_NAME, ...values])
+}
+
+/** Removes the link, and with it the routing domains in systemd-resolved. */
+export async function removeResolvedLink(): Promise<void> {
+  if (!(await hasResolvedLink())) return
+  const host = await openNamespace()
+  try {
+    const index = await findLinkIndex(host)
+    if (index !== undefined) await applyOperations(host, [{ kind: 'deleteLink', index }])
+  } finally {
+    host.close()
+  }
+}
+
+/** Retries, because systemd-resolved learns of a new link asynchronously. */
+async function runResolvectl(args: readonly string[]): Promise<void> {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      await execCommand('resolvectl', args)
+      return
+    } catch (error) {
+      if (attempt === RETRY.attempts) throw error
+      await systemClock.sleep(RETRY.pauseMs, { signal: new AbortController().signal })
+    }
+  }
+}
+
+async function addLink(address: Ip): Promise<void> {
+  const host = await openNamespace()
+  try {
+    if ((await findLinkIndex(host)) === undefined)
+      await applyOperations(host, [
+        { kind: 'addLink', name: RESOLVED_LINK_NAME, linkKind: 'bridge' },
+      ])
+    const linkIndex = (await findLinkIndex(host)) ?? 0
+    const hasAddress = (await host.routes.addresses()).some(
+      (each) => each.linkIndex === linkIndex && each.address === address,
+    )
+    const prefixLength = addressBitsOf(familyOf(address))
+    const wanted = { linkIndex, address, prefixLength, scope: SCOPE_SITE }
+    await applyOperations(host, [
+      { kind: 'setLink', index: linkIndex, isUp: true },
+      ...(hasAddress ? [] : [{ kind: 'addAddress', address: wanted } as const]),
+    ])
+  } finally {
+    host.close()
+  }
+}
+
+async function findLinkIndex(host: NetworkNamespaceHandle): Promise<number | undefined> {
+  return (await host.routes.links()).find(({ name }) => name === RESOLVED_LINK_NAME)?.index
+}
+
+async function applyOperations(
+  host: NetworkNamespaceHandle,
+  operations: readonly RouteOperation[],
+): Promise<void> {
+  const attempt = `change the link ${RESOLVED_LINK_NAME}`
+  assertKernelOperationsSucceeded(attempt, await host.routes.applyRoutes(operations))
+}

@@ -1,0 +1,138 @@
+/**
+ * The tests with which `navstar setup` verifies its result: that this host's `navstar-dns` is the
+ * server that answers, and that the C library resolves navstar's names and the names that it
+ * resolved before, both on the host and from a container's position.
+ */
+import { Resolver } from 'node:dns/promises'
+import { systemClock } from '../../base/clock.ts'
+import { errorMessageOf } from '../../base/errors.ts'
+import { execCommand } from '../../base/exec.ts'
+import { type Ip, isIpv4, isLoopback } from '../../model/ip.ts'
+import { type DnsServerStatus, sendDnsControlRequest } from '../server/client.ts'
+import { findSearchDomains } from './resolv-conf.ts'
+
+const PROBE = { timeout: 1_000, maxTimeout: 1_000, tries: 3 } as const
+
+/** A zone that navstar always serves, without any upstream or peer. */
+const PROBE_ZONE = 'spartan'
+const OWN_NAME = `ready.${PROBE_ZONE}`
+
+/** A public name that is reserved for such uses. **Source:** RFC 2606 §3 */
+const PUBLIC_NAME = 'example.com'
+
+const LOOKUP_TIMEOUT_SECONDS = 3
+
+/** The daemon needs up to five seconds to notice new upstreams, and then to open the firewall. */
+const RETRY = { timeoutMs: 8_000, pauseMs: 250 } as const
+
+/** True if `server` serves navstar's zones. Other servers answer NXDOMAIN or a different SOA. */
+export async function servesNavstarZones(server: Ip): Promise<boolean> {
+  const resolver = new Resolver(PROBE)
+  resolver.setServers([server])
+  const soa = await resolver.resolveSoa(PROBE_ZONE).catch(() => undefined)
+  return soa?.nsname === `ns.${PROBE_ZONE}`
+}
+
+/**
+ * Returns the first address at which a query does not reach this host's `navstar-dns`, judging by
+ * that server's own counter. dcos-net, or a forwarder to another node, gives the same answers.
+ *
+ * @param directories the directories in which the server's control socket may be
+ */
+export async function findForeignServer(
+  servers: readonly Ip[],
+  directories: readonly string[],
+): Promise<Ip | undefined> {
+  const countQueries = async () => {
+    let count = 0
+    for (const directory of directories) {
+      const signal = AbortSignal.timeout(RETRY.timeoutMs)
+      const request = sendDnsControlRequest<DnsServerStatus>(directory, 'status', signal)
+      count += (await request.catch(() => undefined))?.zones[PROBE_ZONE]?.queries ?? 0
+    }
+    return count
+  }
+  for (const server of servers) {
+    const before = await countQueries()
+    await servesNavstarZones(server)
+    if ((await countQueries()) === before) return server
+  }
+  return undefined
+}
+
+/** Returns sample names that the host resolves now: a public one, and its search domains. */
+export async function findResolvableNames(resolvConf: string): Promise<readonly string[]> {
+  const names = [...new Set([PUBLIC_NAME, ...findSearchDomains(resolvConf)])]
+  const found = await Promise.all(names.map((name) => isResolvable(name, ['-s', 'dns'])))
+  return names.filter((_, index) => found[index])
+}
+
+function isResolvable(name: string, getentFlags: readonly string[]): Promise<boolean> {
+  const lookup = ['getent', ...getentFlags, 'ahostsv4', `${name}.`]
+  return execCommand('timeout', [String(LOOKUP_TIMEOUT_SECONDS), ...lookup]).then(
+    () => true,
+    () => false,
+  )
+}
+
+/** The outcome of {@link verifyResolution}. */
+export interface ResolutionVerdict {
+  /** The lookup that fails. Absent if the verification has passed. */
+  readonly failure?: string
+  /** The reason why the lookups from a container's position could not be tried. */
+  readonly containerSkipReason?: string
+}
+
+/** Resolves one of navstar's names and all of `names`, and retries failures for a few seconds. */
+export async function verifyResolution(
+  servers: readonly Ip[],
+  names: readonly string[],
+): Promise<ResolutionVerdict> {
+  const deadlineMs = systemClock.nowMs() + RETRY.timeoutMs
+  for (;;) {
+    const verdict = await tryLookups(servers, names)
+    if (verdict.failure === undefined || systemClock.nowMs() > deadlineMs) return verdict
+    await systemClock.sleep(RETRY.pauseMs, { signal: new AbortController().signal })
+  }
+}
+
+async function tryLookups(
+  servers: readonly Ip[],
+  names: readonly string[],
+): Promise<ResolutionVerdict> {
+  // This lookup follows nsswitch.conf, so it also tests the path through `nss-resolve`.
+  if (!(await isResolvable(OWN_NAME, [])))
+    return { failure: `this host does not resolve ${OWN_NAME}` }
+  for (const name of names) {
+    if (!(await isResolvable(name, ['-s', 'dns'])))
+      return { failure: `this host no longer resolves ${name}` }
+  }
+  if (!servers.some((server) => isIpv4(server) && !isLoopback(server)))
+    return { containerSkipReason: 'dns-listen has no IPv4 address that containers can reach' }
+  try {
+    const args = ['--net', 'sh', '-ec', CONTAINER_SCRIPT, 'sh', String(process.pid)]
+    const failed = (await execCommand('unshare', [...args, OWN_NAME, ...names])).trim()
+    return failed === '' ? {} : { failure: `a container does not resolve ${failed}` }
+  } catch (error) {
+    return { containerSkipReason: errorMessageOf(error).split(': exit ').at(-1) ?? '' }
+  }
+}
+
+/**
+ * Runs in a new network namespace, and connects it to the host with a veth pair, so that queries
+ * pass the host's firewall as a container's do. The arguments are a process in the host's
+ * namespace and the names. It prints the first name that does not resolve.
+ */
+const CONTAINER_SCRIPT = `
+host=$1 link=nvcheck$1; shift
+ip link add eth0 type veth peer name $link netns $host
+trap 'ip link delete eth0' EXIT
+nsenter --target $host --net sh -ec "
+  ip address add 169.254.53.1 peer 169.254.53.2 dev $link scope link; ip link set $link up"
+ip link set lo up
+ip address add 169.254.53.2 peer 169.254.53.1 dev eth0
+ip link set eth0 up
+ip route add default via 169.254.53.1
+for name; do
+  timeout ${LOOKUP_TIMEOUT_SECONDS} getent -s dns ahostsv4 "$name." >/dev/null || { echo "$name"; break; }
+done`
