@@ -24,8 +24,7 @@ import {
   shouldSharePort,
   toAdvertisedAddress,
 } from './resolver/listen-addresses.ts'
-import { listHostResolverAddresses } from './resolver/resolv-conf.ts'
-import { parseResolvConf } from './resolver/resolv-conf.ts'
+import { listHostResolverAddresses, parseResolvConf } from './resolver/resolv-conf.ts'
 import {
   isNavstarHostResolver,
   planHostResolverChanges,

@@ -15,7 +15,8 @@ const PROBE = { timeout: 1_000, maxTimeout: 1_000, tries: 3 } as const
 
 /** A zone that navstar always serves, without any upstream or peer. */
 const PROBE_ZONE = 'spartan'
-const OWN_NAME = `ready.${PROBE_ZONE}`
+/** Some resolvers answer every name, so the address is compared too. */
+const OWN = { name: `ready.${PROBE_ZONE}`, address: '127.0.0.1' } as const
 
 /** A public name that is reserved for such uses. **Source:** RFC 2606 §3 */
 const PUBLIC_NAME = 'example.com'
@@ -63,15 +64,16 @@ export async function findForeignServer(
 /** Returns sample names that the host resolves now: a public one, and its search domains. */
 export async function findResolvableNames(resolvConf: string): Promise<readonly string[]> {
   const names = [...new Set([PUBLIC_NAME, ...findSearchDomains(resolvConf)])]
-  const found = await Promise.all(names.map((name) => isResolvable(name, ['-s', 'dns'])))
-  return names.filter((_, index) => found[index])
+  const found = await Promise.all(names.map((name) => lookUp(name, ['-s', 'dns'])))
+  return names.filter((_, index) => found[index] !== undefined)
 }
 
-function isResolvable(name: string, getentFlags: readonly string[]): Promise<boolean> {
+/** Returns the first IPv4 address that the C library finds for a name. */
+function lookUp(name: string, getentFlags: readonly string[]): Promise<string | undefined> {
   const lookup = ['getent', ...getentFlags, 'ahostsv4', `${name}.`]
   return execCommand('timeout', [String(LOOKUP_TIMEOUT_SECONDS), ...lookup]).then(
-    () => true,
-    () => false,
+    (output) => output.split(/\s/)[0],
+    () => undefined,
   )
 }
 
@@ -101,17 +103,17 @@ async function tryLookups(
   names: readonly string[],
 ): Promise<ResolutionVerdict> {
   // This lookup follows nsswitch.conf, so it also tests the path through `nss-resolve`.
-  if (!(await isResolvable(OWN_NAME, [])))
-    return { failure: `this host does not resolve ${OWN_NAME}` }
+  if ((await lookUp(OWN.name, [])) !== OWN.address)
+    return { failure: `this host does not resolve ${OWN.name}` }
   for (const name of names) {
-    if (!(await isResolvable(name, ['-s', 'dns'])))
+    if ((await lookUp(name, ['-s', 'dns'])) === undefined)
       return { failure: `this host no longer resolves ${name}` }
   }
   if (!servers.some((server) => isIpv4(server) && !isLoopback(server)))
     return { containerSkipReason: 'dns-listen has no IPv4 address that containers can reach' }
   try {
     const args = ['--net', 'sh', '-ec', CONTAINER_SCRIPT, 'sh', String(process.pid)]
-    const failed = (await execCommand('unshare', [...args, OWN_NAME, ...names])).trim()
+    const failed = (await execCommand('unshare', [...args, OWN.name, ...names])).trim()
     return failed === '' ? {} : { failure: `a container does not resolve ${failed}` }
   } catch (error) {
     return { containerSkipReason: errorMessageOf(error).split(': exit ').at(-1) ?? '' }

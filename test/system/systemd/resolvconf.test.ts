@@ -61,7 +61,7 @@ describe('a host', () => {
     await on('systemd-run', ['--unit=navstar', ...DAEMON])
     const log = () => on('journalctl', ['--unit=navstar', '--output=cat'])
     await expect.poll(log, POLL_OPTIONS).toContain('navstar is running')
-    await on('sh', ['-e'], VPN_LINK)
+    await on('sh', ['-e'], VPN_RESOLVER)
     await expect.poll(() => navstar('--write'), POLL_OPTIONS).toContain('a container’s position')
     expect(await ask(VPN.name, [...ON_HOST, ...IN_CONTAINER])).toEqual(Array(5).fill(VPN.answer))
     await navstar('--check')
@@ -284,7 +284,7 @@ echo MESOS_NETWORK_CNI_CONFIG_DIR=/etc/cni/c >>/etc/agent.env
 systemctl restart mesos-slave
 `
 
-/** A network with its DHCP server and resolver behind eth0, and a container behind a bridge. */
+/** A network with its DHCP server and resolver behind eth0, a VPN, and a container behind a bridge. */
 const LAN = `
 ip link add c0 type bridge
 ip address add 10.8.0.1/24 dev c0
@@ -303,6 +303,11 @@ ip link add eth0 type veth peer name lan netns lan
 ip -n lan address add 10.7.0.1/24 dev lan
 ip -n lan address add 10.7.0.2/24 dev lan
 ip -n lan link set lan up
+ip link add vpn0 type veth peer name vpn netns lan
+ip address add 10.9.0.2/24 dev vpn0
+ip link set vpn0 up
+ip -n lan address add 10.9.0.1/24 dev vpn
+ip -n lan link set vpn up
 `
 
 const DNSMASQ = `
@@ -314,12 +319,7 @@ systemd-run --quiet --unit=dnsmasq --property=NetworkNamespacePath=/run/netns/la
   --dhcp-option=option:domain-name,corp.example
 `
 
-const VPN_LINK = `
-ip link add vpn0 type veth peer name vpn netns lan
-ip address add 10.9.0.2/24 dev vpn0
-ip link set vpn0 up
-ip -n lan address add 10.9.0.1/24 dev vpn
-ip -n lan link set vpn up
+const VPN_RESOLVER = `
 systemd-run --quiet --unit=vpn-dnsmasq --property=NetworkNamespacePath=/run/netns/lan --property=Type=forking \
   dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --address=/#/${VPN.answer} --address=/#/2001:db8::8 \
   --bind-interfaces --listen-address=10.9.0.1 --pid-file=

@@ -82,7 +82,9 @@ impl UpstreamQuerySender<'_> {
     async fn read(&self, reply: Reply) -> CacheableDnsAnswer {
         let read = |message: &[u8]| match reply.kind {
             UpstreamResponseMatchKind::HeaderOnly => None,
-            _ => CacheableDnsAnswer::parse(message, reply.question.section()),
+            UpstreamResponseMatchKind::Answer => {
+                CacheableDnsAnswer::parse(message, reply.question.section())
+            }
         };
         let answer =
             read(&reply.message).unwrap_or_else(|| CacheableDnsAnswer::empty(Rcode::ServFail, ""));

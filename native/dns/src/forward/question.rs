@@ -16,7 +16,8 @@ const LOOP_MARK_HEADER: [u8; 4] = [0xff, 0x98, 0, 8];
 pub struct ForwardedQuestion {
     /// The question section in the client's letter case.
     section: Box<[u8]>,
-    is_checking_disabled: bool,
+    /// The header flags for the upstream query.
+    flags: u16,
     is_dnssec_ok: bool,
     pub has_edns: bool,
     pub has_capitals: bool,
@@ -26,7 +27,7 @@ impl ForwardedQuestion {
     pub fn new(query: &DnsQuery<'_>) -> Self {
         Self {
             section: query.question().into(),
-            is_checking_disabled: query.flags & flag::CD != 0,
+            flags: flag::RD | flag::AD | (query.flags & flag::CD),
             is_dnssec_ok: query.edns.is_some_and(|edns| edns.is_dnssec_ok),
             has_edns: query.edns.is_some(),
             has_capitals: !query.question().starts_with(query.name()),
@@ -73,10 +74,8 @@ impl UpstreamQueryPacket {
         let [id_high, id_low, mark @ ..] = random;
         let loop_mark = (edns == UpstreamEdns::WithLoopMark).then_some(mark);
         let has_edns = edns != UpstreamEdns::Absent;
-        let checking = u16::from(question.is_checking_disabled) * flag::CD;
-        let flags = flag::RD | flag::AD | checking;
         let mut packet = vec![id_high, id_low];
-        for number in [flags, 1, 0, 0, has_edns.into()] {
+        for number in [question.flags, 1, 0, 0, has_edns.into()] {
             packet.extend(number.to_be_bytes());
         }
         packet.extend(&question.section);
