@@ -241,10 +241,6 @@ export function decodeBackendFromCounterKey(
   return decodeEndpoint(bytes, offset + SET_ELEMENT_BYTE_LENGTHS[family].vipKey, family)
 }
 
-export function concatBytes(chunks: readonly Uint8Array[]): Uint8Array {
-  return Buffer.concat(chunks)
-}
-
 function writeVip({ address, port, protocol }: ServiceAddress, bytes: Uint8Array): void {
   const { addressBytes } = NFT_FAMILY_CONSTANTS[familyOf(address)]
   writeIp(address, bytes, 0)
