@@ -191,6 +191,8 @@ export function formatResolverFileChange({ path, text = '' }: ResolverFileChange
   return `${path}:\n${text.replaceAll(/^(?=.)/gm, '    ')}`
 }
 
+type ContainerAdviceConfig = Pick<DaemonConfig, 'dns' | 'docker'>
+
 /** Docker's embedded DNS server. It forwards to the host's name servers as of the container's start. */
 const DOCKER_EMBEDDED_DNS = '127.0.0.11'
 
@@ -198,7 +200,9 @@ const DOCKER_EMBEDDED_DNS = '127.0.0.11'
  * Returns the advice for containers that will not use navstar although the host does. Before
  * `--write`, it shows what to expect.
  */
-export function describeContainersAfterSetup(config: DaemonConfig): Promise<readonly string[]> {
+export function describeContainersAfterSetup(
+  config: ContainerAdviceConfig,
+): Promise<readonly string[]> {
   return describeDocker(config, async ({ containers, detachedNetworks }) => {
     const users = await findContainersUsingNavstar(config, containers)
     const stale = containers.filter((each) => !users.includes(each)).map(({ name }) => name)
@@ -214,7 +218,9 @@ export function describeContainersAfterSetup(config: DaemonConfig): Promise<read
 }
 
 /** Returns the advice for containers that still use navstar. Call it before the removal. */
-export function describeContainersAfterRemoval(config: DaemonConfig): Promise<readonly string[]> {
+export function describeContainersAfterRemoval(
+  config: ContainerAdviceConfig,
+): Promise<readonly string[]> {
   return describeDocker(config, async ({ containers }) => {
     const names = (await findContainersUsingNavstar(config, containers)).map(({ name }) => name)
     const advice =
@@ -224,7 +230,7 @@ export function describeContainersAfterRemoval(config: DaemonConfig): Promise<re
 }
 
 async function describeDocker(
-  { docker }: DaemonConfig,
+  { docker }: ContainerAdviceConfig,
   describe: (users: DockerResolverUsers) => Promise<readonly string[]>,
 ): Promise<readonly string[]> {
   try {
@@ -236,7 +242,7 @@ async function describeDocker(
 }
 
 async function findContainersUsingNavstar(
-  { dns }: DaemonConfig,
+  { dns }: ContainerAdviceConfig,
   containers: DockerResolverUsers['containers'],
 ): Promise<DockerResolverUsers['containers']> {
   const takeoverWallMs = (await readTakeoverWallMs()) ?? Number.POSITIVE_INFINITY
