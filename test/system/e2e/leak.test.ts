@@ -3,6 +3,7 @@ import { fileURLToPath } from 'node:url'
 import { afterAll, expect, test } from 'vitest'
 import { execCommand } from '../../../src/base/exec.ts'
 import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { RETURN_PATH_NFT_SETS } from '../../../src/l4lb/dataplane/return-path.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import type { SimulatedTask } from '../../../testbed/mesos/task.ts'
 import { requireFeature } from '../../feature.ts'
@@ -107,9 +108,12 @@ async function elements(namespace: string): Promise<number> {
   const list = ['nft', '-j', 'list', 'table', 'inet', 'navstar']
   const text = await execCommand('ip', ['netns', 'exec', namespace, ...list])
   const { nftables } = JSON.parse(text) as {
-    nftables: { map?: { elem?: unknown[] }; set?: { name: string; elem?: unknown[] } }[]
+    nftables: {
+      map?: { name: string; elem?: unknown[] }
+      set?: { name: string; elem?: unknown[] }
+    }[]
   }
   return nftables.flatMap(({ map, set }) =>
-    set?.name === 'hairpin' ? [] : (map?.elem ?? set?.elem ?? []),
+    ((map ?? set)?.name ?? '') in RETURN_PATH_NFT_SETS ? [] : (map?.elem ?? set?.elem ?? []),
   ).length
 }
