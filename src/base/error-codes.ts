@@ -45,7 +45,7 @@ export const API_ERROR_CODES = {
   FORWARDED_TRAFFIC_NOT_BALANCED: {
     summary:
       'Only local sockets reach VIPs on this node; virtual machines and routed clients do not',
-    hint: 'The ebpf dataplane needs nf_tables with NAT for them. Load it and restart navstar: modprobe -a nf_tables nft_chain_nat',
+    hint: 'The ebpf dataplane needs nf_tables with NAT for them. Run `modprobe -a nf_tables nft_chain_nat` and restart navstar.',
   },
   NODE_TIMEOUT: {
     summary: 'A node did not respond',

@@ -109,7 +109,7 @@ export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
   },
   bpfNamespaces: {
     name: 'bpf-namespaces',
-    help: 'The network namespaces in which the ebpf dataplane translates sockets; host lets sidecar proxies see the VIP',
+    help: 'Where eBPF translates sockets; with host, sidecar proxies see the VIP',
     defaultText: L4LB_DEFAULTS.bpfNamespaces,
     ...defineEnumOption(['all', 'host'] as const),
   },
@@ -147,7 +147,7 @@ export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
   allowed: {
     name: 'vip-allow',
     placeholder: 'CIDR,…',
-    help: 'Address ranges allowed for literal VIPs; default: private addresses not otherwise in use. A private range replaces the default, unless default-ipv4 or default-ipv6 is listed too',
+    help: 'Ranges allowed for literal VIPs; default: unused private ones (default-ipv4, default-ipv6)',
     example: '203.0.113.0/24',
     schema: LIST_OPTION_SCHEMA,
     parse: parseVipAllow,

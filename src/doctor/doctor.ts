@@ -18,7 +18,6 @@ import { systemRandom } from '../base/random.ts'
 import { toSingleLineStrings } from '../base/text.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { redactUrlCredentials } from '../config/option.ts'
-import { readRangeConflicts } from '../daemon/host-network.ts'
 import { findLocalAgentUrl } from '../discovery/discovery.ts'
 import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
 import { isNavstarHostResolver, readDnsListeners } from '../dns/dns.ts'
@@ -28,6 +27,7 @@ import { openNamespace } from '../kernel/namespace.ts'
 import { loadNativeAddon } from '../kernel/native.ts'
 import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
+import type { RangeConflict } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { findStoreExposure } from '../overlay/overlay.ts'
 import {
@@ -47,7 +47,11 @@ import { checkGossip } from './gossip.ts'
 type Check = (
   config: DaemonConfig,
   running: StatusView | undefined,
+  readRangeConflicts: RangeConflictReader,
 ) => Promise<readonly DoctorCheckResult[]>
+
+/** Compares the configured ranges with this host, as the daemon does when it starts. */
+type RangeConflictReader = (config: DaemonConfig) => Promise<readonly RangeConflict[]>
 
 /**
  * All checks of `navstar doctor` by name, in the order in which they run. The name labels the
@@ -73,7 +77,10 @@ const CHECKS: Readonly<Record<string, Check>> = {
 /**
  * Runs all checks. A check that throws is reported as failed, and the remaining checks still run.
  */
-export async function runDoctorChecks(config: DaemonConfig): Promise<DoctorCheckResult[]> {
+export async function runDoctorChecks(
+  config: DaemonConfig,
+  readRangeConflicts: RangeConflictReader,
+): Promise<DoctorCheckResult[]> {
   const request = fetchApi<StatusView>(config.api.listen, '/v1/navstar/status').then(
     toSingleLineStrings,
   )
@@ -82,7 +89,7 @@ export async function runDoctorChecks(config: DaemonConfig): Promise<DoctorCheck
   const diagnoses: DoctorCheckResult[] = []
   for (const [name, check] of Object.entries(CHECKS)) {
     try {
-      diagnoses.push(...(await check(config, running)))
+      diagnoses.push(...(await check(config, running, readRangeConflicts)))
     } catch (error) {
       const hint = error instanceof NavstarError ? error.hint : 'The check itself failed.'
       diagnoses.push(createFailedCheckResult(name, errorMessageOf(error), hint))
@@ -156,6 +163,7 @@ function diagnoseDataplane({
 async function checkRanges(
   config: DaemonConfig,
   running: StatusView | undefined,
+  readRangeConflicts: RangeConflictReader,
 ): Promise<DoctorCheckResult[]> {
   const check = 'address ranges'
   const conflicts = running ? (running.rangeConflicts ?? []) : await readRangeConflicts(config)
