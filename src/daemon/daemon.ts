@@ -33,7 +33,6 @@ import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import {
   type L4lbDependencies,
   type LoadBalancer,
-  listClaimedVipPrefixes,
   openDataplane,
   selectDataplane,
   startL4lb,
@@ -281,7 +280,8 @@ async function startHostFirewall(
     backends: l4lb.localBackends,
     networks,
     trackingNeeds,
-    vipRanges: listClaimedVipPrefixes(config.l4lb),
+    vipRanges: config.l4lb.ranges,
+    rangesInUse: config.l4lb.rangesInUse,
     bridges: config.overlay.store?.kind === 'mesos' ? ['m-', 'd-'] : ['m-'],
   })
 }

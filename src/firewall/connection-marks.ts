@@ -47,13 +47,13 @@ import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
 import { protocolToNumber } from '../model/port.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { FilterChain } from './host-table.ts'
-import { SERVICE_MARK, type ServicesAndNetworksForFirewall } from './rules.ts'
+import { SERVICE_MARK, type ServicesAndNetworksForFirewall, watchUnusedVipPrefixes } from './rules.ts'
 
 export const MARKS_TABLE_NAME = 'navstar-firewall'
 
 /** The state from which the marked destinations are computed. */
 export interface ConnectionMarkInputs
-  extends Pick<ServicesAndNetworksForFirewall, 'services' | 'backends' | 'vipRanges' | 'bridges'> {
+  extends Pick<ServicesAndNetworksForFirewall, 'services' | 'backends' | 'vipRanges' | 'rangesInUse' | 'bridges'> {
   readonly nodeIp: () => Ip | undefined
   /** The resolver's endpoints that conntrack sees. */
   readonly resolvers: readonly ServiceAddress[]
@@ -79,7 +79,8 @@ export function startConnectionMarks(
   kernel: Kernel,
   inputs: ConnectionMarkInputs,
 ): Pick<Reconciler<NftOperation>, 'wake'> {
-  const target = new ConnectionMarkSync(kernel, inputs)
+  const vipPrefixes = watchUnusedVipPrefixes(ctx.scope, inputs, () => loop.refresh())
+  const target = new ConnectionMarkSync(kernel, inputs, vipPrefixes)
   const loop = createReconciler(ctx, target, {
     audit: AUDIT,
     maxBackoffMs: MAX_BACKOFF_MS,
@@ -106,22 +107,25 @@ export function startConnectionMarks(
 class ConnectionMarkSync implements ReconcileTarget<NftOperation> {
   readonly #kernel: Kernel
   readonly #inputs: ConnectionMarkInputs
-  readonly #structure: NftTableDeclaration
+  readonly #vipPrefixes: () => readonly Cidr[]
+  #structure: NftTableDeclaration
   #host: HostLinks = { links: [], addresses: [], defaultRouteLinks: [] }
   /** Undefined on a kernel without nf_tables. */
   #table: ObservedNftTable | undefined
   #planned: NftElementsBySet | undefined
 
-  constructor(kernel: Kernel, inputs: ConnectionMarkInputs) {
+  constructor(kernel: Kernel, inputs: ConnectionMarkInputs, vipPrefixes: () => readonly Cidr[]) {
     this.#kernel = kernel
     this.#inputs = inputs
-    this.#structure = declareTable(inputs.vipRanges)
+    this.#vipPrefixes = vipPrefixes
+    this.#structure = declareTable(vipPrefixes())
   }
 
   async observe(): Promise<void> {
     const { routes, nftables } = this.#kernel
     const [links, addresses] = [await routes.links(), await routes.addresses()]
     this.#host = { links, addresses, defaultRouteLinks: await routes.defaultRouteLinks() }
+    this.#structure = declareTable(this.#vipPrefixes())
     const isSupported = this.#table !== undefined || (await hasNftables(nftables))
     this.#table = isSupported ? await observeNftTable(nftables, this.#structure) : undefined
   }
@@ -172,7 +176,8 @@ class ConnectionMarkSync implements ReconcileTarget<NftOperation> {
     // outgoing traffic no other rule accepts.
     const accepted = [...bridges, ...DOCKER_BRIDGE_PREFIXES]
     const hasBlockedLink = links.some(({ name }) => !accepted.some((each) => name.startsWith(each)))
-    for (const endpoint of listEndpoints(this.#inputs, roles.has('forward') && hasBlockedLink))
+    const inputs = { ...this.#inputs, vipRanges: this.#vipPrefixes() }
+    for (const endpoint of listEndpoints(inputs, roles.has('forward') && hasBlockedLink))
       sets.get(`services${familyOf(endpoint.address)}`)?.set(encodeEndpoint(endpoint), '')
     return sets
   }

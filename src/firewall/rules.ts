@@ -6,7 +6,7 @@
 import type { Scope } from '../base/scope.ts'
 import type { Table, TableChange } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
-import { type Cidr, cidrContains, formatCidr } from '../model/cidr.ts'
+import { anyPrefixOverlaps, type Cidr, cidrContains, formatCidr, listUnusedPrefixes, type RangeInUse } from '../model/cidr.ts'
 import { familyOf, type IpFamily } from '../model/ip.ts'
 import type { Network, NetworkName } from '../model/network.ts'
 import { type Service, type ServiceAddress, type ServiceKey, serviceKeyOf } from '../model/vip.ts'
@@ -150,10 +150,35 @@ export interface ServicesAndNetworksForFirewall {
   readonly backends: Table<BackendRecordKey, BackendRecord>
   /** The address ranges that are reserved for VIPs. */
   readonly vipRanges: readonly Cidr[]
+  /** The addresses that the host uses itself. The firewall is not opened for those in a VIP range. */
+  readonly rangesInUse?: Table<string, RangeInUse> | undefined
   /** The overlay networks, by name. Absent if overlay networking is disabled. */
   readonly networks?: Table<NetworkName, Network> | undefined
   /** The name prefixes of overlay bridges, e.g. `m-`. */
   readonly bridges: readonly string[]
+}
+
+/**
+ * Tracks the parts of the VIP ranges that the host does not use itself, and calls `onChange` when
+ * they may have changed. Returns a function that lists them.
+ */
+export function watchUnusedVipPrefixes(
+  scope: Scope,
+  { vipRanges, rangesInUse }: Pick<ServicesAndNetworksForFirewall, 'vipRanges' | 'rangesInUse'>,
+  onChange: () => void,
+): () => readonly Cidr[] {
+  const compute = () => {
+    const inUse = [...(rangesInUse?.snapshot.rows.values() ?? [])]
+    return vipRanges.flatMap((range) => listUnusedPrefixes(range, inUse))
+  }
+  let prefixes = compute()
+  const unsubscribe = rangesInUse?.onChange(({ keys }) => {
+    if (!anyPrefixOverlaps(keys, vipRanges)) return
+    prefixes = compute()
+    onChange()
+  })
+  if (unsubscribe) scope.defer(unsubscribe)
+  return () => prefixes
 }
 
 /**
@@ -165,7 +190,7 @@ export function watchTrafficAllowedThroughFirewall(
   sources: ServicesAndNetworksForFirewall,
   onChange: () => void,
 ): () => ForwardedTrafficToAccept {
-  const { services, backends, vipRanges, networks, bridges } = sources
+  const { services, backends, networks, bridges } = sources
   const endpoints = new Map<string, ServiceAddress>()
   const watch = <K extends string, V extends ServiceAddress>(
     table: Table<K, V>,
@@ -184,10 +209,20 @@ export function watchTrafficAllowedThroughFirewall(
       }
       if (isChanged) onChange()
     }
-    apply({ keys: new Set(table.snapshot.rows.keys()), snapshot: table.snapshot })
+    const applyAll = () =>
+      apply({ keys: new Set(table.snapshot.rows.keys()), snapshot: table.snapshot })
+    applyAll()
     scope.defer(table.onChange(apply))
+    return applyAll
   }
-  watch(services, ({ address }) => !vipRanges.some((range) => cidrContains(range, address)))
+  const vipPrefixes = watchUnusedVipPrefixes(scope, sources, () => {
+    recheckServices()
+    onChange()
+  })
+  const recheckServices = watch(
+    services,
+    ({ address }) => !vipPrefixes().some((range) => cidrContains(range, address)),
+  )
   watch(backends, ({ address, nodeIp, local }) => address !== nodeIp || local !== undefined)
   if (networks) scope.defer(networks.onChange(onChange))
   const known = [services, backends, ...(networks ? [networks] : [])]
@@ -201,7 +236,7 @@ export function watchTrafficAllowedThroughFirewall(
       // Accept the traffic of overlay bridges if any overlay network exists. Also accept it while
       // the list of networks is still loading.
       bridges: ranges.length > 0 || networks?.snapshot.isComplete === false ? bridges : [],
-      vipRanges: services.snapshot.rows.size > 0 ? vipRanges : [],
+      vipRanges: services.snapshot.rows.size > 0 ? vipPrefixes() : [],
       endpoints: [...new Map(nonOverlay.map((each) => [serviceKeyOf(each), each])).values()],
     }
   }

@@ -37,7 +37,6 @@ import { findLoadBalancerKernelObjects } from './dataplane/cleanup.ts'
 import { describeDataplanes } from './dataplane/features.ts'
 import { DataplaneSwitcher } from './dataplane/migration.ts'
 import { DATAPLANE_PREFERENCE_ORDER, openDataplane, probeDataplanes } from './dataplane/open.ts'
-import { listClaimedVipPrefixes } from './dataplane/return-path.ts'
 import { selectDataplane } from './dataplane/select.ts'
 import { SwitchableDataplane } from './dataplane/switch.ts'
 import { BackendFailureGossip } from './health/failure-reports.ts'
@@ -76,7 +75,6 @@ export {
   explainTaskPortBackendStatus,
   findLoadBalancerKernelObjects,
   indexUnavailableIpRangesByCidr,
-  listClaimedVipPrefixes,
   openDataplane,
   parseAddressForbiddenForVips,
   probeDataplanes,

@@ -2,17 +2,19 @@
  * Ensures that a backend's replies return through this node, which must reverse the translation of
  * the VIP. The nftables and IPVS dataplanes share these rules and sets (ADR 27).
  *
- * A link is *external* if it leads to other machines, and internal if it leads to containers whose
- * gateway is this host. If the client or the backend is behind an internal link, the reply passes
- * this node anyway, and the backend sees the client's address. A connection is masqueraded if
+ * A link is *internal* if it leads to containers whose gateway is this host, and otherwise external.
+ * The replies of a backend behind an internal link pass this node anyway. A connection is
+ * masqueraded if
  *
- * - it arrives on an external link and leaves through an external link,
+ * - it is forwarded to an external link, because the backend may have no route to the client
+ *   through this node,
  * - it comes from a local process whose source address belongs neither to the outgoing link nor to
  *   the node, or
  * - it leaves through the link on which it arrived (hairpin).
  *
- * The bridges of overlay networks are always internal. Masquerading a container towards another
- * node would hide its address from that node's isolation rules.
+ * Two kinds of clients keep their address on external links, because other nodes route it and
+ * filter by it: containers on the bridge of an overlay network, and containers with a routed veth
+ * of their own, as with Calico. Whether other nodes route the subnet of any other bridge is unknown.
  */
 import type { Table } from '../../base/table.ts'
 import { LOCAL_PORT_KINDS } from '../../kernel/container-links.ts'
@@ -51,6 +53,7 @@ import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 const R0 = FIRST_NFT_REGISTER
 const FAMILIES = [4, 6] as const
 const SCOPE_UNIVERSE = 0
+const OVERLAY_BRIDGE_PREFIXES = ['m-', 'd-']
 
 /** The VIP ranges, and the parts of them that this host uses for other purposes. */
 export interface VipRangesOnHost {
@@ -97,11 +100,11 @@ export async function readHostTopology(
 const LINK_SET: NftSetSpec = { keyLength: 4, keyType: NFT_DATA_TYPES.interface }
 
 /**
- * The sets of the masquerading rules. A link that is created while the daemon is down is in none of
- * them, so its connections keep their source address.
+ * The sets of the masquerading rules. They list the links that are exempt, so a link that is created
+ * while the daemon is down is masqueraded, which works in any topology.
  *
  * - `hairpin` has a pair of equal input and output interfaces for each link, such as (eth0, eth0).
- * - `external` has the external links. `clients` also has the input interfaces of local processes.
+ * - `internal` has the internal links. `routed` has the veths among them.
  * - `sources4` has the pairs of source address and outgoing link that need no masquerading.
  * - `snat4` maps a link to the node IP, if the host sends from that address instead of the link's.
  */
@@ -110,8 +113,8 @@ export const RETURN_PATH_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
     keyLength: 8,
     keyType: concatNftTypes(NFT_DATA_TYPES.interface, NFT_DATA_TYPES.interface),
   },
-  external: LINK_SET,
-  clients: LINK_SET,
+  internal: LINK_SET,
+  routed: LINK_SET,
   ...Object.fromEntries(
     FAMILIES.flatMap((family) => {
       const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
@@ -135,7 +138,17 @@ export interface VipConnectionMatch {
 export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRule[] {
   const loadOutputLink = (dreg: number): NftExpression => ({ expr: 'meta', key: 'oif', dreg })
   const loadInputLink: NftExpression = { expr: 'meta', key: 'iif', dreg: R0 }
-  const isRouted = [loadInputLink, lookupInSet('clients'), loadOutputLink(R0)]
+  const needsReturnPath: NftRule = [
+    // Overlay bridges are matched by name, so that a new one never hides its containers' addresses.
+    ...OVERLAY_BRIDGE_PREFIXES.flatMap((prefix): NftExpression[] => [
+      { expr: 'meta', key: 'iifname', dreg: R0 },
+      { expr: 'cmp', op: 'neq', sreg: R0, bytes: Buffer.from(prefix).toString('hex') },
+    ]),
+    loadInputLink,
+    { ...lookupInSet('routed'), isInverted: true },
+    loadOutputLink(R0),
+  ]
+  const isNotInternal = { ...lookupInSet('internal'), isInverted: true }
   return [
     ...FAMILIES.map((family) => [
       ...matchFamily(family),
@@ -147,7 +160,7 @@ export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRu
     ...vips.flatMap(({ family, match }): NftRule[] => [
       [
         ...match,
-        ...isRouted,
+        ...needsReturnPath,
         lookupInSet(`snat${family}`, R0),
         {
           expr: 'nat',
@@ -156,7 +169,7 @@ export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRu
           addressRegister: R0,
         },
       ],
-      [...isRouted, lookupInSet('external'), ...match, { expr: 'masquerade' }],
+      [...needsReturnPath, isNotInternal, ...match, { expr: 'masquerade' }],
       [
         loadInputLink,
         loadOutputLink(R0 + 1),
@@ -171,14 +184,14 @@ export function buildReturnPathRules(vips: readonly VipConnectionMatch[]): NftRu
 /** Computes the elements of {@link RETURN_PATH_NFT_SETS}. */
 export function buildReturnPathElements(host: HostTopology): NftElementsBySet {
   const external = listExternalLinks(host)
-  const toKey = ({ index }: Pick<Link, 'index'>) => uint32ToHex(index)
-  const loopbacks = host.links.filter(({ isLoopback }) => isLoopback)
+  const toKey = ({ index }: Link) => uint32ToHex(index)
+  const externalIndexes = new Set(external.map(({ index }) => index))
+  const internal = host.links.filter(({ index }) => !externalIndexes.has(index))
   const others = host.links.filter(({ isLoopback }) => !isLoopback)
   return new Map([
     ['hairpin', toSetElements(others.map((link) => toKey(link) + toKey(link)))],
-    ['external', toSetElements(external.map(toKey))],
-    // A packet from a local process has no input interface, or `lo` if IPVS has handled it.
-    ['clients', toSetElements([{ index: 0 }, ...loopbacks, ...external].map(toKey))],
+    ['internal', toSetElements(internal.map(toKey))],
+    ['routed', toSetElements(internal.filter(({ kind }) => kind === 'veth').map(toKey))],
     ...FAMILIES.flatMap((family) => buildSourceElements(family, host, external)),
   ])
 }

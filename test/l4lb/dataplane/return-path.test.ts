@@ -46,8 +46,12 @@ function listLinksIn(set: string): readonly string[] {
   )
 }
 
-test('container bridges are not external, not even an overlay bridge with a NIC', () => {
-  expect(listLinksIn('external')).toEqual(['eth0', 'wg0', 'eth1', 'vtep1024'])
+test('container bridges are internal, even an overlay bridge with a NIC', () => {
+  expect(listLinksIn('internal')).toEqual(['lo', 'docker0', 'veth1', 'm-dcos'])
+})
+
+test('veths count as routed by other nodes, and bridges do not', () => {
+  expect(listLinksIn('routed')).toEqual(['veth1'])
 })
 
 test('a node IP on lo is the source on the links whose routes name it', () => {

@@ -130,7 +130,8 @@ describe.each(VARIANTS)('the $kind dataplane on $network', (variant) => {
  * the backend sees the host's address on the shared link. If netfilter sees bridged frames, it also
  * sees those replies, so only a backend that is its own client is masqueraded. IPVS receives the
  * packet locally and makes no such distinction. The host itself sends from its node IP, which comes
- * from the route to the VIP range.
+ * from the route to the VIP range. A container is masqueraded towards the remote host, which might
+ * have no route to the bridge.
  */
 function clientBehindNat(
   { kind, seesBridged }: Variant,
@@ -140,6 +141,7 @@ function clientBehindNat(
   const isSeen = seesBridged && kind === 'nftables'
   const turnsRound = site === backend || (backend === 'c1' && site === 'c2' && !isSeen)
   if (site !== 'host' && turnsRound) return (site === 'remote' ? UPLINK : BRIDGE)[family]
+  if (site !== 'host' && backend === 'remote') return UPLINK[family]
   return ADDRESSES[site][family]
 }
 

@@ -147,12 +147,13 @@ export function buildRefusedConnectionTrackingRule(family: IpFamily, timeoutMs: 
   ]
 }
 
-function matchReset(): NftExpression[] {
+/** Matches TCP segments that are resets, or with `isReset` false, all other TCP segments. */
+function matchReset(isReset = true): NftExpression[] {
   return [
     ...matchTransportProtocol('06'),
     { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
     { expr: 'bitwise', sreg: R0, dreg: R0, mask: TCP_RST, xor: '00' },
-    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
+    { expr: 'cmp', op: isReset ? 'neq' : 'eq', sreg: R0, bytes: '00' },
   ]
 }
 
@@ -228,39 +229,61 @@ export function buildRejectRules(): NftRule[] {
   ]
 }
 
+/** How long a reset counts as the response to an invalid segment. It exceeds any round-trip time. */
+const STRAY_SEGMENT_TIMEOUT_MS = 3_000
+
 /**
  * Builds nftables rules that keep out-of-window TCP segments from killing a healthy connection.
- * Conntrack marks such a segment invalid and does not NAT it, so it would provoke a reset. The
- * rules drop invalid packets addressed to a VIP, and invalid resets addressed to a backend. They
- * also drop invalid packets that would leave the host with the address of a local container that is
- * a backend.
+ * Conntrack marks such a segment invalid and does not NAT it, so it would provoke a reset.
+ *
+ * Invalid packets addressed to a VIP are dropped. Those from a backend must pass, because they may
+ * belong to a direct connection of which conntrack sees only one direction. Their addresses and
+ * ports are recorded in the set `strays4` or `strays6`, and only a reset in response is dropped.
  */
 export function buildInvalidPacketDropRules(ranges: readonly Cidr[]): NftRule[] {
   const drop: NftExpression = { expr: 'verdict', code: 'drop' }
   return [
     ...untranslatedMatches(ranges).map(({ match }) => [...match, drop]),
-    ...([4, 6] as const).map((family) => [...matchReset(), ...matchBackend(family), drop]),
-    ...([4, 6] as const).map(
-      (family): NftRule => [
-        { expr: 'meta', key: 'iif', dreg: R0 },
-        { ...lookupInSet('clients'), isInverted: true },
-        { expr: 'meta', key: 'oif', dreg: R0 },
-        lookupInSet('external'),
-        ...matchBackend(family, 'source'),
-        drop,
-      ],
-    ),
+    ...([4, 6] as const).flatMap((family): NftRule[] => {
+      const set = `strays${family}`
+      return [
+        [
+          ...matchFamily(family),
+          ...matchReset(),
+          ...loadFlow(family, ['destination', 'source']),
+          lookupInSet(set),
+          drop,
+        ],
+        [
+          ...matchBackendSource(family),
+          ...matchReset(false),
+          ...loadFlow(family, ['source', 'destination']),
+          { expr: 'dynset', op: 'update', set, sreg: R0, timeoutMs: STRAY_SEGMENT_TIMEOUT_MS },
+        ],
+      ]
+    }),
   ]
 }
 
-function matchBackend(
-  family: IpFamily,
-  end: 'source' | 'destination' = 'destination',
-): NftExpression[] {
+/** Loads the address and port of both ends of a packet, in the given order, as a set key. */
+function loadFlow(family: IpFamily, ends: readonly ('source' | 'destination')[]): NftExpression[] {
+  const addressRegisters = NFT_FAMILY_CONSTANTS[family].addressBytes / 4
+  return ends.flatMap((end, position): NftExpression[] => {
+    const first = R0 + position * (addressRegisters + 1)
+    const offset = end === 'source' ? 0 : 2
+    return [
+      buildAddressLoadExpression(family, end, first),
+      { expr: 'payload', base: 'transport', offset, length: 2, dreg: first + addressRegisters },
+    ]
+  })
+}
+
+function matchBackendSource(family: IpFamily): NftExpression[] {
+  const next = R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4
   return [
     ...matchFamily(family),
-    buildAddressLoadExpression(family, end),
-    buildAddressLoadExpression(family, end, R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4),
+    buildAddressLoadExpression(family, 'source'),
+    buildAddressLoadExpression(family, 'source', next),
     { expr: 'lookup', set: `self${family}`, sreg: R0 },
   ]
 }

@@ -71,6 +71,8 @@ export const SET_ELEMENT_BYTE_LENGTHS = {
 /** The capacity of each nftables set that records backends that recently refused a connection. */
 const MAX_REFUSED = 4096
 const REFUSED_MS = 1_000
+/** The capacity of each nftables set of flows in which a backend recently sent an invalid segment. */
+const MAX_STRAYS = 16_384
 /**
  * The capacity of each nftables set of per-backend counters. A counter expires after one idle day.
  */
@@ -122,6 +124,15 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
         spec: {
           keyLength: SET_ELEMENT_BYTE_LENGTHS[family].selfKey,
           keyType: concatNftTypes(addressType, addressType),
+        },
+      },
+      {
+        name: `strays${family}`,
+        spec: {
+          keyLength: 2 * endpoint,
+          keyType: concatNftTypes(addressType, NFT_DATA_TYPES.port, addressType, NFT_DATA_TYPES.port),
+          isDynamic: true,
+          sizeHint: MAX_STRAYS,
         },
       },
       { name: `refused${family}`, spec: { ...backendKey, isDynamic: true, sizeHint: MAX_REFUSED } },
