@@ -173,17 +173,22 @@ function findNetworksAround(address: Cidr, inUse: readonly RangeInUse[]): readon
 
 /** Compares the configured ranges with this host, without a daemon. */
 export async function readRangeConflicts(config: DaemonConfig): Promise<readonly RangeConflict[]> {
+  const { rows } = (await readRangesInUse(config)).snapshot
+  return findRangeConflicts(listOwnRanges(config, config.overlay.networks ?? []), [...rows.values()])
+}
+
+/** Reads the addresses that this host uses once, without a daemon. */
+export async function readRangesInUse(config: DaemonConfig, nodeIp?: Ip): Promise<Table<string, RangeInUse>> {
   const kernel = await openNamespace()
   try {
     const inUse = [
       ...(await readResolvers(config)),
       ...(await readConfiguredServers(config)),
-      ...(await readLinksAndRoutesInUse(kernel.routes, undefined)),
+      ...(await readLinksAndRoutesInUse(kernel.routes, nodeIp)),
     ]
-    const rows = indexByPrefix(inUse)
-    return findRangeConflicts(listOwnRanges(config, config.overlay.networks ?? []), [
-      ...rows.values(),
-    ])
+    const table = new Table<string, RangeInUse>()
+    table.replace(indexByPrefix(inUse))
+    return table
   } finally {
     kernel.close()
   }

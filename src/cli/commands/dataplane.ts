@@ -14,6 +14,7 @@ import { silentLog } from '../../base/log.ts'
 import { systemRandom } from '../../base/random.ts'
 import { Scope } from '../../base/scope.ts'
 import { type DaemonConfig, toDiscoveryOptions } from '../../config/config.ts'
+import { readRangesInUse } from '../../daemon/host-network.ts'
 import { startDiscovery } from '../../discovery/discovery.ts'
 import {
   type DataplaneSwitchResult,
@@ -207,7 +208,7 @@ async function dryRun(
     if (lastError !== undefined) throw lastError
     for (const { status } of [docker, services]) if (status.state === 'stale') throw status.error
   } while (![mesos, docker, services].every((source) => source.tasks.snapshot.isComplete))
-  const options = config.l4lb
+  const options = { ...config.l4lb, rangesInUse: await readRangesInUse(config, nodeIp()) }
   const { policy: rules } = await readAddressesForbiddenForVips(options, config.gossip.listen.port)
   const taskBackends = watchTaskBackends(ctx, {}, { tasks, policy: rules })
   const plan = await dryRunFromBackendRecords(kind, {

@@ -161,11 +161,11 @@ export async function openDataplaneReadOnly(
   kind: DataplaneKind,
   { options, nodeIp }: OpenDataplaneOptions,
 ): Promise<Dataplane> {
-  const { ranges } = options
-  if (kind === 'nftables') return new NftablesDataplane(await openNamespace(), { ranges, nodeIp })
-  if (kind === 'ipvs') return new IpvsDataplane(await openNamespace(), { ranges, nodeIp })
+  const settings = { ranges: options.ranges, rangesInUse: options.rangesInUse, nodeIp }
+  if (kind === 'nftables') return new NftablesDataplane(await openNamespace(), settings)
+  if (kind === 'ipvs') return new IpvsDataplane(await openNamespace(), settings)
   const hooks = await resolveHookOptions(options)
-  return openAcceleratedDataplane(hooks, { ranges, nodeIp }, { isReadOnly: true })
+  return openAcceleratedDataplane(hooks, settings, { isReadOnly: true })
 }
 
 /**

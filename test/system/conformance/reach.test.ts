@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Service } from '../../../src/model/vip.ts'
+import { hasNftables } from './masquerade.ts'
 import { ADDRESSES, BRIDGE, type Site, UPLINK } from './network.ts'
 import { pairwise } from './pairwise.ts'
 import { type ClientSite, service } from './rig.ts'
@@ -55,7 +56,9 @@ type Variant = (typeof VARIANTS)[number]
 
 describe.each(VARIANTS)('the $kind dataplane on $network', (variant) => {
   const { kind } = variant
+  let hasTable = true
   const fixture = useDataplaneFixture(variant, async (opened) => {
+    if (kind === 'ipvs') hasTable = await hasNftables(opened.sandbox)
     for (const site of BACKENDS) await opened.serve(site, BACKEND_PORT)
     await opened.put(...vips())
   })
@@ -75,7 +78,7 @@ describe.each(VARIANTS)('the $kind dataplane on $network', (variant) => {
       const peer = transport === 'udp unconnected' ? undefined : vip
       expect(exchange?.peer, 'getpeername shows the VIP').toEqual(peer)
       const expected =
-        kind === 'ebpf' ? await clientAsSeenDirectly(cell) : clientBehindNat(variant, cell)
+        kind === 'ebpf' ? await clientAsSeenDirectly(cell) : clientBehindNat({ ...variant, hasTable }, cell)
       expect(exchange?.client.address, 'client as the backend sees it').toBe(expected)
     },
   )
@@ -118,7 +121,7 @@ describe.each(VARIANTS)('the $kind dataplane on $network', (variant) => {
         expect(error).toBeUndefined()
         expect(exchange?.server).toBe(`${backend}:${BACKEND_PORT}`)
         expect(exchange?.source).toEqual(vip)
-        const expected = clientBehindNat(variant, { client, backend, family })
+        const expected = clientBehindNat({ ...variant, hasTable }, { client, backend, family })
         expect(exchange?.client.address).toBe(expected)
       },
     )
@@ -131,17 +134,17 @@ describe.each(VARIANTS)('the $kind dataplane on $network', (variant) => {
  * sees those replies, so only a backend that is its own client is masqueraded. IPVS receives the
  * packet locally and makes no such distinction. The host itself sends from its node IP, which comes
  * from the route to the VIP range. A container is masqueraded towards the remote host, which might
- * have no route to the bridge.
+ * have no route to the bridge, unless the kernel cannot run the nftables table of IPVS.
  */
 function clientBehindNat(
-  { kind, seesBridged }: Variant,
+  { kind, seesBridged, hasTable }: Variant & { readonly hasTable: boolean },
   { client, backend, family }: Path,
 ): string {
   const site = client === 'outsider' ? 'c2' : client
   const isSeen = seesBridged && kind === 'nftables'
   const turnsRound = site === backend || (backend === 'c1' && site === 'c2' && !isSeen)
   if (site !== 'host' && turnsRound) return (site === 'remote' ? UPLINK : BRIDGE)[family]
-  if (site !== 'host' && backend === 'remote') return UPLINK[family]
+  if (hasTable && site !== 'host' && backend === 'remote') return UPLINK[family]
   return ADDRESSES[site][family]
 }
 
