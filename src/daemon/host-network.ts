@@ -174,11 +174,16 @@ function findNetworksAround(address: Cidr, inUse: readonly RangeInUse[]): readon
 /** Compares the configured ranges with this host, without a daemon. */
 export async function readRangeConflicts(config: DaemonConfig): Promise<readonly RangeConflict[]> {
   const { rows } = (await readRangesInUse(config)).snapshot
-  return findRangeConflicts(listOwnRanges(config, config.overlay.networks ?? []), [...rows.values()])
+  return findRangeConflicts(listOwnRanges(config, config.overlay.networks ?? []), [
+    ...rows.values(),
+  ])
 }
 
 /** Reads the addresses that this host uses once, without a daemon. */
-export async function readRangesInUse(config: DaemonConfig, nodeIp?: Ip): Promise<Table<string, RangeInUse>> {
+export async function readRangesInUse(
+  config: DaemonConfig,
+  nodeIp?: Ip,
+): Promise<Table<string, RangeInUse>> {
   const kernel = await openNamespace()
   try {
     const inUse = [

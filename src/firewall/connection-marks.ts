@@ -47,13 +47,20 @@ import { familyOf, type Ip, type IpFamily } from '../model/ip.ts'
 import { protocolToNumber } from '../model/port.ts'
 import type { ServiceAddress } from '../model/vip.ts'
 import type { FilterChain } from './host-table.ts'
-import { SERVICE_MARK, type ServicesAndNetworksForFirewall, watchUnusedVipPrefixes } from './rules.ts'
+import {
+  SERVICE_MARK,
+  type ServicesAndNetworksForFirewall,
+  watchUnusedVipPrefixes,
+} from './rules.ts'
 
 export const MARKS_TABLE_NAME = 'navstar-firewall'
 
 /** The state from which the marked destinations are computed. */
 export interface ConnectionMarkInputs
-  extends Pick<ServicesAndNetworksForFirewall, 'services' | 'backends' | 'vipRanges' | 'rangesInUse' | 'bridges'> {
+  extends Pick<
+    ServicesAndNetworksForFirewall,
+    'services' | 'backends' | 'vipRanges' | 'rangesInUse' | 'bridges'
+  > {
   readonly nodeIp: () => Ip | undefined
   /** The resolver's endpoints that conntrack sees. */
   readonly resolvers: readonly ServiceAddress[]

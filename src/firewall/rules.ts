@@ -6,7 +6,14 @@
 import type { Scope } from '../base/scope.ts'
 import type { Table, TableChange } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
-import { anyPrefixOverlaps, type Cidr, cidrContains, formatCidr, listUnusedPrefixes, type RangeInUse } from '../model/cidr.ts'
+import {
+  anyPrefixOverlaps,
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  listUnusedPrefixes,
+  type RangeInUse,
+} from '../model/cidr.ts'
 import { familyOf, type IpFamily } from '../model/ip.ts'
 import type { Network, NetworkName } from '../model/network.ts'
 import { type Service, type ServiceAddress, type ServiceKey, serviceKeyOf } from '../model/vip.ts'

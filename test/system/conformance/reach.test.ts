@@ -78,7 +78,9 @@ describe.each(VARIANTS)('the $kind dataplane on $network', (variant) => {
       const peer = transport === 'udp unconnected' ? undefined : vip
       expect(exchange?.peer, 'getpeername shows the VIP').toEqual(peer)
       const expected =
-        kind === 'ebpf' ? await clientAsSeenDirectly(cell) : clientBehindNat({ ...variant, hasTable }, cell)
+        kind === 'ebpf'
+          ? await clientAsSeenDirectly(cell)
+          : clientBehindNat({ ...variant, hasTable }, cell)
       expect(exchange?.client.address, 'client as the backend sees it').toBe(expected)
     },
   )

@@ -130,7 +130,12 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
         name: `strays${family}`,
         spec: {
           keyLength: 2 * endpoint,
-          keyType: concatNftTypes(addressType, NFT_DATA_TYPES.port, addressType, NFT_DATA_TYPES.port),
+          keyType: concatNftTypes(
+            addressType,
+            NFT_DATA_TYPES.port,
+            addressType,
+            NFT_DATA_TYPES.port,
+          ),
           isDynamic: true,
           sizeHint: MAX_STRAYS,
         },
