@@ -48,6 +48,9 @@ const DCOS_LINKS = ['minuteman', 'spartan']
 const CONTAINER_BRIDGE = /^(docker\d|br-|cni\d|podman\d|virbr\d|mesos-cni\d|ucr-br\d)/
 const SCOPE_UNIVERSE = 0
 const TYPE_UNICAST = 1
+const TYPE_LOCAL = 2
+/** The kernel adds a local route for each address. The addresses are read separately. */
+const PROTOCOL_KERNEL = 2
 /** A route that is shorter than this is an aggregate, which is no evidence of a particular network. */
 const MIN_SPECIFIC_PREFIX_LENGTH = 16
 const MIN_UPDATE_INTERVAL_MS = 500
@@ -63,10 +66,14 @@ async function readLinksAndRoutesInUse(
   const names = new Map((await kernel.links()).map(({ index, name }) => [index, name]))
   const isForeign = (link: string) => !OVERLAY_LINK_NAME.test(link) && !DCOS_LINKS.includes(link)
   const routes = (await kernel.routesExcept(NAVSTAR_ROUTE_PROTOCOLS)).flatMap(
-    ({ destination, type, linkIndex = 0 }): RangeInUse[] => {
+    ({ destination, type, protocol, linkIndex = 0 }): RangeInUse[] => {
       const cidr = parseCidr(destination)
-      const isRelevant = type === TYPE_UNICAST && isForeign(names.get(linkIndex) ?? '')
-      return cidr && isRelevant ? [{ name: 'the destination of a route', cidr, kind: 'route' }] : []
+      if (cidr === undefined || !isForeign(names.get(linkIndex) ?? '')) return []
+      if (type === TYPE_LOCAL && protocol !== PROTOCOL_KERNEL)
+        return [{ name: 'the destination of a local route', cidr, kind: 'route', isLocal: true }]
+      return type === TYPE_UNICAST
+        ? [{ name: 'the destination of a route', cidr, kind: 'route' }]
+        : []
     },
   )
   const subnets = (await kernel.addresses()).flatMap(
@@ -150,19 +157,28 @@ export function findRangeConflicts(
 ): readonly RangeConflict[] {
   return ranges.flatMap(({ name, cidr, kind }) => {
     const used = kind === 'dns' ? findNetworksAround(cidr, inUse) : findUsedParts(cidr, inUse)
-    return used.map((part) => ({
+    // The connected route of the VTEP range takes its addresses from a site's wider route.
+    const shadowed =
+      kind === 'vtep'
+        ? findNetworksAround(cidr, inUse).filter(
+            (part) => part.kind === 'route' && part.cidr.prefixLength < cidr.prefixLength,
+          )
+        : []
+    return [...used, ...shadowed].map((part) => ({
       message: `${name} ${formatCidr(cidr)} overlaps ${formatCidr(part.cidr)}, ${part.name}`,
       // A more specific route takes precedence over the connected route of the VTEP range.
       isExcluded:
-        kind === 'vip' || kind === 'overlay' || (kind === 'vtep' && part.kind === 'route'),
+        kind === 'vip' ||
+        kind === 'overlay' ||
+        (kind === 'vtep' && part.kind === 'route' && !shadowed.includes(part)),
     }))
   })
 }
 
-/** Returns the networks that contain a DNS address. The host may have the address itself. */
+/** Returns the networks around a DNS address or a range. The host may have the address itself. */
 function findNetworksAround(address: Cidr, inUse: readonly RangeInUse[]): readonly RangeInUse[] {
-  return inUse.filter(({ cidr, kind }) => {
-    if (!cidrContains(cidr, address.base)) return false
+  return inUse.filter(({ cidr, kind, isLocal }) => {
+    if (isLocal || !cidrContains(cidr, address.base)) return false
     if (cidr.prefixLength === address.prefixLength) return kind === 'node'
     return (
       kind !== 'route' ||
@@ -252,7 +268,11 @@ export class HostAddressWatcher {
     }
     const added = listOwnRanges(config, []).filter(({ kind }) => !isInstalled[kind])
     const inUse = [...watcher.inUse.snapshot.rows.values()]
-    const fatal = findRangeConflicts(added, inUse).filter(({ isExcluded }) => !isExcluded)
+    // A route around the VTEP range is only reported, because the site may not use that part of it.
+    const exceptRoutes = inUse.filter(({ kind }) => kind !== 'route')
+    const fatal = added
+      .flatMap((range) => findRangeConflicts([range], range.kind === 'vtep' ? exceptRoutes : inUse))
+      .filter(({ isExcluded }) => !isExcluded)
     if (fatal.length > 0) {
       const cause = fatal.map(({ message }) => message).join('; ')
       throw new NavstarError('RANGE_CONFLICT', { attempt: 'start on this host', cause })

@@ -88,6 +88,8 @@ export type NftExpression =
   | { readonly expr: 'notrack' }
   /** Overwrites the source port (offset 0) or the destination port (2), without conntrack. */
   | { readonly expr: 'setport'; readonly offset: 0 | 2; readonly sreg: NftRegister }
+  /** Overwrites the destination address, whose length is given in bytes, without conntrack. */
+  | { readonly expr: 'setdestination'; readonly length: 4 | 16; readonly sreg: NftRegister }
   | {
       readonly expr: 'reject'
       readonly type: 'tcpReset' | 'icmpx'

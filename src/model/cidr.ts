@@ -90,6 +90,8 @@ export interface RangeInUse {
    * is this node's address or a seed. `server` is any other single address.
    */
   readonly kind: 'uplink' | 'bridge' | 'route' | 'node' | 'server'
+  /** True for a route of type `local`, which makes a whole prefix the host's own. */
+  readonly isLocal?: boolean
 }
 
 /** An overlap between one of navstar's ranges and addresses that the host uses. */

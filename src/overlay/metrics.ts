@@ -79,7 +79,7 @@ function defineMetrics(registry: Registry): OverlayMetrics {
     policy: {
       operations: counter(
         'policy_operations',
-        'Changes to the nftables table navstar-overlay, sysctl changes and flushes of UDP flows, by kind',
+        'Changes to the nftables tables of the overlay, sysctl changes and flushes of UDP flows, by kind',
         'kind',
       ),
       drifts: counter(

@@ -51,6 +51,7 @@ import {
   startVtepAdvertisementExchange,
   type VtepGossipComponent,
 } from './peers/peers.ts'
+import { FORWARDING_NFT_TABLE_NAME } from './policy/forwarding.ts'
 import { type OverlayPolicyEnforcer, startOverlayPolicyEnforcer } from './policy/policy.ts'
 import { type PortSecurity, startPortSecurity } from './policy/port-security.ts'
 import { PORT_SECURITY_NFT_TABLE } from './policy/port-security-rules.ts'
@@ -433,6 +434,7 @@ export function findOverlayKernelObjects(
     findOwnedRoutes(host, OVERLAY_ROUTE_PROTOCOL_ID),
     findIpsecObjects(host),
     findOwnedNftTable(host, POLICY_NFT_TABLE_NAME),
+    findOwnedNftTable(host, FORWARDING_NFT_TABLE_NAME),
     findOwnedNftTable(host, PORT_SECURITY_NFT_TABLE.name),
   ]
 }

@@ -45,6 +45,9 @@ test.each([
   ['uplink', '198.51.100.0/24', [false, false, false]],
   ['server', '198.51.100.1/32', []],
   ['route', '0.0.0.0/0', []],
+  ['route', '44.128.0.0/16', [false]],
+  ['route', 'fd01:a::/48', [false]],
+  ['route', '44.0.0.0/8', []],
 ] as const)('a %s at %s gives conflicts that are excluded: %j', (kind, text, expected) => {
   const overlay = { ...OVERLAY_DEFAULTS, store: { kind: 'mesos' } } as const
   const ranges = listOwnRanges({ l4lb: L4LB_DEFAULTS, dns: DNS_DEFAULTS, overlay }, [])

@@ -10,6 +10,7 @@ import type { Service } from '../../model/vip.ts'
 import { type DaemonContextWithoutPersistence, onNodeIpChange } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { explainPacketVerdict, type PacketExplanation, type PacketToExplain } from './explain.ts'
+import { FORWARDING_NFT_TABLE_NAME } from './forwarding.ts'
 import type { OverlayFirewallInputTables } from './model.ts'
 import { POLICY_NFT_TABLE_NAME } from './ruleset.ts'
 import { type NetworkPolicyOperation, NetworkPolicyReconciler } from './sync.ts'
@@ -77,6 +78,11 @@ export async function startOverlayPolicyEnforcer(
       for (const operation of operations) {
         if (operation.kind === 'table') {
           log.debug('updated overlay nftables rules', { defects: operation.defects })
+        } else if (operation.kind === 'forwarding') {
+          log.info('restricted forwarding between external links, because navstar enabled it', {
+            defects: operation.change.defects,
+            hint: 'To make this host a router, see "Forwarding" in docs/overlay.md.',
+          })
         } else if (operation.kind === 'setting') {
           const { name, found, value, reason } = operation.setting
           log.info('changed a host sysctl', {
@@ -111,6 +117,10 @@ export async function startOverlayPolicyEnforcer(
       sync.invalidateTable()
       loop.invalidate(`${kind} ${subject}`)
     } else if (kind !== 'route') loop.refresh()
+  })
+  kernel.watchTables([FORWARDING_NFT_TABLE_NAME], ({ kind, subject }) => {
+    sync.invalidateTable()
+    loop.invalidate(`${kind} ${subject}`)
   })
   loop.start(scope)
   return {

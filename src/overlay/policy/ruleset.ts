@@ -32,6 +32,7 @@ import {
   buildOriginalDestinationLoadExpressions,
   COUNT_AND_DROP,
   CT_STATE,
+  CT_STATUS,
   concatNftTypes,
   FIRST_NFT_REGISTER,
   filterHook,
@@ -181,10 +182,31 @@ function verdictChain(family: IpFamily): NftChain {
         lookupInSet(`allowed${family}`),
         { expr: 'verdict', code: 'return' },
       ],
+      restoreDestinationRule(family),
       [...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
       [{ expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.prohibited }],
     ],
   }
+}
+
+/**
+ * Undoes destination NAT in a client's segment that is about to be rejected. With `br_netfilter`, the
+ * kernel sends the reset straight to the bridge port, without NAT. The client would ignore it, because
+ * it would come from the backend's address instead of the VIP or the mapped port.
+ */
+function restoreDestinationRule(family: IpFamily): NftRule {
+  const { addressBytes, originalDaddr } = NFT_FAMILY_CONSTANTS[family]
+  return [
+    ...matchFamily(family),
+    ...matchTransportProtocol('06'),
+    ...matchAnyCtBit('status', CT_STATUS.destinationNat),
+    { expr: 'ct', key: 'direction', dreg: R0 },
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes: '00' },
+    { expr: 'ct', key: originalDaddr, direction: 'original', dreg: R0 },
+    { expr: 'setdestination', length: addressBytes, sreg: R0 },
+    { expr: 'ct', key: 'protoDst', direction: 'original', dreg: R0 },
+    { expr: 'setport', offset: 2, sreg: R0 },
+  ]
 }
 
 /**
@@ -205,9 +227,16 @@ const IS_INVALID: NftRule = matchAnyCtBit('state', CT_STATE.invalid)
  * An invalid segment of a masqueraded connection is not translated back, so it reaches this host's
  * TCP stack, which has no socket for it and responds with a reset. Conntrack knows no connection for
  * that reset either. This rule drops it, because it would end the container's connection.
+ *
+ * Such a reset has no ACK flag (RFC 9293, section 3.10.7.1). A socket that aborts its connection sets
+ * the flag, so its reset leaves even if the connection is older than conntrack.
  */
 const INVALID_RESET_RULE: NftRule = [
   ...IS_INVALID,
+  ...matchTransportProtocol('06'),
+  { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
+  { expr: 'bitwise', sreg: R0, dreg: R0, mask: '10', xor: '00' },
+  { expr: 'cmp', op: 'eq', sreg: R0, bytes: '00' },
   { expr: 'meta', key: 'oif', dreg: R0 },
   { expr: 'cmp', op: 'neq', sreg: R0, bytes: LOOPBACK_IFINDEX_HEX },
   ...COUNT_AND_DROP,

@@ -14,6 +14,7 @@ import {
   diffNftTable,
   type NftElementsBySet,
   type NftSetContents,
+  type NftTableDiff,
   type ObservedNftTable,
   observeNftTable,
   planNftElementAdditions,
@@ -26,6 +27,7 @@ import { familyOf, type Ip, type IpFamily, readIp } from '../../model/ip.ts'
 import { bridgeNameOf, type Network } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+import { FORWARDING_SYSCTLS, ForwardingGuard, listExternalLinks } from './forwarding.ts'
 import {
   type NetworkPolicySnapshot,
   type OverlayFirewallInputTables,
@@ -48,6 +50,7 @@ export type NetworkPolicyOperation =
        */
       readonly elements: NftElementsBySet | undefined
     }
+  | { readonly kind: 'forwarding'; readonly change: NftTableDiff }
   | { readonly kind: 'setting'; readonly setting: MismatchedSysctl }
   | { readonly kind: 'endFlows'; readonly flows: readonly ConntrackFilter[] }
 
@@ -75,6 +78,8 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   readonly #kernel: NetworkNamespaceHandle
   readonly #inputs: OverlayFirewallInputTables
   readonly #onSetting: () => void
+  readonly #guard: ForwardingGuard
+  #externalLinks: readonly Link[] = []
   #poll: { readonly wanted: string; readonly end: () => void } | undefined
   #programmed: ObservedNftTable = NO_TABLE
   /**
@@ -115,6 +120,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     this.#onSetting = onSetting
     this.#kernel = kernel
     this.#inputs = inputs
+    this.#guard = new ForwardingGuard(kernel)
   }
 
   /**
@@ -151,6 +157,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
       // detects a change made while the table was being read.
       this.#generation = await nftables.generation()
       this.#programmed = await observeNftTable(nftables, STRUCTURE)
+      await this.#guard.readTable()
       this.#isTableStale = false
     }
     const links = await routes.links()
@@ -161,6 +168,7 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     )
     const addresses = await routes.addresses()
     this.#host = { links, addresses, defaultRouteLinks: await routes.defaultRouteLinks() }
+    this.#externalLinks = listExternalLinks(this.#host, this.#inputs.nodeIp())
     const learned = await routes.routes(PROTOCOL_ROUTER_ADVERTISEMENT)
     this.#advertised = new Set(learned.flatMap(({ linkIndex }) => linkIndex ?? []))
     await this.#readSettings()
@@ -169,7 +177,12 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   plan(): readonly NetworkPolicyOperation[] {
     const { facts } = this
     if (facts === undefined) return []
-    const settings = this.#wrongSettings.map((setting) => ({ kind: 'setting', setting }) as const)
+    const change = this.#guard.diff(this.#externalLinks)
+    // Forwarding is restricted before it is enabled.
+    const settings = [
+      ...(change.operations.length > 0 ? [{ kind: 'forwarding', change } as const] : []),
+      ...this.#wrongSettings.map((setting) => ({ kind: 'setting', setting }) as const),
+    ]
     if (facts === this.#settled) return settings
     const programmed = this.#programmed.isIntact ? this.#programmed.elements : this.#inheritedNodes
     // If there are no overlay networks, the nftables table is deleted, so that the host does not
@@ -235,8 +248,9 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
         errors.push(toNavstarError(error, `change ${operation.kind} of overlay networks`))
         this.#isTableStale = true
         // If the nftables update failed, skip the sysctls: `route_localnet` must not be enabled
-        // without the rule that keeps containers from reaching 127.0.0.1.
-        if (operation.kind === 'table') break
+        // without the rule that keeps containers from reaching 127.0.0.1, nor forwarding without
+        // its restriction.
+        if (operation.kind === 'table' || operation.kind === 'forwarding') break
       }
     }
     return errors
@@ -261,6 +275,10 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
     switch (operation.kind) {
       case 'table': {
         await this.#commit(operation.operations, operation.elements)
+        return
+      }
+      case 'forwarding': {
+        await this.#guard.apply(operation.change)
         return
       }
       case 'setting': {
@@ -292,12 +310,34 @@ export class NetworkPolicyReconciler implements ReconcileTarget<NetworkPolicyOpe
   }
 
   async #readSettings(): Promise<void> {
-    const { facts } = this
-    const desired = facts
-      ? listRequiredSysctls(facts.networks, this.#host?.links ?? [], this.#advertised)
-      : []
-    this.#wrongSettings = await findMismatchedSysctls(this.#kernel.sysctls, desired)
+    const networks = this.facts?.networks ?? []
+    const families = ([4, 6] as const).filter((family) =>
+      networks.some((network) => hasFamily(network, family)),
+    )
+    for (const family of families) await this.#guard.guardIfDisabled(family, this.#externalLinks)
+    const autoconfigured = families.includes(6) ? await this.#listAutoconfiguredLinks() : []
+    const desired = listRequiredSysctls(networks, this.#host?.links ?? [], new Set(autoconfigured))
+    const mismatched = await findMismatchedSysctls(this.#kernel.sysctls, desired)
+    // Forwarding that was disabled a moment ago is left for the next round, which restricts it first.
+    const unguarded = families.filter((family) => !this.#guard.isGuarding(family))
+    this.#wrongSettings = mismatched.filter(({ name }) =>
+      unguarded.every((family) => FORWARDING_SYSCTLS[family] !== name),
+    )
     await this.#pollSettings(Object.fromEntries(desired.map(({ name, value }) => [name, value])))
+  }
+
+  /**
+   * Returns the ifindex of each link that would accept router advertisements if navstar did not
+   * need forwarding. `accept_ra=0` is kept, because a network manager then handles them itself.
+   */
+  async #listAutoconfiguredLinks(): Promise<number[]> {
+    const external = new Set(this.#guard.isGuarding(6) ? this.#externalLinks : [])
+    const links = (this.#host?.links ?? []).filter(
+      (link) => external.has(link) || this.#advertised.has(link.index),
+    )
+    const sysctlOf = ({ name }: Link) => `ipv6/conf/${name}/accept_ra`
+    const values = await this.#kernel.sysctls.read(links.map(sysctlOf))
+    return links.filter((link) => values.get(sysctlOf(link)) !== '0').map(({ index }) => index)
   }
 
   /** Polls the sysctls, because the kernel sends no notification for most of them. */
@@ -335,15 +375,13 @@ export interface RequiredSysctl {
  *
  * **Source:** `Documentation/networking/ip-sysctl.rst`
  *
- * @param advertised the ifindex of each link that has routes from IPv6 router advertisements
+ * @param autoconfigured the ifindex of each link that must keep accepting router advertisements
  */
 export function listRequiredSysctls(
   networks: readonly Network[],
   links: readonly Link[],
-  advertised: ReadonlySet<number>,
+  autoconfigured: ReadonlySet<number>,
 ): RequiredSysctl[] {
-  const hasFamily = (network: Network, family: 4 | 6) =>
-    network.ranges.some(({ cidr }) => familyOf(cidr.base) === family)
   const bridges = networks.flatMap((network) => {
     const bridge = links.find(({ name }) => name === bridgeNameOf(network.name))
     return bridge === undefined ? [] : [{ name: bridge.name, network }]
@@ -351,15 +389,15 @@ export function listRequiredSysctls(
   const settings: RequiredSysctl[] = []
   if (networks.some((network) => hasFamily(network, 4))) {
     const reason = 'the host must forward container traffic'
-    settings.push({ name: 'ipv4/ip_forward', value: '1', reason })
+    settings.push({ name: FORWARDING_SYSCTLS[4], value: '1', reason })
   }
   if (networks.some((network) => hasFamily(network, 6))) {
-    for (const { name } of links.filter(({ index }) => advertised.has(index))) {
+    for (const { name } of links.filter(({ index }) => autoconfigured.has(index))) {
       const reason = 'a host that forwards IPv6 would drop the routes that its routers advertise'
       settings.push({ name: `ipv6/conf/${name}/accept_ra`, value: '2', reason })
     }
     const reason = 'the host must forward container traffic'
-    settings.push({ name: 'ipv6/conf/all/forwarding', value: '1', reason })
+    settings.push({ name: FORWARDING_SYSCTLS[6], value: '1', reason })
   }
   for (const { name, network } of bridges) {
     if (hasFamily(network, 4)) {
@@ -373,6 +411,10 @@ export function listRequiredSysctls(
     }
   }
   return settings
+}
+
+function hasFamily(network: Network, family: IpFamily): boolean {
+  return network.ranges.some(({ cidr }) => familyOf(cidr.base) === family)
 }
 
 /** A sysctl whose current value, `found`, differs from the required one. */

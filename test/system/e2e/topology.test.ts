@@ -167,6 +167,24 @@ test('a subnet inside the VIP range stays reachable, and the status names it', a
   expect(status.rangeConflicts).toEqual([{ message, isExcluded: true }])
 })
 
+test('the status names local routes in the VIP range and site routes around the VTEP range', async () => {
+  const { near, node } = topology
+  const routes = ['local 11.10.0.0/24 dev lo', 'local fd01:c::a:0/112 dev lo']
+  routes.push(`44.128.0.0/16 via ${MACHINE_IP}`)
+  await serve(node)
+  await change(
+    near,
+    routes.map((route) => `route add ${route}`),
+    routes.map((route) => `route delete ${route}`),
+  )
+  const conflicts = async () => {
+    const status = JSON.parse(await near.waitFor('/v1/navstar/status')) as StatusView
+    return status.rangeConflicts?.map(({ message }) => /overlaps (\S+),/.exec(message)?.[1])
+  }
+  await expect.poll(conflicts, POLL).toEqual(['11.10.0.0/24', 'fd01:c::a:0/112', '44.128.0.0/16'])
+  await expect.poll(() => connect(node, '11.10.0.9'), POLL).toBe('11.10.0.9')
+})
+
 test('a routed network inside an overlay range is reachable from the host and its containers', async () => {
   const { near, node, client } = topology
   const route = `9.255.255.8/30 via ${MACHINE_IP}`

@@ -44,7 +44,8 @@ codes! {
     /// direction and are in network byte order.
     /// **Source:** `enum nft_ct_keys`
     CtKey {
-        State = 0 "state", Status = 2 "status", Mark = 3 "mark", ProtoSrc = 11 "protoSrc", ProtoDst = 12 "protoDst", SrcIp = 19 "srcIp",
+        State = 0 "state", Direction = 1 "direction", Status = 2 "status", Mark = 3 "mark",
+        ProtoSrc = 11 "protoSrc", ProtoDst = 12 "protoDst", SrcIp = 19 "srcIp",
         DstIp = 20 "dstIp", SrcIp6 = 21 "srcIp6", DstIp6 = 22 "dstIp6",
     }
 }

@@ -65,12 +65,14 @@ fn decode_known(name: &str, body: &NftObjectAttributes<'_>) -> Option<Expression
             dreg: register(body, 1)?,
         }),
         "payload" if body.find(5).is_some() => {
-            let is_port = PayloadBase::from_code(body.u32(2)?)? == PayloadBase::Transport
-                && body.u32(4)? == 2;
-            is_port.then_some(Expression::Setport {
-                offset: body.u32(3)?,
-                sreg: register(body, 5)?,
-            })
+            let (offset, length, sreg) = (body.u32(3)?, body.u32(4)?, register(body, 5)?);
+            match (PayloadBase::from_code(body.u32(2)?)?, offset, length) {
+                (PayloadBase::Transport, _, 2) => Some(Expression::Setport { offset, sreg }),
+                (PayloadBase::Network, 16, 4) | (PayloadBase::Network, 24, 16) => {
+                    Some(Expression::Setdestination { length, sreg })
+                }
+                _ => None,
+            }
         }
         "payload" => Some(Expression::Payload {
             base: PayloadBase::from_code(body.u32(2)?)?,

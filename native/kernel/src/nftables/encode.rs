@@ -219,6 +219,20 @@ fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
             // `NFT_PAYLOAD_L4CSUM_PSEUDOHDR`: the kernel finds the checksum of TCP or UDP itself.
             writer.put_u32_be(8, 1);
         }),
+        Expression::Setdestination { length, sreg } => put_named(writer, "payload", |writer| {
+            let is_ipv4 = *length == 4;
+            put_register(writer, 5, *sreg);
+            writer.put_u32_be(2, super::codes::PayloadBase::Network.code());
+            writer.put_u32_be(3, if is_ipv4 { 16 } else { 24 });
+            writer.put_u32_be(4, *length);
+            if is_ipv4 {
+                // `NFT_PAYLOAD_CSUM_INET`, and the offset of the header checksum.
+                writer.put_u32_be(6, 1);
+                writer.put_u32_be(7, 10);
+            }
+            // `NFT_PAYLOAD_L4CSUM_PSEUDOHDR`
+            writer.put_u32_be(8, 1);
+        }),
         Expression::Reject { r#type, code } => put_named(writer, "reject", |writer| {
             writer.put_u32_be(
                 1,

@@ -160,6 +160,13 @@ pub enum Expression {
         /// The register that holds the port, in network byte order.
         sreg: Register,
     },
+    /// Overwrites the destination address without connection tracking, and updates the checksums.
+    Setdestination {
+        /// The length of the address in bytes: 4 for IPv4, 16 for IPv6.
+        length: u32,
+        /// The register at which the address starts.
+        sreg: Register,
+    },
     /// Drops the packet and sends an error to its source.
     Reject {
         /// The kind of error to send.

@@ -1,0 +1,180 @@
+/**
+ * Keeps a host from becoming a router when navstar enables IP forwarding for containers (ADR 27).
+ *
+ * The table `inet navstar-forwarding` drops new connections from one external link to another, or
+ * into the tunnel, unless destination NAT has translated them. It exists only if navstar found
+ * forwarding disabled, and it is also the record of that fact: it outlives the daemon, but not a
+ * reboot. Packets from containers and tunnels cost one set lookup.
+ */
+import { buildUplinkElements, type HostLinks } from '../../kernel/container-links.ts'
+import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
+import type { NftExpression } from '../../kernel/nftables.ts'
+import {
+  ACCEPT,
+  COUNT_AND_DROP,
+  CT_STATE,
+  CT_STATUS,
+  concatNftTypes,
+  FIRST_NFT_REGISTER,
+  filterHook,
+  gotoChain,
+  INTERFACE_NAME_BYTES,
+  interfaceNameToHex,
+  lookupInSet,
+  matchAnyCtBit,
+  matchInterfaceName,
+  NFT_DATA_TYPES,
+  NFT_FAMILY_CONSTANTS,
+} from '../../kernel/nftables-expr.ts'
+import {
+  diffNftTable,
+  type NftSetContents,
+  type NftTableDeclaration,
+  type NftTableDiff,
+  type ObservedNftTable,
+  observeNftTable,
+  readNftSetElements,
+} from '../../kernel/nftables-table.ts'
+import { assertKernelOperationsSucceeded } from '../../kernel/operation.ts'
+import type { Link } from '../../kernel/routes.ts'
+import type { Ip, IpFamily } from '../../model/ip.ts'
+import { OVERLAY_LINK_NAME } from '../../model/network.ts'
+import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+
+/** The name of the nftables table that restricts forwarding between external links. */
+export const FORWARDING_NFT_TABLE_NAME = 'navstar-forwarding'
+
+/** The sysctl that enables forwarding for each IP family. */
+export const FORWARDING_SYSCTLS = { 4: 'ipv4/ip_forward', 6: 'ipv6/conf/all/forwarding' } as const
+
+/** The kinds of links that are built on a NIC. The tunnels of VPNs are deliberately absent. */
+const NIC_KINDS = ['bond', 'team', 'vlan', 'macvlan', 'ipvlan', 'macsec', 'ipoib', 'dsa', 'vrf']
+
+const { interfaceName, family: familyType } = NFT_DATA_TYPES
+const AFTER_NAME = FIRST_NFT_REGISTER + INTERFACE_NAME_BYTES / 4
+
+/** The sets that record the host's state before navstar changed it. */
+const RECORD_SETS = {
+  // The IP families for which navstar enabled forwarding.
+  families: { keyLength: 1, keyType: familyType },
+  // The links on which the operator had enabled forwarding individually.
+  routed: {
+    keyLength: INTERFACE_NAME_BYTES + 4,
+    keyType: concatNftTypes(interfaceName, familyType),
+  },
+}
+
+function load(key: string, dreg = FIRST_NFT_REGISTER): NftExpression {
+  return { expr: 'meta', key, dreg }
+}
+
+const STRUCTURE: NftTableDeclaration = {
+  name: FORWARDING_NFT_TABLE_NAME,
+  sets: {
+    ...RECORD_SETS,
+    external: { keyLength: INTERFACE_NAME_BYTES, keyType: interfaceName },
+    // With `br_netfilter`, frames that stay on one bridge also pass the forward hook.
+    bridged: {
+      keyLength: 2 * INTERFACE_NAME_BYTES,
+      keyType: concatNftTypes(interfaceName, interfaceName),
+    },
+  },
+  chains: [
+    {
+      name: 'transit',
+      hook: filterHook('forward', -10),
+      rules: [[load('iifname'), lookupInSet('external'), gotoChain('from-external')]],
+    },
+    {
+      name: 'from-external',
+      rules: [
+        [...matchAnyCtBit('state', CT_STATE.established | CT_STATE.related), ACCEPT],
+        [...matchAnyCtBit('status', CT_STATUS.destinationNat), ACCEPT],
+        [load('nfproto'), { ...lookupInSet('families'), isInverted: true }, ACCEPT],
+        [load('iifname'), load('nfproto', AFTER_NAME), lookupInSet('routed'), ACCEPT],
+        [load('iifname'), load('oifname', AFTER_NAME), lookupInSet('bridged'), ACCEPT],
+        [load('oifname'), lookupInSet('external'), ...COUNT_AND_DROP],
+        ...[PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE].map(({ name }) => [
+          ...matchInterfaceName('oifname', name),
+          ...COUNT_AND_DROP,
+        ]),
+      ],
+    },
+  ],
+}
+
+/** Lists the links that lead to other machines without a tunnel. A bridge stands for its ports. */
+export function listExternalLinks(host: HostLinks, nodeIp: Ip | undefined): readonly Link[] {
+  const uplinks = buildUplinkElements(host, nodeIp)
+  return host.links.filter(({ name, kind, isLoopback }) => {
+    if (isLoopback || OVERLAY_LINK_NAME.test(name)) return false
+    return kind === undefined || NIC_KINDS.includes(kind) || uplinks.has(interfaceNameToHex(name))
+  })
+}
+
+/** Records the IP families for which navstar enabled forwarding, and maintains their table. */
+export class ForwardingGuard {
+  readonly #kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'sysctls'>
+  /** Copies of the recording sets, from which a flushed ruleset is restored. */
+  readonly #record = { families: new Map<string, string>(), routed: new Map<string, string>() }
+  #programmed: ObservedNftTable = { exists: false, isIntact: false, elements: new Map() }
+
+  constructor(kernel: Pick<NetworkNamespaceHandle, 'nftables' | 'sysctls'>) {
+    this.#kernel = kernel
+  }
+
+  /** True if the host would not forward this IP family without navstar. */
+  isGuarding(family: IpFamily): boolean {
+    return this.#record.families.has(NFT_FAMILY_CONSTANTS[family].nfproto)
+  }
+
+  /** Reads the table, including the record of an earlier daemon. */
+  async readTable(): Promise<void> {
+    const { nftables } = this.#kernel
+    this.#programmed = await observeNftTable(nftables, STRUCTURE)
+    if (!this.#programmed.exists) return
+    // A damaged table may still have its record. If not, it is replaced or deleted.
+    const found = await readNftSetElements(nftables, { ...STRUCTURE, sets: RECORD_SETS }).catch(
+      () => this.#programmed.elements,
+    )
+    for (const [set, copy] of Object.entries(this.#record))
+      for (const key of found.get(set)?.keys() ?? []) copy.set(key, '')
+  }
+
+  /** Starts to guard an IP family if its forwarding is disabled. Call it before enabling that. */
+  async guardIfDisabled(family: IpFamily, external: readonly Link[]): Promise<void> {
+    const { sysctls } = this.#kernel
+    const global = FORWARDING_SYSCTLS[family]
+    if ((await sysctls.read([global])).get(global) !== '0') return
+    const sysctlOf = ({ name }: Link) =>
+      family === 4 ? `ipv4/conf/${name}/forwarding` : `ipv6/conf/${name}/force_forwarding`
+    // The global value is read again, last, because enabling it also changes every link.
+    const values = await sysctls.read([...external.map(sysctlOf), global])
+    if (values.get(global) !== '0') return
+    const { nfproto } = NFT_FAMILY_CONSTANTS[family]
+    this.#record.families.set(nfproto, '')
+    for (const link of external.filter((each) => values.get(sysctlOf(each)) === '1'))
+      this.#record.routed.set(`${interfaceNameToHex(link.name)}${nfproto}000000`, '')
+  }
+
+  /** Returns the change that the table needs for these external links. */
+  diff(external: readonly Link[]): NftTableDiff {
+    const namesOf = (links: readonly Link[], copies: number): NftSetContents =>
+      new Map(links.map(({ name }) => [interfaceNameToHex(name).repeat(copies), '']))
+    const bridges = external.filter(({ kind }) => kind === 'bridge')
+    const wanted = new Map<string, NftSetContents>([
+      ...Object.entries(this.#record),
+      ['external', namesOf(external, 1)],
+      ['bridged', namesOf(bridges, 2)],
+    ])
+    const isNeeded = this.#record.families.size > 0
+    return diffNftTable(STRUCTURE, isNeeded ? wanted : undefined, this.#programmed)
+  }
+
+  /** Applies a change that {@link diff} returned. @throws NavstarError `KERNEL_OPERATION_FAILED` */
+  async apply({ operations }: NftTableDiff): Promise<void> {
+    const results = await this.#kernel.nftables.transaction(operations)
+    assertKernelOperationsSucceeded(`change table ${STRUCTURE.name}`, results)
+    await this.readTable()
+  }
+}
