@@ -17,16 +17,31 @@ import type { OwnedKernelObjectIterable } from '../kernel/owned.ts'
 import type { Ip } from '../model/ip.ts'
 import type { DnsOptions } from './config.ts'
 import {
+  doesDockerdBypassNavstar,
+  FINISH_UNDO_COMMAND,
+  planInterimResolvConf,
+} from './resolver/dockerd.ts'
+import {
   ROUTE_PROTOCOL as DNS_ROUTE_PROTOCOL,
   findDnsListenerRoutesAndRules,
   listResolverEndpoints,
   maintainResolverAddresses,
+  restoreResolverTable,
   shouldSharePort,
   toAdvertisedAddress,
 } from './resolver/listen-addresses.ts'
-import { listHostResolverAddresses, parseResolvConf } from './resolver/resolv-conf.ts'
 import {
+  formatNameserver,
+  getResolvConfBackupPath,
+  listHostResolverAddresses,
+  parseResolvConf,
+  readHostResolvers,
+} from './resolver/resolv-conf.ts'
+import {
+  findLookupFailure,
+  isHostResolverManaged,
   isNavstarHostResolver,
+  PACKAGED_SERVER_DIRECTORY,
   planHostResolverChanges,
   pointHostResolverAtNavstar,
   readTakeoverWallMs,
@@ -41,7 +56,7 @@ import {
 } from './server/client.ts'
 import { addressesInRrSet } from './server/inherited-entries.ts'
 import { findNavstarDnsServerProcesses } from './server/process.ts'
-import { type DnsServer, superviseDnsServer } from './server/supervisor.ts'
+import { type DnsServer, sendHostResolvers, superviseDnsServer } from './server/supervisor.ts'
 import { decodeDnsGossipPayload } from './zones/codec.ts'
 import { openTaskNameSeniority, publishDnsRecords } from './zones/publisher.ts'
 import { decodeDnsRecords, VIP_DNS_ZONE } from './zones/records.ts'
@@ -55,12 +70,17 @@ export {
   DNS_ROUTE_PROTOCOL,
   decodeDnsGossipPayload,
   decodeDnsRecords,
+  doesDockerdBypassNavstar,
+  FINISH_UNDO_COMMAND,
+  findLookupFailure,
+  isHostResolverManaged,
   isNavstarHostResolver,
   listHostResolverAddresses,
   listResolverEndpoints,
   openTaskNameSeniority,
   parseResolvConf,
   planHostResolverChanges,
+  planInterimResolvConf,
   pointHostResolverAtNavstar,
   publishDnsRecords,
   readTakeoverWallMs,
@@ -143,6 +163,42 @@ export function findLeftoverDnsResources(
 const READ_TIMEOUT_MS = 10_000
 
 /**
+ * Does the part of a stopped daemon's work without which a running `navstar-dns` resolves nothing:
+ * restores its nftables table, and gives it the host's current resolvers. Call it before the backup
+ * of resolv.conf is renewed.
+ *
+ * @returns undefined if no server is running
+ * @throws NavstarError `KERNEL_OPERATION_FAILED`, `KERNEL_READ_FAILED`
+ */
+export async function repairDnsServerWithoutDaemon(
+  options: DnsOptions,
+  stateDirectory: string,
+): Promise<{ readonly isTableRestored: boolean } | undefined> {
+  const ownDirectory = options.serviceDirectory ?? join(stateDirectory, 'dns')
+  for (const directory of [ownDirectory, PACKAGED_SERVER_DIRECTORY]) {
+    const status = await readServerStatus(directory)
+    if (status === undefined) continue
+    // A daemon outside the package may have had upstreams on its command line, which must stay.
+    const previous = await readHostResolvers({
+      ...options,
+      resolvConfPath: getResolvConfBackupPath(),
+    })
+    const usesHostResolvers = previous.servers.some((server) =>
+      status.forwarder.servers.some(({ address }) => address === formatNameserver(server)),
+    )
+    if (usesHostResolvers || directory === PACKAGED_SERVER_DIRECTORY)
+      await sendHostResolvers(options, directory)
+    return { isTableRestored: await restoreResolverTable(options, status.listeners) }
+  }
+  return undefined
+}
+
+function readServerStatus(directory: string): Promise<DnsServerStatus | undefined> {
+  const signal = AbortSignal.timeout(READ_TIMEOUT_MS)
+  return sendDnsControlRequest<DnsServerStatus>(directory, 'status', signal).catch(() => undefined)
+}
+
+/**
  * Returns the state of each listen address of a running `navstar-dns`, without involving the daemon.
  * The result is empty if no server responds.
  */
@@ -159,11 +215,7 @@ async function readBoundListeners(
   stateDirectory: string,
 ): Promise<DnsServerStatus['listeners']> {
   const directory = serviceDirectory ?? join(stateDirectory, 'dns')
-  const signal = AbortSignal.timeout(READ_TIMEOUT_MS)
-  const status = await sendDnsControlRequest<DnsServerStatus>(directory, 'status', signal).catch(
-    () => undefined,
-  )
-  return status?.listeners ?? []
+  return (await readServerStatus(directory))?.listeners ?? []
 }
 
 /**

@@ -115,6 +115,26 @@ export async function startFirewall(
   loop.start(scope)
 }
 
+/**
+ * Lets containers reach the resolver again after a firewall has been reloaded, in place of a stopped
+ * daemon. A firewall that still has navstar's rules is left as it is.
+ *
+ * @returns the names of the changed firewalls
+ * @throws NavstarError `FIREWALL_REFUSED`
+ */
+export async function restoreResolverAcceptRules(
+  untracked: readonly ServiceAddress[],
+): Promise<readonly string[]> {
+  const changed: string[] = []
+  for (const table of (await tryReadFirewalls(runHere)).firewalls) {
+    const update = planFirewallTableUpdate(table, 'NAVSTAR-LOCAL', buildLocalAcceptRules(untracked))
+    if (update === undefined || update.oldJumps.length >= update.positions.length) continue
+    await applyUpdate(runHere, { table, update })
+    changed.push(table.name)
+  }
+  return changed
+}
+
 /** A chain of a host firewall that drops or rejects packets by default. */
 export interface DefaultDenyChain {
   /** A description of the chain for operators, e.g. `chain FORWARD of iptables-nft`. */

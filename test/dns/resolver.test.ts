@@ -10,6 +10,7 @@ import {
   buildResolvConf,
   formatNameserver,
   getResolvConfBackupPath,
+  isResolvedProtected,
   parseResolvConf,
   readHostResolvers,
 } from '../../src/dns/resolver/resolv-conf.ts'
@@ -102,3 +103,23 @@ test.for([
   expect(shouldSharePort(DNS_DEFAULTS.listen, running)).toBe(isShared)
   expect(shouldSharePort(['198.51.100.1:53'], running)).toBe(false)
 })
+
+test('search domains that the operator adds to the generated resolv.conf are kept', () => {
+  const written = buildResolvConf('search a.example\n', SERVERS)
+  expect(buildResolvConf('search b.example\n', SERVERS, written)).toContain('search b.example')
+  const edited = buildResolvConf('search a.example\n', SERVERS, `${written}search c.example\n`)
+  expect(edited).toContain('search a.example\nsearch c.example\n')
+  expect(buildResolvConf('search a.example\n', SERVERS, edited)).toBe(edited)
+})
+
+test.for([
+  ['#DNSOverTLS=yes\nDNSSEC=no\nDNS_OVER_TLS=\nDNSSEC_NTA=a.example', false],
+  ['DNSOverTLS=opportunistic', true],
+  ['DNS_OVER_TLS=yes', true],
+  ['DNSSEC = allow-downgrade', true],
+] as const)(
+  'decides whether the settings %j forbid bypassing systemd-resolved',
+  ([settings, isProtected]) => {
+    expect(isResolvedProtected(settings)).toBe(isProtected)
+  },
+)

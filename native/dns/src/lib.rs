@@ -20,6 +20,7 @@ pub mod message;
 pub mod name;
 pub mod query;
 pub mod records;
+mod resolved_bypass;
 pub mod rrset;
 pub mod server;
 pub mod socket_handoff;

@@ -24,6 +24,7 @@ use crate::log;
 use crate::message::write_header_only_error_response;
 use crate::query::{self, InvalidQueryAction, Transport, read_u16_be};
 use crate::records::{DomainResolutionRule, LocalDnsRecordStore};
+use crate::resolved_bypass::should_bypass_stub;
 use crate::upstream_lookup::PendingUpstreamDnsLookup;
 
 /// The limits for forwarding queries to upstream DNS servers: the cache size and the number of
@@ -251,7 +252,10 @@ impl DnsServer {
             None => ImmediateDnsAnswerOutcome::Ready,
             Some(lookup) => match lookup.forwarded_upstreams() {
                 Some(upstreams)
-                    if self.forwarder.cached(&query, upstreams, out) != CacheLookupResult::Miss =>
+                    if self.forwarder.cached(&query, upstreams, out) != CacheLookupResult::Miss
+                        // Whether the stub is bypassed depends on the client, which is unknown here.
+                        && !(upstreams.is_resolved_stub()
+                            && should_bypass_stub(&query, out, upstreams.is_unreachable())) =>
                 {
                     ImmediateDnsAnswerOutcome::Ready
                 }

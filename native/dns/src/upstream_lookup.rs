@@ -12,6 +12,7 @@ use crate::forward::{DnsResponseWithDiagnostics, UpstreamServerList};
 use crate::name::{self, DomainName};
 use crate::query::{self, DNS_HEADER_BYTES, Transport, flag};
 use crate::records::DomainResolutionRule;
+use crate::resolved_bypass::{BYPASS_RULE_SUFFIX, is_container, should_bypass_stub};
 use crate::server::{DnsServer, ForwardingRule};
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -102,15 +103,12 @@ impl DnsServer {
         client: IpAddr,
         PendingUpstreamDnsLookup { upstreams, target }: &PendingUpstreamDnsLookup,
     ) -> DnsResponseWithDiagnostics {
-        let forwarder = &self.forwarder;
         let (Some(name), Ok(query)) = (target, query::parse_query(packet, transport)) else {
-            return forwarder
-                .resolve(packet, transport, client, upstreams)
-                .await;
+            return self.forward(packet, transport, client, upstreams).await;
         };
         let packet = build_query(name, query.rtype);
-        let found = forwarder
-            .resolve(&packet, Transport::Tcp, client, upstreams)
+        let found = self
+            .forward(&packet, Transport::Tcp, client, upstreams)
             .await;
         let upstream_answer = CnameTargetAnswer::parse(name.clone(), query.rtype, &found.answer);
         let mut written = Vec::new();
@@ -123,6 +121,42 @@ impl DnsServer {
         DnsResponseWithDiagnostics {
             answer: written,
             ..found
+        }
+    }
+
+    /// Resolves a query through `upstreams`, or for a container past systemd-resolved if necessary.
+    async fn forward(
+        &self,
+        packet: &[u8],
+        transport: Transport,
+        client: IpAddr,
+        upstreams: &Arc<UpstreamServerList>,
+    ) -> DnsResponseWithDiagnostics {
+        let found = self
+            .forwarder
+            .resolve(packet, transport, client, upstreams)
+            .await;
+        let is_bypassed = upstreams.is_resolved_stub()
+            && is_container(client)
+            && query::parse_query(packet, transport).is_ok_and(|query| {
+                should_bypass_stub(&query, &found.answer, upstreams.is_unreachable())
+            });
+        match is_bypassed.then(|| self.bypass_upstreams()).flatten() {
+            Some(direct) => {
+                self.forwarder
+                    .resolve(packet, transport, client, &direct)
+                    .await
+            }
+            None => found,
+        }
+    }
+
+    fn bypass_upstreams(&self) -> Option<Arc<UpstreamServerList>> {
+        match self.records().longest_match(BYPASS_RULE_SUFFIX)? {
+            (suffix, DomainResolutionRule::Rule(rule)) if suffix == BYPASS_RULE_SUFFIX => {
+                Some(Arc::clone(&rule.upstreams))
+            }
+            _ => None,
         }
     }
 }

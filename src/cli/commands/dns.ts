@@ -3,21 +3,30 @@
  * navstar the host's resolver by editing `/etc/resolv.conf` and related files, or restores them.
  */
 import { readFile } from 'node:fs/promises'
+import { fetchApi } from '../../api/client.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { DaemonConfig } from '../../config/config.ts'
 import { type DockerResolverUsers, readDockerResolverUsers } from '../../discovery/discovery.ts'
 import { WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../../dns/config.ts'
 import {
+  doesDockerdBypassNavstar,
+  FINISH_UNDO_COMMAND,
+  findLookupFailure,
+  isHostResolverManaged,
   isNavstarHostResolver,
+  listResolverEndpoints,
   type NameExplanation,
   parseResolvConf,
   planHostResolverChanges,
+  planInterimResolvConf,
   pointHostResolverAtNavstar,
   type ResolverFileChange,
   readTakeoverWallMs,
+  repairDnsServerWithoutDaemon,
   repairHostResolverConfig,
   uninstallNavstarAsHostResolver,
 } from '../../dns/dns.ts'
+import { restoreResolverAcceptRules } from '../../firewall/firewall.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import {
   API_CLIENT_FLAGS,
@@ -129,7 +138,7 @@ const ACTIONS: Readonly<Record<string, (config: DaemonConfig) => Promise<number>
     const containers = await describeContainersAfterRemoval(config)
     const { answering, changes } = await uninstallNavstarAsHostResolver(config.dns)
     return printLines(
-      ...changes.map(({ path }) => `reverted ${path}`),
+      ...changes.map(describeAppliedChange),
       answering.length > 0
         ? 'This host uses its own resolvers. navstar still responds to direct queries.'
         : 'This host uses its own resolvers.',
@@ -138,10 +147,13 @@ const ACTIONS: Readonly<Record<string, (config: DaemonConfig) => Promise<number>
   },
   check: async ({ dns }) => {
     const isPointed = await isNavstarHostResolver(dns)
-    const isAnswered = isPointed && (await planHostResolverChanges(dns)).answering.length > 0
-    const usage = isAnswered ? 'uses navstar' : 'uses navstar, which does not respond'
+    const answering = isPointed ? (await planHostResolverChanges(dns)).answering : []
+    const failure =
+      answering.length > 0 ? await findLookupFailure(answering) : 'its DNS server does not respond'
+    const usage = failure === undefined ? 'uses navstar' : `uses navstar, but ${failure}`
     printLines(`This host ${isPointed ? usage : 'does not use navstar'}.`)
-    return isAnswered ? 0 : 1
+    if (isPointed && (await doesDockerdBypassNavstar())) printLines(...DOCKERD_RESTART_ADVICE)
+    return failure === undefined ? 0 : 1
   },
   show: async ({ dns }) => {
     const { answering, changes } = await planHostResolverChanges(dns)
@@ -167,11 +179,29 @@ async function runResolvconf(args: ParsedArgs): Promise<number> {
  * configuration file is tolerated, because the daemon may still be running with an older one.
  */
 async function keep(args: ParsedArgs): Promise<number> {
-  const changes = await repairHostResolverConfig(
-    async () => (await loadBestEffortConfig(args)).config,
+  if (!isHostResolverManaged()) return 0
+  const { config } = await loadBestEffortConfig(args)
+  // If this repair fails, the next step still falls back to the host's own resolvers.
+  await repairWithoutDaemon(config).catch((error) =>
+    console.error(`warning: ${errorMessageOf(error)}`),
   )
-  for (const change of changes) console.log(describeAppliedChange(change))
+  for (const change of await repairHostResolverConfig(config))
+    console.log(describeAppliedChange(change))
   return 0
+}
+
+/** While the daemon is down, keeps `navstar-dns` reachable and its upstreams current. */
+async function repairWithoutDaemon({ api, dns, gossip }: DaemonConfig): Promise<void> {
+  const isDaemonDown = await fetchApi(api.listen, '/v1/navstar/status').then(
+    () => false,
+    ({ code }: NodeJS.ErrnoException) => code === 'ADMIN_UNREACHABLE',
+  )
+  if (!isDaemonDown) return
+  const server = await repairDnsServerWithoutDaemon(dns, gossip.stateDirectory)
+  if (server === undefined) return
+  if (server.isTableRestored) console.log('restored table inet navstar-dns')
+  for (const firewall of await restoreResolverAcceptRules(listResolverEndpoints(dns).untracked))
+    console.log(`restored the rules for DNS in ${firewall}`)
 }
 
 /** Returns the line that reports a change to a resolver file. */
@@ -196,6 +226,16 @@ type ContainerAdviceConfig = Pick<DaemonConfig, 'dns' | 'docker'>
 /** Docker's embedded DNS server. It forwards to the host's name servers as of the container's start. */
 const DOCKER_EMBEDDED_DNS = '127.0.0.11'
 
+const DOCKERD_RESTART_ADVICE = [
+  'Containers on Docker’s default bridge, even new ones, resolve navstar’s names only after a restart of dockerd:',
+  '  systemctl restart docker',
+] as const
+
+const FINISH_UNDO_ADVICE = [
+  'The running dockerd would give 8.8.8.8 to new containers, so /etc/resolv.conf is an interim file. To restore the original:',
+  `  ${FINISH_UNDO_COMMAND}`,
+] as const
+
 /**
  * Returns the advice for containers that will not use navstar although the host does. Before
  * `--write`, it shows what to expect.
@@ -208,6 +248,7 @@ export function describeContainersAfterSetup(
     const stale = containers.filter((each) => !users.includes(each)).map(({ name }) => name)
     const advice = 'These containers need a restart to resolve navstar’s names:'
     return [
+      ...((await doesDockerdBypassNavstar()) ? DOCKERD_RESTART_ADVICE : []),
       ...(stale.length > 0 ? [advice, `  docker restart ${stale.join(' ')}`] : []),
       ...detachedNetworks.map(
         ({ name, driver }) =>
@@ -218,15 +259,16 @@ export function describeContainersAfterSetup(
 }
 
 /** Returns the advice for containers that still use navstar. Call it before the removal. */
-export function describeContainersAfterRemoval(
+export async function describeContainersAfterRemoval(
   config: ContainerAdviceConfig,
 ): Promise<readonly string[]> {
-  return describeDocker(config, async ({ containers }) => {
+  const lines = await describeDocker(config, async ({ containers }) => {
     const names = (await findContainersUsingNavstar(config, containers)).map(({ name }) => name)
     const advice =
       'These containers still query navstar, and need a restart to resolve names without it:'
     return names.length > 0 ? [advice, `  docker restart ${names.join(' ')}`] : []
   })
+  return (await planInterimResolvConf()) === undefined ? lines : [...lines, ...FINISH_UNDO_ADVICE]
 }
 
 async function describeDocker(

@@ -334,5 +334,5 @@ async function undoResolver(args: ParsedArgs): Promise<readonly string[]> {
   const { config } = await loadBestEffortConfig(args)
   const containers = await describeContainersAfterRemoval(config)
   const changes = await restoreHostResolverConfig()
-  return [...changes.map(({ path }) => `reverted ${path}`), ...containers]
+  return [...changes.map(describeAppliedChange), ...containers]
 }

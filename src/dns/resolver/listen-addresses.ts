@@ -463,6 +463,33 @@ export async function removeResolverAddresses(): Promise<void> {
 }
 
 /**
+ * Restores the nftables table of the DNS listen addresses if it is missing, in place of a stopped
+ * daemon. An existing table is left as it is.
+ *
+ * @param running the listeners of the running server, with the ports that it has bound
+ * @returns true if the table was restored
+ * @throws NavstarError `KERNEL_OPERATION_FAILED`, `KERNEL_READ_FAILED`
+ */
+export async function restoreResolverTable(
+  options: DnsListenAddressOptions,
+  running: readonly DnsListenerStatus[],
+): Promise<boolean> {
+  const kernel = await openNamespace()
+  try {
+    for await (const _table of findOwnedNftTable(kernel, TABLE_NAME)) return false
+    const isRedirected = running.some(({ address }) => address !== toAdvertisedAddress(address))
+    const target = new AddressSync(kernel, options, isRedirected)
+    await target.observe()
+    const operations = target.plan().filter(({ kind }) => kind === 'table')
+    const [error] = await target.apply(operations)
+    if (error) throw error
+    return operations.length > 0
+  } finally {
+    kernel.close()
+  }
+}
+
+/**
  * Finds the local routes and the nftables table of the DNS listen addresses, for `navstar reset`.
  */
 export function findDnsListenerRoutesAndRules(

@@ -8,6 +8,7 @@
  * **Source:** resolv.conf(5)
  */
 
+import { hash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import { findListeners } from '../../kernel/listeners.ts'
@@ -60,15 +61,46 @@ function findIpv6LinkIndex(link: string): number | undefined {
  *
  * The stub listener of systemd-resolved stays first, so the host's own lookups do not change.
  * Container runtimes omit that loopback address from their copy of the file.
+ *
+ * @param current the file to be replaced. If navstar wrote it and the operator has edited its search
+ * domains or options since, those are kept. A checksum in the first line reveals such an edit.
  */
-export function buildResolvConf(original: string, servers: readonly Ip[]): string {
+export function buildResolvConf(original: string, servers: readonly Ip[], current = ''): string {
   const stub = parseResolvConf(original).find(({ address }) => isSystemdResolvedStub(address))
   const named = [...(stub ? [stub.address] : []), ...servers].slice(0, MAX_NAMESERVERS)
-  const linesOf = (pattern: RegExp) => original.split('\n').filter((line) => pattern.test(line))
+  const [, recorded] = CHECKSUM_PATTERN.exec(current) ?? []
+  const isEdited = recorded !== undefined && recorded !== checksumOfSettings(current)
+  const checksum = isEdited ? recorded : checksumOfSettings(original)
+  const header = `${HEADER}. "navstar resolvconf --undo" restores the original file. [${checksum}]`
+  return formatResolvConf(header, isEdited ? current : original, named)
+}
+
+/**
+ * Returns a resolv.conf with which the host uses only systemd-resolved, and Docker's default bridge
+ * only `upstreams`: resolvers read the first three name servers, and Docker omits those three.
+ */
+export function buildInterimResolvConf(
+  original: string,
+  upstreams: readonly Ip[],
+  note: string,
+): string {
+  const stubs = Array<Ip>(MAX_NAMESERVERS).fill('127.0.0.53' as Ip)
+  return formatResolvConf(`${HEADER} ${note}`, original, [...stubs, ...upstreams])
+}
+
+const CHECKSUM_PATTERN = new RegExp(`^${HEADER}.* \\[(\\w+)\\]\n`)
+
+function checksumOfSettings(text: string): string {
+  return hash('sha256', formatResolvConf('', text, [])).slice(0, 8)
+}
+
+/** Formats a resolv.conf with the search domains and options of `settings`. */
+function formatResolvConf(header: string, settings: string, servers: readonly Ip[]): string {
+  const linesOf = (pattern: RegExp) => settings.split('\n').filter((line) => pattern.test(line))
   const lines = [
-    `${HEADER}. "navstar resolvconf --undo" restores the original file.`,
+    header,
     ...linesOf(/^(search|domain|sortlist)\s/),
-    ...named.map((server) => `nameserver ${server}`),
+    ...servers.map((server) => `nameserver ${server}`),
     ...linesOf(/^options\s/),
   ]
   return `${lines.join('\n')}\n`
@@ -113,6 +145,9 @@ const NETWORK_MANAGER_STUB_CONF = '/run/NetworkManager/resolv.conf'
 export const SYSTEMD_RESOLVED_DROP_IN_NAME = 'zz-navstar.conf'
 const RESOLVED_CONF = '/etc/systemd/resolved.conf'
 
+/** The per-link settings from `resolvectl` or NetworkManager, and from systemd-networkd. */
+const LINK_STATE_FOLDERS = ['/run/systemd/resolve/netif', '/run/systemd/netif/links'] as const
+
 /** The stub listeners of systemd-resolved. */
 const STUBS: readonly string[] = ['127.0.0.53', '127.0.0.54']
 
@@ -130,6 +165,11 @@ export interface HostResolvers {
   readonly servers: readonly Nameserver[]
   /** True if the host never queries them over UDP (`options use-vc`). */
   readonly isTcpOnly: boolean
+  /**
+   * The upstreams of systemd-resolved, for the queries of containers that its stub listener does not
+   * forward. **Source:** `native/dns/src/resolved_bypass.rs`
+   */
+  readonly bypassServers?: readonly Nameserver[]
 }
 
 /**
@@ -158,7 +198,27 @@ export async function readHostResolvers({
   return {
     servers: [...new Map(upstreams.map((each) => [formatNameserver(each), each])).values()],
     isTcpOnly: findDirectives(original, 'options').flat().includes('use-vc'),
+    // navstar-dns can tell the host from its containers only at the well-known addresses.
+    ...(hasStub &&
+      own.every(({ address }) => isResolverAddress(address)) && {
+        bypassServers: (await readUnprotectedResolvedUpstreams()).filter((each) => !isOwn(each)),
+      }),
   }
+}
+
+/** Returns the upstreams of systemd-resolved, or none if it uses DNS over TLS or DNSSEC anywhere. */
+async function readUnprotectedResolvedUpstreams(): Promise<readonly Nameserver[]> {
+  const links = await Promise.all(
+    LINK_STATE_FOLDERS.map((folder) => readFolder(folder, () => true)),
+  )
+  if (isResolvedProtected([await readResolvedConfig(), ...links].join('\n'))) return []
+  const upstreams = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
+  return upstreams.slice(0, MAX_NAMESERVERS)
+}
+
+/** Returns true if a setting of systemd-resolved, or of one of its links, enables TLS or DNSSEC. */
+export function isResolvedProtected(settings: string): boolean {
+  return /^\s*(DNS_?OVER_?TLS|DNSSEC) *= *(?!(no|false|off|0)\b)\S/im.test(settings)
 }
 
 /** Without a `nameserver` line, the C library queries 127.0.0.1. Returns it if a server runs there. */
@@ -201,19 +261,28 @@ export function isSystemdResolvedStub(address: Ip): boolean {
  * the drop-in of the previous version overrides.
  */
 async function readResolvedGlobalServers(): Promise<readonly Endpoint[]> {
-  const folder = `${RESOLVED_CONF}.d`
-  const names = (await readdir(folder).catch(() => [])).sort()
-  const dropIns = names.filter(
-    (name) => name.endsWith('.conf') && name !== SYSTEMD_RESOLVED_DROP_IN_NAME,
-  )
-  const paths = [RESOLVED_CONF, ...dropIns.map((name) => `${folder}/${name}`)]
-  const texts = await Promise.all(paths.map(readTextOrEmpty))
   let servers: readonly string[] = []
-  for (const [, value = ''] of texts.join('\n').matchAll(/^DNS=(.*)$/gm)) {
+  for (const [, value = ''] of (await readResolvedConfig()).matchAll(/^DNS=(.*)$/gm)) {
     servers = value.trim() === '' ? [] : [...servers, ...value.trim().split(/\s+/)]
   }
   // An address may be followed by a TLS server name: `9.9.9.9#dns.quad9.net`.
   return servers.flatMap((server) => parseEndpoint(server.split('#')[0] ?? '', DNS_PORT) ?? [])
+}
+
+/** Returns the operator's configuration files for systemd-resolved, joined in their order. */
+async function readResolvedConfig(): Promise<string> {
+  const isDropIn = (name: string) =>
+    name.endsWith('.conf') && name !== SYSTEMD_RESOLVED_DROP_IN_NAME
+  const dropIns = ['/usr/lib', '/run', '/etc'].map((top) =>
+    readFolder(`${top}/systemd/resolved.conf.d`, isDropIn),
+  )
+  return (await Promise.all([readTextOrEmpty(RESOLVED_CONF), ...dropIns])).join('\n')
+}
+
+/** Returns the joined contents of the wanted files in a folder, sorted by name. */
+async function readFolder(folder: string, isWanted: (name: string) => boolean): Promise<string> {
+  const names = (await readdir(folder).catch(() => [])).filter(isWanted).sort()
+  return names.map((name) => readTextOrEmptySync(`${folder}/${name}`)).join('\n')
 }
 
 /** Returns '' for a missing or unreadable file, which the C library also treats as empty. */

@@ -40,6 +40,29 @@ export async function hasResolvedLink(): Promise<boolean> {
   return (await readTextOrEmpty('/proc/self/net/dev')).includes(`${RESOLVED_LINK_NAME}:`)
 }
 
+/**
+ * Returns true if the link exists and still has its server and routing domains, which `resolvectl
+ * revert` removes. If systemd-resolved cannot be asked, the link alone decides.
+ */
+export async function isResolvedRoutingToNavstar(): Promise<boolean> {
+  if (!(await hasResolvedLink())) return false
+  const status = await readResolvedStatus(RESOLVED_LINK_NAME)
+  return status === undefined || (status.includes('DNS Servers:') && status.includes('~spartan'))
+}
+
+/** Returns true if navstar's link keeps systemd-resolved from using its `FallbackDNS` servers. */
+export async function suppressesFallbackServers(): Promise<boolean> {
+  return (
+    (await hasResolvedLink()) && !!(await readResolvedStatus())?.includes('Fallback DNS Servers')
+  )
+}
+
+async function readResolvedStatus(...links: readonly string[]): Promise<string | undefined> {
+  // `resolvectl` would start a stopped systemd-resolved.
+  if (!(await isResolvedListening())) return undefined
+  return execCommand('timeout', ['1', 'resolvectl', 'status', ...links]).catch(() => undefined)
+}
+
 /** Makes systemd-resolved send the queries for `domains` to one of `servers`. It can be repeated. */
 export async function routeDomainsInResolved(
   servers: readonly Ip[],

@@ -18,6 +18,7 @@ import type { Ip } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
 import { listServedDomains } from '../zones/zones.ts'
+import { doesDockerdBypassNavstar, planInterimResolvConf } from './dockerd.ts'
 import {
   RESOLV_CONF_MANAGED_MARKER_PATH,
   RESOLVED_DROP_IN_PATH,
@@ -38,15 +39,17 @@ import {
   SYSTEMD_RESOLVED_UPSTREAMS_PATH,
 } from './resolv-conf.ts'
 import {
-  hasResolvedLink,
   isResolvedListening,
+  isResolvedRoutingToNavstar,
   removeResolvedLink,
   routeDomainsInResolved,
+  suppressesFallbackServers,
 } from './resolved.ts'
 import {
   findForeignServer,
-  findResolvableNames,
+  lookUpSampleNames,
   servesNavstarZones,
+  tryLookups,
   verifyResolution,
 } from './verify.ts'
 
@@ -59,7 +62,7 @@ export interface TakeoverConfig {
 type TakeoverOptions = Pick<DnsOptions, 'listen'>
 
 /** The directory of the package's `navstar-dns`. Only the daemon's command line names it. */
-const PACKAGED_SERVER_DIRECTORY = '/var/lib/navstar-dns'
+export const PACKAGED_SERVER_DIRECTORY = '/var/lib/navstar-dns'
 
 /** The planned or completed changes to the host's resolver configuration. */
 export interface HostResolverChanges {
@@ -84,7 +87,7 @@ export async function planHostResolverChanges(dns: TakeoverOptions): Promise<Hos
  * Points the host's resolver at navstar, and verifies the result. If navstar does not respond or
  * the verification fails, restores the original configuration and throws.
  *
- * @returns the changes, and a sentence on what was verified
+ * @returns the changes, and lines on what was verified
  * @throws NavstarError `DNS_TIMEOUT`, `HOST_RESOLVER_REFUSED`, `HOST_RESOLVER_UNVERIFIED`
  */
 export async function pointHostResolverAtNavstar(
@@ -105,22 +108,44 @@ export async function pointHostResolverAtNavstar(
       hint: 'Nothing was changed. Run this command as root, with the state directory of the daemon. To find the other server: ss -lnup',
     })
   const original = await readOriginalResolvConf()
-  const names = await findResolvableNames(original)
+  const names = await lookUpSampleNames(original)
   try {
     await routeOwnDomains(config, answering)
     await applyChanges(changes)
     const { failure, containerSkipReason } = await verifyResolution(answering, names)
     const cause = failure ?? (await findLoopThroughResolved(original, answering))
+    const warnings = (await suppressesFallbackServers()) ? [FALLBACK_WARNING] : []
     if (cause !== undefined)
-      throw new NavstarError('HOST_RESOLVER_UNVERIFIED', { attempt: 'verify the result', cause })
-    const verified = containerSkipReason
-      ? `Verified from this host, but not from a container: ${containerSkipReason}`
-      : 'Verified from this host and from a container’s position.'
+      throw new NavstarError('HOST_RESOLVER_UNVERIFIED', {
+        attempt: 'verify the result',
+        cause: [cause, ...warnings].join('; '),
+      })
+    const skipReason = (await doesDockerdBypassNavstar())
+      ? 'Docker’s default bridge bypasses navstar until dockerd restarts'
+      : containerSkipReason
+    const verified = [
+      skipReason
+        ? `Verified from this host, but not from a container: ${skipReason}`
+        : 'Verified from this host and from a container’s position.',
+      ...(names.resolvable.length + names.missing.length === 0 ? [UNTESTED_WARNING] : []),
+      ...warnings,
+    ].join('\n')
     return { answering, changes, verified }
   } catch (error) {
     await restoreHostResolverConfig()
     throw error
   }
+}
+
+const UNTESTED_WARNING =
+  'warning: only navstar’s own names were tested, because the host’s resolvers answered no sample name before.'
+const FALLBACK_WARNING =
+  'warning: systemd-resolved does not use FallbackDNS while navstar is set up. If this host depends on those servers, list them as DNS= in /etc/systemd/resolved.conf.'
+
+/** Describes the lookup of navstar's names that fails on this host or from a container's position. */
+export async function findLookupFailure(servers: readonly Ip[]): Promise<string | undefined> {
+  const isCopiedByContainers = isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))
+  return (await tryLookups(isCopiedByContainers ? servers : [])).failure
 }
 
 /** Describes the fault if systemd-resolved has taken its servers from navstar's resolv.conf. */
@@ -159,25 +184,27 @@ export async function readTakeoverWallMs(): Promise<number | undefined> {
   return (await stat(RESOLV_CONF_MANAGED_MARKER_PATH).catch(() => undefined))?.mtimeMs
 }
 
+/** Returns true if the operator has made navstar the host's resolver. */
+export function isHostResolverManaged(): boolean {
+  return existsSync(RESOLV_CONF_MANAGED_MARKER_PATH)
+}
+
 /**
  * Points resolv.conf at navstar again if another program overwrote the file, and updates its search
  * domains and the other files. If navstar's DNS server does not respond, restores the host's original name servers instead.
  *
- * @param readConfig returns the settings; called only if the operator has made navstar the
- * host's resolver
  * @returns the changes that were made
  * @throws NavstarError `HOST_RESOLVER_REFUSED`
  */
 export async function repairHostResolverConfig(
-  readConfig: () => Promise<TakeoverConfig>,
+  config: TakeoverConfig,
 ): Promise<readonly ResolverFileChange[]> {
-  if (!existsSync(RESOLV_CONF_MANAGED_MARKER_PATH)) return []
-  const config = await readConfig()
+  if (!isHostResolverManaged()) return []
   const text = await readTextOrEmpty(RESOLV_CONF_PATH)
   // First test the name servers that navstar wrote to resolv.conf; if one responds, they are
   // kept. They can differ from the configured addresses, for example if the configuration file
   // has become invalid since the daemon started.
-  const named = isWrittenByNavstar(text) ? parseResolvConf(text) : []
+  const named = isWrittenByNavstar(text) ? parseResolvConf(text).slice(0, MAX_NAMESERVERS) : []
   const written = {
     listen: named.filter(({ address }) => !isSystemdResolvedStub(address)).map(formatEndpoint),
   }
@@ -189,7 +216,7 @@ export async function repairHostResolverConfig(
       : (await planUndoChanges()).filter(({ path }) => path !== RESOLV_CONF_MANAGED_MARKER_PATH)
   // Check again that navstar should still be the host's resolver. The test queries can take
   // seconds, and the operator may have run `navstar resolvconf --undo` in the meantime.
-  if (!existsSync(RESOLV_CONF_MANAGED_MARKER_PATH)) return []
+  if (!isHostResolverManaged()) return []
   if (servers.length > 0) await routeOwnDomains(config, servers)
   await applyChanges(changes)
   if (servers.length === 0) await removeResolvedLink()
@@ -231,7 +258,7 @@ export async function isNavstarHostResolver(dns: TakeoverOptions): Promise<boole
     ({ address }) => address,
   )
   if (!named.some(isSystemdResolvedStub)) return named.length > 0 && named.every(isOurs)
-  if (await hasResolvedLink()) return true
+  if (await isResolvedRoutingToNavstar()) return true
   // The operator, or the previous version, may have made navstar systemd-resolved's only upstream.
   const [first] = parseResolvConf(await readTextOrEmpty(SYSTEMD_RESOLVED_UPSTREAMS_PATH))
   return first !== undefined && isOurs(first.address)
@@ -266,7 +293,10 @@ async function planTakeoverChanges(servers: readonly Ip[]): Promise<readonly Res
     ...RESOLVER_DROP_IN_FILES.filter(({ isNeeded }) => isNeeded(original)).map(
       ({ path, text }) => ({ path, text: text() }),
     ),
-    { path: RESOLV_CONF_PATH, text: buildResolvConf(original, servers) },
+    {
+      path: RESOLV_CONF_PATH,
+      text: buildResolvConf(original, servers, await readTextOrEmpty(RESOLV_CONF_PATH)),
+    },
   ]
   const texts = await Promise.all(wanted.map(({ path }) => readTextOrEmpty(path)))
   // If resolv.conf bypasses systemd-resolved, that service may depend on the file for its servers.
@@ -282,6 +312,8 @@ async function planTakeoverChanges(servers: readonly Ip[]): Promise<readonly Res
  * remove `/etc/resolv.conf.by-navstar`, which stops navstar from rewriting resolv.conf. Second,
  * restore resolv.conf. Third, remove navstar's drop-in files, so that programs such as
  * NetworkManager manage resolv.conf again.
+ *
+ * If dockerd needs an interim resolv.conf, the backup and the drop-in for systemd-resolved remain.
  */
 async function planUndoChanges(): Promise<readonly ResolverFileChange[]> {
   const isOurs =
@@ -289,9 +321,13 @@ async function planUndoChanges(): Promise<readonly ResolverFileChange[]> {
     (await exists(getResolvConfBackupPath()))
   const dropIns = RESOLVER_DROP_IN_FILES.map(({ path }) => path).filter((path) => existsSync(path))
   const mark = dropIns.filter((path) => path === RESOLV_CONF_MANAGED_MARKER_PATH)
-  return [...new Set([...mark, ...(isOurs ? [RESOLV_CONF_PATH] : []), ...dropIns])].map((path) => ({
-    path,
-  }))
+  const paths = [...new Set([...mark, ...(isOurs ? [RESOLV_CONF_PATH] : []), ...dropIns])]
+  const interim = await planInterimResolvConf()
+  if (interim === undefined) return paths.map((path) => ({ path }))
+  const isWritten = interim === (await readTextOrEmpty(RESOLV_CONF_PATH))
+  return paths
+    .filter((path) => path !== RESOLVED_DROP_IN_PATH && !(isWritten && path === RESOLV_CONF_PATH))
+    .map((path) => (path === RESOLV_CONF_PATH ? { path, text: interim } : { path }))
 }
 
 /** Applies the changes in order. @throws NavstarError `HOST_RESOLVER_REFUSED` */

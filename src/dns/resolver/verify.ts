@@ -61,11 +61,32 @@ export async function findForeignServer(
   return undefined
 }
 
-/** Returns sample names that the host resolves now: a public one, and its search domains. */
-export async function findResolvableNames(resolvConf: string): Promise<readonly string[]> {
+/** Sample names, by the answer that the host gets for them. Names without an answer are omitted. */
+export interface SampleNames {
+  readonly resolvable: readonly string[]
+  /** The names with a negative answer, which shows as well that a DNS server was reached. */
+  readonly missing: readonly string[]
+}
+
+/** Looks up a public name and the host's search domains. */
+export async function lookUpSampleNames(resolvConf: string): Promise<SampleNames> {
   const names = [...new Set([PUBLIC_NAME, ...findSearchDomains(resolvConf)])]
-  const found = await Promise.all(names.map((name) => lookUp(name, ['-s', 'dns'])))
-  return names.filter((_, index) => found[index] !== undefined)
+  const [found, answered] = await Promise.all([
+    Promise.all(names.map((name) => lookUp(name, ['-s', 'dns']))),
+    Promise.all(names.map(isAnswered)),
+  ])
+  return {
+    resolvable: names.filter((_, index) => found[index] !== undefined),
+    missing: names.filter((_, index) => found[index] === undefined && answered[index]),
+  }
+}
+
+/** Returns true if the servers in resolv.conf answer. `getent` cannot tell NXDOMAIN from a failure. */
+function isAnswered(name: string): Promise<boolean> {
+  return new Resolver(PROBE).resolve4(`${name}.`).then(
+    () => true,
+    ({ code }: NodeJS.ErrnoException) => code === 'ENOTFOUND' || code === 'ENODATA',
+  )
 }
 
 /** Returns the first IPv4 address that the C library finds for a name. */
@@ -88,7 +109,7 @@ export interface ResolutionVerdict {
 /** Resolves one of navstar's names and all of `names`, and retries failures for a few seconds. */
 export async function verifyResolution(
   servers: readonly Ip[],
-  names: readonly string[],
+  names: SampleNames,
 ): Promise<ResolutionVerdict> {
   const deadlineMs = systemClock.nowMs() + RETRY.timeoutMs
   for (;;) {
@@ -98,9 +119,10 @@ export async function verifyResolution(
   }
 }
 
-async function tryLookups(
+/** Resolves one of navstar's names and the sample names once. */
+export async function tryLookups(
   servers: readonly Ip[],
-  names: readonly string[],
+  { resolvable: names, missing }: SampleNames = { resolvable: [], missing: [] },
 ): Promise<ResolutionVerdict> {
   // This lookup follows nsswitch.conf, so it also tests the path through `nss-resolve`.
   if ((await lookUp(OWN.name, [])) !== OWN.address)
@@ -108,6 +130,10 @@ async function tryLookups(
   for (const name of names) {
     if ((await lookUp(name, ['-s', 'dns'])) === undefined)
       return { failure: `this host no longer resolves ${name}` }
+  }
+  for (const name of missing) {
+    if (!(await isAnswered(name)))
+      return { failure: `this host no longer gets an answer for ${name}` }
   }
   if (!servers.some((server) => isIpv4(server) && !isLoopback(server)))
     return { containerSkipReason: 'dns-listen has no IPv4 address that containers can reach' }

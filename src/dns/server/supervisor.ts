@@ -91,6 +91,8 @@ const HOST_RESOLVER_POLL_MS = 5_000
 const HEALTH_POLL_MS = 10_000
 /** The suffix of the default forwarding rule, which matches every name. */
 const ROOT_ZONE = '.'
+/** The rule for {@link HostResolvers.bypassServers}. Its suffix matches no real name. */
+const RESOLVED_BYPASS_SUFFIX = 'resolved-bypass.navstar.invalid'
 
 /**
  * Starts `navstar-dns` unless it is already running, and keeps its configuration up to date until
@@ -192,9 +194,8 @@ async function maintainSettings(
   options: DnsOptions,
   settings: Table<string, KernelOrDnsTableRow>,
 ): Promise<void> {
-  const { upstreams } = options
-  const rules = Map.groupBy(upstreams ?? [], ({ below }) => below)
-  const isStatic = rules.has(ROOT_ZONE) || upstreams?.length === 0
+  const rules = Map.groupBy(options.upstreams ?? [], ({ below }) => below)
+  const isStatic = hasStaticUpstreams(options)
   const update = async (): Promise<void> => {
     const resolvers = isStatic ? undefined : await readHostResolvers(options)
     const entries: readonly KernelOrDnsTableRow[] = [
@@ -207,7 +208,7 @@ async function maintainSettings(
           isTcpOnly: false,
         }),
       ),
-      ...(resolvers?.servers.length ? [toRuleEntry(ROOT_ZONE, resolvers)] : []),
+      ...(resolvers ? toHostResolverEntries(resolvers).filter(({ value }) => value !== '') : []),
     ]
     replaceRowsSkippingUnchanged(
       settings,
@@ -224,6 +225,38 @@ async function maintainSettings(
   })
 }
 
+function hasStaticUpstreams({ upstreams }: DnsOptions): boolean {
+  return upstreams?.length === 0 || !!upstreams?.some(({ below }) => below === ROOT_ZONE)
+}
+
+/** Returns the forwarding rules for the host's resolvers. A rule without servers has the value ''. */
+function toHostResolverEntries({
+  servers,
+  bypassServers = [],
+  isTcpOnly,
+}: HostResolvers): readonly KernelOrDnsTableRow[] {
+  return [
+    toRuleEntry(ROOT_ZONE, { servers, isTcpOnly: isTcpOnly && servers.length > 0 }),
+    toRuleEntry(RESOLVED_BYPASS_SUFFIX, {
+      servers: bypassServers,
+      isTcpOnly: isTcpOnly && bypassServers.length > 0,
+    }),
+  ]
+}
+
+/**
+ * Gives the host's current resolvers to the `navstar-dns` in `directory`, in place of a stopped
+ * daemon. Does nothing if the default upstreams are configured, or the host has no resolver.
+ */
+export async function sendHostResolvers(options: DnsOptions, directory: string): Promise<void> {
+  const resolvers = await readHostResolvers(options)
+  if (hasStaticUpstreams(options) || resolvers.servers.length === 0) return
+  const apply = toHostResolverEntries(resolvers).map(({ value, ...rule }) =>
+    value === '' ? rule : { ...rule, value },
+  )
+  await sendDnsControlRequest(directory, { apply }, AbortSignal.timeout(MAX_BACKOFF_MS))
+}
+
 function toRuleEntry(suffix: string, { servers, isTcpOnly }: HostResolvers): KernelOrDnsTableRow {
   const value = `${servers.map(formatNameserver).join(',')}${isTcpOnly ? ' tcp' : ''}`
   return { table: 'rule', key: suffix, value }
@@ -238,7 +271,7 @@ function parseDnsEndpoint(text: string): Endpoint {
 function describeProblems({ listeners, forwarder }: DnsServerStatus): readonly string[] {
   const failed = listeners.filter(({ state }) => state === 'failed')
   const absent = listeners.filter(({ state }) => state === 'absent')
-  const { servers } = forwarder
+  const servers = forwarder.servers.filter(({ last }) => last !== null)
   const allTimedOut = servers.length > 0 && servers.every(({ last }) => last === 'silent')
   return [
     ...[...Map.groupBy(failed, ({ error }) => error)].map(

@@ -26,6 +26,9 @@ const ON_HOST = [...C_LIBRARIES, ['resolvectl', 'query', '--legend=no']] as cons
 /** Containers share the host's /etc/resolv.conf, as under Docker and Mesos. */
 const IN_CONTAINER = C_LIBRARIES.map((client) => ['ip', 'netns', 'exec', 'container', ...client])
 
+const DIG = ['dig', '+short', '@198.51.100.1'] as const
+const DIG_IN_CONTAINER = ['ip', 'netns', 'exec', 'container', ...DIG] as const
+
 /** The tests share one host and depend on their order. */
 describe('a host', () => {
   let booting: Promise<SystemdHost> | undefined
@@ -58,7 +61,7 @@ describe('a host', () => {
     const { on, navstar, files, lease, ask } = await open(ctx)
     const before = await files()
     expect(await ask(VIP)).toEqual([LAN_ANSWER, LAN_ANSWER, LAN_ANSWER])
-    await on('systemd-run', ['--unit=navstar', ...DAEMON])
+    await on('systemd-run', ['--unit=navstar', '--property=ExitType=cgroup', ...DAEMON])
     const log = () => on('journalctl', ['--unit=navstar', '--output=cat'])
     await expect.poll(log, POLL_OPTIONS).toContain('navstar is running')
     await on('sh', ['-e'], VPN_RESOLVER)
@@ -78,6 +81,15 @@ describe('a host', () => {
     const dig = 'netns exec container dig +short @fd01:d::c633:6401 ready.spartan'
     expect(await on('ip', dig.split(' '))).toBe('127.0.0.1\n')
     await isServed()
+
+    // systemd-resolved refuses or rewrites these names. Only containers get past it.
+    await on('sh', ['-ec', 'echo 127.0.1.1 node.corp.example >>/etc/hosts'])
+    const askNavstar = (name: string) => ask(name, [DIG_IN_CONTAINER, DIG])
+    await expect.poll(() => askNavstar('intranet.'), POLL_OPTIONS).toEqual([LAN_ANSWER, ''])
+    expect(await askNavstar('node.corp.example.')).toEqual([LAN_ANSWER, '127.0.1.1'])
+
+    await on('resolvectl', ['revert', 'navstar-dns'])
+    await expect(navstar('--check')).rejects.toThrow('exit 1')
 
     // A reboot removes the link.
     await on('ip', ['link', 'delete', 'navstar-dns'])
@@ -105,6 +117,22 @@ describe('a host', () => {
     expect(await on('ip', ['link'])).not.toContain('navstar-dns')
     await expect(navstar('--check')).rejects.toThrow('exit 1')
     expect(await ask(VIP)).toEqual([LAN_ANSWER, LAN_ANSWER, LAN_ANSWER])
+  })
+
+  it('allows for the resolv.conf that dockerd chose at its start', async (ctx) => {
+    const { on, navstar, files } = await open(ctx)
+    const startDockerd = () => on('sh', ['-ec', 'echo 1 >/run/docker.pid'])
+    const before = await files()
+    await on('systemctl', ['reset-failed', 'systemd-resolved'])
+    await startDockerd()
+    expect(await navstar('--write')).toContain('not from a container: Docker’s default bridge')
+    await startDockerd()
+    expect(await navstar('--undo')).toContain('systemctl restart docker')
+    const named = await on('sed', ['-n', 's/^nameserver //p', '/etc/resolv.conf'])
+    expect(named).toBe(`${'127.0.0.53\n'.repeat(3)}10.7.0.2\n`)
+    await on('rm', ['/run/docker.pid'])
+    await navstar('--undo')
+    expect(await files()).toEqual(before)
   })
 
   it.for(OWNERS)(
@@ -204,6 +232,27 @@ describe('a host', () => {
     await setup('--undo', '--config=/nonexistent')
     expect(await files()).toEqual(before)
     expect(await setup('--undo')).toBe('Nothing to undo.\n')
+  })
+
+  it('keeps its own resolvers if navstar gets no answer where they gave a negative one', async (ctx) => {
+    const { on, navstar, lease } = await open(ctx)
+    await on('sh', ['-e'], ISOLATED_RESOLVER)
+    await expect(navstar('--write')).rejects.toThrow('no longer gets an answer for')
+    await on('sh', ['-ec', 'nft delete table inet deny; systemctl stop isolated-dnsmasq'])
+    await lease('10.7.0.2')
+  })
+
+  it('repairs DNS with --keep while the daemon is down', async (ctx) => {
+    const { on, navstar, ask } = await open(ctx)
+    await navstar('--write')
+    // Only the daemon ends; navstar-dns keeps running.
+    await on('sh', ['-e'], STOP_DAEMON)
+    await on('nft', ['-f', '-'], RELOADED_FIREWALL)
+    await on('sh', ['-ec', 'echo nameserver 10.9.0.1 >/etc/new; mv /etc/new /etc/resolv.conf'])
+    expect(await navstar('--keep')).toContain('restored table inet navstar-dns')
+    expect(await ask('new.example.', [DIG, DIG_IN_CONTAINER])).toEqual([VPN.answer, VPN.answer])
+    await on('nft', ['delete table inet reloaded'])
+    await navstar('--undo')
   })
 
   it('reverts to its own resolvers when navstar stops, and removes the addresses on --undo', async (ctx) => {
@@ -345,6 +394,29 @@ systemd-run --quiet --unit=local-dnsmasq --property=Type=forking \
 /** It rejects after navstar's own firewall rules, and has no drop policy that navstar would open. */
 const DENY_VETH = `table inet deny {
   chain input { type filter hook input priority 10; iifname "nvcheck*" reject; }
+}`
+
+/** A resolver that knows no name. The firewall rejects queries to navstar for `example.com`. */
+const ISOLATED_RESOLVER = `
+systemctl stop dnsmasq
+systemd-run --quiet --unit=isolated-dnsmasq --property=NetworkNamespacePath=/run/netns/lan --property=Type=forking \
+  dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --address=/#/ --bind-interfaces --listen-address=10.7.0.2 --pid-file=
+nft -f - <<'X'
+table inet deny {
+  chain output { type filter hook output priority 0; ip daddr 198.51.100.0/30 udp dport 53 @th,168,56 0x6578616d706c65 reject; }
+}
+X
+`
+
+const STOP_DAEMON = `
+pid=$(systemctl show -P MainPID navstar)
+kill $pid
+tail --pid=$pid --sleep-interval=0.1 -f /dev/null
+`
+
+const RELOADED_FIREWALL = `flush ruleset
+table inet reloaded {
+  chain input { type filter hook input priority 0; policy drop; iif lo accept; iifname { "eth0", "vpn0" } accept; }
 }`
 
 const NETWORK_MANAGER = `

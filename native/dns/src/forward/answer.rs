@@ -56,6 +56,7 @@ pub struct CacheableDnsAnswer {
     pub reason: Option<String>,
     /// Whether the response is NXDOMAIN or NODATA.
     pub is_negative: bool,
+    is_authoritative: bool,
     flags: u16,
     counts: [u16; 3],
     /// The records after the question section, in wire format.
@@ -74,6 +75,7 @@ impl CacheableDnsAnswer {
             seconds: TIMEOUT_SECONDS,
             reason: Some(reason.to_owned()),
             is_negative: false,
+            is_authoritative: false,
             flags: rcode as u16,
             counts: [0; 3],
             records: Vec::new(),
@@ -91,6 +93,7 @@ impl CacheableDnsAnswer {
             seconds: 0,
             reason: None,
             is_negative: false,
+            is_authoritative: flags & flag::AA != 0,
             flags: flags & (flag::AD | flag::TC | 15),
             counts: [0; 3],
             records: Vec::with_capacity(message.len()),
@@ -131,6 +134,24 @@ impl CacheableDnsAnswer {
         (answer.quality, answer.seconds) = summary.quality(flags);
         answer.is_negative = answer.quality == UpstreamResponseKind::Good && !summary.has_wanted;
         Some(answer)
+    }
+
+    /// Limits how long this server and its clients may cache the answer.
+    pub fn limit_ttl(&mut self, seconds: u32) {
+        self.seconds = self.seconds.min(seconds);
+        for at in self.ttls_at.iter().map(|at| usize::from(*at)) {
+            if let Some(bytes) = self.records.get_mut(at..at + 4) {
+                let ttl = u32_at(bytes, 0).unwrap_or(0).min(seconds);
+                bytes.copy_from_slice(&ttl.to_be_bytes());
+            }
+        }
+    }
+
+    /// Passes the upstream's AA flag on to clients. By default, it is cleared.
+    pub fn keep_authoritative_flag(&mut self) {
+        if self.is_authoritative {
+            self.flags |= flag::AA;
+        }
     }
 
     /// Returns true if the upstream's response has an error code or at least one record.

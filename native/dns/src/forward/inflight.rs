@@ -1,9 +1,9 @@
-//! Resolves one DNS question by querying several upstream servers in parallel.
+//! Resolves one DNS question with hedged queries to a list of upstream servers.
 //!
-//! The first two responsive upstreams are queried at once, and more are added when those fail or
-//! time out. As in the C library, the configured order decides between their answers: only an
-//! earlier upstream may know a company's internal names. Concurrent clients with the same question
-//! share the result.
+//! As in the C library, the configured order decides: only an earlier upstream may know a company's
+//! internal names, and a later one should not see them. The next upstream is therefore queried only
+//! if the earlier ones have failed, are down, or have been silent for a short time. Concurrent
+//! clients with the same question share the result.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -23,22 +23,28 @@ use super::question::{ForwardedQuestion, UpstreamQueryPacket};
 use super::upstream::{RACE_TIMEOUT, UpstreamQueryOutcome, UpstreamServer, UpstreamServerList};
 use crate::query::{DnsQuery, Rcode, Transport};
 
-/// The number of upstream servers to which a query is sent at first. Whenever a retransmission
-/// timeout passes without an answer, this many additional servers are queried.
-const PARALLEL_UPSTREAMS: usize = 2;
-
 const ALL_DEAD_TIMEOUT: Duration = FIRST_RETRANSMIT_DELAY;
 
-/// For this long after the start of a query, a positive answer waits for the earlier upstreams,
-/// which may have a different address for the name (split horizon).
-const POSITIVE_ANSWER_DELAY: Duration = Duration::from_millis(100);
+/// For this long after the start of a query, a positive answer waits for the earlier upstreams that
+/// are up, which may have a different address for the name (split horizon).
+const POSITIVE_ANSWER_DELAY: Duration = Duration::from_secs(2);
+
+/// For this long, any answer waits for an earlier upstream that forwards to this server. That
+/// upstream answers its own names at once, and may itself be waiting for all other answers.
+const LOOPING_UPSTREAM_DELAY: Duration = Duration::from_millis(100);
+
+/// The interval at which a waiting question checks whether its upstreams are still up.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The longest TTL of a positive answer that an earlier upstream might have given differently.
+const SPARE_ANSWER_SECONDS: u32 = 5;
 
 /// The cache time of an answer that can become wrong before its TTL ends.
 const PROVISIONAL_SECONDS: u32 = 1;
 
 /// The stub listener of systemd-resolved. Its answers change when a VPN connects, and it has its
 /// own cache.
-const RESOLVED_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
+pub const RESOLVED_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
 /// The maximum length of the error text in a SERVFAIL response (Extended DNS Error). With this
 /// limit, the response fits into 512 bytes even for the longest domain name.
@@ -224,7 +230,7 @@ impl InflightQuery {
     ) -> CacheableDnsAnswer {
         let mut contenders: Vec<_> = servers.all.iter().map(Contender::new).collect();
         let mut open = JoinSet::new();
-        let (mut started_count, mut wanted) = (0, PARALLEL_UPSTREAMS);
+        let (mut started_count, mut hedge_at) = (0, self.started);
         loop {
             let elapsed = clock() - self.started;
             if choose_answer(&contenders, self.started, clock()).is_some() {
@@ -233,27 +239,24 @@ impl InflightQuery {
             let has_answer = contenders.iter().any(Contender::has_good_answer);
             while let Some((started, [next, ..])) = contenders.split_at_checked(started_count)
                 && !has_answer
-                && started.iter().filter(|it| it.is_promising()).count() < wanted
+                && (clock() >= hedge_at || !started.iter().any(|it| it.is_promising(clock())))
             {
                 let (index, upstream) =
                     (started_count, (Arc::clone(next.server), servers.transport));
                 let query = Arc::clone(&self).query_upstream(upstream, Arc::clone(&sockets), clock);
                 open.spawn(async move { (index, query.await) });
                 started_count += 1;
+                hedge_at = clock() + next.server.score.lock().hedge_delay();
             }
             let left = time_limit(&contenders, clock()).saturating_sub(elapsed);
-            let pause = match POSITIVE_ANSWER_DELAY.checked_sub(elapsed) {
-                Some(delay) if has_answer && !delay.is_zero() => delay,
-                _ => FIRST_RETRANSMIT_DELAY,
-            };
-            match timeout(pause.min(left), open.join_next()).await {
+            match timeout(RECHECK_INTERVAL.min(left), open.join_next()).await {
                 Ok(Some(Ok((index, answer)))) => {
                     if let Some(contender) = contenders.get_mut(index) {
                         (contender.is_pending, contender.answer) = (false, answer);
                     }
                 }
                 Ok(Some(Err(_))) => {}
-                Err(_) if pause < left => wanted += PARALLEL_UPSTREAMS,
+                Err(_) if RECHECK_INTERVAL < left => {}
                 Ok(None) | Err(_) => break,
             }
         }
@@ -263,9 +266,16 @@ impl InflightQuery {
             && let Some(Contender { server, answer, .. }) = contenders.get_mut(index)
             && let Some(mut answer) = answer.take()
         {
-            // An earlier upstream may know the name as soon as it has recovered.
-            if (answer.is_negative && index > 0) || server.address.ip() == RESOLVED_STUB {
+            if server.address.ip() == RESOLVED_STUB {
                 answer.seconds = PROVISIONAL_SECONDS;
+                answer.keep_authoritative_flag();
+            } else if index > 0 {
+                // An earlier upstream may know the name as soon as it has recovered.
+                answer.limit_ttl(if answer.is_negative {
+                    PROVISIONAL_SECONDS
+                } else {
+                    SPARE_ANSWER_SECONDS
+                });
             }
             return answer;
         }
@@ -304,13 +314,14 @@ impl<'a> Contender<'a> {
     }
 
     /// Returns true if an answer from this upstream can be expected soon.
-    fn is_promising(&self) -> bool {
-        self.is_pending && self.server.score.lock().is_responsive()
+    fn is_promising(&self, now: Instant) -> bool {
+        let score = self.server.score.lock();
+        self.is_pending && score.is_responsive(now) && !score.has_looped()
     }
 }
 
 /// Returns the answer of the earliest upstream that has one, unless it must wait for upstreams
-/// before that one. A negative answer waits for all of them that are up, a positive one only for
+/// before that one. A negative answer waits for all of them that are up, a positive one at most for
 /// [`POSITIVE_ANSWER_DELAY`].
 fn choose_answer<'a>(
     contenders: &'a [Contender<'_>],
@@ -319,13 +330,15 @@ fn choose_answer<'a>(
 ) -> Option<&'a CacheableDnsAnswer> {
     let index = contenders.iter().position(Contender::has_good_answer)?;
     let answer = contenders.get(index)?.answer.as_ref()?;
-    let must_wait = contenders.iter().take(index).any(|earlier| {
-        // An upstream that forwards to this server may itself be waiting for this answer.
-        let has_looped = earlier.server.score.lock().has_looped();
-        if answer.is_negative && !has_looped {
-            earlier.is_pending && !earlier.server.score.lock().is_down(now)
+    let mut pending = contenders.iter().take(index).filter(|it| it.is_pending);
+    let must_wait = pending.any(|earlier| {
+        let score = earlier.server.score.lock();
+        if score.has_looped() {
+            score.is_responsive(now) && now - started < LOOPING_UPSTREAM_DELAY
+        } else if answer.is_negative {
+            !score.is_down(now)
         } else {
-            earlier.is_promising() && now - started < POSITIVE_ANSWER_DELAY
+            score.is_responsive(now) && now - started < POSITIVE_ANSWER_DELAY
         }
     });
     (!must_wait).then_some(answer)

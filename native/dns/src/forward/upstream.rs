@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use super::exchange::FIRST_RETRANSMIT_DELAY;
+use super::inflight::RESOLVED_STUB;
 use crate::listeners::is_local;
 use crate::query::Transport;
 
@@ -110,9 +112,18 @@ impl UpstreamLatencyTracker {
         self.outcomes.contains_key(&UpstreamQueryOutcome::Loop)
     }
 
-    /// Returns true unless the upstream has missed a query and has not responded since.
-    pub fn is_responsive(&self) -> bool {
-        self.unresponsive_since.is_none()
+    /// Returns true unless the upstream is unreachable, or has been silent for [`DOWN_AFTER`].
+    pub fn is_responsive(&self, now: Instant) -> bool {
+        let is_recent = |since| now.saturating_duration_since(since) < DOWN_AFTER;
+        !self.is_unreachable && self.unresponsive_since.is_none_or(is_recent)
+    }
+
+    /// Returns how long a query waits for this upstream before it is also sent to the next one.
+    pub fn hedge_delay(&self) -> Duration {
+        if self.latency >= FAILURE_PENALTY {
+            return FIRST_RETRANSMIT_DELAY;
+        }
+        (self.latency * 2).clamp(FIRST_RETRANSMIT_DELAY, DOWN_AFTER)
     }
 
     /// Returns true if the upstream is down and cannot be merely slow. Clients then do not wait for
@@ -193,6 +204,20 @@ pub struct UpstreamServerList {
 }
 
 impl UpstreamServerList {
+    /// Returns true if the only upstream is the stub listener of systemd-resolved.
+    #[must_use]
+    pub fn is_resolved_stub(&self) -> bool {
+        matches!(&self.all[..], [only] if only.address.ip() == RESOLVED_STUB)
+    }
+
+    /// Returns true if the kernel reports every upstream as unreachable.
+    #[must_use]
+    pub fn is_unreachable(&self) -> bool {
+        self.all
+            .iter()
+            .all(|server| server.score.lock().is_unreachable)
+    }
+
     /// Returns the addresses of the upstreams that are not down.
     pub(super) fn available(&self, now: Instant) -> Vec<SocketAddr> {
         let up = self

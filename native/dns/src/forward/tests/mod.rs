@@ -113,14 +113,20 @@ impl Fixture {
         }
     }
 
-    /// Resolves `question` with every upstream returning `answer`, and returns the response as
+    /// Resolves `question` with the first upstream returning `answer`, and returns the response as
     /// text.
     async fn resolve_with(&self, question: &str, answer: &str) -> String {
         let pending = self.ask(question);
-        for upstream in &self.upstreams {
-            upstream.answer(answer).await;
-        }
+        self.upstreams[0].answer(answer).await;
         format_response(&pending.await.unwrap().answer)
+    }
+}
+
+/// Advances the clock in small steps, so that the forwarder's timers fire in order.
+async fn elapse(milliseconds: u64) {
+    for _ in 0..milliseconds / 10 {
+        advance(10).await;
+        tokio::task::yield_now().await;
     }
 }
 

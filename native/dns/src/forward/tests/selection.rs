@@ -3,25 +3,40 @@
 use std::time::Duration;
 
 use super::messages::{build_query, build_upstream_response, format_edns, format_response};
-use super::{ADDRESS, Fixture, advance, now};
+use super::{ADDRESS, Fixture, advance, elapse, now};
 use crate::forward::UpstreamQueryOutcome;
 
+/// The answer of a later upstream, as it sends it and as clients receive it.
+const PUBLIC: &str = "NOERROR: web.example. 60 IN A 203.0.113.1";
+const PROVISIONAL: &str = "NOERROR: web.example. 5 IN A 203.0.113.1";
+
 #[tokio::test(start_paused = true)]
-async fn queries_two_upstreams_and_returns_the_first_good_answer() {
+async fn queries_the_next_upstream_at_once_after_a_failure() {
     let fixture = Fixture::with(3).await;
     let pending = fixture.ask("web.example. A");
-    let [first, second, third] = &fixture.upstreams[..] else {
-        panic!()
-    };
-    first.answer("SERVFAIL").await;
-    let late = second.next_query().await;
-    third
-        .answer("NOERROR lame:  / example. 60 IN NS ns.example.")
-        .await;
-    second
-        .send(&late, &build_upstream_response(&late.packet, ADDRESS))
-        .await;
-    assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
+    fixture.upstreams[0].answer("SERVFAIL").await;
+    let referral = "NOERROR lame:  / example. 60 IN NS ns.example.";
+    fixture.upstreams[1].answer(referral).await;
+    fixture.upstreams[2].answer(PUBLIC).await;
+    assert_eq!(format_response(&pending.await.unwrap().answer), PROVISIONAL);
+    advance(5001).await;
+    assert_eq!(
+        fixture.resolve_with("web.example. A", ADDRESS).await,
+        ADDRESS
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_later_upstream_does_not_see_a_name_that_the_first_answers_in_time() {
+    let fixture = Fixture::with(2).await;
+    let pending = fixture.ask("web.example. A");
+    let question = fixture.upstreams[0].next_query().await;
+    elapse(250).await;
+    let answer = build_upstream_response(&question.packet, ADDRESS);
+    fixture.upstreams[0].send(&question, &answer).await;
+    let found = pending.await.unwrap();
+    assert_eq!(format_response(&found.answer), ADDRESS);
+    assert_eq!(found.attempts.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -60,11 +75,13 @@ async fn waits_for_dead_upstreams_only_once() {
     };
     let pending = fixture.ask("web.example. A");
     dead.next_query().await;
+    elapse(400).await;
     dead_too.next_query().await;
-    advance(301).await;
-    good.answer(ADDRESS).await;
-    assert_eq!(format_response(&pending.await.unwrap().answer), ADDRESS);
-    advance(600).await;
+    elapse(400).await;
+    good.answer(PUBLIC).await;
+    fixture.until(2, UpstreamQueryOutcome::Answered).await;
+    elapse(500).await;
+    assert_eq!(format_response(&pending.await.unwrap().answer), PROVISIONAL);
     // The forwarder must not wait for the dead upstreams. The test clock is paused, so any wait
     // would hang the test.
     for name in ["a", "b", "c"] {
@@ -83,6 +100,8 @@ async fn a_negative_answer_waits_for_an_earlier_upstream_that_is_up() {
         };
         let pending = fixture.ask("web.example. A");
         let question = company.next_query().await;
+        elapse(400).await;
+        company.answer_probe().await;
         public.answer(negative).await;
         fixture.until(1, UpstreamQueryOutcome::Answered).await;
         for _ in 0..4 {
@@ -96,17 +115,21 @@ async fn a_negative_answer_waits_for_an_earlier_upstream_that_is_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_positive_answer_waits_only_briefly_for_an_earlier_upstream() {
-    const PUBLIC: &str = "NOERROR: web.example. 60 IN A 203.0.113.1";
-    for (delay_ms, expected) in [(50, ADDRESS), (101, PUBLIC)] {
+async fn a_positive_answer_waits_two_seconds_for_an_earlier_upstream_that_is_up() {
+    for (probes, expected) in [(1, ADDRESS), (3, PROVISIONAL)] {
         let fixture = Fixture::with(2).await;
+        let company = &fixture.upstreams[0];
         let pending = fixture.ask("web.example. A");
+        let question = company.next_query().await;
+        elapse(400).await;
         fixture.upstreams[1].answer(PUBLIC).await;
         fixture.until(1, UpstreamQueryOutcome::Answered).await;
-        advance(delay_ms).await;
-        if expected == ADDRESS {
-            fixture.upstreams[0].answer(ADDRESS).await;
+        for _ in 0..probes {
+            company.answer_probe().await;
+            elapse(600).await;
         }
+        let answer = build_upstream_response(&question.packet, ADDRESS);
+        company.send(&question, &answer).await;
         assert_eq!(format_response(&pending.await.unwrap().answer), expected);
     }
 }
@@ -118,7 +141,8 @@ async fn caches_a_negative_answer_briefly_if_an_earlier_upstream_failed() {
     fixture.upstreams[0].answer("SERVFAIL").await;
     let negative = "NXDOMAIN:  / example. 60 IN SOA ns.example. root.example. 1 60 60 60 60";
     fixture.upstreams[1].answer(negative).await;
-    assert_eq!(format_response(&pending.await.unwrap().answer), negative);
+    let provisional = negative.replace("60 IN", "1 IN");
+    assert_eq!(format_response(&pending.await.unwrap().answer), provisional);
     advance(1001).await;
     assert_eq!(
         fixture.resolve_with("web.example. A", ADDRESS).await,
@@ -141,39 +165,16 @@ async fn waits_for_an_only_upstream_that_is_slow_even_for_probes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn detects_a_dead_upstream_even_if_another_answers_first() {
-    let fixture = Fixture::with(3).await;
-    let [good, dead, good_too] = &fixture.upstreams[..] else {
-        panic!()
-    };
-    let pending = fixture.ask("a.example. A");
-    dead.next_query().await;
-    good.answer("NXDOMAIN").await;
-    let asked = pending.await.unwrap().attempts;
-    assert_eq!(
-        (asked.len(), asked[0].outcome),
-        (2, Some(UpstreamQueryOutcome::Answered))
-    );
-    assert_eq!(asked[1].outcome, None);
-    advance(301).await;
-    fixture.until(1, UpstreamQueryOutcome::Silent).await;
-    let pending = fixture.ask("b.example. A");
-    good_too.next_query().await; // It is queried at once, in place of the dead upstream.
-    good.answer("NXDOMAIN").await;
-    assert_eq!(format_response(&pending.await.unwrap().answer), "NXDOMAIN");
-}
-
-#[tokio::test(start_paused = true)]
 async fn returns_an_error_at_once_if_the_other_upstream_is_down() {
     let fixture = Fixture::with(2).await;
     let [server, dead] = &fixture.upstreams[..] else {
         panic!()
     };
     let pending = fixture.ask("a.example. A");
+    server.answer("SERVFAIL").await;
     dead.next_query().await;
-    server.answer("NXDOMAIN").await;
+    elapse(1000).await;
     pending.await.unwrap();
-    advance(1000).await;
     fixture.until(1, UpstreamQueryOutcome::Silent).await;
     // The forwarder must return one upstream's error without waiting for the other, dead upstream.
     // The test clock is paused, so any wait would hang the test.
