@@ -36,7 +36,7 @@ export async function isResolvedListening(): Promise<boolean> {
 }
 
 /** Returns true if the link for systemd-resolved exists. It needs no privileges. */
-export async function hasResolvedLink(): Promise<boolean> {
+async function hasResolvedLink(): Promise<boolean> {
   return (await readTextOrEmpty('/proc/self/net/dev')).includes(`${RESOLVED_LINK_NAME}:`)
 }
 

@@ -49,7 +49,6 @@ import {
   findForeignServer,
   lookUpSampleNames,
   servesNavstarZones,
-  tryLookups,
   verifyResolution,
 } from './verify.ts'
 
@@ -145,7 +144,9 @@ const FALLBACK_WARNING =
 /** Describes the lookup of navstar's names that fails on this host or from a container's position. */
 export async function findLookupFailure(servers: readonly Ip[]): Promise<string | undefined> {
   const isCopiedByContainers = isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))
-  return (await tryLookups(isCopiedByContainers ? servers : [])).failure
+  return (
+    await verifyResolution(isCopiedByContainers ? servers : [], { resolvable: [], missing: [] })
+  ).failure
 }
 
 /** Describes the fault if systemd-resolved has taken its servers from navstar's resolv.conf. */

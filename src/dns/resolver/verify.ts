@@ -119,10 +119,9 @@ export async function verifyResolution(
   }
 }
 
-/** Resolves one of navstar's names and the sample names once. */
-export async function tryLookups(
+async function tryLookups(
   servers: readonly Ip[],
-  { resolvable: names, missing }: SampleNames = { resolvable: [], missing: [] },
+  { resolvable: names, missing }: SampleNames,
 ): Promise<ResolutionVerdict> {
   // This lookup follows nsswitch.conf, so it also tests the path through `nss-resolve`.
   if ((await lookUp(OWN.name, [])) !== OWN.address)

@@ -359,12 +359,13 @@ ip -n lan address add 10.9.0.1/24 dev vpn
 ip -n lan link set vpn up
 `
 
+/** The lease is long, because an automatic renewal would rewrite resolv.conf during a later test. */
 const DNSMASQ = `
 systemctl stop dnsmasq 2>/dev/null || true
 systemd-run --quiet --unit=dnsmasq --property=NetworkNamespacePath=/run/netns/lan --property=Type=forking \
   dnsmasq --conf-file=/dev/null --user=root --no-resolv --no-hosts --address=/#/${LAN_ANSWER} --address=/#/2001:db8::7 \
   --bind-interfaces --listen-address=$resolver --dhcp-authoritative --dhcp-leasefile=/tmp/leases \
-  --dhcp-range=10.7.0.50,10.7.0.99,2m --dhcp-option=option:dns-server,$resolver \
+  --dhcp-range=10.7.0.50,10.7.0.99,1h --dhcp-option=option:dns-server,$resolver \
   --dhcp-option=option:domain-name,corp.example
 `
 
