@@ -158,14 +158,15 @@ describe('switching dataplanes', () => {
   )
 
   it('keeps the table while it translates the source port of an open connection', async () => {
-    const agent = fixture().at('c2')
+    // A container on a bridge would be masqueraded, so that the two connections could not collide.
+    const agent = fixture().at('host')
     const open = (flow: string) => agent.call({ call: 'open', flow, ...IDLE_VIP, localPort })
     const localPort = nextPort++
     if (switched.dataplane.kind !== 'nftables') await switched.switchTo('nftables')
     await switched.serve(IDLE)
     const passesTable = async () => {
       await agent.visit(IDLE_VIP)
-      return (await trackedPorts(fixture(), 'c2', TO_IDLE)).length > 0
+      return (await trackedPorts(fixture(), 'host', TO_IDLE)).length > 0
     }
     // The kernel detaches programs with a delay.
     await expect.poll(passesTable, { interval: 1, timeout: WAIT_TIMEOUT_MS }).toBe(true)
