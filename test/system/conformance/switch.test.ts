@@ -37,7 +37,7 @@ const DATAPLANES = ['ebpf', 'nftables'] as const
 
 describe('switching dataplanes', () => {
   const fixture = useDataplaneFixture({ kind: 'ebpf' }, async (opened) => {
-    for (const site of BACKENDS) await opened.serve(site, 8080)
+    for (const site of [...BACKENDS, 'host'] as const) await opened.serve(site, 8080)
   })
   let switched: SwitchingFixture
   /** Below the ephemeral port range. */
@@ -158,15 +158,16 @@ describe('switching dataplanes', () => {
   )
 
   it('keeps the table while it translates the source port of an open connection', async () => {
-    // A container on a bridge would be masqueraded, so that the two connections could not collide.
-    const agent = fixture().at('host')
+    const agent = fixture().at('c2')
     const open = (flow: string) => agent.call({ call: 'open', flow, ...IDLE_VIP, localPort })
+    // A connection to a remote backend would be masqueraded, and so could not collide.
+    const onHost = service('tcp', [IDLE_VIP.address, IDLE_VIP.port], [[ADDRESSES.host[4], 8080]])
     const localPort = nextPort++
     if (switched.dataplane.kind !== 'nftables') await switched.switchTo('nftables')
-    await switched.serve(IDLE)
+    await switched.serve(onHost)
     const passesTable = async () => {
       await agent.visit(IDLE_VIP)
-      return (await trackedPorts(fixture(), 'host', TO_IDLE)).length > 0
+      return (await trackedPorts(fixture(), 'c2', TO_IDLE)).length > 0
     }
     // The kernel detaches programs with a delay.
     await expect.poll(passesTable, { interval: 1, timeout: WAIT_TIMEOUT_MS }).toBe(true)
@@ -174,9 +175,9 @@ describe('switching dataplanes', () => {
     await switched.switchTo('ebpf')
     await open('second') // Conntrack treats it as another connection with the same endpoints.
     await forgetTracked(fixture(), TO_IDLE)
-    expect(await sweepAt('nftables', fixture().sandbox.paths, [IDLE])).toBe(false)
+    expect(await sweepAt('nftables', fixture().sandbox.paths, [onHost])).toBe(false)
     await agent.say('second')
-    expect((await agent.say('second')).server).toBe('remote:8080')
+    expect((await agent.say('second')).server).toBe('host:8080')
   })
 
   /** Opens flow `idle <port>` through eBPF while conntrack is off. @returns the client's port */
