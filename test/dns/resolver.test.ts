@@ -8,6 +8,7 @@ import { DNS_DEFAULTS } from '../../src/dns/config.ts'
 import { shouldSharePort } from '../../src/dns/resolver/listen-addresses.ts'
 import {
   buildResolvConf,
+  deriveUpstreamTimeoutMs,
   formatNameserver,
   getResolvConfBackupPath,
   isResolvedProtected,
@@ -85,6 +86,19 @@ test('the host’s resolvers are those that the C library uses, with its transpo
   const found = await readHostResolvers({ listen: [], resolvConfPath: path })
   expect(found.servers.map(formatNameserver)).toEqual(['10.0.0.1:53', '10.0.0.2:53', '10.0.0.3:53'])
   expect(found.isTcpOnly).toBe(true)
+})
+
+test.for([
+  ['', undefined],
+  ['options timeout:5 attempts:2', undefined],
+  ['options timeout:1 attempts:3', undefined],
+  ['options timeout:x', undefined],
+  ['options timeout:8', 15_500],
+  ['options attempts:3', 14_500],
+  ['options timeout:20 attempts:0\noptions timeout:7', 6500],
+  ['options timeout:30 attempts:5', 29_500],
+] as const)('derives the upstream timeout from %j', ([text, expected]) => {
+  expect(deriveUpstreamTimeoutMs(text)).toBe(expected)
 })
 
 test('the stub listener of systemd-resolved stays the first name server', () => {

@@ -9,10 +9,12 @@
 //! | `record` | `web.marathon.l4lb.thisdcos.directory A` | TTL, rotated records, trailing records |
 //! | `alias` | `dclb.thisdcos.directory` | `l4lb.thisdcos.directory` |
 //! | `rule` | `corp.example`, `.` | `10.0.0.2:53,[fe80::2%3]:5353`, then `tcp` to rule out UDP |
+//! | `timeout` | `upstream` | `9500`, the milliseconds for which a query waits for the upstreams |
 //!
 //! The fields of a value are separated by spaces. Records are comma-separated RDATA in base64.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
@@ -28,7 +30,7 @@ mod tests;
 /// One item of the DNS server's configuration, such as a listen address, a zone or a record set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsConfigEntry {
-    /// The kind of configuration entry: `listen`, `zone`, `record`, `alias` or `rule`.
+    /// The kind of configuration entry: `listen`, `zone`, `record`, `alias`, `rule` or `timeout`.
     pub table: String,
     /// Identifies the object that this entry configures. Examples are a listen address such as
     /// `198.51.100.1:53`, or the domain name of a zone.
@@ -52,6 +54,8 @@ pub enum DnsConfigChange {
     Alias(DomainName, Option<DomainName>),
     /// Forwards queries for this domain and its subdomains to these upstream servers.
     Rule(DomainName, Option<(Vec<SocketAddr>, Transport)>),
+    /// Sets how long a query waits for the upstream servers, or restores the default.
+    UpstreamTimeout(Option<Duration>),
 }
 
 impl DnsConfigEntry {
@@ -116,6 +120,13 @@ impl DnsConfigEntry {
                     .map(|text| parse_upstreams(text).ok_or_else(invalid))
                     .transpose()?;
                 Ok(DnsConfigChange::Rule(name(&self.key)?, servers))
+            }
+            "timeout" if self.key == "upstream" => {
+                let milliseconds = value
+                    .map(|text| text.parse::<u16>().map_err(|_| invalid()))
+                    .transpose()?;
+                let timeout = milliseconds.map(|count| Duration::from_millis(count.into()));
+                Ok(DnsConfigChange::UpstreamTimeout(timeout))
             }
             other => Err(format!("unknown table '{other}'")),
         }

@@ -167,6 +167,7 @@ impl DnsServer {
                 });
                 self.records.write().set_suffix(name, rule, now);
             }
+            DnsConfigChange::UpstreamTimeout(timeout) => self.forwarder.set_timeout(timeout),
         }
     }
 
@@ -213,6 +214,7 @@ impl DnsServer {
             });
         json!({
             "version": env!("CARGO_PKG_VERSION"),
+            "acceptsTimeout": true,
             "pid": std::process::id(),
             "revision": self.revision(),
             "listeners": listeners.collect::<Vec<_>>(),
@@ -303,6 +305,14 @@ impl CurrentDnsConfigProvider for Arc<DnsServer> {
                 DnsConfigEntry::new("record", key, format_rrset(set))
             })
         });
-        listen.chain(suffix_actions).chain(records).collect()
+        let timeout = self.forwarder.configured_timeout().map(|timeout| {
+            let milliseconds = timeout.as_millis().to_string();
+            DnsConfigEntry::new("timeout", "upstream".to_owned(), milliseconds)
+        });
+        listen
+            .chain(timeout)
+            .chain(suffix_actions)
+            .chain(records)
+            .collect()
     }
 }

@@ -112,6 +112,33 @@ export function findSearchDomains(text: string): readonly string[] {
   return domains.filter((domain) => /^\w/.test(domain)).map((domain) => domain.replace(/\.$/, ''))
 }
 
+/** **Source:** resolv.h (RES_TIMEOUT, RES_DFLRETRY) */
+const DEFAULT_TIMEOUT_SECONDS = 5
+const DEFAULT_ATTEMPTS = 2
+/** Each waiting query holds a socket and one of the forwarder's limited slots. */
+const MAX_UPSTREAM_TIMEOUT_SECONDS = 30
+/** The forwarder's SERVFAIL must arrive before the client gives up. */
+const RESPONSE_MARGIN_MS = 500
+
+/**
+ * Returns how long `navstar-dns` waits for its upstreams if this resolv.conf raises `timeout` or
+ * `attempts`: as long as the C library waits for one server. Returns undefined if the server's
+ * default of 4.5 seconds applies.
+ */
+export function deriveUpstreamTimeoutMs(text: string): number | undefined {
+  const options = findDirectives(text, 'options').flat()
+  const readOption = (name: string, fallback: number): number => {
+    const option = options.findLast((each) => new RegExp(`^${name}:\\d+$`).test(each))
+    return option === undefined ? fallback : Math.max(1, Number(option.slice(name.length + 1)))
+  }
+  const timeout = readOption('timeout', DEFAULT_TIMEOUT_SECONDS)
+  const attempts = readOption('attempts', DEFAULT_ATTEMPTS)
+  const isRaised = timeout > DEFAULT_TIMEOUT_SECONDS || attempts > DEFAULT_ATTEMPTS
+  const seconds = Math.min(timeout * attempts, MAX_UPSTREAM_TIMEOUT_SECONDS)
+  if (!isRaised || seconds <= DEFAULT_TIMEOUT_SECONDS) return undefined
+  return seconds * 1000 - RESPONSE_MARGIN_MS
+}
+
 /** Returns true if this resolv.conf leads to systemd-resolved, or was written by it. */
 export function belongsToSystemdResolved(text: string): boolean {
   const hasStub = parseResolvConf(text).some(({ address }) => isSystemdResolvedStub(address))

@@ -23,11 +23,13 @@ import { flushDnsCacheForName, type NameExplanation, traceDnsQuery } from '../ex
 import { dnsMetrics } from '../metrics.ts'
 import { toAdvertisedAddress } from '../resolver/listen-addresses.ts'
 import {
+  deriveUpstreamTimeoutMs,
   formatNameserver,
   type HostResolvers,
   isWrittenByNavstar,
   RESOLV_CONF_PATH,
   readHostResolvers,
+  readOriginalResolvConf,
   readTextOrEmpty,
 } from '../resolver/resolv-conf.ts'
 import {
@@ -166,7 +168,7 @@ export async function superviseDnsServer(
       }),
     )
   }
-  await maintainSettings(ctx, options, settings)
+  await maintainSettings(ctx, options, settings, readStatus)
   void whenJoinSettled?.then(() => {
     sync.markJoinSettled()
     reconciler.wake()
@@ -186,16 +188,27 @@ export async function superviseDnsServer(
 }
 
 /**
- * Fills `settings` with the DNS listen addresses and forwarding rules. If no default upstreams are
- * configured, the host's own resolvers are used. They are polled, because DHCP can change them.
+ * Fills `settings` with the DNS listen addresses, the forwarding rules and the upstream timeout. If
+ * no default upstreams are configured, the host's own resolvers are used. The host's settings are
+ * polled, because DHCP can change them.
  */
 async function maintainSettings(
   { clock, scope }: Pick<DaemonContext, 'clock' | 'scope'>,
   options: DnsOptions,
   settings: Table<string, KernelOrDnsTableRow>,
+  readStatus: () => Promise<DnsServerStatus | undefined>,
 ): Promise<void> {
   const rules = Map.groupBy(options.upstreams ?? [], ({ below }) => below)
   const isStatic = hasStaticUpstreams(options)
+  let acceptsTimeout = false
+  const readTimeoutEntries = async (): Promise<readonly KernelOrDnsTableRow[]> => {
+    const timeoutMs = deriveUpstreamTimeoutMs(await readOriginalResolvConf(options.resolvConfPath))
+    if (timeoutMs === undefined) return []
+    // An upgrade or a rollback can replace the server at any time.
+    const status = await readStatus()
+    if (status !== undefined) acceptsTimeout = status.acceptsTimeout === true
+    return acceptsTimeout ? [{ table: 'timeout', key: 'upstream', value: String(timeoutMs) }] : []
+  }
   const update = async (): Promise<void> => {
     const resolvers = isStatic ? undefined : await readHostResolvers(options)
     const entries: readonly KernelOrDnsTableRow[] = [
@@ -209,6 +222,7 @@ async function maintainSettings(
         }),
       ),
       ...(resolvers ? toHostResolverEntries(resolvers).filter(({ value }) => value !== '') : []),
+      ...(await readTimeoutEntries()),
     ]
     replaceRowsSkippingUnchanged(
       settings,
@@ -216,7 +230,6 @@ async function maintainSettings(
     )
   }
   await update()
-  if (isStatic) return
   scope.run(async (signal) => {
     for (;;) {
       await sleepUntilNextPeriod(clock, HOST_RESOLVER_POLL_MS, signal)

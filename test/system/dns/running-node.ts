@@ -53,6 +53,8 @@ export interface RunningNode {
    */
   start(known: Map<string, KernelOrDnsTableRow>, listen?: readonly string[]): Promise<RunningDaemon>
   status(): Promise<DnsServerStatus>
+  /** The host's resolv.conf, which does not exist at first. */
+  readonly resolvConfPath: string
   /** The server's state directory. */
   readonly directory: string
   /** The server's listen address, e.g. `127.0.0.1:40123`. */
@@ -69,6 +71,7 @@ export async function startNode(
   upstream = '127.0.0.1:9',
 ): Promise<RunningNode> {
   const directory = testDirectory()
+  const resolvConfPath = join(directory, 'resolv.conf')
   const status = () => sendDnsControlRequest<DnsServerStatus>(join(directory, 'dns'), 'status')
   const start = async (known: Map<string, KernelOrDnsTableRow>, listen = LISTEN) => {
     const scope = new Scope((error) => {
@@ -80,6 +83,7 @@ export async function startNode(
     const options = {
       ...DNS_DEFAULTS,
       listen,
+      resolvConfPath,
       upstreams: [{ server: upstream, below: '.' }],
     }
     const ctx = { ...testContext(systemClock), scope, stateDirectory: directory }
@@ -99,7 +103,15 @@ export async function startNode(
   const address = await listening(daemon.dns, join(directory, 'dns/dns.log'))
   const resolver = new Resolver({ timeout: 2000, tries: 1 })
   resolver.setServers([address])
-  return { daemon, start, status, address, resolver, directory: join(directory, 'dns') }
+  return {
+    daemon,
+    start,
+    status,
+    address,
+    resolver,
+    resolvConfPath,
+    directory: join(directory, 'dns'),
+  }
 }
 
 /** The product restarts the server itself, so it is not supervised here. */

@@ -1,6 +1,7 @@
 /** Tests the supervisor with a real `navstar-dns` and a real client (c-ares). */
+import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
-import { globSync, readFileSync } from 'node:fs'
+import { globSync, readFileSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
@@ -33,6 +34,39 @@ test('names resolve after the daemon stops, and the next daemon sends only the d
   expect(await resolver.resolve4(`web.${ZONE}`)).toEqual(['11.0.0.3'])
   await expect(resolver.resolve4(`api.${ZONE}`)).rejects.toThrow('ENOTFOUND')
 })
+
+test('a longer timeout in resolv.conf lets a slow upstream answer, also after a crash', async () => {
+  const [upstream, client] = [createSocket('udp4'), createSocket('udp4')]
+  onTestFinished(() => {
+    upstream.close()
+    client.close()
+  })
+  await once(upstream.bind(0, '127.0.0.1'), 'listening')
+  const names = entriesOf({ web: ['11.0.0.1'] })
+  const node = await startNode(names, `127.0.0.1:${upstream.address().port}`)
+  await node.daemon.end()
+  writeFileSync(node.resolvConfPath, 'options timeout:10\n')
+  const daemon = await node.start(names)
+  expect(daemon.dns.status.lastError).toBeUndefined()
+  expect(await daemon.dns.preview()).toEqual([])
+  await daemon.end()
+  const { pid } = await node.status()
+  process.kill(pid, 'SIGKILL')
+  await expect.poll(() => threadCount(pid), { interval: 1 }).toBeLessThanOrEqual(1)
+
+  // The upstream ignores the first 5 seconds of retransmissions, and then returns NXDOMAIN.
+  const NXDOMAIN = 3
+  const answerAtMs = performance.now() + 5000
+  upstream.on('message', (query, { port, address }) => {
+    query.writeUInt16BE(0x8180 | NXDOMAIN, 2)
+    if (performance.now() >= answerAtMs) upstream.send(query, port, address)
+  })
+  // This is a query for `slow. A`. c-ares would not wait longer than 5 seconds.
+  const query = Buffer.from('00010100000100000000000004736c6f770000010001', 'hex')
+  client.send(query, Number(node.address.split(':')[1]), '127.0.0.1')
+  const [response] = await once(client, 'message')
+  expect(response[3] & 15).toBe(NXDOMAIN)
+}, 30_000)
 
 /** A dead process remains a zombie until its parent reaps it. */
 function threadCount(pid: number): number {

@@ -16,7 +16,7 @@ use super::MonotonicClockFn;
 use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use super::inflight::InflightQuery;
 use super::question::{UpstreamEdns, UpstreamQueryPacket, UpstreamResponseMatchKind};
-use super::upstream::{RACE_TIMEOUT, UpstreamServer};
+use super::upstream::UpstreamServer;
 use crate::query::{Rcode, Transport};
 use crate::udp::wildcard_bind_address_for;
 
@@ -124,7 +124,7 @@ impl UpstreamQuerySender<'_> {
             }
         };
         self.server.score.lock().record_liveness();
-        let response = timeout(RACE_TIMEOUT, query_tcp(stream, &question)).await;
+        let response = timeout(self.inflight.timeout, query_tcp(stream, &question)).await;
         let (message, kind) = response.ok()?.ok()?;
         let now = (self.clock)();
         self.server.score.lock().record_response(now, now - sent_at);
@@ -154,7 +154,8 @@ impl UpstreamQuerySender<'_> {
         let late_listener = (should_probe && !is_unreachable)
             .then(|| self.server.late_listener.try_lock().ok())
             .flatten();
-        let is_listening = || late_listener.is_some() && (self.clock)() - sent_at < RACE_TIMEOUT;
+        let is_listening =
+            || late_listener.is_some() && (self.clock)() - sent_at < self.inflight.timeout;
         while !self.inflight.is_complete() || is_listening() {
             // Ignore send errors. On a connected UDP socket, they report an ICMP error caused by an
             // earlier datagram, and the upstream server may have recovered since.

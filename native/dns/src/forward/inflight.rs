@@ -20,7 +20,7 @@ use super::answer::{CacheableDnsAnswer, UpstreamResponseKind};
 use super::cache::{CachedDnsAnswer, DnsCacheKey};
 use super::exchange::{FIRST_RETRANSMIT_DELAY, UpstreamQuerySender};
 use super::question::{ForwardedQuestion, UpstreamQueryPacket};
-use super::upstream::{RACE_TIMEOUT, UpstreamQueryOutcome, UpstreamServer, UpstreamServerList};
+use super::upstream::{UpstreamQueryOutcome, UpstreamServer, UpstreamServerList};
 use crate::query::{DnsQuery, Rcode, Transport};
 
 const ALL_DEAD_TIMEOUT: Duration = FIRST_RETRANSMIT_DELAY;
@@ -76,16 +76,24 @@ pub struct InflightQuery {
     pub key: DnsCacheKey,
     pub question: ForwardedQuestion,
     pub started: Instant,
+    /// The longest time for which this question waits for the upstreams.
+    pub timeout: Duration,
     attempts: Mutex<Vec<UpstreamQueryAttempt>>,
     result: watch::Sender<Option<Arc<CachedDnsAnswer>>>,
 }
 
 impl InflightQuery {
-    pub fn new(key: DnsCacheKey, question: ForwardedQuestion, started: Instant) -> Self {
+    pub fn new(
+        key: DnsCacheKey,
+        question: ForwardedQuestion,
+        started: Instant,
+        timeout: Duration,
+    ) -> Self {
         Self {
             key,
             question,
             started,
+            timeout,
             attempts: Mutex::default(),
             result: watch::Sender::new(None),
         }
@@ -248,7 +256,7 @@ impl InflightQuery {
                 started_count += 1;
                 hedge_at = clock() + next.server.score.lock().hedge_delay();
             }
-            let left = time_limit(&contenders, clock()).saturating_sub(elapsed);
+            let left = time_limit(&contenders, clock(), self.timeout).saturating_sub(elapsed);
             match timeout(RECHECK_INTERVAL.min(left), open.join_next()).await {
                 Ok(Some(Ok((index, answer)))) => {
                     if let Some(contender) = contenders.get_mut(index) {
@@ -345,14 +353,14 @@ fn choose_answer<'a>(
 }
 
 /// Returns how long after its start a question waits for the upstreams that have not responded.
-fn time_limit(contenders: &[Contender<'_>], now: Instant) -> Duration {
+fn time_limit(contenders: &[Contender<'_>], now: Instant, longest: Duration) -> Duration {
     let has_response = contenders.iter().any(|it| it.answer.is_some());
     let is_worth_waiting = contenders.iter().filter(|it| it.is_pending).any(|it| {
         let score = it.server.score.lock();
-        !score.is_down(now) || !(has_response || score.is_dead(now))
+        !score.is_down(now) || !(has_response || score.is_dead(now, longest))
     });
     match (is_worth_waiting, has_response) {
-        (true, _) => RACE_TIMEOUT,
+        (true, _) => longest,
         (false, false) => ALL_DEAD_TIMEOUT,
         (false, true) => Duration::ZERO,
     }

@@ -37,7 +37,7 @@ use inflight::InflightQuery;
 pub use inflight::UpstreamQueryAttempt;
 use question::ForwardedQuestion;
 pub use status::DnsForwarderStats;
-use upstream::UpstreamServer;
+use upstream::{DEFAULT_UPSTREAM_TIMEOUT, UpstreamServer};
 pub use upstream::{UpstreamQueryOutcome, UpstreamServerList, UpstreamServerStats};
 
 /// Returns the monotonic time. Tests substitute a virtual clock.
@@ -89,6 +89,7 @@ pub struct CachingForwarder {
     clients: PerClientQuota,
     inflight_queries: Mutex<HashMap<DnsCacheKey, Arc<InflightQuery>>>,
     upstreams: Mutex<HashMap<SocketAddr, Arc<UpstreamServer>>>,
+    configured_timeout: Mutex<Option<Duration>>,
     sockets: Arc<Semaphore>,
     hits: [AtomicU64; 3],
     refused: AtomicU64,
@@ -106,10 +107,22 @@ impl CachingForwarder {
             clients: PerClientQuota::new(limits.max_inflight),
             inflight_queries: Mutex::default(),
             upstreams: Mutex::default(),
+            configured_timeout: Mutex::default(),
             sockets: Arc::new(Semaphore::new(2 * limits.max_inflight)),
             hits: Default::default(),
             refused: AtomicU64::new(0),
         })
+    }
+
+    /// Sets how long new questions wait for the upstreams. `None` restores the default.
+    pub fn set_timeout(&self, timeout: Option<Duration>) {
+        *self.configured_timeout.lock() = timeout;
+    }
+
+    /// Returns the value last passed to [`Self::set_timeout`].
+    #[must_use]
+    pub fn configured_timeout(&self) -> Option<Duration> {
+        *self.configured_timeout.lock()
     }
 
     /// Builds the list of upstream servers for one forwarding rule (a domain and the servers that
@@ -243,7 +256,15 @@ impl CachingForwarder {
             return None;
         }
         let question = ForwardedQuestion::new(query);
-        let inflight = Arc::new(InflightQuery::new(key.into(), question, (self.clock)()));
+        let limit = self
+            .configured_timeout()
+            .unwrap_or(DEFAULT_UPSTREAM_TIMEOUT);
+        let inflight = Arc::new(InflightQuery::new(
+            key.into(),
+            question,
+            (self.clock)(),
+            limit,
+        ));
         inflight_queries.insert(key.into(), Arc::clone(&inflight));
         let (upstreams, sockets) = (Arc::clone(upstreams), Arc::clone(&self.sockets));
         // Query the upstream servers in one Tokio task, and clean up in a second task. The cleanup

@@ -19,9 +19,9 @@ const FAILURE_PENALTY: Duration = Duration::from_secs(1);
 /// An upstream that has been unresponsive for this long is considered down.
 const DOWN_AFTER: Duration = Duration::from_millis(800);
 
-/// The time limit for resolving a question through the upstreams. It is below the five seconds
-/// after which clients time out by default. **Source:** `resolv.conf(5)`, timeout
-pub const RACE_TIMEOUT: Duration = Duration::from_millis(4500);
+/// The default time limit for resolving a question through the upstreams. It is below the five
+/// seconds after which clients time out by default. **Source:** `resolv.conf(5)`, timeout
+pub const DEFAULT_UPSTREAM_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// How long an upstream is still considered down after its last failure.
 const DOWN_FOR: Duration = Duration::from_secs(30);
@@ -128,8 +128,8 @@ impl UpstreamLatencyTracker {
 
     /// Returns true if the upstream is down and cannot be merely slow. Clients then do not wait for
     /// it even if it is the only upstream.
-    pub fn is_dead(&self, now: Instant) -> bool {
-        let is_overdue = |since| now.saturating_duration_since(since) >= RACE_TIMEOUT;
+    pub fn is_dead(&self, now: Instant, timeout: Duration) -> bool {
+        let is_overdue = |since| now.saturating_duration_since(since) >= timeout;
         self.is_down(now)
             && (self.is_unreachable || self.unresponsive_since.is_some_and(is_overdue))
     }
