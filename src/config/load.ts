@@ -157,34 +157,28 @@ function formatInvalidValue(
   reason: string,
 ): string {
   if (text === undefined) return `${name}: ${reason}`
-  if (redact === undefined && isSafeToQuote(text)) return `${name} '${text}': ${reason}`
-  // The parser's message may quote the value or a part of it. Other quoted text, such as a name from
-  // the file that the value points to, is kept if the quotes can be paired reliably.
-  if (redact !== undefined || /['"]/.test(text))
-    return `${name}: ${reason.replace(/['"].*['"]/s, REDACTED_SECRET_PLACEHOLDER)}`
-  const hide = (quoted: string, _quote: string, part: string) =>
-    text.includes(part) && !isSafeToQuote(part) ? REDACTED_SECRET_PLACEHOLDER : quoted
-  return `${name}: ${reason.replace(/(?<!\w)(['"])(.*?)\1/gs, hide)}`
+  if (redact === undefined && !mayHaveSecret(text)) return `${name} '${text}': ${reason}`
+  // The parser's message may quote the invalid value, so quoted text is redacted.
+  return `${name}: ${reason.replace(/['"].*['"]/s, REDACTED_SECRET_PLACEHOLDER)}`
 }
 
 /**
- * True if an invalid value cannot be a secret: it has at most four characters, or looks like IP
- * addresses. Any other value may be a secret that was pasted into the wrong option, or that YAML
- * appended from a wrongly indented line.
+ * True if an option value may contain a secret: a URL, `user@host`, or text with whitespace.
+ * Whitespace is suspicious because YAML appends a wrongly indented line to the preceding value, and
+ * that line may hold a secret.
  */
-function isSafeToQuote(text: string): boolean {
-  const isAddressLike = /\d\.\d+\.\d|::/.test(text) && /^[\da-f.:/,[\]]+$/.test(text)
-  return text.length <= 4 || isAddressLike
+function mayHaveSecret(text: string): boolean {
+  return /:\/\/|@|\s/.test(text)
 }
 
 /**
  * Hides the secret in an option's value, for display. An option's `redact` function can locate the
  * secret only in a valid value. An invalid value that may contain a secret is therefore hidden
- * completely. That includes a secret that begins with `/` and so is taken for a missing file.
+ * completely.
  */
 function redactValue({ redact = String, parse }: ConfigOption<unknown>, text: string): string {
   try {
-    if (!isSafeToQuote(text)) parse(text)
+    if (mayHaveSecret(text)) parse(text)
     return redact(text)
   } catch {
     return REDACTED_SECRET_PLACEHOLDER

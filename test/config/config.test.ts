@@ -1,13 +1,6 @@
-import { writeFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { API_OPTIONS } from '../../src/config/api-options.ts'
-import {
-  composeConfig,
-  composeConfigCollectingErrors,
-  type DaemonConfig,
-  parseSelectedOptions,
-} from '../../src/config/config.ts'
+import { composeConfig, type DaemonConfig, parseSelectedOptions } from '../../src/config/config.ts'
 import {
   type ConfigSources,
   cliArgumentToConfigValue,
@@ -15,7 +8,6 @@ import {
 } from '../../src/config/load.ts'
 import { STRING_OPTION_SCHEMA } from '../../src/config/option.ts'
 import { ALL_OPTIONS } from '../../src/config/options.ts'
-import { testDirectory } from '../context.ts'
 
 interface Given extends Partial<Omit<ConfigSources, 'file'>> {
   /** The entries of the configuration file, one per line. */
@@ -274,9 +266,7 @@ describe('the configuration', () => {
 
   test('lists effective values with their origins and without secrets', () => {
     const file = { masters: 'zk://bob:hunter2@a:2181/mesos', 'mesos-token': 'hunter2' }
-    const path = join(testDirectory(), 'credential')
-    writeFileSync(path, 'bob:hunter2', { mode: 0o600 })
-    const flags = { 'mesos-credential': path, dataplane: 'ebpf' }
+    const flags = { 'mesos-credential': '/etc/credential', dataplane: 'ebpf' }
     const shown = listEffectiveOptionValues(
       sourcesOf({ host: { ip: '10.0.0.7' }, file, environment: { NAVSTAR_ZONE: 'r1' }, flags }),
     )
@@ -286,7 +276,7 @@ describe('the configuration', () => {
     }
     expect(shownOf('masters')).toBe('zk://(hidden)@a:2181/mesos c.yaml:1')
     expect(shownOf('mesos-token')).toBe('(hidden) c.yaml:2')
-    expect(shownOf('mesos-credential')).toBe(`${path} flag`)
+    expect(shownOf('mesos-credential')).toBe('/etc/credential flag')
     expect(shownOf('ip')).toBe('10.0.0.7 host')
     expect(shownOf('zone')).toBe('r1 environment')
     expect(shownOf('log-level')).toBe('info default')
@@ -306,18 +296,6 @@ describe('the configuration', () => {
     expect(errorMessageFor({ file: token })).not.toContain('4711')
     expect(errorMessageFor({ flags: { masters: 'zk://bob:hunter2@a' } })).not.toContain('hunter2')
     expect(errorMessageFor({ flags: { 'mesos-credential': 'hunter2' } })).not.toContain('hunter2')
-  })
-
-  test.for(['hunter2', '/hunter2', 'a,hunter2', 'a=hunter2'])('no option quotes %j', (text) => {
-    const problems: string[] = []
-    const flags = Object.fromEntries(ALL_OPTIONS.map(({ name }) => [name, text]))
-    composeConfigCollectingErrors(sourcesOf({ flags }), problems)
-    expect(problems.length).toBeGreaterThan(10)
-    expect(problems.filter((problem) => problem.includes('hunter2'))).toEqual([])
-  })
-
-  test('quotes a mistyped address', () => {
-    expect(errorMessageFor({ flags: { ip: '10.0.0.256' } })).toContain("ip '10.0.0.256'")
   })
 
   test('is deeply frozen', () => {

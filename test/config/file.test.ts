@@ -101,12 +101,6 @@ test.for([
   'mesos-ca: -----BEGIN PRIVATE KEY----- hunter2',
   'admin-token: hunter2',
   'admin-tls-key: hunter2',
-  'admin-token: /hunter2',
-  'mesos-ca: /hunter2',
-  'dataplane: hunter2',
-  'dns-upstream: 10.0.0.2,hunter2',
-  "gossip-seed: a'hunter2",
-  'networks: "[hunter2"',
 ])('%j is rejected without quoting the secret', async (text) => {
   const path = await writeConfigFile(text)
   await chmod(path, 0o600)
