@@ -76,7 +76,6 @@ export class LargeCluster {
         dataplane,
         registry: cluster,
         isInSync: () => true,
-        hasRetiredDataplane: () => false,
         isAccepting: async () => true,
         isEjected: () => false,
       },

@@ -159,6 +159,7 @@ async function chooseDataplane(
   config: DaemonConfig,
 ) {
   const selection = await selectDataplane(config.l4lb, stateDirectory)
+  await selection.attachedPrograms.assertReachable(selection, config.l4lb)
   const { damage } = selection.override
   if (damage !== undefined) state.reportLoss('plane.json', damage)
   const { kind, reason, selectionReason, note } = selection.choice

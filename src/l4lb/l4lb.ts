@@ -147,10 +147,6 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
   /** Describes the services that an earlier daemon left in the kernel. */
   readonly inherited: Omit<StartupKernelBackendMerger, 'merge'>
   /**
-   * True after a switch of dataplanes, while the previous dataplane still has state in the kernel.
-   */
-  hasRetiredDataplane(): boolean
-  /**
    * True if this node has stopped using a backend because connections to it fail. `backend` has the
    * form `tcp/10.0.0.1:8080`.
    */
@@ -250,7 +246,6 @@ export async function startL4lb(
     problems,
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
     inherited,
-    hasRetiredDataplane: () => dataplaneSwitch.retired.length > 0,
     isEjected: (backend) => balancer.health.ejected.has(backend),
     isAccepting: acceptsTcpConnection,
   }

@@ -59,11 +59,6 @@ export interface LoadBalancerApiForMonitor {
   isEjected(backend: string): boolean
   /** True once the load balancer has loaded all backends and programmed all VIPs in the kernel. */
   isInSync(): boolean
-  /**
-   * True if navstar has switched dataplanes, for example from IPVS to eBPF, and the old one may
-   * still carry established connections. The traffic counters do not include those connections.
-   */
-  hasRetiredDataplane(): boolean
   /** Returns true if the backend accepts a TCP connection. */
   isAccepting(backend: BackendAddress): Promise<boolean>
   readonly dataplane: {

@@ -208,6 +208,7 @@ export async function startOverlay(
     store,
     networks,
     usage,
+    rangesInUse: constraints?.rangesInUse,
     boot,
     kernel,
     peers: tracker,

@@ -89,12 +89,40 @@ async function findContainers(
       for (const { network, subnets } of bridges) {
         const attached = addresses.flatMap((address) => describeAddress(address, subnets))
         const own = mappings.filter(({ target }) => addresses.includes(target))
-        const portMappings = own.map(({ mapping }) => mapping)
+        const portMappings = restoreWildcardMappings(
+          own.map(({ mapping }) => mapping),
+          attached,
+        )
         if (attached.length > 0) containers.push({ network, mac, attached, portMappings })
       }
     }
   }
   return containers
+}
+
+/**
+ * Restores the port mappings that a container requested for all host addresses, so that they extend
+ * to addresses that are added later. nftables lists such a mapping once per address.
+ *
+ * It is recognized by the addresses that every host has: the container's gateway and, with IPv4,
+ * 127.0.0.1. The host's other addresses may have changed while the daemon was down.
+ */
+export function restoreWildcardMappings(
+  mappings: readonly PortMapping[],
+  attached: readonly ContainerInterfaceAddress[],
+): readonly PortMapping[] {
+  const gateways = attached.map(({ gateway }) => gateway)
+  const required = gateways.some(isIpv4) ? [...gateways, '127.0.0.1'] : gateways
+  const byPorts = Map.groupBy(
+    mappings,
+    (each) => `${each.protocol} ${each.hostPort} ${each.containerPort}`,
+  )
+  return [...byPorts.values()].flatMap((group) => {
+    const isWildcard =
+      group.length > 1 &&
+      required.every((address) => group.some(({ hostIp }) => hostIp === address))
+    return isWildcard ? group.slice(0, 1).map(({ hostIp: _, ...wildcard }) => wildcard) : group
+  })
 }
 
 function describeAddress(address: Ip, subnets: readonly Cidr[]): ContainerInterfaceAddress[] {

@@ -81,7 +81,6 @@ export class Scene {
             countPublishedBy: (node) => this.#published.get(node)?.size ?? 0,
             isStateChanging: (node) => node === this.#turning,
           },
-          hasRetiredDataplane: () => false,
           isAccepting: async () => this.isAccepted,
           isEjected: (key) => this.ejected.has(key),
           dataplane: { statistics: async () => new Map(), openConnections: async () => [] },

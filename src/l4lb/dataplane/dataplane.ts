@@ -227,5 +227,10 @@ export interface DrainingDataplane {
    * has ended, the new dataplane picks a backend for the client's next datagram.
    */
   handOverStaleFlows?(): Promise<void>
+  /**
+   * True while the kernel state is the only record of an open TCP connection. The connection would
+   * survive {@link DrainingDataplane.sweep}, but drains would no longer count it.
+   */
+  isCountingConnections?(): Promise<boolean>
   close(): void
 }

@@ -20,6 +20,7 @@ import { addOpenConnectionsToConntrack } from './conntrack.ts'
 import { type DataplaneKind, type DrainingDataplane, listManagedMechanisms } from './dataplane.ts'
 import {
   chooseDataplane,
+  countConnectionsOfDataplanes,
   type DataplaneChoice,
   openDataplane,
   openDrainingDataplane,
@@ -82,8 +83,16 @@ export class DataplaneSwitcher {
         isReady: () => hasProgrammedAllServices(balancer),
         kinds: selection.probes.filter(({ isUsable }) => isUsable).map(({ kind }) => kind),
         open: (kind) => openDrainingDataplane(kind, { options, beforeDetaching, services }),
+        onRetired: (kind) => {
+          if (kind === 'ebpf') this.#recordBpfPrograms(false)
+        },
       },
     )
+    if (dataplane.kind === 'ebpf') this.#recordBpfPrograms(true)
+    dataplane.countAfterSwitch = (backends) =>
+      this.retired.length === 0
+        ? undefined
+        : countConnectionsOfDataplanes([dataplane.kind, ...this.retired], backends, options)
     dataplane.onUdpTermination = () => {
       if (this.retired.includes('ebpf')) this.#retired.wake()
     }
@@ -160,6 +169,11 @@ export class DataplaneSwitcher {
     return { kind, before, ...(notes.length > 0 && { reason: notes.join('; ') }) }
   }
 
+  #recordBpfPrograms(areAttached: boolean): void {
+    const file = this.#dependencies.selection.attachedPrograms
+    this.#ctx.state.writeSync(file.name, () => file.write(areAttached))
+  }
+
   #services(): Iterable<Service> {
     return this.#dependencies.balancer.services.snapshot.rows.values()
   }
@@ -214,6 +228,7 @@ export class DataplaneSwitcher {
         })
       },
     )
+    if (kind === 'ebpf') this.#recordBpfPrograms(true)
     try {
       const retire = (old: DataplaneKind) => this.#retired.retire(old)
       await dataplane.switchTo({ next, desired: () => balancer.services.snapshot, retire, signal })
@@ -253,6 +268,8 @@ interface RetiredDataplanesDependencies {
    */
   readonly isReady: () => Promise<boolean>
   readonly open: (kind: DataplaneKind) => Promise<DrainingDataplane>
+  /** Called whenever a dataplane is confirmed to take no new connections. */
+  readonly onRetired?: (kind: DataplaneKind) => void
 }
 
 /**
@@ -348,6 +365,7 @@ export class DrainingDataplaneCleaner {
           await retired.handOverStaleFlows?.()
           const retiredAtMs = this.#retiredAtMs.get(kind)
           if (retiredAtMs === undefined || clock.nowMs() - retiredAtMs < RETENTION_MS) return
+          if (await retired.isCountingConnections?.()) return
           if (!(await retired.sweep())) return
           this.#retiredAtMs.delete(kind)
           log.info('removed kernel state of retired dataplane', { dataplane: kind })
@@ -363,6 +381,7 @@ export class DrainingDataplaneCleaner {
 
   async #retire(retired: DrainingDataplane): Promise<void> {
     const hasState = await retired.retire()
+    this.#dependencies.onRetired?.(retired.kind)
     if (!hasState) this.#retiredAtMs.delete(retired.kind)
     else if (!this.#retiredAtMs.has(retired.kind)) {
       this.#retiredAtMs.set(retired.kind, this.#clock.nowMs())

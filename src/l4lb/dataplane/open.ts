@@ -13,8 +13,17 @@ import { type Ip, isIpv4 } from '../../model/ip.ts'
 import type { Service } from '../../model/vip.ts'
 import type { L4lbOptions } from '../config.ts'
 import { AcceleratedDataplane, type AcceleratedHostApi } from './accelerated.ts'
-import { addOpenConnectionsToConntrack } from './conntrack.ts'
-import type { Dataplane, DataplaneKind, DrainingDataplane } from './dataplane.ts'
+import {
+  addOpenConnectionsToConntrack,
+  buildBackendConntrackFilter,
+  countConntrackEntriesPerBackend,
+} from './conntrack.ts'
+import type {
+  Dataplane,
+  DataplaneKind,
+  DrainingDataplane,
+  ServiceKeyAndBackend,
+} from './dataplane.ts'
 import { EbpfDataplane } from './ebpf/ebpf.ts'
 import { LegacyBpfNat } from './ebpf/legacy-nat.ts'
 import {
@@ -24,7 +33,9 @@ import {
   loadEbpfKernelApi,
   openReadOnlyEbpfKernelApi,
 } from './ebpf/loader.ts'
-import { DrainingEbpfDataplane } from './ebpf/retire.ts'
+import { countSocketHookConnections, DrainingEbpfDataplane } from './ebpf/retire.ts'
+import { countConnectionsPerBackend } from './ipvs/connections.ts'
+import { listOwnIpvsServices } from './ipvs/entries.ts'
 import { IpvsDataplane } from './ipvs/ipvs.ts'
 import { probeIpvs } from './ipvs/probe.ts'
 import { DrainingIpvsDataplane } from './ipvs/retire.ts'
@@ -195,6 +206,35 @@ export async function openDrainingDataplane(
   if (kind === 'ipvs') return new DrainingIpvsDataplane(await openNamespace())
   const paths = { cgroup: await resolveCgroup(options), pinDirectory: options.pinDirectory }
   return new DrainingEbpfDataplane(paths, { beforeDetaching, services }, await openNamespace())
+}
+
+/**
+ * Counts the open TCP connections to each backend while several dataplanes have kernel state.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`
+ */
+export async function countConnectionsOfDataplanes(
+  kinds: readonly DataplaneKind[],
+  backends: readonly ServiceKeyAndBackend[],
+  { pinDirectory }: L4lbOptions,
+): Promise<readonly number[]> {
+  const hooks = kinds.includes('ebpf')
+    ? await countSocketHookConnections(pinDirectory, backends)
+    : []
+  const namespace = await openNamespace()
+  try {
+    const entries = await namespace.conntrack.entries(backends.map(buildBackendConntrackFilter))
+    const nat = countConntrackEntriesPerBackend(
+      backends,
+      entries.filter(({ isOver }) => !isOver),
+    )
+    const services = kinds.includes('ipvs') ? await listOwnIpvsServices(namespace.ipvs) : []
+    const ipvs = countConnectionsPerBackend(backends, services)
+    // Conntrack also lists the connections of IPVS, so these two counts must not be added.
+    return nat.map((count, index) => (hooks[index] ?? 0) + Math.max(count, ipvs[index] ?? 0))
+  } finally {
+    namespace.close()
+  }
 }
 
 async function resolveCgroup({ cgroup }: L4lbOptions): Promise<string> {

@@ -2,12 +2,16 @@
  * Selects the dataplane at start-up. The inputs are the configuration, the dataplanes that this
  * kernel supports, and any choice that `navstar dataplane switch` saved in the state directory.
  */
+import { readFileSync, rmSync } from 'node:fs'
 import { mkdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import * as v from 'valibot'
-import { readStateFile, replaceFile } from '../../base/files.ts'
+import { NavstarError } from '../../base/errors.ts'
+import { readStateFile, replaceFile, replaceFileSync } from '../../base/files.ts'
+import { findBpfMount } from '../../kernel/procfs.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { DataplaneKind } from './dataplane.ts'
+import { listBpfPinVersionDirectories } from './ebpf/retire.ts'
 import {
   chooseDataplane,
   DATAPLANE_PREFERENCE_ORDER,
@@ -25,6 +29,7 @@ export interface StartupDataplaneSelection {
   readonly probes: readonly DataplaneHostSupport[]
   /** The state file that keeps the result of `navstar dataplane switch` across restarts. */
   readonly override: OperatorSelectedDataplaneFile
+  readonly attachedPrograms: AttachedBpfProgramsFile
 }
 
 /** Probes all dataplanes and chooses one. @throws NavstarError `DATAPLANE_UNAVAILABLE` */
@@ -36,7 +41,7 @@ export async function selectDataplane(
   const probes = await probeDataplanes(options)
   const switched = await override.read()
   const choice = chooseDataplane(probes, { configured: options.dataplane, switched })
-  return { choice, probes, override }
+  return { choice, probes, override, attachedPrograms: new AttachedBpfProgramsFile(stateDirectory) }
 }
 
 /**
@@ -79,4 +84,55 @@ export class OperatorSelectedDataplaneFile {
     await mkdir(this.#directory, { recursive: true, mode: 0o700 })
     await replaceFile(this.#path, JSON.stringify({ plane: kind }))
   }
+}
+
+const attachedProgramsSchema = v.object({ boot: v.string() })
+
+/**
+ * Records that BPF programs balance connections during this boot. A daemon finds the programs only
+ * by their pins, so without this file it could not tell hidden programs from absent ones.
+ */
+class AttachedBpfProgramsFile {
+  readonly name = 'bpf-attached.json'
+  readonly #path: string
+
+  constructor(directory: string) {
+    this.#path = join(directory, this.name)
+  }
+
+  /** Creates or deletes the file. @throws Error from the file system */
+  write(areAttached: boolean): void {
+    if (areAttached) replaceFileSync(this.#path, JSON.stringify({ boot: readBootId() }))
+    else rmSync(this.#path, { force: true })
+  }
+
+  /**
+   * Checks that this process can detach the BPF programs of an earlier daemon, if there are any.
+   * They would otherwise take connections before the chosen dataplane, with outdated backends.
+   *
+   * @throws NavstarError `DATAPLANE_UNAVAILABLE`
+   */
+  async assertReachable(
+    { choice, probes }: Pick<StartupDataplaneSelection, 'choice' | 'probes'>,
+    { pinDirectory }: L4lbOptions,
+  ): Promise<void> {
+    const file = await readStateFile(this.#path, attachedProgramsSchema)
+    if (choice.kind === 'ebpf' || file.kind !== 'valid' || file.value.boot !== readBootId()) return
+    const mount = await findBpfMount()
+    let obstacle = probes.find(({ kind, isUsable }) => kind === 'ebpf' && !isUsable)?.reason
+    if (mount === undefined || !pinDirectory.startsWith(`${mount}/`))
+      obstacle = `${pinDirectory} is not on a BPF file system`
+    else if ((await listBpfPinVersionDirectories(pinDirectory)).length === 0) return
+    if (obstacle === undefined) return
+    throw new NavstarError('DATAPLANE_UNAVAILABLE', {
+      attempt: `replace dataplane ebpf with ${choice.kind}`,
+      cause: `the BPF programs of an earlier daemon would keep serving outdated backends: ${obstacle}`,
+      hint: `Start the daemon with its earlier mounts and privileges, for example with nsenter --net instead of ip netns exec. If the programs are gone, delete ${this.#path}.`,
+    })
+  }
+}
+
+/** **Source:** random(4) */
+function readBootId(): string {
+  return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
 }

@@ -62,6 +62,13 @@ export class SwitchableDataplane implements Dataplane {
    * dataplane may still carry some of those flows, and the callback lets it end them too.
    */
   onUdpTermination: (() => void) | undefined
+  /**
+   * Counts the open connections of the active and the replaced dataplanes together. It returns
+   * undefined if no replaced dataplane has kernel state.
+   */
+  countAfterSwitch:
+    | ((backends: readonly ServiceKeyAndBackend[]) => Promise<readonly number[]> | undefined)
+    | undefined
   #active: Dataplane
   readonly #clock: Clock
   /**
@@ -114,7 +121,7 @@ export class SwitchableDataplane implements Dataplane {
   }
 
   openConnections(backends: readonly ServiceKeyAndBackend[]): Promise<readonly number[]> {
-    return this.#active.openConnections(backends)
+    return this.countAfterSwitch?.(backends) ?? this.#active.openConnections(backends)
   }
 
   connectedBackends(

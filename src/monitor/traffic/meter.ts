@@ -229,10 +229,6 @@ async function countOpen(
 ): Promise<TrafficCountsByKey> {
   const attempt = 'count open connections'
   if (!l4lb.backends.snapshot.isComplete) throw new NavstarError('NOT_READY', { attempt })
-  if (l4lb.hasRetiredDataplane()) {
-    const message = 'it cannot count the connections of its previous dataplane'
-    throw new NavstarError('KERNEL_READ_FAILED', { attempt, message })
-  }
   // Count connections to all TCP backends, not only those marked as drained. The news that a
   // backend is drained may not have reached this node by gossip yet.
   const all = [...l4lb.backends.snapshot.rows.values()].filter(({ protocol }) => protocol === 'tcp')

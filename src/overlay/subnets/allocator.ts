@@ -15,7 +15,7 @@ import { readStateFileSync, replaceFileSync } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { computeBackoffMs, type Random } from '../../base/random.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
-import { addressBitsOf, type Cidr, cidrContains } from '../../model/cidr.ts'
+import { addressBitsOf, type Cidr, cidrContains, type RangeInUse } from '../../model/cidr.ts'
 import { familyOf, ipToBigint } from '../../model/ip.ts'
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
 import {
@@ -80,6 +80,8 @@ interface AllocatorDependencies {
    * release an empty one.
    */
   readonly usage: Table<SubnetKey, SubnetAddressUsage>
+  /** The address ranges that this host uses for other purposes. */
+  readonly rangesInUse?: Table<string, RangeInUse> | undefined
   readonly boot: HostBootIdAndUptime
   /**
    * The VTEP and the subnets that were already configured in the Linux kernel when the daemon
@@ -170,6 +172,13 @@ export class SubnetAllocator {
       vtepIndexes: listVtepIndexes(options),
     })
     if (saved !== undefined) this.#handle({ kind: 'restored', saved })
+    const { rangesInUse } = deps
+    if (rangesInUse !== undefined) {
+      const report = () =>
+        this.#handle({ kind: 'host', rangesInUse: [...rangesInUse.snapshot.rows.values()] })
+      scope.defer(rangesInUse.onChange(report))
+      report()
+    }
     scope.defer(networks.onChange(() => this.#onNetworksChanged()))
     scope.defer(usage.onChange(() => this.#tickSoon()))
     scope.defer(peers.onAdvertisement(() => this.#tickSoon()))

@@ -16,7 +16,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import type { Cidr } from '../../model/cidr.ts'
+import { type Cidr, cidrsOverlap, findUsedParts, type RangeInUse } from '../../model/cidr.ts'
 import { familyOf, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from '../../model/ip.ts'
 import type { Mac } from '../../model/mac.ts'
 import {
@@ -118,6 +118,10 @@ export class SubnetAllocationEngine {
   readonly #surplus: SurplusSubnetTracker
   readonly #pools = new Map<string, FreeSubnetOrVtepFinder>()
   #areNetworksKnown = false
+  #networksByPool: ReadonlyMap<string, Network> = new Map()
+  #rangesInUse: readonly RangeInUse[] = []
+  /** For each subnet pool, the parts of its network that this host uses for other purposes. */
+  readonly #usedParts = new Map<string, readonly RangeInUse[]>()
   #peers: PeerSubnetAndVtepAdvertisements | undefined
   #isVerificationDue = false
   #renewedAt: MonotonicAndWallTime | undefined
@@ -332,6 +336,10 @@ export class SubnetAllocationEngine {
         this.#setNetworks(input.networks)
         this.#resume(input.inKernel ?? [])
         return
+      case 'host':
+        this.#rangesInUse = input.rangesInUse
+        this.#usedParts.clear()
+        return
       case 'peers':
         this.#peers = input.peers
         return
@@ -406,7 +414,22 @@ export class SubnetAllocationEngine {
       pool.isClosed = network.awaits !== undefined
       this.#pools.set(path, pool)
     }
+    this.#networksByPool = byPool
+    this.#usedParts.clear()
     this.#areNetworksKnown = true
+  }
+
+  #overlapsHostNetwork(pool: string, index: number): boolean {
+    const network = this.#networksByPool.get(pool)
+    if (network === undefined) return false
+    const used =
+      this.#usedParts.get(pool) ??
+      network.ranges.flatMap(({ cidr }) => findUsedParts(cidr, this.#rangesInUse))
+    this.#usedParts.set(pool, used)
+    if (used.length === 0) return false
+    return subnetCidrsOf(network, index).some((subnet) =>
+      used.some(({ cidr }) => cidrsOverlap(cidr, subnet)),
+    )
   }
 
   /**
@@ -448,7 +471,8 @@ export class SubnetAllocationEngine {
     const wasFull = pool.isFull
     const isExcluded = (index: number) =>
       this.#claims.get(`${pool.path}/${index}`) !== undefined ||
-      peers.advertisersOf({ pool: pool.path, index }).length > 0
+      peers.advertisersOf({ pool: pool.path, index }).length > 0 ||
+      this.#overlapsHostNetwork(pool.path, index)
     const index = pool.next(this.#nowMs, isExcluded)
     if (index === 'list') return [{ kind: 'list', pool: pool.path }]
     if (index !== undefined) this.#claims.add({ pool: pool.path, index })

@@ -10,8 +10,10 @@
  *   lists the numbers that the node owns or is acquiring, and `frees` those that it is releasing. A
  *   peer adds `"isLapsed":true` when the lease has expired.
  */
+
 import * as v from 'valibot'
 import { parseJson } from '../../base/schema.ts'
+import type { RangeInUse } from '../../model/cidr.ts'
 import type { Network, NetworkId, SubnetKey } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { KeyValueStore, VersionedValue } from '../store/store.ts'
@@ -299,6 +301,8 @@ export interface KernelConfiguredSubnetOrVtep extends SubnetOrVtepPoolPosition {
 
 /** An event that the subnet allocation state machine processes. */
 export type SubnetAllocatorEvent =
+  /** The address ranges that this host uses for other purposes. No new subnet may overlap them. */
+  | { readonly kind: 'host'; readonly rangesInUse: readonly RangeInUse[] }
   /**
    * A timer fired or the address usage of a subnet changed. The event carries the current usage of
    * all subnets.

@@ -2,6 +2,7 @@ import { expect, test } from 'vitest'
 import type { PortMapping } from '../../../src/model/attachment.ts'
 import type { Port } from '../../../src/model/port.ts'
 import { expandPortMappingsPerHostAddress } from '../../../src/overlay/policy/model.ts'
+import { restoreWildcardMappings } from '../../../src/overlay/recovery.ts'
 import { ip } from '../../l4lb/records.ts'
 import { attachment } from './facts.ts'
 
@@ -36,4 +37,17 @@ test('gives a contested host port to the first container and reports the second'
   )
   expect(new Set(maps.map(({ container }) => container.address))).toEqual(new Set(['9.1.1.2']))
   expect(problems.map(({ code }) => code)).toEqual(['PORT_TAKEN'])
+})
+
+test.each([
+  ['all addresses if it was on all of them', ['10.0.0.1', '127.0.0.1', '9.1.1.1'], true],
+  ['its one address', ['10.0.0.1'], false],
+  ['the gateway address alone', ['9.1.1.1'], false],
+  ['its two addresses', ['10.0.0.1', '127.0.0.1'], false],
+  ['the gateway and one other address', ['10.0.0.1', '9.1.1.1'], false],
+])('a port mapping that is recovered from the kernel applies to %s', (...row) => {
+  const [, addresses, isWildcard] = row
+  const found = addresses.map(mapping)
+  const attached = [{ address: ip('9.1.1.2'), prefixLength: 24, gateway: ip('9.1.1.1') }]
+  expect(restoreWildcardMappings(found, attached)).toEqual(isWildcard ? [mapping()] : found)
 })

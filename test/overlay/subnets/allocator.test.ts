@@ -4,7 +4,7 @@ import { describe, expect, test, vi } from 'vitest'
 import { createSeededRandom } from '../../../src/base/random.ts'
 import type { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
-import { formatCidr } from '../../../src/model/cidr.ts'
+import { type Cidr, formatCidr, type RangeInUse, subtractCidrs } from '../../../src/model/cidr.ts'
 import type { SubnetKey } from '../../../src/model/network.ts'
 import { OVERLAY_DEFAULTS } from '../../../src/overlay/config.ts'
 import { OverlayStorageRepairLog } from '../../../src/overlay/context.ts'
@@ -14,7 +14,7 @@ import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
 import type { PeerSubnetOrVtepAdvertisement } from '../../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
-import { DCOS, documentOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
+import { cidr, DCOS, documentOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 
 const HOUR_MS = 3_600_000
@@ -26,6 +26,7 @@ class Machine {
   readonly directory: string = testDirectory()
   readonly networks = tableOfNetworks([DCOS])
   readonly usage = new Table<SubnetKey, SubnetAddressUsage>()
+  readonly rangesInUse = new Table<string, RangeInUse>()
   readonly #index: number
   readonly #tree: MemoryTree
   readonly #clock: VirtualClock
@@ -73,6 +74,7 @@ class Machine {
       store: this.store,
       networks: this.networks,
       usage: this.usage,
+      rangesInUse: this.rangesInUse,
       boot: { id: `boot ${this.#boots}`, uptimeMs: () => this.#clock.nowMs() },
     })
     await this.#clock.advance(1000)
@@ -111,6 +113,26 @@ test('recovers from a wall clock jump of years with one lease renewal', async ()
     expect(allocation.isFresh()).toBe(true)
     expect([...allocation.ownSubnets.snapshot.rows.keys()]).toEqual(blocks)
   }
+  await machine.stop()
+})
+
+test('claims no subnet that its host uses, but keeps a subnet that it already has', async () => {
+  const machine = new Machine(0, new MemoryTree(), new VirtualClock())
+  const use = (kind: RangeInUse['kind'], ranges: readonly Cidr[]) =>
+    machine.rangesInUse.update(
+      ranges.map((each) => [formatCidr(each), { name: kind, kind, cidr: each }]),
+    )
+  const start = async () =>
+    [...(await machine.start()).ownSubnets.snapshot.rows.values()].map(({ subnets }) =>
+      subnets.map(formatCidr),
+    )
+  const free = cidr('9.7.7.0/24')
+  use('bridge', subtractCidrs(cidr('9.0.0.0/8'), [free]))
+  use('route', [cidr('9.0.0.0/8')]) // A route to the whole network is no conflict.
+  const expected = [['9.7.7.0/24', expect.any(String)]]
+  expect(await start()).toEqual(expected)
+  use('uplink', [free])
+  expect(await start()).toEqual(expected)
   await machine.stop()
 })
 

@@ -1,5 +1,6 @@
 /** Tests that daemons on a faulty host still serve traffic and report the problem. */
-import { cp, mkdir, readdir, rm } from 'node:fs/promises'
+import { existsSync } from 'node:fs'
+import { cp, mkdir, readdir, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, onTestFinished, type TestContext } from 'vitest'
 import type { DcosNetDnsRecord } from '../../../src/api/routes/dcos-compat.ts'
@@ -184,4 +185,28 @@ it('a daemon that cannot load its dataplane exits before it creates the overlay'
   await expect(cluster.startDaemon(host)).rejects.toThrow('BPF_LOAD_FAILED')
   expect(await readdir(sandbox.stateDirectory)).not.toContain('claims.db')
   expect(await host.run(['ip', 'link'])).not.toContain('vtep')
+})
+
+it('a daemon that cannot reach its attached BPF programs does not start with another dataplane', async (ctx) => {
+  for (const feature of ['root', 'ebpf', 'nftables'] as const) await requireFeature(ctx, feature)
+  const { sandbox, close } = await createSandbox(`p${process.pid.toString(36)}`)
+  onTestFinished(close)
+  const cluster = await Cluster.open({ sandbox, hosts: 1, backendsPerHost: 1, dataplane: 'ebpf' })
+  const host = cluster.host('h1')
+  const restart = async (...flags: string[]) => {
+    await host.killDaemon()
+    await cluster.startDaemon(host, { flags })
+  }
+  // As under `ip netns exec`, the pin directory is not on a BPF file system.
+  const withoutPins = ['--dataplane', 'nftables', '--bpf-pin-directory', '/sys/fs/no-bpf/navstar']
+  const record = join(host.statePath, 'bpf-attached.json')
+  await cluster.startDaemon(host)
+  await expect(restart(...withoutPins)).rejects.toThrow('BPF programs of an earlier daemon')
+
+  await restart('--dataplane', 'nftables')
+  await expect.poll(() => existsSync(record), { timeout: 60_000 }).toBe(false)
+  await restart(...withoutPins)
+
+  await writeFile(record, JSON.stringify({ boot: 'an earlier boot' }))
+  await restart(...withoutPins)
 })

@@ -18,7 +18,8 @@ import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
 import { isSameEndpoint } from '../../../model/endpoint.ts'
 import { parseServiceKey, type Service, serviceKeyOf } from '../../../model/vip.ts'
 import type { DrainingDataplane, ServiceKeyAndBackend } from '../dataplane.ts'
-import { createBackendSocketLookup } from './connections.ts'
+import { createBackendSocketLookup, type EbpfBackendConnectionTracker } from './connections.ts'
+import { SOCK_OPS_PROGRAM } from './ebpf.ts'
 import { LegacyBpfNat, type TcFilterDetachApi } from './legacy-nat.ts'
 import { BPF_MAP_LAYOUT_VERSION, type EbpfCgroupAndPinPaths } from './loader.ts'
 
@@ -60,6 +61,13 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
     // The maps of a retired dataplane are not updated, so its tc filters keep removed backends.
     for (const nat of await this.#legacyNats()) await nat.deleteUdpFlows()
     await handOverFlows(this.#paths, this.#successor.services())
+  }
+
+  async isCountingConnections(): Promise<boolean> {
+    const { pinDirectory } = this.#paths
+    if (!isTrackingTcp(pinDirectory)) return false
+    const backends = await withPinnedSocketMaps(pinDirectory, (sockets) => sockets.backends('tcp'))
+    return backends !== undefined && backends.length > 0
   }
 
   async retire(): Promise<boolean> {
@@ -151,6 +159,43 @@ async function handOverFlows(
     [parseServiceKey(key), ...(services.get(key)?.backends ?? [])].every(
       (each) => !isSameEndpoint(each, backend),
     )
+  await withPinnedSocketMaps(pinDirectory, async (sockets) => {
+    const targets = await sockets.findTargets(
+      'udp',
+      (await sockets.backends('udp')).filter(isStale),
+    )
+    if (targets.length > 0 && (await canDestroySockets()))
+      await destroySockets(cgroup, 'udp', targets)
+  })
+}
+
+/**
+ * Counts the open TCP connections that the socket hooks sent to each backend, also if the hooks
+ * have been retired since.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`
+ */
+export async function countSocketHookConnections(
+  pinDirectory: string,
+  backends: readonly ServiceKeyAndBackend[],
+): Promise<readonly number[]> {
+  const counts = isTrackingTcp(pinDirectory)
+    ? await withPinnedSocketMaps(pinDirectory, (sockets) => sockets.count(backends))
+    : undefined
+  if (counts !== undefined) return counts
+  const cause = 'the BPF programs on this host do not track TCP connections'
+  throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections', cause })
+}
+
+function isTrackingTcp(pinDirectory: string): boolean {
+  return existsSync(join(pinDirectory, BPF_MAP_LAYOUT_VERSION, `link-${SOCK_OPS_PROGRAM}`))
+}
+
+/** Calls `use` with the pinned maps that track sockets. Returns undefined if one is missing. */
+async function withPinnedSocketMaps<T>(
+  pinDirectory: string,
+  use: (sockets: EbpfBackendConnectionTracker) => Promise<T>,
+): Promise<T | undefined> {
   const maps: (BpfMap | undefined)[] = []
   try {
     for (const name of ['origins', 'flows', 'affinities', 'connections']) {
@@ -158,14 +203,8 @@ async function handOverFlows(
       maps.push(existsSync(pin) ? await openPinnedMap(pin) : undefined)
     }
     const [origins, flows, affinities, connections] = maps
-    if (!(origins && flows && affinities && connections)) return
-    const sockets = createBackendSocketLookup({ origins, flows, affinities, connections })
-    const targets = await sockets.findTargets(
-      'udp',
-      (await sockets.backends('udp')).filter(isStale),
-    )
-    if (targets.length > 0 && (await canDestroySockets()))
-      await destroySockets(cgroup, 'udp', targets)
+    if (!(origins && flows && affinities && connections)) return undefined
+    return await use(createBackendSocketLookup({ origins, flows, affinities, connections }))
   } finally {
     for (const map of maps) map?.close()
   }
