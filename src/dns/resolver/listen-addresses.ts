@@ -307,6 +307,13 @@ class AddressSync implements ReconcileTarget<AddressOperation> {
     return errors
   }
 
+  /** Makes one attempt to install the nftables table, and returns true if the kernel has it. */
+  async tryInstallTable(): Promise<boolean> {
+    await this.observe()
+    const errors = await this.apply(this.plan().filter(({ kind }) => kind === 'table'))
+    return errors.length === 0 && this.#table?.isIntact === true
+  }
+
   async audit(): Promise<boolean> {
     await this.observe()
     return this.plan().length === 0
@@ -420,12 +427,9 @@ export async function maintainResolverAddresses(
   const { clock, random, scope } = ctx
   const log = ctx.log.child('dns')
   const kernel = scope.own(await openNamespace(options.namespace, TABLE_NAME))
+  // A kernel can have nf_tables without the families or expressions that the redirection needs.
   const isRedirected =
-    options.sharesPort === true &&
-    (await kernel.nftables.generation().then(
-      () => true,
-      () => false,
-    ))
+    options.sharesPort === true && (await new AddressSync(kernel, options, true).tryInstallTable())
   const target = new AddressSync(kernel, options, isRedirected)
   const loop = createReconciler({ clock, random, log }, target, {
     audit: AUDIT,
