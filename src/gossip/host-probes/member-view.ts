@@ -268,8 +268,12 @@ export class MemberTableWithHostProbes {
   }
 
   #carryVerdict({ id, state, backendVerdicts, replicatedVersion }: Member, nowMs: number): void {
-    if (state !== 'dead' && backendVerdicts === undefined) return
-    const visibility = state === 'dead' ? 'suspect' : undefined
+    // A host can reboot before SWIM declares it dead.
+    const wasUnreachable =
+      state === 'dead' ||
+      (state === 'suspect' && this.reportsOn(id).some(({ report }) => !report.isReachable))
+    if (!wasUnreachable && backendVerdicts === undefined) return
+    const visibility = wasUnreachable ? 'suspect' : undefined
     const verdict = { visibility, ...(backendVerdicts && { backendVerdicts }) } as const
     const untilMs = nowMs + PEER_RESTART_GRACE_PERIOD_MS
     this.#carried.set(id, { ...verdict, version: replicatedVersion, untilMs })
@@ -291,14 +295,21 @@ export class MemberTableWithHostProbes {
     if (!sources.some((each) => each.has(id))) return member
     const reports = this.reportsOn(id)
     const {
-      visibility,
+      visibility: judged,
       state,
       backendVerdicts: current = [],
     } = this.daemonless.has(id) ? this.#judgeHost(member, reports) : this.#judgeAliveMember(member)
+    // A restarted daemon is often suspected again, and a first probe then finds its host alive.
+    const carried = this.#carried.get(id)
+    const visibility = state === 'unmanaged' ? (carried?.visibility ?? judged) : judged
     // If no peer responds at all, the fault is probably on this node, so treat dead hosts as merely
     // suspect. Removing their backends would terminate connections that might survive the fault.
     const limited = visibility === 'dead' && this.#wasIsolated ? 'suspect' : visibility
-    const backendVerdicts = new Map([...current, ...this.goneBackendsOf(member)])
+    const backendVerdicts = new Map([
+      ...(carried?.backendVerdicts ?? []),
+      ...current,
+      ...this.goneBackendsOf(member),
+    ])
     return {
       ...member,
       state,

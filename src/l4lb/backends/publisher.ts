@@ -133,6 +133,9 @@ export class BackendPublisher {
     if (problem !== undefined)
       publisher.#log.warn('failed to restore saved address claims', { error: problem })
     publisher.#problem = problem
+    // Peers trust a restarted node's backends as soon as it publishes any record, so the first
+    // publication must already replace the old backends.
+    publisher.#flush()
     ctx.scope.own(publisher)
     ctx.scope.run((signal) => publisher.#run(signal))
     ctx.scope.run((signal) => publisher.#runSaver(signal))

@@ -88,6 +88,18 @@ describe('a host whose daemon is down', () => {
     expect(verdict(cluster)).toBe('alive shown')
   })
 
+  test('is also avoided after a reboot that ends before it is declared dead', async () => {
+    const cluster = await openCluster()
+    cluster.isHostUp = (_, host) => host !== 3
+    cluster.setSwim(3, { state: 'suspect' })
+    await cluster.clock.advance(2000)
+    cluster.isHostUp = () => true
+    cluster.setSwim(3, { state: 'alive', incarnation: 100 })
+    expect(verdict(cluster)).toBe('alive suspect')
+    cluster.setSwim(3, { replicatedVersion: 2 })
+    expect(verdict(cluster)).toBe('alive shown')
+  })
+
   test('stays in use on a node that reaches it when both of its probers cannot', async () => {
     const cluster = await openCluster()
     await loseDaemon(cluster)
