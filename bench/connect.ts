@@ -3,8 +3,8 @@
  * transfer.
  *
  * Each path has its own backend port. With a shared port, connections that the backend still tracks
- * would stall those of another path. Each path also has its own namespace, because the eBPF
- * dataplane's link programs see packets that were already translated at the socket.
+ * would stall those of another path. Each path also has its own namespace, so that one path's
+ * nftables rules and conntrack do not slow down another.
  */
 
 import type { Dataplane } from '../src/l4lb/dataplane/dataplane.ts'
