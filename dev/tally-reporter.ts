@@ -85,5 +85,7 @@ function failureOf(test: TestCase): Failure[] {
 /** Summarises a message in one line. If it contains nested test output, uses the first failure. */
 function summarizeMessage(message = ''): string {
   const lines = message.split('\n').filter((line) => line.trim() !== '')
-  return (lines.find((line) => line.includes(' FAIL ')) ?? lines[0] ?? '').trim().slice(0, 300)
+  // A line that ends with a colon introduces the cause, such as the output of a failed command.
+  const opening = lines[0]?.endsWith(':') ? lines.slice(0, 4).join(' ') : lines[0]
+  return (lines.find((line) => line.includes(' FAIL ')) ?? opening ?? '').trim().slice(0, 500)
 }

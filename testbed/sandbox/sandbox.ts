@@ -29,7 +29,9 @@ export async function createSandbox(id: string): Promise<OwnedSandbox> {
     swept,
     close: async () => {
       await cleanUp(sandbox)
-      reaper.stdin.end()
+      // The reaper must not clean up again, because the next sandbox may have the same id.
+      reaper.kill('SIGKILL')
+      reaper.stdin.destroy()
     },
   }
 }

@@ -64,10 +64,12 @@ test.for(FAMILIES)('isolation refuses an IPv%i VIP client behind a bridge', asyn
 
 test('a host does not become a router, and keeps accepting router advertisements', async () => {
   // The container `twin` gets a second link, and acts as a machine on the public side of h1.
+  // Without `arp_ignore`, the veth below the macvlan link would compete for its traffic.
   const twin = basename(fixture().places.namespace('twin'))
   await runAt(
     'h1',
     `ip link add wire type veth peer name pub0 netns ${twin}; ip link set wire up
+    echo 1 > ipv4/conf/wire/arp_ignore
     ip link add pub link wire up type macvlan
     ip address add 192.0.2.1/24 dev pub; ip address add 2001:db8::1/64 dev pub nodad`,
   )
