@@ -4,6 +4,7 @@
  *
  * **Source:** `Documentation/networking/proc_net_tcp.rst`
  */
+import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
 import { open } from 'node:fs/promises'
@@ -34,6 +35,23 @@ export async function findListeners(protocol: Protocol, port: number): Promise<L
 export async function findTcpClients(serverPort: number): Promise<LocalSocket[]> {
   const sockets = await readSockets('tcp', 'established')
   return sockets.filter(({ remotePort }) => remotePort === serverPort)
+}
+
+/**
+ * Returns true if a BPF program changes the destination port when this process connects a UDP socket
+ * to the address. No packet is sent. Unlike `getpeername()`, procfs shows the real destination.
+ */
+export async function isUdpConnectRedirected(address: Ip, port: number): Promise<boolean> {
+  await using socket = createSocket(isIpv4(address) ? 'udp4' : 'udp6')
+  socket.connect(port, address)
+  try {
+    await once(socket, 'connect')
+  } catch {
+    return false // There is no route to the address, so it was not replaced with a local one.
+  }
+  const own = socket.address().port
+  const sockets = (await readSockets('udp', 'established')).filter((each) => each.port === own)
+  return sockets.length > 0 && sockets.every(({ remotePort }) => remotePort !== port)
 }
 
 async function readSockets(protocol: Protocol, state: keyof typeof STATES): Promise<LocalSocket[]> {

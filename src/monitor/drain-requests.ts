@@ -58,14 +58,15 @@ const MAX_REQUESTER_LENGTH = 60
 /**
  * Registers the handlers of two orders. `drain` drains or undrains this node or one of its backends.
  * `guarded-drain` drains any host or backend, after checking that no service would lose its last
- * working backend.
+ * working backend. That check uses the request `own-addresses`.
  */
 export function registerDrainRpcHandlers(
   monitor: ClusterMonitor,
-  drains: Pick<DrainedBackendStore, 'set'>,
+  drains: Pick<DrainedBackendStore, 'set' | 'listOwnListedAddresses'>,
 ): void {
   const guarded = new SequentialAsyncTaskQueue()
   const { orders } = monitor.peers
+  monitor.handle('own-addresses', () => drains.listOwnListedAddresses())
   orders.handle('drain', ({ target, isDrained, requester }, origin) =>
     drains.set(
       toSanitizedText(target) ?? '',
@@ -197,9 +198,29 @@ async function drainGuarded(
   if (!monitor.peers.records.snapshot.isComplete)
     throw new NavstarError('NOT_READY', { attempt: `drain ${target}` })
   const resolved = resolveTarget(monitor, target)
-  assertNoOutage(monitor, target, resolved.isTarget)
+  assertNoOutage(monitor, target, await excludeOtherMachines(monitor, resolved))
   const requester = origin.node === monitor.peers.self ? undefined : formatOrderOrigin(origin)
   await sendDrain(monitor, resolved, true, requester)
+}
+
+/**
+ * Narrows `isTarget` to the backends that a drain really affects. Only a host itself knows whether
+ * a backend in its services file is at one of its secondary addresses or on another machine. If it
+ * does not answer, like the previous version, all such backends count as its own.
+ */
+async function excludeOtherMachines(
+  monitor: ClusterMonitor,
+  { nodes: [node], target, isTarget }: ResolvedTarget,
+): Promise<ResolvedTarget['isTarget']> {
+  const isUnclear = (record: BackendRecord) =>
+    isExternalBackend(record) && monitor.inventory.nodeRunning(record) === undefined
+  if (node === undefined || target !== WHOLE_HOST_DRAIN_TARGET) return isTarget
+  if (!listExternalBackends(monitor).some((each) => isTarget(each) && isUnclear(each)))
+    return isTarget
+  const answer = await monitor.call(node, { kind: 'own-addresses' }).catch(() => undefined)
+  if (!Array.isArray(answer)) return isTarget
+  const own = new Set<unknown>(answer)
+  return (record) => isTarget(record) && (!isUnclear(record) || own.has(record.address))
 }
 
 async function sendDrain(

@@ -186,6 +186,15 @@ export class DrainedBackendStore {
     return this.#drains.has(WHOLE_HOST_DRAIN_TARGET)
   }
 
+  /** Lists this host's addresses among those of the backends that its services file names. */
+  listOwnListedAddresses(): Ip[] {
+    const isLocalAddress = this.#readLocalAddressTest()
+    const own = [...this.#input.snapshot.rows.values()].filter(
+      (record) => isExternalBackend(record) && isLocalAddress(record.address, record.nodeIp),
+    )
+    return [...new Set(own.map(({ address }) => address))]
+  }
+
   /** Drains the backends that the services file lists at the address of a drained peer. */
   followPeerDrains({ self, members, records }: PeerTables): void {
     const drained = new Set<NodeId>()

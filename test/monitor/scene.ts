@@ -87,7 +87,10 @@ export class Scene {
         },
       },
     )
-    registerDrainRpcHandlers(this.monitor, { set: async () => {} })
+    registerDrainRpcHandlers(this.monitor, {
+      listOwnListedAddresses: () => [],
+      set: async () => {},
+    })
   }
 
   /** Completes the initial sync. Earlier changes count as predating the daemon. */

@@ -25,11 +25,11 @@ enum { ADDRESS_FAMILY_IPV4 = 2, ADDRESS_FAMILY_IPV6 = 10 };
 
 enum { CALLBACK_FLAGS = BPF_SOCK_OPS_STATE_CB_FLAG | BPF_SOCK_OPS_RETRANS_CB_FLAG };
 
-static __always_inline struct endpoint remote_endpoint(const struct bpf_sock_ops *context)
+static __always_inline struct endpoint remote_endpoint(const volatile struct bpf_sock_ops *context)
 {
 	/*
-	 * Read the IPv4 address even for an IPv6 socket. The BPF verifier rejects code in which an
-	 * IPv4 branch and an IPv6 branch share a computed pointer into the program's context.
+	 * The pointer is volatile, and both addresses are always read. The BPF verifier rejects code in
+	 * which an IPv4 branch and an IPv6 branch share a computed pointer into the program's context.
 	 */
 	__u32 address4_be = context->remote_ip4;
 	struct endpoint remote = {
@@ -77,44 +77,35 @@ static __always_inline void wake_user_space(void)
 static __always_inline void on_connect(struct bpf_sock_ops *context)
 {
 	__u64 cookie = bpf_get_socket_cookie(context);
-	struct origin_key key = { .cookie = cookie, .backend = remote_endpoint(context) };
-	const struct endpoint *origin = bpf_map_lookup_elem(&origins, &key);
+	struct connection *connection = bpf_map_lookup_elem(&connections, &cookie);
 
-	if (!origin)
-		return; /* The destination was not a VIP. */
+	if (!connection)
+		return; /* The destination was not a VIP, or the map is full. */
 
-	struct connection connection = {
-		.member = {
-			.vip = {
-				.address_be = { origin->address_be[0], origin->address_be[1],
-						origin->address_be[2], origin->address_be[3] },
-				.port_be = origin->port_be,
-				.protocol = IPPROTO_TCP,
-			},
-			.backend = key.backend,
-		},
-		.started_ns = bpf_ktime_get_ns(),
-	};
-	struct measure *measure = get_or_create_counters(&connection.member);
+	struct endpoint remote = remote_endpoint(context);
+
+	/* An entry for another peer remains from an earlier connect() that failed before its SYN. */
+	if (!is_same_endpoint(&connection->member.backend, &remote) ||
+	    bpf_sock_ops_cb_flags_set(context, context->bpf_sock_ops_cb_flags | CALLBACK_FLAGS)) {
+		bpf_map_delete_elem(&connections, &cookie);
+		return;
+	}
+	connection->started_ns = bpf_ktime_get_ns();
+
+	struct measure *measure = get_or_create_counters(&connection->member);
 
 	if (!measure)
 		return;
 	add(&measure->connections, 1);
-	connection.created_ns = measure->created_ns;
-	if (bpf_map_update_elem(&connections, &cookie, &connection, BPF_NOEXIST))
-		return; /* The `connections` map is full, so the connection is not tracked. */
-	if (bpf_sock_ops_cb_flags_set(context, context->bpf_sock_ops_cb_flags | CALLBACK_FLAGS)) {
-		bpf_map_delete_elem(&connections, &cookie);
-		return;
-	}
+	connection->created_ns = measure->created_ns;
 	if (measure->pending == 0) {
 		/*
 		 * This is the backend's only unfinished TCP handshake. Save its start time in `cost_at_ns`. That
 		 * field is also the timestamp of the backend's latency estimate, which decays over time, so bring
 		 * the estimate up to date first.
 		 */
-		measure->cost_ns = decayed_cost(measure, connection.started_ns);
-		measure->cost_at_ns = connection.started_ns;
+		measure->cost_ns = decayed_cost(measure, connection->started_ns);
+		measure->cost_at_ns = connection->started_ns;
 	}
 	add(&measure->active, 1);
 	add(&measure->pending, 1);
@@ -182,7 +173,8 @@ static __always_inline void delete_connection(__u64 cookie, const struct connect
 {
 	struct origin_key origin = { .cookie = cookie, .backend = connection->member.backend };
 
-	bpf_map_delete_elem(&origins, &origin);
+	if (connection->member.vip.protocol == IPPROTO_UDP)
+		bpf_map_delete_elem(&origins, &origin);
 	bpf_map_delete_elem(&connections, &cookie);
 }
 

@@ -36,6 +36,9 @@
  */
 const volatile __u32 has_set_retval = 0;
 
+/* 0 if the daemon leaves out the sock_ops program, because the kernel lacks it. Set at load time. */
+const volatile __u32 has_sock_ops = 1;
+
 enum { REJECT = 0, PROCEED = 1 };
 
 static __always_inline int is_balanced(const struct bpf_sock_addr *context)
@@ -107,12 +110,16 @@ static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *con
 		return verdict;
 	else
 		count(TRANSLATED);
-	save_origin(cookie, &chosen->backend, destination);
-	if (is_udp) {
-		bpf_map_update_elem(&connections, &cookie, &connection, BPF_ANY);
-		if (verdict == TRANSLATE)
-			count_flow(chosen);
-	}
+
+	/* Without the sock_ops program, nothing would delete the entry of a TCP connection. */
+	int is_recorded = (is_udp || has_sock_ops) &&
+			  !bpf_map_update_elem(&connections, &cookie, &connection, BPF_ANY);
+
+	/* A TCP socket has only one peer, which its entry in `connections` already shows. */
+	if (is_udp || !is_recorded)
+		save_origin(cookie, &chosen->backend, destination);
+	if (is_udp && verdict == TRANSLATE)
+		count_flow(chosen);
 	*destination = chosen->backend;
 	return TRANSLATE;
 }
@@ -299,19 +306,22 @@ int getpeername6(struct bpf_sock_addr *context)
 }
 
 /*
- * Deletes the map entries of a UDP socket when it is closed. A TCP connection can outlive its
- * socket, so the sock_ops program deletes the entries for TCP.
+ * Deletes the map entries of a UDP socket when it is closed, and those of a TCP socket that has not
+ * sent its SYN. A TCP connection can outlive its socket, so the sock_ops program deletes its entry.
  */
 SEC("cgroup/sock_release")
 int sock_release(struct bpf_sock *socket)
 {
-	if (socket->protocol != IPPROTO_UDP)
+	int is_unconnected_tcp = socket->protocol == IPPROTO_TCP &&
+				 (socket->state == BPF_TCP_CLOSE || socket->state == BPF_TCP_SYN_SENT);
+
+	if (socket->protocol != IPPROTO_UDP && !is_unconnected_tcp)
 		return PROCEED;
 
 	__u64 cookie = bpf_get_socket_cookie(socket);
 	const struct connection *connection = bpf_map_lookup_elem(&connections, &cookie);
 
-	if (connection)
+	if (connection && !connection->started_ns)
 		delete_connection(cookie, connection);
 	return PROCEED;
 }

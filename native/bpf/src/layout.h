@@ -127,7 +127,7 @@ _Static_assert(sizeof(struct measure) == 304, "measures: value");
  */
 struct connection {
 	struct member_key member; /*  0 */
-	__u64 started_ns;	  /* 40: time of the SYN */
+	__u64 started_ns;	  /* 40: time of the SYN; 0 until it is sent */
 	__u64 created_ns;	  /* 48: creation time of the backend's counters */
 };
 _Static_assert(sizeof(struct connection) == 56, "connections: value");

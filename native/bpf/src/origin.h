@@ -64,8 +64,8 @@ static __always_inline int reverse_translate(struct bpf_sock_addr *context, stru
 	}
 
 	/*
-	 * The `origins` map, which stores the VIP that a socket addressed, is an LRU map and may
-	 * have evicted a long-idle socket. Fall back to the `connections` map, which never evicts.
+	 * TCP sockets are recorded only in `connections`. That map also never evicts an idle UDP
+	 * socket, as the LRU map `origins` may.
 	 */
 	const struct connection *connection = bpf_map_lookup_elem(&connections, &key.cookie);
 

@@ -67,9 +67,10 @@ pub(crate) fn is_local(mut address: SocketAddr) -> bool {
 }
 
 /// Unbound UDP sockets with large receive buffers. A buffer above `net.core.rmem_max` requires
-/// `CAP_NET_ADMIN`, so the server creates these sockets before it drops that capability.
-#[derive(Default)]
-pub struct SpareUdpSockets(Mutex<Vec<(AddressFamily, OwnedFd)>>);
+/// `CAP_NET_ADMIN`, so the server creates these sockets before it drops that capability. A standby
+/// process never has the capability, and inherits them instead. Clones share the sockets.
+#[derive(Clone, Default)]
+pub struct SpareUdpSockets(Arc<Mutex<Vec<(AddressFamily, OwnedFd)>>>);
 
 impl SpareUdpSockets {
     /// Creates the sockets. The result is empty if this process lacks `CAP_NET_ADMIN`.
@@ -81,7 +82,29 @@ impl SpareUdpSockets {
             setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER_BYTES).ok()?;
             Some((family, socket))
         });
-        Self(Mutex::new(sockets.collect()))
+        Self(Arc::new(Mutex::new(sockets.collect())))
+    }
+
+    /// Takes over the inherited sockets that the previous server has not bound.
+    pub fn adopt(&self, inherited: &mut InheritedSockets) {
+        let mut spares = self.0.lock();
+        for (name, socket) in std::mem::take(&mut inherited.udp) {
+            match socket.local_addr() {
+                Ok(address) if address.port() == 0 => {
+                    spares.push((family_of(address), socket.into()));
+                }
+                _ => drop(inherited.udp.insert(name, socket)),
+            }
+        }
+    }
+
+    /// Returns copies of the sockets for a standby process, with names for `LISTEN_FDNAMES`.
+    pub(crate) fn duplicate(&self) -> std::io::Result<Vec<(String, OwnedFd)>> {
+        let spares = self.0.lock();
+        let numbered = spares.iter().enumerate();
+        numbered
+            .map(|(index, (_, socket))| Ok((format!("spare-{index}"), socket.try_clone()?)))
+            .collect()
     }
 
     /// Returns a spare socket or, if none is left, a new one with the largest permitted buffer.
@@ -326,12 +349,16 @@ fn open_both(
     Err(failure.unwrap_or_else(|| std::io::ErrorKind::AddrInUse.into()))
 }
 
-fn open(kind: SockType, address: SocketAddr, spares: &SpareUdpSockets) -> std::io::Result<OwnedFd> {
-    let family = if address.is_ipv4() {
+fn family_of(address: SocketAddr) -> AddressFamily {
+    if address.is_ipv4() {
         AddressFamily::Inet
     } else {
         AddressFamily::Inet6
-    };
+    }
+}
+
+fn open(kind: SockType, address: SocketAddr, spares: &SpareUdpSockets) -> std::io::Result<OwnedFd> {
+    let family = family_of(address);
     let socket = if kind == SockType::Datagram {
         spares.take(family)?
     } else {

@@ -109,8 +109,9 @@ fn serve(directory: &Path, is_standby: bool) -> std::io::Result<()> {
     drop_capabilities_except(CAP_NET_BIND_SERVICE)
         .map_err(|errno| std::io::Error::from_raw_os_error(errno.0))?;
     let _lock = lock_directory(is_standby)?;
-    let inherited =
+    let mut inherited =
         InheritedSockets::from_environment(&std::env::var("LISTEN_FDNAMES").unwrap_or_default());
+    spare_sockets.adopt(&mut inherited);
     let handoff = if std::env::var_os("NOTIFY_SOCKET").is_some() {
         RestartSocketHandoff::Systemd
     } else {
@@ -118,6 +119,7 @@ fn serve(directory: &Path, is_standby: bool) -> std::io::Result<()> {
         RestartSocketHandoff::standby(
             program,
             vec!["--directory".to_owned(), directory.display().to_string()],
+            spare_sockets.clone(),
         )
     };
     // Every upstream query uses its own socket, so raise the descriptor limit.

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use sd_notify::{NotifyState, notify, notify_with_fds};
 use serde_json::json;
 
-use crate::listeners::TcpUdpListenSockets;
+use crate::listeners::{SpareUdpSockets, TcpUdpListenSockets};
 use crate::log;
 
 /// The first file descriptor number of inherited sockets (`SD_LISTEN_FDS_START`).
@@ -48,6 +48,8 @@ pub enum RestartSocketHandoff {
         /// The listening sockets to pass to the next server process, keyed by
         /// [`format_socket_fd_name`].
         sockets: Mutex<BTreeMap<String, OwnedFd>>,
+        /// The unbound sockets from which the next server process creates further listeners.
+        spares: SpareUdpSockets,
         /// The running standby child process, which replaces this DNS server if it dies.
         child: Mutex<Option<Child>>,
     },
@@ -68,11 +70,12 @@ impl RestartSocketHandoff {
     /// Selects a standby child process, rather than systemd, to keep the listening sockets open
     /// across a restart. The child is started by the first call of [`Self::store`].
     #[must_use]
-    pub fn standby(program: PathBuf, arguments: Vec<String>) -> Self {
+    pub fn standby(program: PathBuf, arguments: Vec<String>, spares: SpareUdpSockets) -> Self {
         Self::Standby {
             program,
             arguments,
             sockets: Mutex::default(),
+            spares,
             child: Mutex::default(),
         }
     }
@@ -120,20 +123,27 @@ impl RestartSocketHandoff {
             program,
             arguments,
             sockets,
+            spares,
             child,
         } = self
         else {
             return Ok(());
         };
         let sockets = sockets.lock();
+        let spares = spares.duplicate()?;
+        let all = || {
+            sockets
+                .iter()
+                .chain(spares.iter().map(|(name, socket)| (name, socket)))
+        };
         let mut mappings = Vec::new();
-        for (child_fd, socket) in (FIRST_FD..).zip(sockets.values()) {
+        for (child_fd, (_, socket)) in (FIRST_FD..).zip(all()) {
             mappings.push(FdMapping {
                 parent_fd: socket.try_clone()?,
                 child_fd,
             });
         }
-        let names: Vec<&str> = sockets.keys().map(String::as_str).collect();
+        let names: Vec<&str> = all().map(|(name, _)| name.as_str()).collect();
         // Without capabilities, this process cannot reach a program in another user's private
         // directory by its path.
         let is_hidden = program

@@ -59,6 +59,8 @@ export interface AcceleratedDataplaneOptions {
 const COLLISION_RETENTION_MS = 3_600_000
 /** Kernel state that is no longer needed is removed in every eighth audit, about every 5 s. */
 const AUDITS_PER_CLEANUP = 8
+/** About every 10 minutes. */
+const AUDITS_PER_CONNECTION_SWEEP = 1024
 /** The kernel reports changes to the table, so the table is audited less often than the maps. */
 const AUDITS_PER_TABLE_AUDIT = 16
 
@@ -346,6 +348,10 @@ export class AcceleratedDataplane implements Dataplane {
     await this.#exchangeFallThroughState()
     if (count % AUDITS_PER_CLEANUP === 0)
       await this.#attempt('remove unused kernel state', () => this.#cleanUp())
+    if ((count + 1) % AUDITS_PER_CONNECTION_SWEEP === 0)
+      await this.#attempt('sweep failed connections', () =>
+        this.#hooks.deleteAbandonedConnections(),
+      )
     if (count % AUDITS_PER_TABLE_AUDIT !== 0) return true
     // A failed switch to nftables leaves a table behind, which must not serve outdated backends.
     if (this.#table === undefined && !this.#tableProblem && (await this.#host.hasTable()))

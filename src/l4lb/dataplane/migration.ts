@@ -6,7 +6,7 @@
  * DrainingDataplaneCleaner} stops the replaced dataplane from taking new connections. It removes
  * that dataplane's kernel state after an hour, or later if open connections still need it.
  */
-import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
+import { AsyncWakeupSignal, type Clock, pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -28,6 +28,8 @@ import {
 } from './open.ts'
 import type { StartupDataplaneSelection } from './select.ts'
 import type { SwitchableDataplane } from './switch.ts'
+
+const SERVICES_TIMEOUT_MS = 5000
 
 type SwitcherContext = Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope' | 'state'>
 
@@ -207,6 +209,15 @@ export class DataplaneSwitcher {
     }
   }
 
+  /** Gives a daemon that has just started some time to learn all services, which a switch needs. */
+  async #waitForServices(): Promise<void> {
+    const { clock, scope } = this.#ctx
+    const { services } = this.#dependencies.balancer
+    const endMs = clock.nowMs() + SERVICES_TIMEOUT_MS
+    const isDue = () => services.snapshot.isComplete || clock.nowMs() >= endMs
+    if (!isDue()) await pollUntil(isDue, { clock, periodMs: 100, signal: scope.signal })
+  }
+
   /**
    * Opens the dataplane `kind` and makes it active. The previous dataplane stops taking new
    * connections.
@@ -220,6 +231,7 @@ export class DataplaneSwitcher {
       scope: { signal },
     } = this.#ctx
     const before = dataplane.kind
+    await this.#waitForServices()
     const next = await openDataplane(kind, { options: this.#options, nodeIp, log }).catch(
       (cause: unknown) => {
         throw new NavstarError('DATAPLANE_SWITCH_FAILED', {

@@ -8,7 +8,9 @@ import { join } from 'node:path'
 import * as v from 'valibot'
 import { NavstarError } from '../../base/errors.ts'
 import { readStateFile, replaceFile, replaceFileSync } from '../../base/files.ts'
+import { isUdpConnectRedirected } from '../../kernel/listeners.ts'
 import { findBpfMount } from '../../kernel/procfs.ts'
+import { lastAddressOf } from '../../model/cidr.ts'
 import type { L4lbOptions } from '../config.ts'
 import type { DataplaneKind } from './dataplane.ts'
 import { listBpfPinVersionDirectories } from './ebpf/retire.ts'
@@ -86,11 +88,13 @@ export class OperatorSelectedDataplaneFile {
   }
 }
 
+const DISCARD_PORT = 9
+
 const attachedProgramsSchema = v.object({ boot: v.string() })
 
 /**
- * Records that BPF programs balance connections during this boot. A daemon finds the programs only
- * by their pins, so without this file it could not tell hidden programs from absent ones.
+ * Records that BPF programs balance connections during this boot. A daemon finds the programs by
+ * their pins, and this file lets it tell hidden programs from absent ones.
  */
 class AttachedBpfProgramsFile {
   readonly name = 'bpf-attached.json'
@@ -114,22 +118,36 @@ class AttachedBpfProgramsFile {
    */
   async assertReachable(
     { choice, probes }: Pick<StartupDataplaneSelection, 'choice' | 'probes'>,
-    { pinDirectory }: L4lbOptions,
+    { pinDirectory, ranges }: L4lbOptions,
   ): Promise<void> {
-    const file = await readStateFile(this.#path, attachedProgramsSchema)
-    if (choice.kind === 'ebpf' || file.kind !== 'valid' || file.value.boot !== readBootId()) return
+    if (choice.kind === 'ebpf') return
     const mount = await findBpfMount()
     let obstacle = probes.find(({ kind, isUsable }) => kind === 'ebpf' && !isUsable)?.reason
     if (mount === undefined || !pinDirectory.startsWith(`${mount}/`))
       obstacle = `${pinDirectory} is not on a BPF file system`
     else if ((await listBpfPinVersionDirectories(pinDirectory)).length === 0) return
     if (obstacle === undefined) return
+    const file = await readStateFile(this.#path, attachedProgramsSchema)
+    const isRecorded = file.kind === 'valid' && file.value.boot === readBootId()
+    if (!isRecorded && !(await areOwnSocketsTranslated(ranges))) return
     throw new NavstarError('DATAPLANE_UNAVAILABLE', {
       attempt: `replace dataplane ebpf with ${choice.kind}`,
       cause: `the BPF programs of an earlier daemon would keep serving outdated backends: ${obstacle}`,
       hint: `Start the daemon with its earlier mounts and privileges, for example with nsenter --net instead of ip netns exec. If the programs are gone, delete ${this.#path}.`,
     })
   }
+}
+
+/**
+ * Detects attached programs by their effect: they redirect unused addresses of the VIP ranges to a
+ * closed port. This needs no state file, but only finds programs whose cgroup contains the daemon.
+ */
+async function areOwnSocketsTranslated(ranges: L4lbOptions['ranges']): Promise<boolean> {
+  // The host may use one end of a range for another purpose, and the programs then ignore it.
+  for (const address of ranges.flatMap((range) => [range.base, lastAddressOf(range)])) {
+    if (await isUdpConnectRedirected(address, DISCARD_PORT)) return true
+  }
+  return false
 }
 
 /** **Source:** random(4) */

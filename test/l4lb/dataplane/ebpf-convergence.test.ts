@@ -74,6 +74,24 @@ describe('the ebpf dataplane on fake maps', () => {
     expect(dumps()).toEqual([4, 3, 3, 1])
   })
 
+  test('does not count a socket without a SYN, and deletes its entry in the second sweep', async () => {
+    const kernel = new FakeEbpf()
+    const dataplane = kernel.dataplane()
+    const { connections } = kernel.contents
+    const members = WEB.backends.map((backend) => ({ key: serviceKeyOf(WEB), backend }))
+    for (const [startedNs, { backend }] of members.entries()) {
+      const member = encodeVipBackendKey(encodeVipKey(WEB), backend)
+      const times = packUint32s([startedNs, 0, 0, 0])
+      connections.edit(packUint32s([startedNs, 7]), Buffer.concat([member, times]))
+    }
+    expect(await dataplane.openConnections(members)).toEqual([0, 1])
+    await dataplane.deleteAbandonedConnections()
+    expect(connections.entries.size).toBe(2)
+    await dataplane.deleteAbandonedConnections()
+    expect(connections.entries.size).toBe(1)
+    expect(await dataplane.openConnections(members)).toEqual([0, 1])
+  })
+
   test('deletes socket entries of backends removed while no daemon ran', async () => {
     const kernel = new FakeEbpf()
     const dataplane = kernel.dataplane()

@@ -96,6 +96,18 @@ describe('statistics of the ebpf dataplane', () => {
     expect(row).toMatchObject({ pendingConnections: 0, bytesToBackend: 0, bytesFromBackend: 0 })
   })
 
+  it('keep no entry of a socket whose connect() fails before its SYN', async () => {
+    const served = service('tcp', ['11.7.1.9', 80], [['203.0.113.9', 8080]])
+    await fixture().put(served)
+    const inside = `--net=${fixture().sandbox.namespacePath('c2')}`
+    await execCommand('nsenter', [inside, 'ip', 'route', 'add', 'unreachable', '203.0.113.9'])
+    const tally = await fixture().at('c2').visits(tcp('11.7.1.9', 80), 5)
+    expect(tally.errors).toEqual({ EHOSTUNREACH: 5 })
+    await expect
+      .poll(() => openConnections(fixture(), '11.7.1.9'), { timeout: WAIT_TIMEOUT_MS })
+      .toBe(0)
+  })
+
   it('count pending, retransmitted and timed-out connections', async () => {
     const namespace = `--net=${fixture().sandbox.namespacePath('remote')}`
     await execCommand('nsenter', [namespace, 'nft', SILENCE])

@@ -5,9 +5,11 @@ import { globSync, readFileSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
 import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
+import { execCommand } from '../../../src/base/exec.ts'
 import { spawnDnsServer } from '../../../src/dns/server/process.ts'
 import type { Ip } from '../../../src/model/ip.ts'
 import { DnsTestCluster } from '../../dns/zones/named-cluster.ts'
+import { requireFeature } from '../../feature.ts'
 import { ip, port, task } from '../../l4lb/records.ts'
 import { entriesOf, startNode, ZONE } from './running-node.ts'
 
@@ -208,6 +210,24 @@ test('every thread of the server and of its successor has only CAP_NET_BIND_SERV
     await expect.poll(() => threadCount(pid), { interval: 1 }).toBeLessThanOrEqual(1)
     expect(await resolver.resolve4(`web.${ZONE}`)).toEqual(['11.0.0.1'])
   }
+})
+
+test('an address that is added after a crash gets the full receive buffer', async (ctx) => {
+  await requireFeature(ctx, 'root')
+  const names = entriesOf({ web: ['11.0.0.1'] })
+  const { daemon, start, status, resolver } = await startNode(names)
+  for (let crash = 0; crash < 2; crash++) {
+    const { pid } = await status()
+    process.kill(pid, 'SIGKILL')
+    await expect.poll(() => threadCount(pid), { interval: 1 }).toBeLessThanOrEqual(1)
+    expect(await resolver.resolve4(`web.${ZONE}`)).toEqual(['11.0.0.1'])
+  }
+  await daemon.end()
+  await start(names, ['127.0.53.2:0'])
+  // The kernel doubles the requested 8 MiB.
+  await expect
+    .poll(() => execCommand('ss', ['-uanm', 'src', '127.0.53.2']))
+    .toContain(`,rb${16 << 20},`)
 })
 
 test('one client gets at most half of the TCP connections, even from many loopback addresses', async () => {

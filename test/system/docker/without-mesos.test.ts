@@ -30,14 +30,15 @@ async function openHosts() {
   const keys = join(sandbox.stateDirectory, 'keys.json')
   const services = join(sandbox.stateDirectory, 'services.yaml')
   await applyKeyRotationStep(keys, { kind: 'add' })
+  const clusterFlags = ['--cluster-id', 'blue', '--gossip-key-file', keys, '--gossip-seed', one.ip]
   const start = (host: ClusterHost) =>
     host.startDaemon(
       ...['--mesos', 'auto', '--services-file', services],
       ...(host === one ? ['--docker-host', join(directory, 'docker.sock')] : []),
-      ...['--cluster-id', 'blue', '--gossip-key-file', keys, '--gossip-seed', one.ip],
+      ...clusterFlags,
     )
   await Promise.all([one, two].map((host) => host.create().then(() => start(host))))
-  return { one, two, directory, services, start }
+  return { one, two, directory, services, start, clusterFlags }
 }
 
 /** Waits until the VIPs of a host are served with backends in these states. */
@@ -121,7 +122,8 @@ test('serves containers and file services on all hosts, in any order of starts a
 
 test('drains a listed backend with the host at its address, whichever hosts list it', async (ctx) => {
   for (const feature of ['root', 'ebpf', 'nftables'] as const) await requireFeature(ctx, feature)
-  const { one, two, services } = await openHosts()
+  const { one, two, services, clusterFlags } = await openHosts()
+  const drainFirst = navstarCommand('drain', one.ip, '--config', '/dev/null')
   const navstar = (...args: string[]) => two.run(navstarCommand(...args, '--config', '/dev/null'))
   const backends = [one.ip, two.ip, '192.168.77.1'].map((address) => `${address}:8080`)
   await writeFile(services, `services: [{ name: web, port: 80, backends: [${backends}] }]`)
@@ -142,4 +144,21 @@ test('drains a listed backend with the host at its address, whichever hosts list
   expect(await navstar('undrain', `${one.ip}:8080`)).toContain('was not drained')
   expect(await navstar('undrain', two.ip)).toContain('ended the drain')
   for (const host of [one, two]) await untilVips(host, 'web.services active,active,active')
+
+  // Only the first host lists the service, and only it knows its secondary address.
+  await two.killDaemon()
+  await two.startDaemon('--mesos', 'auto', ...clusterFlags)
+  await one.run(['ip', 'address', 'add', '192.168.77.2/32', 'dev', 'eth0'])
+  const list = async (address: string) => {
+    await writeFile(services, `services: [{ name: web, port: 80, backends: [${address}:8080] }]`)
+    await two.waitFor('/v1/navstar/vips', (text) => text.includes(`${address}:8080`))
+    await untilVips(two, 'web.services active')
+  }
+  await list('192.168.77.2')
+  await expect(two.run(['sh', '-c', '"$@" 2>&1', 'sh', ...drainFirst])).rejects.toThrow(
+    'DRAIN_REFUSED',
+  )
+  await list('192.168.77.3')
+  expect(await two.run(drainFirst)).toContain('is draining')
+  await untilVips(two, 'web.services active')
 })

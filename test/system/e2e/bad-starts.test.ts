@@ -1,6 +1,6 @@
 /** Tests that daemons on a faulty host still serve traffic and report the problem. */
 import { existsSync } from 'node:fs'
-import { cp, mkdir, readdir, rm, writeFile } from 'node:fs/promises'
+import { cp, mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, onTestFinished, type TestContext } from 'vitest'
 import type { DcosNetDnsRecord } from '../../../src/api/routes/dcos-compat.ts'
@@ -202,6 +202,10 @@ it('a daemon that cannot reach its attached BPF programs does not start with ano
   const record = join(host.statePath, 'bpf-attached.json')
   await cluster.startDaemon(host)
   await expect(restart(...withoutPins)).rejects.toThrow('BPF programs of an earlier daemon')
+  const recorded = await readFile(record)
+  await rm(record) // As after a lost state directory, or a daemon of the previous version.
+  await expect(restart(...withoutPins)).rejects.toThrow('BPF programs of an earlier daemon')
+  await writeFile(record, recorded)
 
   await restart('--dataplane', 'nftables')
   await expect.poll(() => existsSync(record), { timeout: 60_000 }).toBe(false)

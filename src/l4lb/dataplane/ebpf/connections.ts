@@ -54,6 +54,8 @@ export class EbpfConnectionTerminator {
   readonly #kernel: EbpfConnectionKernelApi
   readonly #log: Log
   readonly #serviceAt: (key: ServiceKey) => Service | undefined
+  /** The cookies that the last {@link deleteAbandoned} found without a SYN. */
+  #beforeSyn: ReadonlySet<string> = new Set()
 
   /** @param serviceAt looks up a service as it is currently programmed in the BPF maps */
   constructor(
@@ -82,6 +84,21 @@ export class EbpfConnectionTerminator {
     if (this.#kernel.features.tracksConnections) return this.#snapshot().count(backends)
     const cause = 'this kernel does not report TCP events to the ebpf dataplane'
     throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'count open connections', cause })
+  }
+
+  /**
+   * Deletes the entries of TCP sockets that have not sent a SYN since the previous call. They remain
+   * if `connect()` fails for a socket of the kernel, such as that of an NFS client, because the
+   * kernel runs no hook when it closes its own sockets.
+   */
+  async deleteAbandoned(): Promise<void> {
+    const { connections } = this.#kernel.maps
+    const keys = decodeEntries(await connections.dump(), CONNECTIONS)
+      .filter(isBeforeSyn)
+      .map(({ key }) => key)
+    const abandoned = keys.filter((key) => this.#beforeSyn.has(toBinaryString(key)))
+    this.#beforeSyn = new Set(keys.map(toBinaryString))
+    if (abandoned.length > 0) await connections.delete(Buffer.concat(abandoned))
   }
 
   /** Terminates all connections to the given backends. */
@@ -261,7 +278,9 @@ export function createBackendSocketLookup(
   }
   const readTranslated = async (protocol: Protocol) => {
     const entries = decodeEntries(await maps.connections.dump(), CONNECTIONS)
-    const own = entries.filter(({ memberKey }) => memberKey[18] === protocolToNumber(protocol))
+    const own = entries.filter(
+      (entry) => entry.memberKey[18] === protocolToNumber(protocol) && !isBeforeSyn(entry),
+    )
     // Unconnected UDP sockets, and UDP sockets that connected under an older navstar version, are
     // recorded only in the BPF map `origins`, so read that map too.
     if (protocol === 'tcp') return own
@@ -303,7 +322,13 @@ interface Entry {
    * identifier if the entry is from the session affinity map.
    */
   readonly key: Uint8Array
+  readonly value: Uint8Array
   readonly memberKey: Uint8Array
+}
+
+/** True for the entry in `connections` of a TCP socket that has not sent a SYN (`started_ns` is 0). */
+function isBeforeSyn({ memberKey, value }: Entry): boolean {
+  return memberKey[18] !== UDP && value.subarray(40, 48).every((byte) => byte === 0)
 }
 
 function memberKeyFromEntry(key: Uint8Array, value: Uint8Array): Uint8Array {
@@ -317,10 +342,8 @@ function decodeEntries({ keys, values }: BpfMapEntries, layout: MapLayout): Entr
   const { keySize, valueSize, toMemberKey } = layout
   return Array.from({ length: keys.length / keySize }, (_, index) => {
     const key = keys.subarray(index * keySize, (index + 1) * keySize)
-    return {
-      key,
-      memberKey: toMemberKey(key, values.subarray(index * valueSize, (index + 1) * valueSize)),
-    }
+    const value = values.subarray(index * valueSize, (index + 1) * valueSize)
+    return { key, value, memberKey: toMemberKey(key, value) }
   })
 }
 

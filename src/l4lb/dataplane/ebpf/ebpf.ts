@@ -188,6 +188,11 @@ export class EbpfDataplane implements Dataplane {
     return this.#connections.terminateStale(services)
   }
 
+  /** Deletes the map entries of sockets whose `connect()` failed long ago. It dumps a large map. */
+  deleteAbandonedConnections(): Promise<void> {
+    return this.#connections.deleteAbandoned()
+  }
+
   async audit(): Promise<boolean> {
     const { vips, slots, members, ranges } = this.#kernel.maps
     // Check all BPF maps concurrently, so that the addon's worker thread and the event loop each

@@ -87,6 +87,7 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
       pinDirectory: directory,
       constants: {
         has_set_retval: probed.has('bpf_set_retval') ? 1 : 0,
+        has_sock_ops: features.tracksConnections ? 1 : 0,
         client_by: clientBy(probed),
         host_namespace: (await readNamespaceCookie(namespace)) ?? 0,
         is_host_only: isHostOnly ? 1 : 0,
