@@ -19,7 +19,7 @@ import { showJoin } from './join.ts'
 import { showMasters } from './master-failover.ts'
 import { showOverlay } from './overlay.ts'
 import { showPartition } from './partition.ts'
-import { measureReach, reachDirectly } from './reachability.ts'
+import { measureReach, reachDirectly, showRoutedClient } from './reachability.ts'
 import { type CheckFailure, formatDuration, type ScenarioContext } from './scenario.ts'
 import { showTaskStartup } from './task-startup.ts'
 
@@ -82,7 +82,11 @@ async function show({ sandbox }: OwnedSandbox, options: RunOptions): Promise<boo
     ? ''
     : `\nSee the cluster in a browser: ${await relayUi(scenario.first)}\n`
   if (!isOnce) print(invitation)
-  const checks: CheckFailure[] = [await measureReach(scenario), await showTaskStartup(scenario)]
+  const checks: CheckFailure[] = [
+    await measureReach(scenario),
+    await showRoutedClient(scenario, sandbox),
+  ]
+  checks.push(await showTaskStartup(scenario))
   checks.push(...(await showOverlay(scenario)))
   if (isOnce) checks.push(...(await showFailures(scenario, signal)))
   const found = checks.filter((failure) => failure !== undefined)

@@ -1,7 +1,11 @@
 /** Demo scenario: every host reaches the backends on all hosts, directly and via the VIP. */
+import { mkdir } from 'node:fs/promises'
 import { BACKEND_PORT, type Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
+import { sendRequests } from '../host/host-process.ts'
 import { type LoadReport, mergeReports, percentile } from '../load/load-report.ts'
+import { ipIn } from '../network/ip-command.ts'
+import type { Sandbox } from '../sandbox/layout.ts'
 import { type CheckFailure, formatCounts, type ScenarioContext } from './scenario.ts'
 
 const NAME = 'web.marathon.l4lb.thisdcos.directory'
@@ -53,6 +57,23 @@ export async function measureReach(scenario: ScenarioContext): Promise<CheckFail
   if (wrong.length === 0) return undefined
   const failures = wrong.map(([from, report]) => `${from}: ${failureText(report)}`)
   return `MISSED: every request should be answered, and all hosts should answer; ${failures.join('; ')}`
+}
+
+/** Sends requests from a machine that runs no navstar and routes the VIP through the first host. */
+export async function showRoutedClient(
+  scenario: ScenarioContext,
+  { fabric, host }: Sandbox,
+): Promise<CheckFailure> {
+  const { cluster, first, url, print } = scenario
+  const machine = host('routed')
+  await mkdir(machine.cgroup, { recursive: true })
+  await ipIn(fabric, [`route add ${new URL(url).hostname} via ${first.ip}`])
+  const report = await sendRequests(machine, fabric, { count: OTHER_REQUESTS, urls: [url] })
+  const names = cluster.running.map(({ name }) => name)
+  const answers = formatCounts(names.map((name) => [name, answersOf(report.spread, name)]))
+  print(`a machine without navstar, with a route via ${first.name}, is answered by ${answers}`)
+  if (isSpread(report, names, OTHER_REQUESTS)) return undefined
+  return `MISSED: a routed client should reach all hosts; ${failureText(report)}`
 }
 
 function directUrls(host: ClusterHost): string[] {
