@@ -63,6 +63,20 @@ export async function runLoad(host: HostSandbox, load: Load): Promise<LoadResult
   return JSON.parse(await collectOutput(child)) as LoadResult
 }
 
+/**
+ * Starts a process that is both client and server, in the cgroup of the client's host. For each line
+ * of its input, it prints the CPU time per exchange.
+ *
+ * @param ends the client with the address to which it connects, and the server with its listen address
+ */
+export function startCostMeter(
+  host: HostSandbox,
+  ends: readonly { readonly namespace: string; readonly address: string }[],
+): ChildProcess {
+  const words = ends.flatMap(({ namespace, address }) => [`/run/netns/${namespace}`, address])
+  return spawnOnHost(host, [...onCore(0), PROGRAM, 'cost', ...words])
+}
+
 function onCore(core: number): string[] {
   return ['taskset', '-c', String(core % availableParallelism())]
 }

@@ -1,5 +1,6 @@
 /**
- * Benchmarks the overlay: the cost of programming peers compared with flannel, and VXLAN overhead.
+ * Benchmarks the overlay: the cost of programming peers compared with flannel, and the cost of
+ * traffic (`tunnel.ts`).
  */
 import { readFile } from 'node:fs/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -33,8 +34,7 @@ export async function measureOverlay(sandbox: BenchSandbox, settings: Settings):
     settings.say(`${size} other nodes`)
     rows.push(...(await measurePeers(size, sandbox, settings.repeats)))
   }
-  settings.say('traffic between two nodes')
-  return [...rows, ...(await measureTunnel(sandbox, settings))]
+  return [...(await measureTunnel(sandbox, settings)), ...rows]
 }
 
 async function measurePeers(size: number, sandbox: BenchSandbox, repeats: number): Promise<Row[]> {

@@ -92,7 +92,7 @@ export const CT_STATUS = {
 } as const
 
 /** Bits of `ct state` (NF_CT_STATE_…). **Source:** linux/netfilter/nf_conntrack_common.h */
-export const CT_STATE = { invalid: 0x1, established: 0x2, related: 0x4 } as const
+export const CT_STATE = { invalid: 0x1, established: 0x2, related: 0x4, untracked: 0x40 } as const
 
 /**
  * The nftables `reject` codes for ICMP "port unreachable" and "administratively prohibited". They
@@ -163,6 +163,48 @@ export function matchFamily(family: IpFamily): NftExpression[] {
   return [
     { expr: 'meta', key: 'nfproto', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: NFT_FAMILY_CONSTANTS[family].nfproto },
+  ]
+}
+
+/**
+ * Compares one to four aligned bytes of a header, after applying `mask`, before the rule has checked
+ * the packet's IP version or protocol. The kernel evaluates this test without a function call, unlike
+ * `meta`, `ct` and set lookups. It therefore comes first in rules that every packet passes, and the
+ * exact match follows it. A mask must have four bytes to be as cheap. `nft list` prints it as `@nh,…` or `@th,…`.
+ *
+ * **Source:** `nft_do_chain` in `net/netfilter/nf_tables_core.c`
+ */
+export function prefilterHeader(
+  base: 'network' | 'transport',
+  offset: number,
+  bytes: string,
+  mask?: string,
+): NftExpression[] {
+  const length = bytes.length / 2
+  const xor = '00'.repeat(length)
+  return [
+    { expr: 'payload', base, offset, length, dreg: R0 },
+    ...(mask === undefined ? [] : [{ expr: 'bitwise', sreg: R0, dreg: R0, mask, xor } as const]),
+    { expr: 'cmp', op: 'eq', sreg: R0, bytes },
+  ]
+}
+
+/**
+ * Matches if an address of the packet is in `range`. Most other packets fail a
+ * {@link prefilterHeader} on some bytes of the prefix.
+ */
+export function matchRareAddressRange(end: 'source' | 'destination', range: Cidr): NftExpression[] {
+  const family = familyOf(range.base)
+  const { saddrOffset, daddrOffset } = NFT_FAMILY_CONSTANTS[family]
+  const length = [4, 2, 1].find((bytes) => 8 * bytes <= range.prefixLength) ?? 0
+  const start = length === 4 ? 4 * Math.floor(range.prefixLength / 32) - 4 : 0
+  const offset = start + (end === 'source' ? saddrOffset : daddrOffset)
+  const bytes = addressToHex(range.base).slice(2 * start, 2 * (start + length))
+  return [
+    ...(length > 0 ? prefilterHeader('network', offset, bytes) : []),
+    ...matchFamily(family),
+    buildAddressLoadExpression(family, end),
+    ...matchAddressRange(range),
   ]
 }
 

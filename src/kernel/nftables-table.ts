@@ -4,8 +4,12 @@
  * {@link observeNftTable} reads the table and {@link diffNftTable} computes one transaction that
  * removes the difference. Set elements are updated individually. Any other difference recreates the
  * whole table, which is atomic because it happens in the same transaction.
+ *
+ * The chains of a table can depend on its set elements; see `nftables-specialize.ts`. The transaction
+ * that changes those elements then also rewrites the affected chains.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../base/entry-cache.ts'
 import { toCanonicalJson } from '../base/table.ts'
 import {
@@ -16,6 +20,7 @@ import {
   type NftTable,
 } from './nftables.ts'
 import type { NftChain } from './nftables-expr.ts'
+import { specializeNftChains } from './nftables-specialize.ts'
 
 /**
  * The elements of one nftables set or map, from key to value, both in hexadecimal. In a plain set
@@ -28,6 +33,8 @@ export interface NftTableDeclaration {
   readonly name: string
   readonly chains: readonly NftChain[]
   readonly sets: Readonly<Record<string, NftSetSpec>>
+  /** The sets for whose elements the chains are simplified. Only {@link diffNftTable} may change them. */
+  readonly specializedSets?: readonly string[]
 }
 
 /** The elements of each set, by set name. A set that is not listed is empty. */
@@ -37,8 +44,8 @@ export type NftElementsBySet = ReadonlyMap<string, NftSetContents>
 export interface ObservedNftTable {
   readonly exists: boolean
   /**
-   * True if the table's chains, rules and set types match the desired ones. If false, the set
-   * elements are not read and `elements` is empty.
+   * True if the table's chains, rules and set types match the desired ones. If false,
+   * `elements` is empty.
    */
   readonly isIntact: boolean
   readonly elements: NftElementsBySet
@@ -63,10 +70,22 @@ export async function observeNftTable(
   structure: NftTableDeclaration,
 ): Promise<ObservedNftTable> {
   const table = await nftables.table(structure.name)
-  if (table === undefined || table.isDormant || !isIntact(table, structure)) {
-    return { exists: table !== undefined, isIntact: false, elements: new Map() }
-  }
-  return { exists: true, isIntact: true, elements: await readNftSetElements(nftables, structure) }
+  const damaged = { exists: table !== undefined, isIntact: false, elements: new Map() }
+  if (table === undefined || table.isDormant || !hasSets(table, structure)) return damaged
+  const elements = await readNftSetElements(nftables, structure)
+  const isIntact = hasChains(table, selectChains(structure, elements))
+  return isIntact ? { exists: true, isIntact, elements } : damaged
+}
+
+function selectChains(
+  { chains, sets, specializedSets }: NftTableDeclaration,
+  elements: NftElementsBySet,
+): readonly NftChain[] {
+  if (specializedSets === undefined) return chains
+  const known = Object.entries(sets)
+    .filter(([name]) => specializedSets.includes(name))
+    .map(([name, spec]) => [name, { spec, elements: elements.get(name) ?? new Map() }] as const)
+  return specializeNftChains(chains, new Map(known))
 }
 
 /**
@@ -126,8 +145,41 @@ export function diffNftTable(
     operations: [
       ...bySet(stale).flatMap((each) => elementOperations('deleteElements', structure, each)),
       ...bySet(puts).flatMap((each) => elementOperations('addElements', structure, each)),
+      ...planChainChanges(
+        name,
+        selectChains(structure, observed.elements),
+        selectChains(structure, wanted),
+      ),
     ],
   }
+}
+
+/** Rewrites the chains that differ. A chain can be deleted only after the rules that refer to it. */
+function planChainChanges(
+  table: string,
+  before: readonly NftChain[],
+  after: readonly NftChain[],
+): NftOperation[] {
+  if (before === after) return []
+  const differing = (chains: readonly NftChain[], others: readonly NftChain[]) =>
+    chains.filter((chain) => !others.some((other) => isDeepStrictEqual(chain, other)))
+  const missing = (chains: readonly NftChain[], others: readonly NftChain[]) =>
+    chains.filter(({ name }) => others.every((other) => other.name !== name))
+  return [
+    ...differing(before, after).map(
+      ({ name: chain }) => ({ kind: 'flushChain', table, chain }) as const,
+    ),
+    ...missing(before, after).map(
+      ({ name: chain }) => ({ kind: 'deleteChain', table, chain }) as const,
+    ),
+    ...missing(after, before).map(
+      ({ name: chain, hook }) =>
+        ({ kind: 'addChain', table, chain, ...(hook && { hook }) }) as const,
+    ),
+    ...differing(after, before).flatMap(({ name: chain, rules }) =>
+      rules.map((expressions) => ({ kind: 'addRule', table, chain, expressions }) as const),
+    ),
+  ]
 }
 
 /** Returns the operations that add these elements. Elements that already exist are no error. */
@@ -146,11 +198,15 @@ function toEntries(elements: NftElementsBySet): readonly KernelOrDnsTableRow[] {
   )
 }
 
-function isIntact(table: NftTable, { chains, sets }: NftTableDeclaration): boolean {
-  const hasSets = Object.entries(sets).every(([name, spec]) => {
+function hasSets(table: NftTable, { sets }: NftTableDeclaration): boolean {
+  const hasAll = Object.entries(sets).every(([name, spec]) => {
     const found = table.sets.find((set) => set.name === name)
     return found !== undefined && formatSetType(found) === formatSetType(spec)
   })
+  return hasAll && table.sets.length === Object.keys(sets).length
+}
+
+function hasChains(table: NftTable, chains: readonly NftChain[]): boolean {
   const found = table.chains.map(({ name, hook }) => ({
     name,
     hook,
@@ -158,8 +214,7 @@ function isIntact(table: NftTable, { chains, sets }: NftTableDeclaration): boole
   }))
   const byName = (left: { name: string }, right: { name: string }) =>
     left.name < right.name ? -1 : 1
-  const isSame = toCanonicalJson(found.sort(byName)) === toCanonicalJson([...chains].sort(byName))
-  return hasSets && isSame && table.sets.length === Object.keys(sets).length
+  return toCanonicalJson(found.sort(byName)) === toCanonicalJson([...chains].sort(byName))
 }
 
 function formatSetType(spec: NftSetSpec): string {
@@ -173,7 +228,7 @@ function planRecreation(
   elements: NftElementsBySet,
   exists: boolean,
 ): NftOperation[] {
-  const { name: table, chains, sets } = structure
+  const { name: table, sets } = structure
   return [
     ...(exists ? [{ kind: 'deleteTable', table } as const] : []),
     { kind: 'addTable', table },
@@ -181,13 +236,7 @@ function planRecreation(
       ([set, setSpec]) => ({ kind: 'addSet', table, set, setSpec }) as const,
     ),
     ...planNftElementAdditions(structure, elements),
-    ...chains.map(
-      ({ name: chain, hook }) =>
-        ({ kind: 'addChain', table, chain, ...(hook && { hook }) }) as const,
-    ),
-    ...chains.flatMap(({ name: chain, rules }) =>
-      rules.map((expressions) => ({ kind: 'addRule', table, chain, expressions }) as const),
-    ),
+    ...planChainChanges(table, [], selectChains(structure, elements)),
   ]
 }
 

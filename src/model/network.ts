@@ -167,5 +167,8 @@ export interface NodeOverlayAllocation {
   readonly vtep?: Vtep
 }
 
+/** The UDP port of the tunnel for unencrypted networks, which is the same as in DC/OS. */
+export const PLAINTEXT_VXLAN_PORT = 64_000
+
 /** Matches the names of overlay bridges and VXLAN devices, both navstar's and those of DC/OS. */
 export const OVERLAY_LINK_NAME: RegExp = /^(m-|d-|vtep\d)/

@@ -77,10 +77,11 @@ test('routes containers to a node IP through the tunnel, unless that address is 
 })
 
 test.each([
-  [[], 0, [9999, 9999]],
-  [[10_000], 0, [9999, 9999]],
-  [[5270, 100], 0, [99, 99]],
-  [[1000], 32_765, [999, 32_765]],
+  [[], 0, [9999, 9999, 9998]],
+  [[10_000], 0, [9999, 9999, 9998]],
+  [[5270, 100], 0, [99, 99, 98]],
+  [[2], 0, [1, 1, undefined]],
+  [[1000], 32_765, [999, 32_765, undefined]],
 ])('host rules at %j and the local rule at %i give the priorities %j', (host, local, expected) => {
   const rules = [
     { family: 4, priority: local, table: 255 } as const,

@@ -20,6 +20,8 @@ export interface ClusterOptions {
   /** Defaults to one container per backend. */
   readonly containersPerHost?: number
   readonly dataplane: 'auto' | 'ebpf' | 'nftables' | 'ipvs'
+  /** The content of the networks file. Defaults to one open and one isolated network. */
+  readonly networks?: readonly object[]
   /** Aborting stops the creation of further hosts and backends. */
   readonly signal?: AbortSignal
 }
@@ -68,7 +70,7 @@ export class Cluster {
     const cluster = new Cluster(options, await startMesos(options.sandbox))
     await applyKeyRotationStep(cluster.#keyFile, { kind: 'add' })
     const networks = join(options.sandbox.stateDirectory, 'networks.json')
-    await writeFile(networks, JSON.stringify(NETWORKS))
+    await writeFile(networks, JSON.stringify(options.networks ?? NETWORKS))
     const numbers = Array.from({ length: options.hosts }, (_, index) => index + 1)
     await settleAll(numbers.map((number) => cluster.#addHost(number)))
     await cluster.#addRoutes()

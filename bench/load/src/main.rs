@@ -6,6 +6,8 @@
 //! navstar-load serve-slowly MICROSECONDS PORT           the same, one connection after the other
 //! navstar-load crr|connect|rr|bulk ADDRESS:PORT CLIENTS SECONDS
 //!                                                       prints one line of JSON
+//! navstar-load cost CLIENT_NETNS TARGET SERVER_NETNS LISTEN
+//!                                                       CPU time per exchange; see `cost.rs`
 //! ```
 //!
 //! The program uses only blocking threads. The benchmarks measure the network path, so its own
@@ -17,6 +19,7 @@
 )]
 
 mod client;
+mod cost;
 mod server;
 
 use std::io;
@@ -41,6 +44,10 @@ fn run(words: &[&str]) -> io::Result<()> {
     match words {
         ["serve", ports @ ..] => server::serve(ports),
         ["serve-slowly", microseconds, port] => server::serve_slowly(microseconds, port),
+        ["cost", client, target, server, listen] => {
+            let end = |namespace, address| cost::End { namespace, address };
+            cost::run(&end(client, target), &end(server, listen))
+        }
         [mode, target, clients, seconds] => {
             client::run(&client::Load::parse(mode, target, clients, seconds)?)
         }

@@ -39,6 +39,7 @@ import {
   matchAddressRange,
   matchFamily,
   matchInterfaceName,
+  matchRareAddressRange,
   matchTransportProtocol,
   type NftChain,
   type NftRule,
@@ -146,7 +147,7 @@ function buildNotrackChains(isRedirected: boolean): NftChain[] {
       (['source', 'destination'] as const).map((end): NftRule => {
         const isResponse = isRedirected && hook === 'output' && end === 'source'
         const rest = isResponse ? [gotoChain('responses')] : []
-        return [...matchRange(end, block), { expr: 'notrack' }, ...rest]
+        return [...matchRareAddressRange(end, block), { expr: 'notrack' }, ...rest]
       }),
     ),
   }))

@@ -4,7 +4,7 @@
  * The table `inet navstar-forwarding` drops new connections from one external link to another, or
  * into the tunnel, unless destination NAT has translated them. It exists only if navstar found
  * forwarding disabled, and it is also the record of that fact: it outlives the daemon, but not a
- * reboot. Packets from containers and tunnels cost one set lookup.
+ * reboot. Packets from containers and tunnels cost at most one set lookup.
  */
 import { buildUplinkElements, type HostLinks } from '../../kernel/container-links.ts'
 import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
@@ -79,6 +79,7 @@ const STRUCTURE: NftTableDeclaration = {
       keyType: concatNftTypes(interfaceName, interfaceName),
     },
   },
+  specializedSets: ['external'],
   chains: [
     {
       name: 'transit',

@@ -101,26 +101,50 @@ export const PORT_SECURITY_NFT_TABLE: NftTableDeclaration = {
     macs: defineSetByPort(8, NFT_DATA_TYPES.mac),
     addresses4: defineSetByPort(4, NFT_DATA_TYPES.ipv4),
     addresses6: defineSetByPort(16, NFT_DATA_TYPES.ipv6),
+    senders4: defineSenderSet(4, NFT_DATA_TYPES.ipv4),
+    senders6: defineSenderSet(16, NFT_DATA_TYPES.ipv6),
   },
   chains: [
     {
       name: 'prerouting',
       hook: filterHook('prerouting', PRIORITY),
-      rules: matchBoundPorts([gotoChain('frame')]),
+      rules: [...knownSenderRules(), ...matchBoundPorts([gotoChain('frame')])],
     },
     {
       // Frames to a link-local group skip the prerouting hook, but the bridge still learns their
       // source address and passes them to the host. For LLDP, see `port-security.ts`.
       name: 'input',
       hook: filterHook('input', PRIORITY),
-      rules: matchBoundPorts([
+      rules: matchBoundPorts(COUNT_AND_DROP).map((rule) => [
         ...matchField(ETHERNET.destinationPrefix, LINK_LOCAL_GROUP),
-        ...COUNT_AND_DROP,
+        ...rule,
       ]),
     },
     { name: 'frame', rules: frameRules() },
     { name: 'icmpv6', rules: icmpv6Rules() },
   ],
+}
+
+/**
+ * Accepts the usual frames of an existing port with one lookup. Chain `frame` would accept them too,
+ * but needs three.
+ */
+function knownSenderRules(): NftRule[] {
+  const acceptSender = ([base, offset, length]: Field, set: string): NftRule => [
+    { expr: 'meta', key: 'iif', dreg: R0 },
+    { expr: 'payload', base: 'link', offset: ETHERNET.source[1], length: 6, dreg: R0 + 1 },
+    { expr: 'payload', base, offset, length, dreg: R0 + 3 },
+    lookupInSet(set),
+    ACCEPT,
+  ]
+  const isNotIcmpv6: NftRule = [
+    { expr: 'meta', key: 'l4proto', dreg: R0 },
+    { expr: 'cmp', op: 'neq', sreg: R0, bytes: '3a' },
+  ]
+  return [
+    [...matchField(ETHERNET.type, ETHER_TYPES.ipv4), ...acceptSender(IPV4_SOURCE, 'senders4')],
+    [...IS_IPV6, ...isNotIcmpv6, ...acceptSender(IPV6.source, 'senders6')],
+  ]
 }
 
 /** Every other EtherType is dropped. That includes VLAN tags, which could hide a forged packet. */
@@ -215,6 +239,12 @@ function defineSetByPort(paddedBytes: number, type: number): NftSetSpec {
   return { keyLength: INTERFACE_NAME_BYTES + paddedBytes, keyType }
 }
 
+/** The key is a port's ifindex, its MAC address (padded to eight bytes) and one of its IP addresses. */
+function defineSenderSet(addressBytes: number, type: number): NftSetSpec {
+  const keyType = concatNftTypes(NFT_DATA_TYPES.interface, NFT_DATA_TYPES.mac, type)
+  return { keyLength: 12 + addressBytes, keyType }
+}
+
 /** Computes the set elements for these ports. Each may also use its IPv6 link-local address. */
 export function buildPortSecurityElements(bindings: readonly PortBinding[]): NftElementsBySet {
   const sets = new Map<string, Map<string, string>>()
@@ -223,9 +253,12 @@ export function buildPortSecurityElements(bindings: readonly PortBinding[]): Nft
     const port = interfaceNameToHex(name)
     if (index === undefined) add('future-ports', port)
     else add('ports', uint32ToHex(index))
-    add('macs', `${port}${mac.replaceAll(':', '')}0000`)
+    const paddedMac = `${mac.replaceAll(':', '')}0000`
+    add('macs', port + paddedMac)
     for (const address of [...addresses, linkLocalOf(mac)]) {
       add(`addresses${familyOf(address)}`, port + addressToHex(address))
+      if (index !== undefined)
+        add(`senders${familyOf(address)}`, uint32ToHex(index) + paddedMac + addressToHex(address))
     }
   }
   return sets

@@ -1,7 +1,10 @@
 /**
- * Builds the nftables table `inet navstar-overlay`. The rules are static and look everything up in
- * sets. A change to networks, nodes or port mappings therefore changes only set elements, and the
- * cost per packet does not grow with their number. The chains are:
+ * Builds the nftables table `inet navstar-overlay`. The rules look everything up in sets, so the
+ * cost per packet does not grow with the number of networks, nodes or port mappings. The kernel gets
+ * only the rules and chains that can match with the current elements (`nftables-specialize.ts`).
+ *
+ * The base chains that are named after their hook see every packet of the host. Each of their rules
+ * therefore starts with its cheapest test. The other chains are:
  *
  * - `isolate-*` run on every hook that a packet to a container can pass, after destination NAT for
  *   VIPs and port mappings. They are stateless, so isolation also ends established connections:
@@ -14,9 +17,7 @@
  *   applies to containers of other bridges that send into the tunnel.
  * - `invalid` and `resets` handle packets that conntrack marks invalid, such as segments outside the
  *   TCP window. NAT skips them, so they would leak a container's address or provoke a reset.
- * - `loopback` keeps containers from reaching services on 127.0.0.1. Port mappings on that address
- *   need `route_localnet` on the bridges, which would otherwise expose those services.
- * - `tunnel-*` authenticate VXLAN packets; see `tunnel-rules.ts`.
+ * - `tunnel-*`, `from-*` and `to-*` authenticate VXLAN packets; see `tunnel-rules.ts`.
  *
  * No rule uses the sets `ended4` and `ended6`. They list the UDP flows that still have to be
  * flushed from conntrack, so that the list survives a daemon restart.
@@ -25,6 +26,7 @@
 import { matchContainerLinks } from '../../kernel/container-links.ts'
 import type { NftBaseChainHook, NftExpression, NftSetSpec } from '../../kernel/nftables.ts'
 import {
+  ACCEPT,
   addressToHex,
   buildAddressLoadExpression,
   buildDestinationLookupKeyExpressions,
@@ -40,17 +42,20 @@ import {
   ICMPX_REJECT_CODES,
   INTERFACE_NAME_BYTES,
   interfaceNameToHex,
+  jumpToChain,
   LOOPBACK_IFINDEX_HEX,
   lookupInSet,
   matchAddressRange,
   matchAnyCtBit,
   matchFamily,
   matchInputInterfacePrefix,
+  matchRareAddressRange,
   matchTransportProtocol,
   NFT_DATA_TYPES,
   NFT_FAMILY_CONSTANTS,
   type NftChain,
   type NftRule,
+  prefilterHeader,
 } from '../../kernel/nftables-expr.ts'
 import type {
   NftElementsBySet,
@@ -63,7 +68,7 @@ import { bridgeNameOf, type Network } from '../../model/network.ts'
 import { protocolToNumber } from '../../model/port.ts'
 import { PLAINTEXT_VXLAN_DEVICE, selectVxlanDevice } from '../vxlan/devices.ts'
 import type { NetworkPolicySnapshot, PortMappingWithHostAddress } from './model.ts'
-import { buildTunnelChains, TUNNEL_NFT_SETS } from './tunnel-rules.ts'
+import { buildTunnelChains, buildTunnelHookRules, TUNNEL_NFT_SETS } from './tunnel-rules.ts'
 
 /**
  * The name of the nftables table that holds the overlay's isolation, masquerading and port mapping
@@ -73,37 +78,56 @@ export const POLICY_NFT_TABLE_NAME = 'navstar-overlay'
 
 const R0 = FIRST_NFT_REGISTER
 
-const PRIORITY = { raw: -300, ports: -105, isolate: -10, masquerade: 100 } as const
+/** `raw` precedes conntrack and destination NAT. `afterNat` follows source NAT and IPVS (about 100). */
+const PRIORITY = {
+  raw: -300,
+  ports: -105,
+  filter: -11,
+  isolate: -10,
+  masquerade: 100,
+  afterNat: 200,
+} as const
 
 /**
  * Returns the chains, rules and set definitions of the overlay's nftables table. The elements of
  * the sets are computed separately.
  */
 export function buildOverlayNftTable(): NftTableDeclaration {
+  const sets = {
+    'isolated-bridges': {
+      keyLength: INTERFACE_NAME_BYTES + 4,
+      keyType: concatNftTypes(NFT_DATA_TYPES.interfaceName, NFT_DATA_TYPES.family),
+    },
+    ...defineSets(4),
+    ...defineSets(6),
+    ...TUNNEL_NFT_SETS,
+  }
+  const tunnel = buildTunnelHookRules()
   return {
     name: POLICY_NFT_TABLE_NAME,
-    sets: {
-      'isolated-bridges': {
-        keyLength: INTERFACE_NAME_BYTES + 4,
-        keyType: concatNftTypes(NFT_DATA_TYPES.interfaceName, NFT_DATA_TYPES.family),
-      },
-      ...defineSets(4),
-      ...defineSets(6),
-      ...TUNNEL_NFT_SETS,
-    },
+    sets,
+    // In a large cluster, new nodes are added to their sets without a look at the chains.
+    specializedSets: Object.keys(sets).filter((set) => !set.startsWith('nodes')),
     chains: [
+      filter('prerouting', PRIORITY.raw, [loopbackRule(), ...tunnel.prerouting]),
+      filter('input', PRIORITY.afterNat, tunnel.input),
+      filter('forward', PRIORITY.filter, [[...IS_INVALID, jumpToChain('invalid')], ...tunnel.forward]),
+      { ...filter('output', PRIORITY.raw, tunnel.rawOutput), name: 'output-raw' },
+      filter('output', PRIORITY.filter, [[...IS_RESET, gotoChain('resets')], ...tunnel.output]),
+      filter('postrouting', PRIORITY.afterNat, tunnel.postrouting),
       verdictChain(4),
       verdictChain(6),
       ...(['input', 'forward', 'output'] as const).map((hook) => ({
         name: `isolate-${hook}`,
         hook: filterHook(hook, PRIORITY.isolate),
         rules: [
-          ...(hook === 'output'
-            ? [RESETS_RULE]
-            : [...antiSpoofingRules(4), ...antiSpoofingRules(6)]),
-          ...isolationRules(4),
-          ...isolationRules(6),
-          ...(hook === 'forward' ? [[...IS_INVALID, gotoChain('invalid')]] : []),
+          // The reset that rejects a connection would otherwise be rejected itself.
+          ...(hook === 'output' ? [[...IS_RESET, ACCEPT]] : []),
+          ...([4, 6] as const).flatMap((family) => [
+            acceptOutsideOverlayRule(family),
+            ...(hook === 'output' ? [] : antiSpoofingRules(family)),
+            ...isolationRules(family),
+          ]),
         ],
       })),
       { name: 'invalid', rules: [...invalidPacketRules(4), ...invalidPacketRules(6)] },
@@ -115,7 +139,6 @@ export function buildOverlayNftTable(): NftTableDeclaration {
         hook: nat('postrouting', PRIORITY.masquerade),
         rules: [...masqueradeRules(4), ...masqueradeRules(6)],
       },
-      { name: 'loopback', hook: filterHook('prerouting', PRIORITY.raw), rules: [loopbackRule()] },
       ...buildTunnelChains(),
     ],
   }
@@ -209,16 +232,9 @@ function restoreDestinationRule(family: IpFamily): NftRule {
   ]
 }
 
-/**
- * An nftables rule that exempts TCP resets from network isolation. Without it, the reset that
- * nftables sends to reject a connection would itself be rejected in the `output` hook.
- */
-const RESETS_RULE: NftRule = [
+const IS_RESET: NftRule = [
+  ...prefilterHeader('transport', 12, '00040000', '00040000'),
   ...matchTransportProtocol('06'),
-  { expr: 'payload', base: 'transport', offset: 13, length: 1, dreg: R0 },
-  { expr: 'bitwise', sreg: R0, dreg: R0, mask: '04', xor: '00' },
-  { expr: 'cmp', op: 'neq', sreg: R0, bytes: '00' },
-  gotoChain('resets'),
 ]
 
 const IS_INVALID: NftRule = matchAnyCtBit('state', CT_STATE.invalid)
@@ -247,6 +263,16 @@ function invalidPacketRules(family: IpFamily): NftRule[] {
   return matchMasqueradedPackets(family).map((match) => [...match, ...COUNT_AND_DROP])
 }
 
+function acceptOutsideOverlayRule(family: IpFamily): NftRule {
+  return [
+    ...matchFamily(family),
+    buildAddressLoadExpression(family, 'destination'),
+    { ...lookupInSet(`networks${family}`), isInverted: true },
+    ACCEPT,
+  ]
+}
+
+/** These rules and the anti-spoofing rules see only packets to an overlay network. */
 function isolationRules(family: IpFamily): NftRule[] {
   const [source, destination] = [
     buildAddressLoadExpression(family, 'source'),
@@ -255,7 +281,7 @@ function isolationRules(family: IpFamily): NftRule[] {
   const [isolated, networks] = [lookupInSet(`isolated${family}`), lookupInSet(`networks${family}`)]
   const end = gotoChain(`judge${family}`)
   return [
-    [...matchFamily(family), source, isolated, destination, networks, end],
+    [...matchFamily(family), source, isolated, end],
     [...matchFamily(family), destination, isolated, source, networks, end],
   ]
 }
@@ -280,7 +306,7 @@ function antiSpoofingRules(family: IpFamily): NftRule[] {
   ]
   return [
     [...to, lookupInSet(`isolated${family}`), ...FROM_BRIDGE, ...isForged],
-    [...to, lookupInSet(`networks${family}`), ...byIsolated, ...isForged],
+    [...matchFamily(family), ...byIsolated, ...isForged],
   ]
 }
 
@@ -344,14 +370,13 @@ function fromLoopback(): NftRule {
   ]
 }
 
+/**
+ * Keeps containers from reaching services on 127.0.0.1. Port mappings on that address need
+ * `route_localnet` on the bridges, which would otherwise expose those services.
+ */
 function loopbackRule(): NftRule {
-  return [
-    ...FROM_BRIDGE,
-    ...matchFamily(4),
-    buildAddressLoadExpression(4, 'destination'),
-    ...matchAddressRange(LOOPBACK),
-    { expr: 'verdict', code: 'drop' },
-  ]
+  const toLoopback = matchRareAddressRange('destination', LOOPBACK)
+  return [...toLoopback, ...FROM_BRIDGE, { expr: 'verdict', code: 'drop' }]
 }
 
 const LOOPBACK: Cidr = { base: '127.0.0.0' as Ipv4, prefixLength: 8 }
@@ -362,6 +387,10 @@ function loadPair(family: IpFamily): NftExpression[] {
     buildAddressLoadExpression(family, 'source'),
     buildAddressLoadExpression(family, 'destination', next),
   ]
+}
+
+function filter(hook: NftBaseChainHook['hook'], priority: number, rules: NftRule[]): NftChain {
+  return { name: hook, hook: filterHook(hook, priority), rules }
 }
 
 function nat(hook: NftBaseChainHook['hook'], priority: number): NftBaseChainHook {

@@ -24,8 +24,8 @@ import {
   COUNT_AND_DROP,
   CT_STATUS,
   FIRST_NFT_REGISTER,
-  filterHook,
   gotoChain,
+  interfaceNameToHex,
   jumpToChain,
   lookupInSet,
   matchAnyCtBit,
@@ -37,6 +37,7 @@ import {
   NFT_FAMILY_CONSTANTS,
   type NftChain,
   type NftRule,
+  prefilterHeader,
   uint32ToHex,
 } from '../../kernel/nftables-expr.ts'
 import type { IpFamily } from '../../model/ip.ts'
@@ -45,8 +46,11 @@ import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices
 const R0 = FIRST_NFT_REGISTER
 const UDP = matchTransportProtocol('11')
 
-/** `beforeNat` precedes all destination NAT. `afterNat` follows source NAT and IPVS (about 100). */
-const PRIORITY = { beforeNat: -300, filter: -10, afterNat: 200 } as const
+/** Tests for the protocol field of IPv4, and for the version field of IPv6. */
+const MAY_BE_UDP = {
+  4: prefilterHeader('network', 9, '11'),
+  6: [...prefilterHeader('network', 0, '60000000', 'f0000000'), ...UDP],
+} as const
 
 /**
  * The sets of the tunnel rules, besides `nodes4` and `nodes6`. `local…` holds this node's end of
@@ -67,75 +71,64 @@ export const TUNNEL_NFT_SETS: Readonly<Record<string, NftSetSpec>> = {
   ),
 }
 
-/** Returns the chains that authenticate the tunnels. */
+/**
+ * Returns the rules for the table's base chains. `prerouting` and `rawOutput` must precede conntrack.
+ * `input` and `postrouting` must follow all NAT.
+ */
+export function buildTunnelHookRules() {
+  const toTunnelPort = [...matchPort('destination'), ...UDP]
+  return {
+    prerouting: forBothFamilies((family): NftRule[] => [
+      [
+        ...MAY_BE_UDP[family],
+        ...matchAddress(family, 'source', 'nodes'),
+        jumpToChain('from-node-address'),
+      ],
+      ...plaintextRules('iifname', family),
+      [...matchAddress(family, 'source', 'encrypted'), gotoChain('from-encrypted-address')],
+    ]),
+    input: [[...toTunnelPort, gotoChain('tunnel-sender')]],
+    forward: [[...toTunnelPort, gotoChain('tunnel-transit')]],
+    rawOutput: forBothFamilies((family): NftRule[] => [
+      [
+        ...matchPort('destination', 'untracked-ports'),
+        ...UDP,
+        ...matchEnds(family, 'local', 'nodes'),
+        { expr: 'notrack' },
+      ],
+    ]),
+    // IPVS relays packets through the output hook instead of the forward hook.
+    output: [[...matchPort('destination'), gotoChain('to-tunnel-port')]],
+    postrouting: [
+      [...matchPort('source'), ...UDP, jumpToChain('from-tunnel-port')],
+      ...forBothFamilies((family) => plaintextRules('oifname', family)),
+    ],
+  }
+}
+
+/** Returns the chains that the rules of {@link buildTunnelHookRules} continue in. */
 export function buildTunnelChains(): NftChain[] {
-  const toTunnelPort = matchTunnelPort('destination')
   return [
-    {
-      name: 'tunnel-prerouting',
-      hook: filterHook('prerouting', PRIORITY.beforeNat),
-      rules: arrivalRules(),
-    },
-    { name: 'from-node-address', rules: [...nodeAddressRules(), ...notrackRules('destination')] },
-    {
-      name: 'tunnel-notrack',
-      hook: filterHook('output', PRIORITY.beforeNat),
-      rules: [[...matchTunnelPort('destination', 'untracked-ports'), gotoChain('to-tunnel-port')]],
-    },
-    { name: 'to-tunnel-port', rules: notrackRules('source') },
+    { name: 'from-node-address', rules: [...nodeAddressRules(), ...arrivalNotrackRules()] },
     { name: 'from-encrypted-address', rules: encryptedAddressRules() },
+    { name: 'to-tunnel-port', rules: departureRules() },
+    { name: 'tunnel-sender', rules: senderRules('local') },
+    { name: 'from-tunnel-port', rules: [masqueradedTunnelPortRule(4), masqueradedTunnelPortRule(6)] },
     {
-      name: 'tunnel-input',
-      hook: filterHook('input', PRIORITY.afterNat),
+      name: 'tunnel-transit',
       rules: forBothFamilies((family) => [
-        [
-          ...toTunnelPort,
-          ...matchAddress(family, 'destination', 'local', 'outside'),
-          ...COUNT_AND_DROP,
-        ],
-      ]).concat([[...toTunnelPort, gotoChain('tunnel-sender')]]),
-    },
-    {
-      name: 'tunnel-forward',
-      hook: filterHook('forward', PRIORITY.filter),
-      rules: forBothFamilies((family) => [
-        [
-          ...toTunnelPort,
-          ...matchAddress(family, 'destination', 'nodes'),
-          gotoChain('tunnel-sender'),
-        ],
+        [...matchAddress(family, 'destination', 'nodes'), gotoChain('tunnel-relay')],
       ]),
     },
-    { name: 'tunnel-sender', rules: senderRules() },
-    {
-      // IPVS relays packets through the output hook instead of the forward hook.
-      name: 'tunnel-output',
-      hook: filterHook('output', PRIORITY.filter),
-      rules: forBothFamilies((family) => [
-        [
-          ...toTunnelPort,
-          ...matchAddress(family, 'destination', 'nodes'),
-          ...matchAddress(family, 'source', 'local', 'outside'),
-          ...COUNT_AND_DROP,
-        ],
-      ]),
-    },
-    {
-      name: 'tunnel-postrouting',
-      hook: filterHook('postrouting', PRIORITY.afterNat),
-      rules: forBothFamilies((family) => [
-        masqueradedTunnelPortRule(family),
-        ...plaintextRules('oifname', family),
-      ]),
-    },
+    { name: 'tunnel-relay', rules: senderRules('nodes') },
   ]
 }
 
-function arrivalRules(): NftRule[] {
-  return forBothFamilies((family) => [
-    [...UDP, ...matchAddress(family, 'source', 'nodes'), jumpToChain('from-node-address')],
-    ...plaintextRules('iifname', family),
-    [...matchAddress(family, 'source', 'encrypted'), gotoChain('from-encrypted-address')],
+/** Drops VXLAN to a node unless its source is this node's end of the tunnels. */
+function departureRules(): NftRule[] {
+  return forBothFamilies((family): NftRule[] => [
+    [...matchAddress(family, 'source', 'local'), ACCEPT],
+    [...UDP, ...matchAddress(family, 'destination', 'nodes'), ...COUNT_AND_DROP],
   ])
 }
 
@@ -152,13 +145,12 @@ function nodeAddressRules(): NftRule[] {
   ])
 }
 
-/** Exempts VXLAN between this node, which is at the end `here` of the packet, and another node. */
-function notrackRules(here: 'source' | 'destination'): NftRule[] {
+/** Exempts UDP from another node to this node's VXLAN port from conntrack. */
+function arrivalNotrackRules(): NftRule[] {
   return forBothFamilies((family): NftRule[] => [
     [
-      ...matchTunnelPort('destination', 'untracked-ports'),
-      ...matchAddress(family, here, 'local'),
-      ...(here === 'source' ? matchAddress(family, 'destination', 'nodes') : []),
+      ...matchPort('destination', 'untracked-ports'),
+      ...matchAddress(family, 'destination', 'local'),
       { expr: 'notrack' },
     ],
   ])
@@ -174,15 +166,19 @@ function encryptedAddressRules(): NftRule[] {
   ]
 }
 
-/** Accepts a VXLAN packet only if a node has sent it directly to the VXLAN port. */
-function senderRules(): NftRule[] {
+/** Accepts a VXLAN packet only if a node has sent it directly to an address in `destinations`. */
+function senderRules(destinations: 'local' | 'nodes'): NftRule[] {
+  const outsideTunnels: NftRule = [
+    { expr: 'meta', key: 'iifname', dreg: R0 },
+    ...[PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE].map(
+      ({ name }) => ({ expr: 'cmp', op: 'neq', sreg: R0, bytes: interfaceNameToHex(name) }) as const,
+    ),
+  ]
   return [
-    ...[PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE].map(({ name }) => [
-      ...matchInterfaceName('iifname', name),
-      ...COUNT_AND_DROP,
-    ]),
     [...matchAnyCtBit('status', CT_STATUS.destinationNat), ...COUNT_AND_DROP],
-    ...forBothFamilies((family) => [[...matchAddress(family, 'source', 'nodes'), ACCEPT]]),
+    ...forBothFamilies((family) => [
+      [...matchEnds(family, 'nodes', destinations), ...outsideTunnels, ACCEPT],
+    ]),
     COUNT_AND_DROP,
   ]
 }
@@ -193,7 +189,6 @@ function senderRules(): NftRule[] {
  */
 function masqueradedTunnelPortRule(family: IpFamily): NftRule {
   return [
-    ...matchTunnelPort('source'),
     ...matchAddress(family, 'destination', 'nodes'),
     ...matchAnyCtBit('status', CT_STATUS.sourceNat),
     { expr: 'ct', key: family === 4 ? 'srcIp' : 'srcIp6', direction: 'original', dreg: R0 },
@@ -210,25 +205,31 @@ function plaintextRules(link: 'iifname' | 'oifname', family: IpFamily): NftRule[
   ])
 }
 
-function matchTunnelPort(end: 'source' | 'destination', set = 'tunnel-ports'): NftExpression[] {
+/** Matches a tunnel port in any protocol. The test is cheap, so it precedes the test for UDP. */
+function matchPort(end: 'source' | 'destination', set = 'tunnel-ports'): NftExpression[] {
   const offset = end === 'source' ? 0 : 2
-  return [
-    ...UDP,
-    { expr: 'payload', base: 'transport', offset, length: 2, dreg: R0 },
-    lookupInSet(set),
-  ]
+  return [{ expr: 'payload', base: 'transport', offset, length: 2, dreg: R0 }, lookupInSet(set)]
 }
+
+type AddressSet = 'nodes' | 'local' | 'encrypted'
 
 function matchAddress(
   family: IpFamily,
   end: 'source' | 'destination',
-  set: 'nodes' | 'local' | 'encrypted',
-  side: 'inside' | 'outside' = 'inside',
+  set: AddressSet,
 ): NftExpression[] {
   return [
     ...matchFamily(family),
     buildAddressLoadExpression(family, end),
-    { ...lookupInSet(`${set}${family}`), ...(side === 'outside' && { isInverted: true }) },
+    lookupInSet(`${set}${family}`),
+  ]
+}
+
+function matchEnds(family: IpFamily, source: AddressSet, destination: AddressSet): NftExpression[] {
+  return [
+    ...matchAddress(family, 'source', source),
+    buildAddressLoadExpression(family, 'destination'),
+    lookupInSet(`${destination}${family}`),
   ]
 }
 

@@ -56,7 +56,7 @@ export interface LocalNodeTunnelConfig {
   readonly underlay: { readonly mtu: number } | undefined
   /** The smallest MTU on the way to the peers. The default is the MTU of `underlay`. */
   readonly pathMtu?: number | undefined
-  readonly rulePriorities?: { readonly source: number; readonly destination: number }
+  readonly rulePriorities?: { readonly source: number; readonly destination: number; readonly internal: number | undefined }
   /** The addresses that the host needs for other purposes, if they overlap an overlay range. */
   readonly rangesInUse?: readonly RangeInUse[]
   /** The keys of the kernel's entries. They are listed only if `rangesInUse` is not empty. */
@@ -120,6 +120,7 @@ export function buildLocalRoutingEntries(node: LocalNodeTunnelConfig): readonly 
     ...node.ownSubnets.flatMap((subnet) => gatewayAddresses(subnet, node)),
     ...[...node.networks.values()].flatMap((network) => networkEntries(network, node)),
     ...destinationRules(node),
+    ...[...node.networks.values()].flatMap((network) => internalRules(network, node)),
   ]
 }
 
@@ -199,6 +200,29 @@ function destinationRules(node: LocalNodeTunnelConfig): readonly RoutingEntrySpe
       priority,
     }))
   })
+}
+
+/**
+ * Returns the rules that take traffic within an unencrypted network straight to the main table. They
+ * change no route, but save a vain lookup in the table of node IPs. The kernel would make it twice for
+ * each forwarded packet, because it also validates the source address.
+ */
+function internalRules(
+  network: Network,
+  { rulePriorities, rangesInUse = [] }: LocalNodeTunnelConfig,
+): readonly RoutingEntrySpec[] {
+  const priority = rulePriorities?.internal
+  if (priority === undefined || network.isEncrypted) return []
+  return network.ranges
+    .filter(({ cidr }) => findUsedParts(cidr, rangesInUse).length === 0)
+    .map(({ cidr }) => ({
+      kind: 'rule',
+      family: familyOf(cidr.base),
+      source: formatCidr(cidr),
+      destination: formatCidr(cidr),
+      table: MAIN_ROUTING_TABLE,
+      priority,
+    }))
 }
 
 /**

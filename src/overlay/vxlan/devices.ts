@@ -7,7 +7,7 @@
  * **Source:** `dcos_overlay_poller.erl`, `dcos_overlay_configure.erl`
  */
 import { familyOf, type Ip } from '../../model/ip.ts'
-import type { Network } from '../../model/network.ts'
+import { type Network, PLAINTEXT_VXLAN_PORT } from '../../model/network.ts'
 
 /** The interface name, VXLAN network identifier and UDP port of a VXLAN device. */
 export interface VxlanDevice {
@@ -18,7 +18,7 @@ export interface VxlanDevice {
 }
 
 /** The VXLAN device that carries the traffic of all unencrypted networks. */
-export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = { name: 'vtep1024', vni: 1024, port: 64_000 }
+export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = { name: 'vtep1024', vni: 1024, port: PLAINTEXT_VXLAN_PORT }
 
 /**
  * The VXLAN device that carries traffic from or to encrypted networks. The IPsec policies match its

@@ -183,6 +183,8 @@ export interface KernelTunnelSnapshot {
 export interface RulePriorities {
   readonly source: number
   readonly destination: number
+  /** For traffic within one network. Undefined if no priority is free between `local` and `source`. */
+  readonly internal: number | undefined
 }
 
 /** A larger MTU was taken from `lo` by a previous version. */
@@ -202,8 +204,10 @@ export function chooseRulePriorities(rules: readonly RoutingRule[]): RulePriorit
   )
   const first = Math.min(ROUTING_RULE_PRIORITY + 1, ...foreign.map(({ priority }) => priority))
   const source = Math.max(0, first - 1)
-  const local = rules.filter(({ table }) => table === LOCAL_ROUTING_TABLE)
-  return { source, destination: Math.max(source, ...local.map(({ priority }) => priority)) }
+  const localRules = rules.filter(({ table }) => table === LOCAL_ROUTING_TABLE)
+  const local = Math.max(0, ...localRules.map(({ priority }) => priority))
+  const internal = source - 1 > local ? source - 1 : undefined
+  return { source, destination: Math.max(source, local), internal }
 }
 
 /** Returns true if the interface name is that of one of the overlay's two VXLAN devices. */

@@ -36,7 +36,7 @@ export type RoutingEntrySpec =
       readonly family: IpFamily
       /** The source prefix that the rule matches, in CIDR notation. */
       readonly source?: string
-      /** The destination prefix that the rule matches. A rule has either this or `source`. */
+      /** The destination prefix that the rule matches. A rule has this, `source` or both. */
       readonly destination?: string
       readonly table: number
       readonly priority: number
@@ -109,8 +109,9 @@ function toKeyAndValue(spec: RoutingEntrySpec): readonly [key: string, state: st
       ]
     }
     case 'rule': {
-      const { source = 'anywhere', destination, table, priority } = spec
-      const match = destination === undefined ? `from ${source}` : `to ${destination}`
+      const { source, destination, table, priority } = spec
+      const selectors = [source && `from ${source}`, destination && `to ${destination}`]
+      const match = selectors.filter(Boolean).join(' ') || 'from anywhere'
       const value = priority === ROUTING_RULE_PRIORITY ? '' : `priority ${priority}`
       return [`rule ${match} lookup ${table}`, value]
     }
@@ -231,6 +232,7 @@ export function routingRulesToEntriesForDiffing(
   return rules.map((rule, position) => {
     const isMisplaced =
       rule.destination !== undefined &&
+      rule.source === undefined &&
       rules
         .slice(position)
         .some(

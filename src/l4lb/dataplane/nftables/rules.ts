@@ -4,6 +4,7 @@
  */
 import type { NftExpression } from '../../../kernel/nftables.ts'
 import {
+  ACCEPT,
   addressToHex,
   buildAddressLoadExpression,
   buildDestinationLookupKeyExpressions,
@@ -14,19 +15,22 @@ import {
   FIRST_NFT_REGISTER,
   gotoChain,
   ICMPX_REJECT_CODES,
+  jumpToChain,
   LOOPBACK_IFINDEX_HEX,
   lookupInSet,
-  matchAddressRange,
   matchAnyCtBit,
   matchConntrackBits,
   matchFamily,
+  matchRareAddressRange,
   matchTransportProtocol,
   NFT_FAMILY_CONSTANTS,
   type NftRule,
+  prefilterHeader,
   uint32ToHex,
 } from '../../../kernel/nftables-expr.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
+import { PLAINTEXT_VXLAN_PORT } from '../../../model/network.ts'
 import { buildReturnPathRules } from '../return-path.ts'
 import {
   type BackendSelectionSettings,
@@ -115,6 +119,25 @@ export function buildAcceptEstablishedRule(): NftRule {
     ...matchConntrackBits('status', seenReply | dying, seenReply),
     { expr: 'verdict', code: 'accept' },
   ]
+}
+
+/** Accepts the overlay's untracked tunnel packets, which would all be looked up as possible VIPs. */
+export function buildAcceptTunnelRule(): NftRule {
+  return [
+    ...prefilterHeader('transport', 2, PLAINTEXT_VXLAN_PORT.toString(16)),
+    ...matchAnyCtBit('state', CT_STATE.untracked),
+    ACCEPT,
+  ]
+}
+
+/** Ends a source NAT chain for a connection without destination NAT, which has not used a VIP. */
+export function buildAcceptUntranslatedRule(): NftRule {
+  return [...matchConntrackBits('status', CT_STATUS.destinationNat, 0), ACCEPT]
+}
+
+/** Builds the rules that pass a packet to `chain` if it is addressed to a VIP. */
+export function buildVipJumpRules(chain: string): NftRule[] {
+  return ([4, 6] as const).map((family) => [...matchVip(family), jumpToChain(chain)])
 }
 
 /** Sends the first packet of a connection, and any untracked packet, to `chain`. */
@@ -311,7 +334,7 @@ function untranslatedMatches(
 ): { family: IpFamily; match: NftExpression[] }[] {
   return [
     ...([4, 6] as const).map((family) => ({ family, match: matchVip(family) })),
-    ...ranges.map((range) => ({ family: familyOf(range.base), match: matchVipRange(range) })),
+    ...ranges.map((range) => ({ family: familyOf(range.base), match: matchRareAddressRange('destination', range) })),
   ]
 }
 
@@ -329,15 +352,6 @@ function vipLookup(family: IpFamily, value: number): NftExpression[] {
   return [
     { expr: 'lookup', set: `vips${family}`, sreg: R0, dreg: value },
     { expr: 'cmp', op: 'neq', sreg: value, bytes: 'ffffffff' },
-  ]
-}
-
-function matchVipRange(range: Cidr): NftExpression[] {
-  const family = familyOf(range.base)
-  return [
-    ...matchFamily(family),
-    buildAddressLoadExpression(family, 'destination'),
-    ...matchAddressRange(range),
   ]
 }
 

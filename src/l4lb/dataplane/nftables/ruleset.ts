@@ -11,6 +11,8 @@
  * slow, because the kernel walks it on every commit. A map from N to chain crashes Debian 12's
  * `nft` when it lists the table.
  *
+ * Other connections never reach `services`, so they cost one lookup in `vips4`.
+ *
  * A commit between two lookups can make a packet pick a slot that no longer exists. Untranslated
  * packets therefore pass through `services` a second time. A packet that is still addressed to a
  * VIP after that has no backend, and is rejected or redirected to a closed port.
@@ -33,6 +35,8 @@ import type { IpFamily } from '../../../model/ip.ts'
 import { RETURN_PATH_NFT_SETS } from '../return-path.ts'
 import {
   buildAcceptEstablishedRule,
+  buildAcceptTunnelRule,
+  buildAcceptUntranslatedRule,
   buildBackendDnatRule,
   buildConnectionCountingRule,
   buildInvalidPacketDropRules,
@@ -44,6 +48,7 @@ import {
   buildRuleForDyingConnections,
   buildRulesForUntranslatedVips,
   buildUdpClosedPortRedirectRules,
+  buildVipJumpRules,
   formatBackendSelectionChainName,
 } from './rules.ts'
 import type { BackendSelectionSettings } from './slot-selector.ts'
@@ -175,6 +180,8 @@ const REFUSED_CHAIN = 'refused'
 
 const INVALID_CHAIN = 'invalid'
 
+const TRANSLATE_CHAIN = 'translate'
+
 /**
  * The name of the nftables chain that looks up each new connection's VIP and jumps to the chain
  * that picks a backend for it.
@@ -188,8 +195,9 @@ export const VIP_DISPATCH_CHAIN_NAME = 'services'
  * in these ranges are rejected.
  */
 export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
-  const translate = [[jumpToChain(VIP_DISPATCH_CHAIN_NAME)], [jumpToChain(VIP_DISPATCH_CHAIN_NAME)]]
-  const count = [buildConnectionCountingRule(4), buildConnectionCountingRule(6)]
+  const dispatch = [jumpToChain(VIP_DISPATCH_CHAIN_NAME)]
+  const translate = buildVipJumpRules(TRANSLATE_CHAIN)
+  const count = [buildAcceptUntranslatedRule(), buildConnectionCountingRule(4), buildConnectionCountingRule(6)]
   const refused = {
     name: REFUSED_CHAIN,
     rules: [
@@ -202,6 +210,7 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
     { name: UNTRANSLATED_CHAIN, rules: buildRulesForUntranslatedVips(ranges, REJECT_CHAIN) },
     { name: INVALID_CHAIN, rules: buildInvalidPacketDropRules(ranges) },
     refused,
+    { name: TRANSLATE_CHAIN, rules: [dispatch, dispatch] },
     { name: 'prerouting', hook: nat('prerouting', DNAT_PRIORITY), rules: translate },
     {
       name: 'output',
@@ -220,6 +229,7 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
       name: `reject-${hook}`,
       hook: { type: 'filter', hook, priority: FILTER_PRIORITY, policy: 'accept' } as const,
       rules: [
+        ...(hook === 'forward' ? [] : [buildAcceptTunnelRule()]),
         buildAcceptEstablishedRule(),
         buildNewConnectionDispatchRule(UNTRANSLATED_CHAIN),
         buildRuleForDyingConnections(REFUSED_CHAIN),

@@ -43,6 +43,21 @@ describe('policy of overlay networks', () => {
     expect((await client.say('blue')).server).toBe('blue-h2')
   })
 
+  test('hooks the chains of isolation and port mappings only while they are used', async () => {
+    const inside = `--net=${fixture().places.namespace('h1')}`
+    const listChains = () => execCommand('nsenter', [inside, 'nft', 'list', 'chains', 'inet'])
+    const use = (isUsed: boolean) =>
+      fixture().change((tables) => {
+        tables.setNetwork('red', { isIsolated: isUsed })
+        tables.mapPorts('open', isUsed ? mapping('tcp', 7005) : [])
+      })
+    await use(true)
+    expect(await listChains()).toContain('chain isolate-forward')
+    expect(await listChains()).toContain('chain ports-prerouting')
+    await use(false)
+    expect(await listChains()).not.toMatch(/chain (isolate|ports)-/)
+  })
+
   test('a port mapping into an isolated network serves hosts and external clients, but not other networks', async () => {
     await fixture().change((tables) => {
       tables.setNetwork('red', { isIsolated: true })
@@ -111,7 +126,14 @@ describe('policy of overlay networks', () => {
     await nft('add table inet theirs')
     await nft('add chain inet theirs forward')
     const theirs = await nft('list table inet theirs')
-    const wanted = await nft('list table inet navstar-overlay')
+    // `nft` lists chains in the order of their creation, which has no effect on packets.
+    const listOurs = async () =>
+      (await nft('list table inet navstar-overlay'))
+        .replace(/\}\s*$/, '')
+        .split('\n\n')
+        .map((block) => block.trim())
+        .sort()
+    const wanted = await listOurs()
     const edits = [
       'flush chain inet navstar-overlay isolate-forward',
       'flush set inet navstar-overlay isolated4',
@@ -121,8 +143,8 @@ describe('policy of overlay networks', () => {
     const { drifts } = policy.status()
     for (const [count, edit] of edits.entries()) {
       await nft(edit)
-      const held = () => nft('list table inet navstar-overlay').catch(() => 'no table')
-      await expect.poll(held, { interval: 1, timeout: WAIT_TIMEOUT_MS }).toBe(wanted)
+      const held = () => listOurs().catch(() => 'no table')
+      await expect.poll(held, { interval: 1, timeout: WAIT_TIMEOUT_MS }).toEqual(wanted)
       if (count < 3) expect(await nft('list table inet theirs')).toBe(theirs)
     }
     // A change that is read together with other host changes is repaired but not counted.
