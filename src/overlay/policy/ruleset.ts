@@ -111,7 +111,10 @@ export function buildOverlayNftTable(): NftTableDeclaration {
     chains: [
       filter('prerouting', PRIORITY.raw, [loopbackRule(), ...tunnel.prerouting]),
       filter('input', PRIORITY.afterNat, tunnel.input),
-      filter('forward', PRIORITY.filter, [[...IS_INVALID, jumpToChain('invalid')], ...tunnel.forward]),
+      filter('forward', PRIORITY.filter, [
+        [...IS_INVALID, jumpToChain('invalid')],
+        ...tunnel.forward,
+      ]),
       { ...filter('output', PRIORITY.raw, tunnel.rawOutput), name: 'output-raw' },
       filter('output', PRIORITY.filter, [[...IS_RESET, gotoChain('resets')], ...tunnel.output]),
       filter('postrouting', PRIORITY.afterNat, tunnel.postrouting),

@@ -113,7 +113,10 @@ export function buildTunnelChains(): NftChain[] {
     { name: 'from-encrypted-address', rules: encryptedAddressRules() },
     { name: 'to-tunnel-port', rules: departureRules() },
     { name: 'tunnel-sender', rules: senderRules('local') },
-    { name: 'from-tunnel-port', rules: [masqueradedTunnelPortRule(4), masqueradedTunnelPortRule(6)] },
+    {
+      name: 'from-tunnel-port',
+      rules: [masqueradedTunnelPortRule(4), masqueradedTunnelPortRule(6)],
+    },
     {
       name: 'tunnel-transit',
       rules: forBothFamilies((family) => [
@@ -171,7 +174,8 @@ function senderRules(destinations: 'local' | 'nodes'): NftRule[] {
   const outsideTunnels: NftRule = [
     { expr: 'meta', key: 'iifname', dreg: R0 },
     ...[PLAINTEXT_VXLAN_DEVICE, ENCRYPTED_VXLAN_DEVICE].map(
-      ({ name }) => ({ expr: 'cmp', op: 'neq', sreg: R0, bytes: interfaceNameToHex(name) }) as const,
+      ({ name }) =>
+        ({ expr: 'cmp', op: 'neq', sreg: R0, bytes: interfaceNameToHex(name) }) as const,
     ),
   ]
   return [

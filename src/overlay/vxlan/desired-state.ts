@@ -56,7 +56,11 @@ export interface LocalNodeTunnelConfig {
   readonly underlay: { readonly mtu: number } | undefined
   /** The smallest MTU on the way to the peers. The default is the MTU of `underlay`. */
   readonly pathMtu?: number | undefined
-  readonly rulePriorities?: { readonly source: number; readonly destination: number; readonly internal: number | undefined }
+  readonly rulePriorities?: {
+    readonly source: number
+    readonly destination: number
+    readonly internal: number | undefined
+  }
   /** The addresses that the host needs for other purposes, if they overlap an overlay range. */
   readonly rangesInUse?: readonly RangeInUse[]
   /** The keys of the kernel's entries. They are listed only if `rangesInUse` is not empty. */

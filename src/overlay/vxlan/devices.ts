@@ -18,7 +18,11 @@ export interface VxlanDevice {
 }
 
 /** The VXLAN device that carries the traffic of all unencrypted networks. */
-export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = { name: 'vtep1024', vni: 1024, port: PLAINTEXT_VXLAN_PORT }
+export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = {
+  name: 'vtep1024',
+  vni: 1024,
+  port: PLAINTEXT_VXLAN_PORT,
+}
 
 /**
  * The VXLAN device that carries traffic from or to encrypted networks. The IPsec policies match its

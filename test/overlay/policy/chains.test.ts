@@ -27,7 +27,14 @@ function listHooked(operations: readonly NftOperation[]): string[] {
 const ISOLATED = { networks: [network('one', '9.1.0.0/16', { isIsolated: true })] }
 
 test('hooks no chain for isolation or port mappings while they are unused', () => {
-  expect(listHooked(plan(undefined, {}))).toEqual(['prerouting', 'input', 'forward', 'output', 'postrouting', 'masquerade'])
+  expect(listHooked(plan(undefined, {}))).toEqual([
+    'prerouting',
+    'input',
+    'forward',
+    'output',
+    'postrouting',
+    'masquerade',
+  ])
 })
 
 test('adds and removes the isolation chains together with their elements, and keeps the table', () => {

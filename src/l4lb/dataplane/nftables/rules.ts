@@ -334,7 +334,10 @@ function untranslatedMatches(
 ): { family: IpFamily; match: NftExpression[] }[] {
   return [
     ...([4, 6] as const).map((family) => ({ family, match: matchVip(family) })),
-    ...ranges.map((range) => ({ family: familyOf(range.base), match: matchRareAddressRange('destination', range) })),
+    ...ranges.map((range) => ({
+      family: familyOf(range.base),
+      match: matchRareAddressRange('destination', range),
+    })),
   ]
 }
 

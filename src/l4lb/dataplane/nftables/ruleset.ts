@@ -197,7 +197,11 @@ export const VIP_DISPATCH_CHAIN_NAME = 'services'
 export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
   const dispatch = [jumpToChain(VIP_DISPATCH_CHAIN_NAME)]
   const translate = buildVipJumpRules(TRANSLATE_CHAIN)
-  const count = [buildAcceptUntranslatedRule(), buildConnectionCountingRule(4), buildConnectionCountingRule(6)]
+  const count = [
+    buildAcceptUntranslatedRule(),
+    buildConnectionCountingRule(4),
+    buildConnectionCountingRule(6),
+  ]
   const refused = {
     name: REFUSED_CHAIN,
     rules: [
