@@ -48,7 +48,7 @@ describe('policy of overlay networks', () => {
     const listChains = () => execCommand('nsenter', [inside, 'nft', 'list', 'chains', 'inet'])
     const use = (isUsed: boolean) =>
       fixture().change((tables) => {
-        tables.setNetwork('red', { isIsolated: isUsed })
+        tables.setNetwork('red', isUsed ? { isIsolated: true } : {})
         tables.mapPorts('open', isUsed ? mapping('tcp', 7005) : [])
       })
     await use(true)
