@@ -158,7 +158,7 @@ export function inHost(fixture: DataplaneFixture, ...command: readonly string[])
 
 async function deleteFirstRule(fixture: DataplaneFixture): Promise<void> {
   const text = await inHost(fixture, 'nft', '-a', 'list', 'chain', 'inet', 'navstar', 'prerouting')
-  const handle = /jump services # handle (\d+)/.exec(text)?.[1] ?? ''
+  const handle = /jump translate # handle (\d+)/.exec(text)?.[1] ?? ''
   await inHost(fixture, 'nft', 'delete', 'rule', 'inet', 'navstar', 'prerouting', 'handle', handle)
 }
 
