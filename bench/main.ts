@@ -18,6 +18,7 @@ import { measureIpvs } from './ipvs.ts'
 import { measureMemory, measureScrape, measureSuspicion } from './loop.ts'
 import { describeLoad, describeMachine } from './machine.ts'
 import { measureOverlay } from './overlay.ts'
+import { measurePeers } from './peers.ts'
 import { inSandbox } from './places.ts'
 import { measureReach } from './reach.ts'
 import { measureScale } from './scale.ts'
@@ -39,6 +40,7 @@ const MEASURES: Readonly<Record<string, Measure>> = {
   scrape: measureScrape,
   size: measureSize,
   idle: measureIdle,
+  peers: measurePeers,
   reach: measureReach,
   gossip: measureGossip,
   cluster: measureCluster,

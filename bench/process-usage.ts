@@ -5,10 +5,22 @@ import { readdir, readFile } from 'node:fs/promises'
 const TICKS_PER_SECOND = 100
 
 /** Seconds of user and system time. **Source:** proc(5), `/proc/[pid]/stat`, fields 14 and 15 */
-export async function cpuSeconds(pid: number | undefined): Promise<number> {
+export function cpuSeconds(pid: number | undefined): Promise<number> {
+  return sumTimeFields(pid, 14)
+}
+
+/** The same for the children that have exited. **Source:** proc(5), fields 16 and 17 */
+export function childCpuSeconds(pid: number | undefined): Promise<number> {
+  return sumTimeFields(pid, 16)
+}
+
+async function sumTimeFields(pid: number | undefined, first: number): Promise<number> {
   const text = await readFile(`/proc/${pid}/stat`, 'utf8')
-  const fields = text.slice(text.lastIndexOf(')') + 2).split(' ')
-  return (Number(fields[11]) + Number(fields[12])) / TICKS_PER_SECOND
+  const [user, system] = text
+    .slice(text.lastIndexOf(')') + 2)
+    .split(' ')
+    .slice(first - 3)
+  return (Number(user) + Number(system)) / TICKS_PER_SECOND
 }
 
 /** Resident memory. **Source:** proc(5), `/proc/[pid]/status` */

@@ -16,6 +16,8 @@ interface Tool {
   readonly recipe?: readonly [script: string, ...inputs: string[]]
   /** PyPI packages to install into `.build/NAME`. */
   readonly pypi?: readonly string[]
+  /** A program that the recipe needs and Debian lacks. Without it, the tool is not installed. */
+  readonly installer?: string
   /** On other processors the tool is not installed, and its tests are skipped. */
   readonly isX64Only?: boolean
 }
@@ -27,6 +29,7 @@ export type ToolName =
   | 'dns'
   | 'docker'
   | 'guest'
+  | 'kubernetes'
   | 'mesos'
   | 'netfilter'
   | 'nfpm'
@@ -56,6 +59,7 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
     ],
     isX64Only: true,
   },
+  kubernetes: { packages: [], recipe: ['bench/install-kubernetes.sh'], installer: 'micromamba' },
   mesos: {
     packages: ['g++', 'binutils', 'libsvn1', 'libsasl2-2', 'python3-pip'],
     recipe: ['test/system/mesos/install.sh', 'test/system/mesos/mesos.cpp'],
@@ -81,11 +85,17 @@ export function parseToolName(text: string): ToolName {
 
 /** Installs the missing parts of these tools. Calls must not overlap, because apt takes a lock. */
 export async function installTools(step: Step, names: readonly ToolName[]): Promise<void> {
-  const usable = names.filter((name) => process.arch === 'x64' || !TOOLS[name].isX64Only)
+  const usable = names.filter((name) => canInstall(TOOLS[name]))
   const packages = usable.flatMap((name) => TOOLS[name].packages)
   await installPackages(step, packages)
   for (const name of usable) await installBelowBuild(step, name)
   if (usable.includes('guest')) await debianKernel()
+}
+
+function canInstall({ isX64Only, installer }: Tool): boolean {
+  if (isX64Only && process.arch !== 'x64') return false
+  const folders = process.env['PATH']?.split(':') ?? []
+  return installer === undefined || folders.some((folder) => existsSync(`${folder}/${installer}`))
 }
 
 async function installPackages(step: Step, packages: readonly string[]): Promise<void> {

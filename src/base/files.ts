@@ -15,6 +15,7 @@ import {
 import { link, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises'
 import { basename, dirname } from 'node:path'
 import * as v from 'valibot'
+import { type Clock, nextPeriodBoundaryMs, waitForCallback } from './clock.ts'
 import type { Closeable } from './scope.ts'
 
 /** Replaces a file atomically, so that a reader sees either the old or the new content. */
@@ -178,6 +179,111 @@ function readFileStamp(path: string): string | undefined {
     return isRecent ? undefined : `${found.dev} ${found.ino} ${found.ctimeMs}`
   } catch {
     return undefined
+  }
+}
+
+const POLL_INTERVAL_MS = 1000
+/** A file that is edited in place must stay unchanged for this long, because editors briefly truncate or remove it. */
+const SETTLE_MS = 200
+/** The time allowed for inotify to report a write that a read has already seen. */
+const EVENT_DELAY_MS = 2
+
+/**
+ * Yields a file's text now and after each change: undefined if it is missing, and an Error if it is
+ * unreadable. A file that is renamed into place is complete, so it is yielded at once. Any other
+ * change must first settle.
+ */
+export async function* watchFileContents(
+  path: string,
+  clock: Clock,
+  signal: AbortSignal,
+): AsyncGenerator<string | undefined | Error> {
+  const read = () => readOptionalFile(path).catch((error: Error) => error)
+  const events = new FileEvents(path)
+  try {
+    let known = await read()
+    yield known
+    for (;;) {
+      await events.next({ clock, signal, endsAtPoll: known instanceof Error })
+      const content = await read()
+      if (content?.toString() === known?.toString()) continue
+      const mayBeComplete =
+        events.isRenamedIntoPlace && typeof content === 'string' && content !== ''
+      if (mayBeComplete) await clock.sleep(EVENT_DELAY_MS, { signal })
+      if (!mayBeComplete || !events.isRenamedIntoPlace) {
+        await clock.sleep(SETTLE_MS, { signal })
+        if (content?.toString() !== (await read())?.toString()) continue
+      }
+      known = content
+      yield known
+    }
+  } finally {
+    events.close()
+  }
+}
+
+/**
+ * Detects changes of one file through inotify on its directory. It also polls the file, which covers
+ * symbolic links, network file systems, and directories that are created or replaced later.
+ */
+class FileEvents implements Closeable {
+  readonly #path: string
+  readonly #hasChanged: () => boolean
+  #watcher: FSWatcher | undefined
+  /** The latest event before {@link next} returned, and the latest one since. */
+  #handled: string | undefined
+  #pending: string | undefined
+  #wake: (() => void) | undefined
+
+  constructor(path: string) {
+    this.#path = path
+    this.#hasChanged = createFileChangeDetector(path)
+    this.#watch()
+  }
+
+  /** True if the file has not been written to since it received its name. */
+  get isRenamedIntoPlace(): boolean {
+    return this.#handled === 'rename' && this.#pending === undefined
+  }
+
+  /** Waits until the file may have changed. With `endsAtPoll`, it waits for one poll at most. */
+  async next(wait: { clock: Clock; signal: AbortSignal; endsAtPoll: boolean }): Promise<void> {
+    const { clock, signal, endsAtPoll } = wait
+    await waitForCallback(signal, (wake) => {
+      const schedule = () =>
+        clock.after(nextPeriodBoundaryMs(clock, POLL_INTERVAL_MS) - clock.nowMs(), poll)
+      const poll = (): void => {
+        if (this.#hasChanged() || endsAtPoll) {
+          this.#watch() // The directory may be a new one.
+          wake()
+        } else cancel = schedule()
+      }
+      let cancel = schedule()
+      this.#wake = wake
+      if (this.#pending !== undefined) wake()
+      return () => cancel()
+    })
+    this.#handled = this.#pending
+    this.#pending = undefined
+  }
+
+  close(): void {
+    this.#watcher?.close()
+  }
+
+  /** Starts the new watch before it ends the old one, so that no event is lost. */
+  #watch(): void {
+    const old = this.#watcher
+    try {
+      this.#watcher = watch(dirname(this.#path), { persistent: false }, (event, name) => {
+        if (name !== basename(this.#path)) return
+        this.#pending = event
+        this.#wake?.()
+      }).on('error', () => undefined)
+    } catch {
+      this.#watcher = undefined // Polling still detects every change.
+    }
+    old?.close()
   }
 }
 

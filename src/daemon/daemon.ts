@@ -41,7 +41,7 @@ import type { Ip } from '../model/ip.ts'
 import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
 import { toLocalDnsRecordSources } from './dns-records.ts'
-import { releaseStartupGarbage } from './heap-growth.ts'
+import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { HostAddressWatcher } from './host-network.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
@@ -225,7 +225,7 @@ async function startDnsAfterBalancer(
     whenJoinSettled,
     nodeIp,
   }
-  releaseStartupGarbage()
+  if (isHeapLarge()) releaseStartupGarbage()
   return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }
 

@@ -9,6 +9,8 @@ import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import type { Scope } from '../base/scope.ts'
 import { trimCHeap } from '../kernel/memory.ts'
 
+/** The launcher's `--initial-old-space-size`. */
+const INITIAL_OLD_SPACE_BYTES = 128 * 2 ** 20
 const SOFT_LIMIT_BYTES = 224 * 2 ** 20
 /**
  * With less room than the size of the young generation, V8 starts the next collection as soon as
@@ -45,6 +47,12 @@ export function adjustHeapGrowth(scope: Scope): void {
  */
 export function releaseStartupGarbage(): void {
   globalThis.gc?.({ type: 'major', execution: 'sync', flavor: 'last-resort' })
+  trimCHeap()
+}
+
+/** True if the heap has outgrown the size up to which the launcher defers full collections. */
+export function isHeapLarge(): boolean {
+  return getHeapStatistics().used_heap_size > INITIAL_OLD_SPACE_BYTES
 }
 
 function isFullCollection(entry: PerformanceEntry): boolean {

@@ -5,7 +5,7 @@
  */
 import { lookup } from 'node:dns/promises'
 import type { OverlayTopology } from '../api/components.ts'
-import { AsyncWakeupSignal } from '../base/clock.ts'
+import { AsyncWakeupSignal, nextPeriodBoundaryMs } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { ForeignRecordGuard } from '../base/foreign-records.ts'
 import { replaceRowsSkippingUnchanged } from '../base/table.ts'
@@ -107,7 +107,8 @@ export function watchAddressesForbiddenForVips(
       ]
       replaceRowsSkippingUnchanged(reserved, indexUnavailableIpRangesByCidr(ranges))
       await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
-      await wakeup.wait({ signal, limit: { clock, timeoutMs: HOST_REFRESH_INTERVAL_MS } })
+      const timeoutMs = nextPeriodBoundaryMs(clock, HOST_REFRESH_INTERVAL_MS) - clock.nowMs()
+      await wakeup.wait({ signal, limit: { clock, timeoutMs } })
     }
   })
   scope.run(async (signal) => {

@@ -60,6 +60,16 @@ export class TaskSource {
     this.tasks.replace(new Map(next))
   }
 
+  /** Like {@link replace}, but only for the given keys. An undefined task is removed. */
+  update(changes: ReadonlyMap<TaskKey, TaskWithoutAgentIp | undefined>): void {
+    const { rows } = this.tasks.snapshot
+    const changed = [...changes].filter(([key, task]) => {
+      const known = rows.get(key)
+      return known === undefined || !isDeepStrictEqual(known, task)
+    })
+    this.tasks.update(changed, true)
+  }
+
   /**
    * Disables this task source (Docker or the services file), so that it reports an empty task list.
    */

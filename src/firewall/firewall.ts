@@ -111,7 +111,8 @@ export async function startFirewall(
     resolvers: resolver.tracked,
     denyingRoles: () => sync.denyingRoles,
   })
-  kernel.watchTables(WATCHED, () => loop.refresh())
+  // Reading the firewalls starts five processes, so changes to navstar's own tables must not cause it.
+  kernel.watchTables(WATCHED, ({ subject }) => subject.startsWith('navstar') || loop.refresh())
   loop.start(scope)
 }
 
@@ -229,6 +230,8 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   denyingRoles: ReadonlySet<FilterChain['role']> | undefined
   #firewalls: readonly Firewall[] = []
   #generation: number | undefined
+  /** The arguments of the last plan, if it was empty. An audit of an unchanged host then builds no rules. */
+  #settled: { firewalls: unknown; inputs: ForwardedTrafficToAccept | undefined } | undefined
   /**
    * The last logged error from reading the firewall rules. The same error is not logged twice in a
    * row.
@@ -279,16 +282,24 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   }
 
   plan(): readonly FirewallOperation[] {
-    const inputs = this.#inputs()
-    const rules = buildAcceptRules(inputs)
-    return this.#firewalls.flatMap((table) => {
-      const forward = planFirewallTableUpdate(table, 'NAVSTAR', rules)
-      const isDue = inputs.isComplete || forward?.oldJumps.length === 0
+    // Listing the endpoints takes time in proportion to the backends, and most hosts need no rules.
+    const needsRules = (table: Firewall) => findJumpRulePositions(table, 'NAVSTAR').length > 0
+    const isAffected = (table: Firewall) =>
+      needsRules(table) || planFirewallTableUpdate(table, 'NAVSTAR', []) !== undefined
+    const inputs = this.#firewalls.some(isAffected) ? this.#inputs() : undefined
+    const settled = this.#settled
+    if (settled?.firewalls === this.#firewalls && settled.inputs === inputs) return []
+    const rules = inputs ? buildAcceptRules(inputs) : []
+    const operations = this.#firewalls.flatMap((table) => {
+      const forward = planFirewallTableUpdate(table, 'NAVSTAR', needsRules(table) ? rules : [])
+      const isDue = inputs?.isComplete || forward?.oldJumps.length === 0
       const local = planFirewallTableUpdate(table, 'NAVSTAR-LOCAL', this.#localRules)
       return [isDue ? forward : undefined, local].flatMap((update) =>
         update ? [{ table, update }] : [],
       )
     })
+    this.#settled = operations.length === 0 ? { firewalls: this.#firewalls, inputs } : undefined
+    return operations
   }
 
   async apply(operations: readonly FirewallOperation[]): Promise<readonly NavstarError[]> {

@@ -189,14 +189,20 @@ export function watchUnusedVipPrefixes(
 }
 
 /**
- * Watches services, backends and overlay networks, and calls `onChange` when the firewall rules may
- * need to change. Returns a function that computes the current {@link ForwardedTrafficToAccept}.
+ * Watches services, backends and overlay networks, and calls `listener` when the firewall rules may
+ * need to change. Returns a function that computes the current {@link ForwardedTrafficToAccept},
+ * and that returns the same object until it changes.
  */
 export function watchTrafficAllowedThroughFirewall(
   scope: Scope,
   sources: ServicesAndNetworksForFirewall,
-  onChange: () => void,
+  listener: () => void,
 ): () => ForwardedTrafficToAccept {
+  let latest: ForwardedTrafficToAccept | undefined
+  const onChange = () => {
+    latest = undefined
+    listener()
+  }
   const { services, backends, networks, bridges } = sources
   const endpoints = new Map<string, ServiceAddress>()
   const watch = <K extends string, V extends ServiceAddress>(
@@ -234,17 +240,20 @@ export function watchTrafficAllowedThroughFirewall(
   if (networks) scope.defer(networks.onChange(onChange))
   const known = [services, backends, ...(networks ? [networks] : [])]
   return () => {
+    const isComplete = known.every(({ snapshot }) => snapshot.isComplete)
+    if (latest?.isComplete === isComplete) return latest
     const ranges = [...(networks?.snapshot.rows.values() ?? [])].flatMap((each) => each.ranges)
     const nonOverlay = [...endpoints.values()].filter(
       ({ address }) => !ranges.some(({ cidr }) => cidrContains(cidr, address)),
     )
-    return {
-      isComplete: known.every(({ snapshot }) => snapshot.isComplete),
+    latest = {
+      isComplete,
       // Accept the traffic of overlay bridges if any overlay network exists. Also accept it while
       // the list of networks is still loading.
       bridges: ranges.length > 0 || networks?.snapshot.isComplete === false ? bridges : [],
       vipRanges: services.snapshot.rows.size > 0 ? vipPrefixes() : [],
       endpoints: [...new Map(nonOverlay.map((each) => [serviceKeyOf(each), each])).values()],
     }
+    return latest
   }
 }

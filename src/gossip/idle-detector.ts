@@ -59,9 +59,14 @@ export class HostIdleDetector {
 /** Notifies the gossip engine whenever this host's non-gossip traffic stops or resumes. */
 export function watchHostIdleState(
   { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
-  detector: HostIdleDetector,
+  detector: HostIdleDetector | undefined,
   runner: Pick<GossipEngineRunner, 'handle'>,
 ): void {
+  if (detector === undefined) {
+    // A node outside a cluster has no peer to probe, so its timers can always run at the idle rate.
+    runner.handle({ kind: 'traffic', isIdle: true })
+    return
+  }
   const poll = (): boolean => {
     try {
       // Count received datagrams as well as sent packets, because a busy backend such as statsd

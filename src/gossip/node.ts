@@ -450,7 +450,7 @@ export class GossipNode {
     this.#journal?.startSaving(engine, restoredNodes)
     publishSources(this.#sources, runner, scope)
     if (transport === undefined) this.#tables.markComplete()
-    else watchHostIdleState(this.#ctx, this.#idleDetector, runner)
+    watchHostIdleState(this.#ctx, transport && this.#idleDetector, runner)
     scope.run((signal) => runner.run(signal))
     members.savePeriodically(this.#ctx, engine)
     log.info('gossip started', { self: this.self, clusterId: this.clusterId, ...endpoint })

@@ -31,9 +31,8 @@ export interface BpfMap {
    * Returns true if no other process has changed this BPF map since this process last dumped it.
    * This process's own writes do not count as changes.
    *
-   * An added entry may be detected late, because a large, sparse map is fully scanned only on every
-   * 16th call. On Linux 6.4 and later, the kernel's entry count reveals an addition at once. That
-   * shortcut works only if this process has not written to the map since the last full scan.
+   * A large map is rarely read in full, so some changes are detected only by a later call.
+   * `native/kernel/src/bpf/audit.rs` describes which ones.
    */
   audit(): Promise<boolean>
   close(): void
@@ -65,6 +64,18 @@ export function watchRingBuffer(
   wake: () => void,
 ): native.BpfRingBufferWatcher {
   return new (loadNativeAddon().BpfRingBufferWatcher)(pin, delayMs, wake)
+}
+
+/**
+ * Audits maps and links every `intervalMs` on the addon's BPF thread, and calls `onDrift` if a map
+ * has changed or a link is not attached. Until then, the event loop does not wake up.
+ */
+export function watchBpfDrift(
+  { maps, linkPins }: { readonly maps: native.BpfMap[]; readonly linkPins: string[] },
+  intervalMs: number,
+  onDrift: () => void,
+): { close(): void } {
+  return new (loadNativeAddon().BpfDriftWatcher)(maps, linkPins, intervalMs, onDrift)
 }
 
 /**

@@ -52,6 +52,9 @@ export interface BackendRecord {
  */
 export type VipKey = Brand<string, 'VipKey'>
 
+/** The latest result of {@link vipKeyOf}. The backends of a VIP are usually processed in a row. */
+let latest: (Pick<BackendRecord, 'vip' | 'vipPort' | 'protocol'> & { key: VipKey }) | undefined
+
 /**
  * Returns the string that identifies a backend's VIP, e.g. `tcp/named:/web@marathon:80`. It uses
  * the VIP's name exactly as the task wrote it, so `/web` and `web` are different VIPs, as in DC/OS.
@@ -59,11 +62,14 @@ export type VipKey = Brand<string, 'VipKey'>
  */
 export function vipKeyOf(record: Pick<BackendRecord, 'vip' | 'vipPort' | 'protocol'>): VipKey {
   const { vip, vipPort, protocol } = record
+  if (vip === latest?.vip && vipPort === latest.vipPort && protocol === latest.protocol)
+    return latest.key
   const target =
     vip.kind === 'named'
       ? `named:${vip.rawLabel}@${vip.framework.replaceAll('%', '%25').replaceAll('@', '%40')}`
       : `address:${vip.address}`
-  return `${protocol}/${target}:${vipPort}` as VipKey
+  latest = { vip, vipPort, protocol, key: `${protocol}/${target}:${vipPort}` as VipKey }
+  return latest.key
 }
 
 /** The fields that make a backend record unique on its node. */
@@ -74,7 +80,8 @@ type RecordIdentity = Pick<
 
 /** Returns the key that identifies a backend record among the records of its own node. */
 export function backendRecordKeyOf(record: RecordIdentity): BackendRecordKey {
-  return `${vipKeyOf(record)}/${formatEndpoint(record)}/${record.taskKey}` as BackendRecordKey
+  // `join` stores one flat string, which takes a quarter of the memory of the tree that `+` builds.
+  return [vipKeyOf(record), formatEndpoint(record), record.taskKey].join('/') as BackendRecordKey
 }
 
 /** The framework id of the tasks that represent the entries of the services file. */

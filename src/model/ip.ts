@@ -50,6 +50,8 @@ function parseUncached(text: string): Ip | undefined {
   const isIpv6 = text.includes(':')
   // Most inputs are host names. This check rejects them faster than the `ip-num` library would.
   if (text.length > 45 || !(isIpv6 ? /^[\da-f:.]+$/i : /^[\d.]+$/).test(text)) return undefined
+  // An IPv6 address has at least two colons, whereas `10.0.0.1:80` has one.
+  if (isIpv6 && text.indexOf(':') === text.lastIndexOf(':')) return undefined
   try {
     const value = isIpv6
       ? IPv6.fromString(text.toLowerCase()).getValue()

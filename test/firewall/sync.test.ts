@@ -26,3 +26,15 @@ test('retries a firewall that cannot be read, and logs the failure once', async 
   expect(await target.audit()).toBe(false)
   expect(target.plan()).toHaveLength(1)
 })
+
+test('does not list the backends on a host whose firewall drops nothing', async () => {
+  const target = new HostFirewallReconciler({
+    nftables: { generation: async () => 1 },
+    inputs: () => expect.unreachable(),
+    run: async (command) =>
+      command === 'nft' ? '{"nftables":[]}' : DOCKER.replace('DROP', 'ACCEPT'),
+    log: silentLog,
+  })
+  await target.observe()
+  expect(await target.audit()).toBe(true)
+})

@@ -218,7 +218,7 @@ pub fn create_promise<'env, T: ToNapiValue + Send + 'static>(
 /// for the event loop, further calls are dropped. The wrapper does not keep the process alive.
 pub fn create_coalescing_callback(
     callback: &Function<'_, (), ()>,
-) -> Result<impl Fn() + Send + use<>> {
+) -> Result<impl Fn() + Send + Sync + use<>> {
     let callback = callback
         .build_threadsafe_function::<()>()
         .callee_handled::<false>()

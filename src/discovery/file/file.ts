@@ -2,24 +2,25 @@
  * Reads the services file (YAML, see `docs/without-mesos.md`), runs the health checks that it
  * defines, and reports one task per backend.
  *
- * The file is polled every second rather than watched with inotify, which also covers renames,
- * symbolic links and directories that are created later. If it becomes invalid, the last valid
- * version stays in effect.
+ * An edit costs time in proportion to its size, apart from reading the file: only the changed
+ * entries are parsed, and only the tasks of their services are rebuilt. If the file becomes invalid,
+ * the last valid version stays in effect.
  */
 import { join } from 'node:path'
-import { AsyncWakeupSignal, type Clock, pollUntil } from '../../base/clock.ts'
+import { AsyncWakeupSignal } from '../../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
-import { createFileChangeDetector, readOptionalFile, replaceFile } from '../../base/files.ts'
+import { readOptionalFile, replaceFile, watchFileContents } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { http, probeTcpPort } from '../../base/net.ts'
 import { suggestSpelling } from '../../base/text.ts'
 import { parseYaml } from '../../base/yaml.ts'
+import { parseYamlListItem, splitYamlList } from '../../base/yaml-list.ts'
 import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
 import { toDnsName } from '../../model/dns-name.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { type Ip, isLoopback, isWildcard } from '../../model/ip.ts'
 import { type Port, type Protocol, parseProtocol, toPort } from '../../model/port.ts'
-import { type TaskWithoutAgentIp, taskKeyOf } from '../../model/task.ts'
+import { type TaskKey, type TaskWithoutAgentIp, taskKeyOf } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { type DiscoveryContext, TaskSource } from '../source.ts'
 
@@ -28,12 +29,6 @@ import { type DiscoveryContext, TaskSource } from '../source.ts'
  * used if the services file is invalid at startup.
  */
 const LAST_VALID_COPY = 'last-good-services.yaml'
-const READ_INTERVAL_MS = 1000
-/**
- * A change to the services file must persist for this long before it is applied, because editors
- * briefly truncate or remove a file while saving.
- */
-const SETTLE_MS = 200
 const CHECK_INTERVAL_MS = 2000
 
 /**
@@ -45,22 +40,84 @@ export function watchServicesFile(ctx: DiscoveryContext, path: string | undefine
   const log = ctx.log.child('services')
   const source = new TaskSource(clock, log)
   if (path === undefined) return source.disable()
-  const checks = new ServicesFileHealthChecker(log)
+  const tasks = new ServicesFileTasks(source, new ServicesFileHealthChecker(log))
   const changed = new AsyncWakeupSignal()
-  let backends: readonly StaticBackend[] = []
-  scope.run(async () => {
-    for await (backends of readValidVersions(ctx, path, { source, log })) changed.wake()
-  })
-  // Run the health checks before publishing the backends from the services file. If unchecked
-  // backends were published, a daemon restart would briefly take healthy ones out of service.
   scope.run(async (signal) => {
-    const limit = { clock, timeoutMs: CHECK_INTERVAL_MS }
+    for await (const entries of readValidVersions(ctx, path, { source, log })) {
+      await tasks.replace(entries, signal)
+      changed.wake()
+    }
+  })
+  scope.run(async (signal) => {
     for (;;) {
-      await changed.wait({ signal, ...(backends.some(({ check }) => check) && { limit }) })
-      source.replace(await checks.checkAll(backends, signal))
+      while (!tasks.hasChecks) await changed.wait({ signal })
+      await clock.sleep(CHECK_INTERVAL_MS, { signal })
+      await tasks.recheck(signal)
     }
   })
   return source
+}
+
+/** The backends of one entry in the services file. An unchanged entry keeps its array. */
+type Entry = readonly StaticBackend[]
+
+/** Keeps the task table equal to the entries of the services file and the health of their backends. */
+export class ServicesFileTasks {
+  readonly #source: TaskSource
+  readonly #checks: ServicesFileHealthChecker
+  /** The published entries by name, port and protocol. Several entries can define the same service. */
+  #services: ReadonlyMap<string, readonly Entry[]> = new Map()
+
+  constructor(source: TaskSource, checks: ServicesFileHealthChecker) {
+    this.#source = source
+    this.#checks = checks
+  }
+
+  get hasChecks(): boolean {
+    return this.#listCheckedEntries().length > 0
+  }
+
+  /**
+   * Publishes a new version of the file. New backends are checked first, because a daemon restart
+   * would otherwise take healthy backends out of service briefly. Calls must not overlap.
+   */
+  async replace(entries: readonly Entry[], signal: AbortSignal): Promise<void> {
+    const before = this.#services
+    const services = Map.groupBy(entries, ([first]) => (first ? formatServiceId(first) : ''))
+    const changed = [...new Set([...before.keys(), ...services.keys()])].filter((id) => {
+      const [old, now] = [before.get(id), services.get(id)]
+      return old?.length !== now?.length || old?.some((entry, at) => entry !== now?.[at])
+    })
+    const oldBackends = changed.flatMap((id) => before.get(id)?.flat() ?? [])
+    const backends = changed.flatMap((id) => services.get(id)?.flat() ?? [])
+    await this.#checks.checkNew(backends, signal)
+    this.#checks.forget(oldBackends, { except: backends })
+    this.#services = services
+    this.#publish(backends, oldBackends)
+  }
+
+  /** Runs all health checks once, and publishes the services in which a result has changed. */
+  async recheck(signal: AbortSignal): Promise<void> {
+    const changed = await this.#checks.recheck(this.#listCheckedEntries().flat(), signal)
+    const ids = [...new Set(changed.map(formatServiceId))]
+    this.#publish(ids.flatMap((id) => this.#services.get(id)?.flat() ?? []))
+  }
+
+  #listCheckedEntries(): readonly Entry[] {
+    return [...this.#services.values()].flat().filter(([first]) => first?.check !== undefined)
+  }
+
+  #publish(backends: readonly StaticBackend[], replaced: readonly StaticBackend[] = []): void {
+    const changes = new Map<TaskKey, TaskWithoutAgentIp | undefined>()
+    for (const backend of replaced)
+      changes.set(taskKeyOf(SERVICES_FILE_FRAMEWORK, formatTaskId(backend)), undefined)
+    let previous: TaskWithoutAgentIp | undefined
+    for (const backend of backends) {
+      previous = backendToTask(backend, this.#checks.isHealthy(backend), previous)
+      changes.set(previous.key, previous)
+    }
+    this.#source.update(changes)
+  }
 }
 
 /**
@@ -79,22 +136,23 @@ export async function checkServicesFile(path: string): Promise<readonly string[]
 }
 
 /**
- * Yields the backends each time the services file changes and is valid, and saves a backup of that
+ * Yields the entries each time the services file changes and is valid, and saves a backup of that
  * version.
  */
 async function* readValidVersions(
   { stateDirectory, state, clock, scope }: DiscoveryContext,
   path: string,
   { source, log }: { readonly source: TaskSource; readonly log: Log },
-): AsyncGenerator<readonly StaticBackend[]> {
+): AsyncGenerator<readonly Entry[]> {
   const copy = join(stateDirectory, LAST_VALID_COPY)
-  for await (const text of watchContents(path, clock, scope.signal)) {
+  const parser = new ServicesFileParser()
+  for await (const text of watchFileContents(path, clock, scope.signal)) {
     try {
       if (text instanceof Error) throw text
-      const backends = text ? await parseServicesFile(text, path) : []
+      const entries = text ? await parser.parse(text, path) : []
       await state?.write(LAST_VALID_COPY, () => replaceFile(copy, text ?? ''))
       source.succeed(text === undefined ? 'absent' : 'current')
-      yield backends
+      yield entries
     } catch (cause) {
       const isFirst = source.status.state === 'searching'
       source.fail(new NavstarError('SERVICES_INVALID', { attempt: `read ${path}`, cause }))
@@ -107,43 +165,16 @@ async function* readValidVersions(
 }
 
 /**
- * Returns the backends from a backup of the last valid services file, or undefined if the backup is
+ * Returns the entries from a backup of the last valid services file, or undefined if the backup is
  * missing, empty or unreadable.
  */
-async function readLastValidCopy(
-  copy: string,
-  log: Log,
-): Promise<readonly StaticBackend[] | undefined> {
+async function readLastValidCopy(copy: string, log: Log): Promise<readonly Entry[] | undefined> {
   try {
     const text = await readOptionalFile(copy)
-    return text ? await parseServicesFile(text, copy) : undefined
+    return text ? await new ServicesFileParser().parse(text, copy) : undefined
   } catch (error) {
     log.warn('failed to read the saved copy of the services file', { error })
     return undefined
-  }
-}
-
-/**
- * Yields the file's text now and after each change: undefined if missing, an Error if unreadable.
- */
-async function* watchContents(
-  path: string,
-  clock: Clock,
-  signal: AbortSignal,
-): AsyncGenerator<string | undefined | Error> {
-  const read = () => readOptionalFile(path).catch((error: Error) => error)
-  let known = await read()
-  yield known
-  const hasChanged = createFileChangeDetector(path)
-  const isDue = () => hasChanged() || known instanceof Error
-  for (;;) {
-    await pollUntil(isDue, { clock, periodMs: READ_INTERVAL_MS, signal })
-    const content = await read()
-    if (content?.toString() === known?.toString()) continue
-    await clock.sleep(SETTLE_MS, { signal })
-    if (content?.toString() !== (await read())?.toString()) continue
-    known = content
-    yield known
   }
 }
 
@@ -181,6 +212,45 @@ export async function parseServicesFile(
   text: string,
   path: string,
 ): Promise<readonly StaticBackend[]> {
+  return (await new ServicesFileParser().parse(text, path)).flat()
+}
+
+/** Parses successive versions of a services file, and reuses the entries whose text is unchanged. */
+export class ServicesFileParser {
+  #known: ReadonlyMap<string, { readonly text: string; readonly entry: Entry }> = new Map()
+
+  /** @throws Error as {@link parseServicesFile} does */
+  async parse(text: string, path: string): Promise<readonly Entry[]> {
+    return (await this.#parseEntries(text)) ?? parseWholeFile(text, path)
+  }
+
+  /** Returns undefined if the file has a problem, or if its entries cannot be parsed one by one. */
+  async #parseEntries(text: string): Promise<readonly Entry[] | undefined> {
+    const items = splitYamlList(text, 'services')
+    if (items === undefined) return undefined
+    const known = new Map<string, { readonly text: string; readonly entry: Entry }>()
+    const entries: Entry[] = []
+    let isValid = true
+    const report: Report = () => {
+      isValid = false
+    }
+    for (const item of items) {
+      let parsed = this.#known.get(item)
+      if (parsed === undefined) {
+        // The text is copied, because a substring would keep this version of the file in memory.
+        const copy = Buffer.from(item).toString()
+        parsed = { text: copy, entry: parseService(await parseYamlListItem(copy), report) }
+        if (!isValid) return undefined
+      }
+      known.set(parsed.text, parsed)
+      entries.push(parsed.entry)
+    }
+    this.#known = known
+    return entries
+  }
+}
+
+async function parseWholeFile(text: string, path: string): Promise<readonly Entry[]> {
   const { document, syntaxErrors: faults, locationOf: placeOf } = await parseYaml(text, path)
   if (faults.length > 0) throw new Error(faults.join('\n'))
   const problems: string[] = []
@@ -189,11 +259,11 @@ export async function parseServicesFile(
   const report: Report = (at, problem) => void problems.push(`${placeOf(nodeAt(at))}: ${problem}`)
   const listed = parseMapping(document.toJS() ?? {}, ['services'], report)?.['services'] ?? []
   const services = asList(listed) ?? report(['services'], 'services: expected a list') ?? []
-  const backends = services.flatMap((service, index) =>
+  const entries = services.map((service, index) =>
     parseService(service, (at, problem) => report(['services', index, ...at], problem)),
   )
   if (problems.length > 0) throw new Error(problems.join('\n'))
-  return backends
+  return entries
 }
 
 function parseService(service: unknown, report: Report): StaticBackend[] {
@@ -261,36 +331,70 @@ const MAX_FAILURES = 2
 export class ServicesFileHealthChecker {
   readonly #log: Log
   /** The number of consecutive failed health checks, by task id. */
-  #failures: ReadonlyMap<string, number> = new Map()
+  readonly #failures = new Map<string, number>()
 
   constructor(log: Log) {
     this.#log = log
   }
 
-  /** Runs each backend's health check once, and returns one task per backend. */
-  async checkAll(
-    backends: readonly StaticBackend[],
-    signal: AbortSignal,
-  ): Promise<TaskWithoutAgentIp[]> {
-    const failures = new Map<string, number>()
-    const waiting = backends.values()
-    const work = async () => {
-      for (const backend of waiting) {
-        signal.throwIfAborted()
-        const id = formatTaskId(backend)
-        const cause = await probeBackend(backend)
-        const count = cause === undefined ? 0 : (this.#failures.get(id) ?? MAX_FAILURES - 1) + 1
-        if (count === MAX_FAILURES)
-          this.#log.warn('backend failed its health check', { task: id, cause })
-        failures.set(id, count)
-      }
-    }
-    await Promise.all(backends.slice(0, MAX_IN_FLIGHT).map(work))
-    this.#failures = failures
-    return backends.map((each) =>
-      backendToTask(each, (failures.get(formatTaskId(each)) ?? 0) < MAX_FAILURES),
+  /** A backend without a health check is always healthy. */
+  isHealthy(backend: StaticBackend): boolean {
+    if (backend.check === undefined) return true
+    return (this.#failures.get(formatTaskId(backend)) ?? MAX_FAILURES) < MAX_FAILURES
+  }
+
+  /** Checks the backends that have a health check but no result yet. */
+  async checkNew(backends: readonly StaticBackend[], signal: AbortSignal): Promise<void> {
+    const unchecked = backends.filter(
+      (each) => each.check !== undefined && !this.#failures.has(formatTaskId(each)),
+    )
+    await probeAll(unchecked, signal, (backend, cause) =>
+      this.#record(formatTaskId(backend), MAX_FAILURES - 1, cause),
     )
   }
+
+  /** Checks backends again, and returns those whose health has changed. */
+  async recheck(backends: readonly StaticBackend[], signal: AbortSignal): Promise<StaticBackend[]> {
+    const changed: StaticBackend[] = []
+    const distinct = new Map(backends.map((each) => [formatTaskId(each), each]))
+    await probeAll([...distinct.values()], signal, (backend, cause) => {
+      const id = formatTaskId(backend)
+      const failures = this.#failures.get(id)
+      if (failures === undefined) return // The backend was removed during the check.
+      const wasHealthy = this.isHealthy(backend)
+      this.#record(id, failures, cause)
+      if (wasHealthy !== this.isHealthy(backend)) changed.push(backend)
+    })
+    return changed
+  }
+
+  /** Drops the results of backends, unless they are also in `except` with a health check. */
+  forget(backends: readonly StaticBackend[], { except }: { except: Entry }): void {
+    const kept = new Set(except.filter(({ check }) => check).map(formatTaskId))
+    for (const id of backends.map(formatTaskId)) if (!kept.has(id)) this.#failures.delete(id)
+  }
+
+  #record(id: string, earlierFailures: number, cause: string | undefined): void {
+    const count = cause === undefined ? 0 : earlierFailures + 1
+    if (count === MAX_FAILURES)
+      this.#log.warn('backend failed its health check', { task: id, cause })
+    this.#failures.set(id, count)
+  }
+}
+
+async function probeAll(
+  backends: readonly StaticBackend[],
+  signal: AbortSignal,
+  onResult: (backend: StaticBackend, cause: string | undefined) => void,
+): Promise<void> {
+  const waiting = backends.values()
+  const work = async () => {
+    for (const backend of waiting) {
+      signal.throwIfAborted()
+      onResult(backend, await probeBackend(backend))
+    }
+  }
+  await Promise.all(backends.slice(0, MAX_IN_FLIGHT).map(work))
 }
 
 /**
@@ -315,14 +419,28 @@ async function probeBackend({ check, address, port }: StaticBackend): Promise<st
   })
 }
 
-/** Returns an id such as `web:80/tcp@10.0.0.5:8080`, which is identical on all hosts. */
-function formatTaskId(backend: StaticBackend): string {
-  return `${backend.name}:${backend.vipPort}/${backend.protocol}@${formatEndpoint(backend)}`
+/** Returns an id such as `web:80/tcp`. */
+function formatServiceId({ name, vipPort, protocol }: StaticBackend): string {
+  return `${name}:${vipPort}/${protocol}`
 }
 
-function backendToTask(backend: StaticBackend, isHealthy: boolean): TaskWithoutAgentIp {
+/** Returns an id such as `web:80/tcp@10.0.0.5:8080`, which is identical on all hosts. */
+function formatTaskId(backend: StaticBackend): string {
+  // `join` stores one flat string, which takes less memory than the tree that `+` builds.
+  return [formatServiceId(backend), formatEndpoint(backend)].join('@')
+}
+
+/** @param previous another task, whose list of ports is shared if it is equal, to save memory */
+function backendToTask(
+  backend: StaticBackend,
+  isHealthy: boolean,
+  previous: TaskWithoutAgentIp | undefined,
+): TaskWithoutAgentIp {
   const { name, vipPort, protocol, address, port } = backend
   const id = formatTaskId(backend)
+  const vip = `/${name}:${vipPort}`
+  const known = previous?.ports[0]
+  const isSame = known?.port === port && known.protocol === protocol && known.vips[0] === vip
   return {
     key: taskKeyOf(SERVICES_FILE_FRAMEWORK, id),
     id,
@@ -333,6 +451,6 @@ function backendToTask(backend: StaticBackend, isHealthy: boolean): TaskWithoutA
     health: isHealthy ? 'healthy' : 'unhealthy',
     runtime: 'unknown',
     addresses: [address],
-    ports: [{ protocol, port, vips: [`/${name}:${vipPort}`] }],
+    ports: previous && isSame ? previous.ports : [{ protocol, port, vips: [vip] }],
   }
 }

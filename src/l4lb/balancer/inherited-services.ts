@@ -80,7 +80,10 @@ export class StartupKernelBackendMerger {
     this.#unexplained = new Map(inKernel)
     this.#isLocal = isLocal
     this.hadServices = this.#unexplained.size > 0
-    this.#localEndpoints = new Set(localBackends.map((each) => formatEndpoint(each.local ?? each)))
+    if (this.hadServices)
+      this.#localEndpoints = new Set(
+        localBackends.map((each) => formatEndpoint(each.local ?? each)),
+      )
   }
 
   /**
@@ -125,6 +128,7 @@ export class StartupKernelBackendMerger {
     for (const [key, desired] of changes) merged.set(key, desired)
     if (isComplete) {
       this.#isFinished = true
+      this.#localEndpoints = undefined
       for (const map of [this.#unexplained, this.#outdated, this.#overrides, this.#templates])
         map.clear()
       return merged

@@ -93,6 +93,8 @@ export class AcceleratedDataplane implements Dataplane {
   #isLegacyNatRemoved = false
   #isClosed = false
   #audits = 0
+  /** True if an audit has started since the last observation. */
+  #isAudited = false
   #onChange: ((change: ExternalKernelChange) => void) | undefined
   #onTraffic: (() => void) | undefined
 
@@ -108,6 +110,13 @@ export class AcceleratedDataplane implements Dataplane {
 
   get isScanningConntrack(): boolean {
     return this.#isScanningConntrack
+  }
+
+  /** Frequent audits are needed only until the hooks watch themselves and nothing awaits removal. */
+  get isAuditRare(): boolean {
+    const isTableSettled = this.#table === undefined || this.#isTableNeeded()
+    const isLegacyNatSettled = this.#isLegacyNatRemoved || this.#tableProblem !== undefined
+    return this.#hooks.isAuditRare && this.#isAudited && isTableSettled && isLegacyNatSettled
   }
 
   problems(): readonly NavstarError[] {
@@ -139,6 +148,7 @@ export class AcceleratedDataplane implements Dataplane {
   }
 
   async observe(): Promise<readonly string[]> {
+    this.#isAudited = false
     const hookDefects = await this.#observeHooks()
     return [...hookDefects, ...(await this.#tableQueue.run(() => this.#observeTable()))]
   }
@@ -189,7 +199,9 @@ export class AcceleratedDataplane implements Dataplane {
 
   /** Checks both parts for changes by other programs, and removes state that is no longer needed. */
   async audit(): Promise<boolean> {
-    const count = this.#audits++
+    // A rare audit also does the work that frequent audits share between them.
+    const count = this.isAuditRare ? 0 : this.#audits++
+    this.#isAudited = true
     const findings = await Promise.all([
       this.#hooks.audit(),
       this.#tableQueue.run(() => this.#auditTable(count)),
@@ -380,8 +392,10 @@ export class AcceleratedDataplane implements Dataplane {
   }
 
   async #readForwarding(): Promise<void> {
+    const wasAuditRare = this.isAuditRare
     this.#isForwarding = await this.#host.isForwarding()
     this.#requestTableIfNeeded()
+    if (wasAuditRare && !this.isAuditRare) this.#notify({ subject: 'forwarding', isOwn: false })
   }
 
   /** Returns the state of the table that the hooks currently assume. */

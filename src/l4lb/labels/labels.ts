@@ -37,6 +37,15 @@ export interface VipLabel {
  * @throws NavstarError `LABEL_INVALID`
  */
 export function parseVipLabel(value: string, framework: string): VipLabel {
+  if (latest?.value !== value || latest.framework !== framework)
+    latest = { value, framework, label: parseUncached(value, framework) }
+  return latest.label
+}
+
+/** The latest result of {@link parseVipLabel}, so that consecutive backends of a VIP share one object. */
+let latest: { value: string; framework: string; label: VipLabel } | undefined
+
+function parseUncached(value: string, framework: string): VipLabel {
   const { host, address, port } = splitVipLabel(value)
   if (Math.max(host.length, value.length - ':65535'.length) > MAX_NAME_LENGTH)
     throw invalid(value, `its name is longer than ${MAX_NAME_LENGTH} characters`, SHORTEN_HINT)

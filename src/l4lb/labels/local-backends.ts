@@ -66,7 +66,7 @@ export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPol
       assertAddressAllowed(label, rules)
       for (const record of buildRecords(task, port, label)) {
         const refusal = checkBackendAddresses(task, record, rules)
-        if (refusal === undefined) records.set(record.key, { ...record, ...shared })
+        if (refusal === undefined) records.set(record.key, Object.assign(record, shared))
         else problems.push(refusal)
       }
     } catch (error) {
@@ -125,18 +125,14 @@ function buildRecords(task: Task, port: TaskPort, label: string): BackendRecord[
     throw new NavstarError('BACKEND_FAMILY_MISMATCH', { attempt, cause })
   }
   const drainReason = drainReasonOf(task)
-  return endpoints.map((endpoint) => {
-    const record = {
-      vip,
-      vipPort,
-      protocol: port.protocol,
-      ...endpoint,
-      weight: drainReason === undefined ? 1 : 0,
-      ...(drainReason !== undefined && { drainReason }),
-      nodeIp: task.agentIp,
-      taskKey: task.key,
-    }
-    return { key: backendRecordKeyOf(record), ...record }
+  const { protocol } = port
+  const { key: taskKey, agentIp: nodeIp } = task
+  const weight = drainReason === undefined ? 1 : 0
+  return endpoints.map(({ address, port, local }) => {
+    const key = backendRecordKeyOf({ vip, vipPort, protocol, address, port, taskKey })
+    // An object literal without spreads is built faster, and V8 stores its fields more compactly.
+    const record = { key, vip, vipPort, protocol, address, port, weight, nodeIp, taskKey }
+    return Object.assign(record, local && { local }, drainReason && { drainReason })
   })
 }
 
@@ -330,6 +326,7 @@ export class LocalTaskBackendTracker {
    * `before` have already been logged, and are skipped.
    */
   #report({ id }: Task, now: readonly NavstarError[], before: readonly NavstarError[] = []): void {
+    if (now.length === 0) return
     const known = new Set(before.map(({ message }) => message))
     for (const error of now.filter(({ message }) => !known.has(message))) {
       this.#log.warn('ignoring unusable VIP label or option of task', { task: id, error })

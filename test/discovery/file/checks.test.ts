@@ -1,10 +1,12 @@
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
+import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { http } from '../../../src/base/net.ts'
 import type { StaticBackend } from '../../../src/discovery/file/file.ts'
-import { ServicesFileHealthChecker } from '../../../src/discovery/file/file.ts'
+import { ServicesFileHealthChecker, ServicesFileTasks } from '../../../src/discovery/file/file.ts'
+import { TaskSource } from '../../../src/discovery/source.ts'
 import { ip, port } from '../../l4lb/records.ts'
 
 test('a backend is unhealthy after two failures, a new one after the first', async ({ signal }) => {
@@ -31,12 +33,22 @@ test('a backend is unhealthy after two failures, a new one after the first', asy
     }),
   )
   const checks = new ServicesFileHealthChecker(silentLog)
-  const round = async () =>
-    (await checks.checkAll(backends, signal)).map(({ health }) => health === 'healthy')
+  const source = new TaskSource(systemClock, silentLog)
+  const tasks = new ServicesFileTasks(source, checks)
+  const entries = backends.map((each) => [each])
+  const round = async () => {
+    await (tasks.hasChecks ? tasks.recheck(signal) : tasks.replace(entries, signal))
+    return [...source.tasks.snapshot.rows.values()].map(({ health }) => health === 'healthy')
+  }
   expect(await round()).toEqual([true, false, true, true])
   goodPath = '/b'
   expect(await round()).toEqual([true, true, true, true])
   expect(await round()).toEqual([false, true, true, true])
+  await tasks.replace(
+    backends.map((each) => [{ ...each }]),
+    signal,
+  )
+  expect([...source.tasks.snapshot.rows.values()][0]?.health, 'after an edit').toBe('unhealthy')
   server.close()
   await round()
   expect(await round()).toEqual([false, false, false, true])

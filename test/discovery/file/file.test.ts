@@ -1,5 +1,13 @@
 import { expect, test } from 'vitest'
-import { parseServicesFile } from '../../../src/discovery/file/file.ts'
+import { systemClock } from '../../../src/base/clock.ts'
+import { silentLog } from '../../../src/base/log.ts'
+import {
+  parseServicesFile,
+  ServicesFileHealthChecker,
+  ServicesFileParser,
+  ServicesFileTasks,
+} from '../../../src/discovery/file/file.ts'
+import { TaskSource } from '../../../src/discovery/source.ts'
 
 const WEB = 'services:\n  - name: web\n    port: 80\n    backends: [10.0.0.5:8080]\n'
 
@@ -28,4 +36,46 @@ test.each([
   ['each missing key', `${WEB}  - name: db`, /^f:5: port: .*\nf:5: backends: /],
 ])('%s is reported with its line', async (_name, text, problem) => {
   await expect(parseServicesFile(text, 'f')).rejects.toThrow(problem)
+})
+
+const DB = '  - {name: db, port: 5432, backends: [10.0.0.7:5432]}\n'
+
+test('an edit parses only the changed entries, and reports problems as a first read does', async () => {
+  const parser = new ServicesFileParser()
+  const [web, db] = await parser.parse(WEB + DB, 'f')
+  await expect(parser.parse(WEB + DB.replace('5432,', '0,'), 'f')).rejects.toThrow('f:5: port:')
+  const edited = await parser.parse(WEB.replace('.5', '.6') + DB, 'f')
+  expect(edited[0]).not.toEqual(web)
+  expect(edited[1]).toBe(db)
+})
+
+test('an entry may refer to an anchor in another entry', async () => {
+  const text = `${WEB.replace('[', '&pool [')}  - {name: api, port: 81, backends: *pool}`
+  expect(await parseServicesFile(text, 'f')).toMatchObject([{ name: 'web' }, { name: 'api' }])
+})
+
+test('an edit changes only its own tasks, and a backend stays while any entry lists it', async ({
+  signal,
+}) => {
+  const source = new TaskSource(systemClock, silentLog)
+  const tasks = new ServicesFileTasks(source, new ServicesFileHealthChecker(silentLog))
+  const parser = new ServicesFileParser()
+  const changed: string[] = []
+  source.tasks.onChange(({ keys, snapshot: { rows } }) =>
+    changed.push(...[...keys].map((key) => `${rows.has(key) ? '+' : '-'}${key.split('@')[1]}`)),
+  )
+  const edit = async (text: string) => {
+    await tasks.replace(await parser.parse(text, 'f'), signal)
+    return changed.splice(0)
+  }
+  expect(await edit('services: []')).toEqual([])
+  expect(source.tasks.snapshot.isComplete).toBe(true)
+  expect(await edit(WEB + DB)).toEqual(['+10.0.0.5:8080', '+10.0.0.7:5432'])
+  expect(await edit(WEB + DB + DB.replace(']', ', 10.0.0.8:1]'))).toEqual(['+10.0.0.8:1'])
+  expect(await edit(WEB + DB)).toEqual(['-10.0.0.8:1'])
+  expect(await edit(WEB.replace('.5', '.6'))).toEqual([
+    '-10.0.0.5:8080',
+    '-10.0.0.7:5432',
+    '+10.0.0.6:8080',
+  ])
 })

@@ -90,6 +90,34 @@ describe('the socket hooks in front of nftables', () => {
     expect(await round(dataplane, BOTH)).toEqual([])
   })
 
+  test('audits rarely only while the maps are watched and no table awaits removal', async () => {
+    const host = new FakeHost()
+    const watches = new Set<() => void>()
+    host.ebpf.watchDrift = (_programs, _intervalMs, onDrift) => {
+      watches.add(onDrift)
+      return { close: () => watches.delete(onDrift) }
+    }
+    const dataplane = host.dataplane()
+    const changes: ExternalKernelChange[] = []
+    dataplane.onChange((change) => changes.push(change))
+    await converge(dataplane, BOTH)
+    await auditRepeatedly(dataplane)
+    expect(dataplane.isAuditRare).toBe(true)
+
+    for (const onDrift of watches) onDrift()
+    expect(changes).toEqual([{ subject: 'audit', isOwn: true }])
+    expect([dataplane.isAuditRare, await dataplane.audit()]).toEqual([false, false])
+    await converge(dataplane, BOTH)
+    expect([await dataplane.audit(), dataplane.isAuditRare]).toEqual([true, true])
+
+    host.isForwarding = false
+    host.onNetconf()
+    await expect.poll(() => changes.at(-1)).toMatchObject({ isOwn: false })
+    expect(dataplane.isAuditRare).toBe(false)
+    await dataplane.close()
+    expect(watches.size).toBe(0)
+  })
+
   test('keeps an inherited table until the hooks have all of its services', async () => {
     const host = Object.assign(new FakeHost(), { isForwarding: false })
     await converge(host.network.dataplane(), BOTH)

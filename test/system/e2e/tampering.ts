@@ -32,6 +32,7 @@ export const TAMPERINGS: Readonly<Record<'nftables' | 'ebpf', readonly Tampering
   ],
   ebpf: [
     { name: 'the entries of all VIPs are deleted', make: deleteVips },
+    { name: 'a backend is overwritten in place', make: overwriteSlot },
     {
       name: 'a link is detached',
       make: ({ host }) =>
@@ -97,6 +98,15 @@ async function deleteVips({ host }: TestCluster): Promise<void> {
   if (entries.length === 0) throw new Error('there is no VIP')
   const lines = entries.map(({ key }) => `map delete pinned ${map} key ${key.join(' ')}\n`)
   await execCommand('bpftool', ['batch', 'file', '-'], lines.join(''))
+}
+
+async function overwriteSlot({ host }: TestCluster): Promise<void> {
+  const map = ['pinned', pinned(host, 'slots')]
+  const dump = await execCommand('bpftool', ['-j', 'map', 'dump', ...map])
+  const [slot] = JSON.parse(dump) as readonly Record<'key' | 'value', readonly string[]>[]
+  if (slot === undefined) throw new Error('there is no backend')
+  const value = slot.value.map(() => '1')
+  await execCommand('bpftool', ['map', 'update', ...map, 'key', ...slot.key, 'value', ...value])
 }
 
 function pinned(host: ClusterHost, name: string): string {

@@ -11,13 +11,22 @@
 //! deleted entries, while added entries are found by the next full audit. If a map has very many
 //! entries, a partial audit looks up only a sample, which is enough to notice a flushed map.
 //!
-//! Since Linux 6.4, a map's reported memory usage reflects its number of entries. If all expected
-//! entries exist and the memory usage is unchanged, no entry was added. A map with few entries then
-//! needs a full audit only after its memory usage has changed.
+//! Since Linux 6.4, an audit costs the same for any number of entries, because two signals stand in
+//! for the generation counter that maps lack:
+//!
+//! - A map's reported memory usage reflects its number of entries, so it reveals every addition and
+//!   deletion.
+//! - The access time of a map's pin reveals that another program has opened the map by its path.
+//!
+//! Either signal causes a full audit. A write that keeps the number of entries and uses another
+//! handle, such as the map's id, raises neither. A small rotating sample and a full audit at an
+//! interval proportional to the map's size detect such a write.
+
+use std::ops::Range;
 
 use super::BpfError;
 use super::map::BpfMapHandle;
-use super::pin::read_fdinfo_number;
+use super::pin::{read_fdinfo_number, take_was_opened};
 use super::walk::MapIterator;
 use crate::errno::Errno;
 
@@ -34,15 +43,79 @@ const MANY_ENTRIES: usize = 32_768;
 /// contain.
 pub const DRIFT_CHECKS_BETWEEN_FULL_SCANS: u32 = 16;
 
+/// The number of full audits after another program has opened the map's pin. That program may write
+/// some time after it has opened the map.
+const FULL_SCANS_AFTER_OPEN: u32 = 4;
+/// Without a signal of a change, a map is read in full once in as many audits as it has multiples
+/// of this many entries. The average cost of an audit is therefore constant.
+const SCANNED_ENTRIES_PER_AUDIT: usize = 384;
+/// Reading this many hash buckets takes as long as reading one entry.
+const BUCKETS_PER_ENTRY: usize = 32;
+/// Without a signal of a change, an audit looks up all keys of a map that has at most this many.
+const FEW_KEYS: usize = 128;
+/// The number of keys of a larger map that such an audit looks up.
+const ROTATING_SAMPLE_KEYS: usize = 16;
+
+/// A map's memory usage, and the number of entries that it had at that time.
+#[derive(Debug, Clone, Copy)]
+struct MapSize {
+    bytes: u64,
+    entries: usize,
+}
+
+/// The results of earlier audits of a map, which determine the extent of the next one.
+#[derive(Debug, Default)]
+pub(super) struct AuditHistory {
+    /// The number of partial audits since the last full one.
+    partial_audits: u32,
+    /// The number of full audits that must still follow an access to the pin.
+    forced_scans: u32,
+    /// The size at the last full audit. `None` if a later audit has failed.
+    verified: Option<MapSize>,
+    /// The memory usage of one entry, known once two full audits have seen different sizes.
+    bytes_per_entry: Option<u64>,
+}
+
+impl AuditHistory {
+    /// Returns whether the memory usage matches the expected number of entries, or `None` if the
+    /// memory usage is no evidence. Older kernels and preallocated maps always report at least
+    /// `full_bytes`, the size of a full map.
+    ///
+    /// **Source:** `kernel/bpf/hashtab.c` (`htab_map_mem_usage`)
+    fn matches(&self, now: MapSize, full_bytes: u64) -> Option<bool> {
+        let before = self.verified?;
+        if self.bytes_per_entry.is_none() && !(1..full_bytes).contains(&now.bytes) {
+            return None;
+        }
+        let Some(per_entry) = self.bytes_per_entry else {
+            return Some(now.entries == before.entries && now.bytes == before.bytes);
+        };
+        let overhead = |size: MapSize| size.bytes.wrapping_sub(size.entries as u64 * per_entry);
+        Some(overhead(now) == overhead(before))
+    }
+
+    fn verify(&mut self, now: MapSize) {
+        if let Some(before) = self.verified.replace(now) {
+            let entries = now.entries.abs_diff(before.entries) as u64;
+            let per_entry = now.bytes.abs_diff(before.bytes).checked_div(entries);
+            self.bytes_per_entry = per_entry
+                .filter(|bytes| *bytes > 0)
+                .or(self.bytes_per_entry);
+        }
+    }
+}
+
 /// A running check of one BPF map for changes made by other programs.
 #[derive(Debug)]
 pub struct BpfMapDriftCheck {
     /// The iterator that reads the BPF map during a full scan. `None` for a partial check, which
-    /// only looks up the keys that should exist.
+    /// only looks up keys that should exist.
     walk: Option<MapIterator>,
     has_begun: bool,
-    /// The BPF map's memory usage at the start of this check, if the kernel reports it.
-    size_bytes: Option<u64>,
+    /// The BPF map's size at the start of this check, if the kernel reports it.
+    size: Option<MapSize>,
+    /// The positions of the stored keys that a partial check looks up.
+    sample: Range<usize>,
 }
 
 impl BpfMapDriftCheck {
@@ -50,26 +123,52 @@ impl BpfMapDriftCheck {
     /// because its expected content is then unknown.
     #[must_use]
     pub fn start(map: &mut BpfMapHandle) -> Option<Self> {
-        let is_large = map.layout().max_entries >= LARGE_MAP_CAPACITY;
-        let size_bytes = size_bytes(map);
+        let layout = map.layout();
         let baseline = map.baseline.as_mut()?;
-        let is_due = baseline.partial_audits >= DRIFT_CHECKS_BETWEEN_FULL_SCANS - 1;
-        let is_expensive =
-            is_large && baseline.all_keys().is_some() || baseline.entry_count() >= MANY_ENTRIES;
-        let is_full = match baseline.audited_bytes {
-            Some(before) if baseline.all_keys().is_some() => size_bytes != Some(before),
-            _ => is_due || !is_expensive,
+        let (entries, stored_keys) = (baseline.entry_count(), baseline.sample_keys().len());
+        let size = read_fdinfo_number(map.fd.as_fd(), "memlock:");
+        let size = size.map(|bytes| MapSize { bytes, entries });
+        let history = &mut baseline.history;
+        let partial_audits = history.partial_audits as usize;
+        let full_bytes =
+            u64::from(layout.max_entries) * (layout.key_size + layout.value_size) as u64;
+        let size_matches = size.and_then(|size| history.matches(size, full_bytes));
+        if map.pin.as_deref().is_some_and(take_was_opened) && size_matches.is_some() {
+            history.forced_scans = FULL_SCANS_AFTER_OPEN;
+        }
+        let mut sample = 0..stored_keys;
+        let is_full = if let Some(size_matches) = size_matches {
+            if stored_keys > FEW_KEYS {
+                let start = partial_audits * ROTATING_SAMPLE_KEYS % stored_keys;
+                sample = start..start + ROTATING_SAMPLE_KEYS;
+            }
+            let scan_cost = entries + layout.max_entries as usize / BUCKETS_PER_ENTRY;
+            let is_due =
+                sample.len() < entries && partial_audits >= scan_cost / SCANNED_ENTRIES_PER_AUDIT;
+            !size_matches || history.forced_scans > 0 || is_due
+        } else {
+            let is_sparse = layout.max_entries >= LARGE_MAP_CAPACITY && stored_keys == entries;
+            let is_expensive = is_sparse || entries >= MANY_ENTRIES;
+            !is_expensive || history.partial_audits >= DRIFT_CHECKS_BETWEEN_FULL_SCANS - 1
         };
-        baseline.partial_audits = if is_full {
+        history.forced_scans = history.forced_scans.saturating_sub(1);
+        history.partial_audits = if is_full {
             0
         } else {
-            baseline.partial_audits.saturating_add(1)
+            history.partial_audits.saturating_add(1)
         };
         Some(Self {
             walk: is_full.then(|| MapIterator::start(map, SLICE_ENTRIES)),
             has_begun: false,
-            size_bytes,
+            size,
+            sample,
         })
+    }
+
+    /// True if this check reads the whole map.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.walk.is_some()
     }
 
     /// Checks the next chunk of a BPF map for changes by other programs. The map is expected to
@@ -82,17 +181,19 @@ impl BpfMapDriftCheck {
     /// Returns [`BpfError::Map`].
     pub fn step(&mut self, map: &mut BpfMapHandle) -> Result<Option<bool>, BpfError> {
         let result = self.read_slice(map);
-        if let Some(baseline) = &mut map.baseline
-            && !matches!(result, Ok(None | Some(true)))
-        {
-            baseline.audited_bytes = None;
+        if let Some(baseline) = &mut map.baseline {
+            match (&result, self.size) {
+                (Ok(Some(true)), Some(size)) if self.is_full() => baseline.history.verify(size),
+                (Ok(None | Some(true)), _) => {}
+                _ => baseline.history.verified = None,
+            }
         }
         result
     }
 
     fn read_slice(&mut self, map: &mut BpfMapHandle) -> Result<Option<bool>, BpfError> {
         let Some(walk) = &mut self.walk else {
-            return check_expected_keys(map).map(Some);
+            return check_expected_keys(map, &self.sample).map(Some);
         };
         let layout = map.layout();
         let slice = walk.next(map)?;
@@ -101,7 +202,6 @@ impl BpfMapDriftCheck {
         };
         if !std::mem::replace(&mut self.has_begun, true) {
             baseline.begin_round();
-            baseline.audited_bytes = self.size_bytes;
         }
         let Some((keys, values)) = slice else {
             return Ok(Some(baseline.is_all_confirmed()));
@@ -114,24 +214,14 @@ impl BpfMapDriftCheck {
     }
 }
 
-/// Returns the map's memory usage, or `None` if that does not reflect the number of entries. Older
-/// kernels and preallocated maps always report the size of a full map.
-///
-/// **Source:** `kernel/bpf/hashtab.c` (`htab_map_mem_usage`)
-fn size_bytes(map: &BpfMapHandle) -> Option<u64> {
-    let layout = map.layout();
-    let full = u64::from(layout.max_entries) * (layout.key_size + layout.value_size) as u64;
-    read_fdinfo_number(map.fd.as_fd(), "memlock:").filter(|bytes| (1..full).contains(bytes))
-}
-
 /// Looks up keys that the BPF map should contain, and returns true if all have the expected values.
 /// This is cheaper than reading the whole map, but does not notice added entries.
-fn check_expected_keys(map: &BpfMapHandle) -> Result<bool, BpfError> {
+fn check_expected_keys(map: &BpfMapHandle, sample: &Range<usize>) -> Result<bool, BpfError> {
     let Some(baseline) = &map.baseline else {
         return Ok(true);
     };
     let mut value = vec![0; map.layout().value_size];
-    for key in baseline.sample_keys() {
+    for key in baseline.sample_keys().take(sample.end).skip(sample.start) {
         match map.fd.lookup(key, &mut value) {
             Ok(()) if baseline.has(key, &value) => {}
             Ok(()) | Err(Errno(libc::ENOENT)) => return Ok(false),

@@ -4,6 +4,8 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
+use super::audit::AuditHistory;
+
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     /// A hash over both the key and the value of the map entry.
@@ -29,13 +31,7 @@ pub(super) struct Baseline {
     /// Up to [`MAX_STORED_KEYS`] keys of the BPF map, indexed by their hash. Looking up these keys
     /// in the kernel is a quick way to check for changes without reading the whole map.
     keys: HashMap<u64, Box<[u8]>, BuildHasherDefault<IdentityHasher>>,
-    /// The number of partial checks since the last full scan of the BPF map. A partial check
-    /// detects changes by other programs by looking up only the keys that should exist.
-    pub(super) partial_audits: u32,
-    /// The BPF map's memory usage when it was last read in full. A different value later indicates
-    /// added or deleted entries. `None` if it is unknown, or if this process has written to the map
-    /// since.
-    pub(super) audited_bytes: Option<u64>,
+    pub(super) history: AuditHistory,
     /// The number of the current full scan of the BPF map. It is incremented when a scan starts.
     round: u32,
 }
@@ -52,14 +48,8 @@ impl Baseline {
         self.entries.len()
     }
 
-    /// Returns all expected map keys, or `None` if there are too many to store in full.
-    pub(super) fn all_keys(&self) -> Option<impl Iterator<Item = &[u8]>> {
-        let is_complete = self.keys.len() == self.entries.len();
-        is_complete.then(|| self.sample_keys())
-    }
-
     /// Returns a sample of at most [`MAX_STORED_KEYS`] keys that the map should contain.
-    pub(super) fn sample_keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn sample_keys(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.keys.values().map(AsRef::as_ref)
     }
 
@@ -94,7 +84,6 @@ impl Baseline {
     pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) {
         let (key_hash, hash) = hashes(key, value);
         let round = self.round;
-        self.audited_bytes = None;
         self.entries.insert(key_hash, Entry { hash, round });
         if self.keys.len() < MAX_STORED_KEYS {
             self.keys.entry(key_hash).or_insert_with(|| key.into());
@@ -103,7 +92,6 @@ impl Baseline {
 
     pub(super) fn remove(&mut self, key: &[u8]) {
         let key_hash = hash(SEED, key);
-        self.audited_bytes = None;
         self.entries.remove(&key_hash);
         self.keys.remove(&key_hash);
     }
@@ -183,12 +171,12 @@ mod tests {
         baseline.insert(b"b", b"2");
         baseline.insert(b"a", b"3");
         baseline.remove(b"b");
-        let keys: Vec<_> = baseline.all_keys().unwrap().collect();
+        let keys: Vec<_> = baseline.sample_keys().collect();
         assert_eq!(keys, [b"a"]);
         for number in 0..MAX_STORED_KEYS {
             baseline.insert(&number.to_ne_bytes(), b"1");
         }
-        assert!(baseline.all_keys().is_none());
+        assert!(baseline.entry_count() > MAX_STORED_KEYS);
         assert_eq!(baseline.sample_keys().count(), MAX_STORED_KEYS);
         assert!(baseline.has(b"a", b"3") && !baseline.has(b"a", b"1") && !baseline.has(b"b", b"2"));
     }

@@ -2,7 +2,7 @@
 //! available and report an errno for each failed entry. Successful writes are also recorded in
 //! memory, so that changes by other programs can be detected later.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::baseline::Baseline;
 use super::sys::MapFd;
@@ -32,6 +32,8 @@ pub struct PackedMapEntries {
 pub struct BpfMapHandle {
     pub(super) fd: MapFd,
     name: String,
+    /// The path at which the map was opened.
+    pub(super) pin: Option<PathBuf>,
     pub(super) has_batches: bool,
     pub(super) baseline: Option<Baseline>,
 }
@@ -46,7 +48,8 @@ impl BpfMapHandle {
         let name = path
             .file_name()
             .map_or_else(String::new, |name| name.display().to_string());
-        Self::from_fd(fd, name)
+        let pin = Some(path.to_owned());
+        Self::from_fd(fd, name).map(|map| Self { pin, ..map })
     }
 
     pub(super) fn from_fd(fd: std::os::fd::OwnedFd, name: String) -> Result<Self, BpfError> {
@@ -58,6 +61,7 @@ impl BpfMapHandle {
         Ok(Self {
             fd,
             name,
+            pin: None,
             has_batches: true,
             baseline: None,
         })
@@ -71,7 +75,8 @@ impl BpfMapHandle {
     pub fn try_clone(&self) -> Result<Self, BpfError> {
         let fd = self.fd.as_fd().try_clone_to_owned();
         let fd = fd.map_err(|error| self.failure("open", super::find_errno(&error)))?;
-        Self::from_fd(fd, self.name.clone())
+        let pin = self.pin.clone();
+        Self::from_fd(fd, self.name.clone()).map(|map| Self { pin, ..map })
     }
 
     /// Returns the map's type and sizes.

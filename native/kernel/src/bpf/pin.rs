@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::sys::{self, MapInfo, Plain};
@@ -37,6 +38,15 @@ pub(super) fn read_fdinfo_number(fd: BorrowedFd<'_>, field: &str) -> Option<u64>
     let fdinfo = fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd())).ok()?;
     let text = fdinfo.lines().find_map(|line| line.strip_prefix(field))?;
     text.trim().parse().ok()
+}
+
+/// Returns true if any process has opened the pin since the previous call. Opening a pin updates
+/// its access time. This function resets that time, because a file system that is mounted with
+/// `relatime` would otherwise update it only once a day.
+///
+/// **Source:** `kernel/bpf/inode.c` (`bpf_obj_do_get`)
+pub(super) fn take_was_opened(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|pin| pin.atime() != 0) && sys::clear_access_time(path).is_ok()
 }
 
 pub(super) fn failure(operation: &'static str, path: &Path, source: Errno) -> BpfError {

@@ -39,6 +39,15 @@ fn audit(map: &mut BpfMapHandle) -> bool {
     }
 }
 
+fn reports_memory_per_entry() -> bool {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let version: Vec<u32> = release
+        .split(['.', '-'])
+        .map_while(|part| part.parse().ok())
+        .collect();
+    version.as_slice() >= [6, 4].as_slice()
+}
+
 const NO_ERRORS: Vec<i32> = Vec::new();
 
 #[test]
@@ -119,12 +128,7 @@ fn sparse_map_audits_detect_changes_immediately_and_additions_eventually() {
 fn memory_usage_reveals_an_entry_added_to_an_idle_map() {
     let name = "memory_usage_reveals_an_entry_added_to_an_idle_map";
     with_fixture(name, |fixture| {
-        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-        let version: Vec<u32> = release
-            .split(['.', '-'])
-            .map_while(|part| part.parse().ok())
-            .collect();
-        let within = if version.as_slice() >= [6, 4].as_slice() {
+        let within = if reports_memory_per_entry() {
             1
         } else {
             DRIFT_CHECKS_BETWEEN_FULL_SCANS
@@ -165,6 +169,53 @@ fn large_map_audits_detect_a_flush_immediately_and_one_deletion_eventually() {
         assert_eq!(found.count(), 1, "a deleted entry");
         foreign.delete(&slots(0..40_000)).unwrap();
         assert!(!audit(&mut map), "all deleted");
+    });
+}
+
+#[test]
+fn an_unchanged_map_is_rarely_read_and_every_kind_of_write_is_detected() {
+    let name = "an_unchanged_map_is_rarely_read_and_every_kind_of_write_is_detected";
+    with_fixture(name, |fixture| {
+        let mut map = open(fixture, "slots");
+        let mut foreign = map.try_clone().unwrap();
+        map.dump().unwrap();
+        let count_full_scans = |map: &mut BpfMapHandle| {
+            let is_full = |_: &u32| {
+                let mut check = BpfMapDriftCheck::start(map).unwrap();
+                let is_same = std::iter::repeat_with(|| check.step(map).unwrap())
+                    .flatten()
+                    .next();
+                assert_eq!(is_same, Some(true));
+                check.is_full()
+            };
+            (0..20).filter(is_full).count()
+        };
+        for added in [0..19_000, 19_000..19_500] {
+            map.update(&slots(added.clone()), &values(added)).unwrap();
+            count_full_scans(&mut map);
+        }
+        map.update(&slots(19_500..20_000), &values(19_500..20_000))
+            .unwrap();
+        let full_scans = count_full_scans(&mut map);
+        assert!(
+            full_scans <= 1 || !reports_memory_per_entry(),
+            "{full_scans} full scans"
+        );
+
+        let (key, value) = (slot(19_999), values(19_999..20_000));
+        foreign.delete(&key).unwrap();
+        assert!(!audit(&mut map), "a deleted entry");
+        foreign.update(&key, &value).unwrap();
+        count_full_scans(&mut map);
+        open(fixture, "slots").update(&key, &values(0..1)).unwrap();
+        assert!(!audit(&mut map), "a value written through the pin");
+        foreign.update(&key, &value).unwrap();
+        count_full_scans(&mut map);
+        foreign.update(&key, &values(0..1)).unwrap();
+        assert!(
+            (0..70).any(|_| !audit(&mut map)),
+            "a value written through another handle"
+        );
     });
 }
 

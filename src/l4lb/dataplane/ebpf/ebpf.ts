@@ -61,6 +61,9 @@ export const CGROUP_BPF_PROGRAMS = [
   'sock_ops',
 ] as const
 
+/** The maps that only the daemon writes. Any other change to them is drift. */
+export const AUDITED_BPF_MAPS = ['vips', 'slots', 'members', 'ranges'] as const
+
 /**
  * The kernel operations that the eBPF dataplane uses to access its BPF maps and to attach its BPF
  * programs to a cgroup.
@@ -78,6 +81,12 @@ export interface EbpfKernelApi extends EbpfConnectionKernelApi {
    * `delayMs`. Further connections during that delay cause no additional call.
    */
   watchTraffic?(delayMs: number, wake: () => void): { close(): void }
+  /** Audits the maps and the links of `programs` in the background, and calls `onDrift` for a change. */
+  watchDrift?(
+    programs: readonly string[],
+    intervalMs: number,
+    onDrift: () => void,
+  ): { close(): void }
   /** Checks that the BPF program attached to the cgroup is the version that this daemon loaded. */
   isCurrent(program: string): Promise<boolean>
   /**
@@ -92,6 +101,7 @@ export interface EbpfDataplaneOptions extends VipRangesOnHost {
 }
 
 const TRAFFIC_DELAY_MS = 200
+const DRIFT_INTERVAL_MS = 600
 
 /** The index of each state is its value in the C `enum table_state`. */
 const TABLE_STATES = ['unavailable', 'on request', 'serving'] as const
@@ -109,6 +119,11 @@ export class EbpfDataplane implements Dataplane {
   #hasInherited = false
   #unsubscribe: (() => void) | undefined
   #trafficWatch: { close(): void } | undefined
+  /** Runs from a passed audit until the next drift or observation. */
+  #driftWatch: { close(): void } | undefined
+  /** True if the watch has found a change since the last observation. */
+  #hasDrifted = false
+  #onChange: ((change: ExternalKernelChange) => void) | undefined
 
   constructor(kernel: EbpfKernelApi, options: EbpfDataplaneOptions) {
     const { log = silentLog } = options
@@ -117,6 +132,10 @@ export class EbpfDataplane implements Dataplane {
     this.#options = options
     this.#connections = new EbpfConnectionTerminator(kernel, log, (key) => this.programmed.get(key))
     this.programmed = new KernelOrDnsTableCache((service) => buildBpfMapEntries(service, features))
+  }
+
+  get isAuditRare(): boolean {
+    return this.#driftWatch !== undefined
   }
 
   unsupported({ protocol, options }: Service): readonly UnsupportedVipOption[] {
@@ -142,6 +161,8 @@ export class EbpfDataplane implements Dataplane {
   }
 
   async observe(): Promise<readonly string[]> {
+    this.#stopDriftWatch()
+    this.#hasDrifted = false
     const found = await readBpfMapEntries(this.#kernel.maps)
     this.programmed.loadObserved(found)
     this.#orphans = await findOrphanedBpfMapKeys(this.#kernel.maps, found)
@@ -194,19 +215,39 @@ export class EbpfDataplane implements Dataplane {
   }
 
   async audit(): Promise<boolean> {
-    const { vips, slots, members, ranges } = this.#kernel.maps
     // Check all BPF maps concurrently, so that the addon's worker thread and the event loop each
     // wake up once instead of once per map.
-    const audits = [vips, slots, members, ranges].map((map) => map.audit())
+    const audits = AUDITED_BPF_MAPS.map((name) => this.#kernel.maps[name].audit())
     const findings = await Promise.all([...audits, this.#kernel.areAttached(this.#programs())])
-    return findings.every(Boolean)
+    const isIntact = findings.every(Boolean) && !this.#hasDrifted
+    if (isIntact) this.#startDriftWatch()
+    return isIntact
+  }
+
+  /** Leaves further audits to the addon's thread, which takes a fraction of the event loop's CPU time. */
+  #startDriftWatch(): void {
+    if (this.#driftWatch !== undefined || this.#onChange === undefined) return
+    const watch = this.#kernel.watchDrift?.(this.#programs(), DRIFT_INTERVAL_MS, () => {
+      if (watch !== this.#driftWatch) return
+      this.#stopDriftWatch()
+      this.#hasDrifted = true
+      this.#onChange?.({ subject: 'audit', isOwn: true })
+    })
+    this.#driftWatch = watch
+  }
+
+  #stopDriftWatch(): void {
+    this.#driftWatch?.close()
+    this.#driftWatch = undefined
   }
 
   /**
    * Registers a listener for changes of the addresses that the host uses within the VIP ranges.
-   * External writes to BPF maps raise no kernel event, so only the periodic audit detects those.
+   * External writes to BPF maps raise no kernel event, so they are reported only once an audit has
+   * passed and has started the periodic ones.
    */
   onChange(listener: (change: ExternalKernelChange) => void): void {
+    this.#onChange = listener
     let known = this.#refusedRanges()
     this.#unsubscribe = this.#options.rangesInUse?.onChange(() => {
       const before = known
@@ -243,6 +284,8 @@ export class EbpfDataplane implements Dataplane {
   async close(): Promise<void> {
     this.#unsubscribe?.()
     this.#trafficWatch?.close()
+    this.#onChange = undefined
+    this.#stopDriftWatch()
     this.#kernel.close()
   }
 

@@ -13,11 +13,17 @@ import {
   openPinnedMap,
   probeBpfFeatures,
   readBpfLinkState,
+  watchBpfDrift,
   watchRingBuffer,
 } from '../../../kernel/bpf.ts'
 import { openNamespace } from '../../../kernel/namespace.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
-import { CGROUP_BPF_PROGRAMS, type EbpfKernelApi, SOCK_OPS_PROGRAM } from './ebpf.ts'
+import {
+  AUDITED_BPF_MAPS,
+  CGROUP_BPF_PROGRAMS,
+  type EbpfKernelApi,
+  SOCK_OPS_PROGRAM,
+} from './ebpf.ts'
 import type { EbpfKernelCapabilities } from './entries.ts'
 import { moveBpfLinkPin, reusePreviousVersionBpfMaps } from './upgrade.ts'
 
@@ -95,13 +101,19 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
       maxEntries: MAP_SIZES,
       leftOut: features.tracksConnections ? [] : [SOCK_OPS_PROGRAM],
     })
-    const maps = openMaps((name) => object.map(name))
+    const opened = new Map(MAPS.map((name) => [name, object.map(name)]))
+    const maps = openMaps((name) => opened.get(name) ?? EMPTY_MAP)
     return {
       maps,
       features,
       destroySockets: (protocol, targets) => destroySockets(cgroup, protocol, targets),
       ...(previousVersion && { previousVersion }),
       watchTraffic: (delayMs, wake) => watchRingBuffer(join(directory, 'wakeups'), delayMs, wake),
+      watchDrift: (programs, intervalMs, onDrift) => {
+        const audited = AUDITED_BPF_MAPS.flatMap((name) => opened.get(name) ?? [])
+        const linkPins = programs.map((program) => linkPin(directory, program))
+        return watchBpfDrift({ maps: audited, linkPins }, intervalMs, onDrift)
+      },
       attach: async (program) => {
         const own = linkPin(directory, program)
         if (previousVersion)

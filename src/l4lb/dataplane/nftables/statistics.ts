@@ -77,7 +77,9 @@ export class NftablesStatisticsReader {
     const connected = await readCounts(this.#nftables, 'connected', this.#sets())
     const failed = await readCounts(this.#nftables, 'failed', this.#sets())
     const counted = { connected, failed, swept: this.#sweep.swept }
-    return this.#read({ pending: await this.#pending.read(), counted })
+    // A conntrack dump walks the hash table of the whole machine, which an idle host is spared.
+    const pending = (await this.#isIdle()) ? new Map() : await this.#pending.read()
+    return this.#read({ pending, counted })
   }
 
   /**
