@@ -28,6 +28,7 @@ export const FREEZER = '/sys/fs/cgroup/freezer'
 export type Feature =
   | 'root'
   | 'ebpf'
+  | 'tcx'
   | 'nftables'
   | 'ipvs'
   | 'esp'
@@ -58,6 +59,7 @@ const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
       async () => (await missingForEbpf()).join(', ') || true,
       (error: Error) => `a BPF file system: ${error.message}`,
     ),
+  tcx: async () => (await probeBpfFeatures()).has('tcx') || 'TCX (Linux 6.6)',
   nftables: async () => {
     const namespace = await openNamespace()
     const table = 'nsv-feature'

@@ -92,6 +92,8 @@ export declare class BpfObject {
    * Rejects with code `BPF_UNKNOWN`, `BPF_ATTACH`, `BPF_PIN` or `BPF_FACTS`.
    */
   isAttached(options: BpfAttachOptions): Promise<boolean>
+  /** Resolves with the kernel's id of a program. Rejects with code `BPF_UNKNOWN` or `BPF_FACTS`. */
+  programId(name: string): Promise<number>
   /**
    * Closes the object's descriptors. Pinned maps and links remain, so traffic keeps flowing.
    * Idempotent.
@@ -177,6 +179,15 @@ export declare class NetworkNamespace {
    * Rejects with code `NETLINK_REFUSED` and `EINVAL` if the value exceeds the kernel's maximum.
    */
   ipvsSetTcpTimeout(seconds: number): Promise<undefined>
+  /**
+   * Attaches a program through a pinned TCX link, or replaces the program of that link. It waits
+   * for an RCU grace period, so it does not run on the BPF thread, where it would delay map writes.
+   *
+   * Rejects with code `BPF_PIN` or `BPF_FACTS`.
+   */
+  attachToLink(options: TcxAttachOptions): Promise<undefined>
+  /** Lists all qdiscs, each as a pair of its interface's index and its kind. */
+  qdiscs(): Promise<string>
   /** Lists navstar's tc BPF programs on the given interfaces. Deleted interfaces are skipped. */
   linkPrograms(linkIndexes: Array<number>): Promise<string>
   /** Detaches navstar's tc BPF programs from the given interfaces. Resolves with the failures. */
@@ -294,7 +305,7 @@ export declare class NetworkNamespace {
   xfrmApply(operations: string): Promise<Array<KernelOperationRejection>>
 }
 
-/** Resolves with true if every path in `pins` is a pinned BPF link that is attached to a cgroup. */
+/** Resolves with true if every path in `pins` is a pinned BPF link that is still attached. */
 export declare function areBpfLinksAttached(pins: Array<string>): Promise<boolean>
 
 /** Identifies a program, the cgroup to attach it to and the pin of the resulting BPF link. */
@@ -389,6 +400,8 @@ export interface KernelChangeWatchOptions {
   neighbours?: boolean
   /** Whether to report changes to per-interface IP settings such as `forwarding`. */
   netconf?: boolean
+  /** Whether to report changes to qdiscs and tc filters, as link events without a subject. */
+  qdiscs?: boolean
   /** The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix. */
   nftTables: Array<string>
 }
@@ -493,6 +506,18 @@ export interface SocketToDestroyOrReconnect {
    * being destroyed.
    */
   anew?: SocketPeer
+}
+
+/** A loaded program, the TCX hook for it, and the pin path of the resulting BPF link. */
+export interface TcxAttachOptions {
+  /** The kernel's id of the program. */
+  programId: number
+  /** The index of the interface. */
+  linkIndex: number
+  /** False for the interface's ingress. */
+  isEgress: boolean
+  /** The link's pin path. */
+  pin: string
 }
 
 /** Returns the C heap's free pages to the kernel. */

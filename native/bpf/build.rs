@@ -8,7 +8,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-const PROGRAMS: &[&str] = &["l4lb"];
+const PROGRAMS: &[&str] = &["l4lb", "overlay"];
 
 fn main() -> ExitCode {
     println!("cargo::rerun-if-changed=src");

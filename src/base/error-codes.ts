@@ -161,6 +161,10 @@ export const OVERLAY_ERROR_CODES = {
     summary: 'A node cannot be reached through the tunnel',
     hint: 'All nodes of an overlay need addresses of the same family, IPv4 or IPv6; see --ip.',
   },
+  FAST_PATH_FAILED: {
+    summary: 'The eBPF fast path of the overlay does not work on this node',
+    hint: 'Containers stay connected through the slower kernel path. Run `navstar doctor`, or set overlay-fast-path to off.',
+  },
   PORT_SECURITY_FAILED: {
     summary: 'Containers on this node can send from the addresses of other containers',
     hint: 'The kernel needs nf_tables for bridges (CONFIG_NF_TABLES_BRIDGE). Containers stay connected, and the daemon retries.',

@@ -116,7 +116,7 @@ export const L4LB_OPTIONS: ConfigSectionOptionDefinitions<L4lbOptions> = {
   pinDirectory: {
     name: 'bpf-pin-directory',
     placeholder: 'DIRECTORY',
-    help: 'Where the ebpf dataplane pins its maps and links, in a bpffs mount',
+    help: 'Where BPF maps and links are pinned, in a bpffs mount',
     defaultText: L4LB_DEFAULTS.pinDirectory,
     parse: requireNonEmpty,
   },

@@ -15,6 +15,7 @@ import { parseZooKeeperUrl } from '../zookeeper/url.ts'
 import {
   type ConfigSectionOptionDefinitions,
   type ConfigSectionParser,
+  defineEnumOption,
   defineIntegerOption,
   LIST_OPTION_SCHEMA,
   redactUrlCredentials,
@@ -54,6 +55,12 @@ export const OVERLAY_OPTIONS: ConfigSectionOptionDefinitions<OverlayOptions> = {
     defaultText: String(OVERLAY_DEFAULTS.leaseMs / HOUR_MS),
     schema: LEASE_HOURS.schema,
     parse: (text) => LEASE_HOURS.parse(text) * HOUR_MS,
+  },
+  fastPath: {
+    name: 'overlay-fast-path',
+    help: 'Whether eBPF forwards between containers; auto: unless dataplane is nftables or ipvs',
+    defaultText: OVERLAY_DEFAULTS.fastPath,
+    ...defineEnumOption(['auto', 'on', 'off'] as const),
   },
 }
 

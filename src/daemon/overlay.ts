@@ -27,6 +27,7 @@ import {
   type HostConstraints,
   type OutgoingOverlayGossipTables,
   type Overlay,
+  removeFastPath,
   startDcosOverlay,
   startOverlay,
 } from '../overlay/overlay.ts'
@@ -68,6 +69,9 @@ export async function startOverlayNetworking(
 ): Promise<OverlaySubsystemHandle> {
   const { gossip, nodeIp, tenantPolicy, host } = dependencies
   const { store } = config.overlay
+  if (store === undefined || store.kind === 'mesos')
+    for (const error of await removeFastPath(config.l4lb.pinDirectory))
+      ctx.log.warn('failed to remove the fast path of an earlier daemon', { error })
   if (store === undefined) return { records: [] }
   if (store.kind === 'mesos') return startWithDcosModules(ctx, config, dependencies)
 
@@ -85,6 +89,7 @@ export async function startOverlayNetworking(
       gossipPort: config.gossip.listen.port,
       servers: tenantPolicy,
       portMappingRefusalOf: (mapping) => tenantPolicy.portMappingRefusalOf(mapping),
+      bpf: config.l4lb,
       vipRanges: config.l4lb.ranges,
       listenAddresses: config.dns.listen.flatMap(parseListenAddress),
     },

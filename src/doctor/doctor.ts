@@ -29,7 +29,7 @@ import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import type { RangeConflict } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { findStoreExposure } from '../overlay/overlay.ts'
+import { findFastPathObstacle, findStoreExposure } from '../overlay/overlay.ts'
 import {
   createFailedCheckResult,
   createPassedCheckResult,
@@ -66,6 +66,7 @@ const CHECKS: Readonly<Record<string, Check>> = {
   'encrypted networks': checkEncryption,
   'neighbour tables': (_, running) => checkNeighbourTables(running?.gossip.members.alive ?? 0),
   'overlay store': ({ overlay }) => checkStoreAccess(overlay.store),
+  'overlay fast path': checkFastPath,
   firewalls: () => checkFirewalls(),
   daemon: checkDaemon,
   'DNS addresses': checkDnsAddresses,
@@ -265,6 +266,31 @@ export async function checkIpsecSupport(xfrm: IpsecXfrmApi): Promise<DoctorCheck
   const hint =
     'Encrypted networks are blocked on this node until modules esp4, esp6 and gcm are available.'
   return createWarningCheckResult(check, `no ESP with AES-GCM: ${lack}`, hint)
+}
+
+/** A missing fast path is only a warning, because the kernel path carries all traffic. */
+async function checkFastPath(
+  { overlay, l4lb }: DaemonConfig,
+  running: StatusView | undefined,
+): Promise<DoctorCheckResult[]> {
+  const check = 'overlay fast path'
+  const status = running?.overlay?.fastPath
+  if (status === undefined && (overlay.store === undefined || overlay.store.kind === 'mesos'))
+    return []
+  const reason = status
+    ? status.reason
+    : await findFastPathObstacle({ mode: overlay.fastPath, dataplane: l4lb.dataplane })
+  if (reason === undefined) {
+    const state = status ? `on for ${status.containers} containers` : 'possible'
+    return [createPassedCheckResult(check, `${state}; FORWARD rules do not see its packets`)]
+  }
+  const hasFailed = status ? status.state === 'failed' : overlay.fastPath === 'on'
+  const hint = 'Containers stay connected through the slower kernel path. See docs/overlay.md.'
+  return [
+    hasFailed
+      ? createWarningCheckResult(check, reason, hint)
+      : createPassedCheckResult(check, `off: ${reason}`),
+  ]
 }
 
 async function checkDaemon({ api }: DaemonConfig): Promise<DoctorCheckResult[]> {

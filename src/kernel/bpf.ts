@@ -15,6 +15,13 @@ import { findBpfMount, findCgroupRoot } from './procfs.ts'
  */
 export type BpfMapEntries = Readonly<native.PackedBpfMapEntries>
 
+/**
+ * The place of the overlay's fast path below the pin directory. The previous navstar version does not
+ * know the fast path, but deletes `v1` as a leftover of an earlier map layout. A rollback therefore
+ * detaches the programs instead of leaving them with outdated maps.
+ */
+export const OVERLAY_PIN_SUBDIRECTORY = 'v1/overlay'
+
 /** An open BPF hash or array map. */
 export interface BpfMap {
   /**
@@ -114,12 +121,19 @@ interface LinkProgram {
 }
 
 /**
- * Finds and removes navstar's tc programs on the devices of one network namespace. Third-party
- * programs are never touched.
+ * Attaches, finds and removes navstar's programs on the devices of one network namespace.
+ * Third-party programs are never touched.
  *
  * **Source:** `include/uapi/linux/pkt_cls.h`
  */
 export interface TcBpfProgramApi {
+  /**
+   * Attaches a program through a pinned TCX link, or replaces the program of that link. Returns false
+   * if the device no longer exists.
+   */
+  attach(options: native.TcxAttachOptions): Promise<boolean>
+  /** Lists all qdiscs, e.g. `[7, 'tbf']`. A device without one has the kind `noqueue`. */
+  qdiscs(): Promise<readonly (readonly [linkIndex: number, kind: string])[]>
   /** Lists navstar's tc programs with their kernel IDs. A deleted device has no programs. */
   read(
     linkIndexes: readonly number[],

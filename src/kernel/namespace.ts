@@ -56,6 +56,8 @@ export interface NetworkNamespaceHandle {
   watchTables(tables: readonly string[], listener: (event: KernelEvent) => void): void
   /** Watches links and their addresses. */
   watchLinks(listener: (event: KernelEvent) => void): void
+  /** Watches links, their addresses and their qdiscs. */
+  watchQdiscsAndLinks(listener: () => void): void
   /** Watches per-link IP settings such as `forwarding`. New and deleted links count as changes. */
   watchNetconf(listener: () => void): void
   /** Returns the number by which BPF programs identify the namespace. It needs Linux 5.14. */
@@ -126,6 +128,10 @@ export async function openNamespace(
     },
     watchLinks: (listener) => {
       const options = { routes: false, links: true, addresses: true, nftTables: [] }
+      watches.add(native.watch(options, listener))
+    },
+    watchQdiscsAndLinks: (listener) => {
+      const options = { routes: false, links: true, addresses: true, qdiscs: true, nftTables: [] }
       watches.add(native.watch(options, listener))
     },
     watchNetconf: (listener) => {
@@ -249,6 +255,14 @@ function wrapRoutes(native: NativeNamespace): RtnetlinkApi {
 
 function wrapLinkPrograms(native: NativeNamespace): TcBpfProgramApi {
   return {
+    attach: (options) =>
+      change('attach a program to a link', () =>
+        native.attachToLink(options).then(
+          () => true,
+          (error) => (error.errnoName === 'ENODEV' ? false : Promise.reject(error)),
+        ),
+      ),
+    qdiscs: () => readJson('qdiscs', () => native.qdiscs()),
     read: (linkIndexes) =>
       readJson('programs on links', () => native.linkPrograms([...linkIndexes])),
     detach: (linkIndexes) =>

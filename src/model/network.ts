@@ -72,6 +72,8 @@ export interface NetworkDefinition {
    * traffic is dropped instead of being sent in the clear.
    */
   readonly isEncrypted?: true
+  /** Keeps the network's traffic on the kernel path, where the host's own firewall rules see it. */
+  readonly avoidsFastPath?: true
 }
 
 /** An overlay network: the operator's settings, and an id that all nodes share. */

@@ -64,6 +64,11 @@ export interface OverlayOptions extends VtepAddressRanges {
   readonly leaseMs: number
   /** How long a subnet that the node no longer needs must stay empty before it is released. */
   readonly blockRestMs: number
+  /**
+   * Whether eBPF forwards the traffic between containers. `auto` uses it if the kernel supports it,
+   * unless the operator has chosen a dataplane other than `ebpf`.
+   */
+  readonly fastPath: 'auto' | 'on' | 'off'
 }
 
 /**
@@ -76,6 +81,7 @@ export const OVERLAY_DEFAULTS: OverlayOptions = Object.freeze({
   vtepRange6: { base: 'fd01:a::' as Ipv6, prefixLength: 64 },
   leaseMs: 24 * 3_600_000,
   blockRestMs: 600_000,
+  fastPath: 'auto',
 })
 
 /**
@@ -104,6 +110,8 @@ export interface NetworkDefinitionJson {
   readonly isolated?: boolean
   readonly allow?: readonly string[]
   readonly encrypted?: boolean
+  /** False keeps the network off the eBPF fast path. */
+  readonly fastPath?: boolean
 }
 
 /** The result of parsing a network definition: the definition, or a list of all its errors. */
@@ -111,7 +119,7 @@ export type NetworkDefinitionParseResult =
   | { readonly kind: 'definition'; readonly definition: NetworkDefinition }
   | { readonly kind: 'problems'; readonly problems: readonly string[] }
 
-const FIELDS = ['name', 'subnets', 'mtu', 'isolated', 'allow', 'encrypted']
+const FIELDS = ['name', 'subnets', 'mtu', 'isolated', 'allow', 'encrypted', 'fastPath']
 
 /** The minimum link MTU of IPv6. **Source:** RFC 8200 §5 */
 const MIN_MTU = 1280
@@ -166,6 +174,7 @@ export function parseNetworkDefinition(
   const allows = parseAllowed(fields['allow'], problems)
   const isIsolated = parseFlag('isolated', fields['isolated'], problems)
   const isEncrypted = parseFlag('encrypted', fields['encrypted'], problems)
+  parseFlag('fastPath', fields['fastPath'], problems)
   if (name !== undefined && allows.includes(name)) problems.push('allow: names the network itself')
   if (name === undefined || problems.length > 0) return { kind: 'problems', problems }
   const definition: NetworkDefinition = {
@@ -175,13 +184,14 @@ export function parseNetworkDefinition(
     ...(isIsolated && { isIsolated }),
     ...(allows.length > 0 && { allows }),
     ...(isEncrypted && { isEncrypted }),
+    ...(fields['fastPath'] === false && { avoidsFastPath: true }),
   }
   return { kind: 'definition', definition }
 }
 
 /** Converts a definition to the JSON that {@link parseNetworkDefinition} accepts. */
 export function toNetworkDefinitionJson(definition: NetworkDefinition): NetworkDefinitionJson {
-  const { name, ranges, mtu, isIsolated, allows, isEncrypted } = definition
+  const { name, ranges, mtu, isIsolated, allows, isEncrypted, avoidsFastPath } = definition
   return {
     name,
     subnets: ranges.map(formatNetworkRange),
@@ -189,6 +199,7 @@ export function toNetworkDefinitionJson(definition: NetworkDefinition): NetworkD
     ...(isIsolated && { isolated: true }),
     ...(allows !== undefined && { allow: allows }),
     ...(isEncrypted && { encrypted: true }),
+    ...(avoidsFastPath && { fastPath: false }),
   }
 }
 

@@ -17,6 +17,8 @@ interface GaugeSources {
   espPeers: () => { readonly open: number; readonly closed: number }
   portMaps: () => { readonly mapped: number; readonly refused: number }
   areClaimsConfirmed: () => boolean
+  fastPathContainers: () => number
+  fastPathPackets: () => Promise<readonly (readonly [path: string, count: number])[]>
   /** Returns the network name and address counts of each of this node's subnets. */
   subnets: () => Iterable<readonly [NetworkName, SubnetAddressUsage]>
 }
@@ -29,6 +31,7 @@ export interface OverlayMetrics {
   readonly tunnel: ReconcileMetrics
   readonly policy: ReconcileMetrics
   readonly encryption: ReconcileMetrics
+  readonly fastPath: ReconcileMetrics
   readonly leakedAddresses: Counter
   readonly storeFailures: Counter
   readonly lostClaims: Counter
@@ -101,6 +104,19 @@ function defineMetrics(registry: Registry): OverlayMetrics {
         'code',
       ),
     },
+    fastPath: {
+      operations: counter(
+        'fast_path_operations',
+        'Changes to the BPF maps and links of the fast path, by kind',
+        'kind',
+      ),
+      drifts: counter('fast_path_drifts', 'External changes to the fast path that were repaired'),
+      failures: counter(
+        'fast_path_failures',
+        'Failed attempts to program the fast path, by error code',
+        'code',
+      ),
+    },
     leakedAddresses: counter(
       'addresses_leaked',
       'Attachments that no runtime released, removed because their container or network was gone',
@@ -125,6 +141,8 @@ function defineGauges(registry: Registry): GaugeSources {
     espPeers: () => ({ open: 0, closed: 0 }),
     portMaps: () => ({ mapped: 0, refused: 0 }),
     areClaimsConfirmed: () => false,
+    fastPathContainers: () => 0,
+    fastPathPackets: async () => [],
     subnets: () => [],
   }
   const gauge = (
@@ -177,6 +195,24 @@ function defineGauges(registry: Registry): GaugeSources {
         [...sources.subnets()].flatMap(([network, usage]) => toGaugeRows(usage, { network })),
     },
   )
+  gauge(
+    'navstar_overlay_fast_path_containers',
+    'Containers whose traffic the eBPF fast path accelerates',
+    {
+      read: () => [[{}, sources.fastPathContainers()]],
+    },
+  )
+  new Counter({
+    name: 'navstar_overlay_fast_path_packets_total',
+    help: 'Packets that the fast path forwarded, by path: local, sent_directly, sent_by_vtep, received_directly, received_by_vtep',
+    labelNames: ['path'],
+    registers: [registry],
+    async collect() {
+      const counts = await sources.fastPathPackets()
+      this.reset()
+      for (const [path, count] of counts) this.inc({ path }, count)
+    },
+  })
   return sources
 }
 

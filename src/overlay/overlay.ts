@@ -5,7 +5,8 @@
  * claims on subnets and a VTEP address (`subnets/`). `ipam/` assigns container addresses from this
  * node's subnets, and `peers/` exchanges VTEPs and subnets by gossip. Three reconcilers program the
  * result into the kernel: `vxlan/` (devices, routes, FDB), `policy/` (nftables) and `ipsec/`
- * (xfrm). Stopping the daemon leaves the kernel's state in place, so containers stay connected.
+ * (xfrm). `fast-path/` puts eBPF in front of them. Stopping the daemon leaves the kernel's state in
+ * place, so containers stay connected.
  */
 import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
@@ -37,6 +38,14 @@ import {
   OverlayStorageRepairLog,
   readHostBootIdAndUptime,
 } from './context.ts'
+import {
+  type FastPath,
+  type FastPathOptions,
+  findFastPathObstacle,
+  findFastPathPins,
+  removeFastPath,
+  startFastPath,
+} from './fast-path/fast-path.ts'
 import { Ipam, type IpamDependencies } from './ipam/ipam.ts'
 import { InstalledXfrmStateCache } from './ipsec/desired-state.ts'
 import { type IpsecPeerAndKeyTables, startIpsec } from './ipsec/ipsec.ts'
@@ -72,8 +81,9 @@ import {
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
 export type { HostConstraints, OverlayRepairSummary } from './context.ts'
+export type { FastPathStatus } from './fast-path/fast-path.ts'
 export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
-export { VXLAN_PORTS }
+export { findFastPathObstacle, findFastPathPins, removeFastPath, VXLAN_PORTS }
 
 interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp' | 'host'> {
   readonly gossip: IpsecPeerAndKeyTables & {
@@ -107,6 +117,8 @@ interface OverlayDependencies
    * apply to these addresses.
    */
   readonly listenAddresses: readonly Cidr[]
+  /** The load balancer's options that also apply to the fast path. */
+  readonly bpf: Omit<FastPathOptions, 'mode'>
 }
 
 /**
@@ -131,6 +143,7 @@ export interface Overlay {
   readonly peers: VtepGossipComponent
   readonly tunnel: VxlanTunnels
   readonly policy: OverlayPolicyEnforcer
+  readonly fastPath: FastPath
   readonly records: OutgoingOverlayGossipTables
   readonly repairs: OverlayStorageRepairLog
   problems(): readonly NavstarError[]
@@ -155,6 +168,7 @@ export async function startOverlay(
     vipRanges,
     listenAddresses,
     portMappingRefusalOf,
+    bpf,
   }: OverlayDependencies,
 ): Promise<Overlay> {
   const store = ctx.scope.own(openStore(ctx, options.store))
@@ -262,7 +276,30 @@ export async function startOverlay(
     // approved once the kernel has IPsec policies that drop its unencrypted packets.
     { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp, host: constraints },
   )
-  const subsystems = [registry, allocator, ipam, peers, policy, portSecurity, ipsec, tunnel]
+  const fastPath = await startFastPath(
+    ctx,
+    { mode: options.fastPath, dataplane: bpf.dataplane, pinDirectory: bpf.pinDirectory },
+    {
+      networks,
+      ownSubnets,
+      peers: peers.peers,
+      nodeIp,
+      host: constraints,
+      attachments: ipam.attachments,
+      bindings: portSecurity.bindings,
+    },
+  )
+  const subsystems = [
+    registry,
+    allocator,
+    ipam,
+    peers,
+    policy,
+    portSecurity,
+    ipsec,
+    tunnel,
+    fastPath,
+  ]
   return {
     networks: registry,
     allocation: allocator,
@@ -270,6 +307,7 @@ export async function startOverlay(
     peers,
     tunnel,
     policy,
+    fastPath,
     repairs,
     records: [
       { kinds: [GOSSIP_RECORD_KINDS.vtep], records: peers.records },

@@ -1,4 +1,5 @@
 /** Demo scenario: containers on two overlay networks, one of which is isolated. */
+import type { StatusView } from '../../src/api/routes/status.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { OVERLAY_PORT } from '../host/host-overlay.ts'
 import { type CheckFailure, formatCounts, type ScenarioContext } from './scenario.ts'
@@ -28,6 +29,9 @@ export async function showOverlay({
   const byName = await reach(first, OPEN, [VIP])
   print(`  from ${first.name}, ${OPEN} to ${OPEN}: ${within.text}; by VIP api: ${byName.text}`)
   print(`  ${ISOLATED} to ${ISOLATED}: ${isolated.text}; ${ISOLATED} to ${OPEN}: ${across.text}`)
+  const { fastPath } =
+    (JSON.parse(await first.waitFor('/v1/navstar/status')) as StatusView).overlay ?? {}
+  print(`  the eBPF fast path between these containers is ${fastPath?.state ?? 'off'}`)
   return [
     within.failed + isolated.failed + byName.failed > 0
       ? 'MISSED: containers of one network should reach each other'

@@ -171,6 +171,15 @@ impl BpfObject {
         })
     }
 
+    /// Resolves with the kernel's id of a program. Rejects with code `BPF_UNKNOWN` or `BPF_FACTS`.
+    #[napi(catch_unwind)]
+    pub fn program_id<'env>(&self, env: &'env Env, name: String) -> Result<PromiseRaw<'env, u32>> {
+        let handle = self.handle;
+        run(env, move |registry| {
+            Ok(registry.object(handle)?.program_id(&name)?)
+        })
+    }
+
     /// Closes the object's descriptors. Pinned maps and links remain, so traffic keeps flowing.
     /// Idempotent.
     #[napi(catch_unwind)]
@@ -244,7 +253,7 @@ pub fn bpf_link_state(
     })
 }
 
-/// Resolves with true if every path in `pins` is a pinned BPF link that is attached to a cgroup.
+/// Resolves with true if every path in `pins` is a pinned BPF link that is still attached.
 #[napi(catch_unwind)]
 pub fn are_bpf_links_attached(env: &Env, pins: Vec<String>) -> Result<PromiseRaw<'_, bool>> {
     run(env, move |_| {

@@ -62,6 +62,8 @@ pub struct KernelChangeWatchOptions {
     pub neighbours: Option<bool>,
     /// Whether to report changes to per-interface IP settings such as `forwarding`.
     pub netconf: Option<bool>,
+    /// Whether to report changes to qdiscs and tc filters, as link events without a subject.
+    pub qdiscs: Option<bool>,
     /// The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix.
     pub nft_tables: Vec<String>,
 }
@@ -112,6 +114,7 @@ impl NetworkNamespace {
             rules: options.rules.unwrap_or(false),
             neighbours: options.neighbours.unwrap_or(false),
             netconf: options.netconf.unwrap_or(false),
+            qdiscs: options.qdiscs.unwrap_or(false),
             nft_tables: options.nft_tables,
         };
         let watch = self.with(|namespace| {

@@ -6,12 +6,15 @@
 struct Aligned<T: ?Sized>(T);
 
 static L4LB: &Aligned<[u8]> = &Aligned(*include_bytes!(concat!(env!("OUT_DIR"), "/l4lb.bpf.o")));
+static OVERLAY: &Aligned<[u8]> =
+    &Aligned(*include_bytes!(concat!(env!("OUT_DIR"), "/overlay.bpf.o")));
 
 /// Returns the compiled BPF object file with this name, e.g. `l4lb`, aligned to 8 bytes.
 #[must_use]
 pub fn find_compiled_bpf_object(name: &str) -> Option<&'static [u8]> {
     match name {
         "l4lb" => Some(&L4LB.0),
+        "overlay" => Some(&OVERLAY.0),
         _ => None,
     }
 }

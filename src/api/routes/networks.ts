@@ -10,7 +10,7 @@ import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
 import { type NetworkDefinitionJson, toNetworkDefinitionJson } from '../../overlay/config.ts'
-import type { Overlay, OverlayRepairSummary } from '../../overlay/overlay.ts'
+import type { FastPathStatus, Overlay, OverlayRepairSummary } from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A network as `navstar networks list` shows it. */
@@ -84,12 +84,15 @@ export interface OverlayStatusView {
    * cluster's database or from a local file. Absent if no repair was needed.
    */
   readonly repairs?: OverlayRepairSummary | undefined
+  /** The state of the eBPF fast path. The previous version does not report it. */
+  readonly fastPath?: FastPathStatus | undefined
 }
 
 export function describeOverlayStatus({
   networks,
   peers,
   repairs,
+  fastPath,
   problems,
 }: OverlayStatusReader): OverlayStatusView {
   return {
@@ -97,12 +100,14 @@ export function describeOverlayStatus({
     nodes: peers.peers.snapshot.rows.size,
     problems: problems(),
     repairs: repairs?.summary,
+    fastPath: fastPath?.status(),
   }
 }
 
 /** The read-only parts of the overlay component that the API's network routes use. */
 export interface OverlayStatusReader extends Pick<Overlay, 'networks' | 'problems'> {
   readonly repairs?: Pick<Overlay['repairs'], 'summary'>
+  readonly fastPath?: Pick<Overlay['fastPath'], 'status'>
   readonly allocation: Pick<Overlay['allocation'], 'ownSubnets' | 'vteps'>
   readonly addresses: Pick<Overlay['addresses'], 'usage'>
   readonly peers: Pick<Overlay['peers'], 'peers'>

@@ -46,6 +46,11 @@ export const networksCommand: CliCommand = {
       help: 'Networks that are exempt from isolation',
     },
     { name: 'encrypted', placeholder: 'yes|no', help: 'Encrypt traffic between nodes' },
+    {
+      name: 'fast-path',
+      placeholder: 'yes|no',
+      help: 'With no, the hosts’ FORWARD rules see all of the network’s traffic',
+    },
     { name: 'force', help: 'Remove the network even if it is in use' },
     { ...WATCH_FLAG, forms: ['', 'list', 'show NAME'] },
     ...API_CLIENT_FLAGS,
@@ -60,6 +65,7 @@ const FIELDS: Readonly<Record<string, { readonly field: string; parse(text: stri
   isolated: { field: 'isolated', parse: parseYesNo },
   allow: { field: 'allow', parse: parseList },
   encrypted: { field: 'encrypted', parse: parseYesNo },
+  'fast-path': { field: 'fastPath', parse: parseYesNo },
 }
 
 async function run(args: ParsedArgs): Promise<number> {
@@ -180,11 +186,12 @@ function nodeRows(node: NodeWithSubnetLeases): string[][] {
   ])
 }
 
-function optionsText({ mtu, isolated, allow = [], encrypted }: NetworkView): string {
+function optionsText({ mtu, isolated, allow = [], encrypted, fastPath }: NetworkView): string {
   const options = [
     isolated && 'isolated',
     allow.length > 0 && `allows ${allow.join(' ')}`,
     encrypted && 'encrypted',
+    fastPath === false && 'no fast path',
     mtu !== undefined && `mtu ${mtu}`,
   ]
   return options.filter(Boolean).join(', ')

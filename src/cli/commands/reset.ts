@@ -16,7 +16,7 @@ import { findNavstarFirewallChains } from '../../firewall/firewall.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import type { OwnedKernelObject } from '../../kernel/owned.ts'
 import { findLoadBalancerKernelObjects } from '../../l4lb/l4lb.ts'
-import { findOverlayKernelObjects } from '../../overlay/overlay.ts'
+import { findFastPathPins, findOverlayKernelObjects } from '../../overlay/overlay.ts'
 import {
   type CliCommand,
   CONFIG_FLAGS,
@@ -110,6 +110,7 @@ export async function forEachNavstarKernelObject(
   const host = await openNamespace()
   const searches = [
     findNavstarFirewallChains(host),
+    findFastPathPins(config.l4lb.pinDirectory),
     ...(await findLoadBalancerKernelObjects(host, config.l4lb)),
     ...findOverlayKernelObjects(host),
     ...findLeftoverDnsResources(host, config.gossip.stateDirectory, systemClock),

@@ -278,13 +278,21 @@ function vipsText({ count, problems }: StatusView['vips']): string {
   return `${count} served; ${what}: see navstar vips`
 }
 
-function overlayCells({ networks, nodes, problems, repairs }: OverlayStatusView): string[] {
+function overlayCells({
+  networks,
+  nodes,
+  problems,
+  repairs,
+  fastPath,
+}: OverlayStatusView): string[] {
   const [first] = problems
   if (first !== undefined) return ['overlay', 'failing', first.message]
   const repaired = repairs
     ? `; ${repairs.count} repairs, last at ${repairs.lastAt}: ${repairs.last}`
     : ''
-  return ['overlay', 'current', `${networks} networks, tunnels to ${nodes} nodes${repaired}`]
+  const detail = fastPath?.state === 'failed' ? ` (${fastPath.reason})` : ''
+  const path = fastPath ? `, fast path ${fastPath.state}${detail}` : ''
+  return ['overlay', 'current', `${networks} networks, tunnels to ${nodes} nodes${path}${repaired}`]
 }
 
 function dnsCells({ dns, missing }: StatusView): string[] {

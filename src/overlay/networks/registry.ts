@@ -340,7 +340,7 @@ function areRivals(left: Network, right: Network): boolean {
   return left.name === right.name || left.ranges.some(overlaps)
 }
 
-const KNOWN_FIELDS = ['id', 'subnets', 'mtu', 'isolated', 'allow', 'encrypted']
+const KNOWN_FIELDS = ['id', 'subnets', 'mtu', 'isolated', 'allow', 'encrypted', 'fastPath']
 
 /** Parses the stored record of a removed network: its id and its ranges, e.g. `9.0.0.0/8/24`. */
 function parseFormer([id, subnets]: readonly [string, unknown]): [string, readonly Cidr[]] {

@@ -10,7 +10,7 @@
  */
 import { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type ReconcileTarget } from '../../base/reconciler.ts'
-import type { Table } from '../../base/table.ts'
+import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { type NetworkNamespaceHandle, openNamespace } from '../../kernel/namespace.ts'
 import type { NftOperation } from '../../kernel/nftables.ts'
 import {
@@ -40,6 +40,8 @@ type AttachmentTable = Table<ContainerInterfaceKey, AttachedContainerInterface>
 
 /** The running subsystem that stops containers from sending with the addresses of other senders. */
 export interface PortSecurity {
+  /** The bindings by the name of the bridge port. */
+  readonly bindings: Table<string, PortBinding>
   /**
    * Resolves once the current containers are bound to their ports. It also resolves if that fails,
    * so that containers can still start; the failure is then reported by {@link problems}.
@@ -86,6 +88,7 @@ export async function startPortSecurity(
   })
   loop.start(scope)
   return {
+    bindings: target.bindings,
     settled: async () => {
       if (loop.status.failures === 0) await loop.waitUntilApplied().catch(() => undefined)
     },
@@ -115,6 +118,7 @@ interface TableUpdate {
 }
 
 class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
+  readonly bindings = new Table<string, PortBinding>()
   readonly #kernel: NetworkNamespaceHandle
   readonly #attachments: AttachmentTable
   /** The table as it is in the kernel, or undefined if it must be read again. */
@@ -153,6 +157,7 @@ class PortSecurityReconciler implements ReconcileTarget<PortSecurityOperation> {
       return toBinding(attachment, { name, index: indexes.get(name), mac: attachment.mac })
     })
     const all = [...bindings, ...this.#foreignPorts.values()]
+    replaceRowsSkippingUnchanged(this.bindings, new Map(all.map((each) => [each.name, each])), true)
     // Creating and deleting a table is slow, so an empty table stays as long as a bridge exists.
     const isNeeded = all.length > 0 || (this.#programmed.exists && this.#bridges().size > 0)
     const elements = isNeeded ? buildPortSecurityElements(all) : undefined

@@ -1,6 +1,9 @@
 //! Detects the kernel's BPF features by loading minimal probe programs.
 
+use std::os::fd::AsFd;
+
 use super::sys::{self, ProgramKind};
+use super::tcx::TCX_INGRESS;
 use crate::errno::Errno;
 
 /// The cgroup hooks to probe, each with its value in the kernel's `enum bpf_attach_type`.
@@ -66,12 +69,17 @@ pub fn probe_bpf_features() -> Vec<&'static str> {
     // Probe for cgroup BPF links (Linux 5.7) by creating one with invalid descriptors. A kernel
     // that supports them fails with EBADF.
     let has_links = matches!(sys::link_probe(CONNECT6), Errno(0 | libc::EBADF));
-    let cgroup_features = [
+    // No interface has the index 0. A kernel without TCX rejects the attach type before it looks.
+    let tcx_error = sys::load_probe(ProgramKind::Classifier, &PROCEED, 0)
+        .and_then(|program| sys::create_link(program.as_fd(), 0, TCX_INGRESS))
+        .err();
+    let hooks = [
+        ("tcx", tcx_error == Some(Errno(libc::ENODEV))),
         ("cgroup/sock_ops", sock_ops),
         ("cgroup/sock_release", sock_release),
         ("cgroup_link", has_links),
     ];
-    let all = programs.into_iter().chain(helpers).chain(cgroup_features);
+    let all = programs.into_iter().chain(helpers).chain(hooks);
     all.filter_map(|(name, is_supported)| is_supported.then_some(name))
         .collect()
 }

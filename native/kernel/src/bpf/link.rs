@@ -10,7 +10,7 @@ use std::path::Path;
 use super::map::BpfMapHandle;
 use super::object::{LoadedBpfObject, temporary_pin};
 use super::sys::{self, LinkInfo, MapInfo, Plain, ProgramInfo};
-use super::{BpfError, find_errno, format_error_chain, pin};
+use super::{BpfError, find_errno, format_error_chain, pin, tcx};
 use crate::errno::Errno;
 
 /// The kernel's BPF link type `BPF_LINK_TYPE_CGROUP`.
@@ -57,14 +57,18 @@ pub fn read_pinned_bpf_link(path: &Path) -> Result<Option<PinnedCgroupBpfLink>, 
     }))
 }
 
-/// Returns true if `path` is a pinned BPF link that is still attached to a cgroup. This is a cheap
-/// check of three system calls, and any error yields false. Use [`read_pinned_bpf_link`] to see the
-/// error.
+/// Returns true if `path` is a pinned BPF link that is still attached to a cgroup or an interface.
+/// This is a cheap check of three system calls, and any error yields false. Use
+/// [`read_pinned_bpf_link`] to see the error.
 #[must_use]
 pub fn is_link_attached(path: &Path) -> bool {
     sys::open_pin(path)
         .and_then(|fd| sys::object_info(fd.as_fd(), LinkInfo::zeroed()))
-        .is_ok_and(|link| link.link_type == CGROUP_LINK && link.cgroup_identifier != 0)
+        .is_ok_and(|link| match link.link_type {
+            CGROUP_LINK => link.cgroup_identifier != 0,
+            tcx::TCX_LINK => tcx::interface_of(&link) != 0,
+            _ => false,
+        })
 }
 
 fn failure(operation: &'static str) -> impl Fn(Errno) -> BpfError {
@@ -136,6 +140,14 @@ impl LoadedBpfObject {
             Some(state) if state.tag == tag => has_same_maps(fd.as_fd(), state.program_id),
             _ => Ok(false),
         }
+    }
+
+    /// Returns the kernel's id of the program with this name.
+    ///
+    /// # Errors
+    /// Returns [`BpfError::Unknown`] or [`BpfError::Query`].
+    pub fn program_id(&mut self, program: &str) -> Result<u32, BpfError> {
+        Ok(program_id_and_tag(self.program_fd(program)?.as_fd())?.0)
     }
 
     fn duplicate_program(&mut self, program: &str) -> Result<std::os::fd::OwnedFd, BpfError> {

@@ -19,6 +19,7 @@ pub mod object;
 mod pin;
 pub mod ring;
 mod sys;
+pub mod tcx;
 mod walk;
 pub mod worker;
 

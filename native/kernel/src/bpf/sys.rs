@@ -26,6 +26,7 @@ pub(super) enum Command {
     MapDeleteElement = 3,
     MapGetNextKey = 4,
     ProgramLoad = 5,
+    ObjectPin = 6,
     ObjectGet = 7,
     ProgramGetByIdentifier = 13,
     MapGetByIdentifier = 14,
@@ -145,6 +146,18 @@ pub(super) fn open_pin(path: &Path) -> Result<OwnedFd, Errno> {
     unsafe { call(Command::ObjectGet, &mut request) }.map(owned)
 }
 
+/// Pins a map, program or link at `path`.
+pub(super) fn pin_object(fd: BorrowedFd<'_>, path: &Path) -> Result<(), Errno> {
+    let path = CString::new(path.as_os_str().as_bytes()).map_err(|_| Errno(libc::EINVAL))?;
+    let mut request = PathRequest {
+        path: address(path.as_bytes_with_nul()),
+        fd: descriptor(fd),
+        flags: 0,
+    };
+    // SAFETY: the path is a string that ends with NUL and outlives the call.
+    unsafe { call(Command::ObjectPin, &mut request) }.map(drop)
+}
+
 /// Opens a program by its identifier.
 pub(super) fn open_program(identifier: u32) -> Result<OwnedFd, Errno> {
     open_identifier(Command::ProgramGetByIdentifier, identifier)
@@ -191,10 +204,11 @@ pub(super) fn program_maps(fd: BorrowedFd<'_>) -> Result<Vec<u32>, Errno> {
     Ok(identifiers)
 }
 
-/// `enum bpf_prog_type` of programs that are attached to control groups.
+/// The values of `enum bpf_prog_type` that navstar uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub(super) enum ProgramKind {
+    Classifier = 3,
     CgroupSock = 9,
     SockOps = 13,
     CgroupSockAddr = 18,
@@ -237,6 +251,22 @@ pub(super) fn link_probe(attach_type: u32) -> Errno {
         }
         Err(errno) => errno,
     }
+}
+
+/// Attaches a program to the interface with this index, and returns the new link.
+pub(super) fn create_link(
+    program: BorrowedFd<'_>,
+    ifindex: u32,
+    attach_type: u32,
+) -> Result<OwnedFd, Errno> {
+    let mut request = LinkRequest {
+        program_fd: descriptor(program),
+        target_fd: ifindex,
+        attach_type,
+        flags: 0,
+    };
+    // SAFETY: the request contains no pointers for the kernel to follow.
+    unsafe { call(Command::LinkCreate, &mut request) }.map(owned)
 }
 
 /// Atomically replaces a link's program with another of the same type.

@@ -1,4 +1,5 @@
 //! Lists and removes the tc filters that navstar versions with NAT in BPF attached to interfaces.
+//! It also lists the qdiscs, which show whether an interface shapes traffic.
 //!
 //! An interface has a single `clsact` qdisc, which navstar shared with other software. The filters
 //! are recognized by name and priority. A filter's tc handle records whether navstar also created
@@ -12,13 +13,14 @@ use serde::Serialize;
 
 use super::codec::encode;
 use super::read::dump;
-use crate::netlink::{NetlinkError, NetlinkSocket};
+use crate::netlink::{NetlinkError, NetlinkSocket, parse_attributes};
 
 /// The tc priority of our filters. Filters with lower values run first.
 const PRIORITY: u16 = 117;
 /// `ETH_P_ALL` in network order.
 const ALL_PROTOCOLS: u16 = 0x0003_u16.to_be();
 const HANDLE_OWN_QDISC: u16 = 2;
+const TCA_KIND: u16 = 1;
 
 /// The tc hook of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -106,6 +108,24 @@ pub fn detach_tc_filters(socket: &mut NetlinkSocket, link_index: u32) -> Result<
     }
     let message = RouteNetlinkMessage::DelQueueDiscipline(clsact(link_index));
     ignore_missing(request(socket, &message))
+}
+
+/// Lists the interface index and the kind of every qdisc, e.g. `(7, "tbf")`. The options of the
+/// qdiscs are not decoded, because the decoder does not know every kind.
+///
+/// # Errors
+/// Returns [`NetlinkError`].
+pub fn list_qdiscs(socket: &mut NetlinkSocket) -> Result<Vec<(u32, String)>, NetlinkError> {
+    let request = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::default());
+    let responses = socket.dump(&encode(&request, 0))?;
+    let qdiscs = responses.iter().filter_map(|response| {
+        let (&[_, _, _, _, a, b, c, d, ..], rest) = response.payload.split_first_chunk::<20>()?;
+        let kind =
+            parse_attributes(rest).find_map(|it| it.ok().filter(|it| it.kind == TCA_KIND))?;
+        let kind = String::from_utf8_lossy(kind.payload).replace('\0', "");
+        Some((u32::from_ne_bytes([a, b, c, d]), kind))
+    });
+    Ok(qdiscs.collect())
 }
 
 fn clsact(link_index: u32) -> TcMessage {

@@ -11,6 +11,8 @@ use crate::route::{Address, Link, Neighbour, PolicyRoutingRule, Route};
 
 /// `RTM_NEWNETCONF` and `RTM_DELNETCONF`. The subscriber rereads the settings that it needs.
 const NETCONF_MESSAGES: [u16; 2] = [80, 81];
+/// `RTM_NEWQDISC` to `RTM_GETACTION`.
+const TRAFFIC_CONTROL_MESSAGES: std::ops::RangeInclusive<u16> = 36..=50;
 
 /// The kind of object that changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -88,9 +90,14 @@ pub fn decode_rtnetlink_event(
     message: &ReceivedNetlinkMessage,
 ) -> Result<Option<KernelChangeEvent>, NetlinkError> {
     use RouteNetlinkMessage as Rtnetlink;
-    if NETCONF_MESSAGES.contains(&message.kind) {
+    let undecoded_kind = match message.kind {
+        kind if NETCONF_MESSAGES.contains(&kind) => Some(KernelChangeKind::Netconf),
+        kind if TRAFFIC_CONTROL_MESSAGES.contains(&kind) => Some(KernelChangeKind::Link),
+        _ => None,
+    };
+    if let Some(kind) = undecoded_kind {
         return Ok(Some(KernelChangeEvent {
-            kind: KernelChangeKind::Netconf,
+            kind,
             subject: String::new(),
             is_removal: false,
         }));

@@ -30,6 +30,7 @@ const GROUPS_ADDRESS: [u32; 2] = [5, 9];
 const GROUPS_ROUTE: [u32; 2] = [7, 11];
 const GROUPS_RULE: [u32; 2] = [8, 19];
 const GROUP_NEIGHBOUR: u32 = 3;
+const GROUP_TRAFFIC_CONTROL: u32 = 4;
 const GROUP_NFTABLES: u32 = 7;
 
 /// Selects the kinds of objects to watch.
@@ -52,6 +53,8 @@ pub struct KernelWatchOptions {
     pub neighbours: bool,
     /// Whether to report changes to per-interface IP settings such as `forwarding`.
     pub netconf: bool,
+    /// Whether to report changes to qdiscs and tc filters, as link events without a subject.
+    pub qdiscs: bool,
     /// The nf_tables tables to watch, e.g. `ip filter`. Tables of family `inet` have no prefix.
     /// The name `*` matches every table.
     pub nft_tables: Vec<String>,
@@ -139,6 +142,7 @@ fn subscribe(
     groups.extend(GROUPS_ROUTE.into_iter().filter(|_| options.routes));
     groups.extend(GROUPS_RULE.into_iter().filter(|_| options.rules));
     groups.extend(options.neighbours.then_some(GROUP_NEIGHBOUR));
+    groups.extend(options.qdiscs.then_some(GROUP_TRAFFIC_CONTROL));
     let route = if groups.is_empty() {
         None
     } else {

@@ -22,6 +22,7 @@ import { createBackendSocketLookup, type EbpfBackendConnectionTracker } from './
 import { SOCK_OPS_PROGRAM } from './ebpf.ts'
 import { LegacyBpfNat, type TcFilterDetachApi } from './legacy-nat.ts'
 import { BPF_MAP_LAYOUT_VERSION, type EbpfCgroupAndPinPaths } from './loader.ts'
+import { hasLoadBalancerPins } from './upgrade.ts'
 
 /** The pin names of the cgroup BPF links whose programs rewrite a VIP to a backend address. */
 const TRANSLATING_LINKS: readonly string[] = ['connect4', 'connect6', 'sendmsg4', 'sendmsg6'].map(
@@ -130,7 +131,9 @@ export class DrainingEbpfDataplane implements DrainingDataplane {
 export async function listBpfPinVersionDirectories(
   pinDirectory: string,
 ): Promise<readonly string[]> {
-  return (await list(pinDirectory)).filter((name) => VERSION.test(name))
+  return (await list(pinDirectory)).filter(
+    (name) => VERSION.test(name) && hasLoadBalancerPins(pinDirectory, name),
+  )
 }
 
 async function list(directory: string): Promise<readonly string[]> {

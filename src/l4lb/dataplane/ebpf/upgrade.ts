@@ -6,10 +6,10 @@
  * link's program atomically. Finally the old pins are removed. A crash at any point leaves a
  * working dataplane, and the next start resumes the upgrade.
  */
-import { existsSync } from 'node:fs'
+import { existsSync, readdirSync } from 'node:fs'
 import { link, mkdir, rename, rm } from 'node:fs/promises'
-import { join } from 'node:path'
-import { type BpfMap, openPinnedMap } from '../../../kernel/bpf.ts'
+import { dirname, join } from 'node:path'
+import { type BpfMap, OVERLAY_PIN_SUBDIRECTORY, openPinnedMap } from '../../../kernel/bpf.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import { readUint32 } from '../slots.ts'
 import { BPF_STRUCT_SIZES, decodeEndpoint, decodeVipKey } from './maps.ts'
@@ -53,7 +53,7 @@ export async function reusePreviousVersionBpfMaps(
   pinDirectory: string,
   directory: string,
 ): Promise<PreviousVersionBpfPins | undefined> {
-  const found = VERSIONS.find(({ version }) => existsSync(join(pinDirectory, version)))
+  const found = VERSIONS.find(({ version }) => hasLoadBalancerPins(pinDirectory, version))
   if (found === undefined) return undefined
   const old = join(pinDirectory, found.version)
   await mkdir(directory, { recursive: true, mode: 0o700 })
@@ -64,11 +64,19 @@ export async function reusePreviousVersionBpfMaps(
   return {
     version: found.version,
     get isPinned(): boolean {
-      return existsSync(old)
+      return hasLoadBalancerPins(pinDirectory, found.version)
     },
     services: () => readServices(old),
     remove: () => rm(old, { recursive: true, force: true }),
   }
+}
+
+/** True if a version's directory exists, unless it holds only the overlay's fast path. */
+export function hasLoadBalancerPins(pinDirectory: string, version: string): boolean {
+  const directory = join(pinDirectory, version)
+  if (!existsSync(directory)) return false
+  const isForeign = (pin: string) => join(version, pin) === OVERLAY_PIN_SUBDIRECTORY
+  return version !== dirname(OVERLAY_PIN_SUBDIRECTORY) || !readdirSync(directory).every(isForeign)
 }
 
 /**

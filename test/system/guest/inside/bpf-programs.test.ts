@@ -1,6 +1,7 @@
 /** Run by `test/system/guest/ipvs.test.ts`, in a guest without BTF, whose verifier is stricter than that of newer kernels. */
 import { mkdir } from 'node:fs/promises'
 import { expect, test } from 'vitest'
+import { loadBpfObject } from '../../../../src/kernel/bpf.ts'
 import { CGROUP_BPF_PROGRAMS } from '../../../../src/l4lb/dataplane/ebpf/ebpf.ts'
 import { loadEbpfKernelApi } from '../../../../src/l4lb/dataplane/ebpf/loader.ts'
 import { requireFeature } from '../../../feature.ts'
@@ -14,4 +15,13 @@ test('the eBPF dataplane attaches its programs to a cgroup', async (ctx) => {
   for (const program of CGROUP_BPF_PROGRAMS) await kernel.attach(program)
   expect(await kernel.areAttached(CGROUP_BPF_PROGRAMS)).toBe(true)
   kernel.close()
+})
+
+test('the verifier accepts the programs of the overlay’s fast path', async (ctx) => {
+  await requireFeature(ctx, 'root')
+  await requireFeature(ctx, 'ebpf')
+  const pinDirectory = '/sys/fs/bpf/nsv-guest/overlay'
+  const object = await loadBpfObject({ object: 'overlay', pinDirectory, constants: {} })
+  expect(await object.programId('from_container')).toBeGreaterThan(0)
+  object.close()
 })

@@ -1,0 +1,385 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+/*
+ * Decides which packets the overlay's fast path may forward (ADR 29). Both addresses must be in
+ * `endpoints`, their networks must be allowed to communicate, and the flow must be free of NAT.
+ *
+ * The reply in a translated flow looks like any packet between two containers, so a flow is
+ * accelerated only on evidence. For TCP, that is a handshake that the fast path has forwarded itself.
+ * For UDP, it is a recent packet that has passed the kernel with its addresses and ports unchanged.
+ *
+ * `src/overlay/fast-path/entries.ts` encodes the structs of the first three maps. Rename a map when
+ * the meaning of its fields changes, because a restarted daemon reuses the pinned maps.
+ */
+#ifndef NAVSTAR_OVERLAY_FLOW_H
+#define NAVSTAR_OVERLAY_FLOW_H
+
+#include <stdbool.h>
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/in.h>
+#include <linux/ip.h>
+#include <linux/ipv6.h>
+#include <linux/tcp.h>
+#include <linux/udp.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#define INLINE static __always_inline
+
+#define PINNED_MAP(name, map_type, key_type, value_type, capacity, flags) \
+	struct {                                                          \
+		__uint(type, map_type);                                   \
+		__uint(map_flags, flags);                                 \
+		__uint(max_entries, capacity);                            \
+		__type(key, key_type);                                    \
+		__type(value, value_type);                                \
+		__uint(pinning, LIBBPF_PIN_BY_NAME);                      \
+	} name SEC(".maps")
+
+struct mac {
+	__u16 words[3];
+};
+
+struct settings {
+	/* Changes after every other change by the daemon, so that open flows are checked again. */
+	__u32 generation;
+	__u32 vtep_ifindex;
+	/* Zero if the VXLAN device must encapsulate and decapsulate every packet. */
+	__be32 node_ip;
+	/* The MAC address of the VXLAN device and of all bridges. */
+	struct mac gateway;
+	__u16 vtep_mtu;
+	/* The range of the outer UDP source ports. */
+	__u16 first_port, last_port;
+};
+
+/* Matches a peer's subnet, a local container, or one port of a local container. */
+struct endpoint_key {
+	__u32 prefix_length;
+	__u16 ip_version;
+	__u8 address[16];
+	__be16 port;
+};
+
+struct endpoint {
+	/* The id of the network, or zero if the endpoint stays on the kernel path. */
+	__u64 network;
+	/* The host side of a local container's veth, or zero for a peer's subnet. */
+	__u32 ifindex;
+	/* The peer's underlay address, if that is an IPv4 address. */
+	__be32 node_ip;
+	/* The MAC address of the container, or of the peer's VTEP. */
+	struct mac mac;
+	__u16 mtu;
+};
+
+struct network_pair {
+	__u64 local, other;
+};
+
+/* Both directions of a flow have the same key. Index 0 is the side with the lower address. */
+struct flow_key {
+	__u64 addresses[2][2];
+	__be16 ports[2];
+	__u32 ip_version;
+};
+
+enum tcp_state { SYN_SENT, OPEN, LEFT_TO_KERNEL };
+
+struct flow {
+	struct side {
+		struct endpoint endpoint;
+		/* UDP: the packets of this side are accelerated until this time. */
+		__u64 expiry;
+		/* TCP: the acknowledgement number for this side's FIN. */
+		__u32 fin_end;
+		bool has_sent_fin, is_fin_acknowledged;
+	} sides[2];
+	__u32 generation;
+	__be32 syn_sequence;
+	__u16 tag;
+	__u8 state, client_side;
+};
+
+_Static_assert(sizeof(struct settings) == 24 && sizeof(struct endpoint_key) == 24 &&
+	       sizeof(struct endpoint) == 24, "entries.ts depends on these sizes");
+
+PINNED_MAP(settings, BPF_MAP_TYPE_ARRAY, __u32, struct settings, 1, 0);
+PINNED_MAP(endpoints, BPF_MAP_TYPE_LPM_TRIE, struct endpoint_key, struct endpoint, 1048576,
+	   BPF_F_NO_PREALLOC);
+PINNED_MAP(allowed, BPF_MAP_TYPE_HASH, struct network_pair, __u8, 65536, BPF_F_NO_PREALLOC);
+/* An evicted flow continues on the kernel path. Short UDP flows cannot evict TCP connections. */
+PINNED_MAP(tcp_flows, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct flow, 65536, 0);
+PINNED_MAP(udp_flows, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct flow, 16384, 0);
+
+/*
+ * A program tags a packet that it passes to the kernel, and a later program learns from the tag that
+ * the kernel has accepted that packet. The tag is in `tc_index`, which leaves the packet mark free.
+ */
+#define TAG_KIND 0xc000
+#define TAG_VALUE 0x3fff
+#define TAG_UDP_FLOW 0x4000 /* The value identifies the flow. */
+#define TAG_SENT 0x8000 /* The value is the packet's size. */
+#define TAG_RECEIVED 0xc000 /* The value identifies the uplink. */
+
+/*
+ * Times are in jiffies of 1 to 10 ms, because reading them needs no helper call. This lifetime is far
+ * below conntrack's UDP timeout, so that NAT never reuses the ports of an accelerated flow.
+ */
+#define UDP_LIFETIME_JIFFIES 250
+
+#define TCP_FIN 0x01
+#define TCP_SYN 0x02
+#define TCP_RST 0x04
+#define TCP_ACK 0x10
+#define IPV4_FRAGMENT_BITS 0x3fff
+
+struct ip_start {
+	__be16 words[6];
+};
+
+struct packet {
+	struct flow_key key;
+	struct endpoint from, to;
+	struct mac destination_mac, source_mac;
+	__be32 sequence, acknowledgement;
+	__u32 payload_bytes;
+	/* The size of the IP packet, or of each segment of a GSO packet. */
+	__u32 size;
+	/* The start of the IP header, which has the TTL and the IPv4 checksum. */
+	struct ip_start ip_start;
+	__u8 protocol, ttl, ecn, tcp_flags;
+	/* The sender's index in `key` and in the flow's `sides`. */
+	__u8 side;
+};
+
+INLINE bool is_same_mac(const struct mac *left, const struct mac *right)
+{
+	return !((left->words[0] ^ right->words[0]) | (left->words[1] ^ right->words[1]) |
+		 (left->words[2] ^ right->words[2]));
+}
+
+/* Parses the Ethernet frame at `offset`. Fails for anything but whole TCP and UDP packets. */
+INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
+{
+	void *end = (void *)(long)skb->data_end;
+	struct ethhdr *ethernet = (void *)(long)skb->data + offset;
+	struct iphdr *ip = (void *)(ethernet + 1);
+	struct ipv6hdr *ip6 = (void *)(ethernet + 1);
+	__u32 length = skb->len - offset - ETH_HLEN, header_bytes;
+	__u64 source[2] = {}, destination[2] = {};
+	struct udphdr *udp;
+
+	if ((void *)(ip + 1) > end || skb->vlan_present)
+		return false;
+	if (ethernet->h_proto == bpf_htons(ETH_P_IP)) {
+		if (ip->version != 4 || ip->ihl != 5 || bpf_ntohs(ip->tot_len) != length ||
+		    ip->frag_off & bpf_htons(IPV4_FRAGMENT_BITS))
+			return false;
+		packet->key.ip_version = 4;
+		packet->protocol = ip->protocol;
+		packet->ttl = ip->ttl;
+		packet->ecn = ip->tos & 3;
+		source[0] = ip->saddr;
+		destination[0] = ip->daddr;
+		header_bytes = sizeof(*ip);
+	} else {
+		if (ethernet->h_proto != bpf_htons(ETH_P_IPV6) || (void *)(ip6 + 1) > end ||
+		    ip6->version != 6 || bpf_ntohs(ip6->payload_len) + sizeof(*ip6) != length)
+			return false;
+		packet->key.ip_version = 6;
+		packet->protocol = ip6->nexthdr;
+		packet->ttl = ip6->hop_limit;
+		packet->ecn = ip6->flow_lbl[0] >> 4 & 3;
+		__builtin_memcpy(source, &ip6->saddr, 16);
+		__builtin_memcpy(destination, &ip6->daddr, 16);
+		header_bytes = sizeof(*ip6);
+	}
+	udp = (void *)ip + header_bytes;
+	if ((void *)(udp + 1) > end)
+		return false;
+	if (packet->protocol == IPPROTO_TCP) {
+		struct tcphdr *tcp = (void *)udp;
+
+		if ((void *)(tcp + 1) > end)
+			return false;
+		packet->sequence = tcp->seq;
+		packet->acknowledgement = tcp->ack_seq;
+		packet->tcp_flags = ((__u8 *)tcp)[13];
+		header_bytes += tcp->doff * 4;
+	} else if (packet->protocol != IPPROTO_UDP || skb->gso_size) {
+		return false;
+	}
+	packet->ip_start = *(struct ip_start *)ip;
+	packet->payload_bytes = length - header_bytes;
+	packet->size = skb->gso_size ? header_bytes + skb->gso_size : length;
+	packet->destination_mac = *(struct mac *)ethernet->h_dest;
+	packet->source_mac = *(struct mac *)ethernet->h_source;
+	packet->side = source[0] != destination[0] ? source[0] > destination[0] :
+						     source[1] > destination[1];
+	for (int word = 0; word < 2; word++) {
+		packet->key.addresses[0][word] = packet->side ? destination[word] : source[word];
+		packet->key.addresses[1][word] = packet->side ? source[word] : destination[word];
+	}
+	packet->key.ports[0] = packet->side ? udp->dest : udp->source;
+	packet->key.ports[1] = packet->side ? udp->source : udp->dest;
+	return true;
+}
+
+INLINE bool find_endpoint(const struct flow_key *flow, int side, struct endpoint *result)
+{
+	struct endpoint_key key = {
+		.prefix_length = 8 * (sizeof(key) - sizeof(key.prefix_length)),
+		.ip_version = flow->ip_version,
+		.port = flow->ports[side],
+	};
+	struct endpoint *found;
+
+	__builtin_memcpy(key.address, flow->addresses[side], sizeof(key.address));
+	found = bpf_map_lookup_elem(&endpoints, &key);
+	if (!found)
+		return false;
+	*result = *found;
+	return result->network != 0;
+}
+
+/* Looks up both endpoints of a packet, and applies the isolation between their networks. */
+INLINE bool resolve(struct packet *packet)
+{
+	struct endpoint low, high;
+	struct network_pair pair;
+
+	if (!find_endpoint(&packet->key, 0, &low) || !find_endpoint(&packet->key, 1, &high) ||
+	    low.ifindex == high.ifindex)
+		return false;
+	packet->from = packet->side ? high : low;
+	packet->to = packet->side ? low : high;
+	pair.local = low.ifindex ? low.network : high.network;
+	pair.other = low.ifindex ? high.network : low.network;
+	return pair.local == pair.other || bpf_map_lookup_elem(&allowed, &pair);
+}
+
+INLINE bool is_syn(const struct packet *packet)
+{
+	return (packet->tcp_flags & (TCP_SYN | TCP_ACK | TCP_RST | TCP_FIN)) == TCP_SYN;
+}
+
+INLINE void store_endpoints(struct flow *flow, const struct packet *packet, __u32 generation)
+{
+	flow->sides[0].endpoint = packet->side ? packet->to : packet->from;
+	flow->sides[1].endpoint = packet->side ? packet->from : packet->to;
+	flow->generation = generation;
+}
+
+/*
+ * Sets the packet's endpoints, and `*found` to its flow if there is one. Returns false if the packet
+ * must take the kernel path.
+ */
+INLINE bool find_flow(struct packet *packet, __u32 generation, struct flow **found)
+{
+	bool is_tcp = packet->protocol == IPPROTO_TCP;
+	struct flow *flow = is_tcp ? bpf_map_lookup_elem(&tcp_flows, &packet->key) :
+				     bpf_map_lookup_elem(&udp_flows, &packet->key);
+
+	*found = flow;
+	if (flow && flow->generation == generation) {
+		packet->from = flow->sides[packet->side & 1].endpoint;
+		packet->to = flow->sides[~packet->side & 1].endpoint;
+		return true;
+	}
+	if (!flow)
+		return (!is_tcp || is_syn(packet)) && resolve(packet);
+	if (!resolve(packet)) {
+		/* Conntrack takes over, so it must also see the end of the connection. */
+		flow->state = LEFT_TO_KERNEL;
+		return false;
+	}
+	store_endpoints(flow, packet, generation);
+	return true;
+}
+
+INLINE bool track_syn(struct packet *packet, struct flow *flow, __u32 generation)
+{
+	struct flow created = { .syn_sequence = packet->sequence, .client_side = packet->side };
+
+	/* If the first SYN was not answered, the kernel path gets the connection and reports any error. */
+	if (flow && flow->syn_sequence == packet->sequence) {
+		flow->state = LEFT_TO_KERNEL;
+		return false;
+	}
+	store_endpoints(&created, packet, generation);
+	return !packet->payload_bytes &&
+	       !bpf_map_update_elem(&tcp_flows, &packet->key, &created, BPF_ANY);
+}
+
+/* Follows a TCP connection from its SYN to its last ACK. Returns true to accelerate the segment. */
+INLINE bool track_tcp(struct packet *packet, struct flow *flow, __u32 generation)
+{
+	__u32 acknowledged = bpf_ntohl(packet->acknowledgement);
+	bool is_reset = packet->tcp_flags & TCP_RST;
+	struct side *sender, *receiver;
+
+	if (is_syn(packet))
+		return track_syn(packet, flow, generation);
+	if (!flow || flow->state == LEFT_TO_KERNEL)
+		return false;
+	/*
+	 * A SYN-ACK or a refusal (RFC 9293, section 3.10.7.1) must answer the SYN that created the entry.
+	 * Otherwise the entry is stale, or NAT has given another connection the same addresses and ports.
+	 */
+	if (packet->tcp_flags & TCP_SYN || (is_reset && !packet->sequence)) {
+		bool is_answer = packet->side != flow->client_side &&
+				 acknowledged == bpf_ntohl(flow->syn_sequence) + 1;
+
+		flow->state = is_answer ? OPEN : LEFT_TO_KERNEL;
+	}
+	if (flow->state != OPEN) {
+		flow->state = LEFT_TO_KERNEL;
+		return false;
+	}
+	sender = &flow->sides[packet->side & 1];
+	receiver = &flow->sides[~packet->side & 1];
+	if (packet->tcp_flags & TCP_FIN) {
+		sender->fin_end = bpf_ntohl(packet->sequence) + packet->payload_bytes + 1;
+		sender->has_sent_fin = true;
+	}
+	if (receiver->has_sent_fin && acknowledged == receiver->fin_end)
+		receiver->is_fin_acknowledged = true;
+	if (is_reset || (sender->is_fin_acknowledged && receiver->is_fin_acknowledged))
+		bpf_map_delete_elem(&tcp_flows, &packet->key);
+	return true;
+}
+
+/* Returns true to accelerate the packet. A UDP packet that is left to the kernel gets its flow's tag. */
+INLINE bool track(struct __sk_buff *skb, struct packet *packet, struct flow *flow, __u32 generation)
+{
+	if (packet->protocol == IPPROTO_TCP)
+		return track_tcp(packet, flow, generation);
+	if (!flow) {
+		struct flow created = { .tag = TAG_UDP_FLOW | (bpf_get_prandom_u32() & TAG_VALUE) };
+
+		store_endpoints(&created, packet, generation);
+		bpf_map_update_elem(&udp_flows, &packet->key, &created, BPF_NOEXIST);
+		skb->tc_index = created.tag;
+		return false;
+	}
+	if (bpf_jiffies64() < flow->sides[packet->side & 1].expiry)
+		return true;
+	skb->tc_index = flow->tag;
+	return false;
+}
+
+/* Examines a UDP packet that leaves the kernel path. Without its flow's tag, it has been translated. */
+INLINE void confirm_udp_flow(struct __sk_buff *skb, struct packet *packet)
+{
+	struct flow *flow = bpf_map_lookup_elem(&udp_flows, &packet->key);
+
+	if (!flow)
+		return;
+	if (skb->tc_index == flow->tag)
+		flow->sides[packet->side & 1].expiry = bpf_jiffies64() + UDP_LIFETIME_JIFFIES;
+	else
+		flow->sides[0].expiry = flow->sides[1].expiry = 0;
+}
+
+#endif

@@ -1,0 +1,211 @@
+/**
+ * Computes the fast path's map entries and the links that need its programs, without any I/O. A
+ * container or subnet that has no entry stays on the kernel path, so unusual cases simply get none.
+ * Keys and values are hexadecimal strings.
+ *
+ * **Source:** the structs in `native/bpf/src/overlay_flow.h`
+ */
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import { addressToHex, uint32ToHex } from '../../kernel/nftables-expr.ts'
+import type { Link } from '../../kernel/routes.ts'
+import type { AttachedContainerInterface } from '../../model/attachment.ts'
+import { type Cidr, cidrContains, cidrsOverlap, toHostPrefix } from '../../model/cidr.ts'
+import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
+import { bridgeNameOf, type Network, type NodeSubnet } from '../../model/network.ts'
+import type { OverlayPeer } from '../peers/peer.ts'
+import type { PortBinding } from '../policy/port-security-rules.ts'
+import { PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+
+/** The labels of the map `counters`, in the order of `enum counter` in `overlay.bpf.c`. */
+export const PACKET_COUNTERS = [
+  'local',
+  'sent_directly',
+  'sent_by_vtep',
+  'received_directly',
+  'received_by_vtep',
+] as const
+
+/** The networks that may use the fast path, and the parts of their ranges that the host uses itself. */
+export interface AcceleratedNetworks {
+  readonly networks: readonly Network[]
+  readonly hostRanges: readonly Cidr[]
+}
+
+/** The state of the host that decides which of its links and containers the fast path serves. */
+export interface FastPathHost {
+  readonly links: readonly Link[]
+  /** The indexes of the links with a qdisc, which the fast path would bypass. */
+  readonly shapedLinks: ReadonlySet<number>
+  /** The links on which tunnel packets are likely to travel. */
+  readonly uplinks: readonly { readonly index: number; readonly hasIngressQdisc: boolean }[]
+  /** Undefined if the VXLAN device must encapsulate and decapsulate every packet. */
+  readonly directNodeIp: Ip | undefined
+  /** The range from which the kernel chooses the outer source port. */
+  readonly sourcePorts: { readonly first: number; readonly last: number }
+}
+
+/** A container that the fast path serves. */
+export interface AcceleratedContainer extends PortBinding {
+  readonly index: number
+  readonly network: Network
+  readonly mtu: number
+}
+
+/** A program at the ingress or egress of a link. */
+export interface Hook {
+  readonly program: string
+  readonly linkIndex: number
+  readonly isEgress: boolean
+}
+
+function findVtep(links: readonly Link[]): Link | undefined {
+  return links.find(({ name }) => name === PLAINTEXT_VXLAN_DEVICE.name)
+}
+
+/** Returns the VXLAN device if the fast path may send packets past it. */
+function findUsableVtep({ links, shapedLinks }: FastPathHost): Link | undefined {
+  const vtep = findVtep(links)
+  return vtep?.isUp && !shapedLinks.has(vtep.index) ? vtep : undefined
+}
+
+/** Selects the containers whose veth and bridge are up and do nothing to packets but forward them. */
+export function selectContainers(
+  { networks, hostRanges }: AcceleratedNetworks,
+  { links, shapedLinks }: FastPathHost,
+  node: {
+    readonly bindings: readonly PortBinding[]
+    readonly ownSubnets: readonly NodeSubnet[]
+  },
+): readonly AcceleratedContainer[] {
+  const usable = links.filter(({ index, isUp }) => isUp && !shapedLinks.has(index))
+  const byIndex = new Map(usable.map((link) => [link.index, link]))
+  const gateway = findVtep(links)?.mac
+  const uses = Map.groupBy(
+    node.bindings.flatMap(({ addresses }) => addresses),
+    (address) => address,
+  )
+  return node.bindings.flatMap((binding) => {
+    const veth = byIndex.get(binding.index ?? 0)
+    const bridge = byIndex.get(veth?.masterIndex ?? 0)
+    const network = networks.find(({ name }) => bridgeNameOf(name) === bridge?.name)
+    if (veth === undefined || network === undefined || bridge === undefined) return []
+    if (bridge.mac !== gateway) return []
+    const leases = node.ownSubnets.filter(({ networkId }) => networkId === network.id)
+    const addresses = binding.addresses.filter(
+      (address) =>
+        uses.get(address)?.length === 1 &&
+        leases.some(({ subnets }) => subnets.some((subnet) => cidrContains(subnet, address))) &&
+        !hostRanges.some((range) => cidrContains(range, address)),
+    )
+    const mtu = Math.min(veth.mtu, bridge.mtu)
+    return addresses.length > 0 ? [{ ...binding, index: veth.index, addresses, network, mtu }] : []
+  })
+}
+
+/** Returns the programs for a container's veth. */
+export function listContainerHooks({ index: linkIndex }: AcceleratedContainer): readonly Hook[] {
+  return [
+    { program: 'after_kernel', linkIndex, isEgress: true },
+    { program: 'from_container', linkIndex, isEgress: false },
+  ]
+}
+
+/** Returns the programs for the VXLAN device and the uplinks. */
+export function listTunnelHooks(host: FastPathHost): readonly Hook[] {
+  const vtep = findUsableVtep(host)
+  if (vtep === undefined) return []
+  const uplinks = host.directNodeIp === undefined ? [] : host.uplinks
+  return [
+    { program: 'after_kernel', linkIndex: vtep.index, isEgress: true },
+    { program: 'from_vtep', linkIndex: vtep.index, isEgress: false },
+    ...uplinks.flatMap(({ index: linkIndex, hasIngressQdisc }) => [
+      { program: 'to_uplink', linkIndex, isEgress: true },
+      ...(hasIngressQdisc ? [] : [{ program: 'from_uplink', linkIndex, isEgress: false }]),
+    ]),
+  ]
+}
+
+/** Encodes `struct settings` without its first field, the generation. */
+export function encodeSettings(host: FastPathHost): string {
+  const gateway = findVtep(host.links)?.mac ?? '00'.repeat(6)
+  const vtep = findUsableVtep(host)
+  const { first, last } = host.sourcePorts
+  const sizes = [vtep?.mtu ?? 0, first, last].map(uint16ToHex).join('')
+  const nodeIp = encodeNodeIp(vtep && host.directNodeIp)
+  return uint32ToHex(vtep?.index ?? 0) + nodeIp + gateway.replaceAll(':', '') + sizes
+}
+
+/** Returns the entries for this node's containers, and for the other networks that they may reach. */
+export function buildLocalEntries(
+  networks: readonly Network[],
+  containers: readonly AcceleratedContainer[],
+  attachments: readonly AttachedContainerInterface[],
+): readonly KernelOrDnsTableRow[] {
+  const served = new Set(containers.flatMap(({ addresses }) => addresses))
+  // Conntrack must know every connection to a mapped port. It could otherwise translate another
+  // connection of the same client to identical addresses and ports.
+  const mappedPorts = attachments.flatMap(({ attached, portMappings }) =>
+    attached
+      .filter(({ address }) => served.has(address))
+      .flatMap(({ address }) =>
+        portMappings.map(({ containerPort }) => encodeKey(toHostPrefix(address), containerPort)),
+      ),
+  )
+  const endpoints = containers.flatMap(({ addresses, network, index, mac, mtu }) => {
+    const value = `${network.id}${uint32ToHex(index)}00000000${mac.replaceAll(':', '')}${uint16ToHex(mtu)}`
+    return addresses.map((address) => toEndpointRow(encodeKey(toHostPrefix(address)), value))
+  })
+  const pairs = [...new Set(containers.map(({ network }) => network))].flatMap((local) =>
+    networks
+      .filter((other) => other.id !== local.id && mayCommunicate(local, other))
+      .map((other) => ({ table: 'allowed', key: local.id + other.id, value: '01' })),
+  )
+  const excluded = [...new Set(mappedPorts)].map((key) => toEndpointRow(key, '00'.repeat(24)))
+  return [...excluded, ...endpoints, ...pairs]
+}
+
+/** Returns the entries for the subnets of a peer. */
+export function buildPeerEntries(
+  { blocks, nodeIp, mac }: OverlayPeer,
+  { networks, hostRanges }: AcceleratedNetworks,
+): readonly KernelOrDnsTableRow[] {
+  return blocks.flatMap(({ networkId, subnets }) => {
+    const ranges = networks.find(({ id }) => id === networkId)?.ranges ?? []
+    const value = `${networkId}00000000${encodeNodeIp(nodeIp)}${mac.replaceAll(':', '')}0000`
+    const isRouted = (subnet: Cidr) =>
+      ranges.some(
+        ({ cidr }) => cidr.prefixLength <= subnet.prefixLength && cidrContains(cidr, subnet.base),
+      ) && !hostRanges.some((range) => cidrsOverlap(range, subnet))
+    return subnets.filter(isRouted).map((subnet) => toEndpointRow(encodeKey(subnet), value))
+  })
+}
+
+/** True if an entry that was read from the kernel has the form of {@link buildPeerEntries}. */
+export function isPeerEntry({ table, value }: KernelOrDnsTableRow): boolean {
+  return table === 'endpoints' && /^(?!0{16}).{16}0{8}/.test(value)
+}
+
+function mayCommunicate(left: Network, right: Network): boolean {
+  if (!left.isIsolated && !right.isIsolated) return true
+  return Boolean(left.allows?.includes(right.name) || right.allows?.includes(left.name))
+}
+
+function toEndpointRow(key: string, value: string): KernelOrDnsTableRow {
+  return { table: 'endpoints', key, value }
+}
+
+/** Encodes `struct endpoint_key`. Its prefix covers the IP version, and with a port the whole key. */
+function encodeKey({ base, prefixLength }: Cidr, port?: number): string {
+  const length = uint32ToHex(port === undefined ? 16 + prefixLength : 16 + 128 + 16)
+  const portHex = (port ?? 0).toString(16).padStart(4, '0')
+  return length + uint16ToHex(familyOf(base)) + addressToHex(base).padEnd(32, '0') + portHex
+}
+
+function encodeNodeIp(address: Ip | undefined): string {
+  return address !== undefined && isIpv4(address) ? addressToHex(address) : '00000000'
+}
+
+/** Encodes a number in the host's byte order, which is little-endian on all supported architectures. */
+function uint16ToHex(value: number): string {
+  return uint32ToHex(value).slice(0, 4)
+}

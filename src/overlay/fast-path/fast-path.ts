@@ -1,0 +1,170 @@
+/**
+ * The eBPF fast path for traffic between overlay containers (ADR 29). This file decides whether the
+ * node uses it, runs its reconciler and reports its state. The programs and maps are pinned, so they
+ * keep forwarding while the daemon is down.
+ */
+import { existsSync } from 'node:fs'
+import { readdir } from 'node:fs/promises'
+import { join } from 'node:path'
+import { NavstarError } from '../../base/errors.ts'
+import { createReconciler, type Reconciler } from '../../base/reconciler.ts'
+import { OVERLAY_PIN_SUBDIRECTORY, probeBpfFeatures } from '../../kernel/bpf.ts'
+import { openNamespace } from '../../kernel/namespace.ts'
+import { runKernelWrite } from '../../kernel/operation.ts'
+import type { OwnedKernelObjectIterable } from '../../kernel/owned.ts'
+import { anyPrefixOverlaps } from '../../model/cidr.ts'
+import type { OverlayOptions } from '../config.ts'
+import { type DaemonContextWithoutPersistence, onNodeIpChange } from '../context.ts'
+import { overlayMetrics } from '../metrics.ts'
+import { PACKET_COUNTERS } from './entries.ts'
+import {
+  type FastPathInputs,
+  type FastPathOperation,
+  FastPathReconciler,
+  removePins,
+  SAMPLED_PEERS,
+} from './sync.ts'
+
+export interface FastPathOptions {
+  readonly mode: OverlayOptions['fastPath']
+  /** The value of the option `dataplane`. */
+  readonly dataplane: string
+  /** The value of the option `bpf-pin-directory`. */
+  readonly pinDirectory: string
+}
+
+/** The state of the fast path. Unless it is `on`, all traffic takes the kernel path. */
+export interface FastPathStatus {
+  readonly state: 'on' | 'off' | 'failed'
+  /** The number of this node's containers whose traffic is accelerated. */
+  readonly containers: number
+  /** The reason why the fast path is off or has failed. */
+  readonly reason?: string
+}
+
+export interface FastPath {
+  status(): FastPathStatus
+  /** A failure makes the node unhealthy only if the operator has demanded the fast path. */
+  problems(): readonly NavstarError[]
+}
+
+/** The kernel does not report changes to BPF maps and links, so only the audit finds them. */
+const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 60_000, maxShare: 0.0005 } as const
+const MAX_BACKOFF_MS = 300_000
+
+/** Returns the reason why this host does not use the fast path, or undefined if it does. */
+export async function findFastPathObstacle({
+  mode,
+  dataplane,
+}: Omit<FastPathOptions, 'pinDirectory'>): Promise<string | undefined> {
+  if (mode === 'off') return 'overlay-fast-path is off'
+  if (mode === 'auto' && dataplane !== 'auto' && dataplane !== 'ebpf')
+    return `the dataplane is ${dataplane}, and overlay-fast-path is not on`
+  const features = await probeBpfFeatures()
+  if (!features.has('tcx')) return 'the kernel lacks TCX (Linux 6.6), or BPF is not permitted'
+  return features.has('bpf_file_system') ? undefined : 'no BPF file system is mounted'
+}
+
+/** Starts maintaining the fast path, or removes that of an earlier daemon if it is not to be used. */
+export async function startFastPath(
+  ctx: DaemonContextWithoutPersistence,
+  options: FastPathOptions,
+  inputs: FastPathInputs,
+): Promise<FastPath> {
+  const { clock, random, scope } = ctx
+  const log = ctx.log.child('overlay')
+  const metrics = overlayMetrics(ctx.registry)
+  const reason = await findFastPathObstacle(options)
+  if (reason !== undefined) {
+    const problems = await removeFastPath(options.pinDirectory)
+    const attempt = 'start the fast path'
+    if (options.mode === 'on')
+      problems.push(new NavstarError('FAST_PATH_FAILED', { attempt, cause: reason }))
+    const state = problems.length > 0 ? 'failed' : 'off'
+    return { status: () => ({ state, containers: 0, reason }), problems: () => problems }
+  }
+  const kernel = scope.own(await openNamespace())
+  const directory = join(options.pinDirectory, OVERLAY_PIN_SUBDIRECTORY)
+  const target = scope.own(new FastPathReconciler(kernel, inputs, directory))
+  const loop: Reconciler<FastPathOperation> = createReconciler({ clock, random, log }, target, {
+    audit: AUDIT,
+    maxBackoffMs: MAX_BACKOFF_MS,
+    metrics: metrics.fastPath,
+    driftMessage: 'the BPF maps or links of the fast path were changed externally',
+    failureMessage: 'failed to program the fast path; traffic takes the kernel path, will retry',
+    logsFirstFailureOnly: true,
+    onApplied: (operations) => {
+      if (operations.some(({ kind }) => kind === 'attach')) loop.wake()
+    },
+  })
+  followInputs(ctx, inputs, { target, loop })
+  kernel.watchQdiscsAndLinks(() => loop.refresh())
+  loop.start(scope)
+  metrics.gauges.fastPathContainers = () => target.containerCount
+  metrics.gauges.fastPathPackets = async () =>
+    (await target.countPackets()).map((count, index) => [PACKET_COUNTERS[index] ?? '', count])
+  return {
+    status: () => {
+      const { lastError } = loop.status
+      return lastError === undefined
+        ? { state: 'on', containers: target.containerCount }
+        : { state: 'failed', containers: 0, reason: lastError.message }
+    },
+    problems: () => (options.mode === 'on' && loop.status.lastError ? [loop.status.lastError] : []),
+  }
+}
+
+function followInputs(
+  ctx: DaemonContextWithoutPersistence,
+  { networks, ownSubnets, attachments, bindings, peers, host, nodeIp }: FastPathInputs,
+  { target, loop }: { target: FastPathReconciler; loop: Reconciler<FastPathOperation> },
+): void {
+  const { scope } = ctx
+  const compareAll = (): void => {
+    target.invalidate()
+    loop.refresh()
+  }
+  scope.defer(networks.onChange(compareAll))
+  onNodeIpChange(ctx, nodeIp, compareAll)
+  for (const table of [ownSubnets, attachments, bindings])
+    scope.defer(table.onChange(() => loop.refresh()))
+  const onRangeUse = host?.rangesInUse.onChange(({ keys }) => {
+    const ranges = [...networks.snapshot.rows.values()].flatMap((network) => network.ranges)
+    const cidrs = ranges.map(({ cidr }) => cidr)
+    if (anyPrefixOverlaps(keys, cidrs)) compareAll()
+  })
+  if (onRangeUse) scope.defer(onRangeUse)
+  let wasComplete = peers.snapshot.isComplete
+  scope.defer(
+    peers.onChange(({ keys, before, snapshot: { rows, isComplete } }) => {
+      target.markDirty(keys)
+      // The route to a new peer may reveal another uplink.
+      const hasNewPath = before.size < keys.size && rows.size - keys.size < SAMPLED_PEERS
+      if (isComplete !== wasComplete) compareAll()
+      else if (hasNewPath) loop.refresh()
+      else loop.wake()
+      wasComplete = isComplete
+    }),
+  )
+}
+
+/** Yields the fast path's pins. Removing them detaches its programs, and the kernel path takes over. */
+export async function* findFastPathPins(pinDirectory: string): OwnedKernelObjectIterable {
+  const path = join(pinDirectory, OVERLAY_PIN_SUBDIRECTORY)
+  if (!existsSync(path)) return
+  yield {
+    name: `BPF maps and programs pinned in ${path}`,
+    read: async () => ({ pins: await readdir(path) }),
+    remove: () => runKernelWrite(`unpin ${path}`, () => removePins(path)),
+  }
+}
+
+/** Removes the fast path of an earlier daemon. Returns the error if that fails. */
+export async function removeFastPath(pinDirectory: string): Promise<NavstarError[]> {
+  try {
+    for await (const pins of findFastPathPins(pinDirectory)) await pins.remove()
+    return []
+  } catch (cause) {
+    return [new NavstarError('FAST_PATH_FAILED', { attempt: 'remove the fast path', cause })]
+  }
+}

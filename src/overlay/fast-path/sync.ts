@@ -1,0 +1,400 @@
+/**
+ * The reconcile target of the fast path. It loads the programs once the node has a container, attaches
+ * them through pinned TCX links, and writes the maps. Between full reads of the maps, it compares only
+ * the peers that have changed.
+ *
+ * Outdated maps could bypass isolation, and the kernel path can take over every flow at any time. Any
+ * failure therefore removes the whole fast path until the next attempt.
+ */
+import { existsSync } from 'node:fs'
+import { readdir, rm, rmdir } from 'node:fs/promises'
+import { join } from 'node:path'
+import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import { NavstarError } from '../../base/errors.ts'
+import type { ReconcileTarget } from '../../base/reconciler.ts'
+import type { Table } from '../../base/table.ts'
+import { areBpfLinksAttached, type BpfMap, loadBpfObject } from '../../kernel/bpf.ts'
+import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
+import { uint32ToHex } from '../../kernel/nftables-expr.ts'
+import type { AttachedContainerInterface, ContainerInterfaceKey } from '../../model/attachment.ts'
+import { findUsedParts } from '../../model/cidr.ts'
+import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
+import type { NodeId } from '../../model/node.ts'
+import type { OverlayNetworkAndPeerTables } from '../context.ts'
+import type { OverlayPeer } from '../peers/peer.ts'
+import type { PortBinding } from '../policy/port-security-rules.ts'
+import { PLAINTEXT_VXLAN_DEVICE } from '../vxlan/devices.ts'
+import {
+  type AcceleratedNetworks,
+  buildLocalEntries,
+  buildPeerEntries,
+  encodeSettings,
+  type FastPathHost,
+  type Hook,
+  isPeerEntry,
+  listContainerHooks,
+  listTunnelHooks,
+  PACKET_COUNTERS,
+  selectContainers,
+} from './entries.ts'
+
+/** The tables from which the fast path's maps are computed. */
+export interface FastPathInputs extends Omit<OverlayNetworkAndPeerTables, 'vteps'> {
+  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
+  /** The addresses that port security has bound to each bridge port, by the port's name. */
+  readonly bindings: Table<string, PortBinding>
+}
+
+export type FastPathOperation =
+  | { readonly kind: 'put' | 'delete'; readonly row: KernelOrDnsTableRow }
+  | { readonly kind: 'settings'; readonly value: string }
+  | { readonly kind: 'attach'; readonly hook: Hook }
+  | { readonly kind: 'detach'; readonly pin: string }
+
+type EntryOwner =
+  | { readonly rows: readonly KernelOrDnsTableRow[] }
+  | { readonly peer: OverlayPeer; readonly scope: AcceleratedNetworks }
+
+/** The key and value sizes of the maps that hold entries. */
+const ENTRY_BYTES = { endpoints: [24, 24], allowed: [16, 1] } as const
+const ENTRY_MAPS = ['endpoints', 'allowed'] as const
+const WRITTEN_MAPS = [...ENTRY_MAPS, 'settings'] as const
+
+interface LoadedPrograms {
+  readonly object: Awaited<ReturnType<typeof loadBpfObject>>
+  readonly maps: Readonly<Record<(typeof WRITTEN_MAPS)[number] | 'counters', BpfMap>>
+  /** The pins of the links that run the programs of this load. */
+  readonly currentPins: Set<string>
+}
+
+/** Attaching a program waits for an RCU grace period. A policy change waits for at most this many. */
+const ATTACHES_PER_ROUND = 8
+/** The number of peers whose routes determine the uplinks. Other links use the VXLAN device. */
+export const SAMPLED_PEERS = 16
+const PORT_RANGE_SYSCTL = 'ipv4/ip_local_port_range'
+
+export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
+  /** The number of containers that the fast path serves. */
+  containerCount = 0
+  readonly #kernel: NetworkNamespaceHandle
+  readonly #inputs: FastPathInputs
+  readonly #directory: string
+  readonly #dirtyPeers = new Set<NodeId>()
+  #entries = createEntryCache()
+  #loaded: LoadedPrograms | undefined
+  #host: FastPathHost | undefined
+  /** Undefined if the entries of all peers must be computed again. */
+  #scope: AcceleratedNetworks | undefined
+  #linkPins = new Set<string>()
+  #isDumpDue = true
+  #isLocalDirty = true
+  #plannedCount = 0
+  #generation = 0
+  #settings: string | undefined
+
+  constructor(kernel: NetworkNamespaceHandle, inputs: FastPathInputs, directory: string) {
+    this.#kernel = kernel
+    this.#inputs = inputs
+    this.#directory = directory
+  }
+
+  markDirty(peers: Iterable<NodeId>): void {
+    if (this.#loaded !== undefined) for (const peer of peers) this.#dirtyPeers.add(peer)
+  }
+
+  /** Makes the next read include the maps, and the next plan all peers. */
+  invalidate(): void {
+    this.#isDumpDue = true
+  }
+
+  observe(): Promise<void> {
+    return this.#removeOnFailure(async () => {
+      const isPinned = WRITTEN_MAPS.every((map) => existsSync(join(this.#directory, map)))
+      if (!isPinned) this.close()
+      if (this.#inputs.bindings.snapshot.rows.size === 0 && !existsSync(this.#directory)) return
+      const { maps } = this.#loaded ?? (await this.#load())
+      this.#host = await this.#readHost()
+      const pins = await readdir(this.#directory)
+      this.#linkPins = new Set(pins.filter((pin) => pin.startsWith('link-')))
+      this.#isLocalDirty = true
+      if (this.#isDumpDue) await this.#dump(maps)
+    })
+  }
+
+  plan(): readonly FastPathOperation[] {
+    const { networks, ownSubnets, attachments, bindings } = this.#inputs
+    const [loaded, host] = [this.#loaded, this.#host]
+    const isComplete = [networks, ownSubnets, attachments, bindings].every(
+      ({ snapshot }) => snapshot.isComplete,
+    )
+    if (loaded === undefined || host === undefined || !isComplete) return []
+    const peers = this.#planPeers()
+    if (!this.#isLocalDirty && peers.length === 0) return []
+    this.#isLocalDirty = false
+    const { rows, hooks, settings } = this.#desiredLocalState(host)
+    const changes = [...peers, ...toOperations(this.#entries.change('local', { rows }))]
+    const wanted = new Set(hooks.map(pinOf))
+    const isNewGeneration = changes.length > 0 || settings !== this.#settings
+    return [
+      ...changes,
+      ...(isNewGeneration ? [{ kind: 'settings', value: settings } as const] : []),
+      ...[...this.#linkPins]
+        .filter((pin) => !wanted.has(pin))
+        .map((pin) => ({ kind: 'detach', pin }) as const),
+      ...hooks
+        .filter((hook) => !loaded.currentPins.has(pinOf(hook)) || !this.#linkPins.has(pinOf(hook)))
+        .slice(0, ATTACHES_PER_ROUND)
+        .map((hook) => ({ kind: 'attach', hook }) as const),
+    ]
+  }
+
+  async apply(operations: readonly FastPathOperation[]): Promise<readonly NavstarError[]> {
+    const loaded = this.#loaded
+    if (loaded === undefined) return []
+    await this.#removeOnFailure(async () => {
+      // Deletions come first, because a subnet may move from one peer to another.
+      for (const kind of ['delete', 'put'] as const) {
+        const rows = operations.flatMap((each) => (each.kind === kind ? [each.row] : []))
+        for (const map of ENTRY_MAPS) {
+          const own = rows.filter(({ table }) => table === map)
+          if (own.length > 0) await writeRows(loaded.maps[map], kind, own)
+        }
+      }
+      for (const operation of operations) await this.#applyOne(operation, loaded)
+    })
+    return []
+  }
+
+  async audit(): Promise<boolean> {
+    if (this.#loaded === undefined) return true
+    const { maps, currentPins } = this.#loaded
+    const pins = [...currentPins].map((pin) => join(this.#directory, pin))
+    if (!(await areBpfLinksAttached(pins))) {
+      currentPins.clear()
+      return false
+    }
+    for (const name of WRITTEN_MAPS) {
+      const isIntact = existsSync(join(this.#directory, name)) && (await maps[name].audit())
+      if (!isIntact) this.#isDumpDue = true
+    }
+    return !this.#isDumpDue
+  }
+
+  /** Returns the number of accelerated packets for each entry of {@link PACKET_COUNTERS}. */
+  async countPackets(): Promise<readonly number[]> {
+    const dump = await this.#loaded?.maps.counters.dump().catch(() => undefined)
+    const perCpu = new BigUint64Array(Uint8Array.from(dump?.values ?? []).buffer)
+    const cpus = perCpu.length / PACKET_COUNTERS.length
+    return PACKET_COUNTERS.map((_, index) =>
+      Number(perCpu.subarray(index * cpus, (index + 1) * cpus).reduce((a, b) => a + b, 0n)),
+    )
+  }
+
+  /** Closes the descriptors. The pinned programs keep forwarding. */
+  close(): void {
+    for (const map of Object.values(this.#loaded?.maps ?? {})) map.close()
+    this.#loaded?.object.close()
+    this.#loaded = undefined
+    this.containerCount = 0
+  }
+
+  async #removeOnFailure(work: () => Promise<void>): Promise<void> {
+    try {
+      await work()
+    } catch (cause) {
+      this.close()
+      await removePins(this.#directory)
+      throw new NavstarError('FAST_PATH_FAILED', { attempt: 'program the fast path', cause })
+    }
+  }
+
+  async #load(): Promise<LoadedPrograms> {
+    const pinDirectory = this.#directory
+    const object = await loadBpfObject({ object: 'overlay', pinDirectory, constants: {} })
+    const maps = {
+      endpoints: object.map('endpoints'),
+      allowed: object.map('allowed'),
+      settings: object.map('settings'),
+      counters: object.map('counters'),
+    }
+    this.#isDumpDue = true
+    this.#loaded = { object, maps, currentPins: new Set() }
+    return this.#loaded
+  }
+
+  async #dump(maps: LoadedPrograms['maps']): Promise<void> {
+    this.#isDumpDue = false
+    const rows = (await Promise.all(ENTRY_MAPS.map((name) => readRows(maps[name], name)))).flat()
+    this.#entries = createEntryCache()
+    this.#entries.loadObserved(
+      rows.map((row) => (isPeerEntry(row) ? row : { ...row, owner: 'local' })),
+    )
+    this.#generation = Buffer.from((await maps.settings.dump()).values).readUInt32LE()
+    // A new generation follows, because the last daemon may have stopped before it wrote one.
+    this.#settings = undefined
+    this.#scope = undefined
+  }
+
+  async #readHost(): Promise<FastPathHost> {
+    const { routes, linkPrograms, sysctls } = this.#kernel
+    const nodeIp = this.#inputs.nodeIp()
+    const sample: Ip[] = []
+    for (const peer of this.#inputs.peers.snapshot.rows.values())
+      if (sample.push(peer.nodeIp) >= SAMPLED_PEERS) break
+    const [links, qdiscs, addresses, paths, settings, hasOffload] = await Promise.all([
+      routes.links(),
+      linkPrograms.qdiscs(),
+      routes.addresses(),
+      routes.paths(sample.filter(isIpv4)),
+      sysctls.read([PORT_RANGE_SYSCTL]),
+      // The offload is off if the NIC corrupts the checksums of tunnelled packets.
+      this.#kernel.checksumOffload(PLAINTEXT_VXLAN_DEVICE.name).catch(() => false),
+    ])
+    const nodeLink = addresses.find(({ address }) => address === nodeIp)?.linkIndex
+    const used = new Set([nodeLink, ...paths.flatMap(({ linkIndexes }) => linkIndexes)])
+    const uplinks = links
+      .filter(({ index, mac, isLoopback }) => used.has(index) && mac !== undefined && !isLoopback)
+      .map(({ index }) => ({
+        index,
+        hasIngressQdisc: qdiscs.some(
+          ([link, kind]) => link === index && (kind === 'ingress' || kind === 'clsact'),
+        ),
+      }))
+    const [first = 32_768, last = 60_999] =
+      settings.get(PORT_RANGE_SYSCTL)?.split(/\s+/).map(Number) ?? []
+    return {
+      links,
+      uplinks,
+      shapedLinks: new Set(qdiscs.filter(([, kind]) => kind !== 'noqueue').map(([link]) => link)),
+      directNodeIp: hasOffload && nodeLink && nodeIp && isIpv4(nodeIp) ? nodeIp : undefined,
+      sourcePorts: { first, last },
+    }
+  }
+
+  #findScope(): AcceleratedNetworks {
+    const all = [...this.#inputs.networks.snapshot.rows.values()]
+    const networks = all.filter(
+      ({ isEncrypted, avoidsFastPath }) => !isEncrypted && !avoidsFastPath,
+    )
+    const inUse = [...(this.#inputs.host?.rangesInUse.snapshot.rows.values() ?? [])]
+    const used = networks.flatMap(({ ranges }) =>
+      ranges.flatMap(({ cidr }) => findUsedParts(cidr, inUse)),
+    )
+    return { networks, hostRanges: used.map(({ cidr }) => cidr) }
+  }
+
+  #desiredLocalState(host: FastPathHost) {
+    const { ownSubnets, attachments, bindings } = this.#inputs
+    const scope = this.#scope ?? this.#findScope()
+    const containers = selectContainers(scope, host, {
+      bindings: [...bindings.snapshot.rows.values()],
+      ownSubnets: [...ownSubnets.snapshot.rows.values()],
+    })
+    // A container gets its entries last, so that both directions of a flow take the same path.
+    const ready = containers.filter((container) =>
+      listContainerHooks(container).every((hook) => this.#linkPins.has(pinOf(hook))),
+    )
+    this.#plannedCount = ready.length
+    return {
+      rows: buildLocalEntries(scope.networks, ready, [...attachments.snapshot.rows.values()]),
+      hooks: [...listTunnelHooks(host), ...containers.flatMap(listContainerHooks)],
+      settings: encodeSettings(host),
+    }
+  }
+
+  /** Like the routes, the entries of peers are only added to until all peers are known. */
+  #planPeers(): readonly FastPathOperation[] {
+    const { rows, isComplete } = this.#inputs.peers.snapshot
+    const nodes = [...(this.#scope === undefined ? rows.keys() : this.#dirtyPeers)]
+    const scope = this.#scope ?? this.#findScope()
+    const nodeIp = this.#inputs.nodeIp()
+    this.#scope = scope
+    this.#dirtyPeers.clear()
+    const changes = nodes.flatMap((node) => {
+      const peer = rows.get(node)
+      const isReachable = peer && nodeIp && familyOf(peer.nodeIp) === familyOf(nodeIp)
+      const { puts, drops } = this.#entries.change(node, isReachable ? { peer, scope } : undefined)
+      return toOperations({ puts: puts.filter(({ before }) => isComplete || !before), drops })
+    })
+    const drops = isComplete ? this.#entries.takeOrphans() : []
+    return [...changes, ...toOperations({ puts: [], drops })]
+  }
+
+  async #applyOne(operation: FastPathOperation, loaded: LoadedPrograms): Promise<void> {
+    if (operation.kind === 'settings') {
+      this.#generation = (this.#generation + 1) >>> 0
+      const value = uint32ToHex(this.#generation) + operation.value
+      await writeRows(loaded.maps.settings, 'put', [{ table: 'settings', key: '00000000', value }])
+      this.#settings = operation.value
+      this.containerCount = this.#plannedCount
+    } else if (operation.kind === 'detach') {
+      await rm(join(this.#directory, operation.pin), { force: true })
+      for (const pins of [this.#linkPins, loaded.currentPins]) pins.delete(operation.pin)
+    } else if (operation.kind === 'attach') {
+      this.#isLocalDirty = true
+      const { program, linkIndex, isEgress } = operation.hook
+      const programId = await loaded.object.programId(program)
+      const pin = join(this.#directory, pinOf(operation.hook))
+      if (await this.#kernel.linkPrograms.attach({ programId, linkIndex, isEgress, pin }))
+        for (const pins of [this.#linkPins, loaded.currentPins]) pins.add(pinOf(operation.hook))
+      else this.#host = await this.#readHost()
+    }
+  }
+}
+
+/** Detaches the programs and frees the maps. The two parent directories go too, if they are empty. */
+export async function removePins(directory: string): Promise<void> {
+  await rm(directory, { recursive: true, force: true })
+  for (const parent of ['..', '../..']) await rmdir(join(directory, parent)).catch(() => undefined)
+}
+
+function createEntryCache(): KernelOrDnsTableCache<NodeId | 'local', EntryOwner> {
+  return new KernelOrDnsTableCache((owner) =>
+    'rows' in owner ? owner.rows : buildPeerEntries(owner.peer, owner.scope),
+  )
+}
+
+function pinOf({ program, linkIndex }: Hook): string {
+  return `link-${program}-${linkIndex}`
+}
+
+function toOperations({
+  puts,
+  drops,
+}: Record<'puts' | 'drops', readonly KernelOrDnsTableRow[]>): readonly FastPathOperation[] {
+  return [
+    ...drops.map((row) => ({ kind: 'delete', row }) as const),
+    ...puts.map((row) => ({ kind: 'put', row }) as const),
+  ]
+}
+
+async function readRows(
+  map: BpfMap,
+  table: keyof typeof ENTRY_BYTES,
+): Promise<readonly KernelOrDnsTableRow[]> {
+  const dump = await map.dump()
+  const [keys, values] = [Buffer.from(dump.keys), Buffer.from(dump.values)]
+  const [keyBytes, valueBytes] = ENTRY_BYTES[table]
+  return Array.from({ length: keys.length / keyBytes }, (_, at) => ({
+    table,
+    key: keys.toString('hex', at * keyBytes, (at + 1) * keyBytes),
+    value: values.toString('hex', at * valueBytes, (at + 1) * valueBytes),
+  }))
+}
+
+const ENOENT = 2
+
+async function writeRows(
+  map: BpfMap,
+  kind: 'put' | 'delete',
+  rows: readonly KernelOrDnsTableRow[],
+): Promise<void> {
+  const pack = (field: 'key' | 'value') =>
+    Buffer.from(rows.map((row) => row[field]).join(''), 'hex')
+  const errnos = await (kind === 'put'
+    ? map.update(pack('key'), pack('value'))
+    : map.delete(pack('key')))
+  const errno = errnos.find((each) => each !== 0 && each !== ENOENT)
+  if (errno !== undefined)
+    throw new Error(`writing map ${rows[0]?.table} failed with errno ${errno}`)
+}

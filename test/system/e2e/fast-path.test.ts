@@ -1,0 +1,221 @@
+/**
+ * Tests with whole daemons on two hosts that the overlay's fast path accelerates traffic and never
+ * decides differently from the kernel path. The tests share one cluster and depend on their order.
+ */
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { afterAll, expect, type TestContext, test } from 'vitest'
+import { OVERLAY_PIN_SUBDIRECTORY, openPinnedMap } from '../../../src/kernel/bpf.ts'
+import { openNamespace } from '../../../src/kernel/namespace.ts'
+import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
+import { requireFeature } from '../../feature.ts'
+import {
+  countAccelerated,
+  MAPPED_PORT,
+  openFastPathCluster,
+  POLL,
+  waitForContainers,
+} from './fast-path/fixture.ts'
+
+let fixture: ReturnType<typeof openFastPathCluster> | undefined
+afterAll(async () => (await fixture)?.close())
+
+async function open(ctx: TestContext) {
+  for (const feature of ['root', 'ebpf', 'tcx', 'nftables', 'conntrack'] as const)
+    await requireFeature(ctx, feature)
+  fixture ??= openFastPathCluster()
+  return (await fixture).opening
+}
+
+/**
+ * Returns the number of packets to or from a port that the host's firewall sees during `action`. Like
+ * ufw, the firewall drops invalid packets.
+ */
+async function countForwarded(
+  host: ClusterHost,
+  port: number,
+  action: () => Promise<unknown>,
+): Promise<number> {
+  const rules = ['sport', 'dport'].map(
+    (end) => `meta l4proto { tcp, udp } th ${end} ${port} counter name seen ct state invalid drop;`,
+  )
+  const chain = `chain forward { type filter hook forward priority 0; ${rules.join(' ')} }`
+  const table = `table inet test { counter seen {}; ${chain}; }`
+  await host.run(['nft', `add table inet test; delete table inet test; ${table}`])
+  await action()
+  return Number(/packets (\d+)/.exec(await host.run(['nft', 'list counter inet test seen']))?.[1])
+}
+
+function flushConntrack(host: ClusterHost): Promise<string> {
+  return host.run(['sh', '-c', 'conntrack -F 2>&1'])
+}
+
+async function setChecksumOffload(namespaces: readonly string[], isOn: boolean): Promise<void> {
+  for (const name of namespaces) {
+    const namespace = await openNamespace(`/run/netns/${name}`)
+    await namespace.checksumOffload('eth0', isOn).finally(() => namespace.close())
+  }
+}
+
+test('TCP and UDP bypass the firewall intact, with checksum offloads on and off', async (ctx) => {
+  const { h1, h2, containers, traffic } = await open(ctx)
+  const { near, nearNarrow, far } = containers
+  const converse = async (protocol: 'tcp' | 'udp', version: number) => {
+    for (const server of [nearNarrow, far]) {
+      await traffic('connect', 'flow', protocol, near, server, { version, port: 7000 })
+      await traffic('exchange', 'flow', 100, 1000)
+      if (protocol === 'tcp') await traffic('exchange', 'flow', 2, 1_000_000)
+      await traffic('close', 'flow')
+    }
+  }
+  for (const senders of [[], [h1.sandbox, h2.sandbox], [near, far]]) {
+    const namespaces = senders.map(({ namespace }) => namespace)
+    await setChecksumOffload(namespaces, false)
+    for (const version of [4, 6]) {
+      // A retransmitted FIN may arrive after the fast path has forgotten its connection.
+      expect(await countForwarded(h1, 7000, () => converse('tcp', version))).toBeLessThan(10)
+      expect(await countForwarded(h1, 7000, () => converse('udp', version))).toBeLessThan(100)
+    }
+    await setChecksumOffload(namespaces, true)
+  }
+  for (const [path, count] of Object.entries(await countAccelerated(h1)))
+    expect(count, path).toBeGreaterThan(0)
+})
+
+test('translated flows pass conntrack, even with the ports of an earlier direct flow', async (ctx) => {
+  const { h1, h2, containers, traffic } = await open(ctx)
+  const { near, nearNarrow, far } = containers
+  for (const [host, server, vip] of [
+    [h1, nearNarrow, '10.9.9.1'],
+    [h2, far, '10.9.9.2'],
+  ] as const) {
+    for (const protocol of ['tcp', 'udp'] as const) {
+      const ports = [{ port: 7001, protocol, vips: [`${vip}:80`] }]
+      const addresses = [server.addresses[4]]
+      await host.launch({ name: protocol, network: 'container', addresses, ports })
+    }
+    await expect
+      .poll(() => h1.run(['nft', 'list table inet navstar']), POLL)
+      .toSatisfy((text: string) =>
+        ['tcp', 'udp'].every((each) => text.includes(`${vip} . ${each}`)),
+      )
+    for (const protocol of ['tcp', 'udp'] as const) {
+      const ports = { port: 7001, clientPort: 7500 }
+      await traffic('connect', 'direct', protocol, near, server, ports)
+      await traffic('exchange', 'direct', 3, 100)
+      await traffic(protocol === 'tcp' ? 'forget' : 'close', 'direct')
+      await flushConntrack(h1)
+      const seen = await countForwarded(h1, 7001, async () => {
+        await traffic('connect', 'vip', protocol, near, server, { ...ports, via: [vip, 80] })
+        await traffic('exchange', 'vip', 20, 100)
+      })
+      expect(seen).toBeGreaterThanOrEqual(40)
+      await traffic(protocol === 'tcp' ? 'forget' : 'close', 'vip')
+    }
+  }
+  const mapped = { port: MAPPED_PORT.containerPort, clientPort: 7501 }
+  await traffic('connect', 'direct', 'tcp', near, far, mapped)
+  await traffic('connect', 'mapped', 'tcp', near, far, {
+    ...mapped,
+    via: [h2.ip, MAPPED_PORT.hostPort],
+  })
+  for (const name of ['direct', 'mapped']) await traffic('exchange', name, 3, 100)
+})
+
+test('a shaped container and a network that opts out return to the kernel path', async (ctx) => {
+  const { h1, containers, traffic, navstar } = await open(ctx)
+  const { near, nearNarrow } = containers
+  const links: { ifindex: number; ifname: string }[] = JSON.parse(
+    await h1.run(['ip', '-j', 'link']),
+  )
+  const veth = links.find(({ ifindex }) => ifindex === nearNarrow.vethIndex)?.ifname ?? ''
+  const toggles = [
+    (isSlow: boolean) =>
+      h1.run(['tc', 'qdisc', isSlow ? 'add' : 'del', 'dev', veth, 'root', 'pfifo']),
+    (isSlow: boolean) => navstar('networks', 'set', 'narrow', '--fast-path', isSlow ? 'no' : 'yes'),
+  ]
+  for (const toggle of toggles) {
+    const count = () => countForwarded(h1, 7002, () => traffic('exchange', 'open', 20, 100))
+    await traffic('connect', 'open', 'tcp', near, nearNarrow, { port: 7002 })
+    expect(await count()).toBe(0)
+    await toggle(true)
+    await waitForContainers(h1, 2)
+    expect(await count()).toBeGreaterThanOrEqual(40)
+    await traffic('close', 'open')
+    await toggle(false)
+    await waitForContainers(h1, 3)
+  }
+})
+
+test('isolating a network ends its accelerated connections', async (ctx) => {
+  const { h1, h2, containers, traffic, navstar } = await open(ctx)
+  await traffic('connect', 'open', 'tcp', containers.near, containers.farNarrow, { port: 7003 })
+  expect(await countForwarded(h1, 7003, () => traffic('exchange', 'open', 3, 100))).toBe(0)
+  const setIsolation = async (value: 'yes' | 'no') => {
+    await navstar('networks', 'set', 'narrow', '--isolated', value)
+    for (const host of [h1, h2]) {
+      const allowed = join(host.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, 'allowed')
+      const read = async () => [
+        (await host.run(['nft', 'list set inet navstar-overlay isolated4'])).includes('10.72.'),
+        (await countEntries(allowed)) < 4,
+      ]
+      await expect.poll(read, POLL).toEqual([value === 'yes', value === 'yes'])
+    }
+  }
+  await setIsolation('yes')
+  await expect(traffic('send_until_error', 'open')).rejects.toThrow('ConnectionResetError')
+  await setIsolation('no')
+})
+
+async function countEntries(pin: string): Promise<number> {
+  const map = await openPinnedMap(pin)
+  return (await map.dump().finally(() => map.close())).values.length
+}
+
+test('the fast path outlives the daemon, and open connections stay on it after a restart', async (ctx) => {
+  const { cluster, h1, containers, traffic } = await open(ctx)
+  const count = () => countForwarded(h1, 7004, () => traffic('exchange', 'lasting', 20, 100))
+  await h1.killDaemon()
+  await traffic('connect', 'lasting', 'tcp', containers.near, containers.far, { port: 7004 })
+  expect(await count()).toBe(0)
+  await cluster.startDaemon(h1, { flags: ['--overlay-fast-path', 'on'] })
+  await waitForContainers(h1, 3)
+  expect(await count()).toBe(0)
+})
+
+test('generated packets have the same fate with the fast path on two hosts, one and none', async (ctx) => {
+  const { cluster, sandbox, h1, h2, containers, traffic } = await open(ctx)
+  const pairs = ['neighbour', 'nearNarrow', 'far', 'farNarrow', 'farShut'].map((to) => ['near', to])
+  const mac = (await h2.run(['cat', '/sys/class/net/eth0/address'])).trim()
+  const tunnel = { source: h1.ip, destination: h2.ip, to_mac: mac }
+  const underlay = { namespace: sandbox.fabric, port: 'h2', tunnel }
+  const seed = Number(process.env['SEED'] ?? 1)
+  const run = async () => {
+    for (const host of [h1, h2]) await flushConntrack(host)
+    return traffic<Record<string, string[]>>(
+      'run_generated_packets',
+      seed,
+      containers,
+      pairs,
+      underlay,
+    )
+  }
+  const switchOff = async (host: ClusterHost) => {
+    await host.killDaemon()
+    await cluster.startDaemon(host, { flags: ['--overlay-fast-path', 'off'] })
+    expect(existsSync(join(host.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY))).toBe(false)
+    await expect.poll(() => host.run(['bpftool', 'net']), POLL).not.toContain('tcx')
+    await traffic('exchange', 'lasting', 3, 100)
+  }
+  const total = async () => Object.values(await countAccelerated(h2)).reduce((a, b) => a + b)
+  const before = await total()
+  const onBoth = await run()
+  expect((await total()) - before).toBeGreaterThan(100)
+  await switchOff(h1)
+  const onOne = await run()
+  await switchOff(h2)
+  const onNone = await run()
+  expect(onNone['near to far, IPv6, protocol 6, plain']?.at(-2)).toMatch(/^far: /)
+  expect(onBoth).toEqual(onNone)
+  expect(onOne).toEqual(onNone)
+})
