@@ -21,7 +21,8 @@ interface Variant {
 
 const VARIANTS: readonly Variant[] = [
   { path: 'kernel path', dataplane: 'nftables', flags: [] },
-  { path: 'kernel path', dataplane: 'ebpf', flags: [] },
+  { path: 'kernel path', dataplane: 'ebpf', flags: ['--overlay-fast-path', 'off'] },
+  { path: 'fast path', dataplane: 'ebpf', flags: [] },
 ]
 
 const NETWORK = { name: 'dcos', subnets: ['9.0.0.0/8/24'] }
@@ -60,7 +61,7 @@ export async function measureTunnel(sandbox: BenchSandbox, settings: Settings): 
 
 async function openPaths(
   sandbox: BenchSandbox,
-  { dataplane, flags }: Variant,
+  { path, dataplane, flags }: Variant,
 ): Promise<ReadonlyMap<PathName, PlacePair>> {
   const options = { sandbox, hosts: 2, backendsPerHost: 0, dataplane, networks: [NETWORK] }
   const cluster = await Cluster.open(options)
@@ -71,6 +72,9 @@ async function openPaths(
   const ports = [{ port: VIP_BACKEND_PORT, vips: [VIP] }]
   await server.launch({ name: 'server', network: 'container', addresses, ports })
   await client.waitFor('/v1/navstar/vips', (text) => text.includes('"served"'))
+  const accelerated = `\nnavstar_overlay_fast_path_containers ${path === 'fast path' ? 1 : 0}\n`
+  for (const host of cluster.hosts)
+    await host.waitFor('/metrics', (text) => text.includes(accelerated))
   const { bare, conntrack, flannel } = await addReferenceHosts(sandbox)
   return new Map<PathName, PlacePair>([
     ['bare hosts', bare],
