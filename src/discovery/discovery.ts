@@ -155,7 +155,7 @@ async function startTaskSources(
     const readdressed =
       address === agentIp ? [] : tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()])
     agentIp = address
-    const keys = [...new Set([...changed, ...readdressed])]
+    const keys = readdressed.length > 0 ? [...new Set([...changed, ...readdressed])] : [...changed]
     mesosTasks.update(
       keys.map((key) => [key, withinLimits(findMesosTask(key))]),
       mesos.tasks.snapshot.isComplete && recovery.isDecided('mesos'),

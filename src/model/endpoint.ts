@@ -17,8 +17,8 @@ export interface Endpoint {
  * @returns undefined if the text is not a valid endpoint
  */
 export function parseEndpoint(text: string, defaultPort?: number): Endpoint | undefined {
-  const bare = parseIp(text)
   const parts = /^(?:\[([^\]]+)\]|([^:[\]]+))(?::(\d{1,5}))?$/.exec(text)
+  const bare = parts === null ? parseIp(text) : undefined // Only an IPv6 address is left.
   const address = bare ?? parseIp(parts?.[1] ?? parts?.[2] ?? '')
   const given = bare === undefined ? parts?.[3] : undefined
   const port = given === undefined ? defaultPort : Number(given) === 0 ? 0 : parsePort(given)

@@ -46,7 +46,10 @@ export function parseIp(text: string): Ip | undefined {
 
 function parseUncached(text: string): Ip | undefined {
   // The address is rebuilt, because a substring would keep the whole source text in memory.
-  if (CANONICAL_IPV4.test(text)) return ipFromBigint(ipToBigint(text as Ip), 4)
+  if (CANONICAL_IPV4.test(text)) {
+    writeIpv4(text, IPV4_SCRATCH, 0)
+    return readIp(IPV4_SCRATCH, 0, 4)
+  }
   const isIpv6 = text.includes(':')
   // Most inputs are host names. This check rejects them faster than the `ip-num` library would.
   if (text.length > 45 || !(isIpv6 ? /^[\da-f:.]+$/i : /^[\d.]+$/).test(text)) return undefined

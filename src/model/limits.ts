@@ -46,6 +46,10 @@ const MAX_LABEL_LENGTH = 300
 export function limitTask(task: Task): Task {
   const { id, name, frameworkName, addresses, ports } = task
   const vipCount = ports.reduce((sum, { vips }) => sum + vips.length, 0)
+  const hasLongText = [id, name, frameworkName].some(isTooLong) || ports.some(hasOversizedField)
+  // Most tasks are below the smallest of all limits.
+  const largestCount = Math.max(vipCount, ports.length, addresses.length)
+  if (largestCount <= MAX_LABELS_PER_NAME && !hasLongText) return task
   const counts = [
     ['VIP labels', vipCount, MAX_VIPS_PER_TASK],
     ['ports', ports.length, MAX_PORTS_PER_TASK],
@@ -57,7 +61,6 @@ export function limitTask(task: Task): Task {
   const surplus = vipCount > MAX_LABELS_PER_NAME ? findSurplusLabels(ports) : NO_LABELS
   if (surplus.size > 0)
     exceededLimits.push(`more than ${MAX_LABELS_PER_NAME} of its VIP labels map to one DNS name`)
-  const hasLongText = [id, name, frameworkName].some(isTooLong) || ports.some(hasOversizedField)
   if (exceededLimits.length === 0 && !hasLongText) return task
   return {
     ...task,

@@ -231,7 +231,8 @@ export function isSameVipOptions(
 
 /** Returns text such as `algorithm=maglev affinitySeconds=300`, or '' if no option is set. */
 export function formatVipOptions(options: VipOptions | undefined): string {
-  return VIP_OPTION_NAMES.filter((name) => options?.[name] !== undefined)
-    .map((name) => `${name}=${options?.[name]}`)
+  if (options === undefined) return ''
+  return VIP_OPTION_NAMES.filter((name) => options[name] !== undefined)
+    .map((name) => `${name}=${options[name]}`)
     .join(' ')
 }

@@ -275,9 +275,9 @@ function parseService(service: unknown, report: Report): StaticBackend[] {
   const vipPort = read('port', toPort)
   const protocol = read('protocol', (value = 'tcp') => parseProtocol(asText(value)))
   const check = 'health-check' in fields ? read('health-check', parseHealthCheck) : undefined
-  return (read('backends', asList) ?? []).flatMap((value, index) => {
+  const backends = (read('backends', asList) ?? []).map((value, index) => {
     const reject = (reason: string) =>
-      report(['backends', index], `backend ${JSON.stringify(value)}: ${reason}`) ?? []
+      report(['backends', index], `backend ${JSON.stringify(value)}: ${reason}`)
     const endpoint = parseEndpoint(asText(value))
     const port = toPort(endpoint?.port)
     if (!endpoint || !port)
@@ -285,8 +285,9 @@ function parseService(service: unknown, report: Report): StaticBackend[] {
     const { address } = endpoint
     if (isLoopback(address) || isWildcard(address))
       return reject('expected an address that other hosts and containers can reach')
-    return name && vipPort && protocol ? { name, vipPort, protocol, address, port, check } : []
+    return name && vipPort && protocol ? { name, vipPort, protocol, address, port, check } : undefined
   })
+  return backends.filter((backend) => backend !== undefined)
 }
 
 function parseMapping(

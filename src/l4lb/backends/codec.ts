@@ -168,7 +168,7 @@ function writeTaskKey(writer: FieldWriter, key: Uint8Array, previous: Uint8Array
   while (start < maxPrefix && key[start] === previous[start]) start++
   const maxSuffix = Math.min(key.length - start, previous.length - start, 255)
   let end = 0
-  while (end < maxSuffix && key.at(-1 - end) === previous.at(-1 - end)) end++
+  while (end < maxSuffix && key[key.length - 1 - end] === previous[previous.length - 1 - end]) end++
   writer.u8(start)
   writer.u8(end)
   writer.u16(key.length - start - end)

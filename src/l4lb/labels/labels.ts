@@ -155,6 +155,7 @@ export function parseVipOptionLabels(
 ): ParsedVipOptions {
   const problems: NavstarError[] = []
   let options: VipOptions = {}
+  if (labels.length === 0) return { options, problems }
   for (const [name, entries] of Map.groupBy(labels, ({ option }) => option.toUpperCase())) {
     const values = [...new Set(entries.map(({ value }) => value))]
     const read = values.length === 1 && OPTIONS.get(name)?.[1](`${values[0]}`.trim().toLowerCase())

@@ -56,8 +56,7 @@ export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPol
   if (task.phase === 'other') return { records: [], problems: [] }
   const records = new Map<string, BackendRecord>()
   const problems = (task.exceededLimits ?? []).map((cause) => quotaExceeded(task, cause))
-  const labels = task.ports.flatMap((port) => port.vips.map((label) => ({ port, label })))
-  for (const { port, label } of labels) {
+  for (const { port, label } of listLabels(task)) {
     const optionLabels = port.vipOptions?.filter(({ vip }) => vip === label) ?? []
     const { options, problems: optionProblems } = parseVipOptionLabels(optionLabels, label)
     problems.push(...optionProblems)
@@ -77,12 +76,20 @@ export function buildTaskBackends(task: Task, { zone, rules }: NodeZoneAndVipPol
   return { records: [...records.values()], problems }
 }
 
+/** Uses loops, because `flatMap` is several times slower and this runs for every task. */
+function listLabels({ ports }: Task): readonly { port: TaskPort; label: string }[] {
+  const labels = []
+  for (const port of ports) for (const label of port.vips) labels.push({ port, label })
+  return labels
+}
+
 function quotaExceeded({ id }: Task, cause: string): NavstarError {
   return new NavstarError('QUOTA_EXCEEDED', { attempt: `serve task ${id}`, cause })
 }
 
 /** @throws NavstarError `VIP_ADDRESS_REFUSED` if the address policy forbids the label's address */
 function assertAddressAllowed(label: string, rules: NodeZoneAndVipPolicy['rules']): void {
+  if (label.startsWith('/')) return // Most labels are names, which is quicker to see than to parse.
   const { address, port } = splitVipLabel(label)
   const cause = address && rules.refusalOf(address, port)
   if (cause === undefined) return
