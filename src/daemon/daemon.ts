@@ -31,6 +31,7 @@ import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import {
+  type DataplaneKind,
   type L4lbDependencies,
   type LoadBalancer,
   openDataplane,
@@ -45,7 +46,7 @@ import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { HostAddressWatcher } from './host-network.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
-import { type OverlaySubsystemHandle, startOverlayNetworking } from './overlay.ts'
+import type { OverlaySubsystemHandle } from './overlay.ts'
 import { hasTunnels, PeerStateDetector } from './peer-state.ts'
 import { readReservedAddresses, watchAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
@@ -72,6 +73,8 @@ export async function startDaemon(
   configured: DaemonConfig,
   loadStatus: ConfigLoadStatus,
 ): Promise<DaemonComponents> {
+  // The overlay is a fifth of the code, so a node without one starts faster if it is not loaded.
+  const overlayCode = configured.overlay.store && (await import('./overlay.ts'))
   // Lock the state directory, bind the API, check the address ranges and probe the dataplanes first,
   // so that a daemon that cannot run fails before it changes anything.
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
@@ -80,17 +83,15 @@ export async function startDaemon(
   const config = { ...configured, l4lb: { ...configured.l4lb, rangesInUse: hostAddresses.inUse } }
   const selection = await chooseDataplane(ctx, config)
 
-  const { discovery, gossip, peerState, recoverLostTasks } = await joinCluster(ctx, config)
-  const { tasks, mesos, masters, nodeIp } = discovery
-
   // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
   // the overlay has changed the host.
-  const openOptions = { options: config.l4lb, nodeIp, log: ctx.log }
-  const opened = await openDataplane(selection.choice.kind, openOptions)
+  const [cluster, opened] = await joinAndOpenDataplane(ctx, config, selection.choice.kind)
+  const { discovery, gossip, peerState, recoverLostTasks } = cluster
+  const { tasks, mesos, masters, nodeIp } = discovery
   const reserved = await readReservedAddresses(config)
   const host = { rangesInUse: hostAddresses.inUse, trackingNeeds: new Table<'udp', boolean>() }
   const overlayInputs = { gossip, mesos, masters, nodeIp, tenantPolicy: reserved.policy, host }
-  const networking = await startOverlayNetworking(ctx, config, overlayInputs)
+  const networking = (await overlayCode?.startOverlayNetworking(ctx, config, overlayInputs)) ?? { records: [] }
   const networks = networking.topology?.networks
 
   watchAddressesForbiddenForVips(ctx, reserved.ranges, { config, gossip, masters, networks })
@@ -168,6 +169,23 @@ async function chooseDataplane(
 }
 
 /**
+ * Opens the dataplane while the node joins, because the kernel verifies BPF programs on another
+ * thread. Opening attaches and programs nothing, so a failed join still leaves traffic unaffected.
+ */
+async function joinAndOpenDataplane(ctx: DaemonContext, config: DaemonConfig, kind: DataplaneKind) {
+  let readNodeIp: (() => Ip | undefined) | undefined
+  const options = { options: config.l4lb, nodeIp: () => readNodeIp?.(), log: ctx.log }
+  const [joined, opened] = await Promise.allSettled([joinCluster(ctx, config), openDataplane(kind, options)])
+  if (joined.status === 'rejected') {
+    if (opened.status === 'fulfilled') await opened.value.close()
+    throw joined.reason
+  }
+  if (opened.status === 'rejected') throw opened.reason
+  readNodeIp = joined.value.discovery.nodeIp
+  return [joined.value, opened.value] as const
+}
+
+/**
  * Starts discovery and gossip. If a task source is down and its saved tasks are lost, discovery
  * rebuilds them from this node's earlier gossip records and from the load balancer's state in the
  * kernel. Call the returned `recoverLostTasks` for that, once the load balancer has started.
@@ -225,7 +243,8 @@ async function startDnsAfterBalancer(
     whenJoinSettled,
     nodeIp,
   }
-  if (isHeapLarge()) releaseStartupGarbage()
+  if (!isHeapLarge()) return startDns(ctx, dns, sources)
+  releaseStartupGarbage()
   return startDns(ctx, dns, sources).finally(releaseStartupGarbage)
 }
 

@@ -38,6 +38,10 @@ export function adjustHeapGrowth(scope: Scope): void {
   })
   observer.observe({ entryTypes: ['gc'] })
   scope.defer(() => observer.disconnect())
+  if (isHeapLarge()) return
+  // A small heap has not been collected yet. Compact it now, with room to grow afterwards.
+  setFlagsFromString(`--heap-growing-percent=${MAX_GROWTH_PERCENT}`)
+  releaseStartupGarbage()
 }
 
 /**

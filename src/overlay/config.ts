@@ -19,6 +19,13 @@ import {
   parseNetworkName,
 } from '../model/network.ts'
 import type { ZooKeeperUrl } from '../zookeeper/url.ts'
+import { ENCRYPTED_VXLAN_DEVICE, PLAINTEXT_VXLAN_DEVICE } from './vxlan/devices.ts'
+
+/** The UDP ports on which a node receives tunnel packets. */
+export const VXLAN_PORTS: readonly number[] = [
+  PLAINTEXT_VXLAN_DEVICE.port,
+  ENCRYPTED_VXLAN_DEVICE.port,
+]
 
 /**
  * The location of the shared database (SQLite or ZooKeeper) in which nodes reserve subnets and VTEP

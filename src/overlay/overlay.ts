@@ -76,14 +76,13 @@ import {
   ENCRYPTED_VXLAN_DEVICE,
   NAVSTAR_INTERFACE_ALIAS,
   OVERLAY_ROUTE_PROTOCOL_ID,
-  VXLAN_PORTS,
 } from './vxlan/devices.ts'
 import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 
 export type { HostConstraints, OverlayRepairSummary } from './context.ts'
 export type { FastPathStatus } from './fast-path/fast-path.ts'
 export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
-export { findFastPathObstacle, findFastPathPins, removeFastPath, VXLAN_PORTS }
+export { findFastPathObstacle, findFastPathPins, removeFastPath }
 
 interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp' | 'host'> {
   readonly gossip: IpsecPeerAndKeyTables & {

@@ -8,7 +8,7 @@
  * survive a restart.
  */
 
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { AsyncWakeupSignal, nextPeriodBoundaryMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -156,9 +156,10 @@ export class BackendPublisher {
       this.#isJoinSettled = true
       this.#wakeup.wake()
     })
-    const limit = { clock: this.#ctx.clock, timeoutMs: COOL_DOWN_CHECK_MS }
+    const { clock } = this.#ctx
     for (;;) {
-      await this.#wakeup.wait({ signal, limit })
+      const timeoutMs = nextPeriodBoundaryMs(clock, COOL_DOWN_CHECK_MS) - clock.nowMs()
+      await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
       this.#flush()
     }
   }

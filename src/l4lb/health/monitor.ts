@@ -7,7 +7,7 @@
  * respond. If no connection attempt is pending and the dataplane can signal new traffic, they are
  * polled only every 10 s.
  */
-import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
+import { AsyncWakeupSignal, type Clock, nextPeriodBoundaryMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -145,7 +145,11 @@ export class HealthMonitor {
     const isUrgent = !this.#countsAll || this.#intervalMs === URGENT_INTERVAL_MS
     const cooldownMs = pollMs / (isUrgent ? MAX_SHARE_URGENT : MAX_SHARE)
     const earliestMs = clock.nowMs() + Math.max(URGENT_INTERVAL_MS, cooldownMs)
-    await this.#wakeup.wait({ signal, limit: { clock, timeoutMs: this.#intervalMs } })
+    const timeoutMs =
+      this.#intervalMs === IDLE_INTERVAL_MS
+        ? nextPeriodBoundaryMs(clock, IDLE_INTERVAL_MS) - clock.nowMs()
+        : this.#intervalMs
+    await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
     if (clock.nowMs() < earliestMs) await clock.sleep(earliestMs - clock.nowMs(), { signal })
   }
 

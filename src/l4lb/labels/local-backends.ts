@@ -220,6 +220,7 @@ export class LocalTaskBackendTracker {
   readonly #tasks: Table<TaskKey, Task>
   readonly #node: NodeZoneAndVipPolicy
   readonly #byTask = new Map<TaskKey, TaskBackends>()
+  readonly #withProblems = new Set<TaskKey>()
   readonly #quota = new NodeBackendQuota()
   /** The tasks that do not fit into the node's quotas. They are tried again when backends are removed. */
   readonly #waiting = new Set<TaskKey>()
@@ -245,7 +246,7 @@ export class LocalTaskBackendTracker {
 
   /** Returns an error for each VIP label of a local task that cannot be turned into a backend. */
   problems(): readonly NavstarError[] {
-    return [...this.#byTask.values()].flatMap(({ problems }) => problems)
+    return [...this.#withProblems].flatMap((key) => this.#byTask.get(key)?.problems ?? [])
   }
 
   close(): void {
@@ -283,8 +284,10 @@ export class LocalTaskBackendTracker {
       this.#waiting.delete(key)
       const now = task && buildTaskBackends(task, this.#node)
       hasFreedQuota ||= before.length > (now?.records.length ?? 0)
-      if (task === undefined || now === undefined) this.#byTask.delete(key)
-      else if (now.records.every((record) => changes.has(record.key))) {
+      if (task === undefined || now === undefined) {
+        this.#byTask.delete(key)
+        this.#withProblems.delete(key)
+      } else if (now.records.every((record) => changes.has(record.key))) {
         // A task that adds no backend keeps its place, for example when its health changes.
         this.#quota.keep(now.records)
         this.#store(task, now, changes)
@@ -325,6 +328,8 @@ export class LocalTaskBackendTracker {
   #store(task: Task, backends: TaskBackends, changes: BackendChanges): void {
     this.#report(task, backends.problems, this.#byTask.get(task.key)?.problems)
     this.#byTask.set(task.key, backends)
+    if (backends.problems.length > 0) this.#withProblems.add(task.key)
+    else this.#withProblems.delete(task.key)
     for (const record of backends.records) changes.set(record.key, record)
   }
 

@@ -30,11 +30,6 @@ export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = {
  */
 export const ENCRYPTED_VXLAN_DEVICE: VxlanDevice = { name: 'vtep1025', vni: 1025, port: 64_001 }
 
-/** The UDP ports on which a node receives tunnel packets. */
-export const VXLAN_PORTS: readonly number[] = [
-  PLAINTEXT_VXLAN_DEVICE.port,
-  ENCRYPTED_VXLAN_DEVICE.port,
-]
 
 /** Returns the VXLAN device that carries packets to a network. */
 export function selectVxlanDevice({ isEncrypted }: Pick<Network, 'isEncrypted'>): VxlanDevice {

@@ -48,13 +48,13 @@ pub const DRIFT_CHECKS_BETWEEN_FULL_SCANS: u32 = 16;
 const FULL_SCANS_AFTER_OPEN: u32 = 4;
 /// Without a signal of a change, a map is read in full once in as many audits as it has multiples
 /// of this many entries. The average cost of an audit is therefore constant.
-const SCANNED_ENTRIES_PER_AUDIT: usize = 384;
+const SCANNED_ENTRIES_PER_AUDIT: usize = 256;
 /// Reading this many hash buckets takes as long as reading one entry.
 const BUCKETS_PER_ENTRY: usize = 32;
 /// Without a signal of a change, an audit looks up all keys of a map that has at most this many.
 const FEW_KEYS: usize = 128;
 /// The number of keys of a larger map that such an audit looks up.
-const ROTATING_SAMPLE_KEYS: usize = 16;
+const ROTATING_SAMPLE_KEYS: usize = 8;
 
 /// A map's memory usage, and the number of entries that it had at that time.
 #[derive(Debug, Clone, Copy)]

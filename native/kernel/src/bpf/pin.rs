@@ -1,6 +1,7 @@
 //! Opens and validates objects that are pinned on the BPF file system.
 
 use std::fs;
+use std::io::Read;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,11 @@ fn is_kind(fd: &OwnedFd, wanted: &str) -> bool {
 
 /// Reads a numeric field of a descriptor's `fdinfo`, e.g. `memlock:`.
 pub(super) fn read_fdinfo_number(fd: BorrowedFd<'_>, field: &str) -> Option<u64> {
-    let fdinfo = fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd())).ok()?;
+    // One read returns the whole file, whereas `fs::read_to_string` would make six system calls.
+    let mut buffer = [0; 4096];
+    let mut file = fs::File::open(format!("/proc/self/fdinfo/{}", fd.as_raw_fd())).ok()?;
+    let length = file.read(&mut buffer).ok()?;
+    let fdinfo = String::from_utf8_lossy(buffer.get(..length)?);
     let text = fdinfo.lines().find_map(|line| line.strip_prefix(field))?;
     text.trim().parse().ok()
 }

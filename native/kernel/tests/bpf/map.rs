@@ -213,7 +213,7 @@ fn an_unchanged_map_is_rarely_read_and_every_kind_of_write_is_detected() {
         count_full_scans(&mut map);
         foreign.update(&key, &values(0..1)).unwrap();
         assert!(
-            (0..70).any(|_| !audit(&mut map)),
+            (0..100).any(|_| !audit(&mut map)),
             "a value written through another handle"
         );
     });
