@@ -3,6 +3,8 @@
  * import each other, and each declares the small interface that it needs from another.
  */
 
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
 import { createLocalNodeStatusReader } from '../api/routes/status.ts'
@@ -29,6 +31,7 @@ import {
 } from '../dns/dns.ts'
 import { startFirewall } from '../firewall/firewall.ts'
 import { type Gossip, startGossip } from '../gossip/gossip.ts'
+import { OVERLAY_PIN_SUBDIRECTORY } from '../kernel/bpf.ts'
 import { verifyEd25519InAddon } from '../kernel/ed25519.ts'
 import {
   type DataplaneKind,
@@ -46,7 +49,7 @@ import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { HostAddressWatcher } from './host-network.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
-import type { OverlaySubsystemHandle } from './overlay.ts'
+import type { OverlayNetworkingDependencies, OverlaySubsystemHandle } from './overlay.ts'
 import { hasTunnels, PeerStateDetector } from './peer-state.ts'
 import { readReservedAddresses, watchAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
@@ -73,8 +76,6 @@ export async function startDaemon(
   configured: DaemonConfig,
   loadStatus: ConfigLoadStatus,
 ): Promise<DaemonComponents> {
-  // The overlay is a fifth of the code, so a node without one starts faster if it is not loaded.
-  const overlayCode = configured.overlay.store && (await import('./overlay.ts'))
   // Lock the state directory, bind the API, check the address ranges and probe the dataplanes first,
   // so that a daemon that cannot run fails before it changes anything.
   const ctx = await openContext(processContext, configured.gossip.stateDirectory)
@@ -91,7 +92,7 @@ export async function startDaemon(
   const reserved = await readReservedAddresses(config)
   const host = { rangesInUse: hostAddresses.inUse, trackingNeeds: new Table<'udp', boolean>() }
   const overlayInputs = { gossip, mesos, masters, nodeIp, tenantPolicy: reserved.policy, host }
-  const networking = (await overlayCode?.startOverlayNetworking(ctx, config, overlayInputs)) ?? { records: [] }
+  const networking = await startOverlayIfNeeded(ctx, config, overlayInputs)
   const networks = networking.topology?.networks
 
   watchAddressesForbiddenForVips(ctx, reserved.ranges, { config, gossip, masters, networks })
@@ -175,7 +176,10 @@ async function chooseDataplane(
 async function joinAndOpenDataplane(ctx: DaemonContext, config: DaemonConfig, kind: DataplaneKind) {
   let readNodeIp: (() => Ip | undefined) | undefined
   const options = { options: config.l4lb, nodeIp: () => readNodeIp?.(), log: ctx.log }
-  const [joined, opened] = await Promise.allSettled([joinCluster(ctx, config), openDataplane(kind, options)])
+  const [joined, opened] = await Promise.allSettled([
+    joinCluster(ctx, config),
+    openDataplane(kind, options),
+  ])
   if (joined.status === 'rejected') {
     if (opened.status === 'fulfilled') await opened.value.close()
     throw joined.reason
@@ -209,6 +213,21 @@ async function joinCluster(ctx: DaemonContext, config: DaemonConfig) {
     void readTaskHistory(gossip, l4lb, hadKernelState).then(taskHistory.resolve)
   }
   return { discovery, gossip, peerState, recoverLostTasks }
+}
+
+/**
+ * The overlay is a fifth of the code. It is loaded only if it is configured, or if it must remove
+ * the fast path of an earlier daemon.
+ */
+async function startOverlayIfNeeded(
+  ctx: DaemonContext,
+  config: DaemonConfig,
+  dependencies: OverlayNetworkingDependencies,
+): Promise<OverlaySubsystemHandle> {
+  const hasFastPath = existsSync(join(config.l4lb.pinDirectory, OVERLAY_PIN_SUBDIRECTORY))
+  if (config.overlay.store === undefined && !hasFastPath) return { records: [] }
+  const { startOverlayNetworking } = await import('./overlay.ts')
+  return startOverlayNetworking(ctx, config, dependencies)
 }
 
 /**

@@ -32,7 +32,7 @@ import {
   startOverlay,
 } from '../overlay/overlay.ts'
 
-interface OverlayNetworkingDependencies {
+export interface OverlayNetworkingDependencies {
   readonly gossip: Gossip
   readonly mesos: LocalMesosAgent
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */

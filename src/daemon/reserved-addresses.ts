@@ -26,8 +26,7 @@ import { parseEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { Protocol } from '../model/port.ts'
 import { GOSSIP_RECORD_KINDS, type GossipRecordId } from '../model/record.ts'
-import { widenVtepRangeIfDefault } from '../overlay/config.ts'
-import { VXLAN_PORTS } from '../overlay/config.ts'
+import { VXLAN_PORTS, widenVtepRangeIfDefault } from '../overlay/config.ts'
 
 interface ClusterSources {
   readonly config: DaemonConfig

@@ -285,7 +285,9 @@ function parseService(service: unknown, report: Report): StaticBackend[] {
     const { address } = endpoint
     if (isLoopback(address) || isWildcard(address))
       return reject('expected an address that other hosts and containers can reach')
-    return name && vipPort && protocol ? { name, vipPort, protocol, address, port, check } : undefined
+    return name && vipPort && protocol
+      ? { name, vipPort, protocol, address, port, check }
+      : undefined
   })
   return backends.filter((backend) => backend !== undefined)
 }

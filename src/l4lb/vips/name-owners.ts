@@ -101,7 +101,9 @@ export class VipNameOwners implements PublishedNameClaims {
     const { seniority, localBackends, registry, gossip } = dependencies
     this.#dependencies = dependencies
     const claimsOf = (records: Iterable<BackendRecord | undefined>) =>
-      [...records].map((record) => record && toNameClaim(record.vip)).filter((claim) => claim !== undefined)
+      [...records]
+        .map((record) => record && toNameClaim(record.vip))
+        .filter((claim) => claim !== undefined)
     const compareIfComplete = () => {
       if (gossip.records.snapshot.isComplete) seniority.compareWith(this)
     }

@@ -30,7 +30,6 @@ export const PLAINTEXT_VXLAN_DEVICE: VxlanDevice = {
  */
 export const ENCRYPTED_VXLAN_DEVICE: VxlanDevice = { name: 'vtep1025', vni: 1025, port: 64_001 }
 
-
 /** Returns the VXLAN device that carries packets to a network. */
 export function selectVxlanDevice({ isEncrypted }: Pick<Network, 'isEncrypted'>): VxlanDevice {
   return isEncrypted ? ENCRYPTED_VXLAN_DEVICE : PLAINTEXT_VXLAN_DEVICE
