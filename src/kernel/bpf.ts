@@ -17,10 +17,10 @@ export type BpfMapEntries = Readonly<native.PackedBpfMapEntries>
 
 /**
  * The place of the overlay's fast path below the pin directory. The previous navstar version does not
- * know the fast path, but deletes `v1` as a leftover of an earlier map layout. A rollback therefore
- * detaches the programs instead of leaving them with outdated maps.
+ * know the fast path, but with every dataplane it deletes this path at once, as a leftover of an earlier
+ * layout. A rollback therefore detaches the programs instead of leaving them with outdated maps.
  */
-export const OVERLAY_PIN_SUBDIRECTORY = 'v1/overlay'
+export const OVERLAY_PIN_SUBDIRECTORY = 'v1/program-enter'
 
 /** An open BPF hash or array map. */
 export interface BpfMap {

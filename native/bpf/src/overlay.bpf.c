@@ -139,11 +139,15 @@ INLINE bool pull_and_parse(struct __sk_buff *skb, struct packet *packet)
 	return parse(skb, 0, packet);
 }
 
-/* True if the host would route the packet instead of sending an ICMP error or fragments. */
+/*
+ * True if both hosts would route the packet instead of sending an ICMP error or fragments. A firewall
+ * accepts the peer's ICMP error only if conntrack on this host has seen the packet.
+ */
 INLINE bool is_routable(const struct packet *packet, const struct settings *node)
 {
-	return is_same_mac(&packet->destination_mac, &node->gateway) && packet->ttl > 1 &&
-	       packet->size <= (packet->to.ifindex ? packet->to.mtu : node->vtep_mtu);
+	return is_same_mac(&packet->destination_mac, &node->gateway) &&
+	       packet->size <= packet->to.mtu &&
+	       (packet->to.ifindex ? packet->ttl > 1 : packet->ttl > 2 && packet->size <= node->vtep_mtu);
 }
 
 /* Sets the next hop's addresses and decrements the TTL. Source: `ip_decrease_ttl` in `net/ip.h` */

@@ -170,8 +170,8 @@ export function buildPeerEntries(
   { networks, hostRanges }: AcceleratedNetworks,
 ): readonly KernelOrDnsTableRow[] {
   return blocks.flatMap(({ networkId, subnets }) => {
-    const ranges = networks.find(({ id }) => id === networkId)?.ranges ?? []
-    const value = `${networkId}00000000${encodeNodeIp(nodeIp)}${mac.replaceAll(':', '')}0000`
+    const { ranges = [], mtu = 0xffff } = networks.find(({ id }) => id === networkId) ?? {}
+    const value = `${networkId}00000000${encodeNodeIp(nodeIp)}${mac.replaceAll(':', '')}${uint16ToHex(mtu)}`
     const isRouted = (subnet: Cidr) =>
       ranges.some(
         ({ cidr }) => cidr.prefixLength <= subnet.prefixLength && cidrContains(cidr, subnet.base),

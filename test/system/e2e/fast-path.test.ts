@@ -3,6 +3,7 @@
  * decides differently from the kernel path. The tests share one cluster and depend on their order.
  */
 import { existsSync } from 'node:fs'
+import { rename } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, expect, type TestContext, test } from 'vitest'
 import { OVERLAY_PIN_SUBDIRECTORY, openPinnedMap } from '../../../src/kernel/bpf.ts'
@@ -181,6 +182,18 @@ test('the fast path outlives the daemon, and open connections stay on it after a
   await cluster.startDaemon(h1, { flags: ['--overlay-fast-path', 'on'] })
   await waitForContainers(h1, 3)
   expect(await count()).toBe(0)
+})
+
+test('a fast path that cannot be loaded is removed and reported, and traffic continues', async (ctx) => {
+  const { cluster, h2, traffic } = await open(ctx)
+  const pins = join(h2.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY)
+  await h2.killDaemon()
+  await rename(join(pins, 'allowed'), join(pins, 'endpoints'))
+  await cluster.startDaemon(h2, { flags: ['--overlay-fast-path', 'on'] })
+  await h2.waitFor('/metrics', (text) => text.includes('failures_total{code="FAST_PATH_FAILED"}'))
+  await waitForContainers(h2, 3)
+  const seen = await countForwarded(h2, 7004, () => traffic('exchange', 'lasting', 20, 100))
+  expect(seen).toBeGreaterThanOrEqual(40)
 })
 
 test('generated packets have the same fate with the fast path on two hosts, one and none', async (ctx) => {

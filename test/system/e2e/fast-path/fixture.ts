@@ -85,26 +85,18 @@ async function start(sandbox: Parameters<typeof Cluster.open>[0]['sandbox']) {
     await host.waitFor('/v1/navstar/networks', (text) => text.includes('"shut"'))
     await host.run(['sysctl', '-qw', ...UNLIMITED_ICMP])
   }
-  const attached = await Promise.all(
-    Object.entries(CONTAINERS).map(async ([name, [host, network]]) => [
-      name,
-      await attach(cluster.host(host), network, name),
-    ]),
-  )
-  const containers: Record<keyof typeof CONTAINERS, Container> = Object.fromEntries(attached)
-  for (const [host, peer] of [
-    [h1, 'h2'],
-    [h2, 'h1'],
-  ] as const) {
-    await waitForContainers(host, 3)
-    const remote = attached.filter(([name]) => CONTAINERS[name as 'near'][0] === peer)
-    for (const address of remote.flatMap(([, each]) =>
-      Object.values((each as Container).addresses),
-    ))
+  const attached = new Map<string, Container>()
+  for (const [name, [host, network]] of Object.entries(CONTAINERS)) {
+    const container = await attach(cluster.host(host), network, name)
+    attached.set(name, container)
+    const peer = host === 'h1' ? h2 : h1
+    for (const address of Object.values(container.addresses))
       await expect
-        .poll(() => host.run(['ip', 'route', 'get', address]).catch(String), POLL)
+        .poll(() => peer.run(['ip', 'route', 'get', address]).catch(String), POLL)
         .toContain('vtep1024')
   }
+  for (const host of [h1, h2]) await waitForContainers(host, 3)
+  const containers = Object.fromEntries(attached) as Record<keyof typeof CONTAINERS, Container>
   return { cluster, h1, h2, containers, navstar }
 }
 
