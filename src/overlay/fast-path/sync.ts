@@ -302,9 +302,10 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
     }
   }
 
-  /** Like the routes, the entries of peers are only added to until all peers are known. */
+  /** Like the routes, entries from the last daemon are kept until all peers are known. */
   #planPeers(): readonly FastPathOperation[] {
     const { rows, isComplete } = this.#inputs.peers.snapshot
+    const mayReplace = isComplete || this.#scope !== undefined
     const nodes = [...(this.#scope === undefined ? rows.keys() : this.#dirtyPeers)]
     const scope = this.#scope ?? this.#findScope()
     const nodeIp = this.#inputs.nodeIp()
@@ -314,7 +315,7 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
       const peer = rows.get(node)
       const isReachable = peer && nodeIp && familyOf(peer.nodeIp) === familyOf(nodeIp)
       const { puts, drops } = this.#entries.change(node, isReachable ? { peer, scope } : undefined)
-      return toOperations({ puts: puts.filter(({ before }) => isComplete || !before), drops })
+      return toOperations({ puts: puts.filter(({ before }) => mayReplace || !before), drops })
     })
     const drops = isComplete ? this.#entries.takeOrphans() : []
     return [...changes, ...toOperations({ puts: [], drops })]

@@ -27,7 +27,7 @@ const CONTAINERS = {
   farShut: ['h2', 'shut'],
 } as const
 
-export interface Container {
+interface Container {
   readonly namespace: string
   readonly network: string
   readonly mac: string
