@@ -204,9 +204,9 @@ def exchange(name, count, size):
             writer = threading.Thread(target=sender.sendall, args=[message], daemon=True)
             writer.start()
             received = b''
-            while len(received) < size: received += receiver.recv(1 << 20)
-            writer.join()
+            while len(received) < size and (chunk := receiver.recv(1 << 20)): received += chunk
             assert received == message
+            writer.join()
 
 
 def send_until_error(name):
