@@ -59,9 +59,11 @@ const addresses = new Map<string, string>()
 async function resolve({ service, nameServer }: ServiceProbe): Promise<string> {
   const known = nameServer === undefined ? service : addresses.get(service)
   if (known !== undefined) return known
-  const resolver = new Resolver({ timeout: ATTEMPT_TIMEOUT_MS, tries: 1 })
+  const resolver = new Resolver()
   resolver.setServers([`${nameServer}`])
-  const [address = ''] = await resolver.resolve4(service)
+  // The resolver's own timeout has a lower limit, which would add up to a second to a cold start.
+  const timer = setTimeout(() => resolver.cancel(), ATTEMPT_TIMEOUT_MS)
+  const [address = ''] = await resolver.resolve4(service).finally(() => clearTimeout(timer))
   addresses.set(service, address)
   return address
 }

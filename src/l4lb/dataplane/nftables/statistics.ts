@@ -74,11 +74,15 @@ export class NftablesStatisticsReader {
    * rotation.
    */
   async statistics(): Promise<BackendStatisticsByService> {
-    const connected = await readCounts(this.#nftables, 'connected', this.#sets())
-    const failed = await readCounts(this.#nftables, 'failed', this.#sets())
+    // Concurrent reads wake the addon's thread and the event loop less often.
+    const [connected, failed, isIdle] = await Promise.all([
+      readCounts(this.#nftables, 'connected', this.#sets()),
+      readCounts(this.#nftables, 'failed', this.#sets()),
+      this.#isIdle(),
+    ])
     const counted = { connected, failed, swept: this.#sweep.swept }
     // A conntrack dump walks the hash table of the whole machine, which an idle host is spared.
-    const pending = (await this.#isIdle()) ? new Map() : await this.#pending.read()
+    const pending = isIdle ? new Map() : await this.#pending.read()
     return this.#read({ pending, counted })
   }
 
