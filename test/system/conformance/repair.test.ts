@@ -1,8 +1,12 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { openPinnedMap } from '../../../src/kernel/bpf.ts'
+import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'
+import { encodeEndpoint, encodeVipKey } from '../../../src/l4lb/dataplane/ebpf/maps.ts'
 import type { Service } from '../../../src/model/vip.ts'
 import { listTamperings } from './damage.ts'
 import { addForeign, FOREIGN_PORT, readForeign } from './foreign.ts'
 import { ADDRESSES, BRIDGE } from './network.ts'
+import { ip } from './open-dataplane.ts'
 import { WAIT_TIMEOUT_MS } from './patience.ts'
 import { DATAPLANES, type DataplaneFixture, service, tcp, udp } from './rig.ts'
 import { useDataplaneFixture } from './use-rig.ts'
@@ -84,3 +88,30 @@ async function expectServed(fixture: DataplaneFixture): Promise<void> {
     }
   }
 }
+
+describe('a large BPF map whose value is overwritten through an open descriptor', () => {
+  const fixture = useDataplaneFixture({ kind: 'ebpf' }, (opened) => opened.serve('c1', 8080))
+
+  it('fails the next audit once a connection is refused because of it', async () => {
+    const backend = [ADDRESSES.c1[4], 8080] as const
+    const services = Array.from({ length: 2000 }, (_, index) =>
+      service('tcp', ['11.9.0.1', 1000 + index], [backend]),
+    )
+    const victim = service('tcp', ['11.9.0.2', 80], [backend])
+    await fixture().put(...services, victim)
+    const { pinDirectory } = fixture().sandbox
+    const slots = await openPinnedMap(`${pinDirectory}/${BPF_MAP_LAYOUT_VERSION}/slots`)
+    onTestFinished(() => slots.close())
+    // Opening the pin causes a few full audits.
+    for (let audit = 0; audit < 6; audit++) expect(await fixture().dataplane.audit()).toBe(true)
+    const stranger = encodeEndpoint({ ...victim, address: ip('203.0.113.9') })
+    await slots.update(Buffer.concat([encodeVipKey(victim), new Uint8Array(4)]), stranger)
+
+    const visit = () => fixture().at('host').visit(tcp('11.9.0.2', 80))
+    expect((await visit()).error).toBe('ECONNREFUSED')
+    expect(await fixture().dataplane.audit()).toBe(false)
+    await fixture().reconcile()
+    expect((await visit()).exchange?.server).toBe('c1:8080')
+    expect(await fixture().plan()).toEqual([])
+  })
+})
