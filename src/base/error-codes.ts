@@ -117,6 +117,10 @@ export const OVERLAY_ERROR_CODES = {
     summary: 'This kernel cannot encrypt, so encrypted networks are unavailable on this node',
     hint: 'It needs ESP with AES-GCM: modules esp4, esp6, gcm (CONFIG_INET_ESP, CONFIG_INET6_ESP, CONFIG_CRYPTO_GCM).',
   },
+  FAST_PATH_FAILED: {
+    summary: 'The eBPF fast path of the overlay does not work on this node',
+    hint: 'Containers stay connected through the slower kernel path. Run `navstar doctor`, or set overlay-fast-path to off.',
+  },
   NETWORKS_UNAUTHENTICATED: {
     summary: 'The network definitions in the store were written without the cluster key',
     hint: 'The last known definitions stay in effect, and nodes write them back within seconds. If this persists, compare the key files of the nodes. Run navstar doctor to check access to the store.',
@@ -160,10 +164,6 @@ export const OVERLAY_ERROR_CODES = {
   PEER_UNREACHABLE: {
     summary: 'A node cannot be reached through the tunnel',
     hint: 'All nodes of an overlay need addresses of the same family, IPv4 or IPv6; see --ip.',
-  },
-  FAST_PATH_FAILED: {
-    summary: 'The eBPF fast path of the overlay does not work on this node',
-    hint: 'Containers stay connected through the slower kernel path. Run `navstar doctor`, or set overlay-fast-path to off.',
   },
   PORT_SECURITY_FAILED: {
     summary: 'Containers on this node can send from the addresses of other containers',
