@@ -83,6 +83,8 @@ export type NftExpression =
       readonly family: 'ip' | 'ip6'
       readonly addressRegister: NftRegister
       readonly portRegister?: NftRegister
+      /** Holds the end of a port range that starts at `portRegister`. */
+      readonly lastPortRegister?: NftRegister
     }
   | { readonly expr: 'masquerade' }
   | { readonly expr: 'notrack' }

@@ -174,3 +174,8 @@ export const PLAINTEXT_VXLAN_PORT = 64_000
 
 /** Matches the names of overlay bridges and VXLAN devices, both navstar's and those of DC/OS. */
 export const OVERLAY_LINK_NAME: RegExp = /^(m-|d-|vtep\d)/
+
+/** True if the network's traffic may use the eBPF fast path on the nodes that have it. */
+export function allowsFastPath({ isEncrypted, avoidsFastPath }: Network): boolean {
+  return !isEncrypted && !avoidsFastPath
+}

@@ -258,6 +258,7 @@ export async function startOverlay(
   })
   const { xfrm } = host
   const ipsec = startIpsec(ctx, { xfrm, gossip, nodeIp, networks, vteps, peers: peers.peers })
+  const fastPathOptions = { ...bpf, mode: options.fastPath }
   const policy: OverlayPolicyEnforcer = await startOverlayPolicyEnforcer(ctx, {
     networks,
     ownSubnets,
@@ -267,6 +268,7 @@ export async function startOverlay(
     attachments: ipam.attachments,
     vtepRanges,
     reserved: [...vipRanges, ...listenAddresses],
+    hasFastPath: (await findFastPathObstacle(fastPathOptions)) === undefined,
   })
   const tunnel = await startVxlan(
     ctx,
@@ -275,19 +277,14 @@ export async function startOverlay(
     // approved once the kernel has IPsec policies that drop its unencrypted packets.
     { networks: ipsec.networks, ownSubnets, vteps, peers: peers.peers, nodeIp, host: constraints },
   )
-  const fastPath = await startFastPath(
-    ctx,
-    { mode: options.fastPath, dataplane: bpf.dataplane, pinDirectory: bpf.pinDirectory },
-    {
-      networks,
-      ownSubnets,
-      peers: peers.peers,
-      nodeIp,
-      host: constraints,
-      attachments: ipam.attachments,
-      bindings: portSecurity.bindings,
-    },
-  )
+  const fastPath = await startFastPath(ctx, fastPathOptions, {
+    networks,
+    ownSubnets,
+    peers: peers.peers,
+    nodeIp,
+    host: constraints,
+    bindings: portSecurity.bindings,
+  })
   const subsystems = [
     registry,
     allocator,

@@ -73,7 +73,7 @@ test('only networks that may communicate are paired', () => {
     create('b', { isIsolated: true }),
     create('c', { isIsolated: true, allows: [DCOS.name] }),
   ]
-  const rows = buildLocalEntries(networks, select(), [])
+  const rows = buildLocalEntries(networks, select())
   const pairs = rows.filter(({ table }) => table === 'allowed').map(({ key }) => key)
   expect(pairs).toEqual(['a', 'c'].map((digit) => DCOS.id + digit.repeat(16)))
   expect(rows.some(isPeerEntry)).toBe(false)

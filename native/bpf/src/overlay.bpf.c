@@ -62,7 +62,7 @@ struct path {
 	__u16 receive_tag;
 	__u8 ttl, dscp_bits;
 	/* Kernel versions differ in whether the range of source ports includes its last port. */
-	bool uses_last_port;
+	bool uses_last_port, is_port_range_known;
 };
 
 /* The order matches `PACKET_COUNTERS` in `src/overlay/fast-path/entries.ts`. */
@@ -201,6 +201,12 @@ INLINE __be16 source_port(__u32 hash, const struct settings *node, bool uses_las
 	return bpf_htons(node->first_port + ((hash ^ hash << 16) * count >> 32));
 }
 
+/* True if the source port for this hash shows whether the kernel uses the last port of the range. */
+INLINE bool reveals_port_range(__u32 hash, const struct settings *node)
+{
+	return source_port(hash, node, false) != source_port(hash, node, true);
+}
+
 /* Adds the headers that the VXLAN device would add, except for the optional UDP checksum. */
 INLINE int encapsulate(struct __sk_buff *skb, const struct packet *packet,
 		       const struct settings *node, const struct path *path, __u32 hash)
@@ -252,6 +258,7 @@ INLINE int route_to_peer(struct __sk_buff *skb, const struct packet *packet,
 
 	if (path && node->node_ip && path->node_ip == packet->to.node_ip &&
 	    bpf_jiffies64() < path->send_expiry &&
+	    (path->is_port_range_known || !reveals_port_range(hash, node)) &&
 	    packet->size <= path->max_size && packet->ecn != ECN_CONGESTION &&
 	    skb->len - ETH_HLEN + OVERHEAD <= 0xffff &&
 	    !bpf_skb_adjust_room(skb, OVERHEAD, BPF_ADJ_ROOM_MAC, flags))
@@ -402,8 +409,10 @@ static __noinline int learn_path(struct __sk_buff *skb)
 	path = claim_path(tunnel->ip.daddr, now);
 	if (!path)
 		return KERNEL_PATH;
-	if (tunnel->udp.source != source_port(skb->hash, node, path->uses_last_port))
+	if (reveals_port_range(skb->hash, node)) {
 		path->uses_last_port = tunnel->udp.source == source_port(skb->hash, node, true);
+		path->is_port_range_known = true;
+	}
 	if (now >= path->send_expiry) {
 		path->ifindex = skb->ifindex;
 		path->ethernet = ((struct ethernet *)tunnel)[-1];
@@ -431,9 +440,12 @@ int after_kernel(struct __sk_buff *skb)
 {
 	struct packet packet = {};
 
-	if ((skb->tc_index & TAG_KIND) != TAG_SENT && parse(skb, 0, &packet) &&
-	    packet.protocol == IPPROTO_UDP)
+	if ((skb->tc_index & TAG_KIND) == TAG_SENT || !parse(skb, 0, &packet))
+		return KERNEL_PATH;
+	if (packet.protocol == IPPROTO_UDP)
 		confirm_udp_flow(skb, &packet);
+	else if (skb->tc_index)
+		confirm_handshake(skb, &packet);
 	return KERNEL_PATH;
 }
 

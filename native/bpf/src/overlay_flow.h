@@ -4,8 +4,9 @@
  * `endpoints`, their networks must be allowed to communicate, and the flow must be free of NAT.
  *
  * The reply in a translated flow looks like any packet between two containers, so a flow is
- * accelerated only on evidence. For TCP, that is a handshake that the fast path has forwarded itself.
- * For UDP, it is a recent packet that has passed the kernel with its addresses and ports unchanged.
+ * accelerated only on evidence: a recent packet that has passed the kernel with its addresses and ports
+ * unchanged. For UDP, it is a packet of the same flow. For TCP, it is a handshake between the same
+ * client and server port.
  *
  * `src/overlay/fast-path/entries.ts` encodes the structs of the first three maps. Rename a map when
  * the meaning of its fields changes, because a restarted daemon reuses the pinned maps.
@@ -53,16 +54,16 @@ struct settings {
 	__u16 first_port, last_port;
 };
 
-/* Matches a peer's subnet, a local container, or one port of a local container. */
+/* Matches a peer's subnet or a local container. */
 struct endpoint_key {
 	__u32 prefix_length;
 	__u16 ip_version;
 	__u8 address[16];
-	__be16 port;
+	__u16 padding;
 };
 
 struct endpoint {
-	/* The id of the network, or zero if the endpoint stays on the kernel path. */
+	/* The id of the network. */
 	__u64 network;
 	/* The host side of a local container's veth, or zero for a peer's subnet. */
 	__u32 ifindex;
@@ -84,7 +85,8 @@ struct flow_key {
 	__u32 ip_version;
 };
 
-enum tcp_state { SYN_SENT, OPEN, LEFT_TO_KERNEL };
+/* The last three states belong to a handshake that passes the kernel as evidence. */
+enum tcp_state { SYN_SENT, OPEN, LEFT_TO_KERNEL, SYN_IN_KERNEL, SYN_CONFIRMED, SYN_ACK_IN_KERNEL };
 
 struct flow {
 	struct side {
@@ -111,6 +113,8 @@ PINNED_MAP(allowed, BPF_MAP_TYPE_HASH, struct network_pair, __u8, 65536, BPF_F_N
 /* An evicted flow continues on the kernel path. Short UDP flows cannot evict TCP connections. */
 PINNED_MAP(tcp_flows, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct flow, 65536, 0);
 PINNED_MAP(udp_flows, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct flow, 16384, 0);
+/* The time until which handshakes skip the kernel. The key has zero as the client's port. */
+PINNED_MAP(tcp_evidence, BPF_MAP_TYPE_LRU_HASH, struct flow_key, __u64, 16384, 0);
 
 /*
  * A program tags a packet that it passes to the kernel, and a later program learns from the tag that
@@ -118,7 +122,7 @@ PINNED_MAP(udp_flows, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct flow, 16384
  */
 #define TAG_KIND 0xc000
 #define TAG_VALUE 0x3fff
-#define TAG_UDP_FLOW 0x4000 /* The value identifies the flow. */
+#define TAG_FLOW 0x4000 /* The value identifies the flow. */
 #define TAG_SENT 0x8000 /* The value is the packet's size. */
 #define TAG_RECEIVED 0xc000 /* The value identifies the uplink. */
 
@@ -126,7 +130,10 @@ PINNED_MAP(udp_flows, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct flow, 16384
  * Times are in jiffies of 1 to 10 ms, because reading them needs no helper call. This lifetime is far
  * below conntrack's UDP timeout, so that NAT never reuses the ports of an accelerated flow.
  */
-#define UDP_LIFETIME_JIFFIES 250
+#define EVIDENCE_LIFETIME_JIFFIES 250
+
+/* NAT gives translated TCP connections lower source ports; see `translated-ports.ts`. */
+#define FIRST_CLIENT_PORT 32768
 
 #define TCP_FIN 0x01
 #define TCP_SYN 0x02
@@ -148,6 +155,11 @@ struct packet {
 	__u32 size;
 	/* The start of the IP header, which has the TTL and the IPv4 checksum. */
 	struct ip_start ip_start;
+	/* The position of the TCP or UDP header in the buffer. */
+	__u8 transport_offset;
+	/* An ICMP error about a TCP segment counts as a packet of that connection. */
+	bool is_icmp_error;
+	bool is_encapsulated;
 	__u8 protocol, ttl, ecn, tcp_flags;
 	/* The sender's index in `key` and in the flow's `sides`. */
 	__u8 side;
@@ -159,7 +171,41 @@ INLINE bool is_same_mac(const struct mac *left, const struct mac *right)
 		 (left->words[2] ^ right->words[2]));
 }
 
-/* Parses the Ethernet frame at `offset`. Fails for anything but whole TCP and UDP packets. */
+/* Reads the ports of the TCP segment that an ICMP error quotes, if the segment's receiver sent the error. */
+INLINE bool parse_icmp_error(struct __sk_buff *skb, const struct packet *packet,
+			     const __u64 *source, const __u64 *destination, __be16 ports[2])
+{
+	struct {
+		__u8 type, rest[7];
+		union {
+			struct { struct iphdr ip; __be16 ports[2]; } v4;
+			struct { __u8 start[6], protocol, ttl; __u64 from[2], to[2]; __be16 ports[2]; } v6;
+		};
+	} error;
+
+	if (packet->key.ip_version == 4) {
+		if (packet->protocol != IPPROTO_ICMP ||
+		    bpf_skb_load_bytes(skb, packet->transport_offset, &error, 8 + sizeof(error.v4)))
+			return false;
+		ports[0] = error.v4.ports[1];
+		ports[1] = error.v4.ports[0];
+		/* Destination unreachable, time exceeded and parameter problem (RFC 792) */
+		return (error.type == 3 || error.type == 11 || error.type == 12) &&
+		       error.v4.ip.ihl == 5 && error.v4.ip.protocol == IPPROTO_TCP &&
+		       error.v4.ip.saddr == destination[0] && error.v4.ip.daddr == source[0];
+	}
+	if (packet->protocol != IPPROTO_ICMPV6 ||
+	    bpf_skb_load_bytes(skb, packet->transport_offset, &error, sizeof(error)))
+		return false;
+	ports[0] = error.v6.ports[1];
+	ports[1] = error.v6.ports[0];
+	/* Errors have the types below 128 (RFC 4443, section 2.1). */
+	return error.type < 128 && error.v6.protocol == IPPROTO_TCP &&
+	       error.v6.from[0] == destination[0] && error.v6.from[1] == destination[1] &&
+	       error.v6.to[0] == source[0] && error.v6.to[1] == source[1];
+}
+
+/* Parses the Ethernet frame at `offset`. Fails for anything but whole TCP, UDP and ICMP error packets. */
 INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 {
 	void *end = (void *)(long)skb->data_end;
@@ -169,6 +215,7 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 	__u32 length = skb->len - offset - ETH_HLEN, header_bytes;
 	__u64 source[2] = {}, destination[2] = {};
 	struct udphdr *udp;
+	__be16 ports[2];
 
 	if ((void *)(ip + 1) > end || skb->vlan_present)
 		return false;
@@ -198,6 +245,10 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 	udp = (void *)ip + header_bytes;
 	if ((void *)(udp + 1) > end)
 		return false;
+	ports[0] = udp->source;
+	ports[1] = udp->dest;
+	packet->transport_offset = offset + ETH_HLEN + header_bytes;
+	packet->is_encapsulated = offset != 0;
 	if (packet->protocol == IPPROTO_TCP) {
 		struct tcphdr *tcp = (void *)udp;
 
@@ -207,8 +258,13 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 		packet->acknowledgement = tcp->ack_seq;
 		packet->tcp_flags = ((__u8 *)tcp)[13];
 		header_bytes += tcp->doff * 4;
-	} else if (packet->protocol != IPPROTO_UDP || skb->gso_size) {
+	} else if (skb->gso_size) {
 		return false;
+	} else if (packet->protocol != IPPROTO_UDP) {
+		if (!parse_icmp_error(skb, packet, source, destination, ports))
+			return false;
+		packet->protocol = IPPROTO_TCP;
+		packet->is_icmp_error = true;
 	}
 	packet->ip_start = *(struct ip_start *)ip;
 	packet->payload_bytes = length - header_bytes;
@@ -221,8 +277,8 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 		packet->key.addresses[0][word] = packet->side ? destination[word] : source[word];
 		packet->key.addresses[1][word] = packet->side ? source[word] : destination[word];
 	}
-	packet->key.ports[0] = packet->side ? udp->dest : udp->source;
-	packet->key.ports[1] = packet->side ? udp->source : udp->dest;
+	packet->key.ports[0] = packet->side ? ports[1] : ports[0];
+	packet->key.ports[1] = packet->side ? ports[0] : ports[1];
 	return true;
 }
 
@@ -231,16 +287,14 @@ INLINE bool find_endpoint(const struct flow_key *flow, int side, struct endpoint
 	struct endpoint_key key = {
 		.prefix_length = 8 * (sizeof(key) - sizeof(key.prefix_length)),
 		.ip_version = flow->ip_version,
-		.port = flow->ports[side],
 	};
 	struct endpoint *found;
 
 	__builtin_memcpy(key.address, flow->addresses[side], sizeof(key.address));
 	found = bpf_map_lookup_elem(&endpoints, &key);
-	if (!found)
-		return false;
-	*result = *found;
-	return result->network != 0;
+	if (found)
+		*result = *found;
+	return found;
 }
 
 /* Looks up both endpoints of a packet, and applies the isolation between their networks. */
@@ -298,31 +352,79 @@ INLINE bool find_flow(struct packet *packet, __u32 generation, struct flow **fou
 	return true;
 }
 
-INLINE bool track_syn(struct packet *packet, struct flow *flow, __u32 generation)
+INLINE __u16 create_flow_tag(void)
+{
+	return TAG_FLOW | (bpf_get_prandom_u32() & TAG_VALUE);
+}
+
+INLINE struct flow_key to_evidence_key(const struct packet *packet, __u8 client_side)
+{
+	struct flow_key key = packet->key;
+
+	key.ports[0] = client_side ? key.ports[0] : 0;
+	key.ports[1] = client_side ? 0 : key.ports[1];
+	return key;
+}
+
+/*
+ * A SYN-ACK that serves as evidence crosses the kernel as a reset, and is restored when it leaves.
+ * Conntrack then deletes the entry of the SYN. With that entry, it would miss the accelerated segments
+ * and reject later ones as outside the window. The reset has no ACK flag, so that the client ignores
+ * it if it is not restored (RFC 9293, section 3.10.7.3).
+ */
+INLINE void swap_syn_ack_and_reset(struct __sk_buff *skb, const struct packet *packet)
+{
+	enum { FLAGS_OFFSET = 13, CHECKSUM_OFFSET = 16 };
+	__u8 flags = packet->tcp_flags ^ (TCP_SYN | TCP_ACK | TCP_RST);
+
+	if (!bpf_skb_store_bytes(skb, packet->transport_offset + FLAGS_OFFSET, &flags, 1, 0))
+		bpf_l4_csum_replace(skb, packet->transport_offset + CHECKSUM_OFFSET,
+				    bpf_htons(packet->tcp_flags), bpf_htons(flags), 2);
+}
+
+INLINE bool track_syn(struct __sk_buff *skb, struct packet *packet, struct flow *flow,
+		      __u32 generation)
 {
 	struct flow created = { .syn_sequence = packet->sequence, .client_side = packet->side };
+	__u16 client_port = bpf_ntohs(packet->side ? packet->key.ports[1] : packet->key.ports[0]);
+	struct flow_key key = to_evidence_key(packet, packet->side);
+	__u64 *expiry;
 
 	/* If the first SYN was not answered, the kernel path gets the connection and reports any error. */
 	if (flow && flow->syn_sequence == packet->sequence) {
 		flow->state = LEFT_TO_KERNEL;
 		return false;
 	}
+	if (packet->payload_bytes || client_port < FIRST_CLIENT_PORT)
+		return false;
+	expiry = bpf_map_lookup_elem(&tcp_evidence, &key);
+	if (!expiry || bpf_jiffies64() >= *expiry) {
+		/* The program on the VXLAN device sees this packet next. */
+		if (packet->is_encapsulated)
+			return false;
+		created.state = SYN_IN_KERNEL;
+		skb->tc_index = created.tag = create_flow_tag();
+	}
 	store_endpoints(&created, packet, generation);
-	return !packet->payload_bytes &&
-	       !bpf_map_update_elem(&tcp_flows, &packet->key, &created, BPF_ANY);
+	return !bpf_map_update_elem(&tcp_flows, &packet->key, &created, BPF_ANY) &&
+	       created.state == SYN_SENT;
 }
 
 /* Follows a TCP connection from its SYN to its last ACK. Returns true to accelerate the segment. */
-INLINE bool track_tcp(struct packet *packet, struct flow *flow, __u32 generation)
+INLINE bool track_tcp(struct __sk_buff *skb, struct packet *packet, struct flow *flow,
+		      __u32 generation)
 {
 	__u32 acknowledged = bpf_ntohl(packet->acknowledgement);
 	bool is_reset = packet->tcp_flags & TCP_RST;
 	struct side *sender, *receiver;
 
 	if (is_syn(packet))
-		return track_syn(packet, flow, generation);
+		return track_syn(skb, packet, flow, generation);
 	if (!flow || flow->state == LEFT_TO_KERNEL)
 		return false;
+	/* Conntrack does not know the connection, so a firewall would drop the error as invalid. */
+	if (packet->is_icmp_error)
+		return flow->state == SYN_SENT || flow->state == OPEN;
 	/*
 	 * A SYN-ACK or a refusal (RFC 9293, section 3.10.7.1) must answer the SYN that created the entry.
 	 * Otherwise the entry is stale, or NAT has given another connection the same addresses and ports.
@@ -331,7 +433,16 @@ INLINE bool track_tcp(struct packet *packet, struct flow *flow, __u32 generation
 		bool is_answer = packet->side != flow->client_side &&
 				 acknowledged == bpf_ntohl(flow->syn_sequence) + 1;
 
-		flow->state = is_answer ? OPEN : LEFT_TO_KERNEL;
+		if (is_answer && flow->state == SYN_CONFIRMED &&
+		    (packet->tcp_flags & (TCP_ACK | TCP_RST)) == TCP_ACK) {
+			if (!packet->is_encapsulated) {
+				flow->state = SYN_ACK_IN_KERNEL;
+				skb->tc_index = flow->tag;
+				swap_syn_ack_and_reset(skb, packet);
+			}
+			return false;
+		}
+		flow->state = is_answer && flow->state <= OPEN ? OPEN : LEFT_TO_KERNEL;
 	}
 	if (flow->state != OPEN) {
 		flow->state = LEFT_TO_KERNEL;
@@ -350,13 +461,13 @@ INLINE bool track_tcp(struct packet *packet, struct flow *flow, __u32 generation
 	return true;
 }
 
-/* Returns true to accelerate the packet. A UDP packet that is left to the kernel gets its flow's tag. */
+/* Returns true to accelerate the packet. A packet that serves as evidence gets its flow's tag. */
 INLINE bool track(struct __sk_buff *skb, struct packet *packet, struct flow *flow, __u32 generation)
 {
 	if (packet->protocol == IPPROTO_TCP)
-		return track_tcp(packet, flow, generation);
+		return track_tcp(skb, packet, flow, generation);
 	if (!flow) {
-		struct flow created = { .tag = TAG_UDP_FLOW | (bpf_get_prandom_u32() & TAG_VALUE) };
+		struct flow created = { .tag = create_flow_tag() };
 
 		store_endpoints(&created, packet, generation);
 		bpf_map_update_elem(&udp_flows, &packet->key, &created, BPF_NOEXIST);
@@ -377,9 +488,28 @@ INLINE void confirm_udp_flow(struct __sk_buff *skb, struct packet *packet)
 	if (!flow)
 		return;
 	if (skb->tc_index == flow->tag)
-		flow->sides[packet->side & 1].expiry = bpf_jiffies64() + UDP_LIFETIME_JIFFIES;
+		flow->sides[packet->side & 1].expiry = bpf_jiffies64() + EVIDENCE_LIFETIME_JIFFIES;
 	else
 		flow->sides[0].expiry = flow->sides[1].expiry = 0;
+}
+
+/* Examines a tagged TCP segment that leaves the kernel path. */
+INLINE void confirm_handshake(struct __sk_buff *skb, struct packet *packet)
+{
+	struct flow *flow = bpf_map_lookup_elem(&tcp_flows, &packet->key);
+	__u64 expiry = bpf_jiffies64() + EVIDENCE_LIFETIME_JIFFIES;
+	struct flow_key key;
+
+	if (!flow || skb->tc_index != flow->tag)
+		return;
+	if (flow->state == SYN_IN_KERNEL && is_syn(packet)) {
+		flow->state = SYN_CONFIRMED;
+	} else if (flow->state == SYN_ACK_IN_KERNEL && packet->tcp_flags & TCP_RST) {
+		flow->state = OPEN;
+		key = to_evidence_key(packet, flow->client_side);
+		bpf_map_update_elem(&tcp_evidence, &key, &expiry, BPF_ANY);
+		swap_syn_ack_and_reset(skb, packet);
+	}
 }
 
 #endif

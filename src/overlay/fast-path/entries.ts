@@ -8,7 +8,6 @@
 import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
 import { addressToHex, uint32ToHex } from '../../kernel/nftables-expr.ts'
 import type { Link } from '../../kernel/routes.ts'
-import type { AttachedContainerInterface } from '../../model/attachment.ts'
 import { type Cidr, cidrContains, cidrsOverlap, toHostPrefix } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
 import { bridgeNameOf, type Network, type NodeSubnet } from '../../model/network.ts'
@@ -139,18 +138,7 @@ export function encodeSettings(host: FastPathHost): string {
 export function buildLocalEntries(
   networks: readonly Network[],
   containers: readonly AcceleratedContainer[],
-  attachments: readonly AttachedContainerInterface[],
 ): readonly KernelOrDnsTableRow[] {
-  const served = new Set(containers.flatMap(({ addresses }) => addresses))
-  // Conntrack must know every connection to a mapped port. It could otherwise translate another
-  // connection of the same client to identical addresses and ports.
-  const mappedPorts = attachments.flatMap(({ attached, portMappings }) =>
-    attached
-      .filter(({ address }) => served.has(address))
-      .flatMap(({ address }) =>
-        portMappings.map(({ containerPort }) => encodeKey(toHostPrefix(address), containerPort)),
-      ),
-  )
   const endpoints = containers.flatMap(({ addresses, network, index, mac, mtu }) => {
     const value = `${network.id}${uint32ToHex(index)}00000000${mac.replaceAll(':', '')}${uint16ToHex(mtu)}`
     return addresses.map((address) => toEndpointRow(encodeKey(toHostPrefix(address)), value))
@@ -160,8 +148,7 @@ export function buildLocalEntries(
       .filter((other) => other.id !== local.id && mayCommunicate(local, other))
       .map((other) => ({ table: 'allowed', key: local.id + other.id, value: '01' })),
   )
-  const excluded = [...new Set(mappedPorts)].map((key) => toEndpointRow(key, '00'.repeat(24)))
-  return [...excluded, ...endpoints, ...pairs]
+  return [...endpoints, ...pairs]
 }
 
 /** Returns the entries for the subnets of a peer. */
@@ -182,7 +169,7 @@ export function buildPeerEntries(
 
 /** True if an entry that was read from the kernel has the form of {@link buildPeerEntries}. */
 export function isPeerEntry({ table, value }: KernelOrDnsTableRow): boolean {
-  return table === 'endpoints' && /^(?!0{16}).{16}0{8}/.test(value)
+  return table === 'endpoints' && /^.{16}0{8}/.test(value)
 }
 
 function mayCommunicate(left: Network, right: Network): boolean {
@@ -194,11 +181,10 @@ function toEndpointRow(key: string, value: string): KernelOrDnsTableRow {
   return { table: 'endpoints', key, value }
 }
 
-/** Encodes `struct endpoint_key`. Its prefix covers the IP version, and with a port the whole key. */
-function encodeKey({ base, prefixLength }: Cidr, port?: number): string {
-  const length = uint32ToHex(port === undefined ? 16 + prefixLength : 16 + 128 + 16)
-  const portHex = (port ?? 0).toString(16).padStart(4, '0')
-  return length + uint16ToHex(familyOf(base)) + addressToHex(base).padEnd(32, '0') + portHex
+/** Encodes `struct endpoint_key`, whose prefix also covers the IP version. */
+function encodeKey({ base, prefixLength }: Cidr): string {
+  const address = addressToHex(base).padEnd(36, '0')
+  return uint32ToHex(16 + prefixLength) + uint16ToHex(familyOf(base)) + address
 }
 
 function encodeNodeIp(address: Ip | undefined): string {

@@ -48,8 +48,8 @@ export interface FastPath {
   problems(): readonly NavstarError[]
 }
 
-/** The kernel does not report changes to BPF maps and links, so only the audit finds them. */
-const AUDIT = { minIntervalMs: 10_000, maxIntervalMs: 60_000, maxShare: 0.0005 } as const
+/** The periodic audit only has to find deleted pins, because the target watches the maps and links. */
+const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 300_000
 
 /** Returns the reason why this host does not use the fast path, or undefined if it does. */
@@ -97,6 +97,7 @@ export async function startFastPath(
       if (operations.some(({ kind }) => kind === 'attach')) loop.wake()
     },
   })
+  target.onDrift = () => loop.auditSoon()
   followInputs(ctx, inputs, { target, loop })
   kernel.watchQdiscsAndLinks(() => loop.refresh())
   loop.start(scope)
@@ -116,7 +117,7 @@ export async function startFastPath(
 
 function followInputs(
   ctx: DaemonContextWithoutPersistence,
-  { networks, ownSubnets, attachments, bindings, peers, host, nodeIp }: FastPathInputs,
+  { networks, ownSubnets, bindings, peers, host, nodeIp }: FastPathInputs,
   { target, loop }: { target: FastPathReconciler; loop: Reconciler<FastPathOperation> },
 ): void {
   const { scope } = ctx
@@ -126,8 +127,7 @@ function followInputs(
   }
   scope.defer(networks.onChange(compareAll))
   onNodeIpChange(ctx, nodeIp, compareAll)
-  for (const table of [ownSubnets, attachments, bindings])
-    scope.defer(table.onChange(() => loop.refresh()))
+  for (const table of [ownSubnets, bindings]) scope.defer(table.onChange(() => loop.refresh()))
   const onRangeUse = host?.rangesInUse.onChange(({ keys }) => {
     const ranges = [...networks.snapshot.rows.values()].flatMap((network) => network.ranges)
     const cidrs = ranges.map(({ cidr }) => cidr)

@@ -13,12 +13,12 @@ import { KernelOrDnsTableCache, type KernelOrDnsTableRow } from '../../base/entr
 import { NavstarError } from '../../base/errors.ts'
 import type { ReconcileTarget } from '../../base/reconciler.ts'
 import type { Table } from '../../base/table.ts'
-import { areBpfLinksAttached, type BpfMap, loadBpfObject } from '../../kernel/bpf.ts'
+import { areBpfLinksAttached, loadBpfObject, watchBpfDrift } from '../../kernel/bpf.ts'
 import type { NetworkNamespaceHandle } from '../../kernel/namespace.ts'
 import { uint32ToHex } from '../../kernel/nftables-expr.ts'
-import type { AttachedContainerInterface, ContainerInterfaceKey } from '../../model/attachment.ts'
 import { findUsedParts } from '../../model/cidr.ts'
 import { familyOf, type Ip, isIpv4 } from '../../model/ip.ts'
+import { allowsFastPath } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
 import type { OverlayNetworkAndPeerTables } from '../context.ts'
 import type { OverlayPeer } from '../peers/peer.ts'
@@ -40,7 +40,6 @@ import {
 
 /** The tables from which the fast path's maps are computed. */
 export interface FastPathInputs extends Omit<OverlayNetworkAndPeerTables, 'vteps'> {
-  readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
   /** The addresses that port security has bound to each bridge port, by the port's name. */
   readonly bindings: Table<string, PortBinding>
 }
@@ -60,8 +59,11 @@ const ENTRY_BYTES = { endpoints: [24, 24], allowed: [16, 1] } as const
 const ENTRY_MAPS = ['endpoints', 'allowed'] as const
 const WRITTEN_MAPS = [...ENTRY_MAPS, 'settings'] as const
 
+type BpfObject = Awaited<ReturnType<typeof loadBpfObject>>
+type BpfMap = ReturnType<BpfObject['map']>
+
 interface LoadedPrograms {
-  readonly object: Awaited<ReturnType<typeof loadBpfObject>>
+  readonly object: BpfObject
   readonly maps: Readonly<Record<(typeof WRITTEN_MAPS)[number] | 'counters', BpfMap>>
   /** The pins of the links that run the programs of this load. */
   readonly currentPins: Set<string>
@@ -71,11 +73,15 @@ interface LoadedPrograms {
 const ATTACHES_PER_ROUND = 8
 /** The number of peers whose routes determine the uplinks. Other links use the VXLAN device. */
 export const SAMPLED_PEERS = 16
+/** The kernel does not report changes to BPF maps and links, so the addon's thread polls them. */
+const DRIFT_INTERVAL_MS = 1_000
 const PORT_RANGE_SYSCTL = 'ipv4/ip_local_port_range'
 
 export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
   /** The number of containers that the fast path serves. */
   containerCount = 0
+  /** Called when another program has changed the maps or links. The next audit then fails. */
+  onDrift: (() => void) | undefined
   readonly #kernel: NetworkNamespaceHandle
   readonly #inputs: FastPathInputs
   readonly #directory: string
@@ -86,6 +92,8 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
   /** Undefined if the entries of all peers must be computed again. */
   #scope: AcceleratedNetworks | undefined
   #linkPins = new Set<string>()
+  #driftWatch: { close(): void } | undefined
+  #hasDrifted = false
   #isDumpDue = true
   #isLocalDirty = true
   #plannedCount = 0
@@ -109,8 +117,7 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
 
   observe(): Promise<void> {
     return this.#removeOnFailure(async () => {
-      const isPinned = WRITTEN_MAPS.every((map) => existsSync(join(this.#directory, map)))
-      if (!isPinned) this.close()
+      if (!this.#areMapsPinned()) this.close()
       if (this.#inputs.bindings.snapshot.rows.size === 0 && !existsSync(this.#directory)) return
       const { maps } = this.#loaded ?? (await this.#load())
       this.#host = await this.#readHost()
@@ -122,11 +129,9 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
   }
 
   plan(): readonly FastPathOperation[] {
-    const { networks, ownSubnets, attachments, bindings } = this.#inputs
+    const { networks, ownSubnets, bindings } = this.#inputs
     const [loaded, host] = [this.#loaded, this.#host]
-    const isComplete = [networks, ownSubnets, attachments, bindings].every(
-      ({ snapshot }) => snapshot.isComplete,
-    )
+    const isComplete = [networks, ownSubnets, bindings].every(({ snapshot }) => snapshot.isComplete)
     if (loaded === undefined || host === undefined || !isComplete) return []
     const peers = this.#planPeers()
     if (!this.#isLocalDirty && peers.length === 0) return []
@@ -151,6 +156,8 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
   async apply(operations: readonly FastPathOperation[]): Promise<readonly NavstarError[]> {
     const loaded = this.#loaded
     if (loaded === undefined) return []
+    if (operations.some(({ kind }) => kind === 'attach' || kind === 'detach'))
+      this.#stopDriftWatch()
     await this.#removeOnFailure(async () => {
       // Deletions come first, because a subnet may move from one peer to another.
       for (const kind of ['delete', 'put'] as const) {
@@ -161,22 +168,19 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
         }
       }
       for (const operation of operations) await this.#applyOne(operation, loaded)
+      this.#startDriftWatch(loaded)
     })
     return []
   }
 
   async audit(): Promise<boolean> {
     if (this.#loaded === undefined) return true
-    const { maps, currentPins } = this.#loaded
+    const { currentPins } = this.#loaded
     const pins = [...currentPins].map((pin) => join(this.#directory, pin))
-    if (!(await areBpfLinksAttached(pins))) {
-      currentPins.clear()
-      return false
-    }
-    for (const name of WRITTEN_MAPS) {
-      const isIntact = existsSync(join(this.#directory, name)) && (await maps[name].audit())
-      if (!isIntact) this.#isDumpDue = true
-    }
+    const areAttached = await areBpfLinksAttached(pins)
+    if (!areAttached) currentPins.clear()
+    if (this.#hasDrifted || !areAttached || !this.#areMapsPinned()) this.#isDumpDue = true
+    this.#hasDrifted = false
     return !this.#isDumpDue
   }
 
@@ -192,10 +196,33 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
 
   /** Closes the descriptors. The pinned programs keep forwarding. */
   close(): void {
+    this.#stopDriftWatch()
     for (const map of Object.values(this.#loaded?.maps ?? {})) map.close()
     this.#loaded?.object.close()
     this.#loaded = undefined
     this.containerCount = 0
+  }
+
+  #areMapsPinned(): boolean {
+    return WRITTEN_MAPS.every((map) => existsSync(join(this.#directory, map)))
+  }
+
+  #startDriftWatch({ maps, currentPins }: LoadedPrograms): void {
+    if (this.#driftWatch !== undefined) return
+    const linkPins = [...currentPins].map((pin) => join(this.#directory, pin))
+    const watched = { maps: WRITTEN_MAPS.map((name) => maps[name]), linkPins }
+    const watch = watchBpfDrift(watched, DRIFT_INTERVAL_MS, () => {
+      if (watch !== this.#driftWatch) return
+      this.#stopDriftWatch()
+      this.#hasDrifted = true
+      this.onDrift?.()
+    })
+    this.#driftWatch = watch
+  }
+
+  #stopDriftWatch(): void {
+    this.#driftWatch?.close()
+    this.#driftWatch = undefined
   }
 
   async #removeOnFailure(work: () => Promise<void>): Promise<void> {
@@ -224,6 +251,7 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
 
   async #dump(maps: LoadedPrograms['maps']): Promise<void> {
     this.#isDumpDue = false
+    this.#stopDriftWatch()
     const rows = (await Promise.all(ENTRY_MAPS.map((name) => readRows(maps[name], name)))).flat()
     this.#entries = createEntryCache()
     this.#entries.loadObserved(
@@ -272,10 +300,7 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
   }
 
   #findScope(): AcceleratedNetworks {
-    const all = [...this.#inputs.networks.snapshot.rows.values()]
-    const networks = all.filter(
-      ({ isEncrypted, avoidsFastPath }) => !isEncrypted && !avoidsFastPath,
-    )
+    const networks = [...this.#inputs.networks.snapshot.rows.values()].filter(allowsFastPath)
     const inUse = [...(this.#inputs.host?.rangesInUse.snapshot.rows.values() ?? [])]
     const used = networks.flatMap(({ ranges }) =>
       ranges.flatMap(({ cidr }) => findUsedParts(cidr, inUse)),
@@ -284,7 +309,7 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
   }
 
   #desiredLocalState(host: FastPathHost) {
-    const { ownSubnets, attachments, bindings } = this.#inputs
+    const { ownSubnets, bindings } = this.#inputs
     const scope = this.#scope ?? this.#findScope()
     const containers = selectContainers(scope, host, {
       bindings: [...bindings.snapshot.rows.values()],
@@ -296,7 +321,7 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
     )
     this.#plannedCount = ready.length
     return {
-      rows: buildLocalEntries(scope.networks, ready, [...attachments.snapshot.rows.values()]),
+      rows: buildLocalEntries(scope.networks, ready),
       hooks: [...listTunnelHooks(host), ...containers.flatMap(listContainerHooks)],
       settings: encodeSettings(host),
     }

@@ -35,6 +35,8 @@ export interface OverlayFirewallInputTables extends Omit<OverlayNetworkAndPeerTa
    * navstar's DNS server.
    */
   readonly reserved: readonly Cidr[]
+  /** True if this node uses the eBPF fast path. */
+  readonly hasFastPath?: boolean
 }
 
 /** A snapshot of the overlay state and host addresses that determine the nftables rules. */
@@ -62,6 +64,7 @@ export interface NetworkPolicySnapshot {
   /** The addresses that the host needs for other purposes. */
   readonly rangesInUse?: readonly RangeInUse[]
   readonly reserved: readonly Cidr[]
+  readonly hasFastPath?: boolean
   readonly attachments: readonly AttachedContainerInterface[]
   readonly ports: readonly PortMappingWithHostAddress[]
   /** One error for each port mapping that conflicts with a mapping of another container. */
@@ -77,7 +80,7 @@ export function takeNetworkPolicySnapshot(
   inputs: OverlayFirewallInputTables,
   host: HostLinks,
 ): NetworkPolicySnapshot | undefined {
-  const { vtepRanges, reserved } = inputs
+  const { vtepRanges, reserved, hasFastPath = false } = inputs
   const networks = inputs.networks.snapshot
   const ownSubnets = inputs.ownSubnets.snapshot
   const attachments = inputs.attachments.snapshot
@@ -107,6 +110,7 @@ export function takeNetworkPolicySnapshot(
     isTunnelUntracked: needsTracking === undefined ? undefined : !needsTracking,
     rangesInUse,
     reserved,
+    hasFastPath,
     attachments: [...attachments.rows.values()],
     ports: maps,
     problems,

@@ -15,6 +15,7 @@
  * - `masquerade` applies source NAT to traffic that leaves the overlay, except to nodes reached
  *   through the tunnel, and to port-mapped connections whose replies would bypass this host. It also
  *   applies to containers of other bridges that send into the tunnel.
+ * - `translated-ports` serves the fast path; see `fast-path/translated-ports.ts`.
  * - `invalid` and `resets` handle packets that conntrack marks invalid, such as segments outside the
  *   TCP window. NAT skips them, so they would leak a container's address or provoke a reset.
  * - `tunnel-*`, `from-*` and `to-*` authenticate VXLAN packets; see `tunnel-rules.ts`.
@@ -64,8 +65,9 @@ import type {
 } from '../../kernel/nftables-table.ts'
 import { type Cidr, findUsedParts, lastAddressOf, subtractCidrs } from '../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily, type Ipv4 } from '../../model/ip.ts'
-import { bridgeNameOf, type Network } from '../../model/network.ts'
+import { allowsFastPath, bridgeNameOf, type Network } from '../../model/network.ts'
 import { protocolToNumber } from '../../model/port.ts'
+import { TRANSLATED_PORTS_CHAIN } from '../fast-path/translated-ports.ts'
 import { PLAINTEXT_VXLAN_DEVICE, selectVxlanDevice } from '../vxlan/devices.ts'
 import type { NetworkPolicySnapshot, PortMappingWithHostAddress } from './model.ts'
 import { buildTunnelChains, buildTunnelHookRules, TUNNEL_NFT_SETS } from './tunnel-rules.ts'
@@ -142,6 +144,7 @@ export function buildOverlayNftTable(): NftTableDeclaration {
         hook: nat('postrouting', PRIORITY.masquerade),
         rules: [...masqueradeRules(4), ...masqueradeRules(6)],
       },
+      TRANSLATED_PORTS_CHAIN,
       ...buildTunnelChains(),
     ],
   }
@@ -172,6 +175,7 @@ function defineSets(family: IpFamily): Record<string, NftSetSpec> {
   return {
     [`networks${family}`]: intervals,
     [`isolated${family}`]: intervals,
+    [`accelerated${family}`]: intervals,
     [`allowed${family}`]: pairs,
     [`sources${family}`]: {
       keyLength: INTERFACE_NAME_BYTES + length,
@@ -450,6 +454,7 @@ function buildElements(
   const networks = disjointSpans(facts.networks, family)
   const isolated = networks.filter(({ network }) => network.isIsolated)
   const encrypted = networks.filter(({ network }) => network.isEncrypted)
+  const accelerated = networks.filter(({ network }) => facts.hasFastPath && allowsFastPath(network))
   const toOwnedElements = (selected: readonly NetworkSpan[]) =>
     toSetElements(
       selected.flatMap(({ cidr }) => excludeHostParts(cidr, facts, programmed)).map(spanHex),
@@ -463,6 +468,7 @@ function buildElements(
   return [
     [`networks${family}`, toOwnedElements(networks)],
     [`isolated${family}`, toOwnedElements(isolated)],
+    [`accelerated${family}`, toOwnedElements(accelerated)],
     [`allowed${family}`, toSetElements(allowedPairs(networks))],
     [`sources${family}`, toSetElements(networks.map(sourceHex))],
     [`tunnels${family}`, toSetElements(spans(facts.vtepRanges).map(spanHex))],

@@ -101,7 +101,7 @@ test('translated flows pass conntrack, even with the ports of an earlier direct 
         ['tcp', 'udp'].every((each) => text.includes(`${vip} . ${each}`)),
       )
     for (const protocol of ['tcp', 'udp'] as const) {
-      const ports = { port: 7001, clientPort: 7500 }
+      const ports = { port: 7001, clientPort: 63_500 }
       await traffic('connect', 'direct', protocol, near, server, ports)
       await traffic('exchange', 'direct', 3, 100)
       await traffic(protocol === 'tcp' ? 'forget' : 'close', 'direct')
@@ -114,13 +114,83 @@ test('translated flows pass conntrack, even with the ports of an earlier direct 
       await traffic(protocol === 'tcp' ? 'forget' : 'close', 'vip')
     }
   }
-  const mapped = { port: MAPPED_PORT.containerPort, clientPort: 7501 }
+  const mapped = { port: MAPPED_PORT.containerPort, clientPort: 63_501 }
   await traffic('connect', 'direct', 'tcp', near, far, mapped)
   await traffic('connect', 'mapped', 'tcp', near, far, {
     ...mapped,
     via: [h2.ip, MAPPED_PORT.hostPort],
   })
   for (const name of ['direct', 'mapped']) await traffic('exchange', name, 3, 100)
+})
+
+test('a translated connection never takes the ports of an open, accelerated one', async (ctx) => {
+  const { h1, containers, traffic } = await open(ctx)
+  const { near, nearNarrow, far } = containers
+  for (const [server, vip] of [
+    [nearNarrow, '10.9.9.1'],
+    [far, '10.9.9.2'],
+  ] as const) {
+    const ports = { port: 7001, clientPort: 63_502 }
+    await flushConntrack(h1)
+    await traffic('connect', 'direct', 'tcp', near, server, ports)
+    await traffic('connect', 'vip', 'tcp', near, server, { ...ports, via: [vip, 80] })
+    await traffic('exchange', 'vip', 3, 100)
+    await traffic('forget', 'vip')
+    expect(await countForwarded(h1, 7001, () => traffic('exchange', 'direct', 3, 100))).toBe(0)
+    await traffic('forget', 'direct')
+  }
+})
+
+test('an ICMP error about an accelerated connection passes a firewall that drops invalid packets', async (ctx) => {
+  const { h1, h2, containers, traffic } = await open(ctx)
+  const { neighbour, nearNarrow, far } = containers
+  const chain = 'chain forward { type filter hook forward priority 0; ct state invalid drop; }'
+  for (const host of [h1, h2]) await host.run(['nft', `table inet strict { ${chain}; }`])
+  for (const server of [nearNarrow, far]) {
+    for (const version of [4, 6]) {
+      await traffic('connect', 'flow', 'tcp', neighbour, server, { version })
+      await traffic('report_small_mtu', 'flow', server, 1288)
+      await expect.poll(() => traffic('read_path_mtu', 'flow'), POLL).toBe(1288)
+      await traffic('close', 'flow')
+    }
+  }
+  for (const host of [h1, h2]) await host.run(['nft', 'delete table inet strict'])
+})
+
+test('the routes, IPsec policies and NAT rules of the host apply to new connections', async (ctx) => {
+  const { h1, h2, containers, traffic } = await open(ctx)
+  const { near, far } = containers
+  const [client, server] = [near.addresses[4], far.addresses[4]]
+  const obstacles = [
+    [h1, `ip route VERB blackhole ${server}`, ''],
+    [h2, `ip route VERB blackhole ${client}`, ''],
+    [h1, `ip xfrm policy VERB src ${client} dst ${server} dir out`, 'action block'],
+  ] as const
+  for (const [host, command, action] of obstacles) {
+    await host.run(['sh', '-c', `${command.replace('VERB', 'add')} ${action}`])
+    const attempt = traffic('connect', 'flow', 'tcp', near, far, { port: 7005, timeout: 0.5 })
+    const outcome = await attempt.catch(String)
+    await host.run(command.replace('VERB', 'delete').split(' '))
+    expect(String(outcome), command).toContain('Error')
+  }
+  const rule = `tcp dport 7006 dnat to ${server}:7005`
+  const chain = `chain prerouting { type nat hook prerouting priority -100; ${rule}; }`
+  await h2.run(['nft', `table ip operator { ${chain}; }`])
+  await traffic('connect', 'flow', 'tcp', near, far, { port: 7005, via: [server, 7006] })
+  await traffic('exchange', 'flow', 3, 100)
+  await h2.run(['nft', 'delete table ip operator'])
+})
+
+test('a deleted map entry is restored without waiting for the periodic audit', async (ctx) => {
+  const { h1 } = await open(ctx)
+  const pin = join(h1.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, 'allowed')
+  const count = await countEntries(pin)
+  // The periodic audit runs once a minute, so it cannot make both repairs.
+  for (let round = 0; round < 2; round++) {
+    const map = await openPinnedMap(pin)
+    await map.delete((await map.dump()).keys).finally(() => map.close())
+    await expect.poll(() => countEntries(pin), { ...POLL, timeout: 8_000 }).toBe(count)
+  }
 })
 
 test('a shaped container and a network that opts out return to the kernel path', async (ctx) => {

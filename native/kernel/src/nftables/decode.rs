@@ -186,8 +186,8 @@ fn nat(body: &NftObjectAttributes<'_>) -> Option<Expression> {
         None => None,
         Some(number) => Some(Register::from_wire(number)?),
     };
-    let is_range = body.u32(4).is_some_and(|last| Some(last) != body.u32(3))
-        || body.u32(6).is_some_and(|last| Some(last) != body.u32(5));
+    let last_port_register = register(body, 6).filter(|_| body.u32(6) != body.u32(5));
+    let is_range = body.u32(4).is_some_and(|last| Some(last) != body.u32(3));
     let has_options = body
         .u32(7)
         .is_some_and(|flags| flags & !NAT_IMPLIED_FLAGS != 0);
@@ -199,6 +199,7 @@ fn nat(body: &NftObjectAttributes<'_>) -> Option<Expression> {
         family: NatFamily::from_code(body.u32(2)?)?,
         address_register: address,
         port_register,
+        last_port_register,
     })
 }
 

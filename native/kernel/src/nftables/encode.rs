@@ -201,12 +201,16 @@ fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
             family,
             address_register,
             port_register,
+            last_port_register,
         } => put_named(writer, "nat", |writer| {
             writer.put_u32_be(1, r#type.code());
             writer.put_u32_be(2, family.code());
             put_register(writer, 3, *address_register);
             if let Some(port) = port_register {
                 put_register(writer, 5, *port);
+            }
+            if let Some(port) = last_port_register {
+                put_register(writer, 6, *port);
             }
         }),
         Expression::Masquerade {} => put_named(writer, "masq", |_| {}),

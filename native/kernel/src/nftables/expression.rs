@@ -148,6 +148,9 @@ pub enum Expression {
         /// The register that holds the translated port, in network byte order.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         port_register: Option<Register>,
+        /// The register that holds the end of a port range that starts at `port_register`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        last_port_register: Option<Register>,
     },
     /// Translates the connection's source to the address of the outgoing interface.
     Masquerade {},

@@ -39,7 +39,7 @@ interface Container {
 
 /** Keeps a container's own stack from answering the generated packets. */
 const IGNORE_GENERATED = `table inet test { chain input { type filter hook prerouting priority -500;
-  meta l4proto { tcp, udp } th dport 10000-29999 drop; }; }`
+  meta l4proto { tcp, udp } th dport 61000-61999 drop; }; }`
 
 /** A host must send every ICMP error, so that two runs are comparable. */
 const UNLIMITED_ICMP = ['net.ipv4.icmp_ratemask=0', 'net.ipv6.icmp.ratelimit=0']

@@ -11,7 +11,8 @@ TIMEOUT_SECONDS = 20
 TCP, UDP = 6, 17
 FIN, SYN, RST, ACK = 1, 2, 4, 16
 # The containers' own stacks must drop the ports from this one on, or they would answer.
-FIRST_RAW_PORT = 10000
+FIRST_RAW_PORT = 61000
+RAW_SERVER_PORT = 61999
 
 
 def open_socket(namespace, *kind):
@@ -110,7 +111,7 @@ def summarize(frame):
         if inner is None or inner.startswith('ICMP'): return None
         return f'VXLAN {(frame[:18] + frame[20:24] + frame[26:40] + body[8:16]).hex()} {inner}'
     is_fragment = is_ipv4 and frame[21] != 0
-    if protocol in (TCP, UDP) and not is_fragment and not FIRST_RAW_PORT <= int.from_bytes(body[:2], 'big') < 30000: return None
+    if protocol in (TCP, UDP) and not is_fragment and not FIRST_RAW_PORT <= int.from_bytes(body[:2], 'big') <= RAW_SERVER_PORT: return None
     if protocol == TCP and not is_fragment and body[13] & RST: return 'reset'
     return frame.hex() if protocol in (TCP, UDP, 44, 60) else None
 
@@ -154,7 +155,7 @@ def run_generated_packets(seed, containers, pairs, underlay):
                     return build_frame({
                         'source': here['addresses'][version], 'destination': there['addresses'][version],
                         'from_mac': here['mac'], 'to_mac': there['mac'] if is_bridged else here['gateway'],
-                        'protocol': protocol, 'ports': (port, 29999) if sender == client else (29999, port), 'flags': flags,
+                        'protocol': protocol, 'ports': (port, RAW_SERVER_PORT) if sender == client else (RAW_SERVER_PORT, port), 'flags': flags,
                         'seq': sequences[sender] + (not flags & SYN), 'ack': sequences[receiver] + 1, 'payload': b'',
                         'ttl': 64, 'tos': 0, 'fragment': 0x4000, 'has_options': False, 'tag': b'', 'padding': b'', **changes})
 
@@ -179,7 +180,7 @@ connections = {}
 
 
 def connect(name, protocol, client, server, options):
-    """Opens a connection. Options: `version`, `port`, `clientPort`, and `via`, an address and port to dial instead."""
+    """Opens a connection. Options: `version`, `port`, `clientPort`, `timeout` in seconds, and `via`, an address and port to dial instead."""
     version = str(options.get('version', 4))
     kind = (socket.AF_INET if version == '4' else socket.AF_INET6, socket.SOCK_STREAM if protocol == 'tcp' else socket.SOCK_DGRAM)
     near, far = open_socket(client['namespace'], *kind), open_socket(server['namespace'], *kind)
@@ -187,7 +188,11 @@ def connect(name, protocol, client, server, options):
     far.bind((server['addresses'][version], options.get('port', 0)))
     near.bind(('', options.get('clientPort', 0)))
     if protocol == 'tcp': far.listen()
-    near.connect(tuple(options.get('via', far.getsockname())))
+    near.settimeout(options.get('timeout', TIMEOUT_SECONDS))
+    try: near.connect(tuple(options.get('via', far.getsockname())))
+    except OSError:
+        for each in near, far: each.close()
+        raise
     if protocol == 'tcp':
         with far: connections[name] = near, far.accept()[0]
     else:
@@ -207,6 +212,31 @@ def exchange(name, count, size):
             while len(received) < size and (chunk := receiver.recv(1 << 20)): received += chunk
             assert received == message
             writer.join()
+
+
+def read_path_mtu(name):
+    """Returns the path MTU that the client of a connection has learned."""
+    IP_MTU, IPV6_MTU = 14, 24
+    near = connections[name][0]
+    return near.getsockopt(*((socket.IPPROTO_IP, IP_MTU) if near.family == socket.AF_INET else (socket.IPPROTO_IPV6, IPV6_MTU)))
+
+
+def report_small_mtu(name, server, mtu):
+    """Sends the ICMP error of a server that routes the connection's packets onto a narrow link."""
+    TCP_REPAIR, TCP_REPAIR_QUEUE, TCP_QUEUE_SEQ, TCP_SEND_QUEUE = 19, 20, 21, 2
+    near = connections[name][0]
+    near.setsockopt(TCP, TCP_REPAIR, 1)
+    near.setsockopt(TCP, TCP_REPAIR_QUEUE, TCP_SEND_QUEUE)
+    sequence = near.getsockopt(TCP, TCP_QUEUE_SEQ, 4)[::-1]
+    near.setsockopt(TCP, TCP_REPAIR, -1)
+    (client, client_port, *_), (peer, peer_port, *_) = near.getsockname(), near.getpeername()
+    segment = struct.pack('!HH', client_port, peer_port) + sequence + bytes(12)
+    if near.family == socket.AF_INET:
+        body = struct.pack('!I', mtu) + ipv4_header(packed(client), packed(peer), TCP, 1350) + segment
+        protocol, message = 1, b'\3\4' + checksum(b'\3\4' + body) + body
+    else:
+        protocol, message = 58, struct.pack('!BxxxIIHBB', 2, mtu, 6 << 28, 1350, TCP, 64) + packed(client) + packed(peer) + segment
+    with open_socket(server['namespace'], near.family, socket.SOCK_RAW, protocol) as raw: raw.sendto(message, (client, 0))
 
 
 def send_until_error(name):
