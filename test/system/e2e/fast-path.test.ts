@@ -272,6 +272,8 @@ test('generated packets have the same fate with the fast path on two hosts, one 
   const mac = (await h2.run(['cat', '/sys/class/net/eth0/address'])).trim()
   const tunnel = { source: h1.ip, destination: h2.ip, to_mac: mac }
   const underlay = { namespace: sandbox.fabric, port: 'h2', tunnel }
+  // h2 forwards one variant to this address. A failed ARP lookup would cause ICMP errors seconds later.
+  await h2.run('ip neighbour replace 10.99.0.202 lladdr 02:00:00:00:00:7a dev eth0'.split(' '))
   const seed = Number(process.env['SEED'] ?? 1)
   const run = async () => {
     for (const host of [h1, h2]) await flushConntrack(host)
