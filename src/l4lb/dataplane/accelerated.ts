@@ -59,8 +59,8 @@ export interface AcceleratedDataplaneOptions {
 const COLLISION_RETENTION_MS = 3_600_000
 /** Kernel state that is no longer needed is removed in every eighth audit, about every 5 s. */
 const AUDITS_PER_CLEANUP = 8
-/** About every 10 minutes. */
-const AUDITS_PER_CONNECTION_SWEEP = 1024
+/** The sweep for sockets that never sent a SYN reads a large map, so few audits include it. */
+const AUDITS_PER_CONNECTION_SWEEP = 256
 /** The kernel reports changes to the table, so the table is audited less often than the maps. */
 const AUDITS_PER_TABLE_AUDIT = 16
 
@@ -200,7 +200,8 @@ export class AcceleratedDataplane implements Dataplane {
   /** Checks both parts for changes by other programs, and removes state that is no longer needed. */
   async audit(): Promise<boolean> {
     // A rare audit also does the work that frequent audits share between them.
-    const count = this.isAuditRare ? 0 : this.#audits++
+    const count = this.isAuditRare ? 0 : this.#audits
+    this.#audits++
     this.#isAudited = true
     const findings = await Promise.all([
       this.#hooks.audit(),
@@ -360,7 +361,7 @@ export class AcceleratedDataplane implements Dataplane {
     await this.#exchangeFallThroughState()
     if (count % AUDITS_PER_CLEANUP === 0)
       await this.#attempt('remove unused kernel state', () => this.#cleanUp())
-    if ((count + 1) % AUDITS_PER_CONNECTION_SWEEP === 0)
+    if (this.#audits % AUDITS_PER_CONNECTION_SWEEP === 0)
       await this.#attempt('sweep failed connections', () =>
         this.#hooks.deleteAbandonedConnections(),
       )

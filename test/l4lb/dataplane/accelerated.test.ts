@@ -118,6 +118,20 @@ describe('the socket hooks in front of nftables', () => {
     expect(watches.size).toBe(0)
   })
 
+  test('deletes the entry of a socket that never sent its SYN, also while audits are rare', async () => {
+    const host = new FakeHost()
+    host.ebpf.watchDrift = () => ({ close: () => undefined })
+    const dataplane = host.dataplane()
+    dataplane.onChange(() => undefined)
+    await converge(dataplane, BOTH)
+    await auditRepeatedly(dataplane)
+    expect(dataplane.isAuditRare).toBe(true)
+    const { connections } = host.ebpf.contents
+    connections.edit(new Uint8Array(8), new Uint8Array(56))
+    for (let count = 0; count < 512; count++) await dataplane.audit()
+    expect(connections.entries.size).toBe(0)
+  })
+
   test('keeps an inherited table until the hooks have all of its services', async () => {
     const host = Object.assign(new FakeHost(), { isForwarding: false })
     await converge(host.network.dataplane(), BOTH)
