@@ -10,6 +10,7 @@ import {
   SYSTEMD_RESOLVED_DROP_IN_NAME,
 } from './resolv-conf.ts'
 import { RESOLVED_LINK_NAME } from './resolved.ts'
+import { PROBE_LINK_PREFIX } from './verify.ts'
 
 /** A configuration file that navstar installs for another program. */
 export interface ResolverDropInFile {
@@ -40,7 +41,8 @@ const RESOLVED: ResolverDropInFile = {
 /**
  * A NetworkManager configuration file that stops it from writing /etc/resolv.conf. NetworkManager
  * still lists its name servers in a file under /run. The setting is unnecessary on hosts that have
- * the `resolvconf` program.
+ * the `resolvconf` program. The file also stops NetworkManager from configuring navstar's links,
+ * which would remove their addresses.
  *
  * **Source:** NetworkManager.conf(5), rc-manager
  */
@@ -53,7 +55,7 @@ const NETWORK_MANAGER: ResolverDropInFile = {
       '[main]',
       'rc-manager=unmanaged',
       `[device-${RESOLVED_LINK_NAME}]`,
-      `match-device=interface-name:${RESOLVED_LINK_NAME}`,
+      `match-device=interface-name:${RESOLVED_LINK_NAME},interface-name:${PROBE_LINK_PREFIX}*`,
       'managed=0',
     ),
 }

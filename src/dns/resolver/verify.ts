@@ -23,6 +23,9 @@ const PUBLIC_NAME = 'example.com'
 
 const LOOKUP_TIMEOUT_SECONDS = 3
 
+/** The start of the name of the temporary veth from which a container's lookups are tried. */
+export const PROBE_LINK_PREFIX = 'nvcheck'
+
 /** The daemon needs up to five seconds to notice new upstreams, and then to open the firewall. */
 const RETRY = { timeoutMs: 8_000, pauseMs: 250 } as const
 
@@ -151,7 +154,7 @@ async function tryLookups(
  * namespace and the names. It prints the first name that does not resolve.
  */
 const CONTAINER_SCRIPT = `
-host=$1 link=nvcheck$1; shift
+host=$1 link=${PROBE_LINK_PREFIX}$1; shift
 ip link add eth0 type veth peer name $link netns $host
 trap 'ip link delete eth0' EXIT
 nsenter --target $host --net sh -ec "

@@ -68,6 +68,9 @@ describe('a host', () => {
     await expect.poll(() => navstar('--write'), POLL_OPTIONS).toContain('a container’s position')
     expect(await ask(VPN.name, [...ON_HOST, ...IN_CONTAINER])).toEqual(Array(5).fill(VPN.answer))
     await navstar('--check')
+    const managerLog = await on('journalctl', ['--unit=NetworkManager', '--output=cat'])
+    expect(managerLog).toMatch(/\(nvcheck\d+\): new Veth device/)
+    expect(managerLog).not.toMatch(/\(nvcheck\d+\): state change/)
     expect(await navstar('--write')).not.toContain('wrote')
     const isServed = async () => {
       expect(await ask(VIP)).toEqual(['', '', ''])
@@ -100,7 +103,8 @@ describe('a host', () => {
     await on('sh', ['-e'], PREVIOUS_SETUP)
     expect(await navstar('--keep')).toContain('wrote /etc/systemd/resolved.conf.d/zz-navstar.conf')
     await expect.poll(isServed, POLL_OPTIONS).toBeUndefined()
-    expect(await ask(VPN.name)).toEqual(Array(3).fill(VPN.answer))
+    // musl also asks navstar, which returns to systemd-resolved as its upstream within seconds.
+    await expect.poll(() => ask(VPN.name), POLL_OPTIONS).toEqual(Array(3).fill(VPN.answer))
 
     await lease('10.7.0.2')
     await on('sh', ['-ec', CONNECT])
