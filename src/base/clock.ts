@@ -66,6 +66,11 @@ export function nextPeriodBoundaryMs(clock: Clock, periodMs: number): number {
   return (Math.floor(clock.nowMs() / periodMs) + 1) * periodMs
 }
 
+/** Returns the delay until {@link nextPeriodBoundaryMs}. */
+export function timeToNextPeriodMs(clock: Clock, periodMs: number): number {
+  return nextPeriodBoundaryMs(clock, periodMs) - clock.nowMs()
+}
+
 /**
  * Sleeps until the monotonic clock reaches the next multiple of `periodMs`. Throws the abort reason
  * if the signal aborts first.
@@ -75,7 +80,7 @@ export function sleepUntilNextPeriod(
   periodMs: number,
   signal: AbortSignal,
 ): Promise<void> {
-  return clock.sleep(nextPeriodBoundaryMs(clock, periodMs) - clock.nowMs(), { signal })
+  return clock.sleep(timeToNextPeriodMs(clock, periodMs), { signal })
 }
 
 /**
@@ -89,8 +94,7 @@ export async function pollUntil(
 ): Promise<void> {
   const { clock, periodMs, signal } = ticks
   await waitForCallback(signal, (wake, fail) => {
-    const schedulePoll = () =>
-      clock.after(nextPeriodBoundaryMs(clock, periodMs) - clock.nowMs(), poll)
+    const schedulePoll = () => clock.after(timeToNextPeriodMs(clock, periodMs), poll)
     const poll = (): void => {
       try {
         if (isDue()) wake()

@@ -15,7 +15,7 @@ import {
 import { link, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises'
 import { basename, dirname } from 'node:path'
 import * as v from 'valibot'
-import { type Clock, nextPeriodBoundaryMs, waitForCallback } from './clock.ts'
+import { type Clock, timeToNextPeriodMs, waitForCallback } from './clock.ts'
 import type { Closeable } from './scope.ts'
 
 /** Replaces a file atomically, so that a reader sees either the old or the new content. */
@@ -250,8 +250,7 @@ class FileEvents implements Closeable {
   async next(wait: { clock: Clock; signal: AbortSignal; endsAtPoll: boolean }): Promise<void> {
     const { clock, signal, endsAtPoll } = wait
     await waitForCallback(signal, (wake) => {
-      const schedule = () =>
-        clock.after(nextPeriodBoundaryMs(clock, POLL_INTERVAL_MS) - clock.nowMs(), poll)
+      const schedule = () => clock.after(timeToNextPeriodMs(clock, POLL_INTERVAL_MS), poll)
       const poll = (): void => {
         if (this.#hasChanged() || endsAtPoll) {
           this.#watch() // The directory may be a new one.

@@ -8,7 +8,7 @@
  * host that already has them, because traffic depends on them.
  */
 import { lookup } from 'node:dns/promises'
-import { AsyncWakeupSignal, nextPeriodBoundaryMs } from '../base/clock.ts'
+import { AsyncWakeupSignal, timeToNextPeriodMs } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../base/table.ts'
@@ -329,7 +329,7 @@ export class HostAddressWatcher {
         // The overlay replaces a foreign route to a peer's subnet, which raises no event here.
         if (before !== this.inUse.snapshot && conflicts.length > 0) readKernel()
         await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
-        const timeoutMs = nextPeriodBoundaryMs(clock, RESOLVER_INTERVAL_MS) - clock.nowMs()
+        const timeoutMs = timeToNextPeriodMs(clock, RESOLVER_INTERVAL_MS)
         await wakeup.wait({ signal, limit: { clock, timeoutMs } })
         // The kernel deletes the IPv4 routes of a link that goes down without any route event.
         if (conflicts.length > 0) this.#isKernelStale = true

@@ -5,7 +5,7 @@
  */
 import { lookup } from 'node:dns/promises'
 import type { OverlayTopology } from '../api/components.ts'
-import { AsyncWakeupSignal, nextPeriodBoundaryMs } from '../base/clock.ts'
+import { AsyncWakeupSignal, timeToNextPeriodMs } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { ForeignRecordGuard } from '../base/foreign-records.ts'
 import { replaceRowsSkippingUnchanged } from '../base/table.ts'
@@ -106,7 +106,7 @@ export function watchAddressesForbiddenForVips(
       ]
       replaceRowsSkippingUnchanged(reserved, indexUnavailableIpRangesByCidr(ranges))
       await clock.sleep(MIN_UPDATE_INTERVAL_MS, { signal })
-      const timeoutMs = nextPeriodBoundaryMs(clock, HOST_REFRESH_INTERVAL_MS) - clock.nowMs()
+      const timeoutMs = timeToNextPeriodMs(clock, HOST_REFRESH_INTERVAL_MS)
       await wakeup.wait({ signal, limit: { clock, timeoutMs } })
     }
   })

@@ -8,7 +8,7 @@
  * survive a restart.
  */
 
-import { AsyncWakeupSignal, nextPeriodBoundaryMs } from '../../base/clock.ts'
+import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -158,7 +158,7 @@ export class BackendPublisher {
     })
     const { clock } = this.#ctx
     for (;;) {
-      const timeoutMs = nextPeriodBoundaryMs(clock, COOL_DOWN_CHECK_MS) - clock.nowMs()
+      const timeoutMs = timeToNextPeriodMs(clock, COOL_DOWN_CHECK_MS)
       await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
       this.#flush()
     }

@@ -7,7 +7,7 @@
  * respond. If no connection attempt is pending and the dataplane can signal new traffic, they are
  * polled only every 10 s.
  */
-import { AsyncWakeupSignal, type Clock, nextPeriodBoundaryMs } from '../../base/clock.ts'
+import { AsyncWakeupSignal, type Clock, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
@@ -147,7 +147,7 @@ export class HealthMonitor {
     const earliestMs = clock.nowMs() + Math.max(URGENT_INTERVAL_MS, cooldownMs)
     const timeoutMs =
       this.#intervalMs === IDLE_INTERVAL_MS
-        ? nextPeriodBoundaryMs(clock, IDLE_INTERVAL_MS) - clock.nowMs()
+        ? timeToNextPeriodMs(clock, IDLE_INTERVAL_MS)
         : this.#intervalMs
     await this.#wakeup.wait({ signal, limit: { clock, timeoutMs } })
     if (clock.nowMs() < earliestMs) await clock.sleep(earliestMs - clock.nowMs(), { signal })

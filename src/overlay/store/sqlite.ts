@@ -17,7 +17,7 @@ import {
 import { constants, stat } from 'node:fs/promises'
 import { dirname } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
-import { type Clock, nextPeriodBoundaryMs } from '../../base/clock.ts'
+import { type Clock, timeToNextPeriodMs } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { KeyValueStore, VersionedValue } from './store.ts'
 import { getParentPath, StoreWatchListeners } from './store.ts'
@@ -272,9 +272,8 @@ export class SqliteStore implements KeyValueStore {
   #audit(): void {
     this.#checkForChanges()
     const periodMs = this.#open?.notifier === undefined ? POLL_MS : AUDIT_MS
-    this.#cancelAudit = this.#clock.after(
-      nextPeriodBoundaryMs(this.#clock, periodMs) - this.#clock.nowMs(),
-      () => this.#audit(),
+    this.#cancelAudit = this.#clock.after(timeToNextPeriodMs(this.#clock, periodMs), () =>
+      this.#audit(),
     )
   }
 

@@ -1,4 +1,5 @@
-import { existsSync, readFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import type { TestContext } from 'vitest'
 import type { SkippedMesosObject } from '../../../src/discovery/mesos/agent/ports.ts'
 import { tryParseTask } from '../../../src/discovery/mesos/agent/task.ts'
@@ -66,10 +67,10 @@ export function captureText(ctx: TestContext, path: string): string {
 
 /** Returns the bytes of a capture, or skips the test like {@link captureText}. */
 export function captureBytes(ctx: TestContext, path: string): Buffer {
-  const url = new URL(`../../../../shared/data/mesos/${path}`, import.meta.url)
-  if (!existsSync(url))
-    ctx.skip('reason: needs captures from other projects, which are not distributed')
-  return readFileSync(url)
+  const directory = process.env['MESOS_CAPTURES']
+  if (directory === undefined)
+    ctx.skip('reason: needs MESOS_CAPTURES, a directory of captures that are not distributed')
+  return readFileSync(join(directory, path))
 }
 
 /** Encodes records as a RecordIO stream. */

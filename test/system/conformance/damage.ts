@@ -55,6 +55,10 @@ const NFTABLES: readonly Tampering[] = [
     'flush chain inet navstar postrouting; delete chain inet navstar postrouting',
   ),
   nft('a rule is added', 'insert rule inet navstar prerouting tcp dport 80 accept'),
+  nft(
+    'a base chain is added',
+    'add chain inet navstar extra { type filter hook output priority 0; }; add rule inet navstar extra tcp dport != 1 drop',
+  ),
   { what: 'one rule is deleted', inflict: deleteFirstRule },
   nft('the table is deleted', 'delete table inet navstar'),
   nft('the table is made anew and empty', 'delete table inet navstar; add table inet navstar'),

@@ -83,8 +83,8 @@ const SLOT_CHAIN = /^slots([46])-(.+)$/
 /**
  * Compares the nftables table in the kernel with the expected chains, rules and sets.
  *
- * A set of the wrong type cannot be repaired in place, so the whole table is recreated in that
- * case.
+ * The whole table is recreated if a set has the wrong type, which cannot be repaired in place, or if
+ * the table has an unknown base chain.
  */
 export function inspectNftTable(
   table: NftTable | undefined,
@@ -94,7 +94,11 @@ export function inspectNftTable(
     const found = table?.sets.find((set) => set.name === name)
     return found !== undefined && !isSameSetType(found, spec)
   })
-  if (table === undefined || table.isDormant || mistyped.length > 0)
+  const staticChains = buildStaticChains(ranges)
+  const hasUnknownBaseChain = table?.chains.some(
+    ({ name, hook }) => hook !== undefined && !staticChains.some((chain) => chain.name === name),
+  )
+  if (table === undefined || table.isDormant || mistyped.length > 0 || hasUnknownBaseChain)
     return planNftTableRecreation(table, ranges)
   const defects: string[] = []
   const repairs: NftOperation[] = []
@@ -106,7 +110,7 @@ export function inspectNftTable(
     defects.push(`set ${name} is missing`)
     repairs.push({ kind: 'addSet', table: NFT_TABLE_NAME, set: name, setSpec: spec })
   }
-  for (const chain of buildStaticChains(ranges)) {
+  for (const chain of staticChains) {
     const defect = chainDefect(table, chain)
     if (defect === undefined) continue
     defects.push(defect)
