@@ -54,12 +54,18 @@ const MEASURES: Readonly<Record<string, Measure>> = {
 const { values, positionals } = parseArgs({
   allowPositionals: true,
   options: {
+    help: { type: 'boolean', default: false },
     large: { type: 'boolean', default: false },
     repeats: { type: 'string', default: '5' },
     seconds: { type: 'string', default: '2' },
     nodes: { type: 'string', default: '1000,3000,10000' },
   },
 })
+if (values.help) {
+  console.log('Usage: npm run bench -- [NAME…] [--large] [--repeats N] [--seconds S] [--nodes N,…]')
+  console.log(`Names: ${Object.keys(MEASURES).join(', ')}; see docs/bench.md.`)
+  process.exit(0)
+}
 const unknown = positionals.filter((name) => MEASURES[name] === undefined)
 if (unknown.length > 0) {
   console.error(`no such measure: ${unknown}; there are ${Object.keys(MEASURES).join(', ')}`)

@@ -137,9 +137,9 @@ function buildRows(
     subject: name,
     value: formatTimes(name),
     baseline: `${baseline} ${formatTimes(baseline)}`,
-    ratio: EXCHANGES.map((each) =>
+    ratio: `${EXCHANGES.map((each) =>
       summarizeRatios(times(baseline, each), times(name, each)).median.toFixed(2),
-    ).join(' / '),
+    ).join(' / ')} (baseline ÷ value)`,
     ...(target !== undefined && { target }),
   })
   const isFast = path === 'fast path'

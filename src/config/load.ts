@@ -306,10 +306,11 @@ const TYPE_NAMES: Readonly<Record<JsonType, string>> = {
  */
 export function toCommandLineValue(
   value: unknown,
-  { type, items = STRING_OPTION_SCHEMA }: OptionValueSchema,
+  { type, enum: words, items = STRING_OPTION_SCHEMA }: OptionValueSchema,
 ): string {
   const [found, allowed] = [jsonTypeOf(value), [type].flat()]
   if (!allowed.includes(found)) {
+    if (words !== undefined) throwInvalidOptionValue(`expected one of ${words.join(', ')}`)
     const isUnquoted =
       allowed.includes('string') && ['integer', 'number', 'boolean'].includes(found)
     const hint = isUnquoted ? ': put it in quotes' : ''

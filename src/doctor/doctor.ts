@@ -280,15 +280,21 @@ async function checkFastPath(
   const reason = status
     ? status.reason
     : await findFastPathObstacle({ mode: overlay.fastPath, dataplane: l4lb.dataplane })
-  if (reason === undefined) {
-    const state = status ? `on for ${status.containers} containers` : 'possible'
-    return [createPassedCheckResult(check, `${state}; FORWARD rules do not see its packets`)]
+  if (status ? status.state === 'on' : reason === undefined) {
+    const { containers = 0, skippedContainers = 0 } = status ?? {}
+    const parts = [
+      status ? `on for ${containers} of ${containers + skippedContainers} containers` : 'possible',
+      skippedContainers > 0 && 'it skips those with a qdisc, encryption or fast-path no',
+      reason,
+      'FORWARD rules do not see its packets',
+    ]
+    return [createPassedCheckResult(check, parts.filter(Boolean).join('; '))]
   }
   const hasFailed = status ? status.state === 'failed' : overlay.fastPath === 'on'
   const hint = 'Containers stay connected through the slower kernel path. See docs/overlay.md.'
   return [
     hasFailed
-      ? createWarningCheckResult(check, reason, hint)
+      ? createWarningCheckResult(check, `failed: ${reason}`, hint)
       : createPassedCheckResult(check, `off: ${reason}`),
   ]
 }

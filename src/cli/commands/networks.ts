@@ -29,6 +29,7 @@ export const networksCommand: CliCommand = {
     'add NAME      Needs --subnet CIDR/SUBNETLENGTH: each node leases subnets of that length from the CIDR, e.g.',
     '              navstar networks add web --subnet 10.7.0.0/16/24,fd07::/64/80 --isolated yes',
     'set NAME      Changes the given settings; subnets and encryption only while no container uses the network.',
+    '              If the option networks defines the network, make the same change there.',
     'remove NAME   Refused while containers use it, unless you pass --force, which disconnects them.',
   ].join('\n'),
   operands: ['', 'list', 'show NAME', 'add NAME', 'set NAME', 'remove NAME'],
@@ -49,7 +50,7 @@ export const networksCommand: CliCommand = {
     {
       name: 'fast-path',
       placeholder: 'yes|no',
-      help: 'With no, the hosts’ FORWARD rules see all of the network’s traffic',
+      help: 'With no, the network’s traffic passes the hosts’ firewalls like any other',
     },
     { name: 'force', help: 'Remove the network even if it is in use' },
     { ...WATCH_FLAG, forms: ['', 'list', 'show NAME'] },
@@ -127,11 +128,12 @@ function parseList(text: string): readonly string[] {
 }
 
 /**
- * Parses a yes/no flag value. Other text is returned unchanged, so that the daemon rejects it with
- * an error that names the field.
+ * Parses a yes/no flag value, also in the spellings of JSON and of the options. Other text is
+ * returned unchanged, so that the daemon rejects it with an error that names the field.
  */
 function parseYesNo(text: string): boolean | string {
-  return text === 'yes' ? true : text === 'no' ? false : text
+  if (['yes', 'true', 'on'].includes(text)) return true
+  return ['no', 'false', 'off'].includes(text) ? false : text
 }
 
 function networksText({ isComplete, networks, problems }: NetworksView): string {

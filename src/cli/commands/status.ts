@@ -290,7 +290,7 @@ function overlayCells({
   const repaired = repairs
     ? `; ${repairs.count} repairs, last at ${repairs.lastAt}: ${repairs.last}`
     : ''
-  const detail = fastPath?.state === 'failed' ? ` (${fastPath.reason})` : ''
+  const detail = fastPath?.reason === undefined ? '' : ` (${fastPath.reason})`
   const path = fastPath ? `, fast path ${fastPath.state}${detail}` : ''
   return ['overlay', 'current', `${networks} networks, tunnels to ${nodes} nodes${path}${repaired}`]
 }

@@ -62,7 +62,7 @@ function findVtep(links: readonly Link[]): Link | undefined {
 }
 
 /** Returns the VXLAN device if the fast path may send packets past it. */
-function findUsableVtep({ links, shapedLinks }: FastPathHost): Link | undefined {
+export function findUsableVtep({ links, shapedLinks }: FastPathHost): Link | undefined {
   const vtep = findVtep(links)
   return vtep?.isUp && !shapedLinks.has(vtep.index) ? vtep : undefined
 }

@@ -38,7 +38,9 @@ export interface FastPathStatus {
   readonly state: 'on' | 'off' | 'failed'
   /** The number of this node's containers whose traffic is accelerated. */
   readonly containers: number
-  /** The reason why the fast path is off or has failed. */
+  /** While it is on: the number of this node's other containers, which use the kernel path. */
+  readonly skippedContainers?: number
+  /** The reason why the fast path is off, has failed, or does not serve traffic to other nodes. */
   readonly reason?: string
 }
 
@@ -51,6 +53,7 @@ export interface FastPath {
 /** The periodic audit only has to find deleted pins, because the target watches the maps and links. */
 const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
 const MAX_BACKOFF_MS = 300_000
+const LOCAL_ONLY_REASON = 'not to other nodes, because vtep1024 is down or has a qdisc'
 
 /** Returns the reason why this host does not use the fast path, or undefined if it does. */
 export async function findFastPathObstacle({
@@ -107,9 +110,11 @@ export async function startFastPath(
   return {
     status: () => {
       const { lastError } = loop.status
-      return lastError === undefined
-        ? { state: 'on', containers: target.containerCount }
-        : { state: 'failed', containers: 0, reason: lastError.message }
+      if (lastError) return { state: 'failed', containers: 0, reason: lastError.message }
+      const { containerCount: containers, isLocalOnly } = target
+      const skippedContainers = Math.max(0, inputs.bindings.snapshot.rows.size - containers)
+      const limit = isLocalOnly && { reason: LOCAL_ONLY_REASON }
+      return { state: 'on', containers, skippedContainers, ...limit }
     },
     problems: () => (options.mode === 'on' && loop.status.lastError ? [loop.status.lastError] : []),
   }

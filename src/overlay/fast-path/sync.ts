@@ -30,6 +30,7 @@ import {
   buildPeerEntries,
   encodeSettings,
   type FastPathHost,
+  findUsableVtep,
   type Hook,
   isPeerEntry,
   listContainerHooks,
@@ -104,6 +105,11 @@ export class FastPathReconciler implements ReconcileTarget<FastPathOperation> {
     this.#kernel = kernel
     this.#inputs = inputs
     this.#directory = directory
+  }
+
+  /** True if the VXLAN device is down or has a qdisc, so that only local traffic is accelerated. */
+  get isLocalOnly(): boolean {
+    return this.#host !== undefined && findUsableVtep(this.#host) === undefined
   }
 
   markDirty(peers: Iterable<NodeId>): void {

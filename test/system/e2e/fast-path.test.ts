@@ -2,10 +2,11 @@
  * Tests with whole daemons on two hosts that the overlay's fast path accelerates traffic and never
  * decides differently from the kernel path. The tests share one cluster and depend on their order.
  */
-import { existsSync } from 'node:fs'
+import { existsSync, globSync } from 'node:fs'
 import { rename } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, expect, type TestContext, test } from 'vitest'
+import { execCommand } from '../../../src/base/exec.ts'
 import { OVERLAY_PIN_SUBDIRECTORY, openPinnedMap } from '../../../src/kernel/bpf.ts'
 import { openNamespace } from '../../../src/kernel/namespace.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
@@ -45,6 +46,11 @@ async function countForwarded(
   await host.run(['nft', `add table inet test; delete table inet test; ${table}`])
   await action()
   return Number(/packets (\d+)/.exec(await host.run(['nft', 'list counter inet test seen']))?.[1])
+}
+
+/** Returns the pins of the links that attach the programs whose names start with `program`. */
+function findLinkPins({ sandbox }: ClusterHost, program = ''): readonly string[] {
+  return globSync(join(sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, `link-${program}*`))
 }
 
 function flushConntrack(host: ClusterHost): Promise<string> {
@@ -211,11 +217,23 @@ test('a shaped container and a network that opts out return to the kernel path',
     expect(await count()).toBe(0)
     await toggle(true)
     await waitForContainers(h1, 2)
+    expect(await h1.waitFor('/v1/navstar/status')).toContain('"skippedContainers":1')
     expect(await count()).toBeGreaterThanOrEqual(40)
     await traffic('close', 'open')
     await toggle(false)
     await waitForContainers(h1, 3)
   }
+})
+
+test('the status says if a qdisc on the VXLAN device keeps traffic on the kernel path', async (ctx) => {
+  const { h1, navstar } = await open(ctx)
+  await h1.run('tc qdisc add dev vtep1024 root pfifo'.split(' '))
+  const readStatus = () => navstar('status').catch(String)
+  await expect.poll(readStatus, POLL).toContain('fast path on (not to other nodes')
+  await expect.poll(() => findLinkPins(h1, 'from_vtep'), POLL).toEqual([])
+  await h1.run('tc qdisc del dev vtep1024 root'.split(' '))
+  await expect.poll(readStatus, POLL).toMatch(/fast path on(?! \()/)
+  await expect.poll(() => findLinkPins(h1, 'from_vtep'), POLL).toHaveLength(1)
 })
 
 test('isolating a network ends its accelerated connections', async (ctx) => {
@@ -285,11 +303,18 @@ test('generated packets have the same fate with the fast path on two hosts, one 
       underlay,
     )
   }
+  const readLinks = async (...selector: string[]): Promise<number[]> =>
+    [JSON.parse(await execCommand('bpftool', ['-j', 'link', 'show', ...selector]))]
+      .flat()
+      .map(({ id }) => id)
   const switchOff = async (host: ClusterHost) => {
+    const pinned = await Promise.all(findLinkPins(host).map((pin) => readLinks('pinned', pin)))
+    expect(pinned).not.toEqual([])
     await host.killDaemon()
     await cluster.startDaemon(host, { flags: ['--overlay-fast-path', 'off'] })
     expect(existsSync(join(host.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY))).toBe(false)
-    await expect.poll(() => host.run(['bpftool', 'net']), POLL).not.toContain('tcx')
+    const listRemaining = async () => (await readLinks()).filter((id) => pinned.flat().includes(id))
+    await expect.poll(listRemaining, POLL).toEqual([])
     await traffic('exchange', 'lasting', 3, 100)
   }
   const total = async () => Object.values(await countAccelerated(h2)).reduce((a, b) => a + b)
