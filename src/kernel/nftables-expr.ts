@@ -208,8 +208,8 @@ export function matchRareAddressRange(end: 'source' | 'destination', range: Cidr
   ]
 }
 
-/** Matches the transport protocol, given in hexadecimal: `06` TCP, `11` UDP or `3a` ICMPv6. */
-export function matchTransportProtocol(protocol: '06' | '11' | '3a'): NftExpression[] {
+/** Matches the transport protocol, in hexadecimal: `01` ICMP, `06` TCP, `11` UDP or `3a` ICMPv6. */
+export function matchTransportProtocol(protocol: '01' | '06' | '11' | '3a'): NftExpression[] {
   return [
     { expr: 'meta', key: 'l4proto', dreg: R0 },
     { expr: 'cmp', op: 'eq', sreg: R0, bytes: protocol },

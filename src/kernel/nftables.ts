@@ -83,7 +83,10 @@ export type NftExpression =
       readonly family: 'ip' | 'ip6'
       readonly addressRegister: NftRegister
       readonly portRegister?: NftRegister
-      /** Holds the end of a port range that starts at `portRegister`. */
+      /**
+       * Holds the end of a port range that starts at `portRegister`. A port outside the range always
+       * maps to the same port in it, unless that is taken.
+       */
       readonly lastPortRegister?: NftRegister
     }
   | { readonly expr: 'masquerade' }

@@ -85,8 +85,14 @@ struct flow_key {
 	__u32 ip_version;
 };
 
-/* The last three states belong to a handshake that passes the kernel as evidence. */
-enum tcp_state { SYN_SENT, OPEN, LEFT_TO_KERNEL, SYN_IN_KERNEL, SYN_CONFIRMED, SYN_ACK_IN_KERNEL };
+/* The states after the first two belong to a handshake that passes the kernel as evidence. */
+enum handshake_state { ACCELERATED, LEFT_TO_KERNEL, SYN_IN_KERNEL, SYN_CONFIRMED, SYN_ACK_IN_KERNEL };
+
+struct handshake {
+	__be32 syn_sequence;
+	__u16 tag;
+	__u8 state, client_side;
+};
 
 struct flow {
 	struct side {
@@ -97,10 +103,9 @@ struct flow {
 		__u32 fin_end;
 		bool has_sent_fin, is_fin_acknowledged;
 	} sides[2];
+	/* The generation in which the endpoints were looked up, or zero. */
 	__u32 generation;
-	__be32 syn_sequence;
 	__u16 tag;
-	__u8 state, client_side;
 };
 
 _Static_assert(sizeof(struct settings) == 24 && sizeof(struct endpoint_key) == 24 &&
@@ -110,9 +115,10 @@ PINNED_MAP(settings, BPF_MAP_TYPE_ARRAY, __u32, struct settings, 1, 0);
 PINNED_MAP(endpoints, BPF_MAP_TYPE_LPM_TRIE, struct endpoint_key, struct endpoint, 1048576,
 	   BPF_F_NO_PREALLOC);
 PINNED_MAP(allowed, BPF_MAP_TYPE_HASH, struct network_pair, __u8, 65536, BPF_F_NO_PREALLOC);
-/* An evicted flow continues on the kernel path. Short UDP flows cannot evict TCP connections. */
+/* An evicted flow continues on the kernel path. UDP flows and unanswered SYNs cannot evict connections. */
 PINNED_MAP(tcp_flows, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct flow, 65536, 0);
 PINNED_MAP(udp_flows, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct flow, 16384, 0);
+PINNED_MAP(handshakes, BPF_MAP_TYPE_LRU_HASH, struct flow_key, struct handshake, 16384, 0);
 /* The time until which handshakes skip the kernel. The key has zero as the client's port. */
 PINNED_MAP(tcp_evidence, BPF_MAP_TYPE_LRU_HASH, struct flow_key, __u64, 16384, 0);
 
@@ -132,7 +138,7 @@ PINNED_MAP(tcp_evidence, BPF_MAP_TYPE_LRU_HASH, struct flow_key, __u64, 16384, 0
  */
 #define EVIDENCE_LIFETIME_JIFFIES 250
 
-/* NAT gives translated TCP connections lower source ports; see `translated-ports.ts`. */
+/* NAT gives translated TCP connections lower source ports; see `conntrack-rules.ts`. */
 #define FIRST_CLIENT_PORT 32768
 
 #define TCP_FIN 0x01
@@ -157,8 +163,6 @@ struct packet {
 	struct ip_start ip_start;
 	/* The position of the TCP or UDP header in the buffer. */
 	__u8 transport_offset;
-	/* An ICMP error about a TCP segment counts as a packet of that connection. */
-	bool is_icmp_error;
 	bool is_encapsulated;
 	__u8 protocol, ttl, ecn, tcp_flags;
 	/* The sender's index in `key` and in the flow's `sides`. */
@@ -171,41 +175,7 @@ INLINE bool is_same_mac(const struct mac *left, const struct mac *right)
 		 (left->words[2] ^ right->words[2]));
 }
 
-/* Reads the ports of the TCP segment that an ICMP error quotes, if the segment's receiver sent the error. */
-INLINE bool parse_icmp_error(struct __sk_buff *skb, const struct packet *packet,
-			     const __u64 *source, const __u64 *destination, __be16 ports[2])
-{
-	struct {
-		__u8 type, rest[7];
-		union {
-			struct { struct iphdr ip; __be16 ports[2]; } v4;
-			struct { __u8 start[6], protocol, ttl; __u64 from[2], to[2]; __be16 ports[2]; } v6;
-		};
-	} error;
-
-	if (packet->key.ip_version == 4) {
-		if (packet->protocol != IPPROTO_ICMP ||
-		    bpf_skb_load_bytes(skb, packet->transport_offset, &error, 8 + sizeof(error.v4)))
-			return false;
-		ports[0] = error.v4.ports[1];
-		ports[1] = error.v4.ports[0];
-		/* Destination unreachable, time exceeded and parameter problem (RFC 792) */
-		return (error.type == 3 || error.type == 11 || error.type == 12) &&
-		       error.v4.ip.ihl == 5 && error.v4.ip.protocol == IPPROTO_TCP &&
-		       error.v4.ip.saddr == destination[0] && error.v4.ip.daddr == source[0];
-	}
-	if (packet->protocol != IPPROTO_ICMPV6 ||
-	    bpf_skb_load_bytes(skb, packet->transport_offset, &error, sizeof(error)))
-		return false;
-	ports[0] = error.v6.ports[1];
-	ports[1] = error.v6.ports[0];
-	/* Errors have the types below 128 (RFC 4443, section 2.1). */
-	return error.type < 128 && error.v6.protocol == IPPROTO_TCP &&
-	       error.v6.from[0] == destination[0] && error.v6.from[1] == destination[1] &&
-	       error.v6.to[0] == source[0] && error.v6.to[1] == source[1];
-}
-
-/* Parses the Ethernet frame at `offset`. Fails for anything but whole TCP, UDP and ICMP error packets. */
+/* Parses the Ethernet frame at `offset`. Fails for anything but whole TCP and UDP packets. */
 INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 {
 	void *end = (void *)(long)skb->data_end;
@@ -215,7 +185,6 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 	__u32 length = skb->len - offset - ETH_HLEN, header_bytes;
 	__u64 source[2] = {}, destination[2] = {};
 	struct udphdr *udp;
-	__be16 ports[2];
 
 	if ((void *)(ip + 1) > end || skb->vlan_present)
 		return false;
@@ -245,8 +214,6 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 	udp = (void *)ip + header_bytes;
 	if ((void *)(udp + 1) > end)
 		return false;
-	ports[0] = udp->source;
-	ports[1] = udp->dest;
 	packet->transport_offset = offset + ETH_HLEN + header_bytes;
 	packet->is_encapsulated = offset != 0;
 	if (packet->protocol == IPPROTO_TCP) {
@@ -258,13 +225,8 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 		packet->acknowledgement = tcp->ack_seq;
 		packet->tcp_flags = ((__u8 *)tcp)[13];
 		header_bytes += tcp->doff * 4;
-	} else if (skb->gso_size) {
+	} else if (packet->protocol != IPPROTO_UDP || skb->gso_size) {
 		return false;
-	} else if (packet->protocol != IPPROTO_UDP) {
-		if (!parse_icmp_error(skb, packet, source, destination, ports))
-			return false;
-		packet->protocol = IPPROTO_TCP;
-		packet->is_icmp_error = true;
 	}
 	packet->ip_start = *(struct ip_start *)ip;
 	packet->payload_bytes = length - header_bytes;
@@ -277,8 +239,8 @@ INLINE bool parse(struct __sk_buff *skb, __u32 offset, struct packet *packet)
 		packet->key.addresses[0][word] = packet->side ? destination[word] : source[word];
 		packet->key.addresses[1][word] = packet->side ? source[word] : destination[word];
 	}
-	packet->key.ports[0] = packet->side ? ports[1] : ports[0];
-	packet->key.ports[1] = packet->side ? ports[0] : ports[1];
+	packet->key.ports[0] = packet->side ? udp->dest : udp->source;
+	packet->key.ports[1] = packet->side ? udp->source : udp->dest;
 	return true;
 }
 
@@ -318,6 +280,13 @@ INLINE bool is_syn(const struct packet *packet)
 	return (packet->tcp_flags & (TCP_SYN | TCP_ACK | TCP_RST | TCP_FIN)) == TCP_SYN;
 }
 
+/* True for a SYN-ACK, and for the reset that refuses a connection (RFC 9293, section 3.10.7.1). */
+INLINE bool is_answer_to_syn(const struct packet *packet)
+{
+	return packet->tcp_flags & TCP_ACK &&
+	       (packet->tcp_flags & TCP_SYN || (packet->tcp_flags & TCP_RST && !packet->sequence));
+}
+
 INLINE void store_endpoints(struct flow *flow, const struct packet *packet, __u32 generation)
 {
 	flow->sides[0].endpoint = packet->side ? packet->to : packet->from;
@@ -342,10 +311,11 @@ INLINE bool find_flow(struct packet *packet, __u32 generation, struct flow **fou
 		return true;
 	}
 	if (!flow)
-		return (!is_tcp || is_syn(packet)) && resolve(packet);
+		return (!is_tcp || is_syn(packet) || is_answer_to_syn(packet)) && resolve(packet);
 	if (!resolve(packet)) {
 		/* Conntrack takes over, so it must also see the end of the connection. */
-		flow->state = LEFT_TO_KERNEL;
+		if (is_tcp)
+			bpf_map_delete_elem(&tcp_flows, &packet->key);
 		return false;
 	}
 	store_endpoints(flow, packet, generation);
@@ -382,17 +352,17 @@ INLINE void swap_syn_ack_and_reset(struct __sk_buff *skb, const struct packet *p
 				    bpf_htons(packet->tcp_flags), bpf_htons(flags), 2);
 }
 
-INLINE bool track_syn(struct __sk_buff *skb, struct packet *packet, struct flow *flow,
-		      __u32 generation)
+INLINE bool track_syn(struct __sk_buff *skb, struct packet *packet)
 {
-	struct flow created = { .syn_sequence = packet->sequence, .client_side = packet->side };
+	struct handshake *previous = bpf_map_lookup_elem(&handshakes, &packet->key);
+	struct handshake created = { .syn_sequence = packet->sequence, .client_side = packet->side };
 	__u16 client_port = bpf_ntohs(packet->side ? packet->key.ports[1] : packet->key.ports[0]);
 	struct flow_key key = to_evidence_key(packet, packet->side);
 	__u64 *expiry;
 
 	/* If the first SYN was not answered, the kernel path gets the connection and reports any error. */
-	if (flow && flow->syn_sequence == packet->sequence) {
-		flow->state = LEFT_TO_KERNEL;
+	if (previous && previous->syn_sequence == packet->sequence) {
+		previous->state = LEFT_TO_KERNEL;
 		return false;
 	}
 	if (packet->payload_bytes || client_port < FIRST_CLIENT_PORT)
@@ -405,58 +375,57 @@ INLINE bool track_syn(struct __sk_buff *skb, struct packet *packet, struct flow 
 		created.state = SYN_IN_KERNEL;
 		skb->tc_index = created.tag = create_flow_tag();
 	}
-	store_endpoints(&created, packet, generation);
-	return !bpf_map_update_elem(&tcp_flows, &packet->key, &created, BPF_ANY) &&
-	       created.state == SYN_SENT;
+	return !bpf_map_update_elem(&handshakes, &packet->key, &created, BPF_ANY) &&
+	       created.state == ACCELERATED;
+}
+
+INLINE bool track_answer(struct __sk_buff *skb, struct packet *packet, __u32 generation)
+{
+	struct handshake *handshake = bpf_map_lookup_elem(&handshakes, &packet->key);
+	bool is_reset = packet->tcp_flags & TCP_RST;
+	struct flow created = {};
+
+	/* An answer to another SYN belongs to a connection that NAT has given the same ports. */
+	if (!handshake || packet->side == handshake->client_side ||
+	    bpf_ntohl(packet->acknowledgement) != bpf_ntohl(handshake->syn_sequence) + 1)
+		return false;
+	if (handshake->state == ACCELERATED) {
+		store_endpoints(&created, packet, generation);
+		return is_reset || !bpf_map_update_elem(&tcp_flows, &packet->key, &created, BPF_ANY);
+	}
+	if (handshake->state != SYN_CONFIRMED || is_reset) {
+		handshake->state = LEFT_TO_KERNEL;
+	} else if (!packet->is_encapsulated) {
+		handshake->state = SYN_ACK_IN_KERNEL;
+		skb->tc_index = handshake->tag;
+		swap_syn_ack_and_reset(skb, packet);
+	}
+	return false;
 }
 
 /* Follows a TCP connection from its SYN to its last ACK. Returns true to accelerate the segment. */
 INLINE bool track_tcp(struct __sk_buff *skb, struct packet *packet, struct flow *flow,
 		      __u32 generation)
 {
-	__u32 acknowledged = bpf_ntohl(packet->acknowledgement);
-	bool is_reset = packet->tcp_flags & TCP_RST;
 	struct side *sender, *receiver;
 
-	if (is_syn(packet))
-		return track_syn(skb, packet, flow, generation);
-	if (!flow || flow->state == LEFT_TO_KERNEL)
-		return false;
-	/* Conntrack does not know the connection, so a firewall would drop the error as invalid. */
-	if (packet->is_icmp_error)
-		return flow->state == SYN_SENT || flow->state == OPEN;
-	/*
-	 * A SYN-ACK or a refusal (RFC 9293, section 3.10.7.1) must answer the SYN that created the entry.
-	 * Otherwise the entry is stale, or NAT has given another connection the same addresses and ports.
-	 */
-	if (packet->tcp_flags & TCP_SYN || (is_reset && !packet->sequence)) {
-		bool is_answer = packet->side != flow->client_side &&
-				 acknowledged == bpf_ntohl(flow->syn_sequence) + 1;
-
-		if (is_answer && flow->state == SYN_CONFIRMED &&
-		    (packet->tcp_flags & (TCP_ACK | TCP_RST)) == TCP_ACK) {
-			if (!packet->is_encapsulated) {
-				flow->state = SYN_ACK_IN_KERNEL;
-				skb->tc_index = flow->tag;
-				swap_syn_ack_and_reset(skb, packet);
-			}
-			return false;
-		}
-		flow->state = is_answer && flow->state <= OPEN ? OPEN : LEFT_TO_KERNEL;
+	if (is_syn(packet) || is_answer_to_syn(packet)) {
+		/* A handshake replaces an earlier connection with these ports. */
+		if (flow)
+			bpf_map_delete_elem(&tcp_flows, &packet->key);
+		return is_syn(packet) ? track_syn(skb, packet) : track_answer(skb, packet, generation);
 	}
-	if (flow->state != OPEN) {
-		flow->state = LEFT_TO_KERNEL;
+	if (!flow)
 		return false;
-	}
 	sender = &flow->sides[packet->side & 1];
 	receiver = &flow->sides[~packet->side & 1];
 	if (packet->tcp_flags & TCP_FIN) {
 		sender->fin_end = bpf_ntohl(packet->sequence) + packet->payload_bytes + 1;
 		sender->has_sent_fin = true;
 	}
-	if (receiver->has_sent_fin && acknowledged == receiver->fin_end)
+	if (receiver->has_sent_fin && bpf_ntohl(packet->acknowledgement) == receiver->fin_end)
 		receiver->is_fin_acknowledged = true;
-	if (is_reset || (sender->is_fin_acknowledged && receiver->is_fin_acknowledged))
+	if (packet->tcp_flags & TCP_RST || (sender->is_fin_acknowledged && receiver->is_fin_acknowledged))
 		bpf_map_delete_elem(&tcp_flows, &packet->key);
 	return true;
 }
@@ -496,18 +465,20 @@ INLINE void confirm_udp_flow(struct __sk_buff *skb, struct packet *packet)
 /* Examines a tagged TCP segment that leaves the kernel path. */
 INLINE void confirm_handshake(struct __sk_buff *skb, struct packet *packet)
 {
-	struct flow *flow = bpf_map_lookup_elem(&tcp_flows, &packet->key);
+	struct handshake *handshake = bpf_map_lookup_elem(&handshakes, &packet->key);
 	__u64 expiry = bpf_jiffies64() + EVIDENCE_LIFETIME_JIFFIES;
+	struct flow created = {};
 	struct flow_key key;
 
-	if (!flow || skb->tc_index != flow->tag)
+	if (!handshake || skb->tc_index != handshake->tag)
 		return;
-	if (flow->state == SYN_IN_KERNEL && is_syn(packet)) {
-		flow->state = SYN_CONFIRMED;
-	} else if (flow->state == SYN_ACK_IN_KERNEL && packet->tcp_flags & TCP_RST) {
-		flow->state = OPEN;
-		key = to_evidence_key(packet, flow->client_side);
+	if (handshake->state == SYN_IN_KERNEL && is_syn(packet)) {
+		handshake->state = SYN_CONFIRMED;
+	} else if (handshake->state == SYN_ACK_IN_KERNEL && packet->tcp_flags & TCP_RST) {
+		handshake->state = ACCELERATED;
+		key = to_evidence_key(packet, handshake->client_side);
 		bpf_map_update_elem(&tcp_evidence, &key, &expiry, BPF_ANY);
+		bpf_map_update_elem(&tcp_flows, &packet->key, &created, BPF_ANY);
 		swap_syn_ack_and_reset(skb, packet);
 	}
 }

@@ -15,7 +15,7 @@
  * - `masquerade` applies source NAT to traffic that leaves the overlay, except to nodes reached
  *   through the tunnel, and to port-mapped connections whose replies would bypass this host. It also
  *   applies to containers of other bridges that send into the tunnel.
- * - `translated-ports` serves the fast path; see `fast-path/translated-ports.ts`.
+ * - `translated-ports` and `connection-ends` serve the fast path; see `conntrack-rules.ts` there.
  * - `invalid` and `resets` handle packets that conntrack marks invalid, such as segments outside the
  *   TCP window. NAT skips them, so they would leak a container's address or provoke a reset.
  * - `tunnel-*`, `from-*` and `to-*` authenticate VXLAN packets; see `tunnel-rules.ts`.
@@ -67,7 +67,7 @@ import { type Cidr, findUsedParts, lastAddressOf, subtractCidrs } from '../../mo
 import { familyOf, type Ip, type IpFamily, type Ipv4 } from '../../model/ip.ts'
 import { allowsFastPath, bridgeNameOf, type Network } from '../../model/network.ts'
 import { protocolToNumber } from '../../model/port.ts'
-import { TRANSLATED_PORTS_CHAIN } from '../fast-path/translated-ports.ts'
+import { buildUnknownConnectionRules, FAST_PATH_CHAINS } from '../fast-path/conntrack-rules.ts'
 import { PLAINTEXT_VXLAN_DEVICE, selectVxlanDevice } from '../vxlan/devices.ts'
 import type { NetworkPolicySnapshot, PortMappingWithHostAddress } from './model.ts'
 import { buildTunnelChains, buildTunnelHookRules, TUNNEL_NFT_SETS } from './tunnel-rules.ts'
@@ -144,7 +144,7 @@ export function buildOverlayNftTable(): NftTableDeclaration {
         hook: nat('postrouting', PRIORITY.masquerade),
         rules: [...masqueradeRules(4), ...masqueradeRules(6)],
       },
-      TRANSLATED_PORTS_CHAIN,
+      ...FAST_PATH_CHAINS,
       ...buildTunnelChains(),
     ],
   }
@@ -267,7 +267,8 @@ const INVALID_RESET_RULE: NftRule = [
 
 /** Drops an invalid packet if a valid one with the same addresses would be masqueraded. */
 function invalidPacketRules(family: IpFamily): NftRule[] {
-  return matchMasqueradedPackets(family).map((match) => [...match, ...COUNT_AND_DROP])
+  const drops = matchMasqueradedPackets(family).map((match) => [...match, ...COUNT_AND_DROP])
+  return [...drops, ...buildUnknownConnectionRules(family)]
 }
 
 function acceptOutsideOverlayRule(family: IpFamily): NftRule {

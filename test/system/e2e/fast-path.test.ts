@@ -147,16 +147,62 @@ test('a translated connection never takes the ports of an open, accelerated one'
   }
 })
 
+test('a translated connection keeps a privileged port, and gets the same lower port for any other', async (ctx) => {
+  const { h1, containers, traffic } = await open(ctx)
+  const translate = async (clientPort: number) => {
+    const options = { port: 7001, clientPort, via: ['10.9.9.2', 80] }
+    await traffic('connect', 'vip', 'tcp', containers.near, containers.far, options)
+    const port = await traffic<number>('read_client_port', 'vip')
+    await traffic('forget', 'vip')
+    await flushConntrack(h1)
+    return port
+  }
+  expect(await translate(700)).toBe(700)
+  const translated = await translate(63_503)
+  expect(translated).toBeLessThan(32_768)
+  expect(await translate(63_503)).toBe(translated)
+})
+
+test('a port scan does not evict an idle connection', async (ctx) => {
+  const { h1, containers, traffic } = await open(ctx)
+  const { near, neighbour, nearNarrow } = containers
+  await traffic('connect', 'idle', 'tcp', near, nearNarrow, { port: 7007 })
+  // All namespaces share conntrack's hash table, so that many entries would slow down other tests.
+  const untracked = 'type filter hook prerouting priority raw; tcp dport 61000-61999 notrack'
+  await h1.run(['nft', `table inet scan { chain prerouting { ${untracked}; }; }`])
+  await traffic('scan_ports', neighbour, nearNarrow, 200_000)
+  await h1.run(['nft', 'delete table inet scan'])
+  expect(await countForwarded(h1, 7007, () => traffic('exchange', 'idle', 3, 100))).toBe(0)
+  await traffic('close', 'idle')
+})
+
+test('the FIN of an evicted connection passes a firewall that drops invalid packets', async (ctx) => {
+  const { h1, containers, traffic } = await open(ctx)
+  for (const version of [4, 6]) {
+    await traffic('connect', 'idle', 'tcp', containers.near, containers.far, {
+      version,
+      port: 7008,
+    })
+    await traffic('exchange', 'idle', 3, 100)
+    await clearMap(join(h1.sandbox.pinDirectory, OVERLAY_PIN_SUBDIRECTORY, 'tcp_flows'))
+    expect(await countForwarded(h1, 7008, () => traffic('close', 'idle'))).toBeGreaterThan(0)
+  }
+})
+
 test('an ICMP error about an accelerated connection passes a firewall that drops invalid packets', async (ctx) => {
   const { h1, h2, containers, traffic } = await open(ctx)
   const { neighbour, nearNarrow, far } = containers
   const chain = 'chain forward { type filter hook forward priority 0; ct state invalid drop; }'
   for (const host of [h1, h2]) await host.run(['nft', `table inet strict { ${chain}; }`])
-  for (const server of [nearNarrow, far]) {
+  for (const [server, reporter, mtu] of [
+    [nearNarrow, nearNarrow, 1288],
+    [far, far, 1288],
+    [far, { namespace: h2.sandbox.namespace }, 1280],
+  ] as const) {
     for (const version of [4, 6]) {
       await traffic('connect', 'flow', 'tcp', neighbour, server, { version })
-      await traffic('report_small_mtu', 'flow', server, 1288)
-      await expect.poll(() => traffic('read_path_mtu', 'flow'), POLL).toBe(1288)
+      await traffic('report_small_mtu', 'flow', reporter, mtu)
+      await expect.poll(() => traffic('read_path_mtu', 'flow'), POLL).toBe(mtu)
       await traffic('close', 'flow')
     }
   }
@@ -193,8 +239,7 @@ test('a deleted map entry is restored without waiting for the periodic audit', a
   const count = await countEntries(pin)
   // The periodic audit runs once a minute, so it cannot make both repairs.
   for (let round = 0; round < 2; round++) {
-    const map = await openPinnedMap(pin)
-    await map.delete((await map.dump()).keys).finally(() => map.close())
+    await clearMap(pin)
     await expect.poll(() => countEntries(pin), { ...POLL, timeout: 8_000 }).toBe(count)
   }
 })
@@ -255,6 +300,11 @@ test('isolating a network ends its accelerated connections', async (ctx) => {
   await expect(traffic('send_until_error', 'open')).rejects.toThrow('ConnectionResetError')
   await setIsolation('no')
 })
+
+async function clearMap(pin: string): Promise<void> {
+  const map = await openPinnedMap(pin)
+  await map.delete((await map.dump()).keys).finally(() => map.close())
+}
 
 async function countEntries(pin: string): Promise<number> {
   const map = await openPinnedMap(pin)

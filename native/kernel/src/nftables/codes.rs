@@ -194,3 +194,8 @@ pub mod verdict {
     pub const GOTO: i32 = -4;
     pub const RETURN: i32 = -5;
 }
+
+/// `NF_NAT_RANGE_PROTO_OFFSET`: NAT derives the new port from the old one instead of choosing at
+/// random. With random ports, a connection would often meet an unrelated one in TIME-WAIT at the
+/// server, which then ignores its SYN because of an older timestamp (RFC 6191).
+pub(super) const NAT_PORT_OFFSET_FLAG: u32 = 1 << 5;

@@ -188,10 +188,9 @@ fn nat(body: &NftObjectAttributes<'_>) -> Option<Expression> {
     };
     let last_port_register = register(body, 6).filter(|_| body.u32(6) != body.u32(5));
     let is_range = body.u32(4).is_some_and(|last| Some(last) != body.u32(3));
-    let has_options = body
-        .u32(7)
-        .is_some_and(|flags| flags & !NAT_IMPLIED_FLAGS != 0);
-    if is_range || has_options {
+    let options = body.u32(7).unwrap_or(0) & !NAT_IMPLIED_FLAGS;
+    let expected_options = last_port_register.map_or(0, |_| super::codes::NAT_PORT_OFFSET_FLAG);
+    if is_range || options != expected_options {
         return None;
     }
     Some(Expression::Nat {

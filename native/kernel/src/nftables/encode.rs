@@ -211,6 +211,7 @@ fn put_action(writer: &mut AttributeListBuilder, expression: &Expression) {
             }
             if let Some(port) = last_port_register {
                 put_register(writer, 6, *port);
+                writer.put_u32_be(7, super::codes::NAT_PORT_OFFSET_FLAG);
             }
         }),
         Expression::Masquerade {} => put_named(writer, "masq", |_| {}),

@@ -148,7 +148,8 @@ pub enum Expression {
         /// The register that holds the translated port, in network byte order.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         port_register: Option<Register>,
-        /// The register that holds the end of a port range that starts at `port_register`.
+        /// The register that holds the end of a port range that starts at `port_register`. A port
+        /// outside the range always maps to the same port in it, unless that is taken.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last_port_register: Option<Register>,
     },

@@ -214,6 +214,19 @@ def exchange(name, count, size):
             writer.join()
 
 
+def read_client_port(name):
+    """Returns the client's port as the server sees it."""
+    return connections[name][1].getpeername()[1]
+
+
+def scan_ports(client, server, count):
+    """Sends SYNs between many pairs of ports, which the server's container ignores."""
+    with open_socket(client['namespace'], socket.AF_INET, socket.SOCK_RAW, TCP) as raw:
+        for index in range(count):
+            ports = 40000 + index // 1000, FIRST_RAW_PORT + index % 1000
+            raw.sendto(struct.pack('!HHIIBBHI', *ports, index, 0, 0x50, SYN, 9999, 0), (server['addresses']['4'], 0))
+
+
 def read_path_mtu(name):
     """Returns the path MTU that the client of a connection has learned."""
     IP_MTU, IPV6_MTU = 14, 24
