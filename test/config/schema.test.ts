@@ -30,6 +30,11 @@ test.each(ALL_OPTIONS.map((option) => [option.name, option] as const))(
   },
 )
 
+test('a boolean in place of a keyword is answered with the keywords', () => {
+  const schema = { type: 'string', enum: ['on', 'off'] } as const
+  expect(() => toCommandLineValue(false, schema)).toThrow('expected one of on, off')
+})
+
 test('each option has a default or an example that matches its schema', () => {
   const { properties } = buildConfigSchema() as {
     readonly properties: Record<

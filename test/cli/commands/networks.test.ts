@@ -129,6 +129,10 @@ describe('a change request', () => {
       'set web --mtu auto --allow none --encrypted no',
       ['set', 'web', { mtu: null, allow: [], encrypted: false }],
     ],
+    [
+      'set web --fast-path off --isolated true',
+      ['set', 'web', { isolated: true, fastPath: false }],
+    ],
     ['set web --isolated maybe', ['set', 'web', { isolated: 'maybe' }]],
     ['remove web', ['remove', 'web', { isForced: false }]],
     ['remove web --force', ['remove', 'web', { isForced: true }]],
