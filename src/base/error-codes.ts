@@ -259,9 +259,13 @@ export const GENERAL_ERROR_CODES = {
     summary: 'None of navstar’s DNS addresses responds',
     hint: 'The host uses its own resolvers. Is `navstar agent` running? See `navstar status`.',
   },
+  DOCKER_NETWORK_FAILED: {
+    summary: 'The Docker network of an overlay network cannot be set up',
+    hint: 'See `docker network ls` and Docker’s log, then run `navstar setup --write`.',
+  },
   DOCKER_UNREACHABLE: {
-    summary: 'Docker does not answer',
-    hint: 'The last known containers are kept. Start Docker; if it is gone for good, set --docker-host none.',
+    summary: 'Docker or Podman does not answer',
+    hint: 'The last known containers are kept while they run. Start Docker or podman.socket; if it is gone for good, set --docker-host none.',
   },
   FIREWALL_REFUSED: {
     summary: 'The rules that allow container and VIP traffic cannot be added to the host firewall',

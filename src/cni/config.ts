@@ -16,3 +16,11 @@ export const CNI_DEFAULTS: CniOptions = Object.freeze({
   socketPath: '/run/navstar/cni.sock',
   queueDirectory: '/var/lib/navstar/cni',
 })
+
+/** The usual socket of the IPAM driver, in the directory in which Docker looks for plugins. */
+export const DOCKER_IPAM_SOCKET = '/run/docker/plugins/navstar.sock'
+
+/** Returns the name by which Docker knows the IPAM driver: that of its socket. */
+export function dockerIpamDriverNameOf(socketPath: string): string {
+  return socketPath.replace(/^.*\/|\.sock$/g, '')
+}

@@ -17,8 +17,8 @@ import type { Log } from '../base/log.ts'
 import { http } from '../base/net.ts'
 import type { Closeable } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
-import type { ContainerIpam } from '../model/attachment.ts'
-import { type Cidr, formatCidr, parseCidr } from '../model/cidr.ts'
+import type { ContainerIpam, ContainerNetworkAttachRequest } from '../model/attachment.ts'
+import { formatCidr, parseCidr } from '../model/cidr.ts'
 import { familyOf, ipFromBigint, ipToBigint, parseIp } from '../model/ip.ts'
 import {
   type NetworkName,
@@ -125,38 +125,49 @@ async function callMethod(
 
 /**
  * Handles Docker's RequestPool call, with which Docker obtains the subnet for a new Docker network.
- * The pool id names an overlay network and an IP version, e.g. `dcos/4`.
+ * The pool id names an overlay network, an IP version and a subnet, e.g. `dcos/4/9.0.1.0/24`.
  *
- * The operator must pass this node's subnet with `--subnet`. If Docker lets the driver choose, it
- * rejects the result for overlapping a host route, and retries forever.
+ * The request must name one of this node's subnets. If Docker lets the driver choose, it rejects the
+ * result for overlapping a host route, and retries forever.
  */
 function requestPool(request: JsonObject, ipam: ContainerIpamAndNodeSubnets): JsonObject {
   const name =
     getJsonStringField(getJsonObjectField(request, 'Options'), 'network') ?? DEFAULT_NETWORK
-  const poolId = `${name}/${request['V6'] === true ? 6 : 4}`
-  const subnet = formatCidr(findPool(poolId, ipam).subnet)
+  const pool = parsePoolId(`${name}/${request['V6'] === true ? 6 : 4}`)
+  ipam.addresses.assertReady(pool.network)
+  const own = listOwnSubnets(pool, ipam)
   const requested = parseCidr(getJsonStringField(request, 'Pool') ?? '')
-  if (requested === undefined || formatCidr(requested) !== subnet) {
-    throw invalid(`allocate a pool of ${name}`, `on this node it is --subnet ${subnet}`)
+  const subnet = requested && formatCidr(requested)
+  if (subnet === undefined || !own.includes(subnet)) {
+    const cause = own[0] ? `on this node it is --subnet ${own[0]}` : `it has no IPv${pool.family}`
+    throw invalid(`allocate a pool of ${name}`, cause)
   }
-  return { PoolID: poolId, Pool: subnet, Data: {} }
+  return { PoolID: `${name}/${pool.family}/${subnet}`, Pool: subnet, Data: {} }
 }
 
 async function requestAddress(
   request: JsonObject,
   ipam: ContainerIpamAndNodeSubnets,
 ): Promise<JsonObject> {
-  const { network, subnet, family } = findPool(getJsonStringField(request, 'PoolID') ?? '', ipam)
+  const pool = parsePoolId(getJsonStringField(request, 'PoolID') ?? '')
+  const { network, family } = pool
+  const own = listOwnSubnets(pool, ipam)
+  const subnet = pool.subnet ?? own[0]
+  if (subnet !== undefined && own.length > 0 && !own.includes(subnet))
+    throw invalid('allocate an address', `${subnet} no longer belongs to this node`)
   const options = getJsonObjectField(request, 'Options')
   if (options['RequestAddressType'] === GATEWAY_TYPE) {
-    const gateway = ipFromBigint(ipToBigint(subnet.base) + 1n, family)
-    return { Address: `${gateway}/${subnet.prefixLength}`, Data: {} }
+    const prefix = parseCidr(subnet ?? '')
+    if (prefix === undefined) throw invalid('allocate a gateway', 'this node has no subnet yet')
+    const gateway = ipFromBigint(ipToBigint(prefix.base) + 1n, family)
+    return { Address: `${gateway}/${prefix.prefixLength}`, Data: {} }
   }
   const mac = getJsonStringField(options, MAC_OPTION) ?? ''
   if (mac === '') throw invalid('allocate an address', `option ${MAC_OPTION} is missing`)
   const requested = parseIp(getJsonStringField(request, 'Address') ?? '')
-  const attachment = await ipam.addresses.attach({
+  const attachment = await attachWhenReady(ipam.addresses, {
     network,
+    ...(subnet !== undefined && { subnet }), // Docker knows the gateway of only one subnet.
     containerId: `docker-${mac.replaceAll(':', '')}`,
     interfaceName: 'eth0',
     runtime: 'docker',
@@ -166,6 +177,21 @@ async function requestAddress(
   const given = attachment.attached.find(({ address }) => familyOf(address) === family)
   if (given === undefined) throw invalid('allocate an address', `${network} has no IPv${family}`)
   return { Address: `${given.address}/${given.prefixLength}`, Data: {} }
+}
+
+/** Each attempt waits up to ten seconds for the node's subnet lease. */
+const MAX_ATTACH_ATTEMPTS = 4
+
+/** At boot, Docker starts containers before the lease is confirmed, and does not try them again. */
+async function attachWhenReady(addresses: ContainerIpam, request: ContainerNetworkAttachRequest) {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await addresses.attach(request)
+    } catch (error) {
+      const isEarly = error instanceof NavstarError && error.code === 'ALLOCATION_UNCONFIRMED'
+      if (!isEarly || attempt === MAX_ATTACH_ATTEMPTS) throw error
+    }
+  }
 }
 
 /**
@@ -192,23 +218,25 @@ async function releaseAddress(
 interface Pool {
   readonly network: NetworkName
   readonly family: 4 | 6
-  readonly subnet: Cidr
+  /** Undefined in a pool id of the previous version, which stands for the node's oldest subnet. */
+  readonly subnet: string | undefined
 }
 
-function findPool(poolId: string, { addresses, blocks }: ContainerIpamAndNodeSubnets): Pool {
-  const [name = '', digit] = poolId.split('/')
+function parsePoolId(poolId: string): Pool {
+  const [name = '', digit, ...prefix] = poolId.split('/')
   const network = parseNetworkName(name)
   if (network === undefined) throw invalid(`use pool ${poolId}`, 'it does not name a network')
-  addresses.assertReady(network)
-  const family = digit === '6' ? 6 : 4
+  return { network, family: digit === '6' ? 6 : 4, subnet: prefix.join('/') || undefined }
+}
+
+/** Returns this node's subnets of a pool's network and IP version, oldest first. */
+function listOwnSubnets({ network, family }: Pool, { blocks }: ContainerIpamAndNodeSubnets) {
   const own = [...blocks.snapshot.rows.values()].filter((block) => block.network === network)
-  const subnets = own.flatMap((block) => block.subnets)
-  const subnet = subnets.find(({ base }) => familyOf(base) === family)
-  if (subnet === undefined) throw invalid(`use pool ${poolId}`, `${name} has no IPv${family} here`)
-  return { network, family, subnet }
+  const prefixes = own.flatMap(({ subnets }) => subnets)
+  return prefixes.filter(({ base }) => familyOf(base) === family).map(formatCidr)
 }
 
 function invalid(attempt: string, cause: string): NavstarError {
-  const hint = 'See docs/cni.md for how to create a Docker network.'
+  const hint = 'Run `navstar setup --write`, which creates or replaces the Docker network.'
   return new NavstarError('CNI_CONFIGURATION_INVALID', { attempt, cause, hint })
 }

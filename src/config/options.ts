@@ -49,7 +49,7 @@ export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptionDefinitions<No
     docker: {
       name: 'docker-host',
       placeholder: 'SOCKET|none',
-      help: 'Docker’s API, for containers with VIP labels; it need not exist',
+      help: 'The API of Docker or Podman; it need not exist. The default also reads Podman’s socket',
       defaultText: DOCKER_API_SOCKET,
       parse: (text) => pathOrNone(text.replace(/^unix:\/\//, '')),
     },

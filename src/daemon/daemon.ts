@@ -88,10 +88,18 @@ export async function startDaemon(
   // the overlay has changed the host.
   const [cluster, opened] = await joinAndOpenDataplane(ctx, config, selection.choice.kind)
   const { discovery, gossip, peerState, recoverLostTasks } = cluster
-  const { tasks, mesos, masters, nodeIp } = discovery
+  const { tasks, mesos, docker, masters, nodeIp } = discovery
   const reserved = await readReservedAddresses(config)
   const host = { rangesInUse: hostAddresses.inUse, trackingNeeds: new Table<'udp', boolean>() }
-  const overlayInputs = { gossip, mesos, masters, nodeIp, tenantPolicy: reserved.policy, host }
+  const overlayInputs = {
+    gossip,
+    mesos,
+    docker,
+    masters,
+    nodeIp,
+    tenantPolicy: reserved.policy,
+    host,
+  }
   const networking = await startOverlayIfNeeded(ctx, config, overlayInputs)
   const networks = networking.topology?.networks
 

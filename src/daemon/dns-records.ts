@@ -11,17 +11,17 @@ import { parsePort } from '../model/port.ts'
  */
 export function toLocalDnsRecordSources({
   mesos,
-  mesosTasks = mesos.tasks,
+  tasks,
   masters,
   nodeIp,
 }: {
   readonly mesos: LocalMesosAgent
-  readonly mesosTasks?: LocalDnsRecordSources['tasks']
+  readonly tasks: LocalDnsRecordSources['tasks']
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
 }): Omit<LocalDnsRecordSources, 'addressPolicy'> {
   return {
-    tasks: mesosTasks,
+    tasks,
     nodeIp,
     hostName: hostname(),
     agentPort: () => parseUrlPort(mesos.agentUrl()),

@@ -13,6 +13,7 @@ import { NavstarError } from '../base/errors.ts'
 import { startCni } from '../cni/cni.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import {
+  type ContainerTaskSource,
   type LocalMesosAgent,
   type MasterWatcher,
   pollDcosOverlayAllocations,
@@ -31,10 +32,12 @@ import {
   startDcosOverlay,
   startOverlay,
 } from '../overlay/overlay.ts'
+import { DockerNetworkKeeper } from './docker-networks.ts'
 
 export interface OverlayNetworkingDependencies {
   readonly gossip: Gossip
   readonly mesos: LocalMesosAgent
+  readonly docker: ContainerTaskSource
   /** Tracks the Mesos masters. Undefined if `--masters` is not set. */
   readonly masters: MasterWatcher | undefined
   readonly nodeIp: () => Ip | undefined
@@ -96,10 +99,17 @@ export async function startOverlayNetworking(
   )
   const { addresses, records } = overlay
   const { ownSubnets: blocks, vteps } = overlay.allocation
+  const dockerNetworks = new DockerNetworkKeeper(ctx, config.cni, {
+    docker: dependencies.docker,
+    networks: overlay.networks.table,
+    ownSubnets: blocks,
+    addresses,
+  })
+  const problems = () => [...overlay.problems(), ...dockerNetworks.problems()]
   await startCni(ctx, config.cni, { addresses, blocks })
   const others = () => overlay.peers.peers.snapshot.rows.values()
   const topology = { networks: overlay.networks.table, blocks, vteps, others }
-  return { overlay, topology, records }
+  return { overlay: { ...overlay, problems }, topology, records }
 }
 
 /**

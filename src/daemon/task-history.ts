@@ -6,7 +6,7 @@
  * they belong to its predecessor, which is the member at the same IP address.
  */
 import type { GossipedLocalTasksBySource, TaskHistory } from '../discovery/discovery.ts'
-import { decodeDnsGossipPayload } from '../dns/dns.ts'
+import { decodeDnsGossipPayload, sourceOfTaskRecord } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import { decodeBackendsFromGossipRecord, type LoadBalancer } from '../l4lb/l4lb.ts'
 import type { BackendRecord } from '../model/backend.ts'
@@ -58,8 +58,8 @@ function findRecordsOfThisHost({
 }
 
 /**
- * Converts a node's gossip records back to tasks. Each running Mesos task has a DNS record. Every
- * backend that belongs to none of those tasks came from Docker or the services file.
+ * Converts a node's gossip records back to tasks. Each running task of Mesos or Docker has a DNS
+ * record. A backend without one came from the services file, or from Docker under the previous version.
  */
 export function rebuildTasks(
   records: readonly GossipRecordWithOrigin[],
@@ -68,12 +68,13 @@ export function rebuildTasks(
   const backends: readonly BackendRecord[] = ofKind(GOSSIP_RECORD_KINDS.backends).flatMap(
     (record) => decodeBackendsFromGossipRecord(record).backends,
   )
-  const payloads = ofKind(GOSSIP_RECORD_KINDS.names).flatMap(
-    (each) => decodeDnsGossipPayload(each) ?? [],
-  )
+  const payloads = ofKind(GOSSIP_RECORD_KINDS.names).flatMap((record) => {
+    const payload = decodeDnsGossipPayload(record)
+    return payload ? { ...payload, source: sourceOfTaskRecord(record.key) } : []
+  })
   const schedulers = payloads.flatMap((each) => (each.kind === 'node' ? each.schedulers : []))
   const unmatched = new Set(backends.filter(({ drainReason }) => drainReason !== 'killing'))
-  const mesos = payloads.flatMap((payload): Task[] => {
+  const named = payloads.flatMap((payload): Task[] => {
     if (payload.kind !== 'task') return []
     const { suffix, frameworkName, name, agentIp, addresses } = payload
     const ports = payload.ports.map((port) => {
@@ -84,13 +85,13 @@ export function rebuildTasks(
     const scheduler = schedulers.find((each) => each.frameworkName === frameworkName)
     return [
       {
-        ...identify(`${name}-${suffix}`),
+        ...identify(`${name}-${suffix}`, payload.source),
         dnsSuffix: suffix,
         ...(scheduler && { schedulerIp: scheduler.address }),
         frameworkName,
         name,
         health: payload.isUnhealthy ? 'unhealthy' : 'healthy',
-        runtime: 'mesos',
+        runtime: payload.source === 'docker' ? 'docker' : 'mesos',
         agentIp,
         addresses,
         ports,
@@ -98,13 +99,17 @@ export function rebuildTasks(
     ]
   })
   const others = [...unmatched].map(backendToTask)
-  const from = (source: string) => others.filter(({ frameworkName }) => frameworkName === source)
+  const from = (source: string) => [
+    ...named.filter(({ frameworkId }) => frameworkId === source),
+    ...others.filter(({ frameworkName }) => frameworkName === source),
+  ]
+  const mesos = named.filter(({ frameworkId }) => frameworkId === FRAMEWORK_ID)
   return { mesos, docker: from('docker'), services: from('services') }
 }
 
-function identify(id: string) {
-  const key = taskKeyOf(FRAMEWORK_ID, id)
-  return { key, id, frameworkId: FRAMEWORK_ID, phase: 'running' } as const
+function identify(id: string, frameworkId = FRAMEWORK_ID) {
+  const key = taskKeyOf(frameworkId, id)
+  return { key, id, frameworkId, phase: 'running' } as const
 }
 
 function isBackendOfPort(
@@ -132,6 +137,7 @@ function backendToTask(backend: BackendRecord): Task {
     ...identify(`${frameworkName}:${label}/${protocol}@${formatEndpoint(backend)}`),
     frameworkName,
     name: label,
+    isNameless: true,
     health: drainReason === 'unhealthy' || drainReason === 'unchecked' ? drainReason : 'healthy',
     runtime: 'unknown',
     agentIp: backend.nodeIp,

@@ -35,6 +35,8 @@ export interface NodeIpOptions {
 
 /** The default path of Docker's API socket. */
 export const DOCKER_API_SOCKET = '/var/run/docker.sock'
+/** The API socket of root's Podman. It is read too, unless `docker-host` names another socket. */
+export const PODMAN_API_SOCKET = '/run/podman/podman.sock'
 
 /** The default path of the services file. */
 export const SERVICES_FILE = '/etc/navstar/services.yaml'

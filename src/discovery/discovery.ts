@@ -16,7 +16,7 @@ import type { Ip } from '../model/ip.ts'
 import { limitTask } from '../model/limits.ts'
 import type { Task, TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
 import type { DiscoveryOptions } from './config.ts'
-import { startDockerDiscovery } from './docker/docker.ts'
+import { type ContainerTaskSource, startDockerDiscovery } from './docker/docker.ts'
 import { watchServicesFile } from './file/file.ts'
 import {
   LostTaskRecovery,
@@ -36,7 +36,18 @@ import { watchNodeIp } from './node-ip.ts'
 import type { DiscoveryContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
-export { type DockerResolverUsers, readDockerResolverUsers } from './docker/docker.ts'
+export { isEngineDown, listNetworks as listDockerNetworks } from './docker/api.ts'
+export type { ContainerTaskSource } from './docker/docker.ts'
+export type { EngineSnapshot } from './docker/engine.ts'
+export {
+  applyDockerNetworkChange,
+  type DockerNetworkChange,
+  listDockerEndpointAddresses,
+  type OverlayBridge,
+  planDockerNetworks,
+  readEngineSnapshot,
+} from './docker/networks.ts'
+export { type DockerResolverUsers, readDockerResolverUsers } from './docker/resolver-users.ts'
 export { checkServicesFile } from './file/file.ts'
 export type { GossipedLocalTasksBySource, TaskHistory } from './lost-tasks.ts'
 export { indexNodesByMesosAgentId } from './mesos/agent/agent-ids.ts'
@@ -68,7 +79,7 @@ export interface LocalTaskSources {
   /** The tasks of Mesos alone. Unlike `mesos.tasks`, they include tasks rebuilt from gossip. */
   readonly mesosTasks: Table<TaskKey, Task>
   readonly mesos: LocalMesosAgent
-  readonly docker: TaskSource
+  readonly docker: ContainerTaskSource
   readonly services: TaskSource
   /** Returns this node's IP address, or undefined until it is known. It can change at run time. */
   readonly nodeIp: () => Ip | undefined

@@ -58,7 +58,7 @@ import { addressesInRrSet } from './server/inherited-entries.ts'
 import { findNavstarDnsServerProcesses } from './server/process.ts'
 import { type DnsServer, sendHostResolvers, superviseDnsServer } from './server/supervisor.ts'
 import { decodeDnsGossipPayload } from './zones/codec.ts'
-import { openTaskNameSeniority, publishDnsRecords } from './zones/publisher.ts'
+import { openTaskNameSeniority, publishDnsRecords, sourceOfTaskRecord } from './zones/publisher.ts'
 import { decodeDnsRecords, VIP_DNS_ZONE } from './zones/records.ts'
 import { type DnsZoneSources, type DnsZones, maintainDnsZones } from './zones/zones.ts'
 
@@ -86,6 +86,7 @@ export {
   readTakeoverWallMs,
   repairHostResolverConfig,
   restoreHostResolverConfig,
+  sourceOfTaskRecord,
   uninstallNavstarAsHostResolver,
 }
 

@@ -27,6 +27,7 @@ import {
   MARKS_TABLE_NAME,
   startConnectionMarks,
 } from './connection-marks.ts'
+import { startHairpinMode } from './hairpin.ts'
 import {
   distinguishesUntrackedUdp,
   type FilterChain,
@@ -42,8 +43,10 @@ import {
   type AcceptRule,
   buildAcceptRules,
   buildLocalAcceptRules,
+  buildRawAcceptRules,
   type ForwardedTrafficToAccept,
   type ServicesAndNetworksForFirewall,
+  watchBridgeBackends,
   watchTrafficAllowedThroughFirewall,
 } from './rules.ts'
 
@@ -85,9 +88,16 @@ export async function startFirewall(
   const log = ctx.log.child('firewall')
   const kernel = scope.own(await openNamespace(host?.namespace, MARKS_TABLE_NAME))
   const { nftables } = kernel
+  const { backends } = dependencies
+  const bridgeBackends = watchBridgeBackends(scope, backends, () => {
+    loop.wake()
+    refreshHairpinMode()
+  })
+  const refreshHairpinMode = startHairpinMode({ ...ctx, log }, kernel, bridgeBackends)
   const sync = new HostFirewallReconciler({
     nftables,
     inputs: () => readInputs(),
+    bridgeBackends: () => (backends.snapshot.isComplete ? bridgeBackends() : undefined),
     trackingNeeds,
     untracked: resolver.untracked,
     onObserved: () => marks.wake(),
@@ -164,7 +174,8 @@ export async function findDefaultDenyChains(
 }
 
 function listDenyingChains(table: Firewall): readonly FilterChain[] {
-  const positions = OWN_CHAINS.flatMap((ownChain) => findJumpRulePositions(table, ownChain))
+  const ownChains = OWN_CHAINS.filter((name) => name !== 'NAVSTAR-RAW')
+  const positions = ownChains.flatMap((ownChain) => findJumpRulePositions(table, ownChain))
   return table.filterChains.filter(({ chain }) => positions.some((each) => each.chain === chain))
 }
 
@@ -206,6 +217,8 @@ interface FirewallOperation {
 interface FirewallSyncDependencies {
   readonly nftables: Pick<NftablesApi, 'generation'>
   readonly inputs: () => ForwardedTrafficToAccept
+  /** Returns the backends on local bridges, or undefined until they are known. */
+  readonly bridgeBackends?: () => readonly ServiceAddress[] | undefined
   /** The resolver's endpoints whose packets bypass conntrack. */
   readonly untracked?: readonly ServiceAddress[]
   readonly onObserved?: () => void
@@ -221,6 +234,7 @@ interface FirewallSyncDependencies {
 export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation> {
   readonly #nftables: Pick<NftablesApi, 'generation'>
   readonly #inputs: () => ForwardedTrafficToAccept
+  readonly #bridgeBackends: () => readonly ServiceAddress[] | undefined
   readonly #run: ExecCommand
   readonly #log: Log
   readonly #trackingNeeds: Table<'udp', boolean> | undefined
@@ -231,7 +245,7 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   #firewalls: readonly Firewall[] = []
   #generation: number | undefined
   /** The arguments of the last plan, if it was empty. An audit of an unchanged host then builds no rules. */
-  #settled: { firewalls: unknown; inputs: ForwardedTrafficToAccept | undefined } | undefined
+  #settled: readonly unknown[] | undefined
   /**
    * The last logged error from reading the firewall rules. The same error is not logged twice in a
    * row.
@@ -241,6 +255,7 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
   constructor({
     nftables,
     inputs,
+    bridgeBackends = () => [],
     untracked = [],
     onObserved,
     run,
@@ -250,6 +265,7 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     this.#trackingNeeds = trackingNeeds
     this.#nftables = nftables
     this.#inputs = inputs
+    this.#bridgeBackends = bridgeBackends
     this.#localRules = buildLocalAcceptRules(untracked)
     this.#onObserved = onObserved
     this.#run = run
@@ -287,18 +303,22 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
     const isAffected = (table: Firewall) =>
       needsRules(table) || planFirewallTableUpdate(table, 'NAVSTAR', []) !== undefined
     const inputs = this.#firewalls.some(isAffected) ? this.#inputs() : undefined
-    const settled = this.#settled
-    if (settled?.firewalls === this.#firewalls && settled.inputs === inputs) return []
+    const hasRawTable = this.#firewalls.some((table) => 'isRaw' in table)
+    const bridgeBackends = hasRawTable ? this.#bridgeBackends() : undefined
+    const planned = [this.#firewalls, inputs, bridgeBackends]
+    if (this.#settled?.every((each, index) => each === planned[index])) return []
+    const rawRules = bridgeBackends && buildRawAcceptRules(bridgeBackends)
     const rules = inputs ? buildAcceptRules(inputs) : []
     const operations = this.#firewalls.flatMap((table) => {
       const forward = planFirewallTableUpdate(table, 'NAVSTAR', needsRules(table) ? rules : [])
       const isDue = inputs?.isComplete || forward?.oldJumps.length === 0
       const local = planFirewallTableUpdate(table, 'NAVSTAR-LOCAL', this.#localRules)
-      return [isDue ? forward : undefined, local].flatMap((update) =>
+      const raw = rawRules && planFirewallTableUpdate(table, 'NAVSTAR-RAW', rawRules)
+      return [isDue ? forward : undefined, local, raw].flatMap((update) =>
         update ? [{ table, update }] : [],
       )
     })
-    this.#settled = operations.length === 0 ? { firewalls: this.#firewalls, inputs } : undefined
+    this.#settled = operations.length === 0 ? planned : undefined
     return operations
   }
 
@@ -378,7 +398,8 @@ async function tryReadFirewalls(
 async function readFirewalls(run: ExecCommand): Promise<readonly Firewall[]> {
   const iptables = await readIptables(run)
   const read: readonly string[] = iptables
-    .filter(({ command, filterChains }) => !command.endsWith('legacy') && filterChains.length > 0)
+    .filter(({ command, isRaw }) => !command.endsWith('legacy') && !isRaw)
+    .filter(({ filterChains }) => filterChains.length > 0)
     .map(({ family }) => (family === 4 ? 'ip filter' : 'ip6 filter'))
   const nftTables = readNftFirewallTables(run, (table) => read.includes(table))
   return [

@@ -34,8 +34,11 @@ export interface HostFirewallRule {
 /** A firewall chain that decides whether packets pass, such as iptables' FORWARD. */
 export interface FilterChain {
   readonly chain: string
-  /** `isolation` is the chain in which Docker drops the traffic between its networks. */
-  readonly role: 'forward' | 'input' | 'output' | 'isolation'
+  /**
+   * `isolation` is a chain in which Docker drops the traffic between its networks. `raw` is the chain
+   * in which Docker 28 drops packets to a container's own address, before conntrack sees them.
+   */
+  readonly role: 'forward' | 'input' | 'output' | 'isolation' | 'raw'
   readonly hasDropPolicy: boolean
 }
 
@@ -91,20 +94,31 @@ export interface FirewallTableUpdate {
 /**
  * The names of navstar's chains in a host firewall, by which a restarted daemon finds them.
  * `NAVSTAR` accepts forwarded traffic. `NAVSTAR-LOCAL` accepts only the traffic of local containers
- * to the resolver and to VIPs, and is called from the chains of all other roles.
+ * to the resolver and to VIPs, and `NAVSTAR-RAW` only their traffic to backends on local bridges.
  */
-export const OWN_CHAINS = ['NAVSTAR', 'NAVSTAR-LOCAL'] as const
+export const OWN_CHAINS = ['NAVSTAR', 'NAVSTAR-LOCAL', 'NAVSTAR-RAW'] as const
 
 export type OwnChain = (typeof OWN_CHAINS)[number]
 
+const CALLED_CHAINS: Readonly<Record<FilterChain['role'], OwnChain>> = {
+  forward: 'NAVSTAR',
+  input: 'NAVSTAR-LOCAL',
+  output: 'NAVSTAR-LOCAL',
+  isolation: 'NAVSTAR-LOCAL',
+  raw: 'NAVSTAR-RAW',
+}
+
+/** Matches Docker's rule for one container, e.g. `-d 172.17.0.2/32 ! -i docker0 -j DROP`. */
+const DIRECT_ACCESS_DROP = / -d \S+ ! -i \S+ .*-j DROP$/
+
 function listCallers({ filterChains }: HostFirewallTable, ownChain: OwnChain): FilterChain[] {
-  return filterChains.filter(({ role }) => (role === 'forward') === (ownChain === 'NAVSTAR'))
+  return filterChains.filter(({ role }) => CALLED_CHAINS[role] === ownChain)
 }
 
 /**
  * Finds each chain that drops packets by default, and returns the position in it for the rule that
  * jumps to `ownChain`. That position is just before the chain's final log and drop rules. Docker's
- * isolation chain consists of drop rules, so there the jump comes first.
+ * own chains have drop rules throughout, so there the jump comes first.
  */
 export function findJumpRulePositions(
   table: HostFirewallTable,
@@ -112,7 +126,8 @@ export function findJumpRulePositions(
 ): readonly JumpRulePosition[] {
   return listCallers(table, ownChain).flatMap(({ chain, role, hasDropPolicy }) => {
     const rules = chainRules(table, chain).filter(isThirdParty)
-    if (role === 'isolation') return [{ chain, index: 0, next: rules[0] }]
+    if (role === 'raw' && !rules.some(({ id }) => DIRECT_ACCESS_DROP.test(id))) return []
+    if (role === 'isolation' || role === 'raw') return [{ chain, index: 0, next: rules[0] }]
     const index = rules.findLastIndex((rule) => !isChainEnding(rule, table)) + 1
     const isDefaultDeny = hasDropPolicy || rules.slice(index).some((rule) => isDenying(rule, table))
     return isDefaultDeny ? [{ chain, index, next: rules[index] }] : []

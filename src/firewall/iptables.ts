@@ -7,18 +7,21 @@
 
 import type { ExecCommand } from '../base/exec.ts'
 import type { IpFamily } from '../model/ip.ts'
-import type {
-  FirewallRuleEffect,
-  FirewallTableUpdate,
-  HostFirewallRule,
-  HostFirewallTable,
+import {
+  type FirewallRuleEffect,
+  type FirewallTableUpdate,
+  findJumpRulePositions,
+  type HostFirewallRule,
+  type HostFirewallTable,
 } from './host-table.ts'
 
-/** The `filter` table of one iptables variant (legacy or nf_tables, IPv4 or IPv6). */
+/** The `filter` or `raw` table of one iptables variant (legacy or nf_tables, IPv4 or IPv6). */
 export interface IptablesTable extends HostFirewallTable {
   readonly syntax: 'iptables'
   /** The iptables executable that manages this table, e.g. `ip6tables-nft`. */
   readonly command: string
+  /** Set for the `raw` table, which is listed only if Docker or navstar has rules in it. */
+  readonly isRaw?: true
 }
 
 const COMMANDS = [
@@ -31,7 +34,12 @@ export async function readIptables(run: ExecCommand): Promise<IptablesTable[]> {
   const read = async (command: string, family: IpFamily): Promise<IptablesTable[]> => {
     const saved = await run(`${command}-save`, []).catch(() => undefined) // The command may not be installed.
     if (saved === undefined) return []
-    return [{ ...parseFilterTable(saved), name: command, command, family, syntax: 'iptables' }]
+    const common = { command, family, syntax: 'iptables' } as const
+    const filter = { ...parseTable(saved, 'filter'), name: command, ...common }
+    const raw = { ...parseTable(saved, 'raw'), name: `${command} -t raw`, ...common }
+    const isRawUsed =
+      raw.chains.has('NAVSTAR-RAW') || findJumpRulePositions(raw, 'NAVSTAR-RAW').length > 0
+    return isRawUsed ? [filter, { ...raw, isRaw: true }] : [filter]
   }
   const found = COMMANDS.map(async ([command, family]) => {
     const variants = ['nft', 'legacy'].map((variant) => read(`${command}-${variant}`, family))
@@ -42,17 +50,17 @@ export async function readIptables(run: ExecCommand): Promise<IptablesTable[]> {
 }
 
 /**
- * Changes navstar's rules in an iptables `filter` table atomically, using `iptables-restore`.
+ * Changes navstar's rules in an iptables table atomically, using `iptables-restore`.
  *
  * @throws Error if the command fails
  */
 export async function applyIptablesUpdate(
   run: ExecCommand,
-  { command }: IptablesTable,
+  { command, isRaw }: IptablesTable,
   { ownChain, oldJumps, hasOwnChain, positions, comment, rules }: FirewallTableUpdate,
 ): Promise<void> {
   const lines = [
-    '*filter',
+    isRaw ? '*raw' : '*filter',
     // In `iptables-restore` input, declaring a chain also flushes its rules.
     ...(positions.length > 0 || hasOwnChain ? [`:${ownChain} - [0:0]`] : []),
     ...oldJumps.map(({ rule }) => rule.id.replace('-A', '-D')),
@@ -66,9 +74,12 @@ export async function applyIptablesUpdate(
   await run(`${command}-restore`, ['--noflush'], `${lines.join('\n')}\n`)
 }
 
-/** Parses the `filter` table in the output of `iptables-save`. */
-function parseFilterTable(saved: string): Pick<HostFirewallTable, 'filterChains' | 'chains'> {
-  const filter = /^\*filter\n([\s\S]*?)^COMMIT/m.exec(saved)?.[1] ?? ''
+/** Parses one table in the output of `iptables-save`. */
+function parseTable(
+  saved: string,
+  table: 'filter' | 'raw',
+): Pick<HostFirewallTable, 'filterChains' | 'chains'> {
+  const filter = new RegExp(`^\\*${table}\\n([^]*?)^COMMIT`, 'm').exec(saved)?.[1] ?? ''
   const chains = new Map<string, HostFirewallRule[]>()
   for (const line of filter.split('\n')) {
     const [, chain = '', rule] = /^(?::|-A )(\S+) ?(.*)/.exec(line) ?? []
@@ -86,6 +97,8 @@ const FILTER_CHAINS = [
   ['INPUT', 'input'],
   ['OUTPUT', 'output'],
   ['DOCKER-ISOLATION-STAGE-2', 'isolation'],
+  ['DOCKER-BRIDGE', 'isolation'], // Docker 28 and later
+  ['PREROUTING', 'raw'],
 ] as const
 
 /**

@@ -106,6 +106,64 @@ export function buildLocalAcceptRules(untracked: readonly ServiceAddress[]): rea
   return [ACCEPT_MARKED, ...resolverRules]
 }
 
+/** The name prefixes of the bridges from which containers reach the backends on Docker's bridges. */
+const CLIENT_BRIDGE_PREFIXES = ['docker', 'br-', 'podman', 'm-', 'd-']
+
+/**
+ * Builds the rules that let local containers reach the backends on other bridges, although Docker 28
+ * drops packets to a container's own address. The eBPF socket hooks send to that address directly.
+ */
+export function buildRawAcceptRules(backends: readonly ServiceAddress[]): readonly AcceptRule[] {
+  return backends.flatMap(({ address, port, protocol }) => {
+    const family = familyOf(address)
+    const nft = `${NFT_FAMILIES[family]} daddr ${address} ${protocol} dport ${port}`
+    return CLIENT_BRIDGE_PREFIXES.map((prefix) => ({
+      family,
+      ...acceptRule(
+        `-d ${address} -i ${prefix}+ -p ${protocol} --dport ${port}`,
+        `iifname "${prefix}*" ${nft}`,
+      ),
+    }))
+  })
+}
+
+/**
+ * Tracks the container addresses at which only this host reaches its backends, and calls `onChange`
+ * when they change. Returns a function that lists them, and returns the same list until it changes.
+ */
+export function watchBridgeBackends(
+  scope: Scope,
+  backends: Table<BackendRecordKey, BackendRecord>,
+  onChange: () => void,
+): () => readonly ServiceAddress[] {
+  const endpoints = new Map<BackendRecordKey, ServiceAddress>()
+  let latest: readonly ServiceAddress[] | undefined
+  const apply = (keys: Iterable<BackendRecordKey>): void => {
+    for (const key of keys) {
+      const backend = backends.snapshot.rows.get(key)
+      const own = backend?.isHostLocal ? backend : backend?.local
+      if (backend && own)
+        endpoints.set(key, { address: own.address, port: own.port, protocol: backend.protocol })
+      else if (!endpoints.delete(key)) continue
+      latest = undefined
+    }
+  }
+  const list = () => {
+    latest ??= [
+      ...new Map([...endpoints.values()].map((each) => [serviceKeyOf(each), each])).values(),
+    ]
+    return latest
+  }
+  apply(backends.snapshot.rows.keys())
+  scope.defer(
+    backends.onChange(({ keys }) => {
+      apply(keys)
+      if (latest === undefined) onChange()
+    }),
+  )
+  return list
+}
+
 /**
  * Builds the firewall rules for the bridges of overlay networks. Every packet from a container is
  * accepted. A packet to a container is accepted if it arrived over VXLAN, belongs to an established
@@ -236,7 +294,12 @@ export function watchTrafficAllowedThroughFirewall(
     services,
     ({ address }) => !vipPrefixes().some((range) => cidrContains(range, address)),
   )
-  watch(backends, ({ address, nodeIp, local }) => address !== nodeIp || local !== undefined)
+  // A rule for a host-local backend would open it to every neighbour that routes its address.
+  watch(
+    backends,
+    ({ address, nodeIp, local, isHostLocal }) =>
+      !isHostLocal && (address !== nodeIp || local !== undefined),
+  )
   if (networks) scope.defer(networks.onChange(onChange))
   const known = [services, backends, ...(networks ? [networks] : [])]
   return () => {

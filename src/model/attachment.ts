@@ -77,6 +77,8 @@ export interface ContainerNetworkAttachRequest extends ContainerInterfaceId {
   readonly namespacePath?: string
   /** Specific addresses to assign, at most one per family. If empty, any free address is used. */
   readonly addresses: readonly Ip[]
+  /** Restricts the addresses to the node's subnet with this prefix, e.g. `9.0.1.0/24`. */
+  readonly subnet?: string
   readonly portMappings: readonly PortMapping[]
   /** The runtime's metadata about the container, for display to operators. */
   readonly labels?: Readonly<Record<string, string>>

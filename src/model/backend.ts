@@ -38,6 +38,8 @@ export interface BackendRecord {
    * Clients on the container's own node connect to this address instead of the host port.
    */
   readonly local?: { readonly address: Ip; readonly port: Port }
+  /** Set if only this node can reach the backend. Such a backend is not published to peers. */
+  readonly isHostLocal?: true
   /** The VIP options from the task's labels, if there are any. */
   readonly options?: VipOptions
   /** Why this backend is draining (has weight 0), if its node published a reason. */

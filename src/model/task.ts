@@ -47,6 +47,11 @@ export interface TaskPort {
   readonly hostPort?: Port
   /** The host address on which `hostPort` is published, if it is not the Mesos agent's address. */
   readonly hostIp?: Ip
+  /**
+   * The addresses at which clients on the task's own host reach `port`. Without a `hostPort`, the
+   * port serves only that host.
+   */
+  readonly localAddresses?: readonly Ip[]
   /** The reason why the port cannot be a backend, e.g. `port 80 is not published`. */
   readonly whyUnreachable?: string
   readonly name?: string
@@ -88,6 +93,8 @@ export interface Task {
    * from gossip records; otherwise the suffix is derived from `id` and `agentId`.
    */
   readonly dnsSuffix?: string
+  /** Set on a task that was rebuilt from a backend alone, so that its name is unknown. */
+  readonly isNameless?: true
   readonly phase: TaskPhase
   readonly health: TaskHealth
   readonly runtime: ContainerRuntime

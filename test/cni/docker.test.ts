@@ -40,8 +40,8 @@ test('allocates the pool of the network and one address of each family', async (
     await call('IpamDriver.RequestPool', { ...shared, Pool: 'fd01:b:0:0:1::/80', V6: true }),
   ]
   expect(pools).toMatchObject([
-    { PoolID: 'dcos/4', Pool: '9.0.1.0/24' },
-    { PoolID: 'dcos/6', Pool: 'fd01:b:0:0:1::/80' },
+    { PoolID: 'dcos/4/9.0.1.0/24', Pool: '9.0.1.0/24' },
+    { PoolID: 'dcos/6/fd01:b:0:0:1::/80', Pool: 'fd01:b:0:0:1::/80' },
   ])
   const gateway = {
     PoolID: 'dcos/4',
@@ -67,6 +67,12 @@ test.for([
   ['a subnet that is not the node’s', 'RequestPool', { Pool: '9.0.9.0/24' }, '9.0.1.0/24'],
   ['no subnet', 'RequestPool', { Pool: '' }, '--subnet 9.0.1.0/24'],
   ['an unknown network', 'RequestPool', { Options: { network: 'x' } }, 'NETWORK_UNKNOWN'],
+  [
+    'a pool whose subnet the node has lost',
+    'RequestAddress',
+    { PoolID: 'dcos/4/9.0.9.0/24', Options: MAC },
+    '9.0.9.0/24 no longer belongs to this node',
+  ],
   ['no MAC address', 'RequestAddress', { PoolID: 'dcos/4' }, 'macaddress'],
   [
     'an address of elsewhere',

@@ -187,13 +187,13 @@ export interface TaskDiscoveryStatusJson {
  * of Docker's socket and of that file.
  */
 export interface DockerAndFileTaskSources
-  extends Pick<LocalTaskSources, TaskDiscoveryStatusJson['source']> {
+  extends Readonly<Record<TaskDiscoveryStatusJson['source'], LocalTaskSources['services']>> {
   readonly config: Pick<DaemonConfig, TaskDiscoveryStatusJson['source']>
 }
 
 /** Returns the status of task discovery from Docker and from the services file, in that order. */
 export function describeDockerAndFileSources(
-  discovery: Pick<LocalTaskSources, TaskDiscoveryStatusJson['source']>,
+  discovery: Omit<DockerAndFileTaskSources, 'config'>,
   config: DockerAndFileTaskSources['config'],
 ): readonly TaskDiscoveryStatusJson[] {
   return (['docker', 'services'] as const).map((source) => {

@@ -1,6 +1,6 @@
 /**
- * `navstar setup` integrates navstar with the host. It makes navstar the host's DNS resolver, and
- * installs the CNI plugin for the local Mesos agent. If the Mesos agent has no CNI directories
+ * `navstar setup` integrates navstar with the host. It makes navstar the host's DNS resolver, creates
+ * the Docker networks (`setup-docker.ts`), and installs the CNI plugin for the local Mesos agent. If the Mesos agent has no CNI directories
  * configured, the command sets them in a systemd drop-in. `--undo` reverts all of this, and works
  * even if the daemon is not running.
  */
@@ -50,6 +50,7 @@ import {
   describeContainersAfterSetup,
   formatResolverFileChange,
 } from './dns.ts'
+import { setUpDocker, undoDocker } from './setup-docker.ts'
 
 /**
  * The file that lists the directories in which `navstar setup` installed the CNI plugin. `navstar
@@ -247,17 +248,28 @@ async function write(path: string, text: string): Promise<void> {
   }
 }
 
-const OPTION_NAMES = ['dns-listen', 'cni-socket', 'state-directory', 'admin-listen', 'config']
+const OPTION_NAMES = [
+  'dns-listen',
+  'cni-socket',
+  'state-directory',
+  'admin-listen',
+  'docker-host',
+  'docker-ipam-socket',
+  'config',
+]
 
 export const hostSetupCommand: CliCommand = {
   name: 'setup',
-  summary: 'Point this host’s resolver and its Mesos agent at navstar, or undo that',
+  summary: 'Point this host’s resolver, Docker and Mesos agent at navstar, or undo that',
   description: [
     'Shows the planned changes, and applies none without --write or --undo.',
     '',
     'Makes navstar the host’s resolver, as navstar resolvconf does. With a Mesos agent and overlay',
     'networks, it installs the CNI plugin and a file per network in the agent’s directories. It never restarts',
     'the agent. Repeat it after you add a network. --undo needs no daemon and no configuration.',
+    '',
+    'With docker-ipam-socket, it creates a Docker network for each overlay network, under the same name. From',
+    'then on the daemon keeps these networks up to date, also if Docker is installed later.',
   ].join('\n'),
   flags: [
     { name: 'write', help: 'Apply the changes' },
@@ -283,12 +295,16 @@ export const hostSetupCommand: CliCommand = {
 async function runSetup(args: ParsedArgs): Promise<number> {
   const { switches } = args
   if (switches.size > 1) return printUsageError('Use only one of --write and --undo.')
-  if (switches.has('undo')) return runSteps([() => undoResolver(args), ...cniUndoSteps(args)])
+  if (switches.has('undo')) {
+    const { config } = await loadBestEffortConfig(args)
+    return runSteps([() => undoResolver(config), ...cniUndoSteps(args), () => undoDocker(config)])
+  }
   const config = await loadConfig(args)
   const isWriting = switches.has('write')
   return runSteps([
     () => setUpResolver(config, isWriting),
     () => setUpCni(args, config),
+    () => setUpDocker(config, isWriting),
     async () =>
       isWriting ? [] : ['Nothing was changed. To apply the changes: navstar setup --write'],
   ])
@@ -330,8 +346,7 @@ async function setUpResolver(config: DaemonConfig, isWriting: boolean): Promise<
   ]
 }
 
-async function undoResolver(args: ParsedArgs): Promise<readonly string[]> {
-  const { config } = await loadBestEffortConfig(args)
+async function undoResolver(config: DaemonConfig): Promise<readonly string[]> {
   const containers = await describeContainersAfterRemoval(config)
   const changes = await restoreHostResolverConfig()
   return [...changes.map(describeAppliedChange), ...containers]

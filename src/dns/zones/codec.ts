@@ -91,7 +91,7 @@ const MAX_VALUE_BYTES = 65_536
 /**
  * Encodes the DNS data of a task, a node or the Mesos masters as a gossip record.
  *
- * @param key `node`, `masters`, or `task/<n>` with a number that is unique on the node
+ * @param key `node`, `masters`, or a key that starts with `task/` and is unique on the node
  */
 export function encodeDnsGossipPayload(key: string, source: DnsGossipPayload): LocalGossipRecord {
   const writer = new FieldWriter()

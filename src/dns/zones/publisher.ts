@@ -14,6 +14,7 @@ import {
   UNDATED_CLAIM_MS,
 } from '../../base/name-seniority.ts'
 import { Table } from '../../base/table.ts'
+import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
 import { isHostDependentAddress } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
@@ -181,17 +182,27 @@ function toRecordChange(
   return [id, isSame ? before : record]
 }
 
+/** The framework ids of the task sources other than Mesos that give their tasks DNS names. */
+const NAMED_SOURCES = ['docker', 'nomad']
+
+/** Returns the source of the task in a record, or undefined for a task of Mesos. */
+export function sourceOfTaskRecord(recordKey: string): string | undefined {
+  return NAMED_SOURCES.find((source) => recordKey.startsWith(`task/${source}/`))
+}
+
 /**
- * Assigns gossip record keys (`task/0`, `task/1`, …) to tasks, and reuses the keys of finished
+ * Assigns gossip record keys (`task/0`, `task/docker/0`, …) to tasks, and reuses the keys of finished
  * tasks. Reuse limits the number of tombstones: gossip keeps one for a day per deleted key, and
- * some nodes run thousands of short tasks per day.
+ * some nodes run thousands of short tasks per day. Each source has its own keys, so that after a
+ * restart the first source to load does not overwrite the records of the others.
  */
 class RecordKeyPool {
   readonly #used = new Map<TaskKey, string>()
-  readonly #free: string[] = []
+  readonly #byPrefix = new Map<string, { issued: number; readonly free: string[] }>()
 
   take(key: TaskKey): string {
-    const slot = this.#used.get(key) ?? this.#free.pop() ?? `task/${this.#used.size}`
+    const { prefix, pool } = this.#poolOf(key)
+    const slot = this.#used.get(key) ?? pool.free.pop() ?? `${prefix}${pool.issued++}`
     this.#used.set(key, slot)
     return slot
   }
@@ -204,8 +215,16 @@ class RecordKeyPool {
     const slot = this.#used.get(key)
     if (slot === undefined) return []
     this.#used.delete(key)
-    this.#free.push(slot)
+    this.#poolOf(key).pool.free.push(slot)
     return [slot]
+  }
+
+  #poolOf(key: TaskKey) {
+    const source = NAMED_SOURCES.find((each) => key.startsWith(`${each}/`))
+    const prefix = source === undefined ? 'task/' : `task/${source}/`
+    const pool = this.#byPrefix.get(prefix) ?? { issued: 0, free: [] }
+    this.#byPrefix.set(prefix, pool)
+    return { prefix, pool }
   }
 }
 
@@ -230,7 +249,7 @@ function buildNodeSource(sources: LocalDnsRecordSources): NodeFieldsForDnsRecord
 
 /**
  * Extracts the data for a task's DNS records. Returns undefined if the task is not running or is
- * being killed.
+ * being killed, and for the entries of the services file, which are backends without a name.
  *
  * An address that the policy refuses gets no PTR record, because it may be another machine's. It
  * stays in the task's own A or AAAA records, so that a macvlan task resolves without `vip-allow`.
@@ -240,8 +259,14 @@ function buildTaskSource(
   task: Task | undefined,
   policy: TaskAddressPolicy,
 ): TaskDnsGossipPayload | undefined {
-  if (task?.phase !== 'running') return undefined
-  const { id, agentId = '', frameworkName, name, agentIp, addresses, ports, health } = task
+  if (task?.phase !== 'running' || task.isNameless) return undefined
+  if (task.frameworkId === SERVICES_FILE_FRAMEWORK) return undefined
+  const { id, agentId = '', frameworkName, name, agentIp, addresses, health } = task
+  // An SRV record must not lead other hosts to a port that they cannot reach.
+  const ports = task.ports.filter(
+    ({ hostPort, localAddresses, whyUnreachable }) =>
+      whyUnreachable === undefined && (hostPort !== undefined || localAddresses === undefined),
+  )
   const refused = addresses.filter((each) => policy.backendRefusalOf(each, agentIp) !== undefined)
   const addressesWithoutPtr = refused.filter((each) => !isHostDependentAddress(each))
   const agent = agentId.slice(agentId.lastIndexOf('-') + 1).toLowerCase()

@@ -186,8 +186,9 @@ export class BackendPublisher {
       const [before, after] = [this.#lastBackends.get(key), rows.get(key)]
       if (after !== undefined) this.#count(after, 1)
       if (before !== undefined) this.#count(before, -1)
+      // The VIP of a host-local backend still claims its address, so that all nodes agree on it.
       const backend = after ?? before
-      if (backend !== undefined) this.#sets.change(backend, after !== undefined)
+      if (backend !== undefined) this.#sets.change(backend, !!after && !after.isHostLocal)
     }
     this.#lastBackends = rows
     this.#wakeup.wake()

@@ -43,7 +43,7 @@ export interface TaskBackends {
  * The address and port at which a task is reached. If the port is mapped to a host port, `local`
  * holds the container's own address and port.
  */
-type Endpoint = Pick<BackendRecord, 'address' | 'port' | 'local'>
+type Endpoint = Pick<BackendRecord, 'address' | 'port' | 'local' | 'isHostLocal'>
 
 /** This node's availability zone, and the policy for the IP addresses allowed in VIP labels. */
 export interface NodeZoneAndVipPolicy {
@@ -135,10 +135,11 @@ function buildRecords(task: Task, port: TaskPort, label: string): BackendRecord[
   const { protocol } = port
   const { key: taskKey, agentIp: nodeIp } = task
   const weight = drainReason === undefined ? 1 : 0
-  return endpoints.map(({ address, port, local }) => {
+  return endpoints.map(({ address, port, local, isHostLocal }) => {
     const key = backendRecordKeyOf({ vip, vipPort, protocol, address, port, taskKey })
     // An object literal without spreads is built faster, and V8 stores its fields more compactly.
     const record = { key, vip, vipPort, protocol, address, port, weight, nodeIp, taskKey }
+    if (isHostLocal) Object.assign(record, { isHostLocal })
     return Object.assign(record, local && { local }, drainReason && { drainReason })
   })
 }
@@ -153,21 +154,27 @@ function drainReasonOf(task: Task): DrainReason | undefined {
  * Returns the addresses and ports at which a task's port is reachable. A mapped port is reachable
  * at the Mesos agent's address.
  *
- * With Mesos' port mapper, clients on the same node must use the container's own address instead.
- * The mapping is a NAT rule, and a packet cannot be translated by both the load balancer and that
- * rule. Docker's port mappings are not affected, because its proxy accepts local connections.
+ * Clients on the same node use the container's own address instead. The mapping is a NAT rule, and a
+ * packet cannot be translated by both the load balancer and that rule. For a Docker container whose
+ * own address is not usable, they depend on Docker's userland proxy.
  */
-function findEndpoints(task: Task, { port, hostPort, hostIp }: TaskPort): Endpoint[] {
+function findEndpoints(task: Task, taskPort: TaskPort): Endpoint[] {
   const { addresses, agentIp } = task
+  const { port, hostPort, hostIp, localAddresses } = taskPort
   if (hostPort === undefined) {
-    return port === undefined ? [] : addresses.map((address) => ({ address, port }))
+    if (port === undefined) return []
+    const hostLocal = localAddresses?.map((address) => ({
+      address,
+      port,
+      isHostLocal: true as const,
+    }))
+    return hostLocal ?? addresses.map((address) => ({ address, port }))
   }
   const outside = { address: hostIp ?? agentIp, port: hostPort }
-  const address = addresses.find((each) => familyOf(each) === familyOf(agentIp))
+  const candidates = localAddresses ?? (task.runtime === 'docker' ? [] : addresses)
+  const address = candidates.find((each) => familyOf(each) === familyOf(outside.address))
   const isMapped = port !== undefined && address !== undefined && address !== agentIp
-  return isMapped && task.runtime !== 'docker'
-    ? [{ ...outside, local: { address, port } }]
-    : [outside]
+  return isMapped ? [{ ...outside, local: { address, port } }] : [outside]
 }
 
 type BackendChanges = Map<BackendRecordKey, BackendRecord | undefined>
@@ -376,6 +383,9 @@ export function explainTaskPortBackendStatus(
   })
 }
 
+const HOST_LOCAL_NOTE =
+  'it serves only this host, because it has no overlay address and no port that is published to other hosts'
+
 function explainLabel(
   task: Task,
   rules: NodeZoneAndVipPolicy['rules'],
@@ -390,6 +400,7 @@ function explainLabel(
   const endpoints = records.map(formatEndpoint)
   const isActive = records.some(({ weight }) => weight > 0)
   const summary = isActive ? 'the task runs and is healthy' : whyDraining(task)
+  if (records.some(({ isHostLocal }) => isHostLocal)) notes.unshift(HOST_LOCAL_NOTE)
   const reason = [summary, ...notes].join('; ')
   return { verdict: isActive ? 'backend' : 'draining', reason, endpoints }
 }

@@ -68,6 +68,12 @@ export class SubnetAddressPool {
     if (number < this.#end) this.#released.set(number, atMs)
   }
 
+  /** True if the subnet belongs to the request's network, and the request names no other subnet. */
+  canServe({ network, subnet }: ContainerNetworkAttachRequest): boolean {
+    const isNamed = subnet === undefined || this.subnet.subnets.map(formatCidr).includes(subnet)
+    return this.subnet.network === network && isNamed
+  }
+
   get usedCount(): number {
     return this.#used.size
   }

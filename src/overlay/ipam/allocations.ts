@@ -341,8 +341,7 @@ export class ContainerAddressAllocator {
     if (!isFresh) throw new NavstarError('ALLOCATION_UNCONFIRMED', { attempt: `attach ${key}` })
     const { boot, cooldownMs, describeOwner } = this.#options
     const pools = [...this.#pools.values()].filter(
-      (pool) =>
-        pool.subnet.isOpen && pool.subnet.network === request.network && !this.#isUncertain(pool),
+      (pool) => pool.subnet.isOpen && pool.canServe(request) && !this.#isUncertain(pool),
     )
     const cooldownCutoffMs = boot.uptimeMs() - cooldownMs
     const choice = { pools, holders: this.#holders, describeOwner, cooldownCutoffMs }

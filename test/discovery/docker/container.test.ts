@@ -1,6 +1,10 @@
 import { expect, test } from 'vitest'
-import type { DockerContainer, DockerLabels } from '../../../src/discovery/docker/docker.ts'
-import { containerToTask, isStopSignal } from '../../../src/discovery/docker/docker.ts'
+import type {
+  DockerContainer,
+  DockerLabels,
+  DockerNetwork,
+} from '../../../src/discovery/docker/api.ts'
+import { containerToTask, isStopSignal } from '../../../src/discovery/docker/container.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { ip } from '../../l4lb/records.ts'
 
@@ -21,6 +25,29 @@ function container(
   }
 }
 
+const network = (Name: string, fields: Partial<DockerNetwork> = {}) =>
+  [Name, { Id: Name, Name, Driver: 'bridge', ...fields }] as const
+const SURROUNDINGS = {
+  networks: new Map([
+    network('bridge'),
+    network('navstar', { Options: { 'com.docker.network.bridge.name': 'm-navstar' } }),
+    network('cni', { Driver: 'navstar-cni' }),
+    network('lan', { Driver: 'macvlan' }),
+    network('strict', { Options: { 'com.docker.network.bridge.enable_icc': 'false' } }),
+  ]),
+  hostLocalAddresses: new Set([ip('172.17.0.1')]),
+}
+
+/** Attaches a container to networks, each with one IPv4 address. */
+function attach(given: DockerContainer, addresses: Record<string, string>): DockerContainer {
+  const endpoints = Object.entries(addresses).map(([name, IPAddress]) => [name, { IPAddress }])
+  const Networks = Object.fromEntries(endpoints)
+  return { ...given, NetworkSettings: { ...given.NetworkSettings, Networks } }
+}
+
+const BRIDGE = { bridge: '172.17.0.2' }
+const OVERLAY = { navstar: '9.0.1.2' }
+const ONE_OFF = { 'com.docker.compose.oneoff': 'True' }
 const WEB = container({ '80/tcp': ANY })
 const TWO = { '81/tcp': on('0.0.0.0', '1'), '82/tcp': ANY }
 const checked = (Status: string) => ({ ...WEB, State: { Status: 'running', Health: { Status } } })
@@ -55,6 +82,32 @@ test.each<[string, DockerContainer, string]>([
     { ...container({}), HostConfig: { NetworkMode: 'host' } },
     'tcp 10.0.0.1:80',
   ],
+  [
+    'the host’s network and only a UDP port',
+    {
+      ...WEB,
+      HostConfig: { NetworkMode: 'host' },
+      NetworkSettings: {},
+      Config: { ...WEB.Config, ExposedPorts: { '80/udp': {} } },
+    },
+    'udp 10.0.0.1:80',
+  ],
+  ['a bridge', attach(WEB, BRIDGE), 'tcp 10.0.0.1:3000 local 172.17.0.2:80'],
+  ['a bridge without ICC', attach(WEB, { strict: '172.18.0.2' }), 'tcp 10.0.0.1:3000'],
+  ['a bridge and no port', attach(container({}), BRIDGE), 'tcp 172.17.0.2:80 host-local'],
+  ...['127.0.0.1', '::1', '172.17.0.1', '169.254.1.1'].map(
+    (address): [string, DockerContainer, string] => [
+      `a bridge and a port on ${address}`,
+      attach(container({ '80/udp': on(address) }), BRIDGE),
+      'udp 172.17.0.2:80 host-local',
+    ],
+  ),
+  ['an overlay', attach(container({}), { ...BRIDGE, ...OVERLAY }), 'tcp 9.0.1.2:80'],
+  ['an overlay by CNI', attach(container(TWO), { cni: '9.0.1.2' }), 'tcp 9.0.1.2:80'],
+  ['an overlay and a port', attach(WEB, OVERLAY), 'tcp 10.0.0.1:3000 local 9.0.1.2:80'],
+  ['a macvlan network', attach(container({}), { lan: '10.0.0.9' }), 'port 80 is not published'],
+  ['a one-off command', attach(container({}, ONE_OFF), OVERLAY), ''],
+  ['a one-off command and ports', container({ '80/tcp': ANY }, ONE_OFF), 'tcp 10.0.0.1:3000'],
   ['a malformed label', container({}, { VIP_0: '/web' }), 'it has no port'],
   ['a check without a result', checked('starting'), 'tcp 10.0.0.1:3000 unchecked'],
   ['a check that fails', checked('unhealthy'), 'tcp 10.0.0.1:3000 unhealthy'],
@@ -68,13 +121,20 @@ test.each<[string, DockerContainer, string]>([
 ])(
   'a container with %s yields a backend or the reason why it has none',
   (_name, given, expected) => {
-    const task = containerToTask(given, false)
+    const task = containerToTask(given, false, SURROUNDINGS)
     const rules = { refusalOf: () => undefined, backendRefusalOf: () => undefined }
     const { records = [], problems = [] } = task
       ? buildTaskBackends({ ...task, agentIp: ip('10.0.0.1') }, { rules })
       : {}
-    const backends = records.map(({ protocol, address, port, drainReason = '' }) =>
-      `${protocol} ${address}:${port} ${drainReason}`.trim(),
+    const backends = records.map(({ protocol, address, port, drainReason, local, isHostLocal }) =>
+      [
+        `${protocol} ${address}:${port}`,
+        drainReason,
+        local && `local ${local.address}:${local.port}`,
+        isHostLocal && 'host-local',
+      ]
+        .filter(Boolean)
+        .join(' '),
     )
     expect([...backends, ...problems.map(({ cause }) => cause)].join()).toBe(expected)
   },
@@ -88,4 +148,12 @@ test.each([
   ['QUIT', '9', true],
 ])('with stop signal %j, signal %s stops: %s', (StopSignal, signal, expected) => {
   expect(isStopSignal({ ...WEB, Config: { ...WEB.Config, StopSignal } }, signal)).toBe(expected)
+})
+
+test('only the addresses on overlay networks become addresses of the task', () => {
+  const unlabelled = { ...container({}), Config: {} }
+  const addressesOn = (networks: Record<string, string>) =>
+    containerToTask(attach(unlabelled, networks), false, SURROUNDINGS)?.addresses
+  expect(addressesOn({ ...BRIDGE, ...OVERLAY })).toEqual(['9.0.1.2'])
+  expect(addressesOn(BRIDGE)).toBeUndefined()
 })

@@ -87,14 +87,12 @@ test('serves containers and file services on all hosts, in any order of starts a
   }
   await rm(services)
 
-  // A second container covers health checks, a label without a backend, and stopping.
+  // A second container covers health checks, a port that other hosts cannot reach, and stopping.
   const check = ['--health-cmd', 'true', '--health-interval', '200ms']
   const more = ['-l', 'VIP_1=/db:80', '-l', 'VIP_1_PORT=81', '-p', '127.0.0.1::81']
   await launch('new', '-p', '65000:80', ...more, ...check)
   await untilVips(two, 'web.docker active,draining')
-  expect(await navstar('mesos', '--explain', 'new')).toMatch(
-    /db:80: no backend: .* only on 127.0.0.1/,
-  )
+  expect(await navstar('mesos', '--explain', 'new')).toMatch(/db:80: .* serves only this host/)
   // The health check needs a shell.
   await client('exec', 'new', 'busybox', 'ln', '-s', 'busybox', '/bin/sh')
   await untilVips(two, 'web.docker active,active')

@@ -1,0 +1,184 @@
+/**
+ * Keeps Docker consistent with the overlay, after each comparison with Docker's state (ADR 33).
+ *
+ * - If `navstar setup --write` has enabled it, each overlay network has a Docker network. That covers
+ *   a Docker that is installed later, `docker network prune`, and a change of the node's subnet.
+ * - An address that Docker no longer uses is released. Docker releases an address only once, and
+ *   gives up if the daemon is down at that time.
+ */
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { AsyncWakeupSignal } from '../base/clock.ts'
+import type { DaemonContext } from '../base/context.ts'
+import { type NavstarError, toNavstarError } from '../base/errors.ts'
+import type { Table } from '../base/table.ts'
+import { type CniOptions, dockerIpamDriverNameOf } from '../cni/config.ts'
+import {
+  applyDockerNetworkChange,
+  type ContainerTaskSource,
+  type EngineSnapshot,
+  listDockerEndpointAddresses,
+  listDockerNetworks,
+  type OverlayBridge,
+  planDockerNetworks,
+} from '../discovery/discovery.ts'
+import { openNamespace } from '../kernel/namespace.ts'
+import type {
+  AttachedContainerInterface,
+  ContainerInterfaceKey,
+  ContainerIpam,
+} from '../model/attachment.ts'
+import {
+  bridgeNameOf,
+  type Network,
+  type NetworkName,
+  type NodeSubnet,
+  type SubnetKey,
+} from '../model/network.ts'
+
+/** Returns the file whose presence tells the daemon to maintain the Docker networks. */
+export function dockerNetworksMarkerPath(stateDirectory: string): string {
+  return join(stateDirectory, 'docker-networks')
+}
+
+/** Adds the MTU of each network's bridge, as the kernel has it. */
+export async function readOverlayBridges(
+  networks: readonly Omit<OverlayBridge, 'mtu'>[],
+): Promise<readonly OverlayBridge[]> {
+  const host = await openNamespace()
+  try {
+    const mtus = new Map((await host.routes.links()).map(({ name, mtu }) => [name, mtu]))
+    return networks.map((each) => ({ ...each, mtu: mtus.get(bridgeNameOf(each.network)) }))
+  } finally {
+    host.close()
+  }
+}
+
+export interface DockerNetworkDependencies {
+  readonly docker: Pick<ContainerTaskSource, 'onCompared' | 'requestComparison'>
+  readonly networks: Table<NetworkName, Network>
+  readonly ownSubnets: Table<SubnetKey, NodeSubnet>
+  readonly addresses: Pick<ContainerIpam, 'detach'> & {
+    readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
+  }
+}
+
+/** Docker lists an endpoint only some time after it has requested the endpoint's address. */
+const NEW_ENDPOINT_GRACE_MS = 60_000
+
+type KeeperContext = Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'stateDirectory'>
+
+/** Maintains the Docker networks and their address leases until the scope closes. */
+export class DockerNetworkKeeper {
+  readonly #ctx: KeeperContext
+  readonly #deps: DockerNetworkDependencies
+  readonly #driver: string
+  /** The time at which this daemon granted each lease. The leases of earlier daemons are absent. */
+  readonly #grantedMs = new WeakMap<AttachedContainerInterface, number>()
+  #problems: readonly NavstarError[] = []
+
+  constructor(
+    ctx: KeeperContext,
+    { dockerSocketPath = '' }: CniOptions,
+    deps: DockerNetworkDependencies,
+  ) {
+    const { clock, scope } = ctx
+    const { docker, networks, ownSubnets, addresses } = deps
+    this.#ctx = { ...ctx, log: ctx.log.child('docker') }
+    this.#deps = deps
+    this.#driver = dockerIpamDriverNameOf(dockerSocketPath)
+    if (dockerSocketPath === '') return
+    const wakeup = new AsyncWakeupSignal()
+    let latest: EngineSnapshot | undefined
+    docker.onCompared = (snapshot) => {
+      if (snapshot.facts.isPodman) return
+      latest = snapshot
+      wakeup.wake()
+    }
+    scope.defer(
+      addresses.attachments.onChange(({ keys, snapshot }) => {
+        for (const key of keys) {
+          const lease = snapshot.rows.get(key)
+          if (lease !== undefined) this.#grantedMs.set(lease, clock.nowMs())
+        }
+      }),
+    )
+    for (const table of [networks, ownSubnets])
+      scope.defer(table.onChange(() => docker.requestComparison()))
+    docker.requestComparison()
+    scope.run(async (signal) => {
+      for (;;) {
+        await wakeup.wait({ signal })
+        if (latest !== undefined) await this.#reconcile(latest)
+      }
+    })
+  }
+
+  /** Returns an error for each Docker network that cannot be created or replaced. */
+  problems(): readonly NavstarError[] {
+    return this.#problems
+  }
+
+  async #reconcile(engine: EngineSnapshot): Promise<void> {
+    const problems: NavstarError[] = []
+    const note = (error: unknown) => {
+      // If Docker has stopped, its task source reports that.
+      if (!engine.connection.signal.aborted) problems.push(toNavstarError(error, 'update Docker'))
+    }
+    await this.#releaseLeakedAddresses(engine).catch(note)
+    await this.#updateNetworks(engine, note).catch(note)
+    for (const error of problems)
+      if (!this.#problems.some(({ message }) => message === error.message))
+        this.#ctx.log.warn('failed to update a Docker network', { error })
+    this.#problems = problems
+  }
+
+  async #updateNetworks(engine: EngineSnapshot, note: (error: unknown) => void): Promise<void> {
+    const { log, stateDirectory } = this.#ctx
+    const { networks, ownSubnets } = this.#deps
+    const isEnabled = () => existsSync(dockerNetworksMarkerPath(stateDirectory))
+    if (!isEnabled() || !networks.snapshot.isComplete || !ownSubnets.snapshot.isComplete) return
+    const leases = [...ownSubnets.snapshot.rows.values()]
+    const bridges = await readOverlayBridges(
+      [...networks.snapshot.rows.values()].map(({ name, id }) => ({
+        network: name,
+        subnets: leases.filter(({ networkId }) => networkId === id).map(({ subnets }) => subnets),
+      })),
+    )
+    const plan = (snapshot: EngineSnapshot) =>
+      planDockerNetworks(snapshot, bridges, this.#driver).filter(
+        ({ kind }) => !['keep', 'wait', 'skip'].includes(kind),
+      )
+    if (plan(engine).length === 0) return
+    // The snapshot may predate the changes of the previous round.
+    const current = { ...engine, networks: await listDockerNetworks(engine.connection) }
+    for (const change of plan(current)) {
+      const { kind, name } = change
+      if (!isEnabled()) return
+      await applyDockerNetworkChange(engine, change).then(
+        () => log.info('changed a Docker network', { network: name, change: kind }),
+        note,
+      )
+    }
+  }
+
+  async #releaseLeakedAddresses(engine: EngineSnapshot): Promise<void> {
+    const { clock, log } = this.#ctx
+    const { addresses } = this.#deps
+    const cutoffMs = clock.nowMs() - NEW_ENDPOINT_GRACE_MS
+    const leases = [...addresses.attachments.snapshot.rows].filter(
+      ([, lease]) =>
+        lease.runtime === 'docker' && (this.#grantedMs.get(lease) ?? cutoffMs) <= cutoffMs,
+    )
+    for (const [network, ofNetwork] of Map.groupBy(leases, ([, lease]) => lease.network)) {
+      const used = await listDockerEndpointAddresses(engine, network, this.#driver)
+      for (const [key, lease] of ofNetwork) {
+        if (used === undefined || lease.attached.some(({ address }) => used.has(address))) continue
+        // Docker may have requested the address again since it was read.
+        if (addresses.attachments.snapshot.rows.get(key) !== lease) continue
+        await addresses.detach(lease)
+        log.info('released addresses that Docker no longer uses', { attachment: key })
+      }
+    }
+  }
+}

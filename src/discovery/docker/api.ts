@@ -1,0 +1,270 @@
+/**
+ * A client for the parts of the Docker Engine API that navstar uses. Podman serves the same API.
+ * Request paths carry no API version, because new engines reject old versions and the fields used
+ * here are the same in all of them.
+ *
+ * **Source:** Docker Engine API 1.41 to 1.51
+ */
+import type { IncomingMessage } from 'node:http'
+import { text } from 'node:stream/consumers'
+import * as v from 'valibot'
+import { http } from '../../base/net.ts'
+import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../config.ts'
+
+/** The path of an engine's API socket, and a signal that aborts all requests to it. */
+export interface EngineConnection {
+  readonly socketPath: string
+  readonly signal: AbortSignal
+}
+
+/** Returns the sockets to read for a value of `docker-host`. The default includes Podman's. */
+export function listEngineSockets(dockerHost: string): readonly string[] {
+  return dockerHost === DOCKER_API_SOCKET ? [dockerHost, PODMAN_API_SOCKET] : [dockerHost]
+}
+
+/** True if a request failed because no engine listens on the socket. */
+export function isEngineDown(error: unknown): boolean {
+  return ['ENOENT', 'ECONNREFUSED'].includes((error as NodeJS.ErrnoException).code ?? '')
+}
+
+const stringsSchema = v.record(v.string(), v.string())
+const optionalText = v.nullish(v.string())
+
+/** A host address and port on which a container port is published. */
+const bindingSchema = v.object({
+  HostIp: v.optional(v.string(), ''),
+  HostPort: v.optional(v.string(), ''),
+})
+
+/** A container's interfaces, by the name of their network. */
+const endpointsSchema = v.nullish(
+  v.record(
+    v.string(),
+    v.nullable(
+      v.object({
+        EndpointID: optionalText,
+        IPAddress: optionalText,
+        GlobalIPv6Address: optionalText,
+      }),
+    ),
+  ),
+)
+
+const containerSchema = v.object({
+  Id: v.string(),
+  /** The container's name, with a leading slash, as in `/web-1`. */
+  Name: v.string(),
+  State: v.object({
+    Status: v.string(),
+    Pid: v.nullish(v.number()),
+    StartedAt: optionalText,
+    Health: v.nullish(v.object({ Status: optionalText })),
+  }),
+  Config: v.object({
+    Labels: v.nullish(stringsSchema),
+    Env: v.nullish(v.array(v.string())),
+    /** Keyed by container port, such as `80/tcp`. */
+    ExposedPorts: v.nullish(v.record(v.string(), v.unknown())),
+    /** A signal name or number, such as `SIGQUIT`, `QUIT` or `3`. */
+    StopSignal: v.nullish(v.union([v.string(), v.pipe(v.number(), v.transform(String))])),
+  }),
+  HostConfig: v.object({ NetworkMode: optionalText }),
+  NetworkSettings: v.object({
+    /** Keyed by container port, such as `80/tcp`. Null means exposed but not published. */
+    Ports: v.nullish(v.record(v.string(), v.nullable(v.array(bindingSchema)))),
+    Networks: endpointsSchema,
+  }),
+})
+
+const containerSummarySchema = v.object({
+  Id: v.string(),
+  Names: v.nullish(v.array(v.string())),
+  State: optionalText,
+  /** A text such as `Up 2 hours (healthy)`. */
+  Status: optionalText,
+  Labels: v.nullish(stringsSchema),
+  HostConfig: v.nullish(v.object({ NetworkMode: optionalText })),
+  NetworkSettings: v.nullish(v.object({ Networks: endpointsSchema })),
+})
+
+const networkSchema = v.object({
+  Id: v.optional(v.string(), ''),
+  Name: v.string(),
+  Driver: v.string(),
+  Internal: v.nullish(v.boolean()),
+  Options: v.nullish(stringsSchema),
+  Labels: v.nullish(stringsSchema),
+  IPAM: v.nullish(
+    v.object({
+      Driver: optionalText,
+      Options: v.nullish(stringsSchema),
+      Config: v.nullish(v.array(v.object({ Subnet: optionalText, Gateway: optionalText }))),
+    }),
+  ),
+  /** The network's endpoints. The list of networks omits them. Addresses have a prefix length. */
+  Containers: v.nullish(
+    v.record(
+      v.string(),
+      v.object({ Name: optionalText, IPv4Address: optionalText, IPv6Address: optionalText }),
+    ),
+  ),
+})
+
+const eventSchema = v.object({
+  Type: optionalText,
+  Action: v.string(),
+  /** `Attributes` holds a container's labels and, for a `kill` event, the signal. */
+  Actor: v.object({ ID: v.string(), Attributes: v.nullish(stringsSchema, {}) }),
+})
+
+const versionSchema = v.object({
+  Version: v.optional(v.string(), ''),
+  Components: v.nullish(v.array(v.object({ Name: v.string() })), []),
+})
+
+const infoSchema = v.object({ SecurityOptions: v.nullish(v.array(v.string()), []) })
+
+export type DockerLabels = v.InferOutput<typeof stringsSchema>
+/** The fields of `docker inspect` that discovery uses. */
+export type DockerContainer = v.InferOutput<typeof containerSchema>
+/** A row of `docker ps`. */
+export type DockerContainerSummary = v.InferOutput<typeof containerSummarySchema>
+export type DockerNetwork = v.InferOutput<typeof networkSchema>
+export type DockerPortBinding = v.InferOutput<typeof bindingSchema>
+export type DockerEvent = v.InferOutput<typeof eventSchema>
+
+/** The properties of an engine that change only when it restarts. */
+export interface EngineFacts {
+  readonly isPodman: boolean
+  readonly majorVersion: number
+  /** A rootless engine keeps its bridges in a namespace of its own, which the host cannot reach. */
+  readonly isRootless: boolean
+}
+
+export async function readEngineFacts(engine: EngineConnection): Promise<EngineFacts> {
+  const { Version, Components } = await getJson(engine, '/version', versionSchema)
+  const { SecurityOptions } = await getJson(engine, '/info', infoSchema)
+  return {
+    isPodman: Components.some(({ Name }) => Name.includes('Podman')),
+    // A build from source has no version number, and counts as the latest.
+    majorVersion: Number.parseInt(Version, 10) || Number.POSITIVE_INFINITY,
+    isRootless: SecurityOptions.includes('name=rootless'),
+  }
+}
+
+/** Lists the running containers. */
+export function listContainers(engine: EngineConnection): Promise<DockerContainerSummary[]> {
+  return getJson(engine, '/containers/json', v.array(containerSummarySchema))
+}
+
+/** Returns undefined if the container has been removed. */
+export function inspectContainer(
+  engine: EngineConnection,
+  id: string,
+): Promise<DockerContainer | undefined> {
+  return findJson(engine, `/containers/${encodeURIComponent(id)}/json`, containerSchema)
+}
+
+export function listNetworks(engine: EngineConnection): Promise<DockerNetwork[]> {
+  return getJson(engine, '/networks', v.array(networkSchema))
+}
+
+/** Returns a network with its endpoints, or undefined if it has been removed. */
+export function inspectNetwork(
+  engine: EngineConnection,
+  id: string,
+): Promise<DockerNetwork | undefined> {
+  return findJson(engine, `/networks/${id}`, networkSchema)
+}
+
+export async function createNetwork(engine: EngineConnection, body: object): Promise<void> {
+  await readBody(await send(engine, 'POST', '/networks/create', body))
+}
+
+/** Succeeds if the network is already gone. */
+export async function removeNetwork(engine: EngineConnection, id: string): Promise<void> {
+  const response = await send(engine, 'DELETE', `/networks/${id}`)
+  if (response.statusCode === 404) response.resume()
+  else await readBody(response)
+}
+
+/** Podman's filter needs `died` and `remove` where Docker's needs `die` and `destroy`. */
+const EVENT_FILTERS = JSON.stringify({
+  type: ['container', 'network'],
+  event: [
+    ...['start', 'restart', 'kill', 'die', 'died', 'pause', 'unpause', 'rename', 'health_status'],
+    ...['create', 'destroy', 'remove', 'connect', 'disconnect'],
+  ],
+})
+
+/** Subscribes to container and network events. They queue in the socket until they are read. */
+export async function subscribeToEvents(
+  engine: EngineConnection,
+  sinceWallMs: number,
+): Promise<AsyncIterable<DockerEvent>> {
+  // Docker sends the response header before the subscription is active. The `since` parameter
+  // replays any events from that gap.
+  const since = (sinceWallMs / 1000).toFixed(3)
+  const query = new URLSearchParams({ filters: EVENT_FILTERS, since })
+  const response = await send(engine, 'GET', `/events?${query}`)
+  if (response.statusCode !== 200) await readBody(response)
+  response.setTimeout(0)
+  return readEvents(response)
+}
+
+async function* readEvents(response: IncomingMessage): AsyncGenerator<DockerEvent> {
+  let rest = ''
+  for await (const chunk of response.setEncoding('utf8')) {
+    const lines = `${rest}${chunk}`.split('\n')
+    rest = lines.pop() ?? ''
+    for (const line of lines) yield v.parse(eventSchema, JSON.parse(line))
+  }
+}
+
+async function getJson<Schema extends v.GenericSchema>(
+  engine: EngineConnection,
+  path: string,
+  schema: Schema,
+): Promise<v.InferOutput<Schema>> {
+  return v.parse(schema, JSON.parse(await readBody(await send(engine, 'GET', path))))
+}
+
+/** Reads an object of the engine. Returns undefined if it does not exist. */
+export async function findJson<Schema extends v.GenericSchema>(
+  engine: EngineConnection,
+  path: string,
+  schema: Schema,
+): Promise<v.InferOutput<Schema> | undefined> {
+  const response = await send(engine, 'GET', path)
+  if (response.statusCode !== 404) return v.parse(schema, JSON.parse(await readBody(response)))
+  response.resume()
+  return undefined
+}
+
+const READ_TIMEOUT_MS = 10_000
+/** While navstar is stopped, Docker retries each call of the IPAM driver for up to 30 seconds. */
+const WRITE_TIMEOUT_MS = 150_000
+
+function send(
+  engine: EngineConnection,
+  method: 'GET' | 'POST' | 'DELETE',
+  path: string,
+  body?: object,
+): Promise<IncomingMessage> {
+  const timeout = method === 'GET' ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS
+  const headers = body && { 'content-type': 'application/json' }
+  return new Promise((resolve, reject) => {
+    const options = { ...engine, method, path, agent: false, timeout, ...(headers && { headers }) }
+    const request = http.request(options, resolve)
+    request.on('error', reject)
+    request.on('timeout', () => request.destroy(new Error(`no response within ${timeout} ms`)))
+    request.end(body && JSON.stringify(body))
+  })
+}
+
+/** @throws Error with the engine's message unless the status indicates success */
+async function readBody(response: IncomingMessage): Promise<string> {
+  const body = await text(response)
+  if ((response.statusCode ?? 0) < 300) return body
+  throw new Error(`HTTP ${response.statusCode}: ${body.trim().slice(0, 400)}`)
+}

@@ -1,0 +1,263 @@
+/**
+ * Converts a container of Docker or Podman to a task. This file performs no I/O.
+ *
+ * A container is a task if it has a VIP label or is on an overlay network. Its backend is, in order
+ * of preference:
+ *
+ * 1. a port that is published on an address that other hosts can reach. Clients on the container's
+ *    own host use the container's address instead;
+ * 2. its address on an overlay network;
+ * 3. its address on a bridge, for clients on its own host only.
+ *
+ * Only overlay addresses become the task's `addresses`, and with that its DNS records. On another
+ * host, an address such as 172.17.0.2 would lead to a different container.
+ */
+import { constants } from 'node:os'
+import { isHostDependentAddress } from '../../model/cidr.ts'
+import { type Ip, isIpv4, isWildcard, parseIp } from '../../model/ip.ts'
+import { OVERLAY_LINK_NAME } from '../../model/network.ts'
+import { type Port, type Protocol, parsePort, parseProtocol } from '../../model/port.ts'
+import {
+  type TaskHealth,
+  type TaskPort,
+  type TaskWithoutAgentIp,
+  taskKeyOf,
+} from '../../model/task.ts'
+import { parseVipLabels, splitVipLabel } from '../../model/vip-label.ts'
+import type { DockerContainer, DockerLabels, DockerNetwork, DockerPortBinding } from './api.ts'
+
+const FRAMEWORK = 'docker'
+export const BRIDGE_NAME_OPTION = 'com.docker.network.bridge.name'
+const ICC_OPTION = 'com.docker.network.bridge.enable_icc'
+/** Compose sets this label on the containers of `compose run`, which inherit their service's labels. */
+const ONE_OFF_LABEL = 'com.docker.compose.oneoff'
+
+/** The state of the engine and the host that determines how a container is reached. */
+export interface ContainerSurroundings {
+  /** The engine's networks by name, or none if the host cannot reach them. */
+  readonly networks: ReadonlyMap<string, DockerNetwork>
+  /** The host's addresses on the bridges of its containers and virtual machines. */
+  readonly hostLocalAddresses: ReadonlySet<Ip>
+  /** The container whose network namespace this one shares, as with `--network container:NAME`. */
+  readonly networkOwner?: DockerContainer | undefined
+}
+
+export function hasVipLabels(labels: DockerLabels | null | undefined): boolean {
+  return parseContainerVips(labels).vips.length > 0
+}
+
+/** True for a Docker network on an overlay bridge, and for a Podman network that uses `navstar-cni`. */
+export function isOverlayNetwork(network: DockerNetwork | undefined): boolean {
+  const bridge = network?.Options?.[BRIDGE_NAME_OPTION] ?? ''
+  return network?.Driver === 'navstar-cni' || OVERLAY_LINK_NAME.test(bridge)
+}
+
+/** Returns the id or name in a network mode such as `container:vpn`. */
+export function networkOwnerOf(networkMode: string | null | undefined): string | undefined {
+  return /^container:(.+)/.exec(networkMode ?? '')?.[1]
+}
+
+/**
+ * Returns true if `signal` is one that stops the container, unlike a reload signal such as SIGHUP.
+ */
+export function isStopSignal({ Config }: DockerContainer, signal: string | undefined): boolean {
+  const stop = (Config.StopSignal || 'TERM').toUpperCase().replace(/^SIG/, '')
+  const numbers: Readonly<Record<string, number>> = constants.signals
+  return [numbers[`SIG${stop}`] ?? Number(stop), constants.signals.SIGKILL].includes(Number(signal))
+}
+
+/** Podman reports `stopping` between the stop signal and the exit. */
+export function isRunning({ State }: DockerContainer): boolean {
+  return ['running', 'paused', 'stopping'].includes(State.Status)
+}
+
+/** Returns undefined if the container is not running, belongs to Mesos, or is no task. */
+export function containerToTask(
+  container: DockerContainer,
+  isStopping: boolean,
+  surroundings: ContainerSurroundings,
+): TaskWithoutAgentIp | undefined {
+  const { Id, Name, State, Config } = container
+  // Skip containers that Mesos launched. Mesos sets `MESOS_CONTAINER_NAME` in each of them.
+  // **Source:** Apache Mesos `src/docker/docker.cpp`
+  const isOfMesos = Config.Env?.some((entry) => entry.startsWith('MESOS_CONTAINER_NAME='))
+  if (isOfMesos || !isRunning(container)) return undefined
+  const network = describeNetwork(container, surroundings)
+  // A one-off command does not run the service, unless it was started with `--service-ports`.
+  const isOneOff = Config.Labels?.[ONE_OFF_LABEL] === 'True' && network.published.size === 0
+  const ports = isOneOff ? [] : buildVipPorts(Config.Labels, network)
+  if (ports.length + network.overlayAddresses.length === 0) return undefined
+  const id = Id.slice(0, 12)
+  return {
+    key: taskKeyOf(FRAMEWORK, id),
+    id,
+    frameworkId: FRAMEWORK,
+    frameworkName: FRAMEWORK,
+    name: Name.replace(/^\//, ''),
+    runtime: 'docker',
+    addresses: network.overlayAddresses,
+    phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
+    health: toTaskHealth(container),
+    ports,
+  }
+}
+
+function toTaskHealth({ State: { Status, Health } }: DockerContainer): TaskHealth {
+  if (Status === 'paused' || Health?.Status === 'unhealthy') return 'unhealthy'
+  return Health?.Status === 'starting' ? 'unchecked' : 'healthy'
+}
+
+function parseContainerVips(
+  labels: DockerLabels | null | undefined,
+): ReturnType<typeof parseVipLabels> {
+  const pairs = Object.entries(labels ?? {}).map(([key, value]) => ({ key, value }))
+  return parseVipLabels(pairs, () => undefined) // Docker's label values are always strings.
+}
+
+/** The network namespace of a container. Ports have the form `80/tcp`. */
+interface ContainerNetwork {
+  readonly isHost: boolean
+  readonly overlayAddresses: readonly Ip[]
+  /** The addresses on one bridge of this host that is not an overlay bridge. */
+  readonly bridgeAddresses: readonly Ip[]
+  /** True if Docker's firewall keeps some local containers from those addresses. */
+  readonly isBridgeRestricted: boolean
+  readonly exposed: ReadonlySet<string>
+  readonly published: ReadonlyMap<string, readonly DockerPortBinding[]>
+  readonly hostLocalAddresses: ReadonlySet<Ip>
+}
+
+function describeNetwork(
+  container: DockerContainer,
+  { networks, hostLocalAddresses, networkOwner = container }: ContainerSurroundings,
+): ContainerNetwork {
+  const { HostConfig, NetworkSettings } = networkOwner
+  const interfaces = Object.entries(NetworkSettings.Networks ?? {}).flatMap(([name, endpoint]) => {
+    const texts = [endpoint?.IPAddress, endpoint?.GlobalIPv6Address]
+    const addresses = texts.flatMap((text) => parseIp(text ?? '') ?? [])
+    return addresses.length === 0 ? [] : [{ network: networks.get(name), addresses }]
+  })
+  const overlays = interfaces.filter(({ network }) => isOverlayNetwork(network))
+  const bridges = interfaces.filter(
+    ({ network }) => network?.Driver === 'bridge' && !isOverlayNetwork(network),
+  )
+  const open = bridges.find(
+    ({ network }) => !network?.Internal && network?.Options?.[ICC_OPTION] !== 'false',
+  )
+  const ports = Object.entries(NetworkSettings.Ports ?? {})
+  const declared = Object.keys(container.Config.ExposedPorts ?? {})
+  return {
+    isHost: HostConfig.NetworkMode === 'host',
+    overlayAddresses: overlays.flatMap(({ addresses }) => addresses),
+    bridgeAddresses: (open ?? bridges[0])?.addresses ?? [],
+    isBridgeRestricted: open === undefined,
+    exposed: new Set([...declared, ...ports.map(([port]) => port)]),
+    published: new Map(ports.flatMap(([port, all]) => (all?.length ? [[port, all] as const] : []))),
+    hostLocalAddresses,
+  }
+}
+
+type PortTarget = Omit<TaskPort, 'vips' | 'vipOptions'>
+
+/**
+ * Determines which container port each VIP label applies to. An extra label such as `VIP_0_PORT`
+ * can name that port; otherwise {@link resolveDefaultPort} chooses it.
+ */
+function buildVipPorts(
+  labels: DockerLabels | null | undefined,
+  network: ContainerNetwork,
+): TaskPort[] {
+  const { vips, vipOptions: all = [] } = parseContainerVips(labels)
+  return [...new Set(vips)].flatMap((vip) => {
+    const own = all.filter((label) => label.vip === vip)
+    const named = own.filter(({ option }) => option.toUpperCase() === 'PORT')
+    const vipOptions = own.filter((label) => !named.includes(label))
+    const targets =
+      named.length > 0
+        ? named.flatMap(({ value }) => resolvePort(network, value))
+        : resolveDefaultPort(network, vip)
+    return targets.map((target) => ({
+      ...target,
+      vips: [vip],
+      ...(vipOptions.length > 0 && { vipOptions }),
+    }))
+  })
+}
+
+/**
+ * Chooses the container port that receives a VIP's traffic if the container's labels do not name
+ * one. The default is the VIP's port, e.g. 80 for `/web:80`. If the container does not expose that
+ * port and publishes exactly one port on the host, that container port is used instead.
+ */
+function resolveDefaultPort(network: ContainerNetwork, vip: string): PortTarget[] {
+  const own = splitVipLabel(vip).port
+  const numberOf = (port: string) => Number.parseInt(port, 10)
+  const published = [...new Set([...network.published.keys()].map(numberOf))]
+  const isExposed = [...network.exposed].some((port) => numberOf(port) === own)
+  if (isExposed || published.length === 0) return resolvePort(network, String(own))
+  if (published.length === 1) return resolvePort(network, String(published[0]))
+  if (network.overlayAddresses.length > 0) return resolvePort(network, String(own))
+  return [{ protocol: 'tcp', whyUnreachable: `port ${own} is not published` }]
+}
+
+const PROTOCOLS = ['tcp', 'udp'] as const
+
+/**
+ * Resolves a container port such as `80` or `53/udp`. A number alone stands for the protocols with
+ * which it is published, or else for those with which it is exposed, or else for TCP.
+ */
+function resolvePort(network: ContainerNetwork, target: string): PortTarget[] {
+  const [number = '', named] = target.split('/')
+  const [port, protocol] = [parsePort(number), parseProtocol(named ?? 'tcp')]
+  if (port === undefined || protocol === undefined)
+    return [{ protocol: 'tcp', whyUnreachable: `'${target}' is not a port such as 8080 or 53/udp` }]
+  const declared = [network.published, network.exposed]
+    .map((ports) => PROTOCOLS.filter((each) => named === undefined && ports.has(`${port}/${each}`)))
+    .find((protocols) => protocols.length > 0)
+  return (declared ?? [protocol]).map((each) => ({
+    protocol: each,
+    port,
+    ...locatePort(network, port, each),
+  }))
+}
+
+function locatePort(
+  network: ContainerNetwork,
+  port: Port,
+  protocol: Protocol,
+): Omit<PortTarget, 'protocol' | 'port'> {
+  if (network.isHost) return { hostPort: port }
+  const { overlayAddresses, bridgeAddresses, isBridgeRestricted } = network
+  const bindings = network.published.get(`${port}/${protocol}`) ?? []
+  const binding = pickBinding(bindings, network.hostLocalAddresses)
+  if (binding !== undefined) {
+    const localAddresses = [...overlayAddresses, ...(isBridgeRestricted ? [] : bridgeAddresses)]
+    return { ...binding, ...(localAddresses.length > 0 && { localAddresses }) }
+  }
+  if (overlayAddresses.length > 0) return {}
+  if (bridgeAddresses.length > 0) return { localAddresses: bridgeAddresses }
+  const addresses = bindings.map(({ HostIp }) => HostIp).join(', ')
+  return {
+    whyUnreachable: addresses
+      ? `it is published only on ${addresses}`
+      : `port ${port} is not published`,
+  }
+}
+
+/**
+ * Picks a host address and port on which other hosts can reach a container port. IPv4 is preferred,
+ * because Docker may use a different host port for IPv6.
+ */
+function pickBinding(
+  bindings: readonly DockerPortBinding[],
+  hostLocalAddresses: ReadonlySet<Ip>,
+): Pick<PortTarget, 'hostIp' | 'hostPort'> | undefined {
+  const usable = bindings.flatMap(({ HostIp, HostPort }) => {
+    const [hostIp, hostPort] = [parseIp(HostIp || '0.0.0.0'), parsePort(HostPort)]
+    if (hostIp === undefined || hostPort === undefined) return []
+    const isHostLocal = isHostDependentAddress(hostIp) || hostLocalAddresses.has(hostIp)
+    return isHostLocal && hostIp !== '0.0.0.0' ? [] : { hostIp, hostPort }
+  })
+  const best = usable.find(({ hostIp }) => isIpv4(hostIp)) ?? usable[0]
+  return best && isWildcard(best.hostIp) ? { hostPort: best.hostPort } : best
+}

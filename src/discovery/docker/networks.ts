@@ -1,0 +1,225 @@
+/**
+ * Plans and applies the Docker networks through which containers join overlay networks. Such a
+ * network has its overlay network's name, uses the bridge that navstar has created, and gets its
+ * addresses from navstar's IPAM driver.
+ *
+ * Docker cannot change a network, so one with an outdated subnet, MTU or option is replaced, once no
+ * container uses it. Only networks with navstar's label are ever replaced or removed.
+ */
+import { NavstarError } from '../../base/errors.ts'
+import { type Cidr, formatCidr, parseCidr } from '../../model/cidr.ts'
+import { familyOf, type Ip, parseIp } from '../../model/ip.ts'
+import { bridgeNameOf, type NetworkName } from '../../model/network.ts'
+import {
+  createNetwork,
+  type DockerNetwork,
+  type EngineFacts,
+  inspectNetwork,
+  listNetworks,
+  readEngineFacts,
+  removeNetwork,
+} from './api.ts'
+import { BRIDGE_NAME_OPTION } from './container.ts'
+import type { EngineSnapshot } from './engine.ts'
+
+const OWNER_LABEL = 'navstar.managed'
+const MTU_OPTION = 'com.docker.network.driver.mtu'
+const GATEWAY_MODE_OPTION = 'com.docker.network.bridge.gateway_mode_ipv'
+/** From this version on, Docker drops packets from other links to a container's own address. */
+const FIRST_FILTERING_VERSION = 28
+
+/** This node's part of an overlay network. */
+export interface OverlayBridge {
+  readonly network: NetworkName
+  /** The node's subnets, oldest first, each with one prefix per address family. */
+  readonly subnets: readonly (readonly Cidr[])[]
+  /** Undefined while the bridge does not exist. */
+  readonly mtu: number | undefined
+}
+
+/** The state of one Docker network, and the change that it needs. */
+export type DockerNetworkChange = { readonly name: string } & (
+  | { readonly kind: 'keep' }
+  /** The node has no subnet or no bridge yet. Docker would delete a bridge that it has created. */
+  | { readonly kind: 'wait' }
+  | { readonly kind: 'skip'; readonly reason: string }
+  | { readonly kind: 'create'; readonly subnets: readonly string[]; readonly request: object }
+  | {
+      readonly kind: 'replace'
+      readonly id: string
+      readonly reason: string
+      readonly subnets: readonly string[]
+      readonly request: object
+    }
+  | { readonly kind: 'remove'; readonly id: string }
+  /** A network without navstar's label is in the way, or does not work. */
+  | { readonly kind: 'conflict'; readonly error: NavstarError }
+)
+
+/** Reads an engine once, for a command that runs without the daemon's connection. */
+export async function readEngineSnapshot(socketPath: string): Promise<EngineSnapshot> {
+  const connection = { socketPath, signal: new AbortController().signal }
+  const facts = await readEngineFacts(connection)
+  return { connection, facts, networks: await listNetworks(connection) }
+}
+
+/**
+ * Compares Docker's networks with the overlay networks.
+ *
+ * @param bridges all overlay networks. navstar's Docker networks for any other name are removed.
+ * @param driver the name of navstar's IPAM driver
+ */
+export function planDockerNetworks(
+  { facts, networks }: Pick<EngineSnapshot, 'facts' | 'networks'>,
+  bridges: readonly OverlayBridge[],
+  driver: string,
+): readonly DockerNetworkChange[] {
+  const surplus = networks.filter(
+    (each) => isOwn(each) && !bridges.some(({ network }) => network === each.Name),
+  )
+  return [
+    ...surplus.map(({ Name: name, Id: id }) => ({ kind: 'remove', name, id }) as const),
+    ...bridges.map((bridge) => planNetwork(bridge, networks, { facts, driver })),
+  ]
+}
+
+interface EngineSettings {
+  readonly facts: EngineFacts
+  readonly driver: string
+}
+
+function planNetwork(
+  bridge: OverlayBridge,
+  networks: readonly DockerNetwork[],
+  settings: EngineSettings,
+): DockerNetworkChange {
+  const { network: name, mtu } = bridge
+  const [prefixes] = bridge.subnets
+  if (prefixes === undefined || mtu === undefined) return { kind: 'wait', name }
+  const hasIpv4 = prefixes.some(({ base }) => familyOf(base) === 4)
+  if (!hasIpv4 && settings.facts.majorVersion < FIRST_FILTERING_VERSION)
+    return { kind: 'skip', name, reason: 'Docker before 28 needs an IPv4 range' }
+  const creation = {
+    subnets: prefixes.map(formatCidr),
+    request: buildRequest({ name, prefixes, mtu }, settings),
+  }
+  const existing =
+    networks.find(({ Options }) => Options?.[BRIDGE_NAME_OPTION] === bridgeNameOf(name)) ??
+    networks.find(({ Name }) => Name === name)
+  if (existing === undefined) return { kind: 'create', name, ...creation }
+  const reason = findDefect(existing, bridge, settings)
+  if (reason === undefined) return { kind: 'keep', name: existing.Name }
+  if (isOwn(existing)) return { kind: 'replace', name, id: existing.Id, reason, ...creation }
+  const error = new NavstarError('DOCKER_NETWORK_FAILED', {
+    attempt: `connect Docker to network ${name}`,
+    cause: `Docker has a network ${existing.Name} that navstar did not create, and ${reason}`,
+    hint: 'Move its containers to another network, remove it with `docker network rm`, and run `navstar setup --write`.',
+  })
+  return { kind: 'conflict', name, error }
+}
+
+function isOwn({ Labels }: DockerNetwork): boolean {
+  return Labels?.[OWNER_LABEL] === 'true'
+}
+
+/** Returns the reason why a Docker network does not fit an overlay network, if it does not. */
+function findDefect(
+  { Options, IPAM }: DockerNetwork,
+  { network, subnets, mtu = 0 }: OverlayBridge,
+  { facts, driver }: EngineSettings,
+): string | undefined {
+  if (Options?.[BRIDGE_NAME_OPTION] !== bridgeNameOf(network) || IPAM?.Driver !== driver)
+    return 'it does not use navstar’s bridge and IPAM driver'
+  const actual = (IPAM.Config ?? []).flatMap(({ Subnet }) => parseCidr(Subnet ?? '') ?? [])
+  const leased = new Set(subnets.flat().map(formatCidr))
+  const lost = actual.map(formatCidr).find((subnet) => !leased.has(subnet))
+  if (lost !== undefined) return `its subnet ${lost} does not belong to this node`
+  // Containers that have a smaller MTU than their bridge work.
+  if (!(Number(Options[MTU_OPTION]) <= mtu)) return `its MTU exceeds the tunnel’s ${mtu}`
+  const isFiltered = actual.some(
+    ({ base }) => Options[GATEWAY_MODE_OPTION + familyOf(base)] !== 'nat-unprotected',
+  )
+  return isFiltered && facts.majorVersion >= FIRST_FILTERING_VERSION
+    ? 'Docker 28 drops its traffic from other hosts, because its gateway mode is not nat-unprotected'
+    : undefined
+}
+
+function buildRequest(
+  { name, prefixes, mtu }: { name: NetworkName; prefixes: readonly Cidr[]; mtu: number },
+  { facts, driver }: EngineSettings,
+): object {
+  const families = prefixes.map(({ base }) => familyOf(base))
+  // An older Docker would store the option without applying it, also after an upgrade.
+  const unfiltered = facts.majorVersion >= FIRST_FILTERING_VERSION ? families : []
+  return {
+    Name: name,
+    CheckDuplicate: true,
+    Driver: 'bridge',
+    EnableIPv4: families.includes(4),
+    EnableIPv6: families.includes(6),
+    IPAM: {
+      Driver: driver,
+      Options: { network: name },
+      Config: prefixes.map((prefix) => ({ Subnet: formatCidr(prefix) })),
+    },
+    Options: {
+      [BRIDGE_NAME_OPTION]: bridgeNameOf(name),
+      [MTU_OPTION]: String(mtu),
+      // navstar masquerades only the traffic that leaves the overlay.
+      'com.docker.network.bridge.enable_ip_masquerade': 'false',
+      ...Object.fromEntries(
+        unfiltered.map((family) => [GATEWAY_MODE_OPTION + family, 'nat-unprotected']),
+      ),
+    },
+    Labels: { [OWNER_LABEL]: 'true' },
+  }
+}
+
+/** @throws NavstarError `DOCKER_NETWORK_FAILED`, also for a conflict and for a network in use */
+export async function applyDockerNetworkChange(
+  { connection }: Pick<EngineSnapshot, 'connection'>,
+  change: DockerNetworkChange,
+): Promise<void> {
+  if (change.kind === 'conflict') throw change.error
+  const attempt = `${change.kind} Docker network ${change.name}`
+  try {
+    if ('id' in change) {
+      const endpoints = (await inspectNetwork(connection, change.id))?.Containers ?? {}
+      const users = Object.values(endpoints).map(({ Name }) => Name)
+      const reason = change.kind === 'replace' ? `${change.reason}, but ` : ''
+      const cause = `${reason}it is in use by ${users.slice(0, 10).join(', ')}`
+      const next = change.kind === 'replace' ? 'navstar then replaces' : 'then remove'
+      const hint = `Stop those containers; ${next} the network. They must be created again to join its successor.`
+      if (users.length > 0)
+        throw new NavstarError('DOCKER_NETWORK_FAILED', { attempt, cause, hint })
+      await removeNetwork(connection, change.id)
+    }
+    if ('request' in change) await createNetwork(connection, change.request)
+  } catch (cause) {
+    if (cause instanceof NavstarError) throw cause
+    throw new NavstarError('DOCKER_NETWORK_FAILED', { attempt, cause })
+  }
+}
+
+/**
+ * Returns the addresses of Docker's endpoints on an overlay network. Returns undefined if this engine
+ * has no network for it, because another engine may then be using the IPAM driver.
+ */
+export async function listDockerEndpointAddresses(
+  { connection, networks }: EngineSnapshot,
+  network: NetworkName,
+  driver: string,
+): Promise<ReadonlySet<Ip> | undefined> {
+  const users = networks.filter(
+    ({ IPAM }) => IPAM?.Driver === driver && (IPAM.Options?.['network'] ?? 'dcos') === network,
+  )
+  if (users.length === 0) return undefined
+  const texts: string[] = []
+  for (const { Id } of users) {
+    const found = await inspectNetwork(connection, Id)
+    if (found === undefined) return undefined
+    for (const { IPv4Address, IPv6Address } of Object.values(found.Containers ?? {}))
+      texts.push(IPv4Address ?? '', IPv6Address ?? '')
+  }
+  return new Set(texts.flatMap((text) => parseIp(text.replace(/\/.*/, '')) ?? []))
+}

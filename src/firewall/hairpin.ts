@@ -1,0 +1,81 @@
+/**
+ * Lets a container on a bridge of Docker or Podman reach itself through a VIP.
+ *
+ * Such a connection is translated to the container's own address. With br_netfilter, the bridge must
+ * then send the packet back through the port on which it arrived, which requires hairpin mode. Docker
+ * enables that mode only if its userland proxy is off. This file enables it on the veth ports of each
+ * bridge that has a backend. The setting disappears with the port, so there is nothing to remove.
+ */
+import type { DaemonContext } from '../base/context.ts'
+import type { NavstarError } from '../base/errors.ts'
+import { createReconciler, type ReconcileTarget } from '../base/reconciler.ts'
+import type { NetworkNamespaceHandle } from '../kernel/namespace.ts'
+import type { Link, LinkAddress, LinkOperation } from '../kernel/routes.ts'
+import { cidrContains, parseCidr } from '../model/cidr.ts'
+import type { ServiceAddress } from '../model/vip.ts'
+
+const AUDIT = { minIntervalMs: 60_000, maxIntervalMs: 60_000, maxShare: 1 } as const
+const MAX_BACKOFF_MS = 30_000
+
+/** Starts the loop. Call the returned function when the result of `listBackends` may have changed. */
+export function startHairpinMode(
+  ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>,
+  kernel: Pick<NetworkNamespaceHandle, 'routes'>,
+  listBackends: () => readonly ServiceAddress[],
+): () => void {
+  const loop = createReconciler(ctx, new HairpinSync(kernel, listBackends), {
+    audit: AUDIT,
+    maxBackoffMs: MAX_BACKOFF_MS,
+    failureMessage: 'failed to enable hairpin mode on a bridge port, will retry',
+  })
+  loop.start(ctx.scope)
+  return () => loop.refresh()
+}
+
+class HairpinSync implements ReconcileTarget<LinkOperation> {
+  readonly #kernel: Pick<NetworkNamespaceHandle, 'routes'>
+  readonly #listBackends: () => readonly ServiceAddress[]
+  #links: readonly Link[] = []
+  #addresses: readonly LinkAddress[] = []
+
+  constructor(
+    kernel: Pick<NetworkNamespaceHandle, 'routes'>,
+    listBackends: () => readonly ServiceAddress[],
+  ) {
+    this.#kernel = kernel
+    this.#listBackends = listBackends
+  }
+
+  async observe(): Promise<void> {
+    const isNeeded = this.#listBackends().length > 0
+    this.#links = isNeeded ? await this.#kernel.routes.links() : []
+    this.#addresses = isNeeded ? await this.#kernel.routes.addresses() : []
+  }
+
+  plan(): readonly LinkOperation[] {
+    const backends = this.#listBackends()
+    const gateways = this.#addresses.filter(({ address, prefixLength }) => {
+      const subnet = parseCidr(`${address}/${prefixLength}`)
+      return subnet && backends.some((backend) => cidrContains(subnet, backend.address))
+    })
+    const bridges = new Set<number | undefined>(gateways.map(({ linkIndex }) => linkIndex))
+    return this.#links
+      .filter(
+        ({ kind, masterIndex, isHairpin }) =>
+          kind === 'veth' && bridges.has(masterIndex) && !isHairpin,
+      )
+      .map(({ index }) => ({ kind: 'setLink', index, isHairpin: true }))
+  }
+
+  /** An operation fails if its port has just been removed. The next audit retries any other failure. */
+  async apply(operations: readonly LinkOperation[]): Promise<readonly NavstarError[]> {
+    await this.#kernel.routes.applyRoutes(operations)
+    this.#links = []
+    return []
+  }
+
+  async audit(): Promise<boolean> {
+    await this.observe()
+    return this.plan().length === 0
+  }
+}
