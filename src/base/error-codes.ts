@@ -3,6 +3,7 @@
  * reused. `dev/write-docs.ts` generates `docs/errors.md` from these tables, each of which is sorted
  * by code.
  */
+import { JOIN_ERROR_CODES } from './join-error-codes.ts'
 
 /** The errors of the HTTP API and its clients. */
 export const API_ERROR_CODES = {
@@ -488,12 +489,14 @@ interface ErrorDescription {
 export type ErrorCode =
   | keyof typeof API_ERROR_CODES
   | keyof typeof GENERAL_ERROR_CODES
+  | keyof typeof JOIN_ERROR_CODES
   | keyof typeof OVERLAY_ERROR_CODES
 
 /** Every code that navstar reports. A test checks that `docs/errors.md` lists the same codes. */
 export const ERROR_CODES: Readonly<Record<ErrorCode, ErrorDescription>> = {
   ...API_ERROR_CODES,
   ...GENERAL_ERROR_CODES,
+  ...JOIN_ERROR_CODES,
   ...OVERLAY_ERROR_CODES,
 }
 

@@ -1,11 +1,24 @@
 /**
- * Socket functions that several components share: TCP reachability probes and private Unix sockets.
+ * Socket functions that several components share: name lookups, TCP reachability probes and private
+ * Unix sockets.
  */
 
+import { lookup } from 'node:dns/promises'
 import { once } from 'node:events'
 import { chmod, mkdir, rm } from 'node:fs/promises'
 import { connect, type Server } from 'node:net'
 import { dirname } from 'node:path'
+import { type Ip, parseIp } from '../model/ip.ts'
+import { raceWithAbort } from './clock.ts'
+
+const LOOKUP_TIMEOUT_MS = 2000
+
+/** Resolves a name with the host's resolver. The result is empty if that fails or takes two seconds. */
+export async function lookUpAddresses(host: string): Promise<readonly Ip[]> {
+  const timeout = AbortSignal.timeout(LOOKUP_TIMEOUT_MS)
+  const found = await raceWithAbort(lookup(host, { all: true }), timeout).catch(() => [])
+  return found.flatMap(({ address }) => parseIp(address) ?? [])
+}
 
 export interface TcpProbeTarget {
   readonly address: string

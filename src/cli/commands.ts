@@ -10,6 +10,9 @@ import { type CliCommand, type CliFlag, EXIT_USAGE, parseFlags, printErrors } fr
 
 /** Commands are imported lazily, so that the daemon does not keep unused ones in memory. */
 const COMMANDS: ReadonlyMap<string, () => Promise<CliCommand>> = new Map([
+  ['init', async () => (await import('./commands/init.ts')).initClusterCommand],
+  ['join', async () => (await import('./commands/join.ts')).joinClusterCommand],
+  ['tokens', async () => (await import('./commands/tokens.ts')).joinTokensCommand],
   ['agent', async () => (await import('./commands/agent.ts')).runDaemonCommand],
   ['status', async () => (await import('./commands/status.ts')).statusCommand],
   ['ui', async () => (await import('./commands/ui.ts')).printWebUiUrlCommand],
@@ -104,7 +107,7 @@ async function run(argv: readonly string[]): Promise<number> {
 
 /** The one-line description of navstar in `--help` and in the man page. */
 export const CLI_HELP_TAGLINE =
-  'navstar gives the tasks of a Mesos cluster virtual IPs and DNS records, on every node.'
+  'navstar gives the containers of a cluster virtual IPs, addresses and DNS names, on every node.'
 
 export const EXIT_CODES_HELP =
   'Exit codes: 0 success, 1 failure, 64 invalid usage or configuration. navstar check has its own.'

@@ -16,7 +16,7 @@ import {
   checkTlsKeyPair,
   parseApiOptionsWithDefaults,
 } from './api-options.ts'
-import { GOSSIP_OPTION_DEPENDENCIES, GOSSIP_OPTIONS } from './gossip-options.ts'
+import { GOSSIP_OPTION_DEPENDENCIES, GOSSIP_OPTIONS, SEED_OPTIONS } from './gossip-options.ts'
 import {
   type ConfigSources,
   cliArgumentToConfigValue,
@@ -76,7 +76,11 @@ export function composeConfigCollectingErrors(
   const settings = collectRawOptionValues(sources, problems)
   const read: ConfigSectionParser = (options) => parseOptionValues(options, settings, problems)
   const node = read(GENERAL_DAEMON_OPTIONS)
-  const gossip = { ...GOSSIP_DEFAULTS, ...read<GossipOptions>(GOSSIP_OPTIONS) }
+  const gossip = {
+    ...GOSSIP_DEFAULTS,
+    ...read<GossipOptions>(GOSSIP_OPTIONS),
+    ...read(SEED_OPTIONS).seeds,
+  }
   const config: DaemonConfig = {
     logLevel: 'info',
     ...node,

@@ -3,7 +3,8 @@
  * cluster id runs standalone.
  */
 import { GOSSIP_DEFAULTS, GOSSIP_PORT, type GossipOptions } from '../gossip/config.ts'
-import { type Endpoint, parseEndpoint } from '../model/endpoint.ts'
+import { parseEndpoint, parseHostPort } from '../model/endpoint.ts'
+import type { Port } from '../model/port.ts'
 import {
   type ConfigOption,
   type ConfigOptionPrerequisite,
@@ -46,14 +47,6 @@ export const GOSSIP_OPTIONS: ConfigSectionOptionDefinitions<GossipOptions> = {
     defaultText: `:${GOSSIP_PORT}`,
     parse: parseListen,
   },
-  seeds: {
-    name: 'gossip-seed',
-    placeholder: 'ADDRESS[:PORT],…',
-    help: 'Nodes to join the cluster through; one reachable seed is enough',
-    example: '10.0.0.1,10.0.0.2',
-    schema: LIST_OPTION_SCHEMA,
-    parse: parseSeeds,
-  },
   caKey: {
     name: 'gossip-ca',
     placeholder: 'FILE|BASE64,…',
@@ -92,6 +85,20 @@ export const GOSSIP_OPTIONS: ConfigSectionOptionDefinitions<GossipOptions> = {
   },
 }
 
+type Seeds = Pick<GossipOptions, 'seeds' | 'seedNames'>
+
+/** The option for the seeds. It is separate from `GOSSIP_OPTIONS` because it sets two fields. */
+export const SEED_OPTIONS: ConfigSectionOptionDefinitions<{ seeds: Seeds }> = {
+  seeds: {
+    name: 'gossip-seed',
+    placeholder: 'HOST[:PORT],…',
+    help: 'Addresses or DNS names of nodes to join through; one reachable seed is enough',
+    example: '10.0.0.1,seeds.example.com',
+    schema: LIST_OPTION_SCHEMA,
+    parse: parseSeeds,
+  },
+}
+
 /**
  * Validation rules for gossip options: if the first option of a row is set, the second is required.
  */
@@ -117,9 +124,15 @@ function parseListen(text: string): GossipOptions['listen'] {
   )
 }
 
-function parseSeeds(text: string): readonly Endpoint[] {
-  return splitCommaList(text).map(
-    (part) =>
-      parseEndpoint(part, GOSSIP_PORT) ?? throwInvalidOptionValue(`'${part}' is not ADDRESS:PORT`),
-  )
+function parseSeeds(text: string): Seeds {
+  const parts = splitCommaList(text)
+  const seedNames = parts
+    .filter((part) => parseEndpoint(part, GOSSIP_PORT) === undefined)
+    .map(
+      (part) =>
+        parseHostPort(part, GOSSIP_PORT as Port) ??
+        throwInvalidOptionValue(`'${part}' is not HOST:PORT`),
+    )
+  const seeds = parts.flatMap((part) => parseEndpoint(part, GOSSIP_PORT) ?? [])
+  return { seeds, ...(seedNames.length > 0 && { seedNames }) }
 }

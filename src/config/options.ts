@@ -18,12 +18,13 @@ import {
   VIP_ALLOW_DEFAULTS,
 } from '../l4lb/config.ts'
 import { type Cidr, parseCidr } from '../model/cidr.ts'
+import { toDnsName } from '../model/dns-name.ts'
 import { parseEndpoint, parseHostName } from '../model/endpoint.ts'
 import { familyOf, type Ip, parseIp } from '../model/ip.ts'
 import { parseLocalityZone } from '../model/node.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { API_OPTIONS } from './api-options.ts'
-import { GOSSIP_OPTIONS } from './gossip-options.ts'
+import { GOSSIP_OPTIONS, SEED_OPTIONS } from './gossip-options.ts'
 import { MESOS_CREDENTIAL_OPTIONS, MESOS_OPTIONS } from './mesos-options.ts'
 import {
   type ConfigOption,
@@ -187,6 +188,13 @@ export const DNS_OPTIONS: ConfigSectionOptionDefinitions<DnsOptions> = {
     schema: LIST_OPTION_SCHEMA,
     parse: (text) => splitCommaList(text).map(parseCname),
   },
+  domain: {
+    name: 'dns-domain',
+    placeholder: 'DOMAIN',
+    help: 'The cluster’s own domain, which also enables short names such as db; default: none',
+    example: 'navstar.internal',
+    parse: parseDomain,
+  },
   serviceDirectory: {
     name: 'dns-service',
     placeholder: 'DIRECTORY',
@@ -209,6 +217,7 @@ export const ALL_OPTIONS: readonly ConfigOption<unknown>[] = [
   DNS_OPTIONS,
   API_OPTIONS,
   GOSSIP_OPTIONS,
+  SEED_OPTIONS,
 ].flatMap((options) => Object.values<ConfigOption<unknown>>(options))
 
 function pathOrNone(text: string): string | undefined {
@@ -247,6 +256,15 @@ function parseCname(text: string): Cname {
   return throwInvalidOptionValue(
     `'${text}' is not NAME.thisdcos.directory=TARGET, or NAME is in a generated zone`,
   )
+}
+
+/** A single label would hide a whole top-level domain, and systemd-resolved reserves `local` for mDNS. */
+function parseDomain(text: string): string {
+  const domain = text.toLowerCase().replace(/\.$/, '')
+  if (!domain.includes('.') || domain.length > 120 || toDnsName(domain) !== domain)
+    return throwInvalidOptionValue('expected a domain of two or more labels, e.g. navstar.internal')
+  const reserved = /(^|\.)(local|localhost|mesos|spartan|zk|dcos\.directory|thisdcos\.\w+)$/
+  return reserved.test(domain) ? throwInvalidOptionValue('that domain is reserved') : domain
 }
 
 function parseCidrs(text: string): readonly Cidr[] {

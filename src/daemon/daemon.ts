@@ -62,7 +62,10 @@ export type DaemonProcessDependencies = Pick<DaemonContext, 'clock' | 'random' |
  * The outcome of loading the configuration, which the API reports: the effective options, and the
  * error if the daemon had to fall back to its last working configuration.
  */
-export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'settings'>
+export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'settings'> & {
+  /** The options that a host receives when it joins with a token. */
+  readonly sharedOptions?: Readonly<Record<string, string>>
+}
 
 /**
  * Starts all components in dependency order. Closing the context's `scope` stops them in reverse
@@ -86,7 +89,12 @@ export async function startDaemon(
 
   // Load the dataplane before starting the overlay, so that a load failure stops the daemon before
   // the overlay has changed the host.
-  const [cluster, opened] = await joinAndOpenDataplane(ctx, config, selection.choice.kind)
+  const [cluster, opened] = await joinAndOpenDataplane(
+    ctx,
+    config,
+    selection.choice.kind,
+    loadStatus,
+  )
   const { discovery, gossip, peerState, recoverLostTasks } = cluster
   const { tasks, mesos, docker, masters, nodeIp } = discovery
   const reserved = await readReservedAddresses(config)
@@ -107,14 +115,18 @@ export async function startDaemon(
   hostAddresses.follow(ctx, { nodeIp, networks, reserved: reserved.ranges })
   const drains = await loadDrainedBackendStore(ctx)
   drains.followPeerDrains(gossip)
-  const seniority = await openTaskNameSeniority(ctx, gossip)
+  const seniority = await openTaskNameSeniority(ctx, gossip, config.dns.domain)
   const readServedNames = () => readServedVipNames(ctx, config.dns)
   const l4lbInputs = { tasks, gossip, nodeIp, reserved, drains, selection, opened, readServedNames }
   const l4lb = await startL4lb(ctx, config.l4lb, l4lbInputs)
   // Do not wait for I/O between here and `publishGossipRecords`. The load balancer is already
   // running, and its gossip records should be published without delay.
   recoverLostTasks(l4lb)
-  const dnsSources = { ...toLocalDnsRecordSources(discovery), addressPolicy: reserved.policy }
+  const dnsSources = {
+    ...toLocalDnsRecordSources(discovery),
+    addressPolicy: reserved.policy,
+    domain: config.dns.domain,
+  }
   const ownRecords = publishDnsRecords(ctx, dnsSources, seniority)
   publishGossipRecords(gossip, { dnsRecords: ownRecords, l4lb, mesos, drains, networking })
 
@@ -181,11 +193,16 @@ async function chooseDataplane(
  * Opens the dataplane while the node joins, because the kernel verifies BPF programs on another
  * thread. Opening attaches and programs nothing, so a failed join still leaves traffic unaffected.
  */
-async function joinAndOpenDataplane(ctx: DaemonContext, config: DaemonConfig, kind: DataplaneKind) {
+async function joinAndOpenDataplane(
+  ctx: DaemonContext,
+  config: DaemonConfig,
+  kind: DataplaneKind,
+  loadStatus: ConfigLoadStatus,
+) {
   let readNodeIp: (() => Ip | undefined) | undefined
   const options = { options: config.l4lb, nodeIp: () => readNodeIp?.(), log: ctx.log }
   const [joined, opened] = await Promise.allSettled([
-    joinCluster(ctx, config),
+    joinCluster(ctx, config, loadStatus),
     openDataplane(kind, options),
   ])
   if (joined.status === 'rejected') {
@@ -202,7 +219,11 @@ async function joinAndOpenDataplane(ctx: DaemonContext, config: DaemonConfig, ki
  * rebuilds them from this node's earlier gossip records and from the load balancer's state in the
  * kernel. Call the returned `recoverLostTasks` for that, once the load balancer has started.
  */
-async function joinCluster(ctx: DaemonContext, config: DaemonConfig) {
+async function joinCluster(
+  ctx: DaemonContext,
+  config: DaemonConfig,
+  { sharedOptions }: ConfigLoadStatus,
+) {
   const hadTunnels = hasTunnels()
   const taskHistory = Promise.withResolvers<TaskHistory>()
   const discovery = await startDiscovery(ctx, toDiscoveryOptions(config), taskHistory.promise)
@@ -212,6 +233,7 @@ async function joinCluster(ctx: DaemonContext, config: DaemonConfig) {
     nodeIp: discovery.nodeIp,
     whenHostHasNoPeerState: peerState.whenHostHasNoPeerState,
     unknownPeers: peerState,
+    sharedOptions,
     verifySignature: verifyEd25519InAddon,
   })
   peerState.watchMembers(ctx, gossip)

@@ -7,10 +7,10 @@
  * split, so a daemon refuses to add them to a host that uses them. It does not remove them from a
  * host that already has them, because traffic depends on them.
  */
-import { lookup } from 'node:dns/promises'
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
+import { lookUpAddresses } from '../base/net.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../base/table.ts'
 import type { DaemonConfig } from '../config/config.ts'
 import { DNS_PORT, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
@@ -31,7 +31,7 @@ import {
   toHostPrefix,
 } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { type Ip, parseIp } from '../model/ip.ts'
+import type { Ip } from '../model/ip.ts'
 import { type Network, type NetworkName, OVERLAY_LINK_NAME } from '../model/network.ts'
 import { listOwnPorts, listServers, MESOS_MASTER_NAME } from './reserved-addresses.ts'
 
@@ -56,7 +56,6 @@ const MIN_SPECIFIC_PREFIX_LENGTH = 16
 const MIN_UPDATE_INTERVAL_MS = 500
 /** The interval at which resolvers are read again. Netlink reports changed addresses and routes. */
 const RESOLVER_INTERVAL_MS = 10_000
-const LOOKUP_TIMEOUT_MS = 2_000
 
 /** Lists the subnets of the host's links and the destinations of its routes, except navstar's. */
 async function readLinksAndRoutesInUse(
@@ -106,18 +105,15 @@ async function readResolvers({ dns }: DaemonConfig): Promise<readonly RangeInUse
 
 /** Returns the seeds, masters and ZooKeeper servers. A name that does not resolve in time is skipped. */
 async function readConfiguredServers(config: DaemonConfig): Promise<readonly RangeInUse[]> {
-  const servers = listServers({ config, masters: undefined }).map(async ({ name, host }) => {
-    const timeout = AbortSignal.timeout(LOOKUP_TIMEOUT_MS)
-    const found = await new Promise<readonly { address: string }[]>((resolve) => {
-      timeout.addEventListener('abort', () => resolve([]))
-      lookup(host, { all: true }).then(resolve, () => resolve([]))
-    })
-    return found.flatMap(({ address }) => parseIp(address) ?? []).map((ip) => toServer(name, ip))
-  })
-  const seeds = config.gossip.seeds.map(
-    ({ address }): RangeInUse => ({ ...toServer('a seed', address), kind: 'node' }),
+  const servers = listServers({ config, masters: undefined }).map(async ({ name, host }) =>
+    (await lookUpAddresses(host)).map((address) => toServer(name, address)),
   )
-  return [...(await Promise.all(servers)).flat(), ...seeds]
+  const { seeds, seedNames = [] } = config.gossip
+  const named = await Promise.all(seedNames.map(({ host }) => lookUpAddresses(host)))
+  const nodes = [...seeds.map(({ address }) => address), ...named.flat()].map(
+    (address): RangeInUse => ({ ...toServer('a seed', address), kind: 'node' }),
+  )
+  return [...(await Promise.all(servers)).flat(), ...nodes]
 }
 
 /** Lists the ranges that navstar claims with this configuration and these overlay networks. */

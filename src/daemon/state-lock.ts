@@ -39,17 +39,19 @@ export async function lockStateDirectory(
     log.debug('failed to lock the state directory', { path, error })
     return
   }
-  const pid = await findLockHolder(await realpath(path))
+  const pid = await findLockHolder(path)
   const cause = `process ${pid ?? 'of another container'} has it`
   throw new NavstarError('STATE_IN_USE', { attempt: `use ${path}`, cause })
 }
 
 /**
- * Returns the PID that holds the lock, or undefined if it is in another PID namespace.
+ * Returns the PID that has locked a state directory. Returns undefined if there is none, or if it is
+ * in another PID namespace.
  *
  * **Source:** proc_pid_fdinfo(5)
  */
-async function findLockHolder(path: string): Promise<string | undefined> {
+export async function findLockHolder(directory: string): Promise<string | undefined> {
+  const path = await realpath(directory).catch(() => directory)
   for (const pid of (await readdir('/proc')).filter((name) => /^\d+$/.test(name))) {
     for (const fd of await readdir(`/proc/${pid}/fd`).catch(() => [])) {
       const target = await readlink(`/proc/${pid}/fd/${fd}`).catch(() => undefined)

@@ -24,6 +24,11 @@ export interface DnsOptions {
    * before navstar. An empty list disables all forwarding.
    */
   readonly upstreams?: readonly DnsUpstream[]
+  /**
+   * The cluster's own domain, in lower case and without a trailing dot. If it is set, services also
+   * have the names `NAME.<domain>` and `NAME` (ADR 32).
+   */
+  readonly domain?: string
   /** Additional CNAME records under `thisdcos.directory`. */
   readonly cnames: readonly Cname[]
   /**

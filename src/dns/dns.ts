@@ -130,7 +130,7 @@ export async function startDns(
   })
   const zones = maintainDnsZones(
     ctx,
-    { cnames: options.cnames, clusterId },
+    { cnames: options.cnames, clusterId, domain: options.domain },
     { gossip, ownRecords, vips, seniority },
   )
   const server = await superviseDnsServer(

@@ -1,5 +1,5 @@
 /** The gossip options that an operator can set, and their defaults. */
-import type { Endpoint } from '../model/endpoint.ts'
+import type { Endpoint, HostPort } from '../model/endpoint.ts'
 import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
 
 /**
@@ -15,6 +15,8 @@ export interface GossipOptions {
   readonly listen: { readonly address?: Endpoint['address']; readonly port: number }
   /** The nodes to contact when joining the cluster. */
   readonly seeds: readonly Endpoint[]
+  /** Further seeds, given as DNS names. Every address of a name is a seed. */
+  readonly seedNames?: readonly HostPort[]
   /**
    * The directory in which gossip keeps its files across restarts, such as this node's private key
    * and the addresses of known peers.

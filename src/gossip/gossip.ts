@@ -7,9 +7,18 @@
 import { pollUntil, sleepUntilNextPeriod } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
-import { type Endpoint, isSameEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
-import { formatEndpoint } from '../model/vip.ts'
+import { type Admission, redeemJoinToken } from './admission/client.ts'
+import {
+  formatJoinToken,
+  formatSeed,
+  type JoinToken,
+  JoinTokenStore,
+  parseJoinToken,
+  parseSeed,
+  stateOfToken,
+  TOKEN_ID_PATTERN,
+} from './admission/tokens.ts'
 import type { GossipOptions } from './config.ts'
 import {
   checkConfiguredCertificate,
@@ -20,18 +29,27 @@ import { applyKeyRotationStep, readKeyIds } from './identity/keyring.ts'
 import { revocationListPathOf, revokeNode } from './identity/revocations.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
 import { GossipNode, type GossipRuntimeDependencies, type UnknownPeers } from './node.ts'
+import { SeedList } from './seeds.ts'
 
 export type { ClusterKeyIds, KeyRotationStep } from './identity/keyring.ts'
 export type { ObservedEviction } from './runner.ts'
-export type { UnknownPeers }
+export type { Admission, JoinToken, UnknownPeers }
 export {
   applyKeyRotationStep,
   checkConfiguredCertificate,
+  formatJoinToken,
+  formatSeed,
   issueNodeCertificate,
+  JoinTokenStore,
   loadNodeId,
+  parseJoinToken,
+  parseSeed,
   readKeyIds,
+  redeemJoinToken,
   revocationListPathOf,
   revokeNode,
+  stateOfToken,
+  TOKEN_ID_PATTERN,
 }
 
 /** This node's IP address, or a function that returns it once it is known. */
@@ -40,7 +58,14 @@ type NodeIpSource = Ip | (() => Ip | undefined)
 /** The running gossip component, without the methods that only `startGossip` may call. */
 export type Gossip = Omit<
   GossipNode,
-  'listen' | 'checkClone' | 'joinBlocker' | 'completeWhenAlone'
+  | 'listen'
+  | 'checkClone'
+  | 'joinBlocker'
+  | 'completeWhenAlone'
+  | 'admission'
+  | 'isAlone'
+  | 'sendingKey'
+  | 'setSeeds'
 > &
   Readonly<Pick<GossipNode, 'joinBlocker'>>
 
@@ -55,6 +80,8 @@ interface GossipDependencies {
    */
   readonly whenHostHasNoPeerState?: Promise<void>
   readonly unknownPeers?: UnknownPeers
+  /** The options that a host receives when it joins with a token, by option name. */
+  readonly sharedOptions?: Readonly<Record<string, string>> | undefined
 }
 
 /** How often to check whether this node's IP address is available, until the sockets are bound. */
@@ -73,16 +100,28 @@ const WATCH_MS = 1000
 export async function startGossip(
   ctx: GossipRuntimeDependencies,
   options: GossipOptions,
-  { nodeIp, whenHostHasNoPeerState, unknownPeers, verifySignature }: GossipDependencies,
+  {
+    nodeIp,
+    whenHostHasNoPeerState,
+    unknownPeers,
+    verifySignature,
+    sharedOptions,
+  }: GossipDependencies,
 ): Promise<Gossip> {
   const gossipCtx = { ...ctx, log: ctx.log.child('gossip') }
   const address = chooseAdvertisedAddress(options, nodeIp)
   const currentAddress = typeof address === 'function' ? address : () => address
-  const node = await GossipNode.open(gossipCtx, options, currentAddress(), verifySignature)
+  const seeds = new SeedList(options)
+  await seeds.resolve()
+  const resolved = { ...options, seeds: seeds.endpoints }
+  const node = await GossipNode.open(gossipCtx, resolved, currentAddress(), verifySignature)
+  node.admission.sharedOptions = sharedOptions ?? {}
+  if (options.seeds.length > 0 || options.seedNames)
+    ctx.scope.run((signal) => seeds.maintain(ctx, node, signal))
   node.unknownPeers = unknownPeers
   node.completeWhenAlone(whenHostHasNoPeerState)
   if (typeof address === 'function' || node.isCloneCheckPending) {
-    ctx.scope.run((signal) => watchAddress(gossipCtx, options, { node, currentAddress }, signal))
+    ctx.scope.run((signal) => watchAddress(gossipCtx, seeds, { node, currentAddress }, signal))
   } else await node.listen(address)
   return node
 }
@@ -109,7 +148,7 @@ const LOOPBACK: Ip = parseIp('127.0.0.1') as Ip
  */
 async function watchAddress(
   { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
-  options: GossipOptions,
+  seeds: SeedList,
   { node, currentAddress }: { node: GossipNode; currentAddress: () => Ip | undefined },
   signal: AbortSignal,
 ): Promise<void> {
@@ -117,12 +156,11 @@ async function watchAddress(
     currentAddress() !== address ||
     node.joinBlocker !== undefined ||
     node.isCloneCheckPending ||
-    isAlone(node)
+    node.isAlone()
   for (;;) {
     const address = currentAddress()
     const before = node.joinBlocker
-    node.joinBlocker =
-      address === undefined ? NO_ADDRESS : await tryJoin(node, address, options.seeds)
+    node.joinBlocker = address === undefined ? NO_ADDRESS : await tryJoin(node, address, seeds)
     const hasChanged = address !== undefined && node.joinBlocker !== before
     if (hasChanged && node.joinBlocker !== undefined)
       log.warn('cannot join the cluster yet, will retry', { cause: node.joinBlocker })
@@ -142,7 +180,7 @@ const NO_ADDRESS =
  * success. Also returns undefined if the attempt is postponed, because this host is still checking
  * whether another host uses the same node id.
  */
-async function tryJoin(node: GossipNode, address: Ip, seeds: readonly Endpoint[]) {
+async function tryJoin(node: GossipNode, address: Ip, seeds: SeedList) {
   if (!(await node.checkClone(address))) return undefined
   try {
     await node.listen(address)
@@ -151,13 +189,5 @@ async function tryJoin(node: GossipNode, address: Ip, seeds: readonly Endpoint[]
     throw error
   }
   const self = { address, port: node.endpoint()?.port ?? 0 }
-  const otherSeeds = seeds.filter((seed) => !isSameEndpoint(seed, self)).map(formatEndpoint)
-  return isAlone(node) && otherSeeds.length > 0
-    ? `no seed answers: ${otherSeeds.slice(0, 3).join(', ')}`
-    : undefined
-}
-
-/** True if the node finished its attempt to join a cluster without finding another member. */
-function isAlone({ clusterId, records, members }: GossipNode): boolean {
-  return clusterId !== undefined && records.snapshot.isComplete && members.snapshot.rows.size === 1
+  return node.isAlone() ? seeds.describeFailure(self) : undefined
 }

@@ -7,7 +7,6 @@
  * the address and starts the engine. A later call with a new address replaces only the transport.
  */
 import type { DaemonContext } from '../base/context.ts'
-import type { Scope } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
 import type { Endpoint } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
@@ -16,14 +15,11 @@ import {
   GOSSIP_RECORD_KINDS,
   type GossipRecordId,
   type GossipRecordWithOrigin,
-  type LocalGossipRecord,
-  type LocalGossipRecordId,
 } from '../model/record.ts'
+import { AdmissionServer } from './admission/server.ts'
 import type { GossipOptions } from './config.ts'
-import type { GossipEngineOptions } from './engine/context.ts'
 import type { GossipEngineEvent, GossipEngineOutputAction } from './engine/effects.ts'
-import { GossipEngine } from './engine/engine.ts'
-import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
+import type { GossipEngine } from './engine/engine.ts'
 import { HostProber } from './host-probes/host-prober.ts'
 import type { ProbedBackend } from './host-probes/host-watch.ts'
 import { tcpHostProbeTransport } from './host-probes/probe.ts'
@@ -40,15 +36,17 @@ import { type GossipMetrics, gossipMetrics } from './metrics.ts'
 import { OrderEndpoint, runsPreviousVersion } from './orders.ts'
 import { PeerRpcEndpoint } from './rpc.ts'
 import {
+  createEngine,
   evictMember,
   GossipEngineRunner,
+  type GossipRecordsToPublish,
   logGossipEngineEvent,
   MemberAndGossipRecordTables,
   type MemberEvictionResult,
+  publishSources,
   RecentEvictions,
   RecordQuotaProblems,
 } from './runner.ts'
-import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
 import { GossipTransport } from './transport/transport.ts'
 import { isMesosAgentId } from './wire/codec.ts'
 
@@ -108,6 +106,8 @@ export class GossipNode {
   /** Sends and handles the signed requests that change a node's state. */
   readonly orders: Pick<OrderEndpoint, 'send' | 'handle'>
   readonly evictions: RecentEvictions
+  /** Gives the cluster's credentials to the hosts that present a join token. */
+  readonly admission: AdmissionServer
   readonly #orders: OrderEndpoint
   readonly #ctx: GossipRuntimeDependencies
   readonly #options: GossipOptions
@@ -125,6 +125,7 @@ export class GossipNode {
    * missing or incomplete, an empty member list does not prove that the node is alone.
    */
   #mayHaveUnknownPeers = false
+  #seeds: readonly Endpoint[]
   #running: Running | undefined
 
   private constructor(
@@ -137,6 +138,8 @@ export class GossipNode {
     this.#ctx = ctx
     this.#options = options
     this.#identity = identity
+    this.#seeds = options.seeds
+    this.admission = new AdmissionServer(ctx, options, identity)
     this.quotaProblems = new RecordQuotaProblems(ctx.log)
     this.#tables = new MemberAndGossipRecordTables(ctx.scope)
     this.#hostProber = new HostProber(ctx, {
@@ -280,6 +283,26 @@ export class GossipNode {
     return this.#running?.engine.isIsolated ?? false
   }
 
+  /** True if this node has finished its attempt to join the cluster without finding another member. */
+  isAlone(): boolean {
+    const { clusterId, records, members } = this
+    return (
+      clusterId !== undefined && records.snapshot.isComplete && members.snapshot.rows.size === 1
+    )
+  }
+
+  /** Returns the number of the key with which this node encrypts, or undefined if it is standalone. */
+  sendingKey(): number | undefined {
+    return this.#identity.keys.ring?.sending.number
+  }
+
+  /** Replaces the addresses of the seeds. */
+  setSeeds(seeds: readonly Endpoint[]): void {
+    this.#seeds = seeds
+    const all = [...seeds, ...this.certificates.removedEndpoints]
+    this.#running?.runner.handle({ kind: 'seeds', seeds: all })
+  }
+
   /** True if a member runs the previous version, which cannot authenticate network definitions. */
   hasPreviousVersionMember(): boolean {
     const members = [...this.members.snapshot.rows.values()]
@@ -392,7 +415,12 @@ export class GossipNode {
    * @throws NavstarError `NODE_CLONED`
    */
   checkClone(address: Ip): Promise<boolean> {
-    return retryDuplicateNodeIdentityCheck(this.#ctx, this.#options, this.#identity, address)
+    return retryDuplicateNodeIdentityCheck(
+      this.#ctx,
+      { ...this.#options, seeds: this.#seeds },
+      this.#identity,
+      address,
+    )
   }
 
   /** Binds gossip to this address, or rebinds it. @throws NavstarError `GOSSIP_BIND_FAILED` */
@@ -433,7 +461,7 @@ export class GossipNode {
     if (this.#journal?.hasCaChanged && this.#identity.confirmedCaKeys.length > 0)
       this.certificates.onRemoved(engine.removeUncertified())
     const { removedEndpoints } = this.certificates
-    const seeds = [...options.seeds, ...removedEndpoints]
+    const seeds = [...this.#seeds, ...removedEndpoints]
     const restoredNodes = new Set(engine.savedNodes())
     const runner = new GossipEngineRunner(clock, {
       engine,
@@ -476,6 +504,7 @@ export class GossipNode {
         this.rpc.receive(from, accepted, endpoint.address)
       },
       onUnreachable: (to) => this.#running?.runner.handle({ kind: 'unreachable', to }),
+      onAdmissionRequest: (socket, start) => void this.admission.serve(socket, start),
       events: this.#metrics,
     })
   }
@@ -525,76 +554,5 @@ export class GossipNode {
     if (note !== this.#identity.note)
       this.#ctx.log.warn('another host is a clone of this host', { address })
     this.#identity.note = note
-  }
-}
-
-/**
- * Creates the gossip protocol's state machine. Its counters (SWIM incarnation and record version)
- * start above all values that this node used before a restart.
- */
-function createEngine(
-  { clock, random }: Pick<DaemonContext, 'clock' | 'random'>,
-  options: GossipOptions,
-  { state, signer, revoked }: NodeIdentity,
-  {
-    endpoint,
-    isHostUp,
-    hasUnknownPeers,
-  }: Required<Pick<GossipEngineOptions, 'endpoint' | 'isHostUp' | 'hasUnknownPeers'>>,
-): GossipEngine {
-  const { incarnation, version } = state.counters.first(clock.wallMs())
-  const { probeIntervalMs, idleProbeIntervalMs } = options
-  const stretch = probeIntervalMs / GOSSIP_ENGINE_DEFAULTS.probeIntervalMs
-  return new GossipEngine({
-    signer,
-    endpoint,
-    isHostUp,
-    hasUnknownPeers,
-    isRevoked: (node) => revoked.nodes.snapshot.rows.has(node),
-    incarnation,
-    firstVersion: version,
-    seed: Math.floor(random.next() * 2 ** 32),
-    settings: {
-      ...GOSSIP_ENGINE_DEFAULTS,
-      probeIntervalMs,
-      idleProbeIntervalMs,
-      randomProbeIntervalMs: GOSSIP_ENGINE_DEFAULTS.randomProbeIntervalMs * stretch,
-      datagramBytes: options.datagramBytes - PACKET_OVERHEAD_BYTES,
-    },
-  })
-}
-
-/**
- * A table of key-value records that one component of the daemon publishes to all nodes by gossip.
- */
-export interface GossipRecordsToPublish {
-  /** The record kinds (`GOSSIP_RECORD_KINDS`) that this source publishes. No other source may use them. */
-  readonly kinds: readonly number[]
-  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
-}
-
-/**
- * Passes this node's records, and all later changes, to the gossip engine for publishing. Records
- * from before a restart are deleted if no component publishes records of their kind any more.
- */
-function publishSources(
-  sources: readonly GossipRecordsToPublish[],
-  runner: GossipEngineRunner,
-  scope: Scope,
-): void {
-  const publish = (
-    changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>,
-  ): void => {
-    const open = sources.filter(({ records }) => !records.snapshot.isComplete)
-    const openKinds = new Set(open.flatMap(({ kinds }) => kinds))
-    runner.handle({ kind: 'publish', changes, isComplete: true, openKinds })
-  }
-  if (sources.length === 0) return
-  publish(sources.flatMap(({ records }) => [...records.snapshot.rows]))
-  for (const { records } of sources) {
-    const stop = records.onChange(({ snapshot, keys }) =>
-      publish([...keys].map((key) => [key, snapshot.rows.get(key)] as const)),
-    )
-    scope.defer(stop)
   }
 }

@@ -7,18 +7,29 @@
 
 import { setImmediate as nextIteration } from 'node:timers/promises'
 import type { Clock } from '../base/clock.ts'
+import type { DaemonContext } from '../base/context.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
 import type { Scope } from '../base/scope.ts'
 import { Table } from '../base/table.ts'
 import type { Member, NodeId } from '../model/node.ts'
-import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
+import type {
+  GossipRecordId,
+  GossipRecordWithOrigin,
+  LocalGossipRecord,
+  LocalGossipRecordId,
+} from '../model/record.ts'
+import type { GossipOptions } from './config.ts'
+import type { GossipEngineOptions } from './engine/context.ts'
 import type {
   GossipEngineEvent,
   GossipEngineInput,
   GossipEngineOutputAction,
 } from './engine/effects.ts'
-import type { GossipEngine } from './engine/engine.ts'
+import { GossipEngine } from './engine/engine.ts'
+import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
+import type { NodeIdentity } from './identity/identity.ts'
+import { PACKET_OVERHEAD_BYTES } from './transport/aead.ts'
 
 export interface GossipEngineRunnerDependencies {
   readonly engine: Pick<GossipEngine, 'handle' | 'nextDueMs'>
@@ -337,5 +348,76 @@ export class RecordQuotaProblems {
       if (error && !this.#own) this.#log.warn('withholding records of this node', { error })
       this.#own = error
     }
+  }
+}
+
+/**
+ * Creates the gossip protocol's state machine. Its counters (SWIM incarnation and record version)
+ * start above all values that this node used before a restart.
+ */
+export function createEngine(
+  { clock, random }: Pick<DaemonContext, 'clock' | 'random'>,
+  options: GossipOptions,
+  { state, signer, revoked }: NodeIdentity,
+  {
+    endpoint,
+    isHostUp,
+    hasUnknownPeers,
+  }: Required<Pick<GossipEngineOptions, 'endpoint' | 'isHostUp' | 'hasUnknownPeers'>>,
+): GossipEngine {
+  const { incarnation, version } = state.counters.first(clock.wallMs())
+  const { probeIntervalMs, idleProbeIntervalMs } = options
+  const stretch = probeIntervalMs / GOSSIP_ENGINE_DEFAULTS.probeIntervalMs
+  return new GossipEngine({
+    signer,
+    endpoint,
+    isHostUp,
+    hasUnknownPeers,
+    isRevoked: (node) => revoked.nodes.snapshot.rows.has(node),
+    incarnation,
+    firstVersion: version,
+    seed: Math.floor(random.next() * 2 ** 32),
+    settings: {
+      ...GOSSIP_ENGINE_DEFAULTS,
+      probeIntervalMs,
+      idleProbeIntervalMs,
+      randomProbeIntervalMs: GOSSIP_ENGINE_DEFAULTS.randomProbeIntervalMs * stretch,
+      datagramBytes: options.datagramBytes - PACKET_OVERHEAD_BYTES,
+    },
+  })
+}
+
+/**
+ * A table of key-value records that one component of the daemon publishes to all nodes by gossip.
+ */
+export interface GossipRecordsToPublish {
+  /** The record kinds (`GOSSIP_RECORD_KINDS`) that this source publishes. No other source may use them. */
+  readonly kinds: readonly number[]
+  readonly records: Table<LocalGossipRecordId, LocalGossipRecord>
+}
+
+/**
+ * Passes this node's records, and all later changes, to the gossip engine for publishing. Records
+ * from before a restart are deleted if no component publishes records of their kind any more.
+ */
+export function publishSources(
+  sources: readonly GossipRecordsToPublish[],
+  runner: GossipEngineRunner,
+  scope: Scope,
+): void {
+  const publish = (
+    changes: Iterable<readonly [LocalGossipRecordId, LocalGossipRecord | undefined]>,
+  ): void => {
+    const open = sources.filter(({ records }) => !records.snapshot.isComplete)
+    const openKinds = new Set(open.flatMap(({ kinds }) => kinds))
+    runner.handle({ kind: 'publish', changes, isComplete: true, openKinds })
+  }
+  if (sources.length === 0) return
+  publish(sources.flatMap(({ records }) => [...records.snapshot.rows]))
+  for (const { records } of sources) {
+    const stop = records.onChange(({ snapshot, keys }) =>
+      publish([...keys].map((key) => [key, snapshot.rows.get(key)] as const)),
+    )
+    scope.defer(stop)
   }
 }

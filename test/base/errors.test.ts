@@ -6,6 +6,7 @@ import {
   OVERLAY_ERROR_CODES,
 } from '../../src/base/error-codes.ts'
 import { errorMessageOf, NavstarError, toNavstarError } from '../../src/base/errors.ts'
+import { JOIN_ERROR_CODES } from '../../src/base/join-error-codes.ts'
 
 describe('the error code registry', () => {
   const entries = Object.entries(ERROR_CODES)
@@ -13,6 +14,7 @@ describe('the error code registry', () => {
   test.each([
     ['the API', API_ERROR_CODES],
     ['the base', GENERAL_ERROR_CODES],
+    ['joining', JOIN_ERROR_CODES],
     ['overlay networks', OVERLAY_ERROR_CODES],
   ])('has the codes of %s in alphabetical order', (_part, part) => {
     const codes = Object.keys(part)
@@ -20,9 +22,12 @@ describe('the error code registry', () => {
   })
 
   test('has each code once', () => {
-    const parts = [API_ERROR_CODES, GENERAL_ERROR_CODES, OVERLAY_ERROR_CODES].flatMap((part) =>
-      Object.keys(part),
-    )
+    const parts = [
+      API_ERROR_CODES,
+      GENERAL_ERROR_CODES,
+      JOIN_ERROR_CODES,
+      OVERLAY_ERROR_CODES,
+    ].flatMap((part) => Object.keys(part))
     expect(parts.toSorted()).toEqual(Object.keys(ERROR_CODES).sort())
   })
 

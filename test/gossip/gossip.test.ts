@@ -216,7 +216,10 @@ describe('a node that does not know its address yet', () => {
   test('reports that no seed responds', async () => {
     const seeds = [{ address: LOOPBACK, port: 9 }]
     const { gossip } = await nodes.start('a', { seeds }, () => LOOPBACK)
-    await vi.waitFor(() => expect(gossip.note).toBe('no seed answers: 127.0.0.1:9'), SOON)
+    await vi.waitFor(
+      () => expect(gossip.note).toMatch(/^no seed answers: 127.0.0.1:9 \(the TCP port is closed/),
+      SOON,
+    )
   })
 
   test('waits for its port to be free', async () => {

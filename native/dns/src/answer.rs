@@ -72,6 +72,12 @@ impl CnameTargetAnswer {
         let set = RrSet::new(rtype, min_ttl, &data, &[]);
         Self { name, rcode, set }
     }
+
+    /// Returns true if the response has a record of the requested type.
+    #[must_use]
+    pub const fn has_records(&self) -> bool {
+        self.set.is_some()
+    }
 }
 
 /// The result of looking a query up in the local records.
@@ -97,6 +103,17 @@ pub fn answer_from_local_records<'a, Upstreams>(
     upstream_answer: Option<&CnameTargetAnswer>,
     out: &mut Vec<u8>,
 ) -> LocalDnsLookupOutcome<'a, Upstreams> {
+    answer_as(records, (query, query.name()), upstream_answer, out)
+}
+
+/// Like [`answer_from_local_records`], but answers the query with the records of another name, which
+/// is given in wire format.
+pub fn answer_as<'a, Upstreams>(
+    records: &'a LocalDnsRecordStore<Upstreams>,
+    (query, first_name): (&DnsQuery<'_>, &[u8]),
+    upstream_answer: Option<&CnameTargetAnswer>,
+    out: &mut Vec<u8>,
+) -> LocalDnsLookupOutcome<'a, Upstreams> {
     let mut message = DnsResponseBuilder::start(query, out);
     if query.edns.is_some_and(|edns| edns.version > 0) {
         return LocalDnsLookupOutcome::Answered(message.finish(Rcode::BadVers));
@@ -111,7 +128,7 @@ pub fn answer_from_local_records<'a, Upstreams>(
     };
     let mut visited: Vec<DomainName> = Vec::new();
     let mut renamed: DomainName;
-    let mut name = query.name();
+    let mut name = first_name;
     for _ in 0..MAX_CHAIN_LENGTH {
         let next = match records.longest_match(name) {
             Some((origin, DomainResolutionRule::Zone(zone))) => {

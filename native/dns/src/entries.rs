@@ -10,6 +10,7 @@
 //! | `alias` | `dclb.thisdcos.directory` | `l4lb.thisdcos.directory` |
 //! | `rule` | `corp.example`, `.` | `10.0.0.2:53,[fe80::2%3]:5353`, then `tcp` to rule out UDP |
 //! | `timeout` | `upstream` | `9500`, the milliseconds for which a query waits for the upstreams |
+//! | `search` | `cluster` | the cluster's domain, its search domain, the host's search domains |
 //!
 //! The fields of a value are separated by spaces. Records are comma-separated RDATA in base64.
 
@@ -23,6 +24,7 @@ use crate::name::DomainName;
 use crate::query::{Transport, rtype};
 use crate::records::AuthoritativeZone;
 use crate::rrset::{RECORD_HEADER_BYTES, RrSet};
+use crate::short_names::SearchPath;
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +32,8 @@ mod tests;
 /// One item of the DNS server's configuration, such as a listen address, a zone or a record set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DnsConfigEntry {
-    /// The kind of configuration entry: `listen`, `zone`, `record`, `alias`, `rule` or `timeout`.
+    /// The kind of configuration entry: `listen`, `zone`, `record`, `alias`, `rule`, `timeout` or
+    /// `search`.
     pub table: String,
     /// Identifies the object that this entry configures. Examples are a listen address such as
     /// `198.51.100.1:53`, or the domain name of a zone.
@@ -56,6 +59,8 @@ pub enum DnsConfigChange {
     Rule(DomainName, Option<(Vec<SocketAddr>, Transport)>),
     /// Sets how long a query waits for the upstream servers, or restores the default.
     UpstreamTimeout(Option<Duration>),
+    /// Enables or disables the resolution of single-label names in the cluster's domain.
+    Search(Option<SearchPath>),
 }
 
 impl DnsConfigEntry {
@@ -127,6 +132,10 @@ impl DnsConfigEntry {
                     .transpose()?;
                 let timeout = milliseconds.map(|count| Duration::from_millis(count.into()));
                 Ok(DnsConfigChange::UpstreamTimeout(timeout))
+            }
+            "search" if self.key == "cluster" => {
+                let path = value.map(|text| SearchPath::parse(text).ok_or_else(invalid));
+                Ok(DnsConfigChange::Search(path.transpose()?))
             }
             other => Err(format!("unknown table '{other}'")),
         }

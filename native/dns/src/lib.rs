@@ -23,6 +23,7 @@ pub mod records;
 mod resolved_bypass;
 pub mod rrset;
 pub mod server;
+pub mod short_names;
 pub mod socket_handoff;
 pub mod tcp;
 pub mod udp;

@@ -13,6 +13,7 @@ use foldhash::fast::RandomState;
 
 use crate::name::{self, DomainName, iter_name_suffixes};
 use crate::rrset::RrSet;
+use crate::short_names::SearchPath;
 
 /// The DNS records of one domain name.
 #[derive(Debug, Default)]
@@ -117,6 +118,8 @@ pub enum DomainResolutionRule<Upstreams> {
 pub struct LocalDnsRecordStore<Upstreams> {
     names: HashMap<DomainName, DomainNameRecords, RandomState>,
     suffixes: HashMap<DomainName, DomainResolutionRule<Upstreams>, RandomState>,
+    /// The domains in which single-label names are looked up, if the cluster has a domain.
+    pub search_path: Option<SearchPath>,
 }
 
 impl<Upstreams> Default for LocalDnsRecordStore<Upstreams> {
@@ -124,6 +127,7 @@ impl<Upstreams> Default for LocalDnsRecordStore<Upstreams> {
         Self {
             names: HashMap::default(),
             suffixes: HashMap::default(),
+            search_path: None,
         }
     }
 }

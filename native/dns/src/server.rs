@@ -11,7 +11,6 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use crate::answer::answer_from_local_records;
 use crate::clock::{monotonic_now, unix_time_seconds};
 use crate::entries::{
     DnsConfigChange, DnsConfigEntry, format_rrset, format_rtype, format_upstreams,
@@ -168,6 +167,7 @@ impl DnsServer {
                 self.records.write().set_suffix(name, rule, now);
             }
             DnsConfigChange::UpstreamTimeout(timeout) => self.forwarder.set_timeout(timeout),
+            DnsConfigChange::Search(path) => self.records.write().search_path = path,
         }
     }
 
@@ -215,6 +215,7 @@ impl DnsServer {
         json!({
             "version": env!("CARGO_PKG_VERSION"),
             "acceptsTimeout": true,
+            "acceptsSearch": true,
             "pid": std::process::id(),
             "revision": self.revision(),
             "listeners": listeners.collect::<Vec<_>>(),
@@ -248,9 +249,7 @@ impl DnsServer {
                 return ImmediateDnsAnswerOutcome::Ready;
             }
         };
-        match PendingUpstreamDnsLookup::from_resolution(answer_from_local_records(
-            records, &query, None, out,
-        )) {
+        match PendingUpstreamDnsLookup::answer_or_defer(records, &query, out) {
             None => ImmediateDnsAnswerOutcome::Ready,
             Some(lookup) => match lookup.forwarded_upstreams() {
                 Some(upstreams)
@@ -299,6 +298,9 @@ impl CurrentDnsConfigProvider for Arc<DnsServer> {
                 DnsConfigEntry::new("rule", name.to_string(), value)
             }
         });
+        let search = records.search_path.as_ref();
+        let search = search
+            .map(|path| DnsConfigEntry::new("search", "cluster".to_owned(), path.to_string()));
         let records = records.names().flat_map(|(name, node)| {
             node.sets.iter().map(move |set| {
                 let key = format!("{name} {}", format_rtype(set.rtype));
@@ -311,6 +313,7 @@ impl CurrentDnsConfigProvider for Arc<DnsServer> {
         });
         listen
             .chain(timeout)
+            .chain(search)
             .chain(suffix_actions)
             .chain(records)
             .collect()

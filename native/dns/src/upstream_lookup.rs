@@ -1,5 +1,5 @@
-//! Completes queries that need an upstream. Either the whole query is forwarded, or only the
-//! external target of a local CNAME is resolved and merged into the local answer.
+//! Completes queries that need an upstream. The whole query is forwarded, or the external target of a
+//! local CNAME is merged into the local answer, or a short name is checked against outside names.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -7,47 +7,59 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 
-use crate::answer::{CnameTargetAnswer, LocalDnsLookupOutcome, answer_from_local_records};
-use crate::forward::{DnsResponseWithDiagnostics, UpstreamServerList};
+use crate::answer::{
+    CnameTargetAnswer, LocalDnsLookupOutcome, answer_as, answer_from_local_records,
+};
+use crate::forward::{CacheLookupResult, DnsResponseWithDiagnostics, UpstreamServerList};
 use crate::name::{self, DomainName};
-use crate::query::{self, DNS_HEADER_BYTES, Transport, flag};
+use crate::query::{self, DNS_HEADER_BYTES, DnsQuery, Transport, flag};
 use crate::records::DomainResolutionRule;
 use crate::resolved_bypass::{BYPASS_RULE_SUFFIX, is_container, should_bypass_stub};
-use crate::server::{DnsServer, ForwardingRule};
+use crate::server::{DnsRecordAndForwardingStore, DnsServer, ForwardingRule};
+use crate::short_names::ShortName;
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// Describes the work left when a query cannot be answered locally: which upstream servers to ask,
-/// and for which name.
-pub struct PendingUpstreamDnsLookup {
-    upstreams: Arc<UpstreamServerList>,
-    /// If the queried name is a local CNAME that points outside the local zones, the CNAME's
-    /// target, which is resolved upstream. `None` if the client's query is forwarded unchanged.
-    target: Option<DomainName>,
+/// Describes the work left when a query cannot be answered locally.
+pub enum PendingUpstreamDnsLookup {
+    /// The client's query is forwarded unchanged.
+    Forward(Arc<UpstreamServerList>),
+    /// The queried name is a local CNAME, and this target outside the local zones is resolved.
+    ChaseCname(Arc<UpstreamServerList>, DomainName),
+    /// The queried name is a short name, which is answered only if it hides no outside name.
+    ShortName(ShortName),
 }
 
 impl PendingUpstreamDnsLookup {
-    /// Determines the upstream query that is still needed after a lookup in the local DNS records.
-    /// That is either the client's own query, or a query for the target of a local CNAME. Returns
-    /// `None` if the local records fully answered the client.
-    #[must_use]
-    pub fn from_resolution(resolution: LocalDnsLookupOutcome<'_, ForwardingRule>) -> Option<Self> {
-        let (rule, target) = match resolution {
-            LocalDnsLookupOutcome::Answered(_) => return None,
-            LocalDnsLookupOutcome::Forward(rule) => (rule, None),
-            LocalDnsLookupOutcome::ChaseCname(rule, name) => (rule, Some(name)),
-        };
-        Some(Self {
-            upstreams: rule.upstreams.clone(),
-            target,
-        })
+    /// Writes the response to `out` and returns `None` if the local records suffice to answer.
+    pub fn answer_or_defer(
+        records: &DnsRecordAndForwardingStore,
+        query: &DnsQuery<'_>,
+        out: &mut Vec<u8>,
+    ) -> Option<Self> {
+        match ShortName::find(records, query) {
+            Some(short) => Some(Self::ShortName(short)),
+            None => Self::from_resolution(answer_from_local_records(records, query, None, out)),
+        }
     }
 
-    /// Returns the upstream servers if the client's query is forwarded as it is. Returns `None` if
-    /// only the target of a local CNAME is resolved upstream.
+    fn from_resolution(resolution: LocalDnsLookupOutcome<'_, ForwardingRule>) -> Option<Self> {
+        match resolution {
+            LocalDnsLookupOutcome::Answered(_) => None,
+            LocalDnsLookupOutcome::Forward(rule) => Some(Self::Forward(rule.upstreams.clone())),
+            LocalDnsLookupOutcome::ChaseCname(rule, name) => {
+                Some(Self::ChaseCname(rule.upstreams.clone(), name))
+            }
+        }
+    }
+
+    /// Returns the upstream servers if the client's query is forwarded as it is.
     #[must_use]
-    pub fn forwarded_upstreams(&self) -> Option<&Arc<UpstreamServerList>> {
-        self.target.is_none().then_some(&self.upstreams)
+    pub const fn forwarded_upstreams(&self) -> Option<&Arc<UpstreamServerList>> {
+        match self {
+            Self::Forward(upstreams) => Some(upstreams),
+            _ => None,
+        }
     }
 }
 
@@ -70,12 +82,7 @@ impl DnsServer {
             let lookup = query::parse_query(&packet, Transport::Tcp)
                 .ok()
                 .and_then(|query| {
-                    PendingUpstreamDnsLookup::from_resolution(answer_from_local_records(
-                        &records,
-                        &query,
-                        None,
-                        &mut written,
-                    ))
+                    PendingUpstreamDnsLookup::answer_or_defer(&records, &query, &mut written)
                 });
             (decider, lookup)
         };
@@ -101,23 +108,55 @@ impl DnsServer {
         packet: &[u8],
         transport: Transport,
         client: IpAddr,
-        PendingUpstreamDnsLookup { upstreams, target }: &PendingUpstreamDnsLookup,
+        lookup: &PendingUpstreamDnsLookup,
     ) -> DnsResponseWithDiagnostics {
-        let (Some(name), Ok(query)) = (target, query::parse_query(packet, transport)) else {
-            return self.forward(packet, transport, client, upstreams).await;
+        let mut local = DnsResponseWithDiagnostics {
+            answer: Vec::new(),
+            cache: CacheLookupResult::Miss,
+            attempts: Vec::new(),
         };
+        let Ok(query) = query::parse_query(packet, transport) else {
+            return local;
+        };
+        let remaining;
+        let lookup = if let PendingUpstreamDnsLookup::ShortName(short) = lookup {
+            let name = if self.hides_outside_name(short, client).await {
+                query.name()
+            } else {
+                short.target.wire()
+            };
+            let records = self.records();
+            let resolution = answer_as(&records, (&query, name), None, &mut local.answer);
+            remaining = PendingUpstreamDnsLookup::from_resolution(resolution);
+            remaining.as_ref()
+        } else {
+            Some(lookup)
+        };
+        match lookup {
+            Some(PendingUpstreamDnsLookup::Forward(upstreams)) => {
+                self.forward(packet, transport, client, upstreams).await
+            }
+            Some(PendingUpstreamDnsLookup::ChaseCname(upstreams, name)) => {
+                self.chase_cname(&query, client, upstreams, name).await
+            }
+            Some(PendingUpstreamDnsLookup::ShortName(_)) | None => local,
+        }
+    }
+
+    async fn chase_cname(
+        &self,
+        query: &DnsQuery<'_>,
+        client: IpAddr,
+        upstreams: &Arc<UpstreamServerList>,
+        name: &DomainName,
+    ) -> DnsResponseWithDiagnostics {
         let packet = build_query(name, query.rtype);
         let found = self
             .forward(&packet, Transport::Tcp, client, upstreams)
             .await;
         let upstream_answer = CnameTargetAnswer::parse(name.clone(), query.rtype, &found.answer);
         let mut written = Vec::new();
-        answer_from_local_records(
-            &self.records(),
-            &query,
-            Some(&upstream_answer),
-            &mut written,
-        );
+        answer_from_local_records(&self.records(), query, Some(&upstream_answer), &mut written);
         DnsResponseWithDiagnostics {
             answer: written,
             ..found
@@ -152,17 +191,24 @@ impl DnsServer {
     }
 
     fn bypass_upstreams(&self) -> Option<Arc<UpstreamServerList>> {
-        match self.records().longest_match(BYPASS_RULE_SUFFIX)? {
-            (suffix, DomainResolutionRule::Rule(rule)) if suffix == BYPASS_RULE_SUFFIX => {
-                Some(Arc::clone(&rule.upstreams))
-            }
-            _ => None,
+        find_bypass_upstreams(&self.records())
+    }
+}
+
+/// Returns the upstreams of systemd-resolved, if queries may go past that service.
+pub fn find_bypass_upstreams(
+    records: &DnsRecordAndForwardingStore,
+) -> Option<Arc<UpstreamServerList>> {
+    match records.longest_match(BYPASS_RULE_SUFFIX)? {
+        (suffix, DomainResolutionRule::Rule(rule)) if suffix == BYPASS_RULE_SUFFIX => {
+            Some(Arc::clone(&rule.upstreams))
         }
+        _ => None,
     }
 }
 
 /// Builds a recursive query for `name` in class IN.
-fn build_query(name: &DomainName, rtype: u16) -> Vec<u8> {
+pub fn build_query(name: &DomainName, rtype: u16) -> Vec<u8> {
     let mut packet = vec![0; DNS_HEADER_BYTES];
     packet.splice(2..6, [flag::RD.to_be_bytes(), [0, 1]].concat());
     packet.extend(name.wire());

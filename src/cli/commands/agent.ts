@@ -18,6 +18,7 @@ import { VERSION } from '../../base/paths.ts'
 import { systemRandom } from '../../base/random.ts'
 import { Scope } from '../../base/scope.ts'
 import type { StateFileWriter } from '../../base/state-dir.ts'
+import { readSharedOptions } from '../../config/cluster.ts'
 import { composeConfig, type DaemonConfig } from '../../config/config.ts'
 import {
   type ConfigFile,
@@ -44,6 +45,7 @@ import {
 interface Configuration {
   readonly config: DaemonConfig
   readonly settings: readonly EffectiveOptionValue[]
+  readonly sharedOptions: Readonly<Record<string, string>>
   readonly file: ConfigFile | undefined
 }
 
@@ -138,6 +140,7 @@ async function buildConfiguration(sources: ConfigSources): Promise<Configuration
     file: sources.file,
     config: composeConfig(all),
     settings: listEffectiveOptionValues(all),
+    sharedOptions: readSharedOptions(all),
   }
 }
 
@@ -200,7 +203,7 @@ async function runDaemon(
   loader: ConfigLoader,
   awaitStop: () => Promise<StopReason>,
 ): Promise<StopReason> {
-  const { config, settings } = current
+  const { config, settings, sharedOptions } = current
   const log = openDaemonLog(config.logLevel)
   const failed = Promise.withResolvers<never>()
   failed.promise.catch(() => undefined) // A failure during startup is rethrown by the race below.
@@ -212,7 +215,7 @@ async function runDaemon(
     log.info('starting', { version: VERSION })
     const ctx = { clock: systemClock, random: systemRandom, log, scope }
     const refusedConfig = () => loader.fallbackReason
-    const daemon = await startDaemon(ctx, config, { settings, refusedConfig })
+    const daemon = await startDaemon(ctx, config, { settings, sharedOptions, refusedConfig })
     // A configuration counts as working only if its new DNS listen addresses can be bound. Wait for
     // that before saving it as the last working configuration.
     const before = ((await loader.findFallback(current)) ?? current).config.dns.listen

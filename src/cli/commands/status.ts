@@ -240,7 +240,11 @@ const HOST_DRAINED = [
   'drained',
   'an operator drained this host: see navstar drain and navstar undrain',
 ]
-const NO_OVERLAY = ['overlay', 'absent', 'no container networks: set overlay-store']
+const NO_OVERLAY = [
+  'overlay',
+  'absent',
+  'no container networks: run navstar init, or set overlay-store',
+]
 
 /**
  * Returns one row per task source in use (Mesos, Docker, services file). If there is none, a single

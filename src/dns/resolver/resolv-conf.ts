@@ -11,6 +11,7 @@
 import { hash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
+import { hostname } from 'node:os'
 import { findListeners } from '../../kernel/listeners.ts'
 import { type Endpoint, isSameEndpoint, parseEndpoint } from '../../model/endpoint.ts'
 import { type Ip, isLoopback, isWildcard } from '../../model/ip.ts'
@@ -110,6 +111,13 @@ function formatResolvConf(header: string, settings: string, servers: readonly Ip
 export function findSearchDomains(text: string): readonly string[] {
   const domains = [...findDirectives(text, 'search'), ...findDirectives(text, 'domain')].flat()
   return domains.filter((domain) => /^\w/.test(domain)).map((domain) => domain.replace(/\.$/, ''))
+}
+
+/** Returns the search domains of several files. For a file without any, the C library uses the host's domain. */
+export function listEffectiveSearchDomains(texts: readonly string[]): readonly string[] {
+  const own = /\.(\w.*?)\.?$/.exec(hostname())?.slice(1) ?? []
+  const lists = texts.map(findSearchDomains).map((domains) => (domains.length > 0 ? domains : own))
+  return [...new Set(lists.flat().map((domain) => domain.toLowerCase()))]
 }
 
 /** **Source:** resolv.h (RES_TIMEOUT, RES_DFLRETRY) */

@@ -63,10 +63,14 @@ async function readResolvedStatus(...links: readonly string[]): Promise<string |
   return execCommand('timeout', ['1', 'resolvectl', 'status', ...links]).catch(() => undefined)
 }
 
-/** Makes systemd-resolved send the queries for `domains` to one of `servers`. It can be repeated. */
+/**
+ * Makes systemd-resolved send the queries for `domains` to one of `servers`, and try single-label
+ * names in `searchDomains`. It can be repeated.
+ */
 export async function routeDomainsInResolved(
   servers: readonly Ip[],
   domains: readonly string[],
+  searchDomains: readonly string[],
 ): Promise<void> {
   const server = servers.find(isIpv4) ?? servers[0]
   if (server === undefined) return
@@ -74,7 +78,7 @@ export async function routeDomainsInResolved(
   await addLink(isLoopback(server) ? PLACEHOLDER_ADDRESS : server)
   // The server comes last, because a link without routing domains would receive every query.
   const settings = [
-    ['domain', ...domains.map((domain) => `~${domain}`)],
+    ['domain', ...domains.map((domain) => `~${domain}`), ...searchDomains],
     ...['dnssec', 'dnsovertls', 'llmnr', 'mdns'].map((feature) => [feature, 'no']),
     ['dns', server],
   ]

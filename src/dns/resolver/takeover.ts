@@ -17,6 +17,7 @@ import { parseEndpoint } from '../../model/endpoint.ts'
 import type { Ip } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { DNS_PORT, type DnsOptions } from '../config.ts'
+import { searchDomainOf } from '../zones/short-names.ts'
 import { listServedDomains } from '../zones/zones.ts'
 import { doesDockerdBypassNavstar, planInterimResolvConf } from './dockerd.ts'
 import {
@@ -93,7 +94,7 @@ export async function pointHostResolverAtNavstar(
   config: TakeoverConfig,
 ): Promise<HostResolverChanges & { readonly verified: string }> {
   const { dns, gossip } = config
-  const { answering, changes } = await planHostResolverChanges(dns)
+  const answering = await probeNameservers(dns)
   if (answering.length === 0) {
     await restoreHostResolverConfig()
     throw new NavstarError('DNS_TIMEOUT', { attempt: `ask ${dns.listen.join(', ')}` })
@@ -110,6 +111,8 @@ export async function pointHostResolverAtNavstar(
   const names = await lookUpSampleNames(original)
   try {
     await routeOwnDomains(config, answering)
+    // Plan only now, because systemd-resolved adds navstar's search domain to the original file.
+    const changes = await planTakeoverChanges(answering)
     await applyChanges(changes)
     const { failure, containerSkipReason } = await verifyResolution(answering, names)
     const cause = failure ?? (await findLoopThroughResolved(original, answering))
@@ -173,11 +176,14 @@ async function routeOwnDomains(
   if (!belongsToSystemdResolved(await readOriginalResolvConf()) && !(await isResolvedListening()))
     return
   const forwarded = (dns.upstreams ?? []).map(({ below }) => below).filter((each) => each !== '.')
-  const domains = new Set([...listServedDomains(gossip.clusterId), ...forwarded])
-  await routeDomainsInResolved(servers, [...domains]).catch((cause: unknown) => {
-    const attempt = 'route the zones of navstar in systemd-resolved'
-    throw new NavstarError('HOST_RESOLVER_REFUSED', { attempt, cause })
-  })
+  const own = dns.domain === undefined ? [] : [dns.domain]
+  const domains = new Set([...listServedDomains(gossip.clusterId), ...own, ...forwarded])
+  await routeDomainsInResolved(servers, [...domains], own.map(searchDomainOf)).catch(
+    (cause: unknown) => {
+      const attempt = 'route the zones of navstar in systemd-resolved'
+      throw new NavstarError('HOST_RESOLVER_REFUSED', { attempt, cause })
+    },
+  )
 }
 
 /** Returns the wall time at which navstar became the host's resolver, or undefined if it is not. */

@@ -27,11 +27,13 @@ import {
   formatNameserver,
   type HostResolvers,
   isWrittenByNavstar,
+  listEffectiveSearchDomains,
   RESOLV_CONF_PATH,
   readHostResolvers,
   readOriginalResolvConf,
   readTextOrEmpty,
 } from '../resolver/resolv-conf.ts'
+import { toSearchEntry } from '../zones/short-names.ts'
 import {
   type DnsListenerStatus,
   type DnsQuestion,
@@ -188,8 +190,8 @@ export async function superviseDnsServer(
 }
 
 /**
- * Fills `settings` with the DNS listen addresses, the forwarding rules and the upstream timeout. If
- * no default upstreams are configured, the host's own resolvers are used. The host's settings are
+ * Fills `settings` with the DNS listen addresses, the forwarding rules, the upstream timeout and the
+ * search domains. If no default upstreams are configured, the host's own resolvers are used. The host's settings are
  * polled, because DHCP can change them.
  */
 async function maintainSettings(
@@ -200,14 +202,25 @@ async function maintainSettings(
 ): Promise<void> {
   const rules = Map.groupBy(options.upstreams ?? [], ({ below }) => below)
   const isStatic = hasStaticUpstreams(options)
-  let acceptsTimeout = false
-  const readTimeoutEntries = async (): Promise<readonly KernelOrDnsTableRow[]> => {
-    const timeoutMs = deriveUpstreamTimeoutMs(await readOriginalResolvConf(options.resolvConfPath))
-    if (timeoutMs === undefined) return []
-    // An upgrade or a rollback can replace the server at any time.
-    const status = await readStatus()
-    if (status !== undefined) acceptsTimeout = status.acceptsTimeout === true
-    return acceptsTimeout ? [{ table: 'timeout', key: 'upstream', value: String(timeoutMs) }] : []
+  let server: Pick<DnsServerStatus, 'acceptsTimeout' | 'acceptsSearch'> = {}
+  const readOptionalEntries = async (): Promise<readonly KernelOrDnsTableRow[]> => {
+    const original = await readOriginalResolvConf(options.resolvConfPath)
+    const timeoutMs = deriveUpstreamTimeoutMs(original)
+    const { domain } = options
+    if (timeoutMs === undefined && domain === undefined) return []
+    // An upgrade or a rollback can replace the server at any time. A server that this daemon is about
+    // to start is of this version.
+    server =
+      (await readStatus()) ??
+      (options.serviceDirectory ? server : { ...server, acceptsSearch: true })
+    const entries: KernelOrDnsTableRow[] = []
+    if (timeoutMs !== undefined && server.acceptsTimeout)
+      entries.push({ table: 'timeout', key: 'upstream', value: String(timeoutMs) })
+    if (domain !== undefined && server.acceptsSearch) {
+      const current = await readTextOrEmpty(options.resolvConfPath ?? RESOLV_CONF_PATH)
+      entries.push(toSearchEntry(domain, listEffectiveSearchDomains([current, original])))
+    }
+    return entries
   }
   const update = async (): Promise<void> => {
     const resolvers = isStatic ? undefined : await readHostResolvers(options)
@@ -222,7 +235,7 @@ async function maintainSettings(
         }),
       ),
       ...(resolvers ? toHostResolverEntries(resolvers).filter(({ value }) => value !== '') : []),
-      ...(await readTimeoutEntries()),
+      ...(await readOptionalEntries()),
     ]
     replaceRowsSkippingUnchanged(
       settings,

@@ -30,7 +30,15 @@ const UNKNOWN_VALUE = '?'
  * reverse order. DNS records must exist before their zone starts returning NXDOMAIN, and all data
  * must exist before a listener accepts queries.
  */
-const WRITE_ORDER: readonly string[] = ['record', 'alias', 'timeout', 'rule', 'zone', 'listen']
+const WRITE_ORDER: readonly string[] = [
+  'record',
+  'alias',
+  'timeout',
+  'search',
+  'rule',
+  'zone',
+  'listen',
+]
 
 /** Sets or removes one key, such as `record web.marathon.mesos A`, in `navstar-dns`. */
 export interface DnsServerConfigChange {

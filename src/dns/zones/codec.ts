@@ -37,7 +37,7 @@ export interface TaskDnsGossipPayload
   readonly suffix: string
   /**
    * The Unix time in milliseconds of each of the task's claims on a DNS name: first its own name,
-   * then the name of each of its VIPs. The earliest claim wins a contested name.
+   * then the name of each of its VIPs, then its short names. The earliest claim wins a contested name.
    */
   readonly claimTimesMs?: readonly number[]
   /** The members of `addresses` that may belong to another machine, and so get no PTR record. */

@@ -51,6 +51,8 @@ export interface LocalDnsRecordSources {
   /** Returns this node's address, or undefined until it is known. The address can change. */
   readonly nodeIp: () => Ip | undefined
   readonly hostName: string
+  /** The cluster's domain. If it is set, tasks also claim short names. */
+  readonly domain?: string | undefined
   /** Returns the port of the local Mesos agent, or undefined if there is no agent. */
   readonly agentPort: () => Port | undefined
   /** Returns the current masters, or undefined if this node does not know them. */
@@ -63,14 +65,19 @@ const POLL_MS = 1000
 export function openTaskNameSeniority(
   ctx: Pick<DaemonContext, 'clock' | 'scope' | 'state' | 'stateDirectory'>,
   gossip: GossipTablesForDns['gossip'],
+  domain?: string,
 ): Promise<NameSeniority> {
   const kind = GOSSIP_RECORD_KINDS.names
-  return openNameSeniority(ctx, 'task-names.json', { gossip, kind, claimsIn })
+  return openNameSeniority(ctx, 'task-names.json', {
+    gossip,
+    kind,
+    claimsIn: (record) => claimsIn(record, domain),
+  })
 }
 
-function claimsIn(record: LocalGossipRecord) {
+function claimsIn(record: LocalGossipRecord, domain: string | undefined) {
   const payload = decodeDnsGossipPayload(record)
-  return payload?.kind === 'task' ? listDatedTaskClaims(payload) : []
+  return payload?.kind === 'task' ? listDatedTaskClaims(payload, domain) : []
 }
 
 type NamedTask = readonly [TaskKey, TaskDnsGossipPayload | undefined]
@@ -78,9 +85,11 @@ type NamedTask = readonly [TaskKey, TaskDnsGossipPayload | undefined]
 /** Tracks the DNS names that each local task claims, and adds the times of the claims to its record. */
 class TaskNameClaims {
   readonly #seniority: NameSeniority
+  readonly #domain: string | undefined
   readonly #byTask = new Map<TaskKey, readonly NameClaim[]>()
 
-  constructor(seniority: NameSeniority) {
+  constructor(seniority: NameSeniority, domain: string | undefined) {
+    this.#domain = domain
     this.#seniority = seniority
   }
 
@@ -90,7 +99,8 @@ class TaskNameClaims {
     const removed = tasks.flatMap(claimsOf)
     for (const [key, task] of tasks) {
       // Encoding cuts long names and lists, so derive the claims from the bytes that peers receive.
-      if (task !== undefined) this.#byTask.set(key, claimsIn(encodeDnsGossipPayload('task/', task)))
+      if (task !== undefined)
+        this.#byTask.set(key, claimsIn(encodeDnsGossipPayload('task/', task), this.#domain))
       else this.#byTask.delete(key)
     }
     this.#seniority.update(tasks.flatMap(claimsOf), removed, areTasksKnown)
@@ -123,7 +133,7 @@ export function publishDnsRecords(
   const { tasks, addressPolicy } = sources
   const records = new Table<LocalGossipRecordId, LocalGossipRecord>()
   const slots = new RecordKeyPool()
-  const claims = seniority && new TaskNameClaims(seniority)
+  const claims = seniority && new TaskNameClaims(seniority, sources.domain)
   const poll = () => JSON.stringify([sources.nodeIp(), sources.agentPort(), sources.masters()])
   let published = ''
   // Publishes the DNS data of the given tasks by gossip. The same update also carries this node's

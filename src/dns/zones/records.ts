@@ -149,6 +149,16 @@ export function buildPtrRecords(address: Ip, target: string): readonly DnsResour
   return [{ key: `${toReverseDnsName(address)} PTR`, data }]
 }
 
+/** Returns a CNAME record with a rank, or none if either name is too long for DNS. */
+export function buildCnameRecords(
+  name: string,
+  target: string,
+  rank: number,
+): readonly DnsResourceRecord[] {
+  if (!isValidName(name) || !isValidName(target)) return []
+  return [{ key: `${name} CNAME`, data: scratch.toString('base64', 0, writeName(target, 0)), rank }]
+}
+
 /** `10.0.0.1` → `1.0.0.10.in-addr.arpa`. **Source:** RFC 1035 §3.5, RFC 3596 §2.5 */
 export function toReverseDnsName(address: Ip): string {
   if (isIpv4(address)) {

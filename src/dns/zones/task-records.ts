@@ -32,6 +32,7 @@ import {
   toReverseDnsName,
   VIP_DNS_ZONE,
 } from './records.ts'
+import { buildShortNameClaims, type ShortNameCandidate } from './short-names.ts'
 
 /**
  * Returns the DNS names that a task wants to publish, each with its records. The list is empty if
@@ -39,10 +40,12 @@ import {
  *
  * @param node breaks ties between PTR records. Containers on different nodes can have the same
  * bridge address, and the node that sorts first wins.
+ * @param domain the cluster's domain, without which the task gets no short names
  */
 export function buildTaskDnsNames(
   task: TaskDnsGossipPayload,
   node: string,
+  domain?: string,
 ): readonly DnsNameClaim[] {
   const { name, frameworkName, agentIp, addresses, addressesWithoutPtr, claimTimesMs = [] } = task
   const [label, framework] = [toDnsLabel(name), toDnsLabel(frameworkName)]
@@ -55,6 +58,12 @@ export function buildTaskDnsNames(
       addresses.indexOf(address) === at &&
       !addressesWithoutPtr?.includes(address),
   )
+  const vips = buildVipClaims(task)
+  const timesMs = claimTimesMs.slice(1 + vips.length)
+  const shortNames =
+    domain === undefined
+      ? []
+      : buildShortNameClaims(listShortNames(task, own, vips), domain, timesMs)
   return [
     {
       subject: `task ${own}`,
@@ -62,7 +71,8 @@ export function buildTaskDnsNames(
       sinceMs: claimTimesMs[0] ?? UNDATED_CLAIM_MS,
       records,
     },
-    ...buildVipClaims(task),
+    ...vips,
+    ...shortNames,
     ...containers.map((address) => ({
       subject: toReverseDnsName(address),
       claimant: node,
@@ -72,10 +82,34 @@ export function buildTaskDnsNames(
 }
 
 /** Lists the claims of a task that are decided by seniority, in the order of `claimTimesMs`. */
-export function listDatedTaskClaims(task: TaskDnsGossipPayload): readonly DatedNameClaim[] {
-  return buildTaskDnsNames(task, '').flatMap(({ subject: name, claimant, sinceMs }) =>
+export function listDatedTaskClaims(
+  task: TaskDnsGossipPayload,
+  domain?: string,
+): readonly DatedNameClaim[] {
+  return buildTaskDnsNames(task, '', domain).flatMap(({ subject: name, claimant, sinceMs }) =>
     sinceMs === undefined ? [] : [{ name, claimant, sinceMs }],
   )
+}
+
+/** Lists the names of a task's VIPs and then its own name, as far as they are single labels. */
+function listShortNames(
+  { frameworkName, addresses, ports }: TaskDnsGossipPayload,
+  own: string,
+  vips: readonly DnsNameClaim[],
+): readonly ShortNameCandidate[] {
+  // Docker reports only overlay addresses, which every host reaches even if a port is published too.
+  const ownZone = frameworkName === 'docker' && addresses.length > 0 ? 'containerip' : 'autoip'
+  const isReachable = addresses.length + ports.length > 0
+  const names = [
+    ...vips
+      .map(({ subject }) => subject.slice('vip '.length))
+      .map((name) => ({ kind: 'vip', name, zone: VIP_DNS_ZONE }) as const),
+    ...(isReachable ? [{ kind: 'task', name: own, zone: `${ownZone}.${DCOS_ZONE}` } as const] : []),
+  ]
+  return names.flatMap(({ kind, name, zone }) => {
+    const [label = '', framework = '', ...more] = name.split('.')
+    return more.length > 0 ? [] : { kind, label, framework, target: `${name}.${zone}` }
+  })
 }
 
 function containerName(own: string): string {

@@ -38,6 +38,7 @@ import {
   type GossipTablesForDns,
 } from './registry.ts'
 import { DnsResourceRecordSetTable } from './rrsets.ts'
+import { buildVipAliases, searchDomainOf } from './short-names.ts'
 import {
   buildMesosMasterDnsNames,
   buildNodeDnsNameClaims,
@@ -48,6 +49,8 @@ export interface DnsZoneOptions {
   readonly cnames: readonly Cname[]
   /** If set, navstar's DNS names also resolve under `<clusterId>.dcos.directory`, as in DC/OS. */
   readonly clusterId?: string | undefined
+  /** The cluster's own domain. Without it, there are no short names. */
+  readonly domain?: string | undefined
 }
 
 /** The gossip records and VIPs from which the DNS zones are built. */
@@ -74,13 +77,13 @@ export interface DnsZones {
 /** Builds the DNS zones and keeps them up to date until `ctx.scope` closes. */
 export function maintainDnsZones(
   { clock, log, scope }: Pick<DaemonContext, 'clock' | 'log' | 'scope'>,
-  { cnames, clusterId }: DnsZoneOptions,
+  { cnames, clusterId, domain }: DnsZoneOptions,
   { gossip, ownRecords, vips, seniority }: DnsZoneSources,
 ): DnsZones {
   const { self } = gossip
   const sets = new DnsResourceRecordSetTable()
   const claims = new DnsNameConflictResolver<GossipRecordForDns>(sets, (published) =>
-    buildClaims(published, self, clock),
+    buildClaims(published, { self, clock, domain }),
   )
   claims.onContestChanged = (subject) => seniority?.review(subject)
   const aliases = aliasEntries(clusterId)
@@ -88,13 +91,16 @@ export function maintainDnsZones(
   let areTasksKnown = false
   const publish = (): void => {
     const areVipsKnown = areTasksKnown && vips.snapshot.isComplete
-    sets.flush([...aliases, ...buildZoneDefinitions(areTasksKnown, areVipsKnown)], areVipsKnown)
+    sets.flush(
+      [...aliases, ...buildZoneDefinitions(areTasksKnown, areVipsKnown, domain)],
+      areVipsKnown,
+    )
   }
   const applyVips = (names: Iterable<string>): void => {
     const { rows } = vips.snapshot
     for (const name of names) {
-      sets.drop(vipRecords(served.get(name)))
-      sets.put(vipRecords(rows.get(name)))
+      sets.drop(vipRecords(served.get(name), domain))
+      sets.put(vipRecords(rows.get(name), domain))
     }
     served = rows
     publish()
@@ -113,12 +119,16 @@ export function maintainDnsZones(
   return { entries: sets, problems }
 }
 
-function vipRecords(vip: VipDnsName | undefined): readonly DnsResourceRecord[] {
+function vipRecords(
+  vip: VipDnsName | undefined,
+  domain: string | undefined,
+): readonly DnsResourceRecord[] {
   if (vip === undefined) return []
   const name = `${vip.name}.${VIP_DNS_ZONE}`
   return [
     ...buildAddressRecords(name, vip.addresses),
     ...vip.addresses.flatMap((each) => buildPtrRecords(each, name)),
+    ...(domain === undefined ? [] : buildVipAliases(vip.name, domain)),
   ]
 }
 
@@ -136,8 +146,11 @@ function receivedWallMsOf(published: GossipRecordForDns, clock: DaemonContext['c
 
 function buildClaims(
   published: GossipRecordForDns,
-  self: NodeId,
-  clock: DaemonContext['clock'],
+  {
+    self,
+    clock,
+    domain,
+  }: { self: NodeId; clock: DaemonContext['clock']; domain: string | undefined },
 ): readonly DnsNameClaim[] {
   const { record, node, view } = published
   const source = view === 'hidden' ? undefined : decodeDnsGossipPayload(record)
@@ -146,7 +159,7 @@ function buildClaims(
       // Containers on different nodes can have the same private IP, but only one of them gets the
       // PTR record for that IP. The container on the node with the lowest id wins. For a local
       // task, pass an empty node id, which sorts first, so that the local container always wins.
-      const claims = buildTaskDnsNames(source, node === self ? '' : node)
+      const claims = buildTaskDnsNames(source, node === self ? '' : node, domain)
       if (view === 'dead') return claims.map(asClaimOfDeadNode)
       return view === 'suspect' || source.isUnhealthy ? claims.map(asLastResort) : claims
     }
@@ -220,6 +233,7 @@ const SOA = encodeRdata('SOA', {
 export function buildZoneDefinitions(
   isClusterKnown: boolean,
   areVipsKnown: boolean,
+  domain?: string,
 ): readonly KernelOrDnsTableRow[] {
   const zone = (key: string, isComplete: boolean): KernelOrDnsTableRow => {
     const value = `${DNS_TTL_SECONDS} ${SOA} ${isComplete ? 'complete' : 'filling'}`
@@ -229,6 +243,10 @@ export function buildZoneDefinitions(
     ...FIXED_ZONES.map((key) => zone(key, true)),
     ...CLUSTER_ZONES.map((key) => zone(key, isClusterKnown)),
     zone(VIP_DNS_ZONE, areVipsKnown),
+    // Every failed lookup tries the search domain, and must get NXDOMAIN there even at start-up.
+    ...(domain === undefined
+      ? []
+      : [zone(domain, areVipsKnown), zone(searchDomainOf(domain), true)]),
   ]
 }
 

@@ -40,6 +40,8 @@ export type GossipEngineInput =
        */
       readonly mayHaveUnknownPeers?: boolean
     }
+  /** Replaces the seeds, because a seed's DNS name has other addresses now. */
+  | { readonly kind: 'seeds'; readonly seeds: readonly Endpoint[] }
   /** The engine's earliest timer is due. */
   | { readonly kind: 'tick' }
   /** The messages of one datagram or stream frame have arrived. */

@@ -171,6 +171,9 @@ export class GossipEngine {
       case 'start':
         this.#start(input)
         break
+      case 'seeds':
+        this.#modules.joining.setSeeds(input.seeds)
+        break
       case 'tick':
         break
       case 'received':

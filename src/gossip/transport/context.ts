@@ -3,6 +3,7 @@
  * `SharedGossipTransportContext.deliver`, which decodes them, and invalid ones to `reject`, which counts
  * them and logs a rate-limited warning if they suggest a misconfigured peer.
  */
+import type { Socket } from 'node:net'
 import type { Clock } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import type { Log } from '../../base/log.ts'
@@ -40,6 +41,8 @@ export interface TransportOptions {
    * {@link GossipTransport.send}.
    */
   onUnreachable(to: MessageDestination): void
+  /** Takes over a TCP connection whose first bytes, `start`, begin an admission request. */
+  onAdmissionRequest?(socket: Socket, start: Buffer): void
   readonly events: TransportMetricsListener
 }
 

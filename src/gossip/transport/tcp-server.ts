@@ -1,7 +1,8 @@
 /**
  * Receives gossip messages over TCP. To rule out a replay, a connecting peer must echo random bytes
  * before it may send messages. Frame counters must be consecutive, and any invalid frame closes the
- * connection. The number of connections is limited in total, per address and per node.
+ * connection. The number of connections is limited in total, per address and per node. A connection
+ * with an admission request is handed over, and counts as an unfinished handshake until it closes.
  */
 import type { KeyObject } from 'node:crypto'
 import type { Server, Socket } from 'node:net'
@@ -11,6 +12,7 @@ import type { Scope } from '../../base/scope.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
 import type { NodeId } from '../../model/node.ts'
+import { ADMISSION_TIMEOUT_MS, REQUEST_PREFIX } from '../admission/protocol.ts'
 import { type DecryptedPacket, deriveSessionKey, parsePacketHeader, readSessionId } from './aead.ts'
 import type { PacketRejectionReason, SharedGossipTransportContext } from './context.ts'
 import { encodeFrameLength, FrameReader, MAX_FRAME_BYTES, MAX_HANDSHAKE_BYTES } from './framing.ts'
@@ -53,6 +55,7 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   readonly #frames = new FrameReader()
   #session: StreamSession | undefined
   #isAuthenticated = false
+  #handshakeTimeoutMs = HANDSHAKE_TIMEOUT_MS
   #nextCounter = 0
   /**
    * The time at which this connection's current timeout (handshake, partial frame or idle) began.
@@ -71,7 +74,7 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
     this.#scheduler = scheduler
     this.#onAuthenticated = onAuthenticated
     this.#sinceMs = context.clock.nowMs()
-    socket.on('data', (chunk: Buffer) => this.#onData(chunk))
+    socket.once('data', (chunk: Buffer) => this.#onFirstData(chunk))
     // Ignore socket errors such as a TCP reset. The 'close' event that follows cleans up.
     socket.on('error', () => undefined)
     socket.once('close', () => {
@@ -103,7 +106,7 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   /** Closes the connection if its handshake, frame or idle timeout has expired. */
   expire(nowMs: number): void {
     const ageMs = nowMs - this.#sinceMs
-    if (!this.#isAuthenticated && ageMs >= HANDSHAKE_TIMEOUT_MS) this.reject('timeout')
+    if (!this.#isAuthenticated && ageMs >= this.#handshakeTimeoutMs) this.reject('timeout')
     // A frame must arrive in full within its timeout, unless this node has paused reading from the
     // socket.
     else if (this.#frames.waitingBytes > 0 && !this.#socket.isPaused() && ageMs >= FRAME_TIMEOUT_MS)
@@ -120,6 +123,17 @@ export class IncomingTcpConnection implements ConnectionWithBufferedFrames {
   close(): void {
     this.#scheduler.remove(this)
     this.#socket.destroy()
+  }
+
+  #onFirstData(start: Buffer): void {
+    const { onAdmissionRequest } = this.#context.options
+    if (onAdmissionRequest && REQUEST_PREFIX.startsWith(start.toString('latin1', 0, 4))) {
+      this.#handshakeTimeoutMs = ADMISSION_TIMEOUT_MS
+      onAdmissionRequest(this.#socket, start)
+      return
+    }
+    this.#socket.on('data', (chunk: Buffer) => this.#onData(chunk))
+    this.#onData(start)
   }
 
   #onData(chunk: Buffer): void {

@@ -3,6 +3,7 @@
 import { decode } from 'dns-packet'
 import type { KernelOrDnsTableRow } from '../../../src/base/entry-cache.ts'
 import { silentLog } from '../../../src/base/log.ts'
+import type { NameSeniority } from '../../../src/base/name-seniority.ts'
 import { Scope } from '../../../src/base/scope.ts'
 import { Table } from '../../../src/base/table.ts'
 import type { MesosMasterAddressReport } from '../../../src/dns/zones/codec.ts'
@@ -35,7 +36,11 @@ export class DnsPublishingTestNode {
   masters: MesosMasterAddressReport | undefined
 
   /** @param number the last octet of the node's address, 10.0.0.x */
-  constructor(number: number, overrides: Partial<LocalDnsRecordSources> = {}) {
+  constructor(
+    number: number,
+    overrides: Partial<LocalDnsRecordSources> = {},
+    seniority?: NameSeniority,
+  ) {
     const { tasks, clock, scope } = this
     this.records = publishDnsRecords(
       { clock, scope },
@@ -48,6 +53,7 @@ export class DnsPublishingTestNode {
         addressPolicy: new TenantAddressPolicy({ ranges: [], allowed: [] }, this.reserved),
         ...overrides,
       },
+      seniority,
     )
   }
 
@@ -59,23 +65,24 @@ export class DnsPublishingTestNode {
 
 /** A simulated cluster, with the DNS zones that its first node (10.0.0.1) builds. */
 export class DnsTestCluster {
-  readonly node: DnsPublishingTestNode = new DnsPublishingTestNode(1)
+  readonly node: DnsPublishingTestNode
   readonly gossip: FakeGossip = new FakeGossip(nodeId(1))
   readonly vips: Table<string, VipDnsName> = new Table()
   readonly zones: DnsZones
 
-  constructor() {
-    this.zones = this.build()
+  constructor(domain?: string, seniority?: NameSeniority) {
+    this.node = new DnsPublishingTestNode(1, { domain }, seniority)
+    this.zones = this.build({ domain }, seniority)
   }
 
   /** Builds the DNS zones from scratch, from the current gossip records. */
-  build(options: Partial<DnsZoneOptions> = {}): DnsZones {
+  build(options: Partial<DnsZoneOptions> = {}, seniority?: NameSeniority): DnsZones {
     const { node, gossip, vips } = this
     const { clock, scope, records: ownRecords } = node
     return maintainDnsZones(
       { clock, log: silentLog, scope },
       { cnames: [], ...options },
-      { ownRecords, gossip, vips },
+      { ownRecords, gossip, vips, seniority },
     )
   }
 

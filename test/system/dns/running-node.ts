@@ -69,6 +69,7 @@ export interface RunningNode {
 export async function startNode(
   names: Map<string, KernelOrDnsTableRow>,
   upstream = '127.0.0.1:9',
+  domain?: string,
 ): Promise<RunningNode> {
   const directory = testDirectory()
   const resolvConfPath = join(directory, 'resolv.conf')
@@ -84,6 +85,7 @@ export async function startNode(
       ...DNS_DEFAULTS,
       listen,
       resolvConfPath,
+      ...(domain && { domain }),
       upstreams: [{ server: upstream, below: '.' }],
     }
     const ctx = { ...testContext(systemClock), scope, stateDirectory: directory }

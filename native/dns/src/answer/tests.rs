@@ -34,7 +34,7 @@ fn put(records: &mut TestRecords, table: &str, key: &str, value: &str) {
                 7,
             );
         }
-        DnsConfigChange::Listen(..) | DnsConfigChange::UpstreamTimeout(_) => unreachable!(),
+        _ => unreachable!(),
     }
 }
 

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -46,6 +47,9 @@ pub type MonotonicClockFn = fn() -> Instant;
 /// How long a client waits for the upstreams to refresh an expired cache entry. After that, it
 /// receives the stale answer.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How often [`CachingForwarder::resolve_unless_down`] checks the state of the upstreams.
+const DOWN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The forwarder's resource limits.
 #[derive(Debug, Clone, Copy)]
@@ -231,6 +235,33 @@ impl CachingForwarder {
         self.write(&entry, traced.cache, &query, &mut traced.answer);
         traced.attempts = inflight.attempts(now);
         traced
+    }
+
+    /// Like [`Self::resolve`], but does not wait for upstreams that are down. It then returns the last
+    /// cached answer of any age, or an empty message.
+    pub async fn resolve_unless_down(
+        self: &Arc<Self>,
+        packet: &[u8],
+        client: IpAddr,
+        upstreams: &Arc<UpstreamServerList>,
+    ) -> Vec<u8> {
+        let mut lookup = pin!(self.resolve(packet, Transport::Tcp, client, upstreams));
+        loop {
+            if let Ok(found) = timeout(DOWN_CHECK_INTERVAL, &mut lookup).await {
+                return found.answer;
+            }
+            if !upstreams.is_responsive((self.clock)()) {
+                break;
+            }
+        }
+        let (mut key, mut answer) = (Vec::new(), Vec::new());
+        if let Ok(query) = query::parse_query(packet, Transport::Tcp) {
+            DnsCacheKey::write(&query, upstreams.id, &mut key);
+            if let Some(entry) = self.cache.get(&key) {
+                self.write(&entry, CacheLookupResult::Stale, &query, &mut answer);
+            }
+        }
+        answer
     }
 
     /// Removes a DNS name and all its subdomains from the cache, and returns the number of removed

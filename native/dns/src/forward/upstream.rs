@@ -218,6 +218,14 @@ impl UpstreamServerList {
             .all(|server| server.score.lock().is_unreachable)
     }
 
+    /// Returns true if any upstream is reachable and has not fallen silent.
+    #[must_use]
+    pub fn is_responsive(&self, now: Instant) -> bool {
+        self.all
+            .iter()
+            .any(|server| server.score.lock().is_responsive(now))
+    }
+
     /// Returns the addresses of the upstreams that are not down.
     pub(super) fn available(&self, now: Instant) -> Vec<SocketAddr> {
         let up = self

@@ -134,6 +134,12 @@ export class JoinProtocol {
     this.#watchSeeds()
   }
 
+  /** Replaces the seeds. A node that no peer has answered yet contacts them immediately. */
+  setSeeds(seeds: readonly Endpoint[]): void {
+    this.#seeds = seeds.filter((seed) => !this.#isOwn(seed))
+    if (!this.#isTrying) this.#sendJoins()
+  }
+
   onJoin(from: NodeId, aliveMessage: AliveMessage): void {
     if (aliveMessage.node !== from) return
     this.#updates.onAlive(from, aliveMessage)

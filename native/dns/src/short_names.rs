@@ -1,0 +1,131 @@
+//! Answers a single-label query such as `db` with the records of `db.<cluster domain>` (ADR 32).
+//!
+//! Resolvers try the bare name and their search domains in different orders, and systemd-resolved
+//! tries them in parallel. The position in a search list therefore cannot keep a short name from
+//! hiding an outside name. Instead, this server first asks its upstreams for every name that the
+//! host's search path would produce, and uses the short name only if none of them has an address.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use crate::answer::CnameTargetAnswer;
+use crate::forward::UpstreamServerList;
+use crate::name::{DomainName, read_lowercase_domain_name};
+use crate::query::{DnsQuery, rtype};
+use crate::records::DomainResolutionRule;
+use crate::server::{DnsRecordAndForwardingStore, DnsServer};
+use crate::upstream_lookup::{build_query, find_bypass_upstreams};
+
+const ADDRESS_TYPES: [u16; 2] = [rtype::A, rtype::AAAA];
+const ROOT: &[u8] = b"\0";
+
+/// The domains that take part in resolving a single-label name.
+#[derive(Debug)]
+pub struct SearchPath {
+    /// The zone that has the short names.
+    cluster_domain: DomainName,
+    /// A label in this domain is treated like the bare label.
+    search_domain: DomainName,
+    /// The host's own search domains, whose names take precedence.
+    host_domains: Vec<DomainName>,
+}
+
+impl SearchPath {
+    /// Parses the domains, separated by spaces and in the order of the fields.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut domains = text.split(' ').map(DomainName::parse);
+        Some(Self {
+            cluster_domain: domains.next()??,
+            search_domain: domains.next()??,
+            host_domains: domains.collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl fmt::Display for SearchPath {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} {}", self.cluster_domain, self.search_domain)?;
+        self.host_domains
+            .iter()
+            .try_for_each(|domain| write!(out, " {domain}"))
+    }
+}
+
+/// A queried label that has records in the cluster's domain.
+pub struct ShortName {
+    /// The label's name in the cluster's domain.
+    pub target: DomainName,
+    /// The outside names that the label can also stand for, each with the upstreams that know it.
+    rivals: Vec<(DomainName, Arc<UpstreamServerList>)>,
+}
+
+impl ShortName {
+    /// Returns the short name that an address query asks for, or `None` for any other query.
+    pub fn find(records: &DnsRecordAndForwardingStore, query: &DnsQuery<'_>) -> Option<Self> {
+        let path = records.search_path.as_ref()?;
+        let name = query.name();
+        let suffix = name.get(usize::from(*name.first()?) + 1..)?;
+        let is_searched = suffix == ROOT || suffix == path.search_domain.wire();
+        if !is_searched || !ADDRESS_TYPES.contains(&query.rtype) {
+            return None;
+        }
+        let target = path.cluster_domain.replace_suffix(name, suffix)?;
+        records.node(target.wire())?.set(rtype::CNAME)?;
+        let root = read_lowercase_domain_name(ROOT)?;
+        let mut rivals = Vec::new();
+        for domain in path.host_domains.iter().chain([&root]) {
+            let rival = domain.replace_suffix(name, suffix)?;
+            let upstreams = match records.longest_match(rival.wire()) {
+                // systemd-resolved would answer a single label only after its LLMNR timeout.
+                Some((_, DomainResolutionRule::Rule(rule)))
+                    if *domain == root && rule.upstreams.is_resolved_stub() =>
+                {
+                    find_bypass_upstreams(records)
+                }
+                Some((_, DomainResolutionRule::Rule(rule))) => Some(Arc::clone(&rule.upstreams)),
+                // One of this server's own names, such as `localhost`, takes precedence too.
+                Some(_) if has_address(records, &rival) => return None,
+                _ => None,
+            };
+            rivals.extend(upstreams.map(|upstreams| (rival, upstreams)));
+        }
+        Some(Self { target, rivals })
+    }
+}
+
+fn has_address(records: &DnsRecordAndForwardingStore, name: &DomainName) -> bool {
+    records.node(name.wire()).is_some_and(|node| {
+        let types = [rtype::A, rtype::AAAA, rtype::CNAME];
+        types.iter().any(|each| node.set(*each).is_some())
+    })
+}
+
+impl DnsServer {
+    /// Returns true if one of the short name's outside names has an address. While the upstreams are
+    /// down, only their cached answers count, so that the cluster's names keep working without delay.
+    pub(crate) async fn hides_outside_name(&self, short: &ShortName, client: IpAddr) -> bool {
+        let mut lookups = JoinSet::new();
+        for (name, upstreams) in &short.rivals {
+            for rtype in ADDRESS_TYPES {
+                let (name, upstreams) = (name.clone(), Arc::clone(upstreams));
+                let forwarder = Arc::clone(&self.forwarder);
+                lookups.spawn(async move {
+                    let packet = build_query(&name, rtype);
+                    let answer = forwarder
+                        .resolve_unless_down(&packet, client, &upstreams)
+                        .await;
+                    CnameTargetAnswer::parse(name, rtype, &answer).has_records()
+                });
+            }
+        }
+        while let Some(result) = lookups.join_next().await {
+            if result.unwrap_or(false) {
+                return true;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,47 @@
+/** The errors of `navstar init`, `navstar join` and `navstar tokens`. See `error-codes.ts`. */
+
+const NEW_TOKEN_HINT = 'Run `navstar tokens create` on any member to get a new join command.'
+
+export const JOIN_ERROR_CODES = {
+  JOIN_ALREADY_MEMBER: {
+    summary: 'This host belongs to another cluster',
+    hint: 'Nothing was changed. To take the host out of that cluster first, see "Moving a host" in docs/cluster.md.',
+  },
+  JOIN_CERTIFICATE_NEEDED: {
+    summary: 'The cluster admits only nodes with a certificate from its CA',
+    hint: 'A token cannot replace the certificate. Copy the configuration and run navstar certify; see docs/cluster.md.',
+  },
+  JOIN_CLUSTER_MISMATCH: {
+    summary: 'The cluster id in the token is wrong',
+    hint: NEW_TOKEN_HINT,
+  },
+  JOIN_CONFIG_CONFLICT: {
+    summary: 'This host’s configuration differs from the cluster’s',
+    hint: 'Nothing was changed. Remove those options from this host’s configuration, and repeat the command.',
+  },
+  JOIN_INCOMPLETE: {
+    summary: 'The configuration was written, but the node is not working yet',
+    hint: 'The daemon keeps trying. Remove the cause and repeat the command, which then finishes the set-up.',
+    effect: 'partial',
+  },
+  JOIN_SEED_UNREACHABLE: {
+    summary: 'The node that issued the token cannot be reached',
+    hint: 'Open UDP and TCP 62501 and UDP 64000 between all hosts. If that node is down, run navstar tokens create on another member.',
+  },
+  JOIN_TOKEN_EXPIRED: {
+    summary: 'The join token has expired',
+    hint: NEW_TOKEN_HINT,
+  },
+  JOIN_TOKEN_INVALID: {
+    summary: 'The join token is not valid',
+    hint: NEW_TOKEN_HINT,
+  },
+  JOIN_TOKEN_REVOKED: {
+    summary: 'The join token was revoked',
+    hint: NEW_TOKEN_HINT,
+  },
+  ROOT_NEEDED: {
+    summary: 'The command needs root',
+    hint: 'Run it as root, for example with sudo.',
+  },
+} as const

@@ -1,0 +1,142 @@
+/**
+ * `navstar init` makes this host the first node of a new cluster. It chooses the options that all
+ * nodes share, applies them as `navstar join` does, and prints the command for the other hosts.
+ */
+import { randomBytes } from 'node:crypto'
+import { NavstarError } from '../../base/errors.ts'
+import {
+  chooseAddressBlock,
+  divideAddressBlock,
+  MAX_BLOCK_PREFIX_LENGTH,
+  type OptionTexts,
+} from '../../config/cluster.ts'
+import { composeConfig } from '../../config/config.ts'
+import { readRangesInUse } from '../../daemon/host-network.ts'
+import { findAgentSystemdUnit, findDefaultSourceAddress } from '../../discovery/discovery.ts'
+import { formatSeed } from '../../gossip/gossip.ts'
+import { type Cidr, parseCidr } from '../../model/cidr.ts'
+import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
+import type { Port } from '../../model/port.ts'
+import { addDetectedNodeIp, type CliCommand, type ParsedArgs } from '../command.ts'
+import { ENROLL_FLAGS, enroll, type HostState, readHostState, requireRoot } from '../enroll.ts'
+import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
+
+const DEFAULT_DOMAIN = 'navstar.internal'
+const NETWORK_NAME = 'navstar'
+
+export const initClusterCommand: CliCommand = {
+  name: 'init',
+  summary: 'Create a cluster on this host, and print the command that joins others',
+  description: [
+    'Shows and then applies the changes: a cluster key, the configuration file, the host’s resolver and',
+    'the container network “navstar”. Options that the configuration already sets are kept. The cluster',
+    'gets private addresses that this host does not use; next to a Mesos agent it keeps those of DC/OS.',
+    'On a member, the command only completes the set-up and prints a new token.',
+  ].join('\n'),
+  flags: [
+    { name: 'cluster-id', placeholder: 'NAME', help: 'The cluster’s name; default: a random one' },
+    {
+      name: 'dns-domain',
+      placeholder: 'DOMAIN',
+      help: 'The cluster’s DNS domain',
+      defaultText: DEFAULT_DOMAIN,
+    },
+    {
+      name: 'range',
+      placeholder: 'CIDR',
+      help: `The IPv4 block for containers, VIPs and tunnels, /${MAX_BLOCK_PREFIX_LENGTH} or larger; default: a free /13`,
+    },
+    ...TOKEN_FLAGS,
+    ...ENROLL_FLAGS,
+  ],
+  run,
+}
+
+async function run(args: ParsedArgs): Promise<number> {
+  const request = parseTokenFlags(args)
+  const range = parseRange(args.values['range'])
+  requireRoot('navstar init')
+  const host = await readHostState(args)
+  const { 'cluster-id': clusterId = host.clusterId } = args.values
+  if (host.clusterId !== undefined && clusterId !== host.clusterId) {
+    const cause = `it is a member of ${host.clusterId}`
+    throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `create ${clusterId}`, cause })
+  }
+  const isMember = host.clusterId !== undefined
+  if (isMember) console.log(`This host is already a member of ${clusterId}, and keeps its options.`)
+  const seeds = request.seeds?.map(formatSeed).join()
+  const options = isMember
+    ? { 'cluster-id': clusterId ?? '' }
+    : await chooseOptions(host, args, { range, seeds })
+  const isDryRun = args.switches.has('dry-run')
+  const exitCode = await enroll(host, { options }, isDryRun)
+  if (isDryRun) return exitCode
+  const token = await issueToken(host.args, request)
+  const outcome =
+    exitCode === 0 ? 'is ready' : 'is running; repeat navstar init to finish the set-up'
+  console.log(`\nCluster ${token.clusterId} ${outcome}.\n${describeJoinCommand(token, request)}`)
+  return exitCode
+}
+
+function parseRange(text: string | undefined): Cidr | undefined {
+  if (text === undefined) return undefined
+  const range = parseCidr(text)
+  const { prefixLength = 0 } = range ?? {}
+  if (range && isIpv4(range.base) && prefixLength >= 8 && prefixLength <= MAX_BLOCK_PREFIX_LENGTH)
+    return range
+  throw new NavstarError('USAGE_INVALID', {
+    attempt: 'navstar init',
+    cause: `--range needs an IPv4 block from /8 to /${MAX_BLOCK_PREFIX_LENGTH}`,
+    hint: 'For example: navstar init --range 10.72.0.0/16',
+  })
+}
+
+async function chooseOptions(
+  host: HostState,
+  { values }: ParsedArgs,
+  { range, seeds }: { readonly range: Cidr | undefined; readonly seeds: string | undefined },
+): Promise<OptionTexts> {
+  const address = await findNodeIp(host, values['ip'])
+  const port = host.config.gossip.listen.port as Port
+  return {
+    'cluster-id': values['cluster-id'] ?? `navstar-${randomBytes(3).toString('hex')}`,
+    'gossip-seed': seeds ?? formatSeed({ host: address, port }),
+    ...(values['ip'] !== undefined && { ip: address }),
+    'dns-domain': values['dns-domain'] ?? DEFAULT_DOMAIN,
+    'overlay-store': `node://${isIpv4(address) ? address : `[${address}]`}`,
+    ...(await chooseRanges(host, range)),
+  }
+}
+
+/** Returns the address that the daemon will use. @throws NavstarError `USAGE_INVALID` */
+async function findNodeIp({ sources, status }: HostState, flag: string | undefined): Promise<Ip> {
+  const { nodeIp, gossip } = composeConfig(
+    await addDetectedNodeIp({ ...sources, flags: { ip: flag } }),
+  )
+  const address =
+    nodeIp ??
+    parseIp(status?.agentIp ?? '') ??
+    (await findDefaultSourceAddress(gossip.listen.address))
+  if (address !== undefined) return address
+  throw new NavstarError('USAGE_INVALID', {
+    attempt: 'find this host’s address',
+    cause: 'it has no default route',
+    hint: 'Add --ip with the address at which the other hosts reach this one.',
+  })
+}
+
+/** Returns private ranges, except where the default ranges of DC/OS are expected or already in use. */
+async function chooseRanges({ config, status }: HostState, range?: Cidr): Promise<OptionTexts> {
+  const hasMesos =
+    status?.agentIp !== undefined ||
+    config.mesos.masters !== undefined ||
+    (await findAgentSystemdUnit()) !== undefined
+  if (hasMesos && range === undefined) return {}
+  const inUse = [...(await readRangesInUse(config)).snapshot.rows.values()]
+  const ranges = divideAddressBlock(chooseAddressBlock(inUse, range), NETWORK_NAME)
+  const kept = [
+    ...(range === undefined && (status?.vips.count ?? 0) > 0 ? ['vip-range'] : []),
+    ...(config.overlay.store === undefined ? [] : ['networks', 'vtep-range']),
+  ]
+  return Object.fromEntries(Object.entries(ranges).filter(([name]) => !kept.includes(name)))
+}

@@ -1,0 +1,146 @@
+/**
+ * `navstar join` adds this host to a cluster. It redeems a join token for the cluster's keys and
+ * options, applies them, and waits until the node exchanges gossip and tunnel traffic with its peers.
+ */
+import { readFile } from 'node:fs/promises'
+import { text as readText } from 'node:stream/consumers'
+import type { StatusView } from '../../api/routes/status.ts'
+import { NavstarError } from '../../base/errors.ts'
+import { probeTcpPort } from '../../base/net.ts'
+import {
+  assertCompatibleOptions,
+  type OptionTexts,
+  selectSharedOptions,
+} from '../../config/cluster.ts'
+import { findDefaultSourceAddress } from '../../discovery/discovery.ts'
+import {
+  type Admission,
+  formatSeed,
+  type JoinToken,
+  parseJoinToken,
+  redeemJoinToken,
+} from '../../gossip/gossip.ts'
+import { type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
+import {
+  ENROLL_FLAGS,
+  enroll,
+  type HostState,
+  readHostState,
+  readNetworks,
+  requireRoot,
+  waitFor,
+} from '../enroll.ts'
+
+/** This leaves the daemon time to probe its seeds, and so to find the reason for a failure. */
+const GOSSIP_TIMEOUT_MS = 15_000
+/** A large cluster's records take half a minute to arrive. */
+const SYNC_TIMEOUT_MS = 120_000
+const TUNNEL_TIMEOUT_MS = 8000
+const PROBE_TIMEOUT_MS = 1000
+const MAX_PROBED_PEERS = 3
+const MAX_LEARNED_SEEDS = 8
+
+export const joinClusterCommand: CliCommand = {
+  name: 'join',
+  summary: 'Add this host to a cluster, with a token from navstar init',
+  description: [
+    'Fetches the cluster’s key and options from the node that issued the token, shows and then applies',
+    'the changes to this host, and waits until it reaches its peers. It is safe to repeat.',
+    '',
+    'Other users can see a token on the command line. To avoid that, give --token-file, or - as the',
+    'token to read it from standard input.',
+  ].join('\n'),
+  operands: ['TOKEN', ''],
+  flags: [
+    { name: 'token-file', placeholder: 'FILE', help: 'Read the token from a file', forms: [''] },
+    ...ENROLL_FLAGS,
+  ],
+  run,
+}
+
+async function run(args: ParsedArgs): Promise<number> {
+  const token = parseJoinToken(await readTokenText(args))
+  requireRoot('navstar join')
+  const host = await readHostState(args)
+  if (host.clusterId !== undefined && host.clusterId !== token.clusterId) {
+    const cause = `it is a member of ${host.clusterId}`
+    throw new NavstarError('JOIN_ALREADY_MEMBER', { attempt: `join ${token.clusterId}`, cause })
+  }
+  const admission = await redeemJoinToken(token)
+  const shared = { ...selectSharedOptions(admission.options), 'cluster-id': token.clusterId }
+  assertCompatibleOptions(host.sources, shared)
+  const ip = args.values['ip'] ?? (await findNonDefaultAddress(host, admission))
+  const options = { ...shared, 'gossip-seed': listSeeds(token, shared), ...(ip && { ip }) }
+  const isDryRun = args.switches.has('dry-run')
+  const enrollment = { options, credentials: admission, awaitPeers: () => awaitPeers(host.args) }
+  const exitCode = await enroll(host, enrollment, isDryRun)
+  if (isDryRun) return exitCode
+  await awaitTunnel(host)
+  const { gossip } = await callDaemonApi<StatusView>(host.args, 'status')
+  const remainder = exitCode === 0 ? '' : ' Repeat the command to finish the set-up.'
+  console.log(
+    `\nJoined ${token.clusterId} as ${gossip.listen}; ${gossip.members.alive} nodes are alive.${remainder}`,
+  )
+  return exitCode
+}
+
+async function readTokenText({ operands: [operand], values }: ParsedArgs): Promise<string> {
+  const path = values['token-file']
+  if (operand === '-' || path === '-') return readText(process.stdin)
+  if (operand !== undefined) return operand
+  const hint =
+    'navstar init prints the join command, and so does navstar tokens create on any member.'
+  if (path === undefined)
+    throw new NavstarError('USAGE_INVALID', { attempt: 'navstar join', cause: 'no token', hint })
+  return readFile(path, 'utf8').catch((cause: unknown) => {
+    throw new NavstarError('USAGE_INVALID', { attempt: `read ${path}`, cause, hint })
+  })
+}
+
+/** Returns the issuer and its own seeds, so that the node can rejoin if the issuer is removed. */
+function listSeeds({ seeds }: JoinToken, shared: OptionTexts): string {
+  const learned = shared['gossip-seed']?.split(',').slice(0, MAX_LEARNED_SEEDS) ?? []
+  return [...new Set([...learned, ...seeds.map(formatSeed)])].join()
+}
+
+/**
+ * Returns the address from which this host reached the cluster, if the daemon would choose another.
+ * That is the case if the nodes share a private network that does not have the default route.
+ */
+async function findNonDefaultAddress(
+  { config, status, clusterId }: HostState,
+  { localAddress }: Admission,
+): Promise<string | undefined> {
+  const isChosen = config.ipDetect ?? config.gossip.listen.address ?? status?.agentIp ?? clusterId
+  if (isChosen !== undefined) return undefined
+  return localAddress === (await findDefaultSourceAddress()) ? undefined : localAddress
+}
+
+async function awaitPeers(args: ParsedArgs): Promise<void> {
+  const readGossip = async () => (await callDaemonApi<StatusView>(args, 'status')).gossip
+  await waitFor('a peer', GOSSIP_TIMEOUT_MS, async () => {
+    const { members, reason } = await readGossip()
+    if (members.alive > 1) return undefined
+    return reason ?? 'no peer answers; check that UDP and TCP 62501 are open in both directions'
+  })
+  await waitFor('the cluster’s records', SYNC_TIMEOUT_MS, async () => {
+    const { isComplete, missingVersions, reason } = await readGossip()
+    return isComplete ? undefined : (reason ?? `those of ${missingVersions} nodes are missing`)
+  })
+}
+
+/** Waits until a peer answers through the VXLAN tunnel. A TCP reset is an answer. */
+function awaitTunnel({ args, config }: HostState): Promise<void> {
+  return waitFor('the tunnel', TUNNEL_TIMEOUT_MS, async () => {
+    const [network] = await readNetworks(args)
+    const peers = network?.nodes.filter(({ isSelf }) => !isSelf).slice(0, MAX_PROBED_PEERS) ?? []
+    const { port } = config.gossip.listen
+    const outcomes = await Promise.all(
+      peers.map(({ vtep: address = '' }) => probeTcpPort({ address, port }, PROBE_TIMEOUT_MS)),
+    )
+    const isAnswered = outcomes.some((each) => each === 'connected' || each === 'ECONNREFUSED')
+    if (peers.length === 0 || isAnswered) return undefined
+    const addresses = peers.map(({ address }) => address).join(', ')
+    return `no response from ${addresses} through VXLAN; open UDP 64000 between all hosts`
+  })
+}

@@ -1,0 +1,159 @@
+/**
+ * `navstar tokens` issues, lists and revokes the join tokens of this node. It works on the state
+ * directory, and asks the daemon only for the cluster id and the node's address.
+ */
+import type { StatusView } from '../../api/routes/status.ts'
+import { systemClock } from '../../base/clock.ts'
+import { NavstarError } from '../../base/errors.ts'
+import {
+  formatJoinToken,
+  formatSeed,
+  type JoinToken,
+  JoinTokenStore,
+  parseJoinToken,
+  parseSeed,
+  stateOfToken,
+  TOKEN_ID_PATTERN,
+} from '../../gossip/gossip.ts'
+import type { HostPort } from '../../model/endpoint.ts'
+import {
+  API_CLIENT_FLAGS,
+  alignColumns,
+  type CliCommand,
+  type CliFlag,
+  callDaemonApi,
+  loadConfig,
+  type ParsedArgs,
+  printTextOrJson,
+} from '../command.ts'
+import { readStatus, requireRoot } from '../enroll.ts'
+
+const DEFAULT_TTL = '24h'
+const UNIT_MS: Readonly<Record<string, number>> = {
+  s: 1000,
+  m: 60_000,
+  h: 3_600_000,
+  d: 86_400_000,
+}
+
+export const TOKEN_FLAGS: readonly CliFlag[] = [
+  {
+    name: 'ttl',
+    placeholder: 'DURATION',
+    help: 'How long the token is valid, e.g. 10m, 2h or 30d',
+    defaultText: DEFAULT_TTL,
+  },
+  {
+    name: 'seed',
+    placeholder: 'HOST[:PORT],…',
+    help: 'The DNS names or addresses at which other hosts reach this one; default: its address',
+  },
+]
+
+export const joinTokensCommand: CliCommand = {
+  name: 'tokens',
+  summary: 'Create, list or revoke the tokens with which hosts join',
+  description: [
+    'Any member can create a token. It admits any number of hosts until it expires or is revoked, and only',
+    'while that member is running. List and revoke a token on the member that created it. Revoking it does',
+    'not affect the hosts that have joined.',
+  ].join('\n'),
+  operands: ['', 'list', 'create', 'revoke ID'],
+  flags: [...TOKEN_FLAGS.map((flag) => ({ ...flag, forms: ['create'] })), ...API_CLIENT_FLAGS],
+  run,
+}
+
+/** The properties that an operator has chosen for a new token. */
+export interface TokenRequest {
+  readonly ttlMs: number
+  readonly ttlText: string
+  readonly seeds: readonly HostPort[] | undefined
+}
+
+/** Parses `--ttl` and `--seed`. @throws NavstarError `USAGE_INVALID` */
+export function parseTokenFlags({ values: { ttl = DEFAULT_TTL, seed } }: ParsedArgs): TokenRequest {
+  const refuse = (cause: string): never => {
+    const hint = 'See navstar tokens --help.'
+    throw new NavstarError('USAGE_INVALID', { attempt: 'create a token', cause, hint })
+  }
+  const [, count, unit = ''] = /^([1-9]\d{0,4})([smhd])$/.exec(ttl) ?? []
+  const unitMs = UNIT_MS[unit] ?? refuse('--ttl needs a number and s, m, h or d, e.g. 2h')
+  const seeds = seed
+    ?.split(',')
+    .map((part) => parseSeed(part) ?? refuse(`'${part}' is not HOST:PORT`))
+  return { ttlMs: Number(count) * unitMs, ttlText: ttl, seeds }
+}
+
+/** Issues a token for the running daemon's cluster. @throws NavstarError `ADMIN_UNREACHABLE`, `NOT_READY` */
+export async function issueToken(args: ParsedArgs, request: TokenRequest): Promise<JoinToken> {
+  const { gossip, state } = await callDaemonApi<StatusView>(args, 'status')
+  const { clusterId } = gossip
+  const self = parseSeed(gossip.listen ?? '')
+  if (clusterId === undefined || self === undefined) {
+    const cause = clusterId === undefined ? 'this node is not in a cluster' : gossip.reason
+    const hint = clusterId === undefined ? 'To create one: navstar init' : 'See navstar status.'
+    throw new NavstarError('NOT_READY', { attempt: 'create a token', cause, hint })
+  }
+  const nowMs = Math.floor(systemClock.wallMs())
+  const target = { clusterId, seeds: request.seeds ?? [self] }
+  return new JoinTokenStore(state.directory).issue(target, {
+    nowMs,
+    expiresMs: nowMs + request.ttlMs,
+  })
+}
+
+/** Returns the instructions that follow the creation of a token. */
+export function describeJoinCommand(token: JoinToken, { ttlText }: TokenRequest): string {
+  const text = formatJoinToken(token)
+  return [
+    `To add a host, run this on it as root within ${ttlText}:`,
+    '',
+    `  navstar join ${text.includes('[') ? `'${text}'` : text}`,
+    '',
+    `Keep the token secret. To revoke it: navstar tokens revoke ${token.id}`,
+  ].join('\n')
+}
+
+async function run(args: ParsedArgs): Promise<number> {
+  const [verb, operand = ''] = args.operands
+  const request = parseTokenFlags(args)
+  requireRoot('navstar tokens')
+  if (verb === 'create') {
+    const token = await issueToken(args, request)
+    const view = { id: token.id, token: formatJoinToken(token) }
+    printTextOrJson(args, view, () => describeJoinCommand(token, request))
+    return 0
+  }
+  const running = (await readStatus(args))?.state.directory
+  const store = new JoinTokenStore(running ?? (await loadConfig(args)).gossip.stateDirectory)
+  if (verb === 'revoke') await revoke(args, store, operand)
+  else await list(args, store)
+  return 0
+}
+
+async function revoke(args: ParsedArgs, store: JoinTokenStore, text: string): Promise<void> {
+  const { id, seeds } = TOKEN_ID_PATTERN.test(text) ? { id: text, seeds: [] } : parseJoinToken(text)
+  if (!(await store.revoke(id))) {
+    const issuer = seeds.map(formatSeed).join(', ') || 'the node that created it'
+    throw new NavstarError('JOIN_TOKEN_INVALID', {
+      attempt: `revoke ${id}`,
+      cause: 'this node did not create it, so it is not revoked',
+      hint: `Run this on ${issuer}: navstar tokens revoke ${id}`,
+    })
+  }
+  printTextOrJson(args, { revoked: id }, () => `revoked token ${id}`)
+}
+
+async function list(args: ParsedArgs, store: JoinTokenStore): Promise<void> {
+  const tokens = (await store.list()).map((token) => ({
+    id: token.id,
+    state: stateOfToken(token, systemClock.wallMs()),
+    expires: new Date(token.expiresMs).toISOString(),
+  }))
+  const rows = tokens.map(({ id, state, expires }) => [id, state, expires])
+  printTextOrJson(args, { tokens }, () =>
+    tokens.length === 0
+      ? 'This node has no join tokens. To create one: navstar tokens create'
+      : alignColumns([['id', 'state', 'expires'], ...rows]).join('\n'),
+  )
+}

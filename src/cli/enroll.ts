@@ -1,0 +1,282 @@
+/**
+ * The steps that `navstar init` and `navstar join` share. They show the planned changes, write the
+ * key file and the configuration, make the daemon load them, wait until the node works, and then run
+ * `navstar setup`. Every step can be repeated, so the same command finishes an interrupted run.
+ */
+import { existsSync } from 'node:fs'
+import { mkdir, realpath, rm, stat } from 'node:fs/promises'
+import { dirname, join, resolve } from 'node:path'
+import type { NetworkDetailsView, NetworksView } from '../api/routes/networks.ts'
+import type { StatusView } from '../api/routes/status.ts'
+import { systemClock } from '../base/clock.ts'
+import { errorMessageOf, NavstarError } from '../base/errors.ts'
+import { execCommand } from '../base/exec.ts'
+import { readOptionalFile, replaceFile } from '../base/files.ts'
+import { addOptionsToFile, formatOptions, type OptionTexts } from '../config/cluster.ts'
+import { composeConfig, type DaemonConfig } from '../config/config.ts'
+import {
+  type ConfigSources,
+  collectRawOptionValues,
+  DEFAULT_CONFIG_PATH,
+  readConfigFile,
+} from '../config/load.ts'
+import { readRangeConflicts } from '../daemon/host-network.ts'
+import { findLockHolder } from '../daemon/state-lock.ts'
+import { planHostResolverChanges } from '../dns/dns.ts'
+import { applyKeyRotationStep, revocationListPathOf } from '../gossip/gossip.ts'
+import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
+import { hostSetupCommand } from './commands/setup.ts'
+
+export const ENROLL_FLAGS: readonly CliFlag[] = [
+  { name: 'dry-run', help: 'Show the planned changes, and apply none' },
+  ...CONFIG_FLAGS.filter(({ name }) => name === 'ip' || name === 'config'),
+]
+
+const DOCKER_PLUGIN_SOCKET = '/run/docker/plugins/navstar.sock'
+const POLL_MS = 100
+const START_TIMEOUT_MS = 60_000
+const OVERLAY_TIMEOUT_MS = 20_000
+
+/** A host's configuration before it enters a cluster. */
+export interface HostState {
+  /** The arguments with which other commands find this host's configuration and daemon. */
+  readonly args: ParsedArgs
+  readonly configPath: string
+  readonly sources: ConfigSources
+  readonly config: DaemonConfig
+  /** Undefined if the daemon does not answer. */
+  readonly status: StatusView | undefined
+  /** The cluster that the configuration names, or else the cluster of the running daemon. */
+  readonly clusterId: string | undefined
+}
+
+/** The changes that put a host into a cluster. */
+export interface Enrollment {
+  /** The options to add. An option that the host has already set keeps its value. */
+  readonly options: OptionTexts
+  /** The content of the key file, and the revoked nodes. If absent, a missing key file is generated. */
+  readonly credentials?: { readonly keys: string; readonly revoked: readonly string[] }
+  /** Waits for the node's peers, after the daemon has loaded the configuration. */
+  readonly awaitPeers?: () => Promise<void>
+}
+
+/** @throws NavstarError `ROOT_NEEDED` */
+export function requireRoot(command: string): void {
+  if (process.getuid?.() !== 0) throw new NavstarError('ROOT_NEEDED', { attempt: command })
+}
+
+/** @throws NavstarError `CONFIG_INVALID` */
+export async function readHostState({ values }: ParsedArgs): Promise<HostState> {
+  const configPath = resolve(values['config'] ?? DEFAULT_CONFIG_PATH)
+  const file = existsSync(configPath) ? await readConfigFile(configPath) : undefined
+  const sources = { file, environment: process.env, flags: {} }
+  const config = composeConfig(sources)
+  const args = { values: { config: values['config'] }, switches: new Set<string>(), operands: [] }
+  const status = await readStatus(file ? args : { ...args, values: {} })
+  const clusterId = config.gossip.clusterId ?? status?.gossip.clusterId
+  return { args, configPath, sources, config, status, clusterId }
+}
+
+/** Returns the daemon's status, or undefined if it does not answer. */
+export function readStatus(args: ParsedArgs): Promise<StatusView | undefined> {
+  return callDaemonApi<StatusView>(args, 'status').catch(() => undefined)
+}
+
+/**
+ * Prints the planned changes, and applies them unless `isDryRun` is set.
+ *
+ * @returns the exit code of `navstar setup`
+ * @throws NavstarError `CONFIG_INVALID` or `RANGE_CONFLICT`, with the host unchanged; `JOIN_INCOMPLETE`
+ */
+export async function enroll(
+  host: HostState,
+  enrollment: Enrollment,
+  isDryRun: boolean,
+): Promise<number> {
+  const plan = await planChanges(host, enrollment)
+  console.log(await describePlan(host, plan, isDryRun))
+  if (isDryRun) return 0
+  const undo = await writeFiles(plan)
+  const isLoaded = host.status?.gossip.clusterId === plan.config.gossip.clusterId
+  if (plan.files.size > 0 || !isLoaded) await loadConfiguration(host, plan.config, undo)
+  await enrollment.awaitPeers?.()
+  await awaitOverlay(host.args)
+  return hostSetupCommand.run({ ...host.args, switches: new Set(['write']) })
+}
+
+interface Plan {
+  /** The options that the configuration file gains. */
+  readonly added: OptionTexts
+  /** The files to write, in order. The content of a key file that must be generated is undefined. */
+  readonly files: ReadonlyMap<string, string | undefined>
+  /** The resulting configuration. */
+  readonly config: DaemonConfig
+  readonly warnings: readonly string[]
+}
+
+async function planChanges(host: HostState, { options, credentials }: Enrollment): Promise<Plan> {
+  const { configPath, sources } = host
+  const keyFile = host.config.gossip.keyFile ?? join(dirname(configPath), 'keys.json')
+  const store = options['overlay-store'] ?? 'none'
+  const wanted = {
+    ...options,
+    'gossip-key-file': keyFile,
+    ...(!['none', 'mesos'].includes(store) && { 'docker-ipam-socket': DOCKER_PLUGIN_SOCKET }),
+  }
+  const existing = collectRawOptionValues(sources, [])
+  const added = Object.fromEntries(Object.entries(wanted).filter(([name]) => !existing.has(name)))
+  const config = composeConfig({ ...sources, flags: added })
+  const conflicts = host.clusterId === undefined ? await readRangeConflicts(config) : []
+  const fatal = conflicts.filter(({ isExcluded }) => !isExcluded).map(({ message }) => message)
+  if (fatal.length > 0)
+    throw new NavstarError('RANGE_CONFLICT', { attempt: 'join', cause: fatal.join('; ') })
+
+  const files = new Map<string, string | undefined>()
+  const change = async (path: string, edit: (text: string) => string | Promise<string>) => {
+    const before = (await readOptionalFile(path)) ?? ''
+    const after = await edit(before)
+    if (after !== before) files.set(path, after)
+  }
+  if (credentials !== undefined) {
+    await change(keyFile, () => credentials.keys)
+    await change(revocationListPathOf(keyFile), (text) => {
+      const missing = credentials.revoked.filter((node) => !text.includes(node))
+      return missing.map((node) => `${node}\n`).join('') + text
+    })
+  } else if (!existsSync(keyFile)) files.set(keyFile, undefined)
+  await change(configPath, (text) => addOptionsToFile(text, added))
+  const warnings = conflicts.map(({ message }) => `warning: ${message}; navstar leaves it out`)
+  return { added, files, config, warnings }
+}
+
+async function describePlan(host: HostState, plan: Plan, isDryRun: boolean): Promise<string> {
+  const { added, files, config, warnings } = plan
+  const options = (await formatOptions(added, true)).split('\n').filter((line) => line !== '')
+  const { changes } = await planHostResolverChanges(config.dns)
+  const resolverFiles = changes.map(({ path }) => path).join(', ')
+  const networks = config.overlay.networks?.map(({ name }) => name).join(', ') ?? 'dcos, dcos6'
+  return [
+    isDryRun ? 'Without --dry-run, this command would:' : 'This command will:',
+    ...[...files.keys()].flatMap((path) =>
+      path === host.configPath
+        ? [`  add to ${path}:`, ...options.map((line) => `      ${line}`)]
+        : `  ${existsSync(path) ? 'replace' : 'create'} ${path}`,
+    ),
+    ...(files.size > 0 ? ['  make the daemon load the configuration'] : []),
+    ...(config.dns.listen.length > 0 && changes.length > 0
+      ? [`  make navstar this host’s resolver: ${resolverFiles}`]
+      : []),
+    ...(config.cni.dockerSocketPath === undefined
+      ? []
+      : [`  offer these networks to Docker, Nomad and Mesos, where installed: ${networks}`]),
+    ...warnings,
+    '',
+  ].join('\n')
+}
+
+/** Writes the files, and returns a function that restores their previous state. */
+async function writeFiles({ files, added }: Plan): Promise<() => Promise<void>> {
+  const undoSteps: (() => Promise<void>)[] = []
+  const undo = async (): Promise<void> => {
+    for (const step of undoSteps.toReversed()) await step()
+  }
+  const hasSecret = (await formatOptions(added)) !== (await formatOptions(added, true))
+  for (const [index, [name, text]] of [...files].entries()) {
+    try {
+      const path = await realpath(name).catch(() => name)
+      const before = await readOptionalFile(path)
+      const modeBefore = before === undefined ? undefined : (await stat(path)).mode & 0o777
+      // The configuration comes last. It stays readable, so that users can run `navstar status`.
+      const isPublic = index === files.size - 1 && Object.keys(added).length > 0 && !hasSecret
+      await mkdir(dirname(path), { recursive: true })
+      if (text === undefined) await applyKeyRotationStep(path, { kind: 'add' })
+      else await replaceFile(path, text, isPublic ? (modeBefore ?? 0o644) : 0o600)
+      undoSteps.push(() =>
+        before === undefined ? rm(path) : replaceFile(path, before, modeBefore),
+      )
+    } catch (cause) {
+      await undo()
+      const hint = 'Nothing was changed. Check that the directory is writable and has free space.'
+      throw new NavstarError('CONFIG_INVALID', { attempt: `write ${name}`, cause, hint })
+    }
+  }
+  return undo
+}
+
+/** Reloads or starts the daemon, and waits until it runs in the cluster. Undoes a refused configuration. */
+async function loadConfiguration(
+  host: HostState,
+  { gossip }: DaemonConfig,
+  undo: () => Promise<void>,
+): Promise<void> {
+  const pid = await findLockHolder(gossip.stateDirectory)
+  if (pid !== undefined) process.kill(Number(pid), 'SIGHUP')
+  else {
+    await execCommand('systemctl', ['start', 'navstar']).catch((error: unknown) => {
+      throw new NavstarError('JOIN_INCOMPLETE', {
+        attempt: 'start the daemon',
+        cause: errorMessageOf(error),
+        hint: 'Start it with systemctl start navstar, or without the package with navstar agent. Then repeat the command.',
+      })
+    })
+  }
+  const earlierRefusal = host.status?.refusedConfig?.message
+  await waitFor('the daemon', START_TIMEOUT_MS, async () => {
+    const status = await readStatus(host.args)
+    const refusal = status?.refusedConfig
+    if (refusal !== undefined && refusal.message !== earlierRefusal) {
+      await undo()
+      const holder = await findLockHolder(gossip.stateDirectory)
+      if (holder !== undefined) process.kill(Number(holder), 'SIGHUP')
+      const hint = `The previous configuration is restored. ${refusal.hint}`
+      throw new NavstarError('CONFIG_INVALID', { attempt: 'reload', cause: refusal.message, hint })
+    }
+    if (status === undefined) return 'it does not answer; see journalctl -u navstar'
+    if (status.gossip.clusterId !== gossip.clusterId) return `it does not read ${host.configPath}`
+    return status.gossip.listen === undefined ? (status.gossip.reason ?? 'no address') : undefined
+  })
+}
+
+/** Returns this node's and its peers' subnets in each overlay network. */
+export async function readNetworks(args: ParsedArgs): Promise<readonly NetworkDetailsView[]> {
+  if ((await readStatus(args))?.overlay === undefined) return []
+  const { networks } = await callDaemonApi<NetworksView>(args, 'networks')
+  const show = (name: string) =>
+    callDaemonApi<NetworkDetailsView>(args, `networks/show?name=${name}`)
+  return Promise.all(networks.map(({ name }) => show(name)))
+}
+
+function awaitOverlay(args: ParsedArgs): Promise<void> {
+  return waitFor('a subnet for this node', OVERLAY_TIMEOUT_MS, async () => {
+    if ((await readStatus(args))?.missing.includes('overlay')) return undefined
+    const { isComplete, problems } = await callDaemonApi<NetworksView>(args, 'networks')
+    const lacking = (await readNetworks(args)).find(
+      ({ nodes }) => !nodes.some(({ isSelf, isProgrammed }) => isSelf && isProgrammed),
+    )
+    if (isComplete && lacking === undefined) return undefined
+    return problems[0]?.message ?? 'the allocation store has not answered; see navstar status'
+  })
+}
+
+/**
+ * Repeats a check until it returns no obstacle. An API error counts as an obstacle.
+ *
+ * @throws NavstarError `JOIN_INCOMPLETE` with the last obstacle, after the timeout
+ */
+export async function waitFor(
+  subject: string,
+  timeoutMs: number,
+  findObstacle: () => Promise<string | undefined>,
+): Promise<void> {
+  const deadlineMs = systemClock.nowMs() + timeoutMs
+  for (;;) {
+    const cause = await findObstacle().catch((error: unknown) => {
+      if (error instanceof NavstarError && error.code !== 'CONFIG_INVALID') return error.message
+      throw error
+    })
+    if (cause === undefined) return
+    if (systemClock.nowMs() >= deadlineMs)
+      throw new NavstarError('JOIN_INCOMPLETE', { attempt: `wait for ${subject}`, cause })
+    await systemClock.sleep(POLL_MS, { signal: new AbortController().signal })
+  }
+}

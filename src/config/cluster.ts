@@ -1,0 +1,170 @@
+/**
+ * The configuration that all nodes of a cluster have in common. `navstar init` chooses it, members
+ * pass it to the hosts that join, and both commands add it to the host's configuration file.
+ */
+import { randomBytes } from 'node:crypto'
+import { readFileSync } from 'node:fs'
+import { isDeepStrictEqual } from 'node:util'
+import { NavstarError } from '../base/errors.ts'
+import { parseYaml } from '../base/yaml.ts'
+import { type Cidr, cidrsOverlap, formatCidr, parseCidr, type RangeInUse } from '../model/cidr.ts'
+import { ipFromBigint, ipToBigint, isIpv4 } from '../model/ip.ts'
+import { type ConfigSources, cliArgumentToConfigValue, collectRawOptionValues } from './load.ts'
+import { STRING_OPTION_SCHEMA } from './option.ts'
+import { ALL_OPTIONS } from './options.ts'
+
+/** Options in their command-line form, by option name. */
+export type OptionTexts = Readonly<Record<string, string>>
+
+/** The options that a joining host receives. None of them names a file or a program of the host. */
+const SHARED_OPTIONS: readonly string[] = [
+  'cluster-id',
+  'gossip-seed',
+  'gossip-datagram-bytes',
+  'gossip-probe-interval-ms',
+  'gossip-idle-probe-interval-ms',
+  'dns-domain',
+  'dns-cname',
+  'vip-range',
+  'vip-allow',
+  'overlay-store',
+  'overlay-lease-hours',
+  'vtep-range',
+  'networks',
+]
+
+/** Returns the options that are set and that must be the same on every node. Secrets are included. */
+export function readSharedOptions(sources: ConfigSources): OptionTexts {
+  const settings = collectRawOptionValues(sources, [])
+  const entries = SHARED_OPTIONS.flatMap((name) => {
+    const text = settings.get(name)?.text()
+    if (text === undefined) return []
+    const isFile = name === 'networks' && !text.startsWith('[')
+    return [[name, isFile ? JSON.stringify(JSON.parse(readFileSync(text, 'utf8'))) : text]]
+  })
+  return Object.fromEntries(entries)
+}
+
+/** Drops the options that a member may not set on this host, and those that this version lacks. */
+export function selectSharedOptions(received: OptionTexts): OptionTexts {
+  return Object.fromEntries(
+    Object.entries(received).filter(([name]) => SHARED_OPTIONS.includes(name)),
+  )
+}
+
+/**
+ * Verifies that this host's configuration sets none of the shared options to another value.
+ *
+ * @throws NavstarError `JOIN_CONFIG_CONFLICT`
+ */
+export function assertCompatibleOptions(local: ConfigSources, cluster: OptionTexts): void {
+  const origins = collectRawOptionValues(local, [])
+  const conflicts = Object.entries(readSharedOptions(local)).flatMap(([name, text]) => {
+    const { parse, redact = String, defaultText } = optionNamed(name)
+    const wanted = cluster[name] ?? defaultText
+    const isSame = wanted !== undefined && isDeepStrictEqual(parse(text), parse(wanted))
+    // Seeds may differ, and an option that the cluster leaves unset without a default is additive.
+    if (isSame || name === 'gossip-seed' || wanted === undefined) return []
+    return `${origins.get(name)?.origin}: ${name} is ${redact(text)}, but the cluster has ${redact(wanted)}`
+  })
+  if (conflicts.length === 0) return
+  throw new NavstarError('JOIN_CONFIG_CONFLICT', { attempt: 'join', cause: conflicts.join('; ') })
+}
+
+function optionNamed(name: string): (typeof ALL_OPTIONS)[number] {
+  const option = ALL_OPTIONS.find((each) => each.name === name)
+  if (option === undefined) throw new Error(`there is no option ${name}`)
+  return option
+}
+
+/** Formats options as lines of the configuration file. Secrets are hidden if `isForDisplay` is set. */
+export async function formatOptions(options: OptionTexts, isForDisplay = false): Promise<string> {
+  const { stringify } = await import('yaml')
+  const lines = Object.entries(options).map(([name, text]) => {
+    const { schema = STRING_OPTION_SCHEMA, redact = String } = optionNamed(name)
+    const value = cliArgumentToConfigValue(isForDisplay ? redact(text) : text, schema)
+    const style = { collectionStyle: 'flow', flowCollectionPadding: false, lineWidth: 0 } as const
+    return `${name}: ${stringify(value, style)}`
+  })
+  return lines.join('')
+}
+
+/** Adds options to the text of a configuration file, which keeps its comments. */
+export async function addOptionsToFile(text: string, options: OptionTexts): Promise<string> {
+  if (Object.keys(options).length === 0) return text
+  const { isMap } = await import('yaml')
+  const addition = await formatOptions(options)
+  const { document } = await parseYaml(text, '')
+  const { contents: added } = (await parseYaml(addition, '')).document
+  if (!isMap(document.contents) || !isMap(added))
+    return `${text.replace(/(?<=.)$/, '\n')}${addition}`
+  document.contents.items.push(...added.items)
+  return document.toString({ flowCollectionPadding: false, lineWidth: 0 })
+}
+
+/**
+ * The blocks from which a new cluster takes its IPv4 addresses, in order of preference. They avoid
+ * the defaults of Kubernetes, k3s, flannel, Podman and Swarm, and Google Cloud's 10.128.0.0/9. The
+ * last two are for hosts with a route to all of 10.0.0.0/8.
+ */
+const CANDIDATE_BLOCKS = [
+  '10.72.0.0/13',
+  '10.56.0.0/13',
+  '10.24.0.0/13',
+  '10.80.0.0/13',
+  '172.24.0.0/13',
+  '100.72.0.0/13',
+].flatMap((text) => parseCidr(text) ?? [])
+
+/** The longest prefix that `navstar init --range` accepts. It leaves room for 16 nodes. */
+export const MAX_BLOCK_PREFIX_LENGTH = 19
+/** A shorter route, such as the two /1 routes of a VPN client, stands for a default route. */
+const MIN_ROUTE_PREFIX_LENGTH = 8
+
+/**
+ * Returns the block for a new cluster's addresses, which overlaps nothing that the host uses.
+ *
+ * @param wanted the operator's choice, which may lie inside a wider route
+ * @throws NavstarError `RANGE_CONFLICT`
+ */
+export function chooseAddressBlock(inUse: readonly RangeInUse[], wanted?: Cidr): Cidr {
+  const findUser = (block: Cidr) =>
+    inUse.find(({ cidr, kind }) => {
+      const minLength = wanted?.prefixLength ?? MIN_ROUTE_PREFIX_LENGTH
+      return (kind !== 'route' || cidr.prefixLength >= minLength) && cidrsOverlap(cidr, block)
+    })
+  const candidates = wanted ? [wanted] : CANDIDATE_BLOCKS
+  const free = candidates.find((block) => findUser(block) === undefined)
+  if (free !== undefined) return free
+  const overlaps = candidates.map((block) => {
+    const user = findUser(block)
+    return `${formatCidr(block)} overlaps ${user && `${formatCidr(user.cidr)}, ${user.name}`}`
+  })
+  throw new NavstarError('RANGE_CONFLICT', {
+    attempt: 'choose the cluster’s addresses',
+    cause: overlaps.join('; '),
+    hint: 'Name an unused block, for example: navstar init --range 192.168.192.0/18',
+  })
+}
+
+/**
+ * Divides an IPv4 block: the first half for containers, with a /24 per node, an eighth for VIPs, and
+ * up to a /20 for VTEPs. The IPv6 ranges come from a random unique local prefix (RFC 4193).
+ */
+export function divideAddressBlock(block: Cidr, network: string): OptionTexts {
+  if (!isIpv4(block.base)) throw new Error('expected an IPv4 block')
+  const part = (eighths: number, prefixLength: number): string => {
+    const offset = BigInt(eighths) << BigInt(32 - block.prefixLength - 3)
+    return formatCidr({ base: ipFromBigint(ipToBigint(block.base) + offset, 4), prefixLength })
+  }
+  const ula = BigInt(`0xfd${randomBytes(5).toString('hex')}`) << 80n
+  const part6 = (subnet: bigint) =>
+    formatCidr({ base: ipFromBigint(ula + (subnet << 64n), 6), prefixLength: 64 })
+  return {
+    networks: JSON.stringify([
+      { name: network, subnets: [`${part(0, block.prefixLength + 1)}/24`] },
+    ]),
+    'vip-range': `${part(4, block.prefixLength + 3)},${part6(1n)}`,
+    'vtep-range': `${part(5, Math.max(20, block.prefixLength + 3))},${part6(2n)}`,
+  }
+}

@@ -1,0 +1,88 @@
+/**
+ * The names in the cluster's own domain (ADR 32). `db.<domain>` is a CNAME of the VIP named `db`, or
+ * else of the task named `db`, in the framework that has used that name for the longest time.
+ * `navstar-dns` also answers the single label `db` with it, unless that would hide an outside name.
+ */
+import type { KernelOrDnsTableRow } from '../../base/entry-cache.ts'
+import { UNDATED_CLAIM_MS } from '../../base/name-seniority.ts'
+import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
+import {
+  buildCnameRecords,
+  type DnsNameClaim,
+  type DnsResourceRecord,
+  VIP_DNS_ZONE,
+} from './records.ts'
+
+/** The precedence among the targets of one short name. An RRset serves only its lowest rank. */
+const RANKS = {
+  /** Only root can edit the services file, so an operator can use it to take a name from a tenant. */
+  servicesFile: 0,
+  vip: 1,
+  task: 2,
+  /** A VIP keeps its short name while it drains, although its tasks have no DNS records then. */
+  vipWithoutTasks: 3,
+} as const
+
+/** Each search domain of the host costs two upstream queries per short name and TTL. */
+const MAX_HOST_SEARCH_DOMAINS = 12
+
+/** A name that a task offers as a short name. */
+export interface ShortNameCandidate {
+  /** The name of the task or of its VIP, as one DNS label. */
+  readonly label: string
+  /** The framework as a DNS name. The tasks of one framework do not compete for a short name. */
+  readonly framework: string
+  readonly kind: 'vip' | 'task'
+  /** The full DNS name to which the short name points. */
+  readonly target: string
+}
+
+/**
+ * Returns the claims of a task on its short names. Seniority decides between frameworks.
+ *
+ * @param candidates in order of preference, because only the first one with each label counts
+ * @param timesMs the published times of the claims, in the same order
+ */
+export function buildShortNameClaims(
+  candidates: readonly ShortNameCandidate[],
+  domain: string,
+  timesMs: readonly number[],
+): readonly DnsNameClaim[] {
+  const distinct = candidates.filter(
+    ({ label }, at) => candidates.findIndex((each) => each.label === label) === at,
+  )
+  return distinct.map(({ label, framework, kind, target }, at) => ({
+    subject: `short ${label}`,
+    claimant: framework,
+    sinceMs: timesMs[at] ?? UNDATED_CLAIM_MS,
+    records: buildCnameRecords(`${label}.${domain}`, target, RANKS[kind]),
+  }))
+}
+
+/** Returns the CNAMEs `db.docker.<domain>` and `db.<domain>` for the VIP `db.docker`. */
+export function buildVipAliases(vip: string, domain: string): readonly DnsResourceRecord[] {
+  const target = `${vip}.${VIP_DNS_ZONE}`
+  const [label, framework, ...more] = vip.split('.')
+  const rank = framework === SERVICES_FILE_FRAMEWORK ? RANKS.servicesFile : RANKS.vipWithoutTasks
+  return [
+    ...buildCnameRecords(`${vip}.${domain}`, target, 0),
+    ...(more.length === 0 ? buildCnameRecords(`${label}.${domain}`, target, rank) : []),
+  ]
+}
+
+/**
+ * Returns the search domain for resolvers that send no single-label queries, such as systemd-resolved.
+ * It differs from the cluster's domain, so that `navstar-dns` can tell a search from a full name.
+ */
+export function searchDomainOf(domain: string): string {
+  return `search.${domain}`
+}
+
+/** Returns the entry that enables short names in `navstar-dns`. **Source:** `native/dns/src/short_names.rs` */
+export function toSearchEntry(domain: string, hostDomains: readonly string[]): KernelOrDnsTableRow {
+  const own = [domain, searchDomainOf(domain)]
+  const isValid = (name: string) => /^[\w-]{1,63}(\.[\w-]{1,63})*$/.test(name) && name.length < 190
+  const outside = hostDomains.filter((name) => !own.includes(name) && isValid(name))
+  const value = [...own, ...outside.slice(0, MAX_HOST_SEARCH_DOMAINS)].join(' ')
+  return { table: 'search', key: 'cluster', value }
+}

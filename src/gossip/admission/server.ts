@@ -1,0 +1,109 @@
+/**
+ * The member's side of the admission protocol. It gives the cluster's credentials to the holder of a
+ * valid join token, and tells a misconfigured node whether its cluster id or its key is wrong.
+ */
+import { readFile } from 'node:fs/promises'
+import type { Socket } from 'node:net'
+import type { DaemonContext } from '../../base/context.ts'
+import { errorMessageOf } from '../../base/errors.ts'
+import { parseJson } from '../../base/schema.ts'
+import type { GossipOptions } from '../config.ts'
+import type { NodeIdentity } from '../identity/identity.ts'
+import { parseKeyFile } from '../identity/keyring.ts'
+import {
+  type AdmissionRequest,
+  type AdmissionVerdict,
+  type ClusterCredentials,
+  digestOfClusterId,
+  REQUEST_PREFIX,
+  readLine,
+  requestSchema,
+  TLS_OPTIONS,
+} from './protocol.ts'
+import { JoinTokenStore, stateOfToken } from './tokens.ts'
+
+/** Refusals are logged at most once per this interval, so that a sender cannot flood the log. */
+const REFUSAL_LOG_INTERVAL_MS = 10_000
+
+/** Serves admission requests. The gossip transport limits their number and duration. */
+export class AdmissionServer {
+  /** The options to pass to a new node. */
+  sharedOptions: ClusterCredentials['options'] = {}
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
+  readonly #options: GossipOptions
+  readonly #identity: Pick<NodeIdentity, 'keys' | 'revoked'>
+  #refusalLoggedMs = Number.NEGATIVE_INFINITY
+
+  constructor(
+    ctx: Pick<DaemonContext, 'clock' | 'log'>,
+    options: GossipOptions,
+    identity: Pick<NodeIdentity, 'keys' | 'revoked'>,
+  ) {
+    this.#ctx = ctx
+    this.#options = options
+    this.#identity = identity
+  }
+
+  /** Answers the request that begins with `start`, and closes the connection. It never rejects. */
+  async serve(socket: Socket, start: Buffer): Promise<void> {
+    const address = socket.remoteAddress
+    const line = (await readLine(socket, start)) ?? ''
+    const request = parseJson(requestSchema, line.slice(REQUEST_PREFIX.length))
+    if (request === undefined) return void socket.destroy()
+    const { token } = request
+    try {
+      const { verdict, secret } = await this.#decide(request)
+      if (secret === undefined) {
+        socket.end(`${verdict}\n`).resume()
+        if (token !== undefined) this.#logRefusal(address, verdict)
+        return
+      }
+      await this.#sendCredentials(socket, secret)
+      this.#ctx.log.info('gave the cluster’s keys to a joining host', { address, token })
+    } catch (error) {
+      socket.destroy()
+      this.#logRefusal(address, errorMessageOf(error))
+    }
+  }
+
+  async #decide({ cluster, token: id, key = 0 }: AdmissionRequest): Promise<{
+    readonly verdict: AdmissionVerdict
+    readonly secret?: string | undefined
+  }> {
+    const { clusterId = '', stateDirectory, caKey } = this.#options
+    if (cluster !== digestOfClusterId(clusterId)) return { verdict: 'other-cluster' }
+    if (id === undefined)
+      return { verdict: this.#identity.keys.ring?.find(key) ? 'ok' : 'unknown-key' }
+    const token = await new JoinTokenStore(stateDirectory).find(id)
+    if (token?.clusterId !== clusterId) return { verdict: 'unknown-token' }
+    const state = stateOfToken(token, this.#ctx.clock.wallMs())
+    if (state !== 'valid') return { verdict: state }
+    if (caKey !== undefined) return { verdict: 'certificate-needed' }
+    return { verdict: 'ok', secret: token.secret }
+  }
+
+  async #sendCredentials(socket: Socket, secret: string): Promise<void> {
+    const { keyFile = '' } = this.#options
+    const keys = await readFile(keyFile, 'utf8')
+    parseKeyFile(keys, keyFile)
+    const revoked = [...this.#identity.revoked.nodes.snapshot.rows.keys()]
+    const credentials: ClusterCredentials = { keys, revoked, options: this.sharedOptions }
+    const { createServer } = await import('node:tls')
+    const server = createServer({ ...TLS_OPTIONS, pskCallback: () => Buffer.from(secret, 'hex') })
+    const channel = await new Promise<Socket>((resolve, reject) => {
+      const fail = () => reject(new Error('the TLS handshake failed; the secret may be wrong'))
+      server.once('secureConnection', resolve).once('tlsClientError', fail)
+      socket.once('close', fail)
+      socket.write('ok\n', (error) => (error ? fail() : server.emit('connection', socket)))
+    })
+    channel.on('error', () => undefined)
+    channel.end(JSON.stringify(credentials)).resume()
+  }
+
+  #logRefusal(address: string | undefined, cause: string): void {
+    const { clock, log } = this.#ctx
+    if (clock.nowMs() - this.#refusalLoggedMs < REFUSAL_LOG_INTERVAL_MS) return
+    this.#refusalLoggedMs = clock.nowMs()
+    log.warn('refused a joining host', { address, cause })
+  }
+}

@@ -1,0 +1,77 @@
+import { beforeEach, expect, test } from 'vitest'
+import { NameSeniority } from '../../../src/base/name-seniority.ts'
+import { type Task, taskKeyOf } from '../../../src/model/task.ts'
+import { ip, port, task } from '../../l4lb/records.ts'
+import { DnsTestCluster } from './named-cluster.ts'
+
+const DOMAIN = 'navstar.internal'
+const vip = (name: string) => `${name}.l4lb.thisdcos.directory`
+const own = (name: string) => `${name}.containerip.dcos.thisdcos.directory`
+
+let cluster: DnsTestCluster
+let nowMs: number
+
+beforeEach(() => {
+  nowMs = 1000
+  cluster = new DnsTestCluster(DOMAIN, new NameSeniority({ wallMs: () => nowMs }))
+  cluster.complete()
+  return () => cluster.close()
+})
+
+const targetsOf = (name: string) => cluster.answers(`${name}.${DOMAIN}`, 'CNAME')
+
+function taskOf(frameworkName: string, name: string, ...vips: readonly string[]): Task {
+  const ports = [{ protocol: 'tcp', port: port(80), vips } as const]
+  return task({ key: taskKeyOf(frameworkName, name), frameworkName, name, ports })
+}
+
+/** Replaces the local tasks, a second later than the previous change. */
+async function run(...tasks: readonly Task[]): Promise<void> {
+  nowMs += 1000
+  cluster.node.run(...tasks)
+  await new Promise(setImmediate)
+}
+
+test('a short name is that of a VIP, or else that of a task', async () => {
+  await run(
+    taskOf('docker', 'db'),
+    taskOf('docker', 'web', '/web:80'),
+    taskOf('docker', 'one', '/api:80'),
+  )
+  expect(['db', 'web', 'one', 'api'].flatMap(targetsOf)).toEqual([
+    own('db.docker'),
+    vip('web.docker'),
+    own('one.docker'),
+    vip('api.docker'),
+  ])
+  await run()
+  expect(cluster.entriesOf(DOMAIN).map(({ table }) => table)).toEqual(['zone', 'zone'])
+})
+
+test('the framework that had a name first keeps it while its tasks are replaced', async () => {
+  const [first, second] = [taskOf('nomad', 'first', '/db:80'), taskOf('nomad', 'second', '/db:80')]
+  const rival = taskOf('docker', 'db', '/db:80')
+  for (const tasks of [[first], [first, rival], [first, second, rival], [second, rival]]) {
+    await run(...tasks)
+    expect(targetsOf('db')).toEqual([vip('db.nomad')])
+  }
+  await run(rival)
+  expect(targetsOf('db')).toEqual([vip('db.docker')])
+  expect(cluster.zones.problems()).toEqual([])
+})
+
+test('a VIP without tasks has a short name, and the services file takes one from any task', async () => {
+  const serve = (...names: readonly string[]) =>
+    cluster.vips.replace(
+      new Map(names.map((name) => [name, { name, addresses: [ip('11.0.0.1')] }])),
+    )
+  serve('db.docker')
+  expect([...targetsOf('db'), ...targetsOf('db.docker')]).toEqual([
+    vip('db.docker'),
+    vip('db.docker'),
+  ])
+  await run(taskOf('nomad', 'db', '/db:80'))
+  expect(targetsOf('db')).toEqual([vip('db.nomad')])
+  serve('db.docker', 'db.services')
+  expect(targetsOf('db')).toEqual([vip('db.services')])
+})

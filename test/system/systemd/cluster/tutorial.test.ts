@@ -1,0 +1,188 @@
+/**
+ * Runs docs/tutorial.md on three fresh hosts, and then tests `navstar join` and short names in that
+ * cluster with a fourth host, which uses systemd-resolved. The tests depend on their order.
+ */
+import { readFile, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { afterAll, beforeEach, describe, expect, test, vi } from 'vitest'
+import { CHECKOUT } from '../../../../packaging/tree.ts'
+import { requireFeature } from '../../../feature.ts'
+import { Lan } from './lan.ts'
+
+const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
+const LONG_TEST_MS = 240_000
+/** These commands only read, and may run before a change has reached their host. */
+const READING_COMMAND = /^(docker run --rm|getent|curl|navstar (vips|status|nodes))/
+const HOST_STATE =
+  'cat /etc/resolv.conf; ls /etc/navstar; docker network ls; ip -4 route show table all'
+
+let lan: Lan
+
+beforeEach(async (ctx) => {
+  for (const feature of ['root', 'ebpf', 'systemd'] as const) await requireFeature(ctx, feature)
+  lan ??= await Lan.start(4)
+}, LONG_TEST_MS)
+afterAll(() => lan?.close())
+
+/** Returns each `hostN# COMMAND` of a manual's console blocks, with patterns for the lines after it. */
+async function readSteps(manual: string) {
+  const text = await readFile(join(CHECKOUT, 'docs', manual), 'utf8')
+  const blocks = [...text.matchAll(/^```console\n(.*?)^```/gms)].map(([, block]) => block).join('')
+  return [...blocks.matchAll(/^host(\d)# (.*)\n((?:(?!host\d#).*\n)*)/gm)].map(
+    ([, host, command = '', lines = '']) => ({
+      host: Number(host),
+      command,
+      patterns: lines.split('\n').filter(Boolean).map(toPattern),
+    }),
+  )
+}
+
+function toPattern(line: string): RegExp {
+  const parts = line.split('…').map((part) => part.replaceAll(/[^\w ]/g, '\\$&'))
+  return new RegExp(`^${parts.join('.*')}$`, 'm')
+}
+
+async function createToken(flags = '', issuer = 1): Promise<string> {
+  return JSON.parse(await lan.host(issuer).sh(`navstar tokens create --json ${flags}`)).token
+}
+
+test(
+  'every command of the tutorial works as written',
+  async () => {
+    const steps = await readSteps('tutorial.md')
+    expect(steps.length).toBeGreaterThan(15)
+    const transcript: string[] = []
+    const startMs = performance.now()
+    let token = ''
+    for (const { host, command, patterns } of steps) {
+      const run = async () => {
+        const output = await lan
+          .host(host)
+          .sh(`cd '${lan.folder}'; ${command.replace('TOKEN', token)}`)
+        for (const pattern of patterns) expect(output).toMatch(pattern)
+        return output
+      }
+      const output = await (READING_COMMAND.test(command) ? vi.waitFor(run, POLL_OPTIONS) : run())
+      token = /nvs1\/\S+/.exec(output)?.[0] ?? token
+      const seconds = ((performance.now() - startMs) / 1000).toFixed(1)
+      transcript.push(`host${host}# ${command}    [done at ${seconds} s]`, output)
+      await writeFile(join(CHECKOUT, '.build/tutorial-transcript.txt'), transcript.join('\n'))
+    }
+  },
+  LONG_TEST_MS,
+)
+
+describe('navstar join', () => {
+  const dropOn = (host: number, rule: string) =>
+    lan
+      .host(host)
+      .sh(
+        `nft 'add table ip test; add chain ip test in { type filter hook input priority -9; }; add rule ip test in ${rule}'`,
+      )
+  const reopen = (host: number) => lan.host(host).sh('nft delete table ip test')
+
+  test(
+    'names the reason for each refusal, and leaves the host unchanged',
+    async () => {
+      const host = lan.host(4)
+      await host.sh(`
+      printf '[Resolve]\\nDNS=10.99.0.254\\nDomains=corp.example\\n' >/etc/systemd/resolved.conf
+      systemctl start systemd-resolved
+      ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+      dpkg --install '${lan.folder}'/*.deb`)
+      const before = await host.sh(HOST_STATE)
+      const [expired, revoked, valid] = [
+        await createToken('--ttl 1s'),
+        await createToken(),
+        await createToken(),
+      ]
+      await lan.host(1).sh(`navstar tokens revoke ${revoked}`)
+      await expect.poll(() => lan.host(1).sh('navstar tokens'), POLL_OPTIONS).toContain('expired')
+      const refusals = [
+        [expired, 'JOIN_TOKEN_EXPIRED'],
+        [revoked, 'JOIN_TOKEN_REVOKED'],
+        [valid.replace('/navstar-', '/other-'), 'JOIN_CLUSTER_MISMATCH'],
+        [valid.replace('10.99.0.1', '10.99.0.1:9'), 'the TCP port is closed'],
+      ]
+      for (const [token, message] of refusals)
+        expect(await host.try(`navstar join ${token}`)).toEqual({
+          exitCode: 1,
+          output: expect.stringContaining(message ?? ''),
+        })
+      expect(await host.sh('navstar join --dry-run -', valid)).toContain(
+        'overlay-store: node://10.99.0.1',
+      )
+      expect(await host.sh(HOST_STATE)).toBe(before)
+    },
+    LONG_TEST_MS,
+  )
+
+  test(
+    'reports a closed tunnel port, and finishes when it is repeated',
+    async () => {
+      await lan.setNames(['10.99.0.2 second.corp.example'])
+      const token = await createToken('--seed second.corp.example', 2)
+      const host = lan.host(4)
+      await dropOn(4, 'udp dport 64000 drop')
+      const failed = await host.try(
+        'cat >/root/token; navstar join --token-file /root/token',
+        token,
+      )
+      expect(failed).toEqual({ exitCode: 1, output: expect.stringContaining('open UDP 64000') })
+      await reopen(4)
+      expect(await host.sh('navstar join --token-file /root/token')).toContain('4 nodes are alive')
+      expect(await host.sh('cat /etc/navstar/config.yaml')).toContain(
+        '[10.99.0.1, second.corp.example]',
+      )
+    },
+    LONG_TEST_MS,
+  )
+})
+
+describe('short names', () => {
+  /** Resolves a name from every kind of client, and returns the distinct results. */
+  async function resolveEverywhere(name: string): Promise<readonly string[]> {
+    const both = `ask-glibc ${name} || true; ask-musl ${name} || true`
+    const script = `${both}; docker run --rm --network navstar busybox sh -c 'ask-glibc ${name} || true'`
+    const outputs = await Promise.all([3, 4].map((number) => lan.host(number).sh(script)))
+    return [...new Set(outputs.flatMap((output) => output.split('\n')))]
+  }
+
+  test('resolve on hosts and in containers, with both C libraries', async () => {
+    const vip = await lan.host(1).sh('ask-glibc db.docker.l4lb.thisdcos.directory')
+    await expect.poll(() => resolveEverywhere('db'), POLL_OPTIONS).toEqual([vip])
+    for (const host of [3, 4])
+      expect(await lan.host(host).sh('docker run --rm --network navstar busybox ask-musl db')).toBe(
+        vip,
+      )
+    expect(await lan.host(4).sh('resolvectl query db')).toContain(vip)
+  })
+
+  test('never hide a name of the host’s search domain', async () => {
+    await lan.setNames(['192.0.2.7 wiki.corp.example'])
+    await lan.host(1).sh('docker run -d --network navstar -l VIP_0=/wiki:80 nginx')
+    await expect
+      .poll(() => resolveEverywhere('wiki.navstar.internal'), POLL_OPTIONS)
+      .toEqual([expect.stringMatching(/^10\./)])
+    expect(await resolveEverywhere('wiki')).toEqual(['192.0.2.7'])
+    expect(await lan.host(4).sh('resolvectl query wiki')).toContain('192.0.2.7')
+  })
+})
+
+test(
+  'a host that was moved out of its cluster can create another',
+  async () => {
+    const host = lan.host(4)
+    for (const { command } of await readSteps('cluster.md')) await host.sh(command)
+    expect(await host.sh('navstar init --cluster-id green --range 10.8.0.0/16')).toContain(
+      'green is ready',
+    )
+    await expect
+      .poll(() => host.sh('docker run --rm --network navstar busybox hostname -i'), POLL_OPTIONS)
+      .toMatch(/^10\.8\./)
+    expect((await host.try(`navstar join ${await createToken()}`)).output).toContain(
+      'JOIN_ALREADY_MEMBER',
+    )
+  },
+  LONG_TEST_MS,
+)
