@@ -1,4 +1,5 @@
 /** Every API operation as a type, from which `document.ts` generates `docs/openapi.json`. */
+
 import type { DaemonSocketAndTokenResponse } from '../../src/api/client.ts'
 import type { DataplaneStatusResponse } from '../../src/api/routes/dataplane.ts'
 import type {
@@ -19,12 +20,14 @@ import type { ForgetNodeResponse, NodeListResponse } from '../../src/api/routes/
 import type { UnappliedKernelChanges } from '../../src/api/routes/plan.ts'
 import type { ReadinessByComponent } from '../../src/api/routes/ready.ts'
 import type { StatusView } from '../../src/api/routes/status.ts'
+import type { StoreView } from '../../src/api/routes/store.ts'
 import type { VipDetailsView, VipsView } from '../../src/api/routes/vips.ts'
 import type { NameExplanation } from '../../src/dns/dns.ts'
 import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
 import type { DataplaneSwitchResult } from '../../src/l4lb/dataplane/migration.ts'
 import type * as cluster from '../../src/model/cluster-view.ts'
 import type { NetworkDefinitionJson } from '../../src/overlay/config.ts'
+import type { StoreMoveResult } from '../../src/overlay/overlay.ts'
 
 interface OfNode {
   /** The address of another node to which the request is forwarded. */
@@ -111,6 +114,10 @@ export interface Operations {
     body: Named & { isForced?: boolean }
     answer: { removed: string }
   }
+  /** The allocation store that this node uses. */
+  '/v1/navstar/store': { answer: StoreView }
+  /** Moves the allocation store to a node or to ZooKeeper, or rebuilds it there if it is lost. */
+  'POST /v1/navstar/store/move': { body: { target: string }; answer: StoreMoveResult }
   /** Explains how a packet would be handled. */
   '/v1/navstar/explain': {
     query: { from: string; to: string; port?: number; protocol?: 'tcp' | 'udp' }

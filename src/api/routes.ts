@@ -27,16 +27,18 @@ import { createMembershipRoutes } from './routes/nodes.ts'
 import { computeUnappliedKernelChanges } from './routes/plan.ts'
 import { createReadinessRoutes } from './routes/ready.ts'
 import { describeNodeStatus } from './routes/status.ts'
+import { createStoreRoutes } from './routes/store.ts'
 import { createVipRoutes } from './routes/vips.ts'
 
 /** Builds the HTTP API's route table from the daemon's running components. */
 export function createApiRoutes(components: DaemonComponents, monitor: ClusterMonitor): ApiRoutes {
-  const { config, gossip } = components
+  const { config, gossip, overlay } = components
   const localRoutes = createLocalRoutes(components)
   return {
     ...localRoutes,
     ...createRequestForwardingApiRoutes(monitor, localRoutes),
     ...createClusterRoutes(monitor, config.dns.zone),
+    ...createStoreRoutes({ overlay, gossip, findNode: (name) => monitor.findNode(name) }),
     '/v1/navstar/health': async () => {
       const { problems } = monitor.inventory.summaries.get(gossip.self) ?? {}
       return evaluateNodeHealth(await describeNodeStatus(components), problems)

@@ -278,6 +278,7 @@ const STATUS_BY_CODE: Partial<Record<ErrorCode, number>> = {
   NETWORK_UNKNOWN: 404,
   NODE_TIMEOUT: 504,
   NOT_READY: 503,
+  STORE_MOVE_FAILED: 409,
   VIP_UNKNOWN: 404,
 }
 

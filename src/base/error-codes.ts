@@ -178,9 +178,18 @@ export const OVERLAY_ERROR_CODES = {
     summary: 'The allocation store denied access to this node',
     hint: 'Use the same credentials as the other nodes, or fix the file’s permissions; see docs/overlay.md.',
   },
+  STORE_MISMATCH: {
+    summary: 'Nodes of this cluster use different allocation stores',
+    hint: 'Their containers may get the same addresses or not reach each other. A file cannot be shared between hosts. Set the same overlay-store on all nodes, or run navstar store move NODE.',
+  },
+  STORE_MOVE_FAILED: {
+    summary: 'The allocation store was not moved',
+    hint: 'Containers are not affected. Run navstar store to see where the store is, remove the cause, and repeat the command.',
+    effect: 'unknown',
+  },
   STORE_UNREACHABLE: {
     summary: 'The allocation store did not answer',
-    hint: 'Existing allocations are kept; new claims wait. Check that ZooKeeper has a quorum, or that the file’s disk has space.',
+    hint: 'Existing allocations are kept; new claims wait. Check that the store’s node runs, that ZooKeeper has a quorum, or that the file’s disk has space.',
     effect: 'unknown',
   },
   SUBNETS_EXHAUSTED: {

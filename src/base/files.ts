@@ -47,13 +47,13 @@ export async function createFileIfAbsent(path: string, content: string): Promise
 }
 
 /**
- * A synchronous {@link replaceFile} without fsync. It survives a process crash, but not a power
- * loss.
+ * A synchronous {@link replaceFile}. Unless `isDurable` is set, it omits the fsync, so the content
+ * survives a process crash but not a power loss.
  */
-export function replaceFileSync(path: string, content: string): void {
+export function replaceFileSync(path: string, content: string, isDurable = false): void {
   const tempPath = nextTempPath(path)
   try {
-    writeFileSync(tempPath, content, { mode: 0o600 })
+    writeFileSync(tempPath, content, { mode: 0o600, flush: isDurable })
     renameSync(tempPath, path)
   } catch (error) {
     rmSync(tempPath, { force: true })

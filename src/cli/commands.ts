@@ -25,6 +25,7 @@ const COMMANDS: ReadonlyMap<string, () => Promise<CliCommand>> = new Map([
   ['undrain', async () => (await import('./commands/drain.ts')).undrainCommand],
   ['nodes', async () => (await import('./commands/nodes.ts')).nodesCommand],
   ['networks', async () => (await import('./commands/networks.ts')).networksCommand],
+  ['store', async () => (await import('./commands/store.ts')).storeCommand],
   ['explain', async () => (await import('./commands/explain.ts')).explainServiceOrPacketCommand],
   ['mesos', async () => (await import('./commands/mesos.ts')).explainMesosTaskCommand],
   ['plan', async () => (await import('./commands/dataplane.ts')).planKernelChangesCommand],

@@ -5,7 +5,8 @@
 import { readFileSync } from 'node:fs'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import { type Cidr, parseCidr } from '../model/cidr.ts'
-import { familyOf } from '../model/ip.ts'
+import { parseHostName } from '../model/endpoint.ts'
+import { familyOf, parseIp } from '../model/ip.ts'
 import {
   OVERLAY_DEFAULTS,
   type OverlayOptions,
@@ -35,7 +36,7 @@ export const OVERLAY_OPTIONS: ConfigSectionOptionDefinitions<OverlayOptions> = {
     name: 'overlay-store',
     placeholder: 'URL|FILE|none',
     redact: redactUrlCredentials,
-    help: 'The address allocation store, zk://…/navstar or a file; none: no overlay networks',
+    help: 'The allocation store: node://ADDRESS, zk://…/navstar or a file; none: no overlay',
     defaultText: 'none',
     parse: parseStore,
   },
@@ -108,8 +109,18 @@ function parseStore(text: string): OverlayOptions['store'] {
   if (text === 'none') return undefined
   if (text === 'mesos') return { kind: 'mesos' }
   if (text.startsWith('/')) return { kind: 'file', path: text }
+  if (text.startsWith('node://')) {
+    const name = text.slice('node://'.length)
+    const host = parseIp(name.replace(/^\[(.*)\]$/, '$1')) ?? parseHostName(name.toLowerCase())
+    if (host !== undefined) return { kind: 'node', host }
+    return throwInvalidOptionValue(
+      'expected an IP address or a DNS name after node://, without a port',
+    )
+  }
   if (!text.startsWith('zk://'))
-    return throwInvalidOptionValue('expected zk://HOST:2181,…/navstar, /a/path, mesos or none')
+    return throwInvalidOptionValue(
+      'expected node://ADDRESS, zk://HOST:2181,…/navstar, /a/path, mesos or none',
+    )
   const parsed = parseZooKeeperUrl(text)
   return parsed.kind === 'place'
     ? { kind: 'zookeeper', ...parsed.place }

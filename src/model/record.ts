@@ -56,6 +56,11 @@ export const GOSSIP_RECORD_KINDS = {
    * takes part in probing hosts.
    */
   hostProbe: 10,
+  /**
+   * The allocation store that the node uses, and the newest placement of the store that it knows.
+   * Each node with overlay networks has one such record, with an empty key.
+   */
+  store: 12,
 } as const
 
 /** A key-value record that this node publishes to all other nodes by gossip. */

@@ -34,6 +34,8 @@ export const VXLAN_PORTS: readonly number[] = [
 export type SubnetDatabaseLocation =
   /** An SQLite file shared by all daemons on one machine. */
   | { readonly kind: 'file'; readonly path: string }
+  /** The embedded store, first held by the node with this IP address or DNS name. */
+  | { readonly kind: 'node'; readonly host: string }
   /** A ZooKeeper subtree. With digest credentials, only clients that have them may write to it. */
   | ({ readonly kind: 'zookeeper' } & ZooKeeperUrl)
 

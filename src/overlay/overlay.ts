@@ -1,7 +1,7 @@
 /**
  * Entry point of overlay networking, which connects containers on different nodes over VXLAN.
  *
- * A shared store (ZooKeeper or SQLite) holds the network definitions (`networks/`) and each node's
+ * A shared store (`store/`) holds the network definitions (`networks/`) and each node's
  * claims on subnets and a VTEP address (`subnets/`). `ipam/` assigns container addresses from this
  * node's subnets, and `peers/` exchanges VTEPs and subnets by gossip. Three reconcilers program the
  * result into the kernel: `vxlan/` (devices, routes, FDB), `policy/` (nftables) and `ipsec/`
@@ -66,8 +66,8 @@ import { type PortSecurity, startPortSecurity } from './policy/port-security.ts'
 import { PORT_SECURITY_NFT_TABLE } from './policy/port-security-rules.ts'
 import { POLICY_NFT_TABLE_NAME } from './policy/ruleset.ts'
 import { observeOverlay } from './recovery.ts'
-import { findFileExposure, SqliteStore } from './store/sqlite.ts'
-import type { KeyValueStore } from './store/store.ts'
+import { ClusterStore, type StoreGossip } from './store/cluster-store.ts'
+import { findFileExposure } from './store/sqlite.ts'
 import { ZooKeeperStore } from './store/zookeeper.ts'
 import { SubnetAllocator } from './subnets/allocator.ts'
 import type { SubnetAddressUsage } from './subnets/demand.ts'
@@ -82,21 +82,22 @@ import { startVxlan, type VxlanTunnels } from './vxlan/vxlan.ts'
 export type { HostConstraints, OverlayRepairSummary } from './context.ts'
 export type { FastPathStatus } from './fast-path/fast-path.ts'
 export type { PacketExplanation, PacketToExplain } from './policy/explain.ts'
+export type { StoreMoveResult, StoreStatus } from './store/cluster-store.ts'
 export { findFastPathObstacle, findFastPathPins, removeFastPath }
 
 interface NodeDependencies extends Pick<OverlayNetworkAndPeerTables, 'nodeIp' | 'host'> {
-  readonly gossip: IpsecPeerAndKeyTables & {
-    /**
-     * True while gossip checks whether another host, such as a cloned VM, is running with the same
-     * node id.
-     */
-    readonly isCloneCheckPending: boolean
-    /** The reason why this node has not joined the cluster, such as seeds that do not answer. */
-    readonly joinBlocker: string | undefined
-    readonly clusterId: string | undefined
-    isIsolated(): boolean
-    hasPreviousVersionMember(): boolean
-  }
+  readonly gossip: IpsecPeerAndKeyTables &
+    StoreGossip & {
+      /**
+       * True while gossip checks whether another host, such as a cloned VM, is running with the same
+       * node id.
+       */
+      readonly isCloneCheckPending: boolean
+      /** The reason why this node has not joined the cluster, such as seeds that do not answer. */
+      readonly joinBlocker: string | undefined
+      readonly clusterId: string | undefined
+      isIsolated(): boolean
+    }
   /**
    * The TCP port of the gossip protocol. Health checks of the VXLAN tunnels connect to this port on
    * other nodes, because it is known to be open in every node's firewall.
@@ -136,6 +137,7 @@ export type OutgoingOverlayGossipTables = readonly {
  */
 export interface Overlay {
   readonly networks: Pick<OverlayNetworkRegistry, 'table' | 'problems' | 'add' | 'set' | 'remove'>
+  readonly store: Pick<ClusterStore, 'location' | 'status' | 'move'>
   readonly allocation: SubnetAllocator
   /** Assigns container addresses. The CNI and Docker IPAM servers call it. */
   readonly addresses: Ipam
@@ -170,8 +172,10 @@ export async function startOverlay(
     bpf,
   }: OverlayDependencies,
 ): Promise<Overlay> {
-  const store = ctx.scope.own(openStore(ctx, options.store))
-  if (options.store.kind === 'zookeeper' && options.store.digest === undefined)
+  const isOwnCatalog = (text: string): boolean => registry.isOwnCatalog(text)
+  const store = ctx.scope.own(new ClusterStore(ctx, options.store, { gossip, isOwnCatalog }))
+  const isStoreEmbedded = () => store.location.kind === 'node'
+  if (store.location.kind === 'zookeeper' && store.location.digest === undefined)
     ctx.log.warn('the overlay store is unprotected', { cause: NO_CREDENTIALS })
   const boot = await readHostBootIdAndUptime()
   const vtepRanges = [widenVtepRangeIfDefault(options), options.vtepRange6]
@@ -184,6 +188,7 @@ export async function startOverlay(
   const currentPeers = () => tracker.peers.snapshot.rows.values()
   const registry = await OverlayNetworkRegistry.start(ctx, options.networks, {
     store,
+    isStoreEmbedded,
     trust: {
       secrets: gossip.secrets,
       clusterId: gossip.clusterId,
@@ -219,6 +224,7 @@ export async function startOverlay(
   const allocator = new SubnetAllocator(ctx, options, {
     gossip,
     store,
+    isStoreEmbedded,
     networks,
     usage,
     rangesInUse: constraints?.rangesInUse,
@@ -298,6 +304,7 @@ export async function startOverlay(
   ]
   return {
     networks: registry,
+    store,
     allocation: allocator,
     addresses: ipam,
     peers,
@@ -307,9 +314,15 @@ export async function startOverlay(
     repairs,
     records: [
       { kinds: [GOSSIP_RECORD_KINDS.vtep], records: peers.records },
+      { kinds: [GOSSIP_RECORD_KINDS.store], records: store.records },
       { kinds: [GOSSIP_RECORD_KINDS.encryption], records: ipsec.records },
     ],
-    problems: () => subsystems.flatMap((subsystem) => subsystem.problems()),
+    problems: () => {
+      // The store's own error is more recent than a subsystem's copy of it.
+      const ofStore = store.problems()
+      const rest = subsystems.flatMap((subsystem) => subsystem.problems())
+      return [...ofStore, ...rest.filter(({ code }) => ofStore.every((each) => each.code !== code))]
+    },
   }
 }
 
@@ -428,6 +441,7 @@ export async function findStoreExposure(
   ctx: Pick<DaemonContext, 'clock' | 'random'>,
   location: SubnetDatabaseLocation,
 ): Promise<string | undefined> {
+  if (location.kind === 'node') return undefined
   if (location.kind === 'file') return findFileExposure(location.path)
   if (location.digest === undefined) return NO_CREDENTIALS
   const store = new ZooKeeperStore({ url: location, clock: ctx.clock, random: ctx.random })
@@ -440,11 +454,6 @@ export async function findStoreExposure(
 }
 
 const NO_CREDENTIALS = 'its URL has no credentials, so anyone who reaches ZooKeeper can write to it'
-
-function openStore({ clock, random }: DaemonContext, store: SubnetDatabaseLocation): KeyValueStore {
-  if (store.kind === 'file') return new SqliteStore({ path: store.path, clock })
-  return new ZooKeeperStore({ url: store, clock, random })
-}
 
 function labelRanges(name: string, ranges: readonly Cidr[]): UnavailableIpRange[] {
   return ranges.map((cidr) => ({ name, cidr }))

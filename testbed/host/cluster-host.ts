@@ -7,6 +7,7 @@ import { closeSync, fstatSync, openSync } from 'node:fs'
 import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { execCommand } from '../../src/base/exec.ts'
 import { openNamespace } from '../../src/kernel/namespace.ts'
 import type { LoadReport } from '../load/load-report.ts'
 import { monotonicMs } from '../load/monotonic.ts'
@@ -251,6 +252,17 @@ export class ClusterHost {
       url,
     ])
     return collectOutput(curl).catch(() => undefined)
+  }
+
+  /**
+   * Runs a `navstar` command against this host's daemon, and returns its output.
+   *
+   * @throws Error with the command's error output if it fails
+   */
+  navstar(...args: string[]): Promise<string> {
+    const env = ['env', 'NAVSTAR_CONFIG=/dev/null', `NAVSTAR_STATE_DIRECTORY=${this.statePath}`]
+    const enter = [`--net=${this.sandbox.namespacePath}`, ...env]
+    return execCommand('nsenter', [...enter, ...navstarCommand(...args)])
   }
 
   /** Runs a client command on the host or in one of its containers, and returns its output. */

@@ -12,6 +12,12 @@ import type { ApiRoutes } from '../route.ts'
  */
 export type ReadinessByComponent = Readonly<Record<string, boolean>>
 
+/**
+ * These errors appear on all nodes at once, and stop no traffic. If they made nodes unready, an
+ * external load balancer would take the whole cluster out of service.
+ */
+const CLUSTER_WIDE_CODES: ReadonlySet<string> = new Set(['STORE_UNREACHABLE', 'STORE_MISMATCH'])
+
 type ReadinessInputs = Pick<DaemonComponents, 'l4lb' | 'dns' | 'overlay'>
 
 /**
@@ -42,6 +48,8 @@ function readiness({ l4lb, dns, overlay }: ReadinessInputs): ReadinessByComponen
     tasks: l4lb.services.snapshot.isComplete || isWithoutPeers,
     dataplane: l4lb.balancer.status().lastError === undefined,
     zones: (l4lb.names.snapshot.isComplete || isWithoutPeers) && dns.status.lastError === undefined,
-    ...(overlay && { overlay: overlay.problems().length === 0 }),
+    ...(overlay && {
+      overlay: overlay.problems().every(({ code }) => CLUSTER_WIDE_CODES.has(code)),
+    }),
   }
 }

@@ -55,6 +55,8 @@ import {
  */
 export interface NetworkRegistryDependencies {
   readonly store: KeyValueStore
+  /** Returns true for the embedded store, during whose outages a node works from its own copy. */
+  readonly isStoreEmbedded?: () => boolean
   readonly trust: CatalogTrustSources
   /**
    * Returns the address ranges that no overlay network may overlap, such as the VIP range and the
@@ -157,6 +159,11 @@ export class OverlayNetworkRegistry {
         (cause) => new NavstarError('NETWORK_INVALID', { attempt, cause }),
       ),
     ]
+  }
+
+  /** Returns true if the text is a catalog that was written with a key of this cluster. */
+  isOwnCatalog(text: string): boolean {
+    return this.#shared.isOwnCatalog(text)
   }
 
   /**
@@ -369,10 +376,30 @@ export class NetworkDefinitionsReplica {
         if (signal.aborted) return
         if (failures++ === 0) log.warn('failed to read networks from the store', { error })
         this.problem = toNavstarError(error, 'watch the networks')
+        if (this.problem.code === 'STORE_UNREACHABLE') this.#useCopyDuringOutage()
       }
       const timeoutMs = failures > 0 ? computeBackoffMs(BACKOFF, failures - 1, random) : AUDIT_MS
       await wakeup.wait({ signal, limit: { clock, timeoutMs } }).catch(() => undefined)
     }
+  }
+
+  /** A standalone node has no key, and recognizes its catalog by the ids of the networks. */
+  isOwnCatalog(text: string): boolean {
+    const stored = OverlayNetworkCatalog.parse(text)
+    const hasKnownNetwork = [...stored.ids].some((id) => this.document.hasRecordOfId(id))
+    return hasKnownNetwork || this.#authenticator.isTagged(stored)
+  }
+
+  /**
+   * Treats the cached copy as current while the embedded store is down. Without that, a rebooted
+   * host would get no masquerading and no isolation rules. A copy that lacks a network with
+   * containers on this host is outdated, and is not used in this way.
+   */
+  #useCopyDuringOutage(): void {
+    const { document } = this
+    const { isStoreEmbedded, bridgesInUse } = this.#deps
+    const isWhole = !document.isNew && bridgesInUse.every((name) => document.hasRecordOf(name))
+    if (isWhole && isStoreEmbedded?.()) this.#onChange(document, true)
   }
 
   /**

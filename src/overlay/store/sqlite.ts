@@ -33,6 +33,7 @@ const READ = 'SELECT value, version FROM claims WHERE path = ?'
 const LIST = 'SELECT path, value, version FROM claims WHERE parent = ?'
 const CREATE = `INSERT INTO claims (path, parent, value, version) VALUES (?, ?, ?, 0)
   ON CONFLICT DO NOTHING`
+const IMPORT = 'INSERT OR REPLACE INTO claims (path, parent, value, version) VALUES (?, ?, ?, ?)'
 const REPLACE = 'UPDATE claims SET value = ?, version = ? WHERE path = ? AND version = ?'
 const REMOVE = 'DELETE FROM claims WHERE path = ? AND version = ?'
 /**
@@ -154,6 +155,16 @@ export class SqliteStore implements KeyValueStore {
       const { changes } = file.prepare(REMOVE).run(path, version)
       if (Number(changes) > 0) file.prepare(REMOVE_BELOW).run(`${path}/`, `${path}0`)
       return changes
+    })
+  }
+
+  /** Writes values by path with their versions, in one transaction. Parents must be included. */
+  async importAll(content: ReadonlyMap<string, VersionedValue>): Promise<void> {
+    await this.#change('import', 'all values', (file) => {
+      const insert = file.prepare(IMPORT)
+      for (const [path, { value, version }] of content)
+        insert.run(path, getParentPath(path), value, version)
+      return content.size
     })
   }
 

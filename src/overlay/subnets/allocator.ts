@@ -74,6 +74,8 @@ interface AllocatorDependencies {
     readonly members: Table<NodeId, Member>
   }
   readonly store: KeyValueStore
+  /** Returns true for the embedded store, during whose outages a node keeps assigning addresses. */
+  readonly isStoreEmbedded?: () => boolean
   readonly networks: Table<NetworkName, Network>
   /**
    * The used and free addresses of each subnet, which determine when to lease another subnet or
@@ -172,6 +174,7 @@ export class SubnetAllocator {
       vtepIndexes: listVtepIndexes(options),
     })
     if (saved !== undefined) this.#handle({ kind: 'restored', saved })
+    else this.#handle({ kind: 'rebooted', held: this.#file.readHeld() })
     const { rangesInUse } = deps
     if (rangesInUse !== undefined) {
       const report = () =>
@@ -354,7 +357,7 @@ export class SubnetAllocator {
   #save(saved: SavedSubnetAndVtepLease | undefined): void {
     this.#isSaved = false
     this.#ctx.state.writeSync('overlay-claims.json', () => {
-      this.#file.write(saved)
+      this.#file.write(saved, this.#deps.isStoreEmbedded?.())
       this.#isSaved = true
     })
   }
@@ -379,7 +382,8 @@ export class SubnetAllocator {
       const error = toNavstarError(thrown, `${request.kind} ${request.path}`)
       this.#metrics.storeFailures.inc()
       this.#log.debug('store request failed', { error })
-      return { kind: 'failed', retryMs: computeBackoffMs(RETRY, this.#failures++, random) }
+      const retryMs = computeBackoffMs(RETRY, this.#failures++, random)
+      return { kind: 'failed', retryMs, isOutage: this.#deps.isStoreEmbedded?.() === true }
     }
   }
 
@@ -443,7 +447,7 @@ const claimsFileSchema = v.object({
 
 /**
  * Saves this node's subnet and VTEP allocations in `overlay-claims.json`, so that a restarted
- * daemon can keep using them while the store is unreachable. After a reboot the file is ignored.
+ * daemon can keep using them while the store is unreachable. After a reboot, its lease is void.
  */
 export class SubnetAllocationStateFile {
   readonly #path: string
@@ -466,17 +470,25 @@ export class SubnetAllocationStateFile {
     return shiftClock(file.value, this.#clock.nowMs() - this.#boot.uptimeMs())
   }
 
+  /** Reads the subnets and the VTEP address that were last saved, in any boot. */
+  readHeld(): SavedSubnetAndVtepLease['held'] {
+    const file = readStateFileSync(this.#path, claimsFileSchema)
+    return file.kind === 'valid' ? file.value.held : []
+  }
+
   /**
-   * Writes the subnet and VTEP allocations to disk synchronously. The file need not survive a power
-   * loss, because it is ignored after a reboot.
+   * Writes the subnet and VTEP allocations to disk synchronously.
    *
+   * @param isDurable true if the file must survive a power loss. Only a node with the embedded
+   * store uses it after a reboot.
    * @throws Error if the write fails, after deleting the outdated file
    */
-  write(saved: SavedSubnetAndVtepLease | undefined): void {
+  write(saved: SavedSubnetAndVtepLease | undefined, isDurable = false): void {
     const shifted = saved && shiftClock(saved, this.#boot.uptimeMs() - this.#clock.nowMs())
     try {
       if (shifted === undefined) rmSync(this.#path, { force: true })
-      else replaceFileSync(this.#path, JSON.stringify({ boot: this.#boot.id, ...shifted }))
+      else
+        replaceFileSync(this.#path, JSON.stringify({ boot: this.#boot.id, ...shifted }), isDurable)
     } catch (error) {
       rmSync(this.#path, { force: true })
       throw error

@@ -13,6 +13,10 @@
  * The store can lose data, so gossip and the kernel serve as second sources. The node never claims
  * a subnet that a peer advertises, rereads its claims in each new session, and writes back those
  * that the store has lost (`docs/adr/0021-store-repair.md`).
+ *
+ * The embedded store has no replica, so its outages can be long. During one, a node keeps assigning
+ * addresses from every subnet of its own that no peer advertises, whatever the age of its lease
+ * (`docs/adr/0030-embedded-store.md`).
  */
 
 import { isDeepStrictEqual } from 'node:util'
@@ -139,6 +143,9 @@ export class SubnetAllocationEngine {
    */
   #backoffUntilMs = 0
   #nowMs = 0
+  /** True if the last request failed because the embedded store is down. */
+  #isOutage = false
+  #heldBeforeReboot: readonly SavedSubnetOrVtepAllocation[] = []
 
   constructor(settings: SubnetAllocationSettings) {
     const { node, instanceId, leaseMs, surplusGraceMs, vtepIndexes } = settings
@@ -158,12 +165,37 @@ export class SubnetAllocationEngine {
   }
 
   claimedIndexes(): readonly AllocatedSubnetOrVtep[] {
-    const { term, confirmed } = this.#lease
     return this.#claims.all.flatMap((claim) => {
       const { pool, index, version } = claim
-      const isOpen = confirmed !== undefined && claim.isConfirmedIn(term)
-      return version === undefined ? [] : [{ pool, index, version, isOpen }]
+      return version === undefined ? [] : [{ pool, index, version, isOpen: this.#isOpen(claim) }]
     })
+  }
+
+  #isOpen(claim: SubnetOrVtepReservation): boolean {
+    const isConfirmed = this.#isConfirmed(claim)
+    if (!this.#isBridgingOutage) return isConfirmed
+    return (isConfirmed && claim.isProtected) || this.#peers?.advertisersOf(claim).length === 0
+  }
+
+  #isConfirmed(claim: SubnetOrVtepReservation): boolean {
+    return this.#lease.confirmed !== undefined && claim.isConfirmedIn(this.#lease.term)
+  }
+
+  /** True while the embedded store is down and this node works with the subnets that it has. */
+  get #isBridgingOutage(): boolean {
+    if (!this.#isOutage || this.isSuperseded || this.#peers === undefined) return false
+    return this.#claims
+      .inPool(VTEP_OWNERS_DATABASE_PATH)
+      .some(({ version }) => version !== undefined)
+  }
+
+  /** Takes the allocations from before a reboot back into use, except those that a peer advertises. */
+  #resumeAfterReboot(peers: PeerSubnetAndVtepAdvertisements): void {
+    const free = this.#heldBeforeReboot.filter((each) => peers.advertisersOf(each).length === 0)
+    this.#heldBeforeReboot = []
+    if (free.every(({ pool }) => isSubnetPool(pool))) return
+    // Term 0 precedes all terms, so each claim is confirmed again once the store answers.
+    for (const each of free) this.#claims.add(each).restore(each.version, 0)
   }
 
   /**
@@ -172,6 +204,7 @@ export class SubnetAllocationEngine {
    * renewal. That leaves a margin before other nodes may take over its subnets.
    */
   isFresh(at: MonotonicAndWallTime): boolean {
+    if (this.#isBridgingOutage) return true
     const since = this.#lease.confirmed?.since
     return since !== undefined && computeElapsedMs(since, at) < this.#settings.leaseMs * 0.75
   }
@@ -182,7 +215,8 @@ export class SubnetAllocationEngine {
    * given up.
    */
   get isSettled(): boolean {
-    if (this.#lease.confirmed === undefined || !this.#areNetworksKnown) return false
+    const hasLease = this.#lease.confirmed !== undefined || this.#isBridgingOutage
+    if (!hasLease || !this.#areNetworksKnown) return false
     const isPending = ({ version, isToBeFreed }: SubnetOrVtepReservation) =>
       version === undefined && !isToBeFreed
     return !this.#claims.all.some(isPending)
@@ -217,6 +251,7 @@ export class SubnetAllocationEngine {
     this.#nowMs = at.nowMs
     this.#updateProtection(at)
     this.#apply(input)
+    if (this.#isOutage && this.#peers !== undefined) this.#resumeAfterReboot(this.#peers)
     this.#claims.adopt(this.#lease.takeFound())
     this.#updateProtection(at)
     if (this.#peers !== undefined) this.#resolveConflicts(this.#peers)
@@ -332,6 +367,9 @@ export class SubnetAllocationEngine {
           this.#claims.add(number).restore(number.version, this.#lease.term)
         return
       }
+      case 'rebooted':
+        this.#heldBeforeReboot = input.held
+        return
       case 'networks':
         this.#setNetworks(input.networks)
         this.#resume(input.inKernel ?? [])
@@ -345,6 +383,8 @@ export class SubnetAllocationEngine {
         return
       case 'verify':
         this.#isVerificationDue = true
+        // The embedded store sends this event when it is available again.
+        if (this.#isOutage) this.#backoffUntilMs = 0
         return
       case 'listed': {
         const taken = [...input.claims].filter(([, { value }]) => {
@@ -369,6 +409,8 @@ export class SubnetAllocationEngine {
     const pending = this.#pending
     if (request !== pending?.request) return
     this.#pending = undefined
+    this.#isOutage = response.kind === 'failed' && response.isOutage === true
+    if (response.kind === 'done') this.#heldBeforeReboot = []
     const isOfLease = request.path === this.#lease.path
     if (response.kind === 'failed') {
       this.#backoffUntilMs = this.#nowMs + response.retryMs
@@ -488,8 +530,9 @@ export class SubnetAllocationEngine {
    */
   #save(): readonly SubnetAllocatorAction[] {
     const lease = this.#lease.confirmed
-    const held = this.claimedIndexes().filter(({ isOpen }) => isOpen)
-    const saved = lease && { lease, held: held.map(({ isOpen: _, ...number }) => number) }
+    const confirmed = this.#claims.all.filter((claim) => this.#isConfirmed(claim))
+    const held = confirmed.map(({ pool, index, version = 0 }) => ({ pool, index, version }))
+    const saved = lease && { lease, held }
     if (isDeepStrictEqual(saved, this.#saved)) return []
     this.#saved = saved
     return [{ kind: 'save', saved }]

@@ -195,7 +195,12 @@ export async function executeKeyValueStoreRequest(
  */
 export type KeyValueStoreResponse =
   | { readonly kind: 'done'; readonly claim: VersionedValue | undefined }
-  | { readonly kind: 'failed'; readonly retryMs: number }
+  | {
+      readonly kind: 'failed'
+      readonly retryMs: number
+      /** True if the embedded store is down. The node then keeps using its subnets regardless of its lease. */
+      readonly isOutage?: boolean
+    }
 
 /** A point in time on both the monotonic clock (`nowMs`) and the wall clock, which can jump. */
 export interface MonotonicAndWallTime {
@@ -313,6 +318,11 @@ export type SubnetAllocatorEvent =
    * precede all other events.
    */
   | { readonly kind: 'restored'; readonly saved: SavedSubnetAndVtepLease }
+  /**
+   * This event carries the allocations that were saved before the host rebooted. They are used only
+   * if the embedded store is down before it has answered once.
+   */
+  | { readonly kind: 'rebooted'; readonly held: readonly SavedSubnetOrVtepAllocation[] }
   /**
    * This event carries the current list of all overlay networks. In the first such event,
    * `inKernel` also lists the subnets and the VTEP address that are already configured in the

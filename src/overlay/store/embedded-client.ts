@@ -1,0 +1,284 @@
+/**
+ * The client of the embedded store. On the node that holds the store it calls the server directly.
+ * On any other node it keeps a session with the holder and sends one request at a time.
+ *
+ * Watches cost the holder nothing per client: its gossip record has a change counter for each
+ * watched path. The listeners are also called when the store becomes available or unavailable.
+ */
+import { AsyncWakeupSignal, raceWithAbort, withDeadline } from '../../base/clock.ts'
+import type { DaemonContext } from '../../base/context.ts'
+import { errorMessageOf, NavstarError } from '../../base/errors.ts'
+import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
+import { parseJson } from '../../base/schema.ts'
+import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import type { MemberState, NodeId, Order } from '../../model/node.ts'
+import {
+  type EmbeddedStoreRequest,
+  type EmbeddedStoreResponse,
+  responseSchema,
+  SESSION_ORDER,
+  type SessionKey,
+  SessionKeyExchange,
+  STORE_RPC,
+} from './embedded-protocol.ts'
+import type { EmbeddedStoreServer } from './embedded-server.ts'
+import type { StoreService } from './placement.ts'
+import { type KeyValueStore, StoreWatchListeners, type VersionedValue } from './store.ts'
+
+/** The holder of the store, as gossip currently shows it. */
+export interface HolderView {
+  /** Undefined while this node knows of no holder. */
+  readonly node: NodeId | undefined
+  /** The store's location for messages, e.g. `node://10.0.0.1`. */
+  readonly location: string
+  readonly state: MemberState | undefined
+  readonly service: StoreService | undefined
+  /** Set if this node is the holder. */
+  readonly server: EmbeddedStoreServer | undefined
+}
+
+interface EmbeddedClientDependencies {
+  readonly rpc: { call(node: NodeId, request: unknown, timeoutMs: number): Promise<unknown> }
+  readonly orders: { send(node: NodeId, order: Order, timeoutMs: number): Promise<unknown> }
+  /** Call {@link EmbeddedStoreClient.refresh} whenever the result may have changed. */
+  readonly holder: () => HolderView
+}
+
+interface Session {
+  readonly node: NodeId
+  readonly serverKey: string
+  readonly key: SessionKey
+  sequence: number
+}
+
+const REQUEST_TIMEOUT_MS = 5000
+/**
+ * A request fails once the store has been unavailable for this long. It is well below the time for
+ * which a container runtime waits, so that a rebooted node can fall back to its saved subnets.
+ */
+const GRACE_MS = 2500
+/**
+ * The holder ignores a joining node until gossip has introduced it, so the first attempt to open a
+ * session has a short timeout. Each further attempt doubles it.
+ */
+const FIRST_SESSION_TIMEOUT_MS = 300
+const RECONNECT: BackoffPolicy = { baseMs: 50, maxMs: 5000 }
+
+const HINT =
+  'Existing nodes keep assigning addresses; new nodes, further subnets and network changes wait. Bring the store’s node and its peers back, or run navstar store move NODE.'
+
+/** A key-value store on one node of the cluster. */
+export class EmbeddedStoreClient implements KeyValueStore {
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'random'>
+  readonly #deps: EmbeddedClientDependencies
+  readonly #watches = new StoreWatchListeners()
+  readonly #queue = new SequentialAsyncTaskQueue()
+  readonly #closed = new AbortController()
+  readonly #reconnect = new AsyncWakeupSignal()
+  #refreshed = Promise.withResolvers<void>()
+  #session: Session | undefined
+  #sessionFailure = 'no session is open yet'
+  /** The number of attempts to open a session since the last successful request. */
+  #attempts = 0
+  #holderState: MemberState | undefined
+  #service: StoreService | undefined
+  /** The time at which the store became unavailable, or undefined while it is available. */
+  #unavailableSinceMs: number | undefined
+
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'random'>, deps: EmbeddedClientDependencies) {
+    this.#ctx = ctx
+    this.#deps = deps
+    this.#unavailableSinceMs = ctx.clock.nowMs()
+    this.#keepSession(this.#closed.signal).catch(() => undefined) // It ends only by `close`.
+  }
+
+  /** Returns a `STORE_UNREACHABLE` error while requests cannot be served. */
+  get problem(): NavstarError | undefined {
+    const cause = this.#findObstacle()
+    return cause === undefined ? undefined : this.#toError('reach', cause)
+  }
+
+  async read(path: string): Promise<VersionedValue | undefined> {
+    return (await this.#request({ kind: 'read', path })).stored
+  }
+
+  async readAll(path: string): Promise<ReadonlyMap<string, VersionedValue>> {
+    const all = new Map<string, VersionedValue>()
+    for (let after = ''; ; ) {
+      const { children = [], hasMore } = await this.#request({ kind: 'list', path, after })
+      for (const [name, value, version] of children) all.set(name, { value, version })
+      const last = children.at(-1)?.[0] ?? ''
+      if (hasMore !== true || last <= after) return all
+      after = last
+    }
+  }
+
+  async create(path: string, value: string): Promise<VersionedValue | undefined> {
+    const { version } = await this.#request({ kind: 'create', path, value })
+    return version === undefined ? undefined : { value, version }
+  }
+
+  async replace(path: string, value: string, version: number): Promise<VersionedValue | undefined> {
+    const { version: next } = await this.#request({ kind: 'replace', path, value, version })
+    return next === undefined ? undefined : { value, version: next }
+  }
+
+  async remove(path: string, version: number): Promise<boolean> {
+    return (await this.#request({ kind: 'remove', path, version })).version !== undefined
+  }
+
+  watch(path: string, listener: () => void): () => void {
+    const end = this.#watches.add(path, listener)
+    this.#registerWatch(path)
+    return end
+  }
+
+  /** Reacts to a change of the holder, its state or its gossip record. */
+  refresh(): void {
+    const { service, state } = this.#deps.holder()
+    const before = this.#service
+    this.#service = service
+    if (service?.key !== this.#session?.serverKey) this.#session = undefined
+    if (service?.key !== before?.key || state !== this.#holderState) {
+      this.#holderState = state
+      this.#attempts = 0
+      this.#reconnect.wake()
+    }
+    this.#notifyWatchers((path) => service?.changes[path] !== before?.changes[path])
+    this.#refreshed.resolve()
+    this.#refreshed = Promise.withResolvers()
+  }
+
+  /** Notifies the watchers of the changed paths, or all of them if the availability has changed. */
+  #notifyWatchers(hasChanged: (path: string) => boolean): void {
+    const { paths } = this.#watches
+    const isAvailable = this.#findObstacle() === undefined
+    if (isAvailable === (this.#unavailableSinceMs === undefined)) {
+      if (isAvailable) for (const path of paths.filter(hasChanged)) this.#watches.notify(path)
+      return
+    }
+    this.#unavailableSinceMs = isAvailable ? undefined : this.#ctx.clock.nowMs()
+    if (isAvailable) for (const path of paths) this.#registerWatch(path)
+    this.#watches.notifyAll()
+  }
+
+  close(): void {
+    this.#closed.abort(new Error('the store has moved or the daemon is stopping'))
+    this.#watches.clear()
+  }
+
+  /** The holder always watches the root. A failure is repaired when the store is available again. */
+  #registerWatch(path: string): void {
+    if (path === '') return
+    const notify = () => this.#watches.notify(path)
+    this.#request({ kind: 'watch', path }).then(notify, () => undefined)
+  }
+
+  /** Returns the reason why the store cannot serve a request now, or undefined if it can. */
+  #findObstacle(): string | undefined {
+    const { node, state, service, server } = this.#deps.holder()
+    if (server !== undefined) return server.fence && `the store is fenced: ${server.fence}`
+    if (node === undefined) return 'no member holds the store; the node at that address must start'
+    if (state === undefined) return 'its node is not a member of the cluster'
+    if (state === 'unmanaged') return 'the daemon of its node is down'
+    if (state === 'dead' || state === 'left')
+      return `its node ${state === 'dead' ? 'is dead' : 'has left'}`
+    if (service === undefined) return 'its node does not serve it'
+    if (!service.isServing) return 'the store is fenced, because its node reaches too few peers'
+    return this.#session === undefined ? this.#sessionFailure : undefined
+  }
+
+  async #request(request: EmbeddedStoreRequest): Promise<EmbeddedStoreResponse> {
+    try {
+      const response = await this.#queue.run(async () => {
+        await this.#waitUntilAvailable()
+        const { server } = this.#deps.holder()
+        return server === undefined ? this.#send(request) : server.execute(request)
+      })
+      if (response.failure !== undefined) throw new Error(response.failure)
+      return response
+    } catch (cause) {
+      throw this.#toError(`${request.kind} ${request.path || 'the root'} at`, cause)
+    }
+  }
+
+  async #waitUntilAvailable(): Promise<void> {
+    const { clock } = this.#ctx
+    const { signal } = this.#closed
+    for (;;) {
+      signal.throwIfAborted()
+      const obstacle = this.#findObstacle()
+      if (obstacle === undefined) return
+      const timeoutMs = (this.#unavailableSinceMs ?? -GRACE_MS) + GRACE_MS - clock.nowMs()
+      if (timeoutMs <= 0) throw new Error(obstacle)
+      await withDeadline({ clock, timeoutMs, signal }, (limit) =>
+        raceWithAbort(this.#refreshed.promise, limit),
+      ).catch(() => undefined) // The next iteration throws the reason.
+    }
+  }
+
+  /** Sends a request in the current session, and ends the session if that fails. */
+  async #send(request: EmbeddedStoreRequest): Promise<EmbeddedStoreResponse> {
+    const session = this.#session
+    if (session === undefined) throw new Error(this.#sessionFailure)
+    const sequence = ++session.sequence
+    const message = { kind: STORE_RPC, ...session.key.tag('request', sequence, request) }
+    try {
+      const call = this.#deps.rpc.call(session.node, message, REQUEST_TIMEOUT_MS)
+      const reply = session.key.verify('response', await raceWithAbort(call, this.#closed.signal))
+      const response = reply?.sequence === sequence && parseJson(responseSchema, reply.body)
+      if (!response) throw new Error('the response is not authentic')
+      this.#attempts = 0
+      return response
+    } catch (error) {
+      if (this.#session === session) {
+        this.#session = undefined
+        this.#sessionFailure = errorMessageOf(error)
+        this.refresh()
+        const { clock, random } = this.#ctx
+        const delayMs = computeBackoffMs(RECONNECT, this.#attempts, random)
+        clock.sleep(delayMs, { signal: this.#closed.signal }).then(
+          () => this.#reconnect.wake(),
+          () => undefined, // The client has been closed.
+        )
+      }
+      throw error
+    }
+  }
+
+  /** Opens a session whenever there is none, also with a fenced holder, which counts the sessions. */
+  async #keepSession(signal: AbortSignal): Promise<void> {
+    const { clock, random } = this.#ctx
+    for (;;) {
+      const { node, state, service, server } = this.#deps.holder()
+      const isWanted = server === undefined && this.#session === undefined && state === 'alive'
+      if (!isWanted || node === undefined || service === undefined) {
+        await this.#reconnect.wait({ signal })
+        continue
+      }
+      await this.#openSession(node, service.key)
+      const timeoutMs = computeBackoffMs(RECONNECT, this.#attempts++, random)
+      await this.#reconnect.wait({ signal, limit: { clock, timeoutMs } })
+      signal.throwIfAborted()
+    }
+  }
+
+  async #openSession(node: NodeId, serverKey: string): Promise<void> {
+    const timeoutMs = Math.min(FIRST_SESSION_TIMEOUT_MS * 2 ** this.#attempts, REQUEST_TIMEOUT_MS)
+    try {
+      const exchange = new SessionKeyExchange()
+      const key = exchange.agree(serverKey)
+      const order = { kind: SESSION_ORDER, client: exchange.publicKey, server: serverKey }
+      await this.#deps.orders.send(node, order, timeoutMs)
+      this.#session = { node, serverKey, key, sequence: 0 }
+    } catch (error) {
+      this.#sessionFailure = errorMessageOf(error)
+    }
+    if (!this.#closed.signal.aborted) this.refresh()
+  }
+
+  #toError(verb: string, cause: unknown): NavstarError {
+    const attempt = `${verb} ${this.#deps.holder().location}`
+    return new NavstarError('STORE_UNREACHABLE', { attempt, cause, hint: HINT })
+  }
+}

@@ -1,0 +1,226 @@
+/**
+ * Serves the embedded store, an SQLite file on this node, to the members of the cluster.
+ *
+ * An operator may have moved the store while this node was down or cut off, so the server fences
+ * itself unless at least half of the nodes that use this store are alive. After a restart or a loss
+ * of that quorum, the member list may be outdated. A peer then counts only once it has opened a new
+ * session, which shows that it knows of no move.
+ */
+import type { DaemonContext } from '../../base/context.ts'
+import { errorMessageOf, NavstarError } from '../../base/errors.ts'
+import { parseJson } from '../../base/schema.ts'
+import type { Member, NodeId } from '../../model/node.ts'
+import {
+  type EmbeddedStoreRequest,
+  type EmbeddedStoreResponse,
+  requestSchema,
+  type SessionKey,
+  SessionKeyExchange,
+  type TaggedMessage,
+} from './embedded-protocol.ts'
+import type { StoreService } from './placement.ts'
+import { SqliteStore } from './sqlite.ts'
+
+interface EmbeddedServerDependencies {
+  /** The path of the SQLite file. */
+  readonly path: string
+  /** True if this process has just created the placement, so that it cannot have missed a move. */
+  readonly isNew: boolean
+  /** Lists the other members that use this store, or returns undefined until gossip has started. */
+  readonly listUsers: () => readonly Member[] | undefined
+  /** Called when {@link EmbeddedStoreServer.service} has changed. */
+  readonly onChange: () => void
+}
+
+/** A page of a listing ends after this many characters, to stay below the size limit of RPC. */
+const PAGE_CHARACTERS = 200_000
+const MAX_WATCHED_PATHS = 8
+/** The amount by which one peer may grow the store per hour. A node needs a few kilobytes in all. */
+const GROWTH_QUOTA_BYTES = 8 * 2 ** 20
+const QUOTA_PERIOD_MS = 3_600_000
+/** The space that is charged for each segment of a new path, in addition to the value. */
+const ROW_BYTES = 256
+/** Membership changes within this interval cause a single count of the quorum. */
+const RECOUNT_DELAY_MS = 50
+
+/** The store's database, its peers' sessions and its fence. */
+export class EmbeddedStoreServer {
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
+  readonly #deps: EmbeddedServerDependencies
+  readonly #database: SqliteStore
+  readonly #sessions = new Map<NodeId, { readonly key: SessionKey; sequence: number }>()
+  readonly #changes = new Map<string, number>()
+  readonly #growthBytes = new Map<NodeId, number>()
+  #quotaEndsMs = 0
+  #exchange = new SessionKeyExchange()
+  /** The reason why the store is fenced, or undefined while it is served. */
+  fence: string | undefined
+  #cancelRecount: (() => void) | undefined
+
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'log'>, deps: EmbeddedServerDependencies) {
+    this.#ctx = ctx
+    this.#deps = deps
+    this.#database = new SqliteStore({ path: deps.path, clock: ctx.clock })
+    this.fence = deps.isNew ? undefined : 'this node has not reached its peers yet'
+    this.#watch('')
+    this.recountSoon()
+  }
+
+  get service(): StoreService {
+    return {
+      key: this.#exchange.publicKey,
+      isServing: this.fence === undefined,
+      changes: Object.fromEntries(this.#changes),
+    }
+  }
+
+  /**
+   * Replaces a member's session. The caller has verified the signature of the member's order.
+   *
+   * @throws NavstarError `STORE_UNREACHABLE` if the order is for an earlier key of this server
+   */
+  openSession(node: NodeId, keys: { readonly client: unknown; readonly server: unknown }): void {
+    if (keys.server !== this.#exchange.publicKey || typeof keys.client !== 'string') {
+      const cause = 'the store has restarted'
+      throw new NavstarError('STORE_UNREACHABLE', { attempt: 'open a session', cause })
+    }
+    this.#sessions.set(node, { key: this.#exchange.agree(keys.client), sequence: 0 })
+    if (this.fence !== undefined) this.recountSoon()
+  }
+
+  /** Releases the session of a node that is no longer a member. */
+  closeSession(node: NodeId): void {
+    this.#sessions.delete(node)
+  }
+
+  /**
+   * Verifies and executes the request of a peer.
+   *
+   * @throws NavstarError `ORDER_REFUSED` for a forged or replayed request
+   */
+  async serve(node: NodeId, message: unknown): Promise<TaggedMessage> {
+    const session = this.#sessions.get(node)
+    const verified = session?.key.verify('request', message)
+    if (session === undefined || verified === undefined || verified.sequence <= session.sequence) {
+      const cause = 'it does not belong to a current session'
+      throw new NavstarError('ORDER_REFUSED', { attempt: 'serve a store request', cause })
+    }
+    session.sequence = verified.sequence
+    const request = parseJson(requestSchema, verified.body)
+    const response =
+      request === undefined
+        ? { failure: 'the request is malformed' }
+        : await this.execute(request, node)
+    return session.key.tag('response', verified.sequence, response)
+  }
+
+  /** Executes a request of a peer, or of this node if `peer` is undefined. It never throws. */
+  async execute(request: EmbeddedStoreRequest, peer?: NodeId): Promise<EmbeddedStoreResponse> {
+    if (request.kind === 'watch') return this.#watch(request.path)
+    if (this.fence !== undefined) return { failure: `the store is fenced: ${this.fence}` }
+    try {
+      if (peer !== undefined && !this.#hasQuota(peer))
+        if ('value' in request) return { failure: 'this node has exceeded its hourly write quota' }
+      return await this.#apply(request, peer)
+    } catch (error) {
+      return { failure: errorMessageOf(error).slice(0, 1000) }
+    }
+  }
+
+  /** Schedules a count of the quorum. Call it when a member or its advertisement has changed. */
+  recountSoon(): void {
+    this.#cancelRecount ??= this.#ctx.clock.after(RECOUNT_DELAY_MS, () => {
+      this.#cancelRecount = undefined
+      this.#recount()
+    })
+  }
+
+  close(): void {
+    this.#cancelRecount?.()
+    this.#database.close()
+  }
+
+  async #apply(
+    request: Exclude<EmbeddedStoreRequest, { kind: 'watch' }>,
+    peer: NodeId | undefined,
+  ): Promise<EmbeddedStoreResponse> {
+    const database = this.#database
+    const { path } = request
+    if (request.kind === 'read') return { stored: await database.read(path) }
+    if (request.kind === 'list') return this.#list(path, request.after)
+    if (request.kind === 'remove')
+      return (await database.remove(path, request.version)) ? { version: request.version } : {}
+    // Both calls start in the same turn, so that no later request of the session overtakes the write.
+    const [before, written] = await Promise.all([
+      database.read(path),
+      request.kind === 'create'
+        ? database.create(path, request.value)
+        : database.replace(path, request.value, request.version),
+    ])
+    if (written !== undefined && peer !== undefined) {
+      const rowBytes = before === undefined ? ROW_BYTES * path.split('/').length : 0
+      const growth = rowBytes + Math.max(0, written.value.length - (before?.value.length ?? 0))
+      if (growth > 0) this.#growthBytes.set(peer, (this.#growthBytes.get(peer) ?? 0) + growth)
+    }
+    return { version: written?.version }
+  }
+
+  async #list(path: string, after: string): Promise<EmbeddedStoreResponse> {
+    const all = [...(await this.#database.readAll(path))].filter(([name]) => name > after)
+    all.sort(([left], [right]) => (left < right ? -1 : 1))
+    const children: [string, string, number][] = []
+    let characters = 0
+    for (const [name, { value, version }] of all) {
+      characters += name.length + value.length
+      if (children.length > 0 && characters > PAGE_CHARACTERS) break
+      children.push([name, value, version])
+    }
+    return { children, hasMore: children.length < all.length }
+  }
+
+  #watch(path: string): EmbeddedStoreResponse {
+    if (this.#changes.has(path)) return {}
+    if (this.#changes.size >= MAX_WATCHED_PATHS) return { failure: 'too many paths are watched' }
+    const countChange = () => {
+      this.#changes.set(path, (this.#changes.get(path) ?? 0) + 1)
+      this.#deps.onChange()
+    }
+    this.#changes.set(path, 0)
+    this.#database.watch(path, countChange)
+    return {}
+  }
+
+  #hasQuota(peer: NodeId): boolean {
+    const nowMs = this.#ctx.clock.nowMs()
+    if (nowMs >= this.#quotaEndsMs) {
+      this.#growthBytes.clear()
+      this.#quotaEndsMs = nowMs + QUOTA_PERIOD_MS
+    }
+    return (this.#growthBytes.get(peer) ?? 0) < GROWTH_QUOTA_BYTES
+  }
+
+  #recount(): void {
+    const users = this.#deps.listUsers()
+    if (users === undefined) return
+    const wasServing = this.fence === undefined
+    const present = users.filter(({ id, state }) =>
+      wasServing ? state === 'alive' || state === 'suspect' : this.#sessions.has(id),
+    ).length
+    // In a cluster of two, this node is half of the users by itself. It keeps serving when its peer
+    // fails, but it does not resume without that peer.
+    const hasQuorum =
+      2 * (present + 1) >= users.length + 1 && (wasServing || present > 0 || users.length === 0)
+    const count = `${present} of the ${users.length} other nodes that use it`
+    this.fence = hasQuorum
+      ? undefined
+      : `its node reaches only ${count}, and may have missed a move`
+    if (hasQuorum === wasServing) return
+    if (hasQuorum) this.#ctx.log.info('serving the allocation store')
+    else {
+      this.#ctx.log.warn('fenced the allocation store', { cause: this.fence })
+      this.#sessions.clear()
+      this.#exchange = new SessionKeyExchange()
+    }
+    this.#deps.onChange()
+  }
+}
