@@ -5,6 +5,7 @@
  *   a Docker that is installed later, `docker network prune`, and a change of the node's subnet.
  * - An address that Docker no longer uses is released. Docker releases an address only once, and
  *   gives up if the daemon is down at that time.
+ * - A container on several networks gets routes to the overlay (`container-routes.ts`).
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -28,6 +29,7 @@ import type {
   ContainerInterfaceKey,
   ContainerIpam,
 } from '../model/attachment.ts'
+import type { Cidr } from '../model/cidr.ts'
 import {
   bridgeNameOf,
   type Network,
@@ -35,6 +37,7 @@ import {
   type NodeSubnet,
   type SubnetKey,
 } from '../model/network.ts'
+import { routeOverlayInContainer } from './container-routes.ts'
 
 /** Returns the file whose presence tells the daemon to maintain the Docker networks. */
 export function dockerNetworksMarkerPath(stateDirectory: string): string {
@@ -58,6 +61,7 @@ export interface DockerNetworkDependencies {
   readonly docker: Pick<ContainerTaskSource, 'onCompared' | 'requestComparison'>
   readonly networks: Table<NetworkName, Network>
   readonly ownSubnets: Table<SubnetKey, NodeSubnet>
+  readonly vtepRanges: readonly Cidr[]
   readonly addresses: Pick<ContainerIpam, 'detach'> & {
     readonly attachments: Table<ContainerInterfaceKey, AttachedContainerInterface>
   }
@@ -125,12 +129,25 @@ export class DockerNetworkKeeper {
       // If Docker has stopped, its task source reports that.
       if (!engine.connection.signal.aborted) problems.push(toNavstarError(error, 'update Docker'))
     }
+    await this.#routeContainers(engine)
     await this.#releaseLeakedAddresses(engine).catch(note)
     await this.#updateNetworks(engine, note).catch(note)
     for (const error of problems)
       if (!this.#problems.some(({ message }) => message === error.message))
         this.#ctx.log.warn('failed to update a Docker network', { error })
     this.#problems = problems
+  }
+
+  async #routeContainers({ multihomed }: EngineSnapshot): Promise<void> {
+    const { networks, vtepRanges } = this.#deps
+    const overlayRanges = [...networks.snapshot.rows.values()].flatMap(({ ranges }) => ranges)
+    const ranges = [...overlayRanges.map(({ cidr }) => cidr), ...vtepRanges]
+    for (const { pid, addresses } of multihomed) {
+      // The container may have just stopped. Otherwise the next comparison tries again.
+      await routeOverlayInContainer(pid, addresses, ranges).catch((error: unknown) =>
+        this.#ctx.log.debug('failed to add routes in a container', { pid, error }),
+      )
+    }
   }
 
   async #updateNetworks(engine: EngineSnapshot, note: (error: unknown) => void): Promise<void> {

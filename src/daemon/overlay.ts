@@ -24,6 +24,7 @@ import type { TenantAddressPolicy } from '../l4lb/l4lb.ts'
 import { addressBitsOf, type Cidr } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
 import { familyOf, type Ip } from '../model/ip.ts'
+import { widenVtepRangeIfDefault } from '../overlay/config.ts'
 import {
   type HostConstraints,
   type OutgoingOverlayGossipTables,
@@ -103,6 +104,7 @@ export async function startOverlayNetworking(
     docker: dependencies.docker,
     networks: overlay.networks.table,
     ownSubnets: blocks,
+    vtepRanges: [widenVtepRangeIfDefault(config.overlay), config.overlay.vtepRange6],
     addresses,
   })
   const problems = () => [...overlay.problems(), ...dockerNetworks.problems()]

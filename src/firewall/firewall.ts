@@ -46,6 +46,7 @@ import {
   buildRawAcceptRules,
   type ForwardedTrafficToAccept,
   type ServicesAndNetworksForFirewall,
+  SKIP_RULES,
   watchBridgeBackends,
   watchTrafficAllowedThroughFirewall,
 } from './rules.ts'
@@ -174,7 +175,7 @@ export async function findDefaultDenyChains(
 }
 
 function listDenyingChains(table: Firewall): readonly FilterChain[] {
-  const ownChains = OWN_CHAINS.filter((name) => name !== 'NAVSTAR-RAW')
+  const ownChains = ['NAVSTAR', 'NAVSTAR-LOCAL'] as const
   const positions = ownChains.flatMap((ownChain) => findJumpRulePositions(table, ownChain))
   return table.filterChains.filter(({ chain }) => positions.some((each) => each.chain === chain))
 }
@@ -314,7 +315,8 @@ export class HostFirewallReconciler implements ReconcileTarget<FirewallOperation
       const isDue = inputs?.isComplete || forward?.oldJumps.length === 0
       const local = planFirewallTableUpdate(table, 'NAVSTAR-LOCAL', this.#localRules)
       const raw = rawRules && planFirewallTableUpdate(table, 'NAVSTAR-RAW', rawRules)
-      return [isDue ? forward : undefined, local, raw].flatMap((update) =>
+      const skip = planFirewallTableUpdate(table, 'NAVSTAR-SKIP', SKIP_RULES)
+      return [isDue ? forward : undefined, local, raw, skip].flatMap((update) =>
         update ? [{ table, update }] : [],
       )
     })

@@ -37,8 +37,9 @@ export interface FilterChain {
   /**
    * `isolation` is a chain in which Docker drops the traffic between its networks. `raw` is the chain
    * in which Docker 28 drops packets to a container's own address, before conntrack sees them.
+   * `unprotected` is the chain in which it accepts every packet to an overlay bridge.
    */
-  readonly role: 'forward' | 'input' | 'output' | 'isolation' | 'raw'
+  readonly role: 'forward' | 'input' | 'output' | 'isolation' | 'raw' | 'unprotected'
   readonly hasDropPolicy: boolean
 }
 
@@ -95,8 +96,9 @@ export interface FirewallTableUpdate {
  * The names of navstar's chains in a host firewall, by which a restarted daemon finds them.
  * `NAVSTAR` accepts forwarded traffic. `NAVSTAR-LOCAL` accepts only the traffic of local containers
  * to the resolver and to VIPs, and `NAVSTAR-RAW` only their traffic to backends on local bridges.
+ * `NAVSTAR-SKIP` only returns. A goto to it skips the rest of the calling chain.
  */
-export const OWN_CHAINS = ['NAVSTAR', 'NAVSTAR-LOCAL', 'NAVSTAR-RAW'] as const
+export const OWN_CHAINS = ['NAVSTAR', 'NAVSTAR-LOCAL', 'NAVSTAR-RAW', 'NAVSTAR-SKIP'] as const
 
 export type OwnChain = (typeof OWN_CHAINS)[number]
 
@@ -106,10 +108,18 @@ const CALLED_CHAINS: Readonly<Record<FilterChain['role'], OwnChain>> = {
   output: 'NAVSTAR-LOCAL',
   isolation: 'NAVSTAR-LOCAL',
   raw: 'NAVSTAR-RAW',
+  unprotected: 'NAVSTAR-SKIP',
 }
 
 /** Matches Docker's rule for one container, e.g. `-d 172.17.0.2/32 ! -i docker0 -j DROP`. */
 const DIRECT_ACCESS_DROP = / -d \S+ ! -i \S+ .*-j DROP$/
+
+/**
+ * Matches Docker's rule for an overlay bridge in the gateway mode `nat-unprotected`. It would let any
+ * machine that routes to this host reach the containers, so navstar makes packets skip it. The rest
+ * of FORWARD then decides, as it does with older versions of Docker.
+ */
+const UNPROTECTED_ACCEPT = /^-A DOCKER ! -i m-\S+ -o m-\S+ -j ACCEPT$/
 
 function listCallers({ filterChains }: HostFirewallTable, ownChain: OwnChain): FilterChain[] {
   return filterChains.filter(({ role }) => CALLED_CHAINS[role] === ownChain)
@@ -126,6 +136,10 @@ export function findJumpRulePositions(
 ): readonly JumpRulePosition[] {
   return listCallers(table, ownChain).flatMap(({ chain, role, hasDropPolicy }) => {
     const rules = chainRules(table, chain).filter(isThirdParty)
+    if (role === 'unprotected') {
+      const index = rules.findIndex(({ id }) => UNPROTECTED_ACCEPT.test(id))
+      return index < 0 ? [] : [{ chain, index, next: rules[index] }]
+    }
     if (role === 'raw' && !rules.some(({ id }) => DIRECT_ACCESS_DROP.test(id))) return []
     if (role === 'isolation' || role === 'raw') return [{ chain, index: 0, next: rules[0] }]
     const index = rules.findLastIndex((rule) => !isChainEnding(rule, table)) + 1

@@ -24,6 +24,8 @@ export interface IptablesTable extends HostFirewallTable {
   readonly isRaw?: true
 }
 
+const TO_OVERLAY_BRIDGE = '-o m-+ '
+
 const COMMANDS = [
   ['iptables', 4],
   ['ip6tables', 6],
@@ -59,6 +61,7 @@ export async function applyIptablesUpdate(
   { command, isRaw }: IptablesTable,
   { ownChain, oldJumps, hasOwnChain, positions, comment, rules }: FirewallTableUpdate,
 ): Promise<void> {
+  const [match, jump] = ownChain === 'NAVSTAR-SKIP' ? [TO_OVERLAY_BRIDGE, '-g'] : ['', '-j']
   const lines = [
     isRaw ? '*raw' : '*filter',
     // In `iptables-restore` input, declaring a chain also flushes its rules.
@@ -67,7 +70,7 @@ export async function applyIptablesUpdate(
     ...(positions.length > 0 ? rules.map((rule) => `-A ${ownChain} ${rule}`) : [`-X ${ownChain}`]),
     ...positions.map(
       ({ chain, index }) =>
-        `-I ${chain} ${index + 1} -m comment --comment "${comment}" -j ${ownChain}`,
+        `-I ${chain} ${index + 1} ${match}-m comment --comment "${comment}" ${jump} ${ownChain}`,
     ),
     'COMMIT',
   ]
@@ -98,6 +101,7 @@ const FILTER_CHAINS = [
   ['OUTPUT', 'output'],
   ['DOCKER-ISOLATION-STAGE-2', 'isolation'],
   ['DOCKER-BRIDGE', 'isolation'], // Docker 28 and later
+  ['DOCKER', 'unprotected'],
   ['PREROUTING', 'raw'],
 ] as const
 
@@ -107,7 +111,8 @@ const FILTER_CHAINS = [
  */
 function parseRule(line: string, rule: string): HostFirewallRule {
   const comment = / --comment "?(navstar \w+)"?/.exec(rule)?.[1]
-  const plain = rule.replace(/^-m comment --comment ("(\\.|[^"\\])*"|\S+) /, '')
+  const unconditional = comment === undefined ? rule : rule.replace(TO_OVERLAY_BRIDGE, '')
+  const plain = unconditional.replace(/^-m comment --comment ("(\\.|[^"\\])*"|\S+) /, '')
   return { id: line, comment, effect: parseEffect(plain) }
 }
 

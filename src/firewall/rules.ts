@@ -106,6 +106,9 @@ export function buildLocalAcceptRules(untracked: readonly ServiceAddress[]): rea
   return [ACCEPT_MARKED, ...resolverRules]
 }
 
+/** The content of the chain `NAVSTAR-SKIP`. */
+export const SKIP_RULES: readonly AcceptRule[] = [{ iptables: '-j RETURN', nft: 'return' }]
+
 /** The name prefixes of the bridges from which containers reach the backends on Docker's bridges. */
 const CLIENT_BRIDGE_PREFIXES = ['docker', 'br-', 'podman', 'm-', 'd-']
 

@@ -45,6 +45,7 @@ const endpointsSchema = v.nullish(
         EndpointID: optionalText,
         IPAddress: optionalText,
         GlobalIPv6Address: optionalText,
+        GwPriority: v.nullish(v.number()),
       }),
     ),
   ),
@@ -179,6 +180,47 @@ export function inspectNetwork(
 
 export async function createNetwork(engine: EngineConnection, body: object): Promise<void> {
   await readBody(await send(engine, 'POST', '/networks/create', body))
+}
+
+const stoppedContainersSchema = v.array(
+  v.object({
+    Id: v.string(),
+    NetworkSettings: v.nullish(v.object({ Networks: endpointsSchema })),
+  }),
+)
+
+/** The settings of an endpoint that its container's owner has chosen. */
+const endpointSettingsSchema = v.object({
+  NetworkSettings: v.object({
+    Networks: v.record(
+      v.string(),
+      v.object({
+        IPAMConfig: v.optional(v.unknown()),
+        Links: v.optional(v.unknown()),
+        Aliases: v.optional(v.unknown()),
+        DriverOpts: v.optional(v.unknown()),
+        GwPriority: v.optional(v.unknown()),
+      }),
+    ),
+  }),
+})
+
+/**
+ * Connects the stopped containers of an earlier network to its successor of the same name. Docker
+ * stores the network's id in them, so they could not start again. A container whose fixed address
+ * does not fit the new subnet stays as it is.
+ */
+export async function reconnectStoppedContainers(
+  engine: EngineConnection,
+  name: string,
+): Promise<void> {
+  const query = new URLSearchParams({ all: '1', filters: '{"status":["exited","created"]}' })
+  const stopped = await getJson(engine, `/containers/json?${query}`, stoppedContainersSchema)
+  for (const { Id } of stopped.filter(({ NetworkSettings }) => NetworkSettings?.Networks?.[name])) {
+    const found = await findJson(engine, `/containers/${Id}/json`, endpointSettingsSchema)
+    const body = { Container: Id, EndpointConfig: found?.NetworkSettings.Networks[name] }
+    if (found) (await send(engine, 'POST', `/networks/${name}/connect`, body)).resume()
+  }
 }
 
 /** Succeeds if the network is already gone. */

@@ -120,8 +120,11 @@ interface ContainerNetwork {
   readonly overlayAddresses: readonly Ip[]
   /** The addresses on one bridge of this host that is not an overlay bridge. */
   readonly bridgeAddresses: readonly Ip[]
-  /** True if Docker's firewall keeps some local containers from those addresses. */
-  readonly isBridgeRestricted: boolean
+  /**
+   * The addresses to which the engine forwards published ports: those on the network that has the
+   * default route. Empty unless all local containers can reach them.
+   */
+  readonly mappedAddresses: readonly Ip[]
   readonly exposed: ReadonlySet<string>
   readonly published: ReadonlyMap<string, readonly DockerPortBinding[]>
   readonly hostLocalAddresses: ReadonlySet<Ip>
@@ -132,25 +135,29 @@ function describeNetwork(
   { networks, hostLocalAddresses, networkOwner = container }: ContainerSurroundings,
 ): ContainerNetwork {
   const { HostConfig, NetworkSettings } = networkOwner
-  const interfaces = Object.entries(NetworkSettings.Networks ?? {}).flatMap(([name, endpoint]) => {
-    const texts = [endpoint?.IPAddress, endpoint?.GlobalIPv6Address]
-    const addresses = texts.flatMap((text) => parseIp(text ?? '') ?? [])
-    return addresses.length === 0 ? [] : [{ network: networks.get(name), addresses }]
-  })
+  // Docker takes the default route from the external network with the highest priority, and then by name.
+  const interfaces = Object.entries(NetworkSettings.Networks ?? {})
+    .flatMap(([name, endpoint]) => {
+      const texts = [endpoint?.IPAddress, endpoint?.GlobalIPv6Address]
+      const addresses = texts.flatMap((text) => parseIp(text ?? '') ?? [])
+      const network = networks.get(name)
+      const rank = network?.Internal ? Number.MIN_SAFE_INTEGER : (endpoint?.GwPriority ?? 0)
+      return addresses.length === 0 ? [] : [{ network, addresses, rank }]
+    })
+    .sort((left, right) => right.rank - left.rank)
   const overlays = interfaces.filter(({ network }) => isOverlayNetwork(network))
-  const bridges = interfaces.filter(
+  const bridge = interfaces.find(
     ({ network }) => network?.Driver === 'bridge' && !isOverlayNetwork(network),
   )
-  const open = bridges.find(
-    ({ network }) => !network?.Internal && network?.Options?.[ICC_OPTION] !== 'false',
-  )
+  const mapped = interfaces.find((each) => each === bridge || each === overlays[0])
+  const isOpen = mapped === interfaces[0] && mapped?.network?.Options?.[ICC_OPTION] !== 'false'
   const ports = Object.entries(NetworkSettings.Ports ?? {})
   const declared = Object.keys(container.Config.ExposedPorts ?? {})
   return {
     isHost: HostConfig.NetworkMode === 'host',
     overlayAddresses: overlays.flatMap(({ addresses }) => addresses),
-    bridgeAddresses: (open ?? bridges[0])?.addresses ?? [],
-    isBridgeRestricted: open === undefined,
+    bridgeAddresses: bridge?.addresses ?? [],
+    mappedAddresses: (isOpen && mapped?.addresses) || [],
     exposed: new Set([...declared, ...ports.map(([port]) => port)]),
     published: new Map(ports.flatMap(([port, all]) => (all?.length ? [[port, all] as const] : []))),
     hostLocalAddresses,
@@ -227,13 +234,11 @@ function locatePort(
   protocol: Protocol,
 ): Omit<PortTarget, 'protocol' | 'port'> {
   if (network.isHost) return { hostPort: port }
-  const { overlayAddresses, bridgeAddresses, isBridgeRestricted } = network
+  const { overlayAddresses, bridgeAddresses, mappedAddresses } = network
   const bindings = network.published.get(`${port}/${protocol}`) ?? []
   const binding = pickBinding(bindings, network.hostLocalAddresses)
-  if (binding !== undefined) {
-    const localAddresses = [...overlayAddresses, ...(isBridgeRestricted ? [] : bridgeAddresses)]
-    return { ...binding, ...(localAddresses.length > 0 && { localAddresses }) }
-  }
+  if (binding !== undefined)
+    return { ...binding, ...(mappedAddresses.length > 0 && { localAddresses: mappedAddresses }) }
   if (overlayAddresses.length > 0) return {}
   if (bridgeAddresses.length > 0) return { localAddresses: bridgeAddresses }
   const addresses = bindings.map(({ HostIp }) => HostIp).join(', ')

@@ -49,6 +49,8 @@ export interface EngineSnapshot {
   readonly connection: EngineConnection
   readonly facts: EngineFacts
   readonly networks: readonly DockerNetwork[]
+  /** The containers that are on an overlay network and on at least one other network. */
+  readonly multihomed: readonly { readonly pid: number; readonly addresses: readonly Ip[] }[]
 }
 
 /** The receivers of a mirror's results. */
@@ -121,7 +123,8 @@ export class EngineMirror {
         dueMs = clock.nowMs() + timeToNextPeriodMs(clock, COMPARISON_INTERVAL_MS)
         const networks = await this.#compare(connection, facts)
         this.#report(connection)
-        this.#listeners.onCompared({ connection, facts, networks })
+        const multihomed = this.#listMultihomed()
+        this.#listeners.onCompared({ connection, facts, networks, multihomed })
       }
       const timeoutMs = Math.max(0, dueMs - clock.nowMs())
       await wakeup.wait({ signal: connection.signal, limit: { clock, timeoutMs } })
@@ -140,10 +143,15 @@ export class EngineMirror {
   #note({ Type, Action, Actor: { ID: id, Attributes } }: DockerEvent): boolean {
     if (Type === 'network') {
       this.#isComparisonDue = true
+      // Docker updates its list only after it has reported that a container has joined a network.
+      const { container = '', name = '' } = Attributes
+      const isTask = this.#containers.has(container) || isOverlayNetwork(this.#networks.get(name))
+      if (container !== '' && isTask && !this.#pending.has(container))
+        this.#pending.set(container, { hasDied: false, signals: new Set() })
       return true
     }
     if (['create', 'destroy', 'remove'].includes(Action)) return false
-    if (!this.#containers.has(id) && !hasVipLabels(Attributes)) {
+    if (!this.#containers.has(id) && !this.#pending.has(id) && !hasVipLabels(Attributes)) {
       const mayBeTask = ['start', 'restart', 'die', 'died', 'connect'].includes(Action)
       this.#isComparisonDue ||= mayBeTask
       return mayBeTask
@@ -165,14 +173,19 @@ export class EngineMirror {
     const relevant = selectRelevant(summaries, this.#networks)
     for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()])) {
       if (relevant.has(id)) continue
-      // The list can lag behind an event, so a labelled container is removed only if it has ended.
-      const isLabelled = hasVipLabels(this.#containers.get(id)?.container.Config.Labels)
-      if (isLabelled) await this.#inspect(connection, id, {})
-      else this.#forget(id)
+      // The list can lag behind an event, so only an inspection removes a task.
+      if (this.#containers.has(id)) await this.#inspect(connection, id, {})
+      const mirrored = this.#containers.get(id)
+      if (!mirrored || !this.#toTask(mirrored) || this.#problems.has(id)) this.#forget(id)
     }
     for (const [id, summary] of relevant) {
       const [known, fingerprint] = [this.#containers.get(id), fingerprintOf(summary)]
-      if (known?.fingerprint !== fingerprint || known.isStopping || hasProcessEnded(known.process))
+      // Podman's list does not show the result of a health check.
+      const isUncertain =
+        known?.isStopping ||
+        hasProcessEnded(known?.process) ||
+        (facts.isPodman && known?.container.State.Health?.Status)
+      if (known?.fingerprint !== fingerprint || isUncertain)
         await this.#inspect(connection, id, { fingerprint })
     }
     return networks
@@ -226,14 +239,27 @@ export class EngineMirror {
     return all.find(({ Id, Name }) => refersTo(reference, Id, [Name]))
   }
 
+  #toTask({ container, isStopping }: MirroredContainer): TaskWithoutAgentIp | undefined {
+    return containerToTask(container, isStopping, {
+      networks: this.#networks,
+      hostLocalAddresses: this.#hostLocalAddresses,
+      networkOwner: this.#findOwner(container),
+    })
+  }
+
+  #listMultihomed(): EngineSnapshot['multihomed'] {
+    return [...this.#containers.values()].flatMap((mirrored) => {
+      const { container, process } = mirrored
+      if (Object.keys(container.NetworkSettings.Networks ?? {}).length < 2) return []
+      const addresses = this.#toTask(mirrored)?.addresses ?? []
+      return process && addresses.length > 0 ? { pid: process.pid, addresses } : []
+    })
+  }
+
   #report({ socketPath: engine, signal }: EngineConnection): void {
     signal.throwIfAborted()
-    const tasks = [...this.#containers.values()].flatMap(({ container, isStopping, process }) => {
-      const task = containerToTask(container, isStopping, {
-        networks: this.#networks,
-        hostLocalAddresses: this.#hostLocalAddresses,
-        networkOwner: this.#findOwner(container),
-      })
+    const tasks = [...this.#containers.values()].flatMap((mirrored) => {
+      const [task, { process }] = [this.#toTask(mirrored), mirrored]
       return task ? { ...task, engine, ...(process && { process }) } : []
     })
     this.#listeners.onTasks(tasks, this.#problems.values().next().value)

@@ -17,6 +17,7 @@ import {
   inspectNetwork,
   listNetworks,
   readEngineFacts,
+  reconnectStoppedContainers,
   removeNetwork,
 } from './api.ts'
 import { BRIDGE_NAME_OPTION } from './container.ts'
@@ -60,7 +61,7 @@ export type DockerNetworkChange = { readonly name: string } & (
 export async function readEngineSnapshot(socketPath: string): Promise<EngineSnapshot> {
   const connection = { socketPath, signal: new AbortController().signal }
   const facts = await readEngineFacts(connection)
-  return { connection, facts, networks: await listNetworks(connection) }
+  return { connection, facts, networks: await listNetworks(connection), multihomed: [] }
 }
 
 /**
@@ -188,13 +189,17 @@ export async function applyDockerNetworkChange(
       const users = Object.values(endpoints).map(({ Name }) => Name)
       const reason = change.kind === 'replace' ? `${change.reason}, but ` : ''
       const cause = `${reason}it is in use by ${users.slice(0, 10).join(', ')}`
-      const next = change.kind === 'replace' ? 'navstar then replaces' : 'then remove'
-      const hint = `Stop those containers; ${next} the network. They must be created again to join its successor.`
+      const hint =
+        change.kind === 'replace'
+          ? 'Stop those containers, run `navstar setup --write`, and start them again.'
+          : 'Stop those containers, and remove the network with `docker network rm`.'
       if (users.length > 0)
         throw new NavstarError('DOCKER_NETWORK_FAILED', { attempt, cause, hint })
       await removeNetwork(connection, change.id)
     }
-    if ('request' in change) await createNetwork(connection, change.request)
+    if (!('request' in change)) return
+    await createNetwork(connection, change.request)
+    await reconnectStoppedContainers(connection, change.name)
   } catch (cause) {
     if (cause instanceof NavstarError) throw cause
     throw new NavstarError('DOCKER_NETWORK_FAILED', { attempt, cause })
