@@ -111,7 +111,8 @@ export async function startDaemon(
   const networking = await startOverlayIfNeeded(ctx, config, overlayInputs)
   const networks = networking.topology?.networks
 
-  watchAddressesForbiddenForVips(ctx, reserved.ranges, { config, gossip, masters, networks })
+  const inUse = { config, gossip, masters, networks, store: networking.overlay?.store }
+  watchAddressesForbiddenForVips(ctx, reserved.ranges, inUse)
   hostAddresses.follow(ctx, { nodeIp, networks, reserved: reserved.ranges })
   const drains = await loadDrainedBackendStore(ctx)
   drains.followPeerDrains(gossip)

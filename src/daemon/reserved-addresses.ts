@@ -26,7 +26,11 @@ import { parseEndpoint } from '../model/endpoint.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import type { Protocol } from '../model/port.ts'
 import { GOSSIP_RECORD_KINDS, type GossipRecordId } from '../model/record.ts'
-import { VXLAN_PORTS, widenVtepRangeIfDefault } from '../overlay/config.ts'
+import {
+  type SubnetDatabaseLocation,
+  VXLAN_PORTS,
+  widenVtepRangeIfDefault,
+} from '../overlay/config.ts'
 
 interface ClusterSources {
   readonly config: DaemonConfig
@@ -34,6 +38,8 @@ interface ClusterSources {
   readonly masters: MasterWatcher | undefined
   /** The overlay networks, whose address ranges no VIP may use. Undefined if they are disabled. */
   readonly networks: OverlayTopology['networks'] | undefined
+  /** The allocation store in use, which differs from the configured one after a move. */
+  readonly store?: { readonly location: SubnetDatabaseLocation } | undefined
 }
 
 /** The owner of a master's address in the table of reserved addresses. */
@@ -191,9 +197,10 @@ interface Server {
 export function listServers({
   config,
   masters,
-}: Pick<ClusterSources, 'config' | 'masters'>): readonly Server[] {
+  store: inUse,
+}: Pick<ClusterSources, 'config' | 'masters' | 'store'>): readonly Server[] {
   const { masters: source } = config.mesos
-  const { store } = config.overlay
+  const store = inUse?.location ?? config.overlay.store
   const leader = masters?.status().leader.leader
   const urls = [
     ...(source?.kind === 'addresses' ? source.masters : []),

@@ -29,7 +29,7 @@ import type { IpsecXfrmApi } from '../kernel/xfrm.ts'
 import { selectDataplane } from '../l4lb/l4lb.ts'
 import type { RangeConflict } from '../model/cidr.ts'
 import { parseEndpoint } from '../model/endpoint.ts'
-import { findFastPathObstacle, findStoreExposure } from '../overlay/overlay.ts'
+import { findFastPathObstacle, findStoreExposure, type StoreStatus } from '../overlay/overlay.ts'
 import {
   createFailedCheckResult,
   createPassedCheckResult,
@@ -65,7 +65,8 @@ const CHECKS: Readonly<Record<string, Check>> = {
   'address ranges': checkRanges,
   'encrypted networks': checkEncryption,
   'neighbour tables': (_, running) => checkNeighbourTables(running?.gossip.members.alive ?? 0),
-  'overlay store': ({ overlay }) => checkStoreAccess(overlay.store),
+  'overlay store': ({ overlay }, running) =>
+    checkStoreAccess(overlay.store, running?.overlay?.store),
   'overlay fast path': checkFastPath,
   firewalls: () => checkFirewalls(),
   daemon: checkDaemon,
@@ -228,9 +229,17 @@ export async function checkNeighbourTables(
  */
 export async function checkStoreAccess(
   store: DaemonConfig['overlay']['store'],
+  inUse?: StoreStatus,
 ): Promise<DoctorCheckResult[]> {
   if (store === undefined || store.kind === 'mesos') return []
   const check = 'overlay store'
+  // After a move, the configured store is no longer used, and only the daemon has the credentials.
+  if (inUse !== undefined && inUse.moves > 0) {
+    const found = `moved to ${inUse.location}`
+    if (!inUse.isUnprotected) return [createPassedCheckResult(check, found)]
+    const advice = 'Run navstar store move zk://USER:PASSWORD@HOSTS/PATH with a new path.'
+    return [createWarningCheckResult(check, `${found}, which anyone can write to`, advice)]
+  }
   const hint =
     store.kind === 'file'
       ? 'Keep the file in a directory that only root can write to.'

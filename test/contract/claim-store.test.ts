@@ -1,9 +1,12 @@
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { expect, onTestFinished } from 'vitest'
 import { systemClock } from '../../src/base/clock.ts'
 import { SqliteStore } from '../../src/overlay/store/sqlite.ts'
+import { type RunningNode, RunningNodes } from '../gossip/running-nodes.ts'
 import { MemoryStore, MemoryTree } from '../overlay/memory-store.ts'
+import { startGossipStore } from '../overlay/store/gossip-stores.ts'
 import { claimStoreContract } from './claim-store-contract.ts'
 
 claimStoreContract('the in-memory store', async () => {
@@ -22,3 +25,19 @@ claimStoreContract('the SQLite store', async () => {
   }
   return { stores, close }
 })
+
+for (const clients of ['its node and a peer', 'two peers']) {
+  claimStoreContract(`the embedded store, used by ${clients}`, async () => {
+    const nodes = await RunningNodes.open()
+    onTestFinished(() => nodes.close())
+    const start = async (name: string, seed?: RunningNode) => {
+      const node = await startGossipStore(nodes, name, seed && { seed })
+      await expect.poll(() => node.store.problems(), { timeout: 10_000, interval: 5 }).toEqual([])
+      return node
+    }
+    const holder = await start('holder')
+    const first = clients === 'two peers' ? await start('a', holder) : holder
+    const stores = [first.store, (await start('b', holder)).store] as const
+    return { stores, close: async () => undefined }
+  })
+}

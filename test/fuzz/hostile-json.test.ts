@@ -24,6 +24,11 @@ import { decodeGossipedNodeStatus } from '../../src/monitor/node-summary.ts'
 import { addPeerTrafficCounts } from '../../src/monitor/traffic/counts.ts'
 import { OverlayNetworkCatalog } from '../../src/overlay/networks/registry.ts'
 import { decodeVtepGossipRecord } from '../../src/overlay/peers/peer.ts'
+import {
+  decodeStoreRecord,
+  formatStoreLocation,
+  locationOf,
+} from '../../src/overlay/store/placement.ts'
 import { parseLease, parseSubnetOrVtepOwner } from '../../src/overlay/subnets/schema.ts'
 import { ip, nodeId, RULES } from '../l4lb/records.ts'
 
@@ -128,6 +133,25 @@ const TARGETS: readonly (readonly [
     },
     (text) => decodeVtepGossipRecord(recordOf(text)).peer,
   ],
+  ...[{ node: nodeId(2), address: '10.0.0.2' }, { zooKeeper: 'zk://u:p@a/navstar' }].map(
+    (target) =>
+      [
+        `store record with ${Object.keys(target)[0]}`,
+        {
+          kind: 'node',
+          location: 'node://10.0.0.2',
+          id: NETWORK_ID,
+          placement: { id: NETWORK_ID, moves: 1, generation: 0, origin: 'a', target, future: 1 },
+          service: { key: 'k', isServing: true, changes: { '': 1 } },
+        },
+        (text: string) => {
+          const { placement } = decodeStoreRecord(recordOf(text)) ?? {}
+          return (
+            placement && [formatStoreLocation(locationOf(placement)), JSON.stringify(placement)]
+          )
+        },
+      ] as const,
+  ),
   ['prober record', { stoppedIncarnation: 1 }, (text) => decodeProberAnnouncement(recordOf(text))],
   [
     'probe report',

@@ -10,7 +10,6 @@
  * The seed determines the faults and their targets, but not the timing of real processes.
  */
 import { cp } from 'node:fs/promises'
-import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { errorMessageOf } from '../../src/base/errors.ts'
 import { createSeededRandom } from '../../src/base/random.ts'
@@ -24,10 +23,13 @@ import { createSandbox } from '../sandbox/sandbox.ts'
 import { ZooKeeperServer } from '../zookeeper.ts'
 import { ChaosClients, type HostRequestFailure } from './clients.ts'
 import { FAULTS, type FaultTarget, type InjectedFault } from './faults.ts'
+import { ChaosStore, type ChaosStoreKind } from './store.ts'
 import { ChaosWorkload } from './workload.ts'
 
 export interface ChaosOptions extends Pick<ClusterOptions, 'hosts' | 'dataplane'> {
   readonly seed: number
+  /** The kind of store that `overlay-store` names, and to which the store returns after a fault. */
+  readonly store: ChaosStoreKind
   /** The number of faults. Every kind occurs once before any kind repeats. */
   readonly faults: number
   /** The kinds of faults to inject. Defaults to all in {@link FAULTS}. */
@@ -106,31 +108,33 @@ class ChaosRun {
   }
 
   async #start(sandbox: Sandbox): Promise<FaultTarget> {
-    const { seed, hosts, dataplane, outageSeconds = 0 } = this.#options
+    const { seed, hosts, dataplane, store: home, outageSeconds = 0 } = this.#options
     const tasks = { backendsPerHost: 0, containersPerHost: 1 }
     const cluster = await Cluster.open({ sandbox, hosts, dataplane, ...tasks })
     const zooKeeper = await ZooKeeperServer.createOnFabric(sandbox)
     this.zooKeeper = zooKeeper
     zooKeeper.start()
     await zooKeeper.serving()
-    const flags = ['--overlay-store', `zk://${zooKeeper.host}/navstar`]
+    const startDaemon = (host: ClusterHost): Promise<void> =>
+      cluster.startDaemon(host, { flags: ['--overlay-store', store.configured], seedsAll: true })
+    const directory = sandbox.stateDirectory
+    const store = new ChaosStore({ home, cluster, zooKeeper, directory, startDaemon })
     const workload = new ChaosWorkload(cluster)
     const target: FaultTarget = {
       random: createSeededRandom(seed),
       cluster,
       fabric: sandbox.fabric,
       workload,
-      zooKeeper,
+      store,
       outageMs: outageSeconds * 1000,
-      zooKeeperBackup: join(sandbox.stateDirectory, 'zookeeper-backup'),
-      startDaemon: (host) => cluster.startDaemon(host, { flags, seedsAll: true }),
+      startDaemon,
       startWorkload: async (host) => this.clients.start(host, await workload.startOn(host)),
     }
     // The backup is taken when only the first host has a subnet, so that a restore loses the rest.
     const [first, ...rest] = cluster.hosts as [ClusterHost, ...ClusterHost[]]
     await target.startDaemon(first)
     await target.startWorkload(first)
-    await cp(zooKeeper.dataDirectory, target.zooKeeperBackup, { recursive: true })
+    await store.backUp()
     await Promise.all(rest.map(target.startDaemon))
     for (const host of rest) await target.startWorkload(host)
     await converge(target)

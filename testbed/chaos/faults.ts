@@ -3,7 +3,7 @@
  * A control-plane fault must not fail any request. A data-path fault declares which requests it
  * may fail.
  */
-import { cp, readdir, rm, stat, truncate, writeFile } from 'node:fs/promises'
+import { readdir, rm, stat, truncate, writeFile } from 'node:fs/promises'
 import { join, relative } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { execCommand } from '../../src/base/exec.ts'
@@ -12,8 +12,8 @@ import type { Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { monotonicMs } from '../load/monotonic.ts'
 import { below, between, oneOf, shuffled } from '../random.ts'
-import type { ZooKeeperServer } from '../zookeeper.ts'
 import type { HostRequestFailure } from './clients.ts'
+import type { ChaosStore, StoreDamage } from './store.ts'
 import type { ChaosWorkload } from './workload.ts'
 
 /** The running system, and the operations on it that the faults share. */
@@ -23,9 +23,7 @@ export interface FaultTarget {
   /** The network namespace of the bridge that connects the hosts. */
   readonly fabric: string
   readonly workload: ChaosWorkload
-  readonly zooKeeper: ZooKeeperServer
-  /** A copy of ZooKeeper's data from before any container or most subnets existed. */
-  readonly zooKeeperBackup: string
+  readonly store: ChaosStore
   /** How long the fault `all-daemons-down` waits before it starts the first daemon again. */
   readonly outageMs: number
   startDaemon(host: ClusterHost): Promise<void>
@@ -45,6 +43,7 @@ export interface InjectedFault {
 const LONG_MS = 7000
 /** A generous limit for the time until clients stop using an unreachable backend. */
 const FAILOVER_MS = 4000
+const BLOCK_GOSSIP = 'meta l4proto { tcp, udp } th dport 62501 drop'
 
 /** All kinds of faults, by the name that `--only` accepts. */
 export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<InjectedFault>>> = {
@@ -79,8 +78,7 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
 
   async 'gossip-blocked'(target) {
     const hosts = pickHosts(target)
-    const rule = 'meta l4proto { tcp, udp } th dport 62501 drop'
-    await withFirewallRule(hosts, rule, () => pause(target))
+    await withFirewallRule(hosts, BLOCK_GOSSIP, () => pause(target))
     return { details: namesOf(hosts) }
   },
 
@@ -94,13 +92,52 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
     return { details: `${host.name}, whose daemon restarts meanwhile` }
   },
 
-  'store-down': (target) => restartStore(target, () => sleep(between(target.random, 500, 4000))),
-  'store-emptied': (target) => restartStore(target, (data) => rm(data, { recursive: true })),
-  'store-restored': (target) =>
-    restartStore(target, async (data) => {
-      await rm(data, { recursive: true })
-      await cp(target.zooKeeperBackup, data, { recursive: true })
-    }),
+  'store-down': (target) => restartStore(target, 'intact'),
+  'store-emptied': (target) => restartStore(target, 'emptied'),
+  'store-restored': (target) => restartStore(target, 'restored'),
+
+  /** The store moves to ZooKeeper and from there to a host, and then to a second host. */
+  async 'store-moved'({ cluster, random, store }) {
+    const pick = () => oneOf(random, cluster.hosts)
+    const holders = shuffled(random, cluster.hosts).slice(0, 2)
+    if ((await store.findHolder()) !== undefined) await store.move(pick())
+    for (const holder of holders) await store.move(pick(), holder)
+    await store.returnHome(pick())
+    return { details: `from ZooKeeper to ${namesOf(holders)}` }
+  },
+
+  /**
+   * The store's host loses power. The remaining hosts keep attaching containers and rebuild the
+   * store. The old host must not accept a change when it returns without contact to them.
+   */
+  async 'store-node-lost'(target) {
+    const { cluster, random, store, workload } = target
+    const host = (await store.findHolder()) ?? oneOf(random, cluster.hosts)
+    const pickSurvivor = () =>
+      oneOf(
+        random,
+        cluster.hosts.filter((each) => each !== host),
+      )
+    await store.move(pickSurvivor(), host)
+    const offMs = monotonicMs()
+    await host.powerOff()
+    await workload.attachContainer(pickSurvivor())
+    const successor = pickSurvivor()
+    await store.move(pickSurvivor(), successor)
+    await withFirewallRule([host], BLOCK_GOSSIP, async () => {
+      await host.powerOn()
+      await target.startDaemon(host)
+      await target.startWorkload(host)
+      const add = host.navstar('networks', 'add', 'stale', '--subnet', '10.201.0.0/16/24')
+      if (!(await add.catch(String)).includes('fenced'))
+        throw new Error(`${host.name} is not fenced`)
+    })
+    await store.returnHome(successor)
+    return {
+      details: `${host.name}, rebuilt on ${successor.name}`,
+      excuses: excusePowerLoss(host, offMs),
+    }
+  },
 
   async 'state-file-damaged'({ cluster, random, startDaemon }) {
     const host = oneOf(random, cluster.hosts)
@@ -128,12 +165,7 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
     await host.powerOn()
     await startDaemon(host)
     await startWorkload(host)
-    const excuses = (failure: HostRequestFailure) =>
-      !failure.isMisdirected &&
-      (failure.host === host.name ||
-        failure.label.endsWith(host.name) ||
-        isBeforeFailover(failure, offMs))
-    return { details: host.name, excuses }
+    return { details: host.name, excuses: excusePowerLoss(host, offMs) }
   },
 
   partition(target) {
@@ -216,17 +248,19 @@ async function stopDaemons(target: FaultTarget, signal: NodeJS.Signals): Promise
   return { details: namesOf(hosts) }
 }
 
-/** Kills ZooKeeper, lets `change` modify its data directory, and starts it again. */
+function excusePowerLoss({ name }: ClusterHost, offMs: number) {
+  return (failure: HostRequestFailure) =>
+    !failure.isMisdirected &&
+    (failure.host === name || failure.label.endsWith(name) || isBeforeFailover(failure, offMs))
+}
+
 async function restartStore(
-  { zooKeeper, random }: FaultTarget,
-  change: (dataDirectory: string) => Promise<void>,
+  { store, random }: FaultTarget,
+  damage: StoreDamage,
 ): Promise<InjectedFault> {
-  await zooKeeper.stop()
-  await change(zooKeeper.dataDirectory)
-  zooKeeper.start()
-  await zooKeeper.serving()
+  const details = await store.restart(damage, damage === 'intact' ? between(random, 500, 4000) : 0)
   await sleep(between(random, 1000, 5000)) // The daemons reconnect with a backoff.
-  return { details: 'ZooKeeper' }
+  return { details }
 }
 
 /** Applies an nftables rule to the packets that the hosts receive or send, while `work` runs. */

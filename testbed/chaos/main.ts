@@ -1,6 +1,6 @@
 /**
  * `npm run chaos -- [--seeds 1..5] [--faults 40] [--hosts 4] [--dataplane NAME] [--only KIND,…]
- * [--outage SECONDS]`
+ * [--outage SECONDS] [--store embedded|zookeeper]`
  *
  * Injects `--faults` faults per seed (see `chaos.ts`). Without `--dataplane`, odd seeds use `ebpf`
  * and even seeds use `nftables`. Exits with 1 if a check failed, and with 2 for a wrong option.
@@ -22,6 +22,7 @@ const optionsSchema = v.object({
   hosts: v.optional(countSchema(4), '4'),
   outage: v.optional(countSchema(0), '0'),
   dataplane: v.optional(v.picklist(['ebpf', 'nftables', 'ipvs'])),
+  store: v.optional(v.picklist(['embedded', 'zookeeper']), 'embedded'),
   only: v.pipe(
     v.optional(v.string(), Object.keys(FAULTS).join()),
     v.transform((text) => text.split(',')),
@@ -42,17 +43,18 @@ function readOptions(): v.InferOutput<typeof optionsSchema> {
   }
 }
 
-const { seeds, faults, hosts, only: kinds, outage, dataplane: chosen } = readOptions()
+const { seeds, faults, hosts, only: kinds, outage, store, dataplane: chosen } = readOptions()
 for (const seed of seeds) {
   const dataplane = chosen ?? (seed % 2 === 1 ? 'ebpf' : 'nftables')
   const logDirectory = `.build/logs/chaos-${seed}`
   const print = console.log
-  print(`seed ${seed}: ${hosts} hosts, dataplane ${dataplane}`)
+  print(`seed ${seed}: ${hosts} hosts, dataplane ${dataplane}, store ${store}`)
   const result = await runChaos({
     seed,
     faults,
     hosts,
     dataplane,
+    store,
     kinds,
     outageSeconds: outage,
     logDirectory,

@@ -22,6 +22,8 @@ export interface ClusterOptions {
   readonly dataplane: 'auto' | 'ebpf' | 'nftables' | 'ipvs'
   /** The content of the networks file. Defaults to one open and one isolated network. */
   readonly networks?: readonly object[]
+  /** Whether h1 holds the embedded allocation store. By default, all hosts share one file. */
+  readonly isStoreEmbedded?: boolean
   /** Aborting stops the creation of further hosts and backends. */
   readonly signal?: AbortSignal
 }
@@ -126,6 +128,7 @@ export class Cluster {
       ...['--ip', host.ip, '--cluster-id', this.id, '--gossip-key-file', this.#keyFile],
       ...['--gossip-seed', seeds.map(({ ip }) => `${ip}:${GOSSIP_PORT}`).join()],
       ...host.overlay.daemonOptions,
+      ...(this.#options.isStoreEmbedded ? ['--overlay-store', `node://${this.host('h1').ip}`] : []),
       ...(host.hasMaster && followsMasters ? ['--masters', this.#formatMasterUrls()] : []),
       ...flags,
     )

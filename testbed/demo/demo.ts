@@ -65,7 +65,14 @@ type RunOptions = DemoOptions & { readonly signal: AbortSignal }
 async function show({ sandbox }: OwnedSandbox, options: RunOptions): Promise<boolean> {
   const { print, dataplane, isOnce, hosts, interrupted, signal } = options
   const backendsPerHost = hosts === 1 ? 3 : 2
-  const cluster = await Cluster.open({ sandbox, hosts, backendsPerHost, dataplane, signal })
+  const cluster = await Cluster.open({
+    sandbox,
+    hosts,
+    backendsPerHost,
+    dataplane,
+    signal,
+    isStoreEmbedded: true,
+  })
   print(
     `${hosts} hosts, each with a Mesos agent, ${backendsPerHost} tasks labelled VIP_0: /web:80, and a daemon:`,
   )

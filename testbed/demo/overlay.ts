@@ -23,6 +23,9 @@ export async function showOverlay({
   const addresses = hosts.map((host) => `${host.name} ${host.overlay.containerIn(OPEN).address}`)
   print(`each host has a container in network ${OPEN} and one in ${ISOLATED}, which is isolated:`)
   print(`  ${OPEN}: ${addresses.join(', ')}`)
+  const { store } =
+    (JSON.parse(await first.waitFor('/v1/navstar/status')) as StatusView).overlay ?? {}
+  print(`  their subnets come from the embedded store at ${store?.location}; see navstar store`)
   const within = await reach(first, OPEN, urlsOf(hosts, OPEN))
   const isolated = await reach(first, ISOLATED, urlsOf(hosts, ISOLATED))
   const across = await reach(first, ISOLATED, urlsOf(hosts, OPEN))

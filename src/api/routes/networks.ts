@@ -10,7 +10,12 @@ import { formatCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet } from '../../model/network.ts'
 import { type NetworkDefinitionJson, toNetworkDefinitionJson } from '../../overlay/config.ts'
-import type { FastPathStatus, Overlay, OverlayRepairSummary } from '../../overlay/overlay.ts'
+import type {
+  FastPathStatus,
+  Overlay,
+  OverlayRepairSummary,
+  StoreStatus,
+} from '../../overlay/overlay.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A network as `navstar networks list` shows it. */
@@ -86,6 +91,8 @@ export interface OverlayStatusView {
   readonly repairs?: OverlayRepairSummary | undefined
   /** The state of the eBPF fast path. The previous version does not report it. */
   readonly fastPath?: FastPathStatus | undefined
+  /** The allocation store in use. The previous version does not report it. */
+  readonly store?: StoreStatus | undefined
 }
 
 export function describeOverlayStatus({
@@ -93,6 +100,7 @@ export function describeOverlayStatus({
   peers,
   repairs,
   fastPath,
+  store,
   problems,
 }: OverlayStatusReader): OverlayStatusView {
   return {
@@ -101,6 +109,7 @@ export function describeOverlayStatus({
     problems: problems(),
     repairs: repairs?.summary,
     fastPath: fastPath?.status(),
+    store: store?.status(),
   }
 }
 
@@ -108,6 +117,7 @@ export function describeOverlayStatus({
 export interface OverlayStatusReader extends Pick<Overlay, 'networks' | 'problems'> {
   readonly repairs?: Pick<Overlay['repairs'], 'summary'>
   readonly fastPath?: Pick<Overlay['fastPath'], 'status'>
+  readonly store?: Pick<Overlay['store'], 'status'>
   readonly allocation: Pick<Overlay['allocation'], 'ownSubnets' | 'vteps'>
   readonly addresses: Pick<Overlay['addresses'], 'usage'>
   readonly peers: Pick<Overlay['peers'], 'peers'>

@@ -74,6 +74,7 @@ export const leaveClusterCommand: CliCommand = {
   description: [
     'Other nodes immediately stop sending connections here, and later forget the node. Stop the daemon',
     'afterwards; starting it again rejoins the cluster. To restart or upgrade, just stop the daemon instead.',
+    'If navstar store names this node, first run navstar store move with another node.',
   ].join('\n'),
   flags: [{ name: 'yes', help: 'Confirm that this node should leave' }, ...API_CLIENT_FLAGS],
   run: leave,

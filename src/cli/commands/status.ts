@@ -3,10 +3,12 @@
  * of the whole cluster and the likely causes of problems. The table of `navstar nodes --cluster` is
  * formatted here too.
  */
+
 import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
 import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
+import type { UserFacingError } from '../../base/errors.ts'
 import type {
   ClusterNodesView,
   ClusterOverviewResponse,
@@ -290,13 +292,20 @@ function overlayCells({
   fastPath,
 }: OverlayStatusView): string[] {
   const [first] = problems
-  if (first !== undefined) return ['overlay', 'failing', first.message]
+  if (first !== undefined) return ['overlay', 'failing', overlayProblemText(first, problems)]
   const repaired = repairs
     ? `; ${repairs.count} repairs, last at ${repairs.lastAt}: ${repairs.last}`
     : ''
   const detail = fastPath?.reason === undefined ? '' : ` (${fastPath.reason})`
   const path = fastPath ? `, fast path ${fastPath.state}${detail}` : ''
   return ['overlay', 'current', `${networks} networks, tunnels to ${nodes} nodes${path}${repaired}`]
+}
+
+/** An error of the store comes with its hint, which states the operations that have to wait. */
+function overlayProblemText(first: UserFacingError, all: readonly UserFacingError[]): string {
+  if (!first.code.startsWith('STORE_')) return first.message
+  const isWaiting = all.some(({ code }) => code === 'ALLOCATION_UNCONFIRMED')
+  return `${first.message}. ${isWaiting ? 'This node cannot assign addresses. ' : ''}${first.hint}`
 }
 
 function dnsCells({ dns, missing }: StatusView): string[] {

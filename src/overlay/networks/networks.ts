@@ -9,6 +9,7 @@
  * authenticated with the cluster key.
  */
 
+import { hash } from 'node:crypto'
 import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
@@ -28,6 +29,7 @@ import {
   type NodeSubnet,
   subnetCidrsOf,
 } from '../../model/network.ts'
+import { formatNetworkRange } from '../config.ts'
 import type { OverlayStorageRepairLog } from '../context.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import {
@@ -239,7 +241,7 @@ export class OverlayNetworkRegistry {
     const wanted = configured ?? defaults
     const problems: NavstarError[] = []
     const onProblem = (problem: NavstarError) => problems.push(problem)
-    const document = addConfiguredNetworks(found, wanted, this.#rules(found), onProblem)
+    const document = addConfiguredNetworks(found, wanted, this.#rules(found, true), onProblem)
     this.#configProblems = problems
     return document
   }
@@ -260,12 +262,14 @@ export class OverlayNetworkRegistry {
     return this.#deps.peerSubnets().find(isOfNetwork)?.networkId
   }
 
-  #rules(document: OverlayNetworkCatalog): AddOrUpdateNetworkOptions {
+  #rules(document: OverlayNetworkCatalog, isConfigured = false): AddOrUpdateNetworkOptions {
     // If the database has lost an overlay network and the network is added again, reuse the id that
     // peers still advertise for it. The nodes' subnet reservations refer to that id, and so stay
     // valid.
+    const isDerived = isConfigured && this.#deps.isStoreEmbedded?.() === true
     const newId = (definition: NetworkDefinition) => {
-      const id = this.#findAdvertisedId(definition)
+      const id =
+        this.#findAdvertisedId(definition) ?? (isDerived ? deriveId(definition) : undefined)
       return id === undefined || document.hasRecordOfId(id) ? this.#generateId() : id
     }
     return { reserved: this.#deps.reserved(), newId }
@@ -275,6 +279,15 @@ export class OverlayNetworkRegistry {
     const half = () => Math.floor(this.#ctx.random.next() * 2 ** 32)
     return [half(), half()].map((each) => each.toString(16).padStart(8, '0')).join('') as NetworkId
   }
+}
+
+/**
+ * Derives the id of a configured network from its name and ranges. The node of an embedded store
+ * that returns with an empty disk may create the network again before it finds its peers. With the
+ * same id, the two definitions merge without disconnecting a container.
+ */
+function deriveId({ name, ranges }: NetworkDefinition): NetworkId {
+  return hash('sha256', `${name} ${ranges.map(formatNetworkRange)}`).slice(0, 16) as NetworkId
 }
 
 const FILE = 'networks.json'

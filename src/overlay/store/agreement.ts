@@ -12,6 +12,11 @@ import { NavstarError } from '../../base/errors.ts'
 import { type BackoffPolicy, computeBackoffMs } from '../../base/random.ts'
 import type { Table } from '../../base/table.ts'
 import type { Member, NodeId } from '../../model/node.ts'
+import {
+  GOSSIP_RECORD_KINDS,
+  type GossipRecordId,
+  type GossipRecordWithOrigin,
+} from '../../model/record.ts'
 import { generateStoreId, type StoreAdvertisement } from './placement.ts'
 import type { KeyValueStore } from './store.ts'
 
@@ -62,6 +67,7 @@ export async function followStoreId(
 interface AgreementSources {
   readonly self: NodeId
   readonly members: Table<NodeId, Member>
+  readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   readonly advertisements: ReadonlyMap<NodeId, StoreAdvertisement>
 }
 
@@ -106,8 +112,10 @@ export class StoreAgreement {
 
   /** Lists the members that have used a different store for longer than the grace period. */
   listDissenters(): readonly DissentingNode[] {
-    const { members, advertisements } = this.#sources
-    return [...this.#differsSinceMs].flatMap(([id, sinceMs]) => {
+    const { members, records, advertisements } = this.#sources
+    // Records that were restored from disk may name the store of an earlier time.
+    if (!records.snapshot.isComplete) return []
+    const differing = [...this.#differsSinceMs].flatMap(([id, sinceMs]) => {
       const [member, theirs] = [members.snapshot.rows.get(id), advertisements.get(id)]
       if (member === undefined || theirs === undefined) return []
       const areBothZooKeeper = theirs.kind === 'zookeeper' && this.#own?.kind === 'zookeeper'
@@ -115,6 +123,27 @@ export class StoreAgreement {
       if (this.#clock.nowMs() - sinceMs < graceMs) return []
       return [{ id, address: member.endpoint.address, location: theirs.location }]
     })
+    return this.#own?.placement === undefined
+      ? differing
+      : [...differing, ...this.#listUnableToFollow()]
+  }
+
+  /**
+   * Lists the running members that have a VTEP but advertise no store. They run the previous
+   * version or use DC/OS' allocator, so they know neither the embedded store nor any move.
+   */
+  #listUnableToFollow(): readonly DissentingNode[] {
+    const { members, records, advertisements } = this.#sources
+    if (advertisements.size === members.snapshot.rows.size) return []
+    const hasVtep = (id: NodeId) =>
+      records.snapshot.rows.has(`${id}/${GOSSIP_RECORD_KINDS.vtep}/node` as GossipRecordId)
+    const location = 'the store in its own configuration, and cannot follow a move'
+    return [...members.snapshot.rows.values()]
+      .filter(
+        ({ id, isSelf, state }) =>
+          !isSelf && state === 'alive' && !advertisements.has(id) && hasVtep(id),
+      )
+      .map(({ id, endpoint }) => ({ id, address: endpoint.address, location }))
   }
 
   /** Returns a `STORE_MISMATCH` error while any running member uses a different store. */

@@ -70,6 +70,8 @@ export interface StoreStatus {
   readonly configured: string
   /** The number of times that operators have moved the store. */
   readonly moves: number
+  /** True for a ZooKeeper URL without credentials. */
+  readonly isUnprotected: boolean
   /** The node that holds an embedded store. `file` is the database, if that node is this one. */
   readonly holder?: { readonly id: string; readonly state: string; readonly file?: string }
   /** The number of running nodes that use this store, including this one. */
@@ -134,13 +136,13 @@ export class ClusterStore implements KeyValueStore {
     deps: ClusterStoreDependencies,
   ) {
     const { gossip } = deps
-    const { self, members, orders, rpc } = gossip
+    const { self, members, records, orders, rpc } = gossip
     this.#ctx = { ...ctx, log: ctx.log.child('overlay') }
     this.#configured = configured
     this.#deps = deps
     this.#directory = new StoreDirectory(this.#ctx, configured, gossip)
     const { advertisements } = this.#directory
-    this.#agreement = new StoreAgreement(ctx.clock, { self, members, advertisements })
+    this.#agreement = new StoreAgreement(ctx.clock, { self, members, records, advertisements })
     this.#backend = this.#open(false)
     this.#publish()
     orders.handle(SESSION_ORDER, ({ client, server }, origin) =>
@@ -204,13 +206,14 @@ export class ClusterStore implements KeyValueStore {
 
   status(): StoreStatus {
     const { placement } = this.#directory
-    const { node, state = 'unknown', location, server } = this.#viewHolder()
+    const { node, state = 'unknown', location, server } = this.#viewHolder(this.#backend)
     const file = server && placement && { file: this.#databasePathOf(placement.id) }
     return {
       kind: this.location.kind,
       location,
       configured: formatStoreLocation(this.#configured),
       moves: placement?.moves ?? 0,
+      isUnprotected: this.location.kind === 'zookeeper' && this.location.digest === undefined,
       ...(node && { holder: { id: node, state, ...file } }),
       nodes: 1 + this.#listUsers().filter((member) => member.state === 'alive').length,
       differing: this.#agreement.listDissenters(),
@@ -230,7 +233,7 @@ export class ClusterStore implements KeyValueStore {
         ? this.#orderMove(target.node)
         : this.#moveToZooKeeper(target.zooKeeper))
       const pendingNodes = await this.#waitForFollowers(id)
-      return { location: this.#viewHolder().location, outcome, pendingNodes }
+      return { location: this.#viewHolder(this.#backend).location, outcome, pendingNodes }
     } catch (cause) {
       if (cause instanceof NavstarError && cause.code === 'STORE_MOVE_FAILED') throw cause
       throw toMoveError(cause)
@@ -260,7 +263,7 @@ export class ClusterStore implements KeyValueStore {
     if (location.kind === 'node') {
       const isHolder = placement !== undefined && holderOf(placement)?.node === self
       const server = isHolder ? this.#startServer(placement, isNew) : undefined
-      const holder = () => this.#viewHolder(server)
+      const holder = () => this.#viewHolder({ server })
       const store = new EmbeddedStoreClient(this.#ctx, { rpc, orders, holder })
       return { ...common, store, server, id: placement?.id ?? location.host }
     }
@@ -344,7 +347,7 @@ export class ClusterStore implements KeyValueStore {
     if (holder !== undefined && nodes.includes(holder.node)) this.#client?.refresh()
   }
 
-  #viewHolder(server = this.#backend.server): HolderView {
+  #viewHolder({ server }: Pick<Backend, 'server'>): HolderView {
     const { placement, advertisements } = this.#directory
     const node = holderOf(placement)?.node
     const member = node && this.#deps.gossip.members.snapshot.rows.get(node)
@@ -445,7 +448,7 @@ export class ClusterStore implements KeyValueStore {
     })
   }
 
-  /** Reads the old store if it answers, fills the new one with `write`, and announces it. */
+  /** Reads the old store if it answers or is on this node, fills the new one with `write`, and announces it. */
   async #moveTo(
     target: StorePlacement['target'],
     write: (content: StoreContent, id: string) => Promise<void>,
@@ -457,10 +460,12 @@ export class ClusterStore implements KeyValueStore {
     try {
       await this.#deps.gossip.whenJoinSettled
       const before = this.#directory.placement
-      const content = await readStoreContent(this).catch((error: unknown) => {
-        this.#ctx.log.warn('the old store is lost; the nodes will rebuild it', { error })
-        return undefined
-      })
+      const content = await readStoreContent(this.#backend.server?.database ?? this).catch(
+        (error: unknown) => {
+          this.#ctx.log.warn('the old store is lost; the nodes will rebuild it', { error })
+          return undefined
+        },
+      )
       await write(content ?? new Map(), id)
       const moves = before?.moves ?? 0
       const current = this.#directory.placement

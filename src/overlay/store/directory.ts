@@ -40,6 +40,8 @@ import {
 /** The parts of gossip from which a node learns the store's placement. */
 export interface DirectoryGossip {
   readonly self: NodeId
+  /** Undefined on a standalone node. */
+  readonly clusterId: string | undefined
   readonly members: Table<NodeId, Member>
   readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
 }
@@ -52,7 +54,11 @@ interface DirectoryListeners {
 }
 
 const FILE = 'store.json'
-const fileSchema = v.object({ configured: v.string(), placement: placementSchema })
+const fileSchema = v.object({
+  clusterId: v.optional(v.string()),
+  configured: v.string(),
+  placement: placementSchema,
+})
 const NODE_ID_LENGTH = 32
 const RECORD_ID_SUFFIX = `/${GOSSIP_RECORD_KINDS.store}/`
 const RESOLVE_RETRY = { baseMs: 500, maxMs: 10_000 }
@@ -79,8 +85,9 @@ export class StoreDirectory {
     this.#gossip = gossip
     this.#guard = ForeignRecordGuard.logging(ctx.log)
     const file = readStateFileSync(join(ctx.stateDirectory, FILE), fileSchema)
-    if (file.kind === 'invalid') ctx.state.reportLoss(FILE, file.error)
-    if (file.kind !== 'valid') return
+    // The parser's error is not passed on, because it may quote the password of a ZooKeeper URL.
+    if (file.kind === 'invalid') ctx.state.reportLoss(FILE, 'it is unreadable or malformed')
+    if (file.kind !== 'valid' || file.value.clusterId !== gossip.clusterId) return
     // Until the first move, an edit of `overlay-store` selects another store.
     const { placement } = file.value
     if (placement.moves > 0 || file.value.configured === formatStoreLocation(configured))
@@ -163,7 +170,11 @@ export class StoreDirectory {
   #adopt(placement: StorePlacement, publisher: NodeId | undefined): void {
     const { state, stateDirectory, log } = this.#ctx
     this.placement = placement
-    const text = JSON.stringify({ configured: formatStoreLocation(this.#configured), placement })
+    const text = JSON.stringify({
+      clusterId: this.#gossip.clusterId,
+      configured: formatStoreLocation(this.#configured),
+      placement,
+    })
     this.#saved = state.write(FILE, () => replaceFile(join(stateDirectory, FILE), text))
     const { id, moves } = placement
     const holder = holderOf(placement)?.address ?? 'ZooKeeper'

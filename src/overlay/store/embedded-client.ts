@@ -62,6 +62,8 @@ const GRACE_MS = 2500
  * session has a short timeout. Each further attempt doubles it.
  */
 const FIRST_SESSION_TIMEOUT_MS = 300
+/** A failed request is reported until a write succeeds, or for longer than any caller's backoff. */
+const FAILURE_REPORT_MS = 30_000
 const RECONNECT: BackoffPolicy = { baseMs: 50, maxMs: 5000 }
 
 const HINT =
@@ -69,7 +71,7 @@ const HINT =
 
 /** A key-value store on one node of the cluster. */
 export class EmbeddedStoreClient implements KeyValueStore {
-  readonly #ctx: Pick<DaemonContext, 'clock' | 'random'>
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>
   readonly #deps: EmbeddedClientDependencies
   readonly #watches = new StoreWatchListeners()
   readonly #queue = new SequentialAsyncTaskQueue()
@@ -81,20 +83,30 @@ export class EmbeddedStoreClient implements KeyValueStore {
   /** The number of attempts to open a session since the last successful request. */
   #attempts = 0
   #holderState: MemberState | undefined
+  /** The last request that the holder could not execute, for example because its disk is full. */
+  #lastFailure: { readonly cause: string; readonly untilMs: number } | undefined
   #service: StoreService | undefined
   /** The time at which the store became unavailable, or undefined while it is available. */
   #unavailableSinceMs: number | undefined
 
-  constructor(ctx: Pick<DaemonContext, 'clock' | 'random'>, deps: EmbeddedClientDependencies) {
+  constructor(
+    ctx: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
+    deps: EmbeddedClientDependencies,
+  ) {
     this.#ctx = ctx
     this.#deps = deps
     this.#unavailableSinceMs = ctx.clock.nowMs()
-    this.#keepSession(this.#closed.signal).catch(() => undefined) // It ends only by `close`.
+    const { signal } = this.#closed
+    this.#keepSession(signal).catch((error: unknown) => {
+      if (!signal.aborted) ctx.log.error('stopped connecting to the allocation store', { error })
+    })
   }
 
   /** Returns a `STORE_UNREACHABLE` error while requests cannot be served. */
   get problem(): NavstarError | undefined {
-    const cause = this.#findObstacle()
+    const failure = this.#lastFailure
+    const isRecent = failure !== undefined && this.#ctx.clock.nowMs() < failure.untilMs
+    const cause = this.#findObstacle() ?? (isRecent ? failure.cause : undefined)
     return cause === undefined ? undefined : this.#toError('reach', cause)
   }
 
@@ -158,6 +170,7 @@ export class EmbeddedStoreClient implements KeyValueStore {
       return
     }
     this.#unavailableSinceMs = isAvailable ? undefined : this.#ctx.clock.nowMs()
+    this.#lastFailure = undefined
     if (isAvailable) for (const path of paths) this.#registerWatch(path)
     this.#watches.notifyAll()
   }
@@ -195,8 +208,13 @@ export class EmbeddedStoreClient implements KeyValueStore {
         const { server } = this.#deps.holder()
         return server === undefined ? this.#send(request) : server.execute(request)
       })
-      if (response.failure !== undefined) throw new Error(response.failure)
-      return response
+      if (response.failure === undefined) {
+        if ('value' in request) this.#lastFailure = undefined
+        return response
+      }
+      const untilMs = this.#ctx.clock.nowMs() + FAILURE_REPORT_MS
+      this.#lastFailure = { cause: response.failure, untilMs }
+      throw new Error(response.failure)
     } catch (cause) {
       throw this.#toError(`${request.kind} ${request.path || 'the root'} at`, cause)
     }

@@ -3,8 +3,8 @@
  *
  * An operator may have moved the store while this node was down or cut off, so the server fences
  * itself unless at least half of the nodes that use this store are alive. After a restart or a loss
- * of that quorum, the member list may be outdated. A peer then counts only once it has opened a new
- * session, which shows that it knows of no move.
+ * of that quorum, the member list may be outdated. The server then waits until a majority has opened
+ * new sessions, which shows that those nodes know of no move.
  */
 import type { DaemonContext } from '../../base/context.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
@@ -47,7 +47,8 @@ const RECOUNT_DELAY_MS = 50
 export class EmbeddedStoreServer {
   readonly #ctx: Pick<DaemonContext, 'clock' | 'log'>
   readonly #deps: EmbeddedServerDependencies
-  readonly #database: SqliteStore
+  /** Direct access bypasses the fence. It is meant for copying the store during a move. */
+  readonly database: SqliteStore
   readonly #sessions = new Map<NodeId, { readonly key: SessionKey; sequence: number }>()
   readonly #changes = new Map<string, number>()
   readonly #growthBytes = new Map<NodeId, number>()
@@ -55,12 +56,13 @@ export class EmbeddedStoreServer {
   #exchange = new SessionKeyExchange()
   /** The reason why the store is fenced, or undefined while it is served. */
   fence: string | undefined
+  #usersWhenFenced: ReadonlySet<NodeId> | undefined
   #cancelRecount: (() => void) | undefined
 
   constructor(ctx: Pick<DaemonContext, 'clock' | 'log'>, deps: EmbeddedServerDependencies) {
     this.#ctx = ctx
     this.#deps = deps
-    this.#database = new SqliteStore({ path: deps.path, clock: ctx.clock })
+    this.database = new SqliteStore({ path: deps.path, clock: ctx.clock })
     this.fence = deps.isNew ? undefined : 'this node has not reached its peers yet'
     this.#watch('')
     this.recountSoon()
@@ -137,14 +139,14 @@ export class EmbeddedStoreServer {
 
   close(): void {
     this.#cancelRecount?.()
-    this.#database.close()
+    this.database.close()
   }
 
   async #apply(
     request: Exclude<EmbeddedStoreRequest, { kind: 'watch' }>,
     peer: NodeId | undefined,
   ): Promise<EmbeddedStoreResponse> {
-    const database = this.#database
+    const { database } = this
     const { path } = request
     if (request.kind === 'read') return { stored: await database.read(path) }
     if (request.kind === 'list') return this.#list(path, request.after)
@@ -166,7 +168,7 @@ export class EmbeddedStoreServer {
   }
 
   async #list(path: string, after: string): Promise<EmbeddedStoreResponse> {
-    const all = [...(await this.#database.readAll(path))].filter(([name]) => name > after)
+    const all = [...(await this.database.readAll(path))].filter(([name]) => name > after)
     all.sort(([left], [right]) => (left < right ? -1 : 1))
     const children: [string, string, number][] = []
     let characters = 0
@@ -186,7 +188,7 @@ export class EmbeddedStoreServer {
       this.#deps.onChange()
     }
     this.#changes.set(path, 0)
-    this.#database.watch(path, countChange)
+    this.database.watch(path, countChange)
     return {}
   }
 
@@ -203,17 +205,21 @@ export class EmbeddedStoreServer {
     const users = this.#deps.listUsers()
     if (users === undefined) return
     const wasServing = this.fence === undefined
-    const present = users.filter(({ id, state }) =>
-      wasServing ? state === 'alive' || state === 'suspect' : this.#sessions.has(id),
+    // A node that joins a fenced store cannot know of a move, so it does not help to lift the fence.
+    const electorate = this.#usersWhenFenced ?? new Set(users.map(({ id }) => id))
+    const voters = users.filter(({ id }) => electorate.has(id))
+    const present = voters.filter(({ id, state }) =>
+      wasServing ? state === 'alive' : this.#sessions.has(id),
     ).length
-    // In a cluster of two, this node is half of the users by itself. It keeps serving when its peer
-    // fails, but it does not resume without that peer.
-    const hasQuorum =
-      2 * (present + 1) >= users.length + 1 && (wasServing || present > 0 || users.length === 0)
-    const count = `${present} of the ${users.length} other nodes that use it`
+    // Both counts include this node. Half is enough to keep serving, so that the store of a cluster
+    // of two outlasts the failure of the other node.
+    const surplus = 2 * (present + 1) - (voters.length + 1)
+    const hasQuorum = wasServing ? surplus >= 0 : surplus > 0
+    const count = `${present} of the ${voters.length} other nodes that use it`
     this.fence = hasQuorum
       ? undefined
       : `its node reaches only ${count}, and may have missed a move`
+    this.#usersWhenFenced = hasQuorum ? undefined : electorate
     if (hasQuorum === wasServing) return
     if (hasQuorum) this.#ctx.log.info('serving the allocation store')
     else {

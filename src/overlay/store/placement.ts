@@ -79,6 +79,7 @@ export const placementSchema: v.GenericSchema<unknown, StorePlacement> = v.loose
       address: createParsedStringSchema(parseIp),
     }),
     v.looseObject({
+      node: v.optional(v.never()),
       zooKeeper: v.pipe(
         boundedString(MAX_STORE_URL_LENGTH),
         v.check((url) => url.startsWith('zk://') && parseZooKeeperUrl(url).kind === 'place'),
@@ -103,6 +104,7 @@ const advertisementSchema = v.object({
 
 /** Larger records are rejected, because every node republishes the placement in them. */
 const MAX_RECORD_BYTES = 8192
+const MAX_BRACKETS = 64
 
 export function encodeStoreRecord(advertisement: StoreAdvertisement): LocalGossipRecord {
   const location = advertisement.location.slice(0, MAX_LOCATION_LENGTH)
@@ -114,8 +116,10 @@ export function encodeStoreRecord(advertisement: StoreAdvertisement): LocalGossi
 export function decodeStoreRecord(record: LocalGossipRecord): StoreAdvertisement | undefined {
   if (record.schema !== RECORD_SCHEMA || record.value.length > MAX_RECORD_BYTES) return undefined
   const advertisement = parseJson(advertisementSchema, record.value)
-  const placementBytes = Buffer.byteLength(JSON.stringify(advertisement?.placement ?? ''))
-  return placementBytes > MAX_RECORD_BYTES / 2 ? undefined : advertisement
+  // Unknown fields of a placement are passed on, so their size and their nesting are bounded too.
+  const placement = JSON.stringify(advertisement?.placement ?? '')
+  const isSmall = Buffer.byteLength(placement) <= MAX_RECORD_BYTES / 2
+  return isSmall && placement.split(/[[{]/).length <= MAX_BRACKETS ? advertisement : undefined
 }
 
 export function generateStoreId(): string {

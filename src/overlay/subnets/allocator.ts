@@ -16,7 +16,7 @@ import type { Log } from '../../base/log.ts'
 import { computeBackoffMs, type Random } from '../../base/random.ts'
 import { replaceRowsSkippingUnchanged, Table } from '../../base/table.ts'
 import { addressBitsOf, type Cidr, cidrContains, type RangeInUse } from '../../model/cidr.ts'
-import { familyOf, ipToBigint } from '../../model/ip.ts'
+import { familyOf, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from '../../model/ip.ts'
 import { deriveVtepMac, type Mac } from '../../model/mac.ts'
 import {
   countSubnets,
@@ -27,19 +27,14 @@ import {
   type Vtep,
 } from '../../model/network.ts'
 import type { Member, NodeId } from '../../model/node.ts'
-import { type OverlayOptions, widenVtepRangeIfDefault } from '../config.ts'
+import { type OverlayOptions, type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
 import type { HostBootIdAndUptime, OverlayStorageRepairLog } from '../context.ts'
 import { type OverlayMetrics, overlayMetrics } from '../metrics.ts'
 import type { OverlayPeerTracker } from '../peers/conflicts.ts'
 import type { OverlayStateInKernel } from '../recovery.ts'
 import type { KeyValueStore } from '../store/store.ts'
 import type { SubnetAddressUsage } from './demand.ts'
-import {
-  buildVtep,
-  convertAllocationsToSubnets,
-  listVtepIndexes,
-  SubnetAllocationEngine,
-} from './engine.ts'
+import { convertAllocationsToSubnets, SubnetAllocationEngine } from './engine.ts'
 import { LeaseGarbageCollector } from './lease-gc.ts'
 import {
   buildSubnetOwnersStorePath,
@@ -57,6 +52,7 @@ import {
   type SubnetOrVtepPoolPosition,
   VTEP_OWNERS_DATABASE_PATH,
 } from './schema.ts'
+import type { IndexRange } from './search.ts'
 
 interface AllocatorDependencies {
   readonly gossip: {
@@ -502,4 +498,31 @@ function shiftClock(
 ): SavedSubnetAndVtepLease {
   const { nowMs, wallMs } = lease.since
   return { lease: { ...lease, since: { nowMs: nowMs + byMs, wallMs } }, held }
+}
+
+/**
+ * Returns the IP addresses and MAC of a node's VTEP. `index` is the offset within the VTEP address
+ * ranges and starts at 1.
+ */
+function buildVtep(mac: Mac, index: number, ranges: VtepAddressRanges): Vtep {
+  return {
+    address: addressAt(ranges.vtepRange, index) as Ipv4,
+    address6: addressAt(ranges.vtepRange6, index) as Ipv6,
+    mac,
+  }
+}
+
+/**
+ * Returns the offsets of all assignable VTEP addresses, without network and broadcast addresses.
+ * The default /20 range is extended to a /18 for large clusters. The configured range is listed
+ * first, because older navstar versions and DC/OS nodes have no route to the additional addresses.
+ */
+function listVtepIndexes(ranges: VtepAddressRanges): readonly IndexRange[] {
+  const size = 2 ** (32 - ranges.vtepRange.prefixLength)
+  const length = 2 ** (ranges.vtepRange.prefixLength - widenVtepRangeIfDefault(ranges).prefixLength)
+  return Array.from({ length }, (_, part) => ({ first: part * size + 1, count: size - 2 }))
+}
+
+function addressAt({ base }: Cidr, index: number): string {
+  return ipFromBigint(ipToBigint(base) + BigInt(index), familyOf(base))
 }

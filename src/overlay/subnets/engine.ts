@@ -20,9 +20,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
-import { type Cidr, cidrsOverlap, findUsedParts, type RangeInUse } from '../../model/cidr.ts'
-import { familyOf, type Ipv4, type Ipv6, ipFromBigint, ipToBigint } from '../../model/ip.ts'
-import type { Mac } from '../../model/mac.ts'
+import { cidrsOverlap, findUsedParts, type RangeInUse } from '../../model/cidr.ts'
 import {
   countSubnets,
   type Network,
@@ -30,10 +28,8 @@ import {
   type SubnetKey,
   subnetCidrsOf,
   subnetKeyOf,
-  type Vtep,
 } from '../../model/network.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type VtepAddressRanges, widenVtepRangeIfDefault } from '../config.ts'
 import { OverlayNetworkCatalog } from '../networks/registry.ts'
 import {
   areSubnetsNearlyFull,
@@ -173,7 +169,7 @@ export class SubnetAllocationEngine {
 
   #isOpen(claim: SubnetOrVtepReservation): boolean {
     const isConfirmed = this.#isConfirmed(claim)
-    if (!this.#isBridgingOutage) return isConfirmed
+    if (!this.isBridgingOutage) return isConfirmed
     return (isConfirmed && claim.isProtected) || this.#peers?.advertisersOf(claim).length === 0
   }
 
@@ -182,7 +178,7 @@ export class SubnetAllocationEngine {
   }
 
   /** True while the embedded store is down and this node works with the subnets that it has. */
-  get #isBridgingOutage(): boolean {
+  get isBridgingOutage(): boolean {
     if (!this.#isOutage || this.isSuperseded || this.#peers === undefined) return false
     return this.#claims
       .inPool(VTEP_OWNERS_DATABASE_PATH)
@@ -204,7 +200,7 @@ export class SubnetAllocationEngine {
    * renewal. That leaves a margin before other nodes may take over its subnets.
    */
   isFresh(at: MonotonicAndWallTime): boolean {
-    if (this.#isBridgingOutage) return true
+    if (this.isBridgingOutage) return true
     const since = this.#lease.confirmed?.since
     return since !== undefined && computeElapsedMs(since, at) < this.#settings.leaseMs * 0.75
   }
@@ -215,8 +211,10 @@ export class SubnetAllocationEngine {
    * given up.
    */
   get isSettled(): boolean {
-    const hasLease = this.#lease.confirmed !== undefined || this.#isBridgingOutage
+    const hasLease = this.#lease.confirmed !== undefined || this.isBridgingOutage
     if (!hasLease || !this.#areNetworksKnown) return false
+    // A new subnet cannot be confirmed during an outage, and the other subnets must not wait for it.
+    if (this.isBridgingOutage) return !this.isRecovering
     const isPending = ({ version, isToBeFreed }: SubnetOrVtepReservation) =>
       version === undefined && !isToBeFreed
     return !this.#claims.all.some(isPending)
@@ -582,31 +580,4 @@ export function convertAllocationsToSubnets(
     return [{ network: name, networkId, index, version, subnets, isOpen }]
   })
   return new Map(ownSubnets.map((subnet) => [subnetKeyOf(subnet), subnet]))
-}
-
-/**
- * Returns the IP addresses and MAC of a node's VTEP. `index` is the offset within the VTEP address
- * ranges and starts at 1.
- */
-export function buildVtep(mac: Mac, index: number, ranges: VtepAddressRanges): Vtep {
-  return {
-    address: addressAt(ranges.vtepRange, index) as Ipv4,
-    address6: addressAt(ranges.vtepRange6, index) as Ipv6,
-    mac,
-  }
-}
-
-/**
- * Returns the offsets of all assignable VTEP addresses, without network and broadcast addresses.
- * The default /20 range is extended to a /18 for large clusters. The configured range is listed
- * first, because older navstar versions and DC/OS nodes have no route to the additional addresses.
- */
-export function listVtepIndexes(ranges: VtepAddressRanges): readonly IndexRange[] {
-  const size = 2 ** (32 - ranges.vtepRange.prefixLength)
-  const length = 2 ** (ranges.vtepRange.prefixLength - widenVtepRangeIfDefault(ranges).prefixLength)
-  return Array.from({ length }, (_, part) => ({ first: part * size + 1, count: size - 2 }))
-}
-
-function addressAt({ base }: Cidr, index: number): string {
-  return ipFromBigint(ipToBigint(base) + BigInt(index), familyOf(base))
 }

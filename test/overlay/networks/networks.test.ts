@@ -68,6 +68,7 @@ async function start(tree: MemoryTree, given: Overrides = {}): Promise<Node> {
   const repairs = new OverlayStorageRepairLog(ctx)
   const networks = await OverlayNetworkRegistry.start(ctx, given.configured, {
     store: given.store ?? store,
+    isStoreEmbedded: given.isStoreEmbedded ?? (() => false),
     trust: given.trust ?? trustWith([]),
     reserved: given.reserved ?? (() => []),
     describeUsers: given.describeUsers ?? (() => []),
@@ -559,4 +560,14 @@ describe('the stored networks, with a cluster key,', () => {
       await joining.stop()
     }
   })
+})
+
+test('two embedded stores give a configured network the same id, so that they can merge', async () => {
+  const configured = [definition({ name: 'web', subnets: ['10.7.0.0/16/24'] })]
+  const createId = async () =>
+    networkOf(
+      await startCurrent(new MemoryTree(), { configured, isStoreEmbedded: () => true }),
+      'web',
+    )?.id
+  expect(await createId()).toBe((await createId()) ?? 'missing')
 })

@@ -14,7 +14,7 @@ import type { SubnetAddressUsage } from '../../../src/overlay/subnets/demand.ts'
 import type { PeerSubnetOrVtepAdvertisement } from '../../../src/overlay/subnets/schema.ts'
 import { VirtualClock } from '../../../testbed/fakes/clock.ts'
 import { testContext, testDirectory } from '../../context.ts'
-import { cidr, DCOS, documentOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
+import { cidr, DCOS, documentOf, networkOf, nodeIdOf, tableOfNetworks } from '../cluster.ts'
 import { MemoryStore, MemoryTree } from '../memory-store.ts'
 
 const HOUR_MS = 3_600_000
@@ -36,6 +36,7 @@ class Machine {
   store: MemoryStore
   kernel: OverlayStateInKernel = { bridges: [], containers: [] }
   advertisers: (key: SubnetKey) => readonly PeerSubnetOrVtepAdvertisement[] = () => []
+  isStoreEmbedded = false
   predecessor: string | undefined
   repairs: OverlayStorageRepairLog | undefined
 
@@ -72,6 +73,7 @@ class Machine {
       repairs: this.repairs,
       gossip: { self: nodeIdOf(this.#index), members: new Table(), isCloneCheckPending: false },
       store: this.store,
+      isStoreEmbedded: () => this.isStoreEmbedded,
       networks: this.networks,
       usage: this.usage,
       rangesInUse: this.rangesInUse,
@@ -356,3 +358,57 @@ function heldBy({ ownSubnets: blocks, vteps }: SubnetAllocator) {
 function usageOf(used: number): SubnetAddressUsage {
   return { used, leaked: 0, resting: 0, free: 253 - used }
 }
+
+describe('while the embedded store is down, a node', () => {
+  async function startEmbedded() {
+    const clock = new VirtualClock()
+    const tree = new MemoryTree()
+    const machine = new Machine(0, tree, clock)
+    machine.isStoreEmbedded = true
+    const allocation = await machine.start()
+    return { clock, tree, machine, allocation, subnets: listOpenSubnets(allocation) }
+  }
+  const listOpenSubnets = ({ ownSubnets }: SubnetAllocator) =>
+    [...ownSubnets.snapshot.rows].filter(([, { isOpen }]) => isOpen).map(([key]) => key)
+
+  test('assigns addresses after its lease has run out, unless a peer has its subnet', async () => {
+    const { clock, machine, allocation, subnets } = await startEmbedded()
+    machine.store.isReachable = false
+    clock.leap(48 * HOUR_MS)
+    await clock.advance(1000)
+    expect([allocation.isFresh(), listOpenSubnets(allocation)]).toEqual([true, subnets])
+    machine.advertisers = () => [{ node: nodeIdOf(1), isUsed: true }]
+    await clock.advance(20_000)
+    expect(listOpenSubnets(allocation)).toEqual([])
+  })
+
+  test('uses its subnets after each reboot, and confirms them when the store returns', async () => {
+    const { clock, tree, machine, subnets } = await startEmbedded()
+    machine.reboot()
+    await machine.start(false)
+    machine.reboot()
+    const allocation = await machine.start(false)
+    expect([allocation.problems(), listOpenSubnets(allocation)]).toEqual([[], subnets])
+    expect(allocation.ownSubnets.snapshot.isComplete).toBe(true)
+    const version = tree.read(`blocks/${subnets[0]}`)?.version ?? 0
+    machine.store.isReachable = true
+    await clock.advance(100)
+    expect(tree.read(`blocks/${subnets[0]}`)?.version).toBeGreaterThan(version)
+    expect([allocation.problems(), listOpenSubnets(allocation)]).toEqual([[], subnets])
+  })
+
+  test('does not take back a subnet that a peer advertises after a reboot', async () => {
+    const { machine } = await startEmbedded()
+    machine.reboot()
+    machine.advertisers = () => [{ node: nodeIdOf(1), isUsed: false }]
+    expect((await machine.start(false)).ownSubnets.snapshot.rows.size).toBe(0)
+  })
+
+  test('finishes loading after a restart although a further subnet has to wait', async () => {
+    const { machine } = await startEmbedded()
+    const web = networkOf('web', ['10.7.0.0/16 24'])
+    machine.store.isReachable = false
+    machine.networks.update([[web.name, web]])
+    expect((await machine.start(false)).ownSubnets.snapshot.isComplete).toBe(true)
+  })
+})

@@ -36,6 +36,8 @@ function checkClaims(
 ): void {
   const { daemon, node } = host
   if (daemon === undefined || !daemon.isFresh) return
+  // During an outage, a host that was away for a whole lease cannot know that it has lost a claim.
+  if (daemon.engine.isBridgingOutage && host.wasAway) return
   const own = encodeSubnetOrVtepOwner(node)
   for (const { pool, index, isOpen } of daemon.engine.claimedIndexes()) {
     const path = `${pool}/${index}`
@@ -63,7 +65,7 @@ function checkLosses(host: Host): void {
   if (host.dropLost(daemon) && !host.wasAway) {
     throw new Violation('nothing is taken from a node that is there', node)
   }
-  if (daemon.isFresh) host.wasAway = false
+  if (daemon.isFresh && !daemon.engine.isBridgingOutage) host.wasAway = false
 }
 
 /** Checks that no two containers share an address, unless one of them has lost its subnet. */

@@ -24,10 +24,15 @@ export class Cluster {
   /** True once the store has been restored, after which it is no longer the only authority. */
   hasLostData = false
 
-  /** @param hasGossip false if no node learns its peers' subnets, so that only the store guards them */
-  constructor(hostCount: number, tree: MemoryTree, hasGossip: boolean) {
+  /** Without `hasGossip`, no node learns its peers' subnets, so that only the store guards them. */
+  constructor(
+    hostCount: number,
+    tree: MemoryTree,
+    { hasGossip, isStoreEmbedded }: { hasGossip: boolean; isStoreEmbedded: boolean },
+  ) {
     this.environment = {
       tree,
+      isStoreEmbedded,
       nowMs: 0,
       advertisersOf: (id, host) => (hasGossip ? this.#advertisersOf(id, host) : []),
     }
@@ -44,7 +49,8 @@ export class Cluster {
 
   start(host: Host): void {
     host.start()
-    if (!host.isCut) host.setNetworks(this.networks)
+    if (host.isCut) host.useCachedNetworks()
+    else host.setNetworks(this.networks)
   }
 
   get networks(): readonly Network[] {
@@ -73,6 +79,11 @@ export class Cluster {
     this.hasLostData = true
     this.#backups[which % this.#backups.length]?.()
     this.#write(this.#document)
+    this.reconnect()
+  }
+
+  /** Ends every session, as a restart of the store or a move with a complete copy does. */
+  reconnect(): void {
     for (const host of this.hosts) {
       host.act((daemon) => {
         for (let left = daemon.connection.count; left > 0; left--) daemon.connection.lose(0)

@@ -27,9 +27,11 @@ export class StoreConnection {
   #pending: PendingRequest[] = []
   /** Requests that their sender considers failed, but that may still reach the store. */
   #abandoned: KeyValueStoreRequest[] = []
+  readonly #isEmbedded: boolean
   isCut = false
 
-  constructor(tree: MemoryTree) {
+  constructor(tree: MemoryTree, isEmbedded: boolean) {
+    this.#isEmbedded = isEmbedded
     this.#tree = tree
   }
 
@@ -46,6 +48,8 @@ export class StoreConnection {
     const pending = this.#pending[which % this.#pending.length]
     if (pending === undefined || pending.done !== undefined || this.isCut) return
     // The store guarantees that a read sees the final outcome of all earlier requests.
+    // ZooKeeper applies them first. The embedded store rejects them by their sequence numbers.
+    if (this.#isEmbedded) this.forget()
     while (this.#abandoned.length > 0) this.deliverLate()
     pending.done = { claim: this.#tree.execute(pending.request) }
   }
@@ -64,7 +68,7 @@ export class StoreConnection {
     if (pending === undefined) return
     this.#pending = this.#pending.filter((other) => other !== pending)
     if (pending.done === undefined) this.#abandoned.push(pending.request)
-    pending.onResponse({ kind: 'failed', retryMs: RETRY_MS })
+    pending.onResponse({ kind: 'failed', retryMs: RETRY_MS, isOutage: this.#isEmbedded })
   }
 
   /** Lets the oldest abandoned request reach the store. */

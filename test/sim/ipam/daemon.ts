@@ -45,6 +45,7 @@ export interface Machine {
   readonly node: NodeId
   readonly disk: Disk
   readonly boot: string
+  readonly isStoreEmbedded: boolean
   /** Returns the time on this host's clocks. The monotonic one restarts at each boot. */
   readonly now: () => MonotonicAndWallTime
   /** Returns the inode of the namespace at this path. */
@@ -81,7 +82,7 @@ export class Daemon {
     this.#tree = tree
     this.#inKernel = machine.inKernel
     const { node, disk, boot } = machine
-    this.connection = new StoreConnection(tree)
+    this.connection = new StoreConnection(tree, machine.isStoreEmbedded)
     const { claims } = disk.content
     const saved = claims?.boot === boot ? claims.saved : undefined
     this.engine = new SubnetAllocationEngine({
@@ -104,6 +105,7 @@ export class Daemon {
     this.#release(former.map(([key]) => key))
     this.#recover()
     if (saved !== undefined) this.handle({ kind: 'restored', saved })
+    else this.handle({ kind: 'rebooted', held: claims?.saved.held ?? [] })
     this.handle({ kind: 'peers', peers: machine.peers })
     this.handle({ kind: 'verify' })
     this.tick()

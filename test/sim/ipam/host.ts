@@ -21,6 +21,8 @@ import { Disk, type DiskContent } from './disk.ts'
 /** The state that all simulated hosts share: the store and the true time. */
 export interface Environment {
   readonly tree: MemoryTree
+  /** True if nodes keep assigning addresses while they cannot reach the store. */
+  readonly isStoreEmbedded: boolean
   nowMs: number
   /** Lists the other nodes whose advertisement of a subnet or VTEP address the observer has. */
   readonly advertisersOf: (
@@ -111,6 +113,7 @@ export class Host {
       node: this.node,
       disk: this.disk,
       boot: `${this.#boots}`,
+      isStoreEmbedded: this.#environment.isStoreEmbedded,
       now: () => this.now(),
       findNamespace: (path: string) => this.#namespaces.get(path),
       peers: {
@@ -154,6 +157,8 @@ export class Host {
     if (image === undefined) return
     this.crash()
     this.disk.content = image
+    // The image may list subnets that the node has released since, and that it uses in an outage.
+    this.wasAway ||= this.#environment.isStoreEmbedded
   }
 
   /** Accounts for elapsed time. The monotonic clock of a suspended host does not advance. */
@@ -225,6 +230,12 @@ export class Host {
       this.#networks = networks
       daemon.setNetworks(networks)
     })
+  }
+
+  /** Gives a daemon that cannot reach the embedded store the networks that it last knew. */
+  useCachedNetworks(): void {
+    if (this.#environment.isStoreEmbedded && this.#networks.length > 0)
+      this.setNetworks(this.#networks)
   }
 
   /** Stops the containers whose subnet this node has lost. Returns true if there were any. */

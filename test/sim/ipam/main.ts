@@ -2,7 +2,7 @@
  * The command line of the IPAM simulator. It runs random scenarios in which nodes claim subnets and
  * assign addresses, and shrinks any scenario that fails.
  *
- * `npm run sim -- ipam [--seeds A..B | --seed S [--only STEPS]] [--steps N] [--trace]`
+ * `npm run sim -- ipam [--seeds A..B | --seed S [--only STEPS]] [--steps N] [--embedded] [--trace]`
  */
 import { parseArgs } from 'node:util'
 import { seedsOf } from '../../../testbed/seeds.ts'
@@ -22,6 +22,7 @@ export function playAllIpam(args: readonly string[]): void {
       seed: { type: 'string' },
       steps: { type: 'string', default: '100000' },
       only: { type: 'string' },
+      embedded: { type: 'boolean', default: false },
       trace: { type: 'boolean', default: false },
     },
   })
@@ -31,7 +32,7 @@ export function playAllIpam(args: readonly string[]): void {
   const startMs = performance.now()
   let [failures, steps, runs] = [0, 0, 0]
   for (const seed of seeds) {
-    const run = { ...drawRun(seed, SCENARIO_STEPS), ...only }
+    const run = { ...drawRun(seed, SCENARIO_STEPS, values.embedded), ...only }
     const failure = playIpam({ ...run, ...(values.trace ? { say: console.log } : {}) })
     runs++
     steps += run.steps.length
@@ -49,5 +50,7 @@ function report(run: IpamRun, failure: string): void {
   const { steps } = shrinkRun(run, playIpam)
   console.log(`  ${run.steps.length} steps, of which these matter: ${textOfSteps(steps)}`)
   const only = steps.length === 0 ? '' : ` --only ${textOfSteps(steps)}`
-  console.log(`  replay: npm run sim -- ipam --seed ${run.seed}${only} --trace`)
+  console.log(
+    `  replay: npm run sim -- ipam --seed ${run.seed}${only}${run.isStoreEmbedded ? ' --embedded' : ''} --trace`,
+  )
 }

@@ -14,6 +14,7 @@ import { applyStep, generateSteps, type Step } from './steps.ts'
 export interface IpamRun {
   readonly seed: number
   readonly hostCount: number
+  readonly isStoreEmbedded: boolean
   readonly steps: readonly Step[]
   /** Creates the store. Tests substitute a faulty one. */
   readonly openTree?: () => MemoryTree
@@ -21,20 +22,24 @@ export interface IpamRun {
 }
 
 /** Generates the scenario for a seed. */
-export function drawRun(seed: number, stepCount: number): IpamRun {
+export function drawRun(seed: number, stepCount: number, isStoreEmbedded = false): IpamRun {
   const random = createSeededRandom(seed ^ 0x6970616d)
   // When the store loses data while gossip is partitioned, a duplicate cannot be ruled out. A
   // scenario therefore contains only one of the two faults.
   const omitted = seed % 3 === 0 ? 'silence' : 'restore-store'
   const steps = generateSteps(random, stepCount).filter(({ kind }) => kind !== omitted)
-  return { seed, hostCount: 2 + (seed % 4), steps }
+  return { seed, hostCount: 2 + (seed % 4), isStoreEmbedded, steps }
 }
 
 /** Runs a scenario. Returns the violated invariant, or undefined on success. */
-export function playIpam({ seed, hostCount, steps, openTree, say }: IpamRun): string | undefined {
+export function playIpam(run: IpamRun): string | undefined {
+  const { seed, hostCount, isStoreEmbedded, steps, openTree, say } = run
   try {
     // Simulated gossip has no delay, which would hide races in the store. Some seeds go without it.
-    const cluster = new Cluster(hostCount, openTree?.() ?? new MemoryTree(), seed % 3 !== 1)
+    const cluster = new Cluster(hostCount, openTree?.() ?? new MemoryTree(), {
+      hasGossip: seed % 3 !== 1,
+      isStoreEmbedded,
+    })
     if (seed % 2 === 0) cluster.work(1)
     for (const step of steps) {
       say?.(`${cluster.environment.nowMs} ${step.kind} ${step.which % hostCount} ${step.amount}`)

@@ -57,6 +57,8 @@ const WEIGHTS = {
   'lose-files': 2,
   'back-up-store': 2,
   'restore-store': 2,
+  'lose-store-node': 1,
+  'move-store': 1,
 } as const
 
 export type StepKind = keyof typeof WEIGHTS
@@ -132,6 +134,14 @@ const ACTS: Readonly<Record<StepKind, Act>> = {
   'lose-files': (_, host, amount) => host.loseFiles(amount),
   'back-up-store': (cluster) => cluster.backUpStore(),
   'restore-store': (cluster, _, amount) => cluster.restoreStore(amount),
+  'lose-store-node': (cluster) => {
+    for (const host of cluster.hosts) host.cut(true)
+  },
+  // A move that rebuilds the store, or whose copy misses writes, is the step `restore-store`.
+  'move-store': (cluster) => {
+    for (const host of cluster.hosts) host.cut(false)
+    cluster.reconnect()
+  },
   sweep: (cluster) => cluster.sweep(),
   'set-networks': (cluster, host) => {
     if (!host.isCut) host.setNetworks(cluster.networks)

@@ -9,6 +9,8 @@ test('every kind of fault, once: no request fails during control-plane faults', 
     faults,
     hosts: 4,
     dataplane: 'auto',
+    // Two of the faults move the store to a host and back, so one run covers both kinds of store.
+    store: 'zookeeper',
     logDirectory: '.build/logs/chaos',
     print: console.log,
   })

@@ -113,11 +113,10 @@ async function start({ sandbox }: OwnedSandbox) {
     hosts: 3,
     backendsPerHost: 0,
     dataplane: 'nftables',
+    isStoreEmbedded: true,
   })
   const [h1, h2, h3] = [cluster.host('h1'), cluster.host('h2'), cluster.host('h3')]
-  const flags = ['--overlay-store', `node://${h1.ip}`]
-  const startDaemon = (host: ClusterHost) =>
-    cluster.startDaemon(host, { flags, followsMasters: false })
+  const startDaemon = (host: ClusterHost) => cluster.startDaemon(host, { followsMasters: false })
   await startDaemon(h1)
   await h1.overlay.attach('dcos', [])
   await Promise.all([h2, h3].map(startDaemon))

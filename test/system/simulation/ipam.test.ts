@@ -10,6 +10,10 @@ test.for(SEEDS)('no subnet or address has two owners under random faults (seed %
   expect(playIpam(drawRun(seed, 400))).toBeUndefined()
 })
 
+test.for(SEEDS)('the same holds for the embedded store and its outages (seed %i)', (seed) => {
+  expect(playIpam(drawRun(seed, 400, true))).toBeUndefined()
+})
+
 /** A faulty store in which `create` overwrites an existing value. */
 class OverwritingTree extends MemoryTree {
   override create(path: string, value: string): VersionedValue | undefined {

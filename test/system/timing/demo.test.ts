@@ -19,6 +19,7 @@ it('the demo runs all scenarios within their limits and leaks nothing', async (c
   expect(output).toMatch(/h3 by address +\d+ +\d+ +\d+ +0\n/)
   expect(output).toMatch(/a machine without navstar, .* answered by h1 \d+, h2 \d+, h3 \d+\n/)
   expect(output).toMatch(/a task is reachable from another host after RUNNING: p50 \d+ ms, p99 /)
+  expect(output).toContain('come from the embedded store at node://10.99.0.1')
   expect(output).toMatch(/dcos to dcos: 30 of 30 answered; by VIP api: 10 of 10 answered/)
   expect(output).toMatch(/blue to blue: 30 of 30 answered; blue to dcos: 0 of 30 answered/)
   expect(output).toMatch(/the leading master on h[123] ends: h1 follows that on h[123] after /)

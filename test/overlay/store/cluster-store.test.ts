@@ -1,0 +1,294 @@
+import { copyFileSync, existsSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { describe, expect, test } from 'vitest'
+import { GOSSIP_RECORD_KINDS } from '../../../src/model/record.ts'
+import { overwriteStoreContent, readStoreContent } from '../../../src/overlay/store/copy.ts'
+import { encodeStoreRecord } from '../../../src/overlay/store/placement.ts'
+import { MemoryStore, MemoryTree } from '../memory-store.ts'
+import { type StoreNode, StoreNodes } from './store-nodes.ts'
+
+const UNREACHABLE = { code: 'STORE_UNREACHABLE' }
+
+/** Starts three nodes. The first holds the store, in which `vteps/1` has version 1. */
+async function startThree() {
+  const nodes = new StoreNodes()
+  const [a, b, c] = [await nodes.add(1), await nodes.add(2), await nodes.add(3)]
+  await expect.poll(() => nodes.pass(100).then(() => c.problemCodes)).toEqual([])
+  await b.store.create('vteps/1', 'old')
+  await b.store.replace('vteps/1', 'b', 0)
+  const move = (operator: StoreNode, target: StoreNode) =>
+    nodes.finish(operator.store.move({ node: target.id }))
+  const expectAllUse = async (holder: StoreNode, users: readonly StoreNode[]) => {
+    await nodes.pass(3000)
+    for (const { store } of users) {
+      expect(store.status()).toMatchObject({ holder: { id: holder.id }, nodes: users.length })
+      expect(store.problems()).toEqual([])
+    }
+  }
+  const expectFenced = async ({ store }: StoreNode) => {
+    await expect(nodes.finish(store.create('vteps/9', 'x'))).rejects.toThrow('fenced')
+    expect(store.problems()).toMatchObject([UNREACHABLE])
+  }
+  return { nodes, a, b, c, move, expectAllUse, expectFenced }
+}
+
+describe('a move', () => {
+  test('copies values with their versions, notifies watchers and deletes the old file', async () => {
+    const { a, b, c, move, expectAllUse } = await startThree()
+    const file = a.store.status().holder?.file ?? ''
+    expect(existsSync(file)).toBe(true)
+    let notifications = 0
+    c.store.watch('', () => notifications++)
+    expect(await move(c, b)).toEqual({
+      location: 'node://192.0.2.2',
+      outcome: 'copied',
+      pendingNodes: 0,
+    })
+    expect(await a.store.read('vteps/1')).toEqual({ value: 'b', version: 1 })
+    expect(notifications).toBeGreaterThan(0)
+    expect(existsSync(file)).toBe(false)
+    await expectAllUse(b, [a, b, c])
+    expect(await move(a, b)).toMatchObject({ outcome: 'unchanged' })
+  })
+
+  test('survives restarts, and reaches nodes that were down or join later', async () => {
+    const { nodes, a, b, c, move, expectAllUse } = await startThree()
+    await c.stop()
+    await nodes.pass(100)
+    expect(await move(a, b)).toMatchObject({ pendingNodes: 1 })
+    for (const node of [a, b]) await node.stop()
+    a.records.replace(new Map())
+    await nodes.start(a)
+    await nodes.start(c)
+    const d = await nodes.add(4)
+    expect(d.store.status()).toMatchObject({ location: 'node://192.0.2.2', moves: 1 })
+    await nodes.start(b)
+    await expectAllUse(b, [a, b, c, d])
+    expect((await d.store.read('vteps/1'))?.value).toBe('b')
+  })
+
+  test('is forgotten by a node that joins another cluster', async () => {
+    const { nodes, a, b, c, move } = await startThree()
+    await move(a, b)
+    for (const node of [a, b, c]) await node.stop()
+    c.records.replace(new Map())
+    nodes.clusterId = 'green'
+    await nodes.start(c)
+    expect(c.store.status()).toMatchObject({ location: 'node://192.0.2.1', moves: 0 })
+  })
+
+  test('has one winner if both sides of a partition make one', async () => {
+    const { nodes, a, b, c, move, expectAllUse } = await startThree()
+    c.side = 1
+    await nodes.pass(100)
+    await Promise.all([move(b, b), move(c, c)])
+    c.side = 0
+    await nodes.pass(500)
+    await expectAllUse(a.store.status().holder?.id === b.id ? b : c, [a, b, c])
+  })
+
+  test('is refused if the target is down, or a member cannot follow it', async () => {
+    const { nodes, a, b, c, move } = await startThree()
+    await c.stop()
+    await nodes.pass(100)
+    await expect(move(a, c)).rejects.toThrow('does not respond')
+    nodes.hasPreviousVersionMember = true
+    await expect(move(a, b)).rejects.toThrow('previous version')
+  })
+
+  test('is possible after a member has published the highest counter', async () => {
+    const { a, b, c, move, expectAllUse } = await startThree()
+    const target = { node: c.id, address: c.address }
+    const placement = { id: 'f'.repeat(16), moves: Number.MAX_SAFE_INTEGER, generation: 0, target }
+    a.receive(c.id, encodeStoreRecord({ kind: 'node', location: 'node://c', placement }))
+    await move(a, b)
+    await expectAllUse(b, [a, b, c])
+  })
+
+  test('to ZooKeeper replaces this cluster’s old data, but not that of another', async () => {
+    const { a } = await startThree()
+    const target = new MemoryStore(new MemoryTree())
+    await target.create('networks', 'old')
+    await target.create('nodes/stale', 'lease')
+    const content = await readStoreContent(a.store)
+    const write = (isOwn: boolean) =>
+      overwriteStoreContent(target, content, { isOwnCatalog: () => isOwn, currentId: undefined })
+    await expect(write(false)).rejects.toMatchObject({ code: 'STORE_MOVE_FAILED' })
+    expect(await target.read('nodes/stale')).toBeDefined()
+    await write(true)
+    expect([...(await readStoreContent(target)).keys()]).toEqual(['vteps', 'vteps/1'])
+  })
+})
+
+describe('the store’s node', () => {
+  test('is fenced when it returns in a partition, also if new nodes join it there', async () => {
+    const { nodes, a, b, c, move, expectAllUse, expectFenced } = await startThree()
+    await a.stop()
+    await nodes.pass(100)
+    expect(b.store.problems()).toMatchObject([UNREACHABLE])
+    expect(await move(c, b)).toMatchObject({ outcome: 'rebuilt', pendingNodes: 1 })
+    a.side = 1
+    await nodes.start(a)
+    const joined = [await nodes.add(4, undefined, 1), await nodes.add(5, undefined, 1)]
+    for (const node of [a, ...joined]) await expectFenced(node)
+    for (const node of [a, ...joined]) node.side = 0
+    await expectAllUse(b, [a, b, c, ...joined])
+  })
+
+  test('fences itself while it is cut off, and resumes if no move has happened', async () => {
+    const { nodes, a, b, c, expectAllUse, expectFenced } = await startThree()
+    a.side = 1
+    await nodes.pass(200)
+    await expectFenced(a)
+    a.side = 0
+    await expectAllUse(a, [a, b, c])
+    expect((await c.store.read('vteps/1'))?.value).toBe('b')
+  })
+
+  test('keeps its data if it is the only survivor and the store is moved to it', async () => {
+    const { nodes, a, b, c, move, expectAllUse, expectFenced } = await startThree()
+    for (const node of [b, c]) await node.stop()
+    await nodes.pass(200)
+    await expectFenced(a)
+    expect(await move(a, a)).toMatchObject({ outcome: 'copied' })
+    await a.stop()
+    await nodes.start(a)
+    await expectAllUse(a, [a])
+    expect((await a.store.read('vteps/1'))?.value).toBe('b')
+  })
+
+  test('keeps serving when the other one of two nodes fails', async () => {
+    const nodes = new StoreNodes()
+    const [a, b] = [await nodes.add(1), await nodes.add(2)]
+    await expect.poll(() => nodes.pass(100).then(() => b.problemCodes)).toEqual([])
+    await b.stop()
+    await nodes.pass(3000)
+    expect(await a.store.create('vteps/1', 'a')).toBeDefined()
+  })
+
+  test.for([0, 1])('holds it again after returning with an empty disk on side %i', async (side) => {
+    const { nodes, a, b, c, expectAllUse } = await startThree()
+    await a.stop()
+    const reinstalled = await nodes.add(1, undefined, side)
+    reinstalled.side = 0
+    await expectAllUse(reinstalled, [reinstalled, b, c])
+  })
+
+  test('does not take it back with an empty disk after a move', async () => {
+    const { nodes, a, b, c, move, expectAllUse } = await startThree()
+    await move(a, b)
+    await a.stop()
+    const reinstalled = await nodes.add(1, undefined, 1)
+    reinstalled.side = 0
+    await expectAllUse(b, [reinstalled, b, c])
+  })
+
+  test('lists more children than fit in one response', async () => {
+    const { b } = await startThree()
+    for (const name of ['x', 'y', 'z']) await b.store.create(`nodes/${name}`, name.repeat(150_000))
+    expect([...(await b.store.readAll('nodes')).keys()]).toEqual(['x', 'y', 'z'])
+  })
+})
+
+describe('a member with the cluster key', () => {
+  test('cannot replay, alter or misattribute the request of another node', async () => {
+    const { nodes, a, b, c } = await startThree()
+    const sent = nodes.requests.at(-1) as { body: string; sequence: number }
+    const serve = async (message: object, { id }: StoreNode) =>
+      a.rpcHandlers.get('store')?.(message, { node: id })
+    const body = JSON.stringify({ kind: 'remove', path: 'vteps', version: 0 })
+    const refused = { code: 'ORDER_REFUSED' }
+    await expect(serve(sent, b)).rejects.toMatchObject(refused)
+    await expect(serve({ ...sent, body, sequence: 1000 }, b)).rejects.toMatchObject(refused)
+    await expect(serve(sent, c)).rejects.toMatchObject(refused)
+    expect(await b.store.read('vteps/1')).toEqual({ value: 'b', version: 1 })
+  })
+
+  test('cannot forge a response, or send the store’s orders without a signature', async () => {
+    const { nodes, a, b } = await startThree()
+    nodes.forge = (response) => ({ ...(response as object), body: '{"version":0}' })
+    await expect(b.store.create('vteps/1', 'taken')).rejects.toThrow('not authentic')
+    const origin = { node: b.id, address: b.address, isSigned: false }
+    for (const kind of ['store-session', 'store-move'])
+      expect(() => a.orderHandlers.get(kind)?.({ kind }, origin)).toThrow('not signed')
+  })
+
+  test('exhausts only its own quota, and reports that', async () => {
+    const { b, c } = await startThree()
+    const fill = async () => {
+      for (let index = 0; index < 20; index++)
+        await b.store.create(`x/${index}`, 'x'.repeat(800_000))
+    }
+    await expect(fill()).rejects.toThrow('quota')
+    expect(b.problemCodes).toEqual(['STORE_UNREACHABLE'])
+    expect(await c.store.create('vteps/2', 'c')).toBeDefined()
+  })
+})
+
+describe('nodes with different stores', () => {
+  const fileIn = ({ directory }: StoreNodes, name: string) =>
+    ({ kind: 'file', path: join(directory, name) }) as const
+
+  test('are not reported if they share one file, also after a restart', async () => {
+    const nodes = new StoreNodes()
+    const file = fileIn(nodes, 'claims.db')
+    const [a, b] = [await nodes.add(1, file), await nodes.add(2, file)]
+    await a.stop()
+    await nodes.start(a, file)
+    await nodes.pass(8000)
+    expect([a.problemCodes, b.problemCodes, a.store.status().nodes]).toEqual([[], [], 2])
+  })
+
+  test('are reported if they use copies of one file, until a move unites them', async () => {
+    const nodes = new StoreNodes()
+    const [original, copy] = [fileIn(nodes, 'a.db'), fileIn(nodes, 'b.db')]
+    const a = await nodes.add(1, original)
+    await a.stop()
+    copyFileSync(original.path, copy.path)
+    await nodes.start(a, original)
+    const b = await nodes.add(2, copy)
+    await nodes.pass(2500)
+    for (const node of [a, b]) expect(node.problemCodes).toEqual(['STORE_MISMATCH'])
+    await nodes.finish(a.store.move({ node: b.id }))
+    await nodes.pass(2500)
+    for (const node of [a, b]) expect(node.problemCodes).toEqual([])
+  })
+
+  test('are reported if each names itself, until the option is corrected', async () => {
+    const { nodes, a, b, c, expectAllUse } = await startThree()
+    const d = await nodes.add(4, { kind: 'node', host: '192.0.2.4' })
+    await expect.poll(() => nodes.pass(2500).then(() => d.problemCodes)).toEqual(['STORE_MISMATCH'])
+    expect(b.store.problems()[0]?.message).toContain('node 192.0.2.4 uses node://192.0.2.4')
+    await d.stop()
+    await nodes.start(d)
+    await expectAllUse(a, [a, b, c, d])
+  })
+
+  test('include a node of the previous version, which advertises only its VTEP', async () => {
+    const { a, c } = await startThree()
+    a.records.update(
+      [...a.records.snapshot.rows.keys()]
+        .filter((id) => id.startsWith(c.id))
+        .map((id) => [id, undefined]),
+    )
+    expect(a.problemCodes).toEqual([])
+    a.receive(c.id, {
+      kind: GOSSIP_RECORD_KINDS.vtep,
+      schema: 1,
+      key: 'node',
+      value: Buffer.from('{}'),
+    })
+    expect(a.problemCodes).toEqual(['STORE_MISMATCH'])
+  })
+})
+
+test('a damaged placement file is recovered from gossip, and its content is not logged', async () => {
+  const { nodes, a, b, c, expectAllUse } = await startThree()
+  await a.stop()
+  writeFileSync(join(nodes.directory, a.id, 'store.json'), 'u:secret@zk')
+  await nodes.start(a)
+  await expectAllUse(a, [a, b, c])
+  expect((await c.store.read('vteps/1'))?.value).toBe('b')
+  expect(nodes.logLines.join()).toContain('store.json')
+  expect(nodes.logLines.join()).not.toContain('secret')
+})
