@@ -58,8 +58,8 @@ export const SUITES: readonly Suite[] = [
   { name: 'dns', description: 'navstar-dns under load and against Knot', tools: ['dns'] },
   {
     name: 'docker',
-    description: 'a real Docker and the services file as task sources',
-    tools: ['docker', 'prometheus'],
+    description: 'two versions of Docker, Compose, Podman and the services file as task sources',
+    tools: ['docker', 'engines', 'prometheus'],
   },
   {
     name: 'prometheus',

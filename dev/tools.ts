@@ -28,6 +28,7 @@ export type ToolName =
   | 'cni'
   | 'dns'
   | 'docker'
+  | 'engines'
   | 'guest'
   | 'kubernetes'
   | 'mesos'
@@ -47,6 +48,7 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
   cni: { packages: ['containernetworking-plugins', 'strace'] },
   dns: { packages: ['knot', 'dnsperf'] },
   docker: { packages: ['iptables'], recipe: ['test/system/docker/install.sh'] },
+  engines: { packages: ['iptables'], recipe: ['test/system/docker/install-engines.sh'] },
   guest: {
     packages: [
       'user-mode-linux',

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import type { TestContext } from 'vitest'
 import { debianKernel } from '../dev/guest/debian-kernel.ts'
 import { missingFor } from '../dev/guest/kinds.ts'
+import { execCommand } from '../src/base/exec.ts'
 import { probeBpfFeatures } from '../src/kernel/bpf.ts'
 import { findEspSupportError } from '../src/kernel/esp-probe.ts'
 import { openNamespace } from '../src/kernel/namespace.ts'
@@ -17,6 +18,9 @@ export const SYSTEMD_ROOT: string = join(import.meta.dirname, '../.build/systemd
 
 /** Docker, unpacked there by `dev/tools.ts`. */
 export const DOCKER_PACKAGES: string = join(import.meta.dirname, '../.build/docker')
+
+/** Docker 28 or later with Compose, and Podman, unpacked there by `dev/tools.ts`. */
+export const ENGINE_PACKAGES: string = join(import.meta.dirname, '../.build/engines')
 
 /** The folder of `prometheus` and `promtool`, unpacked there by `dev/tools.ts`. */
 export const PROMETHEUS_PROGRAMS: string = join(import.meta.dirname, '../.build/prometheus/usr/bin')
@@ -44,6 +48,7 @@ export type Feature =
   | 'mesos'
   | 'systemd'
   | 'docker'
+  | 'engines'
   | 'prometheus'
   | 'knot'
   | 'dnsperf'
@@ -98,6 +103,16 @@ const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
   docker: async () =>
     [DOCKER_PACKAGES, '/usr/sbin/iptables'].filter((path) => !existsSync(path)).join(' and ') ||
     true,
+  // That Docker comes from a newer Debian suite, so it may need a newer C library than this machine's.
+  engines: () =>
+    Promise.all(
+      ['sbin/dockerd', 'bin/containerd', 'bin/docker'].map((path) =>
+        execCommand(join(ENGINE_PACKAGES, 'docker/usr', path), ['--version']),
+      ),
+    ).then(
+      () => true,
+      (error: Error) => `Docker 28 or later: ${error.message}`,
+    ),
   knot: async () => existsSync('/usr/sbin/knotd'),
   dnsperf: async () => existsSync('/usr/bin/dnsperf'),
   uml: async () => missingFor('uml').join(', ') || true,

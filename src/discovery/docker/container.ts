@@ -13,7 +13,7 @@
  * host, an address such as 172.17.0.2 would lead to a different container.
  */
 import { constants } from 'node:os'
-import { isHostDependentAddress } from '../../model/cidr.ts'
+import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
 import { type Ip, isIpv4, isWildcard, parseIp } from '../../model/ip.ts'
 import { OVERLAY_LINK_NAME } from '../../model/network.ts'
 import { type Port, type Protocol, parsePort, parseProtocol } from '../../model/port.ts'
@@ -36,8 +36,8 @@ const ONE_OFF_LABEL = 'com.docker.compose.oneoff'
 export interface ContainerSurroundings {
   /** The engine's networks by name, or none if the host cannot reach them. */
   readonly networks: ReadonlyMap<string, DockerNetwork>
-  /** The host's addresses on the bridges of its containers and virtual machines. */
-  readonly hostLocalAddresses: ReadonlySet<Ip>
+  /** The subnets of the host's bridges for containers and virtual machines. */
+  readonly hostLocalSubnets: readonly Cidr[]
   /** The container whose network namespace this one shares, as with `--network container:NAME`. */
   readonly networkOwner?: DockerContainer | undefined
 }
@@ -127,12 +127,12 @@ interface ContainerNetwork {
   readonly mappedAddresses: readonly Ip[]
   readonly exposed: ReadonlySet<string>
   readonly published: ReadonlyMap<string, readonly DockerPortBinding[]>
-  readonly hostLocalAddresses: ReadonlySet<Ip>
+  readonly hostLocalSubnets: readonly Cidr[]
 }
 
 function describeNetwork(
   container: DockerContainer,
-  { networks, hostLocalAddresses, networkOwner = container }: ContainerSurroundings,
+  { networks, hostLocalSubnets, networkOwner = container }: ContainerSurroundings,
 ): ContainerNetwork {
   const { HostConfig, NetworkSettings } = networkOwner
   // Docker takes the default route from the external network with the highest priority, and then by name.
@@ -160,7 +160,7 @@ function describeNetwork(
     mappedAddresses: (isOpen && mapped?.addresses) || [],
     exposed: new Set([...declared, ...ports.map(([port]) => port)]),
     published: new Map(ports.flatMap(([port, all]) => (all?.length ? [[port, all] as const] : []))),
-    hostLocalAddresses,
+    hostLocalSubnets,
   }
 }
 
@@ -236,7 +236,7 @@ function locatePort(
   if (network.isHost) return { hostPort: port }
   const { overlayAddresses, bridgeAddresses, mappedAddresses } = network
   const bindings = network.published.get(`${port}/${protocol}`) ?? []
-  const binding = pickBinding(bindings, network.hostLocalAddresses)
+  const binding = pickBinding(bindings, network.hostLocalSubnets)
   if (binding !== undefined)
     return { ...binding, ...(mappedAddresses.length > 0 && { localAddresses: mappedAddresses }) }
   if (overlayAddresses.length > 0) return {}
@@ -255,12 +255,12 @@ function locatePort(
  */
 function pickBinding(
   bindings: readonly DockerPortBinding[],
-  hostLocalAddresses: ReadonlySet<Ip>,
+  hostLocalSubnets: readonly Cidr[],
 ): Pick<PortTarget, 'hostIp' | 'hostPort'> | undefined {
   const usable = bindings.flatMap(({ HostIp, HostPort }) => {
     const [hostIp, hostPort] = [parseIp(HostIp || '0.0.0.0'), parsePort(HostPort)]
     if (hostIp === undefined || hostPort === undefined) return []
-    const isHostLocal = isHostDependentAddress(hostIp) || hostLocalAddresses.has(hostIp)
+    const isHostLocal = isHostDependentAddress(hostIp) || hostLocalSubnets.some((subnet) => cidrContains(subnet, hostIp))
     return isHostLocal && hostIp !== '0.0.0.0' ? [] : { hostIp, hostPort }
   })
   const best = usable.find(({ hostIp }) => isIpv4(hostIp)) ?? usable[0]

@@ -11,7 +11,8 @@ import { networkInterfaces } from 'node:os'
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
-import { type Ip, parseIp } from '../../model/ip.ts'
+import { type Cidr, parseCidr } from '../../model/cidr.ts'
+import type { Ip } from '../../model/ip.ts'
 import type { TaskWithoutAgentIp } from '../../model/task.ts'
 import {
   type DockerContainer,
@@ -28,6 +29,7 @@ import {
   subscribeToEvents,
 } from './api.ts'
 import {
+  BRIDGE_NAME_OPTION,
   containerToTask,
   hasVipLabels,
   isOverlayNetwork,
@@ -75,8 +77,8 @@ interface PendingEvents {
 }
 
 const COMPARISON_INTERVAL_MS = 10_000
-/** The bridges of libvirt, LXC and Incus, which have the same addresses on every host. */
-const GUEST_BRIDGE = /^(virbr|lxcbr|lxdbr|incusbr)\d/
+/** The bridges of container engines, libvirt, LXC and Incus, which have the same addresses on every host. */
+const PRIVATE_BRIDGE = /^(docker|podman|cni|cni-podman|virbr|lxcbr|lxdbr|incusbr)\d/
 
 /** The state of one engine. It outlives connections, so that a stopping container keeps draining. */
 export class EngineMirror {
@@ -86,7 +88,7 @@ export class EngineMirror {
   readonly #pending = new Map<string, PendingEvents>()
   readonly #problems = new Map<string, NavstarError>()
   #networks: ReadonlyMap<string, DockerNetwork> = new Map()
-  #hostLocalAddresses: ReadonlySet<Ip> = new Set()
+  #hostLocalSubnets: readonly Cidr[] = []
   #isComparisonDue = true
   #wakeup = new AsyncWakeupSignal()
 
@@ -169,7 +171,7 @@ export class EngineMirror {
     const summaries = await listContainers(connection)
     const networks = await listNetworks(connection)
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
-    this.#hostLocalAddresses = listHostLocalAddresses(networks)
+    this.#hostLocalSubnets = listHostLocalSubnets(networks)
     const relevant = selectRelevant(summaries, this.#networks)
     for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()])) {
       if (relevant.has(id)) continue
@@ -242,7 +244,7 @@ export class EngineMirror {
   #toTask({ container, isStopping }: MirroredContainer): TaskWithoutAgentIp | undefined {
     return containerToTask(container, isStopping, {
       networks: this.#networks,
-      hostLocalAddresses: this.#hostLocalAddresses,
+      hostLocalSubnets: this.#hostLocalSubnets,
       networkOwner: this.#findOwner(container),
     })
   }
@@ -301,13 +303,17 @@ function indexNetworks(networks: readonly DockerNetwork[], { isPodman }: EngineF
   return defaultNetwork ? new Map([['podman', defaultNetwork], ...byName]) : byName
 }
 
-/** Returns the host's addresses on the bridges of its containers and virtual machines. */
-function listHostLocalAddresses(networks: readonly DockerNetwork[]): ReadonlySet<Ip> {
-  const gateways = networks
-    .filter((network) => network.Driver === 'bridge' && !isOverlayNetwork(network))
-    .flatMap(({ IPAM }) => IPAM?.Config?.map(({ Gateway }) => Gateway ?? '') ?? [])
-  const guests = Object.entries(networkInterfaces()).flatMap(([link, addresses = []]) =>
-    GUEST_BRIDGE.test(link) ? addresses.map(({ address }) => address) : [],
+/**
+ * Returns the subnets of the host's bridges for containers and virtual machines. A Docker network
+ * with another bridge name may use the bridge of the LAN.
+ */
+function listHostLocalSubnets(networks: readonly DockerNetwork[]): readonly Cidr[] {
+  const ofEngine = networks
+    .filter(({ Driver }) => Driver === 'bridge')
+    .filter(({ Options }) => PRIVATE_BRIDGE.test(Options?.[BRIDGE_NAME_OPTION] ?? 'docker0'))
+    .flatMap(({ IPAM }) => IPAM?.Config?.map(({ Subnet }) => Subnet) ?? [])
+  const ofHost = Object.entries(networkInterfaces()).flatMap(([link, addresses = []]) =>
+    PRIVATE_BRIDGE.test(link) ? addresses.map(({ cidr }) => cidr) : [],
   )
-  return new Set([...gateways, ...guests].flatMap((text) => parseIp(text) ?? []))
+  return [...ofEngine, ...ofHost].flatMap((text) => parseCidr(text ?? '') ?? [])
 }

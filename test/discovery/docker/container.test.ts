@@ -35,7 +35,7 @@ const SURROUNDINGS = {
     network('lan', { Driver: 'macvlan' }),
     network('strict', { Options: { 'com.docker.network.bridge.enable_icc': 'false' } }),
   ]),
-  hostLocalAddresses: new Set([ip('172.17.0.1')]),
+  hostLocalSubnets: [{ base: ip('172.17.0.0'), prefixLength: 16 }],
 }
 
 /** Attaches a container to networks, each with one IPv4 address. */

@@ -1,0 +1,41 @@
+/** Tests the release of addresses whose containers Docker has removed without telling the IPAM driver. */
+import { join } from 'node:path'
+import { expect, test } from 'vitest'
+import { Table } from '../../src/base/table.ts'
+import { CNI_DEFAULTS } from '../../src/cni/config.ts'
+import { DockerNetworkKeeper } from '../../src/daemon/docker-networks.ts'
+import { startDockerDiscovery } from '../../src/discovery/docker/docker.ts'
+import type { ContainerRuntimeKind } from '../../src/model/attachment.ts'
+import { VirtualClock } from '../../testbed/fakes/clock.ts'
+import { openAddresses } from '../cni/calls.ts'
+import { testContext } from '../context.ts'
+import { FakeEngine } from '../discovery/docker/fake-engine.ts'
+import { DCOS } from '../overlay/cluster.ts'
+
+test('releases only the addresses of Docker that its network has not listed for a while', async () => {
+  const { addresses, attachments } = openAddresses()
+  const attach = (containerId: string, runtime: ContainerRuntimeKind) =>
+    addresses.attach({ network: DCOS.name, containerId, interfaceName: 'eth0', runtime, addresses: [], portMappings: [] })
+  const { attached } = await attach('running', 'docker')
+  await attach('leaked', 'docker')
+  await attach('other-runtime', 'cni')
+
+  const clock = new VirtualClock()
+  const ctx = testContext(clock)
+  const socketPath = join(ctx.stateDirectory, 'docker.sock')
+  const engine = await new FakeEngine().listen(socketPath)
+  const Containers = { id: { IPv4Address: `${attached[0]?.address}/24` } }
+  const IPAM = { Driver: 'navstar', Options: { network: DCOS.name } }
+  engine.networks.push({ Id: 'dcos', Name: 'dcos', Driver: 'bridge', IPAM, Containers })
+  const docker = startDockerDiscovery(ctx, socketPath)
+  const options = { ...CNI_DEFAULTS, dockerSocketPath: '/plugins/navstar.sock' }
+  const tables = { networks: new Table<never, never>(), ownSubnets: new Table<never, never>() }
+  const keeper = new DockerNetworkKeeper(ctx, options, { docker, addresses, vtepRanges: [], ...tables })
+  await attach('starting', 'docker')
+
+  const holders = () => attachments().map(({ containerId }) => containerId).sort()
+  await expect.poll(holders, { timeout: 10_000 }).toEqual(['other-runtime', 'running', 'starting'])
+  const later = () => clock.advance(10_000).then(holders)
+  await expect.poll(later, { timeout: 10_000 }).toEqual(['other-runtime', 'running'])
+  expect(keeper.problems()).toEqual([])
+})

@@ -1,0 +1,74 @@
+import { join } from 'node:path'
+import { expect, test } from 'vitest'
+import {
+  applyDockerNetworkChange,
+  type OverlayBridge,
+  planDockerNetworks,
+  readEngineSnapshot,
+} from '../../../src/discovery/docker/networks.ts'
+import { parseCidr } from '../../../src/model/cidr.ts'
+import type { NetworkName } from '../../../src/model/network.ts'
+import { testDirectory } from '../../context.ts'
+import { FakeEngine } from './fake-engine.ts'
+
+function bridge(subnets: readonly string[], mtu = 1450): OverlayBridge {
+  const leases = subnets.map((text) => text.split(' ').flatMap((each) => parseCidr(each) ?? []))
+  return { network: 'lab' as NetworkName, subnets: leases, mtu }
+}
+
+const FIRST = bridge(['10.200.1.0/24'])
+
+async function open(version: string) {
+  const socketPath = join(testDirectory(), 'docker.sock')
+  const engine = await Object.assign(new FakeEngine(), { version }).listen(socketPath)
+  /** Applies the plan, and returns the kinds of its changes. */
+  const sync = async (...bridges: OverlayBridge[]) => {
+    const snapshot = await readEngineSnapshot(socketPath)
+    const changes = planDockerNetworks(snapshot, bridges, 'navstar')
+    for (const change of changes) await applyDockerNetworkChange(snapshot, change)
+    return changes.map(({ kind }) => kind).join()
+  }
+  return { engine, sync }
+}
+
+test.for<[string, OverlayBridge[], string]>([
+  ['nothing has changed', [FIRST], 'keep'],
+  ['the node has a further subnet', [bridge(['10.200.7.0/24', '10.200.1.0/24'])], 'keep'],
+  ['the MTU has grown', [bridge(['10.200.1.0/24'], 8950)], 'keep'],
+  ['the node has no subnet', [bridge([])], 'wait'],
+  ['the node has another subnet', [bridge(['10.200.7.0/24'])], 'replace'],
+  ['the MTU has shrunk', [bridge(['10.200.1.0/24'], 1400)], 'replace'],
+  ['the overlay network is gone', [], 'remove'],
+])('plans the right change if %s', async ([, bridges, expected]) => {
+  const { sync } = await open('28.5.2')
+  expect(await sync(FIRST)).toBe('create')
+  expect(await sync(...bridges)).toBe(expected)
+  expect(await sync(...bridges)).toMatch(/^(keep|wait|)$/)
+})
+
+test('replaces a network after an upgrade to Docker 28, once no container uses it', async () => {
+  const { engine, sync } = await open('20.10.24')
+  await sync(FIRST)
+  engine.version = '28.0.0'
+  const unused = engine.networks
+  engine.networks = unused.map((each) => ({ ...each, Containers: { id: { Name: 'db' } } }))
+  await expect(sync(FIRST)).rejects.toThrow(/nat-unprotected, but it is in use by db/)
+  engine.networks = unused
+  expect([await sync(FIRST), await sync(FIRST)]).toEqual(['replace', 'keep'])
+})
+
+test('never changes a network that the operator has created', async () => {
+  const { engine, sync } = await open('28.5.2')
+  await sync(FIRST)
+  engine.networks = engine.networks.map((each) => ({ ...each, Labels: {} }))
+  expect([await sync(FIRST), await sync()]).toEqual(['keep', ''])
+  await expect(sync(bridge(['10.200.7.0/24']))).rejects.toThrow('navstar did not create')
+})
+
+test.for([
+  ['20.10.24', '10.200.1.0/24 fd01::/80', 'create'],
+  ['20.10.24', 'fd01::/80', 'skip'],
+  ['28.5.2', 'fd01::/80', 'create'],
+] as const)('Docker %s with subnets %s: %s', async ([version, subnets, expected]) => {
+  expect(await (await open(version)).sync(bridge([subnets]))).toBe(expected)
+})

@@ -1,0 +1,169 @@
+/**
+ * Tests containers as tasks on two hosts with an overlay network. The first host has Docker 20.10
+ * without its userland proxy, Podman and the nftables dataplane. The second has Docker 28 or later,
+ * Compose and the eBPF dataplane. The cases share the hosts and build on each other.
+ */
+import { readFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { afterAll, beforeEach, expect, test } from 'vitest'
+import type { VipsView } from '../../../src/api/routes/vips.ts'
+import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
+import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
+import { startMesos } from '../../../testbed/mesos/proxy.ts'
+import { addFabric } from '../../../testbed/network/fabric.ts'
+import { createSandbox } from '../../../testbed/sandbox/sandbox.ts'
+import { requireFeature } from '../../feature.ts'
+import { EngineHost } from './engine-host.ts'
+
+const SOON = { timeout: 40_000, interval: 200 }
+/** A web server that answers with its host name, and exits on SIGTERM. */
+const SERVER = 'hostname >/index.html; trap exit TERM; httpd -f -h / & wait'
+
+let one: EngineHost
+let two: EngineHost
+let opening: Promise<void> | undefined
+let closeSandbox: (() => Promise<void>) | undefined
+
+async function openHosts(): Promise<void> {
+  const { sandbox, close } = await createSandbox(`e${process.pid.toString(36)}`)
+  closeSandbox = close
+  await addFabric(sandbox)
+  const mesos = await startMesos(sandbox)
+  const keyFile = join(sandbox.stateDirectory, 'keys.json')
+  await applyKeyRotationStep(keyFile, { kind: 'add' })
+  const open = async (number: number, dataplane: 'ebpf' | 'nftables') => {
+    const host = new ClusterHost(sandbox, { number, containers: 0, mesos, dataplane })
+    await host.create()
+    const machine = new EngineHost(host, number === 1 ? 'oldest' : 'newest')
+    await machine.whenReady()
+    const config = {
+      ...{ dataplane, mesos: 'none', ip: host.ip },
+      ...{ 'cluster-id': 'blue', 'gossip-key-file': '/etc/navstar/keys.json', 'gossip-seed': '10.99.0.1' },
+      'overlay-store': 'node://10.99.0.1',
+      networks: [{ name: 'navstar', subnets: ['10.200.0.0/16/24'] }],
+      'docker-ipam-socket': '/run/docker/plugins/navstar.sock',
+    }
+    await machine.run('umask 077; cat >/etc/navstar/keys.json', await readFile(keyFile, 'utf8'))
+    await machine.run('cat >/etc/navstar/config.yaml', JSON.stringify(config))
+    await machine.startDaemon()
+    return machine
+  }
+  ;[one, two] = await Promise.all([open(1, 'nftables'), open(2, 'ebpf')])
+}
+
+beforeEach(async (ctx) => {
+  for (const feature of ['root', 'ebpf', 'nftables', 'docker', 'engines'] as const)
+    await requireFeature(ctx, feature)
+  opening ??= openHosts()
+  await opening
+}, 120_000)
+
+afterAll(() => closeSandbox?.(), 60_000)
+
+const vip = (name: string) => `${name}.docker.l4lb.thisdcos.directory`
+
+function serve(host: EngineHost, name: string, flags: string, engine = 'docker') {
+  const identity = `--name ${name} --hostname ${name} -l VIP_0=/${name}:80`
+  return host.run(`${engine} run -d ${identity} ${flags} box sh -c '${SERVER}'`)
+}
+
+/** Waits until a name answers a client on the host, or in one of its containers. */
+async function untilAnswer(host: EngineHost, name: string, answer: string, container?: string) {
+  const command = container
+    ? `docker exec ${container} /bin/busybox timeout 3 wget -qO- ${name}`
+    : `curl -qsS --noproxy '*' --max-time 3 ${name}`
+  await expect.poll(() => host.run(command).catch(String), SOON).toBe(answer)
+}
+
+async function listVips({ host }: EngineHost): Promise<readonly string[]> {
+  const { vips }: VipsView = JSON.parse(await host.waitFor('/v1/navstar/vips'))
+  return vips.map(({ name = '' }) => name.replace(/\..*/, '')).sort()
+}
+
+const listNetworks = (host: EngineHost) => host.run('docker network ls -q -f name=navstar')
+
+test('setup creates the Docker network, also for a Docker that starts later', async () => {
+  await two.startDocker()
+  await expect.poll(() => two.navstar('setup'), SOON).toMatch(/would create network navstar \(10\.200/)
+  expect(await listNetworks(two)).toBe('')
+  const [absent, present] = await Promise.all([one, two].map((each) => each.navstar('setup', '--write')))
+  expect(absent).toContain('creates the Docker networks when Docker starts')
+  expect(present).toContain('created network navstar')
+  expect(await two.navstar('setup', '--write')).toContain('network navstar is in place')
+  await one.startDocker('--userland-proxy=false')
+  await expect.poll(() => listNetworks(one), SOON).not.toBe('')
+}, 120_000)
+
+test('an overlay container has a VIP and a name on all hosts, without a published port', async () => {
+  await Promise.all([serve(one, 'db', '--network navstar'), serve(two, 'api', '--network navstar')])
+  await untilAnswer(two, vip('db'), 'db', 'api')
+  await untilAnswer(one, vip('api'), 'api', 'db')
+  await untilAnswer(one, 'api.docker.containerip.dcos.thisdcos.directory', 'api')
+  // Docker 28 would accept every packet to the bridge, also from the underlay.
+  const address = await two.run('docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} api')
+  await two.run('iptables -P FORWARD DROP')
+  await expect.poll(() => two.run('iptables -S'), SOON).toMatch(/-j NAVSTAR\n[^]*-g NAVSTAR-SKIP/)
+  await one.run(`ip route add ${address} via ${two.host.ip}`)
+  await expect(one.run(`curl -qsS --noproxy '*' --max-time 1 ${address}`)).rejects.toThrow('(28)')
+  await one.run(`ip route del ${address}`)
+  await untilAnswer(one, address, 'api')
+}, 120_000)
+
+test('a bridge container serves its own host by its address, and other hosts only by a published port', async () => {
+  const web = { image: 'box', hostname: 'shop', command: ['sh', '-c', SERVER] }
+  const project = { services: { web: { ...web, labels: { VIP_0: '/shop:80' } } } }
+  await Promise.all([
+    two.run('docker-compose -p shop -f - up -d', JSON.stringify(project)),
+    serve(one, 'private', '-p 172.17.0.1::80'),
+  ])
+  // This container starts last, so its VIP arrives on the second host after any other.
+  await serve(one, 'public', '-p 80')
+  await untilAnswer(two, vip('public'), 'public')
+  await untilAnswer(two, vip('shop'), 'shop', 'api')
+  await untilAnswer(one, vip('private'), 'private', 'db')
+  await untilAnswer(one, vip('public'), 'public')
+  await untilAnswer(one, vip('public'), 'public', 'public')
+  expect(await listVips(two)).toEqual(['api', 'db', 'public', 'shop'])
+  expect(await listVips(one)).toEqual(['api', 'db', 'private', 'public'])
+}, 120_000)
+
+test('a running container can join and leave the overlay', async () => {
+  // With a strict reverse path filter, the container needs routes through its second interface.
+  const pid = await two.run('docker inspect -f {{.State.Pid}} shop-web-1')
+  await two.run(`nsenter -t ${pid} -n sh -c 'echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter'`)
+  await two.run('docker network connect navstar shop-web-1')
+  await untilAnswer(one, vip('shop'), 'shop')
+  await untilAnswer(one, vip('shop'), 'shop', 'db')
+  await two.run('docker network disconnect navstar shop-web-1')
+  await expect.poll(() => listVips(one), SOON).not.toContain('shop')
+}, 120_000)
+
+test('Podman is found next to Docker', async () => {
+  await one.startPodman()
+  await serve(one, 'pod', '-p 8080:80', 'podman')
+  await untilAnswer(two, vip('pod'), 'pod')
+  await untilAnswer(one, vip('pod'), 'pod')
+  await one.run('podman kill pod')
+  await expect.poll(() => listVips(two), SOON).not.toContain('pod')
+}, 120_000)
+
+test('a pruned network returns, and its stopped containers can start', async () => {
+  const before = await listNetworks(two)
+  await two.run('docker stop api; docker network prune -f')
+  await expect.poll(() => listNetworks(two), SOON).toSatisfy((id) => id !== '' && id !== before)
+  await expect.poll(() => two.run('docker start api').catch(String), SOON).toBe('api')
+  await untilAnswer(one, vip('api'), 'api', 'db')
+}, 120_000)
+
+test('the containers of a stopped Docker leave their VIPs', async () => {
+  await one.dockerd?.stop('SIGTERM')
+  await expect.poll(() => listVips(two), SOON).toEqual(['api', 'shop'])
+}, 120_000)
+
+test('the undo removes the network once it is unused', async () => {
+  expect(await two.navstar('setup', '--undo')).toContain('it is in use by api')
+  await two.run('docker rm -f api')
+  expect(await two.navstar('setup', '--undo')).toContain('removed network navstar')
+  expect(await listNetworks(two)).toBe('')
+  expect(await two.run('ip -br address show m-navstar')).toContain('10.200.')
+}, 120_000)
