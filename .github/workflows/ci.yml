@@ -29,7 +29,7 @@ jobs:
     env:
       CARGO_INCREMENTAL: "0"
       # The runner has no cgroup v1 freezer, which the real Mesos needs, so that suite is skipped.
-      REQUIRE_FEATURES: root,ebpf,nftables,conntrack,strace,cni-plugins,zookeeper,docker,prometheus,systemd,loop,chromium,shells,uml,qemu,knot,dnsperf
+      REQUIRE_FEATURES: root,ebpf,nftables,conntrack,strace,cni-plugins,zookeeper,docker,engines,prometheus,systemd,loop,chromium,shells,uml,qemu,knot,dnsperf
     steps:
       - uses: actions/checkout@v4
       - name: Install rustup

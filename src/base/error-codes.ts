@@ -218,7 +218,7 @@ export const GENERAL_ERROR_CODES = {
   },
   BACKEND_UNREACHABLE: {
     summary: 'Other hosts cannot reach the port of a container',
-    hint: 'Publish it with `docker run -p PORT`, or name another port with a label such as `VIP_0_PORT=8080`.',
+    hint: 'Use an overlay network, publish it with `docker run -p PORT`, or name another port with a label such as `VIP_0_PORT=8080`.',
   },
   BPF_LOAD_FAILED: {
     summary: 'The kernel rejected the BPF programs',

@@ -70,6 +70,8 @@ export interface DockerNetworkDependencies {
 /** Docker lists an endpoint only some time after it has requested the endpoint's address. */
 const NEW_ENDPOINT_GRACE_MS = 60_000
 
+const MIN_CHANGE_INTERVAL_MS = 1000
+
 type KeeperContext = Pick<DaemonContext, 'clock' | 'log' | 'scope' | 'stateDirectory'>
 
 /** Maintains the Docker networks and their address leases until the scope closes. */
@@ -79,6 +81,7 @@ export class DockerNetworkKeeper {
   readonly #driver: string
   /** The time at which this daemon granted each lease. The leases of earlier daemons are absent. */
   readonly #grantedMs = new WeakMap<AttachedContainerInterface, number>()
+  #latest: EngineSnapshot | undefined
   #problems: readonly NavstarError[] = []
 
   constructor(
@@ -93,10 +96,9 @@ export class DockerNetworkKeeper {
     this.#driver = dockerIpamDriverNameOf(dockerSocketPath)
     if (dockerSocketPath === '') return
     const wakeup = new AsyncWakeupSignal()
-    let latest: EngineSnapshot | undefined
     docker.onCompared = (snapshot) => {
       if (snapshot.facts.isPodman) return
-      latest = snapshot
+      this.#latest = snapshot
       wakeup.wake()
     }
     scope.defer(
@@ -113,14 +115,14 @@ export class DockerNetworkKeeper {
     scope.run(async (signal) => {
       for (;;) {
         await wakeup.wait({ signal })
-        if (latest !== undefined) await this.#reconcile(latest)
+        if (this.#latest !== undefined) await this.#reconcile(this.#latest)
       }
     })
   }
 
   /** Returns an error for each Docker network that cannot be created or replaced. */
   problems(): readonly NavstarError[] {
-    return this.#problems
+    return this.#latest?.connection.signal.aborted ? [] : this.#problems
   }
 
   async #reconcile(engine: EngineSnapshot): Promise<void> {
@@ -177,6 +179,8 @@ export class DockerNetworkKeeper {
         note,
       )
     }
+    // Each change causes an event, and with it another round.
+    await this.#ctx.clock.sleep(MIN_CHANGE_INTERVAL_MS, { signal: engine.connection.signal })
   }
 
   async #releaseLeakedAddresses(engine: EngineSnapshot): Promise<void> {

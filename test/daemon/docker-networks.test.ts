@@ -10,7 +10,8 @@ import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { openAddresses } from '../cni/calls.ts'
 import { testContext } from '../context.ts'
 import { FakeEngine } from '../discovery/docker/fake-engine.ts'
-import { DCOS } from '../overlay/cluster.ts'
+import type { Network, NetworkName } from '../../src/model/network.ts'
+import { DCOS, tableOfBlocks } from '../overlay/cluster.ts'
 
 test('releases only the addresses of Docker that its network has not listed for a while', async () => {
   const { addresses, attachments } = openAddresses()
@@ -29,7 +30,7 @@ test('releases only the addresses of Docker that its network has not listed for 
   engine.networks.push({ Id: 'dcos', Name: 'dcos', Driver: 'bridge', IPAM, Containers })
   const docker = startDockerDiscovery(ctx, socketPath)
   const options = { ...CNI_DEFAULTS, dockerSocketPath: '/plugins/navstar.sock' }
-  const tables = { networks: new Table<never, never>(), ownSubnets: new Table<never, never>() }
+  const tables = { networks: new Table<NetworkName, Network>(), ownSubnets: tableOfBlocks([]) }
   const keeper = new DockerNetworkKeeper(ctx, options, { docker, addresses, vtepRanges: [], ...tables })
   await attach('starting', 'docker')
 

@@ -55,7 +55,7 @@ test('tasks that are rebuilt from gossip records have their former backends and 
     services: [taskOf('services', '/db:53', 'fd00::5')],
   }
   const records = [
-    ...dnsRecordsOf(original.mesos),
+    ...dnsRecordsOf(Object.values(original).flat()),
     ...Object.values(original)
       .flat()
       .flatMap((task) => encodeBackendsAsGossipRecord(backendsOf(task)).record ?? []),
@@ -67,5 +67,6 @@ test('tasks that are rebuilt from gossip records have their former backends and 
     tasks.flatMap(backendsOf).map((each) => ({ ...each, key: '', taskKey: '' }))
   for (const source of ['mesos', 'docker', 'services'] as const)
     expect(withoutKeys(rebuilt[source])).toEqual(withoutKeys(original[source]))
-  expect(dnsRecordsOf(rebuilt.mesos)).toEqual(dnsRecordsOf(original.mesos))
+  for (const source of ['mesos', 'docker', 'services'] as const)
+    expect(dnsRecordsOf(rebuilt[source])).toEqual(dnsRecordsOf(original[source]))
 })

@@ -3,7 +3,7 @@
  * their tasks, and reconnects as needed. While an engine is down, its tasks stay in service until
  * their processes end.
  */
-import { existsSync, realpathSync } from 'node:fs'
+import { existsSync, realpathSync, statSync } from 'node:fs'
 import { pollUntil } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
@@ -103,6 +103,8 @@ class EngineFollower {
   readonly #mirror: EngineMirror
   /** The dockerd that served the latest connection, if its pid file names it. */
   #dockerd: ProcessIdentity | undefined
+  /** Identifies the socket file of the latest connection. systemd keeps it while Docker is stopped. */
+  #socketVersion: string | undefined
   #disconnectedMs = Number.NEGATIVE_INFINITY
 
   constructor(ctx: DockerContext, state: EngineState, deps: FollowerDependencies) {
@@ -111,8 +113,10 @@ class EngineFollower {
     this.#deps = deps
     this.#mirror = new EngineMirror(ctx, {
       onTasks: (tasks, problem) => {
-        if (!state.isConnected && state.socketPath === DOCKER_API_SOCKET)
+        if (!state.isConnected && state.socketPath === DOCKER_API_SOCKET) {
           this.#dockerd = identifyProcessInFile(DOCKERD_PID_FILE)
+          this.#socketVersion = readFileVersion(state.socketPath)
+        }
         Object.assign(state, { tasks, problem, isConnected: true })
         deps.publish()
       },
@@ -167,6 +171,8 @@ class EngineFollower {
     const state = this.#state
     const [startMs, wasExpected] = [clock.nowMs(), this.#deps.isExpected()]
     const isShuttingDown = () => clock.nowMs() - this.#disconnectedMs < SHUTDOWN_MS
+    // A dockerd that times out or returns an error is still running.
+    const wasClosed = cause.code === 'ECONNRESET'
     const isDue = (): boolean => {
       const running = state.tasks.filter(({ process }) => !hasProcessEnded(process))
       if (running.length < state.tasks.length) {
@@ -174,7 +180,7 @@ class EngineFollower {
         this.#deps.publish()
       }
       if (this.#deps.isExpected() !== wasExpected) return true
-      if (this.#isDockerdStopped(isShuttingDown())) return false
+      if (this.#isDockerdStopped(isShuttingDown() && wasClosed)) return false
       return cause.code !== 'ENOENT' || this.#hasSocket()
     }
     while (isShuttingDown() && state.tasks.length > 0) {
@@ -189,7 +195,8 @@ class EngineFollower {
    * connection to `docker.socket` would make systemd start the Docker that an operator has stopped.
    */
   #isDockerdStopped(isShuttingDown: boolean): boolean {
-    if (this.#dockerd === undefined) return false
+    if (!this.#dockerd || readFileVersion(this.#state.socketPath) !== this.#socketVersion)
+      return false
     const current = identifyProcessInFile(DOCKERD_PID_FILE)
     if (current !== undefined) return isShuttingDown && current.pid === this.#dockerd.pid
     if (!isEngineDown(this.#state.problem?.cause)) this.#fail(engineDown('dockerd has stopped'))
@@ -201,6 +208,11 @@ class EngineFollower {
     this.#state.problem = new NavstarError('DOCKER_UNREACHABLE', { attempt, cause })
     this.#deps.publish()
   }
+}
+
+function readFileVersion(path: string): string | undefined {
+  const stats = statSync(path, { throwIfNoEntry: false })
+  return stats && `${stats.ino} ${stats.mtimeMs}`
 }
 
 function engineDown(message: string): NodeJS.ErrnoException {

@@ -11,6 +11,7 @@ import { networkInterfaces } from 'node:os'
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
+import { openNamespace } from '../../kernel/namespace.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { TaskWithoutAgentIp } from '../../model/task.ts'
@@ -105,7 +106,7 @@ export class EngineMirror {
     this.#wakeup = wakeup
     const read = async (): Promise<never> => {
       for await (const event of events) if (this.#note(event)) wakeup.wake()
-      throw new Error('the engine closed the event stream')
+      throw Object.assign(new Error('the engine closed the event stream'), { code: 'ECONNRESET' })
     }
     return Promise.race([read(), this.#synchronize(connection, wakeup)])
   }
@@ -171,7 +172,7 @@ export class EngineMirror {
     const summaries = await listContainers(connection)
     const networks = await listNetworks(connection)
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
-    this.#hostLocalSubnets = listHostLocalSubnets(networks)
+    this.#hostLocalSubnets = await listHostLocalSubnets(networks)
     const relevant = selectRelevant(summaries, this.#networks)
     for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()])) {
       if (relevant.has(id)) continue
@@ -303,17 +304,30 @@ function indexNetworks(networks: readonly DockerNetwork[], { isPodman }: EngineF
   return defaultNetwork ? new Map([['podman', defaultNetwork], ...byName]) : byName
 }
 
-/**
- * Returns the subnets of the host's bridges for containers and virtual machines. A Docker network
- * with another bridge name may use the bridge of the LAN.
- */
-function listHostLocalSubnets(networks: readonly DockerNetwork[]): readonly Cidr[] {
-  const ofEngine = networks
-    .filter(({ Driver }) => Driver === 'bridge')
-    .filter(({ Options }) => PRIVATE_BRIDGE.test(Options?.[BRIDGE_NAME_OPTION] ?? 'docker0'))
+/** Returns the subnets of the host's bridges for containers and virtual machines. */
+async function listHostLocalSubnets(networks: readonly DockerNetwork[]): Promise<readonly Cidr[]> {
+  const bridges = networks.filter((each) => each.Driver === 'bridge' && !isOverlayNetwork(each))
+  const nameOf = ({ Options }: DockerNetwork) => Options?.[BRIDGE_NAME_OPTION] ?? ''
+  const hasCustomName = bridges.map(nameOf).some((name) => name && !PRIVATE_BRIDGE.test(name))
+  const uplinked = hasCustomName ? await listBridgesWithUplink() : []
+  const ofEngine = bridges
+    .filter((each) => !uplinked.includes(nameOf(each)))
     .flatMap(({ IPAM }) => IPAM?.Config?.map(({ Subnet }) => Subnet) ?? [])
   const ofHost = Object.entries(networkInterfaces()).flatMap(([link, addresses = []]) =>
     PRIVATE_BRIDGE.test(link) ? addresses.map(({ cidr }) => cidr) : [],
   )
   return [...ofEngine, ...ofHost].flatMap((text) => parseCidr(text ?? '') ?? [])
+}
+
+/** A Docker network with a bridge name of its own may use the bridge of the host's LAN. */
+async function listBridgesWithUplink(): Promise<readonly string[]> {
+  const host = await openNamespace()
+  try {
+    const links = await host.routes.links()
+    const uplinks = links.filter(({ name }) => !name.startsWith('veth'))
+    const masters = new Set(uplinks.map(({ masterIndex }) => masterIndex))
+    return links.filter(({ index }) => masters.has(index)).map(({ name }) => name)
+  } finally {
+    host.close()
+  }
 }

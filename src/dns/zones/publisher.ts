@@ -272,11 +272,12 @@ function buildTaskSource(
   if (task?.phase !== 'running' || task.isNameless) return undefined
   if (task.frameworkId === SERVICES_FILE_FRAMEWORK) return undefined
   const { id, agentId = '', frameworkName, name, agentIp, addresses, health } = task
-  // An SRV record must not lead other hosts to a port that they cannot reach.
+  // DNS must not lead other hosts to a port that they cannot reach, or to a task with only such ports.
   const ports = task.ports.filter(
     ({ hostPort, localAddresses, whyUnreachable }) =>
       whyUnreachable === undefined && (hostPort !== undefined || localAddresses === undefined),
   )
+  if (addresses.length + ports.length === 0 && task.ports.length > 0) return undefined
   const refused = addresses.filter((each) => policy.backendRefusalOf(each, agentIp) !== undefined)
   const addressesWithoutPtr = refused.filter((each) => !isHostDependentAddress(each))
   const agent = agentId.slice(agentId.lastIndexOf('-') + 1).toLowerCase()

@@ -114,8 +114,9 @@ test('a bridge container serves its own host by its address, and other hosts onl
   const project = { services: { web: { ...web, labels: { VIP_0: '/shop:80' } } } }
   await Promise.all([
     two.run('docker-compose -p shop -f - up -d', JSON.stringify(project)),
-    serve(one, 'private', '-p 172.17.0.1::80'),
+    one.run('docker network create --subnet 172.30.0.0/24 -o com.docker.network.bridge.name=own own'),
   ])
+  await serve(one, 'private', '-p 172.17.0.1::80 -p 172.30.0.1::80')
   // This container starts last, so its VIP arrives on the second host after any other.
   await serve(one, 'public', '-p 80')
   await untilAnswer(two, vip('public'), 'public')
