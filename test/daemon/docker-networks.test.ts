@@ -6,17 +6,24 @@ import { CNI_DEFAULTS } from '../../src/cni/config.ts'
 import { DockerNetworkKeeper } from '../../src/daemon/docker-networks.ts'
 import { startDockerDiscovery } from '../../src/discovery/docker/docker.ts'
 import type { ContainerRuntimeKind } from '../../src/model/attachment.ts'
+import type { Network, NetworkName } from '../../src/model/network.ts'
 import { VirtualClock } from '../../testbed/fakes/clock.ts'
 import { openAddresses } from '../cni/calls.ts'
 import { testContext } from '../context.ts'
 import { FakeEngine } from '../discovery/docker/fake-engine.ts'
-import type { Network, NetworkName } from '../../src/model/network.ts'
 import { DCOS, tableOfBlocks } from '../overlay/cluster.ts'
 
 test('releases only the addresses of Docker that its network has not listed for a while', async () => {
   const { addresses, attachments } = openAddresses()
   const attach = (containerId: string, runtime: ContainerRuntimeKind) =>
-    addresses.attach({ network: DCOS.name, containerId, interfaceName: 'eth0', runtime, addresses: [], portMappings: [] })
+    addresses.attach({
+      network: DCOS.name,
+      containerId,
+      interfaceName: 'eth0',
+      runtime,
+      addresses: [],
+      portMappings: [],
+    })
   const { attached } = await attach('running', 'docker')
   await attach('leaked', 'docker')
   await attach('other-runtime', 'cni')
@@ -31,10 +38,18 @@ test('releases only the addresses of Docker that its network has not listed for 
   const docker = startDockerDiscovery(ctx, socketPath)
   const options = { ...CNI_DEFAULTS, dockerSocketPath: '/plugins/navstar.sock' }
   const tables = { networks: new Table<NetworkName, Network>(), ownSubnets: tableOfBlocks([]) }
-  const keeper = new DockerNetworkKeeper(ctx, options, { docker, addresses, vtepRanges: [], ...tables })
+  const keeper = new DockerNetworkKeeper(ctx, options, {
+    docker,
+    addresses,
+    vtepRanges: [],
+    ...tables,
+  })
   await attach('starting', 'docker')
 
-  const holders = () => attachments().map(({ containerId }) => containerId).sort()
+  const holders = () =>
+    attachments()
+      .map(({ containerId }) => containerId)
+      .sort()
   await expect.poll(holders, { timeout: 10_000 }).toEqual(['other-runtime', 'running', 'starting'])
   const later = () => clock.advance(10_000).then(holders)
   await expect.poll(later, { timeout: 10_000 }).toEqual(['other-runtime', 'running'])

@@ -10,7 +10,16 @@ const ACCEPT = '-A DOCKER ! -i m-lab -o m-lab -j ACCEPT'
 
 /** Returns the input of `iptables-restore` for a host with these rules. */
 async function changesFor(raw: readonly string[], docker: readonly string[]): Promise<string> {
-  const saved = ['*raw', ':PREROUTING ACCEPT', ...raw, 'COMMIT', '*filter', ':DOCKER -', ...docker, 'COMMIT']
+  const saved = [
+    '*raw',
+    ':PREROUTING ACCEPT',
+    ...raw,
+    'COMMIT',
+    '*filter',
+    ':DOCKER -',
+    ...docker,
+    'COMMIT',
+  ]
   let restored = ''
   const target = new HostFirewallReconciler({
     nftables: { generation: async () => 1 },
@@ -46,7 +55,14 @@ test('removes its chain from the raw table after the last container', async () =
 
 test('skips the rule that accepts all packets to an overlay bridge, and recognizes its goto', async () => {
   const other = '-A DOCKER ! -i docker0 -o docker0 -j DROP'
-  const [, goto] = /-I DOCKER 2 (-o m-\+ .* -g NAVSTAR-SKIP)/.exec(await changesFor([], [other, ACCEPT])) ?? []
-  const installed = [':NAVSTAR-SKIP -', other, `-A DOCKER ${goto}`, ACCEPT, '-A NAVSTAR-SKIP -j RETURN']
+  const [, goto] =
+    /-I DOCKER 2 (-o m-\+ .* -g NAVSTAR-SKIP)/.exec(await changesFor([], [other, ACCEPT])) ?? []
+  const installed = [
+    ':NAVSTAR-SKIP -',
+    other,
+    `-A DOCKER ${goto}`,
+    ACCEPT,
+    '-A NAVSTAR-SKIP -j RETURN',
+  ]
   expect(await changesFor([], installed)).toBe('')
 })

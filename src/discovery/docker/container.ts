@@ -260,7 +260,9 @@ function pickBinding(
   const usable = bindings.flatMap(({ HostIp, HostPort }) => {
     const [hostIp, hostPort] = [parseIp(HostIp || '0.0.0.0'), parsePort(HostPort)]
     if (hostIp === undefined || hostPort === undefined) return []
-    const isHostLocal = isHostDependentAddress(hostIp) || hostLocalSubnets.some((subnet) => cidrContains(subnet, hostIp))
+    const isHostLocal =
+      isHostDependentAddress(hostIp) ||
+      hostLocalSubnets.some((subnet) => cidrContains(subnet, hostIp))
     return isHostLocal && hostIp !== '0.0.0.0' ? [] : { hostIp, hostPort }
   })
   const best = usable.find(({ hostIp }) => isIpv4(hostIp)) ?? usable[0]

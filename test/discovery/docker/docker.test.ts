@@ -67,7 +67,9 @@ test('takes the address of a container from the one whose network it shares', as
     runningContainer('app', { HostConfig: { NetworkMode: 'container:vpn' }, NetworkSettings: {} }),
     runningContainer('vpn', { Config: {} }),
   ]
-  await eventually(tasks).toMatchObject([{ name: 'app', ports: [{ localAddresses: ['172.17.0.2'] }] }])
+  await eventually(tasks).toMatchObject([
+    { name: 'app', ports: [{ localAddresses: ['172.17.0.2'] }] },
+  ])
 })
 
 test('reports a container that cannot be inspected, and serves the others', async () => {

@@ -6,7 +6,10 @@ import { onTestFinished } from 'vitest'
 import type { DockerContainer, DockerNetwork } from '../../../src/discovery/docker/api.ts'
 
 /** Returns a running container that serves `/NAME:80` on the default bridge. */
-export function runningContainer(name: string, fields: Partial<DockerContainer> = {}): DockerContainer {
+export function runningContainer(
+  name: string,
+  fields: Partial<DockerContainer> = {},
+): DockerContainer {
   return {
     Id: name.padEnd(64, '0'),
     Name: `/${name}`,
@@ -70,7 +73,14 @@ export class FakeEngine {
     if (id?.startsWith('json?')) return []
     if (id !== 'json') return this.containers.find(({ Id }) => Id === id)
     return this.containers.map(({ Id, Name, State, Config, HostConfig, NetworkSettings }) => {
-      return { Id, Names: [Name], State: State.Status, Labels: Config.Labels, HostConfig, NetworkSettings }
+      return {
+        Id,
+        Names: [Name],
+        State: State.Status,
+        Labels: Config.Labels,
+        HostConfig,
+        NetworkSettings,
+      }
     })
   }
 }

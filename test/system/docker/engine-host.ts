@@ -63,12 +63,20 @@ export class EngineHost {
 
   /** @param docker `oldest` is Debian 12's Docker 20.10, and `newest` is Docker 28 or later */
   constructor(host: ClusterHost, docker: 'oldest' | 'newest') {
-    const roots = [...(docker === 'newest' ? [`${ENGINE_PACKAGES}/docker`] : []), DOCKER_PACKAGES, PODMAN, '']
+    const roots = [
+      ...(docker === 'newest' ? [`${ENGINE_PACKAGES}/docker`] : []),
+      DOCKER_PACKAGES,
+      PODMAN,
+      '',
+    ]
     const compose = `${ENGINE_PACKAGES}/docker/usr/libexec/docker/cli-plugins`
     const command = ['unshare', '--mount', '--cgroup', 'sh', '-ec', PREPARE]
     this.host = host
     this.#path = [compose, ...roots.map((root) => `${root}/usr/sbin:${root}/usr/bin`)].join(':')
-    this.#holder = this.#supervise('holder', spawnOnHost(host.sandbox, command, { stdio: 'capture' }))
+    this.#holder = this.#supervise(
+      'holder',
+      spawnOnHost(host.sandbox, command, { stdio: 'capture' }),
+    )
   }
 
   async whenReady(): Promise<void> {

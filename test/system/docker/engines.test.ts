@@ -38,7 +38,11 @@ async function openHosts(): Promise<void> {
     await machine.whenReady()
     const config = {
       ...{ dataplane, mesos: 'none', ip: host.ip },
-      ...{ 'cluster-id': 'blue', 'gossip-key-file': '/etc/navstar/keys.json', 'gossip-seed': '10.99.0.1' },
+      ...{
+        'cluster-id': 'blue',
+        'gossip-key-file': '/etc/navstar/keys.json',
+        'gossip-seed': '10.99.0.1',
+      },
       'overlay-store': 'node://10.99.0.1',
       networks: [{ name: 'navstar', subnets: ['10.200.0.0/16/24'] }],
       'docker-ipam-socket': '/run/docker/plugins/navstar.sock',
@@ -84,9 +88,13 @@ const listNetworks = (host: EngineHost) => host.run('docker network ls -q -f nam
 
 test('setup creates the Docker network, also for a Docker that starts later', async () => {
   await two.startDocker()
-  await expect.poll(() => two.navstar('setup'), SOON).toMatch(/would create network navstar \(10\.200/)
+  await expect
+    .poll(() => two.navstar('setup'), SOON)
+    .toMatch(/would create network navstar \(10\.200/)
   expect(await listNetworks(two)).toBe('')
-  const [absent, present] = await Promise.all([one, two].map((each) => each.navstar('setup', '--write')))
+  const [absent, present] = await Promise.all(
+    [one, two].map((each) => each.navstar('setup', '--write')),
+  )
   expect(absent).toContain('creates the Docker networks when Docker starts')
   expect(present).toContain('created network navstar')
   expect(await two.navstar('setup', '--write')).toContain('network navstar is in place')
@@ -100,9 +108,11 @@ test('an overlay container has a VIP and a name on all hosts, without a publishe
   await untilAnswer(one, vip('api'), 'api', 'db')
   await untilAnswer(one, 'api.docker.containerip.dcos.thisdcos.directory', 'api')
   // Docker 28 would accept every packet to the bridge, also from the underlay.
-  const address = await two.run('docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} api')
+  const address = await two.run(
+    'docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} api',
+  )
   await two.run('iptables -P FORWARD DROP')
-  await expect.poll(() => two.run('iptables -S'), SOON).toMatch(/-j NAVSTAR\n[^]*-g NAVSTAR-SKIP/)
+  await expect.poll(() => two.run('iptables -S'), SOON).toMatch(/-j NAVSTAR\n.*-g NAVSTAR-SKIP/s)
   await one.run(`ip route add ${address} via ${two.host.ip}`)
   await expect(one.run(`curl -qsS --noproxy '*' --max-time 1 ${address}`)).rejects.toThrow('(28)')
   await one.run(`ip route del ${address}`)
@@ -114,7 +124,9 @@ test('a bridge container serves its own host by its address, and other hosts onl
   const project = { services: { web: { ...web, labels: { VIP_0: '/shop:80' } } } }
   await Promise.all([
     two.run('docker-compose -p shop -f - up -d', JSON.stringify(project)),
-    one.run('docker network create --subnet 172.30.0.0/24 -o com.docker.network.bridge.name=own own'),
+    one.run(
+      'docker network create --subnet 172.30.0.0/24 -o com.docker.network.bridge.name=own own',
+    ),
   ])
   await serve(one, 'private', '-p 172.17.0.1::80 -p 172.30.0.1::80')
   // This container starts last, so its VIP arrives on the second host after any other.
