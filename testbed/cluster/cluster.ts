@@ -14,6 +14,8 @@ import { addRoutes } from '../network/topology.ts'
 import type { Sandbox } from '../sandbox/layout.ts'
 
 export interface ClusterOptions {
+  /** The cluster's DNS domain, which enables short names. */
+  readonly domain?: string
   readonly sandbox: Sandbox
   readonly hosts: number
   readonly backendsPerHost: number
@@ -128,6 +130,7 @@ export class Cluster {
       ...['--ip', host.ip, '--cluster-id', this.id, '--gossip-key-file', this.#keyFile],
       ...['--gossip-seed', seeds.map(({ ip }) => `${ip}:${GOSSIP_PORT}`).join()],
       ...host.overlay.daemonOptions,
+      ...(this.#options.domain ? ['--dns-domain', this.#options.domain] : []),
       ...(this.#options.isStoreEmbedded ? ['--overlay-store', `node://${this.host('h1').ip}`] : []),
       ...(host.hasMaster && followsMasters ? ['--masters', this.#formatMasterUrls()] : []),
       ...flags,

@@ -35,6 +35,7 @@ export interface DemoOptions {
 }
 
 const NAME = 'web.marathon.l4lb.thisdcos.directory'
+const DOMAIN = 'navstar.internal'
 const START_BOUND_MS = 20_000
 const START_BOUND_PER_HOST_MS = 2_000
 
@@ -66,6 +67,7 @@ async function show({ sandbox }: OwnedSandbox, options: RunOptions): Promise<boo
   const { print, dataplane, isOnce, hosts, interrupted, signal } = options
   const backendsPerHost = hosts === 1 ? 3 : 2
   const cluster = await Cluster.open({
+    domain: DOMAIN,
     sandbox,
     hosts,
     backendsPerHost,
@@ -130,6 +132,8 @@ async function startDaemons(
   )
   print(await describeDataplane(first))
   print(`${NAME} is ${addresses.join(' and ')} on every host`)
+  const short = (await first.run(['dig', '+short', 'web'])).trim().split('\n').at(-1)
+  print(`its short name web is ${short}, as is web.${DOMAIN}`)
   return { cluster, first, url: `http://${addresses[0]}/`, print }
 }
 

@@ -1,5 +1,6 @@
 /** Demo scenario: a new host joins the cluster. */
 import { backendAddresses, untilServed } from '../cluster/convergence.ts'
+import { navstarCommand } from '../host/host-process.ts'
 import { ConnectionStream } from '../load/connection-stream.ts'
 import { monotonicMs } from '../load/monotonic.ts'
 import { untilAnsweredBy } from './host-failure.ts'
@@ -24,6 +25,14 @@ export async function showJoin({
   const stream = ConnectionStream.start(first.sandbox, { url })
   try {
     const host = await cluster.add()
+    const { token } = JSON.parse(await first.navstar('tokens', 'create', '--json')) as {
+      token: string
+    }
+    const command = navstarCommand('join', '--dry-run', token)
+    const plan = await host.run(command)
+    print(
+      `navstar join --dry-run on ${host.name}, with a token from ${first.name}, would write ${/cluster-id: .*/.exec(plan)?.[0]} and the key`,
+    )
     const wanted = backendAddresses(cluster.running)
     const startMs = monotonicMs()
     await cluster.startDaemon(host)

@@ -77,6 +77,16 @@ export function buildResolvConf(original: string, servers: readonly Ip[], curren
 }
 
 /**
+ * Makes Docker's embedded resolver query `server` before the stub listener of systemd-resolved, which
+ * holds a single-label query for seconds while it tries LLMNR. The C libraries ignore an indented
+ * line, so the host's own lookups still go to the stub first.
+ */
+export function preferServerInDocker(text: string, server: Ip): string {
+  const note = '# The next line is indented, so that Docker reads it and the C library does not.'
+  return text.replace(/^nameserver 127\.0\.0\.5[34]$/m, `${note}\n nameserver ${server}\n$&`)
+}
+
+/**
  * Returns a resolv.conf with which the host uses only systemd-resolved, and Docker's default bridge
  * only `upstreams`: resolvers read the first three name servers, and Docker omits those three.
  */

@@ -35,6 +35,11 @@ export async function isResolvedListening(): Promise<boolean> {
   return listeners.some(({ address }) => isSystemdResolvedStub(address))
 }
 
+/** Returns true if LLMNR is in use on this host. **Source:** RFC 4795 §2 (port 5355) */
+export async function isLlmnrEnabled(): Promise<boolean> {
+  return (await findListeners('udp', 5355)).length > 0
+}
+
 /** Returns true if the link for systemd-resolved exists. It needs no privileges. */
 async function hasResolvedLink(): Promise<boolean> {
   return (await readTextOrEmpty('/proc/self/net/dev')).includes(`${RESOLVED_LINK_NAME}:`)

@@ -34,12 +34,14 @@ import {
   isWrittenByNavstar,
   MAX_NAMESERVERS,
   parseResolvConf,
+  preferServerInDocker,
   RESOLV_CONF_PATH,
   readOriginalResolvConf,
   readTextOrEmpty,
   SYSTEMD_RESOLVED_UPSTREAMS_PATH,
 } from './resolv-conf.ts'
 import {
+  isLlmnrEnabled,
   isResolvedListening,
   isResolvedRoutingToNavstar,
   removeResolvedLink,
@@ -59,7 +61,7 @@ export interface TakeoverConfig {
   readonly gossip: { readonly stateDirectory: string; readonly clusterId?: string }
 }
 
-type TakeoverOptions = Pick<DnsOptions, 'listen'>
+type TakeoverOptions = Pick<DnsOptions, 'listen' | 'domain'>
 
 /** The directory of the package's `navstar-dns`. Only the daemon's command line names it. */
 export const PACKAGED_SERVER_DIRECTORY = '/var/lib/navstar-dns'
@@ -80,7 +82,7 @@ export interface HostResolverChanges {
 export async function planHostResolverChanges(dns: TakeoverOptions): Promise<HostResolverChanges> {
   const answering = await probeNameservers(dns)
   const servers = answering.length > 0 ? answering : listNameservers(dns).slice(0, MAX_NAMESERVERS)
-  return { answering, changes: await planTakeoverChanges(servers) }
+  return { answering, changes: await planTakeoverChanges(servers, dns) }
 }
 
 /**
@@ -112,7 +114,7 @@ export async function pointHostResolverAtNavstar(
   try {
     await routeOwnDomains(config, answering)
     // Plan only now, because systemd-resolved adds navstar's search domain to the original file.
-    const changes = await planTakeoverChanges(answering)
+    const changes = await planTakeoverChanges(answering, dns)
     await applyChanges(changes)
     const { failure, containerSkipReason } = await verifyResolution(answering, names)
     const cause = failure ?? (await findLoopThroughResolved(original, answering))
@@ -211,7 +213,9 @@ export async function repairHostResolverConfig(
   // First test the name servers that navstar wrote to resolv.conf; if one responds, they are
   // kept. They can differ from the configured addresses, for example if the configuration file
   // has become invalid since the daemon started.
-  const named = isWrittenByNavstar(text) ? parseResolvConf(text).slice(0, MAX_NAMESERVERS) : []
+  const named = isWrittenByNavstar(text)
+    ? parseResolvConf(text.replace(/^ .*/gm, '')).slice(0, MAX_NAMESERVERS)
+    : []
   const written = {
     listen: named.filter(({ address }) => !isSystemdResolvedStub(address)).map(formatEndpoint),
   }
@@ -219,7 +223,7 @@ export async function repairHostResolverConfig(
   const servers = isAnswered ? listNameservers(written) : await probeNameservers(config.dns)
   const changes =
     servers.length > 0
-      ? await planTakeoverChanges(servers)
+      ? await planTakeoverChanges(servers, config.dns)
       : (await planUndoChanges()).filter(({ path }) => path !== RESOLV_CONF_MANAGED_MARKER_PATH)
   // Check again that navstar should still be the host's resolver. The test queries can take
   // seconds, and the operator may have run `navstar resolvconf --undo` in the meantime.
@@ -294,15 +298,20 @@ export interface ResolverFileChange {
 const FILE_MODE = 0o644
 
 /** Returns the files whose content must change for the host to use `servers`. */
-async function planTakeoverChanges(servers: readonly Ip[]): Promise<readonly ResolverFileChange[]> {
+async function planTakeoverChanges(
+  servers: readonly Ip[],
+  { domain }: TakeoverOptions,
+): Promise<readonly ResolverFileChange[]> {
   const original = await readOriginalResolvConf()
+  const plain = buildResolvConf(original, servers, await readTextOrEmpty(RESOLV_CONF_PATH))
+  const [preferred] = domain !== undefined && (await isLlmnrEnabled()) ? servers : []
   const wanted = [
     ...RESOLVER_DROP_IN_FILES.filter(({ isNeeded }) => isNeeded(original)).map(
       ({ path, text }) => ({ path, text: text() }),
     ),
     {
       path: RESOLV_CONF_PATH,
-      text: buildResolvConf(original, servers, await readTextOrEmpty(RESOLV_CONF_PATH)),
+      text: preferred === undefined ? plain : preferServerInDocker(plain, preferred),
     },
   ]
   const texts = await Promise.all(wanted.map(({ path }) => readTextOrEmpty(path)))

@@ -15,6 +15,8 @@ it('the demo runs all scenarios within their limits and leaks nothing', async (c
   const output = await collectOutput(spawn(command, args, { stdio: ['ignore', 'pipe', 'inherit'] }))
   expect(output).toContain('the daemon chose dataplane ebpf')
   expect(output).toMatch(/web\.marathon\.l4lb\.thisdcos\.directory is 11\.\S+ and fd01:c::/)
+  expect(output).toMatch(/its short name web is 11\./)
+  expect(output).toMatch(/navstar join --dry-run on h4, .* would write cluster-id: demo-/)
   expect(output).toMatch(/h1 by name +\d+ +\d+ +\d+ +0\n/)
   expect(output).toMatch(/h3 by address +\d+ +\d+ +\d+ +0\n/)
   expect(output).toMatch(/a machine without navstar, .* answered by h1 \d+, h2 \d+, h3 \d+\n/)

@@ -89,6 +89,7 @@ describe('navstar join', () => {
       printf '[Resolve]\\nDNS=10.99.0.254\\nDomains=corp.example\\n' >/etc/systemd/resolved.conf
       systemctl start systemd-resolved
       ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+      systemctl restart docker
       dpkg --install '${lan.folder}'/*.deb`)
       const before = await host.sh(HOST_STATE)
       const [expired, revoked, valid] = [
@@ -156,9 +157,22 @@ describe('short names', () => {
         vip,
       )
     expect(await lan.host(4).sh('resolvectl query db')).toContain(vip)
+    // Docker must not pass the bare name to systemd-resolved, which would first try LLMNR. The rule
+    // counts the queries for `web.` to its stub listener.
+    await lan
+      .host(4)
+      .sh(
+        "nft 'add table ip test; add chain ip test out { type filter hook output priority 0; }; add rule ip test out ip daddr 127.0.0.53 @th,160,40 0x0377656200 counter'",
+      )
+    await lan.host(4).sh('docker run --rm --network navstar busybox ask-musl web')
+    expect(await lan.host(4).sh('nft list table ip test')).toContain('packets 0 ')
   })
 
   test('never hide a name of the host’s search domain', async () => {
+    // With LLMNR, a name that is not a short name takes seconds, as it does without navstar.
+    await lan
+      .host(4)
+      .sh('echo LLMNR=no >>/etc/systemd/resolved.conf; systemctl restart systemd-resolved')
     await lan.setNames(['192.0.2.7 wiki.corp.example'])
     await lan.host(1).sh('docker run -d --network navstar -l VIP_0=/wiki:80 nginx')
     await expect
