@@ -33,7 +33,7 @@ export const ENROLL_FLAGS: readonly CliFlag[] = [
 ]
 
 const DOCKER_PLUGIN_SOCKET = '/run/docker/plugins/navstar.sock'
-const POLL_MS = 100
+const POLL_MS = 200
 const START_TIMEOUT_MS = 60_000
 const OVERLAY_TIMEOUT_MS = 20_000
 
@@ -58,6 +58,8 @@ export interface Enrollment {
   readonly credentials?: { readonly keys: string; readonly revoked: readonly string[] }
   /** Waits for the node's peers, after the daemon has loaded the configuration. */
   readonly awaitPeers?: () => Promise<void>
+  /** Waits for the tunnel to the peers, once the node has its subnets. */
+  readonly awaitTunnel?: () => Promise<void>
 }
 
 /** @throws NavstarError `ROOT_NEEDED` */
@@ -101,6 +103,7 @@ export async function enroll(
   if (plan.files.size > 0 || !isLoaded) await loadConfiguration(host, plan.config, undo)
   await enrollment.awaitPeers?.()
   await awaitOverlay(host.args)
+  await enrollment.awaitTunnel?.()
   return hostSetupCommand.run({ ...host.args, switches: new Set(['write']) })
 }
 

@@ -4,6 +4,7 @@
  */
 import { readFile } from 'node:fs/promises'
 import { text as readText } from 'node:stream/consumers'
+import type { NodeListResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
@@ -72,10 +73,14 @@ async function run(args: ParsedArgs): Promise<number> {
   const ip = args.values['ip'] ?? (await findNonDefaultAddress(host, admission))
   const options = { ...shared, 'gossip-seed': listSeeds(token, shared), ...(ip && { ip }) }
   const isDryRun = args.switches.has('dry-run')
-  const enrollment = { options, credentials: admission, awaitPeers: () => awaitPeers(host.args) }
+  const enrollment = {
+    options,
+    credentials: admission,
+    awaitPeers: () => awaitPeers(host),
+    awaitTunnel: () => awaitTunnel(host),
+  }
   const exitCode = await enroll(host, enrollment, isDryRun)
   if (isDryRun) return exitCode
-  await awaitTunnel(host)
   const { gossip } = await callDaemonApi<StatusView>(host.args, 'status')
   const remainder = exitCode === 0 ? '' : ' Repeat the command to finish the set-up.'
   console.log(
@@ -116,16 +121,21 @@ async function findNonDefaultAddress(
   return localAddress === (await findDefaultSourceAddress()) ? undefined : localAddress
 }
 
-async function awaitPeers(args: ParsedArgs): Promise<void> {
+async function awaitPeers({ args, config }: HostState): Promise<void> {
+  const { port } = config.gossip.listen
   const readGossip = async () => (await callDaemonApi<StatusView>(args, 'status')).gossip
   await waitFor('a peer', GOSSIP_TIMEOUT_MS, async () => {
-    const { members, reason } = await readGossip()
-    if (members.alive > 1) return undefined
-    return reason ?? 'no peer answers; check that UDP and TCP 62501 are open in both directions'
+    const { nodes } = await callDaemonApi<NodeListResponse>(args, 'nodes')
+    const peers = nodes.filter(({ isSelf, state }) => !isSelf && state === 'alive')
+    if (peers.some(({ records }) => records > 0)) return undefined
+    // Replies to this host's UDP packets pass a stateful firewall, but records arrive over TCP.
+    if (peers.length > 0) return `peers cannot connect to this host; open TCP and UDP ${port} on it`
+    const { reason } = await readGossip()
+    return reason ?? `no peer answers; open UDP and TCP ${port} in both directions`
   })
   await waitFor('the cluster’s records', SYNC_TIMEOUT_MS, async () => {
-    const { isComplete, missingVersions, reason } = await readGossip()
-    return isComplete ? undefined : (reason ?? `those of ${missingVersions} nodes are missing`)
+    const { isComplete, reason } = await readGossip()
+    return isComplete ? undefined : (reason ?? 'some have not arrived; see navstar nodes')
   })
 }
 
