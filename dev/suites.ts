@@ -50,6 +50,11 @@ export const SUITES: readonly Suite[] = [
     tools: ['netfilter', 'mesos', 'docker', 'cni'],
   },
   {
+    name: 'nomad',
+    description: 'a real Nomad as a task source, and a service that moves to it from a real Mesos',
+    tools: ['netfilter', 'nomad', 'mesos', 'cni'],
+  },
+  {
     name: 'simulation',
     description: 'short runs of the gossip and IPAM simulators and of the fuzzer',
     tools: [],

@@ -13,6 +13,9 @@ import { ensureBpfMount } from '../src/kernel/procfs.ts'
 /** The real Mesos executable, installed by `dev/tools.ts`. */
 export const MESOS_PROGRAM: string = join(import.meta.dirname, '../.build/mesos/mesos')
 
+/** The real Nomad executable, installed by `dev/tools.ts`. */
+export const NOMAD_PROGRAM: string = join(import.meta.dirname, '../.build/nomad/bin/nomad')
+
 /** The root file system of the systemd test hosts, built by `dev/tools.ts`. */
 export const SYSTEMD_ROOT: string = join(import.meta.dirname, '../.build/systemd')
 
@@ -46,6 +49,7 @@ export type Feature =
   | 'shells'
   | 'cni-plugins'
   | 'mesos'
+  | 'nomad'
   | 'systemd'
   | 'docker'
   | 'engines'
@@ -98,6 +102,7 @@ const PROBES: Readonly<Record<Feature, FeatureProbe>> = {
   'cni-plugins': async () => ['/usr/lib/cni/bridge', '/usr/sbin/iptables'].every(existsSync),
   mesos: async () =>
     [MESOS_PROGRAM, FREEZER].filter((path) => !existsSync(path)).join(' and ') || true,
+  nomad: async () => existsSync(NOMAD_PROGRAM) || NOMAD_PROGRAM,
   systemd: async () => existsSync(SYSTEMD_ROOT) || SYSTEMD_ROOT,
   prometheus: async () => existsSync(PROMETHEUS_PROGRAMS) || PROMETHEUS_PROGRAMS,
   docker: async () =>

@@ -57,7 +57,7 @@ export function createPeerApiRequestHandler(
 function createLocalRoutes(components: DaemonComponents): ApiRoutes {
   const { clock, config, settings, discovery, gossip, l4lb, dns, zones } = components
   const { addressPolicy, overlay, topology } = components
-  const { tasks, mesos, docker, services, nodeIp } = discovery
+  const { tasks, mesos, nomad, docker, services, nodeIp } = discovery
   return {
     '/v1/navstar/status': () => describeNodeStatus(components),
     '/v1/navstar/plan': () =>
@@ -72,6 +72,7 @@ function createLocalRoutes(components: DaemonComponents): ApiRoutes {
       config,
       tasks,
       mesos,
+      nomad,
       docker,
       services,
       gossip,

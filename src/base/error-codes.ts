@@ -399,6 +399,14 @@ export const GENERAL_ERROR_CODES = {
     summary: 'This host is a clone of another host and has the same identity',
     hint: 'The daemon restarts with a new identity; the other host is not affected.',
   },
+  NOMAD_FORBIDDEN: {
+    summary: 'Nomad refuses navstar’s token',
+    hint: 'The last known tasks are kept. Set nomad-token to a token that may read the agent, nodes and jobs, and reload navstar. To ignore Nomad, set nomad to none.',
+  },
+  NOMAD_UNREACHABLE: {
+    summary: 'The Nomad client cannot be read',
+    hint: 'The last known tasks are kept. Check the client, its servers, and the options nomad-ca and nomad-cert. If Nomad is gone for good, set nomad to none.',
+  },
   NOT_READY: {
     summary: 'The daemon is not ready',
     hint: 'Run navstar status to see what it is waiting for.',
@@ -420,6 +428,10 @@ export const GENERAL_ERROR_CODES = {
     summary: 'A VIP’s backends cannot be advertised to other nodes',
     hint: 'Shorten the VIP label, or spread the tasks over more nodes.',
     effect: 'partial',
+  },
+  SERVICES_HOST_UNRESOLVED: {
+    summary: 'A host name in the services file does not resolve',
+    hint: 'Its last known addresses stay in use, and the rest of the file applies. Correct the name or its DNS records.',
   },
   SERVICES_INVALID: {
     summary: 'The services file cannot be used',

@@ -261,6 +261,8 @@ function readRuntimeArgs(fields: JsonObject, cniArgs: string): CniRuntimeArgs {
   }
 }
 
+const MAPPING_KEYS = ['hostPort', 'containerPort', 'protocol', 'hostIP']
+
 function toMesosArgs(info: v.InferOutput<typeof networkInfoSchema>): CniRuntimeArgs {
   const labels = info.labels.labels.map(({ key, value }) => [key, value] as const)
   return {
@@ -278,7 +280,17 @@ function toMesosArgs(info: v.InferOutput<typeof networkInfoSchema>): CniRuntimeA
   }
 }
 
-function parseCapabilityMapping(mapping: JsonObject): PortMapping {
+/**
+ * Keys are matched regardless of case. Nomad and containerd send `HostPort` instead of the
+ * specification's `hostPort`, which works with the reference plugins because Go's decoder ignores case.
+ */
+function parseCapabilityMapping(written: JsonObject): PortMapping {
+  const mapping = Object.fromEntries(
+    Object.entries(written).map(([key, value]) => [
+      MAPPING_KEYS.find((known) => known.toLowerCase() === key.toLowerCase()) ?? key,
+      value,
+    ]),
+  )
   const { hostPort: host, containerPort: container } = mapping
   const address = getJsonStringField(mapping, 'hostIP') || undefined
   const plain = parsePortMapping(mapping, { host, container })

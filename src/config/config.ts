@@ -5,7 +5,7 @@
 import { join } from 'node:path'
 import { CNI_DEFAULTS, type CniOptions } from '../cni/config.ts'
 import type { DiscoveryOptions, MesosOptions } from '../discovery/config.ts'
-import { DOCKER_API_SOCKET, SERVICES_FILE } from '../discovery/config.ts'
+import { DOCKER_API_SOCKET, type NomadOptions, SERVICES_FILE } from '../discovery/config.ts'
 import { DNS_DEFAULTS, type DnsOptions, WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../dns/config.ts'
 import { GOSSIP_DEFAULTS, type GossipOptions } from '../gossip/config.ts'
 import { L4LB_DEFAULTS, type L4lbOptions } from '../l4lb/config.ts'
@@ -26,6 +26,7 @@ import {
   throwInvalidConfig,
 } from './load.ts'
 import { composeMesosOptions } from './mesos-options.ts'
+import { NOMAD_OPTIONS, NOMAD_OPTIONS_REQUIRED_TOGETHER } from './nomad-options.ts'
 import {
   type ConfigOption,
   type ConfigSectionOptionDefinitions,
@@ -46,6 +47,7 @@ import { CNI_OPTIONS, composeOverlayOptions } from './overlay-options.ts'
 /** The daemon's validated configuration, with one section per component. */
 export interface DaemonConfig extends GeneralDaemonOptions, NonMesosDiscoveryOptions {
   readonly mesos: MesosOptions
+  readonly nomad: NomadOptions
   readonly l4lb: L4lbOptions
   readonly overlay: OverlayOptions
   readonly cni: CniOptions
@@ -85,6 +87,7 @@ export function composeConfigCollectingErrors(
     logLevel: 'info',
     ...node,
     mesos: { ...composeMesosOptions(read), ...(node.nodeIp && { agentIp: node.nodeIp }) },
+    nomad: { url: 'auto', ...read(NOMAD_OPTIONS) },
     docker: DOCKER_API_SOCKET,
     services: SERVICES_FILE,
     ...read(DOCKER_AND_SERVICES_FILE_OPTIONS),
@@ -119,13 +122,15 @@ export function parseSelectedOptions<Part>(
 }
 
 function checkDependencies(settings: RawOptionValues): string[] {
-  return [...GOSSIP_OPTION_DEPENDENCIES, ...API_OPTIONS_REQUIRED_TOGETHER].flatMap(
-    ([name, needed, reason]) => {
-      const setting = settings.get(name)
-      if (setting === undefined || settings.has(needed)) return []
-      return `${setting.origin}: ${name} needs ${needed}${reason === undefined ? '' : `: ${reason}`}`
-    },
-  )
+  return [
+    ...GOSSIP_OPTION_DEPENDENCIES,
+    ...API_OPTIONS_REQUIRED_TOGETHER,
+    ...NOMAD_OPTIONS_REQUIRED_TOGETHER,
+  ].flatMap(([name, needed, reason]) => {
+    const setting = settings.get(name)
+    if (setting === undefined || settings.has(needed)) return []
+    return `${setting.origin}: ${name} needs ${needed}${reason === undefined ? '' : `: ${reason}`}`
+  })
 }
 
 /**
@@ -166,13 +171,16 @@ function toSchemaProperty({
 }
 
 /**
- * Extracts the settings for task discovery (Mesos, Docker, services file) from the configuration.
+ * Extracts the settings for task discovery from the configuration.
  */
 export function toDiscoveryOptions(config: DaemonConfig): DiscoveryOptions {
   return {
     mesos: config.mesos,
     dockerSocketPath: config.docker,
     servicesFile: config.services,
+    nomad: config.nomad,
+    sharedFrameworks: config.sharedFrameworks ?? [],
+    vipRanges: config.l4lb.ranges,
     nodeIp: {
       configured: config.nodeIp,
       listenAddress: config.gossip.listen.address,

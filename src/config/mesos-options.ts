@@ -24,7 +24,7 @@ export const MESOS_OPTIONS: ConfigSectionOptionDefinitions<MesosOptions> = {
     redact: redactUrlCredentials,
     help: 'This node’s Mesos agent; auto: detect it; none: do not use one',
     defaultText: MESOS_DEFAULTS.agentUrl,
-    parse: parseAgent,
+    parse: parseAgentUrl,
   },
   caPem: {
     name: 'mesos-ca',
@@ -115,7 +115,7 @@ export function composeMesosOptions(read: ConfigSectionParser): MesosOptions {
 }
 
 /** Returns the id of a user, given as a number or as a name from `/etc/passwd`. */
-function parseUser(text: string): number {
+export function parseUser(text: string): number {
   if (/^\d{1,10}$/.test(text)) return Number(text)
   const users = readFileSync('/etc/passwd', 'utf8')
     .split('\n')
@@ -126,7 +126,8 @@ function parseUser(text: string): number {
     : throwInvalidOptionValue('expected a numeric user id, or a name from /etc/passwd')
 }
 
-function parseAgent(text: string): string | undefined {
+/** Parses `auto|URL|none`. */
+export function parseAgentUrl(text: string): string | undefined {
   if (text === 'none') return undefined
   if (text === 'auto') return text
   const isHttp = URL.canParse(text) && /^https?:$/.test(new URL(text).protocol)

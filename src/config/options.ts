@@ -26,6 +26,7 @@ import { formatEndpoint } from '../model/vip.ts'
 import { API_OPTIONS } from './api-options.ts'
 import { GOSSIP_OPTIONS, SEED_OPTIONS } from './gossip-options.ts'
 import { MESOS_CREDENTIAL_OPTIONS, MESOS_OPTIONS } from './mesos-options.ts'
+import { NOMAD_OPTIONS } from './nomad-options.ts'
 import {
   type ConfigOption,
   type ConfigSectionOptionDefinitions,
@@ -43,6 +44,8 @@ export interface NonMesosDiscoveryOptions {
   readonly docker: string | undefined
   /** The path of the YAML file that defines static services, or undefined if that is disabled. */
   readonly services: string | undefined
+  /** The frameworks whose named VIPs the tasks of other frameworks and sources may serve. */
+  readonly sharedFrameworks?: readonly string[]
 }
 
 export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptionDefinitions<NonMesosDiscoveryOptions> =
@@ -60,6 +63,14 @@ export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptionDefinitions<No
       help: 'A YAML file of services and their backends; it need not exist',
       defaultText: SERVICES_FILE,
       parse: pathOrNone,
+    },
+    sharedFrameworks: {
+      name: 'vip-frameworks',
+      placeholder: 'NAME,…',
+      help: 'Frameworks whose named VIPs any task of this node may serve, with VIP_0_FRAMEWORK',
+      example: 'marathon',
+      schema: LIST_OPTION_SCHEMA,
+      parse: splitCommaList,
     },
   }
 
@@ -208,6 +219,7 @@ export const DNS_OPTIONS: ConfigSectionOptionDefinitions<DnsOptions> = {
 export const ALL_OPTIONS: readonly ConfigOption<unknown>[] = [
   MESOS_OPTIONS,
   MESOS_CREDENTIAL_OPTIONS,
+  NOMAD_OPTIONS,
   DOCKER_AND_SERVICES_FILE_OPTIONS,
   GENERAL_DAEMON_OPTIONS,
   L4LB_OPTIONS,

@@ -1,5 +1,5 @@
 /**
- * Prometheus metrics of the daemon's process, of conntrack, and of service discovery from Docker and from the
+ * Prometheus metrics of the daemon's process, of conntrack, and of service discovery from Nomad, Docker and the
  * services file (a static list of backends).
  */
 import { readdirSync } from 'node:fs'
@@ -9,7 +9,7 @@ import type { Clock } from '../base/clock.ts'
 import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
 import type { LocalTaskSources } from '../discovery/discovery.ts'
 
-const SOURCES = ['docker', 'services'] as const
+const SOURCES = ['docker', 'services', 'nomad'] as const
 
 interface Sources {
   readonly discovery: Pick<LocalTaskSources, (typeof SOURCES)[number]>
@@ -18,19 +18,19 @@ interface Sources {
 
 const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<Sources>>> = {
   navstar_daemon_source_state: {
-    help: '1 for the state of Docker and of the services file: searching, current, stale, absent',
+    help: '1 for the state of Docker, the services file and Nomad: searching, current, stale, absent',
     labels: ['source', 'state'],
     valuesOf: ({ discovery }) =>
       SOURCES.map((source) => [[source, discovery[source].status.state], 1]),
   },
   navstar_daemon_source_tasks: {
-    help: 'Tasks by source: docker (containers with VIP labels), services (backends in the file)',
+    help: 'Tasks by source: docker (containers with VIP labels), services (backends in the file), nomad',
     labels: ['source'],
     valuesOf: ({ discovery }) =>
       SOURCES.map((source) => [[source], discovery[source].tasks.snapshot.rows.size]),
   },
   navstar_daemon_source_stale_seconds: {
-    help: 'How long Docker or the services file has been unreadable, else 0',
+    help: 'How long Docker, the services file or Nomad has been unreadable, else 0',
     labels: ['source'],
     valuesOf: ({ discovery, clock }) =>
       SOURCES.map((source) => {
@@ -42,7 +42,7 @@ const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<Sources>>> 
 }
 
 /**
- * Registers Prometheus metrics about backend discovery from Docker and from the YAML file of static
+ * Registers Prometheus metrics about backend discovery from Nomad, Docker and the YAML file of static
  * services. They show whether each source is readable, and how many containers or backends it
  * lists. It also registers the metrics on the usage of the conntrack table.
  */

@@ -15,9 +15,10 @@ import { type Task, type TaskPort, taskKeyOf } from '../model/task.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import { splitVipLabel } from '../model/vip-label.ts'
 
-const NO_TASKS: GossipedLocalTasksBySource = { mesos: [], docker: [], services: [] }
+const NO_TASKS: GossipedLocalTasksBySource = { mesos: [], nomad: [], docker: [], services: [] }
 /** The Mesos framework id of all rebuilt tasks. The gossip records do not contain the real one. */
 const FRAMEWORK_ID = 'recovered'
+const NON_MESOS_SOURCES: readonly unknown[] = ['nomad', 'docker', 'services']
 
 /**
  * Collects the evidence of this host's earlier tasks. Call it before the node publishes records.
@@ -58,7 +59,7 @@ function findRecordsOfThisHost({
 }
 
 /**
- * Converts a node's gossip records back to tasks. Each running task of Mesos or Docker has a DNS
+ * Converts a node's gossip records back to tasks. Each running task of Mesos, Nomad or Docker has a DNS
  * record. A backend without one came from the services file, or from Docker under the previous version.
  */
 export function rebuildTasks(
@@ -98,13 +99,14 @@ export function rebuildTasks(
       },
     ]
   })
-  const others = [...unmatched].map(backendToTask)
-  const from = (source: string) => [
-    ...named.filter(({ frameworkId }) => frameworkId === source),
-    ...others.filter(({ frameworkName }) => frameworkName === source),
-  ]
-  const mesos = named.filter(({ frameworkId }) => frameworkId === FRAMEWORK_ID)
-  return { mesos, docker: from('docker'), services: from('services') }
+  const tasks = [...named, ...[...unmatched].flatMap(backendToTask)]
+  const from = (source: string) => tasks.filter(({ frameworkId }) => frameworkId === source)
+  return {
+    mesos: from(FRAMEWORK_ID),
+    nomad: from('nomad'),
+    docker: from('docker'),
+    services: from('services'),
+  }
 }
 
 function identify(id: string, frameworkId = FRAMEWORK_ID) {
@@ -128,13 +130,18 @@ function isBackendOfPort(
   return isRequested && isSamePort && candidates.includes(backend.address)
 }
 
-function backendToTask(backend: BackendRecord): Task {
-  const { vip, protocol, address, port, drainReason } = backend
+function backendToTask(backend: BackendRecord): Task | [] {
+  const { vip, protocol, address, port, drainReason, taskKey } = backend
   const label = toVipLabel(backend)
   // The services file defines only named VIPs.
   const frameworkName = vip.kind === 'named' ? vip.framework : 'docker'
+  // The VIP can belong to another framework than the task, so the task's key takes precedence.
+  const source = [taskKey.split('/')[0], frameworkName].find((each) =>
+    NON_MESOS_SOURCES.includes(each),
+  )
+  if (source === undefined) return []
   return {
-    ...identify(`${frameworkName}:${label}/${protocol}@${formatEndpoint(backend)}`),
+    ...identify(`${frameworkName}:${label}/${protocol}@${formatEndpoint(backend)}`, source),
     frameworkName,
     name: label,
     isNameless: true,

@@ -1,5 +1,6 @@
 /** Options and defaults of service discovery, and the parser for `--masters`. */
 
+import type { Cidr } from '../model/cidr.ts'
 import { formatHostPort, type HostPort, parseHostPort } from '../model/endpoint.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Port } from '../model/port.ts'
@@ -8,12 +9,33 @@ import { isZnodePath, parseZooKeeperUrl, type ZooKeeperUrl } from '../zookeeper/
 /** The sources from which this node discovers its tasks and its own IP address. */
 export interface DiscoveryOptions {
   readonly mesos: MesosOptions
+  readonly nomad: NomadOptions
   /** The path of Docker's API socket. Undefined disables Docker discovery. */
   readonly dockerSocketPath: string | undefined
   /** The path of the YAML file that defines static services. Undefined disables that file. */
   readonly servicesFile: string | undefined
+  /** The frameworks whose named VIPs the tasks of other frameworks and sources may serve. */
+  readonly sharedFrameworks: readonly string[]
+  /** The ranges of named VIPs. A host name in the services file must not resolve into them. */
+  readonly vipRanges: readonly Cidr[]
   readonly nodeIp: NodeIpOptions
 }
+
+/** Options for reading the local Nomad client. */
+export interface NomadOptions {
+  /** The client's base URL, or `auto` to detect it. Undefined disables Nomad discovery. */
+  readonly url: string | undefined
+  /** The secret id of an ACL token. */
+  readonly token?: string
+  readonly caPem?: string
+  readonly certificatePem?: string
+  readonly keyPem?: string
+  /** The users, besides root, that the client may run as. */
+  readonly agentUids?: readonly number[]
+}
+
+/** The default port of Nomad's HTTP API. */
+export const DEFAULT_NOMAD_PORT: Port = 4646 as Port
 
 /** Inputs for choosing the node IP. */
 export interface NodeIpOptions {

@@ -1,8 +1,8 @@
 /**
- * Service discovery: merges the tasks of the Mesos agent, Docker and the services file into one
+ * Service discovery: merges the tasks of Mesos, Nomad, Docker and the services file into one
  * table, determines the node IP, and watches the Mesos masters if they are configured.
  *
- * The tasks of Mesos and Docker are saved in the state directory. If a source is down when the next
+ * The tasks of Mesos, Nomad and Docker are saved in the state directory. If a source is down when the next
  * daemon starts, the saved tasks stand in for it, so its backends stay in service and the other
  * sources do not have to wait. `lost-tasks.ts` handles the loss of the saved tasks.
  */
@@ -14,13 +14,14 @@ import { readStateFile, replaceFile } from '../base/files.ts'
 import { Table } from '../base/table.ts'
 import type { Ip } from '../model/ip.ts'
 import { limitTask } from '../model/limits.ts'
-import type { Task, TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
+import { NOMAD_FRAMEWORK, type Task, type TaskKey, type TaskWithoutAgentIp } from '../model/task.ts'
 import type { DiscoveryOptions } from './config.ts'
 import { type ContainerTaskSource, startDockerDiscovery } from './docker/docker.ts'
 import { watchServicesFile } from './file/file.ts'
 import {
   LostTaskRecovery,
   type RecoverableSource,
+  TASK_SOURCE_NAMES,
   type TaskHistory,
   type TaskSourceName,
 } from './lost-tasks.ts'
@@ -33,6 +34,8 @@ import {
 } from './mesos/mesos.ts'
 import { discoveryMetrics } from './metrics.ts'
 import { watchNodeIp } from './node-ip.ts'
+import { NomadTaskSource } from './nomad/nomad.ts'
+import { splitTaskByFramework } from './shared-vips.ts'
 import type { DiscoveryContext, TaskSource } from './source.ts'
 
 // biome-ignore lint/performance/noBarrelFile: other folders may import only this entry file
@@ -65,20 +68,15 @@ export type {
 } from './mesos/mesos.ts'
 export { pollDcosOverlayAllocations } from './mesos/mesos.ts'
 export { findDefaultSourceAddress, runIpDetectScript } from './node-ip.ts'
+export { readNomadCniDirectories } from './nomad/api.ts'
 export type { TaskSourceStatus } from './source.ts'
 
-/**
- * The tasks that run on this node, and their three sources: Mesos, Docker and the services file.
- */
+/** The tasks that run on this node, and their sources. */
 export interface LocalTaskSources {
-  /**
-   * The merged tasks of Mesos, Docker and the services file. The table is marked complete once all
-   * three have been loaded.
-   */
+  /** The merged tasks of all sources. The table is marked complete once all have been loaded. */
   readonly tasks: Table<TaskKey, Task>
-  /** The tasks of Mesos alone. Unlike `mesos.tasks`, they include tasks rebuilt from gossip. */
-  readonly mesosTasks: Table<TaskKey, Task>
   readonly mesos: LocalMesosAgent
+  readonly nomad: NomadTaskSource
   readonly docker: ContainerTaskSource
   readonly services: TaskSource
   /** Returns this node's IP address, or undefined until it is known. It can change at run time. */
@@ -96,7 +94,7 @@ export interface ServiceDiscoveryComponent extends LocalTaskSources {
 }
 
 /**
- * Starts task discovery from Mesos, Docker and the services file, until `ctx.scope` closes. If
+ * Starts task discovery from all sources, until `ctx.scope` closes. If
  * `ctx.state` is absent, no state file is written.
  *
  * @param history the evidence of this host's earlier tasks. Without it, a source that cannot be read
@@ -108,7 +106,7 @@ export async function startDiscovery(
   history?: Promise<TaskHistory>,
 ): Promise<ServiceDiscoveryComponent> {
   const sources = await startTaskSources(ctx, options, history)
-  const { tasks, mesosTasks, mesos, docker, services, nodeIp } = sources
+  const { tasks, mesos, nomad, docker, services, nodeIp } = sources
   const listeners: ((event: AgentEvent) => void)[] = []
   const masters = watchLeadingMesosMaster(ctx, options.mesos, (event) => {
     for (const listener of listeners) listener(event)
@@ -116,7 +114,7 @@ export async function startDiscovery(
   discoveryMetrics(ctx.registry, { mesos, masters, clock: ctx.clock })
   const onAgentEvent: ServiceDiscoveryComponent['onAgentEvent'] = (listener) =>
     void listeners.push(listener)
-  return { tasks, mesosTasks, mesos, docker, services, nodeIp, masters, onAgentEvent }
+  return { tasks, mesos, nomad, docker, services, nodeIp, masters, onAgentEvent }
 }
 
 async function startTaskSources(
@@ -127,6 +125,7 @@ async function startTaskSources(
   const recovery = new LostTaskRecovery()
   const mesosFile = await openSavedTasks<Task>(ctx, 'mesos-tasks.json')
   const dockerFile = await openSavedTasks<TaskWithoutAgentIp>(ctx, 'docker-tasks.json')
+  const nomadFile = await openSavedTasks<TaskWithoutAgentIp>(ctx, 'nomad-tasks.json')
   const mesos = startMesosAgentPolling(ctx, options.mesos, {
     savedTasks: mesosFile.tasks,
     isExpected: () => recovery.isExpected('mesos'),
@@ -134,32 +133,35 @@ async function startTaskSources(
   const docker = startDockerDiscovery(ctx, options.dockerSocketPath, dockerFile.tasks, () =>
     recovery.isExpected('docker'),
   )
-  const services = watchServicesFile(ctx, options.servicesFile)
-  if (history !== undefined) {
-    if (options.mesos.agentUrl !== undefined && !mesosFile.tasks) recovery.suspend('mesos')
-    if (options.dockerSocketPath !== undefined && !dockerFile.tasks) recovery.suspend('docker')
-    if (options.servicesFile !== undefined) recovery.suspend('services')
+  const nomad = new NomadTaskSource(ctx, options.nomad, {
+    savedTasks: nomadFile.tasks ?? [],
+    isExpected: () => recovery.isExpected('nomad'),
+  })
+  const services = watchServicesFile(ctx, options.servicesFile, { vipRanges: options.vipRanges })
+  const isUnsaved = {
+    mesos: options.mesos.agentUrl !== undefined && !mesosFile.tasks,
+    nomad: options.nomad.url !== undefined && !nomadFile.tasks,
+    docker: options.dockerSocketPath !== undefined && !dockerFile.tasks,
+    services: options.servicesFile !== undefined,
   }
+  for (const name of TASK_SOURCE_NAMES) if (history && isUnsaved[name]) recovery.suspend(name)
   const savers = [
     mesosFile.keepSaved(mesos.tasks, () => recovery.isResolved('mesos')),
     dockerFile.keepSaved(docker.tasks, () => recovery.isResolved('docker')),
+    nomadFile.keepSaved(nomad.tasks, () => recovery.isResolved('nomad')),
   ]
-  const mesosTasks = new Table<TaskKey, Task>()
-  const findMesosTask = (key: TaskKey) =>
-    mesos.tasks.snapshot.rows.get(key) ?? recovery.standInFor(key, 'mesos')
-  const tables = [mesos.tasks, docker.tasks, services.tasks]
-  const tasks = new Table<TaskKey, Task>()
+  const tables = [mesos.tasks, nomad.tasks, docker.tasks, services.tasks]
+  const merged = new MergedTasks(options.sharedFrameworks)
   let agentIp: Ip | undefined
-  // Tasks from Docker and the services file need this node's IP as their host address. They are
-  // left out of the merged task list until that IP is known.
+  // Only Mesos reports the address of its host. The tasks of the other sources are left out of the
+  // merged table until this node's IP is known.
   const findTask = (key: TaskKey): Task | undefined => {
-    const task = docker.tasks.snapshot.rows.get(key) ?? services.tasks.snapshot.rows.get(key)
-    if (task !== undefined) return agentIp && { ...task, agentIp }
-    return (
-      findMesosTask(key) ??
-      recovery.standInFor(key, 'docker') ??
-      recovery.standInFor(key, 'services')
-    )
+    const task =
+      services.tasks.snapshot.rows.get(key) ??
+      docker.tasks.snapshot.rows.get(key) ??
+      nomad.tasks.snapshot.rows.get(key)
+    if (task === undefined) return mesos.tasks.snapshot.rows.get(key) ?? recovery.standInFor(key)
+    return isReportedByNomad(task, nomad) ? undefined : agentIp && { ...task, agentIp }
   }
   const merge = (changed: Iterable<TaskKey> = []): void => {
     const address = nodeIp()
@@ -167,58 +169,106 @@ async function startTaskSources(
       address === agentIp ? [] : tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()])
     agentIp = address
     const keys = readdressed.length > 0 ? [...new Set([...changed, ...readdressed])] : [...changed]
-    mesosTasks.update(
-      keys.map((key) => [key, withinLimits(findMesosTask(key))]),
-      mesos.tasks.snapshot.isComplete && recovery.isDecided('mesos'),
-    )
     const isComplete =
-      (['mesos', 'docker', 'services'] as const).every((name) => recovery.isDecided(name)) &&
+      TASK_SOURCE_NAMES.every((name) => recovery.isDecided(name)) &&
       tables.every(({ snapshot }) => snapshot.isComplete) &&
       (address !== undefined || tables.every(({ snapshot }) => snapshot.rows.size === 0))
-    tasks.update(
-      keys.map((key) => [key, withinLimits(findTask(key))]),
-      isComplete,
-    )
+    merged.update(keys, findTask, isComplete)
   }
   const nodeIp = await watchNodeIp(ctx, options.nodeIp, { mesos, onPoll: merge })
-  for (const table of tables) ctx.scope.defer(table.onChange(({ keys }) => merge(keys)))
+  for (const table of [mesos.tasks, docker.tasks, services.tasks])
+    ctx.scope.defer(table.onChange(({ keys }) => merge(keys)))
+  ctx.scope.defer(
+    nomad.tasks.onChange(({ keys }) => merge([...keys, ...listNomadContainers(docker)])),
+  )
   merge(tables.flatMap(({ snapshot }) => [...snapshot.rows.keys()]))
   const onChange = (keys: readonly TaskKey[]) => {
     merge(keys)
     for (const save of savers) save()
   }
-  if (history !== undefined)
-    recovery.start(ctx, toRecoverableSources(mesos, docker, services), { history, onChange })
-  return { tasks, mesosTasks, mesos, docker, services, nodeIp }
+  // The previous version saved no Nomad tasks, so that file alone is no sign of lost state.
+  const isNomadNew = mesosFile.tasks !== undefined && dockerFile.tasks !== undefined
+  const recoverable = toRecoverableSources({ mesos, nomad, docker, services }, isNomadNew)
+  if (history !== undefined) recovery.start(ctx, recoverable, { history, onChange })
+  return { tasks: merged.table, mesos, nomad, docker, services, nodeIp }
 }
 
-function withinLimits(task: Task | undefined): Task | undefined {
-  return task && limitTask(task)
+/** The merged table. A source's task has a further row for each other framework whose VIPs it serves. */
+class MergedTasks {
+  readonly table: Table<TaskKey, Task> = new Table()
+  readonly #sharedFrameworks: readonly string[]
+  /** The keys of all rows of each task that has a `FRAMEWORK` option. */
+  readonly #rowKeys = new Map<TaskKey, readonly TaskKey[]>()
+
+  constructor(sharedFrameworks: readonly string[]) {
+    this.#sharedFrameworks = sharedFrameworks
+  }
+
+  update(
+    keys: readonly TaskKey[],
+    find: (key: TaskKey) => Task | undefined,
+    isComplete: boolean,
+  ): void {
+    const changes = new Map<TaskKey, Task | undefined>()
+    for (const key of keys) {
+      for (const old of this.#rowKeys.get(key) ?? []) changes.set(old, undefined)
+      this.#rowKeys.delete(key)
+      const found = find(key)
+      const task = found && limitTask(found)
+      changes.set(key, task)
+      const rows = task && splitTaskByFramework(task, this.#sharedFrameworks)
+      if (rows === undefined) continue
+      for (const row of rows) changes.set(row.key, row)
+      this.#rowKeys.set(
+        key,
+        rows.map((row) => row.key),
+      )
+    }
+    this.table.update(changes, isComplete)
+  }
+}
+
+function listNomadContainers({ tasks }: TaskSource): TaskKey[] {
+  const containers = [...tasks.snapshot.rows.values()]
+  return containers.filter((each) => each.nomadAllocationId !== undefined).map(({ key }) => key)
+}
+
+/**
+ * True for a Docker container that counts as a task of Nomad instead. A container's own VIP labels
+ * stay in effect as long as its allocation has no VIP tags.
+ */
+function isReportedByNomad(container: TaskWithoutAgentIp, nomad: TaskSource): boolean {
+  const { nomadAllocationId: id, frameworkId } = container
+  if (id === undefined || frameworkId === NOMAD_FRAMEWORK) return false
+  const hasVips = ({ ports }: TaskWithoutAgentIp) => ports.some(({ vips }) => vips.length > 0)
+  return [...nomad.tasks.snapshot.rows.values()].some(
+    (task) => task.nomadAllocationId === id && (hasVips(task) || !hasVips(container)),
+  )
 }
 
 function toRecoverableSources(
-  mesos: LocalMesosAgent,
-  docker: TaskSource,
-  services: TaskSource,
+  { mesos, nomad, docker, services }: Pick<LocalTaskSources, TaskSourceName>,
+  isNomadNew: boolean,
 ): Record<TaskSourceName, RecoverableSource> {
   const hasAgentResponded = () => mesos.status().lastSuccessMs !== undefined
+  const describe = (source: TaskSource): RecoverableSource => ({
+    isUnknown: () => !source.hasResponded,
+    hasResponded: () => source.hasResponded,
+    wasTried: () => source.tasks.snapshot.isComplete,
+  })
   return {
     mesos: {
       isUnknown: () => !hasAgentResponded(),
       hasResponded: hasAgentResponded,
       wasTried: () => mesos.tasks.snapshot.isComplete,
     },
-    docker: {
-      isUnknown: () => !docker.hasResponded,
-      hasResponded: () => docker.hasResponded,
-      wasTried: () => docker.tasks.snapshot.isComplete,
-    },
+    nomad: { ...describe(nomad), isNew: isNomadNew },
+    docker: describe(docker),
     services: {
+      ...describe(services),
       isUnknown: () =>
         !services.tasks.snapshot.isComplete ||
         (services.isCopyMissing && !services.hasResponded && services.status.state === 'stale'),
-      hasResponded: () => services.hasResponded,
-      wasTried: () => services.tasks.snapshot.isComplete,
     },
   }
 }
@@ -247,7 +297,7 @@ function tasksOfBootSchema(bootId: string) {
   return v.pipe(v.unknown(), v.transform(selectTasks), v.nullable(v.array(v.any())))
 }
 
-/** The state file that holds the tasks of Mesos or Docker. */
+/** The state file that holds the tasks of one source. */
 interface SavedTasksFile<T> {
   /**
    * The tasks that the daemon's previous run saved. The list is empty if the host has rebooted

@@ -1,5 +1,5 @@
 /**
- * Keeps a node's tasks in service if their source (Mesos, Docker or the services file) cannot be
+ * Keeps a node's tasks in service if their source cannot be
  * read at start-up and the saved copy of its tasks is lost too. Such a source looks the same as one
  * that the host never had, so the daemon consults the gossip records that the host published before
  * the restart. Tasks that are rebuilt from those records stand in until the source responds.
@@ -8,7 +8,9 @@ import { pollUntil } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import type { Task, TaskKey } from '../model/task.ts'
 
-export type TaskSourceName = 'mesos' | 'docker' | 'services'
+export const TASK_SOURCE_NAMES = ['mesos', 'nomad', 'docker', 'services'] as const
+
+export type TaskSourceName = (typeof TASK_SOURCE_NAMES)[number]
 
 /** The tasks of each source, as rebuilt from the gossip records of an earlier daemon. */
 export type GossipedLocalTasksBySource = Readonly<Record<TaskSourceName, readonly Task[]>>
@@ -29,10 +31,11 @@ export interface RecoverableSource {
   hasResponded(): boolean
   /** True once the first attempt to read the source has ended. */
   wasTried(): boolean
+  /** True if the previous daemon may not have known this source. Only its records then count as evidence. */
+  readonly isNew?: boolean
 }
 
 const POLL_MS = 100
-const SOURCE_NAMES = ['mesos', 'docker', 'services'] as const
 
 /** Decides for each unreadable source whether it has no tasks, stand-in tasks or unknown tasks. */
 export class LostTaskRecovery {
@@ -55,8 +58,9 @@ export class LostTaskRecovery {
     return !this.#standIns.has(name)
   }
 
-  standInFor(key: TaskKey, name: TaskSourceName): Task | undefined {
-    return this.#standIns.get(name)?.get(key)
+  standInFor(key: TaskKey): Task | undefined {
+    for (const tasks of this.#standIns.values()) if (tasks?.has(key)) return tasks.get(key)
+    return undefined
   }
 
   /** Withholds the verdict on a source until {@link start} has examined the evidence. */
@@ -111,11 +115,14 @@ export class LostTaskRecovery {
   ): readonly Task[] | undefined {
     const published = history.publishedTasks()
     if (published !== undefined) return published[name]
-    if (!SOURCE_NAMES.every((each) => sources[each].wasTried())) return undefined
+    if (sources[name].isNew) return []
+    if (!TASK_SOURCE_NAMES.every((each) => sources[each].wasTried())) return undefined
     // Only the kernel is left as evidence, and it does not show the source of a backend. A local
-    // backend is attributed to Mesos or Docker if it cannot be an ended task of the other source. An
+    // backend is attributed to Mesos, Nomad or Docker if it cannot be an ended task of another source. An
     // invalid services file certainly exists, and its backends can have any address.
-    const isAttributed = sources.mesos.hasResponded() || sources.docker.hasResponded()
+    const isAttributed = [sources.mesos, sources.nomad, sources.docker].some((each) =>
+      each.hasResponded(),
+    )
     if (name !== 'services' && (isAttributed || !history.hasUnexplainedLocalBackends())) return []
     this.#expected.add(name)
     return undefined

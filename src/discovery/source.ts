@@ -1,5 +1,5 @@
 /**
- * Code that two task sources, Docker and the services file, share: a task table and a read status.
+ * Code that Nomad, Docker and the services file share as task sources: a task table and a read status.
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { Clock } from '../base/clock.ts'
@@ -16,7 +16,7 @@ import type { TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
 export type DiscoveryContext = Omit<DaemonContext, 'state'> & Partial<Pick<DaemonContext, 'state'>>
 
 /**
- * The result of the latest attempt to read tasks from Docker or the services file. `searching`
+ * The result of the latest attempt to read the tasks of a source. `searching`
  * means that nothing has been read yet, `absent` that this host does not have the source, and
  * `stale` that reading failed and the last known tasks remain in use.
  */
@@ -25,7 +25,7 @@ export type TaskSourceStatus =
   | { readonly state: 'stale'; readonly sinceWallMs: number; readonly error: NavstarError }
 
 /**
- * Holds the tasks from one discovery source, either Docker or the file of static services. It also
+ * Holds the tasks from one discovery source other than Mesos. It also
  * records whether the latest read of that source succeeded.
  */
 export class TaskSource {
@@ -71,7 +71,7 @@ export class TaskSource {
   }
 
   /**
-   * Disables this task source (Docker or the services file), so that it reports an empty task list.
+   * Disables this task source, so that it reports an empty task list.
    */
   disable(): this {
     this.replace([])
@@ -80,7 +80,7 @@ export class TaskSource {
   }
 
   /**
-   * Records that Docker or the services file was read successfully, or does not exist on this host.
+   * Records that the source was read successfully, or does not exist on this host.
    */
   succeed(state: 'current' | 'absent'): void {
     if (state !== this.#status.state) this.#log.info('task source changed state', { state })

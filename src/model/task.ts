@@ -104,6 +104,8 @@ export interface Task {
    */
   readonly addresses: readonly Ip[]
   readonly ports: readonly TaskPort[]
+  /** The Nomad allocation to which the task or the Docker container belongs. */
+  readonly nomadAllocationId?: string
   /** A description of each list of the task that was cut to its limit. Absent if none was. */
   readonly exceededLimits?: readonly string[]
 }
@@ -113,6 +115,9 @@ export interface Task {
  * it.
  */
 export type TaskWithoutAgentIp = Omit<Task, 'agentIp'>
+
+/** The framework id of all tasks from Nomad, and the framework name of its default namespace. */
+export const NOMAD_FRAMEWORK = 'nomad'
 
 export function taskKeyOf(frameworkId: string, taskId: string): TaskKey {
   return `${frameworkId}/${taskId}` as TaskKey

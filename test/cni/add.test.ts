@@ -122,8 +122,10 @@ describe('ADD', () => {
 
   test('takes addresses and ports from capabilities, arguments and CNI_ARGS', async () => {
     const mapping = { hostPort: 8080, containerPort: 80, protocol: 'udp', hostIP: '10.0.0.1' }
+    const fromNomad = { HostPort: 8080, ContainerPort: 80, Protocol: 'udp', HostIP: '10.0.0.1' }
     const cases = [
       [{ runtimeConfig: { ips: ['9.0.1.9/24'], portMappings: [mapping] } }, ''],
+      [{ runtimeConfig: { ips: ['9.0.1.9/24'], portMappings: [fromNomad] } }, ''],
       [{ args: { cni: { ips: ['9.0.1.9'] } } }, ''],
       [{}, 'IgnoreUnknown=1;IP=9.0.1.9;K8S_POD_NAME=x'],
     ] as const

@@ -52,7 +52,11 @@ test('tasks that are rebuilt from gossip records have their former backends and 
   const original = {
     mesos: [taskOf('marathon', '/web:53', '9.0.0.2')],
     docker: [taskOf('docker', '1.2.3.4:53', '10.0.0.1')],
-    services: [taskOf('services', '/db:53', 'fd00::5')],
+    nomad: [{ ...taskOf('nomad', '/shop:53', '9.0.0.3'), frameworkName: 'marathon' }],
+    services: [
+      taskOf('services', '/db:53', 'fd00::5'),
+      { ...taskOf('services', '/web:53', '10.0.0.9'), frameworkName: 'marathon' },
+    ],
   }
   const records = [
     ...dnsRecordsOf(Object.values(original).flat()),
@@ -65,7 +69,7 @@ test('tasks that are rebuilt from gossip records have their former backends and 
   )
   const withoutKeys = (tasks: readonly Task[]) =>
     tasks.flatMap(backendsOf).map((each) => ({ ...each, key: '', taskKey: '' }))
-  for (const source of ['mesos', 'docker', 'services'] as const)
+  for (const source of ['mesos', 'nomad', 'docker', 'services'] as const)
     expect(withoutKeys(rebuilt[source])).toEqual(withoutKeys(original[source]))
   for (const source of ['mesos', 'docker', 'services'] as const)
     expect(dnsRecordsOf(rebuilt[source])).toEqual(dnsRecordsOf(original[source]))

@@ -18,6 +18,7 @@ async function start(directory: string, mesos = 'none', history?: TaskHistory) {
   const ctx = { ...testContext(clock), stateDirectory: directory }
   const flags = {
     mesos,
+    nomad: 'none',
     ip: HOST,
     'state-directory': directory,
     docker: join(directory, 'docker.sock'),
@@ -88,7 +89,12 @@ test('published tasks stand in for unreadable sources without saved tasks, until
   const directory = testDirectory()
   await mkdir(join(directory, 'etc'))
   await writeFile(join(directory, 'etc/services.yaml'), 'services: 5')
-  const published = { mesos: [], docker: [publishedTask('app')], services: [publishedTask('old')] }
+  const published = {
+    mesos: [],
+    nomad: [],
+    docker: [publishedTask('app')],
+    services: [publishedTask('old')],
+  }
   const node = await start(directory, 'none', {
     publishedTasks: () => published,
     hasUnexplainedLocalBackends: () => true,

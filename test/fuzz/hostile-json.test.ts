@@ -11,9 +11,10 @@ import {
   parseCniRequest,
   parseCniRuntimeArgs,
 } from '../../src/cni/request.ts'
-import { parseServicesFile } from '../../src/discovery/file/file.ts'
+import { parseServicesFile } from '../../src/discovery/file/parser.ts'
 import { parseMesosAgentStateResponse } from '../../src/discovery/mesos/agent/state.ts'
 import { parseMasterEvent } from '../../src/discovery/mesos/master/events.ts'
+import { allocationToTasks, parseAllocation } from '../../src/discovery/nomad/allocation.ts'
 import {
   decodeHostProbeReport,
   decodeProberAnnouncement,
@@ -30,6 +31,7 @@ import {
   locationOf,
 } from '../../src/overlay/store/placement.ts'
 import { parseLease, parseSubnetOrVtepOwner } from '../../src/overlay/subnets/schema.ts'
+import { allocationOf } from '../discovery/nomad/fake-nomad.ts'
 import { ip, nodeId, RULES } from '../l4lb/records.ts'
 
 /** JSON text, because an object literal cannot express `__proto__` as a key or a number beyond 2^1024. */
@@ -106,11 +108,25 @@ function decodeCniConfiguration(text: string) {
   return parseCniRuntimeArgs(parseCniNetworkConfiguration(text), '')
 }
 
+/** The caller of `parseAllocation` handles any error, but the conversion must not throw. */
+function decodeNomadAllocation(text: string) {
+  let allocation: ReturnType<typeof parseAllocation>
+  try {
+    allocation = parseAllocation(JSON.parse(text))
+  } catch {
+    return undefined
+  }
+  return allocationToTasks(allocation, [], new Map()).map((task) =>
+    buildTaskBackends(limitTask({ ...task, agentIp: ip('10.0.0.1') }), { rules: RULES }),
+  )
+}
+
 const TARGETS: readonly (readonly [
   name: string,
   valid: unknown,
   decode: (text: string) => unknown,
 ])[] = [
+  ['Nomad allocation', allocationOf(), decodeNomadAllocation],
   [
     'VTEP record',
     {
@@ -271,7 +287,15 @@ test.for(TARGETS)('the decoder of a %s survives hostile JSON', ([, valid, decode
 })
 
 test('the parser of the services file rejects hostile values with an error', async () => {
-  const service = { name: 'web', port: 80, protocol: 'tcp', backends: ['10.0.0.5:80'] }
+  const service = {
+    name: 'web',
+    port: 80,
+    protocol: 'tcp',
+    backends: ['10.0.0.5:80', 'db:80'],
+    framework: 'marathon',
+    label: '/web',
+    drain: 5,
+  }
   const valid = { services: [service] }
   for (let position = 0; position < mutate(valid, new Map()).valueCount; position++) {
     for (const value of HOSTILE_VALUES.slice(0, -1)) {

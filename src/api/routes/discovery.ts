@@ -168,39 +168,37 @@ function isRefused(error: unknown): boolean {
   return code === 'ECONNREFUSED' || isRefused(error.cause)
 }
 
-/** The status of task discovery from Docker, or from the YAML file of static services. */
+/** The status of task discovery from Docker, the services file or Nomad. */
 export interface TaskDiscoveryStatusJson {
-  readonly source: 'docker' | 'services'
+  readonly source: 'docker' | 'services' | 'nomad'
   /**
-   * The path of Docker's socket or of the services file, or `none` if this task source is disabled.
+   * The path of Docker's socket or of the services file, Nomad's URL, or `none` if the source is disabled.
    */
   readonly from: string
   readonly state: TaskSourceStatus['state']
   readonly tasks: number
-  /** The time since which Docker or the services file has been unreadable, in ISO 8601 format. */
+  /** The time since which the source has been unreadable, in ISO 8601 format. */
   readonly since?: string
   readonly problem?: UserFacingError
 }
 
-/**
- * Task discovery from Docker and from the YAML file of static services, with the configured paths
- * of Docker's socket and of that file.
- */
-export interface DockerAndFileTaskSources
-  extends Readonly<Record<TaskDiscoveryStatusJson['source'], LocalTaskSources['services']>> {
-  readonly config: Pick<DaemonConfig, TaskDiscoveryStatusJson['source']>
+/** The task sources other than Mesos, with the configured paths of Docker's socket and the services file. */
+export interface NonMesosTaskSources
+  extends Readonly<Record<'docker' | 'services', LocalTaskSources['services']>> {
+  readonly nomad: LocalTaskSources['services'] & { readonly origin: string }
+  readonly config: Pick<DaemonConfig, 'docker' | 'services'>
 }
 
-/** Returns the status of task discovery from Docker and from the services file, in that order. */
-export function describeDockerAndFileSources(
-  discovery: Omit<DockerAndFileTaskSources, 'config'>,
-  config: DockerAndFileTaskSources['config'],
+/** Returns the status of Docker, the services file and Nomad, in that order. */
+export function describeNonMesosSources(
+  discovery: Omit<NonMesosTaskSources, 'config'>,
+  config: NonMesosTaskSources['config'],
 ): readonly TaskDiscoveryStatusJson[] {
-  return (['docker', 'services'] as const).map((source) => {
+  return (['docker', 'services', 'nomad'] as const).map((source) => {
     const { status, tasks } = discovery[source]
     return {
       source,
-      from: config[source] ?? 'none',
+      from: source === 'nomad' ? discovery.nomad.origin : (config[source] ?? 'none'),
       state: status.state,
       tasks: tasks.snapshot.rows.size,
       ...(status.state === 'stale' && {

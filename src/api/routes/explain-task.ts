@@ -18,10 +18,10 @@ import type { Task, TaskKey } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { ApiRoutes } from '../route.ts'
 import {
-  type DockerAndFileTaskSources,
-  describeDockerAndFileSources,
   describeMesosAgentStatus,
+  describeNonMesosSources,
   type MesosConnectionStatus,
+  type NonMesosTaskSources,
   type TaskDiscoveryStatusJson,
 } from './discovery.ts'
 
@@ -66,7 +66,7 @@ export interface TaskExplanation {
 export interface ExplainTaskResponse {
   /** The status of the local Mesos agent, which shows whether its data is current. */
   readonly agent: MesosConnectionStatus
-  /** The status of task discovery from Docker and from the static services file. */
+  /** The status of task discovery from Docker, the services file and Nomad. */
   readonly sources: readonly TaskDiscoveryStatusJson[]
   /**
    * Suggestions for an ambiguous search. If the requested id or name is a prefix of several tasks,
@@ -77,7 +77,7 @@ export interface ExplainTaskResponse {
 }
 
 /** The components that `navstar mesos --explain` reads to diagnose a task. */
-export interface ExplainTaskDependencies extends DockerAndFileTaskSources {
+export interface ExplainTaskDependencies extends NonMesosTaskSources {
   readonly tasks: Table<TaskKey, Task>
   readonly mesos: Pick<LocalMesosAgent, 'agentUrl' | 'status'>
   readonly gossip: Pick<Gossip, 'members'>
@@ -114,7 +114,7 @@ export function explainTaskBackendStatus(
   const keys = isClear ? similar : exact
   return {
     agent: describeMesosAgentStatus(mesos.agentUrl(), mesos.status()),
-    sources: describeDockerAndFileSources(components, components.config),
+    sources: describeNonMesosSources(components, components.config),
     candidates: isClear ? [] : similar.slice(0, MAX_CANDIDATES),
     tasks: keys.map((key) => explain(key as TaskKey, components)),
   }

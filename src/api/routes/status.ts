@@ -11,8 +11,8 @@ import type { RangeConflict } from '../../model/cidr.ts'
 import type { LocalNodeStatus } from '../../monitor/monitor.ts'
 import type { DaemonComponents } from '../components.ts'
 import {
-  describeDockerAndFileSources,
   describeMesosStatus,
+  describeNonMesosSources,
   type MesosDiscoveryStatus,
   type TaskDiscoveryStatusJson,
 } from './discovery.ts'
@@ -40,7 +40,7 @@ export interface StatusView {
   /** Absent unless navstar allocates overlay networks on this node. */
   readonly overlay?: OverlayStatusView
   readonly mesos: MesosDiscoveryStatus
-  /** The status of task discovery from Docker and from the static services file. */
+  /** The status of task discovery from Docker, the services file and Nomad. */
   readonly sources: readonly TaskDiscoveryStatusJson[]
   /**
    * The optional features that are not set up on this node. `overlay` means that overlay networks
@@ -82,7 +82,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
     gossip: describeGossipStatus(gossip),
     ...(overlay && { overlay: describeOverlayStatus(overlay) }),
     mesos: describeMesosStatus(mesos.agentUrl(), mesos.status(), masters),
-    sources: describeDockerAndFileSources(discovery, config),
+    sources: describeNonMesosSources(discovery, config),
     missing: [
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
       ...((await isNavstarHostResolver(config.dns)) ? [] : (['resolver'] as const)),
@@ -128,7 +128,7 @@ export function createLocalNodeStatusReader(
       addresses.some((each) => each.state === 'listening') &&
       addresses.every((each) => each.state !== 'failed')
     const { sources } = describeMesosStatus(mesos.agentUrl(), mesos.status(), undefined)
-    const stale = [...sources, ...describeDockerAndFileSources(discovery, config)].find(
+    const stale = [...sources, ...describeNonMesosSources(discovery, config)].find(
       ({ state, problem }) => problem && state !== 'absent',
     )
     return {

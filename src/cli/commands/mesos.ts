@@ -19,7 +19,7 @@ export const explainMesosTaskCommand: CliCommand = {
   description: [
     'Queries the running daemon. TASK is an id, <framework id>/<task id>, the name of a task of this node,',
     'or a prefix of any of these. Run it on the task’s node. Exits with 1 if the task is unknown.',
-    'Docker containers with VIP labels and the backends of the services file are tasks too.',
+    'Nomad’s services, Docker containers and the backends of the services file are tasks too.',
   ].join('\n'),
   flags: [
     { name: 'explain', placeholder: 'TASK', help: 'The task to explain' },

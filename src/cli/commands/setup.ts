@@ -27,6 +27,7 @@ import {
   AGENT_SYSTEMD_UNIT_NAMES,
   findAgentSystemdUnit,
   readMesosAgentConfigFiles,
+  readNomadCniDirectories,
 } from '../../discovery/discovery.ts'
 import {
   planHostResolverChanges,
@@ -112,6 +113,39 @@ async function setUpCni(args: ParsedArgs, config: DaemonConfig): Promise<readonl
     `CNI: networks ${networks.join(', ')} for the Mesos agent.`,
     ...paths.map((path) => `${isWriting ? 'wrote' : 'would write'} ${path}`),
     ...(missing ? [advice] : []),
+  ]
+}
+
+/** The defaults of Nomad's `cni_config_dir` and `cni_path`. */
+const NOMAD_DIRECTORIES: CniPluginDirectories = {
+  ...DEFAULT_CNI_DIRECTORIES,
+  configDirectory: '/opt/cni/config',
+}
+
+/**
+ * Installs the CNI plugin for the Nomad client. If Nomad is installed but cannot be asked for its
+ * directories, its defaults are used. Returns no lines on a host without Nomad.
+ */
+async function setUpNomadCni(config: DaemonConfig, isWriting: boolean): Promise<readonly string[]> {
+  const { store } = config.overlay
+  if (store === undefined || store.kind === 'mesos' || config.nomad.url === undefined) return []
+  const reported = await readNomadCniDirectories(config.nomad)
+  if (reported === undefined && !existsSync('/etc/nomad.d')) return []
+  const networks = await fetchNetworkNames(config)
+  if (networks.length === 0) return []
+  const directories = reported ?? NOMAD_DIRECTORIES
+  const plugin = { executable: CNI_PLUGIN_PATH, format: 'list', options: config.cni } as const
+  const installation = { ...directories, ...plugin, networks }
+  if (isWriting) {
+    await recordInstall(directories)
+    await installCniPlugin(installation)
+  }
+  const paths = [INSTALL_RECORD_PATH, ...listCniPluginPaths(installation)]
+  return [
+    `CNI: network modes ${networks.map((name) => `cni/${name}`).join(', ')} for Nomad.`,
+    ...(reported ? [] : ['Nomad cannot be read, so its default directories are assumed.']),
+    ...paths.map((path) => `${isWriting ? 'wrote' : 'would write'} ${path}`),
+    'To make a running Nomad find new networks, run: systemctl reload nomad',
   ]
 }
 
@@ -253,6 +287,12 @@ const OPTION_NAMES = [
   'cni-socket',
   'state-directory',
   'admin-listen',
+  'nomad',
+  'nomad-token',
+  'nomad-ca',
+  'nomad-cert',
+  'nomad-key',
+  'nomad-user',
   'docker-host',
   'docker-ipam-socket',
   'config',
@@ -260,11 +300,11 @@ const OPTION_NAMES = [
 
 export const hostSetupCommand: CliCommand = {
   name: 'setup',
-  summary: 'Point this host’s resolver, Docker and Mesos agent at navstar, or undo that',
+  summary: 'Point this host’s resolver, Docker, Nomad and Mesos at navstar, or undo that',
   description: [
     'Shows the planned changes, and applies none without --write or --undo.',
     '',
-    'Makes navstar the host’s resolver, as navstar resolvconf does. With a Mesos agent and overlay',
+    'Makes navstar the host’s resolver, as navstar resolvconf does. With Mesos or Nomad and overlay',
     'networks, it installs the CNI plugin and a file per network in the agent’s directories. It never restarts',
     'the agent. Repeat it after you add a network. --undo needs no daemon and no configuration.',
     '',
@@ -304,6 +344,7 @@ async function runSetup(args: ParsedArgs): Promise<number> {
   return runSteps([
     () => setUpResolver(config, isWriting),
     () => setUpCni(args, config),
+    () => setUpNomadCni(config, isWriting),
     () => setUpDocker(config, isWriting),
     async () =>
       isWriting ? [] : ['Nothing was changed. To apply the changes: navstar setup --write'],

@@ -175,7 +175,7 @@ async function run(args: ParsedArgs): Promise<number> {
 }
 
 /**
- * True if the node's task data (from Mesos, Docker or the services file) is up to date and no
+ * True if the node's task data is up to date and no
  * component reports an error. This decides the exit code of `navstar status`.
  */
 export function isNodeHealthy(view: StatusView): boolean {
@@ -249,7 +249,7 @@ const NO_OVERLAY = [
 ]
 
 /**
- * Returns one row per task source in use (Mesos, Docker, services file). If there is none, a single
+ * Returns one row per task source in use. If there is none, a single
  * row explains how to add one.
  */
 function sourceRows({ mesos, sources }: StatusView): string[][] {
@@ -262,7 +262,7 @@ function sourceRows({ mesos, sources }: StatusView): string[][] {
     ...sources.map((view) => [view.source, view.state, taskSourceText(view)]),
   ].filter(([, state]) => state !== 'absent')
   const file = sources.find(({ source, from }) => source === 'services' && from !== 'none')?.from
-  const advice = `no source: start Docker or a Mesos agent, or ${file ? `write ${file}` : 'set services-file'}`
+  const advice = `no source: start Docker, Nomad or a Mesos agent, or ${file ? `write ${file}` : 'set services-file'}`
   return rows.length > 0 ? rows : [['tasks', 'absent', advice]]
 }
 
@@ -275,6 +275,7 @@ function taskSourceText({
 }: StatusView['sources'][number]): string {
   if (problem) return `since ${since}: ${problem.message.replaceAll('\n', '; ')}. ${problem.hint}`
   const plural = tasks === 1 ? '' : 's'
+  if (source === 'nomad') return `${from}: ${tasks} task${plural}`
   return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels` : `backend${plural}`}`
 }
 

@@ -47,9 +47,15 @@ export async function collectSecretsToRedact({
   const read = (...names: string[]) =>
     Promise.all(listRawOptionValues(sources, names).map(readSecretValue))
   const logins = [
-    ...(await read('mesos-credential', 'mesos-token', 'admin-token', 'admin-read-token')),
+    ...(await read(
+      'mesos-credential',
+      'mesos-token',
+      'nomad-token',
+      'admin-token',
+      'admin-read-token',
+    )),
     await readSecretValue(resolve(config.api.tokenPath)),
-    ...listRawOptionValues(sources, ['mesos', 'masters', 'overlay-store']).map(
+    ...listRawOptionValues(sources, ['mesos', 'nomad', 'masters', 'overlay-store']).map(
       (url) => /\/\/(.*)@/s.exec(url)?.[1] ?? '',
     ),
   ].filter((login) => login !== '')

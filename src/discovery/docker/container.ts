@@ -88,6 +88,7 @@ export function containerToTask(
   const ports = isOneOff ? [] : buildVipPorts(Config.Labels, network)
   if (ports.length + network.overlayAddresses.length === 0) return undefined
   const id = Id.slice(0, 12)
+  const nomadAllocationId = Config.Labels?.['com.hashicorp.nomad.alloc_id']
   return {
     key: taskKeyOf(FRAMEWORK, id),
     id,
@@ -99,6 +100,7 @@ export function containerToTask(
     phase: isStopping || State.Status === 'stopping' ? 'killing' : 'running',
     health: toTaskHealth(container),
     ports,
+    ...(nomadAllocationId && { nomadAllocationId }),
   }
 }
 

@@ -1,28 +1,35 @@
 /**
- * Reads the services file (YAML, see `docs/without-mesos.md`), runs the health checks that it
- * defines, and reports one task per backend.
+ * Reads the services file (YAML, see `docs/without-mesos.md`), resolves its host names, runs the
+ * health checks that it defines, and reports one task per backend.
  *
  * An edit costs time in proportion to its size, apart from reading the file: only the changed
  * entries are parsed, and only the tasks of their services are rebuilt. If the file becomes invalid,
  * the last valid version stays in effect.
  */
+import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { AsyncWakeupSignal } from '../../base/clock.ts'
+import { isDeepStrictEqual } from 'node:util'
+import {
+  AsyncWakeupSignal,
+  raceWithAbort,
+  sleepUntilNextPeriod,
+  withDeadline,
+} from '../../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { readOptionalFile, replaceFile, watchFileContents } from '../../base/files.ts'
 import type { Log } from '../../base/log.ts'
 import { http, probeTcpPort } from '../../base/net.ts'
-import { suggestSpelling } from '../../base/text.ts'
-import { parseYaml } from '../../base/yaml.ts'
-import { parseYamlListItem, splitYamlList } from '../../base/yaml-list.ts'
 import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
-import { toDnsName } from '../../model/dns-name.ts'
-import { parseEndpoint } from '../../model/endpoint.ts'
-import { type Ip, isLoopback, isWildcard } from '../../model/ip.ts'
-import { type Port, type Protocol, parseProtocol, toPort } from '../../model/port.ts'
 import { type TaskKey, type TaskWithoutAgentIp, taskKeyOf } from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { type DiscoveryContext, TaskSource } from '../source.ts'
+import { BackendHostNames, type BackendHostOptions } from './host-names.ts'
+import {
+  type ListedEntry,
+  parseServicesFile,
+  ServicesFileParser,
+  type StaticBackend,
+} from './parser.ts'
 
 /**
  * The name of the backup of the last valid services file, in the state directory. The backup is
@@ -30,29 +37,71 @@ import { type DiscoveryContext, TaskSource } from '../source.ts'
  */
 const LAST_VALID_COPY = 'last-good-services.yaml'
 const CHECK_INTERVAL_MS = 2000
+const RESOLVE_INTERVAL_MS = 5000
 
 /**
  * Watches the services file, a YAML file that defines VIPs and their backends, and reports each
  * backend as a task. An undefined `path` disables this.
  */
-export function watchServicesFile(ctx: DiscoveryContext, path: string | undefined): TaskSource {
+export function watchServicesFile(
+  ctx: DiscoveryContext,
+  path: string | undefined,
+  hostOptions: BackendHostOptions,
+): TaskSource {
   const { clock, scope } = ctx
   const log = ctx.log.child('services')
   const source = new TaskSource(clock, log)
   if (path === undefined) return source.disable()
   const tasks = new ServicesFileTasks(source, new ServicesFileHealthChecker(log))
-  const changed = new AsyncWakeupSignal()
+  const [outdated, published, named] = [
+    new AsyncWakeupSignal(),
+    new AsyncWakeupSignal(),
+    new AsyncWakeupSignal(),
+  ]
+  const hosts = new BackendHostNames(ctx, hostOptions, () => outdated.wake())
+  let version: FileVersion | undefined
   scope.run(async (signal) => {
-    for await (const entries of readValidVersions(ctx, path, { source, log })) {
-      await tasks.replace(entries, signal)
-      changed.wake()
+    await hosts.load()
+    for await (const next of readVersions(ctx, path, log)) {
+      // New names are resolved first, so that a service whose addresses are replaced by a name
+      // always has backends.
+      const deadline = { clock, timeoutMs: RESOLVE_INTERVAL_MS, signal }
+      const names = listHostNames(next.entries)
+      const resolving = hosts.add(names)
+      await withDeadline(deadline, (end) => raceWithAbort(resolving, end)).catch(() => undefined)
+      hosts.retain(names)
+      if (version === undefined)
+        source.isCopyMissing = next.isCopyMissing && (next.error ?? hosts.problem()) !== undefined
+      version = next
+      outdated.wake()
+      named.wake()
+    }
+  })
+  scope.run(async (signal) => {
+    const resolved = new WeakMap<ListedEntry, Entry>()
+    for (;;) {
+      await outdated.wait({ signal })
+      if (version === undefined) continue
+      const { entries, error = hosts.problem(), isAbsent } = version
+      if (error === undefined) source.succeed(isAbsent ? 'absent' : 'current')
+      else source.fail(error)
+      const withAddresses = entries.map((entry) => resolveEntry(entry, hosts, resolved))
+      await tasks.replace(withAddresses, signal)
+      published.wake()
     }
   })
   scope.run(async (signal) => {
     for (;;) {
-      while (!tasks.hasChecks) await changed.wait({ signal })
+      while (!tasks.hasChecks) await published.wait({ signal })
       await clock.sleep(CHECK_INTERVAL_MS, { signal })
       await tasks.recheck(signal)
+    }
+  })
+  scope.run(async (signal) => {
+    for (;;) {
+      while (hosts.isEmpty) await named.wait({ signal })
+      void hosts.refresh()
+      await sleepUntilNextPeriod(clock, RESOLVE_INTERVAL_MS, signal)
     }
   })
   return source
@@ -60,6 +109,35 @@ export function watchServicesFile(ctx: DiscoveryContext, path: string | undefine
 
 /** The backends of one entry in the services file. An unchanged entry keeps its array. */
 type Entry = readonly StaticBackend[]
+
+function listHostNames(entries: readonly ListedEntry[]): ReadonlySet<string> {
+  const names = new Set<string>()
+  for (const entry of entries)
+    for (const backend of entry) if ('hostName' in backend) names.add(backend.hostName)
+  return names
+}
+
+/**
+ * Replaces each host name with its addresses.
+ *
+ * @param known the earlier result for each entry, which is returned again if it is still correct
+ */
+function resolveEntry(
+  entry: ListedEntry,
+  hosts: BackendHostNames,
+  known: WeakMap<ListedEntry, Entry>,
+): Entry {
+  if (entry.every((backend) => 'address' in backend)) return entry
+  const backends = entry.flatMap((backend) => {
+    if ('address' in backend) return backend
+    const { hostName, ...rest } = backend
+    return hosts.addressesOf(hostName).map((address) => ({ ...rest, address }))
+  })
+  const before = known.get(entry)
+  const result = before && isDeepStrictEqual(before, backends) ? before : backends
+  known.set(entry, result)
+  return result
+}
 
 /** Keeps the task table equal to the entries of the services file and the health of their backends. */
 export class ServicesFileTasks {
@@ -135,31 +213,38 @@ export async function checkServicesFile(path: string): Promise<readonly string[]
   }
 }
 
-/**
- * Yields the entries each time the services file changes and is valid, and saves a backup of that
- * version.
- */
-async function* readValidVersions(
+/** The result of reading the services file once. */
+interface FileVersion {
+  /** The file's entries, or those of the last valid version if there is an error. */
+  readonly entries: readonly ListedEntry[]
+  readonly error?: NavstarError
+  readonly isAbsent?: boolean
+  /** True if the state directory had no usable backup when the daemon started. */
+  readonly isCopyMissing: boolean
+}
+
+/** Yields a version each time the services file changes, and saves a backup of each valid one. */
+async function* readVersions(
   { stateDirectory, state, clock, scope }: DiscoveryContext,
   path: string,
-  { source, log }: { readonly source: TaskSource; readonly log: Log },
-): AsyncGenerator<readonly Entry[]> {
+  log: Log,
+): AsyncGenerator<FileVersion> {
   const copy = join(stateDirectory, LAST_VALID_COPY)
   const parser = new ServicesFileParser()
+  let entries: readonly ListedEntry[] | undefined
+  let isCopyMissing = !existsSync(copy)
   for await (const text of watchFileContents(path, clock, scope.signal)) {
     try {
       if (text instanceof Error) throw text
-      const entries = text ? await parser.parse(text, path) : []
+      entries = text ? await parser.parse(text, path) : []
       await state?.write(LAST_VALID_COPY, () => replaceFile(copy, text ?? ''))
-      source.succeed(text === undefined ? 'absent' : 'current')
-      yield entries
+      yield { entries, isAbsent: text === undefined, isCopyMissing }
     } catch (cause) {
-      const isFirst = source.status.state === 'searching'
-      source.fail(new NavstarError('SERVICES_INVALID', { attempt: `read ${path}`, cause }))
-      if (!isFirst) continue
-      const saved = await readLastValidCopy(copy, log)
-      source.isCopyMissing = saved === undefined
-      yield saved ?? []
+      entries ??= await readLastValidCopy(copy, log)
+      isCopyMissing = entries === undefined
+      entries ??= []
+      const error = new NavstarError('SERVICES_INVALID', { attempt: `read ${path}`, cause })
+      yield { entries, error, isCopyMissing }
     }
   }
 }
@@ -168,7 +253,10 @@ async function* readValidVersions(
  * Returns the entries from a backup of the last valid services file, or undefined if the backup is
  * missing, empty or unreadable.
  */
-async function readLastValidCopy(copy: string, log: Log): Promise<readonly Entry[] | undefined> {
+async function readLastValidCopy(
+  copy: string,
+  log: Log,
+): Promise<readonly ListedEntry[] | undefined> {
   try {
     const text = await readOptionalFile(copy)
     return text ? await new ServicesFileParser().parse(text, copy) : undefined
@@ -176,150 +264,6 @@ async function readLastValidCopy(copy: string, log: Log): Promise<readonly Entry
     log.warn('failed to read the saved copy of the services file', { error })
     return undefined
   }
-}
-
-/** One backend of a service in the services file. */
-export interface StaticBackend {
-  /** The service's name, e.g. `web`. */
-  readonly name: string
-  readonly vipPort: Port
-  readonly protocol: Protocol
-  readonly address: Ip
-  readonly port: Port
-  readonly check: HealthCheck | undefined
-}
-
-type HealthCheck = { readonly kind: 'tcp' } | { readonly kind: 'http'; readonly path: string }
-
-/** The keys and indexes that lead to a value in the YAML document. */
-type Path = readonly (string | number)[]
-type Report = (at: Path, problem: string) => undefined
-
-const EXPECTED = {
-  name: 'a name of lower-case letters, digits, dashes and dots, such as web',
-  port: 'a number from 1 to 65535',
-  protocol: 'tcp or udp',
-  backends: 'a list such as [10.0.0.5:8080]',
-  'health-check': 'tcp, http, or http with a path, such as http /healthz',
-}
-
-/**
- * Parses a services file. The checks are written by hand so that they can suggest corrections.
- *
- * @throws Error that lists every problem on its own line, with its position in the file
- */
-export async function parseServicesFile(
-  text: string,
-  path: string,
-): Promise<readonly StaticBackend[]> {
-  return (await new ServicesFileParser().parse(text, path)).flat()
-}
-
-/** Parses successive versions of a services file, and reuses the entries whose text is unchanged. */
-export class ServicesFileParser {
-  #known: ReadonlyMap<string, { readonly text: string; readonly entry: Entry }> = new Map()
-
-  /** @throws Error as {@link parseServicesFile} does */
-  async parse(text: string, path: string): Promise<readonly Entry[]> {
-    return (await this.#parseEntries(text)) ?? parseWholeFile(text, path)
-  }
-
-  /** Returns undefined if the file has a problem, or if its entries cannot be parsed one by one. */
-  async #parseEntries(text: string): Promise<readonly Entry[] | undefined> {
-    const items = splitYamlList(text, 'services')
-    if (items === undefined) return undefined
-    const known = new Map<string, { readonly text: string; readonly entry: Entry }>()
-    const entries: Entry[] = []
-    let isValid = true
-    const report: Report = () => {
-      isValid = false
-    }
-    for (const item of items) {
-      let parsed = this.#known.get(item)
-      if (parsed === undefined) {
-        // The text is copied, because a substring would keep this version of the file in memory.
-        const copy = Buffer.from(item).toString()
-        parsed = { text: copy, entry: parseService(await parseYamlListItem(copy), report) }
-        if (!isValid) return undefined
-      }
-      known.set(parsed.text, parsed)
-      entries.push(parsed.entry)
-    }
-    this.#known = known
-    return entries
-  }
-}
-
-async function parseWholeFile(text: string, path: string): Promise<readonly Entry[]> {
-  const { document, syntaxErrors: faults, locationOf: placeOf } = await parseYaml(text, path)
-  if (faults.length > 0) throw new Error(faults.join('\n'))
-  const problems: string[] = []
-  const nodeAt = (at: Path): unknown =>
-    at.length === 0 ? undefined : (document.getIn(at, true) ?? nodeAt(at.slice(0, -1)))
-  const report: Report = (at, problem) => void problems.push(`${placeOf(nodeAt(at))}: ${problem}`)
-  const listed = parseMapping(document.toJS() ?? {}, ['services'], report)?.['services'] ?? []
-  const services = asList(listed) ?? report(['services'], 'services: expected a list') ?? []
-  const entries = services.map((service, index) =>
-    parseService(service, (at, problem) => report(['services', index, ...at], problem)),
-  )
-  if (problems.length > 0) throw new Error(problems.join('\n'))
-  return entries
-}
-
-function parseService(service: unknown, report: Report): StaticBackend[] {
-  const fields = parseMapping(service, Object.keys(EXPECTED), report)
-  if (fields === undefined) return []
-  const read = <T>(key: keyof typeof EXPECTED, parse: (value: unknown) => T | undefined) =>
-    parse(fields[key]) ?? report([key], `${key}: expected ${EXPECTED[key]}`)
-  const name = read('name', parseServiceName)
-  const vipPort = read('port', toPort)
-  const protocol = read('protocol', (value = 'tcp') => parseProtocol(asText(value)))
-  const check = 'health-check' in fields ? read('health-check', parseHealthCheck) : undefined
-  const backends = (read('backends', asList) ?? []).map((value, index) => {
-    const reject = (reason: string) =>
-      report(['backends', index], `backend ${JSON.stringify(value)}: ${reason}`)
-    const endpoint = parseEndpoint(asText(value))
-    const port = toPort(endpoint?.port)
-    if (!endpoint || !port)
-      return reject('expected an IP address and a port, such as 10.0.0.5:8080')
-    const { address } = endpoint
-    if (isLoopback(address) || isWildcard(address))
-      return reject('expected an address that other hosts and containers can reach')
-    return name && vipPort && protocol
-      ? { name, vipPort, protocol, address, port, check }
-      : undefined
-  })
-  return backends.filter((backend) => backend !== undefined)
-}
-
-function parseMapping(
-  value: unknown,
-  keys: readonly string[],
-  report: Report,
-): Readonly<Record<string, unknown>> | undefined {
-  if (typeof value !== 'object' || value === null || Array.isArray(value))
-    return report([], `expected keys: ${keys.join(', ')}`)
-  for (const key of Object.keys(value))
-    if (!keys.includes(key)) report([key], `unknown key '${key}'${suggestSpelling(key, keys)}`)
-  return value as Record<string, unknown>
-}
-
-function asList(value: unknown): readonly unknown[] | undefined {
-  return Array.isArray(value) ? value : undefined
-}
-
-function asText(value: unknown): string {
-  return typeof value === 'string' ? value : ''
-}
-
-function parseServiceName(value: unknown): string | undefined {
-  return typeof value === 'string' && value !== '' && toDnsName(value) === value ? value : undefined
-}
-
-function parseHealthCheck(value: unknown): HealthCheck | undefined {
-  if (value === 'tcp') return { kind: 'tcp' }
-  const match = /^http(?: +(\/[!-~]*))?$/.exec(asText(value))
-  return match ? { kind: 'http', path: match[1] ?? '/' } : undefined
 }
 
 const TIMEOUT_MS = 2000
@@ -423,8 +367,9 @@ async function probeBackend({ check, address, port }: StaticBackend): Promise<st
 }
 
 /** Returns an id such as `web:80/tcp`. */
-function formatServiceId({ name, vipPort, protocol }: StaticBackend): string {
-  return `${name}:${vipPort}/${protocol}`
+function formatServiceId({ name, vipPort, protocol, settings }: StaticBackend): string {
+  const framework = settings?.framework === undefined ? '' : `@${settings.framework}`
+  return `${settings?.label ?? name}${framework}:${vipPort}/${protocol}`
 }
 
 /** Returns an id such as `web:80/tcp@10.0.0.5:8080`, which is identical on all hosts. */
@@ -439,21 +384,29 @@ function backendToTask(
   isHealthy: boolean,
   previous: TaskWithoutAgentIp | undefined,
 ): TaskWithoutAgentIp {
-  const { name, vipPort, protocol, address, port } = backend
+  const { name, vipPort, protocol, address, port, settings } = backend
   const id = formatTaskId(backend)
-  const vip = `/${name}:${vipPort}`
+  const vip = `${settings?.label ?? `/${name}`}:${vipPort}`
+  const vipOptions = settings?.options.map(([option, value]) => ({ vip, option, value }))
   const known = previous?.ports[0]
-  const isSame = known?.port === port && known.protocol === protocol && known.vips[0] === vip
+  const isSame =
+    known?.port === port &&
+    known.protocol === protocol &&
+    known.vips[0] === vip &&
+    isDeepStrictEqual(known.vipOptions, vipOptions)
   return {
     key: taskKeyOf(SERVICES_FILE_FRAMEWORK, id),
     id,
     name,
     frameworkId: SERVICES_FILE_FRAMEWORK,
-    frameworkName: SERVICES_FILE_FRAMEWORK,
+    frameworkName: settings?.framework ?? SERVICES_FILE_FRAMEWORK,
     phase: 'running',
     health: isHealthy ? 'healthy' : 'unhealthy',
     runtime: 'unknown',
     addresses: [address],
-    ports: previous && isSame ? previous.ports : [{ protocol, port, vips: [vip] }],
+    ports:
+      previous && isSame
+        ? previous.ports
+        : [{ protocol, port, vips: [vip], ...(vipOptions && { vipOptions }) }],
   }
 }

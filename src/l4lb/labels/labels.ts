@@ -14,13 +14,9 @@ import { toDnsName } from '../../model/dns-name.ts'
 import { MAX_NAME_LENGTH } from '../../model/limits.ts'
 import type { Port } from '../../model/port.ts'
 import type { VipOptionLabel } from '../../model/task.ts'
-import {
-  BALANCING_ALGORITHMS,
-  LOCALITY_PREFERENCES,
-  type Vip,
-  type VipOptions,
-} from '../../model/vip.ts'
+import type { Vip, VipOptions } from '../../model/vip.ts'
 import { splitVipLabel } from '../../model/vip-label.ts'
+import { VIP_OPTION_SYNTAX } from '../../model/vip-options.ts'
 
 /** A VIP and the port that clients use on it. */
 export interface VipLabel {
@@ -100,49 +96,6 @@ export interface ParsedVipOptions {
   readonly problems: readonly NavstarError[]
 }
 
-const MAX_SECONDS = 7 * 86_400
-const MAX_CONNECTIONS = 1_000_000
-
-/** Parses one option's trimmed, lower-case value. Returns undefined if the value is invalid. */
-type OptionParser = (value: string) => VipOptions | undefined
-
-/** For each option, a description of its valid values for error messages, and its parser. */
-const OPTIONS: ReadonlyMap<string, readonly [expected: string, read: OptionParser]> = new Map([
-  [
-    'ALGORITHM',
-    [BALANCING_ALGORITHMS.join(', '), optionParser('algorithm', oneOf(BALANCING_ALGORITHMS))],
-  ],
-  [
-    'AFFINITY',
-    ['a time such as 300, 300s or 5m, at most 7d', optionParser('affinitySeconds', parseSeconds)],
-  ],
-  [
-    'DRAIN',
-    [
-      'graceful, reset, or a time such as 30s',
-      optionParser(
-        'drain',
-        (text) => oneOf(['graceful', 'reset'] as const)(text) ?? parseSeconds(text),
-      ),
-    ],
-  ],
-  [
-    'LOCALITY',
-    [LOCALITY_PREFERENCES.join(', '), optionParser('locality', oneOf(LOCALITY_PREFERENCES))],
-  ],
-  [
-    'CONNECTION_LIMIT',
-    [
-      `a number from 1 to ${MAX_CONNECTIONS}`,
-      optionParser('connectionLimit', parseConnectionLimit),
-    ],
-  ],
-  [
-    'SLOW_START',
-    ['a time such as 30s, at most 7d', optionParser('slowStartSeconds', parseSeconds)],
-  ],
-])
-
 /**
  * Parses the option labels of one VIP. An option is reported and ignored if it is unknown, has an
  * invalid value or has two different values. The remaining options still apply.
@@ -158,7 +111,8 @@ export function parseVipOptionLabels(
   if (labels.length === 0) return { options, problems }
   for (const [name, entries] of Map.groupBy(labels, ({ option }) => option.toUpperCase())) {
     const values = [...new Set(entries.map(({ value }) => value))]
-    const read = values.length === 1 && OPTIONS.get(name)?.[1](`${values[0]}`.trim().toLowerCase())
+    const read =
+      values.length === 1 && VIP_OPTION_SYNTAX.get(name)?.[1](`${values[0]}`.trim().toLowerCase())
     if (read) options = { ...options, ...read }
     else {
       const attempt = `read option ${shorten(name)} of VIP '${shorten(vip)}'`
@@ -175,36 +129,13 @@ export function parseVipOptionLabels(
 
 function explainInvalidOption(name: string, values: readonly string[]): string {
   const quoted = values.map((value) => `'${shorten(value)}'`)
+  // Service discovery consumes this option if the framework is shared.
+  if (name === 'FRAMEWORK') return `this node's option vip-frameworks does not list ${quoted[0]}`
   if (values.length > 1) return `it is both ${quoted.join(' and ')}`
-  const [expected] = OPTIONS.get(name) ?? []
-  if (expected === undefined) return `options are ${[...OPTIONS.keys()].join(', ')}`
+  const [expected] = VIP_OPTION_SYNTAX.get(name) ?? []
+  if (expected === undefined)
+    return `options are ${[...VIP_OPTION_SYNTAX.keys(), 'FRAMEWORK'].join(', ')}`
   return `${quoted} is not ${expected}`
-}
-
-function optionParser<Name extends keyof VipOptions>(
-  name: Name,
-  read: (value: string) => VipOptions[Name] | undefined,
-): OptionParser {
-  return (text) => {
-    const value = read(text)
-    return value === undefined ? undefined : { [name]: value }
-  }
-}
-
-function oneOf<T extends string>(values: readonly T[]): (text: string) => T | undefined {
-  return (text) => values.find((value) => value === text)
-}
-
-function parseSeconds(text: string): number | undefined {
-  const [, digits, unit = ''] = /^(\d{1,7})([smhd]?)$/.exec(text) ?? []
-  const factor = { '': 1, s: 1, m: 60, h: 3600, d: 86_400 }[unit] ?? 0
-  const seconds = Number(digits) * factor
-  return seconds >= 1 && seconds <= MAX_SECONDS ? seconds : undefined
-}
-
-function parseConnectionLimit(text: string): number | undefined {
-  const count = /^\d{1,7}$/.test(text) ? Number(text) : 0
-  return count >= 1 && count <= MAX_CONNECTIONS ? count : undefined
 }
 
 function shorten(text: string): string {

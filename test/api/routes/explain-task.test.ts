@@ -33,7 +33,13 @@ function buildInputs(given: Partial<ExplainTaskDependencies> = {}): ExplainTaskD
     new Map(buildTaskBackends(WEB, { rules: RULES }).records.map((record) => [record.key, record])),
   )
   const off = new TaskSource(systemClock, silentLog).disable()
-  const others = { config: { docker: undefined, services: undefined }, docker: off, services: off }
+  const nomad = Object.assign(off, { origin: 'none' })
+  const others = {
+    config: { docker: undefined, services: undefined },
+    nomad,
+    docker: off,
+    services: off,
+  }
   const status: ExplainTaskDependencies['mesos']['status'] = () => ({
     lastSuccessMs: 1,
     staleSinceWallMs: undefined,

@@ -92,7 +92,7 @@ test('an unconfigured host is healthy, and lists the features that are not set u
     'gossip     absent   no cluster: to join one, set cluster-id, gossip-key-file and gossip-seed',
     'overlay    absent   no container networks: run navstar init, or set overlay-store',
     'dns        current  listening on 198.51.100.1:53; this host does not use it: run navstar setup',
-    'tasks      absent   no source: start Docker or a Mesos agent, or write /etc/services.yaml',
+    'tasks      absent   no source: start Docker, Nomad or a Mesos agent, or write /etc/services.yaml',
   ])
   expect(isNodeHealthy(view)).toBe(true)
 })

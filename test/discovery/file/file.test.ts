@@ -1,12 +1,8 @@
 import { expect, test } from 'vitest'
 import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
-import {
-  parseServicesFile,
-  ServicesFileHealthChecker,
-  ServicesFileParser,
-  ServicesFileTasks,
-} from '../../../src/discovery/file/file.ts'
+import { ServicesFileHealthChecker, ServicesFileTasks } from '../../../src/discovery/file/file.ts'
+import { parseServicesFile, ServicesFileParser } from '../../../src/discovery/file/parser.ts'
 import { TaskSource } from '../../../src/discovery/source.ts'
 
 const WEB = 'services:\n  - name: web\n    port: 80\n    backends: [10.0.0.5:8080]\n'
@@ -31,7 +27,15 @@ test.each([
   ],
   ['an unknown check', `${WEB}    health-check: ping`, 'f:5: health-check: expected tcp'],
   ['a name that is not of DNS', WEB.replace('web', 'My_Web'), 'f:2: name: expected'],
-  ['a host name', WEB.replace('10.0.0.5', 'db'), 'f:4: backend "db:8080": expected an IP'],
+  [
+    'a malformed address',
+    WEB.replace('.5', '.256'),
+    'f:4: backend "10.0.0.256:8080": expected an IP',
+  ],
+  ['a host name without a port', WEB.replace('10.0.0.5:8080', 'db'), 'f:4: backend "db": expected'],
+  ['localhost', WEB.replace('10.0.0.5', 'localhost'), /f:4: .* other hosts/],
+  ['an invalid option', `${WEB}    slow-start: soon`, 'f:5: slow-start: expected a time'],
+  ['a label of another name', `${WEB}    label: /db`, 'f:5: label: expected'],
   ['loopback', WEB.replace('10.0.0.5', '127.0.0.1'), /f:4: .* other hosts/],
   ['each missing key', `${WEB}  - name: db`, /^f:5: port: .*\nf:5: backends: /],
 ])('%s is reported with its line', async (_name, text, problem) => {
@@ -65,7 +69,11 @@ test('an edit changes only its own tasks, and a backend stays while any entry li
     changed.push(...[...keys].map((key) => `${rows.has(key) ? '+' : '-'}${key.split('@')[1]}`)),
   )
   const edit = async (text: string) => {
-    await tasks.replace(await parser.parse(text, 'f'), signal)
+    const entries = await parser.parse(text, 'f')
+    await tasks.replace(
+      entries.filter((entry) => entry.every((each) => 'address' in each)),
+      signal,
+    )
     return changed.splice(0)
   }
   expect(await edit('services: []')).toEqual([])

@@ -1,5 +1,5 @@
 /** Tests what a tenant, or an unprivileged user of a host, cannot do to the daemon and the host. */
-import { writeFile } from 'node:fs/promises'
+import { readFile, writeFile } from 'node:fs/promises'
 import type { ListenOptions } from 'node:net'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
@@ -114,6 +114,21 @@ describe('on a cluster', () => {
     await h2.killDaemon()
     await startDaemon(cluster, h2, [...flags, '--mesos-user', 'nobody'])
     await expect.poll(() => impostor.received(), SOON).toContain('authorization: Basic')
+  })
+
+  it('a user on Nomad’s port is no Nomad client unless configured', async (ctx) => {
+    const { cluster, h2 } = await open(ctx)
+    await using impostor = await listenAs(NOBODY, h2, { host: '::', port: 4646 })
+    await h2.killDaemon()
+    await startDaemon(cluster, h2, ['--nomad-token', TOKEN])
+    const readLog = () => readFile(h2.logPath, 'utf8')
+    await expect.poll(readLog, SOON).toContain('ignoring listener on the nomad port')
+    await h2.waitFor('/metrics', (text) => text.includes('{source="nomad",state="absent"} 1'))
+    expect(impostor.received()).toBe('')
+    await h2.killDaemon()
+    await startDaemon(cluster, h2, ['--nomad-token', TOKEN, '--nomad-user', 'nobody'])
+    await expect.poll(() => impostor.received(), SOON).toContain('GET /v1/agent/health')
+    expect(impostor.received()).not.toContain(TOKEN)
   })
 })
 

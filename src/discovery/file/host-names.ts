@@ -1,0 +1,158 @@
+/**
+ * Resolves the host names in the services file, with the system resolver and at a fixed interval.
+ *
+ * Only an answer with usable addresses replaces the addresses of a name. After any other outcome,
+ * NXDOMAIN included, the last known addresses stay in use and the failure is reported. They are
+ * saved in the state directory, because DNS is often not available yet when the daemon starts.
+ */
+import { lookup } from 'node:dns/promises'
+import { join } from 'node:path'
+import * as v from 'valibot'
+import { NavstarError } from '../../base/errors.ts'
+import { readStateFile, replaceFile } from '../../base/files.ts'
+import { type Cidr, cidrContains, isHostDependentAddress } from '../../model/cidr.ts'
+import { familyOf, type Ip, type IpFamily, parseIp } from '../../model/ip.ts'
+import type { DiscoveryContext } from '../source.ts'
+
+const STATE_FILE = 'services-hosts.json'
+const savedSchema = v.array(v.tuple([v.string(), v.array(v.string())]))
+/** Limits the backends that one DNS answer can create. */
+const MAX_ADDRESSES_PER_FAMILY = 64
+
+/** Returns a name's addresses in one family. It rejects with the error codes of `dns.lookup`. */
+export type HostLookup = (name: string, family: IpFamily) => Promise<readonly string[]>
+
+const lookUpInSystem: HostLookup = async (name, family) =>
+  (await lookup(name, { family, all: true })).map(({ address }) => address)
+
+export interface BackendHostOptions {
+  /** A name that resolves to a VIP is not usable, because a connection is translated only once. */
+  readonly vipRanges: readonly Cidr[]
+  readonly lookUp?: HostLookup
+}
+
+/** The addresses of the host names that the services file uses. */
+export class BackendHostNames {
+  readonly #ctx: Pick<DiscoveryContext, 'state' | 'stateDirectory'>
+  readonly #options: BackendHostOptions
+  readonly #onChange: () => void
+  readonly #addresses = new Map<string, readonly Ip[]>()
+  readonly #failures = new Map<string, string>()
+  readonly #pending = new Map<string, Promise<void>>()
+  #names: ReadonlySet<string> = new Set()
+
+  /** @param onChange called when the addresses or the failure of a name have changed */
+  constructor(
+    ctx: Pick<DiscoveryContext, 'state' | 'stateDirectory'>,
+    options: BackendHostOptions,
+    onChange: () => void,
+  ) {
+    this.#ctx = ctx
+    this.#options = options
+    this.#onChange = onChange
+  }
+
+  get isEmpty(): boolean {
+    return this.#names.size === 0
+  }
+
+  /** Loads the addresses that the previous daemon saved. */
+  async load(): Promise<void> {
+    const file = await readStateFile(join(this.#ctx.stateDirectory, STATE_FILE), savedSchema)
+    if (file.kind === 'invalid') this.#ctx.state?.reportLoss(STATE_FILE, file.error)
+    for (const [name, texts] of file.kind === 'valid' ? file.value : [])
+      this.#addresses.set(
+        name,
+        texts.flatMap((text) => parseIp(text) ?? []),
+      )
+  }
+
+  addressesOf(name: string): readonly Ip[] {
+    return this.#addresses.get(name) ?? []
+  }
+
+  /** Returns an error while a name does not resolve. */
+  problem(): NavstarError | undefined {
+    const failed = [...this.#names].filter(
+      (name) => this.#failures.has(name) || !this.#addresses.has(name),
+    )
+    const [first] = failed
+    if (first === undefined) return undefined
+    const attempt = `resolve ${first}${failed.length > 1 ? ` and ${failed.length - 1} more` : ''}`
+    const cause = this.#failures.get(first) ?? 'there is no answer yet'
+    return new NavstarError('SERVICES_HOST_UNRESOLVED', { attempt, cause })
+  }
+
+  /** Starts to follow names. Resolves once each new name without known addresses was looked up. */
+  async add(names: ReadonlySet<string>): Promise<void> {
+    const unknown = [...names].filter(
+      (name) => !this.#names.has(name) && !this.#addresses.has(name),
+    )
+    this.#names = new Set([...this.#names, ...names])
+    await Promise.all(unknown.map((name) => this.#start(name)))
+  }
+
+  /** Forgets all other names. */
+  retain(names: ReadonlySet<string>): void {
+    this.#names = names
+    for (const map of [this.#addresses, this.#failures])
+      for (const name of map.keys()) if (!names.has(name)) map.delete(name)
+  }
+
+  /** Looks up every name again. A slow lookup delays no other name, and is not started twice. */
+  async refresh(): Promise<void> {
+    await Promise.all([...this.#names].map((name) => this.#start(name)))
+  }
+
+  #start(name: string): Promise<void> {
+    const pending =
+      this.#pending.get(name) ?? this.#resolve(name).finally(() => this.#pending.delete(name))
+    this.#pending.set(name, pending)
+    return pending
+  }
+
+  async #resolve(name: string): Promise<void> {
+    // The families are separate lookups, because a joint one hides the failure of either.
+    const answers = await Promise.all([this.#lookUp(name, 4), this.#lookUp(name, 6)])
+    if (!this.#names.has(name)) return
+    const [before, earlierFailure] = [this.addressesOf(name), this.#failures.get(name)]
+    const isAnswered = answers.some(({ usable }) => usable.length > 0)
+    const addresses = answers.flatMap(({ family, usable, isCertain }) =>
+      isAnswered && isCertain ? usable : before.filter((each) => familyOf(each) === family),
+    )
+    const failure = answers.find(
+      ({ family, isCertain }) =>
+        !isAnswered || (!isCertain && before.some((each) => familyOf(each) === family)),
+    )?.reason
+    if (failure === undefined) this.#failures.delete(name)
+    else this.#failures.set(name, failure)
+    const hasMoved = addresses.join() !== before.join()
+    if (hasMoved) this.#addresses.set(name, addresses)
+    if (hasMoved || failure !== earlierFailure) this.#onChange()
+    if (!hasMoved) return
+    const { state, stateDirectory } = this.#ctx
+    await state?.write(STATE_FILE, () =>
+      replaceFile(join(stateDirectory, STATE_FILE), JSON.stringify([...this.#addresses])),
+    )
+  }
+
+  /** `isCertain` is false if the resolver failed, and true if it answered, even with no address. */
+  async #lookUp(name: string, family: IpFamily) {
+    const { vipRanges, lookUp = lookUpInSystem } = this.#options
+    try {
+      const all = (await lookUp(name, family)).flatMap((text) => parseIp(text) ?? [])
+      const isUsable = (address: Ip) =>
+        familyOf(address) === family &&
+        !isHostDependentAddress(address) &&
+        !vipRanges.some((range) => cidrContains(range, address))
+      const usable = [...new Set(all.filter(isUsable))].sort().slice(0, MAX_ADDRESSES_PER_FAMILY)
+      const reason = `${all[0]} is a VIP or an address that other hosts cannot reach`
+      return { family, usable, isCertain: true, reason }
+    } catch (error) {
+      const { code } = error as NodeJS.ErrnoException
+      const isCertain = code === 'ENOTFOUND'
+      const reason = isCertain ? 'the name does not exist' : `the resolver failed with ${code}`
+      return { family, usable: [], isCertain, reason }
+    }
+  }
+}

@@ -1,0 +1,74 @@
+/** The syntax of a VIP's options, which task labels and the services file share. */
+import { BALANCING_ALGORITHMS, LOCALITY_PREFERENCES, type VipOptions } from './vip.ts'
+
+const MAX_SECONDS = 7 * 86_400
+const MAX_CONNECTIONS = 1_000_000
+
+/** Parses one option's trimmed, lower-case value. Returns undefined if the value is invalid. */
+type OptionParser = (value: string) => VipOptions | undefined
+
+/** For each option, a description of its valid values for error messages, and its parser. */
+export const VIP_OPTION_SYNTAX: ReadonlyMap<
+  string,
+  readonly [expected: string, read: OptionParser]
+> = new Map([
+  [
+    'ALGORITHM',
+    [BALANCING_ALGORITHMS.join(', '), optionParser('algorithm', oneOf(BALANCING_ALGORITHMS))],
+  ],
+  [
+    'AFFINITY',
+    ['a time such as 300, 300s or 5m, at most 7d', optionParser('affinitySeconds', parseSeconds)],
+  ],
+  [
+    'DRAIN',
+    [
+      'graceful, reset, or a time such as 30s',
+      optionParser(
+        'drain',
+        (text) => oneOf(['graceful', 'reset'] as const)(text) ?? parseSeconds(text),
+      ),
+    ],
+  ],
+  [
+    'LOCALITY',
+    [LOCALITY_PREFERENCES.join(', '), optionParser('locality', oneOf(LOCALITY_PREFERENCES))],
+  ],
+  [
+    'CONNECTION_LIMIT',
+    [
+      `a number from 1 to ${MAX_CONNECTIONS}`,
+      optionParser('connectionLimit', parseConnectionLimit),
+    ],
+  ],
+  [
+    'SLOW_START',
+    ['a time such as 30s, at most 7d', optionParser('slowStartSeconds', parseSeconds)],
+  ],
+])
+
+function optionParser<Name extends keyof VipOptions>(
+  name: Name,
+  read: (value: string) => VipOptions[Name] | undefined,
+): OptionParser {
+  return (text) => {
+    const value = read(text)
+    return value === undefined ? undefined : { [name]: value }
+  }
+}
+
+function oneOf<T extends string>(values: readonly T[]): (text: string) => T | undefined {
+  return (text) => values.find((value) => value === text)
+}
+
+function parseSeconds(text: string): number | undefined {
+  const [, digits, unit = ''] = /^(\d{1,7})([smhd]?)$/.exec(text) ?? []
+  const factor = { '': 1, s: 1, m: 60, h: 3600, d: 86_400 }[unit] ?? 0
+  const seconds = Number(digits) * factor
+  return seconds >= 1 && seconds <= MAX_SECONDS ? seconds : undefined
+}
+
+function parseConnectionLimit(text: string): number | undefined {
+  const count = /^\d{1,7}$/.test(text) ? Number(text) : 0
+  return count >= 1 && count <= MAX_CONNECTIONS ? count : undefined
+}
