@@ -152,7 +152,8 @@ export function allocationToTasks(
     const checked = readHealth(allocation, service, { results, task, run })
     // Nomad forgets its results when its agent restarts or a job is updated in place. That must not
     // drain all instances of a service at once.
-    const health = checked ?? findPredecessor({ ...base, ...network }, previous)?.health ?? 'unchecked'
+    const health =
+      checked ?? findPredecessor({ ...base, ...network }, previous)?.health ?? 'unchecked'
     const runtime = owners.some(({ Driver }) => Driver === 'docker') ? 'docker' : 'unknown'
     return [{ ...base, phase: run.phase, health, runtime, ...network, owners } as const]
   })
