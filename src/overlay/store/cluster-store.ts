@@ -1,7 +1,7 @@
 /**
  * The allocation store that this node currently uses. It forwards requests to a file, to ZooKeeper
  * or to the embedded store, and switches when the store's placement changes. To its callers, a
- * switch looks like a reconnect: requests in flight fail, and all watches fire.
+ * switch looks like a reconnect: writes in flight fail, and all watches fire.
  *
  * It also runs the embedded store's server while this node is the holder, and carries out moves.
  * `docs/adr/0030-embedded-store.md` gives the reasons for this design.
@@ -32,6 +32,7 @@ import {
   formatStoreLocation,
   generateStoreId,
   holderOf,
+  isNewerPlacement,
   locationOf,
   MAX_STORE_URL_LENGTH,
   type StorePlacement,
@@ -110,7 +111,7 @@ const FOLLOW_POLL_MS = 50
 const DATABASE_FILE = /^store-([0-9a-f]{16})\.db/
 
 const moveReplySchema = v.object({
-  id: v.string(),
+  placement: v.object({ id: v.string(), moves: v.number(), generation: v.number() }),
   outcome: v.picklist(['copied', 'rebuilt', 'unchanged']),
 })
 type MoveReply = v.InferOutput<typeof moveReplySchema>
@@ -169,11 +170,11 @@ export class ClusterStore implements KeyValueStore {
   }
 
   read(path: string): Promise<VersionedValue | undefined> {
-    return this.#forward((store) => store.read(path))
+    return this.#forwardRead((store) => store.read(path))
   }
 
   readAll(path: string): Promise<ReadonlyMap<string, VersionedValue>> {
-    return this.#forward((store) => store.readAll(path))
+    return this.#forwardRead((store) => store.readAll(path))
   }
 
   create(path: string, value: string): Promise<VersionedValue | undefined> {
@@ -229,10 +230,10 @@ export class ClusterStore implements KeyValueStore {
     target: { readonly node: NodeId } | { readonly zooKeeper: string },
   ): Promise<StoreMoveResult> {
     try {
-      const { id, outcome } = await ('node' in target
+      const { placement, outcome } = await ('node' in target
         ? this.#orderMove(target.node)
         : this.#moveToZooKeeper(target.zooKeeper))
-      const pendingNodes = await this.#waitForFollowers(id)
+      const pendingNodes = await this.#waitForFollowers(placement)
       return { location: this.#viewHolder(this.#backend).location, outcome, pendingNodes }
     } catch (cause) {
       if (cause instanceof NavstarError && cause.code === 'STORE_MOVE_FAILED') throw cause
@@ -246,6 +247,17 @@ export class ClusterStore implements KeyValueStore {
     if (backend === this.#backend) return result
     const cause = 'the store has moved'
     throw new NavstarError('STORE_UNREACHABLE', { attempt: 'finish a request', cause })
+  }
+
+  /** Repeats a read that a switch has interrupted, as happens on every node when it joins. */
+  async #forwardRead<T>(read: (store: KeyValueStore) => Promise<T>): Promise<T> {
+    const backend = this.#backend
+    try {
+      return await this.#forward(read)
+    } catch (error) {
+      if (backend === this.#backend) throw error
+      return this.#forward(read)
+    }
   }
 
   get #client(): EmbeddedStoreClient | undefined {
@@ -422,9 +434,11 @@ export class ClusterStore implements KeyValueStore {
   /** Makes this node the holder. On a fenced holder, it lifts the fence with a new placement. */
   async #moveHere(): Promise<MoveReply> {
     const { self, members } = this.#deps.gossip
-    const { server, id: currentId } = this.#backend
-    if (server !== undefined && server.fence === undefined && this.#agreement.problem === undefined)
-      return { id: currentId ?? '', outcome: 'unchanged' }
+    const { server } = this.#backend
+    const { placement } = this.#directory
+    const isServing = server !== undefined && server.fence === undefined
+    if (isServing && placement !== undefined && this.#agreement.problem === undefined)
+      return { placement, outcome: 'unchanged' }
     const address = members.snapshot.rows.get(self)?.endpoint.address
     if (address === undefined) throw toMoveError('the node does not know its address yet')
     return this.#moveTo({ node: self, address }, async (content, id) => {
@@ -470,8 +484,9 @@ export class ClusterStore implements KeyValueStore {
       const moves = before?.moves ?? 0
       const current = this.#directory.placement
       if (current !== before && current?.moves !== 0) throw toMoveError(CONCURRENT_MOVE)
-      await this.#directory.announce({ id, moves: moves + 1, generation: 0, target })
-      return { id, outcome: content === undefined ? 'rebuilt' : 'copied' }
+      const placement = { id, moves: moves + 1, generation: 0 }
+      await this.#directory.announce({ ...placement, target })
+      return { placement, outcome: content === undefined ? 'rebuilt' : 'copied' }
     } finally {
       this.#preparedId = undefined
       this.#removeOldDatabases()
@@ -484,21 +499,26 @@ export class ClusterStore implements KeyValueStore {
   }
 
   /** Waits until all running nodes use a placement. Returns the number of members that do not. */
-  async #waitForFollowers(id: string): Promise<number> {
+  async #waitForFollowers(placement: MoveReply['placement']): Promise<number> {
+    const { id } = placement
     const { clock, scope } = this.#ctx
     const directory = this.#directory
     const listPending = () =>
       this.#listOverlayPeers().filter(
         (member) => directory.advertisements.get(member.id)?.placement?.id !== id,
       )
-    const isDone = () =>
+    const isSuperseded = () =>
+      directory.placement !== undefined && isNewerPlacement(directory.placement, placement)
+    const isFollowed = () =>
       directory.placement?.id === id &&
       this.#client?.problem === undefined &&
       listPending().every(({ state }) => state !== 'alive')
     await withDeadline({ clock, timeoutMs: FOLLOW_TIMEOUT_MS, signal: scope.signal }, (signal) =>
-      pollUntil(isDone, { clock, periodMs: FOLLOW_POLL_MS, signal }),
+      pollUntil(() => isSuperseded() || isFollowed(), { clock, periodMs: FOLLOW_POLL_MS, signal }),
     ).catch(() => undefined) // The result counts the nodes that have not followed in time.
-    if (directory.placement?.id !== id) throw toMoveError(CONCURRENT_MOVE)
+    if (isSuperseded()) throw toMoveError(CONCURRENT_MOVE)
+    if (directory.placement?.id !== id)
+      throw toMoveError('the new placement has not reached this node')
     return listPending().length
   }
 }

@@ -77,6 +77,7 @@ export class StoreDirectory {
   #lastDecoded: { readonly value: Buffer; readonly result: StoreAdvertisement } | undefined
   /** The addresses to which `ADDRESS` of the configured `node://ADDRESS` resolves. */
   #configuredAddresses: readonly Ip[] = []
+  #isConfiguredLocal = false
   #saved: Promise<unknown> = Promise.resolve()
 
   constructor(ctx: DaemonContext, configured: SubnetDatabaseLocation, gossip: DirectoryGossip) {
@@ -193,7 +194,8 @@ export class StoreDirectory {
     const target = { node: self, address: own.address }
     const { placement } = this
     if (placement === undefined) {
-      if (this.#configured.kind !== 'node' || !this.#isConfiguredHolder(own.address)) return
+      const isNamed = this.#isConfiguredLocal || this.#configuredAddresses.includes(own.address)
+      if (this.#configured.kind !== 'node' || !isNamed) return
       const origin = this.#configured.host
       this.#adopt({ id: generateStoreId(), moves: 0, generation: 0, origin, target }, undefined)
       return
@@ -210,21 +212,6 @@ export class StoreDirectory {
     this.#adopt({ ...placement, id: generateStoreId(), generation, target }, undefined)
   }
 
-  #isConfiguredHolder(gossipAddress: Ip): boolean {
-    const addresses = this.#configuredAddresses
-    if (addresses.length === 0) return false
-    const local = Object.values(networkInterfaces()).flatMap((each = []) =>
-      each.map(({ address }) => parseIp(address)),
-    )
-    // Debian resolves the host's own name to 127.0.1.1, which no interface lists.
-    const isOwnName =
-      parseIp(this.#configured.kind === 'node' ? this.#configured.host : '') === undefined
-    return addresses.some(
-      (each) =>
-        each === gossipAddress || local.includes(each) || (isOwnName && each.startsWith('127.')),
-    )
-  }
-
   /** Resolves the configured address until a placement is known. Peers need no DNS for that. */
   async #resolve(host: string, signal: AbortSignal): Promise<void> {
     const { clock, random } = this.#ctx
@@ -232,9 +219,20 @@ export class StoreDirectory {
       const lookedUp = lookup(host, { all: true }).catch(() => [])
       const found = await raceWithAbort(lookedUp, signal)
       this.#configuredAddresses = found.flatMap(({ address }) => parseIp(address) ?? [])
+      this.#isConfiguredLocal = isLocalHost(host, this.#configuredAddresses)
       this.#adoptNewest(this.advertisements.keys())
       this.#claimIfEntitled()
       await clock.sleep(computeBackoffMs(RESOLVE_RETRY, attempt, random), { signal })
     }
   }
+}
+
+/** Returns true if one of the addresses to which `host` resolves belongs to this machine. */
+function isLocalHost(host: string, addresses: readonly Ip[]): boolean {
+  const local = Object.values(networkInterfaces()).flatMap((each = []) =>
+    each.map(({ address }) => parseIp(address)),
+  )
+  // Debian resolves the host's own name to 127.0.1.1, which no interface lists.
+  const isName = parseIp(host) === undefined
+  return addresses.some((each) => local.includes(each) || (isName && each.startsWith('127.')))
 }

@@ -291,6 +291,7 @@ export class EmbeddedStoreClient implements KeyValueStore {
       this.#session = { node, serverKey, key, sequence: 0 }
     } catch (error) {
       this.#sessionFailure = errorMessageOf(error)
+      this.#ctx.log.debug('failed to open a session with the store, will retry', { error })
     }
     if (!this.#closed.signal.aborted) this.refresh()
   }

@@ -131,8 +131,8 @@ export function generateStoreId(): string {
  * one of two concurrent moves.
  */
 export function isNewerPlacement(
-  candidate: StorePlacement,
-  current: StorePlacement | undefined,
+  candidate: Omit<StorePlacement, 'target'>,
+  current: Omit<StorePlacement, 'target'> | undefined,
 ): boolean {
   if (current === undefined) return true
   const lead = candidate.moves - current.moves || candidate.generation - current.generation

@@ -87,7 +87,7 @@ export class ZooKeeperStore implements KeyValueStore {
   }
 
   async readAll(path: string): Promise<ReadonlyMap<string, VersionedValue>> {
-    return this.#syncedRead(`list ${path}`, async (session) => {
+    return this.#syncedRead(`list ${path || 'the root'}`, async (session) => {
       const full = this.#absolutePath(path)
       const names = (await listChildren(session, full)) ?? []
       const nodes = await Promise.all(

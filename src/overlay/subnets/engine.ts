@@ -361,6 +361,8 @@ export class SubnetAllocationEngine {
       case 'restored': {
         const { lease, held } = input.saved
         this.#lease.restore(lease)
+        // The store may have been replaced meanwhile, so the lease is read before it is renewed.
+        this.#isVerificationDue = true
         for (const number of held)
           this.#claims.add(number).restore(number.version, this.#lease.term)
         return

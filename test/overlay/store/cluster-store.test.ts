@@ -183,6 +183,15 @@ describe('the store’s node', () => {
     await expectAllUse(b, [reinstalled, b, c])
   })
 
+  test('can be named by DNS on some nodes, and by its address on the rest', async () => {
+    const nodes = new StoreNodes()
+    const a = await nodes.add(1, { kind: 'node', host: 'localhost' })
+    await expect.poll(() => nodes.pass(100).then(() => a.problemCodes)).toEqual([])
+    const b = await nodes.add(2)
+    await expect.poll(() => nodes.pass(100).then(() => b.problemCodes)).toEqual([])
+    expect(b.store.status()).toMatchObject({ holder: { id: a.id }, nodes: 2 })
+  })
+
   test('lists more children than fit in one response', async () => {
     const { b } = await startThree()
     for (const name of ['x', 'y', 'z']) await b.store.create(`nodes/${name}`, name.repeat(150_000))

@@ -144,6 +144,8 @@ export class Cluster {
 
   /** Returns true if the observer's gossip would list the node as alive. */
   isReachable(node: string, observer: Host): boolean {
+    // The embedded store is reached by gossip, so an isolated observer cannot expire a lease in it.
+    if (this.environment.isStoreEmbedded && !observer.isReachable) return true
     const host = this.hosts.find((each) => each.node === node)
     return (
       host?.daemon !== undefined && host.isReachable && !host.isSuspended && observer.isReachable
