@@ -5,6 +5,7 @@
  */
 import { existsSync } from 'node:fs'
 import { mkdir, realpath, rm, stat } from 'node:fs/promises'
+import { networkInterfaces } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import type { NetworkDetailsView, NetworksView } from '../api/routes/networks.ts'
 import type { StatusView } from '../api/routes/status.ts'
@@ -24,6 +25,7 @@ import { readRangeConflicts } from '../daemon/host-network.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'
 import { planHostResolverChanges } from '../dns/dns.ts'
 import { applyKeyRotationStep, revocationListPathOf } from '../gossip/gossip.ts'
+import { type Ip, isLoopback } from '../model/ip.ts'
 import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
 import { hostSetupCommand } from './commands/setup.ts'
 
@@ -129,6 +131,7 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
   const existing = collectRawOptionValues(sources, [])
   const added = Object.fromEntries(Object.entries(wanted).filter(([name]) => !existing.has(name)))
   const config = composeConfig({ ...sources, flags: added })
+  if ('ip' in added) assertOwnAddress(config.nodeIp)
   const conflicts = host.clusterId === undefined ? await readRangeConflicts(config) : []
   const fatal = conflicts.filter(({ isExcluded }) => !isExcluded).map(({ message }) => message)
   if (fatal.length > 0)
@@ -150,6 +153,17 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
   await change(configPath, (text) => addOptionsToFile(text, added))
   const warnings = conflicts.map(({ message }) => `warning: ${message}; navstar leaves it out`)
   return { added, files, config, warnings }
+}
+
+/** A public address that a cloud translates is a common mistake, and gossip could not bind it. */
+function assertOwnAddress(address: Ip | undefined): void {
+  const own = Object.values(networkInterfaces()).flatMap((each) => each ?? [])
+  if (address && !isLoopback(address) && own.some((each) => each.address === address)) return
+  throw new NavstarError('USAGE_INVALID', {
+    attempt: `use --ip ${address}`,
+    cause: 'it is not an address of this host that other hosts can reach',
+    hint: 'Choose one from: ip -brief address',
+  })
 }
 
 async function describePlan(host: HostState, plan: Plan, isDryRun: boolean): Promise<string> {

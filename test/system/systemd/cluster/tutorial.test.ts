@@ -110,6 +110,9 @@ describe('navstar join', () => {
           exitCode: 1,
           output: expect.stringContaining(message ?? ''),
         })
+      expect((await host.try(`navstar join --ip 203.0.113.9 ${valid}`)).output).toContain(
+        'not an address of this host',
+      )
       expect(await host.sh('navstar join --dry-run -', valid)).toContain(
         'overlay-store: node://10.99.0.1',
       )
