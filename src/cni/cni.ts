@@ -25,18 +25,18 @@ import { CniServer, listenForCniRequests } from './server.ts'
 export async function startCni(
   { clock, log, registry, scope }: Pick<DaemonContext, 'clock' | 'log' | 'registry' | 'scope'>,
   { socketPath, queueDirectory, dockerSocketPath }: CniOptions,
-  { addresses, blocks }: ContainerIpamAndNodeSubnets,
+  ipam: ContainerIpamAndNodeSubnets,
 ): Promise<void> {
   const server = new CniServer(
     { clock, registry, log: log.child('cni') },
     queueDirectory,
-    addresses,
+    ipam.addresses,
   )
   await server.processDeferredDels()
   scope.own(await listenForCniRequests(socketPath, (line) => server.handleLine(line)))
   if (dockerSocketPath !== undefined) {
     scope.own(
-      await startDockerIpamDriver(log.child('docker'), dockerSocketPath, { addresses, blocks }),
+      await startDockerIpamDriver(log.child('docker'), dockerSocketPath, ipam),
     )
   }
 }

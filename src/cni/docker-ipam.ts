@@ -19,7 +19,7 @@ import type { Closeable } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
 import type { ContainerIpam, ContainerNetworkAttachRequest } from '../model/attachment.ts'
 import { formatCidr, parseCidr } from '../model/cidr.ts'
-import { familyOf, ipFromBigint, ipToBigint, parseIp } from '../model/ip.ts'
+import { familyOf, type Ip, ipFromBigint, ipToBigint, parseIp } from '../model/ip.ts'
 import {
   type NetworkName,
   type NodeSubnet,
@@ -87,6 +87,8 @@ export interface ContainerIpamAndNodeSubnets {
   readonly addresses: ContainerIpam
   /** The subnets that are leased to this node, oldest first. */
   readonly blocks: Table<SubnetKey, NodeSubnet>
+  /** Releases an address if it belongs to a Docker container that no longer exists. */
+  readonly releaseIfAbandoned?: (address: Ip) => Promise<void>
 }
 
 const DEFAULT_NETWORK = 'dcos'
@@ -165,6 +167,7 @@ async function requestAddress(
   const mac = getJsonStringField(options, MAC_OPTION) ?? ''
   if (mac === '') throw invalid('allocate an address', `option ${MAC_OPTION} is missing`)
   const requested = parseIp(getJsonStringField(request, 'Address') ?? '')
+  if (requested !== undefined) await ipam.releaseIfAbandoned?.(requested)
   const attachment = await attachWhenReady(ipam.addresses, {
     network,
     ...(subnet !== undefined && { subnet }), // Docker knows the gateway of only one subnet.

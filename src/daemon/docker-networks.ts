@@ -24,12 +24,9 @@ import {
   planDockerNetworks,
 } from '../discovery/discovery.ts'
 import { openNamespace } from '../kernel/namespace.ts'
-import type {
-  AttachedContainerInterface,
-  ContainerInterfaceKey,
-  ContainerIpam,
-} from '../model/attachment.ts'
+import { type AttachedContainerInterface, type ContainerInterfaceKey, type ContainerIpam, containerInterfaceKeyOf } from '../model/attachment.ts'
 import type { Cidr } from '../model/cidr.ts'
+import type { Ip } from '../model/ip.ts'
 import {
   bridgeNameOf,
   type Network,
@@ -125,6 +122,17 @@ export class DockerNetworkKeeper {
     return this.#latest?.connection.signal.aborted ? [] : this.#problems
   }
 
+  /**
+   * Frees a fixed address for its next user. A starting Docker restarts its containers before it
+   * opens its API, so only the kernel can show that the previous holder is gone.
+   */
+  async releaseIfAbandoned(address: Ip): Promise<void> {
+    const lease = this.#listSettledLeases().find(({ attached }) =>
+      attached.some((each) => each.address === address),
+    )
+    if (lease !== undefined && !(await isOnBridge(lease))) await this.#release(lease)
+  }
+
   async #reconcile(engine: EngineSnapshot): Promise<void> {
     const problems: NavstarError[] = []
     const note = (error: unknown) => {
@@ -184,22 +192,47 @@ export class DockerNetworkKeeper {
   }
 
   async #releaseLeakedAddresses(engine: EngineSnapshot): Promise<void> {
-    const { clock, log } = this.#ctx
-    const { addresses } = this.#deps
-    const cutoffMs = clock.nowMs() - NEW_ENDPOINT_GRACE_MS
-    const leases = [...addresses.attachments.snapshot.rows].filter(
-      ([, lease]) =>
-        lease.runtime === 'docker' && (this.#grantedMs.get(lease) ?? cutoffMs) <= cutoffMs,
-    )
-    for (const [network, ofNetwork] of Map.groupBy(leases, ([, lease]) => lease.network)) {
+    const leases = this.#listSettledLeases()
+    for (const [network, ofNetwork] of Map.groupBy(leases, (lease) => lease.network)) {
       const used = await listDockerEndpointAddresses(engine, network, this.#driver)
-      for (const [key, lease] of ofNetwork) {
-        if (used === undefined || lease.attached.some(({ address }) => used.has(address))) continue
-        // Docker may have requested the address again since it was read.
-        if (addresses.attachments.snapshot.rows.get(key) !== lease) continue
-        await addresses.detach(lease)
-        log.info('released addresses that Docker no longer uses', { attachment: key })
-      }
+      for (const lease of ofNetwork)
+        if (used !== undefined && !lease.attached.some(({ address }) => used.has(address)))
+          await this.#release(lease)
     }
+  }
+
+  /** Lists Docker's leases, except those whose endpoints Docker may still be creating. */
+  #listSettledLeases(): readonly AttachedContainerInterface[] {
+    const cutoffMs = this.#ctx.clock.nowMs() - NEW_ENDPOINT_GRACE_MS
+    return [...this.#deps.addresses.attachments.snapshot.rows.values()].filter(
+      (lease) => lease.runtime === 'docker' && (this.#grantedMs.get(lease) ?? cutoffMs) <= cutoffMs,
+    )
+  }
+
+  async #release(lease: AttachedContainerInterface): Promise<void> {
+    const { addresses } = this.#deps
+    const attachment = containerInterfaceKeyOf(lease)
+    // Docker may have requested the address again in the meantime.
+    if (addresses.attachments.snapshot.rows.get(attachment) !== lease) return
+    await addresses.detach(lease)
+    this.#ctx.log.info('released addresses that Docker no longer uses', { attachment })
+  }
+}
+
+/** True if a port of the network's bridge leads to an interface with the lease's MAC address. */
+async function isOnBridge({ network, containerId }: AttachedContainerInterface): Promise<boolean> {
+  const host = await openNamespace()
+  try {
+    const links = await host.routes.links()
+    const bridge = links.find(({ name }) => name === bridgeNameOf(network))
+    for (const { index, kind, masterIndex } of links) {
+      if (kind !== 'veth' || bridge === undefined || masterIndex !== bridge.index) continue
+      // The IPAM driver derives the container id from the MAC address.
+      const mac = await host.routes.vethPeerMac(index)
+      if (mac !== undefined && containerId.endsWith(mac.replaceAll(':', ''))) return true
+    }
+    return false
+  } finally {
+    host.close()
   }
 }

@@ -108,7 +108,8 @@ export async function startOverlayNetworking(
     addresses,
   })
   const problems = () => [...overlay.problems(), ...dockerNetworks.problems()]
-  await startCni(ctx, config.cni, { addresses, blocks })
+  const releaseIfAbandoned = (address: Ip) => dockerNetworks.releaseIfAbandoned(address)
+  await startCni(ctx, config.cni, { addresses, blocks, releaseIfAbandoned })
   const others = () => overlay.peers.peers.snapshot.rows.values()
   const topology = { networks: overlay.networks.table, blocks, vteps, others }
   return { overlay: { ...overlay, problems }, topology, records }

@@ -98,9 +98,9 @@ export class EngineHost {
   }
 
   /** Starts the daemon with the options in /etc/navstar/config.yaml. */
-  async startDaemon(): Promise<void> {
+  async startDaemon(...flags: string[]): Promise<void> {
     const pins = ['--bpf-pin-directory', this.host.sandbox.pinDirectory]
-    const command = navstarCommand('agent', '--cgroup', '/sys/fs/cgroup', ...pins)
+    const command = navstarCommand('agent', '--cgroup', '/sys/fs/cgroup', ...pins, ...flags)
     this.daemon = this.#supervise('navstar', this.#spawn(`exec ${quoteCommand(command)}`))
     await this.daemon.waitForOutput(/navstar is running/)
   }

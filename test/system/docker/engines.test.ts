@@ -168,9 +168,22 @@ test('a pruned network returns, and its stopped containers can start', async () 
   await untilAnswer(one, vip('api'), 'api', 'db')
 }, 120_000)
 
-test('the containers of a stopped Docker leave their VIPs', async () => {
-  await one.dockerd?.stop('SIGTERM')
-  await expect.poll(() => listVips(two), SOON).toEqual(['api', 'shop'])
+test('a fixed address is free again if its container has gone without releasing it', async () => {
+  const used = await one.run('docker inspect -f {{.NetworkSettings.Networks.navstar.IPAddress}} db')
+  const abandoned = used.replace(/\d+$/, '200')
+  const request = (address: string, mac: string) => {
+    const options = { 'com.docker.network.endpoint.macaddress': `02:42:00:00:00:${mac}` }
+    const curl = 'curl -qsS --noproxy x --unix-socket /run/docker/plugins/navstar.sock -d @-'
+    const body = { PoolID: 'navstar/4', Address: address, Options: options }
+    return one.run(`${curl} http://x/IpamDriver.RequestAddress`, JSON.stringify(body))
+  }
+  expect(await request(abandoned, '01')).toContain(`${abandoned}/24`)
+  expect(await request(abandoned, '02')).toContain('ADDRESS_TAKEN')
+  // A starting Docker requests addresses before its API responds.
+  await one.daemon?.stop('SIGTERM')
+  await one.startDaemon('--docker-host', 'none')
+  expect(await request(abandoned, '02')).toContain(`${abandoned}/24`)
+  expect(await request(used, '03')).toContain('ADDRESS_TAKEN')
 }, 120_000)
 
 test('the undo removes the network once it is unused', async () => {
@@ -179,4 +192,11 @@ test('the undo removes the network once it is unused', async () => {
   expect(await two.navstar('setup', '--undo')).toContain('removed network navstar')
   expect(await listNetworks(two)).toBe('')
   expect(await two.run('ip -br address show m-navstar')).toContain('10.200.')
+}, 120_000)
+
+test('the containers of a stopped Docker leave their VIPs', async () => {
+  await serve(two, 'last', '-p 80')
+  await untilAnswer(one, vip('last'), 'last')
+  await two.dockerd?.stop('SIGTERM')
+  await expect.poll(() => listVips(one), SOON).not.toContain('last')
 }, 120_000)
