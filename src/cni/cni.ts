@@ -35,9 +35,7 @@ export async function startCni(
   await server.processDeferredDels()
   scope.own(await listenForCniRequests(socketPath, (line) => server.handleLine(line)))
   if (dockerSocketPath !== undefined) {
-    scope.own(
-      await startDockerIpamDriver(log.child('docker'), dockerSocketPath, ipam),
-    )
+    scope.own(await startDockerIpamDriver(log.child('docker'), dockerSocketPath, ipam))
   }
 }
 

@@ -24,7 +24,12 @@ import {
   planDockerNetworks,
 } from '../discovery/discovery.ts'
 import { openNamespace } from '../kernel/namespace.ts'
-import { type AttachedContainerInterface, type ContainerInterfaceKey, type ContainerIpam, containerInterfaceKeyOf } from '../model/attachment.ts'
+import {
+  type AttachedContainerInterface,
+  type ContainerInterfaceKey,
+  type ContainerIpam,
+  containerInterfaceKeyOf,
+} from '../model/attachment.ts'
 import type { Cidr } from '../model/cidr.ts'
 import type { Ip } from '../model/ip.ts'
 import {

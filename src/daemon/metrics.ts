@@ -24,7 +24,7 @@ const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<Sources>>> 
       SOURCES.map((source) => [[source, discovery[source].status.state], 1]),
   },
   navstar_daemon_source_tasks: {
-    help: 'Tasks by source: docker (containers with VIP labels), services (backends in the file), nomad',
+    help: 'Tasks by source: docker (containers with VIP labels or overlay addresses), services (backends in the file), nomad',
     labels: ['source'],
     valuesOf: ({ discovery }) =>
       SOURCES.map((source) => [[source], discovery[source].tasks.snapshot.rows.size]),

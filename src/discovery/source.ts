@@ -32,6 +32,8 @@ export class TaskSource {
   readonly tasks: Table<TaskKey, TaskWithoutAgentIp> = new Table()
   readonly #clock: Clock
   readonly #log: Log
+  /** The sockets from which the tasks are read, if the source finds them itself. */
+  connectedSockets: readonly string[] = []
   /** True once the source has been read successfully. */
   hasResponded = false
   /** True if the source could not be read at start-up, and no saved copy was available either. */

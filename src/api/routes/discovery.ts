@@ -198,7 +198,10 @@ export function describeNonMesosSources(
     const { status, tasks } = discovery[source]
     return {
       source,
-      from: source === 'nomad' ? discovery.nomad.origin : (config[source] ?? 'none'),
+      from:
+        source === 'nomad'
+          ? discovery.nomad.origin
+          : discovery[source].connectedSockets.join(' and ') || (config[source] ?? 'none'),
       state: status.state,
       tasks: tasks.snapshot.rows.size,
       ...(status.state === 'stale' && {

@@ -276,7 +276,7 @@ function taskSourceText({
   if (problem) return `since ${since}: ${problem.message.replaceAll('\n', '; ')}. ${problem.hint}`
   const plural = tasks === 1 ? '' : 's'
   if (source === 'nomad') return `${from}: ${tasks} task${plural}`
-  return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels` : `backend${plural}`}`
+  return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels or overlay addresses` : `backend${plural}`}`
 }
 
 function vipsText({ count, problems }: StatusView['vips']): string {

@@ -24,8 +24,6 @@ const DOCKERD_PID_FILE = '/run/docker.pid'
 
 /** The tasks of the container engines, and the state of Docker for the upkeep of its networks. */
 export class ContainerTaskSource extends TaskSource {
-  /** The sockets of the engines that are connected. */
-  connectedSockets: readonly string[] = []
   /** Called after each comparison with an engine's state. */
   onCompared: ((snapshot: EngineSnapshot) => void) | undefined
   readonly mirrors: EngineMirror[] = []
@@ -112,7 +110,9 @@ class EngineFollower {
     this.#state = state
     this.#deps = deps
     this.#mirror = new EngineMirror(ctx, {
-      onTasks: (tasks, problem) => {
+      onTasks: (inspected, problem, unreadIds) => {
+        const saved = state.tasks.filter(({ id }) => unreadIds.some((each) => each.startsWith(id)))
+        const tasks = [...inspected, ...saved]
         if (!state.isConnected && state.socketPath === DOCKER_API_SOCKET) {
           this.#dockerd = identifyProcessInFile(DOCKERD_PID_FILE)
           this.#socketVersion = readFileVersion(state.socketPath)

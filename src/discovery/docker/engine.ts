@@ -4,8 +4,11 @@
  * An event makes the mirror inspect the container that it names, which is the fast path. Events get
  * lost, though, and Podman omits some. The mirror therefore also compares the engine's lists of
  * containers and networks with its own state: after connecting, after each event that may concern
- * other containers, and periodically. It inspects only containers that can be tasks, so a container
- * on which the engine hangs does not affect the others.
+ * other containers, and periodically.
+ *
+ * An inspection needs the container's lock in Docker, and can hang, for example if the container was
+ * paused during its health check. Inspections therefore run side by side, and an event that states
+ * the new state takes effect at once.
  */
 import { networkInterfaces } from 'node:os'
 import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
@@ -23,7 +26,6 @@ import {
   type EngineConnection,
   type EngineFacts,
   inspectContainer,
-  isEngineDown,
   listContainers,
   listNetworks,
   readEngineFacts,
@@ -58,8 +60,15 @@ export interface EngineSnapshot {
 
 /** The receivers of a mirror's results. */
 export interface EngineListeners {
-  /** `problem` is set while a container cannot be inspected. Its last known state remains in use. */
-  onTasks(tasks: readonly ContainerTask[], problem: NavstarError | undefined): void
+  /**
+   * @param problem set while a container cannot be inspected. Its last known state remains in use.
+   * @param unreadIds the running containers that have never been inspected successfully
+   */
+  onTasks(
+    tasks: readonly ContainerTask[],
+    problem: NavstarError | undefined,
+    unreadIds: readonly string[],
+  ): void
   onCompared(snapshot: EngineSnapshot): void
 }
 
@@ -71,12 +80,27 @@ interface MirroredContainer {
   readonly fingerprint: string | undefined
 }
 
-/** The events of one container that have not been processed yet. */
-interface PendingEvents {
-  readonly hasDied: boolean
-  readonly signals: ReadonlySet<string>
+/** The running inspection of one container. */
+interface Inspection {
+  /** Set if an event has arrived since the request was sent. The request is then repeated. */
+  isOutdated: boolean
+  /** The signals that the container received before the mirror knew it. */
+  readonly signals: Set<string>
+  readonly done: Promise<void>
 }
 
+/** The state of one connection to the engine. */
+interface Session {
+  readonly connection: EngineConnection
+  readonly facts: EngineFacts
+  readonly inspections: Map<string, Inspection>
+  readonly comparisonWakeup: AsyncWakeupSignal
+  /** False until the first comparison has ended. No tasks are reported before that. */
+  isLoaded: boolean
+}
+
+/** A comparison waits this long for each inspection, and then lets it continue in the background. */
+const INSPECTION_WAIT_MS = 250
 const COMPARISON_INTERVAL_MS = 10_000
 /** The bridges of container engines, libvirt, LXC and Incus, which have the same addresses on every host. */
 const PRIVATE_BRIDGE = /^(docker|podman|cni|cni-podman|virbr|lxcbr|lxdbr|incusbr)\d/
@@ -86,12 +110,10 @@ export class EngineMirror {
   readonly #ctx: Pick<DaemonContext, 'clock'>
   readonly #listeners: EngineListeners
   readonly #containers = new Map<string, MirroredContainer>()
-  readonly #pending = new Map<string, PendingEvents>()
   readonly #problems = new Map<string, NavstarError>()
   #networks: ReadonlyMap<string, DockerNetwork> = new Map()
   #hostLocalSubnets: readonly Cidr[] = []
-  #isComparisonDue = true
-  #wakeup = new AsyncWakeupSignal()
+  #session: Session | undefined
 
   constructor(ctx: Pick<DaemonContext, 'clock'>, listeners: EngineListeners) {
     this.#ctx = ctx
@@ -100,125 +122,150 @@ export class EngineMirror {
 
   /** Follows the engine until the connection fails or is aborted. */
   async follow(connection: EngineConnection): Promise<never> {
-    const { clock } = this.#ctx
-    const events = await subscribeToEvents(connection, clock.wallMs())
-    const wakeup = new AsyncWakeupSignal()
-    this.#wakeup = wakeup
+    const facts = await readEngineFacts(connection)
+    const events = await subscribeToEvents(connection, this.#ctx.clock.wallMs())
+    const comparisonWakeup = new AsyncWakeupSignal()
+    const session = { connection, facts, inspections: new Map(), comparisonWakeup, isLoaded: false }
+    this.#session = session
     const read = async (): Promise<never> => {
-      for await (const event of events) if (this.#note(event)) wakeup.wake()
+      for await (const event of events) {
+        if (event.Type === 'network') this.#handleNetworkEvent(session, event)
+        else this.#handleContainerEvent(session, event)
+      }
       throw Object.assign(new Error('the engine closed the event stream'), { code: 'ECONNRESET' })
     }
-    return Promise.race([read(), this.#synchronize(connection, wakeup)])
+    return Promise.race([read(), this.#keepComparing(session)])
   }
 
   requestComparison(): void {
-    this.#isComparisonDue = true
-    this.#wakeup.wake()
+    this.#session?.comparisonWakeup.wake()
   }
 
-  async #synchronize(connection: EngineConnection, wakeup: AsyncWakeupSignal): Promise<never> {
+  async #keepComparing(session: Session): Promise<never> {
     const { clock } = this.#ctx
-    const facts = await readEngineFacts(connection)
-    let dueMs = 0
+    const { connection, facts, inspections, comparisonWakeup } = session
     for (;;) {
-      if (this.#isComparisonDue || clock.nowMs() >= dueMs) {
-        this.#isComparisonDue = false
-        dueMs = clock.nowMs() + timeToNextPeriodMs(clock, COMPARISON_INTERVAL_MS)
-        const networks = await this.#compare(connection, facts)
-        this.#report(connection)
-        const multihomed = this.#listMultihomed()
-        this.#listeners.onCompared({ connection, facts, networks, multihomed })
-      }
-      const timeoutMs = Math.max(0, dueMs - clock.nowMs())
-      await wakeup.wait({ signal: connection.signal, limit: { clock, timeoutMs } })
-      for (const [id, events] of this.#pending) {
-        this.#pending.delete(id)
-        if (events.hasDied) this.#containers.delete(id)
-        else await this.#inspect(connection, id, { signals: events.signals })
-        // A task on an unknown network would be converted wrongly, so compare first.
-        if (this.#hasUnknownNetwork(id, facts)) this.#isComparisonDue = true
-        else this.#report(connection)
-      }
+      const networks = await this.#compare(session)
+      if (!session.isLoaded) await Promise.all([...inspections.values()].map(({ done }) => done))
+      connection.signal.throwIfAborted()
+      session.isLoaded = true
+      this.#report(session)
+      const multihomed = this.#listMultihomed()
+      this.#listeners.onCompared({ connection, facts, networks, multihomed })
+      const timeoutMs = timeToNextPeriodMs(clock, COMPARISON_INTERVAL_MS)
+      await comparisonWakeup.wait({ signal: connection.signal, limit: { clock, timeoutMs } })
     }
   }
 
-  /** Records an event. Returns false if it cannot affect any task. */
-  #note({ Type, Action, Actor: { ID: id, Attributes } }: DockerEvent): boolean {
-    if (Type === 'network') {
-      this.#isComparisonDue = true
-      // Docker updates its list only after it has reported that a container has joined a network.
-      const { container = '', name = '' } = Attributes
-      const isTask = this.#containers.has(container) || isOverlayNetwork(this.#networks.get(name))
-      if (container !== '' && isTask && !this.#pending.has(container))
-        this.#pending.set(container, { hasDied: false, signals: new Set() })
-      return true
-    }
-    if (['create', 'destroy', 'remove'].includes(Action)) return false
-    if (!this.#containers.has(id) && !this.#pending.has(id) && !hasVipLabels(Attributes)) {
-      const mayBeTask = ['start', 'restart', 'die', 'died', 'connect'].includes(Action)
-      this.#isComparisonDue ||= mayBeTask
-      return mayBeTask
-    }
+  #handleNetworkEvent(session: Session, { Actor }: DockerEvent): void {
+    // Docker updates its list only after it has reported that a container has joined a network.
+    const { container = '', name = '' } = Actor.Attributes
+    const isTask = this.#containers.has(container) || isOverlayNetwork(this.#networks.get(name))
+    if (container === '' || !isTask) this.requestComparison()
+    else void this.#inspect(session, container).done.then(() => this.requestComparison())
+  }
+
+  #handleContainerEvent(session: Session, event: DockerEvent): void {
+    const { Action, Actor } = event
+    const { ID: id, Attributes } = Actor
+    if (['create', 'destroy', 'remove'].includes(Action)) return
+    const [known, running] = [this.#containers.get(id), session.inspections.get(id)]
     const hasDied = ['die', 'died'].includes(Action)
-    const before = this.#pending.get(id)
-    const signals = new Set(hasDied ? [] : before?.signals)
-    if (Action === 'kill' && !before?.hasDied) signals.add(Attributes['signal'] ?? '')
-    this.#pending.set(id, { hasDied, signals })
-    return true
+    if (known === undefined && running === undefined && !hasVipLabels(Attributes)) {
+      if (['start', 'restart'].includes(Action)) this.requestComparison()
+      return
+    }
+    if (hasDied) {
+      this.#forget(id)
+      if (running) this.#inspect(session, id).signals.clear()
+    } else {
+      const { signals } = this.#inspect(session, id)
+      if (known) this.#containers.set(id, applyEvent(known, event))
+      else if (Action === 'kill') signals.add(Attributes['signal'] ?? '')
+    }
+    if (known) this.#report(session)
   }
 
   /** Reads the engine's lists, and inspects the containers that differ from the mirror. */
-  async #compare(connection: EngineConnection, facts: EngineFacts): Promise<DockerNetwork[]> {
+  async #compare(session: Session): Promise<DockerNetwork[]> {
+    const { connection, facts, inspections } = session
     const summaries = await listContainers(connection)
     const networks = await listNetworks(connection)
-    this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
     this.#hostLocalSubnets = await listHostLocalSubnets(networks)
+    this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
     const relevant = selectRelevant(summaries, this.#networks)
-    for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()])) {
-      if (relevant.has(id)) continue
-      // The list can lag behind an event, so only an inspection removes a task.
-      if (this.#containers.has(id)) await this.#inspect(connection, id, {})
-      const mirrored = this.#containers.get(id)
-      if (!mirrored || !this.#toTask(mirrored) || this.#problems.has(id)) this.#forget(id)
-    }
+    for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()]))
+      if (!relevant.has(id)) await this.#recheckUnlisted(session, id)
     for (const [id, summary] of relevant) {
       const [known, fingerprint] = [this.#containers.get(id), fingerprintOf(summary)]
       // Podman's list does not show the result of a health check.
       const isUncertain =
         known?.isStopping ||
+        this.#problems.has(id) ||
         hasProcessEnded(known?.process) ||
         (facts.isPodman && known?.container.State.Health?.Status)
-      if (known?.fingerprint !== fingerprint || isUncertain)
-        await this.#inspect(connection, id, { fingerprint })
+      if (inspections.has(id) || (known?.fingerprint === fingerprint && !isUncertain)) continue
+      await this.#inspectBriefly(session, id, fingerprint)
     }
     return networks
   }
 
-  async #inspect(
-    connection: EngineConnection,
-    id: string,
-    { signals, fingerprint }: { signals?: ReadonlySet<string>; fingerprint?: string },
-  ): Promise<void> {
-    try {
-      const container = await inspectContainer(connection, id)
-      const known = this.#containers.get(id)
-      this.#problems.delete(id)
-      if (container === undefined || !isRunning(container)) return this.#forget(id)
-      const isSameRun = known?.container.State.StartedAt === container.State.StartedAt
-      const isSignalled = [...(signals ?? [])].some((each) => isStopSignal(container, each))
-      this.#containers.set(id, {
-        container,
-        isStopping: (known === undefined || isSameRun) && (isSignalled || !!known?.isStopping),
-        process:
-          (isSameRun ? known?.process : undefined) ??
-          identifyContainerProcess(id, container.State.Pid ?? 0),
-        fingerprint,
-      })
-    } catch (cause) {
-      if (isEngineDown(cause) || connection.signal.aborted) throw cause
-      const attempt = `inspect container ${id.slice(0, 12)}`
-      this.#problems.set(id, new NavstarError('DOCKER_UNREACHABLE', { attempt, cause }))
+  /** The list can lag behind an event, so it removes no task that an inspection confirms. */
+  async #recheckUnlisted(session: Session, id: string): Promise<void> {
+    const mirrored = this.#containers.get(id)
+    if (!mirrored || !this.#toTask(mirrored) || this.#problems.has(id)) this.#forget(id)
+    else if (!session.inspections.has(id)) await this.#inspectBriefly(session, id, '')
+  }
+
+  async #inspectBriefly(session: Session, id: string, fingerprint: string): Promise<void> {
+    const { promise: timeout, resolve } = Promise.withResolvers<void>()
+    const cancel = this.#ctx.clock.after(INSPECTION_WAIT_MS, resolve)
+    await Promise.race([this.#inspect(session, id, fingerprint).done, timeout])
+    cancel()
+  }
+
+  /** Starts an inspection of a container, or makes its running inspection start again. */
+  #inspect(session: Session, id: string, fingerprint?: string): Inspection {
+    const running = session.inspections.get(id)
+    if (running) return Object.assign(running, { isOutdated: true })
+    const { connection, facts, inspections } = session
+    const state = { isOutdated: false, signals: new Set<string>() }
+    const isForEvent = fingerprint === undefined
+    const run = async () => {
+      let result: DockerContainer | NavstarError | undefined
+      do {
+        state.isOutdated = false
+        result = await inspectContainer(connection, id).catch((cause: unknown) => {
+          const attempt = `inspect container ${id.slice(0, 12)}`
+          return new NavstarError('DOCKER_UNREACHABLE', { attempt, cause })
+        })
+      } while (state.isOutdated && !connection.signal.aborted)
+      inspections.delete(id)
+      if (connection.signal.aborted) return
+      if (result instanceof NavstarError) this.#problems.set(id, result)
+      else if (result === undefined || !isRunning(result)) this.#forget(id)
+      else this.#store(result, state.signals, fingerprint)
+      // A task on an unknown network would be converted wrongly. A comparison reads the network.
+      if (isForEvent && this.#hasUnknownNetwork(id, facts)) this.requestComparison()
+      else this.#report(session)
     }
+    const inspection = Object.assign(state, { done: run() })
+    inspections.set(id, inspection)
+    return inspection
+  }
+
+  #store(container: DockerContainer, signals: ReadonlySet<string>, fingerprint?: string): void {
+    const { Id: id, State } = container
+    const known = this.#containers.get(id)
+    const sameRun = known?.container.State.StartedAt === State.StartedAt ? known : undefined
+    this.#problems.delete(id)
+    this.#containers.set(id, {
+      container,
+      isStopping:
+        !!sameRun?.isStopping || [...signals].some((each) => isStopSignal(container, each)),
+      process: sameRun?.process ?? identifyContainerProcess(id, State.Pid ?? 0),
+      fingerprint,
+    })
   }
 
   #forget(id: string): void {
@@ -259,13 +306,32 @@ export class EngineMirror {
     })
   }
 
-  #report({ socketPath: engine, signal }: EngineConnection): void {
-    signal.throwIfAborted()
+  #report({ connection: { socketPath: engine, signal }, isLoaded }: Session): void {
+    if (!isLoaded || signal.aborted) return
     const tasks = [...this.#containers.values()].flatMap((mirrored) => {
       const [task, { process }] = [this.#toTask(mirrored), mirrored]
       return task ? { ...task, engine, ...(process && { process }) } : []
     })
-    this.#listeners.onTasks(tasks, this.#problems.values().next().value)
+    const unreadIds = [...this.#problems.keys()].filter((id) => !this.#containers.has(id))
+    this.#listeners.onTasks(tasks, this.#problems.values().next().value, unreadIds)
+  }
+}
+
+/** Applies the part of an event that needs no inspection. */
+function applyEvent(known: MirroredContainer, { Action, Actor }: DockerEvent): MirroredContainer {
+  const { container } = known
+  const health = /^health_status: (\w+)/.exec(Action)?.[1]
+  const State = {
+    ...container.State,
+    ...(Action === 'pause' && { Status: 'paused' }),
+    ...(Action === 'unpause' && { Status: 'running' }),
+    ...(health && { Health: { Status: health } }),
+  }
+  const isSignalled = Action === 'kill' && isStopSignal(container, Actor.Attributes['signal'])
+  return {
+    ...known,
+    container: { ...container, State },
+    isStopping: known.isStopping || isSignalled,
   }
 }
 

@@ -83,6 +83,36 @@ test('reports a container that cannot be inspected, and serves the others', asyn
   await eventually(() => [phases().length, source.status.state]).toEqual([2, 'current'])
 })
 
+test('a container whose inspection hangs still drains, and delays no other container', async () => {
+  const { socketPath, tasks, eventually } = open()
+  const engine = await new FakeEngine().listen(socketPath)
+  const [stuck, other] = [runningContainer('stuck'), runningContainer('other')]
+  const health = () =>
+    tasks()
+      .map(({ name, health }) => `${name} ${health}`)
+      .sort()
+  engine.containers = [stuck]
+  await eventually(health).toEqual(['stuck healthy'])
+  engine.hanging.add(stuck.Id)
+  engine.containers = [stuck, other]
+  engine.emit('pause', stuck)
+  engine.emit('start', other)
+  await expect.poll(health, { timeout: 8000 }).toEqual(['other healthy', 'stuck unhealthy'])
+})
+
+test('keeps the saved task of a running container that cannot be inspected', async () => {
+  const first = open()
+  const engine = await new FakeEngine().listen(first.socketPath)
+  engine.containers = [runningContainer('a')]
+  await first.eventually(first.tasks).toHaveLength(1)
+  const { socketPath, phases, eventually } = open(first.tasks())
+  const next = new FakeEngine()
+  next.containers = [runningContainer('a'), runningContainer('b')]
+  next.broken.add(runningContainer('a').Id)
+  await next.listen(socketPath)
+  await eventually(() => phases().sort()).toEqual(['a running', 'b running'])
+})
+
 test('while the engine is down, keeps each task until its process has ended', async () => {
   const child = spawn('sleep', ['600'])
   onTestFinished(() => void child.kill())

@@ -26,6 +26,8 @@ export class FakeEngine {
   networks: DockerNetwork[] = [{ Id: 'bridge', Name: 'bridge', Driver: 'bridge' }]
   /** The ids of the containers whose inspection fails. */
   readonly broken: Set<string> = new Set()
+  /** The ids of the containers whose inspection never returns. */
+  readonly hanging: Set<string> = new Set()
   version = '28.5.2'
   readonly #streams = new Set<ServerResponse>()
   readonly #server = createServer((request, response) => void this.#handle(request, response))
@@ -54,6 +56,7 @@ export class FakeEngine {
       this.#streams.add(response)
       return response.flushHeaders()
     }
+    if (this.hanging.has(id ?? '')) return
     if (method === 'POST') {
       const created = (await json(request)) as DockerNetwork
       this.networks.push({ ...created, Id: `id${performance.now()}` })
