@@ -53,7 +53,7 @@ export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptionDefinitions<No
     docker: {
       name: 'docker-host',
       placeholder: 'SOCKET|none',
-      help: 'The API of Docker or Podman; it need not exist. The default also reads Podman’s socket',
+      help: 'Docker’s or Podman’s API, if it exists; the default finds both',
       defaultText: DOCKER_API_SOCKET,
       parse: (text) => pathOrNone(text.replace(/^unix:\/\//, '')),
     },
