@@ -9,7 +9,9 @@
  * A framework is a boundary between tenants, so the operator must list it in `vip-frameworks`. For
  * any other framework, the option stays on the task and the load balancer reports it.
  */
+import { toDnsLabel } from '../model/dns-name.ts'
 import type { Task, TaskKey, TaskPort, VipOptionLabel } from '../model/task.ts'
+import { splitVipLabel } from '../model/vip-label.ts'
 
 /**
  * Returns the task without the VIPs that it serves for other frameworks, followed by one task for
@@ -41,13 +43,29 @@ export function splitTaskByFramework(
       portsByFramework.set(framework, ports)
     }
   }
+  // In its own framework, the task would compete with its VIP for the short name, such as `web`.
+  const isNamedLikeMovedVip = (ownPorts: readonly TaskPort[]) =>
+    hasVipNamed(task.ports, task.name) && !hasVipNamed(ownPorts, task.name)
   // The scheduler of the task's own framework must not get the other framework's DNS name.
   const { schedulerIp: _, ...shared } = task
   return [...portsByFramework].map(([frameworkName, ports]) =>
     frameworkName === own
-      ? { ...task, ports }
+      ? { ...task, ports, ...(isNamedLikeMovedVip(ports) && { isNameless: true }) }
       : { ...shared, key: `${task.key}@${frameworkName}` as TaskKey, frameworkName, ports },
   )
+}
+
+/** True if one of the ports has a VIP with that name and with a `FRAMEWORK` option. */
+export function hasSharedVipNamed(ports: readonly TaskPort[], name: string): boolean {
+  return hasVipNamed(
+    ports.filter(({ vipOptions }) => vipOptions?.some(isFrameworkOption)),
+    name,
+  )
+}
+
+function hasVipNamed(ports: readonly TaskPort[], name: string): boolean {
+  const labels = ports.flatMap(({ vips }) => vips.map((vip) => toDnsLabel(splitVipLabel(vip).host)))
+  return labels.includes(toDnsLabel(name))
 }
 
 function isFrameworkOption({ option }: VipOptionLabel): boolean {

@@ -93,7 +93,7 @@ export interface Task {
    * from gossip records; otherwise the suffix is derived from `id` and `agentId`.
    */
   readonly dnsSuffix?: string
-  /** Set on a task that was rebuilt from a backend alone, so that its name is unknown. */
+  /** Set on a task that gets no DNS records, such as one that was rebuilt from a backend alone. */
   readonly isNameless?: true
   readonly phase: TaskPhase
   readonly health: TaskHealth

@@ -20,7 +20,7 @@ const savedSchema = v.array(v.tuple([v.string(), v.array(v.string())]))
 const MAX_ADDRESSES_PER_FAMILY = 64
 
 /** Returns a name's addresses in one family. It rejects with the error codes of `dns.lookup`. */
-export type HostLookup = (name: string, family: IpFamily) => Promise<readonly string[]>
+type HostLookup = (name: string, family: IpFamily) => Promise<readonly string[]>
 
 const lookUpInSystem: HostLookup = async (name, family) =>
   (await lookup(name, { family, all: true })).map(({ address }) => address)

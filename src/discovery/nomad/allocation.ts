@@ -20,6 +20,7 @@ import {
   taskKeyOf,
 } from '../../model/task.ts'
 import { parseVipLabels } from '../../model/vip-label.ts'
+import { hasSharedVipNamed } from '../shared-vips.ts'
 
 // Nomad omits empty fields or sends them as null, depending on its version.
 const text = v.nullish(v.string(), '')
@@ -159,7 +160,10 @@ export function allocationToTasks(
   })
   const plain = mainTasks.flatMap((task): TaskWithoutAgentIp[] => {
     const [name, run] = [nameOf(task), describeRun(allocation, [task])]
-    if (run === undefined || services.some((each) => each.name === name)) return []
+    const isNameTaken = services.some(
+      (each) => each.name === name || hasSharedVipNamed(each.ports, name),
+    )
+    if (run === undefined || isNameTaken) return []
     const failing = services.find((each) => each.owners.includes(task) && each.health !== 'healthy')
     const state = { phase: run.phase, health: failing?.health ?? 'healthy' }
     const network = { addresses: addressesOf(allocation), ports: [] }

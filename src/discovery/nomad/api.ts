@@ -80,7 +80,11 @@ export class NomadApi {
    */
   async identify(signal: AbortSignal): Promise<NomadClientFacts | undefined> {
     const path = '/v1/agent/health?type=client'
-    const { status, text } = await this.#get(path, { signal, isAnonymous: true })
+    const { status, text } = await this.#get(path, { signal, isAnonymous: true }).catch((error) => {
+      const isOtherProtocol = String(error.cause?.code).startsWith('HPE_')
+      if (!isOtherProtocol) throw error
+      return { status: 0, text: '' }
+    })
     if (status === 400 && text.includes('HTTPS')) {
       const hint = 'Nomad uses TLS. Set nomad-ca, or set nomad to none.'
       throw this.#error('NOMAD_UNREACHABLE', path, text.trim(), hint)

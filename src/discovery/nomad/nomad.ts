@@ -29,6 +29,8 @@ const RETRY_MS = 2000
 const SEARCH_MS = 3000
 /** The interval of the search on a host that shows no sign of Nomad. */
 const IDLE_SEARCH_MS = 15_000
+/** The interval while another program, such as a Nomad server, has the port. Checking its owner is costly. */
+const OCCUPIED_SEARCH_MS = 30_000
 /** Nomad's package creates the first path. Each client creates one of the cgroups when it starts. */
 const SIGNS_OF_NOMAD = [
   '/etc/nomad.d',
@@ -123,7 +125,7 @@ export class NomadTaskSource extends TaskSource {
       }
       this.#allocations = []
       this.succeed('absent')
-      const dueMs = clock.nowMs() + IDLE_SEARCH_MS
+      const dueMs = clock.nowMs() + (urls.length === 0 ? IDLE_SEARCH_MS : OCCUPIED_SEARCH_MS)
       const isDue = () =>
         clock.nowMs() >= dueMs ||
         isExpected() ||
@@ -142,8 +144,7 @@ export class NomadTaskSource extends TaskSource {
       }
       try {
         const facts = await this.#api.identify(signal)
-        if (facts === undefined) return untrusted
-        await this.#follow(this.#api, facts.stats.client.node_id, signal)
+        if (facts !== undefined) await this.#follow(this.#api, facts.stats.client.node_id, signal)
       } catch (cause) {
         signal.throwIfAborted()
         const error = toNavstarError(cause, 'read Nomad')

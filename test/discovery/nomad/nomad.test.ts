@@ -133,6 +133,18 @@ test('a task serves the VIP of another framework only if the operator lists that
   await open.soon(() => open.tasks.snapshot.rows.size).toBe(0)
 })
 
+test.for(['web', 'shop-front-server'])(
+  'the task %s does not compete with its shared VIP for the short name',
+  async (name) => {
+    const service = { Tags: [`VIP_0=/${name}:80`, SHARED[1]] }
+    const nomad = await startFakeNomad({ allocations: [allocationOf({ service })] })
+    const node = await start(nomad.url, { 'vip-frameworks': 'marathon' })
+    await node.soon(node.backends).toEqual([`tcp/named:/${name}@marathon:80 1`])
+    const named = [...node.tasks.snapshot.rows.values()].filter(({ isNameless }) => !isNameless)
+    expect(named.map((each) => `${each.name}.${each.frameworkName}`)).not.toContain(`${name}.nomad`)
+  },
+)
+
 test('all four sources serve one VIP under the key of Marathon’s own tasks', async () => {
   const services = join(testDirectory(), 'services.yaml')
   await writeFile(
