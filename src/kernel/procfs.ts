@@ -7,8 +7,9 @@
  */
 
 import { execFile } from 'node:child_process'
-import { existsSync, readFileSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
+import { join } from 'node:path'
 import { promisify } from 'node:util'
 
 /** A line of `/proc/net/dev`: device name, eight receive columns, bytes sent, packets sent. */
@@ -25,6 +26,27 @@ export function readSentPacketCounts(): ReadonlyMap<string, number> {
     if (link !== 'lo') counts.set(link, Number(count))
   }
   return counts
+}
+
+/**
+ * Returns true if a link drops IPv4 packets whose replies would leave through another link. The
+ * higher of a link's mode and the mode of `all` applies, and 1 is the strict mode.
+ *
+ * **Source:** Linux `Documentation/networking/ip-sysctl.rst` (rp_filter); RFC 3704 §2.2
+ */
+export function hasStrictReversePathFilter(): boolean {
+  const directory = '/proc/sys/net/ipv4/conf'
+  const modeOf = (link: string): number => {
+    try {
+      return Number(readFileSync(join(directory, link, 'rp_filter'), 'utf8'))
+    } catch {
+      return 0 // The link has just been deleted.
+    }
+  }
+  const all = modeOf('all')
+  const isUplink = (link: string) => !/^(all|default|lo|veth.*|nv[\da-f]+)$/.test(link)
+  const links = existsSync(directory) ? readdirSync(directory).filter(isUplink) : []
+  return links.some((link) => Math.max(all, modeOf(link)) === 1)
 }
 
 /** Counts the MAC addresses in the permanent IPv4 neighbour entries of links with a matching name. */

@@ -38,6 +38,8 @@ export interface ContainerSurroundings {
   readonly networks: ReadonlyMap<string, DockerNetwork>
   /** The subnets of the host's bridges for containers and virtual machines. */
   readonly hostLocalSubnets: readonly Cidr[]
+  /** True if the host drops a packet whose reply would leave through another link. */
+  readonly isReversePathStrict?: boolean
   /** The container whose network namespace this one shares, as with `--network container:NAME`. */
   readonly networkOwner?: DockerContainer | undefined
 }
@@ -130,11 +132,17 @@ interface ContainerNetwork {
   readonly exposed: ReadonlySet<string>
   readonly published: ReadonlyMap<string, readonly DockerPortBinding[]>
   readonly hostLocalSubnets: readonly Cidr[]
+  readonly isReversePathStrict: boolean
 }
 
 function describeNetwork(
   container: DockerContainer,
-  { networks, hostLocalSubnets, networkOwner = container }: ContainerSurroundings,
+  {
+    networks,
+    hostLocalSubnets,
+    isReversePathStrict = false,
+    networkOwner = container,
+  }: ContainerSurroundings,
 ): ContainerNetwork {
   const { HostConfig, NetworkSettings } = networkOwner
   // Docker takes the default route from the external network with the highest priority, and then by name.
@@ -163,6 +171,7 @@ function describeNetwork(
     exposed: new Set([...declared, ...ports.map(([port]) => port)]),
     published: new Map(ports.flatMap(([port, all]) => (all?.length ? [[port, all] as const] : []))),
     hostLocalSubnets,
+    isReversePathStrict,
   }
 }
 
@@ -237,6 +246,8 @@ function locatePort(
 ): Omit<PortTarget, 'protocol' | 'port'> {
   if (network.isHost) return { hostPort: port }
   const { overlayAddresses, bridgeAddresses, mappedAddresses } = network
+  // Replies to other nodes take the tunnel, so a strict filter drops their packets to a published port.
+  if (overlayAddresses.length > 0 && network.isReversePathStrict) return {}
   const bindings = network.published.get(`${port}/${protocol}`) ?? []
   const binding = pickBinding(bindings, network.hostLocalSubnets)
   if (binding !== undefined)

@@ -15,6 +15,7 @@ import { AsyncWakeupSignal, timeToNextPeriodMs } from '../../base/clock.ts'
 import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
+import { hasStrictReversePathFilter } from '../../kernel/procfs.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
 import type { Ip } from '../../model/ip.ts'
 import type { TaskWithoutAgentIp } from '../../model/task.ts'
@@ -113,6 +114,7 @@ export class EngineMirror {
   readonly #problems = new Map<string, NavstarError>()
   #networks: ReadonlyMap<string, DockerNetwork> = new Map()
   #hostLocalSubnets: readonly Cidr[] = []
+  #isReversePathStrict = false
   #session: Session | undefined
 
   constructor(ctx: Pick<DaemonContext, 'clock'>, listeners: EngineListeners) {
@@ -192,6 +194,7 @@ export class EngineMirror {
     const summaries = await listContainers(connection)
     const networks = await listNetworks(connection)
     this.#hostLocalSubnets = await listHostLocalSubnets(networks)
+    this.#isReversePathStrict = hasStrictReversePathFilter()
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)
     const relevant = selectRelevant(summaries, this.#networks)
     for (const id of new Set([...this.#containers.keys(), ...this.#problems.keys()]))
@@ -293,6 +296,7 @@ export class EngineMirror {
     return containerToTask(container, isStopping, {
       networks: this.#networks,
       hostLocalSubnets: this.#hostLocalSubnets,
+      isReversePathStrict: this.#isReversePathStrict,
       networkOwner: this.#findOwner(container),
     })
   }

@@ -140,6 +140,15 @@ test('a bridge container serves its own host by its address, and other hosts onl
   expect(await listVips(one)).toEqual(['api', 'db', 'private', 'public'])
 }, 120_000)
 
+test('an overlay container with a published port serves other hosts despite a strict reverse path filter', async () => {
+  const setFilter = (mode: number) => one.run(`echo ${mode} >/proc/sys/net/ipv4/conf/all/rp_filter`)
+  await setFilter(1)
+  await serve(one, 'strict', '--network navstar -p 80')
+  await untilAnswer(two, vip('strict'), 'strict')
+  await one.run('docker rm -f strict')
+  await setFilter(0)
+}, 120_000)
+
 test('a running container can join and leave the overlay', async () => {
   // With a strict reverse path filter, the container needs routes through its second interface.
   const pid = await two.run('docker inspect -f {{.State.Pid}} shop-web-1')
