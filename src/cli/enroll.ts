@@ -7,6 +7,7 @@ import { existsSync } from 'node:fs'
 import { mkdir, realpath, rm, stat } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
+import { isDeepStrictEqual } from 'node:util'
 import type { NetworkDetailsView, NetworksView } from '../api/routes/networks.ts'
 import type { StatusView } from '../api/routes/status.ts'
 import { systemClock } from '../base/clock.ts'
@@ -21,10 +22,11 @@ import {
   DEFAULT_CONFIG_PATH,
   readConfigFile,
 } from '../config/load.ts'
-import { readRangeConflicts } from '../daemon/host-network.ts'
+import { findRangeConflicts, listOwnRanges, readRangesInUse } from '../daemon/host-network.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'
 import { planHostResolverChanges } from '../dns/dns.ts'
 import { applyKeyRotationStep, revocationListPathOf } from '../gossip/gossip.ts'
+import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
 import { type Ip, isLoopback } from '../model/ip.ts'
 import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
 import { hostSetupCommand } from './commands/setup.ts'
@@ -69,16 +71,33 @@ export function requireRoot(command: string): void {
   if (process.getuid?.() !== 0) throw new NavstarError('ROOT_NEEDED', { attempt: command })
 }
 
-/** @throws NavstarError `CONFIG_INVALID` */
+/** @throws NavstarError `CONFIG_INVALID`, or `USAGE_INVALID` if a flag contradicts the configuration */
 export async function readHostState({ values }: ParsedArgs): Promise<HostState> {
   const configPath = resolve(values['config'] ?? DEFAULT_CONFIG_PATH)
   const file = existsSync(configPath) ? await readConfigFile(configPath) : undefined
   const sources = { file, environment: process.env, flags: {} }
   const config = composeConfig(sources)
+  assertFlagsAgree(sources, { ip: values['ip'], 'dns-domain': values['dns-domain'] })
   const args = { values: { config: values['config'] }, switches: new Set<string>(), operands: [] }
   const status = await readStatus(file ? args : { ...args, values: {} })
   const clusterId = config.gossip.clusterId ?? status?.gossip.clusterId
   return { args, configPath, sources, config, status, clusterId }
+}
+
+/** An option that the host has set keeps its value, so a flag with another value would have no effect. */
+function assertFlagsAgree(sources: ConfigSources, flags: ConfigSources['flags']): void {
+  const existing = collectRawOptionValues(sources, [])
+  for (const [name, text] of Object.entries(flags)) {
+    const setting = existing.get(name)
+    if (text === undefined || setting === undefined) continue
+    const changed = composeConfig({ ...sources, flags: { [name]: text } })
+    if (isDeepStrictEqual(changed, composeConfig(sources))) continue
+    throw new NavstarError('USAGE_INVALID', {
+      attempt: `use --${name} ${text}`,
+      cause: `${setting.origin} sets ${name} to ${setting.text()}`,
+      hint: 'Nothing was changed. Edit that option, run systemctl reload navstar, and repeat the command.',
+    })
+  }
 }
 
 /** Returns the daemon's status, or undefined if it does not answer. */
@@ -132,10 +151,7 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
   const added = Object.fromEntries(Object.entries(wanted).filter(([name]) => !existing.has(name)))
   const config = composeConfig({ ...sources, flags: added })
   if ('ip' in added) assertOwnAddress(config.nodeIp)
-  const conflicts = host.clusterId === undefined ? await readRangeConflicts(config) : []
-  const fatal = conflicts.filter(({ isExcluded }) => !isExcluded).map(({ message }) => message)
-  if (fatal.length > 0)
-    throw new NavstarError('RANGE_CONFLICT', { attempt: 'join', cause: fatal.join('; ') })
+  const conflicts = host.clusterId === undefined ? await checkRanges(config) : []
 
   const files = new Map<string, string | undefined>()
   const change = async (path: string, edit: (text: string) => string | Promise<string>) => {
@@ -153,6 +169,24 @@ async function planChanges(host: HostState, { options, credentials }: Enrollment
   await change(configPath, (text) => addOptionsToFile(text, added))
   const warnings = conflicts.map(({ message }) => `warning: ${message}; navstar leaves it out`)
   return { added, files, config, warnings }
+}
+
+/**
+ * Returns the overlaps between the cluster's ranges and this host's addresses that navstar can leave out.
+ *
+ * @throws NavstarError `RANGE_CONFLICT` if it cannot, or if nothing would remain of a range
+ */
+async function checkRanges(config: DaemonConfig): Promise<readonly RangeConflict[]> {
+  const inUse = [...(await readRangesInUse(config)).snapshot.rows.values()]
+  const ranges = listOwnRanges(config, config.overlay.networks ?? [])
+  const fatal = ranges.flatMap((range) => {
+    const used = range.kind === 'dns' ? [] : findUsedParts(range.cidr, inUse)
+    const isCovered = used.some(({ cidr }) => cidr.prefixLength <= range.cidr.prefixLength)
+    return findRangeConflicts([range], inUse).filter(({ isExcluded }) => isCovered || !isExcluded)
+  })
+  if (fatal.length === 0) return findRangeConflicts(ranges, inUse)
+  const cause = fatal.map(({ message }) => message).join('; ')
+  throw new NavstarError('RANGE_CONFLICT', { attempt: 'join', cause })
 }
 
 /** A public address that a cloud translates is a common mistake, and gossip could not bind it. */
@@ -271,7 +305,9 @@ function awaitOverlay(args: ParsedArgs): Promise<void> {
       ({ nodes }) => !nodes.some(({ isSelf, isProgrammed }) => isSelf && isProgrammed),
     )
     if (isComplete && lacking === undefined) return undefined
-    return problems[0]?.message ?? 'the allocation store has not answered; see navstar status'
+    const [problem] = problems
+    if (problem !== undefined) return `${problem.message}. ${problem.hint}`
+    return 'the allocation store has not answered; see navstar status'
   })
 }
 

@@ -31,6 +31,7 @@ import {
   toAdvertisedAddress,
 } from './resolver/listen-addresses.ts'
 import {
+  findHiddenDomain,
   formatNameserver,
   getResolvConfBackupPath,
   listHostResolverAddresses,
@@ -72,6 +73,7 @@ export {
   decodeDnsRecords,
   doesDockerdBypassNavstar,
   FINISH_UNDO_COMMAND,
+  findHiddenDomain,
   findLookupFailure,
   isHostResolverManaged,
   isNavstarHostResolver,

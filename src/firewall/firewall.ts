@@ -398,16 +398,35 @@ async function tryReadFirewalls(
  * @throws Error if neither iptables nor nft works
  */
 async function readFirewalls(run: ExecCommand): Promise<readonly Firewall[]> {
-  const iptables = await readIptables(run)
-  const read: readonly string[] = iptables
-    .filter(({ command, isRaw }) => !command.endsWith('legacy') && !isRaw)
-    .filter(({ filterChains }) => filterChains.length > 0)
-    .map(({ family }) => (family === 4 ? 'ip filter' : 'ip6 filter'))
-  const nftTables = readNftFirewallTables(run, (table) => read.includes(table))
-  return [
-    ...iptables,
-    ...(await nftTables.catch((error: Error) => rethrowWithoutIptables(iptables, error))),
-  ]
+  const first = await readIptablesAndTheirTables(run)
+  const nftTables = await readNftFirewallTables(run, (table) => first.owned.has(table)).catch(
+    (error: Error) => rethrowWithoutIptables(first.iptables, error),
+  )
+  const isInDoubt = nftTables.some(({ table }) => /^ip6? filter$/.test(table))
+  // Docker may have created the table between the two reads. A native rule in it would make iptables
+  // refuse the whole table from then on, so iptables is asked again.
+  const { iptables, owned } = isInDoubt ? await readIptablesAndTheirTables(run) : first
+  return [...iptables, ...nftTables.filter(({ table }) => !owned.has(table))]
+}
+
+/**
+ * Reads iptables, and names the nftables tables that must be left to it. They include the table of
+ * a read that failed for any other reason than native rules, such as a signal at shutdown.
+ */
+async function readIptablesAndTheirTables(run: ExecCommand) {
+  const owned = new Set<string>()
+  const iptables = await readIptables((...call) =>
+    run(...call).catch((error: unknown) => {
+      const [, family] = /^(ip6?)tables(-nft)?-save$/.exec(call[0]) ?? []
+      const isNative = /incompatible|parsing/i.test(errorMessageOf(error))
+      if (family !== undefined && !isMissing(error) && !isNative) owned.add(`${family} filter`)
+      throw error
+    }),
+  )
+  for (const { command, isRaw, filterChains, family } of iptables)
+    if (!command.endsWith('legacy') && !isRaw && filterChains.length > 0)
+      owned.add(family === 4 ? 'ip filter' : 'ip6 filter')
+  return { iptables, owned }
 }
 
 /** Returns whether a command failed because it is not installed. */

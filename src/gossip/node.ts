@@ -435,10 +435,20 @@ export class GossipNode {
     const transport = await this.#openTransport(address)
     running.address = address
     running.transport = transport
-    this.#identity.state.counters.moveTo(address)
+    this.#saveAddress(address)
     const endpoint = { address, port: transport?.endpoint.port ?? this.#options.listen.port }
     running.runner.handle({ kind: 'moved', endpoint })
     this.#ctx.log.info('gossip moved to a new node address', endpoint)
+  }
+
+  /**
+   * A standalone node has no peers for the clone check. It keeps its first address on disk, so that
+   * the check runs when it joins a cluster.
+   */
+  #saveAddress(address: Ip): void {
+    const { counters } = this.#identity.state
+    if (this.#options.clusterId !== undefined || counters.address === undefined)
+      counters.moveTo(address)
   }
 
   async #start(address: Ip): Promise<void> {
@@ -449,7 +459,7 @@ export class GossipNode {
     const cached = await members.read()
     const transport = await this.#openTransport(address)
     const endpoint = { address, port: transport?.endpoint.port ?? options.listen.port }
-    this.#identity.state.counters.moveTo(address)
+    this.#saveAddress(address)
     const engine = createEngine(this.#ctx, options, this.#identity, {
       endpoint,
       isHostUp: (node) => this.members.snapshot.rows.get(node)?.state === 'unmanaged',

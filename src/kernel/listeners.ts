@@ -99,7 +99,7 @@ export async function connectToTrustedListener(
   const socket = connect({ host, port })
   try {
     await once(socket, 'connect', { signal: AbortSignal.timeout(connectTimeoutMs) })
-    socket.on('error', () => undefined) // The caller learns of an error when it uses the socket.
+    socket.on('error', () => undefined) // An error destroys the socket, which is checked below.
     const address = parseIp(socket.remoteAddress ?? '')
     const isLocal = !address || isLoopback(address) || socket.remoteAddress === socket.localAddress
     if (!isLocal) return socket
@@ -108,10 +108,13 @@ export async function connectToTrustedListener(
       throw new UntrustedListenerError(`port ${port} is redirected, or its listener has closed`)
     const listeners = [...selectListeners(before, address), ...after]
     const untrusted = listeners.find(({ uid }) => !isTrustedUser(uid, trustedUids))
-    if (untrusted === undefined) return socket
-    throw new UntrustedListenerError(
-      `the listener on port ${port} belongs to user ${untrusted.uid}`,
-    )
+    if (untrusted !== undefined)
+      throw new UntrustedListenerError(
+        `the listener on port ${port} belongs to user ${untrusted.uid}`,
+      )
+    // An HTTP request on a socket that has already closed would never end, even if it is aborted.
+    if (socket.destroyed) throw socket.errored ?? new Error('the server closed the connection')
+    return socket
   } catch (error) {
     socket.destroy()
     throw error

@@ -1,5 +1,5 @@
 import { once } from 'node:events'
-import { connect, createServer } from 'node:net'
+import { type AddressInfo, connect, createServer } from 'node:net'
 import { Counter, Registry } from 'prom-client'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { isLoopbackHost } from '../../src/api/auth.ts'
@@ -161,6 +161,16 @@ describe('the client', () => {
     await expect(fetchApi(address, '/healthz')).rejects.toMatchObject({
       code: 'ADMIN_UNREACHABLE',
       message: expect.stringContaining('ECONNREFUSED'),
+    })
+  })
+
+  test('reports a daemon that closes the connection at once, as during a reload', async () => {
+    const closing = createServer((socket) => socket.destroy()).listen(0, '127.0.0.1')
+    scope.defer(() => void closing.close())
+    await once(closing, 'listening')
+    const { port } = closing.address() as AddressInfo
+    await expect(fetchApi(`127.0.0.1:${port}`, '/v1/vips')).rejects.toMatchObject({
+      code: 'ADMIN_UNREACHABLE',
     })
   })
 

@@ -13,8 +13,9 @@ import {
 import { composeConfig } from '../../config/config.ts'
 import { readRangesInUse } from '../../daemon/host-network.ts'
 import { findAgentSystemdUnit, findDefaultSourceAddress } from '../../discovery/discovery.ts'
+import { findHiddenDomain } from '../../dns/dns.ts'
 import { formatSeed } from '../../gossip/gossip.ts'
-import { type Cidr, parseCidr } from '../../model/cidr.ts'
+import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
 import { addDetectedNodeIp, type CliCommand, type ParsedArgs } from '../command.ts'
@@ -82,11 +83,14 @@ function parseRange(text: string | undefined): Cidr | undefined {
   if (text === undefined) return undefined
   const range = parseCidr(text)
   const { prefixLength = 0 } = range ?? {}
-  if (range && isIpv4(range.base) && prefixLength >= 8 && prefixLength <= MAX_BLOCK_PREFIX_LENGTH)
-    return range
+  const hasValidSize = prefixLength >= 8 && prefixLength <= MAX_BLOCK_PREFIX_LENGTH
+  const reserved = range && NON_UNICAST_RANGES.find(({ cidr }) => cidrsOverlap(cidr, range))
+  if (range && isIpv4(range.base) && hasValidSize && reserved === undefined) return range
   throw new NavstarError('USAGE_INVALID', {
     attempt: 'navstar init',
-    cause: `--range needs an IPv4 block from /8 to /${MAX_BLOCK_PREFIX_LENGTH}`,
+    cause: reserved
+      ? `--range overlaps ${reserved.name}`
+      : `--range needs an IPv4 block from /8 to /${MAX_BLOCK_PREFIX_LENGTH}`,
     hint: 'For example: navstar init --range 10.72.0.0/16',
   })
 }
@@ -102,10 +106,27 @@ async function chooseOptions(
     'cluster-id': values['cluster-id'] ?? `navstar-${randomBytes(3).toString('hex')}`,
     'gossip-seed': seeds ?? formatSeed({ host: address, port }),
     ...(values['ip'] !== undefined && { ip: address }),
-    'dns-domain': values['dns-domain'] ?? DEFAULT_DOMAIN,
+    'dns-domain': await chooseDomain(host, values['dns-domain']),
     'overlay-store': `node://${isIpv4(address) ? address : `[${address}]`}`,
     ...(await chooseRanges(host, range)),
   }
+}
+
+/**
+ * navstar answers for the whole of the cluster's domain, so `--dns-domain` must not name one that is in use.
+ *
+ * @throws NavstarError `USAGE_INVALID`
+ */
+async function chooseDomain({ sources }: HostState, flag: string | undefined): Promise<string> {
+  if (flag === undefined) return DEFAULT_DOMAIN
+  const { domain = flag } = composeConfig({ ...sources, flags: { 'dns-domain': flag } }).dns
+  const hidden = domain === DEFAULT_DOMAIN ? undefined : await findHiddenDomain(domain)
+  if (hidden === undefined) return domain
+  throw new NavstarError('USAGE_INVALID', {
+    attempt: `use --dns-domain ${domain}`,
+    cause: `the existing names in ${hidden} would stop resolving on every node`,
+    hint: `Choose an unused subdomain, for example: navstar init --dns-domain navstar.${domain}`,
+  })
 }
 
 /** Returns the address that the daemon will use. @throws NavstarError `USAGE_INVALID` */

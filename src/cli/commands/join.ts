@@ -97,6 +97,11 @@ async function readTokenText({ operands: [operand], values }: ParsedArgs): Promi
     'navstar init prints the join command, and so does navstar tokens create on any member.'
   if (path === undefined)
     throw new NavstarError('USAGE_INVALID', { attempt: 'navstar join', cause: 'no token', hint })
+  // The error for a missing file would quote the token.
+  if (path.startsWith('nvs1/')) {
+    const cause = '--token-file needs a file name, not the token itself'
+    throw new NavstarError('USAGE_INVALID', { attempt: 'navstar join', cause, hint })
+  }
   return readFile(path, 'utf8').catch((cause: unknown) => {
     throw new NavstarError('USAGE_INVALID', { attempt: `read ${path}`, cause, hint })
   })

@@ -9,6 +9,7 @@
  */
 
 import { hash } from 'node:crypto'
+import { Resolver } from 'node:dns/promises'
 import { readFileSync } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import { hostname } from 'node:os'
@@ -294,6 +295,20 @@ export async function readOriginalResolvConf(path: string = RESOLV_CONF_PATH): P
   return (
     (await readTextOrEmpty(hasStub ? NETWORK_MANAGER_STUB_CONF : NETWORK_MANAGER_CONF)) || original
   )
+}
+
+const SOA_LOOKUP_OPTIONS = { timeout: 1000, tries: 1 } as const
+
+/**
+ * Returns the domain whose names this host would lose if navstar served `domain`: one of its search
+ * domains at or below it, or the domain itself if the host's resolver knows it as a zone.
+ */
+export async function findHiddenDomain(domain: string): Promise<string | undefined> {
+  const searched = listEffectiveSearchDomains([await readOriginalResolvConf()])
+  const hidden = searched.find((each) => `.${each}`.endsWith(`.${domain}`))
+  if (hidden !== undefined) return hidden
+  const lookup = new Resolver(SOA_LOOKUP_OPTIONS).resolveSoa(domain)
+  return lookup.then(() => domain).catch(() => undefined)
 }
 
 /** Returns true for the address of a stub listener of systemd-resolved. */

@@ -104,7 +104,7 @@ export async function loadIdentity(
 }
 
 const CLONE_CHECK_PENDING =
-  'waiting for a reachable peer to check whether this host is a clone of another node'
+  'waiting for a reachable peer to check whether this host is a clone of another node; the gossip port must be open for UDP'
 
 /**
  * Repeats the check that no other host uses this node's private key. This is needed if no peer was

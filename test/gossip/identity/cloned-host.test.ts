@@ -52,6 +52,16 @@ describe('a host whose address has changed', () => {
     expect(one?.gossip.self).not.toBe(other?.gossip.self)
   })
 
+  test('gets a new identity when it joins, if it is a clone that first ran standalone', async () => {
+    const standalone = { clusterId: undefined, keyFile: undefined } as never
+    await (await nodes.start('a', standalone)).stop()
+    await cp(join(nodes.directory, 'a'), join(nodes.directory, 'copy'), { recursive: true })
+    await (await nodes.start('copy', standalone, OTHER)).stop()
+    const original = await nodes.start('a')
+    const copy = await nodes.start('copy', { seeds: [seedOf(original)] }, OTHER)
+    expect(copy.gossip.self).not.toBe(original.gossip.self)
+  })
+
   test('skips the clone check when it is its only seed', async () => {
     const before = await nodes.start('a')
     await before.stop()

@@ -9,12 +9,13 @@ import { execCommand } from '../../../../src/base/exec.ts'
 import { makeDeb } from '../package/releases.ts'
 import { bootSystemd, type SystemdHost } from '../systemd-host.ts'
 
-/** The resolver reads its names from /etc/lan-hosts on SIGHUP, and knows no others. */
+/** The resolver reads its names from /etc/lan-hosts on SIGHUP. It also has an SOA record for shop.example. */
 const START_ROUTER = `
   ip link add br0 up type bridge
   ip address add 10.99.0.254/24 dev br0
   touch /etc/lan-hosts
-  systemd-run --quiet --unit=lan-dns --property=Type=forking dnsmasq --no-resolv --no-hosts --local=/#/ --addn-hosts=/etc/lan-hosts`
+  systemd-run --quiet --unit=lan-dns --property=Type=forking dnsmasq --no-resolv --no-hosts --local=/#/ --addn-hosts=/etc/lan-hosts \\
+    --dns-rr=shop.example,6,016100016200${'00000001'.repeat(5)}`
 
 const startHost = (number: number) => `
   ip link set eth0 up

@@ -113,6 +113,16 @@ describe('navstar join', () => {
       expect((await host.try(`navstar join --ip 203.0.113.9 ${valid}`)).output).toContain(
         'not an address of this host',
       )
+      const misplaced = await host.try(`navstar join --token-file ${valid}`)
+      expect(misplaced.output).toContain('needs a file name')
+      expect(misplaced.output).not.toContain(valid)
+      await host.sh('ip address add 10.76.0.5/16 dev eth0')
+      expect((await host.try(`navstar join --dry-run ${valid}`)).output).toContain('RANGE_CONFLICT')
+      await host.sh(
+        'ip address delete 10.76.0.5/16 dev eth0; echo "ip: 10.99.0.44" >/root/old.yaml',
+      )
+      const contradicted = `navstar join --dry-run --config /root/old.yaml --ip 10.99.0.4 ${valid}`
+      expect((await host.try(contradicted)).output).toContain('sets ip to 10.99.0.44')
       expect(await host.sh('navstar join --dry-run -', valid)).toContain(
         'overlay-store: node://10.99.0.1',
       )
@@ -191,6 +201,14 @@ test(
   async () => {
     const host = lan.host(4)
     for (const { command } of await readSteps('cluster.md')) await host.sh(command)
+    const refusals = [
+      ['--dns-domain Corp.Example', 'names in corp.example would stop resolving'],
+      ['--dns-domain shop.example', 'names in shop.example would stop resolving'],
+      ['--range 169.254.0.0/16', 'overlaps link-local addresses'],
+    ]
+    for (const [flags, message] of refusals)
+      expect((await host.try(`navstar init --dry-run ${flags}`)).output).toContain(message)
+    await host.sh('navstar init --dry-run --dns-domain navstar.corp.example')
     expect(await host.sh('navstar init --cluster-id green --range 10.8.0.0/16')).toContain(
       'green is ready',
     )
