@@ -17,7 +17,11 @@ import type { Log } from '../base/log.ts'
 import { http } from '../base/net.ts'
 import type { Closeable } from '../base/scope.ts'
 import type { Table } from '../base/table.ts'
-import type { ContainerIpam, ContainerNetworkAttachRequest } from '../model/attachment.ts'
+import type {
+  AttachedContainerInterface,
+  ContainerIpam,
+  ContainerNetworkAttachRequest,
+} from '../model/attachment.ts'
 import { formatCidr, parseCidr } from '../model/cidr.ts'
 import { familyOf, type Ip, ipFromBigint, ipToBigint, parseIp } from '../model/ip.ts'
 import {
@@ -89,6 +93,8 @@ export interface ContainerIpamAndNodeSubnets {
   readonly blocks: Table<SubnetKey, NodeSubnet>
   /** Releases an address if it belongs to a Docker container that no longer exists. */
   readonly releaseIfAbandoned?: (address: Ip) => Promise<void>
+  /** Returns true if an interface with the lease's MAC address is connected to the bridge. */
+  readonly isOnBridge?: (lease: AttachedContainerInterface) => Promise<boolean>
 }
 
 const DEFAULT_NETWORK = 'dcos'
@@ -168,18 +174,42 @@ async function requestAddress(
   if (mac === '') throw invalid('allocate an address', `option ${MAC_OPTION} is missing`)
   const requested = parseIp(getJsonStringField(request, 'Address') ?? '')
   if (requested !== undefined) await ipam.releaseIfAbandoned?.(requested)
+  const containerId = `docker-${mac.replaceAll(':', '')}`
+  const kept = await listAddressesToKeep(pool, containerId, ipam)
   const attachment = await attachWhenReady(ipam.addresses, {
     network,
     ...(subnet !== undefined && { subnet }), // Docker knows the gateway of only one subnet.
-    containerId: `docker-${mac.replaceAll(':', '')}`,
+    containerId,
     interfaceName: 'eth0',
     runtime: 'docker',
-    addresses: requested === undefined ? [] : [requested],
+    addresses: requested === undefined ? [] : [...kept, requested],
     portMappings: [], // Docker maps ports itself.
   })
   const given = attachment.attached.find(({ address }) => familyOf(address) === family)
   if (given === undefined) throw invalid('allocate an address', `${network} has no IPv${family}`)
   return { Address: `${given.address}/${given.prefixLength}`, Data: {} }
+}
+
+/**
+ * Returns the addresses of an existing lease that a request must not change. Docker requests the
+ * IPv4 address first, and is already using it when it requests a fixed IPv6 address.
+ *
+ * @throws NavstarError `ADDRESS_TAKEN` if the lease belongs to another container with the same MAC address
+ */
+async function listAddressesToKeep(
+  { network, family }: Pool,
+  containerId: string,
+  { addresses, isOnBridge }: ContainerIpamAndNodeSubnets,
+): Promise<readonly Ip[]> {
+  const lease = addresses.attachmentsOf(network).find((each) => each.containerId === containerId)
+  const earlier = lease?.attached.filter(({ address }) => familyOf(address) < family) ?? []
+  if (lease === undefined || earlier.length > 0 || !(await isOnBridge?.(lease)))
+    return earlier.map(({ address }) => address)
+  throw new NavstarError('ADDRESS_TAKEN', {
+    attempt: `attach ${containerId} to ${network}`,
+    cause: `a running container has the same MAC address, and the IP address ${lease.attached[0]?.address}`,
+    hint: 'Give each container its own MAC address, or let Docker choose it.',
+  })
 }
 
 /** Each attempt waits up to ten seconds for the node's subnet lease. */

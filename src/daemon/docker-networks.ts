@@ -225,7 +225,10 @@ export class DockerNetworkKeeper {
 }
 
 /** True if a port of the network's bridge leads to an interface with the lease's MAC address. */
-async function isOnBridge({ network, containerId }: AttachedContainerInterface): Promise<boolean> {
+export async function isOnBridge({
+  network,
+  containerId,
+}: AttachedContainerInterface): Promise<boolean> {
   const host = await openNamespace()
   try {
     const links = await host.routes.links()

@@ -33,7 +33,7 @@ import {
   startDcosOverlay,
   startOverlay,
 } from '../overlay/overlay.ts'
-import { DockerNetworkKeeper } from './docker-networks.ts'
+import { DockerNetworkKeeper, isOnBridge } from './docker-networks.ts'
 
 export interface OverlayNetworkingDependencies {
   readonly gossip: Gossip
@@ -109,7 +109,7 @@ export async function startOverlayNetworking(
   })
   const problems = () => [...overlay.problems(), ...dockerNetworks.problems()]
   const releaseIfAbandoned = (address: Ip) => dockerNetworks.releaseIfAbandoned(address)
-  await startCni(ctx, config.cni, { addresses, blocks, releaseIfAbandoned })
+  await startCni(ctx, config.cni, { addresses, blocks, releaseIfAbandoned, isOnBridge })
   const others = () => overlay.peers.peers.snapshot.rows.values()
   const topology = { networks: overlay.networks.table, blocks, vteps, others }
   return { overlay: { ...overlay, problems }, topology, records }

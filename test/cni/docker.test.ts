@@ -10,13 +10,16 @@ import { openAddresses } from './calls.ts'
 
 let attachments: () => readonly AttachedContainerInterface[]
 let socketPath: string
+let isContainerRunning: boolean
 
 beforeEach(async () => {
   const { directory, ctx, addresses, ...open } = openAddresses()
   attachments = open.attachments
   socketPath = join(directory, 'plugins/navstar.sock')
   const blocks = tableOfBlocks([blockOf(DCOS, 1)])
-  ctx.scope.own(await startDockerIpamDriver(ctx.log, socketPath, { addresses, blocks }))
+  isContainerRunning = false
+  const isOnBridge = async () => isContainerRunning
+  ctx.scope.own(await startDockerIpamDriver(ctx.log, socketPath, { addresses, blocks, isOnBridge }))
 })
 
 async function call(method: string, body?: object): Promise<Record<string, unknown>> {
@@ -61,6 +64,32 @@ test('allocates the pool of the network and one address of each family', async (
     expect(await call('IpamDriver.ReleaseAddress', { PoolID, Address })).toEqual({})
   }
   expect(attachments()).toHaveLength(0)
+})
+
+const requestAddress = (PoolID: string, Address = '') =>
+  call('IpamDriver.RequestAddress', { PoolID, Address, Options: MAC })
+const listLeasedAddresses = () =>
+  attachments().flatMap(({ attached }) => attached.map(({ address }) => address))
+
+test.for([
+  ['', '9.0.1.2'],
+  ['9.0.1.50', '9.0.1.50'],
+])('a fixed IPv6 address keeps the lease of the IPv4 address %j', async ([requested, ipv4]) => {
+  await requestAddress('dcos/4', requested)
+  await requestAddress('dcos/6', 'fd01:b::1:0:0:77')
+  expect(listLeasedAddresses()).toEqual([ipv4, 'fd01:b::1:0:0:77'])
+})
+
+test('refuses the MAC address of a running container, and leaves its lease alone', async () => {
+  await requestAddress('dcos/4')
+  isContainerRunning = true
+  for (const address of ['', '9.0.1.50'])
+    expect(await requestAddress('dcos/4', address)).toEqual({
+      Error: expect.stringContaining('a running container has the same MAC address'),
+    })
+  expect(listLeasedAddresses()).toContain('9.0.1.2')
+  isContainerRunning = false
+  expect(await requestAddress('dcos/4')).toMatchObject({ Address: '9.0.1.2/24' })
 })
 
 test.for([

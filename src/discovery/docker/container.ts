@@ -64,8 +64,20 @@ export function networkOwnerOf(networkMode: string | null | undefined): string |
  */
 export function isStopSignal({ Config }: DockerContainer, signal: string | undefined): boolean {
   const stop = (Config.StopSignal || 'TERM').toUpperCase().replace(/^SIG/, '')
-  const numbers: Readonly<Record<string, number>> = constants.signals
-  return [numbers[`SIG${stop}`] ?? Number(stop), constants.signals.SIGKILL].includes(Number(signal))
+  return [signalNumberOf(stop), constants.signals.SIGKILL].includes(Number(signal))
+}
+
+/** Docker uses the numbers of glibc for the real-time signals. */
+const SIGNAL_NUMBERS: Readonly<Record<string, number>> = {
+  ...constants.signals,
+  SIGRTMIN: 34,
+  SIGRTMAX: 64,
+}
+
+/** Parses `TERM`, `15`, or a real-time signal such as `RTMIN+3`, with which systemd is stopped. */
+function signalNumberOf(text: string): number {
+  const [name, offset = 0] = text.split(/(?=[+-])/)
+  return (SIGNAL_NUMBERS[`SIG${name}`] ?? Number(name)) + Number(offset)
 }
 
 /** Podman reports `stopping` between the stop signal and the exit. */

@@ -31,25 +31,68 @@ export interface BackendHostOptions {
   readonly lookUp?: HostLookup
 }
 
+/** libuv runs this many calls of `getaddrinfo` at a time, for the whole process. */
+const MAX_RUNNING_LOOKUPS = 2
+
+/**
+ * Keeps lookups out of libuv's queue, where they could not be cancelled and would delay the daemon's
+ * exit. Lookups that failed last time may each take many seconds, so only one of them runs at a time.
+ */
+class LookupQueue {
+  readonly #signal: AbortSignal
+  readonly #waiting = { answered: [] as (() => void)[], failed: [] as (() => void)[] }
+  readonly #running = { answered: 0, failed: 0 }
+
+  /** @param signal no lookup starts after it is aborted */
+  constructor(signal: AbortSignal) {
+    this.#signal = signal
+  }
+
+  async run<T>(lastOutcome: 'answered' | 'failed', lookUp: () => Promise<T>): Promise<T> {
+    await new Promise<void>((resolve) => {
+      this.#waiting[lastOutcome].push(resolve)
+      this.#startNext()
+    })
+    try {
+      return await lookUp()
+    } finally {
+      this.#running[lastOutcome]--
+      this.#startNext()
+    }
+  }
+
+  #startNext(): void {
+    const { answered, failed } = this.#running
+    if (this.#signal.aborted || answered + failed >= MAX_RUNNING_LOOKUPS) return
+    const kind = failed === 0 && this.#waiting.failed.length > 0 ? 'failed' : 'answered'
+    const start = this.#waiting[kind].shift()
+    if (start === undefined) return
+    this.#running[kind]++
+    start()
+  }
+}
+
+type HostNamesContext = Pick<DiscoveryContext, 'scope' | 'state' | 'stateDirectory'>
+
 /** The addresses of the host names that the services file uses. */
 export class BackendHostNames {
-  readonly #ctx: Pick<DiscoveryContext, 'state' | 'stateDirectory'>
+  readonly #ctx: HostNamesContext
   readonly #options: BackendHostOptions
   readonly #onChange: () => void
   readonly #addresses = new Map<string, readonly Ip[]>()
   readonly #failures = new Map<string, string>()
   readonly #pending = new Map<string, Promise<void>>()
+  readonly #queue: LookupQueue
+  /** The names for which the resolver gave no answer last time, not even a negative one. */
+  readonly #unanswered = new Set<string>()
   #names: ReadonlySet<string> = new Set()
 
   /** @param onChange called when the addresses or the failure of a name have changed */
-  constructor(
-    ctx: Pick<DiscoveryContext, 'state' | 'stateDirectory'>,
-    options: BackendHostOptions,
-    onChange: () => void,
-  ) {
+  constructor(ctx: HostNamesContext, options: BackendHostOptions, onChange: () => void) {
     this.#ctx = ctx
     this.#options = options
     this.#onChange = onChange
+    this.#queue = new LookupQueue(ctx.scope.signal)
   }
 
   get isEmpty(): boolean {
@@ -95,11 +138,11 @@ export class BackendHostNames {
   /** Forgets all other names. */
   retain(names: ReadonlySet<string>): void {
     this.#names = names
-    for (const map of [this.#addresses, this.#failures])
+    for (const map of [this.#addresses, this.#failures, this.#unanswered])
       for (const name of map.keys()) if (!names.has(name)) map.delete(name)
   }
 
-  /** Looks up every name again. A slow lookup delays no other name, and is not started twice. */
+  /** Looks up every name again. A lookup that is still pending is not started twice. */
   async refresh(): Promise<void> {
     await Promise.all([...this.#names].map((name) => this.#start(name)))
   }
@@ -113,8 +156,15 @@ export class BackendHostNames {
 
   async #resolve(name: string): Promise<void> {
     // The families are separate lookups, because a joint one hides the failure of either.
-    const answers = await Promise.all([this.#lookUp(name, 4), this.#lookUp(name, 6)])
+    const lastOutcome = this.#unanswered.has(name) ? 'failed' : 'answered'
+    const answers = await Promise.all(
+      ([4, 6] as const).map((family) =>
+        this.#queue.run(lastOutcome, () => this.#lookUp(name, family)),
+      ),
+    )
     if (!this.#names.has(name)) return
+    if (answers.every(({ isCertain }) => isCertain)) this.#unanswered.delete(name)
+    else this.#unanswered.add(name)
     const [before, earlierFailure] = [this.addressesOf(name), this.#failures.get(name)]
     const isAnswered = answers.some(({ usable }) => usable.length > 0)
     const addresses = answers.flatMap(({ family, usable, isCertain }) =>

@@ -38,7 +38,7 @@ const serviceSchema = v.object({
   Tags: listOf(v.string()),
   CanaryTags: listOf(v.string()),
   /** The interval is in nanoseconds. */
-  Checks: listOf(v.object({ Interval: number })),
+  Checks: listOf(v.object({ Name: text, Interval: number })),
 })
 
 const taskSchema = v.object({
@@ -101,6 +101,7 @@ export interface Allocation extends v.InferOutput<typeof allocationSchema> {
 /** The latest result of one check. `Timestamp` is in seconds since 1970. */
 export interface CheckResult {
   readonly Service: string
+  readonly Check?: string | undefined
   readonly Task?: string | undefined
   readonly Status: string
   readonly Timestamp: number
@@ -248,15 +249,23 @@ function readHealth(
     return run.isStarting ? 'unchecked' : 'healthy'
   // Only Consul has the results of its checks. Nomad reports their outcome during a deployment.
   if (Provider !== 'nomad') return DEPLOYMENT_HEALTH.get(DeploymentStatus?.Healthy)
+  // Several services can have one name, for example on different ports. Their checks' names differ.
   const own = results.filter(
-    ({ Service, Task }) =>
-      (Service === Name || Name.includes('${')) && (!task || !Task || Task === task.Name),
+    ({ Service, Task, Check }) =>
+      canExpandTo(Name, Service) &&
+      (!task || !Task || Task === task.Name) &&
+      (!Check || Checks.some((each) => canExpandTo(each.Name, Check))),
   )
   if (own.some(({ Status }) => Status === 'failure')) return 'unhealthy'
   // A result from before a restart does not show that the new process is listening.
   if (own.some(({ Timestamp }) => Timestamp < Math.floor(run.sinceWallMs / 1000)))
     return 'unchecked'
   return own.length > 0 && own.every(({ Status }) => Status === 'success') ? 'healthy' : undefined
+}
+
+/** A name with a variable that navstar cannot replace may stand for any name. */
+function canExpandTo(template: string, name: string): boolean {
+  return template === name || template.includes('${')
 }
 
 /**

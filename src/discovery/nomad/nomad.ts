@@ -52,6 +52,7 @@ const checksSchema = v.nullable(
     v.string(),
     v.object({
       Service: v.string(),
+      Check: v.optional(v.string()),
       Task: v.optional(v.string()),
       Status: v.string(),
       Timestamp: v.number(),
@@ -68,6 +69,13 @@ interface NomadHistory {
   readonly isExpected: () => boolean
 }
 
+interface PolledChecks {
+  readonly results: readonly CheckResult[]
+  /** True if the client has deleted the results, as it does when the allocation stops or fails. */
+  readonly isDeleted: boolean
+  readonly dueMs: number
+}
+
 /** The tasks of the local Nomad client. They are kept up to date until `ctx.scope` closes. */
 export class NomadTaskSource extends TaskSource {
   readonly #ctx: NomadContext
@@ -77,7 +85,7 @@ export class NomadTaskSource extends TaskSource {
   #allocations: readonly Allocation[] = []
   /** The allocations that still exist but cannot be read. Their tasks stay as they are. */
   #unreadable: ReadonlyMap<string, NavstarError> = new Map()
-  readonly #checks = new Map<string, { results: readonly CheckResult[]; dueMs: number }>()
+  readonly #checks = new Map<string, PolledChecks>()
   readonly #listed = new AsyncWakeupSignal()
   #listError: NavstarError | undefined
   #checkError: NavstarError | undefined
@@ -228,8 +236,10 @@ export class NomadTaskSource extends TaskSource {
         const results = (await readChecks(api, ID, signal)) ?? []
         const isPassing = results.length > 0 && results.every(({ Status }) => Status === 'success')
         const periodMs = Math.min(intervalMs / (isPassing ? 4 : 10), MAX_CHECK_PERIOD_MS)
-        this.#checks.set(ID, { results, dueMs: clock.nowMs() + periodMs })
-        hasChanged ||= waiting.has(ID) || summarize(results) !== summarize(before?.results ?? [])
+        const isDeleted = results.length === 0 && hasHadResults(before)
+        this.#checks.set(ID, { results, isDeleted, dueMs: clock.nowMs() + periodMs })
+        hasChanged ||=
+          isDeleted || waiting.has(ID) || summarize(results) !== summarize(before?.results ?? [])
       }
       this.#checkError = undefined
     } catch (cause) {
@@ -247,9 +257,13 @@ export class NomadTaskSource extends TaskSource {
     const { rows } = this.tasks.snapshot
     this.replace([
       ...this.#listTasks().filter((task) => this.#unreadable.has(task.nomadAllocationId ?? '')),
-      ...this.#allocations.flatMap((allocation) =>
-        allocationToTasks(allocation, this.#checks.get(allocation.ID)?.results ?? [], rows),
-      ),
+      ...this.#allocations.flatMap((allocation) => {
+        const { results = [], isDeleted } = this.#checks.get(allocation.ID) ?? {}
+        // While the servers are down, deleted results are the only sign that an allocation has ended.
+        const hasEnded = isDeleted && this.#listError !== undefined
+        const current = hasEnded ? { ...allocation, DesiredStatus: 'stop' } : allocation
+        return allocationToTasks(current, results, rows)
+      }),
     ])
     const error = this.#listError ?? this.#checkError ?? this.#unreadable.values().next().value
     if (error === undefined) this.succeed('current')
@@ -273,6 +287,10 @@ async function assertGone(api: NomadApi, id: string, signal: AbortSignal): Promi
   if ((await readChecks(api, id, signal)) === undefined) return
   const cause = 'the client runs it, but the servers do not list it'
   throw new NavstarError('NOMAD_FORBIDDEN', { attempt: `read allocation ${id}`, cause })
+}
+
+function hasHadResults(checks: PolledChecks | undefined): boolean {
+  return checks !== undefined && (checks.isDeleted || checks.results.length > 0)
 }
 
 function summarize(results: readonly CheckResult[]): string {

@@ -146,6 +146,10 @@ test.each([
   ['SIGQUIT', '3', true],
   ['3', '3', true],
   ['QUIT', '9', true],
+  ['SIGRTMIN+3', '37', true],
+  ['SIGRTMIN+3', '34', false],
+  ['RTMAX-1', '63', true],
+  ['RTMIN', '34', true],
 ])('with stop signal %j, signal %s stops: %s', (StopSignal, signal, expected) => {
   expect(isStopSignal({ ...WEB, Config: { ...WEB.Config, StopSignal } }, signal)).toBe(expected)
 })

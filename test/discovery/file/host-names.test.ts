@@ -1,7 +1,9 @@
 import { join } from 'node:path'
+import { setImmediate } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { replaceFile } from '../../../src/base/files.ts'
 import { watchServicesFile } from '../../../src/discovery/file/file.ts'
+import { BackendHostNames } from '../../../src/discovery/file/host-names.ts'
 import { L4LB_DEFAULTS } from '../../../src/l4lb/config.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { vipKeyOf } from '../../../src/model/backend.ts'
@@ -78,6 +80,34 @@ test('a name that never resolves affects only its own backends', async () => {
   await soon().toEqual([UNRESOLVED, '10.0.0.5'])
   await edit('[10.0.0.6:80]')
   await soon().toEqual(['current', '10.0.0.6'])
+})
+
+test('names whose resolver fails are looked up one at a time, so that other names are not delayed', async () => {
+  let [running, mostRunning] = [0, 0]
+  const lookUp = async (name: string) => {
+    if (name === 'db') return ['10.0.0.5']
+    mostRunning = Math.max(mostRunning, ++running)
+    await Promise.resolve()
+    running--
+    throw Object.assign(new Error('timeout'), { code: 'EAI_AGAIN' })
+  }
+  const ctx = { ...testContext(), stateDirectory: testDirectory() }
+  const hosts = new BackendHostNames(ctx, { vipRanges: [], lookUp }, () => undefined)
+  await hosts.add(new Set(['a', 'b', 'c', 'db']))
+  mostRunning = 0
+  await hosts.refresh()
+  expect([mostRunning, hosts.addressesOf('db')]).toEqual([1, ['10.0.0.5']])
+})
+
+test('a stopping daemon leaves at most two lookups to wait for', async () => {
+  const answer = Promise.withResolvers<readonly string[]>()
+  const answers = { 'a/4': answer.promise, 'a/6': answer.promise }
+  const { asked, stop } = await start('[a:80, b:80]', answers)
+  await expect.poll(() => asked.has('a')).toBe(true)
+  await stop()
+  answer.resolve([])
+  await setImmediate()
+  expect([...asked]).toEqual(['a'])
 })
 
 test('a service keeps its backends until the name that replaces them has resolved', async () => {

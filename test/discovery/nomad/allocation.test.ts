@@ -147,6 +147,20 @@ test.for<[string, CheckResult[], string]>([
 })
 
 test.for([
+  ['http', 'healthy'],
+  ['metrics', 'unhealthy'],
+  [`$\{node.datacenter}`, 'unhealthy'],
+])('services of one name are told apart by their checks: %s is %s', ([Name, health]) => {
+  const results = [
+    { ...checkResult('success'), Check: 'http' },
+    { ...checkResult('failure'), Check: 'metrics' },
+  ]
+  expect(tasksOf({ service: { Checks: [{ Name, Interval: 1e9 }] } }, results)[0]?.health).toBe(
+    health,
+  )
+})
+
+test.for([
   [null, 'unchecked'],
   [{ Healthy: true }, 'healthy'],
   [{ Healthy: false }, 'unhealthy'],

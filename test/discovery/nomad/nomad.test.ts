@@ -50,6 +50,14 @@ test('follows the checks, also while the servers are down, and removes an ended 
   await node.soon(() => [node.state(), node.backends()]).toEqual(['current', []])
 })
 
+test('drains an allocation whose checks end while the servers are down', async () => {
+  const { nomad, node } = await startServing()
+  nomad.update({ hasServers: false, checks: {} })
+  await node.soon(node.backends).toEqual(['tcp/named:/web@nomad:80 0'])
+  nomad.update({ checks: { a1: 'success' } })
+  await node.soon(node.backends).toEqual(SERVING)
+})
+
 test.for([
   ['the token is revoked', { token: 'new' }, 'NOMAD_FORBIDDEN'],
   ['the token loses all namespaces', { allocations: [], namespaces: [] }, 'NOMAD_FORBIDDEN'],
