@@ -270,7 +270,7 @@ export const GENERAL_ERROR_CODES = {
     hint: 'The host uses its own resolvers. Is `navstar agent` running? See `navstar status`.',
   },
   DOCKER_NETWORK_FAILED: {
-    summary: 'The Docker network of an overlay network cannot be set up',
+    summary: 'The Docker network of an overlay network cannot be created or removed',
     hint: 'See `docker network ls` and Docker’s log, then run `navstar setup --write`.',
   },
   DOCKER_UNREACHABLE: {
@@ -431,7 +431,7 @@ export const GENERAL_ERROR_CODES = {
   },
   SERVICES_HOST_UNRESOLVED: {
     summary: 'A host name in the services file does not resolve',
-    hint: 'Its last known addresses stay in use, and the rest of the file applies. Correct the name or its DNS records.',
+    hint: 'Its last known addresses, if any, stay in use, and the rest of the file applies. Correct the name or its DNS records.',
   },
   SERVICES_INVALID: {
     summary: 'The services file cannot be used',
@@ -484,7 +484,7 @@ export const GENERAL_ERROR_CODES = {
   },
   VIP_UNKNOWN: {
     summary: 'No VIP of this node has that name or address',
-    hint: 'List VIPs with navstar vips; specify one as web, web.marathon or 11.0.0.37:80.',
+    hint: 'List VIPs with navstar vips; specify one by its name, such as web or web.docker, or as ADDRESS:PORT.',
   },
   ZOOKEEPER_FORBIDDEN: {
     summary: 'ZooKeeper denied read access',

@@ -5,7 +5,7 @@ const NEW_TOKEN_HINT = 'Run `navstar tokens create` on any member to get a new j
 export const JOIN_ERROR_CODES = {
   JOIN_ALREADY_MEMBER: {
     summary: 'This host belongs to another cluster',
-    hint: 'Nothing was changed. To take the host out of that cluster first, see "Moving a host" in docs/cluster.md.',
+    hint: 'Nothing was changed. To take the host out of that cluster first, see "Removing a host" in /opt/navstar/current/docs/cluster.md.',
   },
   JOIN_CERTIFICATE_NEEDED: {
     summary: 'The cluster admits only nodes with a certificate from its CA',

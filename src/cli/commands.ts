@@ -91,7 +91,9 @@ async function run(argv: readonly string[]): Promise<number> {
     ? await COMMANDS.get(name)?.()
     : undefined
   if (command === undefined) {
-    console.error(`navstar has no command '${name}'.\n\n${formatMainHelp(await loadAllCommands())}`)
+    // A join token without the word `join` must not be repeated in the output.
+    const shown = name.startsWith('nvs1/') ? 'nvs1/…' : name
+    console.error(`navstar has no command '${shown}'.\n\n${formatMainHelp(await loadAllCommands())}`)
     return EXIT_USAGE
   }
   if (rest.includes('--help') || rest.includes('-h')) {

@@ -25,7 +25,7 @@ import {
   issueNodeCertificate,
   loadNodeId,
 } from './identity/certificates.ts'
-import { applyKeyRotationStep, readKeyIds } from './identity/keyring.ts'
+import { applyKeyRotationStep, assertUsableKeyFile, readKeyIds } from './identity/keyring.ts'
 import { revocationListPathOf, revokeNode } from './identity/revocations.ts'
 import type { SignatureVerifier } from './identity/signer.ts'
 import { GossipNode, type GossipRuntimeDependencies, type UnknownPeers } from './node.ts'
@@ -36,6 +36,7 @@ export type { ObservedEviction } from './runner.ts'
 export type { Admission, JoinToken, UnknownPeers }
 export {
   applyKeyRotationStep,
+  assertUsableKeyFile,
   checkConfiguredCertificate,
   formatJoinToken,
   formatSeed,

@@ -64,6 +64,7 @@ pub struct ShortName {
 
 impl ShortName {
     /// Returns the short name that an address query asks for, or `None` for any other query.
+    #[must_use]
     pub fn find(records: &DnsRecordAndForwardingStore, query: &DnsQuery<'_>) -> Option<Self> {
         let path = records.search_path.as_ref()?;
         let name = query.name();

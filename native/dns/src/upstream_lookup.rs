@@ -196,7 +196,7 @@ impl DnsServer {
 }
 
 /// Returns the upstreams of systemd-resolved, if queries may go past that service.
-pub fn find_bypass_upstreams(
+pub(crate) fn find_bypass_upstreams(
     records: &DnsRecordAndForwardingStore,
 ) -> Option<Arc<UpstreamServerList>> {
     match records.longest_match(BYPASS_RULE_SUFFIX)? {
@@ -208,7 +208,7 @@ pub fn find_bypass_upstreams(
 }
 
 /// Builds a recursive query for `name` in class IN.
-pub fn build_query(name: &DomainName, rtype: u16) -> Vec<u8> {
+pub(crate) fn build_query(name: &DomainName, rtype: u16) -> Vec<u8> {
     let mut packet = vec![0; DNS_HEADER_BYTES];
     packet.splice(2..6, [flag::RD.to_be_bytes(), [0, 1]].concat());
     packet.extend(name.wire());

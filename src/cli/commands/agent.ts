@@ -30,6 +30,7 @@ import {
 } from '../../config/load.ts'
 import { startDaemon } from '../../daemon/daemon.ts'
 import { adjustHeapGrowth } from '../../daemon/heap-growth.ts'
+import { assertUsableKeyFile } from '../../gossip/gossip.ts'
 import { notifySystemd } from '../../kernel/systemd.ts'
 import {
   addDetectedNodeIp,
@@ -82,10 +83,13 @@ class ConfigLoader {
   /**
    * Reads the configuration file again.
    *
-   * @throws NavstarError `CONFIG_INVALID`, `IP_DETECT_FAILED`
+   * @throws NavstarError `CONFIG_INVALID`, `IP_DETECT_FAILED`, `KEYRING_INVALID`
    */
   async read(): Promise<Configuration> {
     const newest = await buildConfiguration(await loadConfigSources(this.#args))
+    // A reload stops the running components, so first rule out an error that would also keep the last
+    // good configuration from starting again.
+    if (this.lastGood !== undefined) await assertUsableKeyFile(newest.config.gossip.keyFile)
     this.fallbackReason = undefined
     notifySystemd('STATUS=')
     return newest

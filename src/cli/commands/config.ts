@@ -15,7 +15,7 @@ import {
   findDefaultSourceAddress,
   findLocalAgentUrl,
 } from '../../discovery/discovery.ts'
-import { checkConfiguredCertificate } from '../../gossip/gossip.ts'
+import { assertUsableKeyFile, checkConfiguredCertificate } from '../../gossip/gossip.ts'
 import {
   alignColumns,
   type CliCommand,
@@ -44,7 +44,7 @@ export const configCommand: CliCommand = {
 
 async function run(args: ParsedArgs): Promise<number> {
   const [action, path = args.values['config']] = args.operands
-  if (action === 'check') return check({ ...args, values: { ...args.values, config: path } })
+  if (action === 'check') return check({ ...args, values: { ...args.values, config: path } }, path === undefined)
   if (action === 'show') printTextOrJson(args, await detectSettings(args), settingsText)
   else console.log(JSON.stringify(buildConfigSchema(), null, 2))
   return 0
@@ -52,12 +52,15 @@ async function run(args: ParsedArgs): Promise<number> {
 
 /**
  * Validates the configuration exactly as the daemon does at startup, so both find the same errors.
+ *
+ * @param isOfThisHost false for a named file, whose key file may exist only on another host
  */
-async function check(args: ParsedArgs): Promise<number> {
+async function check(args: ParsedArgs, isOfThisHost: boolean): Promise<number> {
   try {
     const sources = await loadConfigSources(args)
     const { services, gossip } = composeConfig(sources)
     const { path } = sources.file ?? {}
+    if (isOfThisHost && process.getuid?.() === 0) await assertUsableKeyFile(gossip.keyFile)
     const certificate = await checkConfiguredCertificate(gossip)
     if (certificate instanceof NavstarError) {
       console.log(`${certificate.message}\n${certificate.hint}`)
@@ -68,8 +71,10 @@ async function check(args: ParsedArgs): Promise<number> {
     if (problems !== undefined) console.log(problems.join('\n') || `${services}: fine`)
     return problems?.length ? 1 : 0
   } catch (error) {
-    if (!(error instanceof NavstarError && error.code === 'CONFIG_INVALID')) throw error
-    console.log(error.cause)
+    if (!(error instanceof NavstarError)) throw error
+    if (error.code === 'KEYRING_INVALID') console.log(error.message)
+    else if (error.code === 'CONFIG_INVALID') console.log(error.cause)
+    else throw error
     return 1
   }
 }

@@ -111,7 +111,7 @@ function headLine(key: string, agent: LocalTaskDescription, view: ExplainTaskRes
 }
 
 function portLines({ ports }: LocalTaskDescription): string[] {
-  if (ports.length === 0) return ['    no ports']
+  if (ports.length === 0) return ['    no ports or VIP labels']
   return ports.map(({ port, vip, verdict, reason, endpoints }) => {
     const label = vip === undefined ? '' : ` for VIP ${vip}`
     const where = endpoints.length === 0 ? '' : ` at ${endpoints.join(', ')}`

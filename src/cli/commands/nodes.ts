@@ -3,6 +3,7 @@
  * them, or forgets a dead one. `navstar leave` removes this node from the cluster permanently.
  */
 import type { ForgetNodeResponse, NodeListResponse, NodeView } from '../../api/routes/nodes.ts'
+import type { StoreView } from '../../api/routes/store.ts'
 import {
   API_CLIENT_FLAGS,
   alignColumns,
@@ -81,6 +82,12 @@ export const leaveClusterCommand: CliCommand = {
 }
 
 async function leave(args: ParsedArgs): Promise<number> {
+  const store = await callDaemonApi<StoreView>(args, 'store').catch(() => undefined)
+  // Only the node that holds the embedded store reports its file.
+  if (store?.holder?.file !== undefined && store.nodes > 1)
+    console.error(
+      'warning: this node has the allocation store, without which no host can join. On another node, run: navstar store move NODE',
+    )
   if (!args.switches.has('yes'))
     return printUsageError(
       'The other nodes will drop everything that runs here. Add --yes to confirm.',

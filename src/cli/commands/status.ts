@@ -235,7 +235,7 @@ function drainRows({ isDrained }: StatusView): string[][] {
 const NO_CLUSTER = [
   'gossip',
   'absent',
-  'no cluster: to join one, set cluster-id, gossip-key-file and gossip-seed',
+  'no cluster: run navstar init or navstar join, or set cluster-id and gossip-seed',
 ]
 const HOST_DRAINED = [
   'host',

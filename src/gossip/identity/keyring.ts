@@ -180,11 +180,7 @@ export async function watchKeyFile(
   options: KeyFileWatchOptions,
 ): Promise<KeyRing> {
   const { path } = options
-  const content = await readContent(path)
-  const { exposure: cause } = content
-  if (cause !== undefined)
-    throw new NavstarError('KEYRING_INVALID', { attempt: `read key file ${path}`, cause })
-  const ring = new FileKeyRing(log, options, content)
+  const ring = new FileKeyRing(log, options, await readPrivateContent(path))
   scope.run(async (signal) => {
     const hasChanged = createFileChangeDetector(path)
     while (!signal.aborted) {
@@ -193,6 +189,18 @@ export async function watchKeyFile(
     }
   })
   return ring
+}
+
+/** Verifies that a daemon could start with this key file. @throws NavstarError `KEYRING_INVALID` */
+export async function assertUsableKeyFile(path: string | undefined): Promise<void> {
+  if (path !== undefined) parseKeyFile((await readPrivateContent(path)).text, path)
+}
+
+async function readPrivateContent(path: string): Promise<KeyFileContent> {
+  const content = await readContent(path)
+  const { exposure: cause } = content
+  if (cause === undefined) return content
+  throw new NavstarError('KEYRING_INVALID', { attempt: `read key file ${path}`, cause })
 }
 
 /** Reads and parses the file with the cluster keys. @throws NavstarError `KEYRING_INVALID` */

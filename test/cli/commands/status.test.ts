@@ -89,7 +89,7 @@ test('an unconfigured host is healthy, and lists the features that are not set u
     sources: [{ source: 'services', from: '/etc/services.yaml', state: 'absent', tasks: 0 }],
   }
   expect(formatNodeStatus(view).split('\n').slice(2)).toEqual([
-    'gossip     absent   no cluster: to join one, set cluster-id, gossip-key-file and gossip-seed',
+    'gossip     absent   no cluster: run navstar init or navstar join, or set cluster-id and gossip-seed',
     'overlay    absent   no container networks: run navstar init, or set overlay-store',
     'dns        current  listening on 198.51.100.1:53; this host does not use it: run navstar setup',
     'tasks      absent   no source: start Docker, Nomad or a Mesos agent, or write /etc/services.yaml',
