@@ -93,7 +93,9 @@ async function run(argv: readonly string[]): Promise<number> {
   if (command === undefined) {
     // A join token without the word `join` must not be repeated in the output.
     const shown = name.startsWith('nvs1/') ? 'nvs1/…' : name
-    console.error(`navstar has no command '${shown}'.\n\n${formatMainHelp(await loadAllCommands())}`)
+    console.error(
+      `navstar has no command '${shown}'.\n\n${formatMainHelp(await loadAllCommands())}`,
+    )
     return EXIT_USAGE
   }
   if (rest.includes('--help') || rest.includes('-h')) {

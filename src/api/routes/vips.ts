@@ -36,6 +36,8 @@ export interface VipSummary {
     readonly address: string
     readonly weight: number
     readonly state: string
+    /** Set if only this host can reach the backend, such as a container on Docker's default bridge. */
+    readonly isHostLocal?: true
   }[]
 }
 
@@ -100,12 +102,15 @@ export function listVipProblems({
 
 function vipsView({ l4lb, config, zones }: VipRouteInputs): VipsView {
   const { isComplete } = l4lb.services.snapshot
+  const local = [...l4lb.localBackends.snapshot.rows.values()]
+  const hostLocal = new Set(local.filter((each) => each.isHostLocal).map(formatEndpoint))
   const vips = findServices(l4lb.balancer, () => true).map((status) => ({
     ...describeVip(status, config.dns.zone),
     backends: status.service.backends.map(({ weight, ...endpoint }) => ({
       address: formatEndpoint(endpoint),
       weight,
       state: weight > 0 ? 'active' : 'draining',
+      ...(hostLocal.has(formatEndpoint(endpoint)) && { isHostLocal: true as const }),
     })),
   }))
   const problems = listVipProblems({ l4lb, zones })

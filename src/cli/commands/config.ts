@@ -44,7 +44,8 @@ export const configCommand: CliCommand = {
 
 async function run(args: ParsedArgs): Promise<number> {
   const [action, path = args.values['config']] = args.operands
-  if (action === 'check') return check({ ...args, values: { ...args.values, config: path } }, path === undefined)
+  if (action === 'check')
+    return check({ ...args, values: { ...args.values, config: path } }, path === undefined)
   if (action === 'show') printTextOrJson(args, await detectSettings(args), settingsText)
   else console.log(JSON.stringify(buildConfigSchema(), null, 2))
   return 0
@@ -71,12 +72,16 @@ async function check(args: ParsedArgs, isOfThisHost: boolean): Promise<number> {
     if (problems !== undefined) console.log(problems.join('\n') || `${services}: fine`)
     return problems?.length ? 1 : 0
   } catch (error) {
-    if (!(error instanceof NavstarError)) throw error
-    if (error.code === 'KEYRING_INVALID') console.log(error.message)
-    else if (error.code === 'CONFIG_INVALID') console.log(error.cause)
-    else throw error
+    console.log(describeProblem(error))
     return 1
   }
+}
+
+/** Returns the text for an error in the configuration or the key file, and rethrows any other error. */
+function describeProblem(error: unknown): string {
+  if (error instanceof NavstarError && error.code === 'KEYRING_INVALID') return error.message
+  if (error instanceof NavstarError && error.code === 'CONFIG_INVALID') return String(error.cause)
+  throw error
 }
 
 async function detectSettings(args: ParsedArgs): Promise<readonly EffectiveOptionValue[]> {

@@ -283,7 +283,12 @@ function vipLines({ backends, error, ...vip }: VipSummary): string[] {
   const none = backends.some(({ weight }) => weight > 0)
     ? []
     : ['  no active backend: connections are rejected']
-  return [head, ...none, ...backends.map((backend) => `  ${backend.address}  ${backend.state}`)]
+  return [head, ...none, ...backends.map(backendLine)]
+}
+
+function backendLine({ address, state, isHostLocal }: VipSummary['backends'][number]): string {
+  const scope = ', for this host only: publish its port or use an overlay network'
+  return `  ${address}  ${state}${isHostLocal ? scope : ''}`
 }
 
 function problemLine({ code, message, hint }: UserFacingError): string {

@@ -126,7 +126,10 @@ function toTaskHealth({ State: { Status, Health } }: DockerContainer): TaskHealt
 function parseContainerVips(
   labels: DockerLabels | null | undefined,
 ): ReturnType<typeof parseVipLabels> {
-  const pairs = Object.entries(labels ?? {}).map(([key, value]) => ({ key, value }))
+  // A container inherits the labels of its image, so a key such as `vipps.team` must not count.
+  const pairs = Object.entries(labels ?? {})
+    .filter(([key]) => !/^vip[a-z]/i.test(key))
+    .map(([key, value]) => ({ key, value }))
   return parseVipLabels(pairs, () => undefined) // Docker's label values are always strings.
 }
 

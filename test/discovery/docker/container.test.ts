@@ -4,7 +4,11 @@ import type {
   DockerLabels,
   DockerNetwork,
 } from '../../../src/discovery/docker/api.ts'
-import { containerToTask, isStopSignal } from '../../../src/discovery/docker/container.ts'
+import {
+  containerToTask,
+  hasVipLabels,
+  isStopSignal,
+} from '../../../src/discovery/docker/container.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import { ip } from '../../l4lb/records.ts'
 
@@ -160,4 +164,9 @@ test('only the addresses on overlay networks become addresses of the task', () =
     containerToTask(attach(unlabelled, networks), false, SURROUNDINGS)?.addresses
   expect(addressesOn({ ...BRIDGE, ...OVERLAY })).toEqual(['9.0.1.2'])
   expect(addressesOn(BRIDGE)).toBeUndefined()
+})
+
+test('a label that only begins with the letters of VIP is not a VIP label', () => {
+  const keys = ['VIP', 'VIP0', 'vip_web', 'VIPER_URL', 'vipps.team']
+  expect(keys.filter((key) => hasVipLabels({ [key]: '/web:80' }))).toEqual(keys.slice(0, 3))
 })

@@ -138,6 +138,7 @@ test('a bridge container serves its own host by its address, and other hosts onl
   await untilAnswer(one, vip('public'), 'public', 'public')
   expect(await listVips(two)).toEqual(['api', 'db', 'public', 'shop'])
   expect(await listVips(one)).toEqual(['api', 'db', 'private', 'public'])
+  expect((await one.navstar('vips')).match(/for this host only/g)).toHaveLength(1)
 }, 120_000)
 
 test('an overlay container with a published port serves other hosts despite a strict reverse path filter', async () => {

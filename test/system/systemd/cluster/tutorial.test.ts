@@ -196,6 +196,22 @@ describe('short names', () => {
   })
 })
 
+test('a reload without the key file fails, and the daemon keeps running', async () => {
+  const host = lan.host(3)
+  const { output } = await host.try('mv /etc/navstar/keys.json /root; systemctl reload navstar')
+  expect(output).toContain('navstar.service failed')
+  await host.sh('kill -HUP $(systemctl show --value --property=MainPID navstar)')
+  await expect
+    .poll(async () => (await host.try('navstar status')).output, POLL_OPTIONS)
+    .toMatch(/read key file.*alive|alive.*read key file/s)
+  await host.sh('mv /root/keys.json /etc/navstar; systemctl reload navstar')
+})
+
+test('the node with the allocation store warns before it leaves', async () => {
+  expect((await lan.host(1).try('navstar leave')).output).toContain('navstar store move')
+  expect((await lan.host(2).try('navstar leave')).output).not.toContain('navstar store move')
+})
+
 test(
   'a host that was moved out of its cluster can create another',
   async () => {
