@@ -140,7 +140,8 @@ async function awaitPeers({ args, config }: HostState): Promise<void> {
   })
   await waitFor('the cluster’s records', SYNC_TIMEOUT_MS, async () => {
     const { isComplete, reason } = await readGossip()
-    return isComplete ? undefined : (reason ?? 'some have not arrived; see navstar nodes')
+    if (isComplete) return undefined
+    return reason ?? `some have not arrived; check that TCP ${port} is open on this host`
   })
 }
 
