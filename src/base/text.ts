@@ -1,5 +1,5 @@
 /**
- * Formats counts, lists and spelling suggestions for messages to operators, and makes untrusted text
+ * Formats counts and lists for messages to operators, and makes untrusted text
  * safe to print. Tasks and peers choose their own names and messages, which could otherwise inject
  * escape sequences or forge lines of output.
  */
@@ -18,29 +18,6 @@ export function formatIsOrAre(count: number): string {
 export function formatList(names: readonly string[], limit = 3): string {
   const first = names.slice(0, limit).join(', ')
   return names.length > limit ? `${first} and ${names.length - limit} more` : first
-}
-
-/** Returns a suffix such as ` (did you mean 'vip-range'?)`, or '' if no known word is similar. */
-export function suggestSpelling(word: string, known: Iterable<string>): string {
-  const [best] = [...known]
-    .map((other) => ({ other, edits: editDistance(word, other) }))
-    .sort((left, right) => left.edits - right.edits)
-  const isNear = best !== undefined && best.edits <= 2 && best.edits < word.length / 2
-  return isNear ? ` (did you mean '${best.other}'?)` : ''
-}
-
-/** Returns the Levenshtein distance. */
-function editDistance(left: string, right: string): number {
-  let row = Array.from({ length: right.length + 1 }, (_, index) => index)
-  for (const [at, letter] of [...left].entries()) {
-    const next = [at + 1]
-    for (const [index, other] of [...right].entries()) {
-      const changed = (row[index] ?? 0) + (letter === other ? 0 : 1)
-      next.push(Math.min(changed, (row[index + 1] ?? 0) + 1, (next[index] ?? 0) + 1))
-    }
-    row = next
-  }
-  return row.at(-1) ?? 0
 }
 
 /** Characters that move the cursor, start an escape sequence or change the text direction. */

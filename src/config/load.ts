@@ -9,7 +9,7 @@ import { open } from 'node:fs/promises'
 import * as v from 'valibot'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { checkSecretFileMode } from '../base/files.ts'
-import { suggestSpelling } from '../base/text.ts'
+import { suggestSpelling } from '../base/suggest.ts'
 import { parseYaml } from '../base/yaml.ts'
 import { OPTION_ALIASES, resolveOptionAliases } from './aliases.ts'
 import {

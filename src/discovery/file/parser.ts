@@ -3,7 +3,7 @@
  * parsed one by one, so that an edit reuses the unchanged ones. A file with any problem is parsed as
  * a whole, which gives each problem its line number.
  */
-import { suggestSpelling } from '../../base/text.ts'
+import { suggestSpelling } from '../../base/suggest.ts'
 import { parseYaml } from '../../base/yaml.ts'
 import { parseYamlListItem, splitYamlList } from '../../base/yaml-list.ts'
 import { toDnsName } from '../../model/dns-name.ts'
