@@ -38,6 +38,12 @@ interface Named {
   name: string
 }
 
+interface TaskFilter {
+  q?: string
+  network?: string
+  limit?: number
+}
+
 type NetworkFields = {
   [Field in Exclude<keyof NetworkDefinitionJson, 'name'>]?: NetworkDefinitionJson[Field] | null
 }
@@ -65,6 +71,11 @@ export interface Operations {
   '/v1/navstar/cluster/history': { query: Partial<Named>; answer: cluster.TrafficHistoryResponse }
   /** All nodes with their problems. */
   '/v1/navstar/cluster/nodes': { answer: cluster.ClusterNodesView }
+  /** The tasks and containers of all nodes, or of one. */
+  '/v1/navstar/cluster/tasks': {
+    query: TaskFilter & { host?: string }
+    answer: cluster.TaskListResponse
+  }
   /** The drained backends and hosts. */
   '/v1/navstar/cluster/drains': { answer: cluster.DrainsView }
   /** Drains or undrains a backend or a host. */
@@ -74,6 +85,8 @@ export interface Operations {
   '/v1/navstar/status': { query: OfNode; answer: StatusView }
   /** The health of each component of this node. The HTTP status is always 200. */
   '/v1/navstar/health': { answer: HealthView }
+  /** The tasks and containers of a node. */
+  '/v1/navstar/tasks': { query: TaskFilter & OfNode; answer: cluster.TaskListResponse }
   /** The readiness of each component. */
   '/v1/navstar/ready': { answer: ReadinessByComponent }
   /** The changes that a node has yet to program. */

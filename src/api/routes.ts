@@ -28,6 +28,7 @@ import { computeUnappliedKernelChanges } from './routes/plan.ts'
 import { createReadinessRoutes } from './routes/ready.ts'
 import { describeNodeStatus } from './routes/status.ts'
 import { createStoreRoutes } from './routes/store.ts'
+import { createClusterTaskRoutes, createLocalTaskRoutes } from './routes/tasks.ts'
 import { createVipRoutes } from './routes/vips.ts'
 
 /** Builds the HTTP API's route table from the daemon's running components. */
@@ -38,6 +39,7 @@ export function createApiRoutes(components: DaemonComponents, monitor: ClusterMo
     ...localRoutes,
     ...createRequestForwardingApiRoutes(monitor, localRoutes),
     ...createClusterRoutes(monitor, config.dns.zone),
+    ...createClusterTaskRoutes(components, monitor),
     ...createStoreRoutes({ overlay, gossip, findNode: (name) => monitor.findNode(name) }),
     '/v1/navstar/health': async () => {
       const { problems } = monitor.inventory.summaries.get(gossip.self) ?? {}
@@ -65,6 +67,7 @@ function createLocalRoutes(components: DaemonComponents): ApiRoutes {
     ...createVipRoutes({ clock, config, l4lb, zones }),
     ...createDataplaneRoutes(clock, config, l4lb.dataplaneSwitch),
     ...createDnsRoutes({ dns }),
+    ...createLocalTaskRoutes({ discovery, l4lb, overlay, topology }),
     ...createMembershipRoutes(gossip),
     ...createOverlayNetworkRoutes({ gossip, nodeIp, overlay }),
     ...createDcosOverlayRoutes({ config, discovery, topology }),

@@ -6,6 +6,7 @@
  * value is unknown, not that it is zero.
  */
 import type { MemberState } from './node.ts'
+import type { TaskHealth, TaskPhase } from './task.ts'
 
 /** Client traffic to a service or backend over the last 10 to 20 seconds. */
 export interface TrafficStatistics {
@@ -276,5 +277,33 @@ export interface DrainsView {
      */
     readonly stillActive?: readonly { readonly backend: string; readonly listedBy: string }[]
   }[]
+  readonly missing: readonly MissingNode[]
+}
+
+/** A task, or a container that has an overlay address but belongs to no task. */
+export interface TaskRow {
+  readonly id: string
+  readonly name: string
+  /** E.g. `marathon`, `docker` or `nomad`. It is `cni` for a container that belongs to no task. */
+  readonly framework: string
+  /** The address of the node that runs the task. */
+  readonly host: string
+  readonly phase: TaskPhase
+  readonly health: TaskHealth
+  readonly addresses: readonly string[]
+  /** The names of the overlay networks in which the task has an address. */
+  readonly networks: readonly string[]
+  /** The ids of the services of which the task is a backend. */
+  readonly services: readonly string[]
+}
+
+/**
+ * The response of `/v1/navstar/cluster/tasks?q=web&network=blue&host=10.0.0.8&limit=100`, sorted by
+ * name. `q` matches part of an id, a name or an address. The default limit is 1,000.
+ */
+export interface TaskListResponse {
+  /** The number of matching tasks on the nodes that responded. */
+  readonly total: number
+  readonly tasks: readonly TaskRow[]
   readonly missing: readonly MissingNode[]
 }

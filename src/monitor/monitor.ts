@@ -5,6 +5,7 @@
  * `startMonitor` after all other components have started.
  */
 import type { DaemonContext } from '../base/context.ts'
+import { askNodes } from './ask-nodes.ts'
 import { ClusterMonitor } from './collector.ts'
 import {
   listDrainedHostsAndBackends,
@@ -15,6 +16,7 @@ import { type DrainedBackendStore, loadDrainedBackendStore } from './drains.ts'
 import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
 import type { LocalNodeStatus } from './node-summary.ts'
+import { serviceIdOfBackend } from './service-id.ts'
 import {
   buildClusterOverview,
   describeService,
@@ -24,6 +26,7 @@ import {
 
 export type { ClusterMonitor, LocalNodeStatus }
 export {
+  askNodes,
   buildClusterOverview,
   describeService,
   listDrainedHostsAndBackends,
@@ -31,6 +34,7 @@ export {
   loadDrainedBackendStore,
   queryTrafficHistory,
   requestDrain,
+  serviceIdOfBackend,
 }
 
 export interface MonitorDependencies {
