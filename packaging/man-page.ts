@@ -1,12 +1,14 @@
 /** Generates navstar(8) from the command definitions. **Source:** groff_man(7) */
-import { type CliCommand, type CliFlag, CONFIG_FLAGS } from '../src/cli/command.ts'
+import { type CliCommand, type CliEntry, type CliFlag, CONFIG_FLAGS } from '../src/cli/command.ts'
 import {
   CLI_HELP_TAGLINE,
-  EXIT_CODES_HELP,
+  CONVENTIONS_HELP,
   formatCommandSynopsis,
   formatFlag,
   formatFlagHelp,
-} from '../src/cli/commands.ts'
+  listVisibleFlags,
+} from '../src/cli/help.ts'
+import { flattenEntry } from '../src/cli/parse.ts'
 import { READ_ONLY_COMMAND_FLAGS } from '../src/cli/watch.ts'
 import { DEFAULT_CONFIG_PATH } from '../src/config/load.ts'
 
@@ -17,7 +19,7 @@ const SHARED_FLAGS = Object.entries({
 })
 
 /** Returns the page as ASCII roff. */
-export function manPage(commands: readonly CliCommand[], version: string): string {
+export function manPage(commands: readonly CliEntry[], version: string): string {
   return [
     `.TH NAVSTAR 8 "" "navstar ${version}"`,
     '.nh\n.ad l',
@@ -27,26 +29,40 @@ export function manPage(commands: readonly CliCommand[], version: string): strin
     '.B navstar\nCOMMAND [OPTIONS]',
     '.SH DESCRIPTION',
     escaped(`${CLI_HELP_TAGLINE} During an outage, begin with navstar status --cluster.`),
+    `.PP\n${escaped(CONVENTIONS_HELP)}`,
     ...commands.map(({ name, summary }) => item(name, summary, 16)),
     '.SH COMMANDS',
-    ...commands.flatMap(commandLines),
+    ...commands
+      .flatMap(flattenEntry)
+      .flatMap((each) => ('commands' in each ? groupLines(each) : commandLines(each))),
     ...SHARED_FLAGS.flatMap(([title, flags]) => [`.SH ${title}`, ...flags.map(flagItem)]),
     '.SH FILES',
-    item(DEFAULT_CONFIG_PATH, 'The DAEMON OPTIONS as YAML; see navstar config.'),
-    '.SH EXIT STATUS',
-    escaped(EXIT_CODES_HELP),
+    item(DEFAULT_CONFIG_PATH, 'The DAEMON OPTIONS as YAML; see navstar config list.'),
     '.SH SEE ALSO',
     'The manuals in /opt/navstar/current/docs.\n',
   ].join('\n')
 }
 
+function groupLines({ name, summary, description }: CliEntry): string[] {
+  return [
+    `.SS "navstar ${escaped(name)} COMMAND"`,
+    escaped(`${summary}.`),
+    ...paragraphsOf(description),
+  ]
+}
+
+function paragraphsOf(description: string | undefined): string[] {
+  return description?.split('\n\n').map((paragraph) => `.PP\n${paragraphOf(paragraph)}`) ?? []
+}
+
 function commandLines(command: CliCommand): string[] {
-  const { summary, description, flags } = command
+  const { summary, description } = command
+  const flags = listVisibleFlags(command)
   const shared = SHARED_FLAGS.filter(([, group]) => group.every((flag) => flags.includes(flag)))
   return [
     `.SS "${escaped(formatCommandSynopsis(command))}"`,
     escaped(`${summary}.`),
-    ...description.split('\n\n').map((paragraph) => `.PP\n${paragraphOf(paragraph)}`),
+    ...paragraphsOf(description),
     ...flags.filter((flag) => !shared.some(([, group]) => group.includes(flag))).map(flagItem),
     ...shared.map(([title]) => `.PP\nIt takes the ${title}.`),
   ]

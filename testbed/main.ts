@@ -6,9 +6,9 @@ import {
   type CliCommand,
   EXIT_USAGE,
   type ParsedArgs,
-  parseFlags,
 } from '../src/cli/command.ts'
-import { formatCommandHelp } from '../src/cli/commands.ts'
+import { formatCommandHelp } from '../src/cli/help.ts'
+import { parseFlags } from '../src/cli/parse.ts'
 import { runDemo } from './demo/demo.ts'
 
 const INVOCATION = 'npm run demo --'

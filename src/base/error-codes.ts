@@ -41,7 +41,7 @@ export const API_ERROR_CODES = {
   },
   DRAIN_REFUSED: {
     summary: 'Services would be left without a working backend',
-    hint: 'Start other instances first. A forced drain (--force) makes these services refuse connections.',
+    hint: 'Start other instances first. With --yes, the drain proceeds and these services refuse connections.',
   },
   FORWARDED_TRAFFIC_NOT_BALANCED: {
     summary:

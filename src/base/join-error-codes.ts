@@ -40,8 +40,12 @@ export const JOIN_ERROR_CODES = {
     summary: 'The join token was revoked',
     hint: NEW_TOKEN_HINT,
   },
+  NOT_CONFIRMED: {
+    summary: 'Nothing was changed, because the change was not confirmed',
+    hint: 'To confirm it without being asked, add --yes.',
+  },
   ROOT_NEEDED: {
     summary: 'The command needs root',
-    hint: 'Run it as root, for example with sudo.',
+    hint: 'Run as root, for example with sudo.',
   },
 } as const

@@ -1,15 +1,15 @@
 /**
  * The framework for CLI subcommands. A `CliCommand` declares its flags and positional arguments,
- * and the parser, the help, the man page and shell completion are all derived from that
+ * a `CliGroup` holds the verbs of a noun, and the parser, the help, the man page and shell completion are all derived from that
  * declaration. This file also has the functions that commands share: loading the configuration,
  * calling the API and printing.
  */
+
 import { existsSync } from 'node:fs'
-import { parseArgs } from 'node:util'
 import { fetchApi, findDaemonUnixSocket, tryDaemonUnixSocket } from '../api/client.ts'
+import { ERROR_CODES } from '../base/error-codes.ts'
 import { NavstarError } from '../base/errors.ts'
 import { escapeControlChars, toSingleLine, toSingleLineStrings } from '../base/text.ts'
-import { OPTION_ALIASES, resolveOptionAliases } from '../config/aliases.ts'
 import {
   API_LISTEN_OPTION,
   API_SOCKET_OPTION,
@@ -36,13 +36,16 @@ export interface CliFlag {
   readonly help: string
   readonly defaultText?: string
   /**
-   * Restricts this flag to some forms of the command. Each form is a pattern of positional
-   * arguments, such as `forget ID` in `navstar nodes forget ID`. If absent, the flag is always
-   * allowed.
+   * Restricts this flag to some forms of the command. Each form is one of the command's `operands`.
+   * If absent, the flag is always allowed.
    */
   readonly forms?: readonly string[]
   /** The names of flags that cannot be combined with this one. */
   readonly excludes?: readonly string[]
+  /** A boolean flag's names in earlier releases, which the help omits. */
+  readonly aliases?: readonly string[]
+  /** Set on a flag that is accepted only for the scripts of earlier releases. */
+  readonly isHidden?: boolean
 }
 
 /** The parsed command line of a subcommand. */
@@ -54,16 +57,31 @@ export interface ParsedArgs {
   readonly operands: readonly string[]
 }
 
-/** A subcommand of `navstar`. */
-export interface CliCommand {
+interface CliEntryBase {
+  /** The words after `navstar`, e.g. `nodes forget`. */
   readonly name: string
-  /** One line for the command list in `navstar --help`. */
+  /** One line for the list of commands, without a full stop. */
   readonly summary: string
-  /** The text of `navstar COMMAND --help`. */
-  readonly description: string
+  /** The paragraphs that follow the summary in `--help`. */
+  readonly description?: string
+  /** Other spellings of the last word, which the help omits. */
+  readonly aliases?: readonly string[]
+}
+
+/** A noun such as `navstar nodes`, with its verbs. */
+export interface CliGroup extends CliEntryBase {
+  readonly commands: readonly CliEntry[]
+  /** The command that runs if no verb is given. */
+  readonly defaultCommand?: CliCommand
+}
+
+export type CliEntry = CliCommand | CliGroup
+
+/** A command that can be run, such as `navstar status` or `navstar nodes forget`. */
+export interface CliCommand extends CliEntryBase {
   readonly flags: readonly CliFlag[]
   /**
-   * The accepted patterns of positional arguments, such as `forget ID`, or `''` for none. A word in
+   * The accepted patterns of positional arguments, such as `FROM TO`, or `''` for none. A word in
    * capitals matches any argument. By default the command takes no positional arguments.
    */
   readonly operands?: readonly string[]
@@ -100,77 +118,6 @@ export const API_CLIENT_FLAGS: readonly CliFlag[] = [
   JSON_FLAG,
   ...CONFIG_FLAGS.filter(({ name }) => ['admin-listen', 'config'].includes(name)),
 ]
-
-/**
- * Parses a command's arguments.
- *
- * @param invocation the words that start the command in a shell, as shown in error messages
- * @throws NavstarError `USAGE_INVALID`
- */
-export function parseFlags(
-  command: CliCommand,
-  argv: readonly string[],
-  invocation = `navstar ${command.name}`,
-): ParsedArgs {
-  const options = Object.fromEntries(
-    command.flags.map(({ name, placeholder }) => [
-      name,
-      { type: placeholder === undefined ? ('boolean' as const) : ('string' as const) },
-    ]),
-  )
-  for (const [alias, name] of OPTION_ALIASES) {
-    if (options[name] !== undefined) options[alias] = options[name]
-  }
-  try {
-    const { values, positionals } = parseArgs({ args: [...argv], options, allowPositionals: true })
-    const entries = resolveOptionAliases(Object.entries(values))
-    const { operands = [''] } = command
-    const used = operands.find((form) => matchesForm(form, positionals))
-    if (used === undefined) {
-      throw new Error(`expected ${operands.map((form) => form || 'nothing').join(', or ')}`)
-    }
-    rejectMisplacedFlags(
-      command,
-      used,
-      entries.map(([name]) => name),
-    )
-    const texts = entries.filter((entry): entry is [string, string] => typeof entry[1] === 'string')
-    return {
-      values: Object.fromEntries(texts),
-      switches: new Set(entries.filter(([, value]) => value === true).map(([name]) => name)),
-      operands: positionals,
-    }
-  } catch (cause) {
-    // Shorten Node.js's error message for an unknown flag, by removing its advice on how to pass a
-    // positional argument that starts with a dash.
-    if (cause instanceof Error) {
-      cause.message = cause.message.replace(/\. To specify a positional argument .*/s, '')
-    }
-    const hint = `See ${invocation} --help.`
-    throw new NavstarError('USAGE_INVALID', { attempt: invocation, cause, hint })
-  }
-}
-
-/**
- * Rejects a flag that does not apply to the given positional arguments. If it were ignored,
- * `navstar dns flush --node HOST` would flush the cache of the wrong node.
- */
-function rejectMisplacedFlags(command: CliCommand, form: string, names: readonly string[]): void {
-  for (const { name, forms, excludes } of command.flags) {
-    if (!names.includes(name)) continue
-    const other = excludes?.find((each) => names.includes(each))
-    if (other !== undefined) throw new Error(`--${name} cannot be combined with --${other}`)
-    if (forms?.includes(form) === false)
-      throw new Error(`--${name} is not valid for ${command.name} ${form || 'alone'}`)
-  }
-}
-
-function matchesForm(form: string, operands: readonly string[]): boolean {
-  const words = form === '' ? [] : form.split(' ')
-  const isAny = (word: string) => word === word.toUpperCase()
-  const fits = (word: string, at: number) => isAny(word) || word === operands[at]
-  return words.length === operands.length && words.every(fits)
-}
 
 /**
  * Loads the configuration from file, environment and flags.
@@ -297,8 +244,22 @@ export function printTextOrJson<View>(
 }
 
 /** Formats an error's code and message on one line, and its hint on the next. */
-export function formatError({ code, message, hint }: NavstarError): string {
-  return `error ${code}: ${message}\n  hint: ${hint}`
+export function formatError(error: NavstarError): string {
+  const { code, message, hint } = error
+  const advice = lacksPrivilege(error) ? `${ERROR_CODES.ROOT_NEEDED.hint} Otherwise: ` : ''
+  return `error ${code}: ${message}\n  hint: ${advice}${hint}`
+}
+
+/** True if the kernel refused an operation to this user, and might allow it to root. */
+function lacksPrivilege({ code, message, hint }: NavstarError): boolean {
+  if (process.getuid?.() === 0 || code === 'ROOT_NEEDED' || /as root/i.test(hint)) return false
+  // The native addon and other programs report the system's error only as text.
+  return /\b(EACCES|EPERM)\b|permission denied|operation not permitted/i.test(message)
+}
+
+/** @throws NavstarError `ROOT_NEEDED` */
+export function requireRoot(attempt: string): void {
+  if (process.getuid?.() !== 0) throw new NavstarError('ROOT_NEEDED', { attempt })
 }
 
 /** Prints errors to standard error and returns the exit code, which is 0 for an empty list. */

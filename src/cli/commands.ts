@@ -1,69 +1,81 @@
 /**
- * The table of subcommands and the dispatcher. `runCommand` selects a command by the first
- * argument, parses its flags, runs it and converts errors to exit codes. The help text is generated
- * here too.
+ * The table of top-level commands, and the dispatcher. `runCommand` finds the command that a command
+ * line names, parses its flags, runs it and converts errors to exit codes.
  */
 import { NavstarError, toNavstarError } from '../base/errors.ts'
 import { RUNS_FROM_RELEASE_PACKAGE, VERSION } from '../base/paths.ts'
-import { COMMAND_ALIASES } from '../config/aliases.ts'
-import { type CliCommand, type CliFlag, EXIT_USAGE, parseFlags, printErrors } from './command.ts'
+import { suggestName } from '../base/suggest.ts'
+import { type CliCommand, type CliEntry, printErrors, printUsageError } from './command.ts'
+import { formatCommandHelp, formatGroupHelp, formatMainHelp, type HelpSection } from './help.ts'
+import {
+  type FoundCommand,
+  findCommand,
+  flattenEntry,
+  hideJoinToken,
+  parseFlags,
+  verbOf,
+} from './parse.ts'
 
 /** Commands are imported lazily, so that the daemon does not keep unused ones in memory. */
-const COMMANDS: ReadonlyMap<string, () => Promise<CliCommand>> = new Map([
-  ['init', async () => (await import('./commands/init.ts')).initClusterCommand],
-  ['join', async () => (await import('./commands/join.ts')).joinClusterCommand],
-  ['tokens', async () => (await import('./commands/tokens.ts')).joinTokensCommand],
-  ['agent', async () => (await import('./commands/agent.ts')).runDaemonCommand],
-  ['status', async () => (await import('./commands/status.ts')).statusCommand],
-  ['ui', async () => (await import('./commands/ui.ts')).printWebUiUrlCommand],
-  ['ready', async () => (await import('./commands/check.ts')).readinessCheckCommand],
-  ['check', async () => (await import('./commands/check.ts')).healthCheckCommand],
-  ['vips', async () => (await import('./commands/vips.ts')).vipsCommand],
-  ['backends', async () => (await import('./commands/services.ts')).backendsCommand],
-  ['top', async () => (await import('./commands/services.ts')).topServicesCommand],
-  ['drain', async () => (await import('./commands/drain.ts')).drainCommand],
-  ['undrain', async () => (await import('./commands/drain.ts')).undrainCommand],
-  ['nodes', async () => (await import('./commands/nodes.ts')).nodesCommand],
-  ['networks', async () => (await import('./commands/networks.ts')).networksCommand],
-  ['store', async () => (await import('./commands/store.ts')).storeCommand],
-  ['explain', async () => (await import('./commands/explain.ts')).explainServiceOrPacketCommand],
-  ['mesos', async () => (await import('./commands/mesos.ts')).explainMesosTaskCommand],
-  ['plan', async () => (await import('./commands/dataplane.ts')).planKernelChangesCommand],
-  ['dataplane', async () => (await import('./commands/dataplane.ts')).dataplaneCommand],
-  ['setup', async () => (await import('./commands/setup.ts')).hostSetupCommand],
-  ['cni', async () => (await import('./commands/cni.ts')).cniCommand],
-  ['dns', async () => (await import('./commands/dns.ts')).dnsCommand],
-  ['resolvconf', async () => (await import('./commands/dns.ts')).resolvconfCommand],
-  ['config', async () => (await import('./commands/config.ts')).configCommand],
-  ['doctor', async () => (await import('./commands/doctor.ts')).doctorCommand],
-  [
-    'support-bundle',
-    async () => (await import('./commands/support-bundle.ts')).supportBundleCommand,
-  ],
-  ['reset', async () => (await import('./commands/reset.ts')).resetKernelStateCommand],
-  ['leave', async () => (await import('./commands/nodes.ts')).leaveClusterCommand],
-  ['keys', async () => (await import('./commands/keys.ts')).clusterKeysCommand],
-  ['identity', async () => (await import('./commands/keys.ts')).nodeIdentityCommand],
-  ['certify', async () => (await import('./commands/keys.ts')).certifyNodeCommand],
-  [
-    'completion',
-    async () => (await import('./completion.ts')).createCompletionCommand(loadAllCommands),
-  ],
-  ['rollback', async () => (await import('./commands/rollback.ts')).rollbackCommand],
-])
+type Loaders = Readonly<Record<string, (isPackaged: boolean) => Promise<CliEntry>>>
 
-/** Imports all subcommands. `rollback` is included only if navstar was installed from a package. */
+/** The sections of `navstar --help`, by title. */
+const SECTIONS: Readonly<Record<string, Loaders>> = {
+  'Find a fault': {
+    status: async () => (await import('./commands/status.ts')).statusCommand,
+    top: async () => (await import('./commands/top.ts')).topServicesCommand,
+    check: async () => (await import('./commands/check.ts')).healthCheckCommand,
+    doctor: async () => (await import('./commands/doctor.ts')).doctorCommand,
+  },
+  'Inspect and change': {
+    services: async () => (await import('./commands/services.ts')).servicesGroup,
+    tasks: async () => (await import('./commands/tasks.ts')).tasksGroup,
+    nodes: async () => (await import('./commands/nodes.ts')).nodesGroup,
+    networks: async () => (await import('./commands/networks.ts')).networksGroup,
+    dns: async () => (await import('./commands/dns.ts')).dnsGroup,
+    config: async () => (await import('./commands/config.ts')).configGroup,
+  },
+  'Set up and maintain': {
+    init: async () => (await import('./commands/init.ts')).initClusterCommand,
+    join: async () => (await import('./commands/join.ts')).joinClusterCommand,
+    setup: async () => (await import('./commands/setup.ts')).hostSetupCommand,
+    agent: async () => (await import('./commands/agent.ts')).runDaemonCommand,
+    cluster: async () => (await import('./commands/cluster.ts')).clusterGroup,
+    host: async (isPackaged) => (await import('./commands/host.ts')).createHostGroup(isPackaged),
+  },
+}
+
+/** The commands that the last lines of `navstar --help` mention. */
+const FOOTER: Loaders = {
+  ui: async () => (await import('./commands/ui.ts')).printWebUiUrlCommand,
+  completion: async () =>
+    (await import('./completion.ts')).createCompletionCommand(loadAllCommands),
+}
+
+const LOADERS = new Map(
+  [...Object.values(SECTIONS), FOOTER].flatMap(Object.entries<Loaders[string]>),
+)
+
+function load(loaders: Loaders, isPackaged: boolean): Promise<CliEntry[]> {
+  return Promise.all(Object.values(loaders).map((each) => each(isPackaged)))
+}
+
+/** Imports all top-level commands and groups. Only a package has `host rollback`. */
 export function loadAllCommands({
   isPackaged = RUNS_FROM_RELEASE_PACKAGE,
 }: {
   readonly isPackaged?: boolean
-} = {}): Promise<CliCommand[]> {
-  const offered = [...COMMANDS].filter(([name]) => isAvailable(name, isPackaged))
-  return Promise.all(offered.map(([, load]) => load()))
+} = {}): Promise<CliEntry[]> {
+  return load(Object.fromEntries(LOADERS), isPackaged)
 }
 
-function isAvailable(name: string, isPackaged: boolean): boolean {
-  return isPackaged || name !== 'rollback'
+function loadSections(): Promise<HelpSection[]> {
+  return Promise.all(
+    Object.entries(SECTIONS).map(async ([title, loaders]) => ({
+      title,
+      entries: await load(loaders, RUNS_FROM_RELEASE_PACKAGE),
+    })),
+  )
 }
 
 /** Runs a command line and returns the exit code. Errors are printed instead of thrown. */
@@ -71,95 +83,60 @@ export async function runCommand(argv: readonly string[]): Promise<number> {
   try {
     return await run(argv)
   } catch (error) {
-    if (!(error instanceof NavstarError)) console.error(error)
     return printErrors([toNavstarError(error, 'run the command')])
   }
 }
 
 async function run(argv: readonly string[]): Promise<number> {
-  const [word = '--help', ...rest] = argv
-  const name = COMMAND_ALIASES.get(word) ?? word
-  if (['--help', '-h', 'help'].includes(name)) {
-    console.log(formatMainHelp(await loadAllCommands()))
-    return 0
-  }
-  if (['--version', 'version'].includes(name)) {
-    console.log(VERSION)
-    return 0
-  }
-  const command = isAvailable(name, RUNS_FROM_RELEASE_PACKAGE)
-    ? await COMMANDS.get(name)?.()
-    : undefined
-  if (command === undefined) {
-    // A join token without the word `join` must not be repeated in the output.
-    const shown = name.startsWith('nvs1/') ? 'nvs1/…' : name
-    console.error(
-      `navstar has no command '${shown}'.\n\n${formatMainHelp(await loadAllCommands())}`,
-    )
-    return EXIT_USAGE
-  }
-  if (rest.includes('--help') || rest.includes('-h')) {
-    console.log(formatCommandHelp(command))
-    return 0
-  }
+  const isHelpFlag = (word: string) => word === '--help' || word === '-h'
+  const [word, ...words] = argv.filter(
+    (each, at) => !isHelpFlag(each) && !(at === 0 && each === 'help'),
+  )
+  if (word === undefined) return print(formatMainHelp(await loadSections()))
+  if (word === '--version' || word === 'version') return print(VERSION)
+  const wantsHelp = words.length + 1 < argv.length
+  const { entry, rest } = await findTopLevelCommand(word, words)
+  if (wantsHelp)
+    return print('commands' in entry ? formatGroupHelp(entry) : formatCommandHelp(entry))
+  if (!('commands' in entry)) return parseAndRun(entry, rest)
+  if (entry.defaultCommand !== undefined) return parseAndRun(entry.defaultCommand, rest)
+  return printUsageError(formatGroupHelp(entry))
+}
+
+async function parseAndRun(command: CliCommand, argv: readonly string[]): Promise<number> {
   try {
-    return await command.run(parseFlags(command, rest))
+    return await command.run(parseFlags(command, argv))
   } catch (error) {
     if (command.report === undefined) throw error
     return command.report(toNavstarError(error, 'run the command'))
   }
 }
 
-/** The one-line description of navstar in `--help` and in the man page. */
-export const CLI_HELP_TAGLINE =
-  'navstar gives the containers of a cluster virtual IPs, addresses and DNS names, on every node.'
-
-export const EXIT_CODES_HELP =
-  'Exit codes: 0 success, 1 failure, 64 invalid usage or configuration. navstar check has its own.'
-
-/** Returns the text of `navstar --help`. */
-export function formatMainHelp(commands: readonly CliCommand[]): string {
-  const width = Math.max(...commands.map(({ name }) => name.length))
-  const lines = commands.map(({ name, summary }) => `  ${name.padEnd(width)}  ${summary}`)
-  return [
-    CLI_HELP_TAGLINE,
-    '',
-    'Usage: navstar COMMAND [OPTIONS]',
-    '',
-    ...lines,
-    '',
-    'navstar COMMAND --help has the details. navstar --version prints the version.',
-    'Commands that read from the daemon take --json and --watch.',
-    EXIT_CODES_HELP,
-  ].join('\n')
+function print(text: string): number {
+  console.log(text)
+  return 0
 }
 
-/** Returns a command's synopsis, e.g. `navstar nodes [forget ID] [OPTIONS]`. */
-export function formatCommandSynopsis(
-  { name, flags, operands = [] }: CliCommand,
-  invocation = `navstar ${name}`,
-): string {
-  const forms = operands.filter((form) => form !== '').join(' | ')
-  const suffix = forms === '' ? '' : operands.includes('') ? ` [${forms}]` : ` ${forms}`
-  return `${invocation}${suffix}${flags.length > 0 ? ' [OPTIONS]' : ''}`
+/** @throws NavstarError `USAGE_INVALID` */
+async function findTopLevelCommand(word: string, rest: readonly string[]): Promise<FoundCommand> {
+  const entry =
+    (await LOADERS.get(word)?.(RUNS_FROM_RELEASE_PACKAGE)) ??
+    (await (await import('./old-spellings.ts')).loadOldCommand(word))
+  if (entry !== undefined) return findCommand(entry, rest)
+  const meant = await suggestCommand(word)
+  throw new NavstarError('USAGE_INVALID', {
+    attempt: 'navstar',
+    message: `navstar has no command '${hideJoinToken(word)}'`,
+    hint: meant ? `Did you mean navstar ${meant}?` : 'See navstar --help.',
+  })
 }
 
-/** Returns the text of `navstar COMMAND --help`. `invocation` replaces `navstar COMMAND` in it. */
-export function formatCommandHelp(command: CliCommand, invocation?: string): string {
-  const { description, flags } = command
-  const usage = `Usage: ${formatCommandSynopsis(command, invocation)}`
-  const shown = flags.map((flag) => [formatFlag(flag), flag] as const)
-  const width = Math.max(0, ...shown.map(([text]) => text.length))
-  const lines = shown.map(([text, flag]) => `  ${text.padEnd(width)}  ${formatFlagHelp(flag)}`)
-  return [usage, '', description, ...(lines.length > 0 ? ['', ...lines] : [])].join('\n')
-}
-
-/** Returns a flag with its placeholder, e.g. `--node HOST`. */
-export function formatFlag({ name, placeholder }: CliFlag): string {
-  return placeholder === undefined ? `--${name}` : `--${name} ${placeholder}`
-}
-
-/** Returns a flag's help text, followed by its default value. */
-export function formatFlagHelp({ help, defaultText }: CliFlag): string {
-  return defaultText === undefined ? help : `${help} (default ${defaultText})`
+/** Suggests a top-level command, or else a command further down whose last word is similar. */
+async function suggestCommand(word: string): Promise<string | undefined> {
+  if (word.startsWith('nvs1/')) return 'join TOKEN'
+  const topLevel = suggestName(word, [...LOADERS.keys(), '--version', '--help'])
+  if (topLevel !== undefined) return topLevel
+  const entries = (await loadAllCommands()).flatMap(flattenEntry)
+  const verb = suggestName(word, entries.map(verbOf))
+  return entries.find((each) => verbOf(each) === verb)?.name
 }

@@ -2,11 +2,13 @@
  * Generates completion scripts for bash, zsh and fish from the command definitions. The scripts are
  * static and never run navstar, so completion is instant.
  */
-import type { CliCommand, CliFlag } from './command.ts'
+import type { CliCommand, CliEntry, CliFlag } from './command.ts'
+import { listVisibleFlags } from './help.ts'
+import { flattenEntry, verbOf } from './parse.ts'
 
 /** The script generator for each supported shell. */
 export const SHELL_COMPLETION_GENERATORS: Readonly<
-  Record<string, (commands: readonly CliCommand[]) => string>
+  Record<string, (commands: readonly CliEntry[]) => string>
 > = {
   bash: bashScript,
   zsh: zshScript,
@@ -17,9 +19,7 @@ export const SHELL_COMPLETION_GENERATORS: Readonly<
  * Creates the `navstar completion` command. The function that loads all CLI commands is a
  * parameter, because importing it here would create an import cycle.
  */
-export function createCompletionCommand(
-  commands: () => Promise<readonly CliCommand[]>,
-): CliCommand {
+export function createCompletionCommand(commands: () => Promise<readonly CliEntry[]>): CliCommand {
   return {
     name: 'completion',
     summary: 'Print a shell completion script',
@@ -39,13 +39,24 @@ export function createCompletionCommand(
   }
 }
 
-function flagsWithHelp({ flags }: CliCommand): CliFlag[] {
+function flagsWithHelp(entry: CliEntry): CliFlag[] {
+  const flags = 'commands' in entry ? [] : listVisibleFlags(entry)
   return [...flags, { name: 'help', help: 'Show the command’s help' }]
 }
 
-/** Returns the keywords that can follow the command, e.g. `query flush` for `navstar dns`. */
-function listKeywords({ operands = [] }: CliCommand): string {
-  return [...new Set(operands.flatMap((form) => /^[a-z]+/.exec(form)?.[0] ?? []))].join(' ')
+/** Returns the words that can follow an entry, e.g. `list show flush` for `navstar dns`. */
+function listKeywords(entry: CliEntry): string {
+  if ('commands' in entry) return entry.commands.map(verbOf).join(' ')
+  return (entry.operands ?? []).filter((form) => /^[a-z]+$/.test(form)).join(' ')
+}
+
+function takesPath(entry: CliEntry): boolean {
+  return !('commands' in entry) && (entry.operands ?? []).some(isPath)
+}
+
+/** Returns all entries with each group after its commands, so that the longest name matches first. */
+function listLongestFirst(entries: readonly CliEntry[]): CliEntry[] {
+  return entries.flatMap(flattenEntry).reverse()
 }
 
 /**
@@ -68,90 +79,91 @@ function quoted(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`
 }
 
-function bashScript(commands: readonly CliCommand[]): string {
+function bashScript(entries: readonly CliEntry[]): string {
   return `# Made by navstar completion bash.
 _navstar() {
   local current=$2 previous=$3 words=
   [[ $previous != = ]] || previous=\${COMP_WORDS[COMP_CWORD - 2]}
-  if ((COMP_CWORD == 1)); then
-    words='${commands.map(({ name }) => name).join(' ')} --help --version'
-  else
-    case "\${COMP_WORDS[1]} $previous $current" in
-      ${commands.flatMap(bashCases).join('\n      ')}
-    esac
-  fi
+  case "\${COMP_WORDS[*]:1:COMP_CWORD-1} " in
+    ' ') words='${entries.map(verbOf).join(' ')} --help --version' ;;
+    ${listLongestFirst(entries).map(bashCase).join('\n    ')}
+  esac
   mapfile -t COMPREPLY < <(compgen -W "$words" -- "$current")
 }
 complete -F _navstar navstar`
 }
 
-function bashCases(command: CliCommand): string[] {
-  const { name, flags, operands = [] } = command
+function bashCase(entry: CliEntry): string {
   const files = 'compopt -o default'
+  const flags = flagsWithHelp(entry)
   const values = flags
     .filter(({ placeholder }) => placeholder !== undefined)
     .map((flag) => {
       const action = isPath(flag.placeholder) ? files : `words='${listChoices(flag)}'`
-      return `'${name} --${flag.name} '*) ${action} ;;`
+      return `'--${flag.name} '*) ${action} ;;`
     })
-  const options = flagsWithHelp(command).map((flag) => `--${flag.name}`)
-  return [
+  const cases = [
     ...values,
-    `'${name} '*' -'*) words='${options.join(' ')}' ;;`,
-    `'${name} ${name} '*) words='${listKeywords(command)}' ;;`,
-    ...(operands.some(isPath) ? [`'${name} '*) ${files} ;;`] : []),
+    `*' -'*) words='${flags.map(({ name }) => `--${name}`).join(' ')}' ;;`,
+    `*) ${takesPath(entry) ? files : `words='${listKeywords(entry)}'`} ;;`,
   ]
+  return `'${entry.name} '*) case "$previous $current" in\n      ${cases.join('\n      ')}\n    esac ;;`
 }
 
-function zshScript(commands: readonly CliCommand[]): string {
+function zshScript(entries: readonly CliEntry[]): string {
   return `#compdef navstar
 # Made by navstar completion zsh.
 _navstar() {
   local -a subcommands
-  subcommands=(
-    ${commands.map(({ name, summary }) => quoted(`${name}:${summary}`)).join('\n    ')}
-  )
-  if ((CURRENT == 2)); then _describe command subcommands; return; fi
-  shift words
-  ((CURRENT--))
-  case $words[1] in
-    ${commands.map(zshCase).join('\n    ')}
+  case "\${words[2,CURRENT-1]} " in
+    ' ') ${zshDescribe(entries)} ;;
+    ${listLongestFirst(entries).map(zshCase).join('\n    ')}
   esac
 }
 if [[ $funcstack[1] == _navstar ]]; then _navstar "$@"; else compdef _navstar navstar; fi`
 }
 
-function zshCase(command: CliCommand): string {
-  const options = flagsWithHelp(command).map((flag) => {
+function zshDescribe(entries: readonly CliEntry[]): string {
+  const items = entries.map((each) => quoted(`${verbOf(each)}:${each.summary}`))
+  return `subcommands=(\n      ${items.join('\n      ')}\n    ); _describe command subcommands`
+}
+
+function zshCase(entry: CliEntry): string {
+  if ('commands' in entry) return `'${entry.name} ') ${zshDescribe(entry.commands)} ;;`
+  const options = flagsWithHelp(entry).map((flag) => {
     const help = `[${flag.help.replace(/[[\]:]/g, '\\$&')}]`
     if (flag.placeholder === undefined) return `--${flag.name}${help}`
     return `--${flag.name}=${help}:value:${isPath(flag.placeholder) ? '_files' : `(${listChoices(flag)})`}`
   })
-  const rest = command.operands?.some(isPath) ? '_files' : '()'
-  const specs = [...options, `1:argument:(${listKeywords(command)})`, `*:argument:${rest}`]
-  return `${command.name}) _arguments ${specs.map(quoted).join(' \\\n      ')} ;;`
+  const specs = [
+    ...options,
+    `*:argument:${takesPath(entry) ? '_files' : `(${listKeywords(entry)})`}`,
+  ]
+  const depth = entry.name.split(' ').length
+  return `'${entry.name} '*) shift ${depth} words; ((CURRENT -= ${depth}))
+      _arguments ${specs.map(quoted).join(' \\\n      ')} ;;`
 }
 
-function fishScript(commands: readonly CliCommand[]): string {
+function fishScript(entries: readonly CliEntry[]): string {
   return `# Made by navstar completion fish.
 function __navstar_after
   string match --quiet -- $argv (string join ' ' -- (commandline -opc)[2..-1] '')
 end
 complete -c navstar -f
-${commands.flatMap(fishLines).join('\n')}`
+${entries.flatMap(flattenEntry).flatMap(fishLines).join('\n')}`
 }
 
-function fishLines(command: CliCommand): string[] {
-  const { name, summary, operands = [] } = command
+function fishLines(entry: CliEntry): string[] {
+  const { name, summary } = entry
   const after = (words: string) => `complete -c navstar -n '__navstar_after "${words}"'`
-  const options = flagsWithHelp(command).map((flag) => {
+  const parent = name.slice(0, -verbOf(entry).length)
+  const condition = parent === '' ? 'complete -c navstar -n __fish_use_subcommand' : after(parent)
+  const own = `${condition} -a ${verbOf(entry)} -d ${quoted(summary)}`
+  if ('commands' in entry) return [own]
+  const options = flagsWithHelp(entry).map((flag) => {
     const value = isPath(flag.placeholder) ? ' -rF' : ` -xa '${listChoices(flag)}'`
     return `${after(`${name} *`)} -l ${flag.name} -d ${quoted(flag.help)}${flag.placeholder ? value : ''}`
   })
-  return [
-    `complete -c navstar -n __fish_use_subcommand -a ${name} -d ${quoted(summary)}`,
-    `${after(`${name} `)} -a '${listKeywords(command)}'`,
-    ...(operands.some(isPath) ? [`${after(`${name} * `)} -F`] : []),
-    ...options,
-  ]
+  const operands = takesPath(entry) ? '-F' : `-a '${listKeywords(entry)}'`
+  return [own, `${after(`${name} `)} ${operands}`, ...options]
 }

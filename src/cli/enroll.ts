@@ -3,6 +3,7 @@
  * key file and the configuration, make the daemon load them, wait until the node works, and then run
  * `navstar setup`. Every step can be repeated, so the same command finishes an interrupted run.
  */
+
 import { existsSync } from 'node:fs'
 import { mkdir, realpath, rm, stat } from 'node:fs/promises'
 import { networkInterfaces } from 'node:os'
@@ -30,9 +31,11 @@ import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
 import { type Ip, isLoopback } from '../model/ip.ts'
 import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
 import { hostSetupCommand } from './commands/setup.ts'
+import { canAsk, confirm, YES_FLAG } from './confirm.ts'
 
 export const ENROLL_FLAGS: readonly CliFlag[] = [
-  { name: 'dry-run', help: 'Show the planned changes, and apply none' },
+  { ...YES_FLAG, help: 'Do not ask; without a terminal, the command never asks' },
+  { name: 'dry-run', help: 'Show the planned changes, and apply none', isHidden: true },
   ...CONFIG_FLAGS.filter(({ name }) => name === 'ip' || name === 'config'),
 ]
 
@@ -64,11 +67,6 @@ export interface Enrollment {
   readonly awaitPeers?: () => Promise<void>
   /** Waits for the tunnel to the peers, once the node has its subnets. */
   readonly awaitTunnel?: () => Promise<void>
-}
-
-/** @throws NavstarError `ROOT_NEEDED` */
-export function requireRoot(command: string): void {
-  if (process.getuid?.() !== 0) throw new NavstarError('ROOT_NEEDED', { attempt: command })
 }
 
 /** @throws NavstarError `CONFIG_INVALID`, or `USAGE_INVALID` if a flag contradicts the configuration */
@@ -106,26 +104,31 @@ export function readStatus(args: ParsedArgs): Promise<StatusView | undefined> {
 }
 
 /**
- * Prints the planned changes, and applies them unless `isDryRun` is set.
+ * Prints the planned changes, and applies them once they are confirmed. Provisioning scripts run
+ * these commands for no other purpose, so without a terminal they need no `--yes`.
  *
- * @returns the exit code of `navstar setup`
+ * @returns the exit code of `navstar setup`, or undefined if the changes were only shown
  * @throws NavstarError `CONFIG_INVALID` or `RANGE_CONFLICT`, with the host unchanged; `JOIN_INCOMPLETE`
  */
 export async function enroll(
   host: HostState,
   enrollment: Enrollment,
-  isDryRun: boolean,
-): Promise<number> {
+  args: ParsedArgs,
+): Promise<number | undefined> {
+  const isDryRun = args.switches.has('dry-run')
   const plan = await planChanges(host, enrollment)
   console.log(await describePlan(host, plan, isDryRun))
-  if (isDryRun) return 0
+  if (isDryRun) return undefined
+  if (canAsk() && !(await confirm(args, 'Apply these changes?'))) {
+    throw new NavstarError('NOT_CONFIRMED', { attempt: 'set up this host' })
+  }
   const undo = await writeFiles(plan)
   const isLoaded = host.status?.gossip.clusterId === plan.config.gossip.clusterId
   if (plan.files.size > 0 || !isLoaded) await loadConfiguration(host, plan.config, undo)
   await enrollment.awaitPeers?.()
   await awaitOverlay(host.args)
   await enrollment.awaitTunnel?.()
-  return hostSetupCommand.run({ ...host.args, switches: new Set(['write']) })
+  return hostSetupCommand.run({ ...host.args, switches: new Set(['yes']) })
 }
 
 interface Plan {

@@ -3,6 +3,7 @@
  * root causes of failures, events and sparklines. An unknown value is printed as `-`, never as
  * zero.
  */
+import type { UserFacingError } from '../base/errors.ts'
 import { formatList, toSingleLine } from '../base/text.ts'
 import type {
   ClusterEvent,
@@ -66,6 +67,11 @@ export function formatBackendCounts(backends: ServiceRow['backends']): string {
 /** Indents lines under a title. If there are no lines, the title is omitted too. */
 export function formatTitledSection(title: string, lines: readonly string[]): string[] {
   return lines.length === 0 ? [] : ['', title, ...lines.map((line) => `  ${toSingleLine(line)}`)]
+}
+
+/** Formats each problem on one line, with its hint on the next. */
+export function formatProblems(problems: readonly UserFacingError[]): string[] {
+  return problems.map(({ code, message, hint }) => `problem ${code}: ${message}\n  hint: ${hint}`)
 }
 
 /** Aligns rows under their headings. If there are no rows, the headings are omitted too. */

@@ -37,11 +37,11 @@ export const WATCH_FLAG: CliFlag = {
 
 export const CLUSTER_FLAG: CliFlag = { name: 'cluster', help: 'Show the whole cluster' }
 
-/** `--node HOST` makes the local daemon relay the API request to that peer. */
+/** `--node NODE` makes the local daemon relay the API request to that peer. */
 export const NODE_FLAG: CliFlag = {
   name: 'node',
-  placeholder: 'HOST',
-  help: 'Query another node, by address or hostname',
+  placeholder: 'NODE',
+  help: 'Query another node, by address, hostname or id',
   excludes: ['cluster', 'local'],
 }
 

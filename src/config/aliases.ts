@@ -1,5 +1,5 @@
 /**
- * The previous names of renamed options and commands. They keep working as flags, configuration
+ * The previous names of renamed options. They keep working as flags, configuration
  * keys and environment variables, but the help, the manuals and shell completion omit them.
  */
 
@@ -11,12 +11,6 @@ export const OPTION_ALIASES: ReadonlyMap<string, string> = new Map([
   ['docker-socket', 'docker-ipam-socket'],
   ['pin-directory', 'bpf-pin-directory'],
   ['gossip-rest-probe-interval-ms', 'gossip-idle-probe-interval-ms'],
-])
-
-/** Maps each previous command name to the current one. */
-export const COMMAND_ALIASES: ReadonlyMap<string, string> = new Map([
-  ['plane', 'dataplane'],
-  ['network', 'networks'],
 ])
 
 /**

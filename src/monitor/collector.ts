@@ -5,10 +5,12 @@
  * results are cached briefly, so additional API clients add almost no load. The monitor also
  * answers such queries from other nodes.
  */
+
 import type { Clock } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
+import { resolveNodeName } from '../base/node-names.ts'
 import { SequentialAsyncTaskQueue } from '../base/state-dir.ts'
 import { TtlCache } from '../base/ttl-cache.ts'
 import type { MissingNode } from '../model/cluster-view.ts'
@@ -217,23 +219,18 @@ export class ClusterMonitor {
   }
 
   /**
-   * Finds a node by address, hostname or id, preferring one that is alive.
+   * Finds a node by any of its names, preferring one that is alive.
    *
    * @throws NavstarError `GOSSIP_MEMBER_UNKNOWN` if no node or several live nodes match
    */
   findNode(name: string): NodeId {
     const { nodes, summaries } = this.inventory
-    const found = [...nodes].filter(([id, { host }]) =>
-      [id, host, summaries.get(id)?.hostname].includes(name),
-    )
-    const alive = found.filter(([, { state }]) => state === 'alive')
-    const [id] = alive[0] ?? found[0] ?? []
-    if (id !== undefined && alive.length < 2) return id
-    throw new NavstarError('GOSSIP_MEMBER_UNKNOWN', {
-      attempt: `find host '${name.slice(0, 120)}'`,
-      ...(id !== undefined && { cause: `${alive.length} hosts have this name` }),
-      hint: 'Give an address that navstar nodes --cluster lists.',
-    })
+    const named = [...nodes].map(([id, node]) => ({
+      ...node,
+      id,
+      hostname: summaries.get(id)?.hostname,
+    }))
+    return resolveNodeName(named, name).id
   }
 
   /**

@@ -4,6 +4,7 @@
  * the load balancer, so that a drained backend is never announced as active. It calls
  * `startMonitor` after all other components have started.
  */
+
 import type { DaemonContext } from '../base/context.ts'
 import { askNodes } from './ask-nodes.ts'
 import { ClusterMonitor } from './collector.ts'
@@ -16,7 +17,7 @@ import { type DrainedBackendStore, loadDrainedBackendStore } from './drains.ts'
 import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
 import type { LocalNodeStatus } from './node-summary.ts'
-import { serviceIdOfBackend } from './service-id.ts'
+import { formatServiceId, serviceIdOfBackend } from './service-id.ts'
 import {
   buildClusterOverview,
   describeService,
@@ -29,6 +30,7 @@ export {
   askNodes,
   buildClusterOverview,
   describeService,
+  formatServiceId,
   listDrainedHostsAndBackends,
   listServices,
   loadDrainedBackendStore,

@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest'
-import { type CliCommand, CONFIG_FLAGS, parseFlags } from '../../src/cli/command.ts'
-import { formatCommandHelp, formatMainHelp } from '../../src/cli/commands.ts'
+import { type CliCommand, CONFIG_FLAGS } from '../../src/cli/command.ts'
+import { formatCommandHelp, formatMainHelp } from '../../src/cli/help.ts'
+import { parseFlags } from '../../src/cli/parse.ts'
 import { ALL_OPTIONS } from '../../src/config/options.ts'
 
 const COMMAND: CliCommand = {
@@ -16,8 +17,13 @@ const COMMAND: CliCommand = {
 
 describe('help', () => {
   test('lists the commands in columns', () => {
-    const text = formatMainHelp([COMMAND, { ...COMMAND, name: 'whitewash', summary: 'All of it' }])
-    expect(text).toContain('  paint      Paint it\n  whitewash  All of it\n')
+    const text = formatMainHelp([
+      {
+        title: 'Decorate',
+        entries: [COMMAND, { ...COMMAND, name: 'whitewash', summary: 'All of it' }],
+      },
+    ])
+    expect(text).toContain('Decorate\n  paint      Paint it\n  whitewash  All of it\n')
     expect(text).toContain('Exit codes: 0 success, 1 failure, 64 invalid usage')
   })
 
@@ -26,6 +32,8 @@ describe('help', () => {
       [
         'Usage: navstar paint [OPTIONS]',
         '',
+        'Paint it.',
+        '',
         'Paints what there is.',
         '',
         '  --colour NAME  Of the paint (default red)',
@@ -33,7 +41,7 @@ describe('help', () => {
       ].join('\n'),
     )
     expect(formatCommandHelp({ ...COMMAND, flags: [] })).toBe(
-      'Usage: navstar paint\n\nPaints what there is.',
+      'Usage: navstar paint\n\nPaint it.\n\nPaints what there is.',
     )
   })
 
@@ -48,8 +56,10 @@ describe('help', () => {
 })
 
 describe('flags', () => {
-  test('that are unknown are reported without advice on positional arguments', () => {
-    expect(() => parseFlags(COMMAND, ['--color'])).toThrow(/Unknown option '--color'$/)
+  test('that are unknown get a suggestion', () => {
+    expect(() => parseFlags(COMMAND, ['--color'])).toThrow(
+      'unknown flag --color (did you mean --colour?)',
+    )
   })
 
   test('are reported under the given invocation, in help and in errors', () => {

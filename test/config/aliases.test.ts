@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
-import { parseFlags } from '../../src/cli/command.ts'
 import { runDaemonCommand } from '../../src/cli/commands/agent.ts'
-import { formatCommandHelp } from '../../src/cli/commands.ts'
+import { formatCommandHelp } from '../../src/cli/help.ts'
+import { parseFlags } from '../../src/cli/parse.ts'
 import { composeConfig } from '../../src/config/config.ts'
 import { decodeLastGoodConfig } from '../../src/config/load.ts'
 

@@ -20,9 +20,15 @@ import type { ApiRoutes } from '../route.ts'
 /**
  * The API paths that another node may request from this node. Peers cannot access any other path.
  */
-const RELAYED_PATHS = ['status', 'plan', 'vips', 'tasks', 'dns/query'].map(
-  (name) => `/v1/navstar/${name}`,
-)
+const RELAYED_PATHS = [
+  'status',
+  'plan',
+  'vips',
+  'vips/show',
+  'mesos/tasks',
+  'tasks',
+  'dns/query',
+].map((name) => `/v1/navstar/${name}`)
 
 /**
  * Returns the routes for cluster-wide status (`/v1/navstar/cluster…`) and the dcos-net-compatible

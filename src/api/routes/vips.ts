@@ -10,11 +10,14 @@ import type {
   ServiceProgrammingStatus,
 } from '../../l4lb/l4lb.ts'
 import { formatEndpoint, formatVipOptions, type Service, serviceKeyOf } from '../../model/vip.ts'
+import { formatServiceId } from '../../monitor/monitor.ts'
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** A VIP as `navstar vips` shows it. */
 export interface VipSummary {
+  /** The id of the VIP's service, e.g. `web.marathon:80`. A daemon of the previous release omits it. */
+  readonly service?: string
   /** The VIP's fully qualified DNS name. Absent for a VIP that is defined by its IP address. */
   readonly name?: string
   /** The VIP's transport protocol: `tcp` or `udp`. */
@@ -132,6 +135,7 @@ function describeVip(
 ): Omit<VipSummary, 'backends'> {
   const state = isServed ? 'served' : error === undefined ? 'pending' : 'failed'
   return {
+    service: formatServiceId(service),
     ...(service.name !== undefined && { name: `${service.name}.${zone}` }),
     protocol: service.protocol,
     address: formatEndpoint(service),
@@ -145,7 +149,8 @@ async function detailsView(components: VipRouteInputs, query: string): Promise<V
   const { l4lb, config } = components
   const statuses = findServices(l4lb.balancer, (service) => {
     const { address, name } = service
-    if ([formatEndpoint(service), address, name].includes(query)) return true
+    if ([formatEndpoint(service), formatServiceId(service), address, name].includes(query))
+      return true
     // A leading part of a VIP's DNS name is enough: `web` and `web.marathon` both match
     // `web.marathon.l4lb.thisdcos.directory`.
     return (

@@ -138,7 +138,7 @@ function formatVerdict({ state, message }: Verdict): string {
 }
 
 export const readinessCheckCommand: CliCommand = {
-  name: 'ready',
+  name: 'host ready',
   summary: 'Test this node as a client: connect to a VIP, resolve a name',
   description: [
     'Prints one line per check: the /readyz checks, then task sources, cluster, a VIP and a name, if any.',

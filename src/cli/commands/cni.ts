@@ -7,7 +7,8 @@ import { CNI_PLUGIN_PATH } from '../../base/paths.ts'
 import { type CniPluginDirectories, installCniPlugin, uninstallCniPlugin } from '../../cni/cni.ts'
 import { type NetworkName, parseNetworkName } from '../../model/network.ts'
 import {
-  type CliCommand,
+  type CliFlag,
+  type CliGroup,
   CONFIG_FLAGS,
   JSON_FLAG,
   loadConfig,
@@ -21,51 +22,61 @@ export const DEFAULT_CNI_DIRECTORIES: CniPluginDirectories = {
   binaryDirectory: '/opt/cni/bin',
 }
 
-export const cniCommand: CliCommand = {
-  name: 'cni',
+const FLAGS: readonly CliFlag[] = [
+  {
+    name: 'config-directory',
+    placeholder: 'DIRECTORY',
+    help: 'The runtime’s directory for network configuration files',
+    defaultText: DEFAULT_CNI_DIRECTORIES.configDirectory,
+  },
+  {
+    name: 'binary-directory',
+    placeholder: 'DIRECTORY',
+    help: 'The runtime’s directory for plugin binaries',
+    defaultText: DEFAULT_CNI_DIRECTORIES.binaryDirectory,
+  },
+  {
+    name: 'network',
+    placeholder: 'NAMES',
+    help: 'Comma-separated names of the overlay networks',
+    defaultText: 'dcos',
+  },
+  { name: 'list', help: 'Write plugin lists (.conflist), for podman and containerd' },
+  ...CONFIG_FLAGS.filter(({ name }) => ['cni-socket', 'state-directory', 'config'].includes(name)),
+  JSON_FLAG,
+]
+
+export const cniGroup: CliGroup = {
+  name: 'host cni',
   summary: 'Install the plugin that attaches containers to overlay networks',
-  description: [
-    'install links to navstar-cni and writes a file per network in the format Mesos expects; uninstall removes',
-    'both. For Mesos, pass the directories from its flags --network_cni_config_dir and',
-    '--network_cni_plugins_dir; for podman and containerd, add --list. Both commands are safe to repeat.',
-    'If the daemon uses --cni-socket or --state-directory, pass the same values here.',
-  ].join('\n'),
-  operands: ['install', 'uninstall'],
-  flags: [
+  commands: [
     {
-      name: 'config-directory',
-      placeholder: 'DIRECTORY',
-      help: 'The runtime’s directory for network configuration files',
-      defaultText: DEFAULT_CNI_DIRECTORIES.configDirectory,
+      name: 'host cni install',
+      summary: 'Link to navstar-cni, and write a file per network',
+      description: [
+        'For Mesos, pass the directories from its flags --network_cni_config_dir and',
+        '--network_cni_plugins_dir; for podman and containerd, add --list. It is safe to repeat.',
+        'If the daemon uses --cni-socket or --state-directory, pass the same values here.',
+      ].join('\n'),
+      flags: FLAGS,
+      run: (args) => run(args, 'install'),
     },
     {
-      name: 'binary-directory',
-      placeholder: 'DIRECTORY',
-      help: 'The runtime’s directory for plugin binaries',
-      defaultText: DEFAULT_CNI_DIRECTORIES.binaryDirectory,
+      name: 'host cni uninstall',
+      summary: 'Remove the link and the files',
+      flags: FLAGS.map((flag) => ({ ...flag, isHidden: ['network', 'list'].includes(flag.name) })),
+      run: (args) => run(args, 'uninstall'),
     },
-    {
-      name: 'network',
-      placeholder: 'NAMES',
-      help: 'Comma-separated names of the overlay networks',
-      defaultText: 'dcos',
-    },
-    { name: 'list', help: 'Write plugin lists (.conflist), for podman and containerd' },
-    ...CONFIG_FLAGS.filter(({ name }) =>
-      ['cni-socket', 'state-directory', 'config'].includes(name),
-    ),
-    JSON_FLAG,
   ],
-  run,
 }
 
-async function run(args: ParsedArgs): Promise<number> {
-  const { values, switches, operands } = args
+async function run(args: ParsedArgs, verb: 'install' | 'uninstall'): Promise<number> {
+  const { values, switches } = args
   const directories = {
     configDirectory: values['config-directory'] ?? DEFAULT_CNI_DIRECTORIES.configDirectory,
     binaryDirectory: values['binary-directory'] ?? DEFAULT_CNI_DIRECTORIES.binaryDirectory,
   }
-  const paths = await (operands[0] === 'uninstall'
+  const paths = await (verb === 'uninstall'
     ? uninstallCniPlugin(directories)
     : installCniPlugin({
         ...directories,

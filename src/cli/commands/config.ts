@@ -2,14 +2,18 @@
  * `navstar config` validates the configuration, shows the effective options with their origin, or
  * prints the file's JSON schema. It does not contact the daemon.
  */
+
 import { NavstarError } from '../../base/errors.ts'
 import { silentLog } from '../../base/log.ts'
+import { suggestSpelling } from '../../base/suggest.ts'
+import { OPTION_ALIASES } from '../../config/aliases.ts'
 import { buildConfigSchema, composeConfig } from '../../config/config.ts'
 import {
   DEFAULT_CONFIG_PATH,
   type EffectiveOptionValue,
   listEffectiveOptionValues,
 } from '../../config/load.ts'
+import { ALL_OPTIONS } from '../../config/options.ts'
 import {
   checkServicesFile,
   findDefaultSourceAddress,
@@ -18,7 +22,8 @@ import {
 import { assertUsableKeyFile, checkConfiguredCertificate } from '../../gossip/gossip.ts'
 import {
   alignColumns,
-  type CliCommand,
+  type CliFlag,
+  type CliGroup,
   CONFIG_FLAGS,
   JSON_FLAG,
   loadConfigSources,
@@ -27,28 +32,77 @@ import {
   printTextOrJson,
 } from '../command.ts'
 
-export const configCommand: CliCommand = {
+const FLAGS = [JSON_FLAG, ...CONFIG_FLAGS]
+
+export const configGroup: CliGroup = {
   name: 'config',
-  summary: 'Check the configuration file, or show this host’s effective configuration',
-  description: [
-    'check   Lists all problems in the file, then in the services file; exits with 1 if there are any.',
-    'show    Prints each effective option and its source.',
-    'schema  Prints a JSON schema of the file, for editors.',
-    '',
-    `The file is ${DEFAULT_CONFIG_PATH} unless another is named.`,
-  ].join('\n'),
-  operands: ['show', 'check', 'check FILE', 'schema'],
-  flags: [JSON_FLAG, ...CONFIG_FLAGS],
-  run,
+  summary: 'Show or check this host’s configuration',
+  commands: [
+    {
+      name: 'config list',
+      summary: 'List the effective options, each with its source',
+      flags: FLAGS,
+      run: show,
+    },
+    {
+      name: 'config show',
+      summary: 'Show an option’s value, source and meaning',
+      description:
+        'OPTION is its name in the file, its flag without the dashes, or its environment variable.',
+      operands: ['OPTION', ''],
+      flags: FLAGS,
+      run: show,
+    },
+    {
+      name: 'config check',
+      summary: 'List all problems in the configuration file and the services file',
+      description: `Exits with 1 if there are any. FILE is ${DEFAULT_CONFIG_PATH} unless another is named.`,
+      operands: ['', 'FILE'],
+      flags: FLAGS,
+      run: (args) => {
+        const [path = args.values['config']] = args.operands
+        return check({ ...args, values: { ...args.values, config: path } }, path === undefined)
+      },
+    },
+    {
+      name: 'config schema',
+      summary: 'Print a JSON schema of the file, for editors',
+      flags: FLAGS.map((flag) => ({ ...flag, isHidden: true })),
+      run: async () => {
+        console.log(JSON.stringify(buildConfigSchema(), null, 2))
+        return 0
+      },
+    },
+  ],
 }
 
-async function run(args: ParsedArgs): Promise<number> {
-  const [action, path = args.values['config']] = args.operands
-  if (action === 'check')
-    return check({ ...args, values: { ...args.values, config: path } }, path === undefined)
-  if (action === 'show') printTextOrJson(args, await detectSettings(args), settingsText)
-  else console.log(JSON.stringify(buildConfigSchema(), null, 2))
+async function show(args: ParsedArgs): Promise<number> {
+  const [text] = args.operands
+  const option = text === undefined ? undefined : findOption(text)
+  const all = await detectSettings(args)
+  if (option === undefined) printTextOrJson(args, all, settingsText)
+  else {
+    const { name, help } = option
+    const setting = all.find((each) => each.name === name) ?? { name, value: '', source: 'not set' }
+    printTextOrJson(args, setting, () => `${settingsText([setting])}\n${help}`)
+  }
   return 0
+}
+
+/** @throws NavstarError `USAGE_INVALID` */
+function findOption(text: string): CliFlag {
+  const key = text
+    .toLowerCase()
+    .replaceAll('_', '-')
+    .replace(/^navstar-/, '')
+  const option = ALL_OPTIONS.find(({ name }) => name === (OPTION_ALIASES.get(key) ?? key))
+  if (option !== undefined) return option
+  const names = ALL_OPTIONS.map(({ name }) => name)
+  throw new NavstarError('USAGE_INVALID', {
+    attempt: 'navstar config show',
+    cause: `there is no option '${text}'${suggestSpelling(key, names)}`,
+    hint: 'See navstar config list.',
+  })
 }
 
 /**

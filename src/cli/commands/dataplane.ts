@@ -26,6 +26,7 @@ import {
 import {
   API_CLIENT_FLAGS,
   type CliCommand,
+  type CliGroup,
   CONFIG_FLAGS,
   callDaemonApi,
   JSON_FLAG,
@@ -33,23 +34,47 @@ import {
   loadConfigWithNodeIp,
   type ParsedArgs,
   printTextOrJson,
+  requireRoot,
 } from '../command.ts'
-import { appendQueryString, NODE_FLAG, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
+import {
+  appendQueryString,
+  NODE_FLAG,
+  READ_ONLY_COMMAND_FLAGS,
+  runFetchAndPrintCommand,
+  WATCH_FLAG,
+} from '../watch.ts'
 
-export const dataplaneCommand: CliCommand = {
-  name: 'dataplane',
+const showDataplaneCommand: CliCommand = {
+  name: 'host dataplane show',
+  summary: 'Show which dataplane serves VIPs and why',
+  description: 'Queries the running daemon, which probes every dataplane.',
+  flags: READ_ONLY_COMMAND_FLAGS,
+  run: (args) =>
+    runFetchAndPrintCommand(args, {
+      fetch: () => callDaemonApi<DataplaneStatusResponse>(args, 'dataplane'),
+      format: formatDataplanes,
+    }),
+}
+
+export const dataplaneGroup: CliGroup = {
+  name: 'host dataplane',
   summary: 'Show which dataplane serves VIPs and why, or switch to another one',
-  description: [
-    'Queries the running daemon, which probes every dataplane.',
-    '',
-    'dataplane switch KIND switches to ebpf, nftables or ipvs without interrupting open or new connections.',
-    'If the new dataplane fails, the previous one stays active and the command exits with 1. The choice',
-    'persists across restarts as long as --dataplane is auto. KIND auto clears the saved choice and picks',
-    'the first dataplane that works.',
-  ].join('\n'),
-  operands: ['', 'switch KIND'],
-  flags: [{ ...WATCH_FLAG, forms: [''] }, ...API_CLIENT_FLAGS],
-  run: runDataplane,
+  defaultCommand: showDataplaneCommand,
+  commands: [
+    showDataplaneCommand,
+    {
+      name: 'host dataplane switch',
+      summary: 'Switch to ebpf, nftables or ipvs without interrupting connections',
+      description: [
+        'If the new dataplane fails, the previous one stays active and the command exits with 1. The choice',
+        'persists across restarts as long as --dataplane is auto. KIND auto clears the saved choice and picks',
+        'the first dataplane that works.',
+      ].join('\n'),
+      operands: ['KIND'],
+      flags: API_CLIENT_FLAGS,
+      run: switchDataplane,
+    },
+  ],
 }
 
 /**
@@ -58,21 +83,12 @@ export const dataplaneCommand: CliCommand = {
  */
 const SWITCH_TIMEOUT_MS = 120_000
 
-async function runDataplane(args: ParsedArgs): Promise<number> {
-  const [, kind] = args.operands
-  if (kind !== undefined) {
-    const options = { body: { kind }, timeoutMs: SWITCH_TIMEOUT_MS }
-    printTextOrJson(
-      args,
-      await callDaemonApi<DataplaneSwitchResult>(args, 'dataplane/switch', options),
-      formatSwitchResult,
-    )
-    return 0
-  }
-  return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<DataplaneStatusResponse>(args, 'dataplane'),
-    format: formatDataplanes,
-  })
+async function switchDataplane(args: ParsedArgs): Promise<number> {
+  const [kind] = args.operands
+  const options = { body: { kind }, timeoutMs: SWITCH_TIMEOUT_MS }
+  const result = await callDaemonApi<DataplaneSwitchResult>(args, 'dataplane/switch', options)
+  printTextOrJson(args, result, formatSwitchResult)
+  return 0
 }
 
 function formatSwitchResult({ kind, before, reason }: DataplaneSwitchResult): string {
@@ -110,7 +126,7 @@ function formatDataplane({
 }
 
 export const planKernelChangesCommand: CliCommand = {
-  name: 'plan',
+  name: 'host plan',
   summary: 'Print the desired state, the kernel’s state and pending changes; change nothing',
   description: [
     'If a daemon is running, shows its plan, which is normally empty. Otherwise reads the Mesos agent',
@@ -170,6 +186,7 @@ async function fetchDaemonPlan(address: string): Promise<UnappliedKernelChanges 
 }
 
 async function computeLocalPlan(config: DaemonConfig): Promise<UnappliedKernelChanges> {
+  requireRoot('read the kernel’s tables')
   const failed = Promise.withResolvers<never>()
   const scope = new Scope((error) => failed.reject(error))
   try {

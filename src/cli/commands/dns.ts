@@ -1,69 +1,57 @@
-/**
- * `navstar dns` traces a query or flushes the cache through the daemon. `navstar resolvconf` makes
- * navstar the host's resolver by editing `/etc/resolv.conf` and related files, or restores them.
- */
-import { readFile } from 'node:fs/promises'
-import { fetchApi } from '../../api/client.ts'
-import { errorMessageOf } from '../../base/errors.ts'
-import type { DaemonConfig } from '../../config/config.ts'
-import { type DockerResolverUsers, readDockerResolverUsers } from '../../discovery/discovery.ts'
-import { WELL_KNOWN_DNS_LISTEN_ADDRESSES } from '../../dns/config.ts'
-import {
-  doesDockerdBypassNavstar,
-  FINISH_UNDO_COMMAND,
-  findLookupFailure,
-  isHostResolverManaged,
-  isNavstarHostResolver,
-  listResolverEndpoints,
-  type NameExplanation,
-  parseResolvConf,
-  planHostResolverChanges,
-  planInterimResolvConf,
-  pointHostResolverAtNavstar,
-  type ResolverFileChange,
-  readTakeoverWallMs,
-  repairDnsServerWithoutDaemon,
-  repairHostResolverConfig,
-  uninstallNavstarAsHostResolver,
-} from '../../dns/dns.ts'
-import { restoreResolverAcceptRules } from '../../firewall/firewall.ts'
-import { parseEndpoint } from '../../model/endpoint.ts'
+/** `navstar dns` lists navstar's own names, traces a query or flushes the cache, through the daemon. */
+import { formatCount } from '../../base/text.ts'
+import type { NameExplanation } from '../../dns/dns.ts'
 import {
   API_CLIENT_FLAGS,
   alignColumns,
-  type CliCommand,
-  CONFIG_FLAGS,
+  type CliGroup,
   callDaemonApi,
-  loadBestEffortConfig,
-  loadConfig,
   type ParsedArgs,
   printTextOrJson,
-  printUsageError,
 } from '../command.ts'
-import { appendQueryString, NODE_FLAG, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
+import {
+  appendQueryString,
+  NODE_FLAG,
+  READ_ONLY_COMMAND_FLAGS,
+  runFetchAndPrintCommand,
+} from '../watch.ts'
 
-const QUERIES = ['query NAME', 'query NAME TYPE']
-
-export const dnsCommand: CliCommand = {
+export const dnsGroup: CliGroup = {
   name: 'dns',
-  summary: 'Resolve a name as this node’s clients do, and explain the answer',
-  description: [
-    'query NAME [TYPE]  Shows the answer, the matching zone or rule, and the servers queried. Exits with 1 if the',
-    '                   name does not exist or no server answered. An address gets a reverse lookup.',
-    'flush NAME         Removes the name and its subdomains from the cache; `.` flushes everything.',
-  ].join('\n'),
-  operands: [...QUERIES, 'flush NAME'],
-  flags: [{ ...NODE_FLAG, forms: QUERIES }, { ...WATCH_FLAG, forms: QUERIES }, ...API_CLIENT_FLAGS],
-  run: runDns,
+  summary: 'List the cluster’s names, explain an answer, or flush the cache',
+  commands: [
+    {
+      name: 'dns show',
+      aliases: ['query'],
+      summary: 'Resolve a name as this node’s clients do, and explain the answer',
+      description: [
+        'Shows the answer, the matching zone or rule, and the servers queried. Exits with 1 if the name does',
+        'not exist or no server answered. An address gets a reverse lookup.',
+      ].join('\n'),
+      operands: ['NAME', 'NAME TYPE'],
+      flags: [NODE_FLAG, ...READ_ONLY_COMMAND_FLAGS],
+      run: show,
+    },
+    {
+      name: 'dns flush',
+      summary: 'Remove a name and its subdomains from this node’s cache',
+      description: 'The name . flushes everything.',
+      operands: ['NAME'],
+      flags: API_CLIENT_FLAGS,
+      run: flush,
+    },
+  ],
 }
 
-async function runDns(args: ParsedArgs): Promise<number> {
-  const [action, name = '', type = ''] = args.operands
-  if (action === 'flush') {
-    const view = await callDaemonApi<{ flushed: number }>(args, 'dns/flush', { body: { name } })
-    printTextOrJson(args, view, ({ flushed }) => `flushed ${flushed} cache entries`)
-    return 0
-  }
+async function flush(args: ParsedArgs): Promise<number> {
+  const [name] = args.operands
+  const view = await callDaemonApi<{ flushed: number }>(args, 'dns/flush', { body: { name } })
+  printTextOrJson(args, view, ({ flushed }) => `flushed ${formatCount(flushed, 'cached answer')}`)
+  return 0
+}
+
+function show(args: ParsedArgs): Promise<number> {
+  const [name = '', type = ''] = args.operands
   const path = appendQueryString('dns/query', {
     name,
     type: type.toUpperCase(),
@@ -93,212 +81,4 @@ function formatTrace({ rcode, answers, matchedRule, cache, upstreams }: NameExpl
     ...(answers.length > 0 ? answers : ['no records']),
     ...alignColumns(rows),
   ].join('\n')
-}
-
-export const resolvconfCommand: CliCommand = {
-  name: 'resolvconf',
-  summary: 'Make navstar this host’s resolver, or undo that',
-  description: [
-    'Shows which files would change: /etc/resolv.conf, and drop-ins that stop systemd-resolved, NetworkManager or',
-    'dhclient from bypassing navstar or overwriting that file. Changes nothing without a flag.',
-    '',
-    '--write verifies its result. If that fails, it restores the host’s own resolvers and exits with 1. The package',
-    'runs --keep every minute, so the host can still resolve names if navstar fails.',
-  ].join('\n'),
-  flags: [
-    { name: 'write', help: 'Apply the changes' },
-    { name: 'undo', help: 'Restore the previous resolver configuration' },
-    {
-      name: 'keep',
-      help: 'After --write: use navstar while it responds, and the host’s own resolvers otherwise',
-    },
-    {
-      name: 'check',
-      help: 'Exit with 1 unless this host uses navstar as its resolver and navstar responds',
-    },
-    ...CONFIG_FLAGS.filter(({ name }) =>
-      ['dns-listen', 'state-directory', 'config'].includes(name),
-    ),
-  ],
-  run: runResolvconf,
-}
-
-/** The action of `navstar resolvconf` for each of its flags. `show` runs if no flag is given. */
-const ACTIONS: Readonly<Record<string, (config: DaemonConfig) => Promise<number>>> = {
-  write: async (config) => {
-    const { answering, changes, verified } = await pointHostResolverAtNavstar(config)
-    return printLines(
-      ...changes.map(describeAppliedChange),
-      `This host uses navstar at ${answering.join(', ')}.`,
-      verified,
-      ...(await describeContainersAfterSetup(config)),
-    )
-  },
-  undo: async (config) => {
-    const containers = await describeContainersAfterRemoval(config)
-    const { answering, changes } = await uninstallNavstarAsHostResolver(config.dns)
-    return printLines(
-      ...changes.map(describeAppliedChange),
-      answering.length > 0
-        ? 'This host uses its own resolvers. navstar still responds to direct queries.'
-        : 'This host uses its own resolvers.',
-      ...containers,
-    )
-  },
-  check: async ({ dns }) => {
-    const isPointed = await isNavstarHostResolver(dns)
-    const answering = isPointed ? (await planHostResolverChanges(dns)).answering : []
-    const failure =
-      answering.length > 0 ? await findLookupFailure(answering) : 'its DNS server does not respond'
-    const usage = failure === undefined ? 'uses navstar' : `uses navstar, but ${failure}`
-    printLines(`This host ${isPointed ? usage : 'does not use navstar'}.`)
-    if (isPointed && (await doesDockerdBypassNavstar())) printLines(...DOCKERD_RESTART_ADVICE)
-    return failure === undefined ? 0 : 1
-  },
-  show: async ({ dns }) => {
-    const { answering, changes } = await planHostResolverChanges(dns)
-    const head = answering.length > 0 ? [] : ['navstar is not responding. If it did:', '']
-    if (changes.length === 0) return printLines('Nothing to change: this host uses navstar.')
-    return printLines(...head, ...changes.map(formatResolverFileChange))
-  },
-}
-
-async function runResolvconf(args: ParsedArgs): Promise<number> {
-  const { switches } = args
-  if (switches.size > 1)
-    return printUsageError('Use only one of --write, --undo, --keep and --check.')
-  if (switches.has('keep')) return keep(args)
-  const config = await loadConfig(args)
-  const [action = 'show'] = switches
-  return ACTIONS[action]?.(config) ?? 0
-}
-
-/**
- * Implements `navstar resolvconf --keep`, which runs every minute. It points resolv.conf at navstar
- * while navstar answers DNS queries, and at the host's original resolvers otherwise. An invalid
- * configuration file is tolerated, because the daemon may still be running with an older one.
- */
-async function keep(args: ParsedArgs): Promise<number> {
-  if (!isHostResolverManaged()) return 0
-  const { config } = await loadBestEffortConfig(args)
-  // If this repair fails, the next step still falls back to the host's own resolvers.
-  await repairWithoutDaemon(config).catch((error) =>
-    console.error(`warning: ${errorMessageOf(error)}`),
-  )
-  for (const change of await repairHostResolverConfig(config))
-    console.log(describeAppliedChange(change))
-  return 0
-}
-
-/** While the daemon is down, keeps `navstar-dns` reachable and its upstreams current. */
-async function repairWithoutDaemon({ api, dns, gossip }: DaemonConfig): Promise<void> {
-  const isDaemonDown = await fetchApi(api.listen, '/v1/navstar/status').then(
-    () => false,
-    ({ code }: NodeJS.ErrnoException) => code === 'ADMIN_UNREACHABLE',
-  )
-  if (!isDaemonDown) return
-  const server = await repairDnsServerWithoutDaemon(dns, gossip.stateDirectory)
-  if (server === undefined) return
-  if (server.isTableRestored) console.log('restored table inet navstar-dns')
-  for (const firewall of await restoreResolverAcceptRules(listResolverEndpoints(dns).untracked))
-    console.log(`restored the rules for DNS in ${firewall}`)
-}
-
-/** Returns the line that reports a change to a resolver file. */
-export function describeAppliedChange({ path, text }: ResolverFileChange): string {
-  return `${text === undefined ? 'reverted' : 'wrote'} ${path}`
-}
-
-function printLines(...lines: readonly string[]): number {
-  console.log(lines.join('\n'))
-  return 0
-}
-
-/**
- * Formats a planned change to a resolver file such as resolv.conf: its path, then its new content.
- */
-export function formatResolverFileChange({ path, text = '' }: ResolverFileChange): string {
-  return `${path}:\n${text.replaceAll(/^(?=.)/gm, '    ')}`
-}
-
-type ContainerAdviceConfig = Pick<DaemonConfig, 'dns' | 'docker'>
-
-/** Docker's embedded DNS server. It forwards to the host's name servers as of the container's start. */
-const DOCKER_EMBEDDED_DNS = '127.0.0.11'
-
-const DOCKERD_RESTART_ADVICE = [
-  'Containers on Docker’s default bridge, even new ones, resolve navstar’s names only after a restart of dockerd:',
-  '  systemctl restart docker',
-] as const
-
-const FINISH_UNDO_ADVICE = [
-  'The running dockerd would give 8.8.8.8 to new containers, so /etc/resolv.conf is an interim file. To restore the original:',
-  `  ${FINISH_UNDO_COMMAND}`,
-] as const
-
-/**
- * Returns the advice for containers that will not use navstar although the host does. Before
- * `--write`, it shows what to expect.
- */
-export function describeContainersAfterSetup(
-  config: ContainerAdviceConfig,
-): Promise<readonly string[]> {
-  return describeDocker(config, async ({ containers, detachedNetworks }) => {
-    const users = await findContainersUsingNavstar(config, containers)
-    const stale = containers.filter((each) => !users.includes(each)).map(({ name }) => name)
-    const advice = 'These containers need a restart to resolve navstar’s names:'
-    return [
-      ...((await doesDockerdBypassNavstar()) ? DOCKERD_RESTART_ADVICE : []),
-      ...(stale.length > 0 ? [advice, `  docker restart ${stale.join(' ')}`] : []),
-      ...detachedNetworks.map(
-        ({ name, driver }) =>
-          `warning: containers on the ${driver} network ${name} cannot reach this host. With Docker before 28, they resolve no outside names after their next start, unless you give them a name server with --dns.`,
-      ),
-    ]
-  })
-}
-
-/** Returns the advice for containers that still use navstar. Call it before the removal. */
-export async function describeContainersAfterRemoval(
-  config: ContainerAdviceConfig,
-): Promise<readonly string[]> {
-  const lines = await describeDocker(config, async ({ containers }) => {
-    const names = (await findContainersUsingNavstar(config, containers)).map(({ name }) => name)
-    const advice =
-      'These containers still query navstar, and need a restart to resolve names without it:'
-    return names.length > 0 ? [advice, `  docker restart ${names.join(' ')}`] : []
-  })
-  return (await planInterimResolvConf()) === undefined ? lines : [...lines, ...FINISH_UNDO_ADVICE]
-}
-
-async function describeDocker(
-  { docker }: ContainerAdviceConfig,
-  describe: (users: DockerResolverUsers) => Promise<readonly string[]>,
-): Promise<readonly string[]> {
-  try {
-    return docker === undefined ? [] : await describe(await readDockerResolverUsers(docker))
-  } catch (error) {
-    if (['ENOENT', 'ECONNREFUSED'].includes((error as NodeJS.ErrnoException).code ?? '')) return []
-    return [`warning: cannot list the containers that need a restart: ${errorMessageOf(error)}`]
-  }
-}
-
-async function findContainersUsingNavstar(
-  { dns }: ContainerAdviceConfig,
-  containers: DockerResolverUsers['containers'],
-): Promise<DockerResolverUsers['containers']> {
-  const takeoverWallMs = (await readTakeoverWallMs()) ?? Number.POSITIVE_INFINITY
-  const listen = dns.listen.flatMap((text) => parseEndpoint(text, 0)?.address ?? [])
-  const own = [...WELL_KNOWN_DNS_LISTEN_ADDRESSES, ...listen]
-  const users = []
-  for (const container of containers) {
-    const text = await readFile(container.resolvConfPath, 'utf8').catch(() => '')
-    const servers = parseResolvConf(text).map(({ address }) => address)
-    const isIndirect = servers.every((address) => address === DOCKER_EMBEDDED_DNS)
-    const isUser = isIndirect
-      ? container.startedWallMs > takeoverWallMs
-      : servers.some((address) => own.includes(address))
-    if (isUser) users.push(container)
-  }
-  return users
 }

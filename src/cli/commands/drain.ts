@@ -1,28 +1,32 @@
 /**
- * `navstar drain` stops new connections to a backend or host on all nodes, and `navstar undrain`
- * allows them again. With `--wait`, the command polls the cluster-wide count of open connections.
+ * `navstar nodes drain` and `navstar services drain` stop new connections to a host or a backend on
+ * all nodes, and `undrain` allows them again. With `--wait`, the command polls the cluster-wide count of open connections.
  * Operators power off a host when that count is zero, so zero is reported only if it is certain.
  */
+import type { NodeListResponse } from '../../api/routes/nodes.ts'
 import { systemClock } from '../../base/clock.ts'
 import { escapeControlChars } from '../../base/text.ts'
-import type {
-  ClusterNodesView,
-  DrainRequest,
-  DrainsView,
-  MissingNode,
-} from '../../model/cluster-view.ts'
+import type { DrainRequest, DrainsView, MissingNode } from '../../model/cluster-view.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { parseIp } from '../../model/ip.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import {
   API_CLIENT_FLAGS,
   type CliCommand,
+  type CliFlag,
   callDaemonApi,
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
+import { confirmIfRefused, YES_FLAG } from '../confirm.ts'
 import { formatNonReportingNodes, formatTable, formatTime } from '../format.ts'
-import { type DaemonPollResult, pollDaemon, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
+import { fetchNode } from '../names.ts'
+import {
+  type DaemonPollResult,
+  pollDaemon,
+  READ_ONLY_COMMAND_FLAGS,
+  runFetchAndPrintCommand,
+} from '../watch.ts'
 
 /**
  * `navstar drain --wait` exits only after this many consecutive polls show that the drain has
@@ -85,64 +89,88 @@ function formatIncompleteDrain({
 }: DrainsView['drains'][number]): string[] {
   return [...Map.groupBy(stillActive, ({ backend }) => backend)].map(([backend, listings]) => {
     const hosts = listings.map(({ listedBy }) => listedBy).join(', ')
-    return `the drain of ${target} is incomplete: ${backend} still gets new connections through the services file of ${hosts}; run navstar drain '${backend}'`
+    return `the drain of ${target} is incomplete: ${backend} still gets new connections through the services file of ${hosts}; run navstar services drain '${backend}'`
   })
 }
 
-export const drainCommand: CliCommand = {
-  name: 'drain',
-  summary: 'Stop new connections to a backend or host, or list the drained targets',
-  description: [
-    'TARGET is a backend (10.0.0.8:31002), or a host by address or hostname. It applies on all nodes; open',
-    'connections continue. It needs root or the admin token. Without TARGET it lists what is drained.',
-    '',
-    '--wait counts the open connections through VIPs, and exits with 0 once all nodes report none. It keeps',
-    'waiting while a node does not respond or cannot count. It exits with 1 if the drain is cancelled.',
-    'Interrupting it leaves the target drained. For a node that is gone for good, see navstar nodes forget.',
-    '',
-    '  timeout 600 navstar drain 10.0.0.8 --wait && ssh 10.0.0.8 reboot',
-  ].join('\n'),
-  operands: ['', 'TARGET'],
-  flags: [
-    { name: 'force', help: 'Drain even if a service is left without backends', forms: ['TARGET'] },
-    { name: 'wait', help: 'Wait until no connection is open', forms: ['TARGET'] },
-    { ...WATCH_FLAG, forms: [''] },
-    ...API_CLIENT_FLAGS,
-  ],
+const DRAIN_FLAGS: readonly CliFlag[] = [
+  { name: 'wait', help: 'Wait until no connection is open' },
+  { ...YES_FLAG, help: 'Drain even if a service is left without backends', aliases: ['force'] },
+  ...API_CLIENT_FLAGS,
+]
+
+const DRAIN_HELP = [
+  'It applies on all nodes; open connections continue. It needs root or the admin token, and asks first if',
+  'a service would be left without a backend. To list what is drained: navstar cluster drains',
+  '',
+  '--wait counts the open connections through VIPs, and exits with 0 once all nodes report none. It keeps',
+  'waiting while a node does not respond or cannot count. It exits with 1 if the drain is cancelled.',
+  'Interrupting it leaves the target drained.',
+].join('\n')
+
+export const drainNodeCommand: CliCommand = {
+  name: 'nodes drain',
+  summary: 'Stop new connections to all backends of a node',
+  description: `${DRAIN_HELP}\n\n  timeout 600 navstar nodes drain 10.0.0.8 --wait && ssh 10.0.0.8 reboot`,
+  operands: ['NODE'],
+  flags: DRAIN_FLAGS,
   run: drain,
 }
 
-export const undrainCommand: CliCommand = {
-  name: 'undrain',
-  summary: 'Let a drained backend or host take connections again',
-  description:
-    'TARGET is an entry in the list of navstar drain, or a hostname. It needs root or the admin token.',
-  operands: ['TARGET'],
+export const undrainNodeCommand: CliCommand = {
+  name: 'nodes undrain',
+  summary: 'Let a drained node take connections again',
+  operands: ['NODE'],
   flags: API_CLIENT_FLAGS,
   run: undrain,
 }
 
+export const drainBackendCommand: CliCommand = {
+  name: 'services drain',
+  summary: 'Stop new connections to one backend, such as 10.0.0.8:31002',
+  description: DRAIN_HELP,
+  operands: ['BACKEND'],
+  flags: DRAIN_FLAGS,
+  run: drain,
+}
+
+export const undrainBackendCommand: CliCommand = {
+  name: 'services undrain',
+  summary: 'Let a drained backend take connections again',
+  operands: ['BACKEND'],
+  flags: API_CLIENT_FLAGS,
+  run: undrain,
+}
+
+export const listDrainsCommand: CliCommand = {
+  name: 'cluster drains',
+  summary: 'List the drained nodes and backends, with their open connections',
+  flags: READ_ONLY_COMMAND_FLAGS,
+  run: (args) =>
+    runFetchAndPrintCommand(args, { fetch: () => fetchDrains(args), format: formatDrains }),
+}
+
+function fetchDrains(args: ParsedArgs): Promise<DrainsView> {
+  return callDaemonApi(args, 'cluster/drains')
+}
+
 async function drain(args: ParsedArgs): Promise<number> {
-  const [target] = args.operands
-  const fetch = () => callDaemonApi<DrainsView>(args, 'cluster/drains')
-  if (target === undefined)
-    return runFetchAndPrintCommand(args, { fetch: fetch, format: formatDrains })
-  const view = await send(args, { target, isDrained: true, isForced: args.switches.has('force') })
-  const head = `${target} is draining; to cancel: navstar undrain ${target}`
+  const { noun, target, id } = await resolveTarget(args)
+  const view = await confirmIfRefused(args, 'DRAIN_REFUSED', (isForced) =>
+    send(args, { target: id, isDrained: true, isForced }),
+  )
+  const head = `${target} is draining; to cancel: navstar ${noun} undrain ${target.includes('[') ? `'${target}'` : target}`
   if (!args.switches.has('wait')) {
     printTextOrJson(args, view, () => `${head}\n${formatDrains(view)}`)
-    const incomplete = view.drains.filter(({ stillActive }) => stillActive)
-    if (incomplete.length === 0) return 0
-    const name = await normalizeTarget(args, target)
-    return incomplete.some((each) => each.target === name) ? 1 : 0
+    return view.drains.some((each) => each.target === target && each.stillActive) ? 1 : 0
   }
   const log = args.switches.has('json') ? console.error : console.log
   const report = (text: string) =>
     log(escapeControlChars(`${formatTime(systemClock.wallMs())}  ${text}`))
   report(head)
   const last = await waitUntilConnectionsDrained(
-    await normalizeTarget(args, target),
-    pollDaemon(fetch, systemClock),
+    target,
+    pollDaemon(() => fetchDrains(args), systemClock),
     report,
   )
   if (last === undefined) return 1
@@ -151,12 +179,11 @@ async function drain(args: ParsedArgs): Promise<number> {
 }
 
 async function undrain(args: ParsedArgs): Promise<number> {
-  const [target = ''] = args.operands
-  const { drains } = await callDaemonApi<DrainsView>(args, 'cluster/drains')
-  const view = await send(args, { target, isDrained: false })
-  const name = await normalizeTarget(args, target)
+  const { target, id } = await resolveTarget(args)
+  const { drains } = await fetchDrains(args)
+  const view = await send(args, { target: id, isDrained: false })
   printTextOrJson(args, view, () =>
-    drains.some((each) => each.target === name)
+    drains.some((each) => each.target === target)
       ? `ended the drain of ${target}: it may get new connections again`
       : `${target} was not drained; nothing changed`,
   )
@@ -167,19 +194,27 @@ function send(args: ParsedArgs, body: DrainRequest): Promise<DrainsView> {
   return callDaemonApi(args, 'cluster/drains', { body })
 }
 
-/**
- * Normalizes the argument of `navstar drain` to the form that the daemon uses: an IP address for a
- * host, or `address:port` for a backend. A hostname or node id is resolved to the node's address.
- */
-async function normalizeTarget(args: ParsedArgs, target: string): Promise<string> {
-  const endpoint = parseEndpoint(target)
-  const address = parseIp(target) ?? (endpoint && formatEndpoint(endpoint))
-  if (address !== undefined) return address
-  const { nodes } = await callDaemonApi<ClusterNodesView>(args, 'cluster/nodes')
-  const named = nodes.filter(({ id, hostname }) => [id, hostname].includes(target))
-  // Only live nodes are matched by hostname. After a host is replaced, its dead predecessor can
-  // still be in the member list under the same hostname.
-  return named.find(({ state }) => state === 'alive')?.host ?? target
+/** The node or backend that the argument of a drain names. */
+interface DrainTarget {
+  readonly noun: 'nodes' | 'services'
+  /** As in the list of drains: the node's address, or the backend's `address:port`. */
+  readonly target: string
+  /** As in the request: the node's id, or the backend's `address:port`. */
+  readonly id: string
+}
+
+/** An address with a port is a backend, unless it is the gossip endpoint of a node. */
+async function resolveTarget(args: ParsedArgs): Promise<DrainTarget> {
+  const [name = ''] = args.operands
+  const endpoint = parseIp(name) === undefined ? parseEndpoint(name) : undefined
+  if (endpoint !== undefined) {
+    const target = formatEndpoint(endpoint)
+    const { nodes } = await callDaemonApi<NodeListResponse>(args, 'nodes')
+    if (!nodes.some(({ address }) => address === target))
+      return { noun: 'services', target, id: target }
+  }
+  const { host, id } = await fetchNode(args, name)
+  return { noun: 'nodes', target: host, id }
 }
 
 function formatDrains({ drains, missing }: DrainsView): string {

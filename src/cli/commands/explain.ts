@@ -1,7 +1,4 @@
-/**
- * `navstar explain` has two forms. Given a service name, it shows why the service is unhealthy.
- * Given two addresses, it shows whether overlay policy lets a packet pass, and which rule matches.
- */
+/** `navstar networks explain` shows whether overlay policy lets a packet pass, and which rule matches. */
 import type { PacketExplanationView } from '../../api/routes/explain-packet.ts'
 import { parseEndpoint } from '../../model/endpoint.ts'
 import { parseIp } from '../../model/ip.ts'
@@ -13,35 +10,25 @@ import {
   printUsageError,
 } from '../command.ts'
 import { READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
-import { explainServiceHealth } from './services.ts'
 
-export const explainServiceOrPacketCommand: CliCommand = {
-  name: 'explain',
-  summary: 'Explain why a service is degraded, or whether a packet passes between two addresses',
+export const explainPacketCommand: CliCommand = {
+  name: 'networks explain',
+  summary: 'Show whether a packet passes between two addresses, without sending one',
   description: [
-    'explain NAME shows the health of a service, the likely causes, and which backends are inactive and why.',
-    'It exits with 1 unless the service is healthy.',
+    'Shows the network, node and container of each address, and what applies: isolation, an allowed pair,',
+    'masquerade, a port map or a VIP. Give a port to include this node’s VIPs and port maps. Run it on the',
+    'source node. Exits with 1 if the packet would not get through.',
     '',
-    'explain FROM TO shows the network, node and container of each address, and what applies: isolation,',
-    'an allowed pair, masquerade, a port map or a VIP. Give a port to include this node’s VIPs and port',
-    'maps. Run it on the source node. Exits with 1 if the packet would not get through.',
-    '',
-    '  navstar explain web',
-    '  navstar explain 9.0.1.2 9.1.3.4',
-    '  navstar explain 9.0.1.2 11.0.0.1:80',
-    '  navstar explain fd01:b::2 [fd01:c::1]:53 --udp',
+    '  navstar networks explain 9.0.1.2 9.1.3.4',
+    '  navstar networks explain 9.0.1.2 11.0.0.1:80 --udp',
   ].join('\n'),
-  operands: ['NAME', 'FROM TO[:PORT]'],
-  flags: [
-    { name: 'udp', help: 'Explain a UDP packet instead of TCP', forms: ['FROM TO[:PORT]'] },
-    ...READ_ONLY_COMMAND_FLAGS,
-  ],
+  operands: ['FROM TO[:PORT]'],
+  flags: [{ name: 'udp', help: 'Explain a UDP packet instead of TCP' }, ...READ_ONLY_COMMAND_FLAGS],
   run,
 }
 
 async function run(args: ParsedArgs): Promise<number> {
-  const [fromText = '', toText] = args.operands
-  if (toText === undefined) return explainServiceHealth(args)
+  const [fromText = '', toText = ''] = args.operands
   const from = parseIp(fromText)
   const to = parseEndpoint(toText, 0)
   if (from === undefined || to === undefined) {

@@ -18,8 +18,8 @@ import { formatSeed } from '../../gossip/gossip.ts'
 import { type Cidr, cidrsOverlap, NON_UNICAST_RANGES, parseCidr } from '../../model/cidr.ts'
 import { type Ip, isIpv4, parseIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
-import { addDetectedNodeIp, type CliCommand, type ParsedArgs } from '../command.ts'
-import { ENROLL_FLAGS, enroll, type HostState, readHostState, requireRoot } from '../enroll.ts'
+import { addDetectedNodeIp, type CliCommand, type ParsedArgs, requireRoot } from '../command.ts'
+import { ENROLL_FLAGS, enroll, type HostState, readHostState } from '../enroll.ts'
 import { describeJoinCommand, issueToken, parseTokenFlags, TOKEN_FLAGS } from './tokens.ts'
 
 const DEFAULT_DOMAIN = 'navstar.internal'
@@ -69,9 +69,8 @@ async function run(args: ParsedArgs): Promise<number> {
   const options = isMember
     ? { 'cluster-id': clusterId ?? '' }
     : await chooseOptions(host, args, { range, seeds })
-  const isDryRun = args.switches.has('dry-run')
-  const exitCode = await enroll(host, { options }, isDryRun)
-  if (isDryRun) return exitCode
+  const exitCode = await enroll(host, { options }, args)
+  if (exitCode === undefined) return 0
   const token = await issueToken(host.args, request)
   const outcome =
     exitCode === 0 ? 'is ready' : 'is running; repeat navstar init to finish the set-up'

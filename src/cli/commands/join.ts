@@ -21,14 +21,13 @@ import {
   parseJoinToken,
   redeemJoinToken,
 } from '../../gossip/gossip.ts'
-import { type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
+import { type CliCommand, callDaemonApi, type ParsedArgs, requireRoot } from '../command.ts'
 import {
   ENROLL_FLAGS,
   enroll,
   type HostState,
   readHostState,
   readNetworks,
-  requireRoot,
   waitFor,
 } from '../enroll.ts'
 
@@ -72,15 +71,14 @@ async function run(args: ParsedArgs): Promise<number> {
   assertCompatibleOptions(host.sources, shared)
   const ip = args.values['ip'] ?? (await findNonDefaultAddress(host, admission))
   const options = { ...shared, 'gossip-seed': listSeeds(token, shared), ...(ip && { ip }) }
-  const isDryRun = args.switches.has('dry-run')
   const enrollment = {
     options,
     credentials: admission,
     awaitPeers: () => awaitPeers(host),
     awaitTunnel: () => awaitTunnel(host),
   }
-  const exitCode = await enroll(host, enrollment, isDryRun)
-  if (isDryRun) return exitCode
+  const exitCode = await enroll(host, enrollment, args)
+  if (exitCode === undefined) return 0
   const { gossip } = await callDaemonApi<StatusView>(host.args, 'status')
   const remainder = exitCode === 0 ? '' : ' Repeat the command to finish the set-up.'
   console.log(

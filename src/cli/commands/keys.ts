@@ -3,6 +3,7 @@
  * identity` prints this node's id, and `navstar certify` signs a node id with the cluster's CA key.
  * All three work on local files and need no daemon.
  */
+
 import { NavstarError } from '../../base/errors.ts'
 import { parseSelectedOptions } from '../../config/config.ts'
 import { GOSSIP_OPTIONS } from '../../config/gossip-options.ts'
@@ -19,64 +20,108 @@ import {
 } from '../../gossip/gossip.ts'
 import { type NodeId, parseNodeId } from '../../model/node.ts'
 import {
+  API_CLIENT_FLAGS,
   type CliCommand,
+  type CliFlag,
+  type CliGroup,
   CONFIG_FLAGS,
   JSON_FLAG,
   loadConfigSources,
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
+import { fetchNode } from '../names.ts'
 
-export const clusterKeysCommand: CliCommand = {
-  name: 'keys',
-  summary: 'Create or edit a cluster’s key file',
-  description: [
-    'The file is the same on every node. By default, lists the keys by id. To rotate keys without',
-    'packet loss, add a key, use it, then remove the old one, and copy the file to every node after',
-    'each step. Running daemons reload the file within seconds.',
-  ].join('\n'),
-  flags: [
-    { name: 'file', placeholder: 'FILE', help: 'The key file (--gossip-key-file of the agent)' },
-    { name: 'add', help: 'Add a new key, creating the file if needed' },
-    { name: 'use', placeholder: 'ID', help: 'Encrypt with this key from now on' },
-    { name: 'remove', placeholder: 'ID', help: 'Remove a key' },
-    {
-      name: 'revoke',
-      placeholder: 'NODE',
-      help: 'Revoke the certificate of a node id; copy FILE.revoked to every node',
-    },
-    JSON_FLAG,
-  ],
-  run,
+const KEY_FLAGS: readonly CliFlag[] = [
+  {
+    name: 'file',
+    placeholder: 'FILE',
+    help: 'The key file',
+    defaultText: 'this host’s gossip-key-file',
+  },
+  ...API_CLIENT_FLAGS,
+]
+
+export const listKeysCommand: CliCommand = {
+  name: 'cluster keys list',
+  summary: 'List the keys by id',
+  flags: KEY_FLAGS,
+  run: async (args) => printKeyIds(args, await readKeyIds(await findKeyFile(args))),
 }
 
-async function run(args: ParsedArgs): Promise<number> {
-  const { file, use, remove, revoke } = args.values
-  const changes: KeyRotationStep[] = [
-    ...(args.switches.has('add') ? [{ kind: 'add' } as const] : []),
-    ...(use === undefined ? [] : [{ kind: 'use', id: use } as const]),
-    ...(remove === undefined ? [] : [{ kind: 'remove', id: remove } as const]),
-  ]
-  const [change] = changes
-  if (file === undefined || changes.length > (revoke === undefined ? 1 : 0)) {
-    const cause = file === undefined ? '--file is missing' : 'one change at a time'
-    const hint = 'See navstar keys --help.'
-    throw new NavstarError('USAGE_INVALID', { attempt: 'navstar keys', cause, hint })
-  }
-  if (revoke !== undefined) return runRevoke(args, file, revoke)
-  const ids =
-    change === undefined ? await readKeyIds(file) : await applyKeyRotationStep(file, change)
+export const keysGroup: CliGroup = {
+  name: 'cluster keys',
+  summary: 'Create or edit the cluster’s key file',
+  description: [
+    'The key file is the same on every node. To rotate keys without packet loss, add a key, use it, then',
+    'remove the old one, and copy the file to every node after each step. Running daemons reload the file',
+    'within seconds.',
+  ].join('\n'),
+  defaultCommand: listKeysCommand,
+  commands: [
+    listKeysCommand,
+    {
+      name: 'cluster keys add',
+      summary: 'Add a new key, creating the file if needed',
+      flags: KEY_FLAGS,
+      run: (args) => rotate(args, { kind: 'add' }),
+    },
+    {
+      name: 'cluster keys use',
+      summary: 'Encrypt with this key from now on',
+      operands: ['KEY'],
+      flags: KEY_FLAGS,
+      run: (args) => rotate(args, { kind: 'use', id: args.operands[0] ?? '' }),
+    },
+    {
+      name: 'cluster keys remove',
+      summary: 'Remove a key',
+      operands: ['KEY'],
+      flags: KEY_FLAGS,
+      run: (args) => rotate(args, { kind: 'remove', id: args.operands[0] ?? '' }),
+    },
+    {
+      name: 'cluster keys revoke',
+      summary: 'Revoke the certificate of a node',
+      description:
+        'Copy FILE.revoked to every node afterwards. Without a running daemon, NODE is the full id.',
+      operands: ['NODE'],
+      flags: KEY_FLAGS,
+      run: revoke,
+    },
+  ],
+}
+
+/** @throws NavstarError `USAGE_INVALID` if neither `--file` nor the configuration names a key file */
+async function findKeyFile(args: ParsedArgs): Promise<string> {
+  const file = args.values['file'] ?? (await loadGossipOptions(args)).keyFile
+  if (file !== undefined) return file
+  const cause = '--file is missing, and this host has no gossip-key-file'
+  const hint = 'See navstar cluster keys --help.'
+  throw new NavstarError('USAGE_INVALID', { attempt: 'navstar cluster keys', cause, hint })
+}
+
+/**
+ * Reads only the options of gossip. An operator runs these commands to obtain a key or a certificate,
+ * and the configuration as a whole may be invalid until then.
+ */
+async function loadGossipOptions(args: ParsedArgs): Promise<Partial<GossipOptions>> {
+  return parseSelectedOptions<GossipOptions>(GOSSIP_OPTIONS, await loadConfigSources(args))
+}
+
+async function rotate(args: ParsedArgs, step: KeyRotationStep): Promise<number> {
+  return printKeyIds(args, await applyKeyRotationStep(await findKeyFile(args), step))
+}
+
+function printKeyIds(args: ParsedArgs, ids: ClusterKeyIds): number {
   printTextOrJson(args, ids, idsText)
   return 0
 }
 
-async function runRevoke(args: ParsedArgs, keyFile: string, text: string): Promise<number> {
-  const node = parseNodeId(text)
-  if (node === undefined) {
-    const cause = '--revoke needs a full node id of 32 hex digits'
-    const hint = 'Run navstar nodes --json to list the full ids.'
-    throw new NavstarError('USAGE_INVALID', { attempt: 'navstar keys', cause, hint })
-  }
+async function revoke(args: ParsedArgs): Promise<number> {
+  const [name = ''] = args.operands
+  const keyFile = await findKeyFile(args)
+  const node = parseNodeId(name) ?? ((await fetchNode(args, name)).id as NodeId)
   // Reading the keys rejects a mistyped path, whose revocation list no daemon would read.
   await readKeyIds(keyFile)
   await revokeNode(keyFile, node)
@@ -90,7 +135,7 @@ function idsText({ used, all }: ClusterKeyIds): string {
 }
 
 export const nodeIdentityCommand: CliCommand = {
-  name: 'identity',
+  name: 'host identity',
   summary: 'Print this node’s id, creating its key if needed',
   description: 'The cluster’s CA certifies this id; see navstar certify.',
   flags: [
@@ -101,7 +146,7 @@ export const nodeIdentityCommand: CliCommand = {
 }
 
 export const certifyNodeCommand: CliCommand = {
-  name: 'certify',
+  name: 'cluster certify',
   summary: 'Certify a node so that it can join a cluster with a CA',
   description: [
     'Run it on the machine with the CA’s private key, which need not be a node. Prints the values for',
@@ -121,13 +166,7 @@ export const certifyNodeCommand: CliCommand = {
 }
 
 async function printIdentity(args: ParsedArgs): Promise<number> {
-  // Only the state directory is needed, so the configuration is not validated as a whole. An
-  // operator runs this command to obtain a node certificate, and the configuration may be
-  // incomplete until then.
-  const { stateDirectory } = parseSelectedOptions<GossipOptions>(
-    GOSSIP_OPTIONS,
-    await loadConfigSources(args),
-  )
+  const { stateDirectory } = await loadGossipOptions(args)
   const node = await loadNodeId(stateDirectory ?? GOSSIP_DEFAULTS.stateDirectory)
   printTextOrJson(args, { node }, () => node)
   return 0

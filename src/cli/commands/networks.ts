@@ -2,6 +2,7 @@
  * `navstar networks` lists and edits the cluster's overlay networks through the local daemon. The
  * command only converts its flags to JSON; the daemon validates the values.
  */
+
 import type {
   NetworkDetailsView,
   NetworksView,
@@ -12,51 +13,103 @@ import {
   API_CLIENT_FLAGS,
   alignColumns,
   type CliCommand,
+  type CliFlag,
+  type CliGroup,
   callDaemonApi,
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
-import { appendQueryString, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
+import { confirmIfRefused, YES_FLAG } from '../confirm.ts'
+import { formatProblems } from '../format.ts'
+import { fetchNetworkName } from '../names.ts'
+import { appendQueryString, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
+import { explainPacketCommand } from './explain.ts'
 
-export const networksCommand: CliCommand = {
+const DEFINITION_FLAGS: readonly CliFlag[] = [
+  {
+    name: 'subnet',
+    placeholder: 'CIDR/SUBNETLENGTH,…',
+    help: 'The network’s address ranges, one per family',
+  },
+  { name: 'mtu', placeholder: 'BYTES|auto', help: 'The MTU of container interfaces' },
+  { name: 'isolated', placeholder: 'yes|no', help: 'Block traffic to and from other networks' },
+  {
+    name: 'allow',
+    placeholder: 'NAME,…|none',
+    help: 'Networks that are exempt from isolation',
+  },
+  { name: 'encrypted', placeholder: 'yes|no', help: 'Encrypt traffic between nodes' },
+  {
+    name: 'fast-path',
+    placeholder: 'yes|no',
+    help: 'With no, the network’s traffic passes the hosts’ firewalls like any other',
+  },
+  ...API_CLIENT_FLAGS,
+]
+
+const listNetworksCommand: CliCommand = {
+  name: 'networks list',
+  summary: 'List all networks',
+  description: 'Exits with 1 if they have a problem.',
+  flags: READ_ONLY_COMMAND_FLAGS,
+  run: (args) =>
+    runFetchAndPrintCommand(args, {
+      fetch: () => callDaemonApi<NetworksView>(args, 'networks'),
+      format: networksText,
+      isHealthy: ({ problems }) => problems.length === 0,
+    }),
+}
+
+export const networksGroup: CliGroup = {
   name: 'networks',
-  summary: 'List, show, add, change or remove overlay networks, for the whole cluster',
+  summary: 'List, show, add, change or remove overlay networks',
   description: [
     'Uses the running daemon of any node; changes reach all nodes within a second.',
-    '',
-    'list          Lists all networks. Exits with 1 if they have a problem.',
-    'show NAME     Which nodes own which addresses, how many are used, and whether this node can reach them.',
-    'add NAME      Needs --subnet CIDR/SUBNETLENGTH: each node leases subnets of that length from the CIDR, e.g.',
-    '              navstar networks add web --subnet 10.7.0.0/16/24,fd07::/64/80 --isolated yes',
-    'set NAME      Changes the given settings; subnets and encryption only while no container uses the network.',
-    '              If the option networks defines the network, make the same change there.',
-    'remove NAME   Refused while containers use it, unless you pass --force, which disconnects them.',
+    'NETWORK is the name, the id or an address range of a network.',
   ].join('\n'),
-  operands: ['', 'list', 'show NAME', 'add NAME', 'set NAME', 'remove NAME'],
-  flags: [
+  defaultCommand: listNetworksCommand,
+  commands: [
+    listNetworksCommand,
     {
-      name: 'subnet',
-      placeholder: 'CIDR/SUBNETLENGTH,…',
-      help: 'The network’s address ranges, one per family',
+      name: 'networks show',
+      summary: 'Show which nodes own which addresses, and how many are used',
+      operands: ['NETWORK'],
+      flags: READ_ONLY_COMMAND_FLAGS,
+      run: show,
     },
-    { name: 'mtu', placeholder: 'BYTES|auto', help: 'The MTU of container interfaces' },
-    { name: 'isolated', placeholder: 'yes|no', help: 'Block traffic to and from other networks' },
     {
-      name: 'allow',
-      placeholder: 'NAME,…|none',
-      help: 'Networks that are exempt from isolation',
+      name: 'networks add',
+      summary: 'Add a network',
+      description: [
+        'Needs --subnet CIDR/SUBNETLENGTH: each node leases subnets of that length from the CIDR.',
+        '',
+        '  navstar networks add web --subnet 10.7.0.0/16/24,fd07::/64/80 --isolated yes',
+      ].join('\n'),
+      operands: ['NAME'],
+      flags: DEFINITION_FLAGS,
+      run: add,
     },
-    { name: 'encrypted', placeholder: 'yes|no', help: 'Encrypt traffic between nodes' },
     {
-      name: 'fast-path',
-      placeholder: 'yes|no',
-      help: 'With no, the network’s traffic passes the hosts’ firewalls like any other',
+      name: 'networks set',
+      summary: 'Change the settings of a network',
+      description: [
+        'Subnets and encryption can change only while no container uses the network. If the option networks',
+        'defines the network, make the same change there.',
+      ].join('\n'),
+      operands: ['NETWORK'],
+      flags: DEFINITION_FLAGS,
+      run: set,
     },
-    { name: 'force', help: 'Remove the network even if it is in use' },
-    { ...WATCH_FLAG, forms: ['', 'list', 'show NAME'] },
-    ...API_CLIENT_FLAGS,
+    {
+      name: 'networks remove',
+      summary: 'Remove a network',
+      description: 'Asks first if containers use it, because they are disconnected.',
+      operands: ['NETWORK'],
+      flags: [{ ...YES_FLAG, aliases: ['force'] }, ...API_CLIENT_FLAGS],
+      run: remove,
+    },
+    explainPacketCommand,
   ],
-  run,
 }
 
 /** Maps each flag of `navstar networks` to the JSON field that it sets in a network definition. */
@@ -69,49 +122,41 @@ const FIELDS: Readonly<Record<string, { readonly field: string; parse(text: stri
   'fast-path': { field: 'fastPath', parse: parseYesNo },
 }
 
-async function run(args: ParsedArgs): Promise<number> {
-  const [action, name = ''] = args.operands
-  const post = <View>(body: object) =>
-    callDaemonApi<View>(args, `networks/${action}`, { body, timeoutMs: 30_000 })
-  switch (action) {
-    case 'show': {
-      const fetch = () =>
-        callDaemonApi<NetworkDetailsView>(args, appendQueryString('networks/show', { name }))
-      return runFetchAndPrintCommand(args, { fetch: fetch, format: detailsText })
-    }
-    case 'add': {
-      const definition = Object.entries({ name, ...parseFields(args) }).filter(
-        ([, field]) => field !== null,
-      )
-      const view = await post<NetworkView>(Object.fromEntries(definition))
-      printTextOrJson(
-        args,
-        view,
-        ({ id }) => `network ${name} is added; all nodes will apply this shortly (${id})`,
-      )
-      return 0
-    }
-    case 'set': {
-      const view = await post<NetworkView>({ name, fields: parseFields(args) })
-      printTextOrJson(args, view, () => `network ${name} is changed`)
-      return 0
-    }
-    case 'remove': {
-      const view = await post({ name, isForced: args.switches.has('force') })
-      printTextOrJson(
-        args,
-        view,
-        () => `network ${name} is removed; all nodes will apply this shortly`,
-      )
-      return 0
-    }
-    default:
-      return runFetchAndPrintCommand(args, {
-        fetch: () => callDaemonApi<NetworksView>(args, 'networks'),
-        format: networksText,
-        isHealthy: ({ problems }) => problems.length === 0,
-      })
+function post(args: ParsedArgs, verb: string, body: object): Promise<NetworkView> {
+  return callDaemonApi(args, `networks/${verb}`, { body, timeoutMs: 30_000 })
+}
+
+async function show(args: ParsedArgs): Promise<number> {
+  const fetch = async () => {
+    const name = await fetchNetworkName(args, args.operands[0] ?? '')
+    return callDaemonApi<NetworkDetailsView>(args, appendQueryString('networks/show', { name }))
   }
+  return runFetchAndPrintCommand(args, { fetch, format: detailsText })
+}
+
+async function add(args: ParsedArgs): Promise<number> {
+  const [name] = args.operands
+  const fields = Object.entries({ name, ...parseFields(args) }).filter(([, each]) => each !== null)
+  const view = await post(args, 'add', Object.fromEntries(fields))
+  const text = `network ${name} is added; all nodes will apply this shortly (${view.id})`
+  printTextOrJson(args, view, () => text)
+  return 0
+}
+
+async function set(args: ParsedArgs): Promise<number> {
+  const name = await fetchNetworkName(args, args.operands[0] ?? '')
+  const view = await post(args, 'set', { name, fields: parseFields(args) })
+  printTextOrJson(args, view, () => `network ${name} is changed`)
+  return 0
+}
+
+async function remove(args: ParsedArgs): Promise<number> {
+  const name = await fetchNetworkName(args, args.operands[0] ?? '')
+  const view = await confirmIfRefused(args, 'NETWORK_IN_USE', (isForced) =>
+    post(args, 'remove', { name, isForced }),
+  )
+  printTextOrJson(args, view, () => `network ${name} is removed; all nodes will apply this shortly`)
+  return 0
 }
 
 /** Converts the command-line flags to the JSON fields of an overlay network's definition. */
@@ -148,10 +193,7 @@ function networksText({ isComplete, networks, problems }: NetworksView): string 
     String(network.used),
     optionsText(network),
   ])
-  const problemLines = problems.map(
-    ({ code, message, hint }) => `problem ${code}: ${message}\n  hint: ${hint}`,
-  )
-  return [...note, ...alignColumns([headings, ...rows]), ...problemLines].join('\n')
+  return [...note, ...alignColumns([headings, ...rows]), ...formatProblems(problems)].join('\n')
 }
 
 /** Formats the output of `navstar networks show`: a heading, then one row per leased subnet. */

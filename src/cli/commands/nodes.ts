@@ -1,84 +1,171 @@
 /**
- * Commands for cluster membership. `navstar nodes` lists the members as this node's gossip sees
- * them, or forgets a dead one. `navstar leave` removes this node from the cluster permanently.
+ * `navstar nodes` lists, shows and removes the members of the cluster. Each view joins this node's
+ * gossip state of a member with what that member publishes about itself.
  */
+
 import type { ForgetNodeResponse, NodeListResponse, NodeView } from '../../api/routes/nodes.ts'
+import type { StatusView } from '../../api/routes/status.ts'
 import type { StoreView } from '../../api/routes/store.ts'
+import { toNavstarError, type UserFacingError } from '../../base/errors.ts'
+import { resolveNodeName, shortenNodeId } from '../../base/node-names.ts'
+import { formatCount } from '../../base/text.ts'
+import type { ClusterNodesView, NodeRow } from '../../model/cluster-view.ts'
+import { parseNodeId } from '../../model/node.ts'
 import {
   API_CLIENT_FLAGS,
   alignColumns,
   type CliCommand,
+  type CliGroup,
   callDaemonApi,
   type ParsedArgs,
   printTextOrJson,
   printUsageError,
 } from '../command.ts'
-import { formatTime } from '../format.ts'
-import { CLUSTER_FLAG, runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
-import { showClusterNodes } from './status.ts'
+import { confirm, YES_FLAG } from '../confirm.ts'
+import { formatSinceSuffix, formatTable, formatTime, formatTitledSection } from '../format.ts'
+import { fetchNode } from '../names.ts'
+import {
+  appendQueryString,
+  CLUSTER_FLAG,
+  READ_ONLY_COMMAND_FLAGS,
+  runFetchAndPrintCommand,
+} from '../watch.ts'
+import { drainNodeCommand, undrainNodeCommand } from './drain.ts'
+import { formatNodeStatus, isNodeHealthy } from './status.ts'
 
-export const nodesCommand: CliCommand = {
-  name: 'nodes',
-  summary: 'List the nodes of the cluster and their state',
-  description: [
-    'Queries the running daemon. This node is marked with *. Exits with 1 if all of its peers are',
-    'unreachable.',
-    '',
-    '--cluster shows what each node reports: hostname, zone, version, dataplane and problems. It exits with 1',
-    'when a node is unreachable (suspect or dead) or has a problem.',
-    '',
-    'nodes forget ID removes a lost node and its records from all nodes now, instead of after 24 h.',
-    'ID is a node id or a prefix of one. A live node cannot be forgotten; a suspect node is forgotten',
-    'once it is declared dead. A forgotten node that comes back rejoins.',
-    '',
-    'nodes forget unknown removes the backends, names and tunnels of nodes that are not in the member list.',
-    'Use it only if navstar status reports such nodes and they are permanently gone.',
-  ].join('\n'),
-  operands: ['', 'forget ID'],
-  flags: [{ ...CLUSTER_FLAG, forms: [''] }, { ...WATCH_FLAG, forms: [''] }, ...API_CLIENT_FLAGS],
-  run,
-}
-
-async function run(args: ParsedArgs): Promise<number> {
-  const [, node] = args.operands
-  if (node === 'unknown') {
-    const view = await callDaemonApi<{ readonly isForgotten: boolean }>(
-      args,
-      'nodes/forget-unknown',
-      { body: {} },
-    )
-    printTextOrJson(args, view, ({ isForgotten }) =>
-      isForgotten ? 'the unknown nodes are forgotten' : 'this host has no entries of unknown nodes',
-    )
-    return 0
-  }
-  if (node !== undefined) {
-    const options = { body: { node } }
-    printTextOrJson(
-      args,
-      await callDaemonApi<ForgetNodeResponse>(args, 'nodes/forget', options),
-      forgottenText,
-    )
-    return 0
-  }
-  if (args.switches.has('cluster')) return showClusterNodes(args)
-  return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<NodeListResponse>(args, 'nodes'),
-    format: nodesText,
-    isHealthy: ({ isIsolated }) => !isIsolated,
-  })
+const listNodesCommand: CliCommand = {
+  name: 'nodes list',
+  summary: 'List the nodes with their state and problems, the worst first',
+  description:
+    'This node is marked with *. Exits with 1 if a node is unreachable or has a problem.',
+  flags: READ_ONLY_COMMAND_FLAGS,
+  run: (args) => list(args, ({ nodes }) => nodes.every(isWell)),
 }
 
 export const leaveClusterCommand: CliCommand = {
-  name: 'leave',
+  name: 'nodes leave',
   summary: 'Remove this node from the cluster permanently',
   description: [
     'Other nodes immediately stop sending connections here, and later forget the node. Stop the daemon',
     'afterwards; starting it again rejoins the cluster. To restart or upgrade, just stop the daemon instead.',
-    'If navstar store names this node, first run navstar store move with another node.',
+    'If this node has the allocation store, first move it: navstar cluster store move NODE',
   ].join('\n'),
-  flags: [{ name: 'yes', help: 'Confirm that this node should leave' }, ...API_CLIENT_FLAGS],
+  flags: [YES_FLAG, ...API_CLIENT_FLAGS],
   run: leave,
+}
+
+export const nodesGroup: CliGroup = {
+  name: 'nodes',
+  summary: 'List, show, drain or remove the nodes of the cluster',
+  description:
+    'NODE is the address, the hostname or the id of a node, or at least four digits of its id.',
+  // Scripts rely on `navstar nodes` succeeding while a peer is down, unless they give `--cluster`.
+  defaultCommand: {
+    ...listNodesCommand,
+    flags: [CLUSTER_FLAG, ...READ_ONLY_COMMAND_FLAGS],
+    run: (args) =>
+      args.switches.has('cluster')
+        ? listNodesCommand.run(args)
+        : list(args, ({ isIsolated }) => !isIsolated),
+  },
+  commands: [
+    listNodesCommand,
+    {
+      name: 'nodes show',
+      summary: 'Show a node, by default this one, with the state of its components',
+      description: 'Exits with 1 if the node is unreachable or has a problem.',
+      operands: ['', 'NODE'],
+      flags: READ_ONLY_COMMAND_FLAGS,
+      run: (args) =>
+        runFetchAndPrintCommand(args, {
+          fetch: () => fetchDetails(args),
+          format: detailsText,
+          isHealthy: ({ node, status }) =>
+            isWell(node) && status !== undefined && isNodeHealthy(status),
+        }),
+    },
+    drainNodeCommand,
+    undrainNodeCommand,
+    {
+      name: 'nodes forget',
+      summary: 'Remove a lost node and its records from all nodes now, instead of after 24 h',
+      description: [
+        'A live node cannot be forgotten; a suspect node is forgotten once it is declared dead. A forgotten',
+        'node that comes back rejoins.',
+        '',
+        'With unknown as NODE, it removes the backends, names and tunnels of nodes that are not in the member',
+        'list. Use that only if navstar status reports such nodes and they are permanently gone.',
+      ].join('\n'),
+      operands: ['NODE'],
+      flags: API_CLIENT_FLAGS,
+      run: (args) => (args.operands[0] === 'unknown' ? forgetUnknown(args) : forget(args)),
+    },
+    leaveClusterCommand,
+  ],
+}
+
+/** A member. The gossip fields are absent if it was removed between the two requests. */
+type Node = NodeRow & Partial<NodeView>
+
+interface NodeList extends Omit<NodeListResponse, 'nodes'> {
+  readonly nodes: readonly Node[]
+}
+
+interface NodeDetails {
+  readonly node: Node
+  /** The status that the node reports now. If it is absent, `error` gives the reason. */
+  readonly status?: StatusView
+  readonly error?: UserFacingError
+}
+
+function isWell({ state, problems }: Node): boolean {
+  return state === 'left' || (state === 'alive' && problems.length === 0)
+}
+
+async function fetchNodes(args: ParsedArgs): Promise<NodeList> {
+  const [gossip, { nodes }] = await Promise.all([
+    callDaemonApi<NodeListResponse>(args, 'nodes'),
+    callDaemonApi<ClusterNodesView>(args, 'cluster/nodes'),
+  ])
+  const members = new Map(gossip.nodes.map((member) => [member.id, member]))
+  return { ...gossip, nodes: nodes.map((row) => ({ ...members.get(row.id), ...row })) }
+}
+
+function list(args: ParsedArgs, isHealthy: (view: NodeList) => boolean): Promise<number> {
+  return runFetchAndPrintCommand(args, {
+    fetch: () => fetchNodes(args),
+    format: listText,
+    isHealthy,
+  })
+}
+
+async function fetchDetails(args: ParsedArgs): Promise<NodeDetails> {
+  const { self, nodes } = await fetchNodes(args)
+  const node = resolveNodeName(nodes, args.operands[0] ?? self)
+  const path = appendQueryString('status', { node: node.isSelf ? undefined : node.id })
+  try {
+    return { node, status: await callDaemonApi<StatusView>(args, path) }
+  } catch (error) {
+    return { node, error: toNavstarError(error, 'read the status').toJSON() }
+  }
+}
+
+async function forget(args: ParsedArgs): Promise<number> {
+  const [name = ''] = args.operands
+  const node = parseNodeId(name) ?? (await fetchNode(args, name, 'lost')).id
+  const view = await callDaemonApi<ForgetNodeResponse>(args, 'nodes/forget', { body: { node } })
+  printTextOrJson(args, view, forgottenText)
+  return 0
+}
+
+async function forgetUnknown(args: ParsedArgs): Promise<number> {
+  const view = await callDaemonApi<{ isForgotten: boolean }>(args, 'nodes/forget-unknown', {
+    body: {},
+  })
+  printTextOrJson(args, view, ({ isForgotten }) =>
+    isForgotten ? 'the unknown nodes are forgotten' : 'this host has no entries of unknown nodes',
+  )
+  return 0
 }
 
 async function leave(args: ParsedArgs): Promise<number> {
@@ -88,62 +175,106 @@ async function leave(args: ParsedArgs): Promise<number> {
     console.error(
       'warning: this node has the allocation store, without which no host can join. On another node, run: navstar store move NODE',
     )
-  if (!args.switches.has('yes'))
-    return printUsageError(
-      'The other nodes will drop everything that runs here. Add --yes to confirm.',
-    )
+  const effect = 'The other nodes will drop everything that runs here.'
+  if (!(await confirm(args, `${effect} Leave the cluster?`)))
+    return printUsageError(`${effect} Add --yes to confirm.`)
   const view = await callDaemonApi<{ readonly left: string }>(args, 'leave', { body: {} })
   printTextOrJson(args, view, ({ left }) => `node ${left} has left; stop the daemon now`)
   return 0
 }
 
 function forgottenText({ id, address, state }: ForgetNodeResponse): string {
-  const name = `node ${id.slice(0, 8)} at ${address}`
+  const name = `node ${shortenNodeId(id)} at ${address}`
   if (state === 'forgotten') return `${name} is forgotten; all nodes will apply this shortly`
   return `${name} is suspect: it is forgotten once it is dead, unless it responds first`
 }
 
-function nodesText({
-  clusterId,
-  isIsolated,
-  isComplete,
-  nodes,
-  evictions = [],
-}: NodeListResponse): string {
+function listText({ clusterId, isIsolated, isComplete, nodes, evictions = [] }: NodeList): string {
   const where =
     clusterId === undefined ? 'no cluster: this node is standalone' : `cluster ${clusterId}`
   const note = isComplete ? '' : ' (still syncing the records of its peers)'
   const alarm = isIsolated
     ? ['PARTITIONED: no peer daemon responds. This node keeps its last known state.']
     : []
-  const headings = ['  id', 'address', 'state', 'incarnation', 'rtt ms', 'records', 'unsynced']
+  const headings = [
+    '  id',
+    'address',
+    'hostname',
+    'zone',
+    'version',
+    'dataplane',
+    'backends',
+    'rtt ms',
+    'state',
+  ]
+  const problems = nodes.flatMap(({ host, problems }) =>
+    problems.map(({ part, sinceMs, message }) => [host, part, formatTime(sinceMs), message]),
+  )
   return [
     ...alarm,
     `${where}${note}`,
-    ...alignColumns([headings, ...nodes.map(nodeCells)]),
+    ...formatTable(headings, nodes.map(nodeCells)),
     ...evictions.map(evictionText),
+    ...formatTitledSection('Problems', formatTable(['node', 'part', 'since', 'problem'], problems)),
   ].join('\n')
 }
 
 function evictionText(eviction: NonNullable<NodeListResponse['evictions']>[number]): string {
-  const name = (id: string, address = 'node') => `${address} (${id.slice(0, 8)})`
+  const name = (id: string, address = 'node') => `${address} (${shortenNodeId(id)})`
   const { node, address, issuer, issuerAddress, atMs } = eviction
-  return `${formatTime(atMs)}: ${name(node, address)} was evicted by ${name(issuer, issuerAddress)}`
+  const outcome =
+    address !== undefined && address === issuerAddress
+      ? `was replaced by ${shortenNodeId(issuer)}, a new node at the same address`
+      : `was evicted by ${name(issuer, issuerAddress)}`
+  return `${formatTime(atMs)}: ${name(node, address)} ${outcome}`
 }
 
-function nodeCells(node: NodeView): string[] {
+function nodeCells(node: Node): string[] {
   return [
-    `${node.isSelf ? '*' : ' '} ${node.id.slice(0, 8)}`,
-    node.address,
-    node.isEvicted ? `${node.state}, evicted` : node.state,
-    String(node.incarnation),
+    `${node.isSelf ? '*' : ' '} ${shortenNodeId(node.id)}`,
+    ...[node.host, node.hostname, node.zone, node.version, node.dataplane].map(
+      (text) => text ?? '-',
+    ),
+    String(node.backends),
     node.isSelf ? '-' : (node.rttMs?.toFixed(1) ?? '-'),
-    String(node.records),
-    formatUnsyncedRecords(node),
+    formatState(node),
   ]
 }
 
-function formatUnsyncedRecords({ replicatedVersion, knownVersion }: NodeView): string {
-  if (knownVersion <= replicatedVersion) return 'none'
-  return replicatedVersion === 0 ? 'all' : 'some'
+function formatState(node: Node): string {
+  const { state, sinceMs, isEvicted, isDrained, replicatedVersion = 0, knownVersion = 0 } = node
+  const unsynced = `${replicatedVersion === 0 ? 'all' : 'some'} records unsynced`
+  return [
+    `${state}${formatSinceSuffix(sinceMs)}`,
+    isEvicted && 'evicted',
+    isDrained && 'drained',
+    state !== 'left' && knownVersion > replicatedVersion && unsynced,
+  ]
+    .filter(Boolean)
+    .join(', ')
+}
+
+function detailsText({ node, status, error }: NodeDetails): string {
+  const { id, host, hostname, zone, version, backends, address, incarnation, records, rttMs } = node
+  const rtt = node.isSelf || rttMs === undefined ? '' : `, rtt ${rttMs.toFixed(1)} ms`
+  const gossip =
+    address &&
+    `${address}, incarnation ${incarnation}, ${formatCount(records ?? 0, 'record')}${rtt}`
+  const facts = Object.entries({ id, hostname, zone, version, backends, gossip })
+  const problems = node.problems.map(({ part, sinceMs, message }) => [
+    part,
+    formatTime(sinceMs),
+    message,
+  ])
+  return [
+    `node ${host} is ${formatState(node)}`,
+    ...alignColumns(
+      facts.flatMap(([name, value]) => (value === undefined ? [] : [[name, String(value)]])),
+    ),
+    ...formatTitledSection('Problems', formatTable(['part', 'since', 'problem'], problems)),
+    ...formatTitledSection(
+      'Components',
+      status === undefined ? [`unknown: ${error?.message}`] : formatNodeStatus(status).split('\n'),
+    ),
+  ].join('\n')
 }

@@ -3,6 +3,7 @@
  * enumerates its own objects, so the command needs no saved list and can be repeated after a
  * failure.
  */
+
 import { existsSync } from 'node:fs'
 import { fetchApi } from '../../api/client.ts'
 import { systemClock } from '../../base/clock.ts'
@@ -23,7 +24,9 @@ import {
   loadBestEffortConfig,
   type ParsedArgs,
   printErrors,
+  requireRoot,
 } from '../command.ts'
+import { previewThenApply, YES_FLAG } from '../confirm.ts'
 
 const OPTION_NAMES = [
   'bpf-pin-directory',
@@ -34,26 +37,30 @@ const OPTION_NAMES = [
 ]
 
 export const resetKernelStateCommand: CliCommand = {
-  name: 'reset',
+  name: 'host reset',
   summary: 'Remove all of navstar’s kernel objects from this host',
   description: [
     'Lists what would be removed: VIPs of all dataplanes, overlay networks, rules in host firewalls, the DNS',
-    'addresses, and a navstar-dns that the daemon started. Changes nothing without --write.',
+    'addresses, and a navstar-dns that the daemon started. Asks before it removes them.',
     '',
     'Stop the daemon first. Connections to VIPs may break, and containers on overlay networks lose their',
     'network. Files and sysctls are kept. Exits with 1 if something could not be removed; it is safe to retry.',
   ].join('\n'),
   flags: [
-    { name: 'write', help: 'Remove the objects' },
+    { ...YES_FLAG, aliases: ['write'] },
     ...CONFIG_FLAGS.filter(({ name }) => OPTION_NAMES.includes(name)),
   ],
   run,
 }
 
 async function run(args: ParsedArgs): Promise<number> {
+  requireRoot('read the kernel’s tables')
   const { config, sources } = await loadBestEffortConfig(args)
   if (sources.file === undefined) console.error('No configuration file was read; using defaults.')
-  const isWriting = args.switches.has('write')
+  return previewThenApply(args, (isWriting) => reset(config, isWriting))
+}
+
+async function reset(config: DaemonConfig, isWriting: boolean): Promise<number> {
   const scope = new Scope(console.error)
   try {
     if (isWriting) await excludeDaemon(config, scope)

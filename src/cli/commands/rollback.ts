@@ -2,10 +2,10 @@
 import { spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { CURRENT_RELEASE_SYMLINK } from '../../base/paths.ts'
-import type { CliCommand } from '../command.ts'
+import { type CliCommand, requireRoot } from '../command.ts'
 
 export const rollbackCommand: CliCommand = {
-  name: 'rollback',
+  name: 'host rollback',
   summary: 'Roll back to the previous version',
   description: [
     'Starts and checks the previous version as an upgrade does; if it fails, this version stays current.',
@@ -13,6 +13,7 @@ export const rollbackCommand: CliCommand = {
   ].join('\n'),
   flags: [],
   run: async () => {
+    requireRoot('roll back')
     const installer = join(CURRENT_RELEASE_SYMLINK, 'install')
     return spawnSync('sh', [installer, '--rollback'], { stdio: 'inherit' }).status ?? 1
   },

@@ -1,9 +1,10 @@
 /**
- * Cluster-wide views of services. `navstar backends NAME` and `navstar explain NAME` show one
- * service; `navstar vips --cluster` and `navstar top` list many. The local daemon collects the
- * figures from all nodes, and the output names any node whose figures are missing.
+ * `navstar services` lists and shows services. Each view combines the cluster's health and traffic
+ * with what one node has programmed into its kernel, so that a difference between the two is stated
+ * in one place. The output names any node whose figures are missing.
  */
-
+import type { VipDetailsView, VipsView } from '../../api/routes/vips.ts'
+import { NavstarError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
 import type {
   BackendRow,
@@ -14,9 +15,9 @@ import type {
 import {
   alignColumns,
   type CliCommand,
+  type CliGroup,
   callDaemonApi,
   type ParsedArgs,
-  printUsageError,
 } from '../command.ts'
 import {
   findMaxSampleValue,
@@ -24,6 +25,7 @@ import {
   formatClusterEvents,
   formatNonReportingNodes,
   formatNumber,
+  formatProblems,
   formatRootCauses,
   formatSinceSuffix,
   formatSparkline,
@@ -35,12 +37,12 @@ import {
 } from '../format.ts'
 import {
   appendQueryString,
-  getTerminalSize,
-  isInteractiveTerminal,
+  NODE_FLAG,
   READ_ONLY_COMMAND_FLAGS,
   runFetchAndPrintCommand,
-  truncateWithEllipsis,
 } from '../watch.ts'
+import { drainBackendCommand, undrainBackendCommand } from './drain.ts'
+import { formatVipDetails, formatVipFaults } from './vip-details.ts'
 
 /**
  * The number of 10-second samples per sparkline bar. One hour then takes 45 bars, which fit into 80
@@ -48,12 +50,51 @@ import {
  */
 const STEPS_PER_BAR = 8
 
-export const backendsCommand: CliCommand = {
-  name: 'backends',
-  summary: 'Show a service across the cluster: traffic, backends, clients and recent changes',
+const FLAGS = [
+  { ...NODE_FLAG, help: 'Compare with the kernel of another node, instead of this one' },
+  ...READ_ONLY_COMMAND_FLAGS,
+]
+
+export const listServicesCommand: CliCommand = {
+  name: 'services list',
+  summary: 'List the services with their health and traffic, the worst first',
   description: [
-    'NAME is a service from navstar vips --cluster, or a unique prefix. Exits with 1 unless it is healthy.',
-    'A dash means unknown. Nodes that did not respond are listed. Times are local.',
+    'WORD is part of a name, or the address of a VIP, backend or host. Exits with 1 if a service is not',
+    'healthy, or if this node does not serve it correctly.',
+  ].join('\n'),
+  operands: ['', 'WORD'],
+  flags: FLAGS,
+  run: (args) =>
+    runFetchAndPrintCommand(args, {
+      fetch: () => fetchList(args),
+      format: (view) => listText(view, args.operands[0]),
+      isHealthy: ({ services, kernel }) =>
+        services.every(({ health }) => health === 'healthy') && isServed(kernel),
+    }),
+}
+
+export const showServiceCommand: CliCommand = {
+  name: 'services show',
+  summary: 'Show a service’s health and its likely causes, backends, clients and recent changes',
+  description: [
+    'SERVICE is its id (web.marathon:80), a DNS name (web), its VIP, or its label (/web:80), each with or',
+    'without the port. Exits with 1 unless the service is healthy and this node serves it.',
+  ].join('\n'),
+  operands: ['SERVICE'],
+  flags: FLAGS,
+  run: (args) =>
+    runFetchAndPrintCommand(args, {
+      fetch: () => fetchService(args),
+      format: serviceText,
+      isHealthy: ({ service, kernel }) => service.health === 'healthy' && isServed(kernel),
+    }),
+}
+
+export const servicesGroup: CliGroup = {
+  name: 'services',
+  summary: 'List or show services with their health, backends and traffic; drain a backend',
+  description: [
+    'The figures cover the whole cluster. A dash means unknown. Times are local.',
     '',
     'att/s     Connection attempts or new UDP flows, over the last 10 to 20 seconds.',
     'conn/s    New connections: attempts that did not fail.',
@@ -61,50 +102,85 @@ export const backendsCommand: CliCommand = {
     'open      Open connections.',
     'p50, p99  Connect time; only the ebpf dataplane measures it.',
   ].join('\n'),
-  operands: ['NAME'],
-  flags: READ_ONLY_COMMAND_FLAGS,
-  run,
+  defaultCommand: listServicesCommand,
+  commands: [listServicesCommand, showServiceCommand, drainBackendCommand, undrainBackendCommand],
 }
 
-/** Prints a service's health with its likely causes, and returns the exit code. */
-export function explainServiceHealth(args: ParsedArgs): Promise<number> {
-  return runFetchAndPrintCommand(args, {
-    fetch: () => fetchService(args),
-    format: explanationText,
-    isHealthy: isServiceHealthy,
-  })
+interface ServiceList extends ServiceListResponse {
+  /** The listed services in the kernel of one node. */
+  readonly kernel: VipsView
 }
 
-function run(args: ParsedArgs): Promise<number> {
-  const path = appendQueryString('cluster/history', { name: args.operands[0] })
-  const fetch = async () => {
-    const [view, history] = await Promise.all([
-      fetchService(args),
-      callDaemonApi<TrafficHistoryResponse>(args, path),
-    ])
-    return { ...view, history }
-  }
-  return runFetchAndPrintCommand(args, {
-    fetch: fetch,
-    format: serviceText,
-    isHealthy: isServiceHealthy,
-  })
+interface ServiceDetails extends ServiceDetailsResponse {
+  readonly history: TrafficHistoryResponse
+  /** The service in the kernel of one node. Absent if that node has no VIP for it. */
+  readonly kernel?: VipDetailsView | undefined
 }
 
-function fetchService(args: ParsedArgs): Promise<ServiceDetailsResponse> {
-  return callDaemonApi(args, appendQueryString('cluster/services/show', { name: args.operands[0] }))
+function isServed(kernel: VipsView | VipDetailsView | undefined): boolean {
+  return kernel?.vips.every(({ state }) => state === 'served') ?? true
 }
 
-function isServiceHealthy({ service }: ServiceDetailsResponse): boolean {
-  return service.health === 'healthy'
+async function fetchList(args: ParsedArgs): Promise<ServiceList> {
+  const [q] = args.operands
+  const [list, kernel] = await Promise.all([
+    callDaemonApi<ServiceListResponse>(
+      args,
+      appendQueryString('cluster/services', { q, sort: 'health' }),
+    ),
+    callDaemonApi<VipsView>(args, appendQueryString('vips', { node: args.values['node'] })),
+  ])
+  const ids = new Set(list.services.map(({ id }) => id))
+  const vips = kernel.vips.filter(({ service = '' }) => q === undefined || ids.has(service))
+  return { ...list, kernel: { ...kernel, vips } }
 }
 
-function serviceText({
-  history,
-  ...view
-}: ServiceDetailsResponse & { readonly history: TrafficHistoryResponse }): string {
+function listText(
+  { total, services, missing, kernel }: ServiceList,
+  word: string | undefined,
+): string {
+  const vips = Map.groupBy(
+    kernel.vips.filter(({ isPrevious }) => !isPrevious),
+    ({ service }) => service,
+  )
+  const rows = services.map((row) => [
+    ...formatServiceCells(row).toSpliced(1, 0, vips.get(row.id)?.[0]?.address ?? '-'),
+    `${row.reason ?? ''}${formatSinceSuffix(row.sinceMs)}`,
+  ])
+  const note = kernel.isComplete
+    ? ''
+    : ' (still syncing: a source of tasks or the cluster has not responded yet)'
+  return [
+    `${formatServiceTotal(total, word)}${note}`,
+    ...formatNonReportingNodes(missing),
+    ...formatTable([...SERVICE_HEADINGS.toSpliced(1, 0, 'address'), 'reason'], rows),
+    ...formatTitledSection(
+      `In the kernel (${kernel.dataplane})`,
+      kernel.vips.flatMap(formatVipFaults),
+    ),
+    ...formatProblems(kernel.problems),
+  ].join('\n')
+}
+
+async function fetchService(args: ParsedArgs): Promise<ServiceDetails> {
+  const get = <View>(path: string, name?: string, node?: string) =>
+    callDaemonApi<View>(args, appendQueryString(path, { name, node }))
+  const view = await get<ServiceDetailsResponse>('cluster/services/show', args.operands[0])
+  const { id } = view.service
+  const [history, kernel] = await Promise.all([
+    get<TrafficHistoryResponse>('cluster/history', id),
+    get<VipDetailsView>('vips/show', id, args.values['node']).catch((error: unknown) => {
+      if (error instanceof NavstarError && error.code === 'VIP_UNKNOWN') return undefined
+      throw error
+    }),
+  ])
+  return { ...view, history, kernel }
+}
+
+function serviceText({ history, kernel, ...view }: ServiceDetails): string {
   const backends = view.backends.map((row) => [
     row.address,
+    row.task,
     row.host,
     row.zone ?? '-',
     row.state,
@@ -123,7 +199,7 @@ function serviceText({
     ...formatTitledSection(
       'Backends',
       formatTable(
-        ['backend', 'host', 'zone', 'state', ...TRAFFIC_COLUMN_HEADINGS, 'reason'],
+        ['backend', 'task', 'host', 'zone', 'state', ...TRAFFIC_COLUMN_HEADINGS, 'reason'],
         backends,
       ),
     ),
@@ -131,24 +207,13 @@ function serviceText({
       'Clients',
       formatTable(['host', 'zone', ...TRAFFIC_COLUMN_HEADINGS], clients),
     ),
-    ...formatTitledSection('Last hour', historyLines(history)),
-    ...formatTitledSection('Timeline', formatClusterEvents(view.events, view.service.id)),
-  ].join('\n')
-}
-
-function explanationText(view: ServiceDetailsResponse): string {
-  const backends = view.backends
-    .filter(({ state }) => state !== 'active')
-    .map((row) => [row.address, row.task, row.state, formatReason(row)])
-  return [
-    ...headLines(view),
-    ...formatNonReportingNodes(view.missing),
-    ...formatRootCauses(view.causes),
-    ...(isServiceHealthy(view) || view.causes.length > 0 ? [] : ['', 'No common cause was found.']),
     ...formatTitledSection(
-      'Backends that take no new connections',
-      formatTable(['backend', 'task', 'state', 'reason'], backends),
+      'In the kernel',
+      kernel === undefined
+        ? ['the node has no VIP for this service']
+        : formatVipDetails(kernel).split('\n'),
     ),
+    ...formatTitledSection('Last hour', historyLines(history)),
     ...formatTitledSection('Timeline', formatClusterEvents(view.events, view.service.id)),
   ].join('\n')
 }
@@ -199,116 +264,19 @@ function historyLines({
   )
 }
 
-/** The sort orders of `navstar top`. The first letter of each is its keyboard shortcut. */
-const SORTS = ['attempts', 'failures', 'p99', 'health', 'name']
-const HEADINGS = ['service', 'health', 'active', ...TRAFFIC_COLUMN_HEADINGS]
-const ROWS_WITHOUT_SCREEN = 20
-const MIN_NAME_WIDTH = 16
+/** The column headings for {@link formatServiceCells}. */
+export const SERVICE_HEADINGS: readonly string[] = [
+  'service',
+  'health',
+  'active',
+  ...TRAFFIC_COLUMN_HEADINGS,
+]
 
-export const topServicesCommand: CliCommand = {
-  name: 'top',
-  summary: 'Watch the busiest, slowest or most failing services of the cluster',
-  description: [
-    'Fills the terminal and refreshes each second. The keys a, f, p, h and n sort; q quits. Without a',
-    `terminal, or with --json, it prints the first ${ROWS_WITHOUT_SCREEN} once. WORD is part of a name, or the address of a`,
-    'VIP, backend or host. navstar backends --help explains the columns.',
-  ].join('\n'),
-  operands: ['', 'WORD'],
-  flags: [
-    { name: 'sort', placeholder: SORTS.join('|'), help: 'The sort order', defaultText: 'attempts' },
-    ...READ_ONLY_COMMAND_FLAGS,
-  ],
-  run: top,
-}
-
-/**
- * Prints the services that match the search term `word`, least healthy first. Returns the exit
- * code.
- */
-export function showClusterServices(args: ParsedArgs, word: string | undefined): Promise<number> {
-  return runFetchAndPrintCommand(args, {
-    fetch: () =>
-      callDaemonApi<ServiceListResponse>(
-        args,
-        appendQueryString('cluster/services', { q: word, sort: 'health' }),
-      ),
-    format: ({ total, services, missing }) => {
-      const rows = services.map((row) => [
-        ...serviceCells(row),
-        `${row.reason ?? ''}${formatSinceSuffix(row.sinceMs)}`,
-      ])
-      return [
-        totalText(total, word),
-        ...formatNonReportingNodes(missing),
-        ...formatTable([...HEADINGS, 'reason'], rows),
-      ].join('\n')
-    },
-    isHealthy: ({ services }) => services.every(({ health }) => health === 'healthy'),
-  })
-}
-
-async function top(args: ParsedArgs): Promise<number> {
-  const [word] = args.operands
-  let { sort = 'attempts' } = args.values
-  if (sort === 'requests') sort = 'attempts' // Accept the sort order's former name.
-  if (!SORTS.includes(sort)) return printUsageError(`--sort takes one of ${SORTS.join(', ')}.`)
-  const isLive = isInteractiveTerminal() && !args.switches.has('json')
-  const switches = isLive ? new Set(['watch']) : args.switches
-  return runFetchAndPrintCommand(
-    { ...args, switches },
-    {
-      fetch: () => {
-        // The sort order `attempts` was called `requests` in the previous navstar release. Send the
-        // old name, which both old and new daemons accept.
-        const order = sort === 'attempts' ? 'requests' : sort
-        const limit = String(isLive ? getTerminalSize().height : ROWS_WITHOUT_SCREEN)
-        return callDaemonApi<ServiceListResponse>(
-          args,
-          appendQueryString('cluster/services', { q: word, sort: order, limit }),
-        )
-      },
-      format: (view) =>
-        topText(
-          view,
-          `${totalText(view.total, word)}, by ${sort}`,
-          isLive ? getTerminalSize() : {},
-        ),
-      keys: {
-        help: `sort: ${SORTS.map((name) => `${name[0]} ${name}`).join(', ')}`,
-        press: (key) => {
-          sort = SORTS.find((name) => name[0] === key) ?? sort
-        },
-      },
-    },
-  )
-}
-
-/** Formats the table of `navstar top`. Service names are truncated to fit the terminal's width. */
-function topText(
-  view: ServiceListResponse,
-  title: string,
-  { width = Infinity, height = Infinity },
-): string {
-  const rows = view.services.map(serviceCells)
-  const withNames = (nameWidth: number) =>
-    formatTable(
-      HEADINGS,
-      rows.map(([name = '', ...cells]) => [truncateWithEllipsis(name, nameWidth), ...cells]),
-    )
-  const spare = Math.max(0, width - (withNames(MIN_NAME_WIDTH)[0]?.length ?? 0))
-  const head = [
-    title,
-    `all: ${formatTrafficSummary(view.traffic)}`,
-    ...formatNonReportingNodes(view.missing),
-  ]
-  return [...head, '', ...withNames(MIN_NAME_WIDTH + spare)].slice(0, height).join('\n')
-}
-
-function totalText(total: number, word: string | undefined): string {
+export function formatServiceTotal(total: number, word: string | undefined): string {
   return `${formatCount(total, 'service')}${word === undefined ? '' : ` matching ${word}`}`
 }
 
-function serviceCells({
+export function formatServiceCells({
   id,
   health,
   backends,

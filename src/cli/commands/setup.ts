@@ -4,6 +4,7 @@
  * configured, the command sets them in a systemd drop-in. `--undo` reverts all of this, and works
  * even if the daemon is not running.
  */
+
 import { existsSync } from 'node:fs'
 import { mkdir, readdir, rm, rmdir } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
@@ -42,15 +43,16 @@ import {
   loadConfig,
   type ParsedArgs,
   printErrors,
-  printUsageError,
+  requireRoot,
 } from '../command.ts'
+import { previewThenApply, YES_FLAG } from '../confirm.ts'
 import { DEFAULT_CNI_DIRECTORIES, parseNetworkNames } from './cni.ts'
 import {
   describeAppliedChange,
   describeContainersAfterRemoval,
   describeContainersAfterSetup,
   formatResolverFileChange,
-} from './dns.ts'
+} from './resolver.ts'
 import { setUpDocker, undoDocker } from './setup-docker.ts'
 
 /**
@@ -77,12 +79,16 @@ const NO_AGENT =
   'CNI: skipped, no Mesos agent was found. If there is one, give --config-directory and --binary-directory.'
 
 /**
- * Installs the CNI plugin for the Mesos agent. Without `--write`, it only lists the files.
+ * Installs the CNI plugin for the Mesos agent. Unless `isWriting`, it only lists the files.
  *
  * @returns the lines to print
  * @throws NavstarError `ADMIN_UNREACHABLE`, `CNI_INSTALL_FAILED`
  */
-async function setUpCni(args: ParsedArgs, config: DaemonConfig): Promise<readonly string[]> {
+async function setUpCni(
+  args: ParsedArgs,
+  config: DaemonConfig,
+  isWriting: boolean,
+): Promise<readonly string[]> {
   const { store } = config.overlay
   if (store === undefined || store.kind === 'mesos')
     return [`CNI: skipped, overlay-store is ${store?.kind ?? 'none'}.`]
@@ -95,7 +101,6 @@ async function setUpCni(args: ParsedArgs, config: DaemonConfig): Promise<readonl
   const installation = { ...directories, ...plugin, networks }
   const missing = missingVariables(configured)
   const dropIn = unit && missing && dropInPath(unit)
-  const isWriting = args.switches.has('write')
   if (isWriting) {
     await recordInstall(directories)
     await installCniPlugin(installation)
@@ -302,9 +307,9 @@ export const hostSetupCommand: CliCommand = {
   name: 'setup',
   summary: 'Point this host’s resolver, Docker, Nomad and Mesos at navstar, or undo that',
   description: [
-    'Shows the planned changes, and applies none without --write or --undo.',
+    'Shows the planned changes, and asks before it applies them.',
     '',
-    'Makes navstar the host’s resolver, as navstar resolvconf does. With Mesos or Nomad and overlay',
+    'Makes navstar the host’s resolver, like navstar host resolver install. With Mesos or Nomad and overlay',
     'networks, it installs the CNI plugin and a file per network in the agent’s directories. It never restarts',
     'the agent. Repeat it after you add a network. --undo needs no daemon and no configuration.',
     '',
@@ -312,10 +317,10 @@ export const hostSetupCommand: CliCommand = {
     'then on the daemon keeps these networks up to date, also if Docker is installed later.',
   ].join('\n'),
   flags: [
-    { name: 'write', help: 'Apply the changes' },
+    { ...YES_FLAG, aliases: ['write'] },
     {
       name: 'undo',
-      help: 'Revert the changes, including those of navstar resolvconf and navstar cni',
+      help: 'Revert the changes, including those to the resolver and the CNI plugin',
     },
     {
       name: 'config-directory',
@@ -334,21 +339,20 @@ export const hostSetupCommand: CliCommand = {
 
 async function runSetup(args: ParsedArgs): Promise<number> {
   const { switches } = args
-  if (switches.size > 1) return printUsageError('Use only one of --write and --undo.')
   if (switches.has('undo')) {
+    requireRoot('undo the set-up')
     const { config } = await loadBestEffortConfig(args)
     return runSteps([() => undoResolver(config), ...cniUndoSteps(args), () => undoDocker(config)])
   }
   const config = await loadConfig(args)
-  const isWriting = switches.has('write')
-  return runSteps([
-    () => setUpResolver(config, isWriting),
-    () => setUpCni(args, config),
-    () => setUpNomadCni(config, isWriting),
-    () => setUpDocker(config, isWriting),
-    async () =>
-      isWriting ? [] : ['Nothing was changed. To apply the changes: navstar setup --write'],
-  ])
+  return previewThenApply(args, (isWriting) =>
+    runSteps([
+      () => setUpResolver(config, isWriting),
+      () => setUpCni(args, config, isWriting),
+      () => setUpNomadCni(config, isWriting),
+      () => setUpDocker(config, isWriting),
+    ]),
+  )
 }
 
 /**
@@ -378,7 +382,7 @@ async function setUpResolver(config: DaemonConfig, isWriting: boolean): Promise<
   return [
     answering.length > 0
       ? `Resolver: this host ${usage} navstar at ${answering.join(', ')}.`
-      : 'Resolver: navstar is not responding; start it before --write.',
+      : 'Resolver: navstar is not responding; start it first.',
     ...changes.map((each) =>
       isWriting ? describeAppliedChange(each) : `would write ${formatResolverFileChange(each)}`,
     ),

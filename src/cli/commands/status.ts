@@ -1,7 +1,6 @@
 /**
  * `navstar status` prints one row per component of a node. With `--cluster`, it prints the health
- * of the whole cluster and the likely causes of problems. The table of `navstar nodes --cluster` is
- * formatted here too.
+ * of the whole cluster and the likely causes of problems.
  */
 
 import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
@@ -9,17 +8,12 @@ import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
 import type { UserFacingError } from '../../base/errors.ts'
-import type {
-  ClusterNodesView,
-  ClusterOverviewResponse,
-  NodeRow,
-} from '../../model/cluster-view.ts'
+import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
 import { alignColumns, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
 import {
   formatBackendCounts,
   formatClusterEvents,
   formatRootCauses,
-  formatSinceSuffix,
   formatTable,
   formatTime,
   formatTitledSection,
@@ -160,7 +154,7 @@ export const statusCommand: CliCommand = {
     '--cluster shows the likely causes of trouble with their evidence, the degraded services and recent changes.',
     'It exits with 1 unless all is well.',
   ].join('\n'),
-  flags: [CLUSTER_FLAG, NODE_FLAG, ...READ_ONLY_COMMAND_FLAGS],
+  flags: [CLUSTER_FLAG, { ...NODE_FLAG, isHidden: true }, ...READ_ONLY_COMMAND_FLAGS],
   run,
 }
 
@@ -342,18 +336,6 @@ function showOverview(args: ParsedArgs): Promise<number> {
   })
 }
 
-/** Implements `navstar nodes --cluster`, and returns the exit code. */
-export function showClusterNodes(args: ParsedArgs): Promise<number> {
-  return runFetchAndPrintCommand(args, {
-    fetch: () => callDaemonApi<ClusterNodesView>(args, 'cluster/nodes'),
-    format: nodesText,
-    isHealthy: ({ nodes }) =>
-      nodes.every(
-        ({ state, problems }) => state === 'left' || (state === 'alive' && problems.length === 0),
-      ),
-  })
-}
-
 function isClusterHealthy({
   isComplete,
   services,
@@ -396,24 +378,4 @@ function overviewText(view: ClusterOverviewResponse): string {
     ]),
     ...formatTitledSection('Recent changes', formatClusterEvents(view.events)),
   ].join('\n')
-}
-
-function nodesText({ nodes }: ClusterNodesView): string {
-  const headings = ['  host', 'hostname', 'zone', 'version', 'dataplane', 'backends', 'state']
-  const problems = nodes.flatMap(({ host, problems }) =>
-    problems.map(({ part, sinceMs, message }) => [host, part, formatTime(sinceMs), message]),
-  )
-  return [
-    ...formatTable(headings, nodes.map(nodeCells)),
-    ...formatTitledSection('Problems', formatTable(['host', 'part', 'since', 'problem'], problems)),
-  ].join('\n')
-}
-
-function nodeCells(node: NodeRow): string[] {
-  return [
-    `${node.isSelf ? '*' : ' '} ${node.host}`,
-    ...[node.hostname, node.zone, node.version, node.dataplane].map((text) => text ?? '-'),
-    String(node.backends),
-    `${node.state}${formatSinceSuffix(node.sinceMs)}${node.isDrained ? ', drained' : ''}`,
-  ]
 }

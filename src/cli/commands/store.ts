@@ -1,4 +1,5 @@
 /** `navstar store` shows and moves the allocation store of the overlay, through the local daemon. */
+
 import { text } from 'node:stream/consumers'
 import type { StoreView } from '../../api/routes/store.ts'
 import type { StoreMoveResult } from '../../overlay/overlay.ts'
@@ -6,40 +7,55 @@ import {
   API_CLIENT_FLAGS,
   alignColumns,
   type CliCommand,
+  type CliGroup,
   callDaemonApi,
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
-import { runFetchAndPrintCommand, WATCH_FLAG } from '../watch.ts'
+import { formatProblems } from '../format.ts'
+import { READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
 
-export const storeCommand: CliCommand = {
-  name: 'store',
+const showStoreCommand: CliCommand = {
+  name: 'cluster store show',
+  summary: 'Show where the allocation store is',
+  description: 'Exits with 1 if it does not answer, or if nodes use different stores.',
+  flags: READ_ONLY_COMMAND_FLAGS,
+  run: (args) =>
+    runFetchAndPrintCommand(args, {
+      fetch: () => callDaemonApi<StoreView>(args, 'store'),
+      format: formatStore,
+      isHealthy: ({ problems }) => problems.length === 0,
+    }),
+}
+
+export const storeGroup: CliGroup = {
+  name: 'cluster store',
   summary: 'Show or move the allocation store of the overlay networks',
-  description: [
-    'Uses the running daemon of any node.',
-    '',
-    'show          Shows where the store is. Exits with 1 if it does not answer, or if nodes use different stores.',
-    'move TARGET   Moves the store to a node (address, host name or id) or to zk://USER:PASSWORD@HOSTS/PATH.',
-    '              Containers are not affected. If the old store is lost, the nodes rebuild it.',
-    '              The move overrides the option overlay-store on all nodes, also on those that join later.',
-    '              With - as TARGET, it is read from standard input, which keeps a password out of ps.',
-  ].join('\n'),
-  operands: ['', 'show', 'move TARGET'],
-  flags: [{ ...WATCH_FLAG, forms: ['', 'show'] }, ...API_CLIENT_FLAGS],
-  run,
+  defaultCommand: showStoreCommand,
+  commands: [
+    showStoreCommand,
+    {
+      name: 'cluster store move',
+      summary: 'Move the store to a node or to ZooKeeper',
+      description: [
+        'TARGET is a node, or zk://USER:PASSWORD@HOSTS/PATH. With - as TARGET, it is read from standard input,',
+        'which keeps a password out of ps.',
+        '',
+        'Containers are not affected. If the old store is lost, the nodes rebuild it. The move overrides the',
+        'option overlay-store on all nodes, also on those that join later.',
+      ].join('\n'),
+      operands: ['TARGET'],
+      flags: API_CLIENT_FLAGS,
+      run: move,
+    },
+  ],
 }
 
 /** Longer than the daemon's own limits for copying the store and for the nodes to follow. */
 const MOVE_TIMEOUT_MS = 120_000
 
-async function run(args: ParsedArgs): Promise<number> {
-  const [action, operand = ''] = args.operands
-  if (action !== 'move')
-    return runFetchAndPrintCommand(args, {
-      fetch: () => callDaemonApi<StoreView>(args, 'store'),
-      format: formatStore,
-      isHealthy: ({ problems }) => problems.length === 0,
-    })
+async function move(args: ParsedArgs): Promise<number> {
+  const [operand = ''] = args.operands
   const target = operand === '-' ? (await text(process.stdin)).trim() : operand
   const request = { body: { target }, timeoutMs: MOVE_TIMEOUT_MS }
   printTextOrJson(
@@ -63,10 +79,7 @@ function formatStore(view: StoreView): string {
     ['used by', nodes === 1 ? '1 running node' : `${nodes} running nodes`],
     ...differing.map((node) => ['differs', `${node.address} uses ${node.location}`]),
   ]
-  const problemLines = problems.map(
-    ({ code, message, hint }) => `problem ${code}: ${message}\n  hint: ${hint}`,
-  )
-  return [...alignColumns(rows), ...problemLines].join('\n')
+  return [...alignColumns(rows), ...formatProblems(problems)].join('\n')
 }
 
 function formatMove({ location, outcome, pendingNodes }: StoreMoveResult): string {

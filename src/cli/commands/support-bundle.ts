@@ -234,7 +234,7 @@ function buildTarHeader(path: string, sizeBytes: number, modified: Date): Buffer
 }
 
 export const supportBundleCommand: CliCommand = {
-  name: 'support-bundle',
+  name: 'host support-bundle',
   summary: 'Pack configuration, state, logs and kernel tables into one file, without secrets',
   description: [
     'Also includes API responses, metrics, plan and doctor. Works while the daemon is down, and lists',

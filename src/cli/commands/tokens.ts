@@ -21,12 +21,14 @@ import {
   alignColumns,
   type CliCommand,
   type CliFlag,
+  type CliGroup,
   callDaemonApi,
   loadConfig,
   type ParsedArgs,
   printTextOrJson,
+  requireRoot,
 } from '../command.ts'
-import { readStatus, requireRoot } from '../enroll.ts'
+import { readStatus } from '../enroll.ts'
 
 const DEFAULT_TTL = '24h'
 const UNIT_MS: Readonly<Record<string, number>> = {
@@ -50,17 +52,39 @@ export const TOKEN_FLAGS: readonly CliFlag[] = [
   },
 ]
 
-export const joinTokensCommand: CliCommand = {
-  name: 'tokens',
+const listTokensCommand: CliCommand = {
+  name: 'cluster tokens list',
+  summary: 'List the tokens that this node has created',
+  flags: API_CLIENT_FLAGS,
+  run: list,
+}
+
+export const tokensGroup: CliGroup = {
+  name: 'cluster tokens',
   summary: 'Create, list or revoke the tokens with which hosts join',
-  description: [
-    'Any member can create a token. It admits any number of hosts until it expires or is revoked, and only',
-    'while that member is running. List and revoke a token on the member that created it. Revoking it does',
-    'not affect the hosts that have joined.',
-  ].join('\n'),
-  operands: ['', 'list', 'create', 'revoke ID'],
-  flags: [...TOKEN_FLAGS.map((flag) => ({ ...flag, forms: ['create'] })), ...API_CLIENT_FLAGS],
-  run,
+  defaultCommand: listTokensCommand,
+  commands: [
+    listTokensCommand,
+    {
+      name: 'cluster tokens create',
+      summary: 'Create a token, and print the command that joins a host with it',
+      description: [
+        'Any member can create a token. It admits any number of hosts until it expires or is revoked, and only',
+        'while that member is running.',
+      ].join('\n'),
+      flags: [...TOKEN_FLAGS, ...API_CLIENT_FLAGS],
+      run: create,
+    },
+    {
+      name: 'cluster tokens revoke',
+      summary: 'Revoke a token, on the member that created it',
+      description:
+        'ID is the token’s id, or the whole token. Hosts that have joined are not affected.',
+      operands: ['ID'],
+      flags: API_CLIENT_FLAGS,
+      run: revoke,
+    },
+  ],
 }
 
 /** The properties that an operator has chosen for a new token. */
@@ -73,7 +97,7 @@ export interface TokenRequest {
 /** Parses `--ttl` and `--seed`. @throws NavstarError `USAGE_INVALID` */
 export function parseTokenFlags({ values: { ttl = DEFAULT_TTL, seed } }: ParsedArgs): TokenRequest {
   const refuse = (cause: string): never => {
-    const hint = 'See navstar tokens --help.'
+    const hint = 'See navstar tokens create --help.'
     throw new NavstarError('USAGE_INVALID', { attempt: 'create a token', cause, hint })
   }
   const [, count, unit = ''] = /^([1-9]\d{0,4})([smhd])$/.exec(ttl) ?? []
@@ -114,24 +138,24 @@ export function describeJoinCommand(token: JoinToken, { ttlText }: TokenRequest)
   ].join('\n')
 }
 
-async function run(args: ParsedArgs): Promise<number> {
-  const [verb, operand = ''] = args.operands
+async function create(args: ParsedArgs): Promise<number> {
   const request = parseTokenFlags(args)
-  requireRoot('navstar tokens')
-  if (verb === 'create') {
-    const token = await issueToken(args, request)
-    const view = { id: token.id, token: formatJoinToken(token) }
-    printTextOrJson(args, view, () => describeJoinCommand(token, request))
-    return 0
-  }
-  const running = (await readStatus(args))?.state.directory
-  const store = new JoinTokenStore(running ?? (await loadConfig(args)).gossip.stateDirectory)
-  if (verb === 'revoke') await revoke(args, store, operand)
-  else await list(args, store)
+  requireRoot('create a token')
+  const token = await issueToken(args, request)
+  const view = { id: token.id, token: formatJoinToken(token) }
+  printTextOrJson(args, view, () => describeJoinCommand(token, request))
   return 0
 }
 
-async function revoke(args: ParsedArgs, store: JoinTokenStore, text: string): Promise<void> {
+async function openStore(args: ParsedArgs): Promise<JoinTokenStore> {
+  requireRoot('read the tokens')
+  const running = (await readStatus(args))?.state.directory
+  return new JoinTokenStore(running ?? (await loadConfig(args)).gossip.stateDirectory)
+}
+
+async function revoke(args: ParsedArgs): Promise<number> {
+  const [text = ''] = args.operands
+  const store = await openStore(args)
   const { id, seeds } = TOKEN_ID_PATTERN.test(text) ? { id: text, seeds: [] } : parseJoinToken(text)
   if (!(await store.revoke(id))) {
     const issuer = seeds.map(formatSeed).join(', ') || 'the node that created it'
@@ -142,9 +166,11 @@ async function revoke(args: ParsedArgs, store: JoinTokenStore, text: string): Pr
     })
   }
   printTextOrJson(args, { revoked: id }, () => `revoked token ${id}`)
+  return 0
 }
 
-async function list(args: ParsedArgs, store: JoinTokenStore): Promise<void> {
+async function list(args: ParsedArgs): Promise<number> {
+  const store = await openStore(args)
   const tokens = (await store.list()).map((token) => ({
     id: token.id,
     state: stateOfToken(token, systemClock.wallMs()),
@@ -156,4 +182,5 @@ async function list(args: ParsedArgs, store: JoinTokenStore): Promise<void> {
       ? 'This node has no join tokens. To create one: navstar tokens create'
       : alignColumns([['id', 'state', 'expires'], ...rows]).join('\n'),
   )
+  return 0
 }

@@ -7,7 +7,7 @@ import {
 import { systemClock } from '../../../src/base/clock.ts'
 import { silentLog } from '../../../src/base/log.ts'
 import { Table } from '../../../src/base/table.ts'
-import { formatTaskExplanations } from '../../../src/cli/commands/mesos.ts'
+import { formatTaskExplanations } from '../../../src/cli/commands/tasks.ts'
 import { TaskSource } from '../../../src/discovery/source.ts'
 import { buildTaskBackends } from '../../../src/l4lb/labels/local-backends.ts'
 import type { Member, NodeId } from '../../../src/model/node.ts'

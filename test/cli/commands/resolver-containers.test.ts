@@ -7,7 +7,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import {
   describeContainersAfterRemoval,
   describeContainersAfterSetup,
-} from '../../../src/cli/commands/dns.ts'
+} from '../../../src/cli/commands/resolver.ts'
 import { DNS_DEFAULTS } from '../../../src/dns/config.ts'
 import { testDirectory } from '../../context.ts'
 

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import type { VipDetails } from '../../../src/api/routes/vips.ts'
-import { formatLatencyPercentile, formatVipDetails } from '../../../src/cli/commands/vips.ts'
+import { formatLatencyPercentile, formatVipDetails } from '../../../src/cli/commands/vip-details.ts'
 
 const VIP: VipDetails = {
   name: 'web.marathon.l4lb.thisdcos.directory',

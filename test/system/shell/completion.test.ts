@@ -1,18 +1,23 @@
 /** Tests the packaged completion scripts and man page with the real shells and `man`. */
+
 import { copyFile } from 'node:fs/promises'
 import { beforeEach, expect, test } from 'vitest'
 import { writeShellFiles } from '../../../packaging/shell-files.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { loadAllCommands } from '../../../src/cli/commands.ts'
+import { listVisibleFlags } from '../../../src/cli/help.ts'
+import { flattenEntry } from '../../../src/cli/parse.ts'
 import { navstar } from '../../cli/run-navstar.ts'
 import { testDirectory } from '../../context.ts'
 import { requireFeature } from '../../feature.ts'
 import { openTerminal } from './terminal.ts'
 
 const TABS = [
-  ['und', 'undrain'],
-  ['dns q', 'dns query'],
-  ['drain 10.0.0.8 --wai', 'drain 10.0.0.8 --wait'],
+  ['serv', 'services'],
+  ['dns f', 'dns flush'],
+  ['cluster tokens cr', 'cluster tokens create'],
+  ['nodes drain 10.0.0.8 --wai', 'nodes drain 10.0.0.8 --wait'],
+  ['completion z', 'completion zsh'],
   ['top --sort f', 'top --sort failures'],
   ['agent --dataplane=n', 'agent --dataplane=nftables'],
   ['status --config navstar.f', 'status --config navstar.fish'],
@@ -46,7 +51,7 @@ test.each([
 
 test('a checkout completes its own commands', async () => {
   const { stdout } = await navstar('completion', 'bash')
-  expect(stdout).toContain("'doctor doctor '")
+  expect(stdout).toContain("'host reset '")
   expect(stdout).not.toContain('rollback')
 })
 
@@ -54,11 +59,15 @@ test('man shows exactly the commands of a package and all their flags, without a
   const man = `LC_ALL=C.UTF-8 MANWIDTH=80 man --warnings=w --local-file ${folder}/navstar.8 2>&1`
   const page = await execCommand('sh', ['-c', man])
   expect(page).not.toContain('troff:')
-  const commands = await loadAllCommands({ isPackaged: true })
-  const documented = [...page.matchAll(/^ {3}navstar (\S+)/gm)].map(([, name]) => name)
+  const commands = (await loadAllCommands({ isPackaged: true })).flatMap(flattenEntry)
+  const documented = [...page.matchAll(/^ {3}navstar((?: [a-z-]+)+)/gm)].map(([, name]) =>
+    name?.trim(),
+  )
   expect(documented).toEqual(commands.map(({ name }) => name))
-  expect(documented).toContain('rollback') // Only a package has this command.
-  for (const { flags } of commands) {
-    for (const flag of flags) expect(page).toContain(`--${flag.name}`)
+  expect(documented).toContain('host rollback') // Only a package has this command.
+  expect(page).not.toMatch(/--write|--force|--dry-run/)
+  for (const entry of commands) {
+    for (const flag of 'commands' in entry ? [] : listVisibleFlags(entry))
+      expect(page).toContain(`--${flag.name}`)
   }
 })

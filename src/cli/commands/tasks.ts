@@ -10,27 +10,25 @@ import type {
   LocalTaskDescription,
   TaskExplanation,
 } from '../../api/routes/explain-task.ts'
-import { type CliCommand, callDaemonApi, type ParsedArgs, printUsageError } from '../command.ts'
+import { type CliCommand, type CliGroup, callDaemonApi, type ParsedArgs } from '../command.ts'
 import { appendQueryString, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
 
-export const explainMesosTaskCommand: CliCommand = {
-  name: 'mesos',
-  summary: 'Explain a task: its state, its source, and why its ports are or are not backends',
-  description: [
-    'Queries the running daemon. TASK is an id, <framework id>/<task id>, the name of a task of this node,',
-    'or a prefix of any of these. Run it on the task’s node. Exits with 1 if the task is unknown.',
-    'Nomad’s services, Docker containers and the backends of the services file are tasks too.',
-  ].join('\n'),
-  flags: [
-    { name: 'explain', placeholder: 'TASK', help: 'The task to explain' },
-    ...READ_ONLY_COMMAND_FLAGS,
-  ],
+export const showTaskCommand: CliCommand = {
+  name: 'tasks show',
+  summary: 'Show a task’s state, and why its ports are or are not backends',
+  operands: ['TASK'],
+  flags: READ_ONLY_COMMAND_FLAGS,
   run,
 }
 
+export const tasksGroup: CliGroup = {
+  name: 'tasks',
+  summary: 'List or show the tasks and containers of all nodes',
+  commands: [showTaskCommand],
+}
+
 async function run(args: ParsedArgs): Promise<number> {
-  const { explain: task } = args.values
-  if (task === undefined) return printUsageError('Which task? Add --explain TASK.')
+  const [task = ''] = args.operands
   return runFetchAndPrintCommand(args, {
     fetch: () =>
       callDaemonApi<ExplainTaskResponse>(args, appendQueryString('mesos/tasks', { task })),
