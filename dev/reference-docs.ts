@@ -50,7 +50,7 @@ One file, \`${DEFAULT_CONFIG_PATH}\`, the same on every host:
 
 \`\`\`yaml
 cluster-id: blue
-gossip-key-file: /etc/navstar/keys.json   # navstar keys --file /etc/navstar/keys.json --add
+gossip-key-file: /etc/navstar/keys.json   # navstar cluster keys add --file /etc/navstar/keys.json
 gossip-seed: [10.0.0.1, 10.0.0.2]
 ip-detect: /opt/mesosphere/bin/detect_ip  # only if the Mesos agent’s address is not the right one
 vip-allow: [203.0.113.0/24]
@@ -68,7 +68,7 @@ flags, write lists as \`a,b\`. The daemon reads its configuration at startup and
 | | |
 | --- | --- |
 | \`navstar config check [FILE]\` | lists all problems with line numbers; exits with 1 if there are any |
-| \`navstar config show\` | shows this host’s effective configuration and the source of each value |
+| \`navstar config list\` | shows this host’s effective configuration and the source of each value |
 | \`navstar config schema > navstar.json\` | for completion and validation in editors: \`# yaml-language-server: $schema=navstar.json\` |
 
 **This host’s address** is \`ip\`, the output of \`ip-detect\`, or the address the Mesos agent reports. With \`mesos: none\` it is

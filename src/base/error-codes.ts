@@ -50,7 +50,7 @@ export const API_ERROR_CODES = {
   },
   NODE_TIMEOUT: {
     summary: 'A node did not respond',
-    hint: 'See navstar nodes --cluster, and try again. Nodes query each other over TCP on the gossip port.',
+    hint: 'See navstar nodes list, and try again. Nodes query each other over TCP on the gossip port.',
     effect: 'unknown',
   },
   ORDER_REFUSED: {
@@ -112,7 +112,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   ENCRYPTION_KEY_MISSING: {
     summary: 'Encrypted networks cannot reach some nodes: there is no shared key',
-    hint: 'Copy the same key file to all nodes (navstar keys). New nodes take about a second. Until then packets are dropped.',
+    hint: 'Copy the same key file to all nodes (navstar cluster keys list). New nodes take about a second. Until then packets are dropped.',
   },
   ENCRYPTION_UNSUPPORTED: {
     summary: 'This kernel cannot encrypt, so encrypted networks are unavailable on this node',
@@ -180,11 +180,11 @@ export const OVERLAY_ERROR_CODES = {
   },
   STORE_MISMATCH: {
     summary: 'Nodes of this cluster use different allocation stores',
-    hint: 'Their containers may get the same addresses or not reach each other. A file cannot be shared between hosts. Set the same overlay-store on all nodes, or run navstar store move NODE.',
+    hint: 'Their containers may get the same addresses or not reach each other. A file cannot be shared between hosts. Set the same overlay-store on all nodes, or run navstar cluster store move NODE.',
   },
   STORE_MOVE_FAILED: {
     summary: 'The allocation store was not moved',
-    hint: 'Containers are not affected. Run navstar store to see where the store is, remove the cause, and repeat the command.',
+    hint: 'Containers are not affected. Run navstar cluster store show to see where the store is, remove the cause, and repeat the command.',
     effect: 'unknown',
   },
   STORE_UNREACHABLE: {
@@ -247,7 +247,7 @@ export const GENERAL_ERROR_CODES = {
   },
   DATAPLANE_SWITCH_FAILED: {
     summary: 'The switch to another dataplane failed',
-    hint: 'The previous dataplane stays active. `navstar dataplane` shows the unsupported features of each.',
+    hint: 'The previous dataplane stays active. `navstar host dataplane show` shows the unsupported features of each.',
   },
   DATAPLANE_UNAVAILABLE: {
     summary: 'The dataplane does not work on this host',
@@ -271,7 +271,7 @@ export const GENERAL_ERROR_CODES = {
   },
   DOCKER_NETWORK_FAILED: {
     summary: 'The Docker network of an overlay network cannot be created or removed',
-    hint: 'See `docker network ls` and Docker’s log, then run `navstar setup --write`.',
+    hint: 'See `docker network ls` and Docker’s log, then run `navstar setup --yes`.',
   },
   DOCKER_UNREACHABLE: {
     summary: 'Docker or Podman does not answer',
@@ -287,15 +287,15 @@ export const GENERAL_ERROR_CODES = {
   },
   GOSSIP_CERTIFICATE_INVALID: {
     summary: 'A node’s certificate does not match its id or the cluster’s CA',
-    hint: 'Check gossip-ca. Certify the id that navstar identity prints, install the certificate and reload.',
+    hint: 'Check gossip-ca. Certify the id that navstar host identity prints, install the certificate and reload.',
   },
   GOSSIP_MEMBER_ALIVE: {
     summary: 'A node that is alive cannot be forgotten',
-    hint: 'To remove it for good, drain it, move its tasks, and then run `navstar leave --yes` there.',
+    hint: 'To remove it for good, drain it, move its tasks, and then run `navstar nodes leave --yes` there.',
   },
   GOSSIP_MEMBER_UNKNOWN: {
     summary: 'No such node is known here',
-    hint: 'List them with `navstar nodes`; the node may be forgotten already.',
+    hint: 'List them with `navstar nodes list`; the node may be forgotten already.',
   },
   GOSSIP_REVOCATIONS_UNREADABLE: {
     summary: 'The revocation list cannot be read',
@@ -307,12 +307,12 @@ export const GENERAL_ERROR_CODES = {
   },
   HOST_RESOLVER_REFUSED: {
     summary: 'The resolver configuration of this host cannot be changed',
-    hint: 'See the cause, then run the command again; `navstar resolvconf --undo` reverts the changes.',
+    hint: 'See the cause, then run the command again; `navstar host resolver uninstall` reverts the changes.',
     effect: 'partial',
   },
   HOST_RESOLVER_UNVERIFIED: {
     summary: 'Names do not resolve through navstar, so the host keeps its own resolvers',
-    hint: 'Check the upstreams with `navstar dns query example.com`, and firewalls with `navstar doctor`.',
+    hint: 'Check the upstreams with `navstar dns show example.com`, and firewalls with `navstar doctor`.',
   },
   IDENTITY_KEY_INVALID: {
     summary: 'A node key or cluster CA key is not an Ed25519 key',
@@ -333,7 +333,7 @@ export const GENERAL_ERROR_CODES = {
   },
   KEYRING_INVALID: {
     summary: 'The cluster’s key file is unusable',
-    hint: 'See `navstar keys`; all nodes of a cluster need the same file.',
+    hint: 'See `navstar cluster keys list`; all nodes of a cluster need the same file.',
   },
   LABEL_COLLISION: {
     summary: 'Two VIP labels share one DNS name',
@@ -484,7 +484,7 @@ export const GENERAL_ERROR_CODES = {
   },
   VIP_UNKNOWN: {
     summary: 'No VIP of this node has that name or address',
-    hint: 'List VIPs with navstar vips; specify one by its name, such as web or web.docker, or as ADDRESS:PORT.',
+    hint: 'List VIPs with navstar services list; specify one by its name, such as web or web.docker, or as ADDRESS:PORT.',
   },
   ZOOKEEPER_FORBIDDEN: {
     summary: 'ZooKeeper denied read access',

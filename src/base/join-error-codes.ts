@@ -1,6 +1,7 @@
-/** The errors of `navstar init`, `navstar join` and `navstar tokens`. See `error-codes.ts`. */
+/** The errors of `navstar init`, `navstar join` and `navstar cluster tokens list`. See `error-codes.ts`. */
 
-const NEW_TOKEN_HINT = 'Run `navstar tokens create` on any member to get a new join command.'
+const NEW_TOKEN_HINT =
+  'Run `navstar cluster tokens create` on any member to get a new join command.'
 
 export const JOIN_ERROR_CODES = {
   JOIN_ALREADY_MEMBER: {
@@ -9,7 +10,7 @@ export const JOIN_ERROR_CODES = {
   },
   JOIN_CERTIFICATE_NEEDED: {
     summary: 'The cluster admits only nodes with a certificate from its CA',
-    hint: 'A token cannot replace the certificate. Copy the configuration and run navstar certify; see docs/cluster.md.',
+    hint: 'A token cannot replace the certificate. Copy the configuration and run navstar cluster certify; see docs/cluster.md.',
   },
   JOIN_CLUSTER_MISMATCH: {
     summary: 'The cluster id in the token is wrong',
@@ -26,7 +27,7 @@ export const JOIN_ERROR_CODES = {
   },
   JOIN_SEED_UNREACHABLE: {
     summary: 'The node that issued the token cannot be reached',
-    hint: 'Open UDP and TCP 62501 and UDP 64000 between all hosts. If that node is down, run navstar tokens create on another member.',
+    hint: 'Open UDP and TCP 62501 and UDP 64000 between all hosts. If that node is down, run navstar cluster tokens create on another member.',
   },
   JOIN_TOKEN_EXPIRED: {
     summary: 'The join token has expired',

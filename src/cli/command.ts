@@ -68,7 +68,7 @@ interface CliEntryBase {
   readonly aliases?: readonly string[]
 }
 
-/** A noun such as `navstar nodes`, with its verbs. */
+/** A noun such as `navstar nodes list`, with its verbs. */
 export interface CliGroup extends CliEntryBase {
   readonly commands: readonly CliEntry[]
   /** The command that runs if no verb is given. */

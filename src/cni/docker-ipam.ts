@@ -270,6 +270,6 @@ function listOwnSubnets({ network, family }: Pool, { blocks }: ContainerIpamAndN
 }
 
 function invalid(attempt: string, cause: string): NavstarError {
-  const hint = 'Run `navstar setup --write`, which creates or replaces the Docker network.'
+  const hint = 'Run `navstar setup --yes`, which creates or replaces the Docker network.'
   return new NavstarError('CNI_CONFIGURATION_INVALID', { attempt, cause, hint })
 }

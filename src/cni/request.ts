@@ -50,7 +50,7 @@ export function parseCniRequest(line: string): CniRequest {
   const command = COMMANDS.find((known) => known === request['verb'])
   if (request['protocol'] !== PROTOCOL || command === undefined) {
     const attempt = `read protocol ${quoteJson(request['protocol'])}, verb ${quoteJson(request['verb'])}`
-    const hint = 'navstar-cni and the daemon have different versions: run navstar cni install.'
+    const hint = 'navstar-cni and the daemon have different versions: run navstar host cni install.'
     throw new NavstarError('CNI_ENVIRONMENT_INVALID', { attempt, hint })
   }
   const { environment, configuration, hostInterface } = parseFields(requestSchema, request)

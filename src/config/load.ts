@@ -200,7 +200,7 @@ export function listRawOptionValues(
   )
 }
 
-/** An option's effective value and its origin, as `navstar config show` prints them. */
+/** An option's effective value and its origin, as `navstar config list` prints them. */
 export interface EffectiveOptionValue {
   readonly name: string
   /** The value as it would be written on the command line, with secrets redacted. */

@@ -1,7 +1,7 @@
 /**
  * Keeps Docker consistent with the overlay, after each comparison with Docker's state (ADR 33).
  *
- * - If `navstar setup --write` has enabled it, each overlay network has a Docker network. That covers
+ * - If `navstar setup --yes` has enabled it, each overlay network has a Docker network. That covers
  *   a Docker that is installed later, `docker network prune`, and a change of the node's subnet.
  * - An address that Docker no longer uses is released. Docker releases an address only once, and
  *   gives up if the daemon is down at that time.

@@ -11,7 +11,7 @@ import type { TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
 
 /**
  * The daemon's clock, logger and other facilities, as service discovery needs them. The state file
- * writer (`state`) is optional, so that the dry run `navstar plan` writes no files.
+ * writer (`state`) is optional, so that the dry run `navstar host plan` writes no files.
  */
 export type DiscoveryContext = Omit<DaemonContext, 'state'> & Partial<Pick<DaemonContext, 'state'>>
 

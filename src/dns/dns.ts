@@ -150,7 +150,7 @@ export async function startDns(
 
 /**
  * Finds the `navstar-dns` process and the DNS listen addresses that a stopped daemon leaves in
- * place, so that `navstar reset` can remove them.
+ * place, so that `navstar host reset` can remove them.
  */
 export function findLeftoverDnsResources(
   host: NetworkNamespaceHandle,

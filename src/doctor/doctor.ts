@@ -237,7 +237,7 @@ export async function checkStoreAccess(
   if (inUse !== undefined && inUse.moves > 0) {
     const found = `moved to ${inUse.location}`
     if (!inUse.isUnprotected) return [createPassedCheckResult(check, found)]
-    const advice = 'Run navstar store move zk://USER:PASSWORD@HOSTS/PATH with a new path.'
+    const advice = 'Run navstar cluster store move zk://USER:PASSWORD@HOSTS/PATH with a new path.'
     return [createWarningCheckResult(check, `${found}, which anyone can write to`, advice)]
   }
   const hint =
@@ -362,7 +362,8 @@ async function checkResolver({ dns }: DaemonConfig): Promise<DoctorCheckResult[]
   const check = 'host resolver'
   if (await isNavstarHostResolver(dns))
     return [createPassedCheckResult(check, 'navstar is the resolver')]
-  const hint = 'Run navstar resolvconf --write, or processes of this host cannot resolve VIPs.'
+  const hint =
+    'Run navstar host resolver install --yes, or processes of this host cannot resolve VIPs.'
   return [createWarningCheckResult(check, 'navstar is not the resolver', hint)]
 }
 

@@ -62,7 +62,7 @@ async function checkKeyFile(path: string): Promise<DoctorCheckResult> {
     return createFailedCheckResult(check, problem, 'The daemon does not start with such a file.')
   } catch (error) {
     const hint =
-      'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar keys`.'
+      'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar cluster keys list`.'
     return createFailedCheckResult(check, errorMessageOf(error), hint)
   }
 }
@@ -72,7 +72,7 @@ async function checkCertificate({ gossip }: DaemonConfig): Promise<DoctorCheckRe
   const result = await checkConfiguredCertificate(gossip)
   if (result === 'valid') return createPassedCheckResult(check, 'valid for this node and gossip-ca')
   if (result !== 'unchecked') return createFailedCheckResult(check, result.message, result.hint)
-  const hint = 'Run doctor as root. On a new node, run navstar identity first.'
+  const hint = 'Run doctor as root. On a new node, run navstar host identity first.'
   return createWarningCheckResult(check, 'this node’s identity cannot be read', hint)
 }
 

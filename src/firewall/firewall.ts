@@ -182,7 +182,7 @@ function listDenyingChains(table: Firewall): readonly FilterChain[] {
 
 /**
  * Finds navstar's chains in each host firewall and the table that marks connections, so that
- * `navstar reset` can remove them and the rules that jump to them.
+ * `navstar host reset` can remove them and the rules that jump to them.
  */
 export async function* findNavstarFirewallChains(
   host: NetworkNamespaceHandle,

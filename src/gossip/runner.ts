@@ -291,7 +291,7 @@ export interface ObservedEviction {
 
 const MAX_RECENT_EVICTIONS = 20
 
-/** Keeps the latest evictions with their issuers for `navstar nodes`. The oldest is dropped first. */
+/** Keeps the latest evictions with their issuers for `navstar nodes list`. The oldest is dropped first. */
 export class RecentEvictions {
   readonly all: ObservedEviction[] = []
   readonly #clock: Clock

@@ -1,6 +1,6 @@
 /**
  * Finds the kernel objects that navstar owns, by table name or routing protocol number, without a
- * running daemon. `navstar reset` removes these objects and the support bundle dumps them.
+ * running daemon. `navstar host reset` removes these objects and the support bundle dumps them.
  */
 import type { NetworkNamespaceHandle } from './namespace.ts'
 import type { NftablesApi } from './nftables.ts'
@@ -76,7 +76,7 @@ export async function* findOwnedRoutes(
 }
 
 /**
- * Describes links, routes or routing rules that navstar created, so that `navstar reset` can list
+ * Describes links, routes or routing rules that navstar created, so that `navstar host reset` can list
  * them under `name` and delete them. `operations` are the netlink requests that delete them.
  */
 export function toRemovableKernelObject(

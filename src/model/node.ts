@@ -125,7 +125,7 @@ export function parseLocalityZone(text: string): LocalityZone | undefined {
  * their own keys from it, but cannot read the secret itself.
  */
 export interface ClusterSubkeyDeriver {
-  /** The key's id, 8 hex digits, as `navstar keys` lists it. */
+  /** The key's id, 8 hex digits, as `navstar cluster keys list` lists it. */
   readonly id: string
   /** True for the one cluster key with which this node encrypts outgoing gossip. */
   readonly isUsed: boolean

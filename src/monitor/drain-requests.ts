@@ -180,7 +180,7 @@ export async function requestDrain(monitor: ClusterMonitor, body: unknown): Prom
   throw new NavstarError('ADMIN_REQUEST_INVALID', {
     attempt: `undrain ${target}`,
     message: `${target} stays drained, because its whole host is`,
-    hint: `Run navstar undrain ${monitor.inventory.hostOf(host)}.`,
+    hint: `Run navstar nodes undrain ${monitor.inventory.hostOf(host)}.`,
   })
 }
 
@@ -272,7 +272,7 @@ function resolveTarget(monitor: ClusterMonitor, text: string): ResolvedTarget {
   throw new NavstarError('VIP_UNKNOWN', {
     attempt: `find backend ${text}`,
     message: `no live node has a backend ${text}`,
-    hint: 'Give an address that navstar backends NAME lists.',
+    hint: 'Give an address that navstar services show NAME lists.',
   })
 }
 

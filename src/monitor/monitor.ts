@@ -46,7 +46,7 @@ export interface MonitorDependencies {
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
   readonly facts: () => Promise<LocalNodeStatus>
   /**
-   * Serves a GET request that a peer forwards to this node's API, as in `navstar status --node`.
+   * Serves a GET request that a peer forwards to this node's API, as in `navstar nodes show`.
    */
   readonly read: (path: string, query: string) => unknown
 }

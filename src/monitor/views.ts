@@ -174,7 +174,7 @@ async function findService(monitor: ClusterMonitor, text: string): Promise<Servi
   const only = found.length === 1 ? found[0] : found.find(({ id }) => id === name)
   if (only !== undefined) return only
   const attempt = `find a service '${text.slice(0, 120)}'`
-  const hint = 'Give a name that navstar vips --cluster lists.'
+  const hint = 'Give a name that navstar services list lists.'
   const message =
     found.length === 0
       ? `The cluster has no service '${name}'`

@@ -467,7 +467,7 @@ function labelRanges(name: string, ranges: readonly Cidr[]): UnavailableIpRange[
 const CONTAINER_LINK = /^nv[0-9a-f]{13}$/
 
 /**
- * Finds all kernel objects of the overlay, for `navstar reset`. Links are removed first, so that
+ * Finds all kernel objects of the overlay, for `navstar host reset`. Links are removed first, so that
  * containers cannot send packets once routes, isolation and encryption are gone.
  */
 export function findOverlayKernelObjects(

@@ -54,6 +54,9 @@ export const SAMPLE_CLUSTER_OVERVIEW: ClusterOverviewResponse = {
  * search word, so that tests can check both parameters.
  */
 export const FAKE_CLUSTER_API_ROUTES: ApiRoutes = {
+  '/v1/navstar/vips': () => ({ dataplane: 'ebpf', isComplete: true, vips: [], problems: [] }),
+  '/v1/navstar/vips/show': () => ({ dataplane: 'ebpf', vips: [] }),
+  '/v1/navstar/nodes': () => ({ clusterId: 'blue', isComplete: true, nodes: [] }),
   '/v1/navstar/cluster': () => SAMPLE_CLUSTER_OVERVIEW,
   '/v1/navstar/cluster/services': (query): ServiceListResponse => {
     const row = { ...WEB, id: `${query.get('sort')}-${query.get('q')}`, traffic }

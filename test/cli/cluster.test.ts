@@ -16,33 +16,45 @@ test.each([
       CAUSE,
       '- nobody hears it',
       'web:80 degraded Jan 31 14:02:00 1 is inactive',
-      'and 1 more: see navstar vips --cluster',
+      'and 1 more: see navstar services list',
       'Jan 31 14:02:00 ! web:80: a backend is inactive',
     ],
   ],
   [
-    'vips --cluster we',
-    [MISSING, 'health-we degraded 1/2 120 - 0.004 0 - - 1 is inactive (since Jan 31 14:02:00)'],
+    'services list we',
+    [MISSING, 'health-we - degraded 1/2 120 - 0.004 0 - - 1 is inactive (since Jan 31 14:02:00)'],
   ],
   [
-    'backends web',
+    'services show web',
     [
       MISSING,
       CAUSE,
-      '9.0.0.2:80 10.0.0.8 - inactive - - - - - - unreachable',
+      '9.0.0.2:80 web.1 10.0.0.8 - inactive - - - - - - unreachable',
       '10.0.0.1 a 120 - 0.004 0 - -',
       'att/s ·▁▂█ peak 100',
       'fail/s ▁ peak 0',
       'p99 ms · peak -',
     ],
   ],
-  ['explain web', [MISSING, CAUSE, '9.0.0.2:80 web.1 inactive unreachable']],
-  ['nodes --cluster', ['10.0.0.8 h8 - - - 2 dead (since Jan 31 14:02:00), drained']],
+  [
+    'nodes list',
+    [expect.stringMatching(/10.0.0.8 h8 - - - 2 - dead \(since Jan 31 14:02:00\), drained$/)],
+  ],
 ])('%s shows an outage', async (words, expected) => {
   const { status, stdout } = await run(words)
   const lines = stdout.split('\n').map((line) => line.trim().replace(/ +/g, ' '))
   expect(lines).toEqual(expect.arrayContaining(expected))
   expect(status).toBe(1)
+})
+
+test.each([
+  ['vips --cluster we', 'services list we'],
+  ['backends web --json', 'services show web --json'],
+  ['explain web', 'services show web'],
+  ['nodes --cluster', 'nodes list'],
+  ['services', 'services list'],
+])('%s is the same as %s', async (old, current) => {
+  expect(await run(old)).toEqual(await run(current))
 })
 
 test('top prints once without a terminal', async () => {

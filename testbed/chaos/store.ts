@@ -1,6 +1,6 @@
 /**
  * The allocation store of a chaos run. A run has a home store, embedded or ZooKeeper. A fault that
- * needs the other kind moves the store there and back with `navstar store move`.
+ * needs the other kind moves the store there and back with `navstar cluster store move`.
  */
 import { cp, rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -51,7 +51,7 @@ export class ChaosStore {
     return cluster.hosts.find(({ ip }) => location === `node://${ip}`)
   }
 
-  /** Runs `navstar store move` on `operator`. Without `holder`, the target is ZooKeeper. */
+  /** Runs `navstar cluster store move` on `operator`. Without `holder`, the target is ZooKeeper. */
   async move(operator: ClusterHost, holder?: ClusterHost): Promise<void> {
     await operator.navstar('store', 'move', holder?.ip ?? this.#zooKeeperUrl)
   }

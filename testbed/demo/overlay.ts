@@ -25,7 +25,9 @@ export async function showOverlay({
   print(`  ${OPEN}: ${addresses.join(', ')}`)
   const { store } =
     (JSON.parse(await first.waitFor('/v1/navstar/status')) as StatusView).overlay ?? {}
-  print(`  their subnets come from the embedded store at ${store?.location}; see navstar store`)
+  print(
+    `  their subnets come from the embedded store at ${store?.location}; see navstar cluster store show`,
+  )
   const within = await reach(first, OPEN, urlsOf(hosts, OPEN))
   const isolated = await reach(first, ISOLATED, urlsOf(hosts, ISOLATED))
   const across = await reach(first, ISOLATED, urlsOf(hosts, OPEN))

@@ -131,7 +131,7 @@ function Services({ host }: { host: string }): VNode {
 }
 
 /**
- * Shows the differences between a node's desired and actual kernel state, like the `navstar plan`
+ * Shows the differences between a node's desired and actual kernel state, like the `navstar host plan`
  * command. They are fetched only on demand, because the node must read all of its kernel tables to
  * compute them.
  */

@@ -1,5 +1,5 @@
 /**
- * The route behind `navstar explain FROM TO`. It evaluates this node's overlay policy for a
+ * The route behind `navstar networks explain FROM TO`. It evaluates this node's overlay policy for a
  * hypothetical packet, and describes the verdict and the matching rule. No packet is sent.
  */
 

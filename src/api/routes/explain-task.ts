@@ -1,5 +1,5 @@
 /**
- * The route behind `navstar mesos --explain`. For a task on this node, it reports why each port is
+ * The route behind `navstar tasks show`. For a task on this node, it reports why each port is
  * or is not a VIP backend. For any task in the cluster, it lists the VIP backends that nodes
  * publish for it.
  */
@@ -47,7 +47,7 @@ export interface GossipedVipBackend {
 }
 
 /**
- * The result of `navstar mesos --explain` for one task: its state on this node, and the VIP
+ * The result of `navstar tasks show` for one task: its state on this node, and the VIP
  * backends that point to it.
  */
 export interface TaskExplanation {
@@ -76,7 +76,7 @@ export interface ExplainTaskResponse {
   readonly tasks: readonly TaskExplanation[]
 }
 
-/** The components that `navstar mesos --explain` reads to diagnose a task. */
+/** The components that `navstar tasks show` reads to diagnose a task. */
 export interface ExplainTaskDependencies extends NonMesosTaskSources {
   readonly tasks: Table<TaskKey, Task>
   readonly mesos: Pick<LocalMesosAgent, 'agentUrl' | 'status'>

@@ -61,7 +61,7 @@ export function evaluateNodeHealth(
   const parts = [
     componentHealth('dataplane', { critical: l4lb.lastError?.message, ok: dataplane.kind }),
     componentHealth('vips', {
-      warning: vips.problems > 0 && `problems: ${vips.problems}; see navstar vips`,
+      warning: vips.problems > 0 && `problems: ${vips.problems}; see navstar services list`,
       ok: `${vips.count} served`,
     }),
     gossipHealth(status),

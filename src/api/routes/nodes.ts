@@ -11,7 +11,7 @@ import { type NodeId, parseNodeId } from '../../model/node.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { ApiRoutes } from '../route.ts'
 
-/** A node as `navstar nodes` shows it. */
+/** A node as `navstar nodes list` shows it. */
 export interface NodeView
   extends Omit<Member, 'id' | 'endpoint' | 'recordCount' | 'visibility' | 'backendVerdicts'> {
   readonly id: string

@@ -1,5 +1,5 @@
 /**
- * The route behind `navstar plan`. It compares the daemon's desired state with the state of the
+ * The route behind `navstar host plan`. It compares the daemon's desired state with the state of the
  * kernel and of `navstar-dns`, and lists the operations that would remove the difference. It
  * changes nothing, and on a healthy node the list is empty.
  */
@@ -9,7 +9,7 @@ import type { DaemonComponents } from '../components.ts'
 import { listVipProblems } from './vips.ts'
 
 /**
- * The output of `navstar plan`: the desired load balancer state, and the operations that would
+ * The output of `navstar host plan`: the desired load balancer state, and the operations that would
  * bring the kernel and `navstar-dns` up to date, as lines of text.
  */
 export interface UnappliedKernelChanges {

@@ -34,7 +34,7 @@ export interface StatusView {
     readonly failures?: number
     readonly drifts?: number
   }
-  /** The number of VIPs, and the number of problems that `navstar vips` lists. */
+  /** The number of VIPs, and the number of problems that `navstar services list` lists. */
   readonly vips: { readonly count: number; readonly problems: number }
   readonly gossip: GossipStatusResponse
   /** Absent unless navstar allocates overlay networks on this node. */

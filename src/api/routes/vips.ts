@@ -14,7 +14,7 @@ import { formatServiceId } from '../../monitor/monitor.ts'
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
-/** A VIP as `navstar vips` shows it. */
+/** A VIP as `navstar services list` shows it. */
 export interface VipSummary {
   /** The id of the VIP's service, e.g. `web.marathon:80`. A daemon of the previous release omits it. */
   readonly service?: string
@@ -52,7 +52,7 @@ export interface VipsView {
   readonly problems: readonly UserFacingError[]
 }
 
-/** A backend in `navstar vips show`. Counters that the dataplane does not keep are absent. */
+/** A backend in `navstar services show`. Counters that the dataplane does not keep are absent. */
 export interface VipBackendDescription extends Omit<BackendStatistics, 'address' | 'port'> {
   /** The backend's `address:port`. */
   readonly address: string

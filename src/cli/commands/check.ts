@@ -1,6 +1,6 @@
 /**
  * Two health checks. `navstar check` is a Nagios-style plugin that prints the daemon's own health
- * report on one line. `navstar ready` also tests the node as a client would, by connecting to a VIP
+ * report on one line. `navstar host ready` also tests the node as a client would, by connecting to a VIP
  * and resolving a name; the installer uses it to verify an upgrade.
  */
 
@@ -149,7 +149,7 @@ export const readinessCheckCommand: CliCommand = {
 }
 
 /**
- * The result of one check of `navstar ready`. During an upgrade or rollback, the installer compares
+ * The result of one check of `navstar host ready`. During an upgrade or rollback, the installer compares
  * this output between navstar versions, so a check's `name` must never change.
  */
 interface Check {
@@ -159,7 +159,7 @@ interface Check {
 }
 
 /**
- * To test the load balancer, `navstar ready` tries to connect to at most this many VIPs. The test
+ * To test the load balancer, `navstar host ready` tries to connect to at most this many VIPs. The test
  * passes at the first success, because a single VIP may fail only because its backends are down.
  */
 const MAX_PROBED_VIPS = 8

@@ -1,6 +1,6 @@
 /**
- * `navstar cni install` links the CNI plugin into a container runtime's plugin directory and writes
- * one configuration file per overlay network. `navstar cni uninstall` removes both.
+ * `navstar host cni install` links the CNI plugin into a container runtime's plugin directory and writes
+ * one configuration file per overlay network. `navstar host cni uninstall` removes both.
  */
 import { NavstarError } from '../../base/errors.ts'
 import { CNI_PLUGIN_PATH } from '../../base/paths.ts'
@@ -99,6 +99,6 @@ export function parseNetworkNames(text: string): readonly NetworkName[] {
 }
 
 function invalid(cause: string): NavstarError {
-  const hint = 'See navstar cni --help.'
-  return new NavstarError('USAGE_INVALID', { attempt: 'navstar cni', cause, hint })
+  const hint = 'See navstar host cni --help.'
+  return new NavstarError('USAGE_INVALID', { attempt: 'navstar host cni install', cause, hint })
 }

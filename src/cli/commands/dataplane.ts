@@ -1,5 +1,5 @@
 /**
- * `navstar dataplane` shows or switches the active dataplane. `navstar plan` prints the kernel changes
+ * `navstar host dataplane show` shows or switches the active dataplane. `navstar host plan` prints the kernel changes
  * that are still pending. It gets them from the running daemon or, if there is none, from a dry run
  * in this process.
  */
@@ -161,7 +161,7 @@ async function loadPlan(args: ParsedArgs): Promise<UnappliedKernelChanges> {
 }
 
 /**
- * Returns the kernel changes that are not applied yet (`navstar plan`). They come from the running
+ * Returns the kernel changes that are not applied yet (`navstar host plan`). They come from the running
  * daemon or, if there is none, from a dry run in this process.
  */
 export async function loadUnappliedKernelChanges(

@@ -29,7 +29,7 @@ import {
 } from '../watch.ts'
 
 /**
- * `navstar drain --wait` exits only after this many consecutive polls show that the drain has
+ * `navstar nodes drain --wait` exits only after this many consecutive polls show that the drain has
  * finished or was cancelled. One poll is not enough, because the drain request takes time to reach
  * all nodes.
  */
@@ -45,7 +45,7 @@ function formatOpenCount(open: number | undefined, missing: readonly MissingNode
 }
 
 /**
- * Implements the wait of `navstar drain --wait`. It reports the number of open connections to the
+ * Implements the wait of `navstar nodes drain --wait`. It reports the number of open connections to the
  * drained backend or host until that number is zero.
  *
  * @returns the last response, or undefined if the drain was cancelled

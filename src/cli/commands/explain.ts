@@ -32,7 +32,9 @@ async function run(args: ParsedArgs): Promise<number> {
   const from = parseIp(fromText)
   const to = parseEndpoint(toText, 0)
   if (from === undefined || to === undefined) {
-    return printUsageError('navstar explain takes two addresses. See navstar explain --help.')
+    return printUsageError(
+      'navstar networks explain takes two addresses. See navstar networks explain --help.',
+    )
   }
   const query = new URLSearchParams({
     from,

@@ -92,7 +92,7 @@ async function readTokenText({ operands: [operand], values }: ParsedArgs): Promi
   if (operand === '-' || path === '-') return readText(process.stdin)
   if (operand !== undefined) return operand
   const hint =
-    'navstar init prints the join command, and so does navstar tokens create on any member.'
+    'navstar init prints the join command, and so does navstar cluster tokens create on any member.'
   if (path === undefined)
     throw new NavstarError('USAGE_INVALID', { attempt: 'navstar join', cause: 'no token', hint })
   // The error for a missing file would quote the token.

@@ -1,6 +1,6 @@
 /**
- * Commands for the cluster's credentials. `navstar keys` edits the shared gossip keyring, `navstar
- * identity` prints this node's id, and `navstar certify` signs a node id with the cluster's CA key.
+ * Commands for the cluster's credentials. `navstar cluster keys list` edits the shared gossip keyring, `navstar
+ * identity` prints this node's id, and `navstar cluster certify` signs a node id with the cluster's CA key.
  * All three work on local files and need no daemon.
  */
 
@@ -137,7 +137,7 @@ function idsText({ used, all }: ClusterKeyIds): string {
 export const nodeIdentityCommand: CliCommand = {
   name: 'host identity',
   summary: 'Print this node’s id, creating its key if needed',
-  description: 'The cluster’s CA certifies this id; see navstar certify.',
+  description: 'The cluster’s CA certifies this id; see navstar cluster certify.',
   flags: [
     JSON_FLAG,
     ...CONFIG_FLAGS.filter(({ name }) => ['state-directory', 'config'].includes(name)),
@@ -159,7 +159,7 @@ export const certifyNodeCommand: CliCommand = {
       help: 'The CA’s Ed25519 private key (PEM); a missing file is created, with a warning',
     },
     { name: 'cluster-id', placeholder: 'NAME', help: 'The name of the cluster' },
-    { name: 'node', placeholder: 'ID', help: 'The node’s id, as printed by navstar identity' },
+    { name: 'node', placeholder: 'ID', help: 'The node’s id, as printed by navstar host identity' },
     JSON_FLAG,
   ],
   run: printCertificate,
@@ -177,8 +177,8 @@ async function printCertificate(args: ParsedArgs): Promise<number> {
   const node: NodeId | undefined = text === undefined ? undefined : parseNodeId(text)
   if (caKeyFile === undefined || clusterId === undefined || node === undefined) {
     const cause = 'expected --ca-key-file, --cluster-id and --node with 32 hex digits'
-    const hint = 'See navstar certify --help.'
-    throw new NavstarError('USAGE_INVALID', { attempt: 'navstar certify', cause, hint })
+    const hint = 'See navstar cluster certify --help.'
+    throw new NavstarError('USAGE_INVALID', { attempt: 'navstar cluster certify', cause, hint })
   }
   const certified = await issueNodeCertificate({ caKeyFile, clusterId, node })
   if (certified.isNewCa) {

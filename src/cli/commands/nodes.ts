@@ -1,5 +1,5 @@
 /**
- * `navstar nodes` lists, shows and removes the members of the cluster. Each view joins this node's
+ * `navstar nodes list` lists, shows and removes the members of the cluster. Each view joins this node's
  * gossip state of a member with what that member publishes about itself.
  */
 
@@ -59,7 +59,7 @@ export const nodesGroup: CliGroup = {
   summary: 'List, show, drain or remove the nodes of the cluster',
   description:
     'NODE is the address, the hostname or the id of a node, or at least four digits of its id.',
-  // Scripts rely on `navstar nodes` succeeding while a peer is down, unless they give `--cluster`.
+  // Scripts rely on `navstar nodes list` succeeding while a peer is down, unless they give `--cluster`.
   defaultCommand: {
     ...listNodesCommand,
     flags: [CLUSTER_FLAG, ...READ_ONLY_COMMAND_FLAGS],
@@ -173,7 +173,7 @@ async function leave(args: ParsedArgs): Promise<number> {
   // Only the node that holds the embedded store reports its file.
   if (store?.holder?.file !== undefined && store.nodes > 1)
     console.error(
-      'warning: this node has the allocation store, without which no host can join. On another node, run: navstar store move NODE',
+      'warning: this node has the allocation store, without which no host can join. On another node, run: navstar cluster store move NODE',
     )
   const effect = 'The other nodes will drop everything that runs here.'
   if (!(await confirm(args, `${effect} Leave the cluster?`)))

@@ -1,5 +1,5 @@
 /**
- * `navstar reset` removes the kernel objects that a stopped daemon leaves in place. Each component
+ * `navstar host reset` removes the kernel objects that a stopped daemon leaves in place. Each component
  * enumerates its own objects, so the command needs no saved list and can be repeated after a
  * failure.
  */
@@ -83,7 +83,7 @@ async function reset(config: DaemonConfig, isWriting: boolean): Promise<number> 
 }
 
 /**
- * Ensures that no daemon runs during `navstar reset`, and throws `DAEMON_RUNNING` otherwise. It
+ * Ensures that no daemon runs during `navstar host reset`, and throws `DAEMON_RUNNING` otherwise. It
  * locks the state directory, which also keeps a daemon from starting. It then checks that nothing
  * answers at the API's address, in case a daemon uses a different state directory.
  */

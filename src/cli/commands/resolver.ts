@@ -135,7 +135,7 @@ async function show({ dns }: DaemonConfig): Promise<number> {
 }
 
 /**
- * Implements `navstar resolvconf --keep`, which runs every minute. It points resolv.conf at navstar
+ * Implements `navstar host resolver repair`, which runs every minute. It points resolv.conf at navstar
  * while navstar answers DNS queries, and at the host's original resolvers otherwise. An invalid
  * configuration file is tolerated, because the daemon may still be running with an older one.
  */

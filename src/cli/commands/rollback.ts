@@ -1,4 +1,4 @@
-/** `navstar rollback` runs the package's installer to restore the previous version. */
+/** `navstar host rollback` runs the package's installer to restore the previous version. */
 import { spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { CURRENT_RELEASE_SYMLINK } from '../../base/paths.ts'

@@ -234,7 +234,7 @@ const NO_CLUSTER = [
 const HOST_DRAINED = [
   'host',
   'drained',
-  'an operator drained this host: see navstar drain and navstar undrain',
+  'an operator drained this host: see navstar cluster drains and navstar nodes undrain',
 ]
 const NO_OVERLAY = [
   'overlay',
@@ -276,7 +276,7 @@ function taskSourceText({
 function vipsText({ count, problems }: StatusView['vips']): string {
   if (problems === 0) return `${count} served`
   const what = problems === 1 ? '1 problem' : `${problems} problems`
-  return `${count} served; ${what}: see navstar vips`
+  return `${count} served; ${what}: see navstar services list`
 }
 
 function overlayCells({
@@ -374,7 +374,7 @@ function overviewText(view: ClusterOverviewResponse): string {
     ...formatRootCauses(view.causes),
     ...formatTitledSection('Degraded services', [
       ...formatTable(['service', 'health', 'since', 'reason'], rows),
-      ...(more > 0 ? [`and ${more} more: see navstar vips --cluster`] : []),
+      ...(more > 0 ? [`and ${more} more: see navstar services list`] : []),
     ]),
     ...formatTitledSection('Recent changes', formatClusterEvents(view.events)),
   ].join('\n')

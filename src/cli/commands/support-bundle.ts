@@ -1,5 +1,5 @@
 /**
- * `navstar support-bundle` packs configuration, state, logs, API responses and kernel tables into a
+ * `navstar host support-bundle` packs configuration, state, logs, API responses and kernel tables into a
  * tar archive for a bug report. An item that cannot be collected is listed in `missing.txt`. Files
  * that are meant to hold secrets are never packed. All packed text is also searched for the known
  * secrets, because one may have leaked into a log line, a label or an error message.
@@ -139,7 +139,7 @@ async function collectContents(lenient: ConfigWithInvalidOptionsDefaulted): Prom
   ])
   await add('kernel/network.json', readNetwork)
   await add('kernel/navstar.json', () => readKernelObjects(config, contents.missing))
-  // Collect the output of `navstar plan` and `navstar doctor` sequentially. Both test the kernel's
+  // Collect the output of `navstar host plan` and `navstar doctor` sequentially. Both test the kernel's
   // support for each dataplane, and those tests should not run concurrently.
   await add('plan.json', () => loadUnappliedKernelChanges(config))
   await add('doctor.json', () => runDoctorChecks(config, readRangeConflicts))

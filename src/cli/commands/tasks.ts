@@ -1,5 +1,5 @@
 /**
- * `navstar mesos --explain TASK` shows a task's state, why each of its ports is or is not a VIP
+ * `navstar tasks show TASK` shows a task's state, why each of its ports is or is not a VIP
  * backend, and which nodes publish backends for it. It also covers tasks from Docker and from the
  * services file.
  */
@@ -38,7 +38,7 @@ async function run(args: ParsedArgs): Promise<number> {
 }
 
 /**
- * Formats the output of `navstar mesos --explain`. If no task matches `query` exactly, it lists the
+ * Formats the output of `navstar tasks show`. If no task matches `query` exactly, it lists the
  * tasks that start with `query`, or advises running the command on the task's own node.
  */
 export function formatTaskExplanations(query: string, view: ExplainTaskResponse): string {
@@ -53,7 +53,7 @@ export function formatTaskExplanations(query: string, view: ExplainTaskResponse)
   return [
     `unknown task ${query}`,
     absentLine(agent),
-    `  no node has a backend for it; if it is running, run this on its node: navstar mesos --explain ${query}`,
+    `  no node has a backend for it; if it is running, run this on its node: navstar tasks show ${query}`,
   ].join('\n')
 }
 
@@ -124,7 +124,7 @@ function portLines({ ports }: LocalTaskDescription): string[] {
  */
 function remoteNodeLines({ key, published }: TaskExplanation): string[] {
   const addresses = new Set(published.flatMap(({ address }) => address ?? []))
-  return [...addresses].map((at) => `  more on its node, ${at}: navstar mesos --explain ${key}`)
+  return [...addresses].map((at) => `  more on its node, ${at}: navstar tasks show ${key}`)
 }
 
 function publishedLine({ node, vip, endpoint, weight }: GossipedVipBackend): string {

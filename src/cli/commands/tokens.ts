@@ -1,5 +1,5 @@
 /**
- * `navstar tokens` issues, lists and revokes the join tokens of this node. It works on the state
+ * `navstar cluster tokens list` issues, lists and revokes the join tokens of this node. It works on the state
  * directory, and asks the daemon only for the cluster id and the node's address.
  */
 import type { StatusView } from '../../api/routes/status.ts'
@@ -97,7 +97,7 @@ export interface TokenRequest {
 /** Parses `--ttl` and `--seed`. @throws NavstarError `USAGE_INVALID` */
 export function parseTokenFlags({ values: { ttl = DEFAULT_TTL, seed } }: ParsedArgs): TokenRequest {
   const refuse = (cause: string): never => {
-    const hint = 'See navstar tokens create --help.'
+    const hint = 'See navstar cluster tokens create --help.'
     throw new NavstarError('USAGE_INVALID', { attempt: 'create a token', cause, hint })
   }
   const [, count, unit = ''] = /^([1-9]\d{0,4})([smhd])$/.exec(ttl) ?? []
@@ -134,7 +134,7 @@ export function describeJoinCommand(token: JoinToken, { ttlText }: TokenRequest)
     '',
     `  navstar join ${text.includes('[') ? `'${text}'` : text}`,
     '',
-    `Keep the token secret. To revoke it: navstar tokens revoke ${token.id}`,
+    `Keep the token secret. To revoke it: navstar cluster tokens revoke ${token.id}`,
   ].join('\n')
 }
 
@@ -162,7 +162,7 @@ async function revoke(args: ParsedArgs): Promise<number> {
     throw new NavstarError('JOIN_TOKEN_INVALID', {
       attempt: `revoke ${id}`,
       cause: 'this node did not create it, so it is not revoked',
-      hint: `Run this on ${issuer}: navstar tokens revoke ${id}`,
+      hint: `Run this on ${issuer}: navstar cluster tokens revoke ${id}`,
     })
   }
   printTextOrJson(args, { revoked: id }, () => `revoked token ${id}`)
@@ -179,7 +179,7 @@ async function list(args: ParsedArgs): Promise<number> {
   const rows = tokens.map(({ id, state, expires }) => [id, state, expires])
   printTextOrJson(args, { tokens }, () =>
     tokens.length === 0
-      ? 'This node has no join tokens. To create one: navstar tokens create'
+      ? 'This node has no join tokens. To create one: navstar cluster tokens create'
       : alignColumns([['id', 'state', 'expires'], ...rows]).join('\n'),
   )
   return 0

@@ -114,7 +114,7 @@ function planNetwork(
   const error = new NavstarError('DOCKER_NETWORK_FAILED', {
     attempt: `connect Docker to network ${name}`,
     cause: `Docker has a network ${existing.Name} that navstar did not create, and ${reason}`,
-    hint: 'Move its containers to another network, remove it with `docker network rm`, and run `navstar setup --write`.',
+    hint: 'Move its containers to another network, remove it with `docker network rm`, and run `navstar setup --yes`.',
   })
   return { kind: 'conflict', name, error }
 }
@@ -191,7 +191,7 @@ export async function applyDockerNetworkChange(
       const cause = `${reason}it is in use by ${users.slice(0, 10).join(', ')}`
       const hint =
         change.kind === 'replace'
-          ? 'Stop those containers, run `navstar setup --write`, and start them again.'
+          ? 'Stop those containers, run `navstar setup --yes`, and start them again.'
           : 'Stop those containers, and remove the network with `docker network rm`.'
       if (users.length > 0)
         throw new NavstarError('DOCKER_NETWORK_FAILED', { attempt, cause, hint })

@@ -113,5 +113,5 @@ export const RESOLVER_DROP_IN_FILES: readonly ResolverDropInFile[] = [
 ]
 
 function lines(...all: readonly string[]): string {
-  return ['# Written by "navstar resolvconf"; "--undo" removes it.', ...all, ''].join('\n')
+  return ['# Written by "navstar host resolver show"; "--undo" removes it.', ...all, ''].join('\n')
 }

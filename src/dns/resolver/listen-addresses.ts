@@ -495,7 +495,7 @@ export async function restoreResolverTable(
 }
 
 /**
- * Finds the local routes and the nftables table of the DNS listen addresses, for `navstar reset`.
+ * Finds the local routes and the nftables table of the DNS listen addresses, for `navstar host reset`.
  */
 export function findDnsListenerRoutesAndRules(
   host: NetworkNamespaceHandle,

@@ -73,7 +73,7 @@ export function buildResolvConf(original: string, servers: readonly Ip[], curren
   const [, recorded] = CHECKSUM_PATTERN.exec(current) ?? []
   const isEdited = recorded !== undefined && recorded !== checksumOfSettings(current)
   const checksum = isEdited ? recorded : checksumOfSettings(original)
-  const header = `${HEADER}. "navstar resolvconf --undo" restores the original file. [${checksum}]`
+  const header = `${HEADER}. "navstar host resolver uninstall" restores the original file. [${checksum}]`
   return formatResolvConf(header, isEdited ? current : original, named)
 }
 

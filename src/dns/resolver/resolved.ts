@@ -3,7 +3,7 @@
  *
  * systemd-resolved assigns servers and routing domains to links, and has only one global set, which
  * belongs to the operator. navstar therefore gets a link of its own, a bridge without ports, as a
- * VPN would. The link does not survive a reboot; `navstar resolvconf --keep` restores it.
+ * VPN would. The link does not survive a reboot; `navstar host resolver repair` restores it.
  *
  * **Source:** systemd-resolved.service(8) (Protocols and Routing), resolvectl(1)
  */

@@ -226,7 +226,7 @@ export async function repairHostResolverConfig(
       ? await planTakeoverChanges(servers, config.dns)
       : (await planUndoChanges()).filter(({ path }) => path !== RESOLV_CONF_MANAGED_MARKER_PATH)
   // Check again that navstar should still be the host's resolver. The test queries can take
-  // seconds, and the operator may have run `navstar resolvconf --undo` in the meantime.
+  // seconds, and the operator may have run `navstar host resolver uninstall` in the meantime.
   if (!isHostResolverManaged()) return []
   if (servers.length > 0) await routeOwnDomains(config, servers)
   await applyChanges(changes)

@@ -154,7 +154,7 @@ export async function superviseDnsServer(
     flush: (name) => flushDnsCacheForName(directory, name),
   }
   if (options.listen.length === 0 && isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))) {
-    const hint = 'run navstar resolvconf --undo'
+    const hint = 'run navstar host resolver uninstall'
     log.warn('resolv.conf points to navstar, but DNS has no listen address', { hint })
   }
   if (options.listen.length === 0 && !isService) {

@@ -98,7 +98,7 @@ export async function loadIdentity(
   const original = result.original?.address
   const copied = identity.signer.node
   ctx.log.warn('this host is a clone, generated a new identity', { original, copied, self })
-  const certify = credentials.caKeys ? '; certify it: see navstar certify' : ''
+  const certify = credentials.caKeys ? '; certify it: see navstar cluster certify' : ''
   const note = `this host was cloned from ${original ?? 'another host'} and now has its own identity${certify}`
   return { ...identityWithKey(privateKeyPem), note }
 }

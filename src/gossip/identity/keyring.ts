@@ -339,7 +339,7 @@ function toKeyIds({ keys, sending }: KeyRingSnapshot): ClusterKeyIds {
 }
 
 function refused(path: string, cause: string): NavstarError {
-  const hint = '`navstar keys --file FILE` lists the keys.'
+  const hint = '`navstar cluster keys list --file FILE` lists the keys.'
   return new NavstarError('KEYRING_INVALID', { attempt: `change ${path}`, cause, hint })
 }
 

@@ -1,5 +1,5 @@
 /**
- * Computes the operations that the reconciler would apply, for `navstar plan`. The dataplane is
+ * Computes the operations that the reconciler would apply, for `navstar host plan`. The dataplane is
  * opened read-only, so a dry run is safe next to a running daemon.
  */
 import type { NavstarError } from '../../base/errors.ts'
@@ -18,7 +18,7 @@ import { VipAllocator } from '../vips/allocator.ts'
 import { DesiredServiceCalculator } from './desired-state.ts'
 
 /**
- * The output of `navstar plan`: the desired load-balanced services, and the kernel changes that
+ * The output of `navstar host plan`: the desired load-balanced services, and the kernel changes that
  * would be needed to program them. Each is one line of text.
  */
 export interface DataplaneDryRunResult {

@@ -1,5 +1,5 @@
 /**
- * Lists every kernel object of the eBPF, nftables and IPVS dataplanes, for `navstar reset` and the
+ * Lists every kernel object of the eBPF, nftables and IPVS dataplanes, for `navstar host reset` and the
  * support bundle. Removal is immediate and does not wait for open connections to close.
  */
 import { existsSync } from 'node:fs'

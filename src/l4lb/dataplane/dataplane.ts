@@ -200,7 +200,7 @@ export interface Dataplane {
 
 /**
  * A dataplane (eBPF, nftables or IPVS) that was replaced by another, but whose kernel state remains
- * for its open connections. This happens after `navstar dataplane switch`, or after the daemon
+ * for its open connections. This happens after `navstar host dataplane switch`, or after the daemon
  * restarts with a different dataplane.
  */
 export interface DrainingDataplane {

@@ -1,6 +1,6 @@
 /**
  * Computes the operations that bring a dataplane from its programmed state to the desired services,
- * and formats them for `navstar plan` and the log. This file performs no I/O.
+ * and formats them for `navstar host plan` and the log. This file performs no I/O.
  */
 import { type Backend, formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
 import type { DataplaneOperation, ServicesProgrammedInKernel } from './dataplane.ts'
@@ -57,7 +57,7 @@ export function planDataplaneOperations({
   ]
 }
 
-/** Formats an operation as one line for `navstar plan` and the log. */
+/** Formats an operation as one line for `navstar host plan` and the log. */
 export function formatDataplaneOperation(operation: DataplaneOperation): string {
   switch (operation.kind) {
     case 'repair':

@@ -1,7 +1,7 @@
 /**
  * Replaces the active dataplane (eBPF, nftables or IPVS) while the daemon runs.
  *
- * {@link DataplaneSwitcher} handles `navstar dataplane switch`: it opens the requested dataplane,
+ * {@link DataplaneSwitcher} handles `navstar host dataplane switch`: it opens the requested dataplane,
  * programs the services into it and saves the choice for the next start. {@link
  * DrainingDataplaneCleaner} stops the replaced dataplane from taking new connections. It removes
  * that dataplane's kernel state after an hour, or later if open connections still need it.
@@ -156,7 +156,7 @@ export class DataplaneSwitcher {
       this.#log.info('switched dataplane', { dataplane: kind, before, reason })
     }
     const selectionReason =
-      override === undefined ? choice.selectionReason : 'selected by navstar dataplane switch'
+      override === undefined ? choice.selectionReason : 'selected by navstar host dataplane switch'
     this.#choice = { kind, isUsable: true, reason, selectionReason }
     if (!(await state.write('plane.json', () => selection.override.write(override))))
       notes.push(

@@ -298,11 +298,11 @@ async function probeEach(
 /** The dataplane that the operator requested, in the configuration or with a runtime switch. */
 export interface OperatorDataplanePreference {
   /**
-   * The configured dataplane. `auto` selects the one last chosen with `navstar dataplane switch`,
+   * The configured dataplane. `auto` selects the one last chosen with `navstar host dataplane switch`,
    * or else the first usable one.
    */
   readonly configured: 'auto' | DataplaneKind
-  /** The dataplane that the operator last chose with `navstar dataplane switch`, if any. */
+  /** The dataplane that the operator last chose with `navstar host dataplane switch`, if any. */
   readonly switched?: DataplaneKind | undefined
 }
 
@@ -311,7 +311,7 @@ export interface DataplaneChoice extends DataplaneHostSupport {
   /** Why this dataplane was chosen, such as `first usable dataplane`. */
   readonly selectionReason: string
   /**
-   * Set if the operator selected a different dataplane with `navstar dataplane switch`. It explains
+   * Set if the operator selected a different dataplane with `navstar host dataplane switch`. It explains
    * why that selection was not followed.
    */
   readonly note?: string
@@ -319,7 +319,7 @@ export interface DataplaneChoice extends DataplaneHostSupport {
 
 /**
  * Chooses the configured dataplane. With `auto`, chooses the one saved by
- * `navstar dataplane switch` if it is usable, and otherwise the first usable dataplane.
+ * `navstar host dataplane switch` if it is usable, and otherwise the first usable dataplane.
  *
  * @throws NavstarError `DATAPLANE_UNAVAILABLE`, with the reason why each candidate is unusable
  */
@@ -332,12 +332,12 @@ export function chooseDataplane(
   const overridden = usable.find(({ kind }) => kind === switched)
   if (configured === 'auto') {
     if (overridden !== undefined)
-      return { ...overridden, selectionReason: 'selected by navstar dataplane switch' }
+      return { ...overridden, selectionReason: 'selected by navstar host dataplane switch' }
     if (first === undefined) throw unavailableError(probes, configured)
     const selectionReason = 'first usable dataplane'
     const unusable = probes.find(({ kind }) => kind === switched)
     if (unusable === undefined) return { ...first, selectionReason }
-    const note = `${unusable.kind} was selected by navstar dataplane switch but does not work: ${unusable.reason}`
+    const note = `${unusable.kind} was selected by navstar host dataplane switch but does not work: ${unusable.reason}`
     return { ...first, selectionReason, note }
   }
   const forced = usable.find(({ kind }) => kind === configured)
@@ -347,7 +347,7 @@ export function chooseDataplane(
     throw unavailableError(named, configured)
   }
   if (switched === undefined || switched === configured) return { ...forced, selectionReason }
-  const note = `navstar dataplane switch ${switched} is overridden by --dataplane ${configured}`
+  const note = `navstar host dataplane switch ${switched} is overridden by --dataplane ${configured}`
   return { ...forced, selectionReason, note }
 }
 

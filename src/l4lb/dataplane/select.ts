@@ -1,6 +1,6 @@
 /**
  * Selects the dataplane at start-up. The inputs are the configuration, the dataplanes that this
- * kernel supports, and any choice that `navstar dataplane switch` saved in the state directory.
+ * kernel supports, and any choice that `navstar host dataplane switch` saved in the state directory.
  */
 import { readFileSync, rmSync } from 'node:fs'
 import { mkdir, rm } from 'node:fs/promises'
@@ -29,7 +29,7 @@ import {
 export interface StartupDataplaneSelection {
   readonly choice: DataplaneChoice
   readonly probes: readonly DataplaneHostSupport[]
-  /** The state file that keeps the result of `navstar dataplane switch` across restarts. */
+  /** The state file that keeps the result of `navstar host dataplane switch` across restarts. */
   readonly override: OperatorSelectedDataplaneFile
   readonly attachedPrograms: AttachedBpfProgramsFile
 }

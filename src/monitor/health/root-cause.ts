@@ -222,7 +222,7 @@ function findFaultyHosts(
         ...describeReasons(explained),
         describeImpact(explained),
       ],
-      hint: `Check its load, disk and firewall. Meanwhile: \`navstar drain ${host}\`.`,
+      hint: `Check its load, disk and firewall. Meanwhile: \`navstar nodes drain ${host}\`.`,
     } as const
   })
 }
@@ -318,7 +318,7 @@ const hostsOf = (all: readonly BackendWithHealth[]) => removeDuplicates(all.map(
 
 type CauseTemplate = readonly [kind: RootCause['kind'], titleBeforeHosts: string, hint: string]
 
-const STATUS_HINT = 'See `navstar status --node HOST`.'
+const STATUS_HINT = 'See `navstar nodes show HOST`.'
 
 /**
  * The message and operator hint for each kind of problem that a node can report, such as a DNS or
@@ -339,7 +339,7 @@ const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
   ],
   [
     'dataplane',
-    ['kernel', 'The kernel cannot be programmed on', 'See `navstar plan --node HOST`.'],
+    ['kernel', 'The kernel cannot be programmed on', 'See `navstar host plan --node HOST`.'],
   ],
   ['dns', ['dns', 'DNS queries fail on', STATUS_HINT]],
   [

@@ -62,7 +62,7 @@ interface ClusterStoreDependencies {
   readonly isOwnCatalog: (text: string) => boolean
 }
 
-/** The store that a node uses, as `navstar store` shows it. It contains no credentials. */
+/** The store that a node uses, as `navstar cluster store show` shows it. It contains no credentials. */
 export interface StoreStatus {
   readonly kind: 'node' | 'zookeeper' | 'file'
   /** The current location, e.g. `node://10.0.0.2`. */

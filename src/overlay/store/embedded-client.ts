@@ -67,7 +67,7 @@ const FAILURE_REPORT_MS = 30_000
 const RECONNECT: BackoffPolicy = { baseMs: 50, maxMs: 5000 }
 
 const HINT =
-  'Existing nodes keep assigning addresses; new nodes, further subnets and network changes wait. Bring the store’s node and its peers back, or run navstar store move NODE.'
+  'Existing nodes keep assigning addresses; new nodes, further subnets and network changes wait. Bring the store’s node and its peers back, or run navstar cluster store move NODE.'
 
 /** A key-value store on one node of the cluster. */
 export class EmbeddedStoreClient implements KeyValueStore {

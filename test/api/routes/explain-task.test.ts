@@ -82,7 +82,7 @@ test('lists the published backends of a remote task, and the node to query for d
   const parts = buildInputs({ tasks: new Table(), backends })
   const text = formatTaskExplanations('web.1', explainTaskBackendStatus('web.1', parts))
   expect(text).toContain('this node’s agent does not run it')
-  expect(text).toContain('more on its node, 10.0.0.7: navstar mesos --explain f1/web.1')
+  expect(text).toContain('more on its node, 10.0.0.7: navstar tasks show f1/web.1')
   expect(text).toContain('node bbbbbbbb publishes: 9.0.1.5:80')
 })
 
@@ -91,7 +91,7 @@ test('reports an unknown task', () => {
     [
       'unknown task x',
       '  this node’s agent does not run it',
-      '  no node has a backend for it; if it is running, run this on its node: navstar mesos --explain x',
+      '  no node has a backend for it; if it is running, run this on its node: navstar tasks show x',
     ].join('\n'),
   )
 })

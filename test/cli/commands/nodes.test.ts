@@ -1,4 +1,4 @@
-/** Tests `navstar nodes` and `navstar leave` together with the API routes that they call. */
+/** Tests `navstar nodes list` and `navstar nodes leave` together with the API routes that they call. */
 
 import { describe, expect, test } from 'vitest'
 import { createMembershipRoutes, describeGossipStatus } from '../../../src/api/routes/nodes.ts'
@@ -75,10 +75,18 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
 
 /** Runs a command against an API server that is backed by this gossip component. */
 async function run(gossip: Gossip, ...args: readonly string[]) {
-  return navstar(...args, await serveRoutes(createMembershipRoutes(gossip)))
+  const nodes = gossip.currentMembers().map(({ id, endpoint, state, isSelf }) => {
+    const hostname = `host-${id[0]}.example`
+    return { id, host: endpoint.address, hostname, state, isSelf, backends: 0, problems: [] }
+  })
+  const routes = {
+    ...createMembershipRoutes(gossip),
+    '/v1/navstar/cluster/nodes': () => ({ nodes }),
+  }
+  return navstar(...args, await serveRoutes(routes))
 }
 
-test('lists nodes sorted by id, and marks the local node', async () => {
+test('lists nodes with their gossip state, and marks the local node', async () => {
   const members = [
     member('b', 'suspect', { replicatedVersion: 5, rttMs: 0.42, isEvicted: true }),
     member('c', 'alive', { replicatedVersion: 0 }),
@@ -89,10 +97,10 @@ test('lists nodes sorted by id, and marks the local node', async () => {
     status: 0,
     lines: [
       'cluster blue',
-      '  id        address          state             incarnation  rtt ms  records  unsynced',
-      '* aaaaaaaa  [fd00::1]:62501  alive             3            -       2        none',
-      '  bbbbbbbb  [fd00::1]:62501  suspect, evicted  3            0.4     2        some',
-      '  cccccccc  [fd00::1]:62501  alive             3            -       2        all',
+      '  id        address  hostname        zone  version  dataplane  backends  rtt ms  state',
+      '  bbbbbbbb  fd00::1  host-b.example  -     -        -          0         0.4     suspect, evicted, some records unsynced',
+      '  cccccccc  fd00::1  host-c.example  -     -        -          0         -       alive, all records unsynced',
+      '* aaaaaaaa  fd00::1  host-a.example  -     -        -          0         -       alive',
     ],
   })
 })
@@ -109,6 +117,24 @@ test.for<[string, number, RegExp, Partial<Gossip>]>([
 ])('a node %s', async ([, status, stdout, given]) => {
   const answer = await run(gossipOf([member('a', 'alive')], given), 'nodes')
   expect(answer).toMatchObject({ status, stdout: expect.stringMatching(stdout) })
+})
+
+test('a reinstalled host replaces its predecessor, and does not evict itself', async () => {
+  const all = [
+    {
+      node: 'b'.repeat(32),
+      address: '10.0.0.2',
+      issuer: 'c'.repeat(32),
+      issuerAddress: '10.0.0.2',
+      atMs: 0,
+    },
+  ]
+  const gossip = gossipOf([member('a', 'alive')], {
+    evictions: { all } as unknown as Gossip['evictions'],
+  })
+  expect((await run(gossip, 'nodes', 'list')).stdout).toContain(
+    '10.0.0.2 (bbbbbbbb) was replaced by cccccccc',
+  )
 })
 
 test('the status counts members by state, and those with missing records', () => {
@@ -143,7 +169,14 @@ test('a node leaves on request, unless it is standalone', async () => {
 })
 
 describe('nodes forget', () => {
-  const members = [member('a', 'alive'), member('b', 'dead'), member('c', 'suspect')]
+  const reused = { endpoint: { address: ip('10.99.0.3'), port: 62_501 } }
+  const members = [
+    member('a', 'alive'),
+    member('b', 'dead'),
+    member('c', 'suspect'),
+    member('d', 'dead', reused),
+    member('e', 'alive', reused),
+  ]
   const forget = (id: NodeId) => {
     const found = members.find((each) => each.id === id)
     const attempt = `forget ${id}`
@@ -155,24 +188,28 @@ describe('nodes forget', () => {
 
   test.each([
     ['its id', 'b'.repeat(32), 'node bbbbbbbb at [fd00::1]:62501 is forgotten; all nodes will'],
-    ['a prefix of its id', 'b', 'node bbbbbbbb at [fd00::1]:62501 is forgotten; all nodes will'],
+    ['a prefix of its id', 'bbbb', 'node bbbbbbbb at [fd00::1]:62501 is forgotten; all nodes will'],
     [
       'how only its id begins',
-      'cc',
+      'cccc',
       'node cccccccc at [fd00::1]:62501 is suspect: it is forgotten',
     ],
+    ['its address, which a live node has too', '10.99.0.3', 'node dddddddd at 10.99.0.3:62501 is'],
+    ['its gossip endpoint', '10.99.0.3:62501', 'node dddddddd'],
+    ['its hostname', 'host-b.example', 'node bbbbbbbb'],
+    ['its short hostname', 'HOST-B', 'node bbbbbbbb'],
   ])('accepts %s', async (_name, node, text) => {
     const answer = await run(gossip, 'nodes', 'forget', node)
     expect(answer).toMatchObject({ status: 0, stdout: expect.stringContaining(text) })
   })
 
   test.each([
-    ['no id', 'web.1', 'ADMIN_REQUEST_INVALID: '],
-    ['an empty id', '', 'ADMIN_REQUEST_INVALID: '],
-    ['an ambiguous prefix', 'c', 'ADMIN_REQUEST_INVALID: '],
+    ['a typo', 'hots-b.example', 'Did you mean host-b.example?'],
+    ['an empty id', '', 'GOSSIP_MEMBER_UNKNOWN: '],
+    ['an ambiguous address', 'fd00::1', 'may mean bbbbbbbb at fd00::1, cccccccc'],
     ['an unknown prefix', 'f', 'GOSSIP_MEMBER_UNKNOWN: '],
     ['an unknown id', 'f'.repeat(32), 'GOSSIP_MEMBER_UNKNOWN: '],
-    ['the id of a live member', SELF, 'and then run `navstar leave --yes` there'],
+    ['the id of a live member', SELF, 'and then run `navstar nodes leave --yes` there'],
   ])('rejects %s', async (_name, node, text) => {
     const answer = await run(gossip, 'nodes', 'forget', node)
     expect(answer).toMatchObject({ status: 1, stderr: expect.stringContaining(text) })

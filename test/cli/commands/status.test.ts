@@ -54,7 +54,7 @@ test('prints one line per component of a healthy node', () => {
 
 test('reports a rejected label, and where to find the reason', () => {
   expect(formatNodeStatus({ ...VIEW, vips: { count: 3, problems: 2 } })).toContain(
-    'vips       degraded  3 served; 2 problems: see navstar vips',
+    'vips       degraded  3 served; 2 problems: see navstar services list',
   )
 })
 

@@ -17,14 +17,19 @@ describe('choosing a dataplane', () => {
 
   test('selects the saved override if the configuration is auto', () => {
     const choice = chooseDataplane([EBPF, NFTABLES], { configured: 'auto', switched: 'nftables' })
-    expect(choice).toEqual({ ...NFTABLES, selectionReason: 'selected by navstar dataplane switch' })
+    expect(choice).toEqual({
+      ...NFTABLES,
+      selectionReason: 'selected by navstar host dataplane switch',
+    })
   })
 
   test('prefers the configuration, and reports the ignored override', () => {
     const wishes = { configured: 'ebpf', switched: 'nftables' } as const
     const choice = chooseDataplane([EBPF, NFTABLES], wishes)
     expect(choice).toMatchObject({ kind: 'ebpf', selectionReason: '--dataplane ebpf is set' })
-    expect(choice.note).toBe('navstar dataplane switch nftables is overridden by --dataplane ebpf')
+    expect(choice.note).toBe(
+      'navstar host dataplane switch nftables is overridden by --dataplane ebpf',
+    )
   })
 
   test('reports an override that is no longer usable', () => {

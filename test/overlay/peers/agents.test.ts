@@ -23,7 +23,7 @@ function agentAllocation(number: number): [Ip, NodeOverlayAllocation] {
   return [nodeIp, { nodeIp, networks: [], blocks, vtep: { address, mac } }]
 }
 
-/** Starts two navstar nodes. Only node 1 watches the master. */
+/** Starts two navstar nodes list. Only node 1 watches the master. */
 function start() {
   const all = new Table<Ip, NodeOverlayAllocation>()
   const records = new Table<GossipRecordId, GossipRecordWithOrigin>()

@@ -92,7 +92,7 @@ it('finds a service by keyboard', async () => {
   await page.getByRole('combobox').fill('sing')
   await expectAccessible()
   await page.keyboard.press('Enter')
-  await see('navstar backends single.marathon:80')
+  await see('navstar services show single.marathon:80')
 })
 
 it('drains the last backend after a token prompt and a warning, and shows its connections fall', async () => {

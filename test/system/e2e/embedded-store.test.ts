@@ -53,7 +53,7 @@ describe('three hosts with the store on h1', () => {
       await untilProblems(host, ['STORE_UNREACHABLE'])
       await host.waitFor('/readyz')
     }
-    await expect(h2.navstar(...ADD_NETWORK)).rejects.toThrow('navstar store move')
+    await expect(h2.navstar(...ADD_NETWORK)).rejects.toThrow('navstar cluster store move')
     await expectNoFailure()
   })
 

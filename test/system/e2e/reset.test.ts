@@ -1,5 +1,5 @@
 /**
- * Tests `navstar support-bundle` and `navstar reset` on a host that uses every available feature.
+ * Tests `navstar host support-bundle` and `navstar host reset` on a host that uses every available feature.
  */
 import { existsSync } from 'node:fs'
 import { mkdir, readFile, stat, symlink, writeFile } from 'node:fs/promises'

@@ -1,4 +1,4 @@
-/** Reads the backends of the VIP `web` from the API behind `navstar vips show web`. */
+/** Reads the backends of the VIP `web` from the API behind `navstar services show web`. */
 
 import type { VipBackendDescription, VipDetailsView } from '../../../src/api/routes/vips.ts'
 import { execCommand } from '../../../src/base/exec.ts'

@@ -28,7 +28,7 @@ export function buildAgentIdGossipRecord(
 }
 
 /**
- * Builds an index from Mesos agent id to navstar nodes, and updates it from gossip until `scope`
+ * Builds an index from Mesos agent id to navstar nodes list, and updates it from gossip until `scope`
  * closes.
  */
 export function indexNodesByMesosAgentId(

@@ -1,4 +1,4 @@
-/** Checks the predictions of `navstar explain` against real packets. */
+/** Checks the predictions of `navstar networks explain` against real packets. */
 import { describe, expect, test } from 'vitest'
 import type { NetworkName } from '../../../../src/model/network.ts'
 import { ip } from '../../conformance/open-dataplane.ts'
