@@ -67,6 +67,11 @@ export interface Operations {
   }
   /** A service by backend and by client host. */
   '/v1/navstar/cluster/services/show': { query: Named; answer: cluster.ServiceDetailsResponse }
+  /** Who calls whom, in the whole cluster or around one service. */
+  '/v1/navstar/cluster/map': {
+    query: Partial<Named> & { limit?: number }
+    answer: cluster.ServiceMapResponse
+  }
   /** The last hour of traffic for one service or for all services. */
   '/v1/navstar/cluster/history': { query: Partial<Named>; answer: cluster.TrafficHistoryResponse }
   /** All nodes with their problems. */

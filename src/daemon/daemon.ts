@@ -4,6 +4,7 @@
  */
 
 import { existsSync } from 'node:fs'
+import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
@@ -405,6 +406,13 @@ function startMonitorAndServeApi(
   const { gossip, l4lb } = components
   const facts = createLocalNodeStatusReader(components)
   const read = createPeerApiRequestHandler(components)
-  const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, read })
+  const workloads = () => ({
+    tasks: components.discovery.tasks.snapshot.rows.values(),
+    containers: components.discovery.docker.mirrors.flatMap(({ running }) => running),
+    hostAddresses: Object.values(networkInterfaces()).flatMap((all = []) =>
+      all.map(({ address }) => address),
+    ),
+  })
+  const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, workloads, read })
   api.serve(createApiRoutes(components, monitor))
 }

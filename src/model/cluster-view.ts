@@ -157,9 +157,80 @@ export interface ServiceDetailsResponse {
     readonly zone?: string | undefined
     readonly traffic: TrafficStatistics
   }[]
+  /** The 200 most important callers: failing ones first, then the busiest. */
+  readonly callers: readonly CallerRow[]
+  /** The services that this service's backends call, in the same order. */
+  readonly dependencies: readonly DependencyRow[]
   readonly causes: readonly RootCause[]
   /** The service's recent events, newest first. */
   readonly events: readonly ClusterEvent[]
+  readonly missing: readonly MissingNode[]
+}
+
+/**
+ * The connections of one or more callers to a service. Rates cover the last 10 s interval. A caller
+ * stays listed for an hour after its last new connection, so that connection pools appear too.
+ */
+export interface CallTraffic {
+  /** TCP connection attempts or new UDP flows per second. */
+  readonly attemptsPerSecond: number
+  /** Attempts per second that were refused or timed out. Absent if the dataplane does not count them. */
+  readonly failuresPerSecond?: number | undefined
+  /** All attempts since the caller was first listed. */
+  readonly attempts: number
+  /** True if attempts fail, or if they are made while the service is down. */
+  readonly isFailing: boolean
+}
+
+/** A client of a service. */
+export interface CallerRow extends CallTraffic {
+  /**
+   * A `container` runs on the host but is no task. An `address` belongs to neither, such as that of
+   * a virtual machine. `host` stands for the host's own processes and all unidentified clients.
+   */
+  readonly kind: 'task' | 'container' | 'address' | 'host'
+  /** The name of the task with its framework, e.g. `web.marathon`, that of the container, or an address. */
+  readonly name: string
+  /** The task's id, if the caller is a task. */
+  readonly task?: string | undefined
+  readonly host: string
+}
+
+/** A service that the backends of another service call. */
+export interface DependencyRow extends CallTraffic {
+  readonly service: string
+  /** Absent if the service no longer exists. */
+  readonly health?: ServiceRow['health'] | undefined
+}
+
+/** A service or a group of callers in the service map. */
+export interface ServiceMapNode {
+  /** The kind and the name, e.g. `service web.marathon:80`. */
+  readonly id: string
+  /** A task that is a backend appears as its service. Other callers are grouped by name. */
+  readonly kind: 'service' | CallerRow['kind']
+  readonly name: string
+  readonly health?: ServiceRow['health'] | undefined
+}
+
+/** The calls from one node of the service map to a service. Both ends are node ids. */
+export interface ServiceMapEdge extends CallTraffic {
+  readonly from: string
+  readonly to: string
+}
+
+/**
+ * The response of `/v1/navstar/cluster/map?name=web&limit=50`. With `name`, only the callers and
+ * dependencies of that service are returned. Each node contributes at most 250 edges.
+ */
+export interface ServiceMapResponse {
+  /** The number of edges before `limit` was applied. */
+  readonly total: number
+  /** The number of those edges that are failing. */
+  readonly failing: number
+  readonly nodes: readonly ServiceMapNode[]
+  /** Failing edges first, then the busiest. */
+  readonly edges: readonly ServiceMapEdge[]
   readonly missing: readonly MissingNode[]
 }
 

@@ -104,6 +104,8 @@ export interface Task {
    */
   readonly addresses: readonly Ip[]
   readonly ports: readonly TaskPort[]
+  /** The id of the task's outermost Mesos container, which names its cgroup. */
+  readonly mesosContainerId?: string
   /** The Nomad allocation to which the task or the Docker container belongs. */
   readonly nomadAllocationId?: string
   /** A description of each list of the task that was cut to its limit. Absent if none was. */

@@ -23,6 +23,9 @@ import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts
 import { asObjectOrEmpty } from './json.ts'
 import type { LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
 import { ClusterTrafficAggregator } from './traffic/aggregate.ts'
+import type { LocalWorkloads } from './traffic/attribution.ts'
+import { countLocalCalls } from './traffic/call-graph.ts'
+import { CallerTable } from './traffic/callers.ts'
 import type { TrafficCountsByKey } from './traffic/counts.ts'
 import { TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
 import { countLocalTraffic, TrafficMeter } from './traffic/meter.ts'
@@ -33,6 +36,8 @@ export interface ClusterMonitorDependencies {
   readonly summary: NodeStatusPublisher
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
   readonly facts: () => Promise<LocalNodeStatus>
+  /** Returns the local tasks and containers, to which connections are attributed. */
+  readonly workloads?: () => LocalWorkloads
 }
 
 /** Handles an RPC request. Its fields come from a peer and have not been validated. */
@@ -44,6 +49,8 @@ export interface ClusterTrafficTotals {
   readonly missing: readonly MissingNode[]
   readonly atMs: number
 }
+
+const NO_WORKLOADS: LocalWorkloads = { tasks: [], containers: [], hostAddresses: [] }
 
 /** The result of a traffic query is cached for 1.8 s, plus 10 ms for each node in the cluster. */
 const TRAFFIC_CACHE_MS = 1_800
@@ -81,6 +88,7 @@ export class ClusterMonitor {
   readonly #summary: NodeStatusPublisher
   readonly #facts: ClusterMonitorDependencies['facts']
   readonly #meter: TrafficMeter
+  readonly #callers: CallerTable
   readonly #aggregation: ClusterTrafficAggregator
   readonly #trafficCache: TtlCache<Promise<ClusterTrafficTotals>>
   readonly #clockCheck: ClockSkewDetector
@@ -90,7 +98,7 @@ export class ClusterMonitor {
 
   constructor(
     { clock, random, log }: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
-    { peers, l4lb, summary, facts }: ClusterMonitorDependencies,
+    { peers, l4lb, summary, facts, workloads = () => NO_WORKLOADS }: ClusterMonitorDependencies,
   ) {
     this.#log = log.child('cluster')
     this.#summary = summary
@@ -101,10 +109,14 @@ export class ClusterMonitor {
     this.inventory = new ClusterNodeAndServiceIndex(peers, l4lb, { clock, log: this.#log })
     this.prober = new FailingServiceProber(this.inventory, l4lb)
     this.#meter = new TrafficMeter(l4lb, clock)
+    this.#callers = new CallerTable(l4lb, workloads)
     const sources = { self: peers.self, meter: this.#meter, inventory: this.inventory, l4lb }
-    this.#aggregation = new ClusterTrafficAggregator(peers, random, (topic) =>
-      countLocalTraffic(sources, topic),
-    )
+    this.#aggregation = new ClusterTrafficAggregator(peers, random, async (query) => {
+      if (query.topic !== 'callers' && query.topic !== 'map')
+        return countLocalTraffic(sources, query)
+      const [calls, host] = [this.#callers.calls(), this.inventory.hostOf()]
+      return countLocalCalls({ calls, host, backends: l4lb.backends }, query)
+    })
     this.#trafficCache = new TtlCache(clock)
     this.#clockCheck = new ClockSkewDetector(peers.rpc, clock, random)
     this.handle('survey', (request) => this.#aggregation.handleQuery(request))
@@ -133,6 +145,9 @@ export class ClusterMonitor {
     for (let step = 0; ; step++) {
       const startMs = clock.nowMs()
       const traffic = await this.#measure()
+      await this.#callers.step(traffic, startMs).catch((error: unknown) => {
+        this.#log.warn('failed to read the counters of callers', { cause: errorMessageOf(error) })
+      })
       this.#trafficCache.sweep()
       if (
         step > 0 &&
@@ -178,7 +193,7 @@ export class ClusterMonitor {
   /**
    * Queries all nodes for traffic counters and sums them. `topic` selects the kind of counters,
    * such as `history`, and `subject` selects the service, host or backend. `countLocalTraffic` in
-   * `traffic/meter.ts` lists all topics.
+   * `traffic/meter.ts` and `traffic/call-graph.ts` list the topics.
    */
   queryTraffic(topic: string, subject: string): Promise<ClusterTrafficTotals> {
     const minTtlMs = topic === 'history' ? TRAFFIC_SAMPLE_INTERVAL_MS : TRAFFIC_CACHE_MS

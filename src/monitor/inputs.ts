@@ -4,6 +4,7 @@
  */
 import type { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
+import type { CallerCounters } from '../model/caller.ts'
 import type { Member, NodeId, Order, OrderHandler } from '../model/node.ts'
 import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
 import type { Backend, Service, ServiceKey } from '../model/vip.ts'
@@ -63,6 +64,7 @@ export interface LoadBalancerApiForMonitor {
   isAccepting(backend: BackendAddress): Promise<boolean>
   readonly dataplane: {
     statistics(): Promise<ReadonlyMap<ServiceKey, readonly BackendTrafficCounters[]>>
+    callers?(nowMs: number): Promise<readonly CallerCounters[]>
     openConnections(
       members: readonly { readonly key: ServiceKey; readonly backend: BackendAddress }[],
     ): Promise<readonly number[]>

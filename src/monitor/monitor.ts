@@ -18,8 +18,10 @@ import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts
 import { monitorMetrics } from './metrics.ts'
 import type { LocalNodeStatus } from './node-summary.ts'
 import { formatServiceId, serviceIdOfBackend } from './service-id.ts'
+import type { LocalWorkloads } from './traffic/attribution.ts'
 import {
   buildClusterOverview,
+  buildServiceMap,
   describeService,
   listServices,
   queryTrafficHistory,
@@ -29,6 +31,7 @@ export type { ClusterMonitor, LocalNodeStatus }
 export {
   askNodes,
   buildClusterOverview,
+  buildServiceMap,
   describeService,
   formatServiceId,
   listDrainedHostsAndBackends,
@@ -45,6 +48,8 @@ export interface MonitorDependencies {
   readonly drains: DrainedBackendStore
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
   readonly facts: () => Promise<LocalNodeStatus>
+  /** Returns the local tasks and containers, to which connections are attributed. */
+  readonly workloads: () => LocalWorkloads
   /**
    * Serves a GET request that a peer forwards to this node's API, as in `navstar nodes show`.
    */
@@ -57,10 +62,10 @@ export interface MonitorDependencies {
  */
 export function startMonitor(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>,
-  { gossip, l4lb, drains, facts, read }: MonitorDependencies,
+  { gossip, l4lb, drains, facts, workloads, read }: MonitorDependencies,
 ): ClusterMonitor {
   const monitor = ctx.scope.own(
-    new ClusterMonitor(ctx, { peers: gossip, l4lb, summary: drains.summary, facts }),
+    new ClusterMonitor(ctx, { peers: gossip, l4lb, summary: drains.summary, facts, workloads }),
   )
   registerDrainRpcHandlers(monitor, drains)
   monitor.handle('read', ({ path, query }) => read(String(path), String(query)))

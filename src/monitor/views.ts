@@ -12,6 +12,7 @@ import type {
   RootCause,
   ServiceDetailsResponse,
   ServiceListResponse,
+  ServiceMapResponse,
   ServiceRow,
   TrafficHistoryResponse,
   TrafficStatistics,
@@ -20,6 +21,7 @@ import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toAddressSortKey } from './health/assessment.ts'
 import { formatServiceId, TOTAL_TRAFFIC_SERVICE_ID } from './service-id.ts'
+import { toCallersAndDependencies, toServiceMap } from './traffic/call-graph.ts'
 import {
   buildZeroedTrafficCounts,
   estimateConnectTimeQuantile,
@@ -30,6 +32,7 @@ import { TRAFFIC_HISTORY_SAMPLE_COUNT, TRAFFIC_SAMPLE_INTERVAL_MS } from './traf
 
 const MAX_UNHEALTHY = 50
 const MAX_NAMED = 20
+const DEFAULT_MAP_EDGES = 50
 
 /**
  * Builds the overview for `navstar status --cluster`: the numbers of nodes, services and backends,
@@ -196,7 +199,10 @@ export async function describeService(
 ): Promise<ServiceDetailsResponse> {
   const { inventory, l4lb } = monitor
   const { id } = await findService(monitor, name)
-  const { totals, missing } = await monitor.queryTraffic('service', id)
+  const [{ totals, missing }, calls] = await Promise.all([
+    monitor.queryTraffic('service', id),
+    monitor.queryTraffic('callers', id),
+  ])
   const assessment = await monitor.assess()
   const vip = assessment.recordsOf(id)[0]?.vip
   const served = [...l4lb.services.snapshot.rows.values()].filter(
@@ -226,12 +232,33 @@ export async function describeService(
       zone,
       traffic: toApiTrafficStatistics(totals.get(id)),
     })),
+    ...toCallersAndDependencies(calls.totals, service, assessment.services),
     causes: assessment.causes.filter(({ services }) => services.includes(id)).map(truncateCause),
     events: inventory.timeline.newest(({ service, backend, host = '' }) =>
       service === undefined ? addresses.has(backend ?? host) : service === id,
     ),
     missing,
   }
+}
+
+/**
+ * Returns who calls whom. The URL query may contain a `limit` on the number of edges, and the `name`
+ * of a service whose callers and dependencies are wanted.
+ *
+ * @throws NavstarError `VIP_UNKNOWN`, `ADMIN_REQUEST_INVALID`
+ */
+export async function buildServiceMap(
+  monitor: ClusterMonitor,
+  query: URLSearchParams,
+): Promise<ServiceMapResponse> {
+  const [name, limit] = [query.get('name'), Number(query.get('limit') ?? DEFAULT_MAP_EDGES)]
+  if (!Number.isInteger(limit) || limit < 0) {
+    const cause = 'limit is a whole number'
+    throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt: 'build the service map', cause })
+  }
+  const id = name ? (await findService(monitor, name)).id : ''
+  const { totals, missing } = await monitor.queryTraffic('map', id)
+  return { ...toServiceMap(totals, (await monitor.assess()).services, limit), missing }
 }
 
 /**

@@ -25,6 +25,8 @@ export interface SimulatedTask {
   /** The container's addresses. Defaults to the agent's in `host` mode, and otherwise to none. */
   readonly addresses?: readonly string[]
   readonly ports?: readonly SimulatedPort[]
+  /** The id of the task's container, which a real agent also uses for the cgroup. */
+  readonly containerId?: string
   /** Task-level labels. */
   readonly labels?: Readonly<Record<string, string>>
   /** Whether the task has a health check. Its result is unknown until a status update sets it. */
@@ -113,7 +115,10 @@ export function applyStatusUpdate(
     agent_id,
     source: 'SOURCE_EXECUTOR',
     healthy: isHealthy,
-    container_status: { network_infos: [{ ...network, ip_addresses }] },
+    container_status: {
+      ...(task.containerId && { container_id: { value: task.containerId } }),
+      network_infos: [{ ...network, ip_addresses }],
+    },
   }
   return { ...message, state, statuses: [...(isRepeat ? statuses.slice(0, -1) : statuses), status] }
 }

@@ -17,6 +17,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "address.h"
+#include "callers.h"
 #include "layout.h"
 #include "maps.h"
 #include "measure.h"
@@ -205,6 +206,8 @@ static __always_inline void on_state_change(struct bpf_sock_ops *context)
 
 	if (!connection)
 		return;
+	if (context->args[0] == BPF_TCP_SYN_SENT)
+		end_handshake(cookie, &connection->member.vip, state == BPF_TCP_CLOSE);
 	if (state == BPF_TCP_CLOSE)
 		on_close(context, cookie, connection);
 	else

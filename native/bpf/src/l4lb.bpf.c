@@ -22,6 +22,7 @@
 #include <bpf/bpf_helpers.h>
 
 #include "address.h"
+#include "callers.h"
 #include "choose.h"
 #include "connection.h"
 #include "fall_through.h"
@@ -104,6 +105,7 @@ static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *con
 		return connect_untranslated(cookie, &connection);
 	if (verdict == TRANSLATE && has_port_collision(context, cookie, chosen))
 		return connect_untranslated(cookie, &connection);
+	count_caller(context, cookie, &chosen->vip, verdict == REFUSE);
 	if (verdict == REFUSE && is_udp)
 		chosen->backend = closed_port(destination);
 	else if (verdict != TRANSLATE)
@@ -148,6 +150,8 @@ static __always_inline enum verdict send_to_backend(struct bpf_sock_addr *contex
 	if (!is_existing_flow && !is_in_host_namespace(context) &&
 	    has_local_listener(context, &chosen.vip, verdict))
 		return UNTOUCHED;
+	if (!is_existing_flow)
+		count_caller(context, flow.cookie, &chosen.vip, verdict == REFUSE);
 	if (verdict != TRANSLATE)
 		return verdict;
 	/* A flow that falls through is stored too, so that its next datagram collides again. */

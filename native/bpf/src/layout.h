@@ -132,6 +132,31 @@ struct connection {
 };
 _Static_assert(sizeof(struct connection) == 56, "connections: value");
 
+/* A local client. A field is 0 if the kernel cannot provide it. */
+struct client {
+	__u64 cgroup;	 /*  0: cgroup id */
+	__u64 namespace; /*  8: network namespace cookie */
+};
+
+struct caller_key {
+	struct client client; /*  0 */
+	struct vip_key vip;   /* 16 */
+	__u32 pad;	      /* 36 */
+};
+_Static_assert(sizeof(struct caller_key) == 40, "callers: key");
+
+struct caller {
+	__u64 attempts; /*  0: TCP connections or UDP flows, including those that failed */
+	__u64 failures; /*  8 */
+};
+_Static_assert(sizeof(struct caller) == 16, "callers: value");
+
+struct handshake {
+	__u64 cookie;	      /*  0: socket cookie; 0 if the slot is free */
+	struct client client; /*  8 */
+};
+_Static_assert(sizeof(struct handshake) == 24, "handshakes: value");
+
 /* A source port that a client has bound itself, and a backend to which it is connected. */
 struct bound_port_key {
 	__u64 client;		 /*  0: network namespace cookie or cgroup id */

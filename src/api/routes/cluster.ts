@@ -7,6 +7,7 @@ import { formatWallTime } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import {
   buildClusterOverview,
+  buildServiceMap,
   type ClusterMonitor,
   describeService,
   listDrainedHostsAndBackends,
@@ -40,6 +41,7 @@ export function createClusterRoutes(monitor: ClusterMonitor, zone: string): ApiR
     '/v1/navstar/cluster/services': (query) => listServices(monitor, query),
     '/v1/navstar/cluster/services/show': (query) =>
       describeService(monitor, query.get('name') ?? '', zone),
+    '/v1/navstar/cluster/map': (query) => buildServiceMap(monitor, query),
     '/v1/navstar/cluster/history': (query) => queryTrafficHistory(monitor, query.get('name') ?? ''),
     '/v1/navstar/cluster/nodes': async () => ({ nodes: (await monitor.assess()).nodes }),
     '/v1/navstar/cluster/drains': () => listDrainedHostsAndBackends(monitor),

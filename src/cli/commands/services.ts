@@ -35,6 +35,7 @@ import {
   formatTrafficTableCells,
   TRAFFIC_COLUMN_HEADINGS,
 } from '../format.ts'
+import { formatCalls } from '../format-calls.ts'
 import {
   appendQueryString,
   NODE_FLAG,
@@ -203,6 +204,7 @@ function serviceText({ history, kernel, ...view }: ServiceDetails): string {
         backends,
       ),
     ),
+    ...formatCalls(view),
     ...formatTitledSection(
       'Clients',
       formatTable(['host', 'zone', ...TRAFFIC_COLUMN_HEADINGS], clients),

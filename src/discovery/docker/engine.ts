@@ -16,8 +16,9 @@ import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
 import { hasStrictReversePathFilter } from '../../kernel/procfs.ts'
+import type { LocalContainer } from '../../model/caller.ts'
 import { type Cidr, parseCidr } from '../../model/cidr.ts'
-import type { Ip } from '../../model/ip.ts'
+import { type Ip, parseIp } from '../../model/ip.ts'
 import type { TaskWithoutAgentIp } from '../../model/task.ts'
 import {
   type DockerContainer,
@@ -116,10 +117,22 @@ export class EngineMirror {
   #hostLocalSubnets: readonly Cidr[] = []
   #isReversePathStrict = false
   #session: Session | undefined
+  #listed: readonly DockerContainerSummary[] = []
 
   constructor(ctx: Pick<DaemonContext, 'clock'>, listeners: EngineListeners) {
     this.#ctx = ctx
     this.#listeners = listeners
+  }
+
+  /** All containers of the latest comparison, including those that are no tasks. */
+  get running(): readonly LocalContainer[] {
+    return this.#listed.map(({ Id: id, Names, NetworkSettings }) => ({
+      id,
+      name: Names?.[0]?.replace(/^\//, '') ?? id,
+      addresses: Object.values(NetworkSettings?.Networks ?? {})
+        .flatMap((endpoint) => [endpoint?.IPAddress, endpoint?.GlobalIPv6Address])
+        .flatMap((text) => parseIp(text ?? '') ?? []),
+    }))
   }
 
   /** Follows the engine until the connection fails or is aborted. */
@@ -193,6 +206,7 @@ export class EngineMirror {
     const { connection, facts, inspections } = session
     const summaries = await listContainers(connection)
     const networks = await listNetworks(connection)
+    this.#listed = summaries
     this.#hostLocalSubnets = await listHostLocalSubnets(networks)
     this.#isReversePathStrict = hasStrictReversePathFilter()
     this.#networks = facts.isRootless ? new Map() : indexNetworks(networks, facts)

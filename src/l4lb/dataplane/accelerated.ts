@@ -8,9 +8,11 @@
  * recently fallen through. Afterwards it is kept up to date until its last connection has ended.
  * See `docs/adr/0026-ebpf-in-front-of-nftables.md`.
  */
+
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
+import type { CallerCounters } from '../../model/caller.ts'
 import { type Backend, formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
 import type {
   BackendStatistics,
@@ -145,6 +147,10 @@ export class AcceleratedDataplane implements Dataplane {
     this.#isScanningConntrack = this.#hasTableTraffic
     this.#hasTableTraffic = false
     return mergeByService(await this.#inParts((part) => part.healthCounters()), (rows) => rows)
+  }
+
+  async callers(nowMs: number): Promise<readonly CallerCounters[]> {
+    return (await this.#inParts(async (part) => (await part.callers?.(nowMs)) ?? [])).flat()
   }
 
   async observe(): Promise<readonly string[]> {

@@ -8,6 +8,7 @@
  */
 import type { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
 import type { NavstarError } from '../../base/errors.ts'
+import type { CallerCounters } from '../../model/caller.ts'
 import type { Backend, Service, ServiceKey, VipOptionName } from '../../model/vip.ts'
 
 /** The kernel mechanisms that can serve VIPs. */
@@ -130,6 +131,14 @@ export interface Dataplane {
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
   healthCounters(): Promise<BackendStatisticsByService>
+  /**
+   * Reads the counters per client and VIP. Absent if the dataplane cannot tell clients apart. Idle
+   * counters may be deleted only during this call, so it must be repeated until it returns none.
+   *
+   * @param nowMs the monotonic time
+   * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
+   */
+  callers?(nowMs: number): Promise<readonly CallerCounters[]>
   /** True if the last `healthCounters` of the `ebpf` dataplane covered forwarded connections. */
   readonly isScanningConntrack?: boolean
   /**

@@ -11,6 +11,7 @@ import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
 import type { TableSnapshot } from '../../base/table.ts'
+import type { CallerCounters } from '../../model/caller.ts'
 import type { Service, ServiceKey } from '../../model/vip.ts'
 import {
   type BackendStatisticsByService,
@@ -110,6 +111,10 @@ export class SwitchableDataplane implements Dataplane {
 
   healthCounters(): Promise<BackendStatisticsByService> {
     return this.#active.healthCounters()
+  }
+
+  async callers(nowMs: number): Promise<readonly CallerCounters[]> {
+    return (await this.#active.callers?.(nowMs)) ?? []
   }
 
   observe(): Promise<readonly string[]> {

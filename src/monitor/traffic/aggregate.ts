@@ -112,5 +112,6 @@ function hopsTo(nodes: number): number {
 function whyMissing(thrown: unknown): string {
   const { code, message } = toNavstarError(thrown, 'ask for traffic')
   if (code === 'NOT_READY') return 'it is starting'
+  if (code === 'ADMIN_NOT_FOUND') return 'it runs an older navstar'
   return code === 'NODE_TIMEOUT' ? 'it did not respond in time' : message
 }

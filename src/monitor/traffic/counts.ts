@@ -15,6 +15,8 @@ export interface TrafficCounts {
   /** Failed connection attempts per second. */
   readonly failures?: number | undefined
   readonly open?: number | undefined
+  /** The number of attempts so far. Only the rows of callers have it. */
+  readonly total?: number | undefined
   /**
    * A histogram of TCP connect times. The value at key n is the rate of connections, per second,
    * that took between 2ⁿ⁻¹ and 2ⁿ µs.
@@ -47,6 +49,7 @@ function sumOf(left: TrafficCounts, right: TrafficCounts): TrafficCounts {
     requests: plus(left.requests, right.requests),
     failures: plus(left.failures, right.failures),
     open: plus(left.open, right.open),
+    total: plus(left.total, right.total),
     times,
   }
 }
@@ -59,12 +62,13 @@ function plus(left: number | undefined, right: number | undefined): number | und
 export function addPeerTrafficCounts(totals: TrafficCountsByKey, entries: unknown): void {
   for (const [key, counts] of asArrayOrEmpty(entries).map(asArrayOrEmpty)) {
     if (typeof key !== 'string') continue
-    const { requests, failures, open, times } = asObjectOrEmpty(counts)
+    const { requests, failures, open, total, times } = asObjectOrEmpty(counts)
     const buckets = Object.entries(asObjectOrEmpty(times)).filter(([power]) => Number(power) < 40)
     addTrafficCounts(totals, key, {
       requests: asNonNegativeNumber(requests),
       failures: asNonNegativeNumber(failures),
       open: asNonNegativeNumber(open),
+      total: asNonNegativeNumber(total),
       times: Object.fromEntries(
         buckets.map(([power, rate]) => [power, asNonNegativeNumber(rate) ?? 0]),
       ),

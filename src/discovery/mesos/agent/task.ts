@@ -85,6 +85,7 @@ function parseTask(
   const ports = parseTaskPorts(task, networks, skip)
   const { name: frameworkName = frameworkId, schedulerIp } = frameworks.get(frameworkId) ?? {}
   const agentId = getStringAt(task, ['agent_id', 'value'])
+  const mesosContainerId = newest.map(parseContainerId).find(Boolean)
   return {
     key,
     id,
@@ -94,6 +95,7 @@ function parseTask(
     frameworkName,
     ...(schedulerIp && { schedulerIp }),
     ...(agentId !== undefined && { agentId }),
+    ...(mesosContainerId && { mesosContainerId }),
     name: getStringAt(task, ['discovery', 'name']) ?? getStringAt(task, ['name']) ?? '',
     phase: parsePhase(task),
     health: parseHealth(task, newest),
@@ -103,6 +105,14 @@ function parseTask(
     // A task that has the agent's own address uses host networking, and listens on the host ports.
     ports: addresses.includes(agentIp) ? useHostPortsAsTaskPorts(ports) : ports,
   }
+}
+
+/** The tasks of a pod run in nested containers, which share the cgroup of their parent. */
+function parseContainerId(status: JsonObject): string | undefined {
+  const path = ['container_status', 'container_id']
+  return (
+    getStringAt(status, [...path, 'parent', 'value']) ?? getStringAt(status, [...path, 'value'])
+  )
 }
 
 function parsePhase(task: JsonObject): TaskPhase {

@@ -6,11 +6,13 @@
  *
  * Maps and links are pinned, so traffic does not depend on this process.
  */
+
 import { isDeepStrictEqual } from 'node:util'
 import { KernelOrDnsTableCache, type TableRowDiff } from '../../../base/entry-cache.ts'
 import { NavstarError } from '../../../base/errors.ts'
 import { type Log, silentLog } from '../../../base/log.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
+import type { CallerCounters } from '../../../model/caller.ts'
 import { type Cidr, findUsedParts } from '../../../model/cidr.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import {
@@ -27,6 +29,7 @@ import {
 import type { VipRangesOnHost } from '../return-path.ts'
 import { binaryStringsToBytes, packUint32s } from '../slots.ts'
 import { findUnsupportedOptions } from '../unsupported-options.ts'
+import type { EbpfCallerReader } from './callers.ts'
 import type { EbpfConnectionKernelApi, SocketToBackendBpfMaps } from './connections.ts'
 import { EbpfConnectionTerminator } from './connections.ts'
 import {
@@ -72,6 +75,8 @@ export interface EbpfKernelApi extends EbpfConnectionKernelApi {
   readonly maps: ServiceBpfMaps &
     SocketToBackendBpfMaps &
     Readonly<Record<'ranges' | 'fallThrough', BpfMap>>
+  /** The counters per client. Absent if the dataplane is read-only. */
+  readonly callers?: EbpfCallerReader
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
   attach(program: string): Promise<void>
   /** The pinned BPF maps and links that an older navstar version left behind, if any. */
@@ -158,6 +163,10 @@ export class EbpfDataplane implements Dataplane {
 
   healthCounters(): Promise<BackendStatisticsByService> {
     return this.statistics()
+  }
+
+  async callers(nowMs: number): Promise<readonly CallerCounters[]> {
+    return (await this.#kernel.callers?.read(nowMs)) ?? []
   }
 
   async observe(): Promise<readonly string[]> {

@@ -18,6 +18,7 @@ import {
 } from '../../../kernel/bpf.ts'
 import { openNamespace } from '../../../kernel/namespace.ts'
 import { canDestroySockets, destroySockets } from '../../../kernel/sockets.ts'
+import { EbpfCallerReader } from './callers.ts'
 import {
   AUDITED_BPF_MAPS,
   CGROUP_BPF_PROGRAMS,
@@ -88,6 +89,7 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
   const features = toFeatures(probed, await canDestroySockets())
   try {
     const previousVersion = await reusePreviousVersionBpfMaps(pinDirectory, directory)
+    const hostNamespace = await readNamespaceCookie(namespace)
     const object = await loadBpfObject({
       object: 'l4lb',
       pinDirectory: directory,
@@ -95,7 +97,8 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
         has_set_retval: probed.has('bpf_set_retval') ? 1 : 0,
         has_sock_ops: features.tracksConnections ? 1 : 0,
         client_by: clientBy(probed),
-        host_namespace: (await readNamespaceCookie(namespace)) ?? 0,
+        host_namespace: hostNamespace ?? 0,
+        has_cgroup_id: probed.has('bpf_get_current_cgroup_id') ? 1 : 0,
         is_host_only: isHostOnly ? 1 : 0,
       },
       maxEntries: MAP_SIZES,
@@ -103,8 +106,11 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
     })
     const opened = new Map(MAPS.map((name) => [name, object.map(name)]))
     const maps = openMaps((name) => opened.get(name) ?? EMPTY_MAP)
+    const callerMaps = { callers: object.map('callers'), quotas: object.map('caller_quotas') }
+    const callers = new EbpfCallerReader(callerMaps, { cgroup, hostNamespace })
     return {
       maps,
+      callers,
       features,
       destroySockets: (protocol, targets) => destroySockets(cgroup, protocol, targets),
       ...(previousVersion && { previousVersion }),
@@ -125,6 +131,7 @@ export async function loadEbpfKernelApi(options: EbpfLoadOptions): Promise<EbpfK
         object.isAttached({ program, cgroup, linkPin: linkPin(directory, program) }),
       close: () => {
         for (const map of Object.values(maps)) map.close()
+        callers.close()
         object.close()
       },
     }

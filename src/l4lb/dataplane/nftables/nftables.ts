@@ -6,6 +6,7 @@
  * reports external changes, so the elements, which can take seconds to dump, are reread only if
  * they may have changed.
  */
+
 import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
 import { forEachInTimeSlices, writeInBatches } from '../../../base/time-slice.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
@@ -17,6 +18,7 @@ import {
   toKernelError,
 } from '../../../kernel/operation.ts'
 import type { RtnetlinkApi } from '../../../kernel/routes.ts'
+import type { CallerCounters } from '../../../model/caller.ts'
 import { type Cidr, formatCidr, toHostPrefix } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
 import { type Backend, parseServiceKey, type Service, type ServiceKey } from '../../../model/vip.ts'
@@ -43,6 +45,7 @@ import {
   readHostTopology,
   type VipRangesOnHost,
 } from '../return-path.ts'
+import { readNftCallers } from './callers.ts'
 import {
   buildNftSetEntries,
   decodeBackendsFromNftSetEntries,
@@ -154,6 +157,10 @@ export class NftablesDataplane implements Dataplane {
 
   healthCounters(): Promise<BackendStatisticsByService> {
     return this.#reader.healthCounters()
+  }
+
+  callers(): Promise<readonly CallerCounters[]> {
+    return readNftCallers(this.#kernel.nftables, NFT_TABLE_NAME, this.#inspection.sets)
   }
 
   async observe(): Promise<readonly string[]> {

@@ -32,6 +32,7 @@ import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
 import { PLAINTEXT_VXLAN_PORT } from '../../../model/network.ts'
 import { buildReturnPathRules } from '../return-path.ts'
+import { buildRejectedCallerRule, countCaller } from './callers.ts'
 import {
   type BackendSelectionSettings,
   encodeBackendSelectionSettings,
@@ -167,6 +168,7 @@ export function buildRefusedConnectionTrackingRule(family: IpFamily, timeoutMs: 
     ...loadVipAndBackend(family),
     countBackend(`failed${family}`),
     { expr: 'dynset', op: 'update', set: `refused${family}`, sreg: R0, timeoutMs },
+    ...countCaller(family, 'callers-failed'),
   ]
 }
 
@@ -195,9 +197,10 @@ export function buildConnectionCountingRule(family: IpFamily): NftRule {
       sreg: AFTER_BACKEND_KEY,
       timeoutMs: ACTIVITY_TIMEOUT_MS,
     },
-    // The per-backend counter must be the rule's last expression. The counters are elements of an
+    // The counters must be the rule's last expressions. They are elements of an
     // nftables set, and if that set is full, the kernel skips all later expressions of the rule.
     countBackend(`connected${family}`),
+    ...countCaller(family, 'callers'),
   ]
 }
 
@@ -247,6 +250,7 @@ export function buildRulesForUntranslatedVips(ranges: readonly Cidr[], chain: st
 /** Rejects like a closed port: with a reset for TCP, and otherwise with ICMP port unreachable. */
 export function buildRejectRules(): NftRule[] {
   return [
+    ...([4, 6] as const).map(buildRejectedCallerRule),
     [...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
     [{ expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.portUnreachable }],
   ]

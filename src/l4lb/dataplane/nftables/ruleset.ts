@@ -20,7 +20,7 @@
  * The rules also fill sets that the daemon reads. `connected4` and `failed4` count each backend's
  * total and refused connections. `refused4` lists the backends that refused one in the last second,
  * because conntrack forgets a refused connection at once. `begun` is empty while no connections are
- * starting.
+ * starting. `callers.ts` describes the sets that count per client.
  */
 import type { NftBaseChainHook, NftSetSpec } from '../../../kernel/nftables.ts'
 import {
@@ -33,6 +33,7 @@ import {
 import type { Cidr } from '../../../model/cidr.ts'
 import type { IpFamily } from '../../../model/ip.ts'
 import { RETURN_PATH_NFT_SETS } from '../return-path.ts'
+import { buildCallerSetDefinitions } from './callers.ts'
 import {
   buildAcceptEstablishedRule,
   buildAcceptTunnelRule,
@@ -151,6 +152,7 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
         name: `connected${family}`,
         spec: { ...backendKey, isDynamic: true, sizeHint: MAX_COUNTED },
       },
+      ...buildCallerSetDefinitions(family),
     ]
   })
   const returnPath = Object.entries(RETURN_PATH_NFT_SETS).map(([name, spec]) => ({ name, spec }))

@@ -1,0 +1,119 @@
+/**
+ * Counts connections per source address and VIP in dynamic sets (ADR 37). `callers4` counts the
+ * translated connections, `callers-failed4` those of them that the backend refused, and
+ * `callers-rejected4` the packets that the table rejected. Each has an IPv6 counterpart.
+ *
+ * Elements are never evicted, and expire when they are idle. While a set is full, new pairs are not
+ * counted here. In the first two sets, one address holds at most one element per service. A scan of a
+ * VIP range can fill only the third.
+ */
+import { repeatInTimeSlices } from '../../../base/time-slice.ts'
+import type { NftablesApi, NftExpression, NftSetSpec } from '../../../kernel/nftables.ts'
+import {
+  buildAddressLoadExpression,
+  buildDestinationLookupKeyExpressions,
+  concatNftTypes,
+  FIRST_NFT_REGISTER,
+  NFT_DATA_TYPES,
+  NFT_FAMILY_CONSTANTS,
+  type NftRule,
+} from '../../../kernel/nftables-expr.ts'
+import { CALLER_IDLE_MS, type CallerCounters } from '../../../model/caller.ts'
+import { type IpFamily, readIp } from '../../../model/ip.ts'
+import { protocolFromNumber, toPort } from '../../../model/port.ts'
+import { serviceKeyOf } from '../../../model/vip.ts'
+
+const CALLER_SETS = ['callers', 'callers-failed', 'callers-rejected'] as const
+type CallerSet = (typeof CALLER_SETS)[number]
+
+const MAX_ELEMENTS = 16_384
+
+/** Declares the sets of one family. Their key is `VIP . protocol . port . source address`. */
+export function buildCallerSetDefinitions(
+  family: IpFamily,
+): { readonly name: string; readonly spec: NftSetSpec }[] {
+  const { addressType } = NFT_FAMILY_CONSTANTS[family]
+  const { protocol, port } = NFT_DATA_TYPES
+  const spec = {
+    keyLength: keyBytesOf(family),
+    keyType: concatNftTypes(addressType, protocol, port, addressType),
+    isDynamic: true,
+    sizeHint: MAX_ELEMENTS,
+  }
+  return CALLER_SETS.map((set) => ({ name: `${set}${family}`, spec }))
+}
+
+/**
+ * Counts a translated connection. The first registers must hold its VIP, protocol and port. The
+ * expressions must end their rule, because a full set skips the rest of it.
+ */
+export function countCaller(family: IpFamily, set: CallerSet): NftExpression[] {
+  const key = family === 4 ? 'srcIp' : 'srcIp6'
+  const { next } = buildDestinationLookupKeyExpressions(family)
+  return [{ expr: 'ct', key, direction: 'original', dreg: next }, increment(family, set)]
+}
+
+/** Builds the rule that counts a packet before it is rejected. */
+export function buildRejectedCallerRule(family: IpFamily): NftRule {
+  const { key, next } = buildDestinationLookupKeyExpressions(family)
+  const source = buildAddressLoadExpression(family, 'source', next)
+  return [...key, source, increment(family, 'callers-rejected')]
+}
+
+function increment(family: IpFamily, set: CallerSet): NftExpression {
+  return {
+    expr: 'dynset',
+    op: 'update',
+    set: `${set}${family}`,
+    sreg: FIRST_NFT_REGISTER,
+    timeoutMs: CALLER_IDLE_MS,
+    isCounting: true,
+  }
+}
+
+function keyBytesOf(family: IpFamily): number {
+  return 2 * NFT_FAMILY_CONSTANTS[family].addressBytes + 8
+}
+
+/**
+ * Returns one row for each element, because the elements of a pair expire independently.
+ *
+ * @param sets the sets that exist in the table. A missing set counts as empty.
+ * @throws NavstarError `KERNEL_READ_FAILED`
+ */
+export async function readNftCallers(
+  nftables: NftablesApi,
+  table: string,
+  sets: ReadonlySet<string>,
+): Promise<readonly CallerCounters[]> {
+  const rows: CallerCounters[] = []
+  const read = async (family: IpFamily, kind: CallerSet) => {
+    const [set, keyLength] = [`${kind}${family}`, keyBytesOf(family)]
+    if (!sets.has(set)) return
+    const found = await nftables.elements({ table, set, keyLength, valueLength: 0 })
+    const keys = Buffer.from(found.keys)
+    await repeatInTimeSlices(keys.length / keyLength, (at) => {
+      const bytes = keys.subarray(at * keyLength, (at + 1) * keyLength)
+      const [pair, count] = [decodeKey(bytes, family), found.counts?.[at] ?? 0]
+      const attempts = kind === 'callers-failed' ? 0 : count
+      const failures = kind === 'callers' ? 0 : count
+      if (pair) rows.push({ id: set + bytes.toString('latin1'), ...pair, attempts, failures })
+    })
+  }
+  await Promise.all(CALLER_SETS.flatMap((kind) => [read(4, kind), read(6, kind)]))
+  return rows
+}
+
+function decodeKey(
+  bytes: Buffer,
+  family: IpFamily,
+): Pick<CallerCounters, 'client' | 'key'> | undefined {
+  const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+  const protocol = protocolFromNumber(bytes.readUInt8(addressBytes))
+  const port = toPort(bytes.readUInt16BE(addressBytes + 4))
+  if (protocol === undefined || port === undefined) return undefined
+  return {
+    key: serviceKeyOf({ address: readIp(bytes, 0, addressBytes), protocol, port }),
+    client: { addresses: [readIp(bytes, addressBytes + 8, addressBytes)] },
+  }
+}
