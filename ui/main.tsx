@@ -8,6 +8,7 @@ import './styles/frame.css'
 import './styles/cards.css'
 import './styles/tables.css'
 import './styles/controls.css'
+import './styles/map.css'
 import { render, type VNode } from 'preact'
 import type { ClusterOverviewResponse } from '../src/model/cluster-view.ts'
 import { DrainDialog } from './components/drains.tsx'
@@ -16,6 +17,7 @@ import { Icon } from './components/inline.tsx'
 import { LoadingOrErrorPlaceholder } from './components/layout.tsx'
 import { SearchButton } from './components/search.tsx'
 import logo from './logo.svg'
+import { MapPage } from './pages/map.tsx'
 import { DnsLookupPage } from './pages/names.tsx'
 import { NetworksPage } from './pages/networks.tsx'
 import { NodePage } from './pages/node.tsx'
@@ -23,6 +25,7 @@ import { NodesPage } from './pages/nodes.tsx'
 import { OverviewPage } from './pages/overview.tsx'
 import { ServicePage } from './pages/service.tsx'
 import { ServicesPage } from './pages/services.tsx'
+import { TasksPage } from './pages/tasks.tsx'
 import type { ApiResult } from './state/api.ts'
 import { daemonClockMs, eventStreamState, useLiveApiResource } from './state/live.ts'
 import { buildPageHref, currentRoute, getRouteParameter } from './state/route.ts'
@@ -47,6 +50,7 @@ function App(): VNode {
               title="Services"
               problemCount={services && services.degraded + services.down}
             />
+            <Tab page="map" title="Map" />
             <Tab
               page="nodes"
               title="Nodes"
@@ -113,6 +117,10 @@ function Page({ overview }: { overview: ApiResult<ClusterOverviewResponse> }): V
       return <ServicesPage />
     case 'service':
       return <ServicePage key={getRouteParameter('name')} name={getRouteParameter('name')} />
+    case 'map':
+      return <MapPage key={getRouteParameter('name')} />
+    case 'tasks':
+      return <TasksPage />
     case 'nodes':
       return <NodesPage />
     case 'node':

@@ -11,7 +11,7 @@ import type { ClusterHost } from '../host/cluster-host.ts'
 import { killProcesses } from '../sandbox/processes.ts'
 import { createSandbox, type OwnedSandbox } from '../sandbox/sandbox.ts'
 import { relayUi } from '../ui/relay.ts'
-import { startBackgroundTraffic } from '../ui/traffic.ts'
+import { startBackgroundTraffic, startCalls } from '../ui/traffic.ts'
 import { showDaemonFailure } from './daemon-failure.ts'
 import { showKill } from './host-failure.ts'
 import { formatInstructions } from './instructions.ts'
@@ -105,6 +105,10 @@ async function show({ sandbox }: OwnedSandbox, options: RunOptions): Promise<boo
   print(formatInstructions(cluster, sandbox, NAME))
   print(invitation)
   const visitors = startBackgroundTraffic(cluster, ['web', 'api'])
+  for (const host of cluster.hosts.slice(0, 2)) {
+    startCalls(host, host.sandbox.container(1), ['api'])
+    startCalls(host, host.overlay.containerIn('dcos').namespace, ['web'])
+  }
   await interrupted
   visitors.close()
   await control.close()

@@ -1,4 +1,5 @@
 /** Generates light background traffic, so that the UI's charts have data. */
+import type { ChildProcess } from 'node:child_process'
 import { clearInterval, setInterval } from 'node:timers'
 import type { Cluster } from '../cluster/cluster.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
@@ -6,6 +7,16 @@ import { spawnOnHost, testbedCommand } from '../host/host-process.ts'
 
 const CLIENT_HOSTS = 3
 const RESTART_MS = 5_000
+
+/** Starts a client in one of the host's containers. It exits with its host. */
+export function startCalls(
+  host: ClusterHost,
+  namespace: string,
+  services: readonly string[],
+): ChildProcess {
+  const program = testbedCommand('ui/traffic-main.ts', ...services)
+  return spawnOnHost(host.sandbox, program, { namespace, isClient: true, stdio: 'ignore' })
+}
 
 /**
  * Keeps a client running on each of the first hosts while that host is powered on. `close` stops

@@ -19,6 +19,9 @@ const TONES: Readonly<Record<string, Tone>> = {
   suspect: 'critical',
   dead: 'critical',
   down: 'critical',
+  failing: 'critical',
+  unhealthy: 'critical',
+  removed: 'warning',
   inactive: 'critical',
 }
 

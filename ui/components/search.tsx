@@ -1,8 +1,12 @@
-/** The global search across services, backends, nodes, networks and DNS names. */
+/** The global search across services, backends, tasks, nodes, networks and DNS names. */
 import type { VNode } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import type { NetworksView } from '../../src/api/routes/networks.ts'
-import type { ClusterNodesView, ServiceListResponse } from '../../src/model/cluster-view.ts'
+import type {
+  ClusterNodesView,
+  ServiceListResponse,
+  TaskListResponse,
+} from '../../src/model/cluster-view.ts'
 import { useApiFetch } from '../state/api.ts'
 import { appendQueryString, buildPageHref } from '../state/route.ts'
 import { Dialog } from './dialog.tsx'
@@ -78,7 +82,7 @@ function SearchDialog({ onClose }: { onClose: () => void }): VNode {
         aria-expanded="true"
         aria-controls="matches"
         aria-activedescendant={matches[selected] && `match-${selected}`}
-        placeholder="Service, address, node, network or name"
+        placeholder="Service, task, address, node, network or name"
         value={text}
         onKeyDown={onKey}
         onInput={(event) => {
@@ -106,12 +110,25 @@ function SearchDialog({ onClose }: { onClose: () => void }): VNode {
   )
 }
 
+function toTaskMatches(view: TaskListResponse | undefined, q: string): readonly Match[] {
+  const { tasks = [], total = 0 } = view ?? {}
+  const matches = tasks.map(({ id, name, host }) => {
+    return { kind: 'Task', text: `${name} on ${host}`, href: buildPageHref('tasks', { q: id }) }
+  })
+  if (total <= tasks.length) return matches
+  const text = `All ${formatCountWithNoun(total, 'task')}`
+  return [...matches, { kind: 'List', text, href: buildPageHref('tasks', { q }) }]
+}
+
 /**
  * Returns the search results for the text `q`, or an empty list while its API requests are pending.
  */
 function useMatches(q: string): readonly Match[] {
   const services = useApiFetch<ServiceListResponse>(
     appendQueryString('cluster/services', { q, limit: MAX_MATCHES_PER_KIND }),
+  )
+  const tasks = useApiFetch<TaskListResponse>(
+    appendQueryString('cluster/tasks', { q, limit: MAX_MATCHES_PER_KIND }),
   )
   const nodes = useApiFetch<ClusterNodesView>('cluster/nodes')
   const networks = useApiFetch<NetworksView>('networks')
@@ -146,7 +163,9 @@ function useMatches(q: string): readonly Match[] {
     if (text.includes(q))
       matches.push({ kind: 'Network', text, href: buildPageHref('networks', { name }) })
   }
-  if (q !== '')
-    matches.push({ kind: 'Name', text: `Resolve ${q}`, href: buildPageHref('names', { name: q }) })
+  // The task list waits for all nodes, so it must not delay the other matches.
+  if (q === '' || !(tasks.value ?? tasks.error)) return matches
+  matches.push(...toTaskMatches(tasks.value, q))
+  matches.push({ kind: 'Name', text: `Resolve ${q}`, href: buildPageHref('names', { name: q }) })
   return matches
 }

@@ -59,7 +59,7 @@ export function DnsLookupPage(): VNode {
   }
   return (
     <>
-      <PageHeading title="DNS" command={`dns query ${words.join(' ')}`}>
+      <PageHeading title="DNS" command={`dns show ${words.join(' ')}`}>
         Resolve a name as clients do, and see why
       </PageHeading>
       <form key={path} class="card lookup" onSubmit={resolve}>

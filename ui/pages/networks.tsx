@@ -22,6 +22,7 @@ import { Table, type TableColumn } from '../components/table.tsx'
 import { TableFilterInput } from '../components/virtual-table.tsx'
 import { useLiveApiResource } from '../state/live.ts'
 import { appendQueryString, buildPageHref, getRouteParameter } from '../state/route.ts'
+import { TaskCard } from './tasks.tsx'
 
 const NETWORK_COLUMNS: readonly TableColumn<NetworkView>[] = [
   {
@@ -85,7 +86,7 @@ export function NetworksPage(): VNode {
     )
   return (
     <>
-      <PageHeading title="Networks" command="networks">
+      <PageHeading title="Networks" command="networks list">
         <span>Which node has which container addresses</span>
         {view?.isComplete === false && (
           <span class="warning">as last known: the store has not responded yet</span>
@@ -107,6 +108,13 @@ export function NetworksPage(): VNode {
         )}
       </Card>
       {selected && <NodeSubnets key={selected} name={selected} />}
+      {selected && (
+        <TaskCard
+          key={`tasks ${selected}`}
+          title={`Containers in ${selected}`}
+          filter={{ network: selected }}
+        />
+      )}
     </>
   )
 }

@@ -52,7 +52,7 @@ export function NodePage({
 }): VNode {
   const result = useLiveApiResource<ClusterNodesView>('cluster/nodes')
   const node = result.value?.nodes.find((row) => row.host === host)
-  const command = `plan --node ${quoteShellArgument(host)}`
+  const command = `nodes show ${quoteShellArgument(host)}`
   if (node === undefined) {
     return (
       <>

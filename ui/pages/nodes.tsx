@@ -62,7 +62,7 @@ export function NodesPage(): VNode {
   const nodes = result.value && filterNodes(result.value.nodes, q)
   return (
     <>
-      <PageHeading title="Nodes" command="nodes --cluster">
+      <PageHeading title="Nodes" command="nodes list">
         {nodes && formatCountWithNoun(nodes.length, q === '' ? 'node' : 'matching node')}
       </PageHeading>
       <TableFilterInput label="Filter by address, name, zone, version or state" />

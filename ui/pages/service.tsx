@@ -1,5 +1,6 @@
 import type { VNode } from 'preact'
 import type { BackendRow, ServiceDetailsResponse } from '../../src/model/cluster-view.ts'
+import { CallerAndDependencyCards } from '../components/calls.tsx'
 import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
 import { TRAFFIC_COLUMNS } from '../components/columns.tsx'
@@ -11,7 +12,12 @@ import {
   SinceTimestampLabel,
   StatusBadge,
 } from '../components/inline.tsx'
-import { Card, LoadingOrErrorPlaceholder, PageHeading } from '../components/layout.tsx'
+import {
+  Card,
+  CopyableCliCommand,
+  LoadingOrErrorPlaceholder,
+  PageHeading,
+} from '../components/layout.tsx'
 import { Table, type TableColumn } from '../components/table.tsx'
 import { EventTimeline } from '../components/timeline.tsx'
 import { useLiveApiResource } from '../state/live.ts'
@@ -72,7 +78,7 @@ export function ServicePage({ name }: { name: string }): VNode {
   const result = useLiveApiResource<ServiceDetailsResponse>(
     `cluster/services/show?name=${encodeURIComponent(name)}`,
   )
-  const command = `backends ${quoteShellArgument(name)}`
+  const command = `services show ${quoteShellArgument(name)}`
   const view = result.value
   if (view === undefined)
     return (
@@ -89,6 +95,7 @@ export function ServicePage({ name }: { name: string }): VNode {
       <SinceTimestampLabel atMs={service.sinceMs} />
     </>
   )
+  const isFailing = service.health !== 'healthy' || view.callers.some((each) => each.isFailing)
   const sortedBackends = STATE_ORDER.flatMap((word) =>
     backends.filter(({ state }) => state === word),
   )
@@ -98,6 +105,12 @@ export function ServicePage({ name }: { name: string }): VNode {
         {view.name && <a href={buildPageHref('names', { name: view.name })}>{view.name}</a>}
         {[...view.addresses, view.options].map((fact) => fact && <span key={fact}>{fact}</span>)}
       </PageHeading>
+      {isFailing && (
+        <p class="row">
+          Find out why clients fail:
+          <CopyableCliCommand text={`connect ${quoteShellArgument(service.id)}`} />
+        </p>
+      )}
       <RootCauseList causes={view.causes} />
       <TrafficCharts name={service.id} now={view} />
       <DrainingBackendsAndHostsCard
@@ -111,8 +124,9 @@ export function ServicePage({ name }: { name: string }): VNode {
           empty="This service has no backends."
         />
       </Card>
+      <CallerAndDependencyCards view={view} />
       <div class="pair">
-        <Card title="Clients">
+        <Card title="Client hosts">
           <Table
             columns={[HOST_COLUMN, ...Object.values(TRAFFIC_COLUMNS)]}
             rows={view.clients}

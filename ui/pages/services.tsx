@@ -44,7 +44,7 @@ export function ServicesPage(): VNode {
     setOffset(Math.max(0, Math.floor(first / PAGE_ROWS) - 1) * PAGE_ROWS)
   return (
     <>
-      <PageHeading title="Services" command={sort === 'attempts' ? 'top' : 'vips --cluster'}>
+      <PageHeading title="Services" command={sort === 'attempts' ? 'top' : 'services list'}>
         {view && formatCountWithNoun(view.total, q === '' ? 'service' : 'matching service')}
       </PageHeading>
       <div class="row">

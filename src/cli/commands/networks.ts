@@ -9,6 +9,7 @@ import type {
   NetworkView,
   NodeWithSubnetLeases,
 } from '../../api/routes/networks.ts'
+import type { TaskListResponse } from '../../model/cluster-view.ts'
 import {
   API_CLIENT_FLAGS,
   alignColumns,
@@ -20,7 +21,12 @@ import {
   printTextOrJson,
 } from '../command.ts'
 import { confirmIfRefused, YES_FLAG } from '../confirm.ts'
-import { formatProblems } from '../format.ts'
+import {
+  formatNonReportingNodes,
+  formatProblems,
+  formatTable,
+  formatTitledSection,
+} from '../format.ts'
 import { fetchNetworkName } from '../names.ts'
 import { appendQueryString, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
 import { explainPacketCommand } from './explain.ts'
@@ -129,9 +135,37 @@ function post(args: ParsedArgs, verb: string, body: object): Promise<NetworkView
 async function show(args: ParsedArgs): Promise<number> {
   const fetch = async () => {
     const name = await fetchNetworkName(args, args.operands[0] ?? '')
-    return callDaemonApi<NetworkDetailsView>(args, appendQueryString('networks/show', { name }))
+    const view = await callDaemonApi<NetworkDetailsView>(
+      args,
+      appendQueryString('networks/show', { name }),
+    )
+    // A daemon of the previous version has no task list.
+    const path = appendQueryString('cluster/tasks', { network: name })
+    return {
+      ...view,
+      containers: await callDaemonApi<TaskListResponse>(args, path).catch(() => undefined),
+    }
   }
-  return runFetchAndPrintCommand(args, { fetch, format: detailsText })
+  return runFetchAndPrintCommand(args, {
+    fetch,
+    format: (view) => [detailsText(view), ...formatContainers(view.containers)].join('\n'),
+  })
+}
+
+function formatContainers(view: TaskListResponse | undefined): string[] {
+  if (view === undefined) return []
+  const rows = view.tasks.map(({ name, host, addresses, id }) => [
+    name,
+    host,
+    addresses.join(', '),
+    id,
+  ])
+  const rest = view.total > rows.length ? [`and ${view.total - rows.length} more`] : []
+  return formatTitledSection('Containers', [
+    ...formatTable(['name', 'host', 'addresses', 'id'], rows),
+    ...rest,
+    ...formatNonReportingNodes(view.missing),
+  ])
 }
 
 async function add(args: ParsedArgs): Promise<number> {

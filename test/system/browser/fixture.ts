@@ -26,7 +26,13 @@ export const TIMEOUT_MS = 60_000
 
 /** Starts hosts with one backend of `web` each, and the browser. */
 export async function openUiFixture(sandbox: Sandbox, hosts: number): Promise<UiFixture> {
-  const cluster = await Cluster.open({ sandbox, hosts, backendsPerHost: 1, dataplane: 'auto' })
+  const cluster = await Cluster.open({
+    sandbox,
+    hosts,
+    backendsPerHost: 1,
+    containersPerHost: 2,
+    dataplane: 'auto',
+  })
   await cluster.startDaemons()
   const servedMs = await untilServed(cluster.hosts, backendAddresses(cluster.hosts), TIMEOUT_MS)
   if (servedMs === undefined) throw new Error('the daemons do not serve all backends')

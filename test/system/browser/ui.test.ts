@@ -8,6 +8,7 @@ import { afterAll, afterEach, beforeEach, expect, it } from 'vitest'
 import { UI_DIRECTORY } from '../../../src/base/paths.ts'
 import { firstLine, spawnOnHost } from '../../../testbed/host/host-process.ts'
 import { createSandbox, type OwnedSandbox } from '../../../testbed/sandbox/sandbox.ts'
+import { startCalls } from '../../../testbed/ui/traffic.ts'
 import { requireFeature } from '../../feature.ts'
 import {
   addServices,
@@ -133,6 +134,61 @@ it('opens one event stream, and none while the page is hidden', async () => {
       document.dispatchEvent(new Event('visibilitychange'))`)
     await expect.poll(() => streams.size, { timeout: TIMEOUT_MS }).toBe(isHidden ? 0 : 1)
   }
+})
+
+it('separates a figure from its caption on a phone', async () => {
+  await page.setViewportSize({ width: 390, height: 900 })
+  const figure = page.locator('.figures dd').last()
+  const [value, caption] = [
+    await figure.locator('b').boundingBox(),
+    await figure.locator('span').boundingBox(),
+  ]
+  expect(caption?.y).toBeGreaterThanOrEqual((value?.y ?? Infinity) + (value?.height ?? 0))
+  await page.setViewportSize({ width: 1440, height: 900 })
+})
+
+it('finds a container of another host by search and in its network', async () => {
+  const { cluster } = fixture
+  await cluster.host('h2').overlay.attach('dcos', [])
+  await cluster.host('h1').waitFor('/v1/navstar/cluster/tasks', (text) => text.includes('in-dcos'))
+  await page.keyboard.press('/')
+  await page.getByRole('combobox').fill('in-dc')
+  await page.getByRole('option', { name: 'in-dcos on 10.99.0.2' }).click()
+  await card('Tasks and containers').getByText('in-dcos', { exact: true }).waitFor()
+  await visit('networks?name=dcos')
+  await card('Containers in dcos').getByText('in-dcos', { exact: true }).waitFor()
+  expect(await cluster.host('h1').navstar('networks', 'show', 'dcos')).toMatch(/in-dcos +10.99.0.2/)
+})
+
+it('shows the calls of a task to another host, and marks those that fail', async () => {
+  const [h1, h2, h3] = [
+    fixture.cluster.host('h1'),
+    fixture.cluster.host('h2'),
+    fixture.cluster.host('h3'),
+  ]
+  const launch = (host: typeof h1, name: string) =>
+    host.launch({
+      name,
+      network: 'container',
+      addresses: [host.addresses.container(2).ip],
+      ports: [{ port: 9, vips: [`/${name}:80`] }],
+    })
+  await launch(h3, 'shop')
+  await launch(h2, 'closed')
+  startCalls(h3, h3.sandbox.container(2), ['single', 'closed'])
+  await visit('map?name=shop')
+  const rowOf = (text: string) => card('Calls').getByRole('row').filter({ hasText: text })
+  await rowOf('shop.marathon:80 → single.marathon:80').getByText('ok').waitFor()
+  await rowOf('shop.marathon:80 → closed.marathon:80').getByText('failing').waitFor()
+  expect(await page.locator('.graph path.failing').count()).toBe(1)
+  await expectAccessible()
+  await visit('service?name=closed')
+  await card('Callers').getByText('shop.marathon', { exact: true }).waitFor()
+  await see('navstar connect closed.marathon:80')
+  expect(await h1.navstar('services', 'show', 'single')).toMatch(
+    /shop.marathon +task +10.99.0.3 +ok/,
+  )
+  await visit('')
 })
 
 it('reports a powered-off host within 3 s and shows its statistics as missing', async () => {
