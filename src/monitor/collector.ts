@@ -145,7 +145,7 @@ export class ClusterMonitor {
     for (let step = 0; ; step++) {
       const startMs = clock.nowMs()
       const traffic = await this.#measure()
-      await this.#callers.step(traffic, startMs).catch((error: unknown) => {
+      await this.#callers.step(traffic, clock.nowMs()).catch((error: unknown) => {
         this.#log.warn('failed to read the counters of callers', { cause: errorMessageOf(error) })
       })
       this.#trafficCache.sweep()

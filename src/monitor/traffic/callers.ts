@@ -148,10 +148,10 @@ export class CallerTable {
     this.#lead = lead
   }
 
-  /** The two intervals differ by milliseconds, so a surplus below 2 % is no evidence of a client. */
+  /** The two intervals differ by milliseconds, so a surplus of about 2 % is no evidence of a client. */
   #unexplained(perSecond: number, known: number): number {
     const rest = Math.round(perSecond * this.#seconds) - known
-    return rest > 0 && rest < known / 50 ? 0 : rest
+    return rest > 0 && rest <= Math.ceil(known / 50) ? 0 : rest
   }
 
   #charge(caller: Caller, service: string, increase: Increase): void {

@@ -154,9 +154,9 @@ it('finds a container of another host by search and in its network', async () =>
   await page.keyboard.press('/')
   await page.getByRole('combobox').fill('in-dc')
   await page.getByRole('option', { name: 'in-dcos on 10.99.0.2' }).click()
-  await card('Tasks and containers').getByText('in-dcos', { exact: true }).waitFor()
+  await card('Tasks and containers').getByRole('cell', { name: 'in-dcos' }).waitFor()
   await visit('networks?name=dcos')
-  await card('Containers in dcos').getByText('in-dcos', { exact: true }).waitFor()
+  await card('Containers in dcos').getByRole('cell', { name: 'in-dcos' }).waitFor()
   expect(await cluster.host('h1').navstar('networks', 'show', 'dcos')).toMatch(/in-dcos +10.99.0.2/)
 })
 
@@ -183,7 +183,7 @@ it('shows the calls of a task to another host, and marks those that fail', async
   expect(await page.locator('.graph path.failing').count()).toBe(1)
   await expectAccessible()
   await visit('service?name=closed')
-  await card('Callers').getByText('shop.marathon', { exact: true }).waitFor()
+  await card('Callers').getByRole('cell', { name: 'shop.marathon' }).waitFor()
   await see('navstar connect closed.marathon:80')
   expect(await h1.navstar('services', 'show', 'single')).toMatch(
     /shop.marathon +task +10.99.0.3 +ok/,
