@@ -132,7 +132,7 @@ function GraphColumn({ label, rows }: { label: string; rows: readonly GraphRow[]
         <li key={id} class={isFailing ? 'failing' : undefined} title={name}>
           {kind === 'service' ? <a href={buildPageHref('map', { name })}>{name}</a> : <p>{name}</p>}
           <small>
-            {isFailing && <span class="critical">✕ failing · </span>}
+            {isFailing && <span class="critical">✕ calls fail · </span>}
             {kind === 'service' ? health : kind}
           </small>
         </li>
