@@ -10,7 +10,7 @@ const RESTART_MS = 5_000
 
 /** Starts a client in one of the host's containers. It exits with its host. */
 export function startCalls(
-  host: ClusterHost,
+  host: Pick<ClusterHost, 'sandbox'>,
   namespace: string,
   services: readonly string[],
 ): ChildProcess {
