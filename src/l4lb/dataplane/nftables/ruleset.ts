@@ -65,7 +65,11 @@ export interface NftSetDefinition {
 
 /** The hook priority of the DNAT chains: before other DNAT, so no port mapping shadows a VIP. */
 const DNAT_PRIORITY = -110
-const SNAT_PRIORITY = 100
+/**
+ * The hook priority of the SNAT chains, which also count connections. They precede other SNAT, such as
+ * Docker's or the overlay's, because the kernel skips the remaining chains once one has translated.
+ */
+const SNAT_PRIORITY = 99
 const FILTER_PRIORITY = 10
 
 /** The byte lengths of nftables set keys and values by IP version. Fields are padded to 4 bytes. */
