@@ -3,6 +3,7 @@
  * each route picks the ones that it uses, so the API never imports the daemon.
  */
 
+import type { NodeProblem } from '../model/cluster-view.ts'
 import type { Clock } from '../base/clock.ts'
 import type { UserFacingError } from '../base/errors.ts'
 import type { StateFileWriter } from '../base/state-dir.ts'
@@ -31,8 +32,12 @@ export interface DaemonComponents {
    * configuration, or undefined if there was none.
    */
   readonly refusedConfig?: (() => UserFacingError | undefined) | undefined
+  /** Returns the wall time at which the most recent finished reload began. */
+  readonly lastReloadMs?: (() => number | undefined) | undefined
   /** Returns an error for each TCP port of the API that another process holds. */
   readonly apiProblems?: () => readonly UserFacingError[]
+  /** Returns the problems that this node currently gossips. */
+  readonly reportedProblems?: () => readonly NodeProblem[]
   /** Returns true if an operator has drained this host. */
   readonly isHostDrained?: () => boolean
   readonly discovery: ServiceDiscoveryComponent

@@ -41,10 +41,7 @@ export function createApiRoutes(components: DaemonComponents, monitor: ClusterMo
     ...createClusterRoutes(monitor, config.dns.zone),
     ...createClusterTaskRoutes(components, monitor),
     ...createStoreRoutes({ overlay, gossip, findNode: (name) => monitor.findNode(name) }),
-    '/v1/navstar/health': async () => {
-      const { problems } = monitor.inventory.summaries.get(gossip.self) ?? {}
-      return evaluateNodeHealth(await describeNodeStatus(components), problems)
-    },
+    '/v1/navstar/health': async () => evaluateNodeHealth(await describeNodeStatus(components)),
   }
 }
 

@@ -45,6 +45,7 @@ import {
 import type { Ip } from '../model/ip.ts'
 import { GOSSIP_RECORD_KINDS } from '../model/record.ts'
 import { loadDrainedBackendStore, startMonitor } from '../monitor/monitor.ts'
+import { toClientFailureSources } from './client-failures.ts'
 import { toLocalDnsRecordSources } from './dns-records.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { HostAddressWatcher } from './host-network.ts'
@@ -63,7 +64,7 @@ export type DaemonProcessDependencies = Pick<DaemonContext, 'clock' | 'random' |
  * The outcome of loading the configuration, which the API reports: the effective options, and the
  * error if the daemon had to fall back to its last working configuration.
  */
-export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'settings'> & {
+export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'settings' | 'lastReloadMs'> & {
   /** The options that a host receives when it joins with a token. */
   readonly sharedOptions?: Readonly<Record<string, string>>
 }
@@ -371,7 +372,7 @@ interface StartedComponents {
 function toDaemonComponents(
   { clock, state }: DaemonContext,
   config: DaemonConfig,
-  { settings, refusedConfig }: ConfigLoadStatus,
+  { settings, refusedConfig, lastReloadMs }: ConfigLoadStatus,
   { discovery, gossip, networking, reserved, l4lb, dns, hostAddresses }: StartedComponents,
 ): DaemonComponents {
   return {
@@ -380,6 +381,7 @@ function toDaemonComponents(
     config,
     settings,
     refusedConfig,
+    lastReloadMs,
     discovery,
     gossip,
     l4lb,
@@ -401,6 +403,7 @@ function startMonitorAndServeApi(
   const components = {
     ...started,
     apiProblems: api.problems,
+    reportedProblems: () => drains.summary.problems,
     isHostDrained: () => drains.isHostDrained,
   }
   const { gossip, l4lb } = components
@@ -413,6 +416,8 @@ function startMonitorAndServeApi(
       all.map(({ address }) => address),
     ),
   })
-  const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, workloads, read })
+  const failures = toClientFailureSources(components)
+  const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, failures, workloads, read })
+  ctx.scope.defer(components.discovery.tasks.onChange(() => monitor.reporter.refresh()))
   api.serve(createApiRoutes(components, monitor))
 }

@@ -89,7 +89,8 @@ function selectChains(
 }
 
 /**
- * Reads the elements of these sets, which must exist.
+ * Reads the elements of these sets, which must exist. Dynamic sets are omitted, because the rules
+ * own their elements.
  *
  * @throws NavstarError `KERNEL_READ_FAILED`
  */
@@ -99,6 +100,7 @@ export async function readNftSetElements(
 ): Promise<NftElementsBySet> {
   const elements = new Map<string, NftSetContents>()
   for (const [set, spec] of Object.entries(structure.sets)) {
+    if (spec.isDynamic) continue
     const { keyLength, valueLength = 0 } = spec
     const request = { table: structure.name, set, keyLength, valueLength }
     const { keys, values } = await nftables.elements(request)

@@ -142,6 +142,8 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
    * `address-claims.json`.
    */
   problems(): readonly NavstarError[]
+  /** Describes each unusable label of a local task, with the task's name. */
+  labelProblems(): readonly string[]
   /** True once all backends are known and all services are programmed. */
   isInSync(): boolean
   /** Describes the services that an earlier daemon left in the kernel. */
@@ -244,6 +246,7 @@ export async function startL4lb(
       { kinds: [GOSSIP_RECORD_KINDS.failureReport], records: failureReports.records },
     ],
     problems,
+    labelProblems: () => taskBackends.describeProblems(),
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
     inherited,
     isEjected: (backend) => balancer.health.ejected.has(backend),

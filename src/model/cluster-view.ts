@@ -52,6 +52,10 @@ export interface ServiceRow {
     readonly draining: number
     readonly inactive: number
   }
+  /** The tasks that last served a service that has no backend any more, at most five. */
+  readonly lastTasks?: readonly string[] | undefined
+  /** A lower bound on the connections and lookups that have failed since the last backend ended. */
+  readonly refusedConnections?: number | undefined
 }
 
 /** A likely root cause of current failures. */
@@ -258,7 +262,7 @@ export interface TrafficHistoryResponse {
 export interface NodeProblem {
   /**
    * The affected subsystem: `dataplane`, `drift`, `backends`, `tasks`, `dns`, `upstream`,
-   * `overlay`, `tunnel`, `clock`, `state` or `config`.
+   * `overlay`, `tunnel`, `clock`, `state`, `config`, `labels` or `gossip`.
    */
   readonly part: string
   readonly message: string

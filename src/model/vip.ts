@@ -236,3 +236,16 @@ export function formatVipOptions(options: VipOptions | undefined): string {
     .map((name) => `${name}=${options[name]}`)
     .join(' ')
 }
+
+/** A destination to which navstar's own rules have refused connections or datagrams. */
+export interface RejectedDestination extends ServiceAddress {
+  /** A running total. It restarts when the kernel drops the counter of an idle destination. */
+  readonly count: number
+  /**
+   * `no-backend`: the destination has no service, or the service has no usable backend.
+   * `udp-connect`: the same for `connect()` on a UDP socket. That call sends nothing, and
+   * `getaddrinfo` makes it on every address in order to sort them.
+   * `isolation`: the overlay's policy separates the client from the destination or its backend.
+   */
+  readonly cause: 'no-backend' | 'udp-connect' | 'isolation'
+}

@@ -17,11 +17,17 @@ import type { MissingNode } from '../model/cluster-view.ts'
 import type { NodeId, Order } from '../model/node.ts'
 import { ClockSkewDetector } from './clock-skew.ts'
 import { assessClusterHealth, type ClusterHealthAssessment } from './health/assessment.ts'
+import { ClientFailureWatcher } from './health/client-failures.ts'
 import { ClusterNodeAndServiceIndex } from './health/inventory.ts'
 import { FailingServiceProber } from './health/probes.ts'
-import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts'
+import type {
+  ClientFailureSources,
+  GossipApiForMonitor,
+  LoadBalancerApiForMonitor,
+} from './inputs.ts'
 import { asObjectOrEmpty } from './json.ts'
 import type { LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
+import { NODES_PER_STEP, StatusReporter } from './status-reporter.ts'
 import { ClusterTrafficAggregator } from './traffic/aggregate.ts'
 import type { LocalWorkloads } from './traffic/attribution.ts'
 import { countLocalCalls } from './traffic/call-graph.ts'
@@ -38,6 +44,7 @@ export interface ClusterMonitorDependencies {
   readonly facts: () => Promise<LocalNodeStatus>
   /** Returns the local tasks and containers, to which connections are attributed. */
   readonly workloads?: () => LocalWorkloads
+  readonly failures?: ClientFailureSources
 }
 
 /** Handles an RPC request. Its fields come from a peer and have not been validated. */
@@ -67,12 +74,7 @@ const ASSESSMENT_CACHE_MS = 1_000
  * cache expires after `MAX_COOLDOWN_MS` at the latest.
  */
 const COOLDOWN_FACTOR = 100
-const MAX_COOLDOWN_MS = 2_000
-/**
- * A node gossips its status at most every 10 s in a cluster of up to 250 nodes, every 20 s with up
- * to 500 nodes, and so on. This limits gossip traffic, because each update goes to all nodes.
- */
-const NODES_PER_STEP = 250
+const MAX_COOLDOWN_MS = 1_000
 const RPC_TIMEOUT_MS = 4_000
 
 /** Computes the health and traffic of the whole cluster, from gossip and from queries to peers. */
@@ -82,6 +84,8 @@ export class ClusterMonitor {
   readonly inventory: ClusterNodeAndServiceIndex
   readonly clock: Clock
   readonly prober: FailingServiceProber
+  readonly reporter: StatusReporter
+  readonly #failureWatcher: ClientFailureWatcher | undefined
   readonly #handlers = new Map<unknown, RequestHandler>()
   readonly #assessments = new SequentialAsyncTaskQueue()
   readonly #log: Log
@@ -98,7 +102,7 @@ export class ClusterMonitor {
 
   constructor(
     { clock, random, log }: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
-    { peers, l4lb, summary, facts, workloads = () => NO_WORKLOADS }: ClusterMonitorDependencies,
+    { peers, l4lb, summary, facts, failures, workloads = () => NO_WORKLOADS }: ClusterMonitorDependencies,
   ) {
     this.#log = log.child('cluster')
     this.#summary = summary
@@ -119,6 +123,19 @@ export class ClusterMonitor {
     })
     this.#trafficCache = new TtlCache(clock)
     this.#clockCheck = new ClockSkewDetector(peers.rpc, clock, random)
+    const { inventory } = this
+    this.reporter = new StatusReporter(
+      { clock, random },
+      { inventory, summary, skew: this.#clockCheck, facts },
+    )
+    this.#failureWatcher =
+      failures &&
+      new ClientFailureWatcher(clock, {
+        l4lb,
+        sources: failures,
+        lost: inventory.lost,
+        onSample: (failing) => this.reporter.setFailing(failing),
+      })
     this.handle('survey', (request) => this.#aggregation.handleQuery(request))
     this.handle('time', () => clock.wallMs())
     peers.rpc.handle((body) => this.#dispatch(body))
@@ -137,11 +154,20 @@ export class ClusterMonitor {
    */
   async run(signal: AbortSignal): Promise<void> {
     const { clock } = this
-    this.#summary.update({ ...(await this.#facts()), problems: {} }, new Map(), clock.wallMs())
+    this.#summary.update({ ...(await this.#facts()), problems: {} }, [], clock.wallMs())
     // The kernel has no traffic counters until the VIPs are programmed, so wait for that. Rates are
     // differences between readings, and an empty first reading would make all earlier connections
     // look like new traffic.
     await this.#waitForSync(signal)
+    await Promise.all([
+      this.#sample(signal),
+      this.reporter.run(signal),
+      this.#failureWatcher?.run(signal),
+    ])
+  }
+
+  async #sample(signal: AbortSignal): Promise<void> {
+    const { clock } = this
     for (let step = 0; ; step++) {
       const startMs = clock.nowMs()
       const traffic = await this.#measure()
@@ -154,10 +180,7 @@ export class ClusterMonitor {
         step % Math.max(1, Math.ceil(this.inventory.nodes.size / NODES_PER_STEP)) === 0
       ) {
         await this.#clockCheck.check(this.#listPeers().reachable)
-        const { problem, aheadMs } = this.#clockCheck
-        const found = await this.#facts()
-        const problems = { ...found.problems, clock: problem }
-        this.#summary.update({ ...found, problems }, traffic, clock.wallMs() - aheadMs)
+        this.reporter.refresh()
       }
       await this.prober.probe()
       await clock.sleep(Math.max(0, startMs + TRAFFIC_SAMPLE_INTERVAL_MS - clock.nowMs()), {
@@ -276,12 +299,11 @@ export class ClusterMonitor {
     }
   }
 
-  async #measure(): Promise<TrafficCountsByKey> {
+  async #measure(): Promise<void> {
     try {
-      return await this.#meter.step()
+      await this.#meter.step()
     } catch (error) {
       this.#log.warn('failed to read traffic counters', { cause: errorMessageOf(error) })
-      return new Map()
     }
   }
 

@@ -7,7 +7,7 @@ import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { CallerCounters } from '../model/caller.ts'
 import type { Member, NodeId, Order, OrderHandler } from '../model/node.ts'
 import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
-import type { Backend, Service, ServiceKey } from '../model/vip.ts'
+import type { Backend, RejectedDestination, Service, ServiceKey } from '../model/vip.ts'
 
 /** The gossip features that the cluster monitor uses: membership, replicated data and RPC. */
 export interface GossipApiForMonitor {
@@ -69,4 +69,18 @@ export interface LoadBalancerApiForMonitor {
       members: readonly { readonly key: ServiceKey; readonly backend: BackendAddress }[],
     ): Promise<readonly number[]>
   }
+}
+
+/** The counters and events that reveal failing clients. */
+export interface ClientFailureSources {
+  /** Registers the listener for traffic to VIPs. */
+  onActivity(listener: () => void): void
+  /** Reads the backends' counters. The result may be empty if the dataplane counts no failures. */
+  statistics(): Promise<ReadonlyMap<ServiceKey, readonly BackendTrafficCounters[]>>
+  rejections(): Promise<readonly RejectedDestination[]>
+  /** Waits for failed lookups of these VIP names, and returns their number per name. */
+  watchFailedLookups(
+    vips: readonly string[],
+    signal: AbortSignal,
+  ): Promise<ReadonlyMap<string, number>>
 }

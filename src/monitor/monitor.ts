@@ -14,7 +14,11 @@ import {
   requestDrain,
 } from './drain-requests.ts'
 import { type DrainedBackendStore, loadDrainedBackendStore } from './drains.ts'
-import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from './inputs.ts'
+import type {
+  ClientFailureSources,
+  GossipApiForMonitor,
+  LoadBalancerApiForMonitor,
+} from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
 import type { LocalNodeStatus } from './node-summary.ts'
 import { formatServiceId, serviceIdOfBackend } from './service-id.ts'
@@ -46,6 +50,7 @@ export interface MonitorDependencies {
   readonly gossip: GossipApiForMonitor
   readonly l4lb: LoadBalancerApiForMonitor
   readonly drains: DrainedBackendStore
+  readonly failures: ClientFailureSources
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
   readonly facts: () => Promise<LocalNodeStatus>
   /** Returns the local tasks and containers, to which connections are attributed. */
@@ -62,10 +67,10 @@ export interface MonitorDependencies {
  */
 export function startMonitor(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>,
-  { gossip, l4lb, drains, facts, workloads, read }: MonitorDependencies,
+  { gossip, l4lb, drains, facts, failures, workloads, read }: MonitorDependencies,
 ): ClusterMonitor {
   const monitor = ctx.scope.own(
-    new ClusterMonitor(ctx, { peers: gossip, l4lb, summary: drains.summary, facts, workloads }),
+    new ClusterMonitor(ctx, { peers: gossip, l4lb, summary: drains.summary, facts, failures, workloads }),
   )
   registerDrainRpcHandlers(monitor, drains)
   monitor.handle('read', ({ path, query }) => read(String(path), String(query)))

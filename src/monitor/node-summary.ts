@@ -4,6 +4,7 @@
  * designed to change rarely. It contains no traffic figures, and failure rates are rounded down to
  * a few thresholds.
  */
+import { formatList } from '../base/text.ts'
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import { Table } from '../base/table.ts'
@@ -21,8 +22,6 @@ import {
   lenientTextSchema,
   toSanitizedText,
 } from './json.ts'
-import { TOTAL_TRAFFIC_SERVICE_ID } from './service-id.ts'
-import type { TrafficCountsByKey } from './traffic/counts.ts'
 
 /**
  * An operator can drain one backend, identified by its `address:port`, or a whole node, identified
@@ -49,6 +48,8 @@ export interface GossipedNodeStatus {
   readonly failing: readonly {
     readonly service: string
     readonly percent: number
+    /** The number of failures so far. It is republished only when it has doubled. */
+    readonly failures?: number | undefined
     readonly sinceMs: number
   }[]
   /**
@@ -83,6 +84,7 @@ const summarySchema = buildLenientObjectSchema({
     buildLenientObjectSchema({
       service: lenientTextSchema,
       percent: lenientNumberSchema,
+      failures: lenientNumberSchema,
       sinceMs: lenientNumberSchema,
     }),
     MAX_ENTRIES,
@@ -126,8 +128,8 @@ export function decodeGossipedNodeStatus(
     problems: problems.map(({ part = '', message = '', sinceMs }) => {
       return { part, message, sinceMs: clamp(sinceMs) }
     }),
-    failing: failing.map(({ service = '', percent = 0, sinceMs }) => {
-      return { service, percent, sinceMs: clamp(sinceMs) }
+    failing: failing.map(({ service = '', percent = 0, sinceMs, failures }) => {
+      return { service, percent, sinceMs: clamp(sinceMs), failures }
     }),
     drains: drains.map(({ target = '', sinceMs, origin }) => ({
       target,
@@ -144,30 +146,16 @@ export interface LocalNodeStatus
   readonly problems: Readonly<Record<string, string | undefined>>
 }
 
-/**
- * A node gossips the percentage of its connections to a service that fail. That percentage is first
- * rounded down to one of these values.
- */
-const PERCENTS = [90, 50, 20, 5]
-/**
- * A node reports a service as failing only if at least this many connections to it fail per second.
- * That is three failures in a 10 s sample; fewer can happen by chance.
- */
-const MIN_FAILURES_PER_SECOND = 0.25
-
 /** Publishes this node's status summary by gossip, and republishes it only when it changes. */
 export class NodeStatusPublisher {
   /** Holds this node's encoded status as its only row. Gossip replicates that row to all peers. */
   readonly records: Table<LocalGossipRecordId, LocalGossipRecord> = new Table()
   #summary: GossipedNodeStatus = { problems: [], failing: [], drains: [] }
 
-  /**
-   * Updates this node's gossiped status with its current problems and the services that it fails to
-   * reach. `traffic` holds each service's connection and failure rates over the last 10 s.
-   */
+  /** Updates this node's gossiped status with its problems and the services that its clients fail to reach. */
   update(
     { problems, ...facts }: LocalNodeStatus,
-    traffic: TrafficCountsByKey,
+    current: GossipedNodeStatus['failing'],
     nowMs: number,
   ): void {
     const before = this.#summary
@@ -176,12 +164,22 @@ export class NodeStatusPublisher {
       const sinceMs = before.problems.find((each) => each.part === part)?.sinceMs ?? nowMs
       return message === undefined ? [] : [{ part, message, sinceMs }]
     })
-    const failing = findFailingServices(traffic, before.failing, nowMs)
+    const failing = selectReports(current, before.failing)
     // The problem named `backends` reports that this node cannot reach most of the backends that it
     // uses. Do not report it if only one service is failing. The fault then more likely lies with
     // that service than with this node.
     const own = found.filter(({ part }) => part !== 'backends' || failing.length !== 1)
     this.#change({ ...facts, problems: own, failing })
+  }
+
+  /** The published problems. Failing clients are listed as the part `clients`. */
+  get problems(): readonly NodeProblem[] {
+    const { problems, failing } = this.#summary
+    const clients = failing.slice(0, 1).map(({ sinceMs }) => {
+      const message = `connections from this node fail: ${formatList(failing.map(({ service }) => service))}`
+      return { part: 'clients', message, sinceMs }
+    })
+    return [...problems, ...clients]
   }
 
   setDrains(drains: GossipedNodeStatus['drains']): void {
@@ -197,16 +195,15 @@ export class NodeStatusPublisher {
   }
 }
 
-function findFailingServices(
-  traffic: TrafficCountsByKey,
+/** Selects the worst reports. A published report stays until its share changes or its count doubles. */
+function selectReports(
+  current: GossipedNodeStatus['failing'],
   before: GossipedNodeStatus['failing'],
-  nowMs: number,
 ): GossipedNodeStatus['failing'] {
-  const failing = [...traffic].flatMap(([service, { requests = 0, failures = 0 }]) => {
-    if (service === TOTAL_TRAFFIC_SERVICE_ID || failures < MIN_FAILURES_PER_SECOND) return []
-    const percent = PERCENTS.find((each) => failures * 100 >= requests * each)
-    const sinceMs = before.find((each) => each.service === service)?.sinceMs ?? nowMs
-    return percent === undefined ? [] : [{ service, percent, sinceMs }]
+  const failing = current.map((report) => {
+    const old = before.find(({ service }) => service === report.service)
+    const hasDoubled = (report.failures ?? 0) >= 2 * (old?.failures ?? 1)
+    return old?.percent === report.percent && !hasDoubled ? old : report
   })
   failing.sort(
     (left, right) => right.percent - left.percent || (left.service < right.service ? -1 : 1),

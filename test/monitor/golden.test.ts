@@ -36,7 +36,7 @@ test('drains.json and the summary record keep their formats', async () => {
     plane: 'ebpf',
     problems: { state: 'disk full' },
   }
-  drains.summary.update(facts, new Map([['web:80', { requests: 10, failures: 6 }]]), 2000)
+  drains.summary.update(facts, [{ service: 'web:80', percent: 50, sinceMs: 2000 }], 2000)
   expect([...drains.summary.records.snapshot.rows.values()]).toEqual([
     { kind: 5, schema: 1, key: '', value: new TextEncoder().encode(SUMMARY) },
   ])

@@ -4,6 +4,7 @@ import { Table } from '../../src/base/table.ts'
 import type { BackendRecord } from '../../src/model/backend.ts'
 import { taskKeyOf } from '../../src/model/task.ts'
 import { ClockSkewDetector } from '../../src/monitor/clock-skew.ts'
+import { ClientFailureTracker } from '../../src/monitor/health/failure-tracker.ts'
 import { loadDrainedBackendStore } from '../../src/monitor/monitor.ts'
 import {
   decodeGossipedNodeStatus,
@@ -32,27 +33,15 @@ it.each([
   expect(check.problem).toBe(problem)
 })
 
-it('a summary changes with the failure rate, not with the traffic volume', () => {
-  const summary = new NodeStatusPublisher()
-  const revisions = [
-    [100, 0],
-    [900, 1],
-    [1, 0.1],
-    [100, 30],
-    [200, 50],
-  ].map(([requests, failures], step) => {
-    summary.update(
-      { plane: 'ebpf', problems: {} },
-      new Map([['web', { requests, failures }]]),
-      step,
-    )
-    return summary.records.snapshot.revision
+it('a summary reports failures once they repeat, and is republished only when their count doubles', () => {
+  const [summary, tracker] = [new NodeStatusPublisher(), new ClientFailureTracker()]
+  const published = [0, 2, 2, 2, 2, 0, 0, 0, 0].map((failures, second) => {
+    const failing = tracker.update(new Map([['web', { attempts: 2, failures }]]), second * 1000)
+    summary.update({ problems: {} }, failing, second * 1000)
+    const [record = expect.fail()] = summary.records.snapshot.rows.values()
+    return decodeGossipedNodeStatus(record, 9000).failing[0]?.failures ?? 0
   })
-  expect(revisions).toEqual([1, 1, 1, 2, 2])
-  const published = [...summary.records.snapshot.rows.values()].map((each) =>
-    decodeGossipedNodeStatus(each, 9),
-  )
-  expect(published).toMatchObject([{ failing: [{ service: 'web', percent: 20, sinceMs: 3 }] }])
+  expect(published).toEqual([0, 0, 4, 4, 8, 8, 8, 8, 0])
 })
 
 describe('a drain', () => {

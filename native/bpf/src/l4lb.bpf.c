@@ -60,6 +60,20 @@ static __always_inline struct vip_key make_vip_key(const struct bpf_sock_addr *c
 	return vip;
 }
 
+/* Counts a refusal for the daemon's health report. Connections that find a backend never get here. */
+static __always_inline void count_rejection(const struct vip_key *vip, int is_udp_connect)
+{
+	struct rejection_key key = { .vip = *vip, .is_udp_connect = is_udp_connect };
+	__u64 *total = bpf_map_lookup_elem(&rejections, &key);
+	__u64 first = 1;
+
+	if (total)
+		add(total, 1);
+	else
+		bpf_map_update_elem(&rejections, &key, &first, BPF_NOEXIST);
+	wake_user_space();
+}
+
 /*
  * Leaves a connecting socket untranslated. A UDP socket is recorded with the VIP as its backend.
  * The daemon would otherwise reconnect it, like a socket that connected before its VIP existed.
@@ -106,6 +120,8 @@ static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *con
 	if (verdict == TRANSLATE && has_port_collision(context, cookie, chosen))
 		return connect_untranslated(cookie, &connection);
 	count_caller(context, cookie, &chosen->vip, verdict == REFUSE);
+	if (verdict == REFUSE)
+		count_rejection(&chosen->vip, is_udp);
 	if (verdict == REFUSE && is_udp)
 		chosen->backend = closed_port(destination);
 	else if (verdict != TRANSLATE)
@@ -152,8 +168,10 @@ static __always_inline enum verdict send_to_backend(struct bpf_sock_addr *contex
 		return UNTOUCHED;
 	if (!is_existing_flow)
 		count_caller(context, flow.cookie, &chosen.vip, verdict == REFUSE);
-	if (verdict != TRANSLATE)
-		return verdict;
+	if (verdict == REFUSE) {
+		count_rejection(&chosen.vip, 0);
+		return REFUSE;
+	}
 	/* A flow that falls through is stored too, so that its next datagram collides again. */
 	if (!is_existing_flow)
 		bpf_map_update_elem(&flows, &flow, &chosen.backend, BPF_ANY);

@@ -68,6 +68,13 @@ struct member {
 };
 _Static_assert(sizeof(struct member) == 4, "members: value");
 
+/* A destination to which the programs have refused connections. */
+struct rejection_key {
+	struct vip_key vip;   /*  0 */
+	__u32 is_udp_connect; /* 20: 1 for connect() on a UDP socket, which sends nothing */
+};
+_Static_assert(sizeof(struct rejection_key) == 24, "rejections: key");
+
 struct flow_key {
 	__u64 cookie;	    /*  0: socket cookie */
 	struct vip_key vip; /*  8 */

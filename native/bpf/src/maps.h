@@ -112,6 +112,15 @@ struct {
 	__uint(pinning, LIBBPF_PIN_BY_NAME);
 } bound_ports SEC(".maps");
 
+/* The number of refused connections and datagrams for each destination. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 4096);
+	__type(key, struct rejection_key);
+	__type(value, __u64);
+	__uint(pinning, LIBBPF_PIN_BY_NAME);
+} rejections SEC(".maps");
+
 /* The state that the programs and the daemon exchange about the nftables table (fall_through.h). */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);

@@ -44,6 +44,9 @@ enum Request {
     /// daemon has seen. The server responds with the current number as soon as it differs, or after
     /// [`WATCH_TIMEOUT`].
     Watch(u64),
+    /// A long poll for failed lookups of these names. The response has the number of failures per
+    /// name since the previous request, and is empty after [`WATCH_TIMEOUT`].
+    WatchFailures(Vec<String>),
     /// Returns the state of each listen address and the query counters.
     Status,
     /// Resolves a DNS name for diagnostics, and returns the response and how it was obtained.
@@ -129,6 +132,9 @@ async fn answer(
         Ok(Request::Watch(known)) => {
             let _ = timeout(WATCH_TIMEOUT, server.wait_for_change(known)).await;
             json!({ "revision": server.revision() })
+        }
+        Ok(Request::WatchFailures(names)) => {
+            json!({ "failures": server.failed_lookups.watch(&names, WATCH_TIMEOUT).await })
         }
         Ok(Request::Status) => server.status(),
         Ok(Request::Query { name, rtype }) => match (DomainName::parse(&name), parse_rtype(&rtype))

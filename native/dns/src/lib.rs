@@ -10,6 +10,7 @@ mod client_quota;
 pub mod clock;
 pub mod control;
 pub mod entries;
+pub mod failed_lookups;
 pub mod forward;
 #[cfg(test)]
 mod fuzz;

@@ -16,6 +16,7 @@ use crate::entries::{
     DnsConfigChange, DnsConfigEntry, format_rrset, format_rtype, format_upstreams,
     format_zone_config,
 };
+use crate::failed_lookups::FailedLookups;
 use crate::forward::{CacheLookupResult, CachingForwarder, ForwarderLimits, UpstreamServerList};
 use crate::journal::{CurrentDnsConfigProvider, DnsConfigJournal};
 use crate::listeners::{DnsListeners, ListenerState};
@@ -56,6 +57,8 @@ pub struct DnsServer {
     revision: watch::Sender<u64>,
     /// Query statistics, reported by [`DnsServer::status`].
     pub counts: QueryCounters,
+    /// The failed lookups of the names that the daemon watches.
+    pub failed_lookups: FailedLookups,
 }
 
 /// The DNS server's query and response counters since the start of the process.
@@ -106,6 +109,7 @@ impl DnsServer {
             forwarder: CachingForwarder::new(LIMITS, monotonic_now),
             revision: watch::Sender::new(0),
             counts: QueryCounters::default(),
+            failed_lookups: FailedLookups::default(),
         });
         // Open the listeners last, so that no query sees a partial configuration.
         for entry in known.iter().chain(addresses.values()) {
@@ -272,6 +276,9 @@ impl DnsServer {
         let queries = self.counts.queries.get(transport as usize);
         for count in queries.into_iter().chain(self.counts.rcodes.get(rcode)) {
             count.fetch_add(1, Ordering::Relaxed);
+        }
+        if rcode != 0 {
+            self.failed_lookups.count(answer);
         }
     }
 }

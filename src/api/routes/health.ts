@@ -1,8 +1,7 @@
 /**
  * Reduces the node status to one verdict per component (ok, warning or critical), for
- * `navstar check` and for external monitoring.
+ * `navstar status`, `navstar check` and external monitoring.
  */
-import type { NodeProblem } from '../../model/cluster-view.ts'
 import type { StatusView } from './status.ts'
 
 const WORST_FIRST = ['critical', 'warning', 'ok'] as const
@@ -13,7 +12,7 @@ interface ComponentHealth {
    * The name of the checked component or condition: `dataplane`, `vips`, `gossip`, `overlay`,
    * `dns`, `docker`, `config`, `api`, `agent` (Mesos agent), `leader` (Mesos leader lookup), `stream`
    * (Mesos master's events), `services` (services file), `state` (state directory), `backends`
-   * (their reachability), `clock` (clock skew), `drift` (kernel changes by other programs) or
+   * (their reachability), `clients` (failing connections), `ranges`, `clock` (clock skew), `drift` (kernel changes by other programs) or
    * `tunnel` (VXLAN connectivity).
    */
   readonly name: string
@@ -42,26 +41,23 @@ interface Findings {
   readonly ok: string
 }
 
-/**
- * Four health checks that `/v1/navstar/status` does not cover: unreachable backends, clock skew,
- * kernel changes by other programs, and broken VXLAN tunnels. Their results come instead from the
- * list of its own problems that this node gossips to its peers.
- */
-const ONLY_IN_SUMMARY = ['backends', 'clock', 'drift', 'tunnel']
+/** The parts that the monitor evaluates over time. Their results are in `StatusView.reported`. */
+export const ONLY_IN_SUMMARY = ['backends', 'clients', 'clock', 'drift', 'tunnel']
 
 /**
  * Rates each component of the daemon as ok, warning or critical. A component that is still applying
  * an update counts as ok.
  */
-export function evaluateNodeHealth(
-  status: StatusView,
-  problems: readonly NodeProblem[] = [],
-): HealthView {
+export function evaluateNodeHealth(status: StatusView): HealthView {
+  const problems = status.reported ?? []
   const { dataplane, l4lb, vips, mesos, sources, refusedConfig, apiProblem, state } = status
+  const range = status.rangeConflicts?.find(({ isExcluded }) => !isExcluded)
   const parts = [
     componentHealth('dataplane', { critical: l4lb.lastError?.message, ok: dataplane.kind }),
     componentHealth('vips', {
-      warning: vips.problems > 0 && `problems: ${vips.problems}; see navstar services list`,
+      warning:
+        status.labelProblem ??
+        (vips.problems > 0 && `problems: ${vips.problems}; see navstar services list`),
       ok: `${vips.count} served`,
     }),
     gossipHealth(status),
@@ -76,6 +72,7 @@ export function evaluateNodeHealth(
       ok: 'in use',
     }),
     apiProblem && componentHealth('api', { warning: apiProblem.message, ok: '' }),
+    range && componentHealth('ranges', { warning: range.message, ok: '' }),
     componentHealth('state', { warning: state.problems[0]?.message, ok: state.directory }),
     ...ONLY_IN_SUMMARY.filter((name) => name !== 'tunnel' || status.overlay).map((name) => {
       const warning = problems.find((each) => each.part === name)?.message
@@ -89,7 +86,9 @@ export function evaluateNodeHealth(
 function gossipHealth({ gossip }: StatusView): ComponentHealth | undefined {
   if (gossip.clusterId === undefined) return undefined
   return componentHealth('gossip', {
-    critical: gossip.isIsolated && 'no other node answers',
+    critical: gossip.joinProblem
+      ? `not joined: ${gossip.joinProblem}`
+      : gossip.isIsolated && 'no other node answers',
     warning:
       gossip.problems?.[0]?.message ?? (!gossip.isComplete && (gossip.reason ?? 'still syncing')),
     ok: `cluster ${gossip.clusterId}: ${gossip.members.alive} alive`,

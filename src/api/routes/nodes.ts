@@ -59,6 +59,8 @@ export interface GossipStatusResponse {
    * A diagnostic message for the operator, for example that another host uses this node's identity.
    */
   readonly reason?: string
+  /** Why this node has not joined its cluster. Absent if it has, or if it is its own only seed. */
+  readonly joinProblem?: string | undefined
   /** The number of cluster members in each state. */
   readonly members: Readonly<Record<MemberState, number>>
   readonly records: number
@@ -93,6 +95,7 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
     ...(clusterId !== undefined && { clusterId }),
     ...(listen !== undefined && { listen: formatEndpoint(listen) }),
     ...(note !== undefined && { reason: note }),
+    ...(clusterId !== undefined && gossip.joinBlocker && { joinProblem: gossip.joinBlocker }),
     isIsolated: gossip.isIsolated(),
     isComplete: records.snapshot.isComplete,
     members,

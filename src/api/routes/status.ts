@@ -3,6 +3,7 @@
  * detailed form for operators. A short form, with at most one message per component, is published
  * to all peers by gossip.
  */
+import type { NodeProblem } from '../../model/cluster-view.ts'
 import { hostname } from 'node:os'
 import type { UserFacingError } from '../../base/errors.ts'
 import { VERSION } from '../../base/paths.ts'
@@ -36,6 +37,8 @@ export interface StatusView {
   }
   /** The number of VIPs, and the number of problems that `navstar services list` lists. */
   readonly vips: { readonly count: number; readonly problems: number }
+  /** The first unusable label of a local task, with the task's name. Absent if there is none. */
+  readonly labelProblem?: string | undefined
   readonly gossip: GossipStatusResponse
   /** Absent unless navstar allocates overlay networks on this node. */
   readonly overlay?: OverlayStatusView
@@ -49,6 +52,10 @@ export interface StatusView {
   readonly missing: readonly ('overlay' | 'resolver')[]
   /** The configuration error that made the daemon fall back to its last working configuration. */
   readonly refusedConfig?: UserFacingError | undefined
+  /** When the most recent finished reload began, whether or not its configuration was refused. */
+  readonly lastReloadMs?: number | undefined
+  /** The problems that this node gossips, which include those of its clock, tunnels and clients. */
+  readonly reported?: readonly NodeProblem[] | undefined
   /** Set while another process holds a TCP port of the API. */
   readonly apiProblem?: UserFacingError | undefined
   /** The overlaps between navstar's address ranges and the host's addresses. Absent if there is none. */
@@ -79,6 +86,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
       count: l4lb.services.snapshot.rows.size,
       problems: listVipProblems({ l4lb, zones }).length,
     },
+    labelProblem: describeLabelProblem(components),
     gossip: describeGossipStatus(gossip),
     ...(overlay && { overlay: describeOverlayStatus(overlay) }),
     mesos: describeMesosStatus(mesos.agentUrl(), mesos.status(), masters),
@@ -88,6 +96,8 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
       ...((await isNavstarHostResolver(config.dns)) ? [] : (['resolver'] as const)),
     ],
     refusedConfig: refusedConfig?.(),
+    lastReloadMs: components.lastReloadMs?.(),
+    reported: components.reportedProblems?.(),
     apiProblem: components.apiProblems?.()[0],
     ...(rangeConflicts.length > 0 && { rangeConflicts }),
     isDrained: components.isHostDrained?.(),
@@ -146,6 +156,8 @@ export function createLocalNodeStatusReader(
         backends: l4lb.balancer.health.isCutOff
           ? 'most backends that it uses do not answer'
           : undefined,
+        labels: describeLabelProblem(components),
+        gossip: components.gossip.clusterId && components.gossip.joinBlocker,
         tasks: stale?.problem?.message,
         names: dns.status.lastError?.message ?? (isListening ? undefined : problems[0]),
         upstream: isListening ? problems[0] : undefined,
@@ -170,4 +182,9 @@ function describeConfigProblem({
 }: DaemonComponents): string | undefined {
   if (refusedConfig?.()) return 'the last good configuration is used'
   return (apiProblems?.()[0] ?? rangeConflicts?.().find(({ isExcluded }) => !isExcluded))?.message
+}
+
+function describeLabelProblem({ l4lb }: DaemonComponents): string | undefined {
+  const [first, ...rest] = l4lb.labelProblems()
+  return rest.length === 0 ? first : `${rest.length + 1} labels are unusable, such as in ${first}`
 }

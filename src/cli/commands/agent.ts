@@ -64,6 +64,8 @@ class ConfigLoader {
    * as a fallback in case a reloaded configuration fails.
    */
   lastGood: Configuration | undefined
+  /** The wall times at which the newest reload, and the newest finished reload, began. */
+  readonly reloads: { begunMs?: number | undefined; finishedMs?: number | undefined } = {}
   readonly #args: ParsedArgs
   readonly #log: Log
   /**
@@ -166,8 +168,12 @@ async function run(args: ParsedArgs): Promise<number> {
   const read = () => loader.read().catch((error) => loader.fallBack(error))
   const awaitReload = async (): Promise<Configuration> => {
     await hangups.next()
+    const begunMs = systemClock.wallMs()
     const next = await read()
-    return next === loader.lastGood ? awaitReload() : next
+    loader.reloads.begunMs = begunMs
+    if (next !== loader.lastGood) return next
+    loader.reloads.finishedMs = begunMs
+    return awaitReload()
   }
   let next: StopReason = await read()
   const stopped = awaitStopSignal()
@@ -219,13 +225,15 @@ async function runDaemon(
     log.info('starting', { version: VERSION })
     const ctx = { clock: systemClock, random: systemRandom, log, scope }
     const refusedConfig = () => loader.fallbackReason
-    const daemon = await startDaemon(ctx, config, { settings, sharedOptions, refusedConfig })
+    const lastReloadMs = () => loader.reloads.finishedMs
+    const daemon = await startDaemon(ctx, config, { settings, sharedOptions, refusedConfig, lastReloadMs })
     // A configuration counts as working only if its new DNS listen addresses can be bound. Wait for
     // that before saving it as the last working configuration.
     const before = ((await loader.findFallback(current)) ?? current).config.dns.listen
     if (config.dns.listen.some((address) => !before.includes(address)))
       await awaitDnsListeners(daemon, scope.signal)
     await loader.saveLastGood(current, daemon.state)
+    loader.reloads.finishedMs = loader.reloads.begunMs
     notifySystemd('READY=1')
     const watchdogMs = Number(process.env['WATCHDOG_USEC']) / 1000
     if (watchdogMs > 0) scope.run((signal) => feedWatchdog(daemon, watchdogMs, signal))

@@ -1,6 +1,6 @@
 /**
  * `navstar config` validates the configuration, shows the effective options with their origin, or
- * prints the file's JSON schema. It does not contact the daemon.
+ * prints the file's JSON schema. Only `config reload` contacts the daemon.
  */
 
 import { NavstarError } from '../../base/errors.ts'
@@ -63,6 +63,13 @@ export const configGroup: CliGroup = {
         const [path = args.values['config']] = args.operands
         return check({ ...args, values: { ...args.values, config: path } }, path === undefined)
       },
+    },
+    {
+      name: 'config reload',
+      summary: 'Make the daemon read its configuration again, and wait for the result',
+      description: 'Exits with 1 if the daemon keeps its last good configuration instead.',
+      flags: CONFIG_FLAGS,
+      run: async (args) => (await import('../reload.ts')).reloadDaemon(args),
     },
     {
       name: 'config schema',

@@ -3,6 +3,7 @@
  * of the whole cluster and the likely causes of problems.
  */
 
+import { evaluateNodeHealth, ONLY_IN_SUMMARY } from '../../api/routes/health.ts'
 import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
 import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
@@ -145,7 +146,7 @@ export const statusCommand: CliCommand = {
   summary: 'Show the state of this node; with --cluster, which services are degraded and why',
   description: [
     'Queries the running daemon. Stale data stays in use, and VIPs stay as they were. Exits with 1 if',
-    'a source is stale, all peers are unreachable, or the kernel cannot be programmed.',
+    'navstar check would report a warning or worse, e.g. if this node has not joined or its clients fail.',
     '',
     'A component is current if it works and is up to date, stale if it uses its last known data, and absent',
     'if it is not set up. agent, leader and event-stream refer to the local Mesos agent, the leading Mesos',
@@ -173,16 +174,7 @@ async function run(args: ParsedArgs): Promise<number> {
  * component reports an error. This decides the exit code of `navstar status`.
  */
 export function isNodeHealthy(view: StatusView): boolean {
-  const { l4lb, gossip, mesos, sources, overlay, dns, state, refusedConfig } = view
-  if (refusedConfig !== undefined || view.apiProblem !== undefined) return false
-  if (gossip.problems !== undefined) return false
-  if (view.rangeConflicts?.some(({ isExcluded }) => !isExcluded)) return false
-  const isCurrent = [...mesos.sources, ...sources].every(
-    ({ state }) => state === 'current' || state === 'absent',
-  )
-  const isServed = l4lb.lastError === undefined && (overlay?.problems.length ?? 0) === 0
-  const isWritten = state.problems.length === 0
-  return isCurrent && !gossip.isIsolated && isServed && isWritten && dnsProblem(dns) === undefined
+  return evaluateNodeHealth(view).state === 'ok'
 }
 
 /** Formats the node status as one row per component. */
@@ -199,10 +191,12 @@ export function formatNodeStatus(view: StatusView): string {
     ['vips', vips.problems === 0 ? 'current' : 'degraded', vipsText(vips)],
     gossip.clusterId === undefined
       ? NO_CLUSTER
-      : ['gossip', gossip.isIsolated ? 'partitioned' : 'current', gossipText(gossip)],
+      : ['gossip', gossipState(gossip), gossipText(gossip)],
+    ...(view.labelProblem ? [['labels', 'failing', view.labelProblem]] : []),
+    ...(view.reported ?? []).filter(({ part }) => ONLY_IN_SUMMARY.includes(part)).map(({ part, message }) => [part, 'failing', message]),
     ...drainRows(view),
     ...(gossip.problems ?? []).map(({ message }) => ['gossip', 'failing', message]),
-    ...(overlay ? [overlayCells(overlay)] : []),
+    ...(overlay ? [gossip.joinProblem && overlay.problems.length > 0 ? OVERLAY_WAITING : overlayCells(overlay)] : []),
     ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
     ...(dns.addresses.length > 0 || dns.lastError ? [dnsCells(view)] : []),
     ...sourceRows(view),
@@ -236,6 +230,7 @@ const HOST_DRAINED = [
   'drained',
   'an operator drained this host: see navstar cluster drains and navstar nodes undrain',
 ]
+const OVERLAY_WAITING = ['overlay', 'waiting', 'this node must join its cluster first']
 const NO_OVERLAY = [
   'overlay',
   'absent',
@@ -316,6 +311,12 @@ function dnsCells({ dns, missing }: StatusView): string[] {
 /** Returns a description of the current DNS failures, if there are any. */
 function dnsProblem({ problems, lastError }: StatusView['dns']): string | undefined {
   return lastError?.message ?? (problems.length > 0 ? problems.join('; ') : undefined)
+}
+
+function gossipState({ joinProblem, isIsolated, isComplete }: GossipStatusResponse): string {
+  if (joinProblem !== undefined) return 'not joined'
+  if (isIsolated) return 'partitioned'
+  return isComplete ? 'current' : 'syncing'
 }
 
 function gossipText(view: GossipStatusResponse): string {

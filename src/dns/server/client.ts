@@ -13,6 +13,7 @@ export type DnsControlRequest =
   | 'read'
   | 'status'
   | { readonly watch: number }
+  | { readonly watchFailures: readonly string[] }
   | { readonly apply: readonly DnsConfigUpdate[] }
   | { readonly query: DnsQuestion }
   | { readonly flush: string }
@@ -42,6 +43,8 @@ export interface DnsControlReply {
    * success.
    */
   readonly results?: readonly (string | null)[]
+  /** The number of failed lookups per name, in reply to `watchFailures`. */
+  readonly failures?: Readonly<Record<string, number>>
   readonly error?: string
 }
 

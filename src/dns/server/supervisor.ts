@@ -33,7 +33,7 @@ import {
   readOriginalResolvConf,
   readTextOrEmpty,
 } from '../resolver/resolv-conf.ts'
-import { toSearchEntry } from '../zones/short-names.ts'
+import { listVipSpellings, toSearchEntry } from '../zones/short-names.ts'
 import {
   type DnsListenerStatus,
   type DnsQuestion,
@@ -62,6 +62,16 @@ export interface DnsServer {
   explain(question: DnsQuestion): Promise<NameExplanation>
   /** Removes a name and its subdomains from the DNS cache; see {@link flushDnsCacheForName}. */
   flush(name: string): Promise<number>
+  /**
+   * Waits up to a minute until a client fails to resolve one of these VIP names, such as
+   * `db.marathon`, in any of its spellings. Returns the failures per name since the previous call.
+   *
+   * @throws Error if no server runs, if it is of the previous version, or if the signal aborts
+   */
+  watchFailedLookups(
+    vips: readonly string[],
+    signal: AbortSignal,
+  ): Promise<ReadonlyMap<string, number>>
   /**
    * True if `navstar-dns` still serves DNS records from before this daemon started that are not
    * among the records that this daemon has generated.
@@ -152,6 +162,16 @@ export async function superviseDnsServer(
     preview: () => (options.listen.length === 0 ? Promise.resolve([]) : sync.preview()),
     explain: (question) => traceDnsQuery(directory, question),
     flush: (name) => flushDnsCacheForName(directory, name),
+    watchFailedLookups: async (vips, signal) => {
+      const names = new Map(vips.map((vip) => [vip, listVipSpellings(vip, options.domain)]))
+      const request = { watchFailures: [...names.values()].flat() }
+      const { failures = {} } = await sendDnsControlRequest(directory, request, signal)
+      const counts = new Map(Object.entries(failures))
+      // One lookup can try several spellings, because of the client's search domains.
+      const countOf = (all: readonly string[]) =>
+        Math.max(...all.map((name) => counts.get(name) ?? 0))
+      return new Map([...names].map(([vip, all]) => [vip, countOf(all)]))
+    },
   }
   if (options.listen.length === 0 && isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))) {
     const hint = 'run navstar host resolver uninstall'

@@ -70,6 +70,17 @@ export function buildVipAliases(vip: string, domain: string): readonly DnsResour
   ]
 }
 
+/** Lists the names by which clients look up a VIP such as `db.docker`, including its short names. */
+export function listVipSpellings(vip: string, domain: string | undefined): readonly string[] {
+  const full = [VIP_DNS_ZONE, VIP_DNS_ZONE.replace(/directory$/, 'global')].map(
+    (zone) => `${vip}.${zone}`,
+  )
+  if (domain === undefined) return full
+  const [label = vip, , ...more] = vip.split('.')
+  const short = [label, `${label}.${domain}`, `${label}.${searchDomainOf(domain)}`]
+  return [...full, `${vip}.${domain}`, ...(more.length === 0 ? short : [])]
+}
+
 /**
  * Returns the search domain for resolvers that send no single-label queries, such as systemd-resolved.
  * It differs from the cluster's domain, so that `navstar-dns` can tell a search from a full name.

@@ -256,6 +256,11 @@ export class Balancer {
     return [...unserved, ...this.#desired.problems, ...this.#unsupportedOptions()]
   }
 
+  /** Sets the listener that is called several times per second while clients use VIPs. */
+  onActivity(listener: () => void): void {
+    this.#health.onActivity = listener
+  }
+
   status(): ReconcileStatus {
     return this.#reconciler.status
   }

@@ -23,7 +23,13 @@ import { ConnectionTerminator } from './connection-terminator.ts'
 export interface ServiceSynchronizerDependencies {
   readonly dataplane: Omit<
     Dataplane,
-    'kind' | 'unsupported' | 'statistics' | 'healthCounters' | 'openConnections' | 'close'
+    | 'kind'
+    | 'unsupported'
+    | 'statistics'
+    | 'rejections'
+    | 'healthCounters'
+    | 'openConnections'
+    | 'close'
   >
   readonly services: Table<ServiceKey, Service>
   /** Rereads this node's IP address, and returns true if it has changed. */

@@ -8,7 +8,7 @@
  * recently fallen through. Afterwards it is kept up to date until its last connection has ended.
  * See `docs/adr/0026-ebpf-in-front-of-nftables.md`.
  */
-
+import type { RejectedDestination } from '../../model/vip.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
@@ -152,6 +152,10 @@ export class AcceleratedDataplane implements Dataplane {
   async callers(nowMs: number): Promise<readonly CallerCounters[]> {
     return (await this.#inParts(async (part) => (await part.callers?.(nowMs)) ?? [])).flat()
   }
+
+  async rejections(): Promise<readonly RejectedDestination[]> {
+return (await this.#inParts((part) => part.rejections())).flat()
+}
 
   async observe(): Promise<readonly string[]> {
     this.#isAudited = false

@@ -9,7 +9,7 @@
 import type { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { CallerCounters } from '../../model/caller.ts'
-import type { Backend, Service, ServiceKey, VipOptionName } from '../../model/vip.ts'
+import type { Backend, RejectedDestination, Service, ServiceKey, VipOptionName } from '../../model/vip.ts'
 
 /** The kernel mechanisms that can serve VIPs. */
 export type DataplaneKind = 'ebpf' | 'nftables' | 'ipvs'
@@ -139,6 +139,12 @@ export interface Dataplane {
    * @throws NavstarError `KERNEL_READ_FAILED`, `BPF_MAP_FAILED`
    */
   callers?(nowMs: number): Promise<readonly CallerCounters[]>
+  /**
+   * Reads the counters of the connections and datagrams that the dataplane itself has refused.
+   *
+   * @throws NavstarError `BPF_MAP_FAILED`
+   */
+  rejections(): Promise<readonly RejectedDestination[]>
   /** True if the last `healthCounters` of the `ebpf` dataplane covered forwarded connections. */
   readonly isScanningConntrack?: boolean
   /**
@@ -199,8 +205,8 @@ export interface Dataplane {
   /** Calls the listener after another program changes kernel state that the dataplane reads. */
   onChange(listener: (change: ExternalKernelChange) => void): void
   /**
-   * Registers a listener for TCP activity. While clients keep opening connections to VIPs, it is
-   * called four or five times per second. The IPVS dataplane does not implement this method.
+   * Registers a listener for TCP activity. While clients keep opening connections to VIPs, or
+   * keep being refused, it is called four or five times per second. The IPVS dataplane does not implement this method.
    */
   onTraffic?(listener: () => void): Promise<void>
   /** Releases this process's handles. The kernel keeps balancing traffic. */

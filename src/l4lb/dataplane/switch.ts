@@ -12,7 +12,7 @@ import { NavstarError } from '../../base/errors.ts'
 import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
 import type { TableSnapshot } from '../../base/table.ts'
 import type { CallerCounters } from '../../model/caller.ts'
-import type { Service, ServiceKey } from '../../model/vip.ts'
+import type { RejectedDestination, Service, ServiceKey } from '../../model/vip.ts'
 import {
   type BackendStatisticsByService,
   type Dataplane,
@@ -107,6 +107,10 @@ export class SwitchableDataplane implements Dataplane {
 
   statistics(): Promise<BackendStatisticsByService> {
     return this.#active.statistics()
+  }
+
+  rejections(): Promise<readonly RejectedDestination[]> {
+    return this.#active.rejections()
   }
 
   healthCounters(): Promise<BackendStatisticsByService> {

@@ -88,6 +88,8 @@ const PROMPT_BUCKETS = 14
 /** Polls the dataplane's connection counters and probes backends, to eject those that fail. */
 export class HealthMonitor {
   readonly detector: OutlierDetector = new OutlierDetector()
+  /** Called when clients may have used a VIP. IPVS does not signal traffic, so there every poll counts. */
+  onActivity: (() => void) | undefined
   readonly #clock: Clock
   readonly #log: Log
   readonly #dataplane: HealthMonitorDependencies['dataplane']
@@ -126,7 +128,10 @@ export class HealthMonitor {
 
   async run(signal: AbortSignal): Promise<void> {
     const clock = this.#clock
-    await this.#dataplane.onTraffic?.(() => this.#wakeup.wake())
+    await this.#dataplane.onTraffic?.(() => {
+      this.#wakeup.wake()
+      this.onActivity?.()
+    })
     // To limit CPU use, the slower a read of the kernel's counters is, the longer this loop pauses
     // after it. Base the pause on the fastest of the last few reads, so that a single slow read
     // does not cause a long pause.
@@ -134,6 +139,7 @@ export class HealthMonitor {
     while (!signal.aborted) {
       const startMs = clock.nowMs()
       await this.#poll()
+      if (this.#dataplane.kind === 'ipvs') this.onActivity?.()
       durations = [...durations.slice(1), clock.nowMs() - startMs]
       // `#pause` rejects only when the signal aborts, which also ends the loop.
       await this.#pause(Math.min(...durations), signal).catch(() => undefined)

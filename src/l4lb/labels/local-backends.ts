@@ -256,6 +256,16 @@ export class LocalTaskBackendTracker {
     return [...this.#withProblems].flatMap((key) => this.#byTask.get(key)?.problems ?? [])
   }
 
+  /** Describes each of the {@link problems} together with the name of its task. */
+  describeProblems(): readonly string[] {
+    return [...this.#withProblems].flatMap((key) => {
+      const { name = key } = this.#tasks.snapshot.rows.get(key) ?? {}
+      return (this.#byTask.get(key)?.problems ?? []).map(
+        ({ message }) => `task ${name}: ${message}`,
+      )
+    })
+  }
+
   close(): void {
     for (const stop of this.#unsubscribers) stop()
   }

@@ -4,6 +4,7 @@
  * task's health, operator drains and the clients' failure reports. The failing backends then go to
  * the root cause analysis.
  */
+
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import { forEachInTimeSlices } from '../../base/time-slice.ts'
 import { type BackendRecord, hostAddressOfBackend, isExternalBackend } from '../../model/backend.ts'
@@ -15,9 +16,14 @@ import { describeDrainReason, formatEndpoint } from '../../model/vip.ts'
 import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
 import type { ClusterNodeAndServiceIndex, ServiceBackendSet } from './inventory.ts'
+import { explainMissingServices } from './missing-services.ts'
 import { type FailingServiceProber, OUTAGE_MIN_FAILED_CONNECTION_PERCENT } from './probes.ts'
 import { DEAD_HOST_RETENTION_MS, findRootCauses } from './root-cause.ts'
-import { type BackendWithHealth, evaluateServiceHealth } from './service-health.ts'
+import {
+  type BackendWithHealth,
+  describeLostService,
+  evaluateServiceHealth,
+} from './service-health.ts'
 import { isWholeHostDrained } from './timeline.ts'
 
 interface AssessmentInputs {
@@ -60,7 +66,10 @@ export async function assessClusterHealth(
   return {
     services,
     nodes,
-    causes: await findRootCauses({ nowMs, isIsolated, nodes, backends, failing }),
+    causes: [
+      ...explainMissingServices(inputs.inventory),
+      ...(await findRootCauses({ nowMs, isIsolated, nodes, backends, failing })),
+    ],
     recordsOf: (id) => evaluator.recordsOf(id),
     backendsOf: (id) => evaluator.backendsOf(id),
   }
@@ -140,6 +149,10 @@ class HealthEvaluator {
       return row
     }
     const rows: Record<ServiceRow['health'], ServiceRow[]> = { down: [], degraded: [], healthy: [] }
+    for (const [id, own] of reports) {
+      const lost = inventory.lost.byId.get(id)
+      if (lost !== undefined) rows.down.push(describeLostService(id, lost, own))
+    }
     await forEachInTimeSlices([...inventory.services.keys()].sort(), (id) => {
       const row = rowOf(id)
       if (row !== undefined) rows[row.health].push(row)
@@ -261,9 +274,17 @@ function countHealthyEndpoints(
   if (service.healthyEndpoints === undefined) {
     const records = [...service.records]
     const isHealthy = records.every(({ weight, reachability }) => weight > 0 && !reachability)
-    if (isHealthy) service.healthyEndpoints = new Set(records.map(formatEndpoint)).size
+    if (isHealthy) service.healthyEndpoints = countBackends(records)
   }
   return service.healthyEndpoints
+}
+
+/** Counts distinct backends. The IPv4 and IPv6 address of a task's port count as one. */
+function countBackends(records: readonly BackendRecord[]): number {
+  const distinct = new Map(records.map((each) => [formatEndpoint(each), each])).values()
+  return new Set(
+    [...distinct].map((each) => `${hostAddressOfBackend(each)} ${each.taskKey} ${each.port}`),
+  ).size
 }
 
 async function buildNodeRows({ inventory, peers, l4lb }: AssessmentInputs): Promise<NodeRow[]> {

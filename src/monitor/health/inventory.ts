@@ -27,6 +27,7 @@ import { formatEndpoint } from '../../model/vip.ts'
 import type { GossipApiForMonitor, LoadBalancerApiForMonitor } from '../inputs.ts'
 import { decodeGossipedNodeStatus, type GossipedNodeStatus } from '../node-summary.ts'
 import { serviceIdOfBackend } from '../service-id.ts'
+import { LostServices } from './lost-services.ts'
 import type { ServiceFailureReport } from './service-health.ts'
 import {
   buildBackendChangeEvent,
@@ -85,6 +86,7 @@ export class ClusterNodeAndServiceIndex {
     { readonly addedMs: number | undefined; readonly changedMs: number }
   > = new WeakMap()
   readonly timeline: ClusterEventTimeline = new ClusterEventTimeline()
+  readonly lost: LostServices = new LostServices()
   readonly startMs: number
   readonly #peers: GossipApiForMonitor
   readonly #registry: LoadBalancerApiForMonitor['registry']
@@ -101,7 +103,11 @@ export class ClusterNodeAndServiceIndex {
 
   constructor(
     peers: GossipApiForMonitor,
-    { backends, registry }: Pick<LoadBalancerApiForMonitor, 'backends' | 'registry'>,
+    {
+      backends,
+      registry,
+      services,
+    }: Pick<LoadBalancerApiForMonitor, 'backends' | 'registry' | 'services'>,
     { clock, log }: Pick<DaemonContext, 'clock' | 'log'>,
   ) {
     this.#guard = ForeignRecordGuard.logging(log)
@@ -116,6 +122,7 @@ export class ClusterNodeAndServiceIndex {
     this.#unsubscribers = [
       peers.members.onChange(({ keys }) => this.#onMembersChanged(keys)),
       peers.records.onChange(({ keys }) => this.#onRecordsChanged(keys)),
+      services.onChange((change) => this.lost.followAddresses(change)),
       backends.onChange((change) => this.#onBackendsChanged(change)),
     ]
   }
@@ -215,12 +222,27 @@ export class ClusterNodeAndServiceIndex {
     } else if (isReported) known?.nodes.add(node)
     else if (known?.nodes.delete(node) && known.nodes.size === 0) {
       this.failureReports.delete(key)
-      this.#addEvent({
-        text: `backend ${backend} is no longer reported as failing`,
-        backend,
-        isWarning: false,
-      })
+      // A report is also withdrawn when its backend is removed or its host dies.
+      if (this.#isInService(backend))
+        this.#addEvent({
+          text: `backend ${backend} is no longer reported as failing`,
+          backend,
+          isWarning: false,
+        })
     }
+  }
+
+  #isInService(backend: string): boolean {
+    const port = Number(backend.slice(backend.lastIndexOf(':') + 1))
+    const isUsable = (each: BackendRecord) =>
+      each.port === port &&
+      each.weight > 0 &&
+      !each.reachability &&
+      formatEndpoint(each) === backend
+    for (const { records } of this.services.values()) {
+      for (const record of records) if (isUsable(record)) return true
+    }
+    return false
   }
 
   #onBackendsChanged({
@@ -269,6 +291,9 @@ export class ClusterNodeAndServiceIndex {
     service.healthyEndpoints = undefined
     if (service.records.size > 0) this.services.set(id, service)
     else this.services.delete(id)
+    if (now !== undefined) this.lost.restore(id)
+    else if (old !== undefined)
+      this.lost.removeBackend(id, old, service.records.size === 0, this.#clock.wallMs())
   }
 
   #updateTimes(

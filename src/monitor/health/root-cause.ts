@@ -325,6 +325,11 @@ const STATUS_HINT = 'See `navstar nodes show HOST`.'
  * dataplane failure. The problems most harmful to clients come first.
  */
 const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
+  ['gossip', ['node', 'The cluster has not been joined by', 'Run `navstar doctor` there.']],
+  [
+    'labels',
+    ['node', 'Tasks have unusable VIP labels on', 'Correct the label and restart the task.'],
+  ],
   [
     'tunnel',
     ['node', 'Tunnels to other nodes are broken on', 'Let UDP port 64000 pass between the nodes.'],

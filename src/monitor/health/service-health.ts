@@ -3,8 +3,9 @@
  * backend takes connections, degraded if some backends or connections fail, and otherwise healthy.
  */
 
-import { formatCount, formatIsOrAre } from '../../base/text.ts'
+import { formatCount, formatIsOrAre, formatList } from '../../base/text.ts'
 import type { BackendRow, ServiceRow } from '../../model/cluster-view.ts'
+import type { LostService } from './lost-services.ts'
 
 /** A backend with its state and, if it is failing, the kind of failure. */
 export interface BackendWithHealth extends Omit<BackendRow, 'traffic'> {
@@ -30,6 +31,7 @@ export interface ServiceFailureReport {
   readonly service: string
   readonly host: string
   readonly percent: number
+  readonly failures?: number | undefined
   readonly sinceMs: number
 }
 
@@ -40,15 +42,16 @@ export function evaluateServiceHealth(
   reports: readonly ServiceFailureReport[],
 ): ServiceRow {
   const backends = { active: 0, draining: 0, inactive: 0 }
-  for (const { state } of all) backends[state]++
+  for (const state of listTaskStates(all)) backends[state]++
+  const total = backends.active + backends.draining + backends.inactive
   if (backends.active === 0 && !all.some(({ isLastResort }) => isLastResort)) {
     const reasons = [...new Set(all.map(({ reason }) => reason))].slice(0, 2).join('; ')
     const reason = `no backend takes connections (${reasons})`
     return { id, backends, health: 'down', reason, sinceMs: listStartTimesAscending(all).at(-1) }
   }
   const failing = all.filter(({ fault }) => fault !== undefined)
-  const partly = failing.length - backends.inactive
-  const ofAll = `of ${formatCount(all.length, 'backend')}`
+  const partly = listTaskStates(failing).length - backends.inactive
+  const ofAll = `of ${formatCount(total, 'backend')}`
   const reasons = [
     ...(backends.inactive > 0
       ? [`${backends.inactive} ${ofAll} ${formatIsOrAre(backends.inactive)} inactive`]
@@ -59,6 +62,39 @@ export function evaluateServiceHealth(
   if (reasons.length === 0) return { id, backends, health: 'healthy' }
   const [sinceMs] = listStartTimesAscending([...failing, ...reports])
   return { id, backends, health: 'degraded', reason: reasons.join('; '), sinceMs }
+}
+
+/**
+ * Returns one state per backend, where the IPv4 and IPv6 address of a task's port count as one. The
+ * worse state counts, because a family that no client uses always appears to work.
+ */
+function listTaskStates(all: readonly BackendWithHealth[]): BackendRow['state'][] {
+  const byTask = Map.groupBy(
+    all,
+    ({ host, task, address }) => `${host} ${task} ${address.split(':').at(-1)}`,
+  )
+  const worstFirst = ['inactive', 'draining'] as const
+  return [...byTask.values()].map(
+    (own) => worstFirst.find((state) => own.some((each) => each.state === state)) ?? 'active',
+  )
+}
+
+/** Returns the health of a service that has lost its last backend while clients still call it. */
+export function describeLostService(
+  id: string,
+  { tasks, sinceMs }: LostService,
+  reports: readonly ServiceFailureReport[],
+): ServiceRow {
+  const refused = reports.reduce((sum, { failures = 0 }) => sum + failures, 0)
+  return {
+    id,
+    health: 'down',
+    reason: `its last tasks have ended (${formatList(tasks)}); at least ${formatCount(refused, 'connection')} refused`,
+    sinceMs,
+    backends: { active: 0, draining: 0, inactive: 0 },
+    lastTasks: tasks,
+    refusedConnections: refused,
+  }
 }
 
 function formatReports(reports: readonly ServiceFailureReport[]): string {

@@ -3,10 +3,12 @@
  * traffic that leaves the overlay, and host port mappings. This file runs the reconciler and wakes
  * it when an input table or the kernel changes.
  */
+
 import type { NavstarError } from '../../base/errors.ts'
 import { createReconciler, type Reconciler, type ReconcileStatus } from '../../base/reconciler.ts'
 import { openNamespace } from '../../kernel/namespace.ts'
-import type { Service } from '../../model/vip.ts'
+import { readNftRejections } from '../../kernel/nftables-rejections.ts'
+import type { RejectedDestination, Service } from '../../model/vip.ts'
 import { type DaemonContextWithoutPersistence, onNodeIpChange } from '../context.ts'
 import { overlayMetrics } from '../metrics.ts'
 import { explainPacketVerdict, type PacketExplanation, type PacketToExplain } from './explain.ts'
@@ -23,6 +25,8 @@ export interface OverlayPolicyEnforcer {
   status(): ReconcileStatus
   /** Reports port mappings that conflict with those of another container. */
   problems(): readonly NavstarError[]
+  /** Reads the counters of the packets that isolation has rejected, by destination before NAT. */
+  rejections(): Promise<readonly RejectedDestination[]>
   /**
    * Resolves once the nftables rules in the kernel reflect the current networks, containers and
    * peers.
@@ -126,6 +130,10 @@ export async function startOverlayPolicyEnforcer(
   return {
     status: () => loop.status,
     problems: () => sync.facts?.problems ?? [],
+    rejections: async () =>
+      sync.facts?.networks.some(({ isIsolated }) => isIsolated)
+        ? readNftRejections(kernel.nftables, POLICY_NFT_TABLE_NAME, 'isolation')
+        : [],
     applied: () => loop.waitUntilApplied(),
     explain: (query, services) => {
       const { facts } = sync

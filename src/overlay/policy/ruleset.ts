@@ -58,6 +58,7 @@ import {
   type NftRule,
   prefilterHeader,
 } from '../../kernel/nftables-expr.ts'
+import { buildRejectionCountingRule, REJECTION_NFT_SETS } from '../../kernel/nftables-rejections.ts'
 import type {
   NftElementsBySet,
   NftSetContents,
@@ -103,13 +104,14 @@ export function buildOverlayNftTable(): NftTableDeclaration {
     ...defineSets(4),
     ...defineSets(6),
     ...TUNNEL_NFT_SETS,
+    ...REJECTION_NFT_SETS,
   }
   const tunnel = buildTunnelHookRules()
   return {
     name: POLICY_NFT_TABLE_NAME,
     sets,
     // In a large cluster, new nodes are added to their sets without a look at the chains.
-    specializedSets: Object.keys(sets).filter((set) => !set.startsWith('nodes')),
+    specializedSets: Object.keys(sets).filter((set) => !/^(nodes|rejected)/.test(set)),
     chains: [
       filter('prerouting', PRIORITY.raw, [loopbackRule(), ...tunnel.prerouting]),
       filter('input', PRIORITY.afterNat, tunnel.input),
@@ -212,6 +214,7 @@ function verdictChain(family: IpFamily): NftChain {
         lookupInSet(`allowed${family}`),
         { expr: 'verdict', code: 'return' },
       ],
+      buildRejectionCountingRule(family, 'original'),
       restoreDestinationRule(family),
       [...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
       [{ expr: 'reject', type: 'icmpx', code: ICMPX_REJECT_CODES.prohibited }],

@@ -121,6 +121,9 @@ export class FakeEbpf {
         connections: open('connections'),
         ranges: open('ranges'),
         fallThrough: new FakeBpfMap(this.fallThrough),
+        rejections: new FakeBpfMap(
+          new FakeBpfContent({ keySize: 24, valueSize: 8, maxEntries: 4096 }),
+        ),
       },
       features: { tracksConnections: true, identifiesClients: true, canDestroySockets: true },
       destroySockets: async (protocol, targets) => {

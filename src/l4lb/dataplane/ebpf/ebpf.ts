@@ -6,7 +6,7 @@
  *
  * Maps and links are pinned, so traffic does not depend on this process.
  */
-
+import type { RejectedDestination } from '../../../model/vip.ts'
 import { isDeepStrictEqual } from 'node:util'
 import { KernelOrDnsTableCache, type TableRowDiff } from '../../../base/entry-cache.ts'
 import { NavstarError } from '../../../base/errors.ts'
@@ -44,7 +44,7 @@ import {
   writeBpfMapChanges,
 } from './entries.ts'
 import { bpfMapMatchesVipRanges, encodeVipRange, MAX_VIP_RANGES } from './maps.ts'
-import { decodeBackendCounters } from './statistics.ts'
+import { decodeBackendCounters, decodeRejections } from './statistics.ts'
 import type { PreviousVersionBpfPins } from './upgrade.ts'
 
 /** The BPF program that counts TCP events. If the kernel cannot run it, balancing still works. */
@@ -74,7 +74,7 @@ export const AUDITED_BPF_MAPS = ['vips', 'slots', 'members', 'ranges'] as const
 export interface EbpfKernelApi extends EbpfConnectionKernelApi {
   readonly maps: ServiceBpfMaps &
     SocketToBackendBpfMaps &
-    Readonly<Record<'ranges' | 'fallThrough', BpfMap>>
+    Readonly<Record<'ranges' | 'fallThrough' | 'rejections', BpfMap>>
   /** The counters per client. Absent if the dataplane is read-only. */
   readonly callers?: EbpfCallerReader
   /** Attaches a BPF program to the cgroup, reusing its pinned BPF link if one exists. */
@@ -160,6 +160,10 @@ export class EbpfDataplane implements Dataplane {
       serviceAt: (key) => this.programmed.get(key),
     })
   }
+
+  async rejections(): Promise<readonly RejectedDestination[]> {
+return decodeRejections(await this.#kernel.maps.rejections.dump())
+}
 
   healthCounters(): Promise<BackendStatisticsByService> {
     return this.statistics()

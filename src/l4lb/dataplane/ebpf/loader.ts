@@ -65,6 +65,7 @@ const MAPS = [
   'affinities',
   'connections',
   'fall_through',
+  'rejections',
 ] as const
 
 type Maps = EbpfKernelApi['maps']
@@ -211,6 +212,7 @@ function openMaps(open: (name: (typeof MAPS)[number]) => BpfMap): Maps {
     affinities: open('affinities'),
     connections: open('connections'),
     fallThrough: open('fall_through'),
+    rejections: open('rejections'),
   }
 }
 

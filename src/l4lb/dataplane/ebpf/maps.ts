@@ -26,6 +26,7 @@ export const BPF_STRUCT_SIZES = {
   rangeValue: 40,
   cursor: 8,
   measure: 304,
+  rejectionKey: 24,
 } as const
 
 /** An address and port of a backend. */

@@ -2,8 +2,10 @@
  * Decodes the per-backend counters that the BPF programs maintain in the `measures` map. The
  * offsets are those of `struct measure` in `native/bpf/src/layout.h`.
  */
+
 import { repeatInTimeSlices } from '../../../base/time-slice.ts'
 import type { BpfMapEntries } from '../../../kernel/bpf.ts'
+import type { RejectedDestination } from '../../../model/vip.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import type { BackendStatistics, BackendStatisticsByService } from '../dataplane.ts'
 import { BPF_STRUCT_SIZES, decodeEndpoint, decodeVipKey, type Endpoint } from './maps.ts'
@@ -53,6 +55,17 @@ export async function decodeBackendCounters(
     else known.push(counted)
   })
   return statistics
+}
+
+/** Decodes a dump of the BPF map `rejections`, whose keys are of `struct rejection_key`. */
+export function decodeRejections({ keys, values }: BpfMapEntries): readonly RejectedDestination[] {
+  const { rejectionKey, vipKey } = BPF_STRUCT_SIZES
+  const counts = new DataView(values.buffer, values.byteOffset, values.length)
+  return Array.from({ length: keys.length / rejectionKey }, (_, index) => {
+    const vip = decodeVipKey(keys, index * rejectionKey)
+    const cause = keys[index * rejectionKey + vipKey] ? 'udp-connect' : 'no-backend'
+    return vip ? ({ ...vip, cause, count: readUint64(counts, index * 8) } as const) : []
+  }).flat()
 }
 
 /** Decodes a TCP backend's counters. This is a hot path, so it avoids spread and `Array.from`. */

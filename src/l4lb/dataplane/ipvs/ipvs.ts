@@ -5,15 +5,18 @@
  * removed services and backends once their last connection has closed. `host-setup.ts` maintains
  * the routes, sysctls and nftables rules that the services depend on.
  */
+
 import { systemClock } from '../../../base/clock.ts'
 import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
 import { type NavstarError, toNavstarError } from '../../../base/errors.ts'
 import { SequentialAsyncTaskQueue } from '../../../base/state-dir.ts'
 import { forEachInTimeSlices } from '../../../base/time-slice.ts'
 import type { IpvsApi, IpvsOperation } from '../../../kernel/ipvs.ts'
+import { readNftRejections } from '../../../kernel/nftables-rejections.ts'
 import { toKernelError } from '../../../kernel/operation.ts'
 import { type Cidr, cidrContains, formatCidr } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
+import type { RejectedDestination } from '../../../model/vip.ts'
 import {
   type Backend,
   parseServiceKey,
@@ -65,6 +68,7 @@ import {
   type IpvsHostRepairPlan,
   type IpvsKernelApi,
 } from './host-setup.ts'
+import { IPVS_NFT_TABLE_NAME } from './nft-rules.ts'
 import { IPVS_ALGORITHMS } from './service.ts'
 import { ConnectionRefusalDetector, toBackendStatistics } from './statistics.ts'
 
@@ -118,13 +122,17 @@ export class IpvsDataplane implements Dataplane {
     return this.#withPending(toBackendStatistics(await this.#kernel.ipvs.observe()))
   }
 
+  rejections(): Promise<readonly RejectedDestination[]> {
+    return readNftRejections(this.#kernel.nftables, IPVS_NFT_TABLE_NAME, 'no-backend')
+  }
+
   async healthCounters(): Promise<BackendStatisticsByService> {
     const observed = await this.#kernel.ipvs.observe()
     return this.#refusals.mark(await this.#withPending(toBackendStatistics(observed)), observed)
   }
 
   async #withPending(counted: BackendStatisticsByService): Promise<BackendStatisticsByService> {
-    if ([...counted.values()].every(({ length }) => length <= 1)) return counted
+    if ([...counted.values()].flat().every(({ connections }) => !connections)) return counted
     // Ignore a failed conntrack dump, which some kernels do not support, and report the IPVS
     // counters.
     const pending = await this.#pending.read().catch(() => undefined)

@@ -31,6 +31,10 @@ import {
   type NftRule,
 } from '../../../kernel/nftables-expr.ts'
 import {
+  buildRejectionCountingRule,
+  REJECTION_NFT_SETS,
+} from '../../../kernel/nftables-rejections.ts'
+import {
   diffNftTable,
   type NftElementsBySet,
   type NftSetContents,
@@ -55,6 +59,7 @@ export const IPVS_NFT_TABLE_NAME = 'navstar-ipvs'
 /** The sets of the table. `vips4` and `vips6` hold the VIPs that lie outside the VIP ranges. */
 const HELPER_SETS: Readonly<Record<string, NftSetSpec>> = {
   ...RETURN_PATH_NFT_SETS,
+  ...REJECTION_NFT_SETS,
   vips4: { keyLength: 4, keyType: NFT_DATA_TYPES.ipv4 },
   vips6: { keyLength: 16, keyType: NFT_DATA_TYPES.ipv6 },
 }
@@ -87,6 +92,7 @@ function buildChains(ranges: readonly Cidr[]): readonly NftChain[] {
       name: 'input',
       hook: { type: 'filter', hook: 'input', priority: AFTER_IPVS_PRIORITY, policy: 'accept' },
       rules: vips.flatMap((vip): NftRule[] => [
+        [...matchVip(vip), ...buildRejectionCountingRule(vip.family, 'original')],
         [...matchVip(vip), ...matchTransportProtocol('06'), { expr: 'reject', type: 'tcpReset' }],
         [
           ...matchVip(vip),

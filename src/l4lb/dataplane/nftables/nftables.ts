@@ -6,7 +6,8 @@
  * reports external changes, so the elements, which can take seconds to dump, are reread only if
  * they may have changed.
  */
-
+import { readNftRejections } from '../../../kernel/nftables-rejections.ts'
+import type { RejectedDestination } from '../../../model/vip.ts'
 import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
 import { forEachInTimeSlices, writeInBatches } from '../../../base/time-slice.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
@@ -154,6 +155,10 @@ export class NftablesDataplane implements Dataplane {
   statistics(): Promise<BackendStatisticsByService> {
     return this.#reader.statistics()
   }
+
+  rejections(): Promise<readonly RejectedDestination[]> {
+return readNftRejections(this.#kernel.nftables, NFT_TABLE_NAME, 'no-backend')
+}
 
   healthCounters(): Promise<BackendStatisticsByService> {
     return this.#reader.healthCounters()

@@ -2,6 +2,7 @@
  * Builds the individual rules of table `navstar` as kernel expressions. `ruleset.ts` arranges them
  * into chains and describes the path of a packet.
  */
+
 import type { NftExpression } from '../../../kernel/nftables.ts'
 import {
   ACCEPT,
@@ -28,6 +29,7 @@ import {
   prefilterHeader,
   uint32ToHex,
 } from '../../../kernel/nftables-expr.ts'
+import { buildRejectionCountingRule } from '../../../kernel/nftables-rejections.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import { familyOf, type Ip, type IpFamily } from '../../../model/ip.ts'
 import { PLAINTEXT_VXLAN_PORT } from '../../../model/network.ts'
@@ -182,34 +184,34 @@ function matchReset(isReset = true): NftExpression[] {
   ]
 }
 
-/**
- * Builds the nftables rule that increments a backend's counter for each new VIP connection. It also
- * adds the connection's protocol to the set `begun`, which the daemon polls to detect traffic.
- */
+/** Builds the nftables rule that increments a backend's counter for each new VIP connection. */
 export function buildConnectionCountingRule(family: IpFamily): NftRule {
+  return [...loadVipAndBackend(family), countBackend(`connected${family}`), ...countCaller(family, 'callers')]
+}
+
+/** Builds the rule that adds a packet's protocol to the set `begun`, which shows the daemon traffic. */
+export function buildActivityRule(): NftRule {
+  return [{ expr: 'meta', key: 'l4proto', dreg: R0 }, MARK_ACTIVITY]
+}
+
+/**
+ * Builds the rules that count a packet that finds no backend. The daemon polls `begun` only for TCP,
+ * so a UDP packet is marked as such too.
+ */
+export function buildRejectionCountingRules(): NftRule[] {
   return [
-    ...loadVipAndBackend(family),
-    { expr: 'meta', key: 'l4proto', dreg: AFTER_BACKEND_KEY },
-    {
-      expr: 'dynset',
-      op: 'update',
-      set: 'begun',
-      sreg: AFTER_BACKEND_KEY,
-      timeoutMs: ACTIVITY_TIMEOUT_MS,
-    },
-    // The counters must be the rule's last expressions. They are elements of an
-    // nftables set, and if that set is full, the kernel skips all later expressions of the rule.
-    countBackend(`connected${family}`),
-    ...countCaller(family, 'callers'),
+    [{ expr: 'immediate', dreg: R0, bytes: '06' }, MARK_ACTIVITY],
+    buildRejectionCountingRule(4),
+    buildRejectionCountingRule(6),
   ]
 }
 
-const AFTER_BACKEND_KEY = R0 + 11
 /**
  * Each new VIP connection adds an element to an nftables set, which the daemon polls to detect
  * traffic. This is the element's timeout. It is much longer than the polling interval.
  */
 const ACTIVITY_TIMEOUT_MS = 5_000
+const MARK_ACTIVITY: NftExpression = { expr: 'dynset', op: 'update', set: 'begun', sreg: R0, timeoutMs: ACTIVITY_TIMEOUT_MS }
 
 /** A backend's counter expires after this long without an update, and then restarts from zero. */
 const COUNTER_TIMEOUT_MS = 24 * 3_600_000
@@ -319,10 +321,9 @@ function matchBackendSource(family: IpFamily): NftExpression[] {
  * Redirects local UDP datagrams for a VIP without backends to an unused loopback port, so that the
  * sender sees a closed port. A reject rule would make `sendto()` fail with EPERM instead.
  */
-export function buildUdpClosedPortRedirectRules(ranges: readonly Cidr[]): NftRule[] {
-  return untranslatedMatches(ranges).map(({ family, match }) => [
-    ...matchTransportProtocol('11'),
-    ...match,
+export function buildUdpClosedPortRedirectRules(): NftRule[] {
+  return ([4, 6] as const).map((family) => [
+    ...matchFamily(family),
     {
       expr: 'immediate',
       dreg: R0,
@@ -331,6 +332,12 @@ export function buildUdpClosedPortRedirectRules(ranges: readonly Cidr[]): NftRul
     { expr: 'immediate', dreg: R0 + NFT_FAMILY_CONSTANTS[family].addressBytes / 4, bytes: '0001' },
     buildDnatExpression(family, R0),
   ])
+}
+
+/** Builds the rules that send a UDP datagram to `chain` if it is still addressed to a VIP or range. */
+export function buildRulesForUntranslatedDatagrams(ranges: readonly Cidr[], chain: string): NftRule[] {
+  const isUdp = matchTransportProtocol('11')
+  return buildRulesForUntranslatedVips(ranges, chain).map((rule) => [...isUdp, ...rule])
 }
 
 function untranslatedMatches(

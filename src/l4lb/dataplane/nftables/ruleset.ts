@@ -21,7 +21,9 @@
  * total and refused connections. `refused4` lists the backends that refused one in the last second,
  * because conntrack forgets a refused connection at once. `begun` is empty while no connections are
  * starting. `callers.ts` describes the sets that count per client.
+ * `rejected4` counts the packets that found no backend.
  */
+
 import type { NftBaseChainHook, NftSetSpec } from '../../../kernel/nftables.ts'
 import {
   concatNftTypes,
@@ -30,6 +32,7 @@ import {
   NFT_FAMILY_CONSTANTS,
   type NftChain,
 } from '../../../kernel/nftables-expr.ts'
+import { REJECTION_NFT_SETS } from '../../../kernel/nftables-rejections.ts'
 import type { Cidr } from '../../../model/cidr.ts'
 import type { IpFamily } from '../../../model/ip.ts'
 import { RETURN_PATH_NFT_SETS } from '../return-path.ts'
@@ -38,6 +41,7 @@ import {
   buildAcceptEstablishedRule,
   buildAcceptTunnelRule,
   buildAcceptUntranslatedRule,
+  buildActivityRule,
   buildBackendDnatRule,
   buildConnectionCountingRule,
   buildInvalidPacketDropRules,
@@ -45,8 +49,10 @@ import {
   buildMasqueradeRules,
   buildNewConnectionDispatchRule,
   buildRefusedConnectionTrackingRule,
+  buildRejectionCountingRules,
   buildRejectRules,
   buildRuleForDyingConnections,
+  buildRulesForUntranslatedDatagrams,
   buildRulesForUntranslatedVips,
   buildUdpClosedPortRedirectRules,
   buildVipJumpRules,
@@ -159,9 +165,11 @@ export function buildNftSetDefinitions(): NftSetDefinition[] {
       ...buildCallerSetDefinitions(family),
     ]
   })
-  const returnPath = Object.entries(RETURN_PATH_NFT_SETS).map(([name, spec]) => ({ name, spec }))
+  const common = Object.entries({ ...RETURN_PATH_NFT_SETS, ...REJECTION_NFT_SETS }).map(
+    ([name, spec]) => ({ name, spec }),
+  )
   const begun = { keyLength: 1, keyType: NFT_DATA_TYPES.protocol, isDynamic: true, sizeHint: 256 }
-  return [...families, ...returnPath, { name: 'begun', spec: begun }]
+  return [...families, ...common, { name: 'begun', spec: begun }]
 }
 
 /**
@@ -181,6 +189,8 @@ const UNTRANSLATED_CHAIN = 'reject-untranslated'
  * The nftables chain that rejects packets. It cannot be named `reject`, which is an `nft` keyword.
  */
 const REJECT_CHAIN = 'reject-now'
+
+const CLOSED_PORT_CHAIN = 'closed-port'
 
 const REFUSED_CHAIN = 'refused'
 
@@ -216,16 +226,20 @@ export function buildStaticChains(ranges: readonly Cidr[]): NftChain[] {
     ],
   }
   return [
-    { name: REJECT_CHAIN, rules: buildRejectRules() },
+    { name: REJECT_CHAIN, rules: [...buildRejectionCountingRules(), ...buildRejectRules()] },
+    {
+      name: CLOSED_PORT_CHAIN,
+      rules: [...buildRejectionCountingRules(), ...buildUdpClosedPortRedirectRules()],
+    },
     { name: UNTRANSLATED_CHAIN, rules: buildRulesForUntranslatedVips(ranges, REJECT_CHAIN) },
     { name: INVALID_CHAIN, rules: buildInvalidPacketDropRules(ranges) },
     refused,
-    { name: TRANSLATE_CHAIN, rules: [dispatch, dispatch] },
+    { name: TRANSLATE_CHAIN, rules: [buildActivityRule(), dispatch, dispatch] },
     { name: 'prerouting', hook: nat('prerouting', DNAT_PRIORITY), rules: translate },
     {
       name: 'output',
       hook: nat('output', DNAT_PRIORITY),
-      rules: [...translate, ...buildUdpClosedPortRedirectRules(ranges)],
+      rules: [...translate, ...buildRulesForUntranslatedDatagrams(ranges, CLOSED_PORT_CHAIN)],
     },
     {
       name: 'postrouting',

@@ -88,7 +88,7 @@ export class NftablesStatisticsReader {
 
   /**
    * Returns the number of unanswered and recently refused connections of each backend, for health
-   * checking. The result is empty if no service has a second backend to fail over to.
+   * checking.
    *
    * As a side effect, unanswered connections are deleted from conntrack if their backend no longer
    * gets new connections.
@@ -97,10 +97,7 @@ export class NftablesStatisticsReader {
     if (await this.#isIdle()) return new Map()
     const pending = await this.#pending.read()
     await this.#sweep.update(pending)
-    const hasChoice = [...this.#programmed.objects()].some(({ backends }) => {
-      return backends.length > 1 && backends.some(({ weight }) => weight > 0)
-    })
-    return hasChoice ? this.#read({ pending }) : new Map()
+    return this.#read({ pending })
   }
 
   /** True if no TCP connection to a VIP has started recently or is still waiting for a reply. */

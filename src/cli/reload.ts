@@ -1,0 +1,36 @@
+/** `navstar config reload` sends SIGHUP to the daemon, and waits for the outcome of the reload. */
+import type { StatusView } from '../api/routes/status.ts'
+import { systemClock } from '../base/clock.ts'
+import { NavstarError } from '../base/errors.ts'
+import { composeConfig } from '../config/config.ts'
+import { findLockHolder } from '../daemon/state-lock.ts'
+import { callDaemonApi, loadConfigSourcesWithNodeIp, type ParsedArgs } from './command.ts'
+
+/** Less than the time that the systemd unit allows for a start or a reload. */
+const TIMEOUT_MS = 170_000
+const POLL_MS = 200
+
+/**
+ * Reloads the daemon's configuration. Under systemd, `MAINPID` identifies the daemon.
+ *
+ * @throws NavstarError `CONFIG_INVALID` if the daemon keeps its last good configuration,
+ *   `ADMIN_UNREACHABLE` if it does not run or does not finish in time
+ */
+export async function reloadDaemon(args: ParsedArgs): Promise<number> {
+  const attempt = 'reload the configuration'
+  const { gossip } = composeConfig(await loadConfigSourcesWithNodeIp(args))
+  const pid = Number(process.env['MAINPID'] ?? (await findLockHolder(gossip.stateDirectory)))
+  if (!(pid > 0)) throw new NavstarError('ADMIN_UNREACHABLE', { attempt, cause: 'no daemon runs' })
+  const [sentMs, deadlineMs] = [systemClock.wallMs(), systemClock.nowMs() + TIMEOUT_MS]
+  process.kill(pid, 'SIGHUP')
+  while (systemClock.nowMs() < deadlineMs) {
+    await systemClock.sleep(POLL_MS, { signal: new AbortController().signal })
+    // The API does not answer while the daemon restarts its components.
+    const status = await callDaemonApi<StatusView>(args, 'status').catch(() => undefined)
+    if (status === undefined || (status.lastReloadMs ?? 0) < sentMs) continue
+    if (status.refusedConfig === undefined) return 0
+    const hint = `The last good configuration stays in use. ${status.refusedConfig.hint}`
+    throw new NavstarError('CONFIG_INVALID', { attempt, cause: status.refusedConfig.message, hint })
+  }
+  throw new NavstarError('ADMIN_UNREACHABLE', { attempt, cause: 'the reload did not finish' })
+}

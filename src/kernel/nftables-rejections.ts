@@ -1,0 +1,88 @@
+/**
+ * Counts the packets that an nftables table rejects, by destination, for the health report. The
+ * counting rules run directly before a reject rule, so accepted traffic does not pay for them.
+ *
+ * The counters are the elements of the dynamic sets `rejected4` and `rejected6`. An element expires
+ * a minute after its last packet. While a set is full, further destinations are not counted.
+ */
+import { type IpFamily, readIp } from '../model/ip.ts'
+import { protocolFromNumber, toPort } from '../model/port.ts'
+import type { RejectedDestination } from '../model/vip.ts'
+import type { NftablesApi, NftSetSpec } from './nftables.ts'
+import {
+  buildDestinationLookupKeyExpressions,
+  concatNftTypes,
+  FIRST_NFT_REGISTER,
+  matchFamily,
+  NFT_DATA_TYPES,
+  NFT_FAMILY_CONSTANTS,
+  type NftRule,
+} from './nftables-expr.ts'
+
+const FAMILIES = [4, 6] as const
+const MAX_DESTINATIONS = 4096
+const TIMEOUT_MS = 60_000
+const R0 = FIRST_NFT_REGISTER
+
+/** The sets that a table with counting rules must declare. Keys are address, protocol and port. */
+export const REJECTION_NFT_SETS: Readonly<Record<string, NftSetSpec>> = Object.fromEntries(
+  FAMILIES.map((family) => {
+    const { addressBytes, addressType } = NFT_FAMILY_CONSTANTS[family]
+    const keyType = concatNftTypes(addressType, NFT_DATA_TYPES.protocol, NFT_DATA_TYPES.port)
+    const spec = { keyLength: addressBytes + 8, keyType, isDynamic: true }
+    return [`rejected${family}`, { ...spec, sizeHint: MAX_DESTINATIONS }]
+  }),
+)
+
+/**
+ * Builds a rule that counts a packet under its destination, or under the destination that its
+ * connection had before NAT. It has no verdict, because the kernel skips the rest of a rule whose set
+ * is full.
+ */
+export function buildRejectionCountingRule(
+  family: IpFamily,
+  destination: 'current' | 'original' = 'current',
+): NftRule {
+  const { addressBytes, originalDaddr } = NFT_FAMILY_CONSTANTS[family]
+  const protocol = R0 + addressBytes / 4
+  const key: NftRule =
+    destination === 'current'
+      ? buildDestinationLookupKeyExpressions(family).key
+      : [
+          ...matchFamily(family),
+          { expr: 'ct', key: originalDaddr, direction: 'original', dreg: R0 },
+          { expr: 'meta', key: 'l4proto', dreg: protocol },
+          { expr: 'ct', key: 'protoDst', direction: 'original', dreg: protocol + 1 },
+        ]
+  const set = `rejected${family}`
+  return [
+    ...key,
+    { expr: 'dynset', op: 'update', set, sreg: R0, timeoutMs: TIMEOUT_MS, isCounting: true },
+  ]
+}
+
+/** Reads a table's counters of TCP and UDP destinations. A missing table or set counts as empty. */
+export async function readNftRejections(
+  nftables: Pick<NftablesApi, 'elements'>,
+  table: string,
+  cause: RejectedDestination['cause'],
+): Promise<readonly RejectedDestination[]> {
+  const reads = FAMILIES.map(async (family) => {
+    const { addressBytes } = NFT_FAMILY_CONSTANTS[family]
+    const keyLength = addressBytes + 8
+    const request = { table, set: `rejected${family}`, keyLength, valueLength: 0 }
+    // The table's reconciler reports and repairs whatever makes this read fail.
+    const found = await nftables.elements(request).catch(() => undefined)
+    if (found === undefined) return []
+    const keys = Buffer.from(found.keys)
+    return Array.from({ length: keys.length / keyLength }, (_, index) => {
+      const at = index * keyLength
+      const protocol = protocolFromNumber(keys.readUint8(at + addressBytes))
+      const port = toPort(keys.readUint16BE(at + addressBytes + 4))
+      if (protocol === undefined || port === undefined) return []
+      const address = readIp(keys, at, family === 4 ? 4 : 16)
+      return { address, port, protocol, cause, count: found.counts?.[index] ?? 0 }
+    }).flat()
+  })
+  return (await Promise.all(reads)).flat()
+}

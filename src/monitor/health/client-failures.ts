@@ -1,0 +1,157 @@
+/**
+ * Finds out within seconds where this node's clients fail. It combines three sources: connections
+ * that a backend refuses or leaves unanswered, connections that navstar's own rules reject, and
+ * lookups of the names of lost services. It samples once a second while the dataplane reports
+ * traffic or failures last, and otherwise not at all (ADR 35).
+ */
+import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
+import { formatEndpoint, type RejectedDestination, serviceKeyOf } from '../../model/vip.ts'
+import type { ClientFailureSources, LoadBalancerApiForMonitor } from '../inputs.ts'
+import type { GossipedNodeStatus } from '../node-summary.ts'
+import { formatServiceId } from '../service-id.ts'
+import { ClientFailureTracker, type Outcomes } from './failure-tracker.ts'
+import type { LostServices } from './lost-services.ts'
+
+const SAMPLE_MS = 1000
+/** The maximum fraction of time spent on samples, which are slow with many backends in use. */
+const MAX_SHARE = 0.02
+/** The lookups of this many of the most recently lost services are watched. */
+const MAX_WATCHED_SERVICES = 200
+const MAX_ABSENT_COUNTERS = 1000
+const DNS_RETRY_MS = 5000
+
+interface WatcherDependencies {
+  readonly l4lb: LoadBalancerApiForMonitor
+  readonly sources: ClientFailureSources
+  readonly lost: LostServices
+  /** Receives the failing destinations after each sample. */
+  readonly onSample: (failing: GossipedNodeStatus['failing']) => void
+}
+
+/** Samples the failures of this node's clients. */
+export class ClientFailureWatcher {
+  readonly #clock: Clock
+  readonly #inputs: WatcherDependencies
+  readonly #tracker = new ClientFailureTracker()
+  readonly #wakeup = new AsyncWakeupSignal()
+  /** The previous value of each kernel counter. Undefined until the first sample. */
+  #totals: ReadonlyMap<string, number> | undefined
+  /** The VIP name at each address. It is built at most once per sample, when it is needed. */
+  #names: ReadonlyMap<string, string | undefined> | undefined
+  #outcomes = new Map<string, Outcomes>()
+
+  constructor(clock: Clock, dependencies: WatcherDependencies) {
+    this.#clock = clock
+    this.#inputs = dependencies
+  }
+
+  /** Runs until the signal aborts. Start it once the services are programmed. */
+  async run(signal: AbortSignal): Promise<void> {
+    this.#inputs.sources.onActivity(() => this.#wakeup.wake())
+    await Promise.all([this.#sampleKernel(signal), this.#watchLookups(signal)])
+  }
+
+  async #sampleKernel(signal: AbortSignal): Promise<void> {
+    const clock = this.#clock
+    for (let durations = [0, 0, 0, 0]; ; ) {
+      const startMs = clock.nowMs()
+      // The traffic meter logs a failure to read the counters.
+      await this.#read().catch(() => undefined)
+      durations = [...durations.slice(1), clock.nowMs() - startMs]
+      const failing = this.#tracker.update(this.#outcomes, clock.wallMs())
+      this.#outcomes = new Map()
+      this.#inputs.onSample(failing)
+      await clock.sleep(Math.max(SAMPLE_MS, Math.min(...durations) / MAX_SHARE), { signal })
+      if (this.#tracker.isIdle) await this.#wakeup.wait({ signal })
+    }
+  }
+
+  async #read(): Promise<void> {
+    const { l4lb, sources } = this.#inputs
+    const [statistics, rejections] = await Promise.all([sources.statistics(), sources.rejections()])
+    const [before, totals] = [this.#totals, new Map<string, number>()]
+    const increaseOf = (counter: string, total: number): number => {
+      if (total > 0) totals.set(counter, total)
+      const old = before === undefined ? total : (before.get(counter) ?? 0)
+      return total < old ? total : total - old
+    }
+    for (const [key, backends] of statistics) {
+      const service = l4lb.services.snapshot.rows.get(key)
+      if (service === undefined) continue
+      // Counters are compared per backend, because a sum would drop when a backend is removed.
+      for (const { connections = 0, failures = 0, ...backend } of backends) {
+        const counter = `${key} ${formatEndpoint(backend)}`
+        const attempts = increaseOf(counter, connections)
+        this.#add(formatServiceId(service), attempts, increaseOf(`${counter} failed`, failures))
+      }
+    }
+    this.#names = undefined
+    const sums = Map.groupBy(rejections, (each) => `${serviceKeyOf(each)} ${each.cause}`)
+    for (const [counter, all] of sums) {
+      const count = increaseOf(
+        counter,
+        all.reduce((sum, each) => sum + each.count, 0),
+      )
+      const id = count > 0 && all[0] ? this.#identify(all[0]) : undefined
+      if (id !== undefined) this.#add(id, count, count)
+    }
+    // A counter is absent while its service is removed, and may return with its old value.
+    const absent = [...(before ?? [])].filter(([key]) => key.endsWith('failed') && !totals.has(key))
+    this.#totals = new Map([...absent.slice(-MAX_ABSENT_COUNTERS), ...totals])
+  }
+
+  /** Returns the service id for a rejected destination, or undefined if no client has failed. */
+  #identify(destination: RejectedDestination): string | undefined {
+    const { l4lb, lost } = this.#inputs
+    const { rows } = l4lb.services.snapshot
+    const key = serviceKeyOf(destination)
+    const service = rows.get(key)
+    if (service !== undefined) return formatServiceId(service)
+    if (destination.cause === 'isolation') return undefined
+    const id = lost.idsByKey.get(key)
+    if (id !== undefined || destination.cause === 'udp-connect') return id
+    this.#names ??= new Map([...rows.values()].map(({ address, name }) => [address, name]))
+    const name = this.#names.get(destination.address)
+    return formatServiceId({ ...destination, ...(name !== undefined && { name }) })
+  }
+
+  #add(id: string, attempts: number, failures: number): void {
+    if (attempts + failures === 0) return
+    const known = this.#outcomes.get(id) ?? { attempts: 0, failures: 0 }
+    this.#outcomes.set(id, {
+      attempts: known.attempts + attempts,
+      failures: known.failures + failures,
+    })
+  }
+
+  /** Keeps one long poll open to the DNS server, and restarts it when the lost services change. */
+  async #watchLookups(signal: AbortSignal): Promise<void> {
+    const { lost, sources } = this.#inputs
+    const changed = new AsyncWakeupSignal()
+    let poll = new AbortController()
+    lost.onChange = () => {
+      poll.abort()
+      changed.wake()
+    }
+    signal.addEventListener('abort', () => poll.abort(), { once: true })
+    for (;;) {
+      const watched = [...lost.byId].slice(-MAX_WATCHED_SERVICES)
+      const byName = Map.groupBy(watched, ([, { name }]) => name ?? '')
+      byName.delete('')
+      if (byName.size === 0) {
+        await changed.wait({ signal })
+        continue
+      }
+      poll = new AbortController()
+      const failures = await sources
+        .watchFailedLookups([...byName.keys()], poll.signal)
+        .catch(() => undefined)
+      for (const [name, count] of failures ?? []) {
+        for (const [id] of byName.get(name) ?? []) this.#add(id, count, count)
+        if (count > 0) this.#wakeup.wake()
+      }
+      const isUnavailable = failures === undefined && !poll.signal.aborted
+      await this.#clock.sleep(isUnavailable ? DNS_RETRY_MS : SAMPLE_MS / 2, { signal })
+    }
+  }
+}

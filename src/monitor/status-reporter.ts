@@ -1,0 +1,82 @@
+/**
+ * Decides when this node gossips its status. A change is published at once, so that every node knows
+ * it within seconds. Every update reaches all nodes, so two rules bound their number: a node pauses
+ * between updates for a time that grows with the cluster, and it does not report a failing service
+ * that enough peers already report (ADR 35).
+ */
+import { AsyncWakeupSignal } from '../base/clock.ts'
+import type { DaemonContext } from '../base/context.ts'
+import type { ClockSkewDetector } from './clock-skew.ts'
+import type { ClusterNodeAndServiceIndex } from './health/inventory.ts'
+import type { GossipedNodeStatus, LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
+
+/** The pause after an update is 1 s for up to this many nodes, 2 s for twice as many, and so on. */
+export const NODES_PER_STEP = 250
+const PAUSE_MS = 1000
+const MAX_REPORTERS = 16
+/** In a cluster of more than {@link NODES_PER_STEP} nodes, an update is delayed by up to this long. */
+const MAX_DELAY_MS = 1500
+
+interface ReporterDependencies {
+  readonly inventory: ClusterNodeAndServiceIndex
+  readonly summary: NodeStatusPublisher
+  readonly skew: ClockSkewDetector
+  readonly facts: () => Promise<LocalNodeStatus>
+}
+
+/** Publishes this node's status when it may have changed. */
+export class StatusReporter {
+  readonly #ctx: Pick<DaemonContext, 'clock' | 'random'>
+  readonly #inputs: ReporterDependencies
+  readonly #wakeup = new AsyncWakeupSignal()
+  #failing: GossipedNodeStatus['failing'] = []
+
+  constructor(ctx: Pick<DaemonContext, 'clock' | 'random'>, dependencies: ReporterDependencies) {
+    this.#ctx = ctx
+    this.#inputs = dependencies
+  }
+
+  /** Schedules a new evaluation of this node's problems. */
+  refresh(): void {
+    this.#wakeup.wake()
+  }
+
+  /** Replaces the destinations that fail for this node's clients. */
+  setFailing(failing: GossipedNodeStatus['failing']): void {
+    if (failing.length + this.#failing.length > 0) this.refresh()
+    this.#failing = failing
+  }
+
+  async run(signal: AbortSignal): Promise<void> {
+    const { clock, random } = this.#ctx
+    const { inventory, summary } = this.#inputs
+    for (;;) {
+      await this.#wakeup.wait({ signal })
+      const { size } = inventory.nodes
+      // With exponentially distributed delays, a few nodes report early and suppress the rest.
+      // Source: Nonnenmacher and Biersack, "Scalable feedback for large groups" (1999).
+      const share = Math.log1p(random.next() * (size - 1)) / Math.log(size)
+      if (size > NODES_PER_STEP) await clock.sleep(MAX_DELAY_MS * share, { signal })
+      const { revision } = summary.records.snapshot
+      await this.#publish()
+      const hasChanged = summary.records.snapshot.revision !== revision
+      const pauses = hasChanged ? Math.ceil(size / NODES_PER_STEP) : 0.5
+      await clock.sleep(pauses * PAUSE_MS, { signal })
+    }
+  }
+
+  async #publish(): Promise<void> {
+    const { inventory, summary, skew, facts } = this.#inputs
+    const found = await facts()
+    const reports = this.#failing.length > 0 ? inventory.serviceReports() : []
+    const byService = Map.groupBy(reports, ({ service }) => service)
+    const failing = this.#failing.flatMap((report) => {
+      const known = byService.get(report.service) ?? []
+      const isWanted =
+        known.length < MAX_REPORTERS || known.some(({ host }) => host === inventory.hostOf())
+      return isWanted ? { ...report, sinceMs: report.sinceMs - skew.aheadMs } : []
+    })
+    const problems = { ...found.problems, clock: skew.problem }
+    summary.update({ ...found, problems }, failing, this.#ctx.clock.wallMs() - skew.aheadMs)
+  }
+}
