@@ -3,7 +3,6 @@
  * each route picks the ones that it uses, so the API never imports the daemon.
  */
 
-import type { NodeProblem } from '../model/cluster-view.ts'
 import type { Clock } from '../base/clock.ts'
 import type { UserFacingError } from '../base/errors.ts'
 import type { StateFileWriter } from '../base/state-dir.ts'
@@ -15,6 +14,7 @@ import type { DnsComponent } from '../dns/dns.ts'
 import type { Gossip } from '../gossip/gossip.ts'
 import type { LoadBalancer, TenantAddressPolicy } from '../l4lb/l4lb.ts'
 import type { RangeConflict } from '../model/cidr.ts'
+import type { NodeProblem } from '../model/cluster-view.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Network, NetworkName, NodeSubnet, SubnetKey, Vtep } from '../model/network.ts'
 import type { NodeId } from '../model/node.ts'

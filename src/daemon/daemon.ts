@@ -64,7 +64,10 @@ export type DaemonProcessDependencies = Pick<DaemonContext, 'clock' | 'random' |
  * The outcome of loading the configuration, which the API reports: the effective options, and the
  * error if the daemon had to fall back to its last working configuration.
  */
-export type ConfigLoadStatus = Pick<DaemonComponents, 'refusedConfig' | 'settings' | 'lastReloadMs'> & {
+export type ConfigLoadStatus = Pick<
+  DaemonComponents,
+  'refusedConfig' | 'settings' | 'lastReloadMs'
+> & {
   /** The options that a host receives when it joins with a token. */
   readonly sharedOptions?: Readonly<Record<string, string>>
 }

@@ -102,7 +102,14 @@ export class ClusterMonitor {
 
   constructor(
     { clock, random, log }: Pick<DaemonContext, 'clock' | 'random' | 'log'>,
-    { peers, l4lb, summary, facts, failures, workloads = () => NO_WORKLOADS }: ClusterMonitorDependencies,
+    {
+      peers,
+      l4lb,
+      summary,
+      facts,
+      failures,
+      workloads = () => NO_WORKLOADS,
+    }: ClusterMonitorDependencies,
   ) {
     this.#log = log.child('cluster')
     this.#summary = summary
@@ -299,11 +306,12 @@ export class ClusterMonitor {
     }
   }
 
-  async #measure(): Promise<void> {
+  async #measure(): Promise<TrafficCountsByKey> {
     try {
-      await this.#meter.step()
+      return await this.#meter.step()
     } catch (error) {
       this.#log.warn('failed to read traffic counters', { cause: errorMessageOf(error) })
+      return new Map()
     }
   }
 

@@ -70,7 +70,14 @@ export function startMonitor(
   { gossip, l4lb, drains, facts, failures, workloads, read }: MonitorDependencies,
 ): ClusterMonitor {
   const monitor = ctx.scope.own(
-    new ClusterMonitor(ctx, { peers: gossip, l4lb, summary: drains.summary, facts, failures, workloads }),
+    new ClusterMonitor(ctx, {
+      peers: gossip,
+      l4lb,
+      summary: drains.summary,
+      facts,
+      failures,
+      workloads,
+    }),
   )
   registerDrainRpcHandlers(monitor, drains)
   monitor.handle('read', ({ path, query }) => read(String(path), String(query)))

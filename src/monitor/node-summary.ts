@@ -4,10 +4,11 @@
  * designed to change rarely. It contains no traffic figures, and failure rates are rounded down to
  * a few thresholds.
  */
-import { formatList } from '../base/text.ts'
+
 import { isDeepStrictEqual } from 'node:util'
 import * as v from 'valibot'
 import { Table } from '../base/table.ts'
+import { formatList } from '../base/text.ts'
 import type { NodeProblem } from '../model/cluster-view.ts'
 import {
   GOSSIP_RECORD_KINDS,

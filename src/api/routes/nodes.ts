@@ -95,7 +95,7 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
     ...(clusterId !== undefined && { clusterId }),
     ...(listen !== undefined && { listen: formatEndpoint(listen) }),
     ...(note !== undefined && { reason: note }),
-    ...(clusterId !== undefined && gossip.joinBlocker && { joinProblem: gossip.joinBlocker }),
+    joinProblem: describeJoinProblem(gossip),
     isIsolated: gossip.isIsolated(),
     isComplete: records.snapshot.isComplete,
     members,
@@ -103,6 +103,11 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
     missingVersions: all.filter(isBehind).length,
     ...(problems.length > 0 && { problems }),
   }
+}
+
+/** Returns why a node that belongs to a cluster has not joined it. */
+export function describeJoinProblem({ clusterId, joinBlocker }: Gossip): string | undefined {
+  return clusterId === undefined ? undefined : joinBlocker
 }
 
 function nodesView(gossip: Gossip): NodeListResponse {

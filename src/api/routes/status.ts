@@ -3,12 +3,13 @@
  * detailed form for operators. A short form, with at most one message per component, is published
  * to all peers by gossip.
  */
-import type { NodeProblem } from '../../model/cluster-view.ts'
+
 import { hostname } from 'node:os'
 import type { UserFacingError } from '../../base/errors.ts'
 import { VERSION } from '../../base/paths.ts'
 import { isNavstarHostResolver } from '../../dns/dns.ts'
 import type { RangeConflict } from '../../model/cidr.ts'
+import type { NodeProblem } from '../../model/cluster-view.ts'
 import type { LocalNodeStatus } from '../../monitor/monitor.ts'
 import type { DaemonComponents } from '../components.ts'
 import {
@@ -19,7 +20,7 @@ import {
 } from './discovery.ts'
 import { type DnsStatusView, describeDnsStatus } from './dns.ts'
 import { describeOverlayStatus, type OverlayStatusView } from './networks.ts'
-import { describeGossipStatus, type GossipStatusResponse } from './nodes.ts'
+import { describeGossipStatus, describeJoinProblem, type GossipStatusResponse } from './nodes.ts'
 import { listVipProblems } from './vips.ts'
 
 /** The response of `/v1/navstar/status`. */
@@ -157,7 +158,7 @@ export function createLocalNodeStatusReader(
           ? 'most backends that it uses do not answer'
           : undefined,
         labels: describeLabelProblem(components),
-        gossip: components.gossip.clusterId && components.gossip.joinBlocker,
+        gossip: describeJoinProblem(components.gossip),
         tasks: stale?.problem?.message,
         names: dns.status.lastError?.message ?? (isListening ? undefined : problems[0]),
         upstream: isListening ? problems[0] : undefined,

@@ -226,7 +226,12 @@ async function runDaemon(
     const ctx = { clock: systemClock, random: systemRandom, log, scope }
     const refusedConfig = () => loader.fallbackReason
     const lastReloadMs = () => loader.reloads.finishedMs
-    const daemon = await startDaemon(ctx, config, { settings, sharedOptions, refusedConfig, lastReloadMs })
+    const daemon = await startDaemon(ctx, config, {
+      settings,
+      sharedOptions,
+      refusedConfig,
+      lastReloadMs,
+    })
     // A configuration counts as working only if its new DNS listen addresses can be bound. Wait for
     // that before saving it as the last working configuration.
     const before = ((await loader.findFallback(current)) ?? current).config.dns.listen

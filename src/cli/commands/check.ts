@@ -198,7 +198,11 @@ async function runChecks(args: ParsedArgs): Promise<readonly Check[]> {
   ]
 }
 
-function clusterCheck({ members: { alive }, isIsolated, joinProblem }: StatusView['gossip']): Check[] {
+function clusterCheck({
+  members: { alive },
+  isIsolated,
+  joinProblem,
+}: StatusView['gossip']): Check[] {
   if (joinProblem !== undefined) return [{ name: 'cluster', isOk: false, detail: joinProblem }]
   if (alive <= 1 && !isIsolated) return []
   return [{ name: 'cluster', isOk: !isIsolated, detail: `${alive} nodes alive` }]

@@ -3,8 +3,8 @@
  * of the whole cluster and the likely causes of problems.
  */
 
-import { evaluateNodeHealth, ONLY_IN_SUMMARY } from '../../api/routes/health.ts'
 import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
+import { evaluateNodeHealth, ONLY_IN_SUMMARY } from '../../api/routes/health.ts'
 import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
@@ -179,7 +179,7 @@ export function isNodeHealthy(view: StatusView): boolean {
 
 /** Formats the node status as one row per component. */
 export function formatNodeStatus(view: StatusView): string {
-  const { dataplane, l4lb, vips, gossip, overlay, dns, state, missing } = view
+  const { dataplane, l4lb, vips, gossip, dns, state, missing } = view
   const configError = view.refusedConfig?.message
   const kernel = l4lb.lastError?.message ?? (l4lb.isInSync ? 'in sync' : 'updating')
   return alignColumns([
@@ -192,11 +192,10 @@ export function formatNodeStatus(view: StatusView): string {
     gossip.clusterId === undefined
       ? NO_CLUSTER
       : ['gossip', gossipState(gossip), gossipText(gossip)],
-    ...(view.labelProblem ? [['labels', 'failing', view.labelProblem]] : []),
-    ...(view.reported ?? []).filter(({ part }) => ONLY_IN_SUMMARY.includes(part)).map(({ part, message }) => [part, 'failing', message]),
+    ...monitorRows(view),
     ...drainRows(view),
     ...(gossip.problems ?? []).map(({ message }) => ['gossip', 'failing', message]),
-    ...(overlay ? [gossip.joinProblem && overlay.problems.length > 0 ? OVERLAY_WAITING : overlayCells(overlay)] : []),
+    ...overlayRows(view),
     ...(missing.includes('overlay') ? [NO_OVERLAY] : []),
     ...(dns.addresses.length > 0 || dns.lastError ? [dnsCells(view)] : []),
     ...sourceRows(view),
@@ -206,6 +205,18 @@ export function formatNodeStatus(view: StatusView): string {
     ...state.problems.map(({ message }) => ['state', 'failing', message]),
     ...(state.losses ?? []).map(({ message }) => ['state', 'recovered', message]),
   ]).join('\n')
+}
+
+function monitorRows({ labelProblem, reported = [] }: StatusView): string[][] {
+  const shown = reported.filter(({ part }) => ONLY_IN_SUMMARY.includes(part))
+  const rows = shown.map(({ part, message }) => [part, 'failing', message])
+  return labelProblem === undefined ? rows : [['labels', 'failing', labelProblem], ...rows]
+}
+
+function overlayRows({ overlay, gossip }: StatusView): string[][] {
+  if (overlay === undefined) return []
+  const isWaiting = gossip.joinProblem !== undefined && overlay.problems.length > 0
+  return [isWaiting ? OVERLAY_WAITING : overlayCells(overlay)]
 }
 
 function rangeRows({ rangeConflicts = [] }: StatusView): string[][] {

@@ -8,11 +8,12 @@
  * recently fallen through. Afterwards it is kept up to date until its last connection has ended.
  * See `docs/adr/0026-ebpf-in-front-of-nftables.md`.
  */
-import type { RejectedDestination } from '../../model/vip.ts'
+
 import { NavstarError } from '../../base/errors.ts'
 import type { Log } from '../../base/log.ts'
 import { SequentialAsyncTaskQueue } from '../../base/state-dir.ts'
 import type { CallerCounters } from '../../model/caller.ts'
+import type { RejectedDestination } from '../../model/vip.ts'
 import { type Backend, formatEndpoint, type Service, type ServiceKey } from '../../model/vip.ts'
 import type {
   BackendStatistics,
@@ -154,8 +155,8 @@ export class AcceleratedDataplane implements Dataplane {
   }
 
   async rejections(): Promise<readonly RejectedDestination[]> {
-return (await this.#inParts((part) => part.rejections())).flat()
-}
+    return (await this.#inParts((part) => part.rejections())).flat()
+  }
 
   async observe(): Promise<readonly string[]> {
     this.#isAudited = false

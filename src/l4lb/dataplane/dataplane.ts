@@ -9,7 +9,13 @@
 import type { KernelOrDnsTableCache } from '../../base/entry-cache.ts'
 import type { NavstarError } from '../../base/errors.ts'
 import type { CallerCounters } from '../../model/caller.ts'
-import type { Backend, RejectedDestination, Service, ServiceKey, VipOptionName } from '../../model/vip.ts'
+import type {
+  Backend,
+  RejectedDestination,
+  Service,
+  ServiceKey,
+  VipOptionName,
+} from '../../model/vip.ts'
 
 /** The kernel mechanisms that can serve VIPs. */
 export type DataplaneKind = 'ebpf' | 'nftables' | 'ipvs'

@@ -124,6 +124,11 @@ export class ClientFailureWatcher {
     })
   }
 
+  #addLookups(id: string, failures = 0): void {
+    this.#add(id, failures, failures)
+    if (failures > 0) this.#wakeup.wake()
+  }
+
   /** Keeps one long poll open to the DNS server, and restarts it when the lost services change. */
   async #watchLookups(signal: AbortSignal): Promise<void> {
     const { lost, sources } = this.#inputs
@@ -136,20 +141,16 @@ export class ClientFailureWatcher {
     signal.addEventListener('abort', () => poll.abort(), { once: true })
     for (;;) {
       const watched = [...lost.byId].slice(-MAX_WATCHED_SERVICES)
-      const byName = Map.groupBy(watched, ([, { name }]) => name ?? '')
-      byName.delete('')
-      if (byName.size === 0) {
+      const names = new Set(watched.flatMap(([, { name }]) => name ?? []))
+      if (names.size === 0) {
         await changed.wait({ signal })
         continue
       }
       poll = new AbortController()
       const failures = await sources
-        .watchFailedLookups([...byName.keys()], poll.signal)
+        .watchFailedLookups([...names], poll.signal)
         .catch(() => undefined)
-      for (const [name, count] of failures ?? []) {
-        for (const [id] of byName.get(name) ?? []) this.#add(id, count, count)
-        if (count > 0) this.#wakeup.wake()
-      }
+      for (const [id, { name = '' }] of watched) this.#addLookups(id, failures?.get(name))
       const isUnavailable = failures === undefined && !poll.signal.aborted
       await this.#clock.sleep(isUnavailable ? DNS_RETRY_MS : SAMPLE_MS / 2, { signal })
     }

@@ -36,7 +36,8 @@ async function explain(query: string): Promise<string> {
         explain: (question, services) => explainPacketVerdict(FACTS, services, question),
         status: () => ({ isInSync: true, failures: 0, drifts: 0 }),
         problems: () => [],
-        applied: async () => undefined,
+        rejections: async () => [],
+applied: async () => undefined,
       },
     },
     l4lb: {

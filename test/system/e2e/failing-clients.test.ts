@@ -1,5 +1,5 @@
 /** Tests that a third node reports failing clients on `ebpf` (h1) and `nftables` (h2), and recovery. */
-import { expect, it } from 'vitest'
+import { it } from 'vitest'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import { navstarCommand, spawnOnHost } from '../../../testbed/host/host-process.ts'
@@ -17,7 +17,8 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   await cluster.startDaemons()
   const [first, second, third] = [cluster.host('h1'), cluster.host('h2'), cluster.host('h3')]
   await second.run(navstarCommand('dataplane', 'switch', 'nftables'))
-  const untilWell = () => third.waitFor(CLUSTER, (text) => /"withProblems":0.*"causes":\[\],"degraded":\[\]/.test(text))
+  const untilWell = () =>
+    third.waitFor(CLUSTER, (text) => /"withProblems":0.*"causes":\[\],"degraded":\[\]/.test(text))
   const expectReport = async (command: string, report: RegExp) => {
     const script = `while :; do (${command}) 2>/dev/null; sleep 0.2; done`
     const clients = [first, second].map((host) => spawnOnHost(host.sandbox, ['bash', '-c', script]))
@@ -30,20 +31,32 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   const ports = [{ port: 9000, vips: ['/db:80'] }]
   const { taskId } = await third.launch({ name: 'db', network: 'host', ports })
   await second.waitFor('/v1/navstar/vips', (text) => text.includes('"served"'))
-  const { vips } = JSON.parse(await first.waitFor('/v1/navstar/vips', (text) => text.includes(NAME))) as VipsView
+  const { vips } = JSON.parse(
+    await first.waitFor('/v1/navstar/vips', (text) => text.includes(NAME)),
+  ) as VipsView
   const vip = vips[0]?.address.split(':')[0]
   await untilWell()
-  await expectReport(`: </dev/tcp/${vip}/81`, /db.marathon:81, which is the wrong port.*Clients on \S+, \S+ keep/)
-  await expectReport(`echo >/dev/udp/${vip}/82`, /:82\/udp, which is the wrong port[^}]*Clients on \S+, \S+ keep/)
+  await expectReport(
+    `: </dev/tcp/${vip}/81`,
+    /db.marathon:81, which is the wrong port.*Clients on \S+, \S+ keep/,
+  )
+  await expectReport(
+    `echo >/dev/udp/${vip}/82`,
+    /:82\/udp, which is the wrong port[^}]*Clients on \S+, \S+ keep/,
+  )
   await expectReport(`: </dev/tcp/${vip}/80`, /"id":"db.marathon:80"[^\]]*"health":"down"/)
 
   await cluster.mesos.kill(taskId)
   await untilWell()
-  const isLost = /has lost its last task[^}]*Clients on \S+, \S+ keep.*"lastTasks":\["db.*"refusedConnections":[1-9]/
+  const isLost =
+    /has lost its last task[^}]*Clients on \S+, \S+ keep.*"lastTasks":\["db.*"refusedConnections":[1-9]/
   await expectReport(`: </dev/tcp/${vip}/80`, isLost)
   await untilWell()
   const lookUp = `new dns.Resolver()`
-  await expectReport(`${process.execPath} -e 'r=${lookUp};r.setServers(["198.51.100.1"]);for(i of [1,2,3])r.resolve4("${NAME}",()=>{})'`, isLost)
+  await expectReport(
+    `${process.execPath} -e 'r=${lookUp};r.setServers(["198.51.100.1"]);for(i of [1,2,3])r.resolve4("${NAME}",()=>{})'`,
+    isLost,
+  )
   await untilWell()
   await third.navstar('status', '--cluster')
   await third.navstar('config', 'reload')

@@ -6,7 +6,7 @@
  *
  * Maps and links are pinned, so traffic does not depend on this process.
  */
-import type { RejectedDestination } from '../../../model/vip.ts'
+
 import { isDeepStrictEqual } from 'node:util'
 import { KernelOrDnsTableCache, type TableRowDiff } from '../../../base/entry-cache.ts'
 import { NavstarError } from '../../../base/errors.ts'
@@ -14,6 +14,7 @@ import { type Log, silentLog } from '../../../base/log.ts'
 import type { BpfMap } from '../../../kernel/bpf.ts'
 import type { CallerCounters } from '../../../model/caller.ts'
 import { type Cidr, findUsedParts } from '../../../model/cidr.ts'
+import type { RejectedDestination } from '../../../model/vip.ts'
 import { type Backend, type Service, type ServiceKey, serviceKeyOf } from '../../../model/vip.ts'
 import {
   type BackendStatisticsByService,
@@ -162,8 +163,8 @@ export class EbpfDataplane implements Dataplane {
   }
 
   async rejections(): Promise<readonly RejectedDestination[]> {
-return decodeRejections(await this.#kernel.maps.rejections.dump())
-}
+    return decodeRejections(await this.#kernel.maps.rejections.dump())
+  }
 
   healthCounters(): Promise<BackendStatisticsByService> {
     return this.statistics()

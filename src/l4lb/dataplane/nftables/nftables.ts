@@ -6,13 +6,13 @@
  * reports external changes, so the elements, which can take seconds to dump, are reread only if
  * they may have changed.
  */
-import { readNftRejections } from '../../../kernel/nftables-rejections.ts'
-import type { RejectedDestination } from '../../../model/vip.ts'
+
 import { KernelOrDnsTableCache } from '../../../base/entry-cache.ts'
 import { forEachInTimeSlices, writeInBatches } from '../../../base/time-slice.ts'
 import type { ConntrackApi } from '../../../kernel/conntrack.ts'
 import type { NetworkNamespaceHandle } from '../../../kernel/namespace.ts'
 import type { NftablesApi, NftOperation } from '../../../kernel/nftables.ts'
+import { readNftRejections } from '../../../kernel/nftables-rejections.ts'
 import {
   type KernelEvent,
   type KernelOperationOutcome,
@@ -22,6 +22,7 @@ import type { RtnetlinkApi } from '../../../kernel/routes.ts'
 import type { CallerCounters } from '../../../model/caller.ts'
 import { type Cidr, formatCidr, toHostPrefix } from '../../../model/cidr.ts'
 import type { Ip } from '../../../model/ip.ts'
+import type { RejectedDestination } from '../../../model/vip.ts'
 import { type Backend, parseServiceKey, type Service, type ServiceKey } from '../../../model/vip.ts'
 import {
   buildBackendConntrackFilter,
@@ -157,8 +158,8 @@ export class NftablesDataplane implements Dataplane {
   }
 
   rejections(): Promise<readonly RejectedDestination[]> {
-return readNftRejections(this.#kernel.nftables, NFT_TABLE_NAME, 'no-backend')
-}
+    return readNftRejections(this.#kernel.nftables, NFT_TABLE_NAME, 'no-backend')
+  }
 
   healthCounters(): Promise<BackendStatisticsByService> {
     return this.#reader.healthCounters()

@@ -186,7 +186,11 @@ function matchReset(isReset = true): NftExpression[] {
 
 /** Builds the nftables rule that increments a backend's counter for each new VIP connection. */
 export function buildConnectionCountingRule(family: IpFamily): NftRule {
-  return [...loadVipAndBackend(family), countBackend(`connected${family}`), ...countCaller(family, 'callers')]
+  return [
+    ...loadVipAndBackend(family),
+    countBackend(`connected${family}`),
+    ...countCaller(family, 'callers'),
+  ]
 }
 
 /** Builds the rule that adds a packet's protocol to the set `begun`, which shows the daemon traffic. */
@@ -211,7 +215,13 @@ export function buildRejectionCountingRules(): NftRule[] {
  * traffic. This is the element's timeout. It is much longer than the polling interval.
  */
 const ACTIVITY_TIMEOUT_MS = 5_000
-const MARK_ACTIVITY: NftExpression = { expr: 'dynset', op: 'update', set: 'begun', sreg: R0, timeoutMs: ACTIVITY_TIMEOUT_MS }
+const MARK_ACTIVITY: NftExpression = {
+  expr: 'dynset',
+  op: 'update',
+  set: 'begun',
+  sreg: R0,
+  timeoutMs: ACTIVITY_TIMEOUT_MS,
+}
 
 /** A backend's counter expires after this long without an update, and then restarts from zero. */
 const COUNTER_TIMEOUT_MS = 24 * 3_600_000
@@ -335,7 +345,10 @@ export function buildUdpClosedPortRedirectRules(): NftRule[] {
 }
 
 /** Builds the rules that send a UDP datagram to `chain` if it is still addressed to a VIP or range. */
-export function buildRulesForUntranslatedDatagrams(ranges: readonly Cidr[], chain: string): NftRule[] {
+export function buildRulesForUntranslatedDatagrams(
+  ranges: readonly Cidr[],
+  chain: string,
+): NftRule[] {
   const isUdp = matchTransportProtocol('11')
   return buildRulesForUntranslatedVips(ranges, chain).map((rule) => [...isUdp, ...rule])
 }
