@@ -198,3 +198,19 @@ groups:
         annotations:
           summary: "Nodes that report a lasting problem: {{ $value }}"
           runbook: docs/runbook.md#navstarnodeshaveproblems
+
+      - alert: NavstarClientsFailing
+        expr: floor(quantile by (job) (0.5, navstar_cluster_causes{kind="clients"})) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Some clients cannot connect, or call a port or address without a service"
+          runbook: docs/runbook.md#navstarclientsfailing
+
+      - alert: NavstarNodesNotJoined
+        expr: count by (job) (navstar_cluster_joined == 0)
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Nodes that have seeds but have not joined the cluster: {{ $value }}"
+          runbook: docs/runbook.md#navstarnodesnotjoined

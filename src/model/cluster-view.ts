@@ -92,6 +92,8 @@ export interface ClusterOverviewResponse {
   readonly host: string
   /** False until the responding node has finished its initial sync with the cluster. */
   readonly isComplete: boolean
+  /** False while the responding node has seeds but has not joined their cluster. */
+  readonly isJoined?: boolean
   readonly nodes: {
     readonly total: number
     readonly unreachable: number

@@ -166,6 +166,7 @@ export class ClusterMonitor {
     // differences between readings, and an empty first reading would make all earlier connections
     // look like new traffic.
     await this.#waitForSync(signal)
+    this.reporter.refresh()
     await Promise.all([
       this.#sample(signal),
       this.reporter.run(signal),

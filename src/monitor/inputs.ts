@@ -16,6 +16,8 @@ export interface GossipApiForMonitor {
   readonly members: Table<NodeId, Member>
   readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   isIsolated(): boolean
+  /** Why this node cannot join its cluster. */
+  readonly joinBlocker?: string | undefined
   readonly rpc: {
     call(node: NodeId, question: unknown, timeoutMs: number): Promise<unknown>
     handle(respond: (question: unknown) => unknown): void

@@ -19,6 +19,15 @@ const METRICS: Readonly<Record<string, MetricComputedOnScrape<ClusterOverviewRes
     labels: ['state'],
     valuesOf: ({ backends }) => Object.entries(backends).map(([state, count]) => [[state], count]),
   },
+  navstar_cluster_causes: {
+    help: 'Likely causes of current failures as seen here, by kind; clients means that only some clients fail, or that they call a wrong address',
+    labels: ['kind'],
+    valuesOf: ({ causes }) => causes.map(({ kind }) => [[kind], 1]),
+  },
+  navstar_cluster_joined: {
+    help: '0 while this node has seeds but has not joined their cluster, otherwise 1',
+    valuesOf: ({ isJoined }) => [[[], isJoined === false ? 0 : 1]],
+  },
   navstar_cluster_nodes_with_problems: {
     help: 'Nodes that report a problem, such as a full disk, a wrong clock or a refused configuration',
     valuesOf: ({ nodes }) => [[[], nodes.withProblems]],

@@ -54,6 +54,7 @@ export async function buildClusterOverview(
     clusterId: peers.clusterId,
     host: inventory.hostOf(),
     isComplete: l4lb.backends.snapshot.isComplete,
+    isJoined: peers.clusterId === undefined || peers.joinBlocker === undefined,
     nodes: {
       total: members.length,
       unreachable: members.length - alive.length - unmanaged,

@@ -6,9 +6,11 @@
  * 2. The cluster converges: all nodes are healthy and serve exactly the running tasks.
  * 3. A new container gets an address that no other container has.
  * 4. No VIP address has served another service.
+ * 5. Clients that fail for 5 s are reported, and nothing is reported at rest (`health.ts`).
  *
  * The seed determines the faults and their targets, but not the timing of real processes.
  */
+
 import { cp } from 'node:fs/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { errorMessageOf } from '../../src/base/errors.ts'
@@ -23,6 +25,7 @@ import { createSandbox } from '../sandbox/sandbox.ts'
 import { ZooKeeperServer } from '../zookeeper.ts'
 import { ChaosClients, type HostRequestFailure } from './clients.ts'
 import { FAULTS, type FaultTarget, type InjectedFault } from './faults.ts'
+import { awaitHealthAtRest, HealthObserver } from './health.ts'
 import { ChaosStore, type ChaosStoreKind } from './store.ts'
 import { ChaosWorkload } from './workload.ts'
 
@@ -99,9 +102,10 @@ class ChaosRun {
       if (inject === undefined) throw new Error(`there is no fault '${kind}'`)
       const [startMs, time] = [monotonicMs(), new Date().toISOString().slice(11, 23)]
       this.lastFault = `fault ${this.faults + 1} (${kind})`
-      const fault = await inject(target)
+      const health = new HealthObserver(target.cluster)
+      const fault = await inject(target).finally(() => health.stop())
       this.lastFault = `fault ${++this.faults} (${kind}: ${fault.details})`
-      const failed = await this.#verify(target, fault, startMs)
+      const failed = await this.#verify(target, fault, { startMs, health })
       const seconds = ((monotonicMs() - startMs) / 1000).toFixed(1)
       print(`${time} ${this.lastFault}: ${seconds} s, ${failed} requests failed`)
     }
@@ -143,7 +147,11 @@ class ChaosRun {
   }
 
   /** Checks the cluster after a fault. Returns the number of requests that failed. */
-  async #verify(target: FaultTarget, { excuses }: InjectedFault, startMs: number): Promise<number> {
+  async #verify(
+    target: FaultTarget,
+    { excuses }: InjectedFault,
+    { startMs, health }: { startMs: number; health: HealthObserver },
+  ): Promise<number> {
     const { cluster, workload, random } = target
     await workload.replaceCanary(oneOf(random, cluster.hosts))
     await converge(target)
@@ -157,10 +165,14 @@ class ChaosRun {
     const failures = await this.clients.collectFailures()
     const unexpected = failures.filter((failure) => excuses?.(failure) !== true)
     this.excusedFailures += failures.length - unexpected.length
-    for (const line of describeFailures(unexpected, startMs)) {
+    for (const line of [
+      ...describeFailures(unexpected, startMs),
+      ...health.findUnreported(failures),
+    ]) {
       this.violations.push(`${this.lastFault}: ${line}`)
       this.#options.print(`  VIOLATION: ${line}`)
     }
+    await awaitHealthAtRest(cluster)
     return failures.length
   }
 }

@@ -12,6 +12,7 @@ import type { VipSummary, VipsView } from '../../api/routes/vips.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
 import { escapeControlChars, formatCount, toSingleLine } from '../../base/text.ts'
+import { evaluateCluster } from '../../model/cluster-health.ts'
 import {
   type ClusterOverviewResponse,
   translateLegacySubsystemName,
@@ -86,27 +87,6 @@ async function fetchVerdict(args: ParsedArgs): Promise<Verdict> {
     const isDown = error.code === 'ADMIN_UNREACHABLE' && !isCluster
     return { state: isDown ? 'critical' : 'unknown', message: error.message }
   }
-}
-
-function evaluateCluster({
-  services,
-  nodes,
-  causes: [cause],
-}: ClusterOverviewResponse): ComponentVerdict[] {
-  const warningIf = (isWarning: boolean) => (isWarning ? 'warning' : 'ok')
-  return [
-    {
-      name: 'services',
-      state: services.down > 0 ? 'critical' : warningIf(services.degraded > 0),
-      message: `${services.down} down and ${services.degraded} degraded of ${services.total}`,
-    },
-    {
-      name: 'nodes',
-      state: warningIf(nodes.unreachable + nodes.withProblems > 0),
-      message: `${nodes.unreachable} unreachable and ${nodes.withProblems} with problems of ${nodes.total}`,
-    },
-    { name: 'causes', state: warningIf(cause !== undefined), message: cause?.title ?? 'none' },
-  ]
 }
 
 function combineVerdicts(

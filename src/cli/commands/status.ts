@@ -9,6 +9,7 @@ import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
 import type { UserFacingError } from '../../base/errors.ts'
+import { isClusterHealthy } from '../../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
 import { alignColumns, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
 import {
@@ -346,17 +347,6 @@ function showOverview(args: ParsedArgs): Promise<number> {
     format: overviewText,
     isHealthy: isClusterHealthy,
   })
-}
-
-function isClusterHealthy({
-  isComplete,
-  services,
-  nodes,
-  causes,
-}: ClusterOverviewResponse): boolean {
-  const problemCount =
-    services.degraded + services.down + nodes.unreachable + nodes.withProblems + causes.length
-  return isComplete && problemCount === 0
 }
 
 function overviewText(view: ClusterOverviewResponse): string {

@@ -67,8 +67,8 @@ export async function assessClusterHealth(
     services,
     nodes,
     causes: [
-      ...explainMissingServices(inputs.inventory),
       ...(await findRootCauses({ nowMs, isIsolated, nodes, backends, failing })),
+      ...explainMissingServices(inputs.inventory),
     ],
     recordsOf: (id) => evaluator.recordsOf(id),
     backendsOf: (id) => evaluator.backendsOf(id),

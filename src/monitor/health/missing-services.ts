@@ -11,7 +11,7 @@ const MAX_CAUSES = 20
 export function explainMissingServices(inventory: ClusterNodeAndServiceIndex): RootCause[] {
   const reports = inventory
     .serviceReports()
-    .filter(({ service }) => !inventory.services.has(service))
+    .filter(({ service }) => service !== '' && !inventory.services.has(service))
   const byId = [...Map.groupBy(reports, ({ service }) => service)]
   const isLost = (id: string) => Number(inventory.lost.byId.has(id))
   byId.sort(([left], [right]) => isLost(right) - isLost(left))

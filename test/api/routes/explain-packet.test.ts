@@ -37,7 +37,7 @@ async function explain(query: string): Promise<string> {
         status: () => ({ isInSync: true, failures: 0, drifts: 0 }),
         problems: () => [],
         rejections: async () => [],
-applied: async () => undefined,
+        applied: async () => undefined,
       },
     },
     l4lb: {

@@ -120,7 +120,10 @@ test.for<[string, string, Partial<StatusView>]>([
 })
 
 test('health lists the components of the node summary even if they have no problem', () => {
-  const { parts } = evaluateNodeHealth(VIEW, [{ part: 'drift', message: 'edited', sinceMs: 1 }])
+  const { parts } = evaluateNodeHealth({
+    ...VIEW,
+    reported: [{ part: 'drift', message: 'edited', sinceMs: 1 }],
+  })
   const states = Object.fromEntries(parts.map(({ name, state }) => [name, state]))
   expect(states).toMatchObject({ backends: 'ok', clock: 'ok', drift: 'warning' })
 })

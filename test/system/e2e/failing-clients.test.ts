@@ -41,7 +41,7 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
     /db.marathon:81, which is the wrong port.*Clients on \S+, \S+ keep/,
   )
   await expectReport(
-    `echo >/dev/udp/${vip}/82`,
+    `python3 -Sc 'from socket import *; socket(type=SOCK_DGRAM).sendto(b"", ("${vip}", 82))'`,
     /:82\/udp, which is the wrong port[^}]*Clients on \S+, \S+ keep/,
   )
   await expectReport(`: </dev/tcp/${vip}/80`, /"id":"db.marathon:80"[^\]]*"health":"down"/)

@@ -78,6 +78,8 @@ const TROUBLES: readonly (readonly [Series, ...alerts: string[]])[] = [
     'ContainersNotAttached',
   ],
   [{ navstar_cluster_nodes_with_problems: stays(1) }, 'NodesHaveProblems'],
+  [{ 'navstar_cluster_causes{kind="clients"}': stays(1) }, 'ClientsFailing'],
+  [{ navstar_cluster_joined: stays(0) }, 'NodesNotJoined'],
 ]
 
 /**
