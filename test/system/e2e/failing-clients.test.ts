@@ -59,7 +59,8 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   )
   await untilWell()
   await third.navstar('status', '--cluster')
-  await third.navstar('config', 'reload')
+  const where = ['--config', '/dev/null', '--state-directory', third.statePath]
+  await third.run(navstarCommand('config', 'reload', ...where))
 
   await first.launch({ name: 'typo', network: 'host', ports: [{ port: 9001, vips: ['/x:port'] }] })
   await third.waitFor(CLUSTER, (text) => text.includes('task typo: '))
