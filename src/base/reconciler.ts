@@ -188,6 +188,8 @@ export class Reconciler<Operation> {
    * as a netlink event, for the log. It is cleared once the state has been reread and compared.
    */
   #invalidationReason: string | undefined
+  /** True if the desired state has changed since the last plan. */
+  #hasDesiredChanged = false
   #nextAuditMs = 0
   #wasAuditRare = false
   /** The durations of the latest checks for changes by other programs. */
@@ -214,6 +216,11 @@ export class Reconciler<Operation> {
 
   /** Schedules a reconcile round because the desired state has changed. */
   wake(): void {
+    this.#hasDesiredChanged = true
+    this.#schedule()
+  }
+
+  #schedule(): void {
     this.#isInSync = false
     this.#wakeup.wake()
   }
@@ -224,7 +231,7 @@ export class Reconciler<Operation> {
    */
   refresh(): void {
     this.#isStale = true
-    this.wake()
+    this.#schedule()
   }
 
   /**
@@ -253,7 +260,7 @@ export class Reconciler<Operation> {
     const waiter = { ...Promise.withResolvers<void>(), after: this.#rounds }
     this.#waiting = [...this.#waiting, waiter]
     this.#endOfPause.wake()
-    this.wake()
+    this.#schedule()
     return waiter.promise
   }
 
@@ -332,7 +339,11 @@ export class Reconciler<Operation> {
     // found and another read is pending. The last read may have missed a concurrent change, which
     // the next read would reveal.
     if (operations.length > 0 || !this.#isStale) this.#invalidationReason = undefined
-    if (found === undefined || operations.length === 0) return
+    // The kernel also reports this daemon's own writes. If the desired state has changed too, as it
+    // does at a first start, the operations are no evidence of another program.
+    const isExplained = this.#hasDesiredChanged && found !== 'audit'
+    this.#hasDesiredChanged = false
+    if (found === undefined || operations.length === 0 || isExplained) return
     this.#drifts++
     this.#options.events?.onDrift?.(found)
   }

@@ -34,6 +34,7 @@ import { countLocalCalls } from './traffic/call-graph.ts'
 import { CallerTable } from './traffic/callers.ts'
 import type { TrafficCountsByKey } from './traffic/counts.ts'
 import { TRAFFIC_SAMPLE_INTERVAL_MS } from './traffic/history.ts'
+import { TrafficHistoryBackup } from './traffic/history-backup.ts'
 import { countLocalTraffic, TrafficMeter } from './traffic/meter.ts'
 
 export interface ClusterMonitorDependencies {
@@ -92,6 +93,7 @@ export class ClusterMonitor {
   readonly #summary: NodeStatusPublisher
   readonly #facts: ClusterMonitorDependencies['facts']
   readonly #meter: TrafficMeter
+  readonly #backup: TrafficHistoryBackup
   readonly #callers: CallerTable
   readonly #aggregation: ClusterTrafficAggregator
   readonly #trafficCache: TtlCache<Promise<ClusterTrafficTotals>>
@@ -121,7 +123,14 @@ export class ClusterMonitor {
     this.prober = new FailingServiceProber(this.inventory, l4lb)
     this.#meter = new TrafficMeter(l4lb, clock)
     this.#callers = new CallerTable(l4lb, workloads)
-    const sources = { self: peers.self, meter: this.#meter, inventory: this.inventory, l4lb }
+    this.#backup = new TrafficHistoryBackup(peers, this.inventory)
+    const sources = {
+      backup: this.#backup,
+      self: peers.self,
+      meter: this.#meter,
+      inventory: this.inventory,
+      l4lb,
+    }
     this.#aggregation = new ClusterTrafficAggregator(peers, random, async (query) => {
       if (query.topic !== 'callers' && query.topic !== 'map')
         return countLocalTraffic(sources, query)
@@ -133,7 +142,15 @@ export class ClusterMonitor {
     const { inventory } = this
     this.reporter = new StatusReporter(
       { clock, random },
-      { inventory, summary, skew: this.#clockCheck, facts },
+      {
+        inventory,
+        summary,
+        skew: this.#clockCheck,
+        facts: async () => ({
+          ...(await facts()),
+          hasTraffic: this.#backup.hasTraffic || undefined,
+        }),
+      },
     )
     this.#failureWatcher =
       failures &&
@@ -144,6 +161,7 @@ export class ClusterMonitor {
         onSample: (failing) => this.reporter.setFailing(failing),
       })
     this.handle('survey', (request) => this.#aggregation.handleQuery(request))
+    this.handle('sample', () => this.#backup.describeSample())
     this.handle('time', () => clock.wallMs())
     peers.rpc.handle((body) => this.#dispatch(body))
   }
@@ -182,6 +200,7 @@ export class ClusterMonitor {
       await this.#callers.step(traffic, clock.nowMs()).catch((error: unknown) => {
         this.#log.warn('failed to read the counters of callers', { cause: errorMessageOf(error) })
       })
+      await this.#backup.step(traffic)
       this.#trafficCache.sweep()
       if (
         step > 0 &&

@@ -37,6 +37,8 @@ export interface GossipedNodeStatus {
   readonly version?: string | undefined
   /** The dataplane that the node uses: `ebpf`, `nftables` or `ipvs`. */
   readonly plane?: string | undefined
+  /** Set if the node's clients have used a VIP in the last hour. A peer then copies its samples. */
+  readonly hasTraffic?: true | undefined
   /**
    * The node's current problems. Each problem names the affected component in its `part` field.
    * That field uses `plane` for the dataplane and `names` for DNS.
@@ -73,6 +75,7 @@ const summarySchema = buildLenientObjectSchema({
   zone: lenientTextSchema,
   version: lenientTextSchema,
   plane: lenientTextSchema,
+  hasTraffic: v.optional(v.unknown()),
   problems: buildLenientArraySchema(
     buildLenientObjectSchema({
       part: lenientTextSchema,
@@ -119,13 +122,17 @@ export function decodeGossipedNodeStatus(
   } catch {
     json = { problems: [{ part: 'summary', message: 'its summary cannot be read' }] }
   }
-  const { hostname, zone, version, plane, problems, failing, drains } = v.parse(summarySchema, json)
+  const { hostname, zone, version, plane, hasTraffic, problems, failing, drains } = v.parse(
+    summarySchema,
+    json,
+  )
   const clamp = (sinceMs = nowMs) => Math.min(sinceMs, nowMs)
   return {
     hostname,
     zone,
     version,
     plane,
+    hasTraffic: hasTraffic === true || undefined,
     problems: problems.map(({ part = '', message = '', sinceMs }) => {
       return { part, message, sinceMs: clamp(sinceMs) }
     }),
@@ -142,7 +149,7 @@ export function decodeGossipedNodeStatus(
 
 /** This node's hostname, zone, version, dataplane and problems, for its gossiped status summary. */
 export interface LocalNodeStatus
-  extends Pick<GossipedNodeStatus, 'hostname' | 'zone' | 'version' | 'plane'> {
+  extends Pick<GossipedNodeStatus, 'hostname' | 'zone' | 'version' | 'plane' | 'hasTraffic'> {
   /** An error message for each part of the daemon, or undefined if that part is healthy. */
   readonly problems: Readonly<Record<string, string | undefined>>
 }

@@ -406,7 +406,8 @@ function reconcilerSettings(
       metrics.planSize.observe(operations.length)
       for (const operation of operations) {
         if (operation.kind !== 'repair') continue
-        log.info('repairing the dataplane', { defects: operation.defects })
+        // Every new container link needs such a repair. A change by another program is logged as drift.
+        log.debug('repairing the dataplane', { defects: operation.defects })
       }
       log.debug('applied a plan', { operations: operations.length, durationMs })
     },

@@ -2,6 +2,7 @@
  * Measures the traffic that this node's clients send to VIPs, by converting the kernel's cumulative
  * counters to rates. Other nodes query these rates to compute the totals for the cluster.
  */
+
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { TtlCache } from '../../base/ttl-cache.ts'
@@ -21,6 +22,7 @@ import {
   type TrafficCountsByKey,
 } from './counts.ts'
 import { TrafficHistory } from './history.ts'
+import type { TrafficHistoryBackup } from './history-backup.ts'
 
 interface Snapshot {
   readonly atMs: number
@@ -173,6 +175,7 @@ function countsBetween(
 interface TrafficSources {
   readonly self: string
   readonly meter: TrafficMeter
+  readonly backup?: TrafficHistoryBackup
   readonly inventory: ClusterNodeAndServiceIndex
   readonly l4lb: LoadBalancerApiForMonitor
 }
@@ -195,7 +198,10 @@ export async function countLocalTraffic(
 ): Promise<TrafficCountsByKey> {
   if (topic === 'services') return byService(await sources.meter.current())
   if (topic === 'service') return countService(sources, subject)
-  if (topic === 'history') return sources.meter.history.of(subject)
+  if (topic === 'history') {
+    const own = sources.meter.history.of(subject)
+    return sources.backup?.addLostSamples(own, subject) ?? own
+  }
   if (topic === 'open') return countOpen(sources, subject.split(' '))
   throw new NavstarError('ADMIN_NOT_FOUND', { attempt: `count ${topic}` })
 }
