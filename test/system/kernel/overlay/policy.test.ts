@@ -129,6 +129,8 @@ describe('policy of overlay networks', () => {
     // `nft` lists chains in the order of their creation, which has no effect on packets.
     const listOurs = async () =>
       (await nft('list table inet navstar-overlay'))
+        // The counters of rejected packets belong to the traffic, not to the desired state.
+        .replaceAll(/\s*elements = \{[^}]* counter [^}]*\}/g, '')
         .replace(/\}\s*$/, '')
         .split('\n\n')
         .map((block) => block.trim())
