@@ -137,6 +137,8 @@ it('opens one event stream, and none while the page is hidden', async () => {
 })
 
 it('separates a figure from its caption on a phone', async () => {
+  await visit('')
+  await see('new per second')
   await page.setViewportSize({ width: 390, height: 900 })
   const figure = page.locator('.figures dd').last()
   const [value, caption] = [
