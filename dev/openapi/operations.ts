@@ -26,6 +26,7 @@ import type { NameExplanation } from '../../src/dns/dns.ts'
 import type { DataplaneKind } from '../../src/l4lb/dataplane/dataplane.ts'
 import type { DataplaneSwitchResult } from '../../src/l4lb/dataplane/migration.ts'
 import type * as cluster from '../../src/model/cluster-view.ts'
+import type { ConnectReport, ConnectRequest } from '../../src/model/connect-view.ts'
 import type { NetworkDefinitionJson } from '../../src/overlay/config.ts'
 import type { StoreMoveResult } from '../../src/overlay/overlay.ts'
 
@@ -85,6 +86,11 @@ export interface Operations {
   '/v1/navstar/cluster/drains': { answer: cluster.DrainsView }
   /** Drains or undrains a backend or a host. */
   'POST /v1/navstar/cluster/drains': { body: cluster.DrainRequest; answer: cluster.DrainsView }
+
+  /** Tests a connection to a service from this host. */
+  '/v1/navstar/connect': { query: Pick<ConnectRequest, 'target'>; answer: ConnectReport }
+  /** Tests a connection to any destination, from any task, container or node. */
+  'POST /v1/navstar/connect': { body: ConnectRequest; answer: ConnectReport }
 
   /** The status of a node. */
   '/v1/navstar/status': { query: OfNode; answer: StatusView }

@@ -240,6 +240,13 @@ export declare class NetworkNamespace {
   pollSettings(wanted: Record<string, string>, intervalMs: number, callback: () => void): Promise<KernelStatePoller>
   /** Calls `callback` every `intervalMs` while the given element is present in its nf_tables set. */
   pollElement(element: NftSetElementId, intervalMs: number, callback: () => void): Promise<KernelStatePoller>
+  /**
+   * Sends a probe from this namespace. Both are JSON, with the types in `src/kernel/probe.ts`.
+   * Other operations of this handle wait until the probe has ended.
+   *
+   * Rejects with code `INVALID_ARGUMENT` or `NAMESPACE_…`.
+   */
+  probe(probe: string): Promise<string>
   /** Lists all links. */
   links(): Promise<string>
   /** Reads the MAC address of a veth's far end, or `null` if that is not in another namespace. */

@@ -16,6 +16,7 @@ import {
   createRequestForwardingApiRoutes,
   serveApiRequestFromPeer,
 } from './routes/cluster.ts'
+import { createConnectRoutes } from './routes/connect.ts'
 import { createDataplaneRoutes } from './routes/dataplane.ts'
 import { createDcosNetRoutes, createDcosOverlayRoutes } from './routes/dcos-compat.ts'
 import { createDnsRoutes } from './routes/dns.ts'
@@ -40,6 +41,7 @@ export function createApiRoutes(components: DaemonComponents, monitor: ClusterMo
     ...createRequestForwardingApiRoutes(monitor, localRoutes),
     ...createClusterRoutes(monitor, config.dns.zone),
     ...createClusterTaskRoutes(components, monitor),
+    ...createConnectRoutes(components, monitor),
     ...createStoreRoutes({ overlay, gossip, findNode: (name) => monitor.findNode(name) }),
     '/v1/navstar/health': async () => evaluateNodeHealth(await describeNodeStatus(components)),
   }

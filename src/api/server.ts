@@ -279,6 +279,7 @@ const STATUS_BY_CODE: Partial<Record<ErrorCode, number>> = {
   NODE_TIMEOUT: 504,
   NOT_READY: 503,
   STORE_MOVE_FAILED: 409,
+  TASK_UNKNOWN: 404,
   VIP_UNKNOWN: 404,
 }
 

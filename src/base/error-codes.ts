@@ -453,6 +453,10 @@ export const GENERAL_ERROR_CODES = {
     summary: 'A task could not be parsed',
     hint: 'It is skipped and counted; the other tasks work. The cause names the field.',
   },
+  TASK_UNKNOWN: {
+    summary: 'No task or container has that name, id or address',
+    hint: 'See the tasks of the cluster: navstar tasks list',
+  },
   UNEXPECTED: {
     summary: 'An unexpected error',
     hint: 'This is a bug in navstar; please report it with the cause.',

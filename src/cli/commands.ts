@@ -23,6 +23,7 @@ type Loaders = Readonly<Record<string, (isPackaged: boolean) => Promise<CliEntry
 const SECTIONS: Readonly<Record<string, Loaders>> = {
   'Find a fault': {
     status: async () => (await import('./commands/status.ts')).statusCommand,
+    connect: async () => (await import('./commands/connect.ts')).connectCommand,
     top: async () => (await import('./commands/top.ts')).topServicesCommand,
     check: async () => (await import('./commands/check.ts')).healthCheckCommand,
     doctor: async () => (await import('./commands/doctor.ts')).doctorCommand,

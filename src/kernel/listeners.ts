@@ -20,6 +20,8 @@ export interface LocalSocket {
   readonly remotePort: number
   /** The id of the user that created the socket. */
   readonly uid: number
+  /** For a TCP listener, the connections that wait for `accept`. Otherwise the unread bytes. */
+  readonly queueLength: number
 }
 
 /** The values of the state column. An unconnected UDP socket is in the state TCP_CLOSE. */
@@ -27,8 +29,12 @@ const STATES = { established: '01', close: '07', listen: '0A' } as const
 
 /** Lists the TCP listeners or the unconnected UDP sockets on a port, in both address families. */
 export async function findListeners(protocol: Protocol, port: number): Promise<LocalSocket[]> {
-  const sockets = await readSockets(protocol, protocol === 'tcp' ? 'listen' : 'close')
-  return sockets.filter((socket) => socket.port === port)
+  return (await listListeners(protocol)).filter((socket) => socket.port === port)
+}
+
+/** Like {@link findListeners}, but for all ports, and optionally in the namespace of another process. */
+export function listListeners(protocol: Protocol, pid?: number): Promise<LocalSocket[]> {
+  return readSockets(protocol, protocol === 'tcp' ? 'listen' : 'close', pid)
 }
 
 /** Lists the client sockets of the established TCP connections to a port. */
@@ -54,17 +60,24 @@ export async function isUdpConnectRedirected(address: Ip, port: number): Promise
   return sockets.length > 0 && sockets.every(({ remotePort }) => remotePort !== port)
 }
 
-async function readSockets(protocol: Protocol, state: keyof typeof STATES): Promise<LocalSocket[]> {
+async function readSockets(
+  protocol: Protocol,
+  state: keyof typeof STATES,
+  pid: number | 'self' = 'self',
+): Promise<LocalSocket[]> {
   const sockets: LocalSocket[] = []
   for (const table of [protocol, `${protocol}6`]) {
-    const path = `/proc/self/net/${table}`
+    const path = `/proc/${pid}/net/${table}`
     if (!existsSync(path)) continue // The IPv6 tables are missing on a host without IPv6.
     await using file = await open(path)
     for await (const line of file.readLines({ encoding: 'latin1' })) {
-      const [slot, local = '', remote = '', lineState, , , , uid] = line.trim().split(/\s+/)
+      const [slot, local = '', remote = '', lineState, queues = '', , , uid] = line
+        .trim()
+        .split(/\s+/)
       if (lineState === STATES[state]) {
         const remotePort = parseProcEndpoint(remote).port
-        sockets.push({ ...parseProcEndpoint(local), remotePort, uid: Number(uid) })
+        const queueLength = Number.parseInt(queues.slice(queues.indexOf(':') + 1), 16)
+        sockets.push({ ...parseProcEndpoint(local), remotePort, uid: Number(uid), queueLength })
       } else if (state === 'listen' && slot !== 'sl') {
         // The kernel lists the listeners first. A busy host has many thousands of other sockets.
         break

@@ -89,7 +89,7 @@ export async function findOpenConnectionsTo(
     if (familyOf(endpoint.address) === 4) wanted.set(`${MAPPED_PREFIX}${text}`, endpoint)
   }
   const connections: ConntrackTuple[] = []
-  for (const pids of await processesByNamespace()) {
+  for (const pids of await listProcessesByNamespace()) {
     for (const name of ['tcp', 'tcp6']) {
       connections.push(...parseConnections(await readTable(name, pids), wanted))
     }
@@ -121,7 +121,7 @@ function parseConnections(
 }
 
 /** Returns the PIDs of all processes, grouped by network namespace. */
-async function processesByNamespace(): Promise<readonly (readonly string[])[]> {
+export async function listProcessesByNamespace(): Promise<readonly (readonly string[])[]> {
   const processes: { readonly pid: string; readonly namespace: string }[] = []
   for (const pid of await readdir('/proc')) {
     if (!/^\d+$/.test(pid)) continue

@@ -269,9 +269,9 @@ export class ClusterMonitor {
   }
 
   /** Sends a signed order to a node, which may be this node. @throws NavstarError like {@link call} */
-  async order(node: NodeId, order: Order): Promise<void> {
+  async order(node: NodeId, order: Order, timeoutMs = RPC_TIMEOUT_MS): Promise<unknown> {
     if (node !== this.peers.self) this.#assertAvailable(node)
-    await this.peers.orders.send(node, order, RPC_TIMEOUT_MS)
+    return this.peers.orders.send(node, order, timeoutMs)
   }
 
   #assertAvailable(node: NodeId): void {

@@ -14,6 +14,7 @@ const LAYERS: Readonly<Record<string, number>> = {
   cni: 3,
   firewall: 3,
   monitor: 3,
+  connect: 3,
   config: 4,
   api: 5,
   daemon: 6,

@@ -24,6 +24,7 @@ mod namespace;
 mod nftables;
 mod operation;
 mod poll;
+mod probe;
 mod route;
 mod sock_diag;
 mod sysctl;

@@ -13,6 +13,7 @@ pub mod netlink;
 pub mod nftables;
 pub mod offload;
 pub mod poll;
+pub mod probe;
 pub mod route;
 pub mod sock_diag;
 pub mod sys;

@@ -195,6 +195,33 @@ pub fn namespace_cookie(fd: BorrowedFd<'_>) -> Result<u64, Errno> {
     check(result).map(|_| cookie)
 }
 
+/// Returns the payload size of a TCP connection's full segments in bytes, and whether the segments
+/// carry timestamps.
+///
+/// **Source:** `include/uapi/linux/tcp.h` (`struct tcp_info`)
+///
+/// # Errors
+/// Returns the errno of `getsockopt`.
+pub fn tcp_segment_size(fd: BorrowedFd<'_>) -> Result<(u32, bool), Errno> {
+    const TCPI_OPT_TIMESTAMPS: u8 = 1;
+    // The structure up to `tcpi_snd_mss`. The kernel truncates it to the given length.
+    let mut info = [0_u8; 20];
+    let mut length = socket_length::<[u8; 20]>();
+    // SAFETY: `info` and `length` are live for the call, and `length` is the size of `info`.
+    check(unsafe {
+        libc::getsockopt(
+            fd.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            info.as_mut_ptr().cast(),
+            &raw mut length,
+        )
+    })?;
+    let [_, _, _, _, _, options, .., a, b, c, d] = info;
+    let has_timestamps = options & TCPI_OPT_TIMESTAMPS != 0;
+    Ok((u32::from_ne_bytes([a, b, c, d]), has_timestamps))
+}
+
 fn set_option_value<T>(fd: BorrowedFd<'_>, level: i32, name: i32, value: &T) -> Result<(), Errno> {
     // SAFETY: `value` is live for the call and its size is passed with it.
     let result = unsafe {

@@ -100,7 +100,14 @@ function describeLocation({
   }
 }
 
-function describeRule({ rule, from, to, destinations, isMasqueraded }: PacketExplanation): string {
+/** Returns the reason for a verdict, such as `both are in network blue`. */
+export function describeRule({
+  rule,
+  from,
+  to,
+  destinations,
+  isMasqueraded,
+}: PacketExplanation): string {
   const last = destinations?.find((each) => each.rule === rule)?.to ?? to
   const [left, right] = [from.network, last.network]
   const isolated = [left, right].filter((network) => network?.isIsolated)

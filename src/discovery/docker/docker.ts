@@ -9,9 +9,14 @@ import type { DaemonContext } from '../../base/context.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { DOCKER_API_SOCKET, PODMAN_API_SOCKET } from '../config.ts'
 import { TaskSource } from '../source.ts'
-import { isEngineDown, listEngineSockets } from './api.ts'
+import { type DockerContainer, inspectContainer, isEngineDown, listEngineSockets } from './api.ts'
 import { type ContainerTask, EngineMirror, type EngineSnapshot } from './engine.ts'
-import { hasProcessEnded, identifyProcessInFile, type ProcessIdentity } from './processes.ts'
+import {
+  hasProcessEnded,
+  identifyContainerProcess,
+  identifyProcessInFile,
+  type ProcessIdentity,
+} from './processes.ts'
 
 type DockerContext = Pick<DaemonContext, 'clock' | 'log' | 'scope'>
 
@@ -20,6 +25,8 @@ const RECONNECT_MS = 2000
 const SHUTDOWN_MS = 30_000
 /** The interval at which the containers' processes are checked during that time. */
 const SHUTDOWN_POLL_MS = 100
+const FIND_TIMEOUT_MS = 1500
+const SHORT_ID_LENGTH = 12
 const DOCKERD_PID_FILE = '/run/docker.pid'
 
 /** The tasks of the container engines, and the state of Docker for the upkeep of its networks. */
@@ -27,6 +34,24 @@ export class ContainerTaskSource extends TaskSource {
   /** Called after each comparison with an engine's state. */
   onCompared: ((snapshot: EngineSnapshot) => void) | undefined
   readonly mirrors: EngineMirror[] = []
+
+  /** Finds a running container by its name or id, even one that is no task. An engine that fails has none. */
+  async findContainer(
+    name: string,
+  ): Promise<{ readonly name: string; readonly pid: number } | undefined> {
+    // An engine would also take a short name such as `db` for the prefix of an id.
+    const isNamed = ({ Id, Name }: DockerContainer) =>
+      Name.replace(/^\//, '') === name || (name.length >= SHORT_ID_LENGTH && Id.startsWith(name))
+    if (!/^\w[\w.-]*$/.test(name)) return undefined
+    for (const socketPath of this.connectedSockets) {
+      const connection = { socketPath, signal: AbortSignal.timeout(FIND_TIMEOUT_MS) }
+      const found = await inspectContainer(connection, name).catch(() => undefined)
+      const process =
+        found && isNamed(found) && identifyContainerProcess(found.Id, found.State.Pid ?? 0)
+      if (process) return { name: found.Name.replace(/^\//, ''), pid: process.pid }
+    }
+    return undefined
+  }
 
   /** Starts a comparison with each connected engine. */
   requestComparison(): void {

@@ -131,6 +131,7 @@ describe('a daemon', () => {
     const { ask, readable } = await openDocumentedApi(host)
     const queries: Readonly<Record<string, string>> = {
       '/v1/navstar/cluster/services/show': 'name=in-dcos',
+      '/v1/navstar/connect': 'target=in-dcos',
       '/v1/navstar/vips/show': 'name=in-dcos',
       '/v1/navstar/networks/show': 'name=dcos',
       '/v1/navstar/explain': `from=9.0.0.2&to=${other.ip}&port=80`,

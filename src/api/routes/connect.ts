@@ -1,0 +1,155 @@
+/**
+ * The routes behind `navstar connect`. A GET tests a service from the responding host. A POST, which
+ * needs the write token, may name any destination and any client in the cluster. This file finds the
+ * client's node, and connects the component `connect` to the others.
+ */
+import { NavstarError } from '../../base/errors.ts'
+import { formatList } from '../../base/text.ts'
+import type { ConnectInputs, ConnectionTester, PolicyVerdict } from '../../connect/connect.ts'
+import { listResolverEndpoints } from '../../dns/dns.ts'
+import { sendProbe } from '../../kernel/probe.ts'
+import { cidrContains } from '../../model/cidr.ts'
+import type { ConnectReport, ConnectRequest } from '../../model/connect-view.ts'
+import type { NodeId } from '../../model/node.ts'
+import { askNodes, type ClusterMonitor } from '../../monitor/monitor.ts'
+import type { PacketExplanation } from '../../overlay/overlay.ts'
+import type { DaemonComponents } from '../components.ts'
+import type { ApiRoutes } from '../route.ts'
+import { describeRule } from './explain-packet.ts'
+import { rankNodesByTask } from './tasks.ts'
+
+/** A test takes up to 9 s for dead name servers, 5 s for a dead host and 5 s for an MTU search. */
+const REMOTE_TEST_TIMEOUT_MS = 25_000
+
+const loadComponent = () => import('../../connect/connect.ts')
+
+/** Returns the routes, and registers the handlers for the requests and orders of peers. */
+export function createConnectRoutes(
+  components: DaemonComponents,
+  monitor: ClusterMonitor,
+): ApiRoutes {
+  const { gossip } = components
+  let loading: Promise<ConnectionTester> | undefined
+  const tester = () => {
+    loading ??= loadComponent().then(
+      ({ ConnectionTester }) => new ConnectionTester(toConnectInputs(components, monitor)),
+    )
+    return loading
+  }
+  const parse = async (json: unknown) => (await loadComponent()).parseConnectRequest(json)
+  monitor.handle('find-client', async ({ name }) => (await tester()).hasClient(String(name)))
+  monitor.handle('inspect-backend', async (request) => (await tester()).inspect(request))
+  gossip.orders.handle('connect', async (order, { isSigned }) => {
+    if (!isSigned)
+      throw new NavstarError('ORDER_REFUSED', {
+        attempt: 'test a connection',
+        cause: 'it is not signed',
+      })
+    return (await tester()).test(await parse(order), 'operator')
+  })
+  const testOn = async (node: NodeId, request: ConnectRequest): Promise<ConnectReport> => {
+    if (node === gossip.self) return (await tester()).test(request, 'operator')
+    const answer = await monitor.order(
+      node,
+      { kind: 'connect', ...request },
+      REMOTE_TEST_TIMEOUT_MS,
+    )
+    return (await loadComponent()).parseConnectReport(answer)
+  }
+  return {
+    '/v1/navstar/connect': async (query) => {
+      if (query.has('from')) {
+        throw new NavstarError('ADMIN_TOKEN_NEEDED', {
+          attempt: 'test a connection',
+          cause: 'only a POST may name a client',
+        })
+      }
+      return (await tester()).test(await parse({ target: query.get('target') }), 'reader')
+    },
+    'POST /v1/navstar/connect': async (_query, body) => {
+      const { target, from } = await parse(body)
+      if (from === undefined) return testOn(gossip.self, { target })
+      const host = findNodeOrUndefined(monitor, from)
+      if (host !== undefined) return testOn(host, { target })
+      return testOn(await findNodeOfClient(components, monitor, from), { target, from })
+    },
+  }
+}
+
+function findNodeOrUndefined(monitor: ClusterMonitor, name: string): NodeId | undefined {
+  try {
+    return monitor.findNode(name)
+  } catch {
+    return undefined
+  }
+}
+
+/** Of several clients with that name, one on this node is preferred. @throws NavstarError `TASK_UNKNOWN` */
+async function findNodeOfClient(
+  components: DaemonComponents,
+  monitor: ClusterMonitor,
+  name: string,
+): Promise<NodeId> {
+  const request = { kind: 'find-client', name }
+  const [self, ...others] = rankNodesByTask(components, monitor, name.toLowerCase())
+  if (self !== undefined && (await monitor.call(self, request)) === true) return self
+  const found = new Set<NodeId>()
+  const missing = await askNodes(monitor, others, {
+    request,
+    onAnswer: (node, answer) => answer === true && found.add(node),
+    isDone: () => found.size > 0,
+  })
+  const node = others.find((each) => found.has(each))
+  if (node !== undefined) return node
+  const silent = formatList(missing.map(({ host, reason }) => `${host} (${reason})`))
+  throw new NavstarError('TASK_UNKNOWN', {
+    attempt: `find client '${name.slice(0, 120)}'`,
+    ...(silent && { cause: `it may run on a host that did not answer: ${silent}` }),
+  })
+}
+
+function toConnectInputs(components: DaemonComponents, monitor: ClusterMonitor): ConnectInputs {
+  const { clock, config, discovery, gossip, l4lb, overlay } = components
+  const resolvers = Object.values(listResolverEndpoints(config.dns)).flat()
+  return {
+    clock,
+    self: gossip.self,
+    local: {
+      nodeIp: discovery.nodeIp,
+      tasks: () => discovery.tasks.snapshot.rows.values(),
+      backends: () => l4lb.localBackends.snapshot.rows.values(),
+      attachments: () => overlay?.addresses.attachments.snapshot.rows.values() ?? [],
+      findContainer: (name) => discovery.docker.findContainer(name),
+    },
+    dns: { zone: config.dns.zone, domain: config.dns.domain },
+    isOwnResolver: (address) => resolvers.some((each) => each.address === address),
+    isVipAddress: (address) => config.l4lb.ranges.some((range) => cidrContains(range, address)),
+    services: () => l4lb.services.snapshot.rows.values(),
+    assess: () => monitor.assess(),
+    whyAlone: () =>
+      gossip.joinBlocker ?? (gossip.isIsolated() ? 'no other node answers' : undefined),
+    checkPolicy: (from, { address, port, protocol }) => {
+      const explanation = overlay?.policy.explain({ from, to: address, port, protocol }, [])
+      return explanation && toPolicyVerdict(explanation, gossip.self)
+    },
+    findTunnelEnd: (node) => {
+      const address = overlay?.peers.peers.snapshot.rows.get(node)?.address
+      const port = gossip.members.snapshot.rows.get(node)?.endpoint.port
+      return address && port ? { address, port, protocol: 'tcp' } : undefined
+    },
+    call: (node, request) => monitor.call(node, request),
+    probe: sendProbe,
+  }
+}
+
+function toPolicyVerdict(explanation: PacketExplanation, self: NodeId): PolicyVerdict {
+  const { passes, from, to } = explanation.destinations?.[0] ?? explanation
+  return {
+    passes,
+    reason: describeRule(explanation),
+    fromNetwork: from.network?.name,
+    toNetwork: to.network?.name,
+    allowed: to.network?.allows ?? [],
+    node: to.node === 'here' ? self : to.node,
+  }
+}

@@ -1,0 +1,135 @@
+/**
+ * Examines a backend on its own node. A client sees only that a connection is refused or times out.
+ * The backend's node can see on which addresses and ports the task listens, and whether the task
+ * answers when no network lies in between.
+ */
+import * as v from 'valibot'
+import { listListeners } from '../kernel/listeners.ts'
+import { parseIp } from '../model/ip.ts'
+import type { Task } from '../model/task.ts'
+import type { ConnectInputs, Destination, LocalWorkloads } from './inputs.ts'
+import {
+  findNamespaceWithAddress,
+  findTaskNamespace,
+  HOST_NAMESPACE,
+  listOwnAddresses,
+  type Namespace,
+} from './namespaces.ts'
+
+const LOCAL_PROBE_TIMEOUT_MS = 700
+const MAX_LISTENERS = 32
+
+const ipSchema = v.pipe(
+  v.string(),
+  v.rawTransform(({ dataset, addIssue, NEVER }) => {
+    const address = parseIp(dataset.value)
+    if (address === undefined) addIssue({ message: 'not an IP address' })
+    return address ?? NEVER
+  }),
+)
+const portSchema = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(65_535))
+
+/** The request of kind `inspect-backend`. */
+export const destinationSchema = v.object({
+  address: ipSchema,
+  port: portSchema,
+  protocol: v.picklist(['tcp', 'udp']),
+})
+
+/** The answer to that request. */
+export const inspectionSchema = v.object({
+  /** The port inside the task's namespace, which differs from the backend's if it is mapped. */
+  port: portSchema,
+  /** The task's sockets. Absent if its namespace was not found. */
+  listeners: v.optional(
+    v.pipe(
+      v.array(v.object({ address: ipSchema, port: portSchema, pendingConnections: v.number() })),
+      v.maxLength(MAX_LISTENERS),
+    ),
+  ),
+  /** The task's own addresses, or the host's if it uses host networking. */
+  addresses: v.array(ipSchema),
+  /** Whether a TCP connection from the backend's host succeeds. Absent for UDP. */
+  isReachableLocally: v.optional(v.boolean()),
+})
+
+export type Inspection = v.InferOutput<typeof inspectionSchema>
+
+/**
+ * Examines the task, container or host that has the destination address.
+ *
+ * @returns undefined if the address does not belong to this node
+ */
+export async function inspectBackend(
+  { local, probe }: Pick<ConnectInputs, 'local' | 'probe'>,
+  destination: Destination,
+): Promise<Inspection | undefined> {
+  const owner = await findOwner(local, destination)
+  if (owner === undefined) return undefined
+  const { task, namespace } = owner
+  const { address, protocol } = destination
+  const own = task === undefined ? [] : listOwnAddresses(task)
+  const ports = task?.ports.filter((each) => each.protocol === protocol) ?? []
+  const mapped = own.includes(address)
+    ? undefined
+    : ports.find(({ hostPort }) => hostPort === destination.port)?.port
+  const port = mapped ?? destination.port
+  const all = namespace && (await readListeners(namespace, destination))
+  // In the host's namespace, the other sockets belong to other programs.
+  const isOfTask = (each: { readonly port: number }) =>
+    namespace?.path !== undefined ||
+    ports.some((known) => (known.port ?? known.hostPort) === each.port)
+  const listeners = all && [
+    ...all.filter((each) => each.port === port),
+    ...all.filter((each) => each.port !== port && isOfTask(each)),
+  ]
+  const result =
+    protocol === 'tcp'
+      ? await probe(undefined, { ...destination, kind: 'tcp', timeoutMs: LOCAL_PROBE_TIMEOUT_MS })
+      : undefined
+  return {
+    port,
+    listeners: listeners?.slice(0, MAX_LISTENERS),
+    addresses: mapped !== undefined && own.length > 0 ? own : [address],
+    isReachableLocally: result && result.error === undefined,
+  }
+}
+
+async function readListeners(
+  { path, pid }: Namespace,
+  { protocol }: Destination,
+): Promise<Inspection['listeners']> {
+  if (path !== undefined && pid === undefined) return [] // No process is left in the namespace.
+  const sockets = await listListeners(protocol, pid).catch(() => undefined)
+  return sockets?.map(({ address, port, queueLength }) => ({
+    address,
+    port,
+    pendingConnections: protocol === 'tcp' ? queueLength : 0,
+  }))
+}
+
+async function findOwner(
+  local: LocalWorkloads,
+  { address, port, protocol }: Destination,
+): Promise<{ readonly task?: Task; readonly namespace: Namespace | undefined } | undefined> {
+  const record = [...local.backends()].find(
+    (each) =>
+      each.protocol === protocol &&
+      [each, each.local].some((at) => at?.address === address && at.port === port),
+  )
+  const isHost = address === local.nodeIp()
+  const tasks = [...local.tasks()].filter(({ frameworkId }) => frameworkId !== 'services')
+  const task =
+    tasks.find(({ key }) => key === record?.taskKey) ??
+    tasks.find((each) =>
+      isHost
+        ? each.ports.some((known) => known.hostPort === port && known.protocol === protocol)
+        : listOwnAddresses(each).includes(address),
+    )
+  if (task !== undefined) return { task, namespace: await findTaskNamespace(local, task) }
+  if (isHost) return { namespace: HOST_NAMESPACE }
+  const isAttached = [...local.attachments()].some(({ attached }) =>
+    attached.some((each) => each.address === address),
+  )
+  return isAttached ? { namespace: await findNamespaceWithAddress(local, [address]) } : undefined
+}

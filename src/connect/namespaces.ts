@@ -1,0 +1,144 @@
+/**
+ * Finds the network namespace of a task or container on this node.
+ *
+ * Docker and Podman name a container's process, and a CNI runtime names its namespace. Mesos and
+ * Nomad report only a task's addresses, so the namespace is the one that has one of them.
+ *
+ * **Source:** proc_pid_ns(5), proc_pid_net(5)
+ */
+import { readdir, readFile, stat } from 'node:fs/promises'
+import { listProcessesByNamespace } from '../kernel/sockets.ts'
+import { SERVICES_FILE_FRAMEWORK } from '../model/backend.ts'
+import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
+import type { Task } from '../model/task.ts'
+import type { LocalWorkloads } from './inputs.ts'
+
+/** A network namespace on this node. */
+export interface Namespace {
+  /** Undefined for the host's own namespace. */
+  readonly path: string | undefined
+  /** A process of the task. Undefined if none is known. */
+  readonly pid: number | undefined
+}
+
+export const HOST_NAMESPACE: Namespace = { path: undefined, pid: undefined }
+
+/** The place from which a connection is tested. */
+export interface Client {
+  readonly kind: 'host' | 'task' | 'container'
+  /** A name that `--from` accepts. */
+  readonly name: string
+  /** Undefined if the namespace was not found, for example because the task has just ended. */
+  readonly namespace: Namespace | undefined
+}
+
+/** Shorter prefixes of a container id would match by accident. */
+const MIN_ID_PREFIX_LENGTH = 8
+
+/** Finds a task or container by its id, its name or one of its addresses. Running tasks come first. */
+export async function findClient(local: LocalWorkloads, name: string): Promise<Client | undefined> {
+  const address = parseIp(name)
+  const isNamed = (id: string) =>
+    id === name || (name.length >= MIN_ID_PREFIX_LENGTH && id.startsWith(name))
+  const tasks = [...local.tasks()].filter(
+    (task) =>
+      task.frameworkId !== SERVICES_FILE_FRAMEWORK &&
+      (isNamed(task.id) ||
+        [task.key, task.name, `${task.name}.${task.frameworkName}`].includes(name) ||
+        listOwnAddresses(task).some((each) => each === address)),
+  )
+  const running = tasks.filter(({ phase }) => phase !== 'other')
+  const task = running.find(({ id }) => id === name) ?? running[0]
+  if (task !== undefined) {
+    const [kind, shown] =
+      task.frameworkId === 'docker'
+        ? (['container', task.name] as const)
+        : (['task', task.id] as const)
+    return { kind, name: shown, namespace: await findTaskNamespace(local, task) }
+  }
+  const container = await local.findContainer(name)
+  if (container !== undefined)
+    return { kind: 'container', name: container.name, namespace: await namespaceOf(container.pid) }
+  const attachment = [...local.attachments()].find(
+    ({ containerId, attached }) =>
+      isNamed(containerId) || attached.some((each) => each.address === address),
+  )
+  if (attachment === undefined) return undefined
+  const addresses = attachment.attached.map((each) => each.address)
+  const namespace = await findNamespaceWithAddress(local, addresses)
+  return { kind: 'container', name: attachment.containerId, namespace }
+}
+
+/** Returns the addresses that a task has in a namespace of its own. */
+export function listOwnAddresses({ addresses, ports, agentIp }: Task): Ip[] {
+  if (addresses.includes(agentIp)) return []
+  return [...new Set([...addresses, ...ports.flatMap((port) => port.localAddresses ?? [])])]
+}
+
+/** Returns undefined if the task has a namespace of its own, but no process or runtime names it. */
+export async function findTaskNamespace(
+  local: LocalWorkloads,
+  task: Task,
+): Promise<Namespace | undefined> {
+  const container = task.frameworkId === 'docker' ? await local.findContainer(task.id) : undefined
+  if (container !== undefined) return namespaceOf(container.pid)
+  const addresses = listOwnAddresses(task)
+  if (addresses.length > 0) return findNamespaceWithAddress(local, addresses)
+  const isMapped = task.ports.some(({ port, hostPort }) => port && hostPort && port !== hostPort)
+  return isMapped || task.frameworkId === 'docker' ? undefined : HOST_NAMESPACE
+}
+
+/** Finds the namespace in which a link has one of the addresses. */
+export async function findNamespaceWithAddress(
+  local: LocalWorkloads,
+  addresses: readonly Ip[],
+): Promise<Namespace | undefined> {
+  const path = [...local.attachments()].find(({ attached }) =>
+    attached.some(({ address }) => addresses.includes(address)),
+  )?.namespacePath
+  const inode = path === undefined ? undefined : await inodeOf(path)
+  for (const pids of await listProcessesByNamespace()) {
+    // The newest process is the most likely to be the task, rather than its executor or a pause container.
+    const pid = Number(pids.at(-1))
+    const isFound =
+      inode === undefined
+        ? await hasAddress(pid, addresses)
+        : inode === (await inodeOf(`/proc/${pid}/ns/net`))
+    if (isFound) return namespaceOf(pid)
+  }
+  return inode === undefined ? undefined : { path, pid: undefined }
+}
+
+async function namespaceOf(pid: number): Promise<Namespace | undefined> {
+  const path = `/proc/${pid}/ns/net`
+  const inode = await inodeOf(path)
+  if (inode === undefined) return undefined
+  return { path: inode === (await inodeOf('/proc/self/ns/net')) ? undefined : path, pid }
+}
+
+/** Returns the name of a namespace that has its own configuration files in /etc/netns. */
+export async function findNamespaceName(path = '/proc/self/ns/net'): Promise<string | undefined> {
+  const inode = await inodeOf(path)
+  for (const name of await readdir('/etc/netns').catch(() => []))
+    if (inode !== undefined && inode === (await inodeOf(`/run/netns/${name}`))) return name
+  return undefined
+}
+
+async function inodeOf(path: string): Promise<number | undefined> {
+  return (await stat(path).catch(() => undefined))?.ino
+}
+
+/** Returns false if the process has ended. */
+async function hasAddress(pid: number, addresses: readonly Ip[]): Promise<boolean> {
+  const read = (file: string) => readFile(`/proc/${pid}/net/${file}`, 'latin1').catch(() => '')
+  const own: (string | undefined)[] = []
+  if (addresses.some(isIpv4)) {
+    const routes = (await read('fib_trie')).matchAll(/-- (\S+)\n(?:\s+\/.*\n)*?\s+\/32 host LOCAL/g)
+    own.push(...[...routes].map(([, address]) => address))
+  }
+  if (!addresses.every(isIpv4)) {
+    const lines = (await read('if_inet6')).match(/^[\da-f]{32}/gm) ?? []
+    own.push(...lines.map((hex) => parseIp(hex.replaceAll(/.{4}(?!$)/g, '$&:'))))
+  }
+  return addresses.some((address) => own.includes(address))
+}

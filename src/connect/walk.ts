@@ -1,0 +1,437 @@
+/**
+ * Tests a connection from a client on this node, step by step: name, VIP, policy, route, connections
+ * through the VIP, a direct connection to each backend, and the path MTU. A backend that fails is
+ * also examined on its own node. No probe sends data to a TCP server.
+ */
+import * as v from 'valibot'
+import { NavstarError } from '../base/errors.ts'
+import { formatCount, formatList } from '../base/text.ts'
+import type { ProbeResult } from '../kernel/probe.ts'
+import { isExternalBackend } from '../model/backend.ts'
+import type { BackendRow, NodeRow } from '../model/cluster-view.ts'
+import type { ConnectReport } from '../model/connect-view.ts'
+import { familyOf, type Ip } from '../model/ip.ts'
+import type { NodeId } from '../model/node.ts'
+import { formatEndpoint, type Service } from '../model/vip.ts'
+import {
+  type BackendEvidence,
+  describeError,
+  diagnoseBackend,
+  diagnoseListeners,
+} from './diagnosis.ts'
+import type { ConnectInputs, Destination, PolicyVerdict } from './inputs.ts'
+import { inspectionSchema } from './inspection.ts'
+import type { Client } from './namespaces.ts'
+import { testPathMtu } from './path-mtu.ts'
+import { type Finding, ReportBuilder } from './report.ts'
+import { ClientResolver, readResolverConfig } from './resolver.ts'
+import { resolveTarget, selectService, type Target, type Walk } from './target.ts'
+
+/** Long enough for one retransmission of the SYN, which follows after 1 s (RFC 6298 §2.1). */
+const TCP_TIMEOUT_MS = 1500
+const UDP_TIMEOUT_MS = 500
+/** Of a larger service, the backends that are not active and a sample of the others are tested. */
+const MAX_BACKENDS = 32
+const MAX_VIP_ATTEMPTS = 3
+const MAX_MTU_TESTS = 8
+
+/** A backend of the service, or the destination itself if it is no VIP. */
+interface Backend {
+  readonly destination: Destination
+  readonly task?: string
+  readonly node: NodeRow | undefined
+  /** Set if clients are not meant to use the backend now, because of its task's or node's state. */
+  readonly whyUnused?: string
+  readonly state?: BackendRow['state']
+}
+
+interface RoutedBackend extends Backend {
+  readonly route: ProbeResult
+  readonly policy: PolicyVerdict | undefined
+}
+
+interface TestedBackend extends RoutedBackend {
+  readonly result: ProbeResult
+  readonly finding: Finding | undefined
+}
+
+/**
+ * Tests a connection from a client on this node.
+ *
+ * @param mayLeaveServices false restricts the probes to VIPs and their backends
+ * @throws NavstarError `ADMIN_TOKEN_NEEDED` for another destination without `mayLeaveServices`
+ */
+export async function testConnection(
+  inputs: ConnectInputs,
+  client: Client,
+  { target, mayLeaveServices }: { readonly target: Target; readonly mayLeaveServices: boolean },
+): Promise<ConnectReport> {
+  const report = new ReportBuilder(inputs.clock)
+  const { namespace, kind, name } = client
+  const place =
+    kind === 'host' ? `host ${name}` : `${kind} ${name} on host ${inputs.local.nodeIp()}`
+  if (namespace === undefined) {
+    report.step('client', 'failed', `${place} has no network namespace`)
+    const message = `No process or container runtime on that host has the addresses of ${name}.`
+    report.fail({
+      code: 'client',
+      message,
+      fix: `Check that it still runs: navstar tasks show ${name}`,
+    })
+    return report.build()
+  }
+  const resolver = new ClientResolver(inputs.probe, namespace, await readResolverConfig(namespace))
+  const cluster = await inputs.assess()
+  const isShared = kind !== 'host' && namespace.path === undefined
+  report.step('client', 'ok', isShared ? `${place}, with host networking` : place)
+  const walk = { inputs, cluster, client, namespacePath: namespace.path, resolver, report }
+  const found = await resolveTarget(walk, target)
+  if (found?.vip !== undefined)
+    await testService(walk, selectService(walk, target, { ...found, vip: found.vip }))
+  else if (found !== undefined)
+    await testAddresses(walk, { target, mayLeaveServices }, found.addresses)
+  return report.build()
+}
+
+async function testService(walk: Walk, service: ReturnType<typeof selectService>): Promise<void> {
+  const [first, ...others] = service?.served ?? []
+  if (service === undefined || first === undefined) return
+  await testPath(walk, listBackends(walk, service.id, first), first)
+  // Clients prefer IPv4 to a private IPv6 address (RFC 6724 §2.1), so a fault of IPv6 is a warning.
+  const other = others.find(({ address }) => familyOf(address) !== familyOf(first.address))
+  if (other === undefined || walk.report.hasFailed) return
+  const backends = listBackends(walk, service.id, other)
+  const routes = await Promise.all(backends.map((each) => lookUpRoute(walk, each.destination)))
+  walk.report.isLenient = true
+  if (routes.some(({ error }) => error === undefined)) await testPath(walk, backends, other)
+}
+
+async function testAddresses(
+  walk: Walk,
+  { target, mayLeaveServices }: Parameters<typeof testConnection>[2],
+  addresses: readonly Ip[],
+): Promise<void> {
+  const { name, port, protocol = 'tcp' } = target
+  const attempt = `connect to ${name}`
+  const cause = 'it is no service of the cluster'
+  if (!mayLeaveServices) throw new NavstarError('ADMIN_TOKEN_NEEDED', { attempt, cause })
+  if (port === undefined) {
+    const hint = `Add the port, for example: navstar connect ${name}:80`
+    throw new NavstarError('ADMIN_REQUEST_INVALID', { attempt, cause, hint })
+  }
+  walk.report.step('vip', 'ok', `${addresses[0]} is no VIP, so the client connects directly`)
+  const family = familyOf(addresses[0] as Ip)
+  const backends = addresses
+    .filter((address) => familyOf(address) === family)
+    .slice(0, MAX_BACKENDS)
+    .map((address) => ({
+      destination: { address, port, protocol },
+      node: findNodeAt(walk, address),
+    }))
+  await testPath(walk, backends, undefined)
+}
+
+function findNodeAt({ inputs, cluster }: Walk, address: Ip): NodeRow | undefined {
+  const owner = inputs.checkPolicy(address, { address, port: 0, protocol: 'tcp' })?.node
+  const nodes = cluster.nodes.filter(({ id, host }) => id === owner || host === address)
+  return nodes.find(({ state }) => state === 'alive') ?? nodes.find(({ state }) => state !== 'left')
+}
+
+function listBackends(walk: Walk, id: string, vip: Service): Backend[] {
+  const { cluster, inputs } = walk
+  const rows = new Map(cluster.backendsOf(id).map((row) => [row.address, row]))
+  const nodes = new Map(cluster.nodes.map((node) => [node.id, node]))
+  const records = cluster
+    .recordsOf(id)
+    .filter(({ address }) => familyOf(address) === familyOf(vip.address))
+  const backends = records.map((record): Backend => {
+    const { address, port } = record.local ?? record
+    const { state = 'active', reason = '' } = rows.get(formatEndpoint(record)) ?? {}
+    const isUnused = record.weight === 0 || record.reachability !== undefined
+    return {
+      destination: { address, port, protocol: record.protocol },
+      task: record.taskKey.slice(record.taskKey.indexOf('/') + 1),
+      node: isExternalBackend(record)
+        ? findNodeAt(walk, address)
+        : nodes.get(record.node ?? inputs.self),
+      state,
+      ...(isUnused && { whyUnused: reason || 'it takes no new connections' }),
+    }
+  })
+  const distinct = new Map(backends.map((each) => [formatEndpoint(each.destination), each]))
+  return [...distinct.values()].sort(
+    (left, right) => +(left.state === 'active') - +(right.state === 'active'),
+  )
+}
+
+function lookUpRoute(
+  { inputs, namespacePath }: Walk,
+  { address, port }: Destination,
+): Promise<ProbeResult> {
+  return inputs.probe(namespacePath, { kind: 'route', address, port, timeoutMs: 0 })
+}
+
+/** A UDP server need not answer an empty datagram, so only an error counts as a failure. */
+async function connect(
+  { probe }: ConnectInputs,
+  namespacePath: string | undefined,
+  { address, port, protocol }: Destination,
+): Promise<ProbeResult> {
+  if (protocol === 'tcp')
+    return probe(namespacePath, { kind: 'tcp', address, port, timeoutMs: TCP_TIMEOUT_MS })
+  return probe(namespacePath, {
+    kind: 'udp',
+    address,
+    port,
+    payload: [],
+    timeoutMs: UDP_TIMEOUT_MS,
+  })
+}
+
+function isSilentUdp({ protocol }: Destination, { error }: ProbeResult): boolean {
+  return protocol === 'udp' && error === 'ETIMEDOUT'
+}
+
+/** Runs the steps from `policy` on, for the backends of one address family. */
+async function testPath(
+  walk: Walk,
+  all: readonly Backend[],
+  vip: Service | undefined,
+): Promise<void> {
+  const { inputs, namespacePath, report } = walk
+  const routed = await Promise.all(
+    all.slice(0, MAX_BACKENDS).map(async (backend): Promise<RoutedBackend> => {
+      const route = await lookUpRoute(walk, backend.destination)
+      const policy = route.source && inputs.checkPolicy(route.source, backend.destination)
+      return { ...backend, route, policy }
+    }),
+  )
+  reportPolicyAndRoute(walk, routed)
+  const count = vip === undefined ? 0 : Math.min(MAX_VIP_ATTEMPTS, Math.max(1, all.length))
+  const [attempts, tested] = await Promise.all([
+    Promise.all(
+      Array.from({ length: count }, () => connect(inputs, namespacePath, vip as Service)),
+    ),
+    Promise.all(routed.map((backend) => testBackend(walk, backend))),
+  ])
+  const failures = attempts.filter((each) => each.error && !isSilentUdp(vip as Service, each))
+  if (vip !== undefined) reportAttempts(walk, vip, { attempts, failures })
+  const isVipWorking = vip?.protocol === 'tcp' && failures.length === 0
+  reportBackends(walk, tested, isVipWorking)
+  if (all.length > tested.length)
+    report.step(
+      'backend',
+      'warning',
+      `${formatCount(all.length - tested.length, 'further backend')} not tested`,
+      0,
+    )
+  if (vip !== undefined && failures.length > 0) diagnoseVipFailure(walk, vip, tested)
+  await testMtu(walk, tested)
+}
+
+function reportPolicyAndRoute({ report }: Walk, backends: readonly RoutedBackend[]): void {
+  const verdicts = backends.flatMap(({ policy }) => policy ?? [])
+  const blocking = verdicts.filter(({ passes }) => !passes)
+  const reasons = [
+    ...new Set((blocking.length > 0 ? blocking : verdicts).map(({ reason }) => reason)),
+  ]
+  const verdict = `${blocking.length > 0 ? 'blocked' : 'allowed'}: ${reasons.join('; ') || 'no overlay network is involved'}`
+  report.step('policy', blocking.length > 0 ? 'failed' : 'ok', verdict)
+  const unrouted = backends.filter(
+    ({ route, whyUnused }) => route.error !== undefined && !whyUnused,
+  )
+  const sources = [...new Set(backends.flatMap(({ route }) => route.source ?? []))]
+  const text =
+    unrouted.length > 0 || sources.length === 0
+      ? `no route to ${formatList((unrouted.length > 0 ? unrouted : backends).map(({ destination }) => destination.address))}`
+      : `the client has a route, with source address ${formatList(sources)}`
+  const durationMs = Math.max(0, ...backends.map(({ route }) => route.durationUs / 1000))
+  report.step(
+    'route',
+    unrouted.length > 0 || sources.length === 0 ? 'failed' : 'ok',
+    text,
+    durationMs,
+  )
+}
+
+function reportAttempts(
+  { report }: Walk,
+  vip: Service,
+  { attempts, failures }: Record<'attempts' | 'failures', readonly ProbeResult[]>,
+): void {
+  const durationMs = Math.max(...attempts.map(({ durationUs }) => durationUs / 1000))
+  const errors = [...new Set(failures.map(({ error = '' }) => describeError(error)))].join(', ')
+  const isSilent = attempts.every((each) => isSilentUdp(vip, each))
+  const outcome = isSilent
+    ? 'no error and no answer; UDP does not confirm delivery'
+    : failures.length > 0
+      ? `${failures.length} of ${formatCount(attempts.length, 'attempt')} failed (${errors})`
+      : `${attempts.length} of ${formatCount(attempts.length, 'attempt')} succeeded`
+  const state = failures.length > 0 ? 'failed' : isSilent ? 'warning' : 'ok'
+  report.step('connect', state, `${formatEndpoint(vip)}: ${outcome}`, durationMs)
+}
+
+async function testBackend(walk: Walk, backend: RoutedBackend): Promise<TestedBackend> {
+  const { inputs, namespacePath } = walk
+  const { destination, node, task, policy } = backend
+  const result = await connect(inputs, namespacePath, destination)
+  const { error } = result
+  if (error === undefined) return { ...backend, result, finding: undefined }
+  const succeeds = async (to: Destination) =>
+    (await connect(inputs, undefined, to)).error === undefined
+  const tunnelEnd =
+    node && !node.isSelf && policy?.toNetwork ? inputs.findTunnelEnd(node.id as NodeId) : undefined
+  const [inspection, isReachableFromHost, isTunnelUp] = await Promise.all([
+    inspect(inputs, backend),
+    namespacePath !== undefined && destination.protocol === 'tcp'
+      ? succeeds(destination)
+      : undefined,
+    tunnelEnd &&
+      connect(inputs, undefined, tunnelEnd).then((each) =>
+        [undefined, 'ECONNREFUSED'].includes(each.error),
+      ),
+  ])
+  const clientHost = inputs.local.nodeIp() ?? ''
+  const evidence: BackendEvidence = {
+    destination,
+    task,
+    node,
+    error,
+    policy,
+    inspection,
+    clientHost,
+    isReachableFromHost,
+    isTunnelUp,
+  }
+  const isInconclusive =
+    isSilentUdp(destination, result) &&
+    policy?.passes !== false &&
+    isTunnelUp !== false &&
+    (node?.state ?? 'alive') === 'alive'
+  return {
+    ...backend,
+    result,
+    finding: isInconclusive ? diagnoseListeners(evidence) : diagnoseBackend(evidence),
+  }
+}
+
+async function inspect(
+  inputs: ConnectInputs,
+  { node, destination }: Backend,
+): Promise<BackendEvidence['inspection']> {
+  if (node === undefined) return undefined
+  try {
+    const answer = await inputs.call(node.id as NodeId, { kind: 'inspect-backend', ...destination })
+    return v.parse(inspectionSchema, answer)
+  } catch (error) {
+    // Any other error comes from a daemon that runs, but is older or does not know the address.
+    return error instanceof NavstarError && error.code === 'NODE_TIMEOUT' ? 'silent' : undefined
+  }
+}
+
+function reportBackends(
+  { report }: Walk,
+  backends: readonly TestedBackend[],
+  isVipWorking: boolean,
+): void {
+  // navstar opens host firewalls for connections through a VIP, but not for direct ones.
+  if (isVipWorking && backends.every(({ finding }) => finding?.code === 'firewall')) {
+    report.step('backend', 'warning', 'a firewall admits only connections through the VIP')
+    return
+  }
+  const isAnyUsed = backends.some(({ whyUnused }) => whyUnused === undefined)
+  for (const backend of backends) {
+    const { result, finding, whyUnused } = backend
+    const isFatal = finding !== undefined && (whyUnused === undefined || !isAnyUsed)
+    const state = result.error === undefined && whyUnused === undefined ? 'ok' : 'warning'
+    report.step(
+      'backend',
+      isFatal ? 'failed' : state,
+      describeBackend(backend),
+      result.durationUs / 1000,
+    )
+    if (isFatal) report.fail(finding)
+    else if (finding !== undefined) report.warn(finding)
+  }
+}
+
+function describeBackend({ destination, task, node, result, whyUnused }: TestedBackend): string {
+  const success = destination.protocol === 'tcp' ? 'connected' : 'answered'
+  const failure = isSilentUdp(destination, result) ? 'no answer' : describeError(result.error ?? '')
+  const owner = [task, node && `on ${node.host}`].filter(Boolean).join(' ')
+  const note = whyUnused === undefined ? '' : `; unused, because ${whyUnused}`
+  return `${formatEndpoint(destination)}${owner && ` (${owner})`}: ${result.error === undefined ? success : failure}${note}`
+}
+
+/** Explains failed connections to a VIP that no failing backend accounts for. */
+function diagnoseVipFailure(
+  { report, inputs }: Walk,
+  vip: Service,
+  backends: readonly TestedBackend[],
+): void {
+  if (backends.some(({ finding, whyUnused }) => finding !== undefined && whyUnused === undefined))
+    return
+  const reasons = new Set(backends.flatMap(({ whyUnused }) => whyUnused ?? []))
+  const show = `navstar services show ${vip.name ?? formatEndpoint(vip)}`
+  if (backends.every(({ whyUnused }) => whyUnused !== undefined)) {
+    const message = `No backend takes connections: ${formatList([...reasons]) || 'none has an address of this family'}.`
+    report.fail({ code: 'no-backend', message, fix: `Repair or undrain the backends: ${show}` })
+    return
+  }
+  report.fail({
+    code: 'dataplane',
+    message: `The backends answer the client directly, but not through ${formatEndpoint(vip)}. A firewall blocks that address, or host ${inputs.local.nodeIp()} does not translate it.`,
+    fix: 'On that host, check the dataplane and the firewall: navstar doctor',
+  })
+}
+
+async function testMtu(walk: Walk, backends: readonly TestedBackend[]): Promise<void> {
+  const { inputs, namespacePath, report } = walk
+  const connected = backends.filter(
+    ({ result, whyUnused }) => result.packetBytes !== undefined && !whyUnused,
+  )
+  const byHost = new Map(
+    connected.map((each) => [each.node?.host ?? each.destination.address, each]),
+  )
+  const paths = await Promise.all(
+    [...byHost].slice(0, MAX_MTU_TESTS).map(async ([host, { destination, result, policy }]) => {
+      const packetBytes = Math.min(result.packetBytes ?? 0, 65_535)
+      const mtu = await testPathMtu(inputs.probe, namespacePath, {
+        address: destination.address,
+        packetBytes,
+      })
+      return { host, packetBytes, mtu, network: policy?.toNetwork }
+    }),
+  )
+  if (paths.length === 0) return
+  const holes = paths.flatMap(({ mtu, ...path }) =>
+    mtu.kind === 'black-hole' ? { ...path, ...mtu } : [],
+  )
+  const tested = paths.filter(({ mtu }) => mtu.kind === 'passes')
+  if (holes.length > 0)
+    report.step(
+      'mtu',
+      'failed',
+      `large packets are lost on the way to ${formatList(holes.map(({ host }) => host))}`,
+    )
+  else if (paths.some(({ mtu }) => mtu.kind === 'unknown'))
+    report.step('mtu', 'warning', 'not tested for all backends, because some do not answer pings')
+  else if (tested.length < paths.length)
+    report.step('mtu', 'ok', 'the path reports a smaller MTU, to which TCP adapts')
+  else
+    report.step(
+      'mtu',
+      'ok',
+      `packets of ${Math.min(...tested.map(({ packetBytes }) => packetBytes))} bytes pass`,
+    )
+  for (const { host, packetBytes, maxPacketBytes, network } of holes) {
+    report.fail({
+      code: 'mtu',
+      message: `Connections to ${host} open, but hang on large transfers: the client sends packets of ${packetBytes} bytes, and the path silently drops pings above ${maxPacketBytes}.`,
+      fix:
+        network === undefined
+          ? `Set the same MTU on all links between the hosts, or lower the client's to ${maxPacketBytes}.`
+          : `Set the same MTU on all links between the hosts, or lower the network's and restart its containers: navstar networks set ${network} --mtu ${maxPacketBytes}`,
+    })
+  }
+}
