@@ -127,7 +127,9 @@ it.for(cases)('%s, with a client on %s', async ([, dataplane, incident]) => {
   const status = (host = stage.operator) => runNavstar(host, ['status', '--cluster'])
   const client = clientOn(dataplane)
   if (IS_AT_REST)
-    await expect.poll(status, { timeout: 120_000, interval: 1000 }).toMatchObject({ code: 0 })
+    await expect
+      .poll(() => status(), { timeout: 120_000, interval: 1000 })
+      .toMatchObject({ code: 0 })
   const { scene, target } = await startService(client, incident)
   const untilResult = stage.call(client, target)
   await untilResult('ok')
