@@ -210,7 +210,7 @@ it('reports a powered-off host within 3 s and shows its statistics as missing', 
 it.for([
   ['', 'Most likely cause'],
   ['services', 'single.marathon:80'],
-  ['service?name=web', 'backends are inactive'],
+  ['service?name=web', '1 of 3 backends is inactive'],
   ['nodes', 'this node'],
   ['node?host=10.99.0.2', 'matches the desired state'],
   ['networks?name=dcos', 'programmed'],
