@@ -134,6 +134,8 @@ async function resolveFullName(
   const { inputs, report, resolver } = walk
   const fullName = `${vip}.${inputs.dns.zone}`
   const isFull = typed.name.replace(/\.$/, '') === fullName
+  // A server whose upstreams are down times out for a short name, but still answers for its own zones.
+  if (!isFull) resolver.unreachable.clear()
   const lookup = isFull ? typed.lookup : await resolver.lookUp(`${fullName}.`)
   if (lookup.addresses.length > 0) {
     report.step(

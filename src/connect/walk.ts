@@ -369,11 +369,11 @@ function diagnoseVipFailure(
   vip: Service,
   backends: readonly TestedBackend[],
 ): void {
-  if (backends.some(({ finding, whyUnused }) => finding !== undefined && whyUnused === undefined))
-    return
+  const used = backends.filter(({ whyUnused }) => whyUnused === undefined)
+  if ((used.length > 0 ? used : backends).some(({ finding }) => finding !== undefined)) return
   const reasons = new Set(backends.flatMap(({ whyUnused }) => whyUnused ?? []))
   const show = `navstar services show ${vip.name ?? formatEndpoint(vip)}`
-  if (backends.every(({ whyUnused }) => whyUnused !== undefined)) {
+  if (used.length === 0) {
     const message = `No backend takes connections: ${formatList([...reasons]) || 'none has an address of this family'}.`
     report.fail({ code: 'no-backend', message, fix: `Repair or undrain the backends: ${show}` })
     return

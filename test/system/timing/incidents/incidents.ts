@@ -157,7 +157,9 @@ export const INCIDENTS: readonly Incident[] = [
   },
   {
     title: 'a switch port drops large packets',
-    async strike({ stage }) {
+    async strike({ stage, backend }) {
+      // A virtual link passes a GSO packet of any size, which a NIC would first cut into segments.
+      await ipIn(backend.namespace, ['link set eth0 gso_max_segs 1'])
       await ipIn(stage.sandbox.fabric, ['link set h2 mtu 1400'])
       stage.defer(() => ipIn(stage.sandbox.fabric, ['link set h2 mtu 1500']))
       return undefined

@@ -1,6 +1,6 @@
 """The servers and clients of the incidents. They are in Python because it starts faster than Node.
 
-server ADDRESS PORT tcp|udp|stuck   answers with 20 kB, echoes datagrams, or never accepts
+server ADDRESS PORT MODE            tcp sends 20 kB, udp echoes, stuck never accepts, dns answers NXDOMAIN
 client HOST PORT tcp|udp            starts five requests per second, and prints `ok` or `failed` for each
 """
 import socket
@@ -14,14 +14,17 @@ LIFETIME_SECONDS = 600
 
 def serve(address, port, mode):
     family = socket.AF_INET6 if ':' in address else socket.AF_INET
-    server = socket.socket(family, socket.SOCK_DGRAM if mode == 'udp' else socket.SOCK_STREAM)
+    server = socket.socket(family, socket.SOCK_DGRAM if mode in ('udp', 'dns') else socket.SOCK_STREAM)
     server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     server.bind((address, port))
-    if mode != 'udp':
+    if mode in ('tcp', 'stuck'):
         server.listen(1 if mode == 'stuck' else 128)
     print('ready', flush=True)
     while mode == 'udp':
         server.sendto(*server.recvfrom(100))
+    while mode == 'dns':
+        query, client = server.recvfrom(512)
+        server.sendto(query[:2] + b'\x81\x83' + query[4:], client)
     while mode == 'tcp':
         with server.accept()[0] as connection:
             try:

@@ -16,6 +16,7 @@ import type { Sandbox } from '../../../../testbed/sandbox/layout.ts'
 
 export const ZONE = 'marathon.l4lb.thisdcos.directory'
 export const SOON = { timeout: 30_000, interval: 100 }
+const UPSTREAM = '10.99.0.254'
 const PROGRAM = join(import.meta.dirname, 'program.py')
 
 export interface Container {
@@ -63,7 +64,14 @@ export class Stage {
   static async open(sandbox: Sandbox): Promise<Stage> {
     const cluster = await Cluster.open({ sandbox, hosts: 3, backendsPerHost: 0, dataplane: 'ebpf' })
     const stage = new Stage(sandbox, cluster)
-    const flagsOf = ({ name }: ClusterHost) => (name === 'h3' ? ['--dataplane', 'nftables'] : [])
+    const fabric = { host: cluster.host('h1'), namespace: sandbox.fabric }
+    await stage.serve(fabric, { address: UPSTREAM, port: 53, mode: 'dns' })
+    const flagsOf = ({ name }: ClusterHost) => [
+      '--dns-upstream',
+      UPSTREAM,
+      '--dataplane',
+      name === 'h3' ? 'nftables' : 'ebpf',
+    ]
     await Promise.all(
       cluster.hosts.map((host) =>
         cluster.startDaemon(host, { seedsAll: true, flags: flagsOf(host) }),
@@ -122,7 +130,7 @@ export class Stage {
   }
 
   async serve(
-    container: Container,
+    container: Pick<Container, 'host' | 'namespace'>,
     { address = '::', port = 8080, mode = 'tcp' } = {},
   ): Promise<SupervisedProcess> {
     const server = this.#spawn(container, ['server', address, String(port), mode])
