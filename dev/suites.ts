@@ -9,6 +9,8 @@ export interface Suite {
   readonly tools: readonly ToolName[]
   /** Its tests assert on durations, so it runs alone and one file at a time. */
   readonly isTimed?: boolean
+  /** The least number of its files that run at a time; default 1. */
+  readonly workers?: number
   /** The time after which one of its test files is killed; default 500. */
   readonly fileLimitSeconds?: number
 }
@@ -31,6 +33,7 @@ export const SUITES: readonly Suite[] = [
     name: 'e2e',
     description: 'whole daemons on one or more hosts, with faults',
     tools: ['netfilter'],
+    workers: 2,
   },
   {
     name: 'systemd',

@@ -74,7 +74,7 @@ async function runConcurrently(suites: readonly Selection[]): Promise<void> {
   const workers = Math.max(1, Math.floor((MAX_WORKERS - 1) / suites.length))
   const runQueued = async (): Promise<void> => {
     for (let next = queue.shift(); next !== undefined; next = queue.shift()) {
-      await runSuite(next, workers)
+      await runSuite(next, Math.max(workers, next.suite.workers ?? 1))
     }
   }
   await Promise.all(Array.from({ length: MAX_WORKERS }, runQueued))
