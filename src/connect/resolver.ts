@@ -69,7 +69,7 @@ function splitLines(text: string): string[][] {
   return text.split('\n').map((line) => line.replace(/#.*/, '').trim().split(/\s+/))
 }
 
-export function parseResolverConfig(resolvConf: string, hosts: string): ResolverConfig {
+function parseResolverConfig(resolvConf: string, hosts: string): ResolverConfig {
   const lines = splitLines(resolvConf)
   const valuesOf = (...keywords: string[]) =>
     lines.flatMap(([keyword = '', ...values]) => (keywords.includes(keyword) ? [values] : []))

@@ -59,7 +59,7 @@ export function parseTarget(text: string): Target {
 }
 
 /** A service of the cluster, which may have lost all of its backends. */
-export interface KnownService {
+interface KnownService {
   readonly id: string
   /** The VIP's name without the zone, e.g. `web.marathon`, or its literal address. */
   readonly name: string

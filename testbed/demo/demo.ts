@@ -12,6 +12,7 @@ import { killProcesses } from '../sandbox/processes.ts'
 import { createSandbox, type OwnedSandbox } from '../sandbox/sandbox.ts'
 import { relayUi } from '../ui/relay.ts'
 import { startBackgroundTraffic, startCalls } from '../ui/traffic.ts'
+import { showConnect } from './connect.ts'
 import { showDaemonFailure } from './daemon-failure.ts'
 import { showKill } from './host-failure.ts'
 import { formatInstructions } from './instructions.ts'
@@ -97,6 +98,7 @@ async function show({ sandbox }: OwnedSandbox, options: RunOptions): Promise<boo
   ]
   checks.push(await showTaskStartup(scenario))
   checks.push(...(await showOverlay(scenario)))
+  checks.push(await showConnect(scenario))
   if (isOnce) checks.push(...(await showFailures(scenario, signal)))
   const found = checks.filter((failure) => failure !== undefined)
   for (const failure of found) print(failure)

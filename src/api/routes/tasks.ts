@@ -18,7 +18,7 @@ import { askNodes, type ClusterMonitor, serviceIdOfBackend } from '../../monitor
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
-export const LOCAL_TASKS_PATH = '/v1/navstar/tasks'
+const LOCAL_TASKS_PATH = '/v1/navstar/tasks'
 
 const DEFAULT_LIMIT = 1000
 const MAX_LIMIT = 10_000
