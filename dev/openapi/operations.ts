@@ -8,6 +8,7 @@ import type {
   DcosNetSrvLookupResult,
   DcosVip,
 } from '../../src/api/routes/dcos-compat.ts'
+import type { DnsRecordsView } from '../../src/api/routes/dns.ts'
 import type { PacketExplanationView } from '../../src/api/routes/explain-packet.ts'
 import type { ExplainTaskResponse } from '../../src/api/routes/explain-task.ts'
 import type { HealthView } from '../../src/api/routes/health.ts'
@@ -115,6 +116,8 @@ export interface Operations {
   }
   /** Resolves a name and explains the answer. */
   '/v1/navstar/dns/query': { query: OfNode & Named & { type?: string }; answer: NameExplanation }
+  /** The records of navstar's own zones. */
+  '/v1/navstar/dns/records': { query: { q?: string }; answer: DnsRecordsView }
   /** Removes a name and its subdomains from the cache. */
   'POST /v1/navstar/dns/flush': { body: Named; answer: { flushed: number } }
   /** The cluster's members according to gossip. */

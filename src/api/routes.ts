@@ -19,7 +19,7 @@ import {
 import { createConnectRoutes } from './routes/connect.ts'
 import { createDataplaneRoutes } from './routes/dataplane.ts'
 import { createDcosNetRoutes, createDcosOverlayRoutes } from './routes/dcos-compat.ts'
-import { createDnsRoutes } from './routes/dns.ts'
+import { createDnsRoutes, listOwnRecords } from './routes/dns.ts'
 import { createExplainPacketRoutes } from './routes/explain-packet.ts'
 import { createExplainTaskRoutes } from './routes/explain-task.ts'
 import { evaluateNodeHealth } from './routes/health.ts'
@@ -39,7 +39,7 @@ export function createApiRoutes(components: DaemonComponents, monitor: ClusterMo
   return {
     ...localRoutes,
     ...createRequestForwardingApiRoutes(monitor, localRoutes),
-    ...createClusterRoutes(monitor, config.dns.zone),
+    ...createClusterRoutes(monitor, config.dns.zone, config.dns.domain),
     ...createClusterTaskRoutes(components, monitor),
     ...createConnectRoutes(components, monitor),
     ...createStoreRoutes({ overlay, gossip, findNode: (name) => monitor.findNode(name) }),
@@ -66,6 +66,7 @@ function createLocalRoutes(components: DaemonComponents): ApiRoutes {
     ...createVipRoutes({ clock, config, l4lb, zones }),
     ...createDataplaneRoutes(clock, config, l4lb.dataplaneSwitch),
     ...createDnsRoutes({ dns }),
+    '/v1/navstar/dns/records': (query) => listOwnRecords(zones, query.get('q') ?? ''),
     ...createLocalTaskRoutes({ discovery, l4lb, overlay, topology }),
     ...createMembershipRoutes(gossip),
     ...createOverlayNetworkRoutes({ gossip, nodeIp, overlay }),

@@ -333,7 +333,7 @@ export const GENERAL_ERROR_CODES = {
   },
   KEYRING_INVALID: {
     summary: 'The cluster’s key file is unusable',
-    hint: 'See `navstar cluster keys list`; all nodes of a cluster need the same file.',
+    hint: 'See `navstar cluster keys --help`; all nodes of a cluster need the same file.',
   },
   LABEL_COLLISION: {
     summary: 'Two VIP labels share one DNS name',

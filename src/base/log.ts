@@ -1,8 +1,10 @@
-/** Structured logging: a small interface over pino that writes one line of JSON per message. */
+/** Structured logging: a small interface over pino that writes one line per message, as JSON or as text. */
 
+import { fstatSync } from 'node:fs'
+import { isatty } from 'node:tty'
 import { type DestinationStream, pino } from 'pino'
 import { NavstarError } from './errors.ts'
-import { escapeControlChars } from './text.ts'
+import { escapeControlChars, toSingleLine } from './text.ts'
 
 /**
  * The fields of a log line. Put an error under the key `error` to have its code and hint logged.
@@ -62,17 +64,56 @@ function toSafeLine(line: string): string {
   return `${escapeControlChars(JSON.stringify({ level, time, component, isTruncated: true, msg }))}\n`
 }
 
-/** Maps pino's levels to syslog priorities. **Source:** sd-daemon(3) */
-const PRIORITIES: Readonly<Record<string, number>> = { 20: 7, 30: 6, 40: 4, 50: 3 }
+/** `auto` is text in a terminal and in the journal, and JSON in a file or a pipe. */
+export const LOG_FORMATS = ['auto', 'text', 'json'] as const
+
+export type LogFormat = (typeof LOG_FORMATS)[number]
+
+/** Maps pino's levels to their names and syslog priorities. **Source:** sd-daemon(3) */
+const LEVELS: Readonly<Record<string, readonly [string, number]>> = {
+  20: ['DEBUG', 7],
+  30: ['INFO', 6],
+  40: ['WARN', 4],
+  50: ['ERROR', 3],
+}
 
 /**
- * Returns a stream to standard error that prefixes each line with its syslog priority, so that
- * `journalctl -p` can filter by log level.
+ * Returns a stream to standard error in the given format. In the systemd journal, each line starts
+ * with its syslog priority, so that `journalctl -p` can filter by log level.
+ *
+ * @param journalStream the variable `JOURNAL_STREAM` of systemd.exec(5)
  */
-export function createJournalStream(): DestinationStream {
+export function createStandardErrorStream(
+  format: LogFormat,
+  journalStream: string | undefined,
+): DestinationStream {
   const stream = pino.destination({ fd: 2, sync: true })
-  const priorityOf = (line: string) => PRIORITIES[/"level":(\d+)/.exec(line)?.[1] ?? 30]
-  return { write: (line) => stream.write(`<${priorityOf(line)}>${line}`) }
+  const { dev, ino } = fstatSync(2)
+  const isJournal = journalStream === `${dev}:${ino}`
+  const isText = format === 'auto' ? isJournal || isatty(2) : format === 'text'
+  return {
+    write: (line) => {
+      const prefix = isJournal ? `<${LEVELS[/"level":(\d+)/.exec(line)?.[1] ?? 30]?.[1]}>` : ''
+      stream.write(prefix + (isText ? formatLogLine(line, { hasTime: !isJournal }) : line))
+    },
+  }
+}
+
+/**
+ * Converts a line of JSON to one line of text, such as `WARN  dns: upstream failed server=10.0.0.2`.
+ * The stack of an error is kept only if the error is a bug.
+ */
+export function formatLogLine(line: string, { hasTime }: { readonly hasTime: boolean }): string {
+  const { level, time, component, msg, error, ...fields } = JSON.parse(line)
+  const { message = error, code, hint, stack } = error ?? {}
+  const isBug = code === 'UNEXPECTED' || /^(Type|Range|Reference)Error/.test(stack)
+  const all = { ...fields, error: message, ...(code && { code, hint }), ...(isBug && { stack }) }
+  const pairs = Object.entries(all).flatMap(([name, value]) => {
+    const isPlain = typeof value === 'string' && /^[^\s"=]+$/.test(value)
+    return value === undefined ? [] : `${name}=${isPlain ? value : JSON.stringify(value)}`
+  })
+  const head = [hasTime && time, LEVELS[level]?.[0].padEnd(5), component && `${component}:`, msg]
+  return `${escapeControlChars(toSingleLine([...head.filter(Boolean), ...pairs].join(' ')))}\n`
 }
 
 /** A logger that discards all messages. */

@@ -4,7 +4,7 @@
  * zero.
  */
 import type { UserFacingError } from '../base/errors.ts'
-import { formatList, toSingleLine } from '../base/text.ts'
+import { formatCount, formatList, toSingleLine } from '../base/text.ts'
 import type {
   ClusterEvent,
   MissingNode,
@@ -74,6 +74,11 @@ export function formatProblems(problems: readonly UserFacingError[]): string[] {
   return problems.map(({ code, message, hint }) => `problem ${code}: ${message}\n  hint: ${hint}`)
 }
 
+/** Formats the heading of a list that may have been cut, e.g. `2400 tasks; the first 1000 follow`. */
+export function formatListedCount(total: number, listed: number, noun: string): string {
+  return `${formatCount(total, noun)}${listed < total ? `; the first ${listed} follow` : ''}`
+}
+
 /** Aligns rows under their headings. If there are no rows, the headings are omitted too. */
 export function formatTable(
   headings: readonly string[],
@@ -114,12 +119,13 @@ export function formatClusterEvents(
 }
 
 /** Lists the nodes that did not report traffic statistics, with one line per reason. */
-export function formatNonReportingNodes(missing: readonly MissingNode[]): string[] {
+export function formatNonReportingNodes(
+  missing: readonly MissingNode[],
+  lack = 'no statistics',
+): string[] {
   return [...new Set(missing.map(({ reason }) => reason))].map((reason) => {
     const hosts = new Set(missing.filter((node) => node.reason === reason).map(({ host }) => host))
-    return toSingleLine(
-      `no statistics from ${formatList([...hosts], MAX_LISTED_HOSTS)} (${reason})`,
-    )
+    return toSingleLine(`${lack} from ${formatList([...hosts], MAX_LISTED_HOSTS)} (${reason})`)
   })
 }
 

@@ -85,6 +85,7 @@ export function composeConfigCollectingErrors(
   }
   const config: DaemonConfig = {
     logLevel: 'info',
+    logFormat: 'auto',
     ...node,
     mesos: { ...composeMesosOptions(read), ...(node.nodeIp && { agentIp: node.nodeIp }) },
     nomad: { url: 'auto', ...read(NOMAD_OPTIONS) },

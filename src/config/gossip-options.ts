@@ -103,7 +103,7 @@ export const SEED_OPTIONS: ConfigSectionOptionDefinitions<{ seeds: Seeds }> = {
  * Validation rules for gossip options: if the first option of a row is set, the second is required.
  */
 export const GOSSIP_OPTION_DEPENDENCIES: readonly ConfigOptionPrerequisite[] = [
-  ['cluster-id', 'gossip-key-file', 'make one with `navstar cluster keys list`'],
+  ['cluster-id', 'gossip-key-file', 'make one with `navstar cluster keys add --file FILE`'],
   ['gossip-key-file', 'cluster-id'],
   ['gossip-seed', 'cluster-id'],
   ['gossip-ca', 'gossip-certificate', 'peers would reject this node'],

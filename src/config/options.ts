@@ -2,7 +2,7 @@
  * Defines the general configuration options, and those for Docker, the services file, the load
  * balancer and DNS. `ALL_OPTIONS` combines them with the options in the `*-options.ts` files.
  */
-import { LOG_LEVELS, type LogLevel } from '../base/log.ts'
+import { LOG_FORMATS, LOG_LEVELS, type LogFormat, type LogLevel } from '../base/log.ts'
 import { DOCKER_API_SOCKET, SERVICES_FILE } from '../discovery/config.ts'
 import {
   type Cname,
@@ -77,6 +77,7 @@ export const DOCKER_AND_SERVICES_FILE_OPTIONS: ConfigSectionOptionDefinitions<No
 /** General daemon settings: the log level, and how this node's IP address is determined. */
 export interface GeneralDaemonOptions {
   readonly logLevel: LogLevel
+  readonly logFormat: LogFormat
   readonly nodeIp?: Ip
   /** The path of an executable that prints this node's IP address. */
   readonly ipDetect?: string
@@ -102,6 +103,12 @@ export const GENERAL_DAEMON_OPTIONS: ConfigSectionOptionDefinitions<GeneralDaemo
     help: 'Minimum severity of messages logged to standard error',
     defaultText: 'info',
     ...defineEnumOption(LOG_LEVELS),
+  },
+  logFormat: {
+    name: 'log-format',
+    help: 'auto is text in a terminal and the journal, and otherwise JSON',
+    defaultText: 'auto',
+    ...defineEnumOption(LOG_FORMATS),
   },
 }
 

@@ -62,7 +62,7 @@ async function checkKeyFile(path: string): Promise<DoctorCheckResult> {
     return createFailedCheckResult(check, problem, 'The daemon does not start with such a file.')
   } catch (error) {
     const hint =
-      'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar cluster keys list`.'
+      'Copy the key file from another node. Only the first node of a cluster creates it, with `navstar cluster keys add --file FILE`.'
     return createFailedCheckResult(check, errorMessageOf(error), hint)
   }
 }

@@ -9,7 +9,7 @@ import { GOSSIP_ENGINE_DEFAULTS } from './engine/settings.ts'
 export interface GossipOptions {
   /** The name of the cluster. Packets from nodes with a different cluster id are rejected. */
   readonly clusterId?: string
-  /** The path of the file with the cluster keys, which `navstar cluster keys list` manages. */
+  /** The path of the file with the cluster keys, which `navstar cluster keys` manages. */
   readonly keyFile?: string
   /** The UDP and TCP listen endpoint. The address defaults to the node IP. */
   readonly listen: { readonly address?: Endpoint['address']; readonly port: number }

@@ -22,6 +22,7 @@ import type {
 import { monitorMetrics } from './metrics.ts'
 import type { LocalNodeStatus } from './node-summary.ts'
 import { formatServiceId, serviceIdOfBackend } from './service-id.ts'
+import { stripDomains } from './service-names.ts'
 import type { LocalWorkloads } from './traffic/attribution.ts'
 import {
   buildClusterOverview,
@@ -44,6 +45,7 @@ export {
   queryTrafficHistory,
   requestDrain,
   serviceIdOfBackend,
+  stripDomains,
 }
 
 export interface MonitorDependencies {

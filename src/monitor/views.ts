@@ -5,7 +5,6 @@
  */
 
 import { NavstarError } from '../base/errors.ts'
-import { formatList } from '../base/text.ts'
 import { hostAddressOfBackend } from '../model/backend.ts'
 import type {
   ClusterOverviewResponse,
@@ -21,6 +20,7 @@ import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toAddressSortKey } from './health/assessment.ts'
 import { formatServiceId, TOTAL_TRAFFIC_SERVICE_ID } from './service-id.ts'
+import { resolveServiceName } from './service-names.ts'
 import { toCallersAndDependencies, toServiceMap } from './traffic/call-graph.ts'
 import {
   buildZeroedTrafficCounts,
@@ -170,20 +170,9 @@ function withoutZone(name: string): string {
  */
 async function findService(monitor: ClusterMonitor, text: string): Promise<ServiceRow> {
   const { services } = await monitor.assess()
-  const exact = services.find(({ id }) => id === text)
-  if (exact !== undefined) return exact
-  const [name, served] = [withoutZone(text.toLowerCase()), findIdsByAddress(monitor, text)]
-  const begins = (id: string) => id.startsWith(name) && '.:/'.includes(id.charAt(name.length))
-  const found = services.filter(({ id }) => begins(id) || served.has(id))
-  const only = found.length === 1 ? found[0] : found.find(({ id }) => id === name)
-  if (only !== undefined) return only
-  const attempt = `find a service '${text.slice(0, 120)}'`
-  const hint = 'Give a name that navstar services list lists.'
-  const message =
-    found.length === 0
-      ? `The cluster has no service '${name}'`
-      : `'${name}' may mean ${formatList(found.map(({ id }) => id))}`
-  throw new NavstarError('VIP_UNKNOWN', { attempt, hint, message })
+  const ids = services.map(({ id }) => id)
+  const findIdsAt = (address: string) => findIdsByAddress(monitor, address)
+  return services[ids.indexOf(resolveServiceName(text, { ids, findIdsAt }))] as ServiceRow
 }
 
 /**

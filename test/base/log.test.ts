@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { NavstarError } from '../../src/base/errors.ts'
-import { createLog, LOG_LEVELS, type LogLevel } from '../../src/base/log.ts'
+import { createLog, formatLogLine, LOG_LEVELS, type LogLevel } from '../../src/base/log.ts'
 
 function openMemoryLog(level: LogLevel) {
   const lines: Record<string, unknown>[] = []
@@ -53,3 +53,19 @@ test.for([
     expect(JSON.parse(lines.join())).toMatchObject({ msg: 'ignored' })
   },
 )
+
+test('the text format has the level, the fields and the hint on one line that no field can forge', () => {
+  const lines: string[] = []
+  const write = (line: string) => lines.push(formatLogLine(line, { hasTime: false }))
+  const error = new NavstarError('NOT_READY', {
+    attempt: 'ask',
+    message: 'too early',
+    hint: 'Wait.',
+  })
+  createLog('info', { write })
+    .child('dns')
+    .warn('failed', { count: 2, task: 'a\n<3>\u009b', error })
+  expect(lines).toEqual([
+    'WARN  dns: failed count=2 task="a\\n<3>\\u009b" error="too early" code=NOT_READY hint=Wait.\n',
+  ])
+})

@@ -66,7 +66,9 @@ test('an incomplete drain fails and names the backend, and a needless undrain sa
     drains: [{ target: '10.0.0.8', kind: 'host', sinceMs: 0, stillActive }],
     missing: [],
   }
+  const nodes = ['10.0.0.8', '10.0.0.9'].map((host) => ({ id: host, host, state: 'alive' }))
   const server = await serveRoutes({
+    '/v1/navstar/cluster/nodes': () => ({ nodes }),
     '/v1/navstar/cluster/drains': () => value,
     'POST /v1/navstar/cluster/drains': () => value,
   })
@@ -79,17 +81,18 @@ test('an incomplete drain fails and names the backend, and a needless undrain sa
 
 test.for([
   ['drain', undefined, / -\nno statistics from /, SAMPLE_UNREACHABLE_NODES],
-  ['drain h8 --force', { isDrained: true, isForced: true }, /^h8 is draining/, []],
+  ['drain h8 --force', { isDrained: true, isForced: true }, /^10.0.0.8 is draining/, []],
+  ['nodes drain 8888 --yes', { isDrained: true, isForced: true }, /nodes undrain 10.0.0.8/, []],
   ['drain h8 --wait', { isDrained: true, isForced: false }, /no connection is open$/, []],
-  ['undrain h8', { isDrained: false }, /^ended the drain of h8/, []],
+  ['undrain h8', { isDrained: false }, /^ended the drain of 10.0.0.8/, []],
 ] as const)('%s orders %j', async ([words, order, text, missing]) => {
   const { value } = open(0, missing)
   let sent: unknown
   const server = await serveRoutes({
     '/v1/navstar/cluster/nodes': () => ({
       nodes: [
-        { host: '10.0.0.7', hostname: 'h8', state: 'dead' },
-        { host: '10.0.0.8', hostname: 'h8', state: 'alive' },
+        { id: '77777777', host: '10.0.0.7', hostname: 'h8', state: 'dead' },
+        { id: '88888888', host: '10.0.0.8', hostname: 'h8', state: 'alive' },
       ],
     }),
     '/v1/navstar/cluster/drains': () => value,
@@ -102,5 +105,5 @@ test.for([
     status: 0,
     stdout: expect.stringMatching(text),
   })
-  expect(sent).toEqual(order && { target: 'h8', ...order })
+  expect(sent).toEqual(order && { target: '88888888', ...order })
 })

@@ -34,7 +34,7 @@ test.each([
   [['nodes', 'forget', 'a', 'b'], 'expected NODE'],
   [['nodes', 'remember', 'a'], "'remember' is not one of list, show"],
   [['stauts'], 'Did you mean navstar status?'],
-  [['undrian'], 'Did you mean navstar nodes undrain?'],
+  [['forgte'], 'Did you mean navstar nodes forget?'],
   [['nodes', 'lsit'], 'Did you mean navstar nodes list?'],
   [['cluster', 'tokens', 'craete'], 'Did you mean navstar cluster tokens create?'],
   [['status', '--clsuter'], 'did you mean --cluster?'],

@@ -40,6 +40,7 @@ describe('the configuration', () => {
   test('has the expected defaults', () => {
     expect(compose()).toEqual({
       logLevel: 'info',
+      logFormat: 'auto',
       nomad: { url: 'auto' },
       docker: '/var/run/docker.sock',
       services: '/etc/navstar/services.yaml',

@@ -31,7 +31,7 @@ export async function showJoin({
     const command = navstarCommand('join', '--dry-run', token)
     const plan = await host.run(command)
     print(
-      `navstar join --dry-run on ${host.name}, with a token from ${first.name}, would write ${/cluster-id: .*/.exec(plan)?.[0]} and the key`,
+      `a preview of the join on ${host.name}, with a token from ${first.name}, would write ${/cluster-id: .*/.exec(plan)?.[0]} and the key`,
     )
     const wanted = backendAddresses(cluster.running)
     const startMs = monotonicMs()

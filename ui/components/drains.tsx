@@ -87,7 +87,7 @@ function Confirmation({ request }: { request: DrainRequest }): VNode {
           </label>
         )}
         <CopyableCliCommand
-          text={`${verb.toLowerCase()} ${quoteShellArgument(request.target)}${isRefused ? ' --force' : ''}`}
+          text={`${/^\[|^[^:]+:\d+$/.test(request.target) ? 'services' : 'nodes'} ${verb.toLowerCase()} ${quoteShellArgument(request.target)}${isRefused ? ' --yes' : ''}`}
         />
         <footer class="row">
           <button type="button" class="button" autofocus onClick={dismiss}>

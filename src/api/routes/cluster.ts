@@ -14,6 +14,7 @@ import {
   listServices,
   queryTrafficHistory,
   requestDrain,
+  stripDomains,
 } from '../../monitor/monitor.ts'
 import { translateApiResponseForRelease } from '../previous-spelling.ts'
 import type { ApiRoutes } from '../route.ts'
@@ -35,14 +36,18 @@ const RELAYED_PATHS = [
  * Returns the routes for cluster-wide status (`/v1/navstar/cluster…`) and the dcos-net-compatible
  * node list (`/v1/nodes`). `zone` is the DNS domain under which VIP names are published.
  */
-export function createClusterRoutes(monitor: ClusterMonitor, zone: string): ApiRoutes {
+export function createClusterRoutes(
+  monitor: ClusterMonitor,
+  zone: string,
+  domain?: string,
+): ApiRoutes {
+  const nameOf = (query: URLSearchParams) => stripDomains(query.get('name') ?? '', [zone, domain])
   return {
     '/v1/navstar/cluster': () => buildClusterOverview(monitor),
     '/v1/navstar/cluster/services': (query) => listServices(monitor, query),
-    '/v1/navstar/cluster/services/show': (query) =>
-      describeService(monitor, query.get('name') ?? '', zone),
+    '/v1/navstar/cluster/services/show': (query) => describeService(monitor, nameOf(query), zone),
+    '/v1/navstar/cluster/history': (query) => queryTrafficHistory(monitor, nameOf(query)),
     '/v1/navstar/cluster/map': (query) => buildServiceMap(monitor, query),
-    '/v1/navstar/cluster/history': (query) => queryTrafficHistory(monitor, query.get('name') ?? ''),
     '/v1/navstar/cluster/nodes': async () => ({ nodes: (await monitor.assess()).nodes }),
     '/v1/navstar/cluster/drains': () => listDrainedHostsAndBackends(monitor),
     'POST /v1/navstar/cluster/drains': (_query, body) => requestDrain(monitor, body),

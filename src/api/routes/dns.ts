@@ -3,9 +3,11 @@
  * `/v1/navstar/status`.
  */
 
+import { setImmediate as yieldToEventLoop } from 'node:timers/promises'
 import * as v from 'valibot'
 import type { UserFacingError } from '../../base/errors.ts'
-import type { DnsComponent } from '../../dns/dns.ts'
+import { type DnsComponent, decodeDnsRecords } from '../../dns/dns.ts'
+import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 
 /** The DNS section of `/v1/navstar/status`. */
@@ -39,3 +41,43 @@ export function createDnsRoutes({ dns }: { readonly dns: DnsComponent }): ApiRou
 }
 
 const flushRequestSchema = v.fallback(v.object({ name: v.optional(v.unknown()) }), {})
+
+/** The response of `/v1/navstar/dns/records?q=web`. `q` matches part of a name, or a whole value. */
+export interface DnsRecordsView {
+  /** The number of matching records. At most 1000 of them are listed. */
+  readonly total: number
+  readonly records: readonly {
+    readonly name: string
+    readonly type: string
+    readonly value: string
+  }[]
+}
+
+const MAX_LISTED_RECORDS = 1000
+const ENTRIES_PER_YIELD = 1000
+
+/** Lists the address, alias and service records of navstar's own zones that match `word`. */
+export async function listOwnRecords(
+  zones: DaemonComponents['zones'],
+  word: string,
+): Promise<DnsRecordsView> {
+  const text = word.toLowerCase()
+  const records: DnsRecordsView['records'][number][] = []
+  let total = 0
+  for (const [index, entry] of [...zones.entries.snapshot.rows.values()].entries()) {
+    if (index % ENTRIES_PER_YIELD === 0) await yieldToEventLoop()
+    const found = decodeDnsRecords(entry)
+      .flatMap(toRow)
+      .filter(({ name, value }) => name.includes(text) || value === text)
+    total += found.length
+    records.push(...found.slice(0, MAX_LISTED_RECORDS - records.length))
+  }
+  return { total, records: records.sort((left, right) => (left.name < right.name ? -1 : 1)) }
+}
+
+function toRow(record: ReturnType<typeof decodeDnsRecords>[number]): DnsRecordsView['records'] {
+  if (!('data' in record)) return []
+  const { name, type, data } = record
+  if (type === 'SRV') return [{ name, type, value: `${data.target}:${data.port}` }]
+  return typeof data === 'string' ? [{ name, type, value: data }] : []
+}

@@ -6,6 +6,7 @@
 import { NavstarError } from '../../base/errors.ts'
 import type { RunningBalancer } from '../../l4lb/l4lb.ts'
 import { type Ip, parseIp } from '../../model/ip.ts'
+import { allowsFastPath } from '../../model/network.ts'
 import { parsePort, parseProtocol } from '../../model/port.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import type { Overlay, PacketExplanation, PacketToExplain } from '../../overlay/overlay.ts'
@@ -30,13 +31,15 @@ export interface PacketExplanationView {
   readonly by?: string
   readonly destinations?: readonly (LocationView &
     Pick<PacketExplanationView, 'passes' | 'reason'>)[]
+  /** Whether this node forwards the flow on the fast path or the kernel path, and why. Absent if it does not pass. */
+  readonly path?: string
   /** False until the kernel has the current firewall rules that isolate overlay networks. */
   readonly isInSync: boolean
 }
 
 interface PacketRouteInputs {
   /** Undefined if overlay networks are disabled. */
-  readonly overlay: Pick<Overlay, 'policy'> | undefined
+  readonly overlay: (Pick<Overlay, 'policy'> & Partial<Pick<Overlay, 'fastPath'>>) | undefined
   readonly l4lb: Pick<RunningBalancer, 'services'>
 }
 
@@ -56,7 +59,35 @@ function explainPacket({ overlay, l4lb }: PacketRouteInputs, packet: PacketToExp
     const cause = 'networks and addresses are not known yet'
     throw new NavstarError('ADMIN_NOT_FOUND', { attempt, cause })
   }
-  return toView(explanation, policy.status().isInSync)
+  const path =
+    explanation.passes && overlay.fastPath && describePath(explanation, overlay.fastPath.status())
+  return { ...toView(explanation, policy.status().isInSync), ...(path && { path }) }
+}
+
+function describePath(
+  { from, to, by }: PacketExplanation,
+  status: ReturnType<Overlay['fastPath']['status']>,
+): string {
+  const { state, reason, skippedContainers } = status
+  if (state !== 'on') return `kernel path: the fast path is ${state}${reason ? ` (${reason})` : ''}`
+  if (by)
+    return 'kernel path if the kernel translates the address; otherwise that of the backend’s address'
+  const obstacle = findFastPathObstacle(from) ?? findFastPathObstacle(to)
+  if (obstacle !== undefined) return `kernel path: ${obstacle}`
+  if (from.node !== 'here' && to.node !== 'here')
+    return 'unknown: neither container is on this node'
+  if (reason !== undefined && from.node !== to.node)
+    return `kernel path: the fast path is on, but ${reason}`
+  return skippedContainers
+    ? 'fast path (eBPF), unless the container is one that it skips'
+    : 'fast path (eBPF)'
+}
+
+function findFastPathObstacle({ network, isBridge }: Location): string | undefined {
+  if (network === undefined || isBridge)
+    return 'the fast path serves only traffic between containers'
+  if (allowsFastPath(network)) return undefined
+  return `network ${network.name} ${network.isEncrypted ? 'is encrypted' : 'has fast-path no'}`
 }
 
 function toView(explanation: PacketExplanation, isInSync: boolean): PacketExplanationView {

@@ -124,12 +124,13 @@ const MAX_CANDIDATES = 10
 
 /**
  * Yields every task that runs on this node or is a VIP backend anywhere in the cluster, as
- * `<framework id>/<task id>` with its name if known. A task may appear more than once.
+ * `<framework id>/<task id>` with its name or its backend's `address:port`. A task may appear more than once.
  */
 function* knownTasks({ tasks, mesos, backends }: ExplainTaskDependencies): Generator<TaskName> {
   for (const { key, name } of tasks.snapshot.rows.values()) yield { key, name }
   for (const { owner: key } of mesos.status().skipped) yield { key }
-  for (const { taskKey: key } of backends.snapshot.rows.values()) yield { key }
+  for (const record of backends.snapshot.rows.values())
+    yield { key: record.taskKey, name: formatEndpoint(record) }
 }
 
 interface TaskName {

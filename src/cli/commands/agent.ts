@@ -5,7 +5,6 @@
  * instead. Under systemd, the command also reports readiness and feeds the watchdog.
  */
 import { on } from 'node:events'
-import { fstatSync } from 'node:fs'
 import { flushCompileCache } from 'node:module'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
@@ -13,7 +12,13 @@ import type { DaemonComponents } from '../../api/components.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError, toNavstarError } from '../../base/errors.ts'
 import { readOptionalFile, replaceFile } from '../../base/files.ts'
-import { createJournalStream, createLog, type Log, type LogLevel } from '../../base/log.ts'
+import {
+  createLog,
+  createStandardErrorStream,
+  type Log,
+  type LogFormat,
+  type LogLevel,
+} from '../../base/log.ts'
 import { VERSION } from '../../base/paths.ts'
 import { systemRandom } from '../../base/random.ts'
 import { Scope } from '../../base/scope.ts'
@@ -164,7 +169,10 @@ export const runDaemonCommand: CliCommand = {
 
 async function run(args: ParsedArgs): Promise<number> {
   const hangups = on(process, 'SIGHUP')
-  const loader = new ConfigLoader(args, openDaemonLog('warn'))
+  const loader = new ConfigLoader(
+    args,
+    openDaemonLog('warn', args.values['log-format'] === 'json' ? 'json' : 'auto'),
+  )
   const read = () => loader.read().catch((error) => loader.fallBack(error))
   const awaitReload = async (): Promise<Configuration> => {
     await hangups.next()
@@ -214,7 +222,7 @@ async function runDaemon(
   awaitStop: () => Promise<StopReason>,
 ): Promise<StopReason> {
   const { config, settings, sharedOptions } = current
-  const log = openDaemonLog(config.logLevel)
+  const log = openDaemonLog(config.logLevel, config.logFormat)
   const failed = Promise.withResolvers<never>()
   failed.promise.catch(() => undefined) // A failure during startup is rethrown by the race below.
   const scope = new Scope((error) => {
@@ -255,16 +263,8 @@ async function runDaemon(
   }
 }
 
-/**
- * Creates the daemon's logger. If standard error is connected to the systemd journal, each line is
- * prefixed with its syslog priority.
- *
- * **Source:** systemd.exec(5), `JOURNAL_STREAM`
- */
-function openDaemonLog(logLevel: LogLevel): Log {
-  const { dev, ino } = fstatSync(2)
-  const isJournal = process.env['JOURNAL_STREAM'] === `${dev}:${ino}`
-  return createLog(logLevel, isJournal ? createJournalStream() : undefined)
+function openDaemonLog(level: LogLevel, format: LogFormat): Log {
+  return createLog(level, createStandardErrorStream(format, process.env['JOURNAL_STREAM']))
 }
 
 /**

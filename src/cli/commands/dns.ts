@@ -1,4 +1,5 @@
 /** `navstar dns` lists navstar's own names, traces a query or flushes the cache, through the daemon. */
+import type { DnsRecordsView } from '../../api/routes/dns.ts'
 import { formatCount } from '../../base/text.ts'
 import type { NameExplanation } from '../../dns/dns.ts'
 import {
@@ -9,6 +10,7 @@ import {
   type ParsedArgs,
   printTextOrJson,
 } from '../command.ts'
+import { formatListedCount } from '../format.ts'
 import {
   appendQueryString,
   NODE_FLAG,
@@ -20,6 +22,26 @@ export const dnsGroup: CliGroup = {
   name: 'dns',
   summary: 'List the cluster’s names, explain an answer, or flush the cache',
   commands: [
+    {
+      name: 'dns list',
+      summary: 'List the records of navstar’s own zones',
+      description: 'WORD is part of a name, or an address.',
+      operands: ['', 'WORD'],
+      flags: READ_ONLY_COMMAND_FLAGS,
+      run: (args) =>
+        runFetchAndPrintCommand(args, {
+          fetch: () =>
+            callDaemonApi<DnsRecordsView>(
+              args,
+              appendQueryString('dns/records', { q: args.operands[0] }),
+            ),
+          format: ({ total, records }) =>
+            [
+              formatListedCount(total, records.length, 'record'),
+              ...alignColumns(records.map(({ name, type, value }) => [name, type, value])),
+            ].join('\n'),
+        }),
+    },
     {
       name: 'dns show',
       aliases: ['query'],

@@ -60,6 +60,7 @@ export function formatPacketExplanation(view: PacketExplanationView): string {
   return [
     `${verdict({ passes, reason })}${by === undefined ? '' : `, by ${by}`}`,
     ...alignColumns(rows),
+    ...(view.path === undefined ? [] : [view.path]),
     ...(isInSync ? [] : ['The kernel does not have these rules yet: see navstar status.']),
   ].join('\n')
 }

@@ -2,12 +2,15 @@
  * `navstar join` adds this host to a cluster. It redeems a join token for the cluster's keys and
  * options, applies them, and waits until the node exchanges gossip and tunnel traffic with its peers.
  */
+
 import { readFile } from 'node:fs/promises'
 import { text as readText } from 'node:stream/consumers'
 import type { NodeListResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
+import { systemClock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'
+import { formatCount, formatIsOrAre } from '../../base/text.ts'
 import {
   assertCompatibleOptions,
   type OptionTexts,
@@ -82,7 +85,7 @@ async function run(args: ParsedArgs): Promise<number> {
   const { gossip } = await callDaemonApi<StatusView>(host.args, 'status')
   const remainder = exitCode === 0 ? '' : ' Repeat the command to finish the set-up.'
   console.log(
-    `\nJoined ${token.clusterId} as ${gossip.listen}; ${gossip.members.alive} nodes are alive.${remainder}`,
+    `\nJoined ${token.clusterId} as ${gossip.listen}; ${formatCount(gossip.members.alive, 'node')} ${formatIsOrAre(gossip.members.alive)} alive.${remainder}`,
   )
   return exitCode
 }
@@ -136,11 +139,19 @@ async function awaitPeers({ args, config }: HostState): Promise<void> {
     const { reason } = await readGossip()
     return reason ?? `no peer answers; open UDP and TCP ${port} in both directions`
   })
-  await waitFor('the cluster’s records', SYNC_TIMEOUT_MS, async () => {
-    const { isComplete, reason } = await readGossip()
-    if (isComplete) return undefined
-    return reason ?? `some have not arrived; check that TCP ${port} is open on this host`
-  })
+  // Some records arrive over UDP, so only a lack of progress shows that TCP is blocked.
+  const deadlineMs = systemClock.nowMs() + SYNC_TIMEOUT_MS
+  let { records: most, isComplete: isDone } = await readGossip()
+  while (!isDone) {
+    await waitFor('the cluster’s records', GOSSIP_TIMEOUT_MS, async () => {
+      const { isComplete, records, reason } = await readGossip()
+      const hasGrown = records > most && systemClock.nowMs() < deadlineMs
+      most = Math.max(most, records)
+      isDone = isComplete
+      if (isComplete || hasGrown) return undefined
+      return reason ?? `some have not arrived; check that TCP ${port} is open on this host`
+    })
+  }
 }
 
 /** Waits until a peer answers through the VXLAN tunnel. A TCP reset is an answer. */

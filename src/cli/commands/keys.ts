@@ -1,5 +1,5 @@
 /**
- * Commands for the cluster's credentials. `navstar cluster keys list` edits the shared gossip keyring, `navstar
+ * Commands for the cluster's credentials. `navstar cluster keys` edits the shared gossip keyring, `navstar host
  * identity` prints this node's id, and `navstar cluster certify` signs a node id with the cluster's CA key.
  * All three work on local files and need no daemon.
  */

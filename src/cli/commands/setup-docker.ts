@@ -27,7 +27,7 @@ import {
 import { parseCidr } from '../../model/cidr.ts'
 import { parseNetworkNames } from './cni.ts'
 
-/** How long `--write` waits for this node's subnets. */
+/** How long the set-up waits for this node's subnets. */
 const SUBNET_TIMEOUT_MS = 60_000
 const RETRY_MS = 200
 /** The daemon may create the same network at the same time, and Docker then rejects one request. */

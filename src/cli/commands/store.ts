@@ -1,4 +1,4 @@
-/** `navstar cluster store show` shows and moves the allocation store of the overlay, through the local daemon. */
+/** `navstar cluster store` shows and moves the allocation store of the overlay, through the local daemon. */
 
 import { text } from 'node:stream/consumers'
 import type { StoreView } from '../../api/routes/store.ts'

@@ -1,8 +1,8 @@
 /**
- * `navstar tasks show TASK` shows a task's state, why each of its ports is or is not a VIP
- * backend, and which nodes publish backends for it. It also covers tasks from Docker and from the
- * services file.
+ * `navstar tasks` lists the tasks of all nodes, and shows why each port of a task is or is not a VIP
+ * backend. Only the node that runs a task knows that, so `show` finds the node and asks it.
  */
+
 import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
 import type {
   ExplainTaskResponse,
@@ -10,36 +10,170 @@ import type {
   LocalTaskDescription,
   TaskExplanation,
 } from '../../api/routes/explain-task.ts'
+import { errorMessageOf } from '../../base/errors.ts'
+import { suggestName } from '../../base/suggest.ts'
+import type { MissingNode, TaskListResponse, TaskRow } from '../../model/cluster-view.ts'
+import { parseEndpoint } from '../../model/endpoint.ts'
 import { type CliCommand, type CliGroup, callDaemonApi, type ParsedArgs } from '../command.ts'
-import { appendQueryString, READ_ONLY_COMMAND_FLAGS, runFetchAndPrintCommand } from '../watch.ts'
+import { formatListedCount, formatNonReportingNodes, formatTable } from '../format.ts'
+import { fetchNetworkName } from '../names.ts'
+import {
+  appendQueryString,
+  NODE_FLAG,
+  READ_ONLY_COMMAND_FLAGS,
+  runFetchAndPrintCommand,
+} from '../watch.ts'
 
 export const showTaskCommand: CliCommand = {
   name: 'tasks show',
   summary: 'Show a task’s state, and why its ports are or are not backends',
+  description: [
+    'TASK is the id, the name or an address of a task or container, a backend’s address and port, or a',
+    'prefix of an id or name. Backends in the services file are tasks too. Exits with 1 if it is unknown.',
+  ].join('\n'),
   operands: ['TASK'],
   flags: READ_ONLY_COMMAND_FLAGS,
-  run,
+  run: (args) =>
+    runFetchAndPrintCommand(args, {
+      fetch: () => fetchDetails(args),
+      format: (view) => detailsText(args.operands[0] ?? '', view),
+      isHealthy: ({ tasks, rows }) => tasks.length + rows.length > 0,
+    }),
+}
+
+const listTasksCommand: CliCommand = {
+  name: 'tasks list',
+  summary: 'List the tasks and containers of all nodes',
+  description: 'WORD is part of an id, a name or an address.',
+  operands: ['', 'WORD'],
+  flags: [
+    { ...NODE_FLAG, help: 'Only those on this node' },
+    { name: 'network', placeholder: 'NETWORK', help: 'Only those in this overlay network' },
+    ...READ_ONLY_COMMAND_FLAGS,
+  ],
+  run: (args) =>
+    runFetchAndPrintCommand(args, {
+      fetch: async () => {
+        const { node: host, network: text } = args.values
+        const network = text && (await fetchNetworkName(args, text))
+        return fetchTasks(args, { q: args.operands[0], host, network })
+      },
+      format: ({ total, tasks, missing }) =>
+        [
+          formatListedCount(total, tasks.length, 'task'),
+          ...missingLines(missing),
+          ...tableLines(tasks),
+        ].join('\n'),
+    }),
 }
 
 export const tasksGroup: CliGroup = {
   name: 'tasks',
   summary: 'List or show the tasks and containers of all nodes',
-  commands: [showTaskCommand],
+  defaultCommand: listTasksCommand,
+  commands: [listTasksCommand, showTaskCommand],
 }
 
-async function run(args: ParsedArgs): Promise<number> {
-  const [task = ''] = args.operands
-  return runFetchAndPrintCommand(args, {
-    fetch: () =>
-      callDaemonApi<ExplainTaskResponse>(args, appendQueryString('mesos/tasks', { task })),
-    format: (view) => formatTaskExplanations(task, view),
-    isHealthy: ({ tasks }) => tasks.length > 0,
-  })
+/** Each explanation is a request to a node, and a name can denote thousands of tasks. */
+const MAX_EXPLAINED = 10
+
+interface TaskDetails extends ExplainTaskResponse {
+  /** The tasks that the argument denotes. */
+  readonly rows: readonly TaskRow[]
+  /** The explanations by the tasks' own nodes, each with the state of that node's sources. */
+  readonly answers: readonly ExplainTaskResponse[]
+  readonly missing: readonly MissingNode[]
+  readonly suggestion?: string | undefined
+}
+
+function fetchTasks(
+  args: ParsedArgs,
+  filter: Record<string, string | undefined>,
+): Promise<TaskListResponse> {
+  return callDaemonApi(args, appendQueryString('cluster/tasks', filter))
+}
+
+/** Finds the tasks that `text` names exactly, or else by a prefix. */
+function selectTasks(tasks: readonly TaskRow[], text: string): TaskRow[] {
+  const address = parseEndpoint(text, 0)?.address ?? ''
+  const exact = tasks.filter(
+    ({ id, name, addresses }) => id === text || name === text || addresses.includes(address),
+  )
+  return exact.length > 0
+    ? exact
+    : tasks.filter(({ id, name }) => id.startsWith(text) || name.startsWith(text))
+}
+
+async function fetchDetails(args: ParsedArgs): Promise<TaskDetails> {
+  const [text = ''] = args.operands
+  const explain = (task: string, node?: string) =>
+    callDaemonApi<ExplainTaskResponse>(args, appendQueryString('mesos/tasks', { task, node }))
+  // This node knows the keys and addresses of all backends, and the entries of its services file.
+  const local = await explain(text)
+  const key = local.tasks.length === 1 && /[/:]/.test(text) ? local.tasks[0]?.key : undefined
+  const name = key?.slice(key.indexOf('/') + 1) ?? text
+  const list = await fetchTasks(args, { q: parseEndpoint(name, 0)?.address ?? name })
+  const rows = selectTasks(list.tasks, name)
+  const missing = [...list.missing]
+  const owners =
+    rows.length > 0
+      ? rows.map(({ id, host }) => ({ task: id, host }))
+      : local.tasks.flatMap(({ key, agent, published: [first] }) =>
+          agent === undefined && first?.address ? [{ task: key, host: first.address }] : [],
+        )
+  const asked = [...new Map(owners.map((each) => [`${each.host} ${each.task}`, each])).values()]
+  const replies = await Promise.all(
+    asked
+      .slice(0, MAX_EXPLAINED)
+      .map(({ task, host }) =>
+        explain(task, host).catch(
+          (error: unknown) => void missing.push({ host, reason: errorMessageOf(error) }),
+        ),
+      ),
+  )
+  const remote = replies.flatMap((each) => (each?.tasks.length ? [each] : []))
+  const answers = remote.length > 0 || rows.length > 0 ? remote : [local]
+  const tasks = answers.flatMap((each) => each.tasks)
+  const known = tasks.length + rows.length > 0 ? [] : (await fetchTasks(args, {})).tasks
+  const suggestion = suggestName(
+    text,
+    known.flatMap(({ id, name }) => [name, id]),
+  )
+  return { ...local, tasks, rows, answers, missing, suggestion }
+}
+
+function detailsText(query: string, { rows, answers, missing, suggestion }: TaskDetails): string {
+  return [
+    ...tableLines(rows),
+    ...missingLines(missing),
+    ...answers.map(
+      (each) => `${rows.length > 0 ? '\n' : ''}${formatTaskExplanations(query, each)}`,
+    ),
+    ...(rows.length > MAX_EXPLAINED
+      ? [`Only the first ${MAX_EXPLAINED} are explained; give an id.`]
+      : []),
+    ...(suggestion === undefined ? [] : [`Did you mean ${suggestion}?`]),
+  ].join('\n')
+}
+
+function tableLines(tasks: readonly TaskRow[]): string[] {
+  const rows = tasks.map(({ name, id, host, phase, health, addresses, networks, services }) => [
+    name,
+    id,
+    host,
+    phase === 'other' ? PHASES.other : `${PHASES[phase]}, ${health}`,
+    ...[addresses, networks, services].map((each) => each.join(' ') || '-'),
+  ])
+  return formatTable(['name', 'id', 'node', 'state', 'addresses', 'networks', 'services'], rows)
+}
+
+function missingLines(missing: readonly MissingNode[]): string[] {
+  return formatNonReportingNodes(missing, 'no answer')
 }
 
 /**
  * Formats the output of `navstar tasks show`. If no task matches `query` exactly, it lists the
- * tasks that start with `query`, or advises running the command on the task's own node.
+ * tasks that start with `query`, or states that it is unknown.
  */
 export function formatTaskExplanations(query: string, view: ExplainTaskResponse): string {
   const { tasks, candidates, agent } = view
@@ -50,10 +184,10 @@ export function formatTaskExplanations(query: string, view: ExplainTaskResponse)
       ...candidates.map((key) => `  ${key}`),
     ].join('\n')
   }
+  const isStale = agent.state === 'stale' || agent.state === 'searching'
   return [
-    `unknown task ${query}`,
-    absentLine(agent),
-    `  no node has a backend for it; if it is running, run this on its node: navstar tasks show ${query}`,
+    `unknown task ${query}; see navstar tasks list`,
+    ...(isStale ? [staleAgentLine(agent)] : []),
   ].join('\n')
 }
 
@@ -62,11 +196,14 @@ function formatTask(task: TaskExplanation, view: ExplainTaskResponse): string[] 
   return [
     `task ${key}`,
     ...(agent === undefined
-      ? [absentLine(view.agent)]
+      ? [
+          published.some(({ node }) => node)
+            ? '  it runs on another node, which gave no details'
+            : absentLine(view.agent),
+        ]
       : [headLine(key, agent, view), ...portLines(agent)]),
     ...skipped.map((detail) => `  ignored: ${detail}`),
     ...(published.length === 0 ? ['  no node publishes a backend'] : published.map(publishedLine)),
-    ...(agent === undefined ? remoteNodeLines(task) : []),
   ]
 }
 
@@ -118,16 +255,7 @@ function portLines({ ports }: LocalTaskDescription): string[] {
   })
 }
 
-/**
- * Directs the operator to the node that runs the task, because only that node can report why a port
- * is not a VIP backend.
- */
-function remoteNodeLines({ key, published }: TaskExplanation): string[] {
-  const addresses = new Set(published.flatMap(({ address }) => address ?? []))
-  return [...addresses].map((at) => `  more on its node, ${at}: navstar tasks show ${key}`)
-}
-
 function publishedLine({ node, vip, endpoint, weight }: GossipedVipBackend): string {
-  const publisher = node === undefined ? 'this node' : `node ${node.slice(0, 8)}`
+  const publisher = node === undefined ? 'its node' : `node ${node.slice(0, 8)}`
   return `  ${publisher} publishes: ${endpoint} for ${vip}, weight ${weight}`
 }

@@ -98,7 +98,7 @@ export const RESOLV_CONF_MANAGED_MARKER_PATH = '/etc/resolv.conf.by-navstar'
 const MARKER: ResolverDropInFile = {
   path: RESOLV_CONF_MANAGED_MARKER_PATH,
   isNeeded: () => true,
-  text: () => lines('# While this file exists, "--keep" repairs /etc/resolv.conf.'),
+  text: () => lines('# While this file exists, navstar repairs /etc/resolv.conf.'),
 }
 
 /**
@@ -113,5 +113,7 @@ export const RESOLVER_DROP_IN_FILES: readonly ResolverDropInFile[] = [
 ]
 
 function lines(...all: readonly string[]): string {
-  return ['# Written by "navstar host resolver show"; "--undo" removes it.', ...all, ''].join('\n')
+  return ['# Written by navstar. To remove it: navstar host resolver uninstall', ...all, ''].join(
+    '\n',
+  )
 }

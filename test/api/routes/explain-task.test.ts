@@ -64,12 +64,12 @@ test('names the source of each fact', () => {
       '  agent 10.0.0.1: web of marathon, running, healthy, mesos, 9.0.1.5',
       '    port tcp 80 for VIP /web:80: a backend at 9.0.1.5:80: the task runs and is healthy',
       '  ignored: discovery port 53: protocol "sctp"',
-      '  this node publishes: 9.0.1.5:80 for web.marathon:80, weight 1',
+      '  its node publishes: 9.0.1.5:80 for web.marathon:80, weight 1',
     ].join('\n'),
   )
 })
 
-test('lists the published backends of a remote task, and the node to query for details', () => {
+test('lists the published backends of a remote task', () => {
   const backends: ExplainTaskDependencies['backends'] = new Table()
   backends.replace(
     new Map(
@@ -81,18 +81,13 @@ test('lists the published backends of a remote task, and the node to query for d
   )
   const parts = buildInputs({ tasks: new Table(), backends })
   const text = formatTaskExplanations('web.1', explainTaskBackendStatus('web.1', parts))
-  expect(text).toContain('this node’s agent does not run it')
-  expect(text).toContain('more on its node, 10.0.0.7: navstar tasks show f1/web.1')
+  expect(text).toContain('it runs on another node')
   expect(text).toContain('node bbbbbbbb publishes: 9.0.1.5:80')
 })
 
 test('reports an unknown task', () => {
   expect(formatTaskExplanations('x', explainTaskBackendStatus('x', buildInputs()))).toBe(
-    [
-      'unknown task x',
-      '  this node’s agent does not run it',
-      '  no node has a backend for it; if it is running, run this on its node: navstar tasks show x',
-    ].join('\n'),
+    'unknown task x; see navstar tasks list',
   )
 })
 
