@@ -260,7 +260,7 @@ describe('the configuration', () => {
       "c.yaml:1: dataplane 'xdp': expected one of auto, ebpf, nftables, ipvs",
       'c.yaml:2: unknown key',
       "c.yaml:3: unknown key 'vip-rnage' (did you mean 'vip-range'?)",
-      'c.yaml:4: cluster-id needs gossip-key-file: make one with `navstar cluster keys list`',
+      'c.yaml:4: cluster-id needs gossip-key-file: make one with `navstar cluster keys add --file FILE`',
       "environment: log-level 'loud': expected one of debug, info, warn, error",
       'environment: unknown NAVSTAR_COLOUR',
       "flag: ip 'here': expected an IP address",
