@@ -52,6 +52,7 @@ import { HostAddressWatcher } from './host-network.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
 import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
 import type { OverlayNetworkingDependencies, OverlaySubsystemHandle } from './overlay.ts'
+import { toPathProbes } from './path-probes.ts'
 import { hasTunnels, PeerStateDetector } from './peer-state.ts'
 import { readReservedAddresses, watchAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
@@ -420,7 +421,17 @@ function startMonitorAndServeApi(
     ),
   })
   const failures = toClientFailureSources(components)
-  const monitor = startMonitor(ctx, { gossip, l4lb, drains, facts, failures, workloads, read })
+  const paths = toPathProbes(components)
+  const monitor = startMonitor(ctx, {
+    gossip,
+    l4lb,
+    drains,
+    facts,
+    failures,
+    paths,
+    workloads,
+    read,
+  })
   ctx.scope.defer(components.discovery.tasks.onChange(() => monitor.reporter.refresh()))
   api.serve(createApiRoutes(components, monitor))
 }

@@ -24,7 +24,7 @@ export interface ProbeResult {
   readonly durationUs: number
   /** The source address that a `route` probe selected. */
   readonly source?: Ip
-  /** The size of the IP packets in which a `tcp` probe's connection would send bulk data. */
+  /** The size of the IP packets in which a `tcp` probe's connection would send bulk data, or the MTU of a `route`. */
   readonly packetBytes?: number
   /** The answer to a `udp` probe. */
   readonly reply: readonly number[]

@@ -264,7 +264,7 @@ export interface TrafficHistoryResponse {
 export interface NodeProblem {
   /**
    * The affected subsystem: `dataplane`, `drift`, `backends`, `tasks`, `dns`, `upstream`,
-   * `overlay`, `tunnel`, `clock`, `state`, `config`, `labels` or `gossip`.
+   * `overlay`, `tunnel`, `mtu`, `clock`, `state`, `config`, `labels` or `gossip`.
    */
   readonly part: string
   readonly message: string

@@ -249,3 +249,6 @@ export interface RejectedDestination extends ServiceAddress {
    */
   readonly cause: 'no-backend' | 'udp-connect' | 'isolation'
 }
+
+/** The DNS zone of named VIPs. */
+export const VIP_DNS_ZONE = 'l4lb.thisdcos.directory'

@@ -19,11 +19,13 @@ import { ClockSkewDetector } from './clock-skew.ts'
 import { assessClusterHealth, type ClusterHealthAssessment } from './health/assessment.ts'
 import { ClientFailureWatcher } from './health/client-failures.ts'
 import { ClusterNodeAndServiceIndex } from './health/inventory.ts'
+import { LargePacketProber } from './health/large-packets.ts'
 import { FailingServiceProber } from './health/probes.ts'
 import type {
   ClientFailureSources,
   GossipApiForMonitor,
   LoadBalancerApiForMonitor,
+  PathProbes,
 } from './inputs.ts'
 import { asObjectOrEmpty } from './json.ts'
 import type { LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
@@ -46,6 +48,7 @@ export interface ClusterMonitorDependencies {
   /** Returns the local tasks and containers, to which connections are attributed. */
   readonly workloads?: () => LocalWorkloads
   readonly failures?: ClientFailureSources
+  readonly paths?: PathProbes
 }
 
 /** Handles an RPC request. Its fields come from a peer and have not been validated. */
@@ -86,6 +89,7 @@ export class ClusterMonitor {
   readonly clock: Clock
   readonly prober: FailingServiceProber
   readonly reporter: StatusReporter
+  readonly largePackets: LargePacketProber | undefined
   readonly #failureWatcher: ClientFailureWatcher | undefined
   readonly #handlers = new Map<unknown, RequestHandler>()
   readonly #assessments = new SequentialAsyncTaskQueue()
@@ -110,6 +114,7 @@ export class ClusterMonitor {
       summary,
       facts,
       failures,
+      paths,
       workloads = () => NO_WORKLOADS,
     }: ClusterMonitorDependencies,
   ) {
@@ -146,10 +151,11 @@ export class ClusterMonitor {
         inventory,
         summary,
         skew: this.#clockCheck,
-        facts: async () => ({
-          ...(await facts()),
-          hasTraffic: this.#backup.hasTraffic || undefined,
-        }),
+        facts: async () => {
+          const found = await facts()
+          const problems = { ...found.problems, mtu: this.largePackets?.problem }
+          return { ...found, problems, hasTraffic: this.#backup.hasTraffic || undefined }
+        },
       },
     )
     this.#failureWatcher =
@@ -160,10 +166,23 @@ export class ClusterMonitor {
         lost: inventory.lost,
         onSample: (failing) => this.reporter.setFailing(failing),
       })
+    this.largePackets = paths && this.#createLargePacketProber(paths)
     this.handle('survey', (request) => this.#aggregation.handleQuery(request))
     this.handle('sample', () => this.#backup.describeSample())
     this.handle('time', () => clock.wallMs())
     peers.rpc.handle((body) => this.#dispatch(body))
+  }
+
+  #createLargePacketProber(paths: PathProbes): LargePacketProber {
+    const prober = new LargePacketProber(this.clock, {
+      paths,
+      peers: () => this.#listPeers().reachable,
+      hostOf: (node) => this.inventory.hostOf(node),
+      askPacketBytes: (node) => this.call(node, { kind: 'packet-size' }),
+      onChange: () => this.reporter.publish().catch(() => this.reporter.refresh()),
+    })
+    this.handle('packet-size', () => prober.ownPacketBytes())
+    return prober
   }
 
   /**
@@ -209,6 +228,7 @@ export class ClusterMonitor {
         await this.#clockCheck.check(this.#listPeers().reachable)
         this.reporter.refresh()
       }
+      if (step > 0) this.largePackets?.step()
       await this.prober.probe()
       await clock.sleep(Math.max(0, startMs + TRAFFIC_SAMPLE_INTERVAL_MS - clock.nowMs()), {
         signal,

@@ -5,6 +5,7 @@
 import type { Table } from '../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../model/backend.ts'
 import type { CallerCounters } from '../model/caller.ts'
+import type { Ip } from '../model/ip.ts'
 import type { Member, NodeId, Order, OrderHandler } from '../model/node.ts'
 import type { GossipRecordId, GossipRecordWithOrigin } from '../model/record.ts'
 import type { Backend, RejectedDestination, Service, ServiceKey } from '../model/vip.ts'
@@ -80,9 +81,20 @@ export interface ClientFailureSources {
   /** Reads the backends' counters. The result may be empty if the dataplane counts no failures. */
   statistics(): Promise<ReadonlyMap<ServiceKey, readonly BackendTrafficCounters[]>>
   rejections(): Promise<readonly RejectedDestination[]>
-  /** Waits for failed lookups of these VIP names, and returns their number per name. */
+  /** Waits for failed lookups of these VIP names or of nonexistent ones, and returns their number per name. */
   watchFailedLookups(
     vips: readonly string[],
     signal: AbortSignal,
   ): Promise<ReadonlyMap<string, number>>
+}
+
+/** Pings to peers, on the path that the traffic of tasks takes. */
+export interface PathProbes {
+  /** Returns the address to ping and the size of a full IP packet, or undefined without a route. */
+  find(
+    node: NodeId,
+    host: Ip,
+  ): Promise<{ readonly address: Ip; readonly packetBytes: number } | undefined>
+  /** `refused` stands for any error that the sender is told about, such as a smaller path MTU. */
+  ping(address: Ip, packetBytes: number): Promise<'answered' | 'lost' | 'refused'>
 }

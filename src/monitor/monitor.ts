@@ -18,6 +18,7 @@ import type {
   ClientFailureSources,
   GossipApiForMonitor,
   LoadBalancerApiForMonitor,
+  PathProbes,
 } from './inputs.ts'
 import { monitorMetrics } from './metrics.ts'
 import type { LocalNodeStatus } from './node-summary.ts'
@@ -53,6 +54,7 @@ export interface MonitorDependencies {
   readonly l4lb: LoadBalancerApiForMonitor
   readonly drains: DrainedBackendStore
   readonly failures: ClientFailureSources
+  readonly paths: PathProbes
   /** Returns this node's version, dataplane and current problems, to be published by gossip. */
   readonly facts: () => Promise<LocalNodeStatus>
   /** Returns the local tasks and containers, to which connections are attributed. */
@@ -69,7 +71,7 @@ export interface MonitorDependencies {
  */
 export function startMonitor(
   ctx: Pick<DaemonContext, 'clock' | 'random' | 'log' | 'registry' | 'scope'>,
-  { gossip, l4lb, drains, facts, failures, workloads, read }: MonitorDependencies,
+  { gossip, l4lb, drains, facts, failures, paths, workloads, read }: MonitorDependencies,
 ): ClusterMonitor {
   const monitor = ctx.scope.own(
     new ClusterMonitor(ctx, {
@@ -78,6 +80,7 @@ export function startMonitor(
       summary: drains.summary,
       facts,
       failures,
+      paths,
       workloads,
     }),
   )

@@ -16,6 +16,7 @@ import {
   type LocalGossipRecordId,
   localGossipRecordIdOf,
 } from '../model/record.ts'
+import { isNameReport } from './health/unknown-names.ts'
 import {
   buildLenientArraySchema,
   buildLenientObjectSchema,
@@ -46,7 +47,7 @@ export interface GossipedNodeStatus {
   readonly problems: readonly NodeProblem[]
   /**
    * The services that this node has trouble reaching. `percent` is a lower bound on the share of
-   * its connections to the service that fail.
+   * its connections to the service that fail. A `service` without a port is a nonexistent VIP name.
    */
   readonly failing: readonly {
     readonly service: string
@@ -214,7 +215,10 @@ function selectReports(
     return old?.percent === report.percent && !hasDoubled ? old : report
   })
   failing.sort(
-    (left, right) => right.percent - left.percent || (left.service < right.service ? -1 : 1),
+    (left, right) =>
+      Number(isNameReport(left.service)) - Number(isNameReport(right.service)) ||
+      right.percent - left.percent ||
+      (left.service < right.service ? -1 : 1),
   )
   return failing.slice(0, MAX_ENTRIES)
 }

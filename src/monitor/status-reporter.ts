@@ -58,14 +58,15 @@ export class StatusReporter {
       const share = Math.log1p(random.next() * (size - 1)) / Math.log(size)
       if (size > NODES_PER_STEP) await clock.sleep(MAX_DELAY_MS * share, { signal })
       const { revision } = summary.records.snapshot
-      await this.#publish()
+      await this.publish()
       const hasChanged = summary.records.snapshot.revision !== revision
       const pauses = hasChanged ? Math.ceil(size / NODES_PER_STEP) : 0.5
       await clock.sleep(pauses * PAUSE_MS, { signal })
     }
   }
 
-  async #publish(): Promise<void> {
+  /** Publishes the status without a pause. The caller must limit its own rate. */
+  async publish(): Promise<void> {
     const { inventory, summary, skew, facts } = this.#inputs
     const found = await facts()
     const reports = this.#failing.length > 0 ? inventory.serviceReports() : []

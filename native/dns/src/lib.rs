@@ -28,5 +28,6 @@ pub mod short_names;
 pub mod socket_handoff;
 pub mod tcp;
 pub mod udp;
+pub mod unknown_names;
 pub mod upstream_lookup;
 pub mod watchdog;

@@ -70,7 +70,7 @@ pub struct ProbeResult {
     /// The source address that a route lookup selected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<IpAddr>,
-    /// The size of the IP packets in which a TCP connection would send bulk data.
+    /// The size of the IP packets in which a TCP connection would send bulk data, or a route's MTU.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub packet_bytes: Option<u32>,
     /// The answer to a UDP probe.
@@ -122,8 +122,10 @@ fn connect_udp(target: SocketAddr) -> io::Result<Socket> {
 }
 
 fn select_route(target: SocketAddr) -> io::Result<ProbeResult> {
-    let local = connect_udp(target)?.local_addr()?;
+    let socket = connect_udp(target)?;
+    let local = socket.local_addr()?;
     Ok(ProbeResult {
+        packet_bytes: sys::path_mtu(socket.as_fd(), target.is_ipv4()).ok(),
         source: local.as_socket().map(|address| address.ip()),
         ..ProbeResult::default()
     })

@@ -222,6 +222,23 @@ pub fn tcp_segment_size(fd: BorrowedFd<'_>) -> Result<(u32, bool), Errno> {
     Ok((u32::from_ne_bytes([a, b, c, d]), has_timestamps))
 }
 
+/// Returns the path MTU of a connected socket.
+///
+/// # Errors
+/// Returns the errno of `getsockopt`, e.g. `ENOTCONN`.
+pub fn path_mtu(fd: BorrowedFd<'_>, is_ipv4: bool) -> Result<u32, Errno> {
+    let (level, name) = if is_ipv4 {
+        (libc::SOL_IP, libc::IP_MTU)
+    } else {
+        (libc::SOL_IPV6, libc::IPV6_MTU)
+    };
+    let mut mtu = 0_u32;
+    let mut length = socket_length::<u32>();
+    // SAFETY: `mtu` and `length` are live for the call, and `length` is the size of `mtu`.
+    check(unsafe { libc::getsockopt(fd.as_raw_fd(), level, name, (&raw mut mtu).cast(), &raw mut length) })?;
+    Ok(mtu)
+}
+
 fn set_option_value<T>(fd: BorrowedFd<'_>, level: i32, name: i32, value: &T) -> Result<(), Errno> {
     // SAFETY: `value` is live for the call and its size is passed with it.
     let result = unsafe {

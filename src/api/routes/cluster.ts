@@ -43,7 +43,10 @@ export function createClusterRoutes(
 ): ApiRoutes {
   const nameOf = (query: URLSearchParams) => stripDomains(query.get('name') ?? '', [zone, domain])
   return {
-    '/v1/navstar/cluster': () => buildClusterOverview(monitor),
+    '/v1/navstar/cluster': async () => {
+      await monitor.largePackets?.probeNow()
+      return buildClusterOverview(monitor)
+    },
     '/v1/navstar/cluster/services': (query) => listServices(monitor, query),
     '/v1/navstar/cluster/services/show': (query) => describeService(monitor, nameOf(query), zone),
     '/v1/navstar/cluster/history': (query) => queryTrafficHistory(monitor, nameOf(query)),

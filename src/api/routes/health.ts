@@ -42,7 +42,7 @@ interface Findings {
 }
 
 /** The parts that the monitor evaluates over time. Their results are in `StatusView.reported`. */
-export const ONLY_IN_SUMMARY = ['backends', 'clients', 'clock', 'drift', 'tunnel']
+export const ONLY_IN_SUMMARY = ['backends', 'clients', 'clock', 'drift', 'mtu', 'tunnel']
 
 /**
  * Rates each component of the daemon as ok, warning or critical. A component that is still applying

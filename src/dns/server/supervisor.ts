@@ -24,6 +24,7 @@ import { dnsMetrics } from '../metrics.ts'
 import { toAdvertisedAddress } from '../resolver/listen-addresses.ts'
 import {
   deriveUpstreamTimeoutMs,
+  findSearchDomains,
   formatNameserver,
   type HostResolvers,
   isWrittenByNavstar,
@@ -33,7 +34,7 @@ import {
   readOriginalResolvConf,
   readTextOrEmpty,
 } from '../resolver/resolv-conf.ts'
-import { listVipSpellings, toSearchEntry } from '../zones/short-names.ts'
+import { findWantedVip, listVipSpellings, toSearchEntry, VIP_ZONES } from '../zones/short-names.ts'
 import {
   type DnsListenerStatus,
   type DnsQuestion,
@@ -65,6 +66,7 @@ export interface DnsServer {
   /**
    * Waits up to a minute until a client fails to resolve one of these VIP names, such as
    * `db.marathon`, in any of its spellings. Returns the failures per name since the previous call.
+   * The result also has other nonexistent VIP names that clients look up repeatedly.
    *
    * @throws Error if no server runs, if it is of the previous version, or if the signal aborts
    */
@@ -164,13 +166,21 @@ export async function superviseDnsServer(
     flush: (name) => flushDnsCacheForName(directory, name),
     watchFailedLookups: async (vips, signal) => {
       const names = new Map(vips.map((vip) => [vip, listVipSpellings(vip, options.domain)]))
-      const request = { watchFailures: [...names.values()].flat() }
+      const request = {
+        watchFailures: [...VIP_ZONES.map((zone) => `*.${zone}`), ...[...names.values()].flat()],
+      }
       const { failures = {} } = await sendDnsControlRequest(directory, request, signal)
       const counts = new Map(Object.entries(failures))
       // One lookup can try several spellings, because of the client's search domains.
       const countOf = (all: readonly string[]) =>
         Math.max(...all.map((name) => counts.get(name) ?? 0))
-      return new Map([...names].map(([vip, all]) => [vip, countOf(all)]))
+      const searched =
+        counts.size > 0 ? findSearchDomains(await readTextOrEmpty(RESOLV_CONF_PATH)) : []
+      const unknown = [...counts].flatMap(([name, count]) => {
+        const vip = findWantedVip(name, searched)
+        return vip === undefined ? [] : [[vip, count] as const]
+      })
+      return new Map([...unknown, ...[...names].map(([vip, all]) => [vip, countOf(all)] as const)])
     },
   }
   if (options.listen.length === 0 && isWrittenByNavstar(await readTextOrEmpty(RESOLV_CONF_PATH))) {

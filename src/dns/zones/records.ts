@@ -15,6 +15,7 @@ import {
 } from '../../base/name-seniority.ts'
 import { type Ip, ipToBigint, isIpv4, writeIp } from '../../model/ip.ts'
 import type { Port } from '../../model/port.ts'
+import { VIP_DNS_ZONE } from '../../model/vip.ts'
 
 /** One DNS resource record. */
 export interface DnsResourceRecord {
@@ -415,7 +416,7 @@ function isClaimOf({ claimant, isOfDeadNode }: Claimant<unknown>, claim: DnsName
  * **Source:** dcos-net `dcos_dns_router.erl`, `dcos_dns_sup.erl`
  */
 export const THISDCOS_DIRECTORY_ZONE = 'thisdcos.directory'
-export const VIP_DNS_ZONE: string = `l4lb.${THISDCOS_DIRECTORY_ZONE}`
+export { VIP_DNS_ZONE }
 export const DCOS_ZONE: string = `dcos.${THISDCOS_DIRECTORY_ZONE}`
 export const THIS_NODE_ZONE: string = `thisnode.${THISDCOS_DIRECTORY_ZONE}`
 /** The zone that Mesos-DNS served in DC/OS. */

@@ -70,11 +70,31 @@ export function buildVipAliases(vip: string, domain: string): readonly DnsResour
   ]
 }
 
+/** The zones in which each named VIP has a record. */
+export const VIP_ZONES: readonly string[] = [
+  VIP_DNS_ZONE,
+  VIP_DNS_ZONE.replace(/directory$/, 'global'),
+]
+
+/**
+ * Returns the VIP that a failed lookup asked for, e.g. `db.docker`. Returns undefined if the name is
+ * outside the VIP zones, or if a resolver probably built it from its search list and will try others.
+ */
+export function findWantedVip(name: string, searchDomains: readonly string[]): string | undefined {
+  const zone = VIP_ZONES.find((each) => name.endsWith(`.${each}`))
+  if (
+    zone === undefined ||
+    searchDomains.some((each) => `.${each}`.endsWith(`.${zone}`) && name.endsWith(`.${each}`))
+  )
+    return undefined
+  const vip = name.slice(0, -zone.length - 1)
+  // More labels are typical of a full name with a search domain, as in `example.com.marathon`.
+  return /^[\w-]+(\.[\w-]+)?$/.test(vip) ? vip : undefined
+}
+
 /** Lists the names by which clients look up a VIP such as `db.docker`, including its short names. */
 export function listVipSpellings(vip: string, domain: string | undefined): readonly string[] {
-  const full = [VIP_DNS_ZONE, VIP_DNS_ZONE.replace(/directory$/, 'global')].map(
-    (zone) => `${vip}.${zone}`,
-  )
+  const full = VIP_ZONES.map((zone) => `${vip}.${zone}`)
   if (domain === undefined) return full
   const [label = vip, , ...more] = vip.split('.')
   const short = [label, `${label}.${domain}`, `${label}.${searchDomainOf(domain)}`]

@@ -1,7 +1,7 @@
 /**
  * Finds out within seconds where this node's clients fail. It combines three sources: connections
  * that a backend refuses or leaves unanswered, connections that navstar's own rules reject, and
- * lookups of the names of lost services. It samples once a second while the dataplane reports
+ * lookups of VIP names that do not exist. It samples once a second while the dataplane reports
  * traffic or failures last, and otherwise not at all (ADR 35).
  */
 import { AsyncWakeupSignal, type Clock } from '../../base/clock.ts'
@@ -11,6 +11,7 @@ import type { GossipedNodeStatus } from '../node-summary.ts'
 import { formatServiceId } from '../service-id.ts'
 import { ClientFailureTracker, type Outcomes } from './failure-tracker.ts'
 import type { LostServices } from './lost-services.ts'
+import { UnknownNameTracker } from './unknown-names.ts'
 
 const SAMPLE_MS = 1000
 /** The maximum fraction of time spent on samples, which are slow with many backends in use. */
@@ -18,7 +19,8 @@ const MAX_SHARE = 0.02
 /** The lookups of this many of the most recently lost services are watched. */
 const MAX_WATCHED_SERVICES = 200
 const MAX_ABSENT_COUNTERS = 1000
-const DNS_RETRY_MS = 5000
+/** While no DNS server runs, the pause between polls doubles up to this limit. */
+const MAX_DNS_RETRY_MS = 60_000
 
 interface WatcherDependencies {
   readonly l4lb: LoadBalancerApiForMonitor
@@ -33,6 +35,7 @@ export class ClientFailureWatcher {
   readonly #clock: Clock
   readonly #inputs: WatcherDependencies
   readonly #tracker = new ClientFailureTracker()
+  readonly #unknownNames = new UnknownNameTracker()
   readonly #wakeup = new AsyncWakeupSignal()
   /** The previous value of each kernel counter. Undefined until the first sample. */
   #totals: ReadonlyMap<string, number> | undefined
@@ -60,9 +63,9 @@ export class ClientFailureWatcher {
       durations = [...durations.slice(1), clock.nowMs() - startMs]
       const failing = this.#tracker.update(this.#outcomes, clock.wallMs())
       this.#outcomes = new Map()
-      this.#inputs.onSample(failing)
+      this.#inputs.onSample([...failing, ...this.#unknownNames.update(clock.wallMs())])
       await clock.sleep(Math.max(SAMPLE_MS, Math.min(...durations) / MAX_SHARE), { signal })
-      if (this.#tracker.isIdle) await this.#wakeup.wait({ signal })
+      if (this.#tracker.isIdle && this.#unknownNames.isIdle) await this.#wakeup.wait({ signal })
     }
   }
 
@@ -132,27 +135,25 @@ export class ClientFailureWatcher {
   /** Keeps one long poll open to the DNS server, and restarts it when the lost services change. */
   async #watchLookups(signal: AbortSignal): Promise<void> {
     const { lost, sources } = this.#inputs
-    const changed = new AsyncWakeupSignal()
     let poll = new AbortController()
-    lost.onChange = () => {
-      poll.abort()
-      changed.wake()
-    }
+    lost.onChange = () => poll.abort()
     signal.addEventListener('abort', () => poll.abort(), { once: true })
-    for (;;) {
+    for (let pauseMs = 0; ; ) {
       const watched = [...lost.byId].slice(-MAX_WATCHED_SERVICES)
       const names = new Set(watched.flatMap(([, { name }]) => name ?? []))
-      if (names.size === 0) {
-        await changed.wait({ signal })
-        continue
-      }
       poll = new AbortController()
       const failures = await sources
         .watchFailedLookups([...names], poll.signal)
         .catch(() => undefined)
       for (const [id, { name = '' }] of watched) this.#addLookups(id, failures?.get(name))
+      for (const [name, count] of failures ?? []) {
+        if (names.has(name)) continue
+        this.#unknownNames.add(name, count)
+        this.#wakeup.wake()
+      }
       const isUnavailable = failures === undefined && !poll.signal.aborted
-      await this.#clock.sleep(isUnavailable ? DNS_RETRY_MS : SAMPLE_MS / 2, { signal })
+      pauseMs = Math.max(SAMPLE_MS / 2, isUnavailable ? Math.min(2 * pauseMs, MAX_DNS_RETRY_MS) : 0)
+      await this.#clock.sleep(pauseMs, { signal })
     }
   }
 }

@@ -17,6 +17,8 @@ interface Episode {
   lastMs: number
   holdMs: number
   total: number
+  /** The number of samples with failures. */
+  samples: number
   /** Attempts and failures with exponential decay. */
   attempts: number
   failures: number
@@ -37,25 +39,32 @@ const MAX_EPISODES = 10_000
 /** Tracks one episode of failures per destination. */
 export class ClientFailureTracker {
   readonly #episodes = new Map<string, Episode>()
+  readonly #limits: { readonly maxEpisodes: number; readonly minSamples: number }
   #lastMs = 0
+
+  constructor({ maxEpisodes = MAX_EPISODES, minSamples = 1 } = {}) {
+    this.#limits = { maxEpisodes, minSamples }
+  }
 
   /** True if no destination has failed recently. */
   get isIdle(): boolean {
     return this.#episodes.size === 0
   }
 
-  /** Adds a sample, keyed by service id, and returns the destinations that fail. */
+  /** Adds a sample, keyed by service id, and returns the destinations that fail, oldest first. */
   update(sample: ReadonlyMap<string, Outcomes>, nowMs: number): GossipedNodeStatus['failing'] {
     const decay = 2 ** (-Math.max(0, nowMs - this.#lastMs) / HALF_LIFE_MS)
+    const { maxEpisodes, minSamples } = this.#limits
     this.#lastMs = nowMs
     for (const [id, { failures }] of sample) {
-      if (failures === 0 || this.#episodes.has(id) || this.#episodes.size >= MAX_EPISODES) continue
-      const counts = { total: 0, attempts: 0, failures: 0 }
+      if (failures === 0 || this.#episodes.has(id) || this.#episodes.size >= maxEpisodes) continue
+      const counts = { total: 0, samples: 0, attempts: 0, failures: 0 }
       this.#episodes.set(id, { sinceMs: nowMs, lastMs: nowMs, holdMs: MIN_HOLD_MS, ...counts })
     }
     return [...this.#episodes].flatMap(([service, episode]) => {
       advance(episode, sample.get(service), decay, nowMs)
-      const { percent, sinceMs, total, lastMs, holdMs } = episode
+      const { sinceMs, total, lastMs, holdMs } = episode
+      const percent = episode.samples < minSamples ? undefined : episode.percent
       if (nowMs - lastMs <= (percent === undefined ? MAX_HOLD_MS : holdMs))
         return percent === undefined ? [] : { service, percent, sinceMs, failures: total }
       this.#episodes.delete(service)
@@ -72,6 +81,7 @@ function advance(episode: Episode, sample: Outcomes | undefined, decay: number, 
   episode.holdMs = Math.min(MAX_HOLD_MS, Math.max(MIN_HOLD_MS, 2 * (nowMs - episode.lastMs)))
   episode.lastMs = nowMs
   episode.total += failures
+  episode.samples++
   const percent = PERCENTS.find((each) => episode.failures * 100 >= episode.attempts * each)
   episode.percent = episode.total < MIN_FAILURES ? undefined : percent
 }

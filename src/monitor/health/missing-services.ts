@@ -1,21 +1,25 @@
 /** Explains the failures of clients that call a destination for which the cluster has no service. */
+import { suggestName } from '../../base/suggest.ts'
 import { formatList } from '../../base/text.ts'
 import type { RootCause } from '../../model/cluster-view.ts'
+import { VIP_DNS_ZONE } from '../../model/vip.ts'
 import type { ClusterNodeAndServiceIndex } from './inventory.ts'
-import { listStartTimesAscending } from './service-health.ts'
+import { listStartTimesAscending, type ServiceFailureReport } from './service-health.ts'
+import { isNameReport } from './unknown-names.ts'
 
 /** Further destinations are not explained, because each one takes a search through all services. */
 const MAX_CAUSES = 20
 
-/** Returns one cause per destination: a service that lost its tasks, a wrong port or an unused address. */
+/** Returns one cause per destination: a service that lost its tasks, a wrong name or port, or an unused address. */
 export function explainMissingServices(inventory: ClusterNodeAndServiceIndex): RootCause[] {
   const reports = inventory
     .serviceReports()
     .filter(({ service }) => service !== '' && !inventory.services.has(service))
   const byId = [...Map.groupBy(reports, ({ service }) => service)]
-  const isLost = (id: string) => Number(inventory.lost.byId.has(id))
-  byId.sort(([left], [right]) => isLost(right) - isLost(left))
+  const rankOf = (id: string) => Number(inventory.lost.byId.has(id)) - Number(isNameReport(id))
+  byId.sort(([left], [right]) => rankOf(right) - rankOf(left))
   return byId.slice(0, MAX_CAUSES).map(([id, own]): RootCause => {
+    if (isNameReport(id)) return explainUnknownName(inventory, id, own)
     const hosts = own.map(({ host }) => host)
     const clients = `Clients on ${formatList(hosts)} keep calling it.`
     const lost = inventory.lost.byId.get(id)
@@ -42,4 +46,31 @@ export function explainMissingServices(inventory: ClusterNodeAndServiceIndex): R
       hosts,
     }
   })
+}
+
+function explainUnknownName(
+  { services }: ClusterNodeAndServiceIndex,
+  name: string,
+  reports: readonly ServiceFailureReport[],
+): RootCause {
+  const hosts = reports.map(({ host }) => host)
+  const similar = suggestName(
+    name,
+    [...services.keys()].map((id) => id.slice(0, id.lastIndexOf(':'))),
+  )
+  const advice = similar === name ? 'It exists now.' : `Did you mean ${similar}.${VIP_DNS_ZONE}?`
+  // The name comes from a peer, and the operator may paste the hint into a shell.
+  const argument = /^\w[\w.-]*$/.test(name) ? `${name}.${VIP_DNS_ZONE}` : 'NAME'
+  return {
+    kind: 'clients',
+    title: `Clients look up ${name}.${VIP_DNS_ZONE}, which does not exist`,
+    sinceMs: listStartTimesAscending(reports)[0],
+    evidence: [
+      `Clients on ${formatList(hosts)} keep getting NXDOMAIN.`,
+      ...(similar ? [advice] : []),
+    ],
+    hint: `Correct the name in these clients, or start the service. See \`navstar connect ${argument}\`.`,
+    services: [],
+    hosts,
+  }
 }

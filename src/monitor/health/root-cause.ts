@@ -335,6 +335,14 @@ const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
     ['node', 'Tunnels to other nodes are broken on', 'Let UDP port 64000 pass between the nodes.'],
   ],
   [
+    'mtu',
+    [
+      'node',
+      'An MTU black hole drops the large packets of',
+      'Raise the MTU of the switches and routers between these hosts, or lower that of the hosts.',
+    ],
+  ],
+  [
     'backends',
     [
       'clients',

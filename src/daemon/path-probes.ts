@@ -1,0 +1,31 @@
+/** Lets the monitor ping peers on the path that tasks use: the tunnel if there is one, or else the underlay. */
+import type { DaemonComponents } from '../api/components.ts'
+import { sendProbe } from '../kernel/probe.ts'
+import type { MonitorDependencies } from '../monitor/monitor.ts'
+
+const TIMEOUT_MS = 400
+/** The largest IP packet. The MTU of the loopback interface is larger. */
+const MAX_PACKET_BYTES = 65_535
+const DISCARD_PORT = 9
+
+export function toPathProbes({ topology }: DaemonComponents): MonitorDependencies['paths'] {
+  return {
+    async find(node, host) {
+      const networks = [...(topology?.networks.snapshot.rows.values() ?? [])]
+      const vtep = networks.length > 0 ? topology?.vteps.snapshot.rows.get(node) : undefined
+      const address = vtep?.address ?? host
+      const route = { address, port: DISCARD_PORT, timeoutMs: TIMEOUT_MS }
+      const { packetBytes } = await sendProbe(undefined, { kind: 'route', ...route })
+      if (packetBytes === undefined) return undefined
+      // An operator works around a narrow path by lowering the MTU of the networks.
+      const limits = vtep ? networks.map(({ mtu = MAX_PACKET_BYTES }) => mtu) : [MAX_PACKET_BYTES]
+      return { address, packetBytes: Math.min(packetBytes, Math.max(...limits)) }
+    },
+    async ping(address, packetBytes) {
+      const request = { address, port: 0, packetBytes, timeoutMs: TIMEOUT_MS }
+      const { error } = await sendProbe(undefined, { kind: 'ping', ...request })
+      if (error === undefined) return 'answered'
+      return error === 'ETIMEDOUT' ? 'lost' : 'refused'
+    },
+  }
+}
