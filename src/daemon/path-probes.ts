@@ -1,6 +1,7 @@
 /** Lets the monitor ping peers on the path that tasks use: the tunnel if there is one, or else the underlay. */
 import type { DaemonComponents } from '../api/components.ts'
 import { sendProbe } from '../kernel/probe.ts'
+import { parseIp } from '../model/ip.ts'
 import type { MonitorDependencies } from '../monitor/monitor.ts'
 
 const TIMEOUT_MS = 400
@@ -13,7 +14,8 @@ export function toPathProbes({ topology }: DaemonComponents): MonitorDependencie
     async find(node, host) {
       const networks = [...(topology?.networks.snapshot.rows.values() ?? [])]
       const vtep = networks.length > 0 ? topology?.vteps.snapshot.rows.get(node) : undefined
-      const address = vtep?.address ?? host
+      const address = vtep?.address ?? parseIp(host)
+      if (address === undefined) return undefined
       const route = { address, port: DISCARD_PORT, timeoutMs: TIMEOUT_MS }
       const { packetBytes } = await sendProbe(undefined, { kind: 'route', ...route })
       if (packetBytes === undefined) return undefined

@@ -93,7 +93,7 @@ export interface PathProbes {
   /** Returns the address to ping and the size of a full IP packet, or undefined without a route. */
   find(
     node: NodeId,
-    host: Ip,
+    host: string,
   ): Promise<{ readonly address: Ip; readonly packetBytes: number } | undefined>
   /** `refused` stands for any error that the sender is told about, such as a smaller path MTU. */
   ping(address: Ip, packetBytes: number): Promise<'answered' | 'lost' | 'refused'>

@@ -49,7 +49,9 @@ impl FailedLookups {
             _ => return None,
         };
         if let Some(counts) = list.counts.get(&name) {
-            counts.get(usize::from(is_aaaa))?.fetch_add(1, Ordering::Relaxed);
+            counts
+                .get(usize::from(is_aaaa))?
+                .fetch_add(1, Ordering::Relaxed);
         } else {
             let is_zone = |suffix| list.zones.iter().any(|zone| zone.wire() == suffix);
             let is_counted = read_u16_be(response, 2)? & 15 == NXDOMAIN

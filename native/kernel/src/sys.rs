@@ -235,7 +235,15 @@ pub fn path_mtu(fd: BorrowedFd<'_>, is_ipv4: bool) -> Result<u32, Errno> {
     let mut mtu = 0_u32;
     let mut length = socket_length::<u32>();
     // SAFETY: `mtu` and `length` are live for the call, and `length` is the size of `mtu`.
-    check(unsafe { libc::getsockopt(fd.as_raw_fd(), level, name, (&raw mut mtu).cast(), &raw mut length) })?;
+    check(unsafe {
+        libc::getsockopt(
+            fd.as_raw_fd(),
+            level,
+            name,
+            (&raw mut mtu).cast(),
+            &raw mut length,
+        )
+    })?;
     Ok(mtu)
 }
 

@@ -70,7 +70,9 @@ export class LargePacketProber {
     }
     const round = this.#round
     if (round === undefined) return
-    await Promise.race([round, clock.sleep(GRACE_MS)])
+    const grace = new AbortController()
+    await Promise.race([round, clock.sleep(GRACE_MS, { signal: grace.signal })])
+    grace.abort()
     if (this.#suspects > 0 && this.#failing.size === 0) await round
   }
 
