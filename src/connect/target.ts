@@ -287,8 +287,8 @@ function diagnoseLabel({ nodes }: ClusterState, stem: string): Finding | undefin
     if (problem === undefined) continue
     return {
       code: 'label',
-      message: `Host ${host} does not serve this VIP: ${problem.message}`,
-      fix: `Correct the task's labels and start it again. Details: navstar nodes show ${host}`,
+      message: `A label on host ${host} asks for this VIP, but cannot be used: ${problem.message}`,
+      fix: 'Correct the label, which has a form such as VIP_0=/web:80, and start the task again.',
     }
   }
   return undefined

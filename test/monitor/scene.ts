@@ -121,6 +121,12 @@ export class Scene {
     return backend
   }
 
+  withdrawFailure(backend: BackendRecord, host: number): void {
+    const key = `tcp/${formatEndpoint(backend)}`
+    const id = localGossipRecordIdOf({ kind: GOSSIP_RECORD_KINDS.failureReport, key })
+    this.#records.update([[buildGlobalGossipRecordId(nodeId(host), id), undefined]])
+  }
+
   /** Publishes failure reports for a backend from these hosts. */
   reportFailure(backend: BackendRecord, hosts: readonly number[]): void {
     const key = `tcp/${formatEndpoint(backend)}`

@@ -70,9 +70,10 @@ function formatReport({ isSuccess, steps, causes }: ConnectReport): string {
   ])
   const warnings = causes.filter(({ isWarning }) => isWarning)
   const faults = causes.filter(({ isWarning }) => !isWarning)
-  const isUnconfirmed = steps.some(({ kind, state }) => kind === 'connect' && state !== 'ok')
+  const isUnconfirmed =
+    warnings.length > 0 || steps.some(({ kind, state }) => kind === 'connect' && state !== 'ok')
   const verdict = isUnconfirmed
-    ? 'No fault was found that prevents the connection.'
+    ? 'Apart from the notes above, no fault was found.'
     : 'The connection works.'
   return [
     ...alignColumns(rows),

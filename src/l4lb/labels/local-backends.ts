@@ -261,7 +261,7 @@ export class LocalTaskBackendTracker {
     return [...this.#withProblems].flatMap((key) => {
       const { name = key } = this.#tasks.snapshot.rows.get(key) ?? {}
       return (this.#byTask.get(key)?.problems ?? []).map(
-        ({ message }) => `task ${name}: ${message}`,
+        ({ message }) => `task '${name}': ${message}`,
       )
     })
   }

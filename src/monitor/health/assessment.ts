@@ -239,7 +239,9 @@ class HealthEvaluator {
       : {
           ...found,
           state: 'active',
-          reason: `it answers host ${inventory.hostOf()}, but not ${clientsText}`,
+          reason: clients.includes(inventory.hostOf())
+            ? `it answers probes, but not the clients on ${clientsText}`
+            : `it answers host ${inventory.hostOf()}, but not ${clientsText}`,
         }
   }
 }

@@ -34,6 +34,7 @@ import {
   buildMemberChangeEvent,
   buildNodeStatusChangeEvents,
   ClusterEventTimeline,
+  describeRecovery,
 } from './timeline.ts'
 
 /** A gossip member's address and state. */
@@ -63,6 +64,8 @@ export interface ServiceBackendSet {
  * events.
  */
 const MAX_EVENTS_AT_ONCE = 200
+/** A backend that fails again within this time has not recovered, and the timeline shows one failure. */
+const FLAP_MS = 10_000
 
 /** Keeps an up-to-date index of the cluster's nodes, services and reported backend failures. */
 export class ClusterNodeAndServiceIndex {
@@ -218,14 +221,15 @@ export class ClusterNodeAndServiceIndex {
       const sinceMs = this.#isComplete ? this.#clock.wallMs() : undefined
       this.failureReports.set(key, { nodes: new Set([node]), sinceMs })
       const text = `backend ${backend} does not answer host ${this.hostOf(node)}`
-      this.#addEvent({ text, backend, isWarning: true })
+      if (!this.timeline.retractRecovery(backend, this.#clock.wallMs() - FLAP_MS))
+        this.#addEvent({ text, backend, isWarning: true })
     } else if (isReported) known?.nodes.add(node)
     else if (known?.nodes.delete(node) && known.nodes.size === 0) {
       this.failureReports.delete(key)
       // A report is also withdrawn when its backend is removed or its host dies.
       if (this.#isInService(backend))
         this.#addEvent({
-          text: `backend ${backend} is no longer reported as failing`,
+          text: describeRecovery(backend),
           backend,
           isWarning: false,
         })

@@ -259,7 +259,10 @@ function findBadDeployments(
         ...describeReasons(explained),
         `Tasks: ${formatList(tasks)}.`,
       ],
-      hint: 'Read the logs of these tasks, or roll the deployment back.',
+      // A new task may also be in an isolated network or behind a firewall, which its log does not show.
+      hint: explained.some(({ fault }) => fault === 'unanswered')
+        ? `Find the cause with \`navstar connect ${service}\`, and add --from with a caller that fails.`
+        : 'Read the logs of these tasks, or roll the deployment back.',
     } as const
   })
 }

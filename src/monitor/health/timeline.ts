@@ -20,10 +20,23 @@ export class ClusterEventTimeline {
     if (this.#events.push(event) > MAX_EVENTS) this.#events.shift()
   }
 
+  /** Removes a backend's newest event if it is a recovery after `sinceMs`, and returns whether it was. */
+  retractRecovery(backend: string, sinceMs: number): boolean {
+    const index = this.#events.findLastIndex((event) => event.backend === backend)
+    const { atMs = 0, text } = this.#events[index] ?? {}
+    if (atMs <= sinceMs || text !== describeRecovery(backend)) return false
+    this.#events.splice(index, 1)
+    return true
+  }
+
   /** Returns up to 50 matching events, newest first. */
   newest(fits: (event: ClusterEvent) => boolean = () => true): readonly ClusterEvent[] {
     return this.#events.filter(fits).slice(-MAX_SHOWN).reverse()
   }
+}
+
+export function describeRecovery(backend: string): string {
+  return `backend ${backend} is no longer reported as failing`
 }
 
 type Change = Omit<ClusterEvent, 'atMs'>

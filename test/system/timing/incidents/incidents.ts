@@ -143,7 +143,7 @@ export const INCIDENTS: readonly Incident[] = [
       return { target: `${name}-new.${ZONE}:80` }
     },
     code: 'label',
-    says: /Host 10\.99\.0\.2 does not serve this VIP.*mislabelled/,
+    says: /A label on host 10\.99\.0\.2 asks for this VIP.*mislabelled/,
     status: /mislabelled/,
   },
   {

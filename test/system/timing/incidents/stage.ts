@@ -35,7 +35,7 @@ export async function runNavstar(
   const user = uid === 0 ? [] : ['setpriv', `--reuid=${uid}`, `--regid=${uid}`, '--clear-groups']
   const environment = [
     'env',
-    'NAVSTAR_CONFIG=/dev/null',
+
     `NAVSTAR_STATE_DIRECTORY=${host.statePath}`,
   ]
   const child = spawnOnHost(host.sandbox, [...user, ...environment, ...navstarCommand(...args)], {
