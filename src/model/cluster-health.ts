@@ -1,5 +1,5 @@
-/** Rates the cluster's overview. `status --cluster`, `check --cluster` and the chaos test share this rating. */
-import type { ClusterOverviewResponse } from './cluster-view.ts'
+/** Rates the cluster's overview. `status --cluster`, `check --cluster`, the UI and the metrics share this rating. */
+import type { ClusterOverviewResponse, ClusterVerdict } from './cluster-view.ts'
 
 /** The state of the cluster's services, nodes or likely causes. */
 export interface ClusterPartHealth {
@@ -8,10 +8,11 @@ export interface ClusterPartHealth {
   readonly message: string
 }
 
-/** A service that is down is critical, and every other problem is a warning. */
+/** A service that is down and a failure to join are critical. Every other problem is a warning. */
 export function evaluateCluster({
   services,
   nodes,
+  isJoined,
   causes: [cause],
 }: ClusterOverviewResponse): ClusterPartHealth[] {
   const warningIf = (isWarning: boolean) => (isWarning ? 'warning' : 'ok')
@@ -23,18 +24,43 @@ export function evaluateCluster({
     },
     {
       name: 'nodes',
-      state: warningIf(nodes.unreachable + nodes.withProblems > 0),
-      message: `${nodes.unreachable} unreachable and ${nodes.withProblems} with problems of ${nodes.total}`,
+      state:
+        isJoined === false ? 'critical' : warningIf(nodes.unreachable + nodes.withProblems > 0),
+      message:
+        isJoined === false
+          ? 'this node has not joined its cluster'
+          : `${nodes.unreachable} unreachable and ${nodes.withProblems} with problems of ${nodes.total}`,
     },
     { name: 'causes', state: warningIf(cause !== undefined), message: cause?.title ?? 'none' },
   ]
 }
 
+/** Returns the overview's verdict, or computes it if the overview has none. */
+export function verdictOf(view: ClusterOverviewResponse): ClusterVerdict {
+  if (view.verdict !== undefined) return view.verdict
+  const states = evaluateCluster(view).map(({ state }) => state)
+  const worst = (['critical', 'warning'] as const).find((state) => states.includes(state))
+  if (worst !== undefined) return { state: worst, headline: describeTrouble(view) }
+  if (!view.isComplete) return { state: 'unknown', headline: 'This node is starting' }
+  const headline = view.services.total === 0 ? 'No services yet' : 'All services are healthy'
+  return { state: 'ok', headline }
+}
+
 /** True if the responding node knows the whole cluster, and no part of it has a problem. */
 export function isClusterHealthy(view: ClusterOverviewResponse): boolean {
-  return (
-    view.isComplete &&
-    view.isJoined !== false &&
-    evaluateCluster(view).every(({ state }) => state === 'ok')
-  )
+  return verdictOf(view).state === 'ok'
+}
+
+function describeTrouble({ services, nodes, isJoined }: ClusterOverviewResponse): string {
+  const { down, degraded } = services
+  const format = (count: number) => count.toLocaleString('en-US')
+  const are = (count: number, noun: string) =>
+    `${format(count)} ${noun}${count === 1 ? ' is' : 's are'}`
+  if (isJoined === false) return 'This node has not joined its cluster'
+  if (down > 0 && degraded > 0) return `${are(down, 'service')} down, ${format(degraded)} degraded`
+  if (down > 0) return `${are(down, 'service')} down`
+  if (degraded > 0) return `${are(degraded, 'service')} degraded`
+  if (nodes.unreachable > 0) return `${are(nodes.unreachable, 'node')} unreachable`
+  if (nodes.withProblems > 0) return `${are(nodes.withProblems, 'node')} in trouble`
+  return 'The cluster needs attention'
 }

@@ -73,6 +73,13 @@ export interface RootCause {
   readonly hosts: readonly string[]
 }
 
+/** The state of the whole cluster. It is `unknown` while the responding node is still syncing. */
+export interface ClusterVerdict {
+  readonly state: 'ok' | 'unknown' | 'warning' | 'critical'
+  /** The most important fact, e.g. `2 services are down`. */
+  readonly headline: string
+}
+
 /** An entry in the cluster's timeline of changes. */
 export interface ClusterEvent {
   readonly atMs: number
@@ -101,6 +108,8 @@ export interface ClusterOverviewResponse {
   }
   readonly services: { readonly total: number; readonly degraded: number; readonly down: number }
   readonly backends: ServiceRow['backends']
+  /** The one rating of everything below. Absent in the previous version. */
+  readonly verdict?: ClusterVerdict
   /** The likely causes of current failures, most likely first. Empty if the cluster is healthy. */
   readonly causes: readonly RootCause[]
   /** The 50 least healthy services. */
@@ -264,7 +273,7 @@ export interface TrafficHistoryResponse {
 export interface NodeProblem {
   /**
    * The affected subsystem: `dataplane`, `drift`, `backends`, `tasks`, `dns`, `upstream`,
-   * `overlay`, `tunnel`, `mtu`, `clock`, `state`, `config`, `labels` or `gossip`.
+   * `overlay`, `tunnel`, `mtu`, `clock`, `state`, `config`, `records`, `credentials`, `labels` or `gossip`.
    */
   readonly part: string
   readonly message: string

@@ -2,9 +2,15 @@
 import { setImmediate as nextEventLoopTurn } from 'node:timers/promises'
 import type { Registry } from 'prom-client'
 import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
+import { verdictOf } from '../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../model/cluster-view.ts'
 
 const METRICS: Readonly<Record<string, MetricComputedOnScrape<ClusterOverviewResponse>>> = {
+  navstar_cluster_state: {
+    help: '1 for the verdict of navstar status --cluster on this node, by state: ok, unknown, warning, critical',
+    labels: ['state'],
+    valuesOf: (view) => [[[verdictOf(view).state], 1]],
+  },
   navstar_cluster_services: {
     help: 'Services of the cluster as seen here, by health: healthy, degraded, down',
     labels: ['health'],

@@ -6,6 +6,7 @@
 
 import { NavstarError } from '../base/errors.ts'
 import { hostAddressOfBackend } from '../model/backend.ts'
+import { verdictOf } from '../model/cluster-health.ts'
 import type {
   ClusterOverviewResponse,
   RootCause,
@@ -50,7 +51,7 @@ export async function buildClusterOverview(
   const unmanaged = members.filter(({ state }) => state === 'unmanaged').length
   const sum = (state: keyof ServiceRow['backends']) =>
     services.reduce((count, { backends }) => count + backends[state], 0)
-  return {
+  const overview = {
     clusterId: peers.clusterId,
     host: inventory.hostOf(),
     isComplete: l4lb.backends.snapshot.isComplete,
@@ -66,6 +67,7 @@ export async function buildClusterOverview(
     degraded: unhealthy.slice(0, MAX_UNHEALTHY),
     events: inventory.timeline.newest(),
   }
+  return { ...overview, verdict: verdictOf(overview) }
 }
 
 function truncateCause({ services, hosts, ...cause }: RootCause): RootCause {

@@ -158,6 +158,15 @@ describe('the reconcile loop', () => {
     expect(reconciler.status.drifts).toBe(1)
   })
 
+  test('does not blame another program for a change of the desired state', async () => {
+    await settle()
+    target.desired = [1]
+    reconciler.invalidate('our own write')
+    reconciler.wake()
+    expect(await settle()).toBe('observe, apply 1')
+    expect(reconciler.status.drifts).toBe(0)
+  })
+
   test('does not count a refresh as drift', async () => {
     await settle()
     reconciler.refresh()

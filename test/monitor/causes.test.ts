@@ -307,3 +307,30 @@ describe('services', () => {
     await expect(order).rejects.toThrow(/without a working backend.*: pair.marathon:80$/)
   })
 })
+
+it('counts a dual-stack task once in a root cause and on its node', async () => {
+  const { scene, on, titles } = open()
+  for (const each of on(8))
+    scene.state({ ...each, key: `${each.key}/6` as BackendRecord['key'], address: ip('fd00::8') })
+  scene.turn(8, 'dead')
+  expect(await titles()).toEqual([
+    'All 3 failing backends are on host 10.0.0.8, which is unreachable',
+  ])
+  expect((await scene.monitor.assess()).nodes[0]).toMatchObject({ host: '10.0.0.8', backends: 3 })
+})
+
+it.each([
+  ['alive', true],
+  ['dead', false],
+] as const)(
+  'shows the end of a report about a backend on a host that is %s: %s',
+  async (state, isShown) => {
+    const { scene, on, overview } = open()
+    const [backend = expect.fail()] = on(8)
+    scene.reportFailure(backend, [2])
+    scene.turn(8, state)
+    scene.withdrawFailureReports()
+    const { events } = await overview()
+    expect(events.some(({ text }) => text.includes('no longer reported'))).toBe(isShown)
+  },
+)

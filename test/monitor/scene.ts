@@ -140,6 +140,13 @@ export class Scene {
     for (const host of hosts) this.publish(host, doubt)
   }
 
+  withdrawFailureReports(): void {
+    const { rows } = this.#records.snapshot
+    this.#records.replace(
+      new Map([...rows].filter(([, { kind }]) => kind !== GOSSIP_RECORD_KINDS.failureReport)),
+    )
+  }
+
   turn(host: number, state: MemberState): void {
     const id = nodeId(host)
     const counts = { incarnation: 1, replicatedVersion: 1, knownVersion: 1, recordCount: 1 }

@@ -1,4 +1,5 @@
 import type { VNode } from 'preact'
+import { verdictOf } from '../../src/model/cluster-health.ts'
 import type {
   ClusterOverviewResponse,
   ServiceListResponse,
@@ -9,7 +10,7 @@ import { RootCauseList } from '../components/causes.tsx'
 import { TrafficCharts } from '../components/charts.tsx'
 import { SERVICE_COLUMNS, TRAFFIC_COLUMNS } from '../components/columns.tsx'
 import { DrainingBackendsAndHostsCard } from '../components/drains.tsx'
-import { formatCountWithNoun, formatNumber } from '../components/format.ts'
+import { formatNumber } from '../components/format.ts'
 import { CountsByStateLabel, SinceTimestampLabel } from '../components/inline.tsx'
 import {
   Card,
@@ -48,7 +49,7 @@ export function OverviewPage({ view }: { view: ClusterOverviewResponse }): VNode
   const busiest = useLiveApiResource<ServiceListResponse>('cluster/services?sort=requests&limit=8')
   return (
     <>
-      <PageHeading title={formatHeadline(view)} command="status --cluster">
+      <PageHeading title={verdictOf(view).headline} command="status --cluster">
         <span>{view.clusterId ? `Cluster ${view.clusterId}` : 'Standalone node'}</span>
         {!view.isComplete && (
           <span class="warning">still syncing: some services may be missing</span>
@@ -83,21 +84,6 @@ export function OverviewPage({ view }: { view: ClusterOverviewResponse }): VNode
       </div>
     </>
   )
-}
-
-function formatHeadline({ services, nodes, causes, isComplete }: ClusterOverviewResponse): string {
-  const { down, degraded, total } = services
-  const are = (count: number, noun: string) =>
-    `${formatCountWithNoun(count, noun)} ${count === 1 ? 'is' : 'are'}`
-  if (down > 0 && degraded > 0)
-    return `${are(down, 'service')} down, ${formatNumber(degraded)} degraded`
-  if (down > 0) return `${are(down, 'service')} down`
-  if (degraded > 0) return `${are(degraded, 'service')} degraded`
-  if (nodes.unreachable > 0) return `${are(nodes.unreachable, 'node')} unreachable`
-  if (nodes.withProblems > 0) return `${are(nodes.withProblems, 'node')} in trouble`
-  if (causes.length > 0) return 'The cluster needs attention'
-  if (!isComplete) return 'This node is starting'
-  return total === 0 ? 'No services yet' : 'All services are healthy'
 }
 
 function ClusterStats({

@@ -6,17 +6,13 @@
 import { NavstarError } from '../../base/errors.ts'
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
+import { listFindings } from './findings.ts'
+import { describeServingStatus } from './status.ts'
 
 /**
  * The response of `/v1/navstar/ready`: the readiness of each component, e.g. `{ "dataplane": true }`.
  */
 export type ReadinessByComponent = Readonly<Record<string, boolean>>
-
-/**
- * These errors appear on all nodes at once, and stop no traffic. If they made nodes unready, an
- * external load balancer would take the whole cluster out of service.
- */
-const CLUSTER_WIDE_CODES: ReadonlySet<string> = new Set(['STORE_UNREACHABLE', 'STORE_MISMATCH'])
 
 type ReadinessInputs = Pick<DaemonComponents, 'l4lb' | 'dns' | 'overlay'>
 
@@ -40,16 +36,10 @@ export function createReadinessRoutes(components: ReadinessInputs): ApiRoutes {
  * Reports whether the load balancer, DNS and the overlay are ready. Updates that are still being
  * applied do not make a component unready, because a busy cluster always has some in progress.
  */
-function readiness({ l4lb, dns, overlay }: ReadinessInputs): ReadinessByComponent {
-  // A node whose peers are all down never receives the cluster's full list of services. It still
-  // counts as ready, because it serves the services that it knows.
-  const isWithoutPeers = l4lb.balancer.hasStarted && !l4lb.services.snapshot.isComplete
-  return {
-    tasks: l4lb.services.snapshot.isComplete || isWithoutPeers,
-    dataplane: l4lb.balancer.status().lastError === undefined,
-    zones: (l4lb.names.snapshot.isComplete || isWithoutPeers) && dns.status.lastError === undefined,
-    ...(overlay && {
-      overlay: overlay.problems().every(({ code }) => CLUSTER_WIDE_CODES.has(code)),
-    }),
-  }
+function readiness(components: ReadinessInputs): ReadinessByComponent {
+  const findings = listFindings(describeServingStatus(components))
+  const names = ['tasks', 'dataplane', 'zones', ...(components.overlay ? ['overlay'] : [])]
+  return Object.fromEntries(
+    names.map((name) => [name, findings.every(({ blocks }) => blocks !== name)]),
+  )
 }

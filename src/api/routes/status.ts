@@ -19,8 +19,9 @@ import {
   type TaskDiscoveryStatusJson,
 } from './discovery.ts'
 import { type DnsStatusView, describeDnsStatus } from './dns.ts'
+import { type FindingInputs, listFindings, selectGossipedProblems } from './findings.ts'
 import { describeOverlayStatus, type OverlayStatusView } from './networks.ts'
-import { describeGossipStatus, describeJoinProblem, type GossipStatusResponse } from './nodes.ts'
+import { describeGossipStatus, type GossipStatusResponse } from './nodes.ts'
 import { listVipProblems } from './vips.ts'
 
 /** The response of `/v1/navstar/status`. */
@@ -33,9 +34,13 @@ export interface StatusView {
   readonly l4lb: {
     readonly isInSync: boolean
     readonly lastError?: UserFacingError
+    /** A fault that the dataplane works around. */
+    readonly problem?: UserFacingError
     readonly failures?: number
     readonly drifts?: number
   }
+  /** The data that this node has not loaded since it started: `tasks` or `zones`. Absent if none. */
+  readonly loading?: readonly string[]
   /** The number of VIPs, and the number of problems that `navstar services list` lists. */
   readonly vips: { readonly count: number; readonly problems: number }
   /** The first unusable label of a local task, with the task's name. Absent if there is none. */
@@ -75,30 +80,65 @@ export interface StatusView {
 }
 
 export async function describeNodeStatus(components: DaemonComponents): Promise<StatusView> {
-  const { config, discovery, gossip, l4lb, dns, zones, overlay, state, refusedConfig } = components
-  const { mesos, masters } = discovery
+  const { config, l4lb, zones } = components
   const { kind, reason } = l4lb.dataplaneSwitch.choice
-  const losses = state.losses()
-  const rangeConflicts = components.rangeConflicts?.() ?? []
   return {
     dataplane: { kind, reason },
-    l4lb: l4lb.balancer.status(),
     vips: {
       count: l4lb.services.snapshot.rows.size,
       problems: listVipProblems({ l4lb, zones }).length,
     },
-    labelProblem: describeLabelProblem(components),
-    gossip: describeGossipStatus(gossip),
-    ...(overlay && { overlay: describeOverlayStatus(overlay) }),
-    mesos: describeMesosStatus(mesos.agentUrl(), mesos.status(), masters),
-    sources: describeNonMesosSources(discovery, config),
+    ...(await describeOwnStatus(components)),
     missing: [
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
       ...((await isNavstarHostResolver(config.dns)) ? [] : (['resolver'] as const)),
     ],
+    reported: components.reportedProblems?.(),
+  }
+}
+
+/** Returns the part of the status that decides readiness. It performs no I/O. */
+export function describeServingStatus({
+  l4lb,
+  dns,
+  overlay,
+}: Pick<DaemonComponents, 'l4lb' | 'dns' | 'overlay'>): Pick<
+  StatusView,
+  'l4lb' | 'overlay' | 'loading'
+> &
+  Pick<FindingInputs, 'dns'> {
+  // A node whose peers are all down never receives the cluster's full list of services. It still
+  // counts as ready, because it serves the services that it knows.
+  const isWithoutPeers = l4lb.balancer.hasStarted && !l4lb.services.snapshot.isComplete
+  const tables = Object.entries({ tasks: l4lb.services, zones: l4lb.names })
+  const loading = tables.flatMap(([name, { snapshot }]) =>
+    snapshot.isComplete || isWithoutPeers ? [] : name,
+  )
+  const [problem] = l4lb.dataplane.problems?.() ?? []
+  return {
+    l4lb: { ...l4lb.balancer.status(), ...(problem && { problem }) },
+    ...(overlay && { overlay: describeOverlayStatus(overlay) }),
+    ...(loading.length > 0 && { loading }),
+    dns: dns.status,
+  }
+}
+
+/** Returns the part of the status from which the gossiped problems are derived. */
+async function describeOwnStatus(
+  components: DaemonComponents,
+): Promise<Omit<StatusView, 'dataplane' | 'vips' | 'missing'>> {
+  const { config, discovery, gossip, dns, state, refusedConfig } = components
+  const { mesos, masters } = discovery
+  const losses = state.losses()
+  const rangeConflicts = components.rangeConflicts?.() ?? []
+  return {
+    ...describeServingStatus(components),
+    labelProblem: describeLabelProblem(components),
+    gossip: describeGossipStatus(gossip),
+    mesos: describeMesosStatus(mesos.agentUrl(), mesos.status(), masters),
+    sources: describeNonMesosSources(discovery, config),
     refusedConfig: refusedConfig?.(),
     lastReloadMs: components.lastReloadMs?.(),
-    reported: components.reportedProblems?.(),
     apiProblem: components.apiProblems?.()[0],
     ...(rangeConflicts.length > 0 && { rangeConflicts }),
     isDrained: components.isHostDrained?.(),
@@ -126,22 +166,14 @@ const DRIFT_REPORT_MS = 300_000
 export function createLocalNodeStatusReader(
   components: DaemonComponents,
 ): () => Promise<LocalNodeStatus> {
-  const { config, clock, discovery, l4lb, dns, overlay, state } = components
-  const { mesos } = discovery
+  const { config, clock, l4lb, overlay } = components
   let drift = { count: 0, untilMs: 0 }
   return async () => {
     const { drifts } = l4lb.balancer.status()
     if (drifts > drift.count) drift = { count: drifts, untilMs: clock.nowMs() + DRIFT_REPORT_MS }
     const [unreachable] = overlay?.tunnel.unreachablePeers() ?? []
     const hasRecentDrift = clock.nowMs() < drift.untilMs
-    const { addresses, problems } = await dns.inspect()
-    const isListening =
-      addresses.some((each) => each.state === 'listening') &&
-      addresses.every((each) => each.state !== 'failed')
-    const { sources } = describeMesosStatus(mesos.agentUrl(), mesos.status(), undefined)
-    const stale = [...sources, ...describeNonMesosSources(discovery, config)].find(
-      ({ state, problem }) => problem && state !== 'absent',
-    )
+    const findings = listFindings(await describeOwnStatus(components))
     return {
       hostname: hostname(),
       zone: config.l4lb.zone,
@@ -150,39 +182,17 @@ export function createLocalNodeStatusReader(
       // them, so they must not be renamed.
       plane: l4lb.dataplane.kind,
       problems: {
-        plane: describeDataplaneProblem(components),
+        ...selectGossipedProblems(findings),
         drift: hasRecentDrift
           ? 'another program changed the dataplane; navstar repairs it'
           : undefined,
         backends: l4lb.balancer.health.isCutOff
           ? 'most backends that it uses do not answer'
           : undefined,
-        labels: describeLabelProblem(components),
-        gossip: describeJoinProblem(components.gossip),
-        tasks: stale?.problem?.message,
-        names: dns.status.lastError?.message ?? (isListening ? undefined : problems[0]),
-        upstream: isListening ? problems[0] : undefined,
-        overlay: overlay?.problems()[0]?.message,
         tunnel: unreachable && `${unreachable} answers, but not through the tunnel`,
-        records: components.gossip.quotaProblems.list()[0]?.message,
-        state: state.problems()[0]?.message,
-        config: describeConfigProblem(components) ?? components.gossip.revocationProblem?.message,
       },
     }
   }
-}
-
-function describeDataplaneProblem({ l4lb }: DaemonComponents): string | undefined {
-  return (l4lb.balancer.status().lastError ?? l4lb.dataplane.problems?.()[0])?.message
-}
-
-function describeConfigProblem({
-  refusedConfig,
-  apiProblems,
-  rangeConflicts,
-}: DaemonComponents): string | undefined {
-  if (refusedConfig?.()) return 'the last good configuration is used'
-  return (apiProblems?.()[0] ?? rangeConflicts?.().find(({ isExcluded }) => !isExcluded))?.message
 }
 
 function describeLabelProblem({ l4lb }: DaemonComponents): string | undefined {

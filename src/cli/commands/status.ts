@@ -4,7 +4,8 @@
  */
 
 import type { MesosConnectionStatus } from '../../api/routes/discovery.ts'
-import { evaluateNodeHealth, ONLY_IN_SUMMARY } from '../../api/routes/health.ts'
+import { ONLY_IN_SUMMARY } from '../../api/routes/findings.ts'
+import { evaluateNodeHealth } from '../../api/routes/health.ts'
 import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
@@ -182,17 +183,19 @@ export function isNodeHealthy(view: StatusView): boolean {
 export function formatNodeStatus(view: StatusView): string {
   const { dataplane, l4lb, vips, gossip, dns, state, missing } = view
   const configError = view.refusedConfig?.message
-  const kernel = l4lb.lastError?.message ?? (l4lb.isInSync ? 'in sync' : 'updating')
+  const dataplaneProblem = l4lb.lastError ?? l4lb.problem
+  const kernel = dataplaneProblem?.message ?? (l4lb.isInSync ? 'in sync' : 'updating')
   return alignColumns([
     [
       'dataplane',
-      l4lb.lastError === undefined ? 'current' : 'failing',
+      dataplaneProblem === undefined ? 'current' : 'failing',
       `${dataplane.kind}: ${kernel}`,
     ],
     ['vips', vips.problems === 0 ? 'current' : 'degraded', vipsText(vips)],
     gossip.clusterId === undefined
       ? NO_CLUSTER
       : ['gossip', gossipState(gossip), gossipText(gossip)],
+    ...(view.loading ?? []).map((name) => [name, 'loading', 'this node is not ready yet']),
     ...monitorRows(view),
     ...drainRows(view),
     ...(gossip.problems ?? []).map(({ message }) => ['gossip', 'failing', message]),

@@ -23,6 +23,7 @@ import {
   type BackendWithHealth,
   describeLostService,
   evaluateServiceHealth,
+  mergeAddressFamilies,
 } from './service-health.ts'
 import { isWholeHostDrained } from './timeline.ts'
 
@@ -145,7 +146,8 @@ class HealthEvaluator {
       const backends = this.backendsOf(id)
       if (backends.length === 0) return undefined // The service was deleted during the assessment.
       const row = evaluateServiceHealth(id, backends, reports.get(id) ?? [])
-      if (row.health !== 'healthy') for (const backend of backends) troubled.push(backend)
+      if (row.health !== 'healthy')
+        for (const backend of mergeAddressFamilies(backends)) troubled.push(backend)
       return row
     }
     const rows: Record<ServiceRow['health'], ServiceRow[]> = { down: [], degraded: [], healthy: [] }
@@ -289,7 +291,7 @@ function countBackends(records: readonly BackendRecord[]): number {
   ).size
 }
 
-async function buildNodeRows({ inventory, peers, l4lb }: AssessmentInputs): Promise<NodeRow[]> {
+async function buildNodeRows({ inventory, peers }: AssessmentInputs): Promise<NodeRow[]> {
   const rows: NodeRow[] = []
   await forEachInTimeSlices([...inventory.nodes], ([id, node]) => {
     const summary = inventory.summaries.get(id)
@@ -307,7 +309,7 @@ async function buildNodeRows({ inventory, peers, l4lb }: AssessmentInputs): Prom
       })),
       isSelf: id === peers.self,
       isDrained: isWholeHostDrained(summary),
-      backends: l4lb.registry.countPublishedBy(id),
+      backends: inventory.countBackendsOf(id),
     })
   })
   const keys = new Map(rows.map((row) => [row, `${rankOf(row)} ${toAddressSortKey(row.host)}`]))

@@ -94,6 +94,8 @@ export class ClusterNodeAndServiceIndex {
   readonly #peers: GossipApiForMonitor
   readonly #registry: LoadBalancerApiForMonitor['registry']
   readonly #clock: Clock
+  /** Caches {@link countBackendsOf}, together with the number of records that were counted. */
+  readonly #backendCounts = new Map<NodeId, readonly [records: number, backends: number]>()
   readonly #guard: ForeignRecordGuard
   readonly #unsubscribers: readonly (() => void)[]
   /**
@@ -163,6 +165,18 @@ export class ClusterNodeAndServiceIndex {
     })
   }
 
+  /** Counts the backends that a node publishes. Both addresses of a dual-stack task count as one. */
+  countBackendsOf(node: NodeId): number {
+    const records = this.#registry.countPublishedBy(node)
+    const [counted, known = 0] = this.#backendCounts.get(node) ?? [0]
+    if (counted === records) return known
+    const keyOf = (each: BackendRecord) =>
+      `${serviceIdOfBackend(each)} ${hostAddressOfBackend(each)} ${each.taskKey} ${each.port}`
+    const { size } = new Set(this.#registry.publishedBy(node).map(keyOf))
+    this.#backendCounts.set(node, [records, size])
+    return size
+  }
+
   close(): void {
     for (const stop of this.#unsubscribers) stop()
   }
@@ -178,6 +192,7 @@ export class ClusterNodeAndServiceIndex {
       const member = this.#peers.members.snapshot.rows.get(id)
       if (member === undefined) {
         this.nodes.delete(id)
+        this.#backendCounts.delete(id)
         continue
       }
       const { state, endpoint } = member
@@ -260,6 +275,7 @@ export class ClusterNodeAndServiceIndex {
       const [old, now] = [before.get(key), snapshot.rows.get(key)]
       const record = now ?? old
       if (record === undefined) continue
+      this.#backendCounts.delete(record.node ?? this.#peers.self)
       const service = serviceIdOfBackend(record)
       this.#replaceBackend(service, old, now)
       const event =

@@ -388,6 +388,7 @@ const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
     ],
   ],
   ['records', ['node', 'Gossip records exceed a quota on', STATUS_HINT]],
+  ['credentials', ['node', 'Certificates or revocations have a problem on', STATUS_HINT]],
   ['state', ['node', 'State cannot be written on', 'Check the disk of the state directory.']],
   [
     'config',

@@ -69,14 +69,21 @@ export function evaluateServiceHealth(
  * worse state counts, because a family that no client uses always appears to work.
  */
 function listTaskStates(all: readonly BackendWithHealth[]): BackendRow['state'][] {
-  const byTask = Map.groupBy(
-    all,
-    ({ host, task, address }) => `${host} ${task} ${address.split(':').at(-1)}`,
-  )
+  const byTask = Map.groupBy(all, taskPortOf)
   const worstFirst = ['inactive', 'draining'] as const
   return [...byTask.values()].map(
     (own) => worstFirst.find((state) => own.some((each) => each.state === state)) ?? 'active',
   )
+}
+
+/** Keeps one backend for the IPv4 and IPv6 address of a task's port. A failing one is preferred. */
+export function mergeAddressFamilies(all: readonly BackendWithHealth[]): BackendWithHealth[] {
+  const byTask = Map.groupBy(all, taskPortOf)
+  return [...byTask.values()].flatMap((own) => own.find(({ fault }) => fault) ?? own.slice(0, 1))
+}
+
+function taskPortOf({ host, task, address }: BackendWithHealth): string {
+  return `${host} ${task} ${address.split(':').at(-1)}`
 }
 
 /** Returns the health of a service that has lost its last backend while clients still call it. */

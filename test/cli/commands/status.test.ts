@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest'
+import { listFindings, selectGossipedProblems } from '../../../src/api/routes/findings.ts'
 import { evaluateNodeHealth } from '../../../src/api/routes/health.ts'
 import type { StatusView } from '../../../src/api/routes/status.ts'
 import { formatNodeStatus, isNodeHealthy } from '../../../src/cli/commands/status.ts'
@@ -126,4 +127,23 @@ test('health lists the components of the node summary even if they have no probl
   })
   const states = Object.fromEntries(parts.map(({ name, state }) => [name, state]))
   expect(states).toMatchObject({ backends: 'ok', clock: 'ok', drift: 'warning' })
+})
+
+const overlayWith = (code: string) => ({
+  overlay: { networks: 1, nodes: 1, problems: [{ ...PROBLEM, code }] },
+})
+
+test.for<[string, string, string, Partial<StatusView>]>([
+  ['a dataplane error', 'plane', 'dataplane', { l4lb: { isInSync: false, lastError: PROBLEM } }],
+  ['a DNS error', 'names', 'zones', { dns: { ...VIEW.dns, lastError: PROBLEM } }],
+  ['a silent upstream', 'upstream', '', { dns: { ...VIEW.dns, problems: ['silent'] } }],
+  ['a bad label', 'labels', '', { labelProblem: 'bad' }],
+  ['an unreachable store', 'overlay', '', overlayWith('STORE_UNREACHABLE')],
+  ['a broken overlay', 'overlay', 'overlay', overlayWith('PEER_UNREACHABLE')],
+  ['a start', '', 'tasks', { loading: ['tasks'] }],
+])('%s is unhealthy, gossiped as [%s] and blocks [%s]', ([, key, blocked, given]) => {
+  const findings = listFindings({ ...VIEW, ...given })
+  expect(isNodeHealthy({ ...VIEW, ...given })).toBe(false)
+  expect(Object.keys(selectGossipedProblems(findings)).join()).toBe(key)
+  expect(findings.flatMap(({ blocks }) => blocks ?? []).join()).toBe(blocked)
 })
