@@ -57,6 +57,7 @@ import { hasTunnels, PeerStateDetector } from './peer-state.ts'
 import { readReservedAddresses, watchAddressesForbiddenForVips } from './reserved-addresses.ts'
 import { lockStateDirectory } from './state-lock.ts'
 import { readTaskHistory } from './task-history.ts'
+import { watchUdpRefusals } from './udp-refusals.ts'
 
 /** The clock, random source, logger and shutdown scope that the process passes to the daemon. */
 export type DaemonProcessDependencies = Pick<DaemonContext, 'clock' | 'random' | 'log' | 'scope'>
@@ -411,7 +412,8 @@ function startMonitorAndServeApi(
     isHostDrained: () => drains.isHostDrained,
   }
   const { gossip, l4lb } = components
-  const facts = createLocalNodeStatusReader(components)
+  const udpProblem = watchUdpRefusals(ctx, components, () => monitor.reporter.refresh())
+  const facts = createLocalNodeStatusReader(components, udpProblem)
   const read = createPeerApiRequestHandler(components)
   const workloads = () => ({
     tasks: components.discovery.tasks.snapshot.rows.values(),

@@ -273,7 +273,7 @@ export interface TrafficHistoryResponse {
 export interface NodeProblem {
   /**
    * The affected subsystem: `dataplane`, `drift`, `backends`, `tasks`, `dns`, `upstream`,
-   * `overlay`, `tunnel`, `mtu`, `clock`, `state`, `config`, `records`, `credentials`, `labels` or `gossip`.
+   * `overlay`, `tunnel`, `mtu`, `udp`, `clock`, `state`, `config`, `records`, `credentials`, `labels` or `gossip`.
    */
   readonly part: string
   readonly message: string

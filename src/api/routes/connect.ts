@@ -109,18 +109,12 @@ async function findNodeOfClient(
 }
 
 function toConnectInputs(components: DaemonComponents, monitor: ClusterMonitor): ConnectInputs {
-  const { clock, config, discovery, gossip, l4lb, overlay } = components
+  const { clock, config, gossip, l4lb, overlay } = components
   const resolvers = Object.values(listResolverEndpoints(config.dns)).flat()
   return {
     clock,
     self: gossip.self,
-    local: {
-      nodeIp: discovery.nodeIp,
-      tasks: () => discovery.tasks.snapshot.rows.values(),
-      backends: () => l4lb.localBackends.snapshot.rows.values(),
-      attachments: () => overlay?.addresses.attachments.snapshot.rows.values() ?? [],
-      findContainer: (name) => discovery.docker.findContainer(name),
-    },
+    local: toLocalWorkloads(components),
     dns: { zone: config.dns.zone, domain: config.dns.domain },
     isOwnResolver: (address) => resolvers.some((each) => each.address === address),
     isVipAddress: (address) => config.l4lb.ranges.some((range) => cidrContains(range, address)),
@@ -151,5 +145,20 @@ function toPolicyVerdict(explanation: PacketExplanation, self: NodeId): PolicyVe
     toNetwork: to.network?.name,
     allowed: to.network?.allows ?? [],
     node: to.node === 'here' ? self : to.node,
+  }
+}
+
+/** Returns this node's tasks, backends and containers. */
+export function toLocalWorkloads({
+  discovery,
+  l4lb,
+  overlay,
+}: DaemonComponents): ConnectInputs['local'] {
+  return {
+    nodeIp: discovery.nodeIp,
+    tasks: () => discovery.tasks.snapshot.rows.values(),
+    backends: () => l4lb.localBackends.snapshot.rows.values(),
+    attachments: () => overlay?.addresses.attachments.snapshot.rows.values() ?? [],
+    findContainer: (name) => discovery.docker.findContainer(name),
   }
 }

@@ -26,7 +26,7 @@ export interface Finding {
 }
 
 /** The parts that the monitor evaluates over time. Their results are in `StatusView.reported`. */
-export const ONLY_IN_SUMMARY = ['backends', 'clients', 'clock', 'drift', 'mtu', 'tunnel']
+export const ONLY_IN_SUMMARY = ['backends', 'clients', 'clock', 'drift', 'mtu', 'tunnel', 'udp']
 
 /** These errors appear on all nodes at once, and stop no traffic. */
 const CLUSTER_WIDE_CODES: ReadonlySet<string> = new Set(['STORE_UNREACHABLE', 'STORE_MISMATCH'])

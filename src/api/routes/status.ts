@@ -165,6 +165,7 @@ const DRIFT_REPORT_MS = 300_000
  */
 export function createLocalNodeStatusReader(
   components: DaemonComponents,
+  udpProblem: () => string | undefined,
 ): () => Promise<LocalNodeStatus> {
   const { config, clock, l4lb, overlay } = components
   let drift = { count: 0, untilMs: 0 }
@@ -189,6 +190,7 @@ export function createLocalNodeStatusReader(
         backends: l4lb.balancer.health.isCutOff
           ? 'most backends that it uses do not answer'
           : undefined,
+        udp: udpProblem(),
         tunnel: unreachable && `${unreachable} answers, but not through the tunnel`,
       },
     }

@@ -346,6 +346,14 @@ const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
     ],
   ],
   [
+    'udp',
+    [
+      'node',
+      'UDP backends refuse their clients on',
+      'Make the program listen on the port of its label, and not only on loopback.',
+    ],
+  ],
+  [
     'backends',
     [
       'clients',

@@ -1,5 +1,7 @@
 /** Tests that a third node reports failing clients on `ebpf` (h1) and `nftables` (h2), and recovery. */
-import { it } from 'vitest'
+import { chmod } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect, it } from 'vitest'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import { navstarCommand, spawnOnHost } from '../../../testbed/host/host-process.ts'
@@ -60,7 +62,13 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   await untilWell()
   await third.navstar('status', '--cluster')
   const where = ['--config', '/dev/null', '--state-directory', third.statePath]
-  await third.run(navstarCommand('config', 'reload', ...where))
+  const reload = () => third.run(navstarCommand('config', 'reload', ...where))
+  const keyFile = join(sandbox.stateDirectory, 'cluster.key')
+  await chmod(keyFile, 0o644)
+  await expect(reload()).rejects.toThrow(/CONFIG_INVALID.*key file/s)
+  await first.waitFor(CLUSTER, (text) => text.includes('the last good configuration is used'))
+  await chmod(keyFile, 0o600)
+  await reload()
 
   await first.launch({ name: 'typo', network: 'host', ports: [{ port: 9001, vips: ['/x:port'] }] })
   await third.waitFor(CLUSTER, (text) => text.includes('task typo: '))

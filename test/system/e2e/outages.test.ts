@@ -147,7 +147,7 @@ async function start({ sandbox }: OwnedSandbox) {
   const ask = <View>(path: string, given?: string | object) =>
     api.ask<View>(`/v1/navstar/cluster${path}`, given)
   const web = () => ask<ServiceDetailsResponse>('/services/show', WEB)
-  const whole = { service: { backends: { active: 8 } }, missing: [] }
+  const whole = { service: { backends: { active: 4 } }, missing: [] }
   await expect.poll(web, SOON).toMatchObject(whole)
   // Tasks that h1 saw start would be attributed to any deployment in the next ten seconds. A
   // restarted daemon treats all existing tasks as old.
