@@ -71,5 +71,5 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   await reload()
 
   await first.launch({ name: 'typo', network: 'host', ports: [{ port: 9001, vips: ['/x:port'] }] })
-  await third.waitFor(CLUSTER, (text) => text.includes('task typo: '))
+  await third.waitFor(CLUSTER, (text) => text.includes("task 'typo': "))
 }, 120_000)
