@@ -455,7 +455,7 @@ export const GENERAL_ERROR_CODES = {
   },
   TASK_UNKNOWN: {
     summary: 'No task or container has that name, id or address',
-    hint: 'See the tasks of the cluster: navstar tasks list',
+    hint: 'Give a name that `navstar tasks list` shows.',
   },
   UNEXPECTED: {
     summary: 'An unexpected error',

@@ -1,10 +1,10 @@
 /** `navstar config reload` sends SIGHUP to the daemon, and waits for the outcome of the reload. */
+import { fetchApi } from '../api/client.ts'
 import type { StatusView } from '../api/routes/status.ts'
 import { systemClock } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
-import { composeConfig } from '../config/config.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'
-import { callDaemonApi, loadConfigSourcesWithNodeIp, type ParsedArgs } from './command.ts'
+import { callDaemonApi, loadConfig, type ParsedArgs } from './command.ts'
 
 /** Less than the time that the systemd unit allows for a start or a reload. */
 const TIMEOUT_MS = 170_000
@@ -18,15 +18,21 @@ const POLL_MS = 200
  */
 export async function reloadDaemon(args: ParsedArgs): Promise<number> {
   const attempt = 'reload the configuration'
-  const { gossip } = composeConfig(await loadConfigSourcesWithNodeIp(args))
+  const { api, gossip } = await loadConfig(args)
   const pid = Number(process.env['MAINPID'] ?? (await findLockHolder(gossip.stateDirectory)))
   if (!(pid > 0)) throw new NavstarError('ADMIN_UNREACHABLE', { attempt, cause: 'no daemon runs' })
   const [sentMs, deadlineMs] = [systemClock.wallMs(), systemClock.nowMs() + TIMEOUT_MS]
+  // If the new API address is refused, the daemon does not listen there, but still on its socket.
+  const { socketPath } = api
+  const readStatus = () =>
+    fetchApi<StatusView>('localhost', '/v1/navstar/status', { socketPath }).catch(() =>
+      callDaemonApi<StatusView>(args, 'status'),
+    )
   process.kill(pid, 'SIGHUP')
   while (systemClock.nowMs() < deadlineMs) {
     await systemClock.sleep(POLL_MS, { signal: new AbortController().signal })
     // The API does not answer while the daemon restarts its components.
-    const status = await callDaemonApi<StatusView>(args, 'status').catch(() => undefined)
+    const status = await readStatus().catch(() => undefined)
     if (status === undefined || (status.lastReloadMs ?? 0) < sentMs) continue
     if (status.refusedConfig === undefined) return 0
     const hint = `The last good configuration stays in use. ${status.refusedConfig.hint}`

@@ -12,7 +12,7 @@ import { Lan } from './lan.ts'
 const POLL_OPTIONS = { timeout: 30_000, interval: 300 } as const
 const LONG_TEST_MS = 240_000
 /** These commands only read, and may run before a change has reached their host. */
-const READING_COMMAND = /^(docker run --rm|getent|curl|navstar (vips|status|nodes))/
+const READING_COMMAND = /^(docker run --rm|getent|curl|navstar (services|status|nodes|connect))/
 const HOST_STATE =
   'cat /etc/resolv.conf; ls /etc/navstar; docker network ls; ip -4 route show table all'
 
@@ -208,8 +208,8 @@ test('a reload without the key file fails, and the daemon keeps running', async 
 })
 
 test('the node with the allocation store warns before it leaves', async () => {
-  expect((await lan.host(1).try('navstar leave')).output).toContain('navstar store move')
-  expect((await lan.host(2).try('navstar leave')).output).not.toContain('navstar store move')
+  expect((await lan.host(1).try('navstar leave')).output).toContain('navstar cluster store move')
+  expect((await lan.host(2).try('navstar leave')).output).not.toContain('navstar cluster store move')
 })
 
 test(

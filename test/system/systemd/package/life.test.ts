@@ -43,7 +43,7 @@ test('a package serves a VIP and its name without any configuration', async () =
 
 test('man and the shells find their files', async (ctx) => {
   await requireFeature(ctx, 'shells')
-  expect(await host.sh('man navstar')).toContain('navstar rollback')
+  expect(await host.sh('man navstar')).toContain('navstar host rollback')
   expect(await host.sh(`HOME=/tmp fish -c 'complete -C "navstar rollb"'`)).toMatch(/^rollback/)
   expect(await host.sh("zsh -fc 'autoload compinit; compinit -D; echo $_comps[navstar]'")).toBe(
     '_navstar',
@@ -84,7 +84,7 @@ test('an invalid configuration leaves the daemon unchanged, and a valid one is a
     ['admin-listen: 127.0.0.1:8080', 'ADMIN_BIND_FAILED'],
     ['dns-listen: [10.0.0.5:8080]', 'listen on 10.0.0.5:8080'],
   ] as const) {
-    await reload(mistake)
+    await expect(reload(mistake), mistake).rejects.toThrow('navstar.service failed')
     await expect
       .poll(() => host.sh('journalctl --priority=err --unit=navstar'), POLL_OPTIONS)
       .toContain(code)
