@@ -16,7 +16,6 @@ import {
   type LocalGossipRecordId,
   localGossipRecordIdOf,
 } from '../model/record.ts'
-import { isNameReport } from './health/unknown-names.ts'
 import {
   buildLenientArraySchema,
   buildLenientObjectSchema,
@@ -24,6 +23,7 @@ import {
   lenientTextSchema,
   toSanitizedText,
 } from './json.ts'
+import { isNameReport } from './service-id.ts'
 
 /**
  * An operator can drain one backend, identified by its `address:port`, or a whole node, identified

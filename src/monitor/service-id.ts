@@ -30,3 +30,8 @@ export function serviceIdOfBackend({
     ? formatServiceId({ name: vip.name, address, port, protocol })
     : formatServiceId({ address: vip.address, port, protocol })
 }
+
+/** True if a report is about a VIP name such as `db.marathon`. A service id also has a port. */
+export function isNameReport(service: string): boolean {
+  return !service.includes(':')
+}

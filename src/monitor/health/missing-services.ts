@@ -3,9 +3,9 @@ import { suggestName } from '../../base/suggest.ts'
 import { formatList } from '../../base/text.ts'
 import type { RootCause } from '../../model/cluster-view.ts'
 import { VIP_DNS_ZONE } from '../../model/vip.ts'
+import { isNameReport } from '../service-id.ts'
 import type { ClusterNodeAndServiceIndex } from './inventory.ts'
 import { listStartTimesAscending, type ServiceFailureReport } from './service-health.ts'
-import { isNameReport } from './unknown-names.ts'
 
 /** Further destinations are not explained, because each one takes a search through all services. */
 const MAX_CAUSES = 20

@@ -10,11 +10,6 @@ const MAX_REPORTS = 3
 const MIN_SAMPLES = 2
 const MAX_NAMES = 500
 
-/** True if a report is about a VIP name such as `db.marathon`. A service id also has a port. */
-export function isNameReport(service: string): boolean {
-  return !service.includes(':')
-}
-
 /** Tracks the names that this node's clients keep looking up in vain. */
 export class UnknownNameTracker {
   readonly #tracker = new ClientFailureTracker({ maxEpisodes: MAX_NAMES, minSamples: MIN_SAMPLES })

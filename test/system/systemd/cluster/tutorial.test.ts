@@ -209,7 +209,9 @@ test('a reload without the key file fails, and the daemon keeps running', async 
 
 test('the node with the allocation store warns before it leaves', async () => {
   expect((await lan.host(1).try('navstar leave')).output).toContain('navstar cluster store move')
-  expect((await lan.host(2).try('navstar leave')).output).not.toContain('navstar cluster store move')
+  expect((await lan.host(2).try('navstar leave')).output).not.toContain(
+    'navstar cluster store move',
+  )
 })
 
 test(
