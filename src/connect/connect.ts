@@ -10,6 +10,7 @@ import {
   type ConnectReport,
   type ConnectRequest,
 } from '../model/connect-view.ts'
+import { findLocalBackend } from './absent-service.ts'
 import type { ConnectInputs } from './inputs.ts'
 import { destinationSchema, type Inspection, inspectBackend } from './inspection.ts'
 import { type Client, findClient, HOST_NAMESPACE } from './namespaces.ts'
@@ -112,6 +113,11 @@ export class ConnectionTester {
     return this.#limit('inspection', () =>
       inspectBackend(this.#inputs, parse(destinationSchema, request)),
     )
+  }
+
+  /** Handles a request of kind `find-local-backend`. */
+  findLocalBackend(name: string): ReturnType<typeof findLocalBackend> {
+    return findLocalBackend(this.#inputs.local, name)
   }
 
   async #limit<Result>(

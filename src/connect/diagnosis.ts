@@ -5,7 +5,7 @@
  */
 import { formatCount, formatList } from '../base/text.ts'
 import type { NodeRow } from '../model/cluster-view.ts'
-import { familyOf, isLoopback } from '../model/ip.ts'
+import { familyOf, type Ip, isLoopback } from '../model/ip.ts'
 import { formatEndpoint } from '../model/vip.ts'
 import type { Destination, PolicyVerdict } from './inputs.ts'
 import type { Inspection } from './inspection.ts'
@@ -20,6 +20,8 @@ export interface BackendEvidence {
   readonly node: Pick<NodeRow, 'host' | 'state' | 'isSelf'> | undefined
   /** The errno of the client's attempt. */
   readonly error: string
+  /** False if the client's own routing table has no route to the destination. */
+  readonly hasRoute: boolean
   readonly policy: PolicyVerdict | undefined
   /** `silent` if the backend's node did not answer, and undefined if it cannot examine the backend. */
   readonly inspection: Inspection | 'silent' | undefined
@@ -42,6 +44,7 @@ const CLIENT_ERRORS: Readonly<Record<string, readonly [problem: string, fix: str
 
 const ERROR_PHRASES: Readonly<Record<string, string>> = {
   ECONNREFUSED: 'refused',
+  ECONNRESET: 'accepted, then closed',
   ETIMEDOUT: 'timed out',
   EHOSTUNREACH: 'host unreachable',
   ENETUNREACH: 'no route',
@@ -57,13 +60,24 @@ export function describeError(error: string): string {
 export function diagnoseBackend(evidence: BackendEvidence): Finding {
   const [problem, fix] = CLIENT_ERRORS[evidence.error] ?? []
   if (problem && fix) return { code: 'client', message: `${problem}.`, fix }
+  if (!evidence.hasRoute) return diagnoseMissingRoute(evidence.destination.address)
   return (
     diagnosePolicy(evidence.policy) ??
     diagnoseListeners(evidence) ??
+    diagnoseClosing(evidence) ??
     diagnoseHost(evidence) ??
     diagnosePath(evidence) ??
     diagnoseByError(evidence)
   )
+}
+
+/** Explains that the client's routing table has no route to an address. */
+export function diagnoseMissingRoute(address: Ip): Finding {
+  return {
+    code: 'no-route',
+    message: `The client has no route to ${address}.`,
+    fix: `Give the client an IPv${familyOf(address)} default route, or attach it to a network that has one.`,
+  }
 }
 
 function nameBackend({ task, destination, node }: BackendEvidence): string {
@@ -129,6 +143,16 @@ function suggestHealthCheck(task: string): string {
   return `Read the log of ${task}: its server has crashed or is still starting. A health check keeps such a task out of the service.`
 }
 
+/** The handshake has succeeded, so neither the path nor a firewall is at fault. */
+function diagnoseClosing(evidence: BackendEvidence): Finding | undefined {
+  if (evidence.error !== 'ECONNRESET') return undefined
+  return {
+    code: 'closed',
+    message: `${nameBackend(evidence)} accepts connections, but closes them at once.`,
+    fix: `Read the log of ${evidence.task ?? 'the server'}: it turns this client away, is at its connection limit, or is a proxy whose own server is down.`,
+  }
+}
+
 function diagnoseHost(evidence: BackendEvidence): Finding | undefined {
   const { node, error, inspection } = evidence
   if (node === undefined || inspection !== 'silent' || error === 'ECONNREFUSED') return undefined
@@ -190,6 +214,13 @@ function diagnoseByError(evidence: BackendEvidence): Finding {
   const { error, destination, task, node } = evidence
   const name = nameBackend(evidence)
   const check = `On ${node?.host ?? destination.address}, see what listens: ss --listening --numeric --tcp --udp`
+  if (node === undefined && isLoopback(destination.address)) {
+    return {
+      code: 'refused',
+      message: `${destination.address} is the client's own container, not its host, and nothing answers there on port ${destination.port}.`,
+      fix: 'Connect to the name of the service instead. See the names: navstar services list',
+    }
+  }
   if (error === 'ECONNREFUSED') {
     return {
       code: 'refused',
@@ -197,13 +228,7 @@ function diagnoseByError(evidence: BackendEvidence): Finding {
       fix: task === undefined || node === undefined ? check : suggestHealthCheck(task),
     }
   }
-  if (error === 'ENETUNREACH') {
-    return {
-      code: 'no-route',
-      message: `The client has no route to ${destination.address}.`,
-      fix: 'Give the client a default route, or attach it to a network that has one.',
-    }
-  }
+  if (error === 'ENETUNREACH') return diagnoseMissingRoute(destination.address)
   return {
     code: 'timeout',
     message: `${name} does not answer (${describeError(error)}): its machine is down, or a firewall blocks the port.`,

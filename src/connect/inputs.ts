@@ -61,6 +61,13 @@ export interface ConnectInputs {
   /** Returns the services that this node programs into the kernel. */
   readonly services: () => Iterable<Service>
   readonly assess: () => Promise<ClusterState>
+  /** Returns the services that have lost their last backend, by id, even those that no client calls. */
+  readonly lostServices: () => ReadonlyMap<string, { readonly tasks: readonly string[] }>
+  /** Sends a read-only request to the nodes until `onAnswer` returns true. Answers are not validated. */
+  readonly askAll: (
+    request: object,
+    onAnswer: (host: string, answer: unknown) => boolean,
+  ) => Promise<void>
   /** Returns the reason why this node does not see the rest of the cluster, if that is so. */
   readonly whyAlone: () => string | undefined
   /** Returns undefined on a node without overlay networks. */

@@ -5,7 +5,7 @@
  */
 import * as v from 'valibot'
 import { listListeners } from '../kernel/listeners.ts'
-import { parseIp } from '../model/ip.ts'
+import { isLoopback, parseIp } from '../model/ip.ts'
 import type { Task } from '../model/task.ts'
 import type { ConnectInputs, Destination, LocalWorkloads } from './inputs.ts'
 import {
@@ -117,7 +117,7 @@ async function findOwner(
       each.protocol === protocol &&
       [each, each.local].some((at) => at?.address === address && at.port === port),
   )
-  const isHost = address === local.nodeIp()
+  const isHost = address === local.nodeIp() || isLoopback(address)
   const tasks = [...local.tasks()].filter(({ frameworkId }) => frameworkId !== 'services')
   const task =
     tasks.find(({ key }) => key === record?.taskKey) ??

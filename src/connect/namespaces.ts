@@ -7,6 +7,8 @@
  * **Source:** proc_pid_ns(5), proc_pid_net(5)
  */
 import { readdir, readFile, stat } from 'node:fs/promises'
+import { openNamespace } from '../kernel/namespace.ts'
+import type { Link, RtnetlinkApi } from '../kernel/routes.ts'
 import { listProcessesByNamespace } from '../kernel/sockets.ts'
 import { SERVICES_FILE_FRAMEWORK } from '../model/backend.ts'
 import { type Ip, isIpv4, parseIp } from '../model/ip.ts'
@@ -34,6 +36,8 @@ export interface Client {
 
 /** Shorter prefixes of a container id would match by accident. */
 const MIN_ID_PREFIX_LENGTH = 8
+/** At most this many namespaces with the same address are opened. */
+const MAX_CANDIDATES = 64
 
 /** Finds a task or container by its id, its name or one of its addresses. Running tasks come first. */
 export async function findClient(local: LocalWorkloads, name: string): Promise<Client | undefined> {
@@ -97,6 +101,7 @@ export async function findNamespaceWithAddress(
     attached.some(({ address }) => addresses.includes(address)),
   )?.namespacePath
   const inode = path === undefined ? undefined : await inodeOf(path)
+  const found: number[] = []
   for (const pids of await listProcessesByNamespace()) {
     // The newest process is the most likely to be the task, rather than its executor or a pause container.
     const pid = Number(pids.at(-1))
@@ -104,9 +109,42 @@ export async function findNamespaceWithAddress(
       inode === undefined
         ? await hasAddress(pid, addresses)
         : inode === (await inodeOf(`/proc/${pid}/ns/net`))
-    if (isFound) return namespaceOf(pid)
+    if (isFound) found.push(pid)
   }
+  const pid = found.length > 1 ? await findLinkedToHost(found) : found[0]
+  if (pid !== undefined) return namespaceOf(pid)
   return inode === undefined ? undefined : { path, pid: undefined }
+}
+
+/**
+ * Of processes whose namespaces have the same address, returns the one that has a veth to this host.
+ * The others belong to a nested runtime, or to a user who gave the address to a private namespace.
+ */
+async function findLinkedToHost(pids: readonly number[]): Promise<number | undefined> {
+  const peers = await readMacs(undefined, (routes, { index, kind }) =>
+    kind === 'veth' ? routes.vethPeerMac(index) : undefined,
+  )
+  for (const pid of pids.slice(0, MAX_CANDIDATES)) {
+    const own = await readMacs(`/proc/${pid}/ns/net`, (_routes, { mac }) => mac)
+    if ([...own].some((mac) => peers.has(mac))) return pid
+  }
+  return undefined
+}
+
+/** Collects one MAC address per link of a namespace. A link or namespace that is gone has none. */
+async function readMacs(
+  path: string | undefined,
+  macOf: (routes: RtnetlinkApi, link: Link) => Promise<string | undefined> | string | undefined,
+): Promise<Set<string>> {
+  const namespace = await openNamespace(path).catch(() => undefined)
+  if (namespace === undefined) return new Set()
+  try {
+    const links = await namespace.routes.links()
+    const macs = await Promise.allSettled(links.map((link) => macOf(namespace.routes, link)))
+    return new Set(macs.flatMap((each) => (each.status === 'fulfilled' && each.value) || []))
+  } finally {
+    namespace.close()
+  }
 }
 
 async function namespaceOf(pid: number): Promise<Namespace | undefined> {

@@ -9,7 +9,13 @@ import { formatCount, formatList } from '../base/text.ts'
 import { type Ip, parseIp } from '../model/ip.ts'
 import { type Protocol, parsePort } from '../model/port.ts'
 import { formatEndpoint, type Service } from '../model/vip.ts'
-import { describeError } from './diagnosis.ts'
+import {
+  describeEndedTasks,
+  diagnoseAbsentService,
+  diagnoseLostService,
+  withoutFramework,
+} from './absent-service.ts'
+import { describeError, diagnoseMissingRoute } from './diagnosis.ts'
 import type { ClusterState, ConnectInputs } from './inputs.ts'
 import type { Client } from './namespaces.ts'
 import type { Finding, ReportBuilder } from './report.ts'
@@ -119,7 +125,7 @@ export async function resolveTarget(walk: Walk, target: Target): Promise<Resolut
   }
   if (vip === undefined || vips.length > 1) {
     report.step('name', 'failed', describeLookup(name, lookup))
-    report.fail(diagnoseUnknownName(walk, target, { lookup, vips }))
+    report.fail(await diagnoseUnknownName(walk, target, { lookup, vips }))
     return undefined
   }
   return resolveFullName(walk, { name, lookup }, vip)
@@ -138,12 +144,12 @@ async function resolveFullName(
   if (!isFull) resolver.unreachable.clear()
   const lookup = isFull ? typed.lookup : await resolver.lookUp(`${fullName}.`)
   if (lookup.addresses.length > 0) {
-    report.step(
-      'name',
-      'warning',
-      `${typed.name} does not resolve; ${describeLookup(fullName, lookup)}`,
-    )
-    report.warn({
+    // An operator may abbreviate: with a service's id, or on a host of a cluster without short names.
+    const isAbbreviation =
+      typed.name === vip || (walk.client.kind === 'host' && inputs.dns.domain === undefined)
+    const text = `${typed.name} does not resolve; ${describeLookup(fullName, lookup)}`
+    report.step('name', isAbbreviation ? 'warning' : 'failed', text)
+    report[isAbbreviation ? 'warn' : 'fail']({
       code: 'short-name',
       message: `The client cannot resolve ${typed.name}, so the test used the service's full name.`,
       fix: `Programs must connect to ${fullName}.`,
@@ -187,14 +193,21 @@ function identifyAddresses(walk: Walk, addresses: readonly Ip[]): Resolution | u
   const { inputs, report, cluster } = walk
   const served = [...inputs.services()].find(({ address }) => addresses.includes(address))
   const vip = served?.name ?? listServices(cluster).find(({ name }) => name === addresses[0])?.name
-  if (vip !== undefined || !addresses.some(inputs.isVipAddress)) return { addresses, vip }
+  if (vip !== undefined) return { addresses, vip }
+  const lost = diagnoseLostService(inputs, addresses[0] ?? '')
+  if (!addresses.some(inputs.isVipAddress)) {
+    // The address of a former literal VIP may now belong to a machine.
+    if (lost !== undefined) report.warn(lost)
+    return { addresses, vip }
+  }
   report.step('vip', 'failed', `no service has the address ${addresses[0]}`)
   report.fail(
-    diagnoseLoneNode(inputs) ?? {
-      code: 'unknown-name',
-      message: `${addresses[0]} is in the range of VIPs, but no service has it now.`,
-      fix: 'Connect by name, and look the name up again after a failure. See the services: navstar services list',
-    },
+    diagnoseLoneNode(inputs) ??
+      lost ?? {
+        code: 'unknown-name',
+        message: `${addresses[0]} is in the range of VIPs, but no service has it now.`,
+        fix: 'Connect by name, and look the name up again after a failure. See the services: navstar services list',
+      },
   )
   return undefined
 }
@@ -204,10 +217,6 @@ function stripZone({ dns }: ConnectInputs, name: string): string {
   const relative = name.replace(/\.$/, '')
   const suffix = [dns.zone, dns.domain].find((each) => relative.endsWith(`.${each}`))
   return suffix === undefined ? relative : relative.slice(0, -suffix.length - 1)
-}
-
-function withoutFramework(vip: string): string {
-  return vip.slice(0, vip.lastIndexOf('.'))
 }
 
 /** Lists the VIPs that a name may denote. If several do, those with the target's port are preferred. */
@@ -221,11 +230,11 @@ function findVipsNamed({ inputs, cluster }: Walk, { name, port }: Target): strin
   return [...new Set((onPort.length > 0 ? onPort : found).map((each) => each.name))]
 }
 
-function diagnoseUnknownName(
+async function diagnoseUnknownName(
   walk: Walk,
   { name, port }: Target,
   { lookup, vips }: { readonly lookup: Lookup; readonly vips: readonly string[] },
-): Finding {
+): Promise<Finding> {
   const { inputs, cluster } = walk
   const { zone, domain } = inputs.dns
   const retry = (other: string) => `navstar connect ${other}${port === undefined ? '' : `:${port}`}`
@@ -234,7 +243,10 @@ function diagnoseUnknownName(
     return { code: 'short-name', message, fix: `Use the full name: ${retry(`${vips[0]}.${zone}`)}` }
   }
   const stem = stripZone(inputs, name)
-  const known = diagnoseLoneNode(inputs) ?? diagnoseLabel(cluster, stem)
+  const known =
+    diagnoseLoneNode(inputs) ??
+    diagnoseLabel(cluster, stem) ??
+    (await diagnoseAbsentService(inputs, stem))
   if (known !== undefined) return known
   const names = listServices(cluster).map((each) => each.name)
   const spellings = names.flatMap((vip) => {
@@ -245,8 +257,12 @@ function diagnoseUnknownName(
   const sibling = names.find((vip) =>
     [stem, withoutFramework(stem)].includes(withoutFramework(vip)),
   )
-  const similar =
-    suggestName(name, spellings) ?? (stem !== name && sibling ? `${sibling}.${zone}` : undefined)
+  // The common suffix would make any two short service names appear similar.
+  const spelling = suggestName(name, spellings)
+  const labelOf = (text: string) => text.split('.')[0] ?? ''
+  const isClose =
+    spelling !== undefined && suggestName(labelOf(name), [labelOf(spelling)]) !== undefined
+  const similar = isClose ? spelling : stem !== name && sibling ? `${sibling}.${zone}` : undefined
   if (similar !== undefined) {
     const message = `No service is named ${name}. Did you mean ${similar}?`
     return {
@@ -297,6 +313,7 @@ function diagnoseLabel({ nodes }: ClusterState, stem: string): Finding | undefin
 function diagnoseResolver({ inputs, resolver, client }: Walk, lookup: Lookup): Finding {
   const servers = resolver.config.servers.map(({ address }) => address)
   const asked = parseIp(lookup.source ?? '') ?? servers[0]
+  if (asked !== undefined && lookup.status === 'ENETUNREACH') return diagnoseMissingRoute(asked)
   if (asked !== undefined && inputs.isOwnResolver(asked)) {
     return {
       code: 'resolver',
@@ -407,15 +424,5 @@ function reportWrongPort(
 function reportNoBackend({ report, cluster }: Walk, id: string): void {
   report.step('vip', 'failed', `${id} has no backend`)
   const tasks = listLastTasks(cluster, id)
-  const last =
-    tasks.length === 0
-      ? ''
-      : ` Its last ${tasks.length > 1 ? 'tasks were' : 'task was'} ${formatList(tasks)}.`
-  report.fail(
-    diagnoseLabel(cluster, id.replace(/:.*/, '')) ?? {
-      code: 'no-backend',
-      message: `${id} is down: all of its tasks have ended.${last}`,
-      fix: `Read the logs of those tasks, and start them again. History: navstar services show ${id}`,
-    },
-  )
+  report.fail(diagnoseLabel(cluster, id.replace(/:.*/, '')) ?? describeEndedTasks(id, tasks))
 }

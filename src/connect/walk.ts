@@ -10,7 +10,7 @@ import type { ProbeResult } from '../kernel/probe.ts'
 import { isExternalBackend } from '../model/backend.ts'
 import type { BackendRow, NodeRow } from '../model/cluster-view.ts'
 import type { ConnectReport } from '../model/connect-view.ts'
-import { familyOf, type Ip } from '../model/ip.ts'
+import { familyOf, type Ip, isLoopback } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
 import { formatEndpoint, type Service } from '../model/vip.ts'
 import {
@@ -29,6 +29,8 @@ import { resolveTarget, selectService, type Target, type Walk } from './target.t
 
 /** Long enough for one retransmission of the SYN, which follows after 1 s (RFC 6298 §2.1). */
 const TCP_TIMEOUT_MS = 1500
+/** A proxy, such as Docker's for published ports, accepts a connection before it finds its server missing. */
+const TCP_HOLD_MS = 100
 const UDP_TIMEOUT_MS = 500
 /** Of a larger service, the backends that are not active and a sample of the others are tested. */
 const MAX_BACKENDS = 32
@@ -131,7 +133,9 @@ async function testAddresses(
   await testPath(walk, backends, undefined)
 }
 
-function findNodeAt({ inputs, cluster }: Walk, address: Ip): NodeRow | undefined {
+function findNodeAt({ inputs, cluster, namespacePath }: Walk, address: Ip): NodeRow | undefined {
+  if (isLoopback(address))
+    return namespacePath === undefined ? cluster.nodes.find(({ isSelf }) => isSelf) : undefined
   const owner = inputs.checkPolicy(address, { address, port: 0, protocol: 'tcp' })?.node
   const nodes = cluster.nodes.filter(({ id, host }) => id === owner || host === address)
   return nodes.find(({ state }) => state === 'alive') ?? nodes.find(({ state }) => state !== 'left')
@@ -178,7 +182,13 @@ async function connect(
   { address, port, protocol }: Destination,
 ): Promise<ProbeResult> {
   if (protocol === 'tcp')
-    return probe(namespacePath, { kind: 'tcp', address, port, timeoutMs: TCP_TIMEOUT_MS })
+    return probe(namespacePath, {
+      kind: 'tcp',
+      address,
+      port,
+      timeoutMs: TCP_TIMEOUT_MS,
+      holdMs: TCP_HOLD_MS,
+    })
   return probe(namespacePath, {
     kind: 'udp',
     address,
@@ -288,7 +298,7 @@ async function testBackend(walk: Walk, backend: RoutedBackend): Promise<TestedBa
       : undefined,
     tunnelEnd &&
       connect(inputs, undefined, tunnelEnd).then((each) =>
-        [undefined, 'ECONNREFUSED'].includes(each.error),
+        [undefined, 'ECONNREFUSED', 'ECONNRESET'].includes(each.error),
       ),
   ])
   const clientHost = inputs.local.nodeIp() ?? ''
@@ -297,6 +307,7 @@ async function testBackend(walk: Walk, backend: RoutedBackend): Promise<TestedBa
     task,
     node,
     error,
+    hasRoute: backend.route.error !== 'ENETUNREACH',
     policy,
     inspection,
     clientHost,

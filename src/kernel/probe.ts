@@ -13,7 +13,12 @@ import { readKernelAndWrapErrors } from './operation.ts'
  * datagram and waits for one. `ping` sends an ICMP echo request that may not be fragmented.
  */
 export type Probe = { readonly address: Ip; readonly port: number; readonly timeoutMs: number } & (
-  | { readonly kind: 'route' | 'tcp' }
+  | { readonly kind: 'route' }
+  | {
+      readonly kind: 'tcp'
+      /** If the server ends the connection within this time without sending data, the result is `ECONNRESET`. */
+      readonly holdMs?: number
+    }
   | { readonly kind: 'udp'; readonly payload: readonly number[] }
   | { readonly kind: 'ping'; readonly packetBytes: number }
 )

@@ -34,9 +34,9 @@ export interface ConnectStep {
 /** A reason why connections fail, and its remedy. */
 export interface ConnectCause {
   /**
-   * One of `unknown-name`, `typo`, `short-name`, `resolver`, `not-joined`, `label`, `wrong-port`,
+   * One of `unknown-name`, `typo`, `short-name`, `resolver`, `not-joined`, `label`, `unpublished`, `wrong-port`,
    * `no-backend`, `isolation`, `no-route`, `host-down`, `loopback`, `bind-address`, `backend-port`,
-   * `refused`, `overloaded`, `timeout`, `firewall`, `mtu`, `dataplane` and `client`. Later versions may add codes.
+   * `refused`, `closed`, `overloaded`, `timeout`, `firewall`, `mtu`, `dataplane` and `client`. Later versions may add codes.
    */
   readonly code: string
   /** True if the fault exists, but did not prevent the connection. */

@@ -30,7 +30,12 @@ pub enum ProbeKind {
     /// Selects a route and a source address, and sends nothing.
     Route,
     /// Opens a TCP connection and closes it without sending data.
-    Tcp,
+    Tcp {
+        /// How long to keep the connection open. If the server ends it in that time without
+        /// sending data, the probe fails with `ECONNRESET`.
+        #[serde(default)]
+        hold_ms: u32,
+    },
     /// Sends one datagram and waits for one in return.
     Udp {
         /// The datagram's content, which may be empty.
@@ -65,7 +70,7 @@ pub struct ProbeResult {
     /// The name of the errno, which is `ETIMEDOUT` if nothing answered. Absent on success.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<&'static str>,
-    /// The time from the creation of the socket to the outcome.
+    /// The time from the creation of the socket to the outcome, or to the end of a TCP handshake.
     pub duration_us: u64,
     /// The source address that a route lookup selected.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -85,18 +90,22 @@ pub fn run(probe: &Probe) -> ProbeResult {
     let target = SocketAddr::new(probe.address, probe.port);
     let outcome = match &probe.kind {
         ProbeKind::Route => select_route(target),
-        ProbeKind::Tcp => shake_hands(target, timeout),
+        ProbeKind::Tcp { hold_ms } => shake_hands(target, timeout, *hold_ms),
         ProbeKind::Udp { payload } => exchange_datagrams(target, payload, timeout),
         ProbeKind::Ping { packet_bytes } => ping(probe.address, *packet_bytes, timeout),
     };
-    let result = outcome.unwrap_or_else(|error| ProbeResult {
+    let mut result = outcome.unwrap_or_else(|error| ProbeResult {
         error: Some(name_of(&error)),
         ..ProbeResult::default()
     });
-    ProbeResult {
-        duration_us: u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX),
-        ..result
+    if result.duration_us == 0 {
+        result.duration_us = microseconds_since(start);
     }
+    result
+}
+
+fn microseconds_since(start: Instant) -> u64 {
+    u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX)
 }
 
 fn name_of(error: &io::Error) -> &'static str {
@@ -131,9 +140,11 @@ fn select_route(target: SocketAddr) -> io::Result<ProbeResult> {
     })
 }
 
-fn shake_hands(target: SocketAddr, timeout: Duration) -> io::Result<ProbeResult> {
+fn shake_hands(target: SocketAddr, timeout: Duration, hold_ms: u32) -> io::Result<ProbeResult> {
+    let start = Instant::now();
     let socket = Socket::new(Domain::for_address(target), Type::STREAM, None)?;
     socket.connect_timeout(&target.into(), timeout)?;
+    let duration_us = microseconds_since(start);
     let (segment_bytes, has_timestamps) =
         sys::tcp_segment_size(socket.as_fd()).map_err(to_io_error)?;
     let headers = u32::from(ip_header_bytes(target.ip()))
@@ -143,7 +154,14 @@ fn shake_hands(target: SocketAddr, timeout: Duration) -> io::Result<ProbeResult>
         } else {
             0
         };
+    let deadline = Instant::now() + Duration::from_millis(hold_ms.into());
+    match receive(&socket, deadline) {
+        Ok(data) if data.is_empty() => return Err(io::Error::from_raw_os_error(libc::ECONNRESET)),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Err(error),
+        _ => {}
+    }
     Ok(ProbeResult {
+        duration_us,
         packet_bytes: Some(segment_bytes.saturating_add(headers)),
         ..ProbeResult::default()
     })

@@ -39,6 +39,9 @@ export function createConnectRoutes(
   const parse = async (json: unknown) => (await loadComponent()).parseConnectRequest(json)
   monitor.handle('find-client', async ({ name }) => (await tester()).hasClient(String(name)))
   monitor.handle('inspect-backend', async (request) => (await tester()).inspect(request))
+  monitor.handle('find-local-backend', async ({ name }) =>
+    (await tester()).findLocalBackend(String(name)),
+  )
   gossip.orders.handle('connect', async (order, { isSigned }) => {
     if (!isSigned)
       throw new NavstarError('ORDER_REFUSED', {
@@ -49,11 +52,16 @@ export function createConnectRoutes(
   })
   const testOn = async (node: NodeId, request: ConnectRequest): Promise<ConnectReport> => {
     if (node === gossip.self) return (await tester()).test(request, 'operator')
-    const answer = await monitor.order(
-      node,
-      { kind: 'connect', ...request },
-      REMOTE_TEST_TIMEOUT_MS,
-    )
+    const answer = await monitor
+      .order(node, { kind: 'connect', ...request }, REMOTE_TEST_TIMEOUT_MS)
+      .catch((error) => {
+        if (!(error instanceof NavstarError) || error.code !== 'ADMIN_NOT_FOUND') throw error
+        throw new NavstarError('ADMIN_NOT_FOUND', {
+          attempt: 'test a connection',
+          message: `Host ${monitor.inventory.hostOf(node)} runs an older navstar, which cannot test connections`,
+          hint: 'Upgrade navstar on that host, or test from another one.',
+        })
+      })
     return (await loadComponent()).parseConnectReport(answer)
   }
   return {
@@ -120,6 +128,22 @@ function toConnectInputs(components: DaemonComponents, monitor: ClusterMonitor):
     isVipAddress: (address) => config.l4lb.ranges.some((range) => cidrContains(range, address)),
     services: () => l4lb.services.snapshot.rows.values(),
     assess: () => monitor.assess(),
+    lostServices: () => monitor.inventory.lost.byId,
+    askAll: async (request, onAnswer) => {
+      let isDone = false
+      const alive = [...monitor.inventory.nodes].filter(([, { state }]) => state === 'alive')
+      await askNodes(
+        monitor,
+        alive.map(([id]) => id),
+        {
+          request,
+          onAnswer: (node, answer) => {
+            isDone ||= onAnswer(monitor.inventory.hostOf(node), answer)
+          },
+          isDone: () => isDone,
+        },
+      )
+    },
     whyAlone: () =>
       gossip.joinBlocker ?? (gossip.isIsolated() ? 'no other node answers' : undefined),
     checkPolicy: (from, { address, port, protocol }) => {
