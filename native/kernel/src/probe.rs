@@ -2,6 +2,11 @@
 //! size, and a route lookup. Each probe blocks the calling thread and uses that thread's network
 //! namespace, so it takes the same path as a client in that namespace.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a probe blocks on real sockets, and measures their real time"
+)]
+
 use std::io::{self, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
