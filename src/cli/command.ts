@@ -1,8 +1,8 @@
 /**
  * The framework for CLI subcommands. A `CliCommand` declares its flags and positional arguments,
- * a `CliGroup` holds the verbs of a noun, and the parser, the help, the man page and shell completion are all derived from that
- * declaration. This file also has the functions that commands share: loading the configuration,
- * calling the API and printing.
+ * and a `CliGroup` holds the verbs of a noun. The parser, the help, the man page and shell completion
+ * are all derived from these declarations. This file also has the functions that commands share:
+ * loading the configuration, calling the API and printing.
  */
 
 import { existsSync } from 'node:fs'
@@ -68,7 +68,7 @@ interface CliEntryBase {
   readonly aliases?: readonly string[]
 }
 
-/** A noun such as `navstar nodes list`, with its verbs. */
+/** A noun such as `navstar nodes`, with its verbs. */
 export interface CliGroup extends CliEntryBase {
   readonly commands: readonly CliEntry[]
   /** The command that runs if no verb is given. */

@@ -40,9 +40,6 @@ const OLD_COMMANDS: ReadonlyMap<string, () => Promise<CliEntry | undefined>> = n
   }),
 )
 
-/** The first words of the old spellings. */
-export const OLD_COMMAND_NAMES: readonly string[] = [...OLD_COMMANDS.keys()]
-
 /** Returns the command that an earlier release called `word`, if there was one. */
 export async function loadOldCommand(word: string): Promise<CliEntry | undefined> {
   return OLD_COMMANDS.get(word)?.()

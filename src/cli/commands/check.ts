@@ -185,7 +185,7 @@ function clusterCheck({
 }: StatusView['gossip']): Check[] {
   if (joinProblem !== undefined) return [{ name: 'cluster', isOk: false, detail: joinProblem }]
   if (alive <= 1 && !isIsolated) return []
-  return [{ name: 'cluster', isOk: !isIsolated, detail: `${alive} nodes alive` }]
+  return [{ name: 'cluster', isOk: !isIsolated, detail: `${formatCount(alive, 'node')} alive` }]
 }
 
 async function vipCheck(vips: readonly VipSummary[]): Promise<Check[]> {

@@ -10,6 +10,7 @@ import type { OverlayStatusView } from '../../api/routes/networks.ts'
 import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status.ts'
 import type { UserFacingError } from '../../base/errors.ts'
+import { formatCount } from '../../base/text.ts'
 import { isClusterHealthy } from '../../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
 import { alignColumns, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
@@ -303,7 +304,11 @@ function overlayCells({
     : ''
   const detail = fastPath?.reason === undefined ? '' : ` (${fastPath.reason})`
   const path = fastPath ? `, fast path ${fastPath.state}${detail}` : ''
-  return ['overlay', 'current', `${networks} networks, tunnels to ${nodes} nodes${path}${repaired}`]
+  return [
+    'overlay',
+    'current',
+    `${formatCount(networks, 'network')}, tunnels to ${formatCount(nodes, 'node')}${path}${repaired}`,
+  ]
 }
 
 /** An error of the store comes with its hint, which states the operations that have to wait. */
