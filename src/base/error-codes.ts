@@ -63,7 +63,7 @@ export const API_ERROR_CODES = {
 export const OVERLAY_ERROR_CODES = {
   ADDRESSES_EXHAUSTED: {
     summary: 'A network has no free address for a container on this node',
-    hint: 'The node claims another subnet if one is free; see navstar networks show. Otherwise use another node or add a network.',
+    hint: 'The node claims another subnet if one is free; see navstar networks show NETWORK. Otherwise use another node or add a network.',
   },
   ADDRESS_OUTSIDE: {
     summary: 'A container requested an address outside this node’s subnets',
@@ -136,7 +136,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   NETWORK_EXISTS: {
     summary: 'A network with this name already exists',
-    hint: 'See navstar networks show; change it with navstar networks set.',
+    hint: 'See navstar networks show NETWORK; change it with navstar networks set.',
   },
   NETWORK_INVALID: {
     summary: 'The network definition is invalid',
@@ -144,7 +144,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   NETWORK_IN_USE: {
     summary: 'A network is in use',
-    hint: 'Move its containers to another network first; navstar networks show lists their nodes.',
+    hint: 'Move its containers to another network first; navstar networks show NETWORK lists their nodes.',
   },
   NETWORK_LOST: {
     summary: 'Containers on this node use a network that the allocation store has lost',

@@ -246,6 +246,10 @@ export function printTextOrJson<View>(
 /** Formats an error's code and message on one line, and its hint on the next. */
 export function formatError(error: NavstarError): string {
   const { code, message, hint } = error
+  if (code === 'UNEXPECTED' && lacksPrivilege(error))
+    return formatError(
+      new NavstarError('ROOT_NEEDED', { attempt: 'run the command', cause: error.cause }),
+    )
   const advice = lacksPrivilege(error) ? `${ERROR_CODES.ROOT_NEEDED.hint} Otherwise: ` : ''
   return `error ${code}: ${message}\n  hint: ${advice}${hint}`
 }

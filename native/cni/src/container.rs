@@ -191,7 +191,7 @@ fn enter(path: &Path) -> Result<ContainerNamespace, CniError> {
 
 fn find_bridge(host: &mut NetlinkSocket, name: &str) -> Result<NetworkInterface, CniError> {
     let bridge = veth::find_link(host, name).map_err(|error| CniError::from_kernel(&error))?;
-    let details = format!("bridge {name} does not exist yet; see navstar network show");
+    let details = format!("bridge {name} does not exist yet; see navstar networks list");
     bridge.ok_or_else(|| CniError::new(CNI_ERR_TRY_AGAIN, "the network is not ready", details))
 }
 

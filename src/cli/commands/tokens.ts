@@ -1,5 +1,5 @@
 /**
- * `navstar cluster tokens list` issues, lists and revokes the join tokens of this node. It works on the state
+ * `navstar cluster tokens` issues, lists and revokes the join tokens of this node. It works on the state
  * directory, and asks the daemon only for the cluster id and the node's address.
  */
 import type { StatusView } from '../../api/routes/status.ts'

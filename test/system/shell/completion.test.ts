@@ -63,7 +63,9 @@ test('man shows exactly the commands of a package and all their flags, without a
   const documented = [...page.matchAll(/^ {3}navstar((?: [a-z-]+)+)/gm)].map(([, name]) =>
     name?.trim(),
   )
-  expect(documented).toEqual(commands.map(({ name }) => name))
+  // The heading of `completion` continues with the names of the shells.
+  const names = commands.map(({ name }) => (name === 'completion' ? 'completion bash' : name))
+  expect(documented).toEqual(names)
   expect(documented).toContain('host rollback') // Only a package has this command.
   expect(page).not.toMatch(/--write|--force|--dry-run/)
   for (const entry of commands) {
