@@ -2,6 +2,7 @@
  * Reduces the node status to one verdict per component (ok, warning or critical), for
  * `navstar status`, `navstar check` and external monitoring.
  */
+import { formatCount } from '../../base/text.ts'
 import { listFindings, ONLY_IN_SUMMARY } from './findings.ts'
 import type { StatusView } from './status.ts'
 
@@ -59,7 +60,9 @@ function describeHealthyParts(status: StatusView): Record<string, string | false
     dataplane: dataplane.kind,
     vips: `${vips.count} served`,
     gossip: gossip.clusterId && `cluster ${gossip.clusterId}: ${gossip.members.alive} alive`,
-    overlay: overlay && `${overlay.networks} networks, tunnels to ${overlay.nodes} nodes`,
+    overlay:
+      overlay &&
+      `${formatCount(overlay.networks, 'network')}, tunnels to ${formatCount(overlay.nodes, 'node')}`,
     dns: listening.length > 0 && `answered at ${listening.join(', ')}`,
     ...Object.fromEntries(present.map(({ source, from }) => [source, from])),
     config: 'in use',
