@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::clock::monotonic_now;
 use crate::name::{DomainName, iter_name_suffixes, read_lowercase_domain_name};
 use crate::query::{DNS_HEADER_BYTES, read_u16_be, rtype};
 use crate::unknown_names::UnknownNames;
@@ -56,7 +57,7 @@ impl FailedLookups {
             let is_zone = |suffix| list.zones.iter().any(|zone| zone.wire() == suffix);
             let is_counted = read_u16_be(response, 2)? & 15 == NXDOMAIN
                 && iter_name_suffixes(name.wire()).any(is_zone)
-                && self.unknown.lock().add(name, is_aaaa, Instant::now());
+                && self.unknown.lock().add(name, is_aaaa, monotonic_now());
             is_counted.then_some(())?;
         }
         self.changes.send_replace(());
@@ -112,7 +113,7 @@ impl FailedLookups {
             (count > 0).then(|| (name.to_string(), count))
         });
         (list.generation == generation).then(|| {
-            let unknown = self.unknown.lock().take(Instant::now());
+            let unknown = self.unknown.lock().take(monotonic_now());
             failures.chain(unknown).collect()
         })
     }

@@ -66,6 +66,7 @@ impl UnknownNames {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::monotonic_now;
 
     fn add(names: &mut UnknownNames, text: &str, now: Instant) {
         for is_aaaa in [false, true] {
@@ -75,7 +76,7 @@ mod tests {
 
     #[test]
     fn ignores_a_flood_of_random_names() {
-        let (mut names, now) = (UnknownNames::default(), Instant::now());
+        let (mut names, now) = (UnknownNames::default(), monotonic_now());
         for index in 0..100_000 {
             add(&mut names, &format!("r{index}.zone"), now);
         }
@@ -88,7 +89,7 @@ mod tests {
 
     #[test]
     fn keeps_a_counter_while_repeated_names_fill_the_table() {
-        let (mut names, now) = (UnknownNames::default(), Instant::now());
+        let (mut names, now) = (UnknownNames::default(), monotonic_now());
         for index in 0..10_000 {
             add(&mut names, &format!("r{}.zone", index / 2), now);
         }
