@@ -132,16 +132,18 @@ describe('navstar join', () => {
   )
 
   test(
-    'reports a closed tunnel port, and finishes when it is repeated',
+    'reports a closed gossip port and a closed tunnel port, and finishes when it is repeated',
     async () => {
       await lan.setNames(['10.99.0.2 second.corp.example'])
       const token = await createToken('--seed second.corp.example', 2)
       const host = lan.host(4)
+      await dropOn(4, 'tcp dport 62501 drop')
+      expect(
+        await host.try('cat >/root/token; navstar join --token-file /root/token', token),
+      ).toEqual({ exitCode: 1, output: expect.stringMatching(/TCP (and UDP )?62501/) })
+      await reopen(4)
       await dropOn(4, 'udp dport 64000 drop')
-      const failed = await host.try(
-        'cat >/root/token; navstar join --token-file /root/token',
-        token,
-      )
+      const failed = await host.try('navstar join --token-file /root/token')
       expect(failed).toEqual({ exitCode: 1, output: expect.stringContaining('open UDP 64000') })
       await reopen(4)
       expect(await host.sh('navstar join --token-file /root/token')).toContain('4 nodes are alive')
