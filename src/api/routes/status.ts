@@ -19,7 +19,12 @@ import {
   type TaskDiscoveryStatusJson,
 } from './discovery.ts'
 import { type DnsStatusView, describeDnsStatus } from './dns.ts'
-import { type FindingInputs, listFindings, selectGossipedProblems } from './findings.ts'
+import {
+  type FindingInputs,
+  listFindings,
+  ONLY_IN_SUMMARY,
+  selectGossipedProblems,
+} from './findings.ts'
 import { describeOverlayStatus, type OverlayStatusView } from './networks.ts'
 import { describeGossipStatus, type GossipStatusResponse } from './nodes.ts'
 import { listVipProblems } from './vips.ts'
@@ -60,7 +65,7 @@ export interface StatusView {
   readonly refusedConfig?: UserFacingError | undefined
   /** When the most recent finished reload began, whether or not its configuration was refused. */
   readonly lastReloadMs?: number | undefined
-  /** The problems that this node gossips, which include those of its clock, tunnels and clients. */
+  /** The problems that the monitor evaluates over time, such as those of the clock, tunnels and clients. */
   readonly reported?: readonly NodeProblem[] | undefined
   /** Set while another process holds a TCP port of the API. */
   readonly apiProblem?: UserFacingError | undefined
@@ -93,7 +98,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
       ...((await isNavstarHostResolver(config.dns)) ? [] : (['resolver'] as const)),
     ],
-    reported: components.reportedProblems?.(),
+    reported: components.reportedProblems?.()?.filter(({ part }) => ONLY_IN_SUMMARY.includes(part)),
   }
 }
 

@@ -187,7 +187,7 @@ function findPartitionedClients(
         ...(isInside ? [] : [`These backends answer host ${self}.`]),
         describeImpact(explained),
       ],
-      hint: 'Check routes and firewalls on the way from these clients, and run `navstar doctor` there.',
+      hint: `Test the path from there: \`navstar connect ${explained[0]?.service} --from ${hosts[0]}\`.`,
     } as const
   })
 }

@@ -97,6 +97,7 @@ export async function startVxlan(
   const readAll = (): void => {
     sync.invalidate()
     loop.refresh()
+    loop.wake() // The desired state has changed, so the differences are no drift.
   }
   kernel.watch((event) => {
     const invalidation = sync.classifyEvent(event)
