@@ -3,7 +3,7 @@
  * polling alone and with the notifications that let a daemon react sooner.
  */
 
-import type { StatusView } from '../src/api/routes/status.ts'
+import type { StatusView } from '../src/api/routes/status-view.ts'
 import { createSeededRandom } from '../src/base/random.ts'
 import { isNodeHealthy } from '../src/cli/commands/status.ts'
 import { Cluster, type DaemonOptions } from '../testbed/cluster/cluster.ts'

@@ -88,8 +88,10 @@ export const SUITES: readonly Suite[] = [
   { name: 'browser', description: 'the UI in Chromium', tools: ['chromium'], isTimed: true },
   {
     name: 'timing',
-    description: 'failover times and the demo',
+    description: 'failover times, incidents and the demo',
     tools: ['netfilter'],
+    // The long form of the incidents waits for the cluster to recover after each.
+    fileLimitSeconds: process.env['AT_REST'] === '1' ? 1800 : 500,
     isTimed: true,
   },
 ]

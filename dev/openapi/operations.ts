@@ -20,7 +20,7 @@ import type {
 import type { ForgetNodeResponse, NodeListResponse } from '../../src/api/routes/nodes.ts'
 import type { UnappliedKernelChanges } from '../../src/api/routes/plan.ts'
 import type { ReadinessByComponent } from '../../src/api/routes/ready.ts'
-import type { StatusView } from '../../src/api/routes/status.ts'
+import type { StatusView } from '../../src/api/routes/status-view.ts'
 import type { StoreView } from '../../src/api/routes/store.ts'
 import type { VipDetailsView, VipsView } from '../../src/api/routes/vips.ts'
 import type { NameExplanation } from '../../src/dns/dns.ts'

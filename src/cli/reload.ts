@@ -1,6 +1,6 @@
 /** `navstar config reload` sends SIGHUP to the daemon, and waits for the outcome of the reload. */
 import { fetchApi } from '../api/client.ts'
-import type { StatusView } from '../api/routes/status.ts'
+import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
 import { findLockHolder } from '../daemon/state-lock.ts'

@@ -1,7 +1,6 @@
 /**
  * Tests a connection from any client in the cluster, and diagnoses its failure (ADR 36). The node that
  * runs the client does the work, so a request for a client elsewhere is sent there as a signed order.
- * The daemon loads this component on first use.
  */
 import * as v from 'valibot'
 import { NavstarError } from '../base/errors.ts'
@@ -15,9 +14,11 @@ import type { ConnectInputs } from './inputs.ts'
 import { destinationSchema, type Inspection, inspectBackend } from './inspection.ts'
 import { type Client, findClient, HOST_NAMESPACE } from './namespaces.ts'
 import { parseTarget } from './target.ts'
+import { UdpRefusalWatcher } from './udp-refusals.ts'
 import { testConnection } from './walk.ts'
 
 export type { ConnectInputs, PolicyVerdict } from './inputs.ts'
+export { UdpRefusalWatcher }
 
 /** Each test starts up to 100 short-lived threads. Readers have a limit of their own, so that they cannot lock out operators. */
 const MAX_CONCURRENT = { operator: 4, reader: 2, inspection: 64 }

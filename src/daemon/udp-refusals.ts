@@ -3,7 +3,7 @@ import type { DaemonComponents } from '../api/components.ts'
 import { toLocalWorkloads } from '../api/routes/connect.ts'
 import type { DaemonContext } from '../base/context.ts'
 import { formatList } from '../base/text.ts'
-import { UdpRefusalWatcher } from '../connect/udp-refusals.ts'
+import { UdpRefusalWatcher } from '../connect/connect.ts'
 import { serviceIdOfBackend } from '../monitor/monitor.ts'
 
 /** Returns a function that reads the current problem. `onChange` is called when it has changed. */

@@ -10,7 +10,7 @@ import {
   buildDataplaneStatusResponse,
   type DataplaneStatusResponse,
 } from '../api/routes/dataplane.ts'
-import type { StatusView } from '../api/routes/status.ts'
+import type { StatusView } from '../api/routes/status-view.ts'
 import { systemClock } from '../base/clock.ts'
 import { errorMessageOf, NavstarError } from '../base/errors.ts'
 import { silentLog } from '../base/log.ts'

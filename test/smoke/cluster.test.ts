@@ -4,7 +4,7 @@
  */
 import { afterAll, beforeEach, expect, test } from 'vitest'
 import type { NodeListResponse } from '../../src/api/routes/nodes.ts'
-import type { StatusView } from '../../src/api/routes/status.ts'
+import type { StatusView } from '../../src/api/routes/status-view.ts'
 import { Cluster } from '../../testbed/cluster/cluster.ts'
 import { backendAddresses, untilServed } from '../../testbed/cluster/convergence.ts'
 import { OVERLAY_PORT } from '../../testbed/host/host-overlay.ts'

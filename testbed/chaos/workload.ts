@@ -7,7 +7,7 @@
  * - `overlay@hN` is a container on the overlay network, which clients call by its own address.
  * - `canary-N` is replaced after every fault, which shows that changes still reach every node.
  */
-import type { StatusView } from '../../src/api/routes/status.ts'
+import type { StatusView } from '../../src/api/routes/status-view.ts'
 import type { VipSummary, VipsView } from '../../src/api/routes/vips.ts'
 import { isNodeHealthy } from '../../src/cli/commands/status.ts'
 import { parseEndpoint } from '../../src/model/endpoint.ts'

@@ -1,5 +1,5 @@
 /** Demo scenario: the leading Mesos master fails, then all masters fail, under load. */
-import type { StatusView } from '../../src/api/routes/status.ts'
+import type { StatusView } from '../../src/api/routes/status-view.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { navstarCommand } from '../host/host-process.ts'
 import { ConnectionStream, isAnswered } from '../load/connection-stream.ts'

@@ -1,5 +1,5 @@
 /** Demo scenario: containers on two overlay networks, one of which is isolated. */
-import type { StatusView } from '../../src/api/routes/status.ts'
+import type { StatusView } from '../../src/api/routes/status-view.ts'
 import type { ClusterHost } from '../host/cluster-host.ts'
 import { OVERLAY_PORT } from '../host/host-overlay.ts'
 import { type CheckFailure, formatCounts, type ScenarioContext } from './scenario.ts'

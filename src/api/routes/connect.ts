@@ -5,7 +5,13 @@
  */
 import { NavstarError } from '../../base/errors.ts'
 import { formatList } from '../../base/text.ts'
-import type { ConnectInputs, ConnectionTester, PolicyVerdict } from '../../connect/connect.ts'
+import {
+  type ConnectInputs,
+  ConnectionTester,
+  type PolicyVerdict,
+  parseConnectReport,
+  parseConnectRequest,
+} from '../../connect/connect.ts'
 import { listResolverEndpoints } from '../../dns/dns.ts'
 import { sendProbe } from '../../kernel/probe.ts'
 import { cidrContains } from '../../model/cidr.ts'
@@ -21,37 +27,26 @@ import { rankNodesByTask } from './tasks.ts'
 /** A test takes up to 9 s for dead name servers, 5 s for a dead host and 5 s for an MTU search. */
 const REMOTE_TEST_TIMEOUT_MS = 25_000
 
-const loadComponent = () => import('../../connect/connect.ts')
-
 /** Returns the routes, and registers the handlers for the requests and orders of peers. */
 export function createConnectRoutes(
   components: DaemonComponents,
   monitor: ClusterMonitor,
 ): ApiRoutes {
   const { gossip } = components
-  let loading: Promise<ConnectionTester> | undefined
-  const tester = () => {
-    loading ??= loadComponent().then(
-      ({ ConnectionTester }) => new ConnectionTester(toConnectInputs(components, monitor)),
-    )
-    return loading
-  }
-  const parse = async (json: unknown) => (await loadComponent()).parseConnectRequest(json)
-  monitor.handle('find-client', async ({ name }) => (await tester()).hasClient(String(name)))
-  monitor.handle('inspect-backend', async (request) => (await tester()).inspect(request))
-  monitor.handle('find-local-backend', async ({ name }) =>
-    (await tester()).findLocalBackend(String(name)),
-  )
+  const tester = new ConnectionTester(toConnectInputs(components, monitor))
+  monitor.handle('find-client', async ({ name }) => tester.hasClient(String(name)))
+  monitor.handle('inspect-backend', async (request) => tester.inspect(request))
+  monitor.handle('find-local-backend', async ({ name }) => tester.findLocalBackend(String(name)))
   gossip.orders.handle('connect', async (order, { isSigned }) => {
     if (!isSigned)
       throw new NavstarError('ORDER_REFUSED', {
         attempt: 'test a connection',
         cause: 'it is not signed',
       })
-    return (await tester()).test(await parse(order), 'operator')
+    return tester.test(parseConnectRequest(order), 'operator')
   })
   const testOn = async (node: NodeId, request: ConnectRequest): Promise<ConnectReport> => {
-    if (node === gossip.self) return (await tester()).test(request, 'operator')
+    if (node === gossip.self) return tester.test(request, 'operator')
     const answer = await monitor
       .order(node, { kind: 'connect', ...request }, REMOTE_TEST_TIMEOUT_MS)
       .catch((error) => {
@@ -62,7 +57,7 @@ export function createConnectRoutes(
           hint: 'Upgrade navstar on that host, or test from another one.',
         })
       })
-    return (await loadComponent()).parseConnectReport(answer)
+    return parseConnectReport(answer)
   }
   return {
     '/v1/navstar/connect': async (query) => {
@@ -72,10 +67,10 @@ export function createConnectRoutes(
           cause: 'only a POST may name a client',
         })
       }
-      return (await tester()).test(await parse({ target: query.get('target') }), 'reader')
+      return tester.test(parseConnectRequest({ target: query.get('target') }), 'reader')
     },
     'POST /v1/navstar/connect': async (_query, body) => {
-      const { target, from } = await parse(body)
+      const { target, from } = parseConnectRequest(body)
       if (from === undefined) return testOn(gossip.self, { target })
       const host = findNodeOrUndefined(monitor, from)
       if (host !== undefined) return testOn(host, { target })

@@ -2,7 +2,7 @@
  * Lists everything that is wrong with a node. `status`, `check`, the readiness routes and the
  * gossiped problems all select from this one list, so they cannot disagree. It performs no I/O.
  */
-import type { StatusView } from './status.ts'
+import type { StatusView } from './status-view.ts'
 
 /** One problem of a node. */
 export interface Finding {

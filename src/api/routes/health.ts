@@ -4,7 +4,7 @@
  */
 import { formatCount } from '../../base/text.ts'
 import { listFindings, ONLY_IN_SUMMARY } from './findings.ts'
-import type { StatusView } from './status.ts'
+import type { StatusView } from './status-view.ts'
 
 const WORST_FIRST = ['critical', 'warning', 'ok'] as const
 

@@ -7,7 +7,7 @@
 import { Resolver } from 'node:dns/promises'
 import type { HealthView } from '../../api/routes/health.ts'
 import type { ReadinessByComponent } from '../../api/routes/ready.ts'
-import type { StatusView } from '../../api/routes/status.ts'
+import type { StatusView } from '../../api/routes/status-view.ts'
 import type { VipSummary, VipsView } from '../../api/routes/vips.ts'
 import { errorMessageOf, NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'

@@ -6,7 +6,7 @@
 import { readFile } from 'node:fs/promises'
 import { text as readText } from 'node:stream/consumers'
 import type { NodeListResponse } from '../../api/routes/nodes.ts'
-import type { StatusView } from '../../api/routes/status.ts'
+import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import { probeTcpPort } from '../../base/net.ts'

@@ -4,7 +4,7 @@
  */
 
 import type { ForgetNodeResponse, NodeListResponse, NodeView } from '../../api/routes/nodes.ts'
-import type { StatusView } from '../../api/routes/status.ts'
+import type { StatusView } from '../../api/routes/status-view.ts'
 import type { StoreView } from '../../api/routes/store.ts'
 import { toNavstarError, type UserFacingError } from '../../base/errors.ts'
 import { resolveNodeName, shortenNodeId } from '../../base/node-names.ts'

@@ -2,7 +2,7 @@
  * `navstar cluster tokens` issues, lists and revokes the join tokens of this node. It works on the state
  * directory, and asks the daemon only for the cluster id and the node's address.
  */
-import type { StatusView } from '../../api/routes/status.ts'
+import type { StatusView } from '../../api/routes/status-view.ts'
 import { systemClock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import {

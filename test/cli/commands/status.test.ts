@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { listFindings, selectGossipedProblems } from '../../../src/api/routes/findings.ts'
 import { evaluateNodeHealth } from '../../../src/api/routes/health.ts'
-import type { StatusView } from '../../../src/api/routes/status.ts'
+import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import { formatNodeStatus, isNodeHealthy } from '../../../src/cli/commands/status.ts'
 
 const VIEW: StatusView = {

@@ -6,7 +6,7 @@ import { afterAll, describe, expect, it, onTestFinished, type TestContext } from
 import type { DcosNetDnsRecord } from '../../../src/api/routes/dcos-compat.ts'
 import type { NetworkDetailsView } from '../../../src/api/routes/networks.ts'
 import type { NodeListResponse } from '../../../src/api/routes/nodes.ts'
-import type { StatusView } from '../../../src/api/routes/status.ts'
+import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { VipSummary, VipsView } from '../../../src/api/routes/vips.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { BPF_MAP_LAYOUT_VERSION } from '../../../src/l4lb/dataplane/ebpf/loader.ts'

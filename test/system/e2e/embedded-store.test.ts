@@ -2,7 +2,7 @@
 import { glob, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
-import type { StatusView } from '../../../src/api/routes/status.ts'
+import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { StoreView } from '../../../src/api/routes/store.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'

@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { afterAll, beforeEach, expect, onTestFinished, test } from 'vitest'
-import type { StatusView } from '../../../src/api/routes/status.ts'
+import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import { execCommand } from '../../../src/base/exec.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'

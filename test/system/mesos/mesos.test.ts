@@ -2,7 +2,7 @@
 import { writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
-import type { StatusView } from '../../../src/api/routes/status.ts'
+import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import { MASTER_PORT } from '../../../testbed/mesos/mesos.ts'
 import { type MesosProxy, startMesos } from '../../../testbed/mesos/proxy.ts'

@@ -5,7 +5,7 @@
 import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it, type TestContext } from 'vitest'
-import type { StatusView } from '../../../src/api/routes/status.ts'
+import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
 import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
