@@ -143,7 +143,7 @@ function findUnreachableHosts(
       ],
       hint: isZone
         ? 'Check the power of the zone, and the network to it.'
-        : 'Check power and network there. If it is gone for good: `navstar nodes forget`.',
+        : `Check power and network there. If it is gone for good: \`navstar nodes forget ${hosts[0]}\`.`,
     }
   })
 }
