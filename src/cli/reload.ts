@@ -14,7 +14,7 @@ const POLL_MS = 200
  * Reloads the daemon's configuration. Under systemd, `MAINPID` identifies the daemon.
  *
  * @throws NavstarError `CONFIG_INVALID` if the daemon keeps its last good configuration,
- *   `ADMIN_UNREACHABLE` if it does not run or does not finish in time
+ *   `ADMIN_BIND_FAILED` if it cannot open its API port, `ADMIN_UNREACHABLE` if it does not run or does not finish in time
  */
 export async function reloadDaemon(args: ParsedArgs): Promise<number> {
   const attempt = 'reload the configuration'
@@ -34,6 +34,9 @@ export async function reloadDaemon(args: ParsedArgs): Promise<number> {
     // The API does not answer while the daemon restarts its components.
     const status = await readStatus().catch(() => undefined)
     if (status === undefined || (status.lastReloadMs ?? 0) < sentMs) continue
+    // The daemon keeps a configuration whose API port is taken, and tries that port again.
+    if (status.refusedConfig === undefined && status.apiProblem !== undefined)
+      throw new NavstarError('ADMIN_BIND_FAILED', { attempt, ...status.apiProblem })
     if (status.refusedConfig === undefined) return 0
     const hint = `The last good configuration stays in use. ${status.refusedConfig.hint}`
     throw new NavstarError('CONFIG_INVALID', { attempt, cause: status.refusedConfig.message, hint })

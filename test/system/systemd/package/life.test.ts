@@ -44,7 +44,7 @@ test('a package serves a VIP and its name without any configuration', async () =
 test('man and the shells find their files', async (ctx) => {
   await requireFeature(ctx, 'shells')
   expect(await host.sh('man navstar')).toContain('navstar host rollback')
-  expect(await host.sh(`HOME=/tmp fish -c 'complete -C "navstar rollb"'`)).toMatch(/^rollback/)
+  expect(await host.sh(`HOME=/tmp fish -c 'complete -C "navstar host rollb"'`)).toMatch(/^rollback/)
   expect(await host.sh("zsh -fc 'autoload compinit; compinit -D; echo $_comps[navstar]'")).toBe(
     '_navstar',
   )
