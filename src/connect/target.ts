@@ -385,10 +385,11 @@ export function selectService(
     })
     return undefined
   }
-  const backends = cluster.backendsOf(service.id)
-  const active = backends.filter(({ state }) => state === 'active').length
-  const text = `${formatEndpoint(first)} is ${service.id}, with ${active} of ${formatCount(backends.length, 'backend')} active`
-  report.step('vip', active === backends.length ? 'ok' : 'warning', text)
+  const row = cluster.services.find(({ id }) => id === service.id)
+  const { active = 0, draining = 0, inactive = 0 } = row?.backends ?? {}
+  const total = active + draining + inactive
+  const text = `${formatEndpoint(first)} is ${service.id}, with ${active} of ${formatCount(total, 'backend')} active`
+  report.step('vip', active === total ? 'ok' : 'warning', text)
   return { id: service.id, served }
 }
 
