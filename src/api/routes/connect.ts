@@ -22,6 +22,7 @@ import type { PacketExplanation } from '../../overlay/overlay.ts'
 import type { DaemonComponents } from '../components.ts'
 import type { ApiRoutes } from '../route.ts'
 import { describeRule } from './explain-packet.ts'
+import { describeJoinProblem } from './nodes.ts'
 import { rankNodesByTask } from './tasks.ts'
 
 /** A test takes up to 9 s for dead name servers, 5 s for a dead host and 5 s for an MTU search. */
@@ -140,7 +141,7 @@ function toConnectInputs(components: DaemonComponents, monitor: ClusterMonitor):
       )
     },
     whyAlone: () =>
-      gossip.joinBlocker ?? (gossip.isIsolated() ? 'no other node answers' : undefined),
+      describeJoinProblem(gossip) ?? (gossip.isIsolated() ? 'no other node answers' : undefined),
     checkPolicy: (from, { address, port, protocol }) => {
       const explanation = overlay?.policy.explain({ from, to: address, port, protocol }, [])
       return explanation && toPolicyVerdict(explanation, gossip.self)

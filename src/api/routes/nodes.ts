@@ -106,7 +106,7 @@ export function describeGossipStatus(gossip: Gossip): GossipStatusResponse {
 }
 
 /** Returns why a node that belongs to a cluster has not joined it. */
-function describeJoinProblem({ clusterId, joinBlocker }: Gossip): string | undefined {
+export function describeJoinProblem({ clusterId, joinBlocker }: Gossip): string | undefined {
   return clusterId === undefined ? undefined : joinBlocker
 }
 
