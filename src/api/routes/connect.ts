@@ -140,8 +140,7 @@ function toConnectInputs(components: DaemonComponents, monitor: ClusterMonitor):
         },
       )
     },
-    whyAlone: () =>
-      describeJoinProblem(gossip) ?? (gossip.isIsolated() ? 'no other node answers' : undefined),
+    whyAlone: () => describeLoneNode(gossip),
     checkPolicy: (from, { address, port, protocol }) => {
       const explanation = overlay?.policy.explain({ from, to: address, port, protocol }, [])
       return explanation && toPolicyVerdict(explanation, gossip.self)
@@ -154,6 +153,14 @@ function toConnectInputs(components: DaemonComponents, monitor: ClusterMonitor):
     call: (node, request) => monitor.call(node, request),
     probe: sendProbe,
   }
+}
+
+/** A node knows that its seeds do not answer only after some seconds. Until then, it is still joining. */
+function describeLoneNode(gossip: DaemonComponents['gossip']): string | undefined {
+  const problem = describeJoinProblem(gossip)
+  if (problem !== undefined) return problem
+  if (gossip.isIsolated()) return 'no other node answers'
+  return gossip.records.snapshot.isComplete ? undefined : 'it has not finished joining the cluster'
 }
 
 function toPolicyVerdict(explanation: PacketExplanation, self: NodeId): PolicyVerdict {
