@@ -158,13 +158,21 @@ async function watchAddress(
     node.joinBlocker !== undefined ||
     node.isCloneCheckPending ||
     node.isAlone()
+  // A node that gives up on its seeds must not look healthy until the next poll.
+  const stop = node.records.onChange(({ snapshot }) => {
+    if (!snapshot.isComplete) return
+    stop()
+    const self = node.endpoint()
+    if (self !== undefined && node.isAlone()) node.joinBlocker ??= seeds.describeFailure(self)
+  })
+  let before = node.joinBlocker
   for (;;) {
     const address = currentAddress()
-    const before = node.joinBlocker
     node.joinBlocker = address === undefined ? NO_ADDRESS : await tryJoin(node, address, seeds)
     const hasChanged = address !== undefined && node.joinBlocker !== before
     if (hasChanged && node.joinBlocker !== undefined)
       log.warn('cannot join the cluster yet, will retry', { cause: node.joinBlocker })
+    before = node.joinBlocker
     const isWaiting = node.clusterId !== undefined && node.endpoint() === undefined
     if (isWaiting) await sleepUntilNextPeriod(clock, RETRY_MS, signal)
     else await pollUntil(() => isDue(address), { clock, periodMs: WATCH_MS, signal })
