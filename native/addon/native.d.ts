@@ -285,6 +285,12 @@ export declare class NetworkNamespace {
    */
   checksumOffload(link: string, change?: boolean | undefined | null): Promise<boolean>
   /**
+   * Resolves with the open TCP connections as JSON, each from the local socket to its peer.
+   *
+   * Rejects with code `SOCK_DIAG_NOT_SUPPORTED`, `NETLINK_…` or `NAMESPACE_…`.
+   */
+  openConnections(): Promise<string>
+  /**
    * Reads sysctls by their paths below `/proc/sys/net`, e.g. `ipv4/vs/conntrack`. Resolves with
    * the values in the same order, and `null` for a sysctl that this kernel does not have.
    */

@@ -9,9 +9,8 @@ import { once } from 'node:events'
 import { existsSync } from 'node:fs'
 import { open } from 'node:fs/promises'
 import { connect, type Socket } from 'node:net'
-import { type Ip, isIpv4, isLoopback, parseIp } from '../model/ip.ts'
+import { type Ip, isIpv4, isLoopback, parseIp, readIp } from '../model/ip.ts'
 import type { Protocol } from '../model/port.ts'
-import { parseProcEndpoint } from './sockets.ts'
 
 /** A socket of this network namespace. An IPv4-mapped address is given as IPv4. */
 export interface LocalSocket {
@@ -85,6 +84,23 @@ async function readSockets(
     }
   }
   return sockets
+}
+
+/** The prefix of an IPv4-mapped address (::ffff:0:0/96) as `/proc/net/tcp6` prints it. */
+const MAPPED_PREFIX = '0000000000000000FFFF0000'
+
+/** Parses an endpoint of `/proc/net/tcp`, such as `0100007F:1F90`. */
+function parseProcEndpoint(text: string): { address: Ip; port: number } {
+  const [address = '', port = ''] = text.split(':')
+  const isMapped = address.length === 32 && address.startsWith(MAPPED_PREFIX)
+  const bytes = Buffer.from(
+    isMapped ? address.slice(MAPPED_PREFIX.length) : address,
+    'hex',
+  ).swap32()
+  return {
+    address: readIp(bytes, 0, bytes.length as 4 | 16),
+    port: parseInt(port, 16),
+  }
 }
 
 /** Returns true for root, for the user of this process and for the users in `trustedUids`. */

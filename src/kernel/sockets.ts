@@ -1,15 +1,14 @@
 /**
  * Finds and terminates the sockets of other processes, across network namespaces. The eBPF
  * dataplane translates a VIP once, at connect(), so moving a client off a removed backend means
- * destroying or reconnecting its socket. Open TCP connections are listed from `/proc`.
+ * destroying or reconnecting its socket.
  *
- * **Source:** `include/uapi/linux/sock_diag.h`, `SOCK_DESTROY`;
- * `Documentation/networking/proc_net_tcp.rst`; proc(5), `/proc/[pid]/ns`
+ * **Source:** `include/uapi/linux/sock_diag.h`, `SOCK_DESTROY`; proc(5), `/proc/[pid]/ns`
  */
 
-import { readdir, readFile, readlink } from 'node:fs/promises'
+import { readdir, readlink } from 'node:fs/promises'
 import type * as native from '../../native/addon/native.d.ts'
-import { familyOf, type Ip, readIp, writeIp } from '../model/ip.ts'
+import type { Ip } from '../model/ip.ts'
 import type { Port, Protocol } from '../model/port.ts'
 import type { ConntrackEndpoint, ConntrackTuple } from './conntrack.ts'
 import { loadNativeAddon } from './native.ts'
@@ -69,55 +68,40 @@ export async function canDestroySockets(): Promise<boolean> {
     )
 }
 
-/** TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_FIN_WAIT2 and TCP_CLOSE_WAIT of `net/tcp_states.h`. */
-const OPEN_STATES: ReadonlySet<string> = new Set(['01', '04', '05', '08'])
-
-/** The prefix of an IPv4-mapped address (::ffff:0:0/96) as `/proc/net/tcp6` prints it. */
-const MAPPED_PREFIX = '0000000000000000FFFF0000'
-
 /**
  * Lists the open TCP connections to these endpoints in every network namespace that has a process.
- * Each tuple is in the direction from client to server.
+ * Each tuple is in the direction from client to server. The list is empty on a kernel without
+ * sock_diag.
+ *
+ * `/proc/net/tcp` has the same data, but a busy host takes many seconds to print it, mostly for
+ * sockets in TIME_WAIT.
  */
 export async function findOpenConnectionsTo(
   endpoints: Iterable<ConntrackEndpoint>,
 ): Promise<readonly ConntrackTuple[]> {
-  const wanted = new Map<string, ConntrackEndpoint>()
-  for (const endpoint of endpoints) {
-    const text = formatProcEndpoint(endpoint)
-    wanted.set(text, endpoint)
-    if (familyOf(endpoint.address) === 4) wanted.set(`${MAPPED_PREFIX}${text}`, endpoint)
-  }
+  const keyOf = ({ address, port }: ConntrackEndpoint) => `${address} ${port}`
+  const wanted = new Set(Array.from(endpoints, keyOf))
   const connections: ConntrackTuple[] = []
   for (const pids of await listProcessesByNamespace()) {
-    for (const name of ['tcp', 'tcp6']) {
-      connections.push(...parseConnections(await readTable(name, pids), wanted))
-    }
+    for (const connection of await listOpenConnections(pids))
+      if (wanted.has(keyOf(connection.destination))) connections.push(connection)
   }
   return connections
 }
 
-/**
- * Reads a socket list such as `/proc/<pid>/net/tcp`, using the first of `pids` that is still
- * running. Returns an empty string if the file is missing, as `tcp6` is on a host without IPv6.
- */
-async function readTable(name: string, pids: readonly string[]): Promise<string> {
+/** Lists the connections in the namespace of the first of `pids` that is still running. */
+async function listOpenConnections(pids: readonly string[]): Promise<ConntrackTuple[]> {
+  const { NetworkNamespace } = loadNativeAddon()
   for (const pid of pids) {
-    const table = await readFile(`/proc/${pid}/net/${name}`, 'latin1').catch(() => undefined)
-    if (table !== undefined) return table
+    const namespace = await NetworkNamespace.open(`/proc/${pid}/ns/net`).catch(() => undefined)
+    if (namespace === undefined) continue
+    try {
+      return JSON.parse(await namespace.openConnections().catch(() => '[]'))
+    } finally {
+      namespace.close()
+    }
   }
-  return ''
-}
-
-function parseConnections(
-  table: string,
-  wanted: ReadonlyMap<string, ConntrackEndpoint>,
-): ConntrackTuple[] {
-  return table.split('\n').flatMap((line) => {
-    const [, local = '', remote = '', state = ''] = line.trim().split(' ')
-    const destination = OPEN_STATES.has(state) ? wanted.get(remote) : undefined
-    return destination === undefined ? [] : [{ source: parseProcEndpoint(local), destination }]
-  })
+  return []
 }
 
 /** Returns the PIDs of all processes, grouped by network namespace. */
@@ -131,26 +115,4 @@ export async function listProcessesByNamespace(): Promise<readonly (readonly str
   }
   const groups = Map.groupBy(processes, ({ namespace }) => namespace).values()
   return Array.from(groups, (group) => group.map(({ pid }) => pid))
-}
-
-/** Formats like `/proc/net/tcp`, with little-endian words: 127.0.0.1:8080 is `0100007F:1F90`. */
-function formatProcEndpoint({ address, port }: ConntrackEndpoint): string {
-  const bytes = Buffer.alloc(familyOf(address) === 4 ? 4 : 16)
-  writeIp(address, bytes, 0)
-  const number = port.toString(16).padStart(4, '0')
-  return `${bytes.swap32().toString('hex')}:${number}`.toUpperCase()
-}
-
-/** Parses an endpoint of `/proc/net/tcp`, such as `0100007F:1F90`. */
-export function parseProcEndpoint(text: string): ConntrackEndpoint {
-  const [address = '', port = ''] = text.split(':')
-  const isMapped = address.length === 32 && address.startsWith(MAPPED_PREFIX)
-  const bytes = Buffer.from(
-    isMapped ? address.slice(MAPPED_PREFIX.length) : address,
-    'hex',
-  ).swap32()
-  return {
-    address: readIp(bytes, 0, bytes.length as 4 | 16) satisfies Ip,
-    port: parseInt(port, 16),
-  }
 }

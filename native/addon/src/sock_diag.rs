@@ -1,5 +1,4 @@
-//! N-API bindings that terminate or reconnect other processes' sockets through `sock_diag`. Each
-//! call runs on a new thread.
+//! N-API bindings that list, terminate or reconnect other processes' sockets through `sock_diag`.
 
 #![cfg_attr(
     test,
@@ -20,9 +19,10 @@ use navstar_kernel::namespace::NamespaceError;
 use navstar_kernel::netlink::{NetlinkProtocol, NetlinkSocket};
 use navstar_kernel::sock_diag::{
     SockDiagError, SocketsToDestroyOrReconnect, check_socket_destroy_support,
-    terminate_sockets_in_cgroup,
+    list_open_connections, terminate_sockets_in_cgroup,
 };
 
+use crate::namespace::NetworkNamespace;
 use crate::operation::{AddonError, create_promise, to_netlink_error_code};
 
 /// The remote address and port of a connected socket.
@@ -122,6 +122,21 @@ pub fn try_destroying_sockets(env: &Env) -> Result<PromiseRaw<'_, ()>> {
             });
         })
     })
+}
+
+/// The method of `NetworkNamespace` that lists sockets.
+#[napi]
+impl NetworkNamespace {
+    /// Resolves with the open TCP connections as JSON, each from the local socket to its peer.
+    ///
+    /// Rejects with code `SOCK_DIAG_NOT_SUPPORTED`, `NETLINK_…` or `NAMESPACE_…`.
+    #[napi(catch_unwind)]
+    pub fn open_connections<'env>(&self, env: &'env Env) -> Result<PromiseRaw<'env, String>> {
+        self.read(env, |_| {
+            let mut netlink = NetlinkSocket::open(NetlinkProtocol::SockDiag)?;
+            Ok(list_open_connections(&mut netlink)?)
+        })
+    }
 }
 
 fn spawn_thread(work: impl FnOnce() + Send + 'static) -> std::result::Result<(), AddonError> {

@@ -7,6 +7,7 @@ use super::codec::{self, AddressFamily, ConnectedSocket};
 use super::error::SockDiagError;
 use super::owner::{find_owners, reconnect_other_process_socket};
 use crate::connection::{Endpoint, TransportProtocol};
+use crate::conntrack::ConnectionTuple;
 use crate::netlink::{NetlinkError, NetlinkSocket};
 
 /// Lists the connected IPv4 and IPv6 sockets of a protocol.
@@ -28,6 +29,23 @@ pub fn list_sockets(
         );
     }
     Ok(found)
+}
+
+/// Lists the open TCP connections, each from the local socket to its peer.
+///
+/// # Errors
+/// Returns [`SockDiagError::NotSupported`] or [`SockDiagError::Netlink`].
+pub fn list_open_connections(
+    netlink: &mut NetlinkSocket,
+) -> Result<Vec<ConnectionTuple>, SockDiagError> {
+    let sockets = list_sockets(netlink, TransportProtocol::Tcp)?;
+    let open = sockets.into_iter().filter(ConnectedSocket::is_open);
+    Ok(open
+        .map(|socket| ConnectionTuple {
+            source: socket.local,
+            destination: socket.peer,
+        })
+        .collect())
 }
 
 /// The sockets to destroy or reconnect. A key identifies a socket by its cookie and its current
@@ -120,15 +138,18 @@ pub fn check_socket_destroy_support(
     netlink: &mut NetlinkSocket,
     transport: TransportProtocol,
 ) -> Result<(), SockDiagError> {
+    let nowhere = Endpoint {
+        address: std::net::Ipv4Addr::UNSPECIFIED.into(),
+        port: 0,
+    };
     let nonexistent = ConnectedSocket {
         id: [0; 48],
         family: AddressFamily::V4 as u8,
         cookie: 0,
         inode: 0,
-        peer: Endpoint {
-            address: std::net::Ipv4Addr::UNSPECIFIED.into(),
-            port: 0,
-        },
+        state: 0,
+        local: nowhere,
+        peer: nowhere,
     };
     list_sockets(netlink, transport)?;
     match netlink.request(&codec::build_destroy_request(transport, &nonexistent)) {

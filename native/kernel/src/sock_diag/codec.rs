@@ -50,8 +50,21 @@ pub struct ConnectedSocket {
     pub cookie: u64,
     /// The inode number that appears in the owner's `/proc/<pid>/fd`.
     pub inode: u32,
+    /// The TCP state, as in `include/net/tcp_states.h`.
+    pub state: u8,
+    /// The local endpoint. V4-mapped addresses are converted to IPv4.
+    pub local: Endpoint,
     /// The remote endpoint. V4-mapped addresses are converted to IPv4.
     pub peer: Endpoint,
+}
+
+impl ConnectedSocket {
+    /// True in the TCP states `ESTABLISHED`, `FIN_WAIT1`, `FIN_WAIT2` and `CLOSE_WAIT`, in which at
+    /// least one side may still send.
+    #[must_use]
+    pub const fn is_open(&self) -> bool {
+        matches!(self.state, 1 | 4 | 5 | 8)
+    }
 }
 
 /// Builds a dump request for all connected sockets.
@@ -93,14 +106,6 @@ pub fn decode_socket(payload: &[u8]) -> Option<ConnectedSocket> {
         .try_into()
         .ok()?;
     let inode = payload.get(RESPONSE_INODE..RESPONSE_INODE + 4)?;
-    let port_be: [u8; 2] = id.get(2..4)?.try_into().ok()?;
-    let octets: [u8; 16] = id.get(20..36)?.try_into().ok()?;
-    let [first, second, third, fourth, ..] = octets;
-    let address = match family {
-        2 => IpAddr::V4(Ipv4Addr::new(first, second, third, fourth)),
-        10 => Ipv6Addr::from(octets).to_canonical(),
-        _ => return None,
-    };
     let [low, high] = [id.get(40..44)?, id.get(44..48)?].map(|half| {
         let half: [u8; 4] = half.try_into().unwrap_or_default();
         u64::from(u32::from_ne_bytes(half))
@@ -110,9 +115,20 @@ pub fn decode_socket(payload: &[u8]) -> Option<ConnectedSocket> {
         family,
         cookie: low | high << 32,
         inode: u32::from_ne_bytes(inode.try_into().ok()?),
-        peer: Endpoint {
-            address,
-            port: u16::from_be_bytes(port_be),
-        },
+        state: *payload.get(1)?,
+        local: decode_endpoint(family, id.get(4..20)?, id.get(0..2)?)?,
+        peer: decode_endpoint(family, id.get(20..36)?, id.get(2..4)?)?,
     })
+}
+
+fn decode_endpoint(family: u8, address: &[u8], port: &[u8]) -> Option<Endpoint> {
+    let octets: [u8; 16] = address.try_into().ok()?;
+    let [first, second, third, fourth, ..] = octets;
+    let address = match family {
+        2 => IpAddr::V4(Ipv4Addr::new(first, second, third, fourth)),
+        10 => Ipv6Addr::from(octets).to_canonical(),
+        _ => return None,
+    };
+    let port = u16::from_be_bytes(port.try_into().ok()?);
+    Some(Endpoint { address, port })
 }

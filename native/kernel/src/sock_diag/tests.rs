@@ -67,6 +67,8 @@ fn a_destroy_request_reuses_the_decoded_socket_id() {
         (read.cookie, read.peer),
         (0x1_0000_0007, peer("10.0.0.2:80"))
     );
+    assert_eq!(read.local, peer("[fd00::1]:8080"));
+    assert!(read.is_open());
     let request = build_destroy_request(TransportProtocol::Udp, &read);
     assert_eq!(request.payload.get(8..), response.get(4..52));
     assert_eq!(request.payload.len(), 56);
