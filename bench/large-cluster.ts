@@ -43,6 +43,7 @@ export class LargeCluster {
     members: new Table(),
     records: new Table(),
     isIsolated: () => false,
+    isHostBusy: () => false,
     rpc: { call: async () => ({}), handle: () => undefined },
     orders: { send: async () => ({}), handle: () => undefined },
   }

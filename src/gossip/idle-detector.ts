@@ -27,6 +27,11 @@ export class HostIdleDetector {
   #ownPackets = 0
   #recentPackets = 0
 
+  /** True if the host had traffic other than gossip at the last sample. */
+  get isBusy(): boolean {
+    return this.#recentPackets >= BUSY_PACKETS
+  }
+
   /** Counts a packet sent by gossip, so that it is excluded from the host's measured traffic. */
   countGossipPacket(): void {
     this.#ownPackets++
@@ -52,7 +57,7 @@ export class HostIdleDetector {
     }
     this.#recentPackets =
       this.#recentPackets * Math.exp((last.atMs - nowMs) / DECAY_MS) + newPackets
-    return this.#recentPackets < BUSY_PACKETS
+    return !this.isBusy
   }
 }
 

@@ -283,6 +283,11 @@ export class GossipNode {
     return this.#running?.engine.isIsolated ?? false
   }
 
+  /** True if this host has had traffic other than gossip in the last seconds. */
+  isHostBusy(): boolean {
+    return this.#idleDetector.isBusy
+  }
+
   /** True if this node has finished its attempt to join the cluster without finding another member. */
   isAlone(): boolean {
     const { clusterId, records, members } = this

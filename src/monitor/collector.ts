@@ -228,7 +228,7 @@ export class ClusterMonitor {
         await this.#clockCheck.check(this.#listPeers().reachable)
         this.reporter.refresh()
       }
-      if (step > 0) this.largePackets?.step()
+      if (step > 0) this.largePackets?.step(this.#backup.hasTraffic || this.peers.isHostBusy())
       await this.prober.probe()
       await clock.sleep(Math.max(0, startMs + TRAFFIC_SAMPLE_INTERVAL_MS - clock.nowMs()), {
         signal,

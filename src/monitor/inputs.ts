@@ -17,6 +17,8 @@ export interface GossipApiForMonitor {
   readonly members: Table<NodeId, Member>
   readonly records: Table<GossipRecordId, GossipRecordWithOrigin>
   isIsolated(): boolean
+  /** True if this host has had traffic other than gossip in the last seconds. */
+  isHostBusy(): boolean
   /** Why this node cannot join its cluster. */
   readonly joinBlocker?: string | undefined
   readonly rpc: {

@@ -59,6 +59,7 @@ export class Scene {
           members: this.#members,
           records: this.#records,
           isIsolated: () => this.isIsolated,
+          isHostBusy: () => false,
           rpc: { call: async () => ({}), handle: () => undefined },
           orders: {
             send: async (node, order) =>

@@ -74,12 +74,11 @@ impl NetworkNamespace {
         callback: Function<'_, (), ()>,
     ) -> Result<PromiseRaw<'env, KernelStatePoller>> {
         let (table, set, key) = (element.table, element.set, element.key.to_vec());
-        let lengths = (u32::try_from(key.len()).unwrap_or(u32::MAX), 0);
         self.poll(env, interval_ms, &callback, move |sockets| {
             let found = sockets
                 .netfilter()
-                .and_then(|socket| nftables::read_set_elements(socket, &table, &set, lengths));
-            !found.is_ok_and(|found| found.keys.chunks(key.len().max(1)).all(|each| each != key))
+                .and_then(|socket| nftables::has_set_element(socket, &table, &set, &key));
+            found.unwrap_or(true)
         })
     }
 }

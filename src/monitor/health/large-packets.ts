@@ -1,7 +1,8 @@
 /**
  * Finds path MTU black holes between hosts: paths that carry handshakes and gossip, but silently
  * drop full-sized packets. No connection counter shows them, so this node pings its peers with both
- * sizes: several when an operator asks for the cluster's health, and otherwise one every 30 s.
+ * sizes: several when an operator asks for the cluster's health, and otherwise one every 30 s while
+ * the host has traffic.
  *
  * **Source:** RFC 2923 §2.1
  */
@@ -76,10 +77,14 @@ export class LargePacketProber {
     if (this.#suspects > 0 && this.#failing.size === 0) await round
   }
 
-  /** Tests the failing peers again, and one more peer if that is due. Call it periodically. */
-  step(): void {
+  /**
+   * Tests the failing peers again, and one more peer if that is due. Call it periodically.
+   *
+   * @param hasTraffic false on an idle host, which has no client that a black hole could affect
+   */
+  step(hasTraffic: boolean): void {
     const nowMs = this.#clock.nowMs()
-    const isDue = nowMs - this.#lastMs.background >= BACKGROUND_INTERVAL_MS
+    const isDue = hasTraffic && nowMs - this.#lastMs.background >= BACKGROUND_INTERVAL_MS
     if (this.#round !== undefined || (!isDue && this.#failing.size === 0)) return
     if (isDue) this.#lastMs.background = nowMs
     this.#startRound(Number(isDue))

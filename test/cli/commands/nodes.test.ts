@@ -57,6 +57,7 @@ function gossipOf(members: readonly Member[], given: Partial<Gossip> = {}): Goss
     currentMembers: () => members,
     endpoint: () => ({ address: ip('10.0.0.1'), port: 62_501 }),
     isIsolated: () => false,
+    isHostBusy: () => false,
     publish: () => undefined,
     probeBackendsFrom: () => undefined,
     announceStop: async () => undefined,

@@ -52,6 +52,13 @@ pub fn encode_element_messages(
     Ok(messages)
 }
 
+/// Appends a list with one key, which selects an element of a set without intervals.
+pub fn put_key(message: &mut AttributeListBuilder, key: &[u8]) {
+    message.nest(LIST, |list| {
+        list.nest(ELEMENT, |element| put_value(element, KEY, key));
+    });
+}
+
 fn value_length(spec: &NftSetDefinition) -> usize {
     if spec.is_map {
         spec.value_length.unwrap_or(0) as usize

@@ -26,7 +26,7 @@ pub use generation::read_ruleset_generation;
 pub use operation::{
     BaseChainHook, NftOperation, NftSetDefinition, PackedSetElements, TableChange,
 };
-pub use table::{ObservedTable, read_set_elements, read_table};
+pub use table::{ObservedTable, has_set_element, read_set_elements, read_table};
 pub use transaction::commit_batch;
 
 #[cfg(test)]

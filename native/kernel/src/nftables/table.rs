@@ -140,6 +140,28 @@ pub fn read_set_elements(
     })
 }
 
+/// Looks up one key with a single request. Returns false if the table or the set does not exist.
+///
+/// # Errors
+/// Returns [`NetlinkError::Refused`] if the key has the wrong length.
+pub fn has_set_element(
+    socket: &mut NetlinkSocket,
+    table: &str,
+    set: &str,
+    key: &[u8],
+) -> Result<bool, NetlinkError> {
+    let (family, table) = split_table_family(table);
+    let mut attributes = AttributeListBuilder::new();
+    attributes.put_text(1, table).put_text(2, set);
+    elements::put_key(&mut attributes, key);
+    let request = build_nftables_request(family, message::GETSETELEM, 0, attributes)?;
+    match socket.request(&request) {
+        Ok(_) => Ok(true),
+        Err(NetlinkError::Refused { errno, .. }) if errno.0 == libc::ENOENT => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 /// Returns true if a dump of set elements contains a key twice, which means that the dump also
 /// skipped a key. This happens if the kernel resizes the set's hash table during the dump.
 /// Duplicates are the only sign of it: the ruleset generation does not change, and the dump is not
