@@ -1,16 +1,18 @@
 # Alert rules for Prometheus; see docs/monitoring.md. One job per cluster, whose name begins with "navstar".
 # Every node sees the whole cluster, so each rule aggregates over the nodes: one cause gives one alert.
 # Where nodes can disagree the median counts, since a node that is cut off sees everything as down.
+# NavstarClusterCritical, NavstarNodesUnhealthy and NavstarUnhealthy read the verdicts of `navstar check`.
+# The other rules name a cause sooner, page for it, or see what no single node can.
 groups:
   - name: navstar
     rules:
-      - alert: NavstarServicesDown
-        expr: floor(quantile by (job) (0.5, navstar_cluster_services{health="down"})) > 0
+      - alert: NavstarClusterCritical
+        expr: floor(quantile by (job) (0.5, navstar_cluster_state{state="critical"})) > 0
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "Services without a backend that takes connections: {{ $value }}"
-          runbook: docs/runbook.md#navstarservicesdown
+          summary: "navstar check --cluster is critical on most nodes: a service is down, or they have not joined"
+          runbook: docs/runbook.md#navstarclustercritical
 
       - alert: NavstarServicesDegraded
         expr: floor(quantile by (job) (0.5, navstar_cluster_services{health="degraded"})) > 0
@@ -123,22 +125,6 @@ groups:
           summary: "Nodes where another program keeps changing kernel entries of navstar: {{ $value }}"
           runbook: docs/runbook.md#navstarkerneledited
 
-      - alert: NavstarTasksStale
-        expr: count by (job, source) (navstar_mesos_stale_seconds > 60 or navstar_daemon_source_stale_seconds > 60)
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "Nodes that cannot read source {{ $labels.source }}: {{ $value }}"
-          runbook: docs/runbook.md#navstartasksstale
-
-      - alert: NavstarVipsRefused
-        expr: max by (job, code) (navstar_l4lb_problems) > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "Labels or DNS names cannot be served as written: {{ $labels.code }}"
-          runbook: docs/runbook.md#navstarvipsrefused
-
       - alert: NavstarDnsNotListening
         expr: |
           count by (job) (
@@ -172,14 +158,6 @@ groups:
           summary: "Nodes with a tunnel that carries no packets: {{ $value }}"
           runbook: docs/runbook.md#navstartunnelsbroken
 
-      - alert: NavstarOverlayStoreUnreachable
-        expr: count by (job) (rate(navstar_overlay_claims_failures_total[5m]) > 0)
-        for: 10m
-        labels: { severity: warning }
-        annotations:
-          summary: "Nodes that cannot reach the allocation store: {{ $value }}"
-          runbook: docs/runbook.md#navstaroverlaystoreunreachable
-
       - alert: NavstarContainersNotAttached
         expr: |
           count by (job) (group by (job, instance) (
@@ -191,22 +169,6 @@ groups:
           summary: "Nodes where new containers get no network: {{ $value }}"
           runbook: docs/runbook.md#navstarcontainersnotattached
 
-      - alert: NavstarNodesHaveProblems
-        expr: floor(quantile by (job) (0.5, navstar_cluster_nodes_with_problems)) > 0
-        for: 30m
-        labels: { severity: warning }
-        annotations:
-          summary: "Nodes that report a lasting problem: {{ $value }}"
-          runbook: docs/runbook.md#navstarnodeshaveproblems
-
-      - alert: NavstarClientsFailing
-        expr: floor(quantile by (job) (0.5, navstar_cluster_causes{kind="clients"})) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "Some clients cannot connect, or call a port or address without a service"
-          runbook: docs/runbook.md#navstarclientsfailing
-
       - alert: NavstarNodesNotJoined
         expr: count by (job) (navstar_cluster_joined == 0)
         for: 5m
@@ -214,3 +176,25 @@ groups:
         annotations:
           summary: "Nodes that have seeds but have not joined the cluster: {{ $value }}"
           runbook: docs/runbook.md#navstarnodesnotjoined
+
+      # The offset keeps a series of brief problems on different nodes, as in a rolling restart, from adding up.
+      - alert: NavstarNodesUnhealthy
+        expr: count by (job, part) (navstar_daemon_check_state > 0 and navstar_daemon_check_state offset 5m > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes on which navstar check {{ $labels.part }} fails: {{ $value }}"
+          runbook: docs/runbook.md#navstarnodesunhealthy
+
+      # Whatever keeps `status`, `check` or `status --cluster` failing on any node raises at least one alert.
+      - alert: NavstarUnhealthy
+        expr: |
+          count by (job) (group by (job, instance) (
+            navstar_cluster_state{state="ok"} == 0 or navstar_daemon_check_state > 0
+          ))
+          unless on (job) ALERTS{alertstate="firing", alertname=~"Navstar.+", alertname!="NavstarUnhealthy"}
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes on which navstar status or status --cluster fails, with no other alert: {{ $value }}"
+          runbook: docs/runbook.md#navstarunhealthy

@@ -8,7 +8,8 @@ import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { Registry } from 'prom-client'
 import type { DaemonComponents, OverlayTopology } from '../api/components.ts'
-import { createLocalNodeStatusReader } from '../api/routes/status.ts'
+import { evaluateNodeHealth } from '../api/routes/health.ts'
+import { createLocalNodeStatusReader, describeNodeStatus } from '../api/routes/status.ts'
 import { createApiRoutes, createPeerApiRequestHandler } from '../api/routes.ts'
 import { type ApiServer, bindApiServer } from '../api/server.ts'
 import type { DaemonContext } from '../base/context.ts'
@@ -50,7 +51,7 @@ import { toLocalDnsRecordSources } from './dns-records.ts'
 import { isHeapLarge, releaseStartupGarbage } from './heap-growth.ts'
 import { HostAddressWatcher } from './host-network.ts'
 import { forwardMesosAgentEvents } from './mesos-hints.ts'
-import { daemonMetrics, registerProcessStatistics } from './metrics.ts'
+import { daemonMetrics, nodeHealthMetrics, registerProcessStatistics } from './metrics.ts'
 import type { OverlayNetworkingDependencies, OverlaySubsystemHandle } from './overlay.ts'
 import { toPathProbes } from './path-probes.ts'
 import { hasTunnels, PeerStateDetector } from './peer-state.ts'
@@ -435,5 +436,8 @@ function startMonitorAndServeApi(
     read,
   })
   ctx.scope.defer(components.discovery.tasks.onChange(() => monitor.reporter.refresh()))
+  nodeHealthMetrics(ctx.registry, async () =>
+    evaluateNodeHealth(await describeNodeStatus(components)),
+  )
   api.serve(createApiRoutes(components, monitor))
 }

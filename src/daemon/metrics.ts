@@ -1,10 +1,11 @@
 /**
- * Prometheus metrics of the daemon's process, of conntrack, and of service discovery from Nomad, Docker and the
+ * Prometheus metrics of the daemon's process and health, of conntrack, and of service discovery from Nomad, Docker and the
  * services file (a static list of backends).
  */
 import { readdirSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
 import type { Registry } from 'prom-client'
+import type { HealthView } from '../api/routes/health.ts'
 import type { Clock } from '../base/clock.ts'
 import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/metrics.ts'
 import type { LocalTaskSources } from '../discovery/discovery.ts'
@@ -49,6 +50,21 @@ const SOURCE_METRICS: Readonly<Record<string, MetricComputedOnScrape<Sources>>> 
 export function daemonMetrics(registry: Registry, sources?: Sources): void {
   defineScrapeTimeMetrics(registry, SOURCE_METRICS, async () => sources)
   defineScrapeTimeMetrics(registry, CONNTRACK_METRICS, readConntrackUsage)
+}
+
+const CHECK_EXIT_CODES = { ok: 0, warning: 1, critical: 2 }
+
+const HEALTH_METRICS: Readonly<Record<string, MetricComputedOnScrape<HealthView>>> = {
+  navstar_daemon_check_state: {
+    help: 'The exit code of navstar check for each part of this node: 0 ok, 1 warning, 2 critical',
+    labels: ['part'],
+    valuesOf: ({ parts }) => parts.map(({ name, state }) => [[name], CHECK_EXIT_CODES[state]]),
+  },
+}
+
+/** Registers the verdict of `navstar status` and `navstar check`. Each scrape calls `evaluate`. */
+export function nodeHealthMetrics(registry: Registry, evaluate?: () => Promise<HealthView>): void {
+  defineScrapeTimeMetrics(registry, HEALTH_METRICS, async () => evaluate?.())
 }
 
 interface ConntrackUsage {

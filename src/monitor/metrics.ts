@@ -5,11 +5,13 @@ import { defineScrapeTimeMetrics, type MetricComputedOnScrape } from '../base/me
 import { verdictOf } from '../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../model/cluster-view.ts'
 
+const STATES = ['ok', 'unknown', 'warning', 'critical'] as const
+
 const METRICS: Readonly<Record<string, MetricComputedOnScrape<ClusterOverviewResponse>>> = {
   navstar_cluster_state: {
-    help: '1 for the verdict of navstar status --cluster on this node, by state: ok, unknown, warning, critical',
+    help: '1 for the verdict of navstar status --cluster on this node and 0 for the other states: ok, unknown, warning, critical',
     labels: ['state'],
-    valuesOf: (view) => [[[verdictOf(view).state], 1]],
+    valuesOf: (view) => STATES.map((state) => [[state], Number(verdictOf(view).state === state)]),
   },
   navstar_cluster_services: {
     help: 'Services of the cluster as seen here, by health: healthy, degraded, down',

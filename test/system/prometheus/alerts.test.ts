@@ -18,7 +18,9 @@ const ONCE = '0+0x9 1+0x30'
 const ALIVE = 'navstar_gossip_members{state="alive"}'
 const UNMANAGED = 'navstar_gossip_members{state="unmanaged"}'
 const DEAD = 'navstar_gossip_members{state="dead"}'
-const DOWN = 'navstar_cluster_services{health="down"}'
+const OK = 'navstar_cluster_state{state="ok"}'
+const CRITICAL = 'navstar_cluster_state{state="critical"}'
+const check = (part: string) => `navstar_daemon_check_state{part="${part}"}`
 const DEGRADED = 'navstar_cluster_services{health="degraded"}'
 const SERVFAIL = 'navstar_dns_responses_total{rcode="SERVFAIL"}'
 const ANSWERED = 'navstar_dns_responses_total{rcode="NOERROR"}'
@@ -32,29 +34,27 @@ const HEALTHY: Series = {
   [DEAD]: briefly(2),
   'navstar_gossip_members{state="left"}': stays(50),
   'navstar_cluster_services{health="healthy"}': stays(9),
-  [DOWN]: briefly(1),
+  [OK]: '1+0x9 0 0 1+0x28',
+  [CRITICAL]: briefly(1),
   [DEGRADED]: briefly(3),
-  navstar_cluster_nodes_with_problems: briefly(1),
+  [check('vips')]: briefly(1),
   navstar_l4lb_backend_connections_total: grows(6000),
   navstar_l4lb_backend_failures_total: grows(60),
   navstar_l4lb_failures_total: ONCE,
   navstar_l4lb_drifts_total: ONCE,
   navstar_daemon_conntrack_entries: briefly(990),
   navstar_daemon_conntrack_entries_limit: stays(1000),
-  navstar_l4lb_problems: briefly(1),
-  'navstar_mesos_stale_seconds{source="agent"}': briefly(90),
   'navstar_dns_addresses{state="absent"}': stays(1),
   [ANSWERED]: grows(6000),
   [SERVFAIL]: grows(60),
   navstar_overlay_unreachable_peers: briefly(1),
-  navstar_overlay_claims_failures_total: ONCE,
   'navstar_cni_calls_total{verb="ADD",outcome="done"}': grows(5),
   'navstar_cni_calls_total{verb="ADD",outcome="NOT_READY"}': ONCE,
 }
 
 /** Each entry is the series that change on every node, followed by all alerts that must fire. */
 const TROUBLES: readonly (readonly [Series, ...alerts: string[]])[] = [
-  [{ [DOWN]: stays(40) }, 'ServicesDown'],
+  [{ [CRITICAL]: stays(1), [OK]: stays(0) }, 'ClusterCritical'],
   [{ [DEGRADED]: stays(40) }, 'ServicesDegraded'],
   [{ navstar_l4lb_backend_failures_total: grows(600) }, 'ConnectionsFailing'],
   [{ [DEAD]: stays(2) }, 'NodesUnreachable', 'ManyNodesUnreachable'],
@@ -66,20 +66,16 @@ const TROUBLES: readonly (readonly [Series, ...alerts: string[]])[] = [
   [{ navstar_l4lb_failures_total: grows(2) }, 'ProgrammingFails'],
   [{ navstar_overlay_policy_failures_total: grows(2) }, 'ProgrammingFails'],
   [{ navstar_l4lb_drifts_total: grows(1), navstar_overlay_drifts_total: grows(1) }, 'KernelEdited'],
-  [{ 'navstar_mesos_stale_seconds{source="agent"}': grows(60) }, 'TasksStale'],
-  [{ 'navstar_daemon_source_stale_seconds{source="docker"}': grows(60) }, 'TasksStale'],
-  [{ navstar_l4lb_problems: stays(1) }, 'VipsRefused'],
   [{ 'navstar_dns_addresses{state="failed"}': stays(3) }, 'DnsNotListening'],
   [{ [SERVFAIL]: grows(600) }, 'DnsFailing'],
   [{ navstar_overlay_unreachable_peers: stays(1) }, 'TunnelsBroken'],
-  [{ navstar_overlay_claims_failures_total: grows(2) }, 'OverlayStoreUnreachable'],
   [
     { 'navstar_cni_calls_total{verb="ADD",outcome="NOT_READY"}': grows(1) },
     'ContainersNotAttached',
   ],
-  [{ navstar_cluster_nodes_with_problems: stays(1) }, 'NodesHaveProblems'],
-  [{ 'navstar_cluster_causes{kind="clients"}': stays(1) }, 'ClientsFailing'],
   [{ navstar_cluster_joined: stays(0) }, 'NodesNotJoined'],
+  [{ [check('docker')]: stays(1) }, 'NodesUnhealthy'],
+  [{ [OK]: stays(0) }, 'Unhealthy'],
 ]
 
 /**
@@ -94,8 +90,8 @@ function scenario(nodes: readonly Series[], alerts: readonly string[], severity 
   )
   const fired = `max_over_time(ALERTS{alertstate="firing",severity=~"${severity}"}[1h])`
   const samples = alerts.map((alert) => ({ labels: `{alertname="Navstar${alert}"}`, value: 1 }))
-  const check = { expr: `count by (alertname) (${fired})`, eval_time: '40m', exp_samples: samples }
-  return { interval: '1m', input_series: series, promql_expr_test: [check] }
+  const query = { expr: `count by (alertname) (${fired})`, eval_time: '40m', exp_samples: samples }
+  return { interval: '1m', input_series: series, promql_expr_test: [query] }
 }
 
 const times = (count: number, node: Series): Series[] => Array(count).fill(node)
@@ -117,7 +113,14 @@ const QUIET: Series = {
   navstar_l4lb_backend_connections_total: grows(1),
   navstar_l4lb_backend_failures_total: grows(1),
 }
-const CUT_OFF: Series = { ...HEALTHY, [ALIVE]: stays(1), [DEAD]: stays(2), [DOWN]: stays(9) }
+const CUT_OFF: Series = {
+  ...HEALTHY,
+  [ALIVE]: stays(1),
+  [DEAD]: stays(2),
+  [CRITICAL]: stays(1),
+  [OK]: stays(0),
+  [check('gossip')]: stays(2),
+}
 
 /**
  * The absence of alerts is checked every minute. Firing alerts use a longer step, which is faster.
@@ -138,6 +141,19 @@ test('a problem on all nodes raises its alert once, and no other alert', async (
     scenario(times(3, { ...HEALTHY, ...series }), alerts),
   )
   await expectToPass(ctx, '10m', tests)
+})
+
+test('a failing verdict on a single node raises one alert, whatever its cause', async (ctx) => {
+  const cases: readonly (readonly [Series, string])[] = [
+    [{ [OK]: stays(0) }, 'Unhealthy'],
+    [{ [OK]: stays(0), [CRITICAL]: stays(1) }, 'Unhealthy'],
+    [{ [OK]: stays(0), [check('dns')]: stays(2) }, 'NodesUnhealthy'],
+    [{ [check('dns')]: '1 0 '.repeat(20), [check('state')]: '0 1 '.repeat(20) }, 'Unhealthy'],
+  ]
+  const tests = cases.map(([series, alert]) =>
+    scenario([{ ...HEALTHY, ...series }, HEALTHY, HEALTHY], [alert]),
+  )
+  await expectToPass(ctx, '1m', tests)
 })
 
 test('one dead host out of 1,000 raises three alerts', async (ctx) => {

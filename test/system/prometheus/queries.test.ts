@@ -23,7 +23,10 @@ const ofProcess = (await collectMetricFamilies(registry)).map((family) => ({
   labels: [],
 }))
 const metrics = [...(await collectMetrics()), ...ofProcess]
-const known = new Map([['up', { help: '', labels: ['job', 'instance'] }]])
+const known = new Map([
+  ['up', { help: '', labels: ['job', 'instance'] }],
+  ['ALERTS', { help: 'firing', labels: ['job', 'alertname', 'alertstate'] }],
+])
 for (const { name, help, type, labels: own } of metrics) {
   const labels = [...own, 'job', 'instance']
   known.set(name, { help, labels })
@@ -54,9 +57,9 @@ const queries: readonly Query[] = [
     }),
 ]
 
-const GROUPING = /\bby \((.*?)\)/g
+const GROUPING = /\b(?:by|on) \((.*?)\)/g
 /** Matches a metric name, as opposed to an operator or function, with its label matchers. */
-const SELECTOR = /\b(?!or\b|and\b)([a-z]\w*)\b(?!\s*\()(?:\{(.*?)\})?/g
+const SELECTOR = /\b(?!(?:or|and|unless|offset)\b)([a-z]\w*|ALERTS)\b(?!\s*\()(?:\{(.*?)\})?/g
 
 /**
  * Returns the query's undefined metrics, labels and label values. Help texts list the valid values.
@@ -70,7 +73,7 @@ function unknownIn({ expr, legendFormat = '' }: Query): readonly string[] {
     present.push(...metric.labels)
     for (const [, label = '', values = ''] of matchers.matchAll(/(\w+)[=!~]+"(.*?)"/g)) {
       if (!metric.labels.includes(label)) unknown.push(label)
-      if (label === 'job' || values === `$${label}`) continue
+      if (label === 'job' || label === 'alertname' || values === `$${label}`) continue
       unknown.push(...values.split('|').filter((value) => !metric.help.split(/\W/).includes(value)))
     }
   }
