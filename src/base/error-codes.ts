@@ -144,7 +144,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   NETWORK_IN_USE: {
     summary: 'A network is in use',
-    hint: 'Move its containers to another network first; navstar networks show NETWORK lists their nodes.',
+    hint: 'Move its containers to another network first; navstar networks show NETWORK lists their nodes. With --yes, the network is removed anyway.',
   },
   NETWORK_LOST: {
     summary: 'Containers on this node use a network that the allocation store has lost',

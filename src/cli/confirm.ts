@@ -1,7 +1,7 @@
 /**
  * The one way in which commands confirm a disruptive change (ADR 38). The command prints what the
  * change would do and asks. `--yes` answers in advance. Without a terminal, nobody can be asked, so
- * the answer is no.
+ * the answer is no. A change that is not confirmed is an error, so the command exits with 1.
  */
 import { createInterface } from 'node:readline/promises'
 import { NavstarError } from '../base/errors.ts'
@@ -17,7 +17,7 @@ export function canAsk(): boolean {
 }
 
 /** Returns true if `--yes` was given, or if the operator answers the question with yes. */
-export async function confirm({ switches }: ParsedArgs, question: string): Promise<boolean> {
+async function confirm({ switches }: ParsedArgs, question: string): Promise<boolean> {
   if (switches.has('yes')) return true
   if (!canAsk()) return false
   // The terminal stays in its line mode, so Ctrl-C ends the process as it does at any other time.
@@ -26,6 +26,12 @@ export async function confirm({ switches }: ParsedArgs, question: string): Promi
   const { value: answer = '' } = await lines[Symbol.asyncIterator]().next()
   lines.close()
   return /^y(es)?$/i.test(answer.trim())
+}
+
+/** Asks the question, unless `--yes` was given. @throws NavstarError `NOT_CONFIRMED` */
+export async function requireConfirmation(args: ParsedArgs, question: string): Promise<void> {
+  if (!(await confirm(args, question)))
+    throw new NavstarError('NOT_CONFIRMED', { attempt: 'apply the change' })
 }
 
 /**
@@ -49,22 +55,17 @@ export async function confirmIfRefused<Result>(
 
 /**
  * Runs a command that can preview its changes. It prints the preview and asks, unless `--yes` was
- * given, and returns the exit code of the last run.
+ * given, and returns the exit code of the run that applies them.
  *
  * @param run applies the changes if `isWriting`, and otherwise only prints them
+ * @throws NavstarError `NOT_CONFIRMED`, `ROOT_NEEDED`
  */
 export async function previewThenApply(
   args: ParsedArgs,
   run: (isWriting: boolean) => Promise<number>,
 ): Promise<number> {
-  const exitCode = args.switches.has('yes') ? 0 : await run(false)
-  const isRoot = process.getuid?.() === 0
-  if ((isRoot || args.switches.has('yes')) && (await confirm(args, 'Apply these changes?'))) {
-    requireRoot('apply the changes')
-    return run(true)
-  }
-  console.error(
-    `Nothing was changed. To apply the changes, ${isRoot ? '' : 'run as root and '}add --yes.`,
-  )
-  return exitCode
+  if (!args.switches.has('yes')) await run(false)
+  requireRoot('apply the changes')
+  await requireConfirmation(args, 'Apply these changes?')
+  return run(true)
 }

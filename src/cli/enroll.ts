@@ -31,7 +31,7 @@ import { findUsedParts, type RangeConflict } from '../model/cidr.ts'
 import { type Ip, isLoopback } from '../model/ip.ts'
 import { type CliFlag, CONFIG_FLAGS, callDaemonApi, type ParsedArgs } from './command.ts'
 import { hostSetupCommand } from './commands/setup.ts'
-import { canAsk, confirm, YES_FLAG } from './confirm.ts'
+import { canAsk, requireConfirmation, YES_FLAG } from './confirm.ts'
 
 export const ENROLL_FLAGS: readonly CliFlag[] = [
   { ...YES_FLAG, help: 'Do not ask; without a terminal, the command never asks' },
@@ -119,9 +119,7 @@ export async function enroll(
   const plan = await planChanges(host, enrollment)
   console.log(await describePlan(host, plan, isDryRun))
   if (isDryRun) return undefined
-  if (canAsk() && !(await confirm(args, 'Apply these changes?'))) {
-    throw new NavstarError('NOT_CONFIRMED', { attempt: 'set up this host' })
-  }
+  if (canAsk()) await requireConfirmation(args, 'Apply these changes?')
   const undo = await writeFiles(plan)
   const isLoaded = host.status?.gossip.clusterId === plan.config.gossip.clusterId
   if (plan.files.size > 0 || !isLoaded) await loadConfiguration(host, plan.config, undo)

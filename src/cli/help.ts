@@ -17,6 +17,7 @@ export const CLI_HELP_TAGLINE =
 export const CONVENTIONS_HELP: string = [
   'Commands that read from the daemon take --json and --watch.',
   'A disruptive command shows its effect and asks first; --yes confirms it in advance.',
+  'A change that is declined, or has neither a terminal nor --yes, is not made and exits with 1.',
   'Exit codes: 0 success, 1 failure, 64 invalid usage or configuration. navstar check has its own.',
 ].join('\n')
 

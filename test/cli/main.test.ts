@@ -28,7 +28,6 @@ test.each([
   [['plane', 'everything'], 'See navstar host dataplane --help'],
   [['plan', 'everything'], 'USAGE_INVALID'],
   [['agent', '--cluster-id', 'blue'], 'cluster-id needs gossip-key-file'],
-  [['leave'], 'Add --yes'],
   [['mesos'], 'navstar tasks show TASK'],
   [['nodes', 'forget'], 'expected NODE'],
   [['nodes', 'forget', 'a', 'b'], 'expected NODE'],

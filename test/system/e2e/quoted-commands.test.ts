@@ -9,11 +9,11 @@
 import { once } from 'node:events'
 import { chown, mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeEach, expect, test } from 'vitest'
 import { EXIT_USAGE } from '../../../src/cli/command.ts'
 import { Cluster } from '../../../testbed/cluster/cluster.ts'
 import type { ClusterHost } from '../../../testbed/host/cluster-host.ts'
-import { navstarCommand, spawnOnHost } from '../../../testbed/host/host-process.ts'
+import { navstarCommand, quoteCommand, spawnOnHost } from '../../../testbed/host/host-process.ts'
 import { createSandbox } from '../../../testbed/sandbox/sandbox.ts'
 import { findQuotedCommands, parseQuotedCommand } from '../../cli/quoted-commands.ts'
 import { requireFeature } from '../../feature.ts'
@@ -96,11 +96,11 @@ async function listInvocations(values: Values): Promise<Invocation[]> {
   return [...byShape.values()]
 }
 
-/** Runs navstar on a host, isolated from the machine's files. */
+/** Runs navstar on a host, isolated from the machine's files. With `typed`, it runs in a terminal. */
 async function run(
   host: ClusterHost,
   argv: readonly string[],
-  uid = 0,
+  { uid = 0, typed }: { readonly uid?: number; readonly typed?: string | undefined } = {},
 ): Promise<{ code: number; output: string }> {
   const directory = join(host.statePath, '..')
   const command = [
@@ -113,10 +113,12 @@ async function run(
     `NAVSTAR_BPF_PIN_DIRECTORY=${host.sandbox.pinDirectory}`,
     // Only root can write to the checkout's cache of compiled code, which halves the start-up time.
     ...(uid === 0 ? [] : [`NODE_COMPILE_CACHE=${join(directory, 'cache')}`]),
-    ...navstarCommand(...argv),
+    ...(typed === undefined
+      ? navstarCommand(...argv)
+      : ['script', '-qec', quoteCommand(navstarCommand(...argv)), '/dev/null']),
   ]
   const child = spawnOnHost(host.sandbox, command, { stdio: 'capture' })
-  child.stdin?.end()
+  child.stdin?.end(typed)
   let output = ''
   for (const stream of [child.stdout, child.stderr])
     stream?.on('data', (chunk) => (output += chunk))
@@ -138,7 +140,7 @@ async function forEachInParallel<Item>(
 /** Starts two hosts with the objects that the manuals use as examples, and returns their values. */
 async function openExample(): Promise<{ host: ClusterHost; values: Values }> {
   const { sandbox, close } = await createSandbox(`q${process.pid.toString(36)}`)
-  onTestFinished(close)
+  closeSandbox = close
   const cluster = await Cluster.open({
     sandbox,
     hosts: 2,
@@ -153,6 +155,7 @@ async function openExample(): Promise<{ host: ClusterHost; values: Values }> {
   await cluster.startDaemons({ flags: ['--dns-upstream', '127.0.0.1:9'] })
   await peer.startBackend(1, { name: 'web', ports: [{ port: 8080, vips: ['/web:80'] }] })
   await peer.startBackend(2, { name: 'db', ports: [{ port: 8080, vips: ['/db:5432'] }] })
+  await peer.overlay.attachEmpty('db', 'user')
   await host.waitFor('/v1/navstar/vips', (text) => text.includes('web.') && text.includes('db.'))
 
   const files = join(sandbox.stateDirectory, 'files')
@@ -199,9 +202,36 @@ async function openExample(): Promise<{ host: ClusterHost; values: Values }> {
   return { host, values }
 }
 
-test('every command in a hint or a manual runs, and tells other users when it needs root', async (ctx) => {
+let example: Awaited<ReturnType<typeof openExample>>
+let closeSandbox: (() => Promise<void>) | undefined
+
+beforeEach(async (ctx) => {
   for (const feature of ['root', 'nftables'] as const) await requireFeature(ctx, feature)
-  const { host, values } = await openExample()
+  example ??= await openExample()
+}, 120_000)
+afterAll(() => closeSandbox?.(), 60_000)
+
+test.for([
+  'setup',
+  'host reset',
+  'host resolver install',
+  'nodes leave',
+  'nodes drain NODE',
+  'services drain BACKEND',
+  'networks remove NETWORK',
+])('%s exits with 1 if it is declined, or has neither a terminal nor --yes', async (words) => {
+  const { host, values } = example
+  const argv = words.split(' ').map((word) => values[word] ?? word)
+  const [unasked, declined] = await Promise.all([
+    run(host, argv),
+    run(host, argv, { typed: 'n\n' }),
+  ])
+  expect(unasked).toEqual({ code: 1, output: expect.stringContaining('--yes') })
+  expect(declined).toEqual({ code: 1, output: expect.stringContaining('[y/N]') })
+})
+
+test('every command in a hint or a manual runs, and tells other users when it needs root', async () => {
+  const { host, values } = example
   const invocations = await listInvocations(values)
   expect(invocations.length).toBeGreaterThan(60)
 
@@ -215,7 +245,7 @@ test('every command in a hint or a manual runs, and tells other users when it ne
   await forEachInParallel(samples, async ({ argv, isQuery }) => {
     // A second daemon would first fail because the API's port is in use.
     const flags = argv[0] === 'agent' ? ['--admin-listen', '127.0.0.1:62079'] : []
-    const { code, output } = await run(host, [...argv, ...flags], NOBODY)
+    const { code, output } = await run(host, [...argv, ...flags], { uid: NOBODY })
     const label = `nobody: navstar ${argv.join(' ')}`
     expect.soft(output, label).not.toMatch(CRASH)
     // A query also exits with 1 if it finds a fault in the cluster.
@@ -226,8 +256,7 @@ test('every command in a hint or a manual runs, and tells other users when it ne
   const check = async ({ source, argv, isQuery }: Invocation) => {
     const { code, output } = await run(host, argv)
     const label = `${source}: navstar ${argv.join(' ')}\n${output}`
-    const isUnconfirmed = output.includes('Add --yes to confirm')
-    if (!isUnconfirmed) expect.soft(code, label).toBeLessThan(EXIT_USAGE)
+    expect.soft(code, label).toBeLessThan(EXIT_USAGE)
     expect.soft(output, label).not.toMatch(CRASH)
     if (isQuery) expect.soft(output, label).not.toMatch(/^error /m)
   }

@@ -88,7 +88,8 @@ describe('a host', () => {
   it('is restored to its original state by a reset, which continues after a failure', async (ctx) => {
     const { host, before } = await open(ctx)
     const used = await stateOf(host)
-    expect(await navstar(host, ['reset'])).toContain('would remove link vtep1024')
+    const preview = host.run(navstarCommand('reset', '--config', fileOf(host, 'config.yaml')))
+    await expect(preview).rejects.toThrow(/ended with 1: .*would remove link vtep1024/s)
     expect(await stateOf(host)).toEqual(used)
 
     // Make the first removal fail, and hide the machine's tools so that the reset cannot use them.

@@ -214,7 +214,7 @@ describe('a host', () => {
     const agent = (property: string) => on('systemctl', ['show', '-P', property, 'mesos-slave'])
     await on('sh', ['-e'], AGENT)
     const [before, pid] = [await files(), await agent('MainPID')]
-    const shown = await setup()
+    const shown = await on('sh', ['-c', '"$0" setup; [ $? = 1 ]', NAVSTAR])
     await navstar('--keep')
     expect(await files()).toEqual(before)
 
