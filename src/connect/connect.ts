@@ -9,7 +9,7 @@ import {
   type ConnectReport,
   type ConnectRequest,
 } from '../model/connect-view.ts'
-import { findLocalBackend } from './absent-service.ts'
+import { findLocalBackend, findUnresolvedBackend } from './absent-service.ts'
 import type { ConnectInputs } from './inputs.ts'
 import { destinationSchema, type Inspection, inspectBackend } from './inspection.ts'
 import { type Client, findClient, HOST_NAMESPACE } from './namespaces.ts'
@@ -119,6 +119,11 @@ export class ConnectionTester {
   /** Handles a request of kind `find-local-backend`. */
   findLocalBackend(name: string): ReturnType<typeof findLocalBackend> {
     return findLocalBackend(this.#inputs.local, name)
+  }
+
+  /** Handles a request of kind `find-unresolved-backend`. */
+  findUnresolvedBackend(name: string): ReturnType<typeof findUnresolvedBackend> {
+    return findUnresolvedBackend(this.#inputs.local, name)
   }
 
   async #limit<Result>(

@@ -140,7 +140,7 @@ export function diagnoseListeners(evidence: BackendEvidence): Finding | undefine
 }
 
 function suggestHealthCheck(task: string): string {
-  return `Read the log of ${task}: its server has crashed or is still starting. A health check keeps such a task out of the service.`
+  return `Read the log of ${task}: its server has crashed, is still starting, or uses another port. A health check keeps such a task out of the service.`
 }
 
 /** The handshake has succeeded, so neither the path nor a firewall is at fault. */

@@ -7,7 +7,7 @@ import type { BackendRow, NodeRow, ServiceRow } from '../model/cluster-view.ts'
 import type { Ip } from '../model/ip.ts'
 import type { NodeId } from '../model/node.ts'
 import type { Protocol } from '../model/port.ts'
-import type { Task } from '../model/task.ts'
+import type { Task, UnresolvedBackend } from '../model/task.ts'
 import type { Service } from '../model/vip.ts'
 
 /** The address, port and protocol to which a client connects. */
@@ -22,6 +22,7 @@ export interface LocalWorkloads {
   readonly nodeIp: () => Ip | undefined
   readonly tasks: () => Iterable<Task>
   readonly backends: () => Iterable<BackendRecord>
+  readonly unresolvedBackends: () => readonly UnresolvedBackend[]
   readonly attachments: () => Iterable<AttachedContainerInterface>
   /** Finds a running container of Docker or Podman by name or id, even one that is no task. */
   readonly findContainer: (

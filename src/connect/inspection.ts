@@ -15,6 +15,7 @@ import {
   listOwnAddresses,
   type Namespace,
 } from './namespaces.ts'
+import { listSocketsOfTask } from './task-sockets.ts'
 
 const LOCAL_PROBE_TIMEOUT_MS = 700
 const MAX_LISTENERS = 32
@@ -74,15 +75,7 @@ export async function inspectBackend(
     ? undefined
     : ports.find(({ hostPort }) => hostPort === destination.port)?.port
   const port = mapped ?? destination.port
-  const all = namespace && (await readListeners(namespace, destination))
-  // In the host's namespace, the other sockets belong to other programs.
-  const isOfTask = (each: { readonly port: number }) =>
-    namespace?.path !== undefined ||
-    ports.some((known) => (known.port ?? known.hostPort) === each.port)
-  const listeners = all && [
-    ...all.filter((each) => each.port === port),
-    ...all.filter((each) => each.port !== port && isOfTask(each)),
-  ]
+  const listeners = namespace && (await readListeners({ task, namespace }, { port, protocol }))
   const result =
     protocol === 'tcp'
       ? await probe(undefined, { ...destination, kind: 'tcp', timeoutMs: LOCAL_PROBE_TIMEOUT_MS })
@@ -95,16 +88,33 @@ export async function inspectBackend(
   }
 }
 
+/** Lists the task's sockets, starting with those on the expected port. */
 async function readListeners(
-  { path, pid }: Namespace,
-  { protocol }: Destination,
+  {
+    task,
+    namespace: { path, pid },
+  }: { readonly task: Task | undefined; readonly namespace: Namespace },
+  { port, protocol }: Pick<Destination, 'port' | 'protocol'>,
 ): Promise<Inspection['listeners']> {
   if (path !== undefined && pid === undefined) return [] // No process is left in the namespace.
   const sockets = await listListeners(protocol, pid).catch(() => undefined)
-  return sockets?.map(({ address, port, queueLength }) => ({
-    address,
-    port,
-    pendingConnections: protocol === 'tcp' ? queueLength : 0,
+  if (sockets === undefined) return undefined
+  const expected = sockets.filter((each) => each.port === port)
+  let others = sockets.filter((each) => each.port !== port)
+  if (path === undefined) {
+    // In the host's namespace, most sockets belong to other programs.
+    const own = task && expected.length === 0 ? await listSocketsOfTask(task) : undefined
+    const declared = task?.ports.filter((each) => each.protocol === protocol) ?? []
+    others = others.filter(
+      (each) =>
+        own?.has(each.inode) ||
+        declared.some((known) => (known.port ?? known.hostPort) === each.port),
+    )
+  }
+  return [...expected, ...others].map((each) => ({
+    address: each.address,
+    port: each.port,
+    pendingConnections: protocol === 'tcp' ? each.queueLength : 0,
   }))
 }
 

@@ -13,6 +13,7 @@ import {
   describeEndedTasks,
   diagnoseAbsentService,
   diagnoseLostService,
+  diagnoseUnresolvedBackend,
   withoutFramework,
 } from './absent-service.ts'
 import { describeError, diagnoseMissingRoute } from './diagnosis.ts'
@@ -334,11 +335,11 @@ function diagnoseResolver({ inputs, resolver, client }: Walk, lookup: Lookup): F
 }
 
 /** Runs the step `vip`, and returns the service and its addresses, or undefined if there is none. */
-export function selectService(
+export async function selectService(
   walk: Walk,
   target: Target,
   { vip, addresses }: Resolution & { readonly vip: string },
-): { readonly id: string; readonly served: readonly Service[] } | undefined {
+): Promise<{ readonly id: string; readonly served: readonly Service[] } | undefined> {
   const { inputs, cluster, report } = walk
   const all = listServices(cluster).filter(({ name }) => name === vip)
   // A port that clients call in vain may be listed as a service that is down.
@@ -368,7 +369,7 @@ export function selectService(
     ),
   )
   if (service === undefined || !backed.includes(service)) {
-    reportNoBackend(walk, service?.id ?? vip)
+    await reportNoBackend(walk, service?.id ?? vip)
     return undefined
   }
   const [first] = served
@@ -390,6 +391,11 @@ export function selectService(
   const total = active + draining + inactive
   const text = `${formatEndpoint(first)} is ${service.id}, with ${active} of ${formatCount(total, 'backend')} active`
   report.step('vip', active === total ? 'ok' : 'warning', text)
+  // A node gossips a host name that does not resolve as a problem of its task sources.
+  if (cluster.nodes.some(({ problems }) => problems.some(({ part }) => part === 'tasks'))) {
+    const unresolved = await diagnoseUnresolvedBackend(inputs, vip)
+    if (unresolved !== undefined) report.warn(unresolved)
+  }
   return { id: service.id, served }
 }
 
@@ -422,8 +428,13 @@ function reportWrongPort(
   })
 }
 
-function reportNoBackend({ report, cluster }: Walk, id: string): void {
+async function reportNoBackend({ inputs, report, cluster }: Walk, id: string): Promise<void> {
   report.step('vip', 'failed', `${id} has no backend`)
   const tasks = listLastTasks(cluster, id)
-  report.fail(diagnoseLabel(cluster, id.replace(/:.*/, '')) ?? describeEndedTasks(id, tasks))
+  const name = id.replace(/:.*/, '')
+  report.fail(
+    diagnoseLabel(cluster, name) ??
+      (await diagnoseUnresolvedBackend(inputs, name)) ??
+      describeEndedTasks(id, tasks),
+  )
 }

@@ -89,13 +89,16 @@ export async function testConnection(
   const walk = { inputs, cluster, client, namespacePath: namespace.path, resolver, report }
   const found = await resolveTarget(walk, target)
   if (found?.vip !== undefined)
-    await testService(walk, selectService(walk, target, { ...found, vip: found.vip }))
+    await testService(walk, await selectService(walk, target, { ...found, vip: found.vip }))
   else if (found !== undefined)
     await testAddresses(walk, { target, mayLeaveServices }, found.addresses)
   return report.build()
 }
 
-async function testService(walk: Walk, service: ReturnType<typeof selectService>): Promise<void> {
+async function testService(
+  walk: Walk,
+  service: Awaited<ReturnType<typeof selectService>>,
+): Promise<void> {
   const [first, ...others] = service?.served ?? []
   if (service === undefined || first === undefined) return
   await testPath(walk, listBackends(walk, service.id, first), first)

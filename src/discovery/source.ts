@@ -7,7 +7,7 @@ import type { DaemonContext } from '../base/context.ts'
 import type { NavstarError } from '../base/errors.ts'
 import type { Log } from '../base/log.ts'
 import { Table } from '../base/table.ts'
-import type { TaskKey, TaskWithoutAgentIp } from '../model/task.ts'
+import type { TaskKey, TaskWithoutAgentIp, UnresolvedBackend } from '../model/task.ts'
 
 /**
  * The daemon's clock, logger and other facilities, as service discovery needs them. The state file
@@ -38,6 +38,8 @@ export class TaskSource {
   hasResponded = false
   /** True if the source could not be read at start-up, and no saved copy was available either. */
   isCopyMissing = false
+  /** Lists the backends whose host name does not resolve. Only the services file has such backends. */
+  listUnresolved: () => readonly UnresolvedBackend[] = () => []
   #status: TaskSourceStatus = { state: 'searching' }
 
   constructor(clock: Clock, log: Log) {

@@ -19,6 +19,8 @@ export interface LocalSocket {
   readonly remotePort: number
   /** The id of the user that created the socket. */
   readonly uid: number
+  /** The number in the links `/proc/PID/fd/N` of the processes that have the socket. */
+  readonly inode: number
   /** For a TCP listener, the connections that wait for `accept`. Otherwise the unread bytes. */
   readonly queueLength: number
 }
@@ -70,13 +72,19 @@ async function readSockets(
     if (!existsSync(path)) continue // The IPv6 tables are missing on a host without IPv6.
     await using file = await open(path)
     for await (const line of file.readLines({ encoding: 'latin1' })) {
-      const [slot, local = '', remote = '', lineState, queues = '', , , uid] = line
+      const [slot, local = '', remote = '', lineState, queues = '', , , uid, , inode] = line
         .trim()
         .split(/\s+/)
       if (lineState === STATES[state]) {
         const remotePort = parseProcEndpoint(remote).port
         const queueLength = Number.parseInt(queues.slice(queues.indexOf(':') + 1), 16)
-        sockets.push({ ...parseProcEndpoint(local), remotePort, uid: Number(uid), queueLength })
+        sockets.push({
+          ...parseProcEndpoint(local),
+          remotePort,
+          uid: Number(uid),
+          inode: Number(inode),
+          queueLength,
+        })
       } else if (state === 'listen' && slot !== 'sl') {
         // The kernel lists the listeners first. A busy host has many thousands of other sockets.
         break

@@ -118,6 +118,16 @@ export interface Task {
  */
 export type TaskWithoutAgentIp = Omit<Task, 'agentIp'>
 
+/** A backend in the services file whose host name does not resolve. */
+export interface UnresolvedBackend {
+  /** The name of its VIP without the zone, e.g. `db.services`. */
+  readonly vip: string
+  readonly hostName: string
+  readonly reason: string
+  /** True if the addresses of an earlier lookup are still in use. */
+  readonly hasAddresses: boolean
+}
+
 /** The framework id of all tasks from Nomad, and the framework name of its default namespace. */
 export const NOMAD_FRAMEWORK = 'nomad'
 

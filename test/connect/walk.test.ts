@@ -77,6 +77,7 @@ async function diagnose(
       nodeIp: () => '10.0.0.1' as Ip,
       tasks: () => [],
       backends: () => [],
+      unresolvedBackends: () => [],
       attachments: () => [],
       findContainer: async () => undefined,
     },

@@ -38,6 +38,9 @@ export function createConnectRoutes(
   monitor.handle('find-client', async ({ name }) => tester.hasClient(String(name)))
   monitor.handle('inspect-backend', async (request) => tester.inspect(request))
   monitor.handle('find-local-backend', async ({ name }) => tester.findLocalBackend(String(name)))
+  monitor.handle('find-unresolved-backend', async ({ name }) =>
+    tester.findUnresolvedBackend(String(name)),
+  )
   gossip.orders.handle('connect', async (order, { isSigned }) => {
     if (!isSigned)
       throw new NavstarError('ORDER_REFUSED', {
@@ -185,6 +188,7 @@ export function toLocalWorkloads({
     nodeIp: discovery.nodeIp,
     tasks: () => discovery.tasks.snapshot.rows.values(),
     backends: () => l4lb.localBackends.snapshot.rows.values(),
+    unresolvedBackends: () => discovery.services.listUnresolved(),
     attachments: () => overlay?.addresses.attachments.snapshot.rows.values() ?? [],
     findContainer: (name) => discovery.docker.findContainer(name),
   }

@@ -20,7 +20,12 @@ import { readOptionalFile, replaceFile, watchFileContents } from '../../base/fil
 import type { Log } from '../../base/log.ts'
 import { http, probeTcpPort } from '../../base/net.ts'
 import { SERVICES_FILE_FRAMEWORK } from '../../model/backend.ts'
-import { type TaskKey, type TaskWithoutAgentIp, taskKeyOf } from '../../model/task.ts'
+import {
+  type TaskKey,
+  type TaskWithoutAgentIp,
+  taskKeyOf,
+  type UnresolvedBackend,
+} from '../../model/task.ts'
 import { formatEndpoint } from '../../model/vip.ts'
 import { type DiscoveryContext, TaskSource } from '../source.ts'
 import { BackendHostNames, type BackendHostOptions } from './host-names.ts'
@@ -60,6 +65,7 @@ export function watchServicesFile(
   ]
   const hosts = new BackendHostNames(ctx, hostOptions, () => outdated.wake())
   let version: FileVersion | undefined
+  source.listUnresolved = () => listUnresolved(version?.entries ?? [], hosts)
   scope.run(async (signal) => {
     await hosts.load()
     for await (const next of readVersions(ctx, path, log)) {
@@ -115,6 +121,21 @@ function listHostNames(entries: readonly ListedEntry[]): ReadonlySet<string> {
   for (const entry of entries)
     for (const backend of entry) if ('hostName' in backend) names.add(backend.hostName)
   return names
+}
+
+function listUnresolved(
+  entries: readonly ListedEntry[],
+  hosts: BackendHostNames,
+): UnresolvedBackend[] {
+  if (hosts.problem() === undefined) return []
+  return entries.flat().flatMap((backend) => {
+    if (!('hostName' in backend)) return []
+    const { name, hostName, settings } = backend
+    const reason = hosts.failureOf(hostName)
+    const vip = `${name}.${settings?.framework ?? SERVICES_FILE_FRAMEWORK}`.toLowerCase()
+    const hasAddresses = hosts.addressesOf(hostName).length > 0
+    return reason === undefined ? [] : { vip, hostName, reason, hasAddresses }
+  })
 }
 
 /**

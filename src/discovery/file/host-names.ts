@@ -114,15 +114,19 @@ export class BackendHostNames {
     return this.#addresses.get(name) ?? []
   }
 
+  /** Returns the reason why a name does not resolve, or undefined if it does. */
+  failureOf(name: string): string | undefined {
+    const pending = this.#addresses.has(name) ? undefined : 'there is no answer yet'
+    return this.#failures.get(name) ?? pending
+  }
+
   /** Returns an error while a name does not resolve. */
   problem(): NavstarError | undefined {
-    const failed = [...this.#names].filter(
-      (name) => this.#failures.has(name) || !this.#addresses.has(name),
-    )
+    const failed = [...this.#names].filter((name) => this.failureOf(name) !== undefined)
     const [first] = failed
     if (first === undefined) return undefined
     const attempt = `resolve ${first}${failed.length > 1 ? ` and ${failed.length - 1} more` : ''}`
-    const cause = this.#failures.get(first) ?? 'there is no answer yet'
+    const cause = this.failureOf(first)
     return new NavstarError('SERVICES_HOST_UNRESOLVED', { attempt, cause })
   }
 

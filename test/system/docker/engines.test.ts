@@ -8,6 +8,7 @@ import { join } from 'node:path'
 import { afterAll, beforeEach, expect, test } from 'vitest'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
 import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
+import type { ServiceDetailsResponse } from '../../../src/model/cluster-view.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { startMesos } from '../../../testbed/mesos/proxy.ts'
 import { addFabric } from '../../../testbed/network/fabric.ts'
@@ -84,12 +85,20 @@ async function listVips({ host }: EngineHost): Promise<readonly string[]> {
   return vips.map(({ name = '' }) => name.replace(/\..*/, '')).sort()
 }
 
+/** Lists the callers of a service, each as `KIND NAME`. */
+async function listCallers({ host }: EngineHost, name: string): Promise<readonly string[]> {
+  const text = await host.waitFor(`/v1/navstar/cluster/services/show?name=${name}`)
+  return (JSON.parse(text) as ServiceDetailsResponse).callers.map(
+    (each) => `${each.kind} ${each.name}`,
+  )
+}
+
 const listNetworks = (host: EngineHost) => host.run('docker network ls -q -f name=navstar')
 
 test('setup creates the Docker network, also for a Docker that starts later', async () => {
   await two.startDocker()
   await expect
-    .poll(() => two.navstar('setup'), SOON)
+    .poll(() => two.navstar('setup').catch(String), SOON)
     .toMatch(/would create network navstar \(10\.200/)
   expect(await listNetworks(two)).toBe('')
   const [absent, present] = await Promise.all(
@@ -106,6 +115,14 @@ test('an overlay container has a VIP and a name on all hosts, without a publishe
   await Promise.all([serve(one, 'db', '--network navstar'), serve(two, 'api', '--network navstar')])
   await untilAnswer(two, vip('db'), 'db', 'api')
   await untilAnswer(one, vip('api'), 'api', 'db')
+  // The callers are sampled every ten seconds, so a later case checks them.
+  const calls = (name: string) => `box sh -c 'while :; do wget -qO- ${vip(name)}; sleep 1; done'`
+  await Promise.all([
+    one.run(`docker run -d --name plain1 ${calls('db')}`),
+    two.run(`docker run -d --name plain2 ${calls('db')}`),
+    two.run(`docker run -d --name shared --network host ${calls('db')}`),
+    one.run(`docker run -d --name peer --network navstar ${calls('db')}`),
+  ])
   await untilAnswer(one, 'api.docker.containerip.dcos.thisdcos.directory', 'api')
   // Docker 28 would accept every packet to the bridge, also from the underlay.
   const address = await two.run(
@@ -159,6 +176,22 @@ test('a running container can join and leave the overlay', async () => {
   await untilAnswer(one, vip('shop'), 'shop', 'db')
   await two.run('docker network disconnect navstar shop-web-1')
   await expect.poll(() => listVips(one), SOON).not.toContain('shop')
+}, 120_000)
+
+test('callers are named after their containers', async () => {
+  const callers = ['container plain1', 'container plain2', 'container shared', 'task peer.docker']
+  await expect.poll(() => listCallers(two, 'db'), SOON).toEqual(expect.arrayContaining(callers))
+  await Promise.all([one.run('docker rm -f plain1 peer'), two.run('docker rm -f plain2 shared')])
+}, 120_000)
+
+test('connect names the port on which a container with host networking really listens', async () => {
+  await two.run(
+    'docker run -d --name astray --network host -l VIP_0=/astray:80 -l VIP_0_PORT=7000 box httpd -f -p 7001',
+  )
+  await expect.poll(() => listVips(one), SOON).toContain('astray')
+  const connect = () => one.navstar('connect', `${vip('astray')}:80`).catch(String)
+  await expect.poll(connect, SOON).toMatch(/listens on port 7001, not on 7000/)
+  await two.run('docker rm -f astray')
 }, 120_000)
 
 test('Podman is found next to Docker', async () => {

@@ -112,6 +112,7 @@ test('serves containers and file services on all hosts, in any order of starts a
   await start(one)
   for (const host of [one, two]) await untilVips(host, 'web.docker active')
   await expect(navstar('status')).rejects.toThrow(/docker +stale/)
+  expect(await one.ask('/metrics')).toContain('navstar_daemon_check_state{part="docker"} 1\n')
   expect(await one.ask('/metrics')).toMatch(/source_stale_seconds\{source="docker"\} [\d.]*[1-9]/)
   await Promise.all([startDockerd(one.sandbox, directory), two.startAgent()])
   await two.launch({ name: 'late', ports: [{ port: 8080, vips: ['/late:80'] }] })
@@ -159,4 +160,15 @@ test('drains a listed backend with the host at its address, whichever hosts list
   await list('192.168.77.3')
   expect(await two.run(drainFirst)).toContain('is draining')
   await untilVips(two, 'web.services active')
+
+  // One service loses its only address to a name that does not resolve, and one never had any.
+  const unresolved = ['web', 'new'].map(
+    (name) => `{ name: ${name}, port: 80, backends: [${name}.invalid:80] }`,
+  )
+  await writeFile(services, `services: [${unresolved}]`)
+  await untilVips(two)
+  for (const name of ['web', 'new'])
+    await expect(navstar('connect', `${name}.services${ZONE}:80`)).rejects.toThrow(
+      `services file of host ${one.ip} lists the backend ${name}.invalid`,
+    )
 })

@@ -8,6 +8,7 @@ import { afterAll, describe, expect, it, type TestContext } from 'vitest'
 import type { StatusView } from '../../../src/api/routes/status-view.ts'
 import type { VipsView } from '../../../src/api/routes/vips.ts'
 import { applyKeyRotationStep } from '../../../src/gossip/gossip.ts'
+import type { ServiceDetailsResponse } from '../../../src/model/cluster-view.ts'
 import { ClusterHost } from '../../../testbed/host/cluster-host.ts'
 import { navstarCommand } from '../../../testbed/host/host-process.ts'
 import { ConnectionStream, isAnswered } from '../../../testbed/load/connection-stream.ts'
@@ -104,6 +105,8 @@ interface Group {
   readonly service?: string
   readonly tags?: readonly string[]
   readonly isTaskService?: boolean
+  /** The port on which the backend listens, if it is not the declared one. */
+  readonly port?: number
 }
 
 /** Returns a job whose groups each serve `/NAME:80` over TCP and `/NAME:53` over UDP. */
@@ -136,7 +139,7 @@ function jobOf({ directory }: Cluster, job: string, ...groups: Group[]): string 
         driver = "raw_exec"
         config {
           command = "/usr/bin/python3"
-          args = ["-SI", "${BACKEND}", "${answer}", "$\{NOMAD_PORT_http}", "${directory}"]
+          args = ["-SI", "${BACKEND}", "${answer}", "${more.port ?? `$\{NOMAD_PORT_http}`}", "${directory}"]
         }
         logs { disabled = true }
         resources { memory = 32 }
@@ -220,6 +223,17 @@ describe('a real Nomad with TLS and ACLs', { timeout: 240_000 }, () => {
     const task = 'modes-overlay-server.nomad.containerip.dcos.thisdcos.directory'
     await expect.poll(() => fetchFrom(h1, `${task}:8080`), SOON).toBe('overlay')
     expect(await readNomadStatus(h1)).toBe('absent')
+    // The callers are sampled every ten seconds, so a later case checks them.
+    for (const { name } of MODES)
+      await writeFile(join(cluster.directory, `${name}.calls`), `host.nomad.${ZONE}`)
+  })
+
+  it('names the port on which an allocation with host networking really listens', async (ctx) => {
+    const cluster = await open(ctx)
+    const { h1, nomad } = cluster
+    await nomad.run(jobOf(cluster, 'astray', { name: 'astray', port: 7001 }))
+    const connect = () => h1.run(navstarCommand('connect', `astray.nomad.${ZONE}:80`)).catch(String)
+    await expect.poll(connect, SOON).toMatch(/listens on port 7001, not on \d+/)
   })
 
   it('drains a service while its check fails', async (ctx) => {
@@ -229,6 +243,22 @@ describe('a real Nomad with TLS and ACLs', { timeout: 240_000 }, () => {
     expect(await weightsOf(h1, 'bridge.nomad')).toEqual([1])
     await rm(join(directory, 'host.sick'))
     await expect.poll(() => weightsOf(h1, 'host.nomad'), SOON).toEqual([1])
+  })
+
+  it('names allocations as callers', async (ctx) => {
+    const { h1, directory } = await open(ctx)
+    const listCallers = async () => {
+      const text = await h1.waitFor('/v1/navstar/cluster/services/show?name=host.nomad:80')
+      return (JSON.parse(text) as ServiceDetailsResponse).callers.map(
+        ({ kind, name }) => `${kind} ${name}`,
+      )
+    }
+    // With host networking, nftables sees only the host.
+    const tasks = ['bridge', 'mapped', 'overlay'].map((name) => `task ${name}.nomad`)
+    await expect
+      .poll(listCallers, SOON)
+      .toEqual(expect.arrayContaining([...tasks, 'host 10.99.0.2']))
+    for (const { name } of MODES) await rm(join(directory, `${name}.calls`))
   })
 
   it('keeps serving while the token is wrong or Nomad is down, and reports both', async (ctx) => {
