@@ -50,6 +50,7 @@ function App(): VNode {
               title="Services"
               problemCount={services && services.degraded + services.down}
             />
+            <Tab page="tasks" title="Tasks" />
             <Tab page="map" title="Map" />
             <Tab
               page="nodes"

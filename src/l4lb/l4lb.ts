@@ -142,6 +142,8 @@ export interface LoadBalancer extends Pick<RunningBalancer, 'services' | 'names'
    * `address-claims.json`.
    */
   problems(): readonly NavstarError[]
+  /** Returns those of the {@link problems} that concern the labels of local tasks. */
+  labelErrors(): readonly NavstarError[]
   /** Describes each unusable label of a local task, with the task's name. */
   labelProblems(): readonly string[]
   /** True once all backends are known and all services are programmed. */
@@ -246,6 +248,7 @@ export async function startL4lb(
       { kinds: [GOSSIP_RECORD_KINDS.failureReport], records: failureReports.records },
     ],
     problems,
+    labelErrors: () => taskBackends.problems(),
     labelProblems: () => taskBackends.describeProblems(),
     isInSync: () => registry.records.snapshot.isComplete && balancer.status().isInSync,
     inherited,

@@ -42,6 +42,7 @@ export function verdictOf(view: ClusterOverviewResponse): ClusterVerdict {
   const worst = (['critical', 'warning'] as const).find((state) => states.includes(state))
   if (worst !== undefined) return { state: worst, headline: describeTrouble(view) }
   if (!view.isComplete) return { state: 'unknown', headline: 'This node is starting' }
+  if (view.unmonitored !== undefined) return { state: 'ok', headline: 'No failure is known' }
   const headline = view.services.total === 0 ? 'No services yet' : 'All services are healthy'
   return { state: 'ok', headline }
 }
@@ -49,6 +50,16 @@ export function verdictOf(view: ClusterOverviewResponse): ClusterVerdict {
 /** True if the responding node knows the whole cluster, and no part of it has a problem. */
 export function isClusterHealthy(view: ClusterOverviewResponse): boolean {
   return verdictOf(view).state === 'ok'
+}
+
+/** States which nodes cannot report their failing clients. Returns undefined if all can. */
+export function describeUnmonitoredNodes({
+  unmonitored,
+}: ClusterOverviewResponse): string | undefined {
+  if (unmonitored === undefined) return undefined
+  const { count, hosts } = unmonitored
+  const more = count > hosts.length ? ` and ${count - hosts.length} more` : ''
+  return `clients may fail unnoticed on hosts with an older navstar: ${hosts.join(', ')}${more}`
 }
 
 function describeTrouble({ services, nodes, isJoined }: ClusterOverviewResponse): string {

@@ -108,6 +108,11 @@ export interface ClusterOverviewResponse {
   }
   readonly services: { readonly total: number; readonly degraded: number; readonly down: number }
   readonly backends: ServiceRow['backends']
+  /**
+   * The live nodes whose version does not report failing clients, with up to 20 addresses. They do not
+   * change the verdict's state, because a rolling upgrade is no fault. Absent if there are none.
+   */
+  readonly unmonitored?: { readonly count: number; readonly hosts: readonly string[] }
   /** The one rating of everything below. Absent in the previous version. */
   readonly verdict?: ClusterVerdict
   /** The likely causes of current failures, most likely first. Empty if the cluster is healthy. */
@@ -273,7 +278,7 @@ export interface TrafficHistoryResponse {
 export interface NodeProblem {
   /**
    * The affected subsystem: `dataplane`, `drift`, `backends`, `tasks`, `dns`, `upstream`,
-   * `overlay`, `tunnel`, `mtu`, `udp`, `clock`, `state`, `config`, `records`, `credentials`, `labels` or `gossip`.
+   * `overlay`, `tunnel`, `mtu`, `udp`, `clock`, `state`, `config`, `records`, `credentials`, `labels`, `vips` or `gossip`.
    */
   readonly part: string
   readonly message: string

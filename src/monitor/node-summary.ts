@@ -40,6 +40,8 @@ export interface GossipedNodeStatus {
   readonly plane?: string | undefined
   /** Set if the node's clients have used a VIP in the last hour. A peer then copies its samples. */
   readonly hasTraffic?: true | undefined
+  /** Set by every version that reports refused connections and failed lookups of its clients. */
+  readonly reportsClients?: true | undefined
   /**
    * The node's current problems. Each problem names the affected component in its `part` field.
    * That field uses `plane` for the dataplane and `names` for DNS.
@@ -77,6 +79,7 @@ const summarySchema = buildLenientObjectSchema({
   version: lenientTextSchema,
   plane: lenientTextSchema,
   hasTraffic: v.optional(v.unknown()),
+  reportsClients: v.optional(v.unknown()),
   problems: buildLenientArraySchema(
     buildLenientObjectSchema({
       part: lenientTextSchema,
@@ -123,10 +126,8 @@ export function decodeGossipedNodeStatus(
   } catch {
     json = { problems: [{ part: 'summary', message: 'its summary cannot be read' }] }
   }
-  const { hostname, zone, version, plane, hasTraffic, problems, failing, drains } = v.parse(
-    summarySchema,
-    json,
-  )
+  const { hostname, zone, version, plane, hasTraffic, reportsClients, problems, failing, drains } =
+    v.parse(summarySchema, json)
   const clamp = (sinceMs = nowMs) => Math.min(sinceMs, nowMs)
   return {
     hostname,
@@ -134,6 +135,7 @@ export function decodeGossipedNodeStatus(
     version,
     plane,
     hasTraffic: hasTraffic === true || undefined,
+    reportsClients: reportsClients === true || undefined,
     problems: problems.map(({ part = '', message = '', sinceMs }) => {
       return { part, message, sinceMs: clamp(sinceMs) }
     }),
@@ -150,7 +152,10 @@ export function decodeGossipedNodeStatus(
 
 /** This node's hostname, zone, version, dataplane and problems, for its gossiped status summary. */
 export interface LocalNodeStatus
-  extends Pick<GossipedNodeStatus, 'hostname' | 'zone' | 'version' | 'plane' | 'hasTraffic'> {
+  extends Pick<
+    GossipedNodeStatus,
+    'hostname' | 'zone' | 'version' | 'plane' | 'hasTraffic' | 'reportsClients'
+  > {
   /** An error message for each part of the daemon, or undefined if that part is healthy. */
   readonly problems: Readonly<Record<string, string | undefined>>
 }

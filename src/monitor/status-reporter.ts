@@ -2,12 +2,14 @@
  * Decides when this node gossips its status. A change is published at once, so that every node knows
  * it within seconds. Every update reaches all nodes, so two rules bound their number: a node pauses
  * between updates for a time that grows with the cluster, and it does not report a failing service
- * that enough peers already report (ADR 35).
+ * or a problem of VIPs that enough peers already report (ADR 35).
  */
 import { AsyncWakeupSignal } from '../base/clock.ts'
 import type { DaemonContext } from '../base/context.ts'
+import type { NodeProblem } from '../model/cluster-view.ts'
 import type { ClockSkewDetector } from './clock-skew.ts'
 import type { ClusterNodeAndServiceIndex } from './health/inventory.ts'
+import { toSanitizedText } from './json.ts'
 import type { GossipedNodeStatus, LocalNodeStatus, NodeStatusPublisher } from './node-summary.ts'
 
 /** The pause after an update is 1 s for up to this many nodes, 2 s for twice as many, and so on. */
@@ -77,7 +79,22 @@ export class StatusReporter {
         known.length < MAX_REPORTERS || known.some(({ host }) => host === inventory.hostOf())
       return isWanted ? { ...report, sinceMs: report.sinceMs - skew.aheadMs } : []
     })
-    const problems = { ...found.problems, clock: skew.problem }
+    const vips = this.#unlessWidelyReported('vips', found.problems['vips'])
+    const problems = { ...found.problems, vips, clock: skew.problem }
     summary.update({ ...found, problems }, failing, this.#ctx.clock.wallMs() - skew.aheadMs)
+  }
+
+  /** Every node finds a conflict between VIPs, so this one omits it if enough live peers report it. */
+  #unlessWidelyReported(part: string, message: string | undefined): string | undefined {
+    if (message === undefined) return undefined
+    const { inventory, summary } = this.#inputs
+    const text = toSanitizedText(message)
+    const isSame = (each: NodeProblem) => each.part === part && each.message === text
+    if (summary.problems.some(isSame)) return message
+    const reporters = [...inventory.summaries].filter(
+      ([node, { problems }]) =>
+        problems.some(isSame) && inventory.nodes.get(node)?.state === 'alive',
+    )
+    return reporters.length < MAX_REPORTERS ? message : undefined
   }
 }

@@ -17,6 +17,7 @@ import type {
   TrafficHistoryResponse,
   TrafficStatistics,
 } from '../model/cluster-view.ts'
+import type { NodeId } from '../model/node.ts'
 import { formatEndpoint, formatVipOptions } from '../model/vip.ts'
 import type { ClusterMonitor } from './collector.ts'
 import { toAddressSortKey } from './health/assessment.ts'
@@ -51,6 +52,9 @@ export async function buildClusterOverview(
   const unmanaged = members.filter(({ state }) => state === 'unmanaged').length
   const sum = (state: keyof ServiceRow['backends']) =>
     services.reduce((count, { backends }) => count + backends[state], 0)
+  const unmonitored = alive.filter(({ id, version }) => {
+    return version !== undefined && !inventory.summaries.get(id as NodeId)?.reportsClients
+  })
   const overview = {
     clusterId: peers.clusterId,
     host: inventory.hostOf(),
@@ -63,6 +67,12 @@ export async function buildClusterOverview(
     },
     services: { total: services.length, degraded: unhealthy.length - down, down },
     backends: { active: sum('active'), draining: sum('draining'), inactive: sum('inactive') },
+    ...(unmonitored.length > 0 && {
+      unmonitored: {
+        count: unmonitored.length,
+        hosts: unmonitored.slice(0, MAX_NAMED).map(({ host }) => host),
+      },
+    }),
     causes: causes.slice(0, MAX_NAMED).map(truncateCause),
     degraded: unhealthy.slice(0, MAX_UNHEALTHY),
     events: inventory.timeline.newest(),

@@ -1,5 +1,5 @@
 import type { VNode } from 'preact'
-import { verdictOf } from '../../src/model/cluster-health.ts'
+import { describeUnmonitoredNodes, verdictOf } from '../../src/model/cluster-health.ts'
 import type {
   ClusterOverviewResponse,
   ServiceListResponse,
@@ -54,6 +54,7 @@ export function OverviewPage({ view }: { view: ClusterOverviewResponse }): VNode
         {!view.isComplete && (
           <span class="warning">still syncing: some services may be missing</span>
         )}
+        {view.unmonitored && <span class="warning">{describeUnmonitoredNodes(view)}</span>}
       </PageHeading>
       <RootCauseList causes={view.causes} />
       {view.degraded.length > 0 && (

@@ -49,6 +49,7 @@ export function listFindings(status: FindingInputs): Finding[] {
     critical('dataplane', l4lb?.lastError?.message, { gossipKey: 'plane', blocks: 'dataplane' }),
     warning('dataplane', l4lb?.problem?.message, { gossipKey: 'plane' }),
     warning('vips', status.labelProblem, { gossipKey: 'labels' }),
+    warning('vips', status.vipProblem, { gossipKey: 'vips' }),
     warning('vips', !!vips?.problems && `problems: ${vips.problems}; see navstar services list`),
     warning('vips', loading.includes('tasks') && 'still loading the services', { blocks: 'tasks' }),
     listGossipFindings(status),

@@ -28,6 +28,8 @@ export interface StatusView {
   readonly vips: { readonly count: number; readonly problems: number }
   /** The first unusable label of a local task, with the task's name. Absent if there is none. */
   readonly labelProblem?: string | undefined
+  /** The first other reason why a VIP is not served as its tasks ask. Absent if there is none. */
+  readonly vipProblem?: string | undefined
   readonly gossip: GossipStatusResponse
   /** Absent unless navstar allocates overlay networks on this node. */
   readonly overlay?: OverlayStatusView

@@ -20,6 +20,7 @@ import {
 import { describeOverlayStatus } from './networks.ts'
 import { describeGossipStatus } from './nodes.ts'
 import type { StatusView } from './status-view.ts'
+import { createVipProblemReader, describeVipProblem } from './vip-problems.ts'
 import { listVipProblems } from './vips.ts'
 
 export async function describeNodeStatus(components: DaemonComponents): Promise<StatusView> {
@@ -31,6 +32,7 @@ export async function describeNodeStatus(components: DaemonComponents): Promise<
       count: l4lb.services.snapshot.rows.size,
       problems: listVipProblems({ l4lb, zones }).length,
     },
+    vipProblem: describeVipProblem(components),
     ...(await describeOwnStatus(components)),
     missing: [
       ...(config.overlay.store === undefined ? (['overlay'] as const) : []),
@@ -111,13 +113,17 @@ export function createLocalNodeStatusReader(
   udpProblem: () => string | undefined,
 ): () => Promise<LocalNodeStatus> {
   const { config, clock, l4lb, overlay } = components
+  const readVipProblem = createVipProblemReader(components)
   let drift = { count: 0, untilMs: 0 }
   return async () => {
     const { drifts } = l4lb.balancer.status()
     if (drifts > drift.count) drift = { count: drifts, untilMs: clock.nowMs() + DRIFT_REPORT_MS }
     const [unreachable] = overlay?.tunnel.unreachablePeers() ?? []
     const hasRecentDrift = clock.nowMs() < drift.untilMs
-    const findings = listFindings(await describeOwnStatus(components))
+    const findings = listFindings({
+      ...(await describeOwnStatus(components)),
+      vipProblem: readVipProblem(),
+    })
     return {
       hostname: hostname(),
       zone: config.l4lb.zone,
@@ -125,6 +131,7 @@ export function createLocalNodeStatusReader(
       // The names of the properties below are part of this node's gossiped status. Other nodes read
       // them, so they must not be renamed.
       plane: l4lb.dataplane.kind,
+      reportsClients: true,
       problems: {
         ...selectGossipedProblems(findings),
         drift: hasRecentDrift

@@ -19,9 +19,8 @@ import {
   callDaemonApi,
   type ParsedArgs,
   printTextOrJson,
-  printUsageError,
 } from '../command.ts'
-import { confirm, YES_FLAG } from '../confirm.ts'
+import { requireConfirmation, YES_FLAG } from '../confirm.ts'
 import { formatSinceSuffix, formatTable, formatTime, formatTitledSection } from '../format.ts'
 import { fetchNode } from '../names.ts'
 import {
@@ -175,9 +174,9 @@ async function leave(args: ParsedArgs): Promise<number> {
     console.error(
       'warning: this node has the allocation store, without which no host can join. On another node, run: navstar cluster store move NODE',
     )
-  const effect = 'The other nodes will drop everything that runs here.'
-  if (!(await confirm(args, `${effect} Leave the cluster?`)))
-    return printUsageError(`${effect} Add --yes to confirm.`)
+  if (!args.switches.has('yes'))
+    console.error('The other nodes will drop everything that runs here.')
+  await requireConfirmation(args, 'Leave the cluster?')
   const view = await callDaemonApi<{ readonly left: string }>(args, 'leave', { body: {} })
   printTextOrJson(args, view, ({ left }) => `node ${left} has left; stop the daemon now`)
   return 0
@@ -273,8 +272,10 @@ function detailsText({ node, status, error }: NodeDetails): string {
     ),
     ...formatTitledSection('Problems', formatTable(['part', 'since', 'problem'], problems)),
     ...formatTitledSection(
-      'Components',
-      status === undefined ? [`unknown: ${error?.message}`] : formatNodeStatus(status).split('\n'),
+      node.isSelf ? 'Components' : `Components (run commands without --node on ${host})`,
+      status === undefined
+        ? [`unknown: ${error?.message}`]
+        : formatNodeStatus(status, node.isSelf ? undefined : host).split('\n'),
     ),
   ].join('\n')
 }

@@ -11,7 +11,7 @@ import type { GossipStatusResponse } from '../../api/routes/nodes.ts'
 import type { StatusView } from '../../api/routes/status-view.ts'
 import type { UserFacingError } from '../../base/errors.ts'
 import { formatCount } from '../../base/text.ts'
-import { isClusterHealthy } from '../../model/cluster-health.ts'
+import { describeUnmonitoredNodes, isClusterHealthy } from '../../model/cluster-health.ts'
 import type { ClusterOverviewResponse } from '../../model/cluster-view.ts'
 import { alignColumns, type CliCommand, callDaemonApi, type ParsedArgs } from '../command.ts'
 import {
@@ -156,7 +156,7 @@ export const statusCommand: CliCommand = {
     'master and the subscription to its events.',
     '',
     '--cluster shows the likely causes of trouble with their evidence, the degraded services and recent changes.',
-    'It exits with 1 unless all is well.',
+    'It exits with 1 if a problem is known, and names the hosts whose older version cannot report failing clients.',
   ].join('\n'),
   flags: [CLUSTER_FLAG, { ...NODE_FLAG, isHidden: true }, ...READ_ONLY_COMMAND_FLAGS],
   run,
@@ -167,7 +167,7 @@ async function run(args: ParsedArgs): Promise<number> {
   const path = appendQueryString('status', { node: args.values['node'] })
   return runFetchAndPrintCommand(args, {
     fetch: () => callDaemonApi<StatusView>(args, path),
-    format: formatNodeStatus,
+    format: (view) => formatNodeStatus(view, args.values['node']),
     isHealthy: isNodeHealthy,
   })
 }
@@ -180,8 +180,12 @@ export function isNodeHealthy(view: StatusView): boolean {
   return evaluateNodeHealth(view).state === 'ok'
 }
 
-/** Formats the node status as one row per component. */
-export function formatNodeStatus(view: StatusView): string {
+/**
+ * Formats the node status as one row per component.
+ *
+ * @param node the node's address or id, unless the command runs on that node
+ */
+export function formatNodeStatus(view: StatusView, node?: string): string {
   const { dataplane, l4lb, vips, gossip, dns, state, missing } = view
   const configError = view.refusedConfig?.message
   const dataplaneProblem = l4lb.lastError ?? l4lb.problem
@@ -192,7 +196,7 @@ export function formatNodeStatus(view: StatusView): string {
       dataplaneProblem === undefined ? 'current' : 'failing',
       `${dataplane.kind}: ${kernel}`,
     ],
-    ['vips', vips.problems === 0 ? 'current' : 'degraded', vipsText(vips)],
+    ['vips', vips.problems === 0 ? 'current' : 'degraded', vipsText(vips, node)],
     gossip.clusterId === undefined
       ? NO_CLUSTER
       : ['gossip', gossipState(gossip), gossipText(gossip)],
@@ -212,10 +216,14 @@ export function formatNodeStatus(view: StatusView): string {
   ]).join('\n')
 }
 
-function monitorRows({ labelProblem, reported = [] }: StatusView): string[][] {
+function monitorRows({ labelProblem, vipProblem, reported = [] }: StatusView): string[][] {
   const shown = reported.filter(({ part }) => ONLY_IN_SUMMARY.includes(part))
   const rows = shown.map(({ part, message }) => [part, 'failing', message])
-  return labelProblem === undefined ? rows : [['labels', 'failing', labelProblem], ...rows]
+  return [
+    ...(vipProblem ? [['vips', 'failing', vipProblem]] : []),
+    ...(labelProblem ? [['labels', 'failing', labelProblem]] : []),
+    ...rows,
+  ]
 }
 
 function overlayRows({ overlay, gossip }: StatusView): string[][] {
@@ -284,10 +292,10 @@ function taskSourceText({
   return `${from}: ${tasks} ${source === 'docker' ? `container${plural} with VIP labels or overlay addresses` : `backend${plural}`}`
 }
 
-function vipsText({ count, problems }: StatusView['vips']): string {
+function vipsText({ count, problems }: StatusView['vips'], node: string | undefined): string {
   if (problems === 0) return `${count} served`
   const what = problems === 1 ? '1 problem' : `${problems} problems`
-  return `${count} served; ${what}: see navstar services list`
+  return `${count} served; ${what}: see navstar services list${node ? ` --node ${node}` : ''}`
 }
 
 function overlayCells({
@@ -370,9 +378,11 @@ function overviewText(view: ClusterOverviewResponse): string {
     formatTime(sinceMs),
     reason,
   ])
+  const unmonitored = describeUnmonitoredNodes(view)
+  const healthy = unmonitored === undefined ? ': all is well' : ': no failure is known'
   const more = services.degraded + services.down - degraded.length
   return [
-    `${where}${isClusterHealthy(view) ? ': all is well' : note}`,
+    `${where}${isClusterHealthy(view) ? healthy : note}`,
     ...alignColumns([
       ['services', `${services.total}: ${services.down} down, ${services.degraded} degraded`],
       [
@@ -380,6 +390,7 @@ function overviewText(view: ClusterOverviewResponse): string {
         `${nodes.total}: ${nodes.unreachable} unreachable, ${nodes.withProblems} with problems`,
       ],
       ['backends', formatBackendCounts(view.backends)],
+      ...(unmonitored === undefined ? [] : [['unknown', unmonitored]]),
     ]),
     ...formatRootCauses(view.causes),
     ...formatTitledSection('Degraded services', [

@@ -256,6 +256,14 @@ export class Balancer {
     return [...unserved, ...this.#desired.problems, ...this.#unsupportedOptions()]
   }
 
+  /** Describes each service that the kernel has rejected, with its name. */
+  describeRejectedServices(): readonly string[] {
+    return [...this.#sync.failed].map(([key, { message }]) => {
+      const { name = key } = this.services.snapshot.rows.get(key) ?? {}
+      return `${name}: ${message}`
+    })
+  }
+
   /** Sets the listener that is called several times per second while clients use VIPs. */
   onActivity(listener: () => void): void {
     this.#health.onActivity = listener

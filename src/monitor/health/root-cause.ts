@@ -374,6 +374,14 @@ const TEMPLATES: ReadonlyMap<string, CauseTemplate> = new Map([
       'Check these servers. The cluster’s own DNS records still resolve.',
     ],
   ],
+  [
+    'vips',
+    [
+      'node',
+      'VIPs are not served as their tasks ask on',
+      'See `navstar services list --node HOST`.',
+    ],
+  ],
   ['overlay', ['node', 'Container networks have a problem on', STATUS_HINT]],
   [
     'drift',

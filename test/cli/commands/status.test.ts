@@ -138,6 +138,7 @@ test.for<[string, string, string, Partial<StatusView>]>([
   ['a DNS error', 'names', 'zones', { dns: { ...VIEW.dns, lastError: PROBLEM } }],
   ['a silent upstream', 'upstream', '', { dns: { ...VIEW.dns, problems: ['silent'] } }],
   ['a bad label', 'labels', '', { labelProblem: 'bad' }],
+  ['a refused VIP', 'vips', '', { vipProblem: 'refused' }],
   ['an unreachable store', 'overlay', '', overlayWith('STORE_UNREACHABLE')],
   ['a broken overlay', 'overlay', 'overlay', overlayWith('PEER_UNREACHABLE')],
   ['a start', '', 'tasks', { loading: ['tasks'] }],

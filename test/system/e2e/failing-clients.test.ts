@@ -72,4 +72,17 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
 
   await first.launch({ name: 'typo', network: 'host', ports: [{ port: 9001, vips: ['/x:port'] }] })
   await third.waitFor(CLUSTER, (text) => text.includes("task 'typo': "))
+
+  // Only the second host's dataplane lacks the option, and the task runs elsewhere.
+  const labels = { VIP_0_ALGORITHM: 'rr', VIP_0_AFFINITY: '5m' }
+  await first.launch({
+    name: 'picky',
+    network: 'host',
+    ports: [{ port: 9002, vips: ['/picky:80'], labels }],
+  })
+  await third.waitFor(CLUSTER, (text) => /"10\.99\.0\.2: [^"]*picky\.marathon/.test(text))
+  const read = (...args: string[]) => third.run(navstarCommand(...args)).catch(String)
+  const hint = `services list --node ${second.ip}`
+  expect(await read('nodes', 'show', second.ip)).toContain(`navstar ${hint}`)
+  expect(await read(...hint.split(' '))).toContain('VIP_OPTION_UNSUPPORTED')
 }, 120_000)
