@@ -74,6 +74,8 @@ async function expectAccessible(): Promise<void> {
       violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => id + ': ' + html)))`)
     expect(found, colorScheme).toEqual([])
     expect(await page.evaluate('document.documentElement.scrollWidth')).toBe(width)
+    const lastTab = await page.locator('nav a').last().boundingBox()
+    expect((lastTab?.x ?? width) + (lastTab?.width ?? 0)).toBeLessThan(width)
   }
 }
 
