@@ -3,6 +3,7 @@
  * address it opens new TCP connections and UDP sockets, and also uses one of each for the whole
  * run. No request is retried, so a single lost datagram counts as a failure.
  */
+import { randomInt } from 'node:crypto'
 import { createSocket } from 'node:dgram'
 import { Resolver } from 'node:dns/promises'
 import type { EventEmitter } from 'node:events'
@@ -23,6 +24,7 @@ const TIMEOUT_MS = 3000
 /** The pause after each request of one kind. The targets take turns. */
 const PAUSE_MS = 40
 const REPORT_INTERVAL_MS = 250
+const UDP_PORTS = 20_000
 /** False in an overlay container, whose network has only IPv4. */
 const HAS_IPV6 = networkInterfaces()['eth0']?.some(({ address }) => address.startsWith('fd'))
 
@@ -35,7 +37,11 @@ interface Channel {
 
 let plan: ClientPlan = { calls: [], lookups: [], generation: 0 }
 let requests = 0
-let udpSockets = 0
+/**
+ * The clients of a host send in step. With equal source ports, a masqueraded datagram and one of the
+ * host could be created with the same reply tuple at once, and conntrack would drop one of them.
+ */
+let udpSockets = randomInt(UDP_PORTS)
 let failures: RequestFailure[] = []
 const inProgress = new Set<{ readonly startedMs: number }>()
 const openChannels = new Map<string, Channel>()
@@ -76,7 +82,7 @@ function openTcp({ address, port }: CallTarget): Channel {
  * flow in conntrack, whose backend was chosen before a fault.
  */
 function takeUdpPort(): number {
-  return 10_000 + (udpSockets++ % 20_000)
+  return 10_000 + (udpSockets++ % UDP_PORTS)
 }
 
 function openUdp({ address, port }: CallTarget, sourcePort = 0): Channel {
