@@ -73,9 +73,9 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   await first.launch({ name: 'typo', network: 'host', ports: [{ port: 9001, vips: ['/x:port'] }] })
   await third.waitFor(CLUSTER, (text) => text.includes("task 'typo': "))
 
-  // Only the second host's dataplane lacks the option, and the task runs elsewhere.
+  // Only the second host's dataplane cannot combine these options.
   const labels = { VIP_0_ALGORITHM: 'rr', VIP_0_AFFINITY: '5m' }
-  await first.launch({
+  await second.launch({
     name: 'picky',
     network: 'host',
     ports: [{ port: 9002, vips: ['/picky:80'], labels }],
