@@ -24,7 +24,7 @@ function findMistakes(commands: readonly QuotedCommand[]): string[] {
 test('every command in a hint or a manual parses without a hidden spelling', async () => {
   const commands = await findQuotedCommands()
   const folders = new Set(commands.map(({ source }) => source.split(/[/:]/)[0]))
-  expect([...folders].sort().join(' ')).toBe('README.md docs native packaging src ui')
+  expect([...folders].sort().join(' ')).toBe('README.md docs monitoring native packaging src ui')
   expect(findMistakes(commands)).toEqual([])
 })
 
