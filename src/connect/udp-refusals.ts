@@ -9,7 +9,7 @@ import { readFile } from 'node:fs/promises'
 import { AsyncWakeupSignal, type Clock } from '../base/clock.ts'
 import { listListeners } from '../kernel/listeners.ts'
 import type { BackendRecord } from '../model/backend.ts'
-import { isIpv4, isLoopback } from '../model/ip.ts'
+import { type Ip, isIpv4, isLoopback } from '../model/ip.ts'
 import type { LocalWorkloads } from './inputs.ts'
 import { findTaskNamespace, type Namespace } from './namespaces.ts'
 
@@ -108,7 +108,11 @@ export class UdpRefusalWatcher {
     const mapped = ports.filter(({ hostPort }) => path !== undefined && hostPort === backend.port)
     const ownPorts: (number | undefined)[] = [backend.port, ...mapped.map(({ port }) => port)]
     const sockets = await listListeners('udp', pid)
-    if (sockets.some(({ address, port }) => ownPorts.includes(port) && !isLoopback(address))) {
+    if (
+      sockets.some(
+        ({ address, port }) => ownPorts.includes(port) && isReached(address, backend.address),
+      )
+    ) {
       watch.refusals = 0
     } else if (increase > 0) {
       watch.refusals += increase
@@ -134,6 +138,11 @@ export class UdpRefusalWatcher {
   #taskOf({ taskKey }: BackendRecord) {
     return [...this.#local.tasks()].find(({ key }) => key === taskKey)
   }
+}
+
+/** True if a socket with this local address can receive a backend's datagrams. */
+export function isReached(bound: Ip, address: Ip): boolean {
+  return !isLoopback(bound) && (bound === '::' || isIpv4(bound) === isIpv4(address))
 }
 
 /** Reads how many datagrams of the backend's address family have found no socket in a namespace. */

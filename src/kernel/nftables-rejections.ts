@@ -3,7 +3,8 @@
  * counting rules run directly before a reject rule, so accepted traffic does not pay for them.
  *
  * The counters are the elements of the dynamic sets `rejected4` and `rejected6`. An element expires
- * a minute after its last packet. While a set is full, further destinations are not counted.
+ * a minute after its last packet. A full set counts no further destinations, so a port scan could hide
+ * an outage. A set that is more than half full is therefore emptied when it has been read.
  */
 import { type IpFamily, readIp } from '../model/ip.ts'
 import { protocolFromNumber, toPort } from '../model/port.ts'
@@ -61,9 +62,12 @@ export function buildRejectionCountingRule(
   ]
 }
 
-/** Reads a table's counters of TCP and UDP destinations. A missing table or set counts as empty. */
+/**
+ * Reads a table's counters of TCP and UDP destinations. A missing table or set counts as empty.
+ * A counter may restart from zero between two reads.
+ */
 export async function readNftRejections(
-  nftables: Pick<NftablesApi, 'elements'>,
+  nftables: Pick<NftablesApi, 'elements' | 'transaction'>,
   table: string,
   cause: RejectedDestination['cause'],
 ): Promise<readonly RejectedDestination[]> {
@@ -75,6 +79,8 @@ export async function readNftRejections(
     const found = await nftables.elements(request).catch(() => undefined)
     if (found === undefined) return []
     const keys = Buffer.from(found.keys)
+    if (keys.length / keyLength > MAX_DESTINATIONS / 2)
+      await nftables.transaction([{ kind: 'flushSet', table, set: request.set }])
     return Array.from({ length: keys.length / keyLength }, (_, index) => {
       const at = index * keyLength
       const protocol = protocolFromNumber(keys.readUint8(at + addressBytes))

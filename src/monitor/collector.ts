@@ -127,7 +127,7 @@ export class ClusterMonitor {
     this.inventory = new ClusterNodeAndServiceIndex(peers, l4lb, { clock, log: this.#log })
     this.prober = new FailingServiceProber(this.inventory, l4lb)
     this.#meter = new TrafficMeter(l4lb, clock)
-    this.#callers = new CallerTable(l4lb, workloads)
+    this.#callers = new CallerTable(l4lb, workloads, this.inventory.lost.idsByKey)
     this.#backup = new TrafficHistoryBackup(peers, this.inventory)
     const sources = {
       backup: this.#backup,

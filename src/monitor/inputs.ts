@@ -39,6 +39,8 @@ export interface BackendTrafficCounters extends BackendAddress {
   readonly connections?: number
   readonly activeConnections?: number
   readonly failures?: number
+  /** The TCP handshakes that are waiting for an answer. */
+  readonly pendingConnections?: number
   readonly connectTimes?: readonly number[]
 }
 

@@ -88,7 +88,8 @@ describe('the table of callers', () => {
       statistics: async () => new Map(),
       openConnections: async () => [],
     }
-    const table = new CallerTable({ services, dataplane }, () => WORKLOADS)
+    const lostIds = new Map<ServiceKey, string>()
+    const table = new CallerTable({ services, dataplane }, () => WORKLOADS, lostIds)
     /** Adds an interval in which the backends of `db:1` counted `attempts`. */
     const step = async (counters: readonly CallerCounters[], attempts: number, ms = 10_000) => {
       Object.assign(state, { counters, nowMs: state.nowMs + ms })
@@ -97,7 +98,7 @@ describe('the table of callers', () => {
       return table.calls().map(({ caller, counts }) => [caller.name, ...Object.values(counts)])
     }
     await step([], 0)
-    return { step, state, services }
+    return { step, state, services, lostIds }
   }
 
   it('reports rates, keeps an idle caller for an hour, and reads nothing while idle', async () => {
@@ -115,6 +116,13 @@ describe('the table of callers', () => {
     await step([row('9.0.0.2', 1, 3)], 2)
     expect(await step([row('9.0.0.2', 1, 3)], 1)).toHaveLength(1)
     expect((await step([row('9.0.0.2', 1, 3)], 7))[1]).toEqual(['', 0.7, undefined, 7])
+  })
+
+  it('lists a caller that starts after its service has lost its last task', async () => {
+    const { step, services, lostIds } = await open()
+    services.replace(new Map())
+    lostIds.set(serviceKeyOf(vip(1)), 'db:1')
+    expect(await step([row('9.0.0.2', 1, 10, 10)], 10)).toEqual([['shop.marathon', 1, 1, 10]])
   })
 
   it('keeps counting the failures of a service that was removed', async () => {

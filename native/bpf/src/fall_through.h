@@ -1,13 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 /*
  * Decides which sockets fall through: they keep the VIP as their destination, and the kernel's
- * ordinary path handles their packets. There are three cases.
+ * ordinary path handles their packets. There are four cases.
  *
  * - The socket is outside the host's network namespace, and the operator has restricted translation
  *   to that namespace. The host's nftables table serves the socket.
  * - The source port already reaches the selected backend through another VIP. Both flows would have
  *   the same 5-tuple, and only NAT can give one of them another source port. The nftables table
  *   serves the socket. If the host has no table yet, the daemon is asked to create it.
+ * - A UDP socket connects to a VIP without backends, and the host has the table. No hook sees the
+ *   datagrams of a connected socket, whereas the table counts those that it refuses.
  * - The VIP is a local address in the socket's network namespace, which then delivers the packets.
  *
  * Source: net/core/filter.c (bpf_bind), net/ipv4/af_inet.c (__inet_bind)

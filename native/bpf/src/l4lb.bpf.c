@@ -119,6 +119,8 @@ static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *con
 		return connect_untranslated(cookie, &connection);
 	if (verdict == TRANSLATE && has_port_collision(context, cookie, chosen))
 		return connect_untranslated(cookie, &connection);
+	if (verdict == REFUSE && is_udp && read_table_state() == TABLE_SERVING)
+		return connect_untranslated(cookie, &connection);
 	count_caller(context, cookie, &chosen->vip, verdict == REFUSE);
 	if (verdict == REFUSE)
 		count_rejection(&chosen->vip, is_udp);

@@ -61,8 +61,9 @@ export function createLocalTaskRoutes(components: LocalTaskInputs): ApiRoutes {
     [LOCAL_TASKS_PATH]: (query): TaskListResponse => {
       const { text, network, limit } = parseFilter(query)
       const tasks = listLocalTasks(components).filter(
-        ({ id, name, addresses, networks }) =>
-          matchesText(text, [id, name, ...addresses]) &&
+        ({ id, name, framework, addresses, networks }) =>
+          (matchesText(text, [id, name, ...addresses]) ||
+            `${name}.${framework}`.toLowerCase() === text) &&
           (network === undefined || networks.includes(network)),
       )
       return { total: tasks.length, tasks: sortAndCut(tasks, limit), missing: [] }
@@ -195,7 +196,11 @@ export function rankNodesByTask(
       if (node !== undefined && matchesText(text, [taskKey])) ranked.add(node)
     for (const record of gossip.records.snapshot.rows.values()) {
       const task = record.kind === GOSSIP_RECORD_KINDS.names && decodeDnsGossipPayload(record)
-      if (task && task.kind === 'task' && matchesText(text, [task.name, ...task.addresses]))
+      if (
+        task &&
+        task.kind === 'task' &&
+        matchesText(text, [`${task.name}.${task.frameworkName}`, ...task.addresses])
+      )
         ranked.add(record.node)
     }
   }

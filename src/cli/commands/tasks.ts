@@ -97,7 +97,8 @@ function fetchTasks(
 function selectTasks(tasks: readonly TaskRow[], text: string): TaskRow[] {
   const address = parseEndpoint(text, 0)?.address ?? ''
   const exact = tasks.filter(
-    ({ id, name, addresses }) => id === text || name === text || addresses.includes(address),
+    ({ id, name, framework, addresses }) =>
+      [id, name, `${name}.${framework}`].includes(text) || addresses.includes(address),
   )
   return exact.length > 0
     ? exact

@@ -16,7 +16,7 @@ import type { Table } from '../../base/table.ts'
 import type { BackendRecord, BackendRecordKey } from '../../model/backend.ts'
 import type { Endpoint } from '../../model/endpoint.ts'
 import type { NodeId } from '../../model/node.ts'
-import { type Backend, parseServiceKey } from '../../model/vip.ts'
+import { type Backend, formatEndpoint, parseServiceKey } from '../../model/vip.ts'
 import type {
   BackendStatistics,
   BackendStatisticsByService,
@@ -35,7 +35,7 @@ import {
 export interface HealthMonitorDependencies {
   readonly dataplane: Pick<
     Dataplane,
-    'kind' | 'healthCounters' | 'isScanningConntrack' | 'onTraffic'
+    'kind' | 'healthCounters' | 'statistics' | 'isScanningConntrack' | 'onTraffic'
   >
   /**
    * The backends of all nodes. When a peer reports an endpoint as failing, this node probes it only
@@ -174,6 +174,8 @@ export class HealthMonitor {
       if (out.length > 0) this.#onEjected(out)
       else if (this.detector.ejected.size !== before) this.#notify()
       this.#intervalMs = this.#intervalAfter(counters, pending.size + refusing.size > 0)
+      if (this.detector.isCutOff) await this.#countBackendsInUse()
+      else if (this.detector.ejected.size === 0) this.detector.backendsInUse = 0
       this.#isFailing = false
     } catch (error) {
       if (!this.#isFailing)
@@ -183,6 +185,15 @@ export class HealthMonitor {
     }
     reports?.publish(this.detector.locallyFailed())
     this.#probeEjected(this.detector.dueProbes(clock.nowMs()))
+  }
+
+  /** Reads all counters, which is slow. It is therefore done only once for each outage. */
+  async #countBackendsInUse(): Promise<void> {
+    if (this.#countsAll || this.detector.backendsInUse > 0) return
+    const used = [...(await this.#dataplane.statistics())].flatMap(([service, backends]) =>
+      service.startsWith('tcp') ? backends.filter(({ connections }) => connections) : [],
+    )
+    this.detector.backendsInUse = Math.max(1, new Set(used.map(formatEndpoint)).size)
   }
 
   /**

@@ -52,6 +52,8 @@ const MAX_PROBE_INTERVAL_MS = 2_000
 
 /** Tracks the recent connection outcomes of each backend, and the set of ejected backends. */
 export class OutlierDetector {
+  /** The number of backends that clients have used. nftables and IPVS leave no history to count. */
+  backendsInUse = 0
   readonly #histories = new Map<BackendEndpointKey, BackendConnectionHistory>()
   readonly #ejected = new Map<BackendEndpointKey, EjectedBackendState>()
   /**
@@ -85,7 +87,8 @@ export class OutlierDetector {
   /** True if most backends that this node uses are failing, which suggests a fault on this node. */
   get isCutOff(): boolean {
     const { length } = this.#localEjections()
-    return length > MAX_COINCIDENTAL_EJECTIONS && length > this.#histories.size / 2
+    const inUse = Math.max(this.#histories.size, this.backendsInUse)
+    return length > MAX_COINCIDENTAL_EJECTIONS && length > inUse / 2
   }
 
   /**

@@ -41,6 +41,8 @@ export class ClientFailureWatcher {
   #totals: ReadonlyMap<string, number> | undefined
   /** The VIP name at each address. It is built at most once per sample, when it is needed. */
   #names: ReadonlyMap<string, string | undefined> | undefined
+  /** The backends that were ejected and had unanswered connections in the previous sample. */
+  #silent = new Set<string>()
   #outcomes = new Map<string, Outcomes>()
 
   constructor(clock: Clock, dependencies: WatcherDependencies) {
@@ -70,7 +72,7 @@ export class ClientFailureWatcher {
   }
 
   async #read(): Promise<void> {
-    const { l4lb, sources } = this.#inputs
+    const { sources } = this.#inputs
     const [statistics, rejections] = await Promise.all([sources.statistics(), sources.rejections()])
     const [before, totals] = [this.#totals, new Map<string, number>()]
     const increaseOf = (counter: string, total: number): number => {
@@ -78,16 +80,7 @@ export class ClientFailureWatcher {
       const old = before === undefined ? total : (before.get(counter) ?? 0)
       return total < old ? total : total - old
     }
-    for (const [key, backends] of statistics) {
-      const service = l4lb.services.snapshot.rows.get(key)
-      if (service === undefined) continue
-      // Counters are compared per backend, because a sum would drop when a backend is removed.
-      for (const { connections = 0, failures = 0, ...backend } of backends) {
-        const counter = `${key} ${formatEndpoint(backend)}`
-        const attempts = increaseOf(counter, connections)
-        this.#add(formatServiceId(service), attempts, increaseOf(`${counter} failed`, failures))
-      }
-    }
+    this.#addBackends(statistics, increaseOf)
     this.#names = undefined
     const sums = Map.groupBy(rejections, (each) => `${serviceKeyOf(each)} ${each.cause}`)
     for (const [counter, all] of sums) {
@@ -101,6 +94,31 @@ export class ClientFailureWatcher {
     // A counter is absent while its service is removed, and may return with its old value.
     const absent = [...(before ?? [])].filter(([key]) => key.endsWith('failed') && !totals.has(key))
     this.#totals = new Map([...absent.slice(-MAX_ABSENT_COUNTERS), ...totals])
+  }
+
+  #addBackends(
+    statistics: Awaited<ReturnType<ClientFailureSources['statistics']>>,
+    increaseOf: (counter: string, total: number) => number,
+  ): void {
+    const { l4lb } = this.#inputs
+    const wasSilent = this.#silent
+    this.#silent = new Set()
+    for (const [key, backends] of statistics) {
+      const service = l4lb.services.snapshot.rows.get(key)
+      if (service === undefined) continue
+      // Counters are compared per backend, because a sum would drop when a backend is removed.
+      for (const { connections = 0, failures = 0, pendingConnections, ...backend } of backends) {
+        const endpoint = formatEndpoint(backend)
+        const counter = `${key} ${endpoint}`
+        const attempts = increaseOf(counter, connections)
+        let failed = increaseOf(`${counter} failed`, failures)
+        // An ejected backend still gets connections if its service has no other. The socket hooks count
+        // an unanswered one as failed only when its client gives up, and nftables never does.
+        if (pendingConnections && l4lb.isEjected(`tcp/${endpoint}`)) this.#silent.add(counter)
+        if (this.#silent.has(counter) && wasSilent.has(counter)) failed = Math.max(failed, attempts)
+        this.#add(formatServiceId(service), attempts, failed)
+      }
+    }
   }
 
   /** Returns the service id for a rejected destination, or undefined if no client has failed. */

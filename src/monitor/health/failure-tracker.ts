@@ -33,7 +33,7 @@ const MIN_FAILURES = 3
 const MIN_HOLD_MS = 3000
 const MAX_HOLD_MS = 20_000
 const HALF_LIFE_MS = 2000
-/** Further destinations are ignored until an episode ends. */
+/** At this limit, the episodes that have not been reported make room for new ones. */
 const MAX_EPISODES = 10_000
 
 /** Tracks one episode of failures per destination. */
@@ -56,6 +56,7 @@ export class ClientFailureTracker {
     const decay = 2 ** (-Math.max(0, nowMs - this.#lastMs) / HALF_LIFE_MS)
     const { maxEpisodes, minSamples } = this.#limits
     this.#lastMs = nowMs
+    if (this.#episodes.size + sample.size > maxEpisodes) this.#dropUnreported(sample)
     for (const [id, { failures }] of sample) {
       if (failures === 0 || this.#episodes.has(id) || this.#episodes.size >= maxEpisodes) continue
       const counts = { total: 0, samples: 0, attempts: 0, failures: 0 }
@@ -70,6 +71,12 @@ export class ClientFailureTracker {
       this.#episodes.delete(service)
       return []
     })
+  }
+
+  /** A scan leaves many episodes with a single failure. Those that failed again are kept. */
+  #dropUnreported(sample: ReadonlyMap<string, Outcomes>): void {
+    for (const [id, { percent }] of this.#episodes)
+      if (percent === undefined && !sample.has(id)) this.#episodes.delete(id)
   }
 }
 

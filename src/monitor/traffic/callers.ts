@@ -47,6 +47,7 @@ interface Increase {
 export class CallerTable {
   readonly #l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>
   readonly #workloads: () => LocalWorkloads
+  readonly #lostIds: ReadonlyMap<ServiceKey, string>
   readonly #rows = new Map<string, Row>()
   /** The number of rows that each quota holds. */
   readonly #used = new Map<string, number>()
@@ -62,10 +63,13 @@ export class CallerTable {
   #sampledMs = 0
   #seconds = 1
 
+  /** @param lostIds the service ids of the VIPs that have lost their last backend */
   constructor(
     l4lb: Pick<LoadBalancerApiForMonitor, 'services' | 'dataplane'>,
     workloads: () => LocalWorkloads,
+    lostIds: ReadonlyMap<ServiceKey, string> = new Map(),
   ) {
+    this.#lostIds = lostIds
     this.#l4lb = l4lb
     this.#workloads = workloads
   }
@@ -125,7 +129,7 @@ export class CallerTable {
   #identify(key: ServiceKey): string | undefined {
     const served = this.#l4lb.services.snapshot.rows.get(key)
     if (served !== undefined) this.#ids.set(key, formatServiceId(served))
-    return this.#ids.get(key)
+    return this.#ids.get(key) ?? this.#lostIds.get(key)
   }
 
   #chargeHost(traffic: TrafficCountsByKey, charged: ReadonlyMap<string, Increase>): void {

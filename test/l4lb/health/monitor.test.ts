@@ -27,6 +27,7 @@ let health: HealthMonitor
 let ended: AbortController
 let running: Promise<void> | undefined
 let statistics: BackendStatisticsByService
+let totals: BackendStatisticsByService
 let failure: Error | undefined
 let isAnswering: boolean
 let seen: (readonly BackendEndpointKey[])[]
@@ -45,6 +46,7 @@ let published: (readonly BackendEndpointKey[])[]
 beforeEach(() => {
   clock = new VirtualClock()
   statistics = new Map()
+  totals = new Map()
   failure = undefined
   isAnswering = false
   seen = []
@@ -72,6 +74,7 @@ beforeEach(() => {
         onTraffic: async (listener) => {
           onTraffic = listener
         },
+        statistics: async () => totals,
         healthCounters: async () => {
           polls++
           if (failure !== undefined) throw failure
@@ -133,6 +136,25 @@ describe('the health monitor', () => {
     expect(seen).toEqual([[KEY], []])
     expect(published.at(-1)).toEqual([])
     expect(suspects).toEqual([nodeId(1)])
+  })
+
+  test.for([
+    { inUse: 10, reports: 3 },
+    { inUse: 4, reports: 0 },
+  ])('reports $reports of 3 silent backends on nftables if $inUse are in use', async (row) => {
+    kind = 'nftables'
+    const all = Array.from({ length: row.inUse }, (_, at) => ({
+      ...ENDPOINT,
+      port: port(100 + at),
+    }))
+    records.replace(new Map(all.map((each) => record(each)).map((each) => [each.key, each])))
+    const key = 'tcp/11.0.0.1/80' as ServiceKey
+    totals = new Map([[key, all.map((each) => ({ ...each, connections: 1 }))]])
+    const silent = all.slice(0, 3).map((each) => ({ ...each, pendingConnections: 1 }))
+    statistics = new Map([[key, silent]])
+    await pass(1000)
+    expect(seen.at(-1)).toHaveLength(3)
+    expect(published.at(-1)).toHaveLength(row.reports)
   })
 
   test('suspects no node for a backend that several peers publish', async () => {

@@ -21,9 +21,9 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
   await second.run(navstarCommand('dataplane', 'switch', 'nftables'))
   const untilWell = () =>
     third.waitFor(CLUSTER, (text) => /"withProblems":0.*"causes":\[\],"degraded":\[\]/.test(text))
-  const expectReport = async (command: string, report: RegExp) => {
+  const expectReport = async (command: string, report: RegExp, hosts = [first, second]) => {
     const script = `while :; do (${command}) 2>/dev/null; sleep 0.2; done`
-    const clients = [first, second].map((host) => spawnOnHost(host.sandbox, ['bash', '-c', script]))
+    const clients = hosts.map((host) => spawnOnHost(host.sandbox, ['bash', '-c', script]))
     const startMs = performance.now()
     await third.waitFor(CLUSTER, (text) => report.test(text))
     console.log(`${report}: ${Math.round(performance.now() - startMs)} ms`)
@@ -46,10 +46,28 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
     `python3 -Sc 'from socket import *; socket(type=SOCK_DGRAM).sendto(b"", ("${vip}", 82))'`,
     /:82\/udp, which is the wrong port[^}]*Clients on \S+, \S+ keep/,
   )
+  const send = `s = socket(type=SOCK_DGRAM); s.connect(("${vip}", 83)); s.send(b"")`
+  await expectReport(
+    `python3 -Sc 'from socket import *; ${send}'`,
+    /:83\/udp, which is the wrong port[^}]*Clients on \S+, \S+ keep/,
+  )
   await expectReport(`: </dev/tcp/${vip}/80`, /"id":"db.marathon:80"[^\]]*"health":"down"/)
+
+  // So many backends fail at once that the client's node suspects its own network.
+  const mute = [9010, 9011, 9012].map((port) => ({ port, vips: [`11.9.0.1:${port}`] }))
+  const drop = 'chain input { type filter hook input priority 0; tcp dport 9010-9012 drop; }'
+  await third.run(['nft', `table inet mute { ${drop}; }`])
+  const muted = await third.launch({ name: 'mute', network: 'host', ports: mute })
+  await second.waitFor('/v1/navstar/vips', (text) => text.includes('11.9.0.1:9012'))
+  const callAll = mute.map(({ port }) => `timeout 0.3 bash -c ': </dev/tcp/11.9.0.1/${port}' &`)
+  const areDown = /("id":"11\.9\.0\.1:901\d"[^\]]*"health":"down".*){3}/
+  await expectReport(`${callAll.join(' ')} wait`, areDown, [second])
+  await cluster.mesos.kill(muted.taskId)
 
   await cluster.mesos.kill(taskId)
   await untilWell()
+  const scan = `[socket(type=SOCK_STREAM | SOCK_NONBLOCK).connect_ex(("${vip}", 100 + n)) for n in range(5000)]`
+  await second.run(['python3', '-Sc', `from socket import *; ${scan}`])
   const isLost =
     /has lost its last task[^}]*Clients on \S+, \S+ keep.*"lastTasks":\["db.*"refusedConnections":[1-9]/
   await expectReport(`: </dev/tcp/${vip}/80`, isLost)
@@ -72,6 +90,7 @@ it('reports refusals, wrong ports, lost services and bad labels, and nothing at 
 
   await first.launch({ name: 'typo', network: 'host', ports: [{ port: 9001, vips: ['/x:port'] }] })
   await third.waitFor(CLUSTER, (text) => text.includes("task 'typo': "))
+  expect(await third.navstar('tasks', 'show', 'typo.marathon')).toContain(first.ip)
 
   // Only the second host's dataplane cannot combine these options.
   const labels = { VIP_0_ALGORITHM: 'rr', VIP_0_AFFINITY: '5m' }
