@@ -10,14 +10,7 @@
  * timeouts: a ping after one third of the session timeout, and a disconnect after two thirds
  */
 import type { Socket } from 'node:net'
-import {
-  type ACL,
-  type Client,
-  createClient,
-  Exception,
-  Permission,
-  type Stat,
-} from 'node-zookeeper-client'
+import type { ACL, Client, Exception, Stat } from 'node-zookeeper-client'
 import { type Clock, raceWithAbort, withDeadline } from '../base/clock.ts'
 import { NavstarError } from '../base/errors.ts'
 import type { Closeable } from '../base/scope.ts'
@@ -57,14 +50,30 @@ export type ZooKeeperResult<T> =
 /** The completion callback of a node-zookeeper-client request. */
 export type ZooKeeperRequestCallback<T> = (error: Error | Exception | null, result?: T) => void
 
+/** Loads the client library on first use, because it takes memory and most hosts have no ZooKeeper. */
+export async function loadZooKeeperLibrary() {
+  return (await import('node-zookeeper-client')).default
+}
+
+/** **Source:** `KeeperException.Code` and `ZooDefs.Perms` in ZooKeeper's Java API */
+const ERROR_CODES = {
+  noNode: -101,
+  noAuth: -102,
+  badVersion: -103,
+  nodeExists: -110,
+  notEmpty: -111,
+  authFailed: -115,
+}
+const PERMISSIONS = { read: 1, all: 31 }
+
 const EXPECTED_ERRORS: ReadonlyMap<
   number,
   Exclude<ZooKeeperResult<never>['kind'], 'done'>
 > = new Map([
-  [Exception.NO_NODE, 'absent'],
-  [Exception.NODE_EXISTS, 'exists'],
-  [Exception.BAD_VERSION, 'changed'],
-  [Exception.NOT_EMPTY, 'occupied'],
+  [ERROR_CODES.noNode, 'absent'],
+  [ERROR_CODES.nodeExists, 'exists'],
+  [ERROR_CODES.badVersion, 'changed'],
+  [ERROR_CODES.notEmpty, 'occupied'],
 ])
 
 /** Limits the receive buffer. ZooKeeper itself limits a znode or a list of children to 1 MiB. */
@@ -103,7 +112,9 @@ export class ZooKeeperSession implements Closeable {
    * @throws NavstarError `ZOOKEEPER_UNREACHABLE`; the signal's reason when aborted
    */
   static async open(options: ZooKeeperSessionOptions): Promise<ZooKeeperSession> {
-    const session = new ZooKeeperSession(options)
+    const { createClient } = await loadZooKeeperLibrary()
+    const client = createClient('replaced', { sessionTimeout: options.sessionTimeoutMs })
+    const session = new ZooKeeperSession(client, options)
     const { clock, connectTimeoutMs: timeoutMs, signal } = options
     try {
       await withDeadline({ clock, timeoutMs, signal }, (within) => session.#connect(within))
@@ -119,10 +130,10 @@ export class ZooKeeperSession implements Closeable {
     }
   }
 
-  private constructor(options: ZooKeeperSessionOptions) {
+  private constructor(client: Client, options: ZooKeeperSessionOptions) {
     this.#options = options
     this.#lastReceivedMs = options.clock.nowMs()
-    this.#client = createClient('replaced', { sessionTimeout: options.sessionTimeoutMs })
+    this.#client = client
     this.#internals = (
       this.#client as unknown as { connectionManager: ConnectionInternals }
     ).connectionManager
@@ -249,12 +260,12 @@ export class ZooKeeperSession implements Closeable {
 }
 
 function errorCode(error: Error | Exception | null | undefined): number | undefined {
-  return error instanceof Exception ? error.getCode() : undefined
+  return error && 'getCode' in error ? error.getCode() : undefined
 }
 
 function toRequestError(error: Error | Exception, attempt: string): NavstarError {
   const code = errorCode(error)
-  const isForbidden = code === Exception.NO_AUTH || code === Exception.AUTH_FAILED
+  const isForbidden = code === ERROR_CODES.noAuth || code === ERROR_CODES.authFailed
   const cause = error instanceof Error ? error : new Error(error.toString())
   return new NavstarError(isForbidden ? 'ZOOKEEPER_FORBIDDEN' : 'ZOOKEEPER_UNREACHABLE', {
     attempt,
@@ -305,8 +316,8 @@ export async function isWorldWritable(session: ZooKeeperSession, path: string): 
     (client, reply) => client.getACL(path, (error, acls) => reply(error, acls)),
   )
   // The client names the field `permission`, although its type declarations call it `perms`.
-  const isOpen = ({ id, permission = Permission.ALL }: ACL & { permission?: number }) =>
-    id.scheme === 'world' && permission > Permission.READ
+  const isOpen = ({ id, permission = PERMISSIONS.all }: ACL & { permission?: number }) =>
+    id.scheme === 'world' && permission > PERMISSIONS.read
   return response.kind === 'done' && response.result.some(isOpen)
 }
 

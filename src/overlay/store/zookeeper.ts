@@ -3,7 +3,7 @@
  * read is preceded by `sync`, so it reflects all earlier writes regardless of the server that
  * handles it.
  */
-import { ACL, Id, Permission } from 'node-zookeeper-client'
+import type { ACL } from 'node-zookeeper-client'
 import type { Clock } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'
 import type { Random } from '../../base/random.ts'
@@ -12,6 +12,7 @@ import {
   createZnode,
   isWorldWritable,
   listChildren,
+  loadZooKeeperLibrary,
   readZnode,
   removeZnodes,
   syncWithLeader,
@@ -65,13 +66,13 @@ export class ZooKeeperStore implements KeyValueStore {
   readonly #connection: ZooKeeperConnection
   readonly #watches = new StoreWatchListeners()
   readonly #armed = new Map<string, ZooKeeperWatch>()
-  readonly #acls: readonly ACL[]
+  readonly #url: ZooKeeperUrl
 
   constructor(options: ZooKeeperStoreOptions) {
     this.#options = options
     this.#timing = options.timing ?? TIMING
     const { url, clock, random } = options
-    this.#acls = aclsFor(url)
+    this.#url = url
     const { requestTimeoutMs: _, ...timing } = this.#timing
     const onSession = (session: ZooKeeperSession) => {
       for (const watch of this.#armed.values()) watch.arm(session)
@@ -163,7 +164,7 @@ export class ZooKeeperStore implements KeyValueStore {
     content: Buffer,
   ): Promise<boolean> {
     for (;;) {
-      const kind = await createZnode(session, path, { content, acls: this.#acls })
+      const kind = await createZnode(session, path, { content, acls: await aclsFor(this.#url) })
       if (kind !== 'absent') return kind === 'done'
       await this.#createWithParents(session, getParentPath(path), Buffer.alloc(0))
     }
@@ -221,7 +222,8 @@ export class ZooKeeperStore implements KeyValueStore {
  * Returns the ACLs for new znodes. If the ZooKeeper URL has credentials, any client may read, but
  * only clients with those credentials may write. Otherwise every client has full access.
  */
-function aclsFor({ digest }: ZooKeeperUrl): readonly ACL[] {
+async function aclsFor({ digest }: ZooKeeperUrl): Promise<readonly ACL[]> {
+  const { ACL, Id, Permission } = await loadZooKeeperLibrary()
   const anyone = new Id('world', 'anyone')
   if (digest === undefined) return [new ACL(Permission.ALL, anyone)]
   return [new ACL(Permission.ALL, new Id('auth', '')), new ACL(Permission.READ, anyone)]
