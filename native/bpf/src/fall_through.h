@@ -60,6 +60,17 @@ static __always_inline enum table_state read_table_state(void)
 	return state ? *state : TABLE_UNAVAILABLE;
 }
 
+/*
+ * True if the table is to refuse the datagrams of a connected UDP socket. The discard port is exempt,
+ * because a daemon detects hidden programs by its redirection (src/l4lb/dataplane/select.ts).
+ */
+static __always_inline int is_refused_by_table(const struct vip_key *vip)
+{
+	enum { DISCARD_PORT = 9 };
+
+	return vip->port_be != bpf_htons(DISCARD_PORT) && read_table_state() == TABLE_SERVING;
+}
+
 /* Records a 5-tuple collision, so that the daemon creates or keeps the nftables table. */
 static __always_inline enum table_state request_table(void)
 {

@@ -119,7 +119,7 @@ static __always_inline enum verdict connect_to_backend(struct bpf_sock_addr *con
 		return connect_untranslated(cookie, &connection);
 	if (verdict == TRANSLATE && has_port_collision(context, cookie, chosen))
 		return connect_untranslated(cookie, &connection);
-	if (verdict == REFUSE && is_udp && read_table_state() == TABLE_SERVING)
+	if (verdict == REFUSE && is_udp && is_refused_by_table(&chosen->vip))
 		return connect_untranslated(cookie, &connection);
 	count_caller(context, cookie, &chosen->vip, verdict == REFUSE);
 	if (verdict == REFUSE)

@@ -88,6 +88,7 @@ export class OperatorSelectedDataplaneFile {
   }
 }
 
+/** The programs redirect this port even if the host has an nftables table. */
 const DISCARD_PORT = 9
 
 const attachedProgramsSchema = v.object({ boot: v.string() })

@@ -133,7 +133,10 @@ it.for(cases)('%s, with a client on %s', async ([, dataplane, incident]) => {
   const { scene, target } = await startService(client, incident)
   const untilResult = stage.call(client, target)
   await untilResult('ok')
-  if (IS_AT_REST) expect(await status()).toMatchObject({ code: 0 })
+  if (IS_AT_REST) {
+    const { code, output } = await status()
+    expect(code, output).toBe(0)
+  }
 
   const change = await incident.strike(scene)
   const failing = change?.target ?? target
