@@ -29,7 +29,11 @@ beforeEach(async (ctx) => {
   close = created.close
   stage = await Stage.open(created.sandbox)
 })
-afterEach(() => stage?.repair())
+let repairedMs = 0
+afterEach(async () => {
+  await stage?.repair()
+  repairedMs = monotonicMs()
+})
 afterAll(() => close?.())
 
 function clientOn(dataplane: string): Container {
@@ -126,10 +130,10 @@ const cases = INCIDENTS.flatMap((incident, index) =>
 it.for(cases)('%s, with a client on %s', async ([, dataplane, incident]) => {
   const status = (host = stage.operator) => runNavstar(host, ['status', '--cluster'])
   const client = clientOn(dataplane)
-  if (IS_AT_REST)
-    await expect
-      .poll(() => status(), { timeout: 120_000, interval: 1000 })
-      .toMatchObject({ code: 0 })
+  // The last failures of the previous incident may be reported until its detection time has passed.
+  const isAtRest = async () =>
+    monotonicMs() - repairedMs > DETECTION_MS && (await status()).code === 0
+  if (IS_AT_REST) await expect.poll(isAtRest, { timeout: 120_000, interval: 1000 }).toBe(true)
   const { scene, target } = await startService(client, incident)
   const untilResult = stage.call(client, target)
   await untilResult('ok')
