@@ -34,6 +34,8 @@ function withRealParts(name: string, folder: string, limitSeconds = 500) {
       pool: limited({ seconds: limitSeconds, mebibytes: 1024 }),
       testTimeout: Math.min(420, limitSeconds - 60) * 1000,
       hookTimeout: 120_000,
+      // Vitest's default of 1 s is too short for a poll that starts a process on a busy machine.
+      expect: { poll: { timeout: 10_000 } },
     },
   } satisfies TestProjectInlineConfiguration
 }
