@@ -8,6 +8,7 @@
 
 import { readdir, readlink } from 'node:fs/promises'
 import type * as native from '../../native/addon/native.d.ts'
+import { NavstarError } from '../base/errors.ts'
 import type { Ip } from '../model/ip.ts'
 import type { Port, Protocol } from '../model/port.ts'
 import type { ConntrackEndpoint, ConntrackTuple } from './conntrack.ts'
@@ -75,6 +76,8 @@ export async function canDestroySockets(): Promise<boolean> {
  *
  * `/proc/net/tcp` has the same data, but a busy host takes many seconds to print it, mostly for
  * sockets in TIME_WAIT.
+ *
+ * @throws NavstarError `KERNEL_READ_FAILED`
  */
 export async function findOpenConnectionsTo(
   endpoints: Iterable<ConntrackEndpoint>,
@@ -96,7 +99,10 @@ async function listOpenConnections(pids: readonly string[]): Promise<ConntrackTu
     const namespace = await NetworkNamespace.open(`/proc/${pid}/ns/net`).catch(() => undefined)
     if (namespace === undefined) continue
     try {
-      return JSON.parse(await namespace.openConnections().catch(() => '[]'))
+      return JSON.parse(await namespace.openConnections())
+    } catch (cause) {
+      if ((cause as NodeJS.ErrnoException).code === 'SOCK_DIAG_NOT_SUPPORTED') return []
+      throw new NavstarError('KERNEL_READ_FAILED', { attempt: 'list open connections', cause })
     } finally {
       namespace.close()
     }

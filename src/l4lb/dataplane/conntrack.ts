@@ -109,7 +109,7 @@ const TIMEOUT_SECONDS = 7_500
  *
  * @param path the network namespace that will perform NAT; defaults to that of this process
  * @returns the number of created entries
- * @throws NavstarError `KERNEL_OPERATION_FAILED`
+ * @throws NavstarError `KERNEL_READ_FAILED`, `KERNEL_OPERATION_FAILED`
  */
 export async function addOpenConnectionsToConntrack(
   services: Iterable<Service>,
