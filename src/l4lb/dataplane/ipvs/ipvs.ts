@@ -30,6 +30,7 @@ import {
   UnansweredConnectionReader,
 } from '../conntrack.ts'
 import {
+  type BackendStatistics,
   type BackendStatisticsByService,
   type Dataplane,
   type DataplaneOperation,
@@ -132,7 +133,10 @@ export class IpvsDataplane implements Dataplane {
   }
 
   async #withPending(counted: BackendStatisticsByService): Promise<BackendStatisticsByService> {
-    if ([...counted.values()].flat().every(({ connections }) => !connections)) return counted
+    // IPVS updates its totals only every 2 s, which is too late where another backend could take over.
+    const isUnused = ([first, second]: readonly BackendStatistics[]) =>
+      !second && !first?.connections
+    if ([...counted.values()].every(isUnused)) return counted
     // Ignore a failed conntrack dump, which some kernels do not support, and report the IPVS
     // counters.
     const pending = await this.#pending.read().catch(() => undefined)
