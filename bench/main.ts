@@ -63,7 +63,7 @@ const { values, positionals } = parseArgs({
 })
 if (values.help) {
   console.log('Usage: npm run bench -- [NAME…] [--large] [--repeats N] [--seconds S] [--nodes N,…]')
-  console.log(`Names: ${Object.keys(MEASURES).join(', ')}; see docs/bench.md.`)
+  console.log(`Names: ${Object.keys(MEASURES).join(', ')}; see docs/design/bench.md.`)
   process.exit(0)
 }
 const unknown = positionals.filter((name) => MEASURES[name] === undefined)

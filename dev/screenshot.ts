@@ -1,6 +1,6 @@
 /**
- * `node dev/screenshot.ts` captures `docs/ui.png`, the overview page during a real outage. It needs
- * root and takes three minutes.
+ * `node dev/screenshot.ts` captures `docs/guides/ui.png`, the overview page during a real outage.
+ * It needs root and takes three minutes.
  */
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -29,7 +29,7 @@ try {
   await page.goto(url)
   await sleep(OUTAGE_MS)
   await page.getByText('Most likely cause').waitFor()
-  await page.screenshot({ path: join(import.meta.dirname, '../docs/ui.png') })
+  await page.screenshot({ path: join(import.meta.dirname, '../docs/guides/ui.png') })
   await closeBrowser()
 } finally {
   await owned.close()

@@ -5,10 +5,10 @@ import { renderDashboards } from './dashboards/dashboards.ts'
 import { renderOpenApi } from './openapi/document.ts'
 import { collectMetrics, renderConfig, renderErrors, renderMetrics } from './reference-docs.ts'
 
-const docs: string = join(import.meta.dirname, '..', 'docs')
-writeFileSync(join(docs, 'openapi.json'), renderOpenApi())
-writeFileSync(join(docs, 'config.md'), renderConfig())
-writeFileSync(join(docs, 'errors.md'), renderErrors())
-writeFileSync(join(docs, 'metrics.md'), renderMetrics(await collectMetrics()))
+const reference: string = join(import.meta.dirname, '../docs/reference')
+writeFileSync(join(reference, 'openapi.json'), renderOpenApi())
+writeFileSync(join(reference, 'config.md'), renderConfig())
+writeFileSync(join(reference, 'errors.md'), renderErrors())
+writeFileSync(join(reference, 'metrics.md'), renderMetrics(await collectMetrics()))
 for (const [file, text] of renderDashboards())
-  writeFileSync(join(docs, '../monitoring', file), text)
+  writeFileSync(join(import.meta.dirname, '../monitoring', file), text)

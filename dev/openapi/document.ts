@@ -1,11 +1,14 @@
-/** Generates `docs/openapi.json` from `operations.ts`. **Source:** OpenAPI Specification 3.1 */
+/**
+ * Generates `docs/reference/openapi.json` from `operations.ts`. **Source:** OpenAPI Specification
+ * 3.1
+ */
 import { join } from 'node:path'
 import { API } from 'typescript/unstable/sync'
 import { type Schema, Schemas } from './schemas.ts'
 
 const JSON_TYPE = 'application/json'
 const ERROR = {
-  description: 'An error; docs/errors.md lists the codes.',
+  description: 'An error; docs/reference/errors.md lists the codes.',
   content: { [JSON_TYPE]: { schema: { $ref: '#/components/schemas/Problem' } } },
 }
 
@@ -20,7 +23,7 @@ export function renderOpenApi(): string {
   }
   const document = {
     openapi: '3.1.0',
-    info: { title: 'navstar', version: '1', description: 'See docs/api.md.' },
+    info: { title: 'navstar', version: '1', description: 'See docs/reference/api.md.' },
     security: [{}, { token: [] }],
     paths,
     components: {

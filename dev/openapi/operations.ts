@@ -1,4 +1,6 @@
-/** Every API operation as a type, from which `document.ts` generates `docs/openapi.json`. */
+/**
+ * Every API operation as a type, from which `document.ts` generates `docs/reference/openapi.json`.
+ */
 
 import type { DaemonSocketAndTokenResponse } from '../../src/api/client.ts'
 import type { DataplaneStatusResponse } from '../../src/api/routes/dataplane.ts'

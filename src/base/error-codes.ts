@@ -1,7 +1,7 @@
 /**
  * All error codes, each with a summary and a hint for the operator. Codes are stable and never
- * reused. `dev/write-docs.ts` generates `docs/errors.md` from these tables, each of which is sorted
- * by code.
+ * reused. `dev/write-docs.ts` generates `docs/reference/errors.md` from these tables, each of which
+ * is sorted by code.
  */
 import { JOIN_ERROR_CODES } from './join-error-codes.ts'
 
@@ -176,7 +176,7 @@ export const OVERLAY_ERROR_CODES = {
   },
   STORE_FORBIDDEN: {
     summary: 'The allocation store denied access to this node',
-    hint: 'Use the same credentials as the other nodes, or fix the file’s permissions; see docs/overlay.md.',
+    hint: 'Use the same credentials as the other nodes, or fix the file’s permissions; see docs/guides/overlay.md.',
   },
   STORE_MISMATCH: {
     summary: 'Nodes of this cluster use different allocation stores',
@@ -210,7 +210,7 @@ export const GENERAL_ERROR_CODES = {
   },
   BACKEND_ADDRESS_REFUSED: {
     summary: 'A task reports an address that is not allowed as a backend',
-    hint: 'Give the task an address on a container network, or a host port; see docs/vip-options.md, Addresses.',
+    hint: 'Give the task an address on a container network, or a host port; see docs/reference/vip-options.md, Addresses.',
   },
   BACKEND_FAMILY_MISMATCH: {
     summary: 'A backend has no address of its VIP’s family',
@@ -413,12 +413,12 @@ export const GENERAL_ERROR_CODES = {
   },
   QUOTA_EXCEEDED: {
     summary: 'A task or node exceeds its quota',
-    hint: 'Use fewer VIP labels, ports or backends, or spread them over more tasks and nodes. docs/limits.md lists the quotas.',
+    hint: 'Use fewer VIP labels, ports or backends, or spread them over more tasks and nodes. docs/reference/limits.md lists the quotas.',
     effect: 'partial',
   },
   RANGE_CONFLICT: {
     summary: 'An address range of navstar overlaps addresses that this host uses',
-    hint: 'Choose unused addresses on all nodes with vip-range, vtep-range, dns-listen or the subnets of the network; see docs/overlay.md, Address conflicts.',
+    hint: 'Choose unused addresses on all nodes with vip-range, vtep-range, dns-listen or the subnets of the network; see docs/guides/overlay.md, Address conflicts.',
   },
   RECORD_INVALID: {
     summary: 'A record from another node is invalid',
@@ -439,7 +439,7 @@ export const GENERAL_ERROR_CODES = {
   },
   STATE_FILE_LOST: {
     summary: 'A file in the state directory was lost or damaged',
-    hint: 'The daemon has continued without it. Check the disk; docs/cluster.md lists the effect of each lost file.',
+    hint: 'The daemon has continued without it. Check the disk; docs/guides/cluster.md lists the effect of each lost file.',
   },
   STATE_IN_USE: {
     summary: 'Another daemon uses the state directory',
@@ -472,7 +472,7 @@ export const GENERAL_ERROR_CODES = {
   },
   VIP_ADDRESS_REFUSED: {
     summary: 'A literal VIP requests an address that is not allowed',
-    hint: 'Use a named VIP (/web:80), or a free private address; see docs/vip-options.md, Addresses.',
+    hint: 'Use a named VIP (/web:80), or a free private address; see docs/reference/vip-options.md, Addresses.',
   },
   VIP_OPTION_CONFLICT: {
     summary: 'The tasks of a VIP disagree on the value of an option',
@@ -484,7 +484,7 @@ export const GENERAL_ERROR_CODES = {
   },
   VIP_OPTION_UNSUPPORTED: {
     summary: 'This node’s dataplane does not support a VIP option',
-    hint: 'This node serves the VIP without the option. docs/vip-options.md lists the options of each dataplane.',
+    hint: 'This node serves the VIP without the option. docs/reference/vip-options.md lists the options of each dataplane.',
   },
   VIP_UNKNOWN: {
     summary: 'No VIP of this node has that name or address',
@@ -517,7 +517,10 @@ export type ErrorCode =
   | keyof typeof JOIN_ERROR_CODES
   | keyof typeof OVERLAY_ERROR_CODES
 
-/** Every code that navstar reports. A test checks that `docs/errors.md` lists the same codes. */
+/**
+ * Every code that navstar reports. A test checks that `docs/reference/errors.md` lists the same
+ * codes.
+ */
 export const ERROR_CODES: Readonly<Record<ErrorCode, ErrorDescription>> = {
   ...API_ERROR_CODES,
   ...GENERAL_ERROR_CODES,

@@ -6,11 +6,11 @@ const NEW_TOKEN_HINT =
 export const JOIN_ERROR_CODES = {
   JOIN_ALREADY_MEMBER: {
     summary: 'This host belongs to another cluster',
-    hint: 'Nothing was changed. To take the host out of that cluster first, see "Removing a host" in /opt/navstar/current/docs/cluster.md.',
+    hint: 'Nothing was changed. To take the host out of that cluster first, see "Removing a host" in /opt/navstar/current/docs/guides/cluster.md.',
   },
   JOIN_CERTIFICATE_NEEDED: {
     summary: 'The cluster admits only nodes with a certificate from its CA',
-    hint: 'A token cannot replace the certificate. Copy the configuration and run navstar cluster certify; see docs/cluster.md.',
+    hint: 'A token cannot replace the certificate. Copy the configuration and run navstar cluster certify; see docs/guides/cluster.md.',
   },
   JOIN_CLUSTER_MISMATCH: {
     summary: 'The cluster id in the token is wrong',

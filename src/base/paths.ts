@@ -27,7 +27,7 @@ export const DNS_SERVER_PATH: string = join(
 export const UI_DIRECTORY: string = join(ROOT, RUNS_FROM_RELEASE_PACKAGE ? 'ui' : '.build/ui')
 
 /** The OpenAPI document, which `dev/write-docs.ts` generates. */
-export const OPENAPI_PATH: string = join(ROOT, 'docs/openapi.json')
+export const OPENAPI_PATH: string = join(ROOT, 'docs/reference/openapi.json')
 
 /** The symlink that points to the active navstar release. An upgrade switches it to the new one. */
 export const CURRENT_RELEASE_SYMLINK = '/opt/navstar/current'

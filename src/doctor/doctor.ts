@@ -243,7 +243,7 @@ export async function checkStoreAccess(
   const hint =
     store.kind === 'file'
       ? 'Keep the file in a directory that only root can write to.'
-      : 'Set overlay-store to zk://USER:PASSWORD@HOSTS/PATH, and restrict existing znodes as docs/overlay.md describes.'
+      : 'Set overlay-store to zk://USER:PASSWORD@HOSTS/PATH, and restrict existing znodes as docs/guides/overlay.md describes.'
   try {
     const exposure = await findStoreExposure({ clock: systemClock, random: systemRandom }, store)
     if (exposure !== undefined) return [createWarningCheckResult(check, exposure, hint)]
@@ -300,7 +300,8 @@ async function checkFastPath(
     return [createPassedCheckResult(check, parts.filter(Boolean).join('; '))]
   }
   const hasFailed = status ? status.state === 'failed' : overlay.fastPath === 'on'
-  const hint = 'Containers stay connected through the slower kernel path. See docs/overlay.md.'
+  const hint =
+    'Containers stay connected through the slower kernel path. See docs/guides/overlay.md.'
   return [
     hasFailed
       ? createWarningCheckResult(check, `failed: ${reason}`, hint)

@@ -10,7 +10,7 @@
  * The previous version cannot sign. Its orders are accepted only from a member whose own signed
  * records show that it runs that version, and only from that member's address.
  *
- * **Source:** `docs/gossip.md`, Orders
+ * **Source:** `docs/design/gossip.md`, Orders
  */
 import { createHmac, randomBytes } from 'node:crypto'
 import * as v from 'valibot'

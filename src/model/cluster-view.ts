@@ -1,6 +1,6 @@
 /**
  * The JSON of the cluster-wide API under `/v1/navstar/cluster`, which any node serves and which the
- * UI and CLI display. The comments here become the descriptions in `docs/openapi.json`.
+ * UI and CLI display. The comments here become the descriptions in `docs/reference/openapi.json`.
  *
  * Times are milliseconds since 1970 on the responding node's clock. An absent number means that the
  * value is unknown, not that it is zero.

@@ -1,6 +1,6 @@
 /**
  * The JSON of `/v1/navstar/connect`, which tests a connection and diagnoses its failure. The comments
- * here become the descriptions in `docs/openapi.json`.
+ * here become the descriptions in `docs/reference/openapi.json`.
  */
 
 /** The body of `POST /v1/navstar/connect`. */

@@ -1,7 +1,7 @@
 /**
  * The limits on the data that one task, and one node, can put into the cluster. Every node stores
  * the data of all nodes, so a single source without a limit could exhaust the whole cluster.
- * `docs/limits.md` lists the values for operators.
+ * `docs/reference/limits.md` lists the values for operators.
  */
 
 import { toDnsName } from './dns-name.ts'

@@ -16,7 +16,9 @@ import { OPTION_ALIASES } from '../../src/config/aliases.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const FILES = [
-  '{README,docs/*}.md',
+  'README.md',
+  'docs/*.md',
+  'docs/*/*.md',
   '{src,ui,packaging}/**/*.{ts,tsx,html}',
   'native/*/src/**/*.rs',
   'monitoring/**/*.{yml,yaml,json}',
@@ -29,7 +31,7 @@ const CUE = /\b(run|see|try|sudo|example):? \\?`?$/i
 const LABEL = /^([a-z]+ )+1\b|^cluster (<|VALUE`)/
 
 export interface QuotedCommand {
-  /** The file and line, e.g. `docs/dns.md:12`. */
+  /** The file and line, e.g. `docs/guides/dns.md:12`. */
   readonly source: string
   /** The words after `navstar`. */
   readonly words: readonly string[]

@@ -19,7 +19,7 @@ test('another word selects files by path, and a word without a match is reported
   expect(unmatched).toEqual(['dokcer'])
 })
 
-test('docs/testing.md lists every suite', () => {
-  const page = readFileSync('docs/testing.md', 'utf8')
+test('docs/design/testing.md lists every suite', () => {
+  const page = readFileSync('docs/design/testing.md', 'utf8')
   expect(SUITE_NAMES.filter((name) => !page.includes(`| \`${name}\` |`))).toEqual([])
 })

@@ -3,13 +3,13 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { collectMetrics, renderMetrics } from '../../dev/reference-docs.ts'
 
-const page = readFileSync(join(import.meta.dirname, '../../docs/metrics.md'), 'utf8')
+const page = readFileSync(join(import.meta.dirname, '../../docs/reference/metrics.md'), 'utf8')
 const metrics = await collectMetrics()
 
 /** Components whose metric prefix differs from the name of their directory. */
 const PREFIXES: Readonly<Record<string, string>> = { discovery: 'mesos', monitor: 'cluster' }
 
-test('docs/metrics.md matches the metric definitions (else run: node dev/write-docs.ts)', () => {
+test('docs/reference/metrics.md matches the metric definitions (else run: node dev/write-docs.ts)', () => {
   expect(page).toBe(renderMetrics(metrics))
 })
 

@@ -1,15 +1,27 @@
 /**
- * Checks that the Markdown files refer only to things that exist: repository paths in backticks,
- * and the files and headings that relative links point to.
+ * The link check. The Markdown files refer only to things that exist: repository paths in
+ * backticks, and the files and headings that relative links point to. The index leads to every
+ * manual, and every manual that a source file names exists.
  */
 import { existsSync, globSync, readFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { dirname, join, normalize } from 'node:path'
 import { expect, test } from 'vitest'
 
 const ROOT = join(import.meta.dirname, '../..')
 const FOLDERS = '(?:src|native|test|testbed|dev|docs|packaging|bench|ui)'
 const PATH = new RegExp(`(?<=^|\\s)${FOLDERS}/[^\\s#]*`, 'g')
 const PAGES = globSync(['*.md', 'docs/**/*.md'], { cwd: ROOT })
+const SOURCES = globSync(
+  [
+    '{src,ui,test,testbed,dev,bench}/**/*.{ts,tsx,html,sh}',
+    'native/*/src/**/*',
+    '{packaging,monitoring}/**/*',
+    'navstar',
+  ],
+  { cwd: ROOT, withFileTypes: true },
+)
+  .filter((entry) => entry.isFile())
+  .map((entry) => join(entry.parentPath, entry.name))
 
 /** Returns the paths in inline code, including those that are arguments of a command. */
 function findPaths(markdown: string): readonly string[] {
@@ -49,6 +61,39 @@ function findAnchors(markdown: string): readonly string[] {
   )
 }
 
+/** Returns the files that links lead to from `start`. A link to a folder leads to its pages. */
+function findReachable(start: string): ReadonlySet<string> {
+  const reached = new Set([start])
+  for (const page of reached) {
+    if (!page.startsWith('docs/') || !page.endsWith('.md')) continue
+    for (const link of findRelativeLinks(readFileSync(join(ROOT, page), 'utf8'))) {
+      const target = normalize(join(dirname(page), link.replace(/#.*/, '')))
+      const pattern = link.endsWith('/') ? `${target}*.md` : target
+      for (const file of globSync(pattern, { cwd: ROOT })) reached.add(file)
+    }
+  }
+  return reached
+}
+
+/** Returns the manuals that a source file names. A line that cites another project is skipped. */
+function findManuals(source: string): readonly string[] {
+  const own = source.replaceAll(/\*\*Source:\*\* (?:Apache Mesos|moby) .*/g, '')
+  return own.match(/\bdocs\/[\w/-]+\.(?:md|json|png)(?:#[\w-]+)?/g) ?? []
+}
+
+test('the index leads to every manual', () => {
+  const reached = findReachable('docs/README.md')
+  expect(PAGES.filter((page) => page.startsWith('docs/') && !reached.has(page))).toEqual([])
+})
+
+test('every manual that a hint, an alert, a unit or a comment names exists', () => {
+  const named = SOURCES.flatMap((file) =>
+    findManuals(readFileSync(file, 'utf8')).map((link) => ({ file, link })),
+  )
+  expect(named.map(({ link }) => link)).toContain('docs/guides/runbook.md#navstarunhealthy')
+  expect(named.filter(({ link }) => !linkResolves('README.md', link))).toEqual([])
+})
+
 test.for(PAGES)('every repository path in %s exists', (page) => {
   const paths = findPaths(readFileSync(join(ROOT, page), 'utf8'))
   expect(paths.filter((path) => !pathExists(path))).toEqual([])
@@ -60,7 +105,9 @@ test.for(PAGES)('every relative link in %s resolves', (page) => {
 })
 
 test('detects a missing path, file and heading', () => {
-  expect(PAGES).toEqual(expect.arrayContaining(['README.md', 'docs/adr/0002-dependencies.md']))
+  expect(PAGES).toEqual(
+    expect.arrayContaining(['README.md', 'docs/design/adr/0002-dependencies.md']),
+  )
   const paths = findPaths('`src/base`, `test/COMPONENT`, `/dev/null` and `node dev/missing.ts`')
   expect(paths.map(pathExists)).toEqual([true, true, false])
   const links = findRelativeLinks('[a](#install) [b](#missing) [c](missing.md) [d](https://a.b)')

@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 
-const PAGE = new URL('../../docs/threat-model.md', import.meta.url)
+const PAGE = new URL('../../docs/design/threat-model.md', import.meta.url)
 
 test('each guarantee of the threat model names a test that exists', () => {
   const [, guarantees = ''] = readFileSync(PAGE, 'utf8').split(

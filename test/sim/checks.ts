@@ -1,4 +1,7 @@
-/** Checks the invariants of `docs/gossip.md` after each step, on the rows that the step changed. */
+/**
+ * Checks the invariants of `docs/design/gossip.md` after each step, on the rows that the step
+ * changed.
+ */
 
 import type {
   GossipEngineEvent,

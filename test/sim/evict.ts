@@ -11,7 +11,10 @@ import { bringUp, type Scenario, type Scene } from './scenario.ts'
 import { Violation } from './violation.ts'
 import { keepChanging, repeat } from './workload.ts'
 
-/** The time that `docs/gossip.md` allows for anti-entropy, in addition to the suspicion timeout. */
+/**
+ * The time that `docs/design/gossip.md` allows for anti-entropy, in addition to the suspicion
+ * timeout.
+ */
 const EVICTED_WITHIN_MS = 15_000
 
 export const evict: Scenario = {

@@ -1,6 +1,6 @@
 /** A broken invariant, which ends the run. */
 export class Violation extends Error {
-  /** The name of the invariant in `docs/gossip.md`. */
+  /** The name of the invariant in `docs/design/gossip.md`. */
   readonly invariant: string
 
   constructor(invariant: string, message: string) {

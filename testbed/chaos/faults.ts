@@ -184,7 +184,8 @@ export const FAULTS: Readonly<Record<string, (target: FaultTarget) => Promise<In
   async 'port-taken-over'({ cluster, random, workload, startDaemon }) {
     const host = oneOf(random, cluster.hosts)
     await host.killDaemon()
-    // The task's UDP port is dropped only if a probe has seen its TCP port open (docs/limits.md).
+    // The task's UDP port is dropped only if a probe has seen its TCP port open
+    // (docs/reference/limits.md).
     await sleep(between(random, 2500, 4000))
     await workload.killServer(host, 'db')
     await sleep(5000)

@@ -1,6 +1,6 @@
 /**
- * Reads the services file (YAML, see `docs/without-mesos.md`), resolves its host names, runs the
- * health checks that it defines, and reports one task per backend.
+ * Reads the services file (YAML, see `docs/guides/without-mesos.md`), resolves its host names, runs
+ * the health checks that it defines, and reports one task per backend.
  *
  * An edit costs time in proportion to its size, apart from reading the file: only the changed
  * entries are parsed, and only the tasks of their services are rebuilt. If the file becomes invalid,

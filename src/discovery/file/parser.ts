@@ -1,7 +1,7 @@
 /**
- * Parses the services file (YAML, see `docs/without-mesos.md`). The entries of a valid file are
- * parsed one by one, so that an edit reuses the unchanged ones. A file with any problem is parsed as
- * a whole, which gives each problem its line number.
+ * Parses the services file (YAML, see `docs/guides/without-mesos.md`). The entries of a valid file
+ * are parsed one by one, so that an edit reuses the unchanged ones. A file with any problem is
+ * parsed as a whole, which gives each problem its line number.
  */
 import { suggestSpelling } from '../../base/suggest.ts'
 import { parseYaml } from '../../base/yaml.ts'

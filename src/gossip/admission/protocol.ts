@@ -6,7 +6,7 @@
  *
  * The verdict is not authenticated. A forged one can only cause a wrong error message.
  *
- * **Source:** docs/gossip.md, Admission; RFC 5489 and RFC 7905 (ECDHE-PSK)
+ * **Source:** docs/design/gossip.md, Admission; RFC 5489 and RFC 7905 (ECDHE-PSK)
  */
 import { hash } from 'node:crypto'
 import type { Socket } from 'node:net'

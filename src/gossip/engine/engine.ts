@@ -2,8 +2,8 @@
  * The gossip protocol of one node as a deterministic state machine. `GossipEngine.handle` takes an
  * input and the time, passes the input to the responsible module, fires due timers and returns
  * effects, such as messages to send. Membership uses SWIM with Lifeguard (`swim/`); records are
- * replicated by Plumtree and anti-entropy (`replication/`). `docs/gossip.md` states the protocol's
- * guarantees.
+ * replicated by Plumtree and anti-entropy (`replication/`). `docs/design/gossip.md` states the
+ * protocol's guarantees.
  */
 import type { Member, NodeId } from '../../model/node.ts'
 import type { GossipRecordWithOrigin } from '../../model/record.ts'

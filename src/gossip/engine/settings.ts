@@ -1,4 +1,7 @@
-/** The timeouts and size limits of the gossip protocol. `docs/gossip.md` explains the defaults. */
+/**
+ * The timeouts and size limits of the gossip protocol. `docs/design/gossip.md` explains the
+ * defaults.
+ */
 export interface GossipEngineSettings {
   /**
    * How often each node is pinged to detect its failure, on average. Up to four peers share this

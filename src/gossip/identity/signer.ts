@@ -2,7 +2,7 @@
  * Signs this node's messages and verifies those of its peers with Ed25519. A node id is a hash of
  * the node's public key, so a valid signature under that key also authenticates the id.
  *
- * **Source:** RFC 8032; `docs/gossip.md`, Identity
+ * **Source:** RFC 8032; `docs/design/gossip.md`, Identity
  */
 
 import { Buffer } from 'node:buffer'

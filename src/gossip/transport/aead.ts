@@ -4,7 +4,7 @@
  * the tag. Each session derives its own subkey from the cluster key, so the counter is a unique
  * nonce.
  *
- * **Source:** docs/gossip.md, Bytes; NIST SP 800-38D §8.2.1; RFC 5869
+ * **Source:** docs/design/gossip.md, Bytes; NIST SP 800-38D §8.2.1; RFC 5869
  */
 import {
   createCipheriv,

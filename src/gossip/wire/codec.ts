@@ -4,7 +4,7 @@
  * trailing fields, so the format can grow without breaking a mixed cluster. Existing layouts must
  * not change.
  *
- * **Source:** `docs/gossip.md`, Bytes
+ * **Source:** `docs/design/gossip.md`, Bytes
  */
 
 import { hash } from 'node:crypto'

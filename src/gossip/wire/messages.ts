@@ -1,7 +1,7 @@
 /**
- * The messages that nodes exchange. `codec.ts` encodes them and `docs/gossip.md` specifies the
- * bytes. All state about the cluster comes from signed messages, so a node can forward it but not
- * forge it.
+ * The messages that nodes exchange. `codec.ts` encodes them and `docs/design/gossip.md` specifies
+ * the bytes. All state about the cluster comes from signed messages, so a node can forward it but
+ * not forge it.
  *
  * Never rename a message's `kind`: it is a metric label, and signatures cover it. For this reason
  * SWIM's alive and suspect messages keep the kinds `announcement` and `accusation`.

@@ -6,7 +6,7 @@
  *
  * The table needs conntrack, so it exists only while the host forwards packets or sockets have
  * recently fallen through. Afterwards it is kept up to date until its last connection has ended.
- * See `docs/adr/0026-ebpf-in-front-of-nftables.md`.
+ * See `docs/design/adr/0026-ebpf-in-front-of-nftables.md`.
  */
 
 import { NavstarError } from '../../base/errors.ts'

@@ -54,7 +54,7 @@ export function computeMaglevTableSize(backends: number): number {
 /**
  * Builds a Maglev lookup table, in which a client's hash selects a slot. When a backend is added or
  * removed, few slots change beyond the necessary ones. If the table changes size, half of the slots
- * or more change (see `docs/limits.md`).
+ * or more change (see `docs/reference/limits.md`).
  *
  * The backends take turns. Each one follows its own permutation of the slots and claims the next
  * free slot, and a backend with a lower weight skips some turns. The paper uses a prime table size

@@ -4,7 +4,7 @@
  * The switch is make-before-break: the new dataplane is fully programmed before the old one is
  * stopped. While both are active, each connection is still translated only once, because a
  * translated destination is no longer a VIP for the other dataplane. See
- * `docs/adr/0009-dataplane-switch.md`.
+ * `docs/design/adr/0009-dataplane-switch.md`.
  */
 
 import type { Clock } from '../../base/clock.ts'

@@ -478,7 +478,8 @@ const SCHEMA = `
  * open at a time.
  *
  * A completed write survives a crash of the daemon, but not necessarily a power loss. That is
- * acceptable, because a power loss also stops every container (`docs/overlay.md`, Addresses).
+ * acceptable, because a power loss also stops every container (`docs/guides/overlay.md`,
+ * Addresses).
  */
 export class ContainerInterfaceDatabase {
   readonly #database: DatabaseSync

@@ -3,7 +3,7 @@
  * each node publishes X25519 public keys by gossip, and each pair of nodes derives its secrets from
  * these and the cluster key. This file connects the gossip tables to the reconciler that maintains
  * the security associations (SAs) and security policies (SPs).
- * `docs/adr/0012-encryption.md` explains the design.
+ * `docs/design/adr/0012-encryption.md` explains the design.
  */
 import { pollUntil } from '../../base/clock.ts'
 import { NavstarError } from '../../base/errors.ts'

@@ -5,7 +5,8 @@
  *
  * The previous version keeps the tags but does not update them. A catalog without a valid tag is
  * therefore adopted while a member runs that version, and by a cluster in which no node has a copy.
- * In all other cases the nodes ignore it and write their own copy back (`docs/adr/0025-orders.md`).
+ * In all other cases the nodes ignore it and write their own copy back
+ * (`docs/design/adr/0025-orders.md`).
  */
 import { createHmac, timingSafeEqual } from 'node:crypto'
 import type { Clock } from '../../base/clock.ts'

@@ -4,7 +4,7 @@
  * switch looks like a reconnect: writes in flight fail, and all watches fire.
  *
  * It also runs the embedded store's server while this node is the holder, and carries out moves.
- * `docs/adr/0030-embedded-store.md` gives the reasons for this design.
+ * `docs/design/adr/0030-embedded-store.md` gives the reasons for this design.
  */
 import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'

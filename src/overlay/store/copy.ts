@@ -1,7 +1,7 @@
 /**
  * Copies the allocations to a new store during a move. The old store keeps serving meanwhile, so
  * the copy can miss the last writes. To the nodes it is a recent backup, and they write the
- * difference back (`docs/adr/0021-store-repair.md`).
+ * difference back (`docs/design/adr/0021-store-repair.md`).
  */
 import { NavstarError } from '../../base/errors.ts'
 import {

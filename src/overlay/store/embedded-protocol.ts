@@ -7,7 +7,7 @@
  * body. The holder accepts only rising sequence numbers. That prevents replays, and it voids a
  * delayed write once the client has sent a later request.
  *
- * **Source:** `docs/gossip.md`, The embedded store
+ * **Source:** `docs/design/gossip.md`, The embedded store
  */
 import {
   createHmac,

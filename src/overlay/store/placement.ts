@@ -9,7 +9,8 @@
  *  "service":{"key":"…","isServing":true,"changes":{"":4}}}
  * ```
  *
- * Only the node that holds the store publishes `service`. See `docs/adr/0030-embedded-store.md`.
+ * Only the node that holds the store publishes `service`. See
+ * `docs/design/adr/0030-embedded-store.md`.
  */
 import { randomBytes } from 'node:crypto'
 import * as v from 'valibot'

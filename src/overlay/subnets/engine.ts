@@ -1,7 +1,7 @@
 /**
  * The state machine that reserves a VTEP address, and subnets of each overlay network, for this
  * node in the cluster's database. It performs no I/O: it receives events and the time, and returns
- * actions. `docs/overlay.md` describes the protocol.
+ * actions. `docs/guides/overlay.md` describes the protocol.
  *
  * Each node has a lease, a database record that it renews periodically and that lists its
  * reservations. A subnet or VTEP address is added to the lease before it is reserved.
@@ -12,11 +12,11 @@
  *
  * The store can lose data, so gossip and the kernel serve as second sources. The node never claims
  * a subnet that a peer advertises, rereads its claims in each new session, and writes back those
- * that the store has lost (`docs/adr/0021-store-repair.md`).
+ * that the store has lost (`docs/design/adr/0021-store-repair.md`).
  *
  * The embedded store has no replica, so its outages can be long. During one, a node keeps assigning
  * addresses from every subnet of its own that no peer advertises, whatever the age of its lease
- * (`docs/adr/0030-embedded-store.md`).
+ * (`docs/design/adr/0030-embedded-store.md`).
  */
 
 import { isDeepStrictEqual } from 'node:util'

@@ -6,7 +6,7 @@ import type { NodeId } from '../../../src/model/node.ts'
 import { anyNode } from '../wire/any-message.ts'
 import { idOf } from './nodes.ts'
 
-/** Computes the neighbours by sorting, as `docs/gossip.md` specifies them. */
+/** Computes the neighbours by sorting, as `docs/design/gossip.md` specifies them. */
 function neighboursOf(
   self: NodeId,
   nodes: readonly NodeId[],

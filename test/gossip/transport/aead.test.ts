@@ -20,7 +20,7 @@ function seal(counter: number): Buffer {
 }
 
 describe('a packet', () => {
-  test('has the layout that docs/gossip.md specifies', () => {
+  test('has the layout that docs/design/gossip.md specifies', () => {
     const packet = seal(2 ** 32 + 7)
     expect(packet.subarray(0, 32).toString('hex')).toBe(
       `4e2a0100${KEY.id}000102030405060708090a0b0c0d0e0f0000000100000007`,

@@ -53,7 +53,7 @@ const ANNOUNCEMENT: AliveMessage = {
 const ANNOUNCEMENT_HEX = `${node} ${'11'.repeat(32)} 00000000000000000000ffff0a000001 f425
      0000000100000005 01 0002cafe ${'22'.repeat(64)}`
 
-/** The layouts of `docs/gossip.md`, encoded by hand. */
+/** The layouts of `docs/design/gossip.md`, encoded by hand. */
 const GOLDEN: readonly (readonly [Message, string])[] = [
   [
     { kind: 'ping', sequence: 0x01020304, digest: { high: 0xa0000001, low: 0xb0000002 } },

@@ -20,7 +20,7 @@ export interface ReplicationResult {
   readonly payloadBytes: number
 }
 
-/** The size of a signed digest. See `docs/gossip.md`. */
+/** The size of a signed digest. See `docs/design/gossip.md`. */
 const HEAD_BYTES = 16 + 8 + 8 + 1 + 32 + 64
 const REST_MS = 10_000
 const EVERY_MS = 250

@@ -170,7 +170,10 @@ describe.each(DATAPLANES)('the %s dataplane', (kind) => {
     it.for(asked)(
       'a backend through two VIPs from one source port: $client, v$family',
       async (cell, { skip }) => {
-        skip(kind === 'ipvs', 'reason: IPVS keeps the port of the client (docs/limits.md)')
+        skip(
+          kind === 'ipvs',
+          'reason: IPVS keeps the port of the client (docs/reference/limits.md)',
+        )
         const { client, family, addresses } = cell
         // The first ports of each half of the port range have no counterpart in the other half.
         const localPort = (family === 4 ? 20_000 : 33_000) + asked.indexOf(cell)

@@ -94,7 +94,7 @@ async function installMesosBridge(directory: string): Promise<void> {
   await writeFile(join(directory, 'bin', type), script, { mode: 0o755 })
 }
 
-/** Follows the recipe of `docs/cni.md`. */
+/** Follows the recipe of `docs/guides/cni.md`. */
 async function createDockerNetwork(host: ClusterHost, directory: string, name: string) {
   const listSubnets = async () => {
     const families = ['-4', '-6'].map((family) =>

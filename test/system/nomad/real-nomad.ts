@@ -14,7 +14,7 @@ import { NOMAD_PROGRAM } from '../../feature.ts'
 
 export const SOON = { timeout: 60_000, interval: 100 }
 
-/** The policy that `docs/nomad.md` recommends. */
+/** The policy that `docs/guides/nomad.md` recommends. */
 export const NAVSTAR_POLICY = `
   agent { policy = "read" }
   node { policy = "read" }

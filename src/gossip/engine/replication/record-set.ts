@@ -2,7 +2,7 @@
  * Stores the key-value records that one node has published, including deletion markers
  * (tombstones). That node signs a hash of all its records. To keep this hash cheap to update, the
  * records are divided into buckets, and a change rehashes only its own bucket. A list ordered by
- * version finds the changes that a peer lacks. `docs/gossip.md` defines the hash.
+ * version finds the changes that a peer lacks. `docs/design/gossip.md` defines the hash.
  */
 import { hash } from 'node:crypto'
 import type { NodeId } from '../../../model/node.ts'

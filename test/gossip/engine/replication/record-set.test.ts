@@ -63,7 +63,7 @@ class SetAndModel {
   }
 }
 
-/** Computes the digest from scratch, as `docs/gossip.md` specifies it. */
+/** Computes the digest from scratch, as `docs/design/gossip.md` specifies it. */
 function digestOf(records: readonly VersionedRecord[], bucketBits: number): string {
   const buckets = Array.from({ length: 2 ** bucketBits }, (): string[] => [])
   for (const record of records) {

@@ -220,7 +220,7 @@ test(
   'a host that was moved out of its cluster can create another',
   async () => {
     const host = lan.host(4)
-    for (const { command } of await readSteps('cluster.md')) await host.sh(command)
+    for (const { command } of await readSteps('guides/cluster.md')) await host.sh(command)
     const refusals = [
       ['--dns-domain Corp.Example', 'names in corp.example would stop resolving'],
       ['--dns-domain shop.example', 'names in shop.example would stop resolving'],
