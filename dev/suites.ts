@@ -76,7 +76,7 @@ export const SUITES: readonly Suite[] = [
   },
   {
     name: 'shell',
-    description: 'the CLI in a terminal, completion and the man page',
+    description: 'the CLI in a terminal, completion, the man page and the release scripts',
     tools: ['shells'],
   },
   {

@@ -77,7 +77,7 @@ const TOOLS: Readonly<Record<ToolName, Tool>> = {
     isX64Only: true,
   },
   prometheus: { packages: [], recipe: ['test/system/prometheus/install.sh'] },
-  shells: { packages: ['tmux', 'zsh', 'fish', 'man-db'] },
+  shells: { packages: ['tmux', 'zsh', 'fish', 'man-db', 'openssl', 'curl', 'git'] },
   systemd: {
     packages: ['mmdebstrap', 'musl-tools', 'e2fsprogs'],
     recipe: ['test/system/systemd/install.sh', 'test/system/systemd/ask.c'],

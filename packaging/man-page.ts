@@ -38,6 +38,7 @@ export function manPage(commands: readonly CliEntry[], version: string): string 
     ...SHARED_FLAGS.flatMap(([title, flags]) => [`.SH ${title}`, ...flags.map(flagItem)]),
     '.SH FILES',
     item(DEFAULT_CONFIG_PATH, 'The DAEMON OPTIONS as YAML; see navstar config list.'),
+    item('/opt/navstar/current/config.example.yaml', 'A commented sample of that file.'),
     '.SH SEE ALSO',
     'The manuals in /opt/navstar/current/docs.\n',
   ].join('\n')

@@ -1,9 +1,11 @@
 /** Builds the release tree that every package format contains. */
 import { createHash } from 'node:crypto'
+import { globSync } from 'node:fs'
 import { chmod, cp, readdir, readFile, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { build } from 'rolldown'
 import { build as buildUi } from 'vite'
+import { renderSampleConfig } from './sample-config.ts'
 import { writeShellFiles } from './shell-files.ts'
 
 /** The root of the source checkout. */
@@ -34,7 +36,8 @@ export async function writeTree(
     units: own('packaging/units'),
     'share/network-manager.conf': own('packaging/network-manager.conf'),
     docs: own('docs'),
-    'CHANGELOG.md': own('CHANGELOG.md'),
+    // The manuals link to these pages.
+    ...Object.fromEntries(globSync('*.md', { cwd: CHECKOUT }).map((page) => [page, own(page)])),
     monitoring: own('monitoring'),
     LICENSE: own('LICENSE'),
   }
@@ -42,6 +45,7 @@ export async function writeTree(
     await cp(source, join(tree, path), { recursive: true, dereference: true })
   }
   await writeFile(join(tree, 'package.json'), `${JSON.stringify({ version, type: 'module' })}\n`)
+  await writeFile(join(tree, 'config.example.yaml'), renderSampleConfig())
   await writeShellFiles(join(tree, 'share'), version)
   const { output } = await build({
     cwd: CHECKOUT,

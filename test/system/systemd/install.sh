@@ -7,7 +7,7 @@ set -eu
 source=$(cd "$(dirname "$0")" && pwd)
 root=$1
 packages='systemd systemd-container systemd-resolved dbus network-manager isc-dhcp-client dnsmasq-base
-  iproute2 nftables bpftool procps curl bind9-dnsutils man-db zsh fish docker.io iptables busybox-static'
+  iproute2 nftables bpftool procps curl openssl bind9-dnsutils man-db zsh fish docker.io iptables busybox-static'
 
 # The machine's mirrors of its own distribution, and the settings that apt needs to reach them.
 . /etc/os-release

@@ -2,7 +2,9 @@
  * Tests a package's life cycle on one host with a real systemd. The tests depend on their order.
  */
 import { afterAll, beforeEach, expect, test } from 'vitest'
+import { seal } from '../../../../packaging/tree.ts'
 import { requireFeature } from '../../../feature.ts'
+import { createTaggedCheckout } from '../../shell/release-fixture.ts'
 import { PackageHost, SERVICES, TRAFFIC, WEB } from './package-host.ts'
 import { type Fault, HANGING_READY_CHECK, makeDeb, makeTree } from './releases.ts'
 
@@ -39,6 +41,13 @@ test('a package serves a VIP and its name without any configuration', async () =
   expect(await host.sh('curl -sSf http://127.0.0.1:62080/')).toContain('assets/')
   // The token is read from the admin socket.
   expect(await host.sh('navstar ui')).toMatch(/#token=\w{64}$/)
+})
+
+test('the package contains the manuals and a sample configuration that it accepts', async () => {
+  await host.sh(`
+    cd /opt/navstar/current
+    ls README.md SECURITY.md CHANGELOG.md $(sed -n 's/^Documentation=file://p' units/*)
+    navstar config check config.example.yaml`)
 })
 
 test('man and the shells find their files', async (ctx) => {
@@ -178,4 +187,19 @@ test('removal keeps the state, and a purge leaves nothing', async () => {
   expect(await host.sh('ls /var/lib/navstar')).toContain('identity.pem')
   await host.sh('dpkg --purge navstar')
   expect(await host.sh(ALL_THAT_WE_TOUCH)).toBe(before)
+})
+
+test('the install.sh of a release refuses a changed package, and installs the signed one', async () => {
+  const { packageVersion, dist, sh } = await createTaggedCheckout(`${host.folder}/release`, '4.0')
+  const deb = `${dist}/navstar_${packageVersion}_$(dpkg --print-architecture).deb`
+  await sh(`mv '${await makeDeb(host.folder, packageVersion)}' "${deb}"`)
+  await seal(dist)
+  await sh(`release sign v4.0 '${dist}'`)
+  const changed = `cp -r '${dist}' /tmp/mirror; echo >>$(ls /tmp/mirror/*.deb)`
+  await expect(host.sh(`${changed}; sh '${dist}/install.sh' --from /tmp/mirror`)).rejects.toThrow(
+    'does not match its signed checksum',
+  )
+  expect(await host.sh(ALL_THAT_WE_TOUCH)).toBe(before)
+  await host.sh(`sh '${dist}/install.sh'`)
+  expect(await host.versions()).toEqual([packageVersion])
 })
