@@ -82,30 +82,36 @@ export function readReceivedDatagramCount(): number {
  * **Source:** proc(5), `/proc/[pid]/mountinfo`
  */
 export async function findCgroupRoot(): Promise<string | undefined> {
-  return findMountPoint('cgroup2')
+  return (await listMountPoints('cgroup2'))[0]
 }
 
-/** Returns the mount point of a BPF file system, usually `/sys/fs/bpf`, or undefined. */
-export async function findBpfMount(): Promise<string | undefined> {
-  return findMountPoint('bpf')
+/** The directory on which systemd mounts the BPF file system. */
+const BPF_MOUNT = '/sys/fs/bpf'
+
+/**
+ * Returns the mount point of a BPF file system, or undefined if there is none. Of several, the one
+ * that contains `path` is returned, or else the first.
+ */
+export async function findBpfMount(path: string = BPF_MOUNT): Promise<string | undefined> {
+  const mounts = await listMountPoints('bpf')
+  return mounts.find((mount) => `${path}/`.startsWith(`${mount}/`)) ?? mounts[0]
 }
 
-async function findMountPoint(fileSystem: string): Promise<string | undefined> {
+async function listMountPoints(fileSystem: string): Promise<readonly string[]> {
   const lines = (await readFile('/proc/self/mountinfo', 'utf8')).split('\n')
-  for (const line of lines) {
+  return lines.flatMap((line) => {
     const [before = '', after = ''] = line.split(' - ')
-    if (after.split(' ')[0] === fileSystem) return before.split(' ')[4]
-  }
-  return undefined
+    return after.split(' ')[0] === fileSystem ? (before.split(' ')[4] ?? []) : []
+  })
 }
 
 /**
- * Mounts a BPF file system on `/sys/fs/bpf` unless one is already mounted, which systemd normally
+ * Mounts a BPF file system on `/sys/fs/bpf` unless it is already mounted, which systemd normally
  * does at boot. A file lock keeps concurrent callers from mounting it twice, because a second mount
  * would hide the BPF objects pinned in the first.
  */
 export async function ensureBpfMount(): Promise<void> {
-  if ((await findBpfMount()) !== undefined) return
+  if ((await findBpfMount()) === BPF_MOUNT) return
   const mount = 'mountpoint -q /sys/fs/bpf || mount -t bpf bpf /sys/fs/bpf'
   await promisify(execFile)('flock', ['/sys/fs', 'sh', '-c', mount])
 }

@@ -247,7 +247,7 @@ async function resolveCgroup({ cgroup }: L4lbOptions): Promise<string> {
 }
 
 async function preparePinDirectory(path: string): Promise<void> {
-  const mount = await findBpfMount()
+  const mount = await findBpfMount(path)
   if (mount === undefined || !path.startsWith(`${mount}/`)) {
     throw new NavstarError('DATAPLANE_UNAVAILABLE', {
       attempt: `pin below ${path}`,

@@ -122,7 +122,7 @@ class AttachedBpfProgramsFile {
     { pinDirectory, ranges }: L4lbOptions,
   ): Promise<void> {
     if (choice.kind === 'ebpf') return
-    const mount = await findBpfMount()
+    const mount = await findBpfMount(pinDirectory)
     let obstacle = probes.find(({ kind, isUsable }) => kind === 'ebpf' && !isUsable)?.reason
     if (mount === undefined || !pinDirectory.startsWith(`${mount}/`))
       obstacle = `${pinDirectory} is not on a BPF file system`
